@@ -119,7 +119,8 @@ A cluster can return these errors:
   `slowlog-log-slower-than`, `slowlog-max-len` and `latency-monitor-threshold`. It also stores
   `maxmemory-samples` and `maxmemory-eviction-tenacity`, which have no effect because eviction does
   not sample.
-- `notify-keyspace-events` applies to all nodes, including those that join later.
+- Those, `notify-keyspace-events` and `script-timeout` are [stored](guide/configuration.md#stored-settings),
+  so there is no `CONFIG REWRITE`.
 - All other settings are read-only.
   `maxmemory-clients` is 0, because no client is disconnected for the total memory
   use of all clients.

@@ -1,16 +1,19 @@
 //! `ringhold backup`: writes the entries of a serving cluster to a file.
 
 pub(crate) mod restore;
+mod transport;
 
-use std::io::{BufWriter, Write};
+use std::fs::File;
+use std::io::{IsTerminal, Write};
+use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clap::{Arg, Args};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use ringhold::persistence::{AtomicFile, BUFFER_LEN, FileWriter, Page, Part, SavedNamespace};
-use ringhold_types::id::NamespaceId;
+use ringhold::persistence::AtomicFile;
+use ringhold::persistence::backup::{self, BackupError, Manifest, Request, Transport};
 use ringhold_types::size::ByteSize;
 use serde_json::{Value, json};
 
@@ -22,14 +25,19 @@ use crate::{Exit, STDOUT, print_stderr};
 const ALL: &str = "*";
 /// Interval between progress lines if there is no terminal.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-const WRITE_FAILED: &str = "cannot write the file (check the path and the free space)";
+/// The file name that stands for standard input or output.
+const STREAM: &str = "-";
 
 /// Arguments of `ringhold backup`.
 #[derive(Args, Debug)]
 #[command(mut_arg("namespace", all_by_default))]
 pub(crate) struct BackupArgs {
-    /// File to write; an existing one is replaced once the backup is complete
+    /// File to write, or - for standard output; an existing file is replaced only by a complete
+    /// backup
     file: PathBuf,
+    /// Include the stored users, with the digests of their passwords
+    #[arg(long)]
+    users: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -40,102 +48,56 @@ fn all_by_default(namespace: Arg) -> Arg {
 
 /// Writes a backup.
 pub(crate) fn run(args: &BackupArgs) -> anyhow::Result<Exit> {
-    let path = args.file.display();
-    let (counts, bytes) =
-        write_file(args).with_context(|| format!("no backup was written to {path}"))?;
-    let Counts { entries, skipped } = counts;
-    let json = json!({ "entries": entries, "skipped": skipped, "bytes": bytes });
-    report(
-        &args.client,
-        &json,
-        &format!("wrote {entries} entries ({}) to {path}", ByteSize(bytes)),
-    )?;
-    Ok(if skipped == 0 { Exit::Done } else { Exit::NotDone })
-}
-
-fn write_file(args: &BackupArgs) -> anyhow::Result<(Counts, u64)> {
-    let client = Client::new(&args.client)?;
-    let mut namespaces = list_namespaces(&client)?;
-    namespaces.retain(|namespace| is_selected(namespace, &args.client));
-    ensure!(!namespaces.is_empty(), "no such namespace: see `ringhold ns list`");
-    let mut file = AtomicFile::create(&args.file).context(WRITE_FAILED)?;
-    let mut out =
-        FileWriter::new(BufWriter::with_capacity(BUFFER_LEN, &mut file)).context(WRITE_FAILED)?;
-    let total = namespaces.iter().filter_map(|it| entry_count(&client, it)).sum();
-    let (mut progress, mut counts) = (Progress::start("backing up", total)?, Counts::default());
-    for namespace in &namespaces {
-        let id = namespace["id"]
-            .as_u64()
-            .and_then(|id| id.try_into().ok())
-            .context("a namespace has no id")?;
-        out.namespace(&SavedNamespace { id: NamespaceId(id), json: namespace.to_string().into() })
-            .context(WRITE_FAILED)?;
-        let mut next = Some(String::new());
-        while let Some(query) = next {
-            let response = client.send_with_retries(
-                "GET",
-                &format!("{}/backup{query}", path_of(namespace)),
-                &[],
-            )?;
-            for page in Page::list(&response.body) {
-                let page = page.context("the node sent an invalid page")?;
-                counts.add(&page)?;
-                out.page(page.bytes).context(WRITE_FAILED)?;
-            }
-            progress.set(counts.entries);
-            next = response.field("ringhold-cursor").map(|it| format!("?cursor={}", encoded(it)));
-        }
+    let is_stream = args.file.as_os_str() == STREAM;
+    let target =
+        if is_stream { "standard output".to_owned() } else { args.file.display().to_string() };
+    let written = if is_stream { write_stream(args) } else { write_file(args) };
+    let (entries, bytes) = written.with_context(|| format!("no backup was written to {target}"))?;
+    let json = json!({ "entries": entries, "skipped": 0, "bytes": bytes });
+    let text = format!("wrote {entries} entries ({}) to {target}", ByteSize(bytes));
+    match is_stream {
+        true if args.client.json => print_stderr(&json.to_string()),
+        true => print_stderr(&text),
+        false => report(&args.client, &json, &text)?,
     }
-    out.finish().context(WRITE_FAILED)?;
-    Ok((counts, file.commit().context(WRITE_FAILED)?))
+    Ok(Exit::Done)
 }
 
-/// The numbers of entries that a backup has and lacks.
-#[derive(Clone, Copy, Default)]
-struct Counts {
-    entries: u64,
-    skipped: u64,
+fn write_file(args: &BackupArgs) -> anyhow::Result<(u64, u64)> {
+    let mut file = AtomicFile::create(&args.file).map_err(BackupError::Write)?;
+    let counts = write(args, &mut file)?;
+    file.commit().map_err(BackupError::Write)?;
+    Ok(counts)
 }
 
-impl Counts {
-    /// Validates and counts the records of a page, and warns about the keys that it leaves out.
-    fn add(&mut self, page: &Page<'_>) -> anyhow::Result<()> {
-        for record in page.records() {
-            let record = record.context("a page is invalid")?;
-            match record.part {
-                Part::First => self.entries += 1,
-                Part::After(_) => {}
-                Part::Withdrawn | Part::Unstable => self.entries = self.entries.saturating_sub(1),
-            }
-            if record.part == Part::Unstable {
-                self.skipped += 1;
-                print_stderr(&format!(
-                    "warning: the backup lacks the key \"{}\", which is over 32 MiB and kept \
-                     changing: pause its writers during a backup",
-                    record.key.escape_ascii()
-                ));
-            }
-        }
-        Ok(())
-    }
+fn write_stream(args: &BackupArgs) -> anyhow::Result<(u64, u64)> {
+    let out = std::io::stdout();
+    ensure!(!out.is_terminal(), "it is a terminal: redirect it to a file or a pipe");
+    write(args, &mut File::from(out.as_fd().try_clone_to_owned()?))
 }
 
-fn list_namespaces(client: &Client) -> anyhow::Result<Vec<Value>> {
-    let list = client.try_get_json("/v1/ns")?;
-    list["namespaces"].as_array().cloned().context("the node lists no namespaces: check --endpoint")
+fn write(args: &BackupArgs, out: &mut dyn Write) -> anyhow::Result<(u64, u64)> {
+    let client = connect(&args.client)?;
+    let cluster: &dyn Transport = &client;
+    let mut manifest: Manifest = cluster.json(&Request::Manifest { has_users: args.users })?;
+    manifest
+        .namespaces
+        .retain(|it| args.client.namespace == ALL || it["name"] == *args.client.namespace);
+    ensure!(!manifest.namespaces.is_empty(), "no such namespace: see `ringhold ns list`");
+    let total = manifest.namespaces.iter().filter_map(|it| entry_count(&client, it)).sum();
+    let mut progress = Progress::start("backing up", total)?;
+    Ok(backup::write(cluster, &manifest, out, &mut |done| progress.set(done))?)
 }
 
-fn is_selected(namespace: &Value, args: &ClientArgs) -> bool {
-    args.namespace == ALL || namespace["name"] == *args.namespace
-}
-
-fn path_of(namespace: &Value) -> String {
-    format!("/v1/ns/{}", encoded(namespace["name"].as_str().unwrap_or_default()))
+/// Fails at once for a wrong endpoint. Later requests are retried for a minute.
+fn connect(args: &ClientArgs) -> anyhow::Result<Client> {
+    let client = Client::new(args)?;
+    client.try_get_json("/v1/ns").map(|_| client)
 }
 
 /// Returns the number of entries, or `None` if some slots did not answer.
 fn entry_count(client: &Client, namespace: &Value) -> Option<u64> {
-    let usage = client.get_json(&path_of(namespace))?;
+    let usage = client.get_json(&format!("/v1/ns/{}", encoded(namespace["name"].as_str()?)))?;
     usage["entries"].as_u64().filter(|_| usage["entries_partial"] != true)
 }
 

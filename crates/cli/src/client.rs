@@ -33,6 +33,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Size of each socket read, in bytes.
 const READ_LEN: usize = 64 * 1024;
 
+/// The end of the error for a route that the node lacks.
+pub(crate) const OLDER_RELEASE: &str = " (the node may run an older release)";
+
 /// Flags that select the node and the output format.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ClientArgs {
@@ -83,7 +86,7 @@ impl Response {
     fn error_text(&self) -> String {
         let problem = self.problem();
         let hint = match problem["code"] == "no-such-route" {
-            true => " (the node may run an older release)",
+            true => OLDER_RELEASE,
             false => "",
         };
         match (text(&problem["title"]).as_str(), text(&problem["detail"]).as_str()) {

@@ -1,11 +1,13 @@
-//! `ringhold cluster`: cluster-wide settings and recovery from quorum loss.
+//! `ringhold cluster`: cluster-wide settings, a planned stop, and recovery from quorum loss.
 
 use clap::{Args, Subcommand};
+use ringhold::is_shared_setting;
 use ringhold::settings::ByteCount;
-use serde_json::{Map, Value};
+use serde_json::{Value, json};
 
 use crate::Exit;
 use crate::client::{ClientArgs, Effect, encoded, send_and_print};
+use crate::format::{list, table, text};
 use crate::operation::change;
 use crate::status::table_of_nodes;
 
@@ -17,7 +19,9 @@ const SETTINGS: &str = "Settings to change, shown here with example values:
   transfer_rate=64MiB  data that each node may migrate per second
   memory=4GiB          memory for entries on nodes started without --memory
   auto_reset=false     restart a slot empty once it has lost every replica
-  ack=relaxed          default acknowledgment mode: strict, relaxed or confirm";
+  ack=relaxed          default acknowledgment mode: strict, relaxed or confirm
+The settings of CONFIG SET go by their Redis names, as in maxmemory-policy=noeviction.
+The value `default` returns one of those to the flags of each node";
 
 /// The flags of `cluster`.
 #[derive(Args, Clone, Debug)]
@@ -30,6 +34,10 @@ pub(crate) struct ClusterArgs {
 enum Action {
     /// Change cluster-wide settings and wait for any slots to move
     Set(SetArgs),
+    /// Show the cluster-wide settings, and those in which the nodes differ
+    Get(GetArgs),
+    /// Make every node save its snapshot and exit
+    Stop(StopArgs),
     /// Recover from permanent quorum loss by making this node the sole voter
     ForceTakeover(ForceTakeoverArgs),
 }
@@ -39,6 +47,21 @@ struct ForceTakeoverArgs {
     /// Cluster id, to confirm the takeover; omit it to print the risks and the id
     #[arg(long, value_name = "ID")]
     confirm: Option<String>,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+#[derive(Args, Clone, Debug)]
+struct GetArgs {
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+#[derive(Args, Clone, Debug)]
+struct StopArgs {
+    /// Stop even if a node cannot save its entries, which may then be lost
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -56,14 +79,68 @@ struct SetArgs {
 pub(crate) fn run(args: &ClusterArgs) -> anyhow::Result<Exit> {
     let args = match &args.action {
         Action::Set(args) => args,
+        Action::Get(args) => {
+            return send_and_print(
+                &args.client,
+                Effect::Read,
+                "GET",
+                "/v1/cluster/settings",
+                &[],
+                table_of_settings,
+            );
+        }
+        Action::Stop(args) => {
+            let path = format!("/v1/cluster/stop?force={}", args.force);
+            return send_and_print(&args.client, Effect::Write, "POST", &path, &[], describe_stop);
+        }
         Action::ForceTakeover(args) => {
             let confirmed = args.confirm.iter().map(|id| format!("?confirm={}", encoded(id)));
             let path = format!("/v1/cluster/force-takeover{}", confirmed.collect::<String>());
             return send_and_print(&args.client, Effect::Write, "POST", &path, &[], table_of_nodes);
         }
     };
-    let body = Value::Object(args.settings.iter().cloned().collect::<Map<_, _>>()).to_string();
-    change(&args.client, "PATCH", "/v1/cluster", body.as_bytes())
+    let mut body = json!({});
+    for (name, value) in args.settings.iter().cloned() {
+        let fields = if is_shared_setting(&name) { &mut body["config"] } else { &mut body };
+        fields[name] = value;
+    }
+    change(&args.client, "PATCH", "/v1/cluster", body.to_string().as_bytes())
+}
+
+fn describe_stop(stop: &Value) -> String {
+    let warnings = list(&stop["warnings"]).iter().map(|it| format!("warning: {}\n", text(it)));
+    let names = Vec::from_iter(list(&stop["nodes"]).iter().map(text)).join(", ");
+    warnings
+        .chain([format!(
+            "stopping {names}: a node exits with 1 if it fails to save its snapshot\n"
+        )])
+        .collect()
+}
+
+fn table_of_settings(response: &Value) -> String {
+    let fields = |object: &Value| object.as_object().cloned().unwrap_or_default();
+    let shown = |value: &Value| {
+        value
+            .as_str()
+            .filter(|it| !it.is_empty())
+            .map_or_else(|| value.to_string(), |_| text(value))
+    };
+    let stored = fields(&response["settings"]).into_iter().filter(|(name, _)| name != "config");
+    let mut rows =
+        Vec::from_iter(stored.map(|(name, it)| [name, "cluster".to_owned(), shown(&it)]));
+    let nodes = fields(&response["nodes"]);
+    for (name, first) in nodes.values().next().map(fields).unwrap_or_default() {
+        let source =
+            if response["settings"]["config"][&name].is_null() { "node" } else { "cluster" };
+        let each = nodes.iter().map(|(node, it)| format!("{node}: {}", shown(&it[&name])));
+        let value = if nodes.values().all(|it| it[&name] == first) {
+            shown(&first)
+        } else {
+            Vec::from_iter(each).join(", ")
+        };
+        rows.push([name, source.to_owned(), value]);
+    }
+    table(["SETTING", "SOURCE", "VALUE"], rows.into_iter()) + &crate::format::unreported(response)
 }
 
 /// Parses a `NAME=VALUE` argument into a JSON field.
@@ -74,10 +151,11 @@ fn parse_setting(text: &str) -> Result<(String, Value), String> {
         "auto_reset" => value.parse::<bool>().ok().map(Value::from),
         "transfer_rate" | "memory" => value.parse().ok().map(|ByteCount(bytes)| bytes.into()),
         "ack" => matches!(value, "strict" | "relaxed" | "confirm").then(|| value.into()),
+        _ if is_shared_setting(name) => Some((value != "default").then_some(value).into()),
         _ => {
             return Err(
                 "unknown setting: expected replicas, min_insync, voters, transfer_rate, memory, \
-                 auto_reset or ack"
+                 auto_reset, ack, or a setting of CONFIG SET other than maxmemory"
                     .to_owned(),
             );
         }

@@ -85,6 +85,7 @@ fn security_rows(config: &NodeConfig, file: &ConfigFile) -> Vec<SettingRow> {
         ("acl-file", &config.acl_file, &file.acl_file),
         ("audit-log", &config.audit_log, &file.audit_log),
         ("snapshot-dir", &config.snapshot_dir, &file.snapshot_dir),
+        ("backup-dir", &config.backup_dir, &file.backup_dir),
         ("peer-tls-cert-file", &config.peer_tls_cert_file, &file.peer_tls_cert_file),
         ("peer-tls-key-file", &config.peer_tls_key_file, &file.peer_tls_key_file),
         ("peer-tls-ca-file", &config.peer_tls_ca_file, &file.peer_tls_ca_file),
@@ -125,6 +126,13 @@ fn other_rows(config: &NodeConfig, log: LogArgs, file: &ConfigFile) -> Vec<Setti
         ),
         ("script-timeout", config.script_timeout.as_secs().into(), file.script_timeout.is_some()),
         ("rebuild-delay", config.rebuild_delay.as_secs().into(), file.rebuild_delay.is_some()),
+        (
+            "backup-interval",
+            config.backup_interval.as_secs().into(),
+            file.backup_interval.is_some(),
+        ),
+        ("backup-keep", config.backup_keep.into(), file.backup_keep.is_some()),
+        ("restore-backup", config.restores_backup.into(), file.restore_backup.is_some()),
         (
             "max-pipeline",
             ByteCount(config.pipeline_len_max as u64).to_string().into(),

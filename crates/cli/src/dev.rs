@@ -143,6 +143,10 @@ impl Dev {
             others.map(|node| format!("127.0.0.1:{}", node.ports[2])).collect();
         if !others.is_empty() {
             command.args(["--join", &others.join(",")]);
+            if others.len() < self.nodes.len() {
+                // If all nodes were killed, there is no cluster left to join.
+                command.args(["--bootstrap-expect", &self.nodes.len().to_string()]);
+            }
         }
         for (variable, _) in std::env::vars_os() {
             if variable.to_string_lossy().starts_with("RINGHOLD_") {

@@ -1,15 +1,21 @@
 //! `ringhold node`: lists, adds, changes, drains and removes cluster nodes.
 
 use std::io::Write as _;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use crate::Exit;
+use crate::bench::clock;
 use crate::client::{Client, ClientArgs, Effect, encoded, send_and_print};
+use crate::format::list;
 use crate::operation::change;
 use crate::status::table_of_nodes;
+
+/// Interval between the checks of `safe-to-stop --wait`.
+const POLL_PERIOD: Duration = Duration::from_millis(200);
 
 /// The flags of `node`.
 #[derive(Args, Clone, Debug)]
@@ -34,11 +40,20 @@ enum Action {
     Ready(ListArgs),
     /// Check that the node at --endpoint can stop now without losing data or the quorum; exits with
     /// 1 if not
-    SafeToStop(ListArgs),
+    SafeToStop(SafeToStopArgs),
 }
 
 #[derive(Args, Clone, Debug)]
 struct ListArgs {
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+#[derive(Args, Clone, Debug)]
+struct SafeToStopArgs {
+    /// Seconds to wait for that
+    #[arg(long, value_name = "SECONDS", default_value_t = 0)]
+    wait: u32,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -107,10 +122,18 @@ pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<Exit> {
         }
         Action::Ready(args) => check_ready(&args.client),
         Action::SafeToStop(args) => {
+            let (client, path) = (Client::new(&args.client)?, "/v1/node/safe-to-stop");
+            let deadline = clock::now() + Duration::from_secs(args.wait.into());
+            while clock::now() < deadline
+                && client.get_json(path).is_none()
+                && may_become_safe(&client)
+            {
+                std::thread::park_timeout(POLL_PERIOD);
+            }
             let text = |check: &Value| {
                 format!("node {} is safe to stop\n", check["node"].as_str().unwrap_or_default())
             };
-            send_and_print(&args.client, Effect::Read, "GET", "/v1/node/safe-to-stop", &[], text)
+            send_and_print(&args.client, Effect::Read, "GET", path, &[], text)
         }
         Action::Add(args) => {
             let mut body = placement_body(args.weight, args.zone.as_deref());
@@ -134,6 +157,12 @@ pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<Exit> {
             change(&args.client, "PATCH", &path, body.as_bytes())
         }
     }
+}
+
+/// Returns whether the cluster has three nodes, even if some are down. With fewer, one is the only
+/// voter.
+fn may_become_safe(client: &Client) -> bool {
+    client.get_json("/v1/cluster?slots=false").is_some_and(|it| list(&it["nodes"]).len() > 2)
 }
 
 fn check_ready(args: &ClientArgs) -> anyhow::Result<Exit> {

@@ -9,14 +9,20 @@
 //! `transfer_targets`; `ver` ≤ `idx`; a serving primary is in `isr`. Epoch, generation and `ver`
 //! never decrease. Within one log, two configurations of a slot with the same `ver` are equal.
 
+mod assignments;
+pub mod backups;
 pub mod balancing;
 pub mod command;
+pub mod config;
+mod encoding;
+pub mod features;
 pub mod health;
 pub mod layout;
 pub mod node;
 mod slot_owners;
 pub mod slot_set;
 pub mod snapshots;
+pub mod stops;
 pub mod takeover;
 pub mod users;
 pub mod view;
@@ -26,16 +32,16 @@ use std::sync::Arc;
 
 use arrayvec::ArrayVec;
 use ringhold_types::id::{Epoch, Generation, Incarnation, MapIdx, Member, NamespaceId, NodeId};
-use ringhold_types::limits::{DATABASES, NAMESPACES_MAX, NODES_MAX, REPLICAS_MAX};
-use ringhold_types::slot::{SLOTS, Slot};
+use ringhold_types::limits::{DATABASES, REPLICAS_MAX};
+use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
+use slot_owners::Table;
 
-use crate::codec::{Decode, Encode, Malformed, Reader, encode_list, encoded_enum, encoded_struct};
+use crate::codec::{encoded_enum, encoded_struct};
 use crate::map::balancing::Balancing;
 use crate::map::layout::LayoutRecord;
 use crate::map::node::{Announcement, NodeName, NodeRecord, NodeState};
 use crate::map::slot_set::SlotSet;
-use slot_owners::Table;
 
 /// Up to this many members, a cluster spends messages freely to react quickly. A larger one bounds
 /// the work of each node (docs/design/scaling.md).
@@ -207,6 +213,8 @@ pub struct Map {
     pub users: Arc<users::UserTable>,
     /// The nodes that save [snapshots]. Empty until the cluster is upgraded.
     pub(crate) saving_nodes: Arc<BTreeSet<NodeId>>,
+    /// `None` until [feature version](features) 3 is enabled.
+    version_3: Option<Arc<features::Version3>>,
     table: Table,
 }
 
@@ -217,7 +225,7 @@ pub struct BootstrapParams {
     /// Hash seed of the key tables.
     pub hash_seed: u64,
     pub settings: Settings,
-    /// Number of slots in use, counted from slot 0. This is [`SLOTS`] except where all keys are
+    /// Number of slots in use, counted from slot 0. This is all of them except where all keys are
     /// known in advance, as in simulations. Unused slots stay at generation 0 and have no owner.
     pub slots: u16,
 }
@@ -263,6 +271,7 @@ impl Map {
             layouts: None,
             users: Arc::default(),
             saving_nodes: Arc::default(),
+            version_3: None,
             table: Table::with_first(params.slots, config),
         }
     }
@@ -288,6 +297,7 @@ impl Map {
             layouts: None,
             users: Arc::default(),
             saving_nodes: Arc::default(),
+            version_3: None,
             table: Table::uniform(SlotConfig::default()),
         }
     }
@@ -407,6 +417,13 @@ impl Map {
             .is_some_and(|node| node.is_alive && node.incarnation == member.incarnation)
     }
 
+    /// Returns whether `member` is alive and placement may assign slots to it.
+    #[must_use]
+    pub fn is_data_member(&self, member: Member) -> bool {
+        self.node(member.node)
+            .is_some_and(|node| node.is_live_data_node() && node.incarnation == member.incarnation)
+    }
+
     /// Returns whether a newer process has registered under the member's name, which proves that
     /// the member's data is gone.
     #[must_use]
@@ -430,6 +447,12 @@ impl Map {
                 || config.primary == Some(member)
         };
         !self.configs().any(|(config, _)| involves_member(config))
+    }
+
+    /// Returns whether `member` is syncing any slot.
+    #[must_use]
+    pub fn is_receiving(&self, member: Member) -> bool {
+        self.configs().any(|(config, _)| config.transfer_id_of(member).is_some())
     }
 
     /// Returns the number of live data nodes.
@@ -471,156 +494,4 @@ impl Map {
         names.sort_unstable();
         assert!(names.windows(2).all(|pair| pair[0] != pair[1]), "duplicate node name");
     }
-}
-
-impl<const CAP: usize, T: Encode> Encode for ArrayVec<T, CAP> {
-    fn encode(&self, out: &mut Vec<u8>) {
-        encode_list(self.iter(), out);
-    }
-}
-
-impl<const CAP: usize, T: Decode> Decode for ArrayVec<T, CAP> {
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let mut list = Self::new();
-        for _ in 0..reader.count()? {
-            list.try_push(T::decode(reader)?)
-                .map_err(|_| Malformed::OutOfRange { field: "list length" })?;
-        }
-        Ok(list)
-    }
-}
-
-impl Encode for Map {
-    fn encode(&self, out: &mut Vec<u8>) {
-        self.idx.encode(out);
-        self.cluster.0.encode(out);
-        self.cluster_incarnation.encode(out);
-        self.hash_seed.encode(out);
-        self.settings.encode(out);
-        encode_table(&self.nodes, out);
-        self.node_next.encode(out);
-        encode_table(&self.namespaces, out);
-        self.namespace_next.encode(out);
-        // Run-length encoding keeps a new cluster's map to a few dozen bytes.
-        for (count, config) in self.table.runs() {
-            (count as u64).encode(out);
-            config.encode(out);
-        }
-        // Trailing fields with default values are omitted. The decoder detects this from the end of
-        // the input, so a map must be the last item in any message.
-        let is_balancing = *self.balancing != Balancing::default();
-        let is_non_default = [
-            self.ack != AckMode::Strict,
-            is_balancing,
-            self.memory != 0,
-            !self.unleased.is_empty(),
-            self.is_upgraded(),
-        ];
-        let optional_field_count = is_non_default
-            .iter()
-            .rposition(|is_non_default| *is_non_default)
-            .map_or(0, |last| last + 1);
-        if optional_field_count > 0 {
-            self.ack.encode(out);
-        }
-        if optional_field_count > 1 {
-            self.balancing.encode(out);
-        }
-        if optional_field_count > 2 {
-            self.memory.encode(out);
-        }
-        if optional_field_count > 3 {
-            encode_table(&self.unleased, out);
-        }
-        if let Some(layouts) = &self.layouts {
-            encode_table(layouts, out);
-        }
-        if self.users.ver > 0 || !self.saving_nodes.is_empty() {
-            self.users.encode(out);
-        }
-        if !self.saving_nodes.is_empty() {
-            encode_list(self.saving_nodes.iter(), out);
-        }
-    }
-}
-
-impl Decode for Map {
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let mut map = Self::unknown();
-        map.idx = Decode::decode(reader)?;
-        map.cluster = ClusterId(u128::decode(reader)?);
-        map.cluster_incarnation = u32::decode(reader)?;
-        map.hash_seed = u64::decode(reader)?;
-        map.settings = Settings::decode(reader)?;
-        map.nodes = Arc::new(decode_table(reader, NODES_MAX)?);
-        map.node_next = Decode::decode(reader)?;
-        map.namespaces = Arc::new(decode_table(reader, NAMESPACES_MAX)?);
-        map.namespace_next = Decode::decode(reader)?;
-        let (mut first, slots) = (0, usize::from(SLOTS));
-        let mut runs = Vec::new();
-        while first < slots {
-            let count = usize::try_from(u64::decode(reader)?).unwrap_or(usize::MAX);
-            if count == 0 || count > slots - first {
-                return Err(Malformed::OutOfRange { field: "slot run length" });
-            }
-            runs.push((count, SlotConfig::decode(reader)?));
-            first += count;
-        }
-        map.table = Table::from_runs(runs);
-        // The remaining fields are optional and absent from older formats. The last one present
-        // must not have its default value, so that each map has exactly one encoding.
-        let mut is_non_default = true;
-        if !reader.is_empty() {
-            map.ack = AckMode::decode(reader)?;
-            is_non_default = map.ack != AckMode::Strict;
-        }
-        if !reader.is_empty() {
-            map.balancing = Arc::new(Balancing::decode(reader)?);
-            is_non_default = *map.balancing != Balancing::default();
-        }
-        if !reader.is_empty() {
-            map.memory = u64::decode(reader)?;
-            is_non_default = map.memory != 0;
-        }
-        if !reader.is_empty() {
-            map.unleased = Arc::new(decode_table(reader, NODES_MAX)?);
-            is_non_default = !map.unleased.is_empty();
-        }
-        if !reader.is_empty() {
-            map.layouts = Some(Arc::new(decode_table(reader, NAMESPACES_MAX)?));
-            is_non_default = true;
-        }
-        if !reader.is_empty() {
-            map.users = Arc::new(Decode::decode(reader)?);
-            is_non_default = map.users.ver > 0;
-        }
-        if !reader.is_empty() {
-            map.saving_nodes = Arc::new(Vec::decode(reader)?.into_iter().collect());
-            is_non_default = !map.saving_nodes.is_empty();
-        }
-        if is_non_default {
-            Ok(map)
-        } else {
-            Err(Malformed::OutOfRange { field: "trailing map field" })
-        }
-    }
-}
-
-fn encode_table<K: Encode, V: Encode>(table: &BTreeMap<K, V>, out: &mut Vec<u8>) {
-    (table.len() as u64).encode(out);
-    for (key, value) in table {
-        key.encode(out);
-        value.encode(out);
-    }
-}
-
-fn decode_table<K: Decode + Ord, V: Decode>(
-    reader: &mut Reader<'_>,
-    len_max: usize,
-) -> Result<BTreeMap<K, V>, Malformed> {
-    let count = reader.count()?;
-    if count > len_max {
-        return Err(Malformed::OutOfRange { field: "table length" });
-    }
-    (0..count).map(|_| Ok((K::decode(reader)?, V::decode(reader)?))).collect()
 }

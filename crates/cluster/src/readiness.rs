@@ -157,6 +157,8 @@ pub enum NotReady {
     Syncing { slots: usize },
     /// The member is starting, and a voter is still being added or replaced.
     VotersChanging,
+    /// The member is starting, and a node is still loading entries from a file.
+    Loading,
 }
 
 impl fmt::Display for NotReady {
@@ -171,6 +173,7 @@ impl fmt::Display for NotReady {
                 "the node is starting and {slots} slots are still syncing: wait, and watch \
                  `ringhold status`"
             ),
+            Self::Loading => f.write_str("the cluster is loading its entries from disk: wait"),
             Self::VotersChanging => {
                 f.write_str("the node is starting and a voter is still being added: wait")
             }
@@ -209,6 +212,9 @@ impl Readiness {
         }
         if self.has_started {
             return Ok(());
+        }
+        if seen.map.loading_nodes().next().is_some() {
+            return Err(NotReady::Loading);
         }
         let slots = under_replicated_slots(seen).max(self.own_missing_slots(now, seen));
         if slots > 0 {
@@ -260,5 +266,11 @@ fn under_replicated_slots(seen: &Observation<'_>) -> usize {
     };
     let data_nodes = seen.map.members().filter(is_data_node_up).count();
     let wanted = usize::from(seen.map.settings.replicas).min(data_nodes);
-    seen.slot_count(|config| (1..wanted).contains(&seen.replica_count(config)))
+    let is_short = |config: &SlotConfig| (1..wanted).contains(&seen.replica_count(config));
+    if seen.map.claims().is_empty() {
+        return seen.slot_count(is_short);
+    }
+    // An orchestrator may start a stopped node only once this one is ready.
+    let is_awaited = |slot: &_| seen.map.claimants(*slot).any(|node| seen.map.is_stopped(node));
+    seen.map.slots_where(is_short).iter().filter(|slot| !is_awaited(slot)).count()
 }

@@ -14,6 +14,7 @@
 use ringhold_cluster::balancer::REPORT_INTERVAL;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::node::NodeState;
+use ringhold_cluster::map::stops::StopScope;
 use ringhold_cluster::map::{Map, SlotConfig};
 use ringhold_types::id::Member;
 use ringhold_types::time::{Duration, Instant};
@@ -51,7 +52,7 @@ pub enum LeaveStep {
     /// Stop serving and propose the node's [`departure`].
     HandedOver,
     /// Like `HandedOver`, but the node's replicas are not replaced, because that would evict
-    /// entries. Other nodes hold and serve all of its slots.
+    /// entries. Each of its slots is served by another node, or will be in its snapshot.
     RebuildPostponed,
     /// No other node takes data, so stopping loses the entries unless they are saved.
     NoSuccessor,
@@ -79,7 +80,7 @@ impl GracefulLeave {
     pub fn poll(&mut self, now: Instant, map: &Map, me: Member, is_voter: bool) -> LeaveStep {
         self.alone_since = (!has_successor(map, me)).then(|| self.alone_since.unwrap_or(now));
         // When a whole cluster stops, the others would otherwise keep handing over to this node.
-        let has_notice = map.saves_snapshots(me.node) && map.members().any(|member| member != me);
+        let has_notice = is_expected_back(map, me) && map.members().any(|member| member != me);
         if self.alone_since.is_some_and(|at| !has_notice || now.since(at) >= LAST_NOTICE_TIME) {
             return LeaveStep::NoSuccessor;
         }
@@ -100,6 +101,9 @@ impl GracefulLeave {
             return LeaveStep::Wait;
         }
         self.proposed_at = Some(now);
+        if map.saves_snapshots(me.node) && map.node_below(3).is_none() {
+            return LeaveStep::Propose(Command::Stop { by: me, scope: StopScope::Member });
+        }
         let weight = record.map(|record| record.announced.weight).unwrap_or_default();
         LeaveStep::Propose(Command::SetNode { node: me.node, state: NodeState::Draining, weight })
     }
@@ -115,20 +119,21 @@ impl GracefulLeave {
     }
 }
 
+fn is_expected_back(map: &Map, me: Member) -> bool {
+    map.saves_snapshots(me.node) || map.is_told_to_stop(me)
+}
+
 fn has_successor(map: &Map, me: Member) -> bool {
     map.nodes().any(|(id, record)| id != me.node && record.is_live_data_node())
 }
 
-/// Returns whether every slot of `me` can be served without it, and none of them is moving.
+/// Returns whether every slot of `me` is served without it or saved by it, and none is moving.
 fn is_idle_spare(map: &Map, me: Member) -> bool {
-    let is_staying = |member: &&Member| {
-        map.is_alive(**member) && map.node(member.node).is_some_and(|it| it.is_live_data_node())
-    };
-    let needed = usize::from(map.settings.insync_min);
+    let needed = if map.is_stopped(me.node) { 0 } else { usize::from(map.settings.insync_min) };
     let wanted = usize::from(map.settings.replicas).min(map.data_node_count());
     let is_idle = |config: &SlotConfig| {
-        let staying = config.isr.iter().filter(is_staying).count();
-        config.primary != Some(me)
+        let staying = config.isr.iter().filter(|it| map.is_data_member(**it)).count();
+        (config.primary != Some(me) || staying == 0)
             && config.transfer_targets.is_empty()
             && (needed..wanted).contains(&staying)
     };
@@ -155,7 +160,7 @@ pub fn stranded_slot_count(map: &Map, me: Member, suspects: &[Member]) -> usize 
 #[must_use]
 pub fn departure(map: &Map, me: Member) -> Option<Command> {
     let has_peers = map.members().any(|member| member != me);
-    let is_awaited = map.saves_snapshots(me.node) && !has_successor(map, me);
+    let is_awaited = is_expected_back(map, me) && !has_successor(map, me);
     (has_peers && !is_awaited).then_some(Command::DeclareDead { member: me, term: None })
 }
 

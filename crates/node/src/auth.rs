@@ -21,6 +21,7 @@ pub(crate) mod rules;
 mod throttle;
 mod users;
 
+pub use change::check_stored;
 pub(crate) use command_set::CATEGORIES;
 pub use command_set::Permission;
 pub use passwords::{Passwords, PasswordsError};

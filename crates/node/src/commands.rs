@@ -23,6 +23,7 @@ pub(crate) mod options;
 mod request_limits;
 mod scripts;
 pub(crate) mod server;
+pub mod settings;
 mod strings;
 mod timing;
 mod wall_time;
@@ -65,7 +66,7 @@ use self::collections::{
 };
 use self::connection::{client, pubsub, transactions};
 use self::keys::{dump, expire, keyspace, object, restore};
-use self::server::{acl, cluster, command, config, hotkeys, info, latency, traces};
+use self::server::{acl, cluster, command, config, hotkeys, info, latency, save, traces};
 use self::strings::{
     bitfields, bitmaps, compare, counters, hyperloglog, lcs, pairs, ranges, versions,
 };
@@ -370,9 +371,13 @@ pub(crate) fn write_decode_error(error: DecodeError, counts: &mut Counts, out: &
     Encoder::new(&mut out.bytes, Protocol::Two).error(&text);
 }
 
-/// Appends the error reply for a valid request that failed because of the state of the cluster.
+/// Writes the RESP error for a fault.
 pub(crate) fn write_fault(fault: Fault, out: &mut Output) {
-    Encoder::new(&mut out.bytes, Protocol::Two).error(fault_text(fault));
+    write_fault_text(fault_text(fault), out);
+}
+
+pub(crate) fn write_fault_text(text: &str, out: &mut Output) {
+    ["-", text, "\r\n"].iter().for_each(|part| out.bytes.extend_from_slice(part.as_bytes()));
 }
 
 /// Returns the RESP error for a fault.

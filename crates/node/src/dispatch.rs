@@ -141,6 +141,8 @@ pub struct RequestBatch {
     users_generation: u64,
     /// Whether the stored users were unknown at the start of the batch.
     is_awaiting_users: bool,
+    /// Whether the requests of clients wait for a restore.
+    is_restoring: bool,
     sampler: Sampler,
     latency: LatencySamples,
     hot_keys: HotKeyCache,
@@ -315,6 +317,7 @@ impl RequestBatch {
             sampler: Sampler::new(&node.load, worker, worker < node.workers),
             users_generation: 0,
             is_awaiting_users: false,
+            is_restoring: false,
             latency: LatencySamples::default(),
             hot_keys: HotKeyCache::default(),
             undelivered: Undelivered::default(),

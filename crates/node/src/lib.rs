@@ -16,6 +16,7 @@ pub mod dispatch;
 pub mod layout;
 pub mod lifecycle;
 pub mod load;
+pub mod loading;
 mod memcache;
 pub mod namespaces;
 mod routing;

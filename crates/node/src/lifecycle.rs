@@ -15,6 +15,9 @@
 //! A request may hold shards and routes for minutes, so any attempt to lock may fail ([`Locking`]).
 //! The caller then repeats the step.
 
+mod refill;
+mod stored_settings;
+
 use std::sync::Arc;
 
 use ringhold_cluster::map::command::Command;
@@ -28,6 +31,8 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::size::ByteSize;
 use ringhold_types::time::Now;
 
+use self::refill::RefillTracker;
+use self::stored_settings::StoredSettings;
 use crate::layout::driver::{LayoutDriver, Preset, Report};
 use crate::state::NodeState;
 
@@ -65,6 +70,8 @@ pub enum Output {
     PresetIgnored { namespace: NamespaceId },
     /// Warn that this node cannot apply the cluster's memory limit.
     MemoryLimitRefused { why: String },
+    /// Warn that a move or a load of slots has cost this many entries.
+    Displaced { count: u64 },
 }
 
 /// The node on which a step of the [`Lifecycle`] acts.
@@ -107,6 +114,8 @@ enum Mode {
 pub struct Lifecycle {
     mode: Mode,
     layouts: LayoutDriver,
+    refill: RefillTracker,
+    settings: StoredSettings,
     /// Emptied once it has been applied or compared with the map.
     preset: Preset,
     memory: Option<u64>,
@@ -150,7 +159,17 @@ impl Lifecycle {
             }
         };
         layouts.apply(&Map::unknown(), node, shards, node.started);
-        Self { mode, layouts, preset, memory, view: None, is_view_postponed: false }
+        let (refill, settings) = (RefillTracker::default(), StoredSettings::new(node));
+        Self {
+            mode,
+            layouts,
+            refill,
+            settings,
+            preset,
+            memory,
+            view: None,
+            is_view_postponed: false,
+        }
     }
 
     /// Returns whether the shards have no replication state.
@@ -171,7 +190,7 @@ impl Lifecycle {
         self.is_view_postponed
     }
 
-    /// Returns whether [`Self::step_layouts`] should run again at once.
+    /// Returns whether [`Self::tick`] should run again at once.
     #[must_use]
     pub fn is_converting(&self) -> bool {
         self.layouts.is_moving() && !self.is_view_postponed
@@ -183,9 +202,17 @@ impl Lifecycle {
         !self.is_view_postponed
     }
 
-    /// Advances layout changes, and returns the commands to propose. Returns `None` if the shards
-    /// are not ready for that. Call this on every tick.
-    pub fn step_layouts(&mut self, ctx: &mut Context<'_>) -> Option<Vec<Command>> {
+    /// Does the periodic work, and returns the commands to propose.
+    pub fn tick(&mut self, ctx: &mut Context<'_>) -> Vec<Command> {
+        let (node, now) = (ctx.node, ctx.now.instant);
+        ctx.out.extend(self.refill.tick(node, now).map(|count| Output::Displaced { count }));
+        let mut commands = self.step_layouts(ctx).unwrap_or_default();
+        commands.extend(self.view.as_ref().and_then(|view| self.settings.store(view, node, now)));
+        commands
+    }
+
+    /// Advances layout changes. Returns `None` if the shards are not ready for that.
+    fn step_layouts(&mut self, ctx: &mut Context<'_>) -> Option<Vec<Command>> {
         let view = self.view.clone().filter(|_| !self.is_view_postponed)?;
         self.apply_layouts(&view.map, ctx)?;
         let pause =
@@ -223,11 +250,13 @@ impl Lifecycle {
     }
 
     fn publish(&mut self, view: &Arc<View>, ctx: &mut Context<'_>) -> Option<()> {
+        self.refill.follow(view, ctx.node, ctx.now.instant);
         if matches!(self.mode, Mode::Restarting) {
             self.finish_restart(view, ctx)?;
         }
         self.apply_layouts(&view.map, ctx)?;
         apply_namespaces(ctx.node, &view.map);
+        self.settings.apply(&view.map, ctx)?;
         if let Mode::Standalone(last) = &mut self.mode {
             if view.is_standalone() {
                 *last = Some(Arc::clone(view));
@@ -240,8 +269,14 @@ impl Lifecycle {
             set_view(view, ctx)?;
             self.compare_preset(view, ctx.out);
         }
+        ctx.node.loading.follow(view);
         ctx.node.latest_view.set(Arc::clone(view));
         self.apply_memory_limit(&view.map, ctx);
+        if let Some(limit) = view.map.assigned_memory(view.me.node).filter(|_| self.view.is_none())
+        {
+            let refusal = ctx.node.budget.set_limit(limit).err();
+            ctx.out.extend(refusal.map(|it| Output::MemoryLimitRefused { why: it.to_string() }));
+        }
         self.view = Some(Arc::clone(view));
         ctx.out.push(Output::Published(Arc::clone(view)));
         Some(())

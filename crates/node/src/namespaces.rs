@@ -7,6 +7,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
+use ringhold_cluster::map::config::NO_EVICTION;
 use ringhold_cluster::map::{AckMode, Map, NamespaceRecord};
 use ringhold_shard::access::with_eviction;
 use ringhold_shard::locks::Shards;
@@ -59,7 +60,7 @@ pub struct Namespace {
 
 /// The policy of a namespace until `CONFIG SET` selects another.
 const EVICTION_NAME_DEFAULT: &str = "allkeys-lfu";
-pub(crate) const NO_EVICTION: &str = "noeviction";
+
 /// The policy names of Redis. The prefix selects the keys that may be evicted. The engine's own
 /// policy chooses among them, whatever the suffix.
 pub const EVICTION_POLICIES: [&str; 8] = [
@@ -316,6 +317,19 @@ impl Namespaces {
     pub fn check_delete(&self, name: &str) -> Result<NamespaceId, NamespaceError> {
         let id = self.get(name).ok_or(NamespaceError::Missing)?.id;
         if id.0 < DATABASES { Err(NamespaceError::Database) } else { Ok(id) }
+    }
+
+    /// Gives the databases a policy. Whether one with a record in `map` evicts is up to the record.
+    pub(crate) fn set_database_policy(&self, name: &str, map: &Map) {
+        let name = EVICTION_POLICIES.into_iter().find(|it| *it == name && name != NO_EVICTION);
+        for id in (0..DATABASES).map(NamespaceId) {
+            let record = map.namespaces().find(|(other, _)| *other == id);
+            let evicts = record.map_or_else(|| name.is_some(), |(_, record)| record.is_evictable);
+            let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
+            let database = &mut table.all[usize::from(id.0)];
+            (database.policy.is_evicted, database.eviction_name) =
+                (evicts, name.unwrap_or(EVICTION_NAME_DEFAULT));
+        }
     }
 
     /// Selects a namespace's eviction policy by its Redis name, or disables eviction. Returns the

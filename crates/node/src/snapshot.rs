@@ -7,6 +7,7 @@
 //! | [`export`], [`import`] | From a shard to pages, and back |
 //! | [`save`], [`load`] | A whole node |
 //! | [`restart`] | Which slots a restarted node loads, and what it tells the cluster |
+//! | [`schedule`] | When a node writes a backup of the cluster, or restores one |
 
 pub(crate) mod export;
 pub mod file;
@@ -16,3 +17,4 @@ pub mod load;
 pub mod page;
 pub mod restart;
 pub mod save;
+pub mod schedule;

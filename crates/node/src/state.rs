@@ -2,8 +2,9 @@
 //! gauges.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
+use ringhold_cluster::map::config::ConfigValues;
 use ringhold_cluster::map::view::View;
 use ringhold_request::buffer_budget::BufferBudget;
 use ringhold_script::Scripts;
@@ -21,6 +22,7 @@ use ringhold_wire::resp::table::{COMMANDS, CommandId};
 use crate::auth::Users;
 use crate::layout::Layouts;
 use crate::load::Load;
+use crate::loading::Loading;
 use crate::namespaces::Namespaces;
 use crate::stats::Stats;
 use crate::telemetry::Telemetry;
@@ -85,6 +87,8 @@ pub struct NodeState {
     pub process: Process,
     /// This node's latest view of the cluster.
     pub latest_view: LatestView,
+    /// Whether entries are being loaded from a file.
+    pub loading: Loading,
 }
 
 /// The latest view of the cluster, for reporting. Whether a request is served depends on each
@@ -168,6 +172,7 @@ pub struct Tunables {
     /// that clients can set and read them, but have no effect, because eviction does not use
     /// sampling.
     pub eviction_hints: [AtomicU64; 2],
+    unstored: Mutex<ConfigValues>,
 }
 
 impl Tunables {
@@ -178,7 +183,13 @@ impl Tunables {
             idle_timeout_ms: AtomicU64::new(idle_timeout_ms),
             connections_max: AtomicUsize::new(connections_max),
             eviction_hints: [AtomicU64::new(5), AtomicU64::new(10)],
+            unstored: Mutex::default(),
         }
+    }
+
+    /// Locks the settings that have changed on this node, and that the map does not have yet.
+    pub(crate) fn unstored(&self) -> MutexGuard<'_, ConfigValues> {
+        self.unstored.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -299,6 +310,7 @@ impl NodeState {
             operations: Operations::default(),
             process: Process::default(),
             latest_view: LatestView::default(),
+            loading: Loading::default(),
         }
     }
 

@@ -20,6 +20,7 @@ mod pipeline;
 mod query;
 mod request_body;
 mod routes;
+mod scheduled_backups;
 pub(crate) mod server;
 
 use std::convert::Infallible;
@@ -85,9 +86,14 @@ impl ControlPlane {
         let mailbox = Arc::new(Mailbox::of_control());
         let local = Arc::new(LocalDispatcher::new(shared));
         let (thread_mailbox, state) =
-            (Arc::clone(&mailbox), State::new(Arc::clone(&local), BODIES_LEN_MAX));
-        let thread =
-            thread.spawn(move || runtime.block_on(serve(state, receiver, thread_mailbox)))?;
+            (Arc::clone(&mailbox), Arc::new(State::new(Arc::clone(&local), BODIES_LEN_MAX)));
+        let backups = scheduled_backups::start(&state, runtime.handle())?;
+        let thread = thread.spawn(move || {
+            runtime.block_on(serve(state, receiver, thread_mailbox));
+            // This fails a request that the other thread is waiting for.
+            drop(runtime);
+            assert!(backups.is_none_or(|it| it.join().is_ok()), "the backup thread panicked");
+        })?;
         Ok((Self { sender, mailbox, local }, thread))
     }
 
@@ -111,9 +117,9 @@ impl ControlPlane {
     }
 }
 
-async fn serve(state: State, mut receiver: mpsc::Receiver<HandedOver>, mailbox: Arc<Mailbox>) {
+async fn serve(state: Arc<State>, mut receiver: mpsc::Receiver<HandedOver>, mailbox: Arc<Mailbox>) {
     let drain_timeout = state.shared.drain_timeout;
-    let state = Arc::new(state);
+
     let reader = Arc::clone(&state);
     drop(tokio::spawn(async move {
         loop {

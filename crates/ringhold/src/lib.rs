@@ -108,6 +108,9 @@ pub use ringhold_cluster::meta::disk::{DiskError, DiskFault};
 pub use ringhold_membership::handshake::TooShort;
 #[cfg(feature = "node")]
 pub use ringhold_node::auth::PasswordsError;
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub use ringhold_node::commands::settings::is_shared as is_shared_setting;
 pub use ringhold_store::budget::ConfigError;
 pub use ringhold_store::entry::UpdateError;
 pub use ringhold_types::entry::Version;

@@ -5,6 +5,7 @@
 //! is watching.
 
 pub(crate) mod diagnosis;
+pub(crate) mod drift;
 pub(crate) mod history;
 pub(crate) mod interval;
 pub(crate) mod usage;
@@ -23,6 +24,7 @@ use serde_json::{Value, json};
 use usage::NamespaceUsage;
 
 use crate::clock::Clock;
+use crate::persistence::SnapshotDir;
 use crate::shared::Shared;
 
 /// The current figures of one node.
@@ -85,6 +87,12 @@ impl Reporter for Recorder {
         let text = match kind {
             b"figures" => serde_json::to_vec(&self.figures(&shared)),
             b"history" => serde_json::to_vec(&self.history.lock().since(number)),
+            b"settings" => serde_json::to_vec(&drift::settings_of(&shared)),
+            b"summary" => serde_json::to_vec(&usage::Summary::of(&shared)),
+            b"stop-obstacle" => serde_json::to_vec(&match shared.config.snapshot_dir.clone() {
+                Some(path) => SnapshotDir(path).obstacle(shared.node.budget.used()),
+                None => Some("it has no --snapshot-dir".to_owned()),
+            }),
             b"slow-log" => {
                 let entries = shared.node.telemetry.slow_log.newest(number.try_into().ok()?);
                 let entries = entries.iter().map(|it| slow_request_json(&shared.node.name, it));

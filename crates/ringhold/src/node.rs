@@ -26,7 +26,7 @@ use supervisor::Supervisor;
 use crate::access;
 use crate::client::Client;
 use crate::cluster::{self, ClusterError, ClusterSnapshot, Membership, PeerSecurity, StartContext};
-use crate::persistence::SnapshotDir;
+use crate::persistence::prepare_directory;
 use crate::settings::{ListenAddress, NodeConfig, Settings, SettingsError};
 use crate::tls::server::Acceptor;
 use crate::worker::listen::ListenError;
@@ -153,13 +153,16 @@ impl Node {
     /// See [`Node::start`].
     pub fn start_with(settings: &NodeConfig) -> Result<Self, StartError> {
         let mut settings = settings.clone();
-        if let Some(path) = settings.snapshot_dir.clone() {
-            SnapshotDir(path.clone()).prepare().map_err(|error| {
+        for (setting, path) in
+            [("snapshot-dir", &settings.snapshot_dir), ("backup-dir", &settings.backup_dir)]
+        {
+            let Some(path) = path else { continue };
+            prepare_directory(path).map_err(|error| {
                 let reason = format!("cannot write to {}: {error}", path.display());
-                StartError::Settings(SettingsError::new("snapshot-dir", reason))
+                StartError::Settings(SettingsError::new(setting, reason))
             })?;
-            settings.data_dir.get_or_insert(path);
         }
+        settings.data_dir = settings.data_dir.clone().or_else(|| settings.snapshot_dir.clone());
         settings.check().map_err(StartError::Settings)?;
         let _span = tracing::error_span!("node", name = %settings.node).entered();
         settings.tls = Acceptor::start(&settings).map_err(StartError::Tls)?;

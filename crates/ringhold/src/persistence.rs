@@ -1,8 +1,10 @@
-//! Warm restarts: the files in `--snapshot-dir`, and the thread that loads them.
+//! The files of entries: snapshots and the thread that loads them, and backups.
 //!
 //! [`ringhold_node::snapshot`] has the format and the decisions.
 
 mod atomic_file;
+pub mod backup;
+mod backup_dir;
 mod directory;
 mod loader;
 
@@ -10,7 +12,8 @@ use std::io::{self, BufWriter};
 use std::time::Duration;
 
 pub use atomic_file::AtomicFile;
-pub(crate) use directory::SnapshotDir;
+pub(crate) use backup_dir::BackupDir;
+pub(crate) use directory::{SnapshotDir, prepare_directory};
 pub(crate) use loader::{LoadFailure, Loader};
 use ringhold_cluster::map::node::NodeState;
 use ringhold_cluster::map::view::View;

@@ -9,7 +9,7 @@ use ringhold_node::stats::Counter;
 use ringhold_shard::messaging::client_id;
 
 use crate::cluster::MemberStatus;
-use crate::settings::{Drain, IoUring};
+use crate::settings::{Drain, IoUring, NodeConfig};
 use crate::shards::Shards;
 use crate::tls::server::Acceptor;
 use crate::watchdog::Watchdog;
@@ -58,6 +58,8 @@ pub(crate) enum Admission {
 pub(crate) struct Shared {
     pub(crate) node: NodeState,
     pub(crate) shards: Shards,
+    /// The configuration that the node was started with.
+    pub(crate) config: NodeConfig,
     /// The cluster state that the cluster thread publishes.
     pub(crate) status: MemberStatus,
     /// The memory limit for entries in bytes while the cluster sets none. `None` if the cluster's

@@ -5,6 +5,7 @@
 //! does.
 
 pub mod balance;
+mod ballast;
 pub mod client;
 pub mod conditions;
 pub mod coverage;

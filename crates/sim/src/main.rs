@@ -136,6 +136,7 @@ fn entries() -> impl Iterator<Item = SystemEntry> {
         .chain([
             cluster::restarts::ENTRY,
             cluster::restarts::snapshots::ENTRY,
+            cluster::restarts::stops::ENTRY,
             cluster::restarts::growth::ENTRY,
         ])
         .chain(selftest::ENTRIES)

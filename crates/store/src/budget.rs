@@ -1,8 +1,10 @@
 //! The memory budget of a node and its division into shards and segments.
 //!
 //! All shards charge the same [`Budget`] before they allocate and credit it after they free, so
-//! `used <= limit` holds at all times (guarantee G1 in docs/design/engine.md). The budget also
-//! tracks the usage of each shard, which determines the shard that should evict.
+//! `used <= limit` holds (guarantee G1 in docs/design/engine.md), except after a [`Refill`]. It
+//! also tracks the usage of each shard, which determines the shard that should evict.
+
+pub(crate) mod allowance;
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -13,6 +15,8 @@ use ringhold_types::limits::{VALUE_LEN_CEILING, VALUE_LEN_DEFAULT};
 use ringhold_types::size::ByteSize;
 use ringhold_types::slot::{SLOTS, Slot};
 
+use self::allowance::Allowance;
+pub use self::allowance::Refill;
 use crate::atomic::AtomicU64;
 use crate::large::charge_of;
 use crate::quota::{Accounts, PerShard};
@@ -220,6 +224,7 @@ pub(crate) enum BudgetClass {
 #[derive(Debug)]
 pub struct Budget {
     limit: AtomicU64,
+    allowance: Allowance,
     used: AtomicU64,
     /// Bytes of large values that are not committed yet. Included in `used`.
     writing: AtomicU64,
@@ -247,6 +252,8 @@ pub struct Budget {
     /// The number of each shard's primary slots, but at least 1.
     pub(crate) weights: PerShard,
     pub(crate) quotas: Accounts,
+    /// Bytes that [captures](crate::shard::capture) have copied. Not included in `used`.
+    pub(crate) captured: AtomicU64,
     /// Minimum and maximum limit that this geometry supports, in bytes.
     limits: (u64, u64),
     /// Fault injection: the nth charge from now fails even if memory is free. 0 disables it.
@@ -263,6 +270,7 @@ impl Budget {
         let min = shards * SHARD_SEGMENTS_FLOOR * seg_len;
         Arc::new(Self {
             limit: AtomicU64::new(geometry.limit),
+            allowance: Allowance::default(),
             used: AtomicU64::new(0),
             writing: AtomicU64::new(0),
             pinned: AtomicU64::new(0),
@@ -277,6 +285,7 @@ impl Budget {
             backup_bytes: PerShard::new(geometry.shards, 0),
             weights: PerShard::new(geometry.shards, geometry.slots_per_shard() as u64),
             quotas: Accounts::new(geometry.shards),
+            captured: AtomicU64::new(0),
             limits: (min, Geometry::limit_max(shards, seg_len)),
             #[cfg(test)]
             fail_countdown: AtomicU64::new(0),
@@ -288,7 +297,7 @@ impl Budget {
     /// Returns false and charges nothing if the limit would be exceeded.
     #[must_use]
     pub fn charge(&self, bytes: u64) -> bool {
-        self.try_charge(bytes, self.limit())
+        self.try_charge(bytes, self.ceiling(BudgetClass::Backup))
     }
 
     /// Moves the charge for memory that the allocator holds between entries toward `bytes`. One
@@ -300,8 +309,8 @@ impl Budget {
         let (limit, before) = (self.limit(), self.fragmented.load(Relaxed));
         let kept = self.committed.load(Relaxed) + self.spared();
         let evictable = spared_max(limit).saturating_sub(kept);
-        let now =
-            bytes.min(evictable / FRAGMENTED_DIVISOR).min(before + limit / FRAGMENTED_STEP_DIVISOR);
+        let step = (limit / FRAGMENTED_STEP_DIVISOR).min(self.fragmentation_growth_max());
+        let now = bytes.min(evictable / FRAGMENTED_DIVISOR).min(before + step);
         self.fragmented.store(now, Relaxed);
         self.used.fetch_add(now.wrapping_sub(before), Relaxed);
     }
@@ -348,6 +357,15 @@ impl Budget {
     /// Returns [`ConfigError::LimitTooLow`] or [`ConfigError::LimitTooHigh`] if `limit` is outside
     /// the range that this engine's geometry supports.
     pub fn set_limit(&self, limit: u64) -> Result<(), ConfigError> {
+        self.check_limit(limit).inspect(|()| self.limit.store(limit, Relaxed))
+    }
+
+    /// Checks a limit without setting it.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::set_limit`].
+    pub fn check_limit(&self, limit: u64) -> Result<(), ConfigError> {
         let (min, max) = self.limits;
         if limit < min {
             return Err(ConfigError::LimitTooLow { limit, min });
@@ -355,7 +373,6 @@ impl Budget {
         if limit > max {
             return Err(ConfigError::LimitTooHigh { limit, max });
         }
-        self.limit.store(limit, Relaxed);
         Ok(())
     }
 
@@ -406,6 +423,10 @@ impl Budget {
 
     /// Returns the total usage, in bytes, up to which allocations of the given class succeed.
     pub(crate) fn ceiling(&self, budget_class: BudgetClass) -> u64 {
+        self.base_ceiling(budget_class) + self.allowance()
+    }
+
+    fn base_ceiling(&self, budget_class: BudgetClass) -> u64 {
         let limit = self.limit();
         match budget_class {
             BudgetClass::Normal if self.backups.load(Relaxed) > 0 => {

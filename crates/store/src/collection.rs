@@ -9,6 +9,7 @@
 
 mod delta;
 mod element;
+pub(crate) mod frozen;
 mod inverse;
 mod leaf;
 mod ordered;
@@ -22,20 +23,20 @@ mod view;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use ringhold_types::time::UnixTime;
-
-use crate::hash::HashSeed;
 use delta::Edit;
 pub use delta::{Delta, DeltaWriter};
 pub use element::{Element, Kind};
 pub(crate) use inverse::Inverse;
 pub use ordered::Splice;
 pub use packed::{PACKED_LEN_MAX, is_valid_packed};
+use ringhold_types::time::UnixTime;
 pub use transfer::Chunk;
 use transfer::TransferCursor;
 pub(crate) use tree::Garbage;
 use tree::{Node, Tree};
 pub use view::{Built, View};
+
+use crate::hash::HashSeed;
 
 /// Maximum number of elements in a collection.
 pub const ELEMENTS_MAX: usize = i32::MAX as usize;

@@ -24,6 +24,7 @@ use crate::hash::KeyHash;
 use crate::item::{self, Item};
 use crate::namespace::{NamespaceStore, SEG_CHARGE, SEGS_MAX, SPARE_BUFFERS, ShardContext};
 use crate::segment::{Queue, Segment, SegmentKind, SegmentState};
+use crate::shard::capture::Intent;
 use crate::table::{Location, TableEntry};
 
 /// Bytes added to an entry's size to account for its table entry and ghost.
@@ -479,6 +480,7 @@ impl NamespaceStore {
             }
             Verdict::Evict => {
                 context.work.evicted += 1;
+                context.budget.note_eviction();
                 self.remove_entry(context, log, located, |key| Change::Evict { key });
                 self.shrink_table(context, table_idx, key_hash.fragment());
                 self.add_ghosts(context, queue, key_hash.hash);
@@ -583,6 +585,14 @@ impl NamespaceStore {
         let LocatedEntry { key_hash, table_idx, idx, table_entry } = located;
         let entry = self.entry(table_entry);
         let (len, deadline) = (entry.item.len(), entry.item.hard());
+        if !context.captures.is_empty() {
+            context.captures.preserve(
+                (self.ns, key_hash),
+                entry.key(),
+                Some(entry),
+                Intent::Replace,
+            );
+        }
         log.append(self.ns, key_hash.slot, change(entry.key()));
         self.record_deadline(table_idx, deadline, None);
         self.unlink(table_idx, idx, len);

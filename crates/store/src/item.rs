@@ -121,6 +121,11 @@ pub(crate) struct Item<'a> {
 }
 
 impl<'a> Item<'a> {
+    /// Returns the whole encoding.
+    pub(crate) fn bytes(&self) -> &'a [u8] {
+        &self.bytes[..self.len()]
+    }
+
     /// Creates a view of the item at the start of `bytes`.
     #[inline]
     pub(crate) fn new(bytes: &'a [u8]) -> Self {

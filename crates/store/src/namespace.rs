@@ -27,6 +27,7 @@ use crate::journal::Journal;
 use crate::pins::Pins;
 use crate::quota::Quota;
 use crate::segment::{Queue, Segment, SegmentKind, SegmentState, TTL_CLASSES};
+use crate::shard::capture::Captures;
 use crate::shard::{EVACUATIONS_MAX, RoleUsage, Stats};
 use crate::sizing::Estimator;
 use crate::spare::Spared;
@@ -68,6 +69,7 @@ pub(crate) struct ShardContext {
     pub(crate) garbage: Garbage,
     pub(crate) pins: Pins,
     pub(crate) journal: Journal,
+    pub(crate) captures: Captures,
     /// Whether allocations succeed even past the limit and the quotas.
     pub(crate) may_overdraw: bool,
     pub(crate) roles: Box<[Role]>,

@@ -8,7 +8,7 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use core::mem;
 use core::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use core::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
+use core::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64};
 
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::NAMESPACES_MAX;
@@ -67,14 +67,23 @@ struct Account {
     spared: AtomicU64,
     /// See [`Quota::ceiling`].
     inherited: AtomicU64,
+    /// The [`Excess`] of `inherited`.
+    excess: AtomicU8,
     freeable: PerShard,
 }
 
 impl Accounts {
     pub(crate) fn new(shards: usize) -> Self {
         let account = |_| {
-            let (ns, used, spared, inherited) = Default::default();
-            Arc::new(Account { ns, used, spared, inherited, freeable: PerShard::new(shards, 0) })
+            let (ns, used, spared, inherited, excess) = Default::default();
+            Arc::new(Account {
+                ns,
+                used,
+                spared,
+                inherited,
+                excess,
+                freeable: PerShard::new(shards, 0),
+            })
         };
         Self { all: (0..ACCOUNTS).map(account).collect(), is_choosing: AtomicBool::new(false) }
     }
@@ -101,6 +110,17 @@ pub(crate) struct Report {
     pub(crate) spared: u64,
     /// The part of it that eviction or compaction may be able to free.
     pub(crate) freeable: u64,
+}
+
+/// The cause of a usage above the quota.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Excess {
+    /// The quota has been set or lowered.
+    Configured,
+    /// The node has become the primary of more slots.
+    Promoted,
+    /// The same during a [refill](crate::budget::Refill). Only writes evict the excess.
+    Tolerated,
 }
 
 /// A namespace's quota as one shard holds it.
@@ -147,8 +167,22 @@ impl Quota {
     }
 
     /// Sets the ceiling to the reported usage.
-    pub(crate) fn reset_ceiling(&self) {
+    pub(crate) fn reset_ceiling(&self, cause: Excess) {
+        if matches!(cause, Excess::Configured) || !self.has_excess(Excess::Tolerated) {
+            self.account.excess.store(cause as u8, Relaxed);
+        }
         self.account.inherited.store(self.account.used.load(Relaxed), Relaxed);
+    }
+
+    /// Returns whether the ceiling is above the limit because of `cause`.
+    pub(crate) fn has_excess(&self, cause: Excess) -> bool {
+        self.ceiling() > self.limit && self.account.excess.load(Relaxed) == cause as u8
+    }
+
+    /// Raises the ceiling to `bytes` above the limit, for a restore.
+    pub(crate) fn stretch(&self, bytes: u64) {
+        self.account.excess.store(Excess::Tolerated as u8, Relaxed);
+        self.account.inherited.fetch_max(self.limit.saturating_add(bytes), Relaxed);
     }
 
     /// Raises the ceiling by `bytes`, unless that takes it too far above the limit.

@@ -5,6 +5,7 @@
 //! fills.
 
 mod backup_memory;
+pub mod capture;
 mod collections;
 mod headroom;
 mod ops;
@@ -13,6 +14,7 @@ mod probe;
 mod quotas;
 mod roles;
 mod sampling;
+mod stats;
 #[cfg(test)]
 mod tests;
 mod transaction;
@@ -21,11 +23,20 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+pub use backup_memory::UsageByRole;
+pub use collections::DueHash;
+pub use ops::Target;
+pub use patches::PatchLog;
+use probe::prefetch_item;
+pub use probe::{Probe, Search};
+pub use quotas::QuotaShortage;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::NAMESPACES_MAX;
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
+pub(crate) use roles::RoleUsage;
+pub use stats::Stats;
 
 use crate::budget::{Budget, BudgetClass, Geometry};
 use crate::collection::Garbage;
@@ -40,15 +51,6 @@ use crate::pins::Pins;
 use crate::segment::SegmentKind;
 use crate::sizing::Estimator;
 use crate::table::{Table, TableEntry};
-use crate::ttl_stats::TtlStats;
-pub use backup_memory::UsageByRole;
-pub use collections::DueHash;
-pub use ops::Target;
-pub use patches::PatchLog;
-use probe::prefetch_item;
-pub use probe::{Probe, Search};
-pub use quotas::QuotaShortage;
-pub(crate) use roles::RoleUsage;
 
 /// Maximum number of segments that one call evacuates. A call that writes a large value may
 /// evacuate three more for every two that the value fills.
@@ -80,20 +82,6 @@ pub struct Shard {
     prng: Prng,
     /// Whether new namespaces get a hit-ratio estimator.
     is_sizing: bool,
-}
-
-/// Entry count and memory usage of a shard, a namespace or a slot.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Stats {
-    /// Number of entries, including expired ones that have not been reclaimed.
-    pub entries: u64,
-    /// Bytes of the items in the log and of their large values. [`Shard::slot_stats`] excludes
-    /// large values. Cleared entries count until a tick reclaims them.
-    pub item_bytes: u64,
-    /// Bytes of the hash tables.
-    pub table_bytes: u64,
-    /// Total bytes charged. For a slot, the sum of its item and table bytes.
-    pub charged_bytes: u64,
 }
 
 /// The result of a tick.
@@ -152,6 +140,7 @@ impl Shard {
             garbage: Garbage::default(),
             pins: Pins::default(),
             journal: Journal::default(),
+            captures: capture::Captures::default(),
             may_overdraw: false,
             roles,
             creation_seq: 0,
@@ -274,16 +263,11 @@ impl Shard {
         }
     }
 
-    /// Iterates over the entry counts of the shard's slots in slot order, including expired entries
-    /// that have not been reclaimed. Yields nothing if the namespace has no storage in this shard.
-    pub fn slot_lens(&self, ns: NamespaceId) -> impl Iterator<Item = usize> {
-        self.store(ns).into_iter().flat_map(|store| store.tables.iter().map(Table::len))
-    }
-
     /// Removes all entries of a slot atomically. Later ticks reclaim their memory.
     pub fn clear(&mut self, ns: NamespaceId, slot: Slot, log: &mut impl Log) {
         let table_idx = self.normal.table_idx(slot);
         log.append(ns, slot, crate::entry::Change::Clear);
+        self.normal.captures.cancel(|other_ns, other| (other_ns, other) == (ns, slot));
         let Some(store) = self.stores.iter_mut().find(|store| store.ns == ns) else { return };
         store.estimator.iter_mut().for_each(|estimator| estimator.drop_slot(slot));
         if store.tables[table_idx].len() == 0 {
@@ -314,6 +298,10 @@ impl Shard {
     pub fn tick(&mut self, now: UnixTime, log: &mut impl Log, max_items: u64) -> TickOutcome {
         self.normal.begin_call();
         self.tick_estimators(now);
+        self.normal.captures.drop_idle(now);
+        if self.is_over_limit() {
+            self.normal.budget.stretch(0);
+        }
         self.report_roles();
         let count = self.stores.len();
         // Rotate the starting namespace so that none is starved.
@@ -509,6 +497,7 @@ impl Shard {
     /// Drops all data of a namespace without logging any change. Returns true if the namespace had
     /// storage in this shard.
     pub fn drop_namespace(&mut self, ns: NamespaceId) -> bool {
+        self.normal.captures.cancel(|other, _| other == ns);
         self.protected.retain(|(other, _)| *other != ns);
         let Some(at) = self.stores.iter().position(|store| store.ns == ns) else { return false };
         let store = self.stores.swap_remove(at);
@@ -526,55 +515,6 @@ impl Shard {
     /// Iterates over the namespaces that have storage in this shard.
     pub fn namespaces(&self) -> impl Iterator<Item = NamespaceId> {
         self.stores.iter().map(|store| store.ns)
-    }
-
-    /// Returns statistics summed over all namespaces. The charged bytes also include pooled
-    /// buffers.
-    #[must_use]
-    pub fn stats(&self) -> Stats {
-        let all: Vec<Stats> = self.stores.iter().map(NamespaceStore::stats).collect();
-        let sum = |of: fn(&Stats) -> u64| all.iter().map(of).sum();
-        Stats {
-            entries: sum(|stats| stats.entries),
-            item_bytes: sum(|stats| stats.item_bytes),
-            table_bytes: sum(|stats| stats.table_bytes),
-            charged_bytes: self.normal.budget.shard_bytes(self.normal.idx),
-        }
-    }
-
-    /// Returns the statistics of one namespace. O(slots per shard).
-    #[must_use]
-    pub fn namespace_stats(&self, ns: NamespaceId) -> Stats {
-        self.store(ns).map_or_else(Stats::default, NamespaceStore::stats)
-    }
-
-    /// Returns the number of entries of one namespace and the bytes charged to it. O(1).
-    #[must_use]
-    pub fn namespace_usage(&self, ns: NamespaceId) -> (u64, u64) {
-        self.store(ns).map_or((0, 0), |store| (store.entries, store.charged_bytes))
-    }
-
-    /// Returns the TTL statistics of one namespace in some of the shard's slots. The count is
-    /// exact, and the mean is that of the whole shard. O(slots).
-    #[must_use]
-    pub fn ttl_stats(&self, ns: NamespaceId, slots: impl Iterator<Item = Slot>) -> TtlStats {
-        let Some(store) = self.store(ns).filter(|store| store.expiring.count > 0) else {
-            return TtlStats::default();
-        };
-        let counts = slots.map(|slot| store.tables[self.normal.table_idx(slot)].expiring_count());
-        store.expiring.subset(counts.sum())
-    }
-
-    /// Returns the statistics of one slot in one namespace. O(parts of the slot's table).
-    #[must_use]
-    pub fn slot_stats(&self, ns: NamespaceId, slot: Slot) -> Stats {
-        let table = self.store(ns).map(|store| &store.tables[self.normal.table_idx(slot)]);
-        table.map_or_else(Stats::default, |table| Stats {
-            entries: u64::try_from(table.len()).unwrap_or(u64::MAX),
-            item_bytes: table.item_bytes(),
-            table_bytes: table.charge(),
-            charged_bytes: table.item_bytes() + table.charge(),
-        })
     }
 
     /// Asserts the invariants of all of the shard's data structures. O(entries).

@@ -123,7 +123,7 @@ impl<'a> Importer<'a> {
     pub(super) fn finish(&mut self) -> anyhow::Result<()> {
         self.flush()?;
         let count = self.target.evicted_count()?;
-        self.report.warn("keys that the node evicted meanwhile (raise --memory)", count);
+        self.report.warn("keys that the nodes evicted meanwhile (raise --memory)", count);
         self.report.has_evictions = count > 0;
         Ok(())
     }

@@ -13,7 +13,7 @@ use crate::client::{Client, ClientArgs};
 
 const DEFAULT_PORT: u16 = 7379;
 /// The codes of the errors of a command that did not run and may succeed later.
-pub(super) const NOT_EXECUTED: &[&str] = &["TRYAGAIN", "CLUSTERDOWN", "NOREPLICAS"];
+pub(super) const NOT_EXECUTED: &[&str] = &["TRYAGAIN", "CLUSTERDOWN", "NOREPLICAS", "LOADING"];
 
 /// Returns the text of an error that a failover can cause.
 pub(super) fn transient_error(reply: &Reply) -> Option<&str> {
@@ -29,6 +29,8 @@ pub(super) struct Target {
     info: String,
     connected: Instant,
     connected_ms: i64,
+    /// The evictions of each node at that time.
+    evictions: String,
 }
 
 impl Target {
@@ -56,7 +58,8 @@ impl Target {
         let value_len_max = setting
             .and_then(|it| it.elements().get(1)?.text().parse().ok())
             .unwrap_or(VALUE_LEN_DEFAULT);
-        Ok(Self { connection, value_len_max, info, connected, connected_ms })
+        let evictions = evictions(&mut connection)?;
+        Ok(Self { connection, value_len_max, info, connected, connected_ms, evictions })
     }
 
     /// Returns the time on the node, so that this machine's clock does not affect any TTL.
@@ -70,13 +73,19 @@ impl Target {
         field(info, "run_id") == field(&self.info, "run_id")
     }
 
-    /// Returns the number of keys that the node has evicted since the import began.
+    /// Returns the number of keys that all nodes have evicted since the import began.
     pub(super) fn evicted_count(&mut self) -> anyhow::Result<u64> {
-        let count = |info: &str| {
-            field(info, "evicted_keys").and_then(|it| it.parse().ok()).unwrap_or(0_u64)
-        };
-        Ok(count(&self.connection.call(&[b"INFO", b"stats"])?.text())
-            .saturating_sub(count(&self.info)))
+        let parse = |count: &str| count.parse().unwrap_or(0_u64);
+        let now = evictions(&mut self.connection)?;
+        let counts = now
+            .lines()
+            .filter(|it| it.starts_with("evicted_keys"))
+            .filter_map(|it| it.split_once(':'));
+        Ok(counts
+            .map(|(name, it)| {
+                parse(it).saturating_sub(field(&self.evictions, name).map_or(0, parse))
+            })
+            .sum())
     }
 
     /// Sends encoded commands, and returns their replies.
@@ -101,6 +110,12 @@ impl Target {
         }
         Ok(replies)
     }
+}
+
+/// Returns a line for each node, or on release 0.1.0 for the connected one.
+fn evictions(connection: &mut Connection) -> anyhow::Result<String> {
+    let all = connection.call(&[b"INFO", b"evictions"])?.text();
+    Ok(if all.is_empty() { connection.call(&[b"INFO", b"stats"])?.text() } else { all })
 }
 
 /// Requests the node's RESP port over HTTP.

@@ -86,6 +86,22 @@ pub(crate) struct ServeArgs {
     /// empty]
     #[arg(long, env = "RINGHOLD_SNAPSHOT_DIR", value_name = "DIRECTORY")]
     snapshot_dir: Option<PathBuf>,
+    /// Directory for scheduled backups of the whole cluster; the nodes that have one take turns
+    /// [default: no backups]
+    #[arg(long, env = "RINGHOLD_BACKUP_DIR", value_name = "DIRECTORY")]
+    backup_dir: Option<PathBuf>,
+    /// Seconds between scheduled backups; 0 writes them only on SAVE and BGSAVE [default: 3600]
+    #[arg(long, env = "RINGHOLD_BACKUP_INTERVAL", value_name = "DURATION")]
+    #[arg(value_parser = seconds)]
+    backup_interval: Option<u64>,
+    /// Number of backups to keep in --backup-dir [default: 3]
+    #[arg(long, env = "RINGHOLD_BACKUP_KEEP", value_name = "COUNT")]
+    backup_keep: Option<usize>,
+    /// Restore the newest backup when the cluster has lost all entries; old values then return
+    /// [default: false]
+    #[arg(long, env = "RINGHOLD_RESTORE_BACKUP", value_name = "true|false", num_args = 0..=1)]
+    #[arg(require_equals = true, default_missing_value = "true", value_parser = parse_bool)]
+    restore_backup: Option<bool>,
     /// If the log in --data-dir is damaged or belongs to another cluster, set it aside and join as
     /// a new node
     #[arg(long, env = "RINGHOLD_REJOIN_EMPTY", value_name = "true|false", num_args = 0..=1)]
@@ -327,6 +343,11 @@ pub(crate) fn settings(args: ServeArgs) -> anyhow::Result<NodeConfig> {
     config.memcached = file.memcached.unwrap_or_default();
     config.acl_file = args.acl_file.or(file.acl_file);
     config.snapshot_dir = args.snapshot_dir.or(file.snapshot_dir);
+    config.backup_dir = args.backup_dir.or(file.backup_dir);
+    let interval = args.backup_interval.or(file.backup_interval);
+    config.backup_interval = interval.map_or(config.backup_interval, Duration::from_secs);
+    config.backup_keep = args.backup_keep.or(file.backup_keep).unwrap_or(config.backup_keep);
+    config.restores_backup = args.restore_backup.or(file.restore_backup) == Some(true);
     config.audit_log = args.audit_log.or(file.audit_log);
     config.peer_tls_cert_file = args.peer_tls_cert_file.or(file.peer_tls_cert_file);
     config.peer_tls_key_file = args.peer_tls_key_file.or(file.peer_tls_key_file);

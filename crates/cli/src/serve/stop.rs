@@ -34,8 +34,8 @@ pub(super) fn leave(node: Node, settings: &NodeConfig) -> bool {
     if stranded > 0 && is_saving {
         warn!(
             slots = stranded,
-            "leaving with the only in-sync replica of {stranded} slots: a running cluster waits up \
-             to --rebuild-delay for this node and its snapshot"
+            "leaving with the only in-sync replica of {stranded} slots: they are unavailable until \
+             this node returns with its snapshot"
         );
     } else if stranded > 0 {
         error!(

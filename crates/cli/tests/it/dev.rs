@@ -23,7 +23,7 @@ fn pid(line: &str) -> Pid {
 }
 
 #[test]
-fn dev_cluster_starts_restarts_a_killed_node_and_stops() {
+fn dev_cluster_starts_restarts_killed_nodes_and_stops() {
     let mut dev = start("3");
     let nodes: Vec<String> = ["n1", "n2", "n3"].map(|name| dev.await_line(name)).into();
     dev.await_line("Ctrl-C stops all");
@@ -35,7 +35,13 @@ fn dev_cluster_starts_restarts_a_killed_node_and_stops() {
 
     kill_process(pid(&nodes[1]), Signal::KILL).unwrap();
     let back = dev.await_line("n2 restarted");
-    let all = [pid(&nodes[0]), pid(&back), pid(&nodes[2])];
+    for node in [&nodes[0], &back, &nodes[2]] {
+        kill_process(pid(node), Signal::KILL).unwrap();
+    }
+    let all = [(); 3].map(|()| pid(&dev.await_line("restarted, pid")));
+    eventually("a new cluster serves", || {
+        try_send(&http(0), "PUT /v1/keys/greeting", "again").is_some_and(|it| it.0 < 300)
+    });
     dev.signal(Signal::TERM);
     assert_eq!(dev.await_exit().0, Some(0));
     for node in all {

@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod addresses;
+mod backups;
 mod balancer;
 mod cluster;
 mod dev;
@@ -20,7 +21,9 @@ mod recovery;
 mod released;
 mod restart;
 mod server;
+mod settings;
 mod snapshots;
+mod stops;
 mod systemd;
 
 use std::io::{BufRead, BufReader, Read, Write};

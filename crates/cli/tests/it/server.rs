@@ -7,6 +7,7 @@ use std::process::Command;
 use ringhold_testkit::{
     Client, Process, any_port, eventually, free_address, is_error, retry, try_send,
 };
+use rustix::process::Signal;
 use serde_json::Value;
 
 /// The binary under test.
@@ -106,7 +107,8 @@ impl Server {
     pub(crate) fn command(&self, line: &str) -> Value {
         retry(5, line, || {
             let reply = Client::connect(&self.resp).request(line);
-            let is_refused = is_error(&reply, "TRYAGAIN") || is_error(&reply, "CLUSTERDOWN");
+            let is_refused =
+                ["TRYAGAIN", "CLUSTERDOWN", "LOADING"].iter().any(|it| is_error(&reply, it));
             if is_refused { Err(reply) } else { Ok(reply) }
         })
     }
@@ -136,6 +138,36 @@ impl Server {
         self.request_until(&format!("GET {path}"), "", |status, _| status != 503)
             .parse()
             .expect(path)
+    }
+
+    /// Sends `count` commands in pipelines, and returns the number of replies that are no errors.
+    pub(crate) fn pipeline(&self, count: usize, command: impl Fn(usize) -> String) -> usize {
+        let mut client = Client::connect(&self.resp);
+        let mut send = |idxs: &[usize]| {
+            client.send(idxs.iter().map(|idx| command(*idx) + "\r\n").collect::<String>());
+            idxs.iter().filter(|_| !client.line().starts_with('-')).count()
+        };
+        Vec::from_iter(0..count).chunks(100).map(&mut send).sum()
+    }
+
+    /// Sends SIGTERM, and returns the log of a successful exit.
+    #[track_caller]
+    pub(crate) fn stop(&mut self) -> String {
+        self.signal(Signal::TERM);
+        let (code, log) = self.await_exit();
+        assert_eq!(code, Some(0), "{log}");
+        log
+    }
+
+    /// Waits for a health report whose problems have exactly these codes.
+    #[track_caller]
+    pub(crate) fn await_problems(&self, codes: &[&str]) {
+        eventually("the health report", || {
+            let health = self.json("/v1/cluster/health");
+            let is_expected =
+                health["problems"].as_array().unwrap().iter().map(|it| &it["code"]).eq(codes);
+            is_expected.then_some(()).ok_or(health)
+        });
     }
 
     pub(crate) fn metric(&self, name: &str) -> u64 {
@@ -168,6 +200,35 @@ impl Server {
     pub(crate) fn await_value(&self, key: &str, value: &str) {
         let line = format!("GET /v1/keys/{key}");
         self.request_until(&line, "", |status, body| status == 200 && body == value);
+    }
+}
+
+/// Starts three nodes that bootstrap together. In a flag, `@` stands for the name of the node.
+pub(crate) fn three_nodes(flags: &[&str]) -> [Server; 3] {
+    let peers = [(); 3].map(|()| free_address());
+    let mut nodes = [0, 1, 2].map(|idx| {
+        let (name, join) = (["a", "b", "c"][idx], peers.join(","));
+        let own = Vec::from_iter(flags.iter().map(|it| it.replace('@', name)));
+        let all =
+            own.iter().map(String::as_str).chain(["--join", &join, "--bootstrap-expect", "3"]);
+        Server::spawn(Path::new(EXE), name, &Vec::from_iter(all), [&free_address(), &peers[idx]])
+    });
+    await_settled(&mut nodes);
+    nodes
+}
+
+/// Waits until the nodes of a cluster, which have been spawned, have equal shares of the primaries.
+#[track_caller]
+pub(crate) fn await_settled(nodes: &mut [Server]) {
+    nodes.iter_mut().filter(|it| it.resp.is_empty()).for_each(|it| it.await_banner().unwrap());
+    let has_share =
+        |it: &&Value| it["primaries"].as_u64().unwrap().abs_diff(16_384 / nodes.len() as u64) < 200;
+    for node in &*nodes {
+        node.await_ready();
+        node.await_cluster(|it| {
+            it["moving"] == 0
+                && it["nodes"].as_array().unwrap().iter().filter(has_share).count() == nodes.len()
+        });
     }
 }
 

@@ -12,7 +12,7 @@ use crate::server::{Server, ringhold};
 /// A backup of the data of `fill` in format version 1. Every later release must read it.
 const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/format-1.backup");
 
-fn file_in(dir: &str, suffix: &str) -> Option<PathBuf> {
+pub(crate) fn file_in(dir: &str, suffix: &str) -> Option<PathBuf> {
     fs::read_dir(dir)
         .unwrap()
         .map(|it| it.unwrap().path())
@@ -26,7 +26,7 @@ fn stop(nodes: &mut [Server]) {
     }
 }
 
-fn fill(node: &Server) {
+pub(crate) fn fill(node: &Server) {
     for idx in 0..20 {
         assert_eq!(node.command(&format!("SET k{idx} {idx}")), "+OK");
     }
@@ -46,7 +46,7 @@ fn fill(node: &Server) {
 }
 
 #[track_caller]
-fn check_filled(node: &Server) {
+pub(crate) fn check_filled(node: &Server) {
     for (command, expected) in [
         ("DBSIZE", json!(26)),
         ("MGET k0 k19", json!(["0", "19"])),

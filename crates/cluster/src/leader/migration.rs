@@ -18,7 +18,7 @@ use ringhold_types::time::{Duration, Instant};
 
 use super::pacing::Streams;
 use super::priority::{DrainStage, Priorities};
-use super::restore::restored_owners;
+use super::restore::{restored_owners, returning_owners};
 use super::{Groups, LeaderOutput, MigrationOrder};
 use crate::map::command::{Batch, Command};
 use crate::map::node::NodeRecord;
@@ -141,7 +141,10 @@ impl MigrationPlan {
         } else {
             self.stage
         };
-        let is_new = self.steps.is_empty() || stage != self.stage || *deferred != self.deferred;
+        let is_new = self.steps.is_empty()
+            || stage != self.stage
+            || *deferred != self.deferred
+            || map.idx != older.idx && map.claims() != older.claims();
         if is_new {
             (self.stage, self.deferred) = (stage, deferred.clone());
             self.groups.clear();
@@ -199,7 +202,7 @@ impl MigrationPlan {
             stage: self.stage,
             deferred: &self.deferred,
         };
-        let next = priorities.step(map.slot(slot), target_owners);
+        let next = priorities.step(slot, target_owners);
         if *before == next {
             return;
         }
@@ -337,12 +340,7 @@ pub(super) fn target_owners(map: &Map, eligible: &[Member]) -> Vec<TargetOwners>
                 config.transfer_targets.iter().map(|transfer_targets| transfer_targets.member);
             let holders =
                 primary.into_iter().chain(config.isr.iter().copied()).chain(transfer_targets);
-            // A slot that is being restored stays on the nodes that have saved it.
-            let is_restored = map.next_snapshot_of(config).is_some();
-            let successor = |it: Member| {
-                map.node(it.node).filter(|_| is_restored).map_or(it, |node| node.member(it.node))
-            };
-            holders.map(successor).filter_map(index).collect()
+            holders.chain(returning_owners(map, slot)).filter_map(index).collect()
         })
         .collect();
     let zone_of = |node: NodeIdx| nodes.get(node.index()).map(|node| node.zone);

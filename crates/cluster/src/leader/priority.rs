@@ -3,11 +3,13 @@
 //! A draining node may be stopped at any moment, so its slots move in the order of the harm that
 //! the stop would do: first the primary roles, which take no data transfer, then the slots that
 //! would be lost or refuse writes, and then the rest. Only the rest is subject to the
-//! [rebuild delay](super::rebuild).
+//! [rebuild delay](super::rebuild). A node that saves a snapshot loses nothing when it stops, so
+//! the delay applies to all of its slots.
 
 use std::collections::BTreeSet;
 
 use ringhold_types::id::Member;
+use ringhold_types::slot::Slot;
 
 use super::is_leaving;
 use super::migration::{Step, step};
@@ -32,7 +34,10 @@ impl DrainStage {
         let stage = |config: &SlotConfig| {
             if backup_to_promote(map, config, eligible).is_some() {
                 Self::Primaries
-            } else if is_draining(map, config) && urgent_count(map, config, eligible) > 0 {
+            } else if is_draining(map, config)
+                && urgent_count(map, config, eligible) > 0
+                && !config.isr.iter().any(|it| map.is_stopped(it.node))
+            {
                 Self::SoleReplicas
             } else {
                 Self::Rest
@@ -54,8 +59,9 @@ pub(super) struct Priorities<'a> {
 
 impl Priorities<'_> {
     /// Returns the next step of a slot toward `target_owners`, or `None` if it has to wait.
-    pub(super) fn step(&self, config: &SlotConfig, target_owners: &[Member]) -> Option<Step> {
+    pub(super) fn step(&self, slot: Slot, target_owners: &[Member]) -> Option<Step> {
         let Self { map, eligible, stage, deferred } = *self;
+        let config = map.slot(slot);
         if let Some((primary, backup)) = backup_to_promote(map, config, eligible) {
             let to = target_owners.iter().copied().find(|owner| config.isr.contains(owner));
             let to = to.unwrap_or(backup);
@@ -69,8 +75,18 @@ impl Priorities<'_> {
         let is_running = |member: &Member| config.transfer_id_of(*member).is_some();
         let running_count = target_owners.iter().filter(|member| is_running(member)).count();
         let mut urgent_left = urgent_count(map, config, eligible).saturating_sub(running_count);
+        // The last replica must still be copied from a draining node that saves nothing.
+        let is_kept = |it: &Member| eligible.contains(it) || map.is_stopped(it.node);
+        if urgent_left > 0
+            && config.isr.iter().any(is_kept)
+            && map.claimants(slot).any(|it| map.is_stopped(it))
+        {
+            urgent_left = 0;
+        }
         step(map, config, target_owners, |member| {
-            if is_running(member) {
+            if is_running(member)
+                || map.claims().get(&member.node).is_some_and(|it| it.contains(slot))
+            {
                 true
             } else if is_draining && stage == DrainStage::Primaries {
                 false

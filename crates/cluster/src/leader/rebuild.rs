@@ -3,7 +3,8 @@
 //!
 //! A node is *awaited* for the rebuild delay after it starts to drain or stops responding, unless
 //! an operator removes it. Meanwhile a member gets new replicas only if a recent load report shows
-//! that all of them fit, or if it holds no slots and so has nothing to evict.
+//! that all of them fit, or if it is empty and takes the place of the lost node. The delay does not
+//! run during a [planned stop](crate::map::stops).
 //!
 //! The timers are not in the map, so a new leader starts them again.
 
@@ -98,9 +99,15 @@ impl RebuildDelay {
         }
         let deferred = self.deferred.get_or_insert_with(|| {
             let holds_slots = |member: &Member| map.configs().any(|it| it.0.isr.contains(member));
-            incoming(map, plan).into_keys().filter(holds_slots).collect()
+            // A node that restarts with its cluster is empty only until it has its own slots back.
+            let is_returning = |it: &Member| map.saves_snapshots(it.node) && it.incarnation.0 > 1;
+            incoming(map, plan)
+                .into_keys()
+                .filter(|it| is_returning(it) || holds_slots(it))
+                .collect()
         });
-        if deferred.is_empty() {
+        // A report from before a load lacks the loaded entries.
+        if deferred.is_empty() || map.loading_nodes().next().is_some() {
             self.survey = None;
             return deferred;
         }
@@ -115,8 +122,11 @@ impl RebuildDelay {
             return deferred;
         }
         let survey = self.survey.get_or_insert_default();
-        survey.request_missing(now, plan.eligible(), requests);
-        let is_complete = plan.eligible().iter().all(|member| survey.usages.contains_key(member));
+        let primaries = map.configs().filter_map(|(config, _)| config.primary);
+        let stopping = primaries.filter(|it| map.is_alive(*it) && map.is_stopped(it.node));
+        let asked = stopping.chain(plan.eligible().iter().copied()).collect();
+        survey.request_missing(now, &asked, requests);
+        let is_complete = asked.iter().all(|member| survey.usages.contains_key(member));
         if is_complete && std::mem::take(&mut survey.has_news) {
             let incoming = incoming(map, plan);
             let slot_len_mean = survey.slot_len_mean(map);
@@ -137,13 +147,16 @@ impl RebuildDelay {
             let may_return = !record.announced.is_witness
                 && matches!(record.state, NodeState::Active | NodeState::Draining);
             if may_return && !eligible.contains(&member) {
+                if map.is_wait_suspended(node) {
+                    self.deadlines.remove(&node);
+                }
                 is_awaited |=
                     now < *self.deadlines.entry(node).or_insert_with(|| now.after(self.delay));
             } else if self.deadlines.contains_key(&node) && has_synced(map, member) {
                 self.deadlines.remove(&node);
             }
         }
-        if is_awaited && is_replicated(map, eligible) {
+        if is_awaited && map.claims().is_empty() && is_replicated(map, eligible) {
             // Nothing is left to rebuild. This also covers nodes lost long before the election.
             self.deadlines.values_mut().for_each(|deadline| *deadline = now);
             return false;
@@ -153,7 +166,12 @@ impl RebuildDelay {
 }
 
 impl Survey {
-    fn request_missing(&mut self, now: Instant, members: &[Member], requests: &mut Vec<Member>) {
+    fn request_missing(
+        &mut self,
+        now: Instant,
+        members: &BTreeSet<Member>,
+        requests: &mut Vec<Member>,
+    ) {
         if now.since(self.requested_at) >= REQUEST_INTERVAL {
             self.requested_at = now;
             requests.extend(members.iter().filter(|member| !self.usages.contains_key(member)));
@@ -196,7 +214,7 @@ fn incoming(map: &Map, plan: &MigrationPlan) -> BTreeMap<Member, Vec<Slot>> {
 
 /// Returns whether `member` holds slots and is not syncing any.
 fn has_synced(map: &Map, member: Member) -> bool {
-    !map.holds_no_slots(member) && map.configs().all(|it| it.0.transfer_id_of(member).is_none())
+    !map.holds_no_slots(member) && !map.is_receiving(member)
 }
 
 /// Returns whether the `eligible` members alone hold all the replicas that they can.

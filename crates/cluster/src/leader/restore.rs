@@ -1,42 +1,69 @@
-//! Gives a returning node exactly the replicas that the cluster lacks.
+//! Gives returning nodes exactly the replicas that the cluster lacks.
 //!
 //! Placement nearly does that by itself. But it may round the shares differently than before, and
 //! it leaves the balancer's overrides out of them, so it can also move replicas to the other nodes.
 //! In a full cache, a restart would then evict their entries.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ringhold_types::id::Member;
+use ringhold_types::slot::Slot;
 
 use super::migration::TargetOwners;
 use crate::map::Map;
 use crate::testing::coverage::mark;
 
-/// Returns target owners that only add the missing replicas, on the one eligible member that holds
-/// none. Returns `None` if the `placed` owners should be used, because the missing replicas are not
-/// that member's share or its zone does not suit them.
+/// Returns the members that a slot lacks, and whose nodes have saved or claimed it.
+pub(super) fn returning_owners(map: &Map, slot: Slot) -> TargetOwners {
+    let config = map.slot(slot);
+    let next = map.next_snapshot_of(config);
+    let saved = next.iter().chain(config.isr.iter().filter(|_| next.is_some())).map(|it| it.node);
+    let held_count = config.isr.iter().filter(|it| map.is_data_member(**it)).count();
+    let (mut nodes, mut owners) = (saved.chain(map.claimants(slot)), TargetOwners::new());
+    while held_count + owners.len() < map.settings.replicas.into()
+        && let Some(node) = nodes.next()
+    {
+        let member = map.node(node).filter(|it| it.is_live_data_node()).map(|it| it.member(node));
+        owners.extend(member.filter(|it| !config.isr.contains(it) && !owners.contains(it)));
+    }
+    owners
+}
+
+/// Returns target owners that only add the missing replicas: on their [`returning_owners`], or else
+/// on the one eligible member that holds and claims none. Returns `None` if the `placed` owners
+/// should be used, because the members would not have their shares or a zone does not suit.
 pub(super) fn restored_owners(
     map: &Map,
     eligible: &[Member],
     placed: &[TargetOwners],
 ) -> Option<Vec<TargetOwners>> {
-    let is_empty = |member: &&Member| map.configs().all(|(config, _)| !config.isr.contains(member));
-    let [&returning] = eligible.iter().filter(is_empty).collect::<Vec<_>>()[..] else {
-        return None;
+    let has_claim = |member: &Member| map.claims().contains_key(&member.node);
+    let is_empty = |member: &&Member| {
+        !has_claim(member) && map.configs().all(|(config, _)| !config.isr.contains(member))
+    };
+    let empty = match eligible.iter().filter(is_empty).collect::<Vec<_>>()[..] {
+        [&only] => Some(only),
+        [] if eligible.iter().any(has_claim) => None,
+        _ => return None,
     };
     let zone_of = |member: &Member| map.node(member.node).map(|record| &*record.announced.zone);
-    let zone = zone_of(&returning).filter(|zone| !zone.is_empty());
+    let zone_count =
+        |owners: &TargetOwners| owners.iter().map(zone_of).collect::<BTreeSet<_>>().len();
+    let zone = empty.as_ref().and_then(zone_of).filter(|zone| !zone.is_empty());
     let mut restored = Vec::with_capacity(placed.len());
     for (slot, placed) in map.slots().zip(placed) {
         let config = map.slot(slot);
-        let holders = config.isr.iter().copied().filter(|member| eligible.contains(member));
-        let mut owners: TargetOwners = holders.take(placed.len()).collect();
+        let holders = config.isr.iter().copied().chain(returning_owners(map, slot));
+        let mut owners: TargetOwners =
+            holders.filter(|member| eligible.contains(member)).take(placed.len()).collect();
         if owners.len() < placed.len() {
             let is_zone_taken = zone.is_some() && owners.iter().any(|it| zone_of(it) == zone);
             if owners.len() + 1 < placed.len() || is_zone_taken {
                 return None;
             }
-            owners.push(returning);
+            owners.push(empty.filter(|it| !owners.contains(it))?);
+        } else if empty.is_none() && zone_count(&owners) < zone_count(placed) {
+            return None;
         }
         // The primary is the placed one if that is an owner, or else the current one.
         owners.sort_by_key(|owner| (placed.first() != Some(owner), config.primary != Some(*owner)));
@@ -45,12 +72,13 @@ pub(super) fn restored_owners(
     let is_rounding = |member: &Member| {
         replica_count(&restored, *member).abs_diff(replica_count(placed, *member)) <= 1
     };
-    let is_its_share = if map.balancing.overrides.is_empty() {
+    let has_shares = if map.balancing.overrides.is_empty() {
         eligible.iter().all(is_rounding)
     } else {
-        is_near_share(map, eligible, &restored, returning)
+        let mut returning = eligible.iter().filter(|it| has_claim(it)).chain(&empty);
+        returning.all(|member| is_near_share(map, eligible, &restored, *member))
     };
-    is_its_share.then(|| {
+    has_shares.then(|| {
         mark("rebuild.restored");
         balance_primaries(&mut restored, placed);
         restored

@@ -1,7 +1,8 @@
 //! Postpones the reset of lost slots that a [snapshot](crate::map::snapshots) may bring back.
 //!
 //! A node that has restarted gets as long as it needs, because it ends the wait itself. A node that
-//! is still away gets the rebuild delay.
+//! is still away gets the rebuild delay, which does not run during a [planned
+//! stop](crate::map::stops).
 
 use std::collections::BTreeMap;
 
@@ -34,8 +35,8 @@ impl SnapshotWait {
         let lost = map.configs().map(|(config, _)| config).filter(|config| map.is_lost(config));
         let awaited =
             lost.flat_map(|it| &it.isr).map(|it| it.node).filter(|it| may_return(map, *it));
-        self.since =
-            awaited.map(|node| (node, self.since.get(&node).copied().unwrap_or(now))).collect();
+        let since = |node| self.since.get(&node).copied().filter(|_| !map.is_wait_suspended(node));
+        self.since = awaited.map(|node| (node, since(node).unwrap_or(now))).collect();
         let has_time = |node| self.since.get(&node).is_some_and(|it| now.since(*it) < self.delay);
         let must_wait = |config: &SlotConfig| {
             map.next_snapshot_of(config).is_some() || config.isr.iter().any(|it| has_time(it.node))

@@ -17,6 +17,9 @@ use ringhold_types::limits::{DATABASES, NAMESPACES_MAX, NODES_DEAD_MAX, NODES_MA
 use ringhold_types::node::Weight;
 use ringhold_types::slot::Slot;
 
+use super::backups::BackupChange;
+use super::config::ConfigValues;
+use super::stops::StopScope;
 use crate::codec::{encoded_enum, encoded_struct};
 use crate::map::balancing::{Balancing, Decision, Outcome, Override, Tuning};
 use crate::map::layout::LayoutChange;
@@ -124,7 +127,7 @@ pub enum Command {
     PutNamespace { record: NamespaceRecord },
     /// Drops a namespace: it stops accepting requests and its entries are deleted.
     DropNamespace { namespace: NamespaceId },
-    /// Sets a node's zone (failure domain) until its next process announces one.
+    /// Sets a node's zone (failure domain).
     SetZone {
         node: NodeId,
         /// At most [`ZONE_LEN_MAX`] bytes. Empty if unknown.
@@ -171,6 +174,16 @@ pub enum Command {
     /// Enables snapshots, or decides about lost slots that wait for one. Implies
     /// [`Command::Upgrade`].
     Snapshot { by: Member, change: SnapshotChange },
+    /// Enables [feature version](super::features) 3, as all later commands do.
+    EnableVersion3,
+    /// Begins a planned stop: the members drain, and claim their slots.
+    Stop { by: Member, scope: StopScope },
+    /// Stores settings for all nodes, if the stored ones have the version `as_of`.
+    Configure { as_of: u64, values: ConfigValues },
+    /// Records the memory limit in bytes that has been set on a member.
+    SetOwnMemory { by: Member, memory: u64 },
+    /// Advances the scheduled backups.
+    Backup { by: Member, change: BackupChange },
 }
 
 encoded_enum!(Command, "command" {
@@ -198,16 +211,29 @@ encoded_enum!(Command, "command" {
     22 => Layout { namespace, change },
     23 => SetUsers { change },
     24 => Snapshot { by, change },
+    25 => EnableVersion3,
+    26 => Stop { by, scope },
+    27 => Configure { as_of, values },
+    28 => SetOwnMemory { by, memory },
+    29 => Backup { by, change },
 });
 
 impl Command {
-    /// Returns whether a node with feature version 1 cannot decode this command.
+    /// Returns the feature version that a node needs to decode this command.
     #[must_use]
-    pub fn needs_upgrade(&self) -> bool {
-        matches!(
-            self,
-            Self::Upgrade | Self::Layout { .. } | Self::SetUsers { .. } | Self::Snapshot { .. }
-        )
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the first release has all other commands")]
+    pub fn feature_version(&self) -> u16 {
+        match self {
+            Self::Upgrade | Self::Layout { .. } | Self::SetUsers { .. } | Self::Snapshot { .. } => {
+                2
+            }
+            Self::EnableVersion3
+            | Self::Stop { .. }
+            | Self::Configure { .. }
+            | Self::SetOwnMemory { .. }
+            | Self::Backup { .. } => 3,
+            _ => 1,
+        }
     }
 
     /// Returns the only member that may request this command, or `None` if any member may.
@@ -220,10 +246,15 @@ impl Command {
             | Self::HandOver { by, .. }
             | Self::Resign { by, .. }
             | Self::Snapshot { by, .. }
+            | Self::Stop { by, .. }
+            | Self::SetOwnMemory { by, .. }
+            | Self::Backup { by, .. }
             | Self::Leased { by, .. } => Some(*by),
             Self::Layout { change, .. } => change.by(),
             Self::Register { .. }
             | Self::Upgrade
+            | Self::EnableVersion3
+            | Self::Configure { .. }
             | Self::SetUsers { .. }
             | Self::DeclareDead { .. }
             | Self::SetTransferTargets { .. }
@@ -256,6 +287,7 @@ impl Map {
         for command in commands {
             self.apply_one(term, command);
         }
+        self.settle_claims();
     }
 
     /// Returns whether `command` would change the map if it were committed next, in `term`.
@@ -284,6 +316,7 @@ impl Map {
                     && self.is_alive(*member)
                 {
                     self.change_node(member.node, |node| node.is_alive = false);
+                    self.resume_waits(member.node);
                 }
             }
             Command::RemoveReplica { batch, by, victim, is_planned: _ } => {
@@ -349,23 +382,7 @@ impl Map {
             }
             Command::Reset { batch, to, term: measured } => {
                 if *measured == term && self.is_alive(*to) {
-                    let nodes = Arc::clone(&self.nodes);
-                    let is_dead = |member: &Member| {
-                        nodes.get(&member.node).is_none_or(|node| {
-                            !node.is_alive || node.incarnation != member.incarnation
-                        })
-                    };
-                    self.change_batch(batch, |config, _| {
-                        let is_applicable = config.isr.iter().all(is_dead);
-                        if is_applicable {
-                            config.isr.clear();
-                            config.isr.push(*to);
-                            config.transfer_targets.clear();
-                            config.generation = config.generation.next();
-                            promote(config, *to, false);
-                        }
-                        is_applicable
-                    });
+                    self.reset(batch, *to);
                 }
             }
             Command::Resign { batch, by } => {
@@ -391,14 +408,7 @@ impl Map {
                     is_applicable
                 });
             }
-            Command::SetNode { node, state, weight } => {
-                if self.nodes.contains_key(node) {
-                    self.change_node(*node, |record| {
-                        record.state = *state;
-                        record.announced.weight = *weight;
-                    });
-                }
-            }
+            Command::SetNode { node, state, weight } => self.set_node(*node, *state, *weight),
             Command::SetCluster { settings } => {
                 if settings.is_valid() {
                     if settings.is_auto_reset && !self.settings.is_auto_reset {
@@ -428,7 +438,7 @@ impl Map {
             Command::Snapshot { by, change } => self.change_snapshots(*by, change),
             Command::Layout { namespace, change } => self.change_layout(*namespace, *change),
             Command::SetAck { ack } => self.ack = *ack,
-            Command::SetMemory { memory } => self.memory = *memory,
+            Command::SetMemory { memory } => self.set_memory(*memory),
             Command::SetBalancer { tuning } => {
                 if tuning.is_valid() {
                     Arc::make_mut(&mut self.balancing).tuning = *tuning;
@@ -453,10 +463,17 @@ impl Map {
                 Arc::make_mut(&mut self.balancing).record_outcome(*number, *outcome);
             }
             Command::SetZone { node, zone } => {
-                if zone.len() <= ZONE_LEN_MAX && self.nodes.contains_key(node) {
-                    self.change_node(*node, |record| record.announced.zone = Arc::clone(zone));
+                if zone.len() <= ZONE_LEN_MAX {
+                    self.set_zone(*node, zone);
                 }
             }
+            Command::EnableVersion3 => {
+                self.enable_version_3();
+            }
+            Command::Stop { by, scope } => self.stop(*by, *scope),
+            Command::Configure { as_of, values } => self.configure(*as_of, values),
+            Command::SetOwnMemory { by, memory } => self.set_own_memory(*by, *memory),
+            Command::Backup { by, change } => self.change_backups(*by, *change),
         }
     }
 
@@ -471,13 +488,29 @@ impl Map {
         self.change_slots(&batch.slots, batch.as_of, change);
     }
 
+    fn reset(&mut self, batch: &Batch, to: Member) {
+        let before = self.clone();
+        self.change_batch(batch, |config, _| {
+            let is_applicable = before.is_lost(config);
+            if is_applicable {
+                config.isr = [to].into_iter().collect();
+                config.transfer_targets.clear();
+                config.generation = config.generation.next();
+                promote(config, to, false);
+            }
+            is_applicable
+        });
+        let is_reset = |slot: &Slot| self.slot(*slot).generation != before.slot(*slot).generation;
+        self.note_resets(batch.slots.iter().filter(is_reset).collect::<SlotSet>().iter());
+    }
+
     fn register(&mut self, name: &NodeName, after: Incarnation, announced: &Announcement) {
         let known = self.node_by_name(name).map(|(id, record)| (id, record.clone()));
         let last = known.as_ref().map_or(Incarnation(0), |(_, record)| record.incarnation);
         let is_repeated =
             known.as_ref().is_some_and(|(_, record)| record.announced.nonce == announced.nonce);
         let is_next = last == after || without(Rule::RegisterAfter);
-        let is_too_old = self.is_upgraded() && announced.is_outdated();
+        let is_too_old = self.is_upgraded() && announced.versions.max < self.feature_version();
         if is_repeated || !is_next || is_too_old || !announced.is_valid() {
             return;
         }
@@ -490,7 +523,7 @@ impl Map {
             None => self.node_next,
         };
         let state = if announced.is_standby { NodeState::Standby } else { NodeState::Active };
-        let record = NodeRecord {
+        let mut record = NodeRecord {
             name: name.clone(),
             incarnation: if without(Rule::NewIncarnation) {
                 Incarnation(last.0.max(1))
@@ -504,7 +537,9 @@ impl Map {
         if known.is_none() {
             self.node_next = NodeId(id.0 + 1);
         }
+        self.apply_assignment(id, &mut record);
         Arc::make_mut(&mut self.nodes).insert(id, record);
+        self.resume_waits(id);
     }
 
     /// Removes the oldest dead nodes beyond `NODES_DEAD_MAX`, so that repeatedly replacing nodes
@@ -517,10 +552,11 @@ impl Map {
             dead.into_iter().filter(|&it| self.holds_no_slots(it)).take(surplus).collect::<Vec<_>>()
         {
             Arc::make_mut(&mut self.nodes).remove(&member.node);
+            self.version_3_mut().and_then(|state| state.assignments.remove(&member.node));
         }
     }
 
-    fn change_node(&mut self, id: NodeId, change: impl FnOnce(&mut NodeRecord)) {
+    pub(super) fn change_node(&mut self, id: NodeId, change: impl FnOnce(&mut NodeRecord)) {
         if let Some(record) = Arc::make_mut(&mut self.nodes).get_mut(&id) {
             change(record);
         }

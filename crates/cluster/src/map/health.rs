@@ -73,7 +73,8 @@ impl SlotCounts {
 
 /// Returns whether every slot is fully replicated, no sync is in progress, and only data nodes hold
 /// slots.
-pub(crate) fn is_complete(map: &Map) -> bool {
+#[must_use]
+pub fn is_complete(map: &Map) -> bool {
     let wanted = usize::from(map.settings.replicas).min(map.data_node_count());
     let is_in_use = |config: &SlotConfig| config.generation > Generation(0);
     let is_replicated = |config: &SlotConfig| {

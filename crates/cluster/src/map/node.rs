@@ -171,7 +171,7 @@ impl Announcement {
             weight: Weight::ONE,
             zone: Arc::from(""),
             memory: 0,
-            versions: Versions { min: 1, max: super::layout::VERSION },
+            versions: Versions { min: 1, max: super::features::VERSION },
             is_witness: false,
             is_standby: false,
             raft_id,

@@ -4,11 +4,13 @@
 //! snapshot therefore has every acknowledged write of the slot. Restoring or resetting the slot
 //! removes the member from the set, so no snapshot is used after a newer write.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringhold_types::id::{Member, NodeId};
 
 use super::command::Batch;
+use super::slot_set::SlotSet;
 use super::{Map, SlotConfig};
 use crate::codec::encoded_enum;
 
@@ -57,6 +59,12 @@ impl Map {
             .filter(|_| self.is_lost(config))
     }
 
+    /// Returns the nodes whose turn it is to load a snapshot. A node may be listed more than once.
+    pub fn loading_nodes(&self) -> impl Iterator<Item = NodeId> {
+        let configs = self.configs().take_while(|_| !self.saving_nodes.is_empty());
+        configs.filter_map(|(config, _)| Some(self.next_snapshot_of(config)?.node))
+    }
+
     pub(super) fn change_snapshots(&mut self, by: Member, change: &SnapshotChange) {
         // An outdated node could not decode the command.
         if !self.is_alive(by) || self.outdated_nodes().next().is_some() {
@@ -70,6 +78,7 @@ impl Map {
                 nodes.extend(is_saving.then_some(by.node));
             }
             SnapshotChange::Restore { ref batch, saved } if saved.node == by.node => {
+                self.claim_lost_slots(batch);
                 self.change_lost_slots(batch, saved, |config| {
                     config.isr = [by].into_iter().collect();
                     config.transfer_targets.clear();
@@ -82,6 +91,18 @@ impl Map {
             }
             SnapshotChange::Restore { .. } | SnapshotChange::Forfeit { .. } => {}
         }
+    }
+
+    /// Lets the other holders of restored slots claim them, in case their stop was not recorded.
+    fn claim_lost_slots(&mut self, batch: &Batch) {
+        let mut claims = BTreeMap::<NodeId, SlotSet>::new();
+        for slot in batch.slots.iter().filter(|slot| self.is_lost(self.slot(*slot))) {
+            self.slot(slot)
+                .isr
+                .iter()
+                .for_each(|it| claims.entry(it.node).or_default().insert(slot));
+        }
+        claims.iter().for_each(|(node, slots)| self.claim(*node, slots));
     }
 
     /// Applies `change` to the lost slots of `batch` for which `saved` was in sync.

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use super::{Map, decode_table, encode_table};
+use super::Map;
+use super::encoding::decode_table;
 use crate::codec::{Decode, Encode, Malformed, Reader, encoded_struct};
 
 /// Maximum number of users. With the next two limits, they take at most a quarter of a snapshot.
@@ -66,7 +67,7 @@ impl Map {
 impl Encode for UserTable {
     fn encode(&self, out: &mut Vec<u8>) {
         self.ver.encode(out);
-        encode_table(&self.rules, out);
+        self.rules.encode(out);
     }
 }
 

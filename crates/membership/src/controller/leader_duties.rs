@@ -510,10 +510,18 @@ impl Controller {
             is_kept
         });
         // An outdated process must be able to decode the entry that registers it.
-        let is_outdated = |it: &Command| matches!(it, Command::Register { announced, .. } if announced.is_outdated());
-        if commands.iter().any(is_outdated) {
-            commands.retain(|it| !it.needs_upgrade());
-        }
+        let joining = commands.iter().filter_map(|command| {
+            let Command::Register { announced, .. } = command else { return None };
+            Some(announced.versions.max)
+        });
+        // One that the map refuses keeps trying, and must not hold up the others.
+        let version_max =
+            joining.filter(|it| *it >= self.map.feature_version()).min().unwrap_or(u16::MAX);
+        commands.retain(|it| {
+            it.feature_version() <= version_max
+                && (it.feature_version() == 1
+                    || self.map.node_below(it.feature_version()).is_none())
+        });
         if commands.is_empty() {
             return;
         }

@@ -38,6 +38,7 @@ pub(crate) fn is_administrative(command: &Command) -> bool {
         (command.id, command.short_name()),
         (CommandId::Acl, "setuser" | "deluser" | "load")
             | (CommandId::Config, "set" | "resetstat")
+            | (CommandId::Save | CommandId::BgSave, _)
             | (CommandId::Client, "kill" | "pause" | "unpause" | "unblock")
             | (CommandId::HotKeys, "start" | "stop" | "reset")
             | (CommandId::SlowLog | CommandId::Latency, "reset")
@@ -47,8 +48,14 @@ pub(crate) fn is_administrative(command: &Command) -> bool {
 /// A quick test that is true for every command that [`record_command`] records.
 #[inline]
 pub(crate) fn may_be_audited(id: CommandId) -> bool {
-    matches!(id, CommandId::FlushAll | CommandId::FlushDb | CommandId::Monitor)
-        || !id.command().subcommands.is_empty()
+    matches!(
+        id,
+        CommandId::FlushAll
+            | CommandId::FlushDb
+            | CommandId::Monitor
+            | CommandId::Save
+            | CommandId::BgSave
+    ) || !id.command().subcommands.is_empty()
 }
 
 /// Records a command if it is audited. `reply` is empty if it is not known yet.

@@ -24,7 +24,14 @@ pub enum Permission {
     Command(CallId),
     /// Changes to the cluster and its namespaces, which have no Redis command.
     Manage,
+    /// Reading all entries for a backup. A rule for `manage` covers it.
+    Backup,
+    /// Writing the entries of a backup. A rule for `manage` covers it.
+    Restore,
 }
+
+/// The permissions without a command.
+const MANAGING: [Permission; 3] = [Permission::Manage, Permission::Backup, Permission::Restore];
 
 impl Permission {
     /// Returns the permission for a command with the first argument `arg`.
@@ -39,6 +46,8 @@ impl Permission {
         match self {
             Self::Command(call) => call.name(),
             Self::Manage => "manage",
+            Self::Backup => "manage|backup",
+            Self::Restore => "manage|restore",
         }
     }
 
@@ -46,6 +55,8 @@ impl Permission {
         match self {
             Self::Command(call) => call.idx(),
             Self::Manage => CALLS,
+            Self::Backup => CALLS + 1,
+            Self::Restore => CALLS + 2,
         }
     }
 
@@ -55,7 +66,9 @@ impl Permission {
             category == "all" || row.categories().any(|name| &name[1..] == category)
         });
         let manages = matches!(category, "all" | "admin" | "dangerous");
-        commands.map(|(call, _)| Self::Command(call)).chain(manages.then_some(Self::Manage))
+        commands
+            .map(|(call, _)| Self::Command(call))
+            .chain(MANAGING.into_iter().filter(move |_| manages))
     }
 
     /// Returns the permissions that a lowercase name in a rule stands for.
@@ -64,8 +77,8 @@ impl Permission {
             let is_known = category == "all" || CATEGORIES.contains(&category) || is_foreign(name);
             return is_known.then(|| Self::in_category(category).collect());
         }
-        if name == "manage" {
-            return Some(vec![Self::Manage]);
+        if let Some(found) = MANAGING.into_iter().find(|it| it.name() == name) {
+            return Some(if found == Self::Manage { MANAGING.to_vec() } else { vec![found] });
         }
         let id = find(name.as_bytes());
         let rows = CallId::rows().filter(|(_, row)| Some(row.id) == id || row.name == name);
@@ -91,7 +104,7 @@ fn is_foreign(name: &str) -> bool {
 /// A set of permissions, and the rules that produce it.
 #[derive(Clone, Debug)]
 pub(super) struct CommandSet {
-    is_allowed: [bool; CALLS + 1],
+    is_allowed: [bool; CALLS + MANAGING.len()],
     /// Starts with `+@all` or `-@all`. The rules are stored instead of the set, so that a category
     /// also covers the commands of later releases.
     rules: Vec<String>,
@@ -99,7 +112,7 @@ pub(super) struct CommandSet {
 
 impl Default for CommandSet {
     fn default() -> Self {
-        Self { is_allowed: [false; CALLS + 1], rules: vec!["-@all".to_owned()] }
+        Self { is_allowed: [false; CALLS + MANAGING.len()], rules: vec!["-@all".to_owned()] }
     }
 }
 

@@ -7,8 +7,8 @@ use ringhold_request::error::Failure;
 use ringhold_types::id::NamespaceId;
 use ringhold_wire::resp::table::CommandId;
 
-use super::change::PendingChange;
 use super::{Denial, KeyAccess, Permission, Target, User, audit};
+use crate::commands::server::proposal::Proposal;
 use crate::layout::locator::Locator;
 use crate::routing::split::encode_args;
 use crate::session::resp::RespSession;
@@ -31,9 +31,9 @@ pub(crate) struct Login {
     has_script: bool,
     /// The error with which the current request must be refused.
     pub(crate) refusal: Option<Box<Failure>>,
-    /// The change of users that the current request waits for.
-    pub(crate) change: Option<Box<PendingChange>>,
-    /// The number of users that it has changed.
+    /// The change of the map that the current request waits for.
+    pub(crate) change: Option<Box<Proposal>>,
+    /// Set once that is complete, to the number of users or settings that it has changed.
     pub(crate) changed_count: Option<usize>,
 }
 

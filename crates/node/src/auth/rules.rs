@@ -20,8 +20,9 @@ const RULES_MAX: usize = RULES_LEN_MAX / 2;
 const SYNTAX: &str = "Syntax error";
 
 /// The built-in roles, each with the rules that it stands for.
-const ROLES: [(&str, &str); 4] = [
+const ROLES: [(&str, &str); 5] = [
     ("admin", "~* &* +@all"),
+    ("backup", "%R~* -@all +manage|backup +info +ping +dbsize +save +bgsave +lastsave"),
     ("read-write", "~* &* +@all -@admin -flushall -script|flush +role"),
     (
         "read-only",
@@ -280,7 +281,7 @@ impl Selector {
             "role" => {
                 let role = ROLES.iter().find(|(role, _)| *role == value);
                 let (_, rules) =
-                    role.ok_or("The roles are admin, read-write, read-only and metrics")?;
+                    role.ok_or("The roles are admin, read-write, read-only, metrics and backup")?;
                 // A role must not widen the patterns that the user already has.
                 let (has_keys, has_channels) = (!self.keys.is_empty(), !self.channels.is_empty());
                 let widens = |rule: &str| has_keys && rule == "~*" || has_channels && rule == "&*";

@@ -33,6 +33,10 @@ pub(super) fn ping(call: &mut Call<'_, '_>) -> CommandResult {
             call.reply().bulk(b"pong");
             call.reply().bulk(message);
         }
+        // Scripts wait for a start with `PING`.
+        1 | 2 if call.node.loading.is_local() && !call.access.is_holding() => {
+            return Err(Failure::text(crate::loading::LOADING));
+        }
         1 => call.reply().simple("PONG"),
         2 => call.reply().bulk(message),
         _ => return Err(Failure::text("ERR wrong number of arguments for 'ping' command")),

@@ -3,7 +3,7 @@
 #![expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
 
 pub(super) mod acl;
-pub(super) mod backup;
+pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(super) mod command;
 pub(super) mod config;
@@ -13,7 +13,9 @@ pub(super) mod info;
 pub(super) mod key_counts;
 pub(super) mod latency;
 pub(super) mod load;
+pub(crate) mod proposal;
 pub(super) mod reports;
+pub(super) mod save;
 pub(super) mod traces;
 
 use std::sync::atomic::Ordering;

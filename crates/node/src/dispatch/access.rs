@@ -2,15 +2,17 @@
 
 use std::ops::Range;
 
+use ringhold_cluster::map::view::View;
 use ringhold_request::client_policy::command::CommandRules;
 use ringhold_shard::access::Access;
 use ringhold_shard::prefetch::prefetch_keys;
-use ringhold_wire::resp::table::{CommandId, Traits};
+use ringhold_wire::resp::table::{CommandId, Flags, Traits};
 
 use super::route::{RouteContext, RouteOutcome};
 use super::{ConnectionInput, RequestBatch, RequestKind};
-use crate::auth::{KeyAccess, Permission, Target, audit, change};
+use crate::auth::{KeyAccess, Permission, Target, audit};
 use crate::commands::BatchContext;
+use crate::commands::server::proposal;
 use crate::session::{Disposition, ProtocolState, Session};
 use crate::state::NodeState;
 
@@ -116,12 +118,18 @@ impl RequestBatch {
         if session.reply_queue.as_ref().is_some_and(|it| it.has_barrier() || it.is_full()) {
             return Some(RouteOutcome::Held);
         }
-        if self.is_awaiting_users && session.is_client() && self.depends_on_users(idx) {
+        let must_wait = self.is_awaiting_users && self.depends_on_users(idx)
+            || self.is_restoring && self.uses_entries(idx, session, node);
+        if must_wait && session.is_client() {
             let (routes, latest) = (ctx.map(|it| it.view), node.latest_view.get());
-            let view = routes.or(latest.as_deref()).expect("a node that awaits a map has a view");
+            let latest = latest.unwrap_or_else(View::of_non_member);
+            let view = routes.unwrap_or(&latest);
             let outcome = self.hold_for_map(idx, session, RouteContext { shards, node, now, view });
             // The rest of a pipeline would run outside its transaction, or in another database.
-            if outcome == RouteOutcome::Done && self.sets_connection_state(idx) {
+            if outcome == RouteOutcome::Done
+                && self.is_awaiting_users
+                && self.sets_connection_state(idx)
+            {
                 session.disposition = Disposition::Close;
             }
             return Some(outcome);
@@ -137,8 +145,11 @@ impl RequestBatch {
             }
             let mut verdict = if is_new { resp.authorize(id, args, node) } else { Ok(()) };
             let may_run = verdict.is_ok() && resp.is_authenticated && resp.queue.is_none();
-            if may_run && change::is_change(id, args) {
-                let progress = change::advance(&mut resp.login.change, args, node, now.instant);
+            if may_run
+                && (resp.login.change.is_some() || is_new && proposal::is_needed(id, args, node))
+            {
+                let progress =
+                    proposal::advance(&mut resp.login.change, id, args, node, now.instant);
                 if progress == Ok(None) {
                     session.held_since.get_or_insert(now.instant);
                     return Some(RouteOutcome::Held);
@@ -166,6 +177,17 @@ impl RequestBatch {
                 RequestKind::Http { .. } | RequestKind::Memcache { .. }
             ),
         }
+    }
+
+    /// Returns whether request `idx` must wait for a restore.
+    fn uses_entries(&self, idx: usize, session: &Session, node: &NodeState) -> bool {
+        if self.command_of(idx).is_none() {
+            return self.depends_on_users(idx);
+        }
+        self.runs_any(idx, session, node, |id, args, _| {
+            let command = id.resolve(args.get(1));
+            command.is_write() || command.flags.has(Flags::READONLY) || id.runs_script()
+        })
     }
 
     fn sets_connection_state(&self, idx: usize) -> bool {

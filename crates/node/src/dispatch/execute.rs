@@ -165,9 +165,11 @@ impl RequestBatch {
     pub(super) fn read_node_state(&mut self, node: &NodeState, now: Now) {
         self.output.set_time(node.clock.wall(now));
         self.is_awaiting_users = node.users.is_awaiting_map();
+        self.is_restoring = node.loading.is_blocking();
         // Tracing takes every request off the fast paths, so that it can be held.
         self.counts.timings.is_tracing = node.telemetry.is_tracing()
             || self.is_awaiting_users
+            || self.is_restoring
             || node.broker.active_events().needs_general_path();
         self.users_generation = node.users.generation();
     }

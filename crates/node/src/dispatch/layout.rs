@@ -20,7 +20,7 @@ use crate::layout::{Gate, is_gated};
 use crate::routing::split::{
     Scope, {self},
 };
-use crate::session::reply_queue::ACK_TIMEOUT;
+use crate::session::reply_queue::{ACK_TIMEOUT, HOLD_TIMEOUT};
 use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;
 use crate::stats::Counter;
@@ -111,7 +111,8 @@ impl RequestBatch {
         ctx: RouteContext<'_>,
     ) -> RouteOutcome {
         let since = *session.held_since.get_or_insert(ctx.now.instant);
-        if !ctx.view.busy().has_passed(ACK_TIMEOUT * 3 / 5, since, ctx.now.instant) {
+        let timeout = if ctx.node.loading.is_active() { HOLD_TIMEOUT } else { ACK_TIMEOUT * 3 / 5 };
+        if !ctx.view.busy().has_passed(timeout, since, ctx.now.instant) {
             return RouteOutcome::Held;
         }
         self.reject(idx, session, Fault::NotServed, ctx)

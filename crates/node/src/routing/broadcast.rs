@@ -1,8 +1,8 @@
 //! Commands that run on the client's node but involve all others, because `--resp` presents the
-//! cluster as one server: `INFO keyspace` counts every node's keys, and `CLIENT PAUSE`,
-//! `CONFIG SET` and `SLOWLOG` apply to every node. The other nodes are asked first, and the command
-//! then runs as usual with their replies. The [script cache](super::scripts) is shared in the same
-//! way.
+//! cluster as one server: `INFO keyspace` counts every node's keys, and `CLIENT PAUSE` and
+//! `SLOWLOG` apply to every node. So does `CONFIG SET` until the map can store it. The other nodes
+//! are asked first, and the command then runs as usual with their replies. The [script
+//! cache](super::scripts) is shared in the same way.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +53,8 @@ pub(crate) fn requests(
     let is_pause = id == CommandId::Client && (args.is(1, "pause") || args.is(1, "unpause"));
     let is_query = id == CommandId::SlowLog && !args.is(1, "help")
         || id == CommandId::Cluster && args.is(1, "each-node") && session.record.is_internal();
-    let is_config_set = id == CommandId::Config && args.is(1, "set");
+    let is_config_set =
+        id == CommandId::Config && args.is(1, "set") && view.map.node_below(3).is_some();
     let needs_counts = match queue {
         _ if session.is_cluster_view => false,
         Some(queue) => id == CommandId::Exec && queue.iter().any(counts_keys),
@@ -67,6 +68,8 @@ pub(crate) fn requests(
         (encode_command(args), Subject::Settings)
     } else if session.is_cluster_view {
         return None;
+    } else if id == CommandId::Info && args.is(1, "evictions") && queue.is_none() {
+        (encode_args(&[b"INFO", b"server", b"stats"]), Subject::Settings)
     } else if (is_pause || is_query) && queue.is_none() {
         (encode_command(args), Subject::Settings)
     } else if is_config_set && queue.is_none() {

@@ -23,6 +23,7 @@ use crate::auth::login::Login;
 use crate::commands::{
     http, {self},
 };
+use crate::loading::LOADING;
 use crate::session::reply_queue::{Claim, Progress, RETRY_INTERVAL, ReplyFormatter, ReplyQueue};
 use crate::state::NodeState;
 
@@ -213,6 +214,8 @@ pub(crate) struct SessionFormatter<'a> {
     protocol: Option<Protocol>,
     node: &'a NodeState,
     has_leader: bool,
+    /// Whether an unavailable slot is reported as loading. Nodes do not say that to each other.
+    is_loading: bool,
 }
 
 impl<'a> SessionFormatter<'a> {
@@ -223,7 +226,12 @@ impl<'a> SessionFormatter<'a> {
             ProtocolState::Resp(resp) => Some(resp.protocol),
             ProtocolState::Http(_) => None,
         };
-        Self { protocol, node, has_leader }
+        Self {
+            protocol,
+            node,
+            has_leader,
+            is_loading: session.is_client() && node.loading.is_active(),
+        }
     }
 
     /// Creates a formatter for the faults of an executed request that was forwarded in `protocol`.
@@ -232,11 +240,21 @@ impl<'a> SessionFormatter<'a> {
             protocol: (protocol != ClientProtocol::Http).then_some(Protocol::Two),
             node,
             has_leader: true,
+            is_loading: false,
         }
     }
 
     fn reported(&self, fault: Fault) -> Fault {
         if fault == Fault::NotServed && !self.has_leader { Fault::Down } else { fault }
+    }
+
+    fn text(&self, fault: Fault) -> &'static str {
+        match fault {
+            Fault::NotServed | Fault::Down if self.is_loading => LOADING,
+            Fault::NotServed | Fault::Down | Fault::InDoubt | Fault::TooFewReplicas => {
+                commands::fault_text(self.reported(fault))
+            }
+        }
     }
 }
 
@@ -248,13 +266,16 @@ impl ReplyFormatter for SessionFormatter<'_> {
     fn count(&self, fault: Fault) {
         // HTTP errors are counted when they are written.
         if self.protocol.is_some() {
-            self.node.stats.add_error(commands::fault_text(self.reported(fault)));
+            self.node.stats.add_error(self.text(fault));
         }
     }
 
     fn fault(&self, fault: Fault, is_head: bool, out: &mut Output) {
         let fault = self.reported(fault);
         let refusal = match (self.protocol, fault) {
+            (Some(_), _) if self.text(fault) == LOADING => {
+                return commands::write_fault_text(LOADING, out);
+            }
             (Some(_), _) => return commands::write_fault(fault, out),
             (None, Fault::InDoubt) => http::in_doubt(),
             (None, Fault::NotServed) => http::not_served(),

@@ -19,8 +19,9 @@ use super::page::Page;
 
 /// The first bytes. A transfer in text mode changes the line breaks.
 const MAGIC: [u8; 12] = *b"RINGHOLD\r\n\x1a\n";
-/// The format version that this release writes.
-const VERSION: u32 = 1;
+/// The format version of snapshots, and that of backups, which adds manifests and withdrawals.
+const SNAPSHOT_VERSION: u32 = 1;
+const VERSION: u32 = 2;
 /// Maximum bytes in a block. One element of a collection may be as long as any value.
 const BLOCK_LEN_MAX: usize = VALUE_LEN_CEILING + (16 << 20);
 
@@ -28,6 +29,7 @@ const END: u8 = 0;
 const ORIGIN: u8 = 1;
 const NAMESPACE: u8 = 2;
 pub(crate) const PAGE: u8 = 3;
+const MANIFEST: u8 = 4;
 
 /// The member that saved a snapshot. A backup has none.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +60,8 @@ encoded_struct!(SavedNamespace { id, json });
 #[derive(Debug)]
 pub enum Block<'a> {
     Origin(Origin),
+    /// The JSON that describes the cluster of a backup.
+    Manifest(&'a [u8]),
     Namespace(SavedNamespace),
     Page(Page<'a>),
 }
@@ -90,7 +94,7 @@ impl fmt::Display for ReadError {
             Self::Rdb => f.write_str("the file is an RDB file: load it with `ringhold import`"),
             Self::UnknownVersion(version) => write!(
                 f,
-                "the file has format version {version}, but this release reads version {VERSION}: \
+                "the file has format version {version}, but this release reads up to {VERSION}: \
                  use a newer release"
             ),
             Self::Truncated(at) => {
@@ -119,15 +123,26 @@ impl From<Malformed> for ReadError {
 pub struct FileWriter<W> {
     out: W,
     checksum: u64,
+    len: u64,
 }
 
 #[expect(clippy::missing_errors_doc, reason = "every error is the writer's")]
 impl<W: Write> FileWriter<W> {
-    /// Starts a file. `out` should be buffered.
-    pub fn new(mut out: W) -> io::Result<Self> {
+    /// Starts a snapshot. `out` should be buffered.
+    pub fn new(out: W) -> io::Result<Self> {
+        Self::start(out, SNAPSHOT_VERSION)
+    }
+
+    /// Starts a backup.
+    pub fn with_manifest(out: W, manifest: &[u8]) -> io::Result<Self> {
+        let mut file = Self::start(out, VERSION)?;
+        file.block(MANIFEST, manifest).map(|()| file)
+    }
+
+    fn start(mut out: W, version: u32) -> io::Result<Self> {
         out.write_all(&MAGIC)?;
-        out.write_all(&VERSION.to_le_bytes())?;
-        Ok(Self { out, checksum: 0 })
+        out.write_all(&version.to_le_bytes())?;
+        Ok(Self { out, checksum: 0, len: (MAGIC.len() + size_of::<u32>()) as u64 })
     }
 
     pub(super) fn origin(&mut self, origin: &Origin) -> io::Result<()> {
@@ -144,10 +159,10 @@ impl<W: Write> FileWriter<W> {
         self.block(PAGE, page)
     }
 
-    /// Ends and flushes the file.
-    pub fn finish(mut self) -> io::Result<()> {
+    /// Ends and flushes the file, and returns its length.
+    pub fn finish(mut self) -> io::Result<u64> {
         self.block(END, &[])?;
-        self.out.flush()
+        self.out.flush().map(|()| self.len)
     }
 
     pub(super) fn block(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
@@ -156,6 +171,7 @@ impl<W: Write> FileWriter<W> {
         self.checksum = checksum(self.checksum, kind, payload);
         for field in [&[kind][..], &len.to_le_bytes(), payload, &self.checksum.to_le_bytes()] {
             self.out.write_all(field)?;
+            self.len += field.len() as u64;
         }
         Ok(())
     }
@@ -186,7 +202,9 @@ impl<R: Read> FileReader<R> {
             return Err(ReadError::Foreign);
         }
         match u32::from_le_bytes(reader.array()?) {
-            VERSION => Ok(Self { position: (MAGIC.len() + size_of::<u32>()) as u64, ..reader }),
+            SNAPSHOT_VERSION..=VERSION => {
+                Ok(Self { position: (MAGIC.len() + size_of::<u32>()) as u64, ..reader })
+            }
             version => Err(ReadError::UnknownVersion(version)),
         }
     }
@@ -216,6 +234,7 @@ impl<R: Read> FileReader<R> {
         match kind {
             ORIGIN => Ok(Some(Block::Origin(Origin::from_bytes(&self.buffer)?))),
             NAMESPACE => Ok(Some(Block::Namespace(SavedNamespace::from_bytes(&self.buffer)?))),
+            MANIFEST => Ok(Some(Block::Manifest(&self.buffer))),
             PAGE => Ok(Some(Block::Page(Page::parse(&self.buffer)?))),
             END if self.fill(1)? == 0 => Ok(None),
             END => Err(ReadError::Corrupt(self.position)),

@@ -6,7 +6,7 @@ use ringhold_store::hash::{HashSeed, KeyHash};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::time::{Instant, Now};
 
-use super::export::{Cursor, Export};
+use super::export::Export;
 use super::file::{Block, FileReader, FileWriter};
 use super::import::Import;
 use super::page::{Page, Part};
@@ -68,10 +68,10 @@ fn save_again(pages: &[Vec<u8>]) -> Vec<Vec<u8>> {
     }
     shard.check_invariants();
     let export = Export { shard: &shard, node, namespace: NAMESPACE, slot, now: NOW };
-    let (mut saved, mut next) = (Vec::new(), Some(Cursor::default()));
-    while let Some(cursor) = next {
+    let (mut saved, mut capture, mut has_more) = (Vec::new(), export.begin(), true);
+    while has_more {
         let mut page = Vec::new();
-        next = export.read_page(cursor, &mut page);
+        has_more = export.read_page(&mut capture, &mut page);
         saved.extend((!page.is_empty()).then_some(page));
     }
     saved

@@ -15,7 +15,6 @@ use ringhold_store::large::Patch;
 use ringhold_types::entry::Deadlines;
 use ringhold_types::time::{Now, UnixTime};
 
-use super::export::is_unordered;
 use super::page::{Contents, PageHeader, Part, Record};
 use crate::state::NodeState;
 
@@ -185,4 +184,9 @@ impl<'a> Import<'a> {
             .for_each(|it| shifted.put(Element { deadline: self.shift(it.deadline), ..it }));
         shifted
     }
+}
+
+/// Returns whether the elements of a collection can be added in any order, and more than once.
+fn is_unordered(kind: Kind) -> bool {
+    matches!(kind, Kind::Hash | Kind::Set | Kind::SortedSet)
 }

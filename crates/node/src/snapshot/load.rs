@@ -9,8 +9,9 @@ use ringhold_cluster::map::Map;
 use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_shard::locks::Shards;
-use ringhold_shard::{Key, SavedSlot, ShardState};
+use ringhold_shard::{Key, SavedSlot};
 use ringhold_store::entry::{Decision, UpdateError};
+use ringhold_store::shard::Shard;
 use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::time::Now;
 
@@ -54,21 +55,21 @@ impl From<ReadError> for LoadError {
 pub struct Load<R> {
     file: FileReader<R>,
     slots: SlotSet,
-    pub tally: Tally,
-    pub dropped: Dropped,
+    pub counts: LoadCounts,
     /// See [`super::file::Origin::needs_single`].
     pub needs_single: Vec<NamespaceId>,
 }
 
-/// The entries that a load has left out.
+/// The numbers of entries by their outcome.
 #[derive(Debug, Default)]
-pub struct Dropped {
-    /// The number of evictable entries that did not fit.
-    pub for_memory: u64,
-    /// The number of entries that an unfinished layout conversion had moved.
-    pub for_layout: u64,
+pub struct LoadCounts {
+    pub tally: Tally,
+    /// Evictable entries that did not fit.
+    pub dropped: u64,
+    /// Entries that an unfinished layout conversion had moved, and that have moved back.
+    pub relocated: u64,
     /// Whether the current value has been dropped, so that its later parts must be too.
-    is_current: bool,
+    is_dropping: bool,
 }
 
 impl<R: Read> Load<R> {
@@ -97,13 +98,7 @@ impl<R: Read> Load<R> {
                 && shards.write(shards.shard_of(it.slot)).begin_load(*it, request.saved)
         };
         let slots = origin.slots.into_iter().filter(begin).map(|it| it.slot).collect();
-        Ok(Self {
-            file,
-            slots,
-            tally: Tally::default(),
-            dropped: Dropped::default(),
-            needs_single: origin.needs_single,
-        })
+        Ok(Self { file, slots, counts: LoadCounts::default(), needs_single: origin.needs_single })
     }
 
     /// Returns the number of bytes that have been read.
@@ -128,16 +123,17 @@ impl<R: Read> Load<R> {
         };
         match block {
             None => {
+                if self.counts.dropped > 0 {
+                    // The limit has been lowered, so the node must come down to it.
+                    node.budget.revoke_allowance();
+                }
                 let complete = |slot: &_| shards.write(shards.shard_of(*slot)).complete_load(*slot);
                 return Ok(Some(self.slots.iter().filter(complete).collect()));
             }
             Some(Block::Page(page)) if self.slots.contains(page.header.slot) => {
-                let mut shard = shards.write(shards.shard_of(page.header.slot));
-                if shard.is_loading(page.header.slot) {
-                    self.tally += load_page(&page, &mut shard, node, now, &mut self.dropped)?;
-                }
+                load_page(&page, shards, node, now, &mut self.counts)?;
             }
-            Some(Block::Page(_) | Block::Namespace(_) | Block::Origin(_)) => {}
+            Some(Block::Page(_) | Block::Namespace(_) | Block::Origin(_) | Block::Manifest(_)) => {}
         }
         Ok(None)
     }
@@ -145,29 +141,37 @@ impl<R: Read> Load<R> {
 
 fn load_page(
     page: &Page<'_>,
-    shard: &mut ShardState,
+    shards: &Shards,
     node: &NodeState,
     now: Now,
-    dropped: &mut Dropped,
-) -> Result<Tally, LoadError> {
-    let (namespace, slot) = (page.header.namespace, page.header.slot);
+    counts: &mut LoadCounts,
+) -> Result<(), LoadError> {
+    let (namespace, mut slot) = (page.header.namespace, page.header.slot);
     if node.namespaces.is_deleted(namespace) {
-        return Ok(Tally::default());
+        return Ok(());
     }
     let mut import = Import::new(&page.header, now.unix(), node, now);
-    let mut settings = None;
+    let (mut shard, mut settings) = (shards.write(shards.shard_of(slot)), None);
+    let mut is_loading = shard.is_loading(slot);
     for (idx, record) in page.records().enumerate() {
         let record = record.map_err(ReadError::Invalid)?;
         let key = Key { namespace, bytes: record.key, at: node.locate(namespace, record.key) };
-        dropped.is_current &= record.part != Part::First;
-        if key.at.slot != slot || dropped.is_current {
-            dropped.for_layout += u64::from(record.part == Part::First);
+        if std::mem::replace(&mut slot, key.at.slot) != slot {
+            // Only the sole holder of all slots converts a layout, so it loads all of them.
+            drop(shard);
+            shard = shards.write(shards.shard_of(slot));
+            is_loading = shard.is_loading(slot);
+        }
+        counts.is_dropping &= record.part != Part::First;
+        if counts.is_dropping || !is_loading {
             continue;
         }
+        if slot != page.header.slot {
+            counts.relocated += u64::from(record.part == Part::First);
+            shard.raise_version(slot, record.version);
+        }
         let written = shard.with_version(record.version, |shard| {
-            if !shard.store().can_fit_replicated(slot, memory_needed(&record))
-                && !import.is_expired(&record)
-            {
+            if !import.is_expired(&record) && !make_room(shard.store(), key, &record) {
                 return Err(UpdateError::Full { retry: false });
             }
             import.apply(shard, key, &record)
@@ -186,18 +190,22 @@ fn load_page(
             let deleted =
                 shard.with_version(record.version, |it| it.update(key, now, |_| Decision::Delete));
             assert!(deleted.is_ok(), "deleting the earlier parts needs no memory");
-            (dropped.for_memory, dropped.is_current) = (dropped.for_memory + 1, true);
-        } else if idx % HINT_INTERVAL == 0 {
+            (counts.dropped, counts.is_dropping) = (counts.dropped + 1, true);
+            node.budget.count_left_out(1);
+        } else if idx % HINT_INTERVAL == 0 && slot == page.header.slot {
             shard.store_mut().reserve(namespace, key.at, page.header.slot_entry_count);
         }
     }
-    Ok(import.tally)
+    counts.tally += import.tally;
+    Ok(())
 }
 
-/// Estimates the memory for a record. The store does not check edits of a backup slot itself.
-fn memory_needed(record: &Record<'_>) -> u64 {
-    match record.contents {
+/// Returns whether a record fits. The store does not check edits of a backup slot itself.
+fn make_room(store: &Shard, key: Key<'_>, record: &Record<'_>) -> bool {
+    let need = match record.contents {
         Contents::Bytes(_, bytes) => bytes.len() as u64,
         Contents::Elements(delta) => delta.growth(),
-    }
+    };
+    store.budget().stretch(need);
+    store.can_fit_replicated(key.at.slot, need)
 }

@@ -10,6 +10,7 @@ use ringhold_shard::content_types;
 use ringhold_shard::effect::VERSION_MAX;
 use ringhold_store::collection::{Delta, Kind, is_valid_packed};
 use ringhold_store::entry::KIND_BYTES;
+pub(super) use ringhold_store::shard::capture::Contents;
 use ringhold_types::entry::{ContentType, Deadlines, Version};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::KEY_LEN_MAX;
@@ -65,17 +66,11 @@ pub enum Part {
     First,
     /// A later part, after this many bytes of a string or elements without a deadline.
     After(u64),
-    /// The earlier parts are invalid, because the key was changed or deleted meanwhile.
+    /// The earlier parts are invalid, because the key was changed meanwhile. Only 0.1.0 writes
+    /// this.
     Withdrawn,
     /// The same, and the key is left out because it kept changing.
     Unstable,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Contents<'a> {
-    /// A string or a packed collection, with the kind of its entry.
-    Bytes(u8, &'a [u8]),
-    Elements(Delta<'a>),
 }
 
 impl<'a> Page<'a> {
@@ -92,6 +87,12 @@ impl<'a> Page<'a> {
     pub fn list(bytes: &'a [u8]) -> impl Iterator<Item = Result<Self, Malformed>> {
         let mut reader = Reader::new(bytes);
         iter::from_fn(move || (!reader.is_empty()).then(|| Self::parse(reader.bytes()?)))
+    }
+
+    /// Returns whether the page has no records, which withdraws the earlier pages of its slot.
+    #[must_use]
+    pub fn is_withdrawal(&self) -> bool {
+        self.records().next().is_none()
     }
 
     /// Appends the page with its length.
@@ -181,24 +182,20 @@ impl<'a> Record<'a> {
         if key.len() > KEY_LEN_MAX || record.version > VERSION_MAX {
             return Err(invalid("entry"));
         }
-        record.contents =
-            Contents::parse(flags, reader.bytes()?).ok_or_else(|| invalid("value"))?;
+        record.contents = parse_contents(flags, reader.bytes()?).ok_or_else(|| invalid("value"))?;
         Ok(record)
     }
 }
 
-impl<'a> Contents<'a> {
-    #[inline]
-    fn parse(flags: u8, bytes: &'a [u8]) -> Option<Self> {
-        if flags & (KIND_MASK | IS_DELTA) == KIND_BYTES {
-            return Some(Self::Bytes(KIND_BYTES, bytes));
-        }
-        let kind = Kind::of(flags & KIND_MASK)?;
-        if flags & IS_DELTA == 0 {
-            let is_valid = flags & IS_CONTINUATION == 0 && is_valid_packed(kind, bytes);
-            return is_valid.then_some(Self::Bytes(kind as u8, bytes));
-        }
-        let only_adds = |it: &Delta<'_>| it.adds() && it.elements().count() == it.edit_count();
-        Delta::parse(kind, bytes).filter(only_adds).map(Self::Elements)
+fn parse_contents(flags: u8, bytes: &[u8]) -> Option<Contents<'_>> {
+    if flags & (KIND_MASK | IS_DELTA) == KIND_BYTES {
+        return Some(Contents::Bytes(KIND_BYTES, bytes));
     }
+    let kind = Kind::of(flags & KIND_MASK)?;
+    if flags & IS_DELTA == 0 {
+        let is_valid = flags & IS_CONTINUATION == 0 && is_valid_packed(kind, bytes);
+        return is_valid.then_some(Contents::Bytes(kind as u8, bytes));
+    }
+    let only_adds = |it: &Delta<'_>| it.adds() && it.elements().count() == it.edit_count();
+    Delta::parse(kind, bytes).filter(only_adds).map(Contents::Elements)
 }

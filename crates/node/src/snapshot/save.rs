@@ -11,7 +11,7 @@ use ringhold_shard::SavedSlot;
 use ringhold_shard::locks::{Shards, WriteGuard};
 use ringhold_types::time::Now;
 
-use super::export::{Cursor, Export};
+use super::export::Export;
 use super::file::{FileWriter, Origin, SavedNamespace};
 use crate::state::NodeState;
 
@@ -91,9 +91,9 @@ impl<'a> FinalState<'a> {
                 let shard = &*self.shards[slot.index() % self.shards.len()];
                 let count = shard.store().slot_stats(namespace, slot).entries;
                 let export = Export { shard, node: self.node, namespace, slot, now };
-                let mut next = (count > 0).then(Cursor::default);
-                while let Some(cursor) = next {
-                    next = export.read_page(cursor, &mut page);
+                let (mut capture, mut has_more) = (export.begin(), count > 0);
+                while has_more {
+                    has_more = export.read_page(&mut capture, &mut page);
                     if !page.is_empty() {
                         file.page(&page)?;
                     }
@@ -102,6 +102,6 @@ impl<'a> FinalState<'a> {
                 done_count += count;
             }
         }
-        file.finish()
+        file.finish().map(drop)
     }
 }

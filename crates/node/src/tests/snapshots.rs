@@ -11,15 +11,16 @@ use ringhold_shard::access::Access;
 use ringhold_shard::{Key, ShardState};
 use ringhold_types::id::{MapIdx, NamespaceId};
 use ringhold_types::prng::Prng;
-use ringhold_types::slot::{SLOTS, Slot};
+use ringhold_types::slot::SLOTS;
 
 use super::World;
-use crate::snapshot::export::{Cursor, Export};
+use crate::commands::server::backup::read_page;
+use crate::layout::{NamespaceRules, Rules};
 use crate::snapshot::file::{FileReader, FileWriter, PAGE, ReadError, SavedNamespace};
 use crate::snapshot::fuzzing;
 use crate::snapshot::import::Import;
 use crate::snapshot::load::{Load, LoadError, LoadRequest};
-use crate::snapshot::page::{Page, Part};
+use crate::snapshot::page::Page;
 use crate::snapshot::restart::{RestartStep, WarmRestart};
 use crate::snapshot::save::FinalState;
 
@@ -93,17 +94,32 @@ impl World {
 
     /// Exports the slot of the tag, and runs `between` after each page.
     fn export(&mut self, between: &str) -> Vec<Vec<u8>> {
-        let (slot, mut next, mut pages) = (Slot::of_key(b"t"), Some(Cursor::default()), Vec::new());
-        while let Some(cursor) = next {
-            let mut page = Vec::new();
-            next = Access::each(&self.shards).read(slot, |shard| {
-                Export { shard, node: &self.node, namespace: NAMESPACE, slot, now: self.now }
-                    .read_page(cursor, &mut page)
-            });
-            pages.extend((!page.is_empty()).then_some(page));
-            self.replies(between);
+        self.export_with(|world| drop(world.replies(between)))
+    }
+
+    fn export_with(&mut self, mut between: impl FnMut(&mut Self)) -> Vec<Vec<u8>> {
+        let (mut cursor, mut pages) = (Vec::new(), Vec::new());
+        loop {
+            let list;
+            (cursor, list) = self.read_page(&cursor).unwrap();
+            pages.extend(Page::list(&list).map(|it| it.unwrap().bytes.to_vec()));
+            if cursor.is_empty() {
+                return pages;
+            }
+            between(self);
         }
-        pages
+    }
+
+    fn read_page(&self, cursor: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+        let key = Key { namespace: NAMESPACE, bytes: b"t", at: self.node.locate(NAMESPACE, b"t") };
+        read_page(
+            &mut self.shards.write(self.shards.shard_of(key.at.slot)),
+            key,
+            cursor,
+            &self.node,
+            self.now,
+        )
+        .ok()
     }
 
     /// Writes the valid records of `pages`, and returns the number of orphaned parts.
@@ -218,16 +234,85 @@ fn pages_can_be_repeated_from_any_earlier_point() {
 }
 
 #[test]
-fn changing_set_is_scanned_and_a_changing_list_is_left_out() {
-    let (mut old, mut new) = (World::with_every_type(300, 1000), World::resp());
-    let pages = old.export("SADD {t}set x; SREM {t}set x; LMOVE {t}l {t}l LEFT RIGHT");
-    let records =
-        pages.iter().flat_map(|it| Page::parse(it).unwrap().records()).map(Result::unwrap);
-    let unstable: Vec<_> =
-        records.filter(|it| it.part == Part::Unstable).map(|it| it.key).collect();
-    assert_eq!(unstable, [b"{t}l"]);
-    assert_eq!(new.import(&pages), 0);
-    assert_eq!(new.replies("SCARD {t}set; EXISTS {t}l"), ":300\r\n:0\r\n");
+fn slot_is_read_as_of_one_moment_whatever_changes() {
+    // `@` is an element that may exist, and `#` is a number.
+    const EDITS: &str = "HSET {t}h @ w; HDEL {t}h @; HEXPIRE {t}h 9 FIELDS 1 @; SADD {t}set @; \
+        SREM {t}set @; SPOP {t}set 3; ZINCRBY {t}z # @; ZPOPMIN {t}z; LPUSH {t}l a b; RPUSH {t}l c; \
+        LPOP {t}l 3; RPOP {t}l 2; LMOVE {t}l {t}l LEFT RIGHT; XADD {t}x * f v; SETBIT {t}bits #000 1; \
+        XREADGROUP GROUP g d COUNT 3 STREAMS {t}x >; SET {t}k# @; DEL {t}k#; EXPIRE {t}k# 5; \
+        SETRANGE {t}k# 1 x; RENAME {t}k# {t}k1#; EXPIRE {t}l 5; PERSIST {t}s";
+    const DRASTIC: &str = "LSET {t}l # x; LINSERT {t}l BEFORE @ x; LREM {t}l 0 @; LTRIM {t}l 9 #; \
+        XTRIM {t}x MAXLEN #; DEL {t}z; SET {t}h v; RENAME {t}set {t}l; SET {t}bits 0; \
+        EVAL \"redis.call('LPOP',KEYS[1],40) redis.call('SETBIT',KEYS[2],2e9,1)\" 2 {t}l {t}bits";
+    let reads =
+        (0..400).fold(READS.to_owned(), |all, it| format!("{all}; GET {{t}}k{it}; TTL {{t}}k{it}"));
+    for seed in 0..24 {
+        let (mut old, mut new, mut prng) =
+            (World::with_every_type(300, 1000), World::resp(), Prng::new(seed));
+        (0..300).for_each(|idx| drop(old.replies(&format!("SET {{t}}k{idx} {:01000}", idx + 1))));
+        let expected = old.replies(&reads);
+        let pages = old.export_with(|world| {
+            for _ in 0..20 {
+                let edits = Vec::from_iter(
+                    if prng.below(200) < seed { DRASTIC } else { EDITS }.split("; "),
+                );
+                let (edit, number) = (
+                    edits[usize::try_from(prng.below(edits.len() as u64)).unwrap()],
+                    prng.below(400),
+                );
+                let edit =
+                    edit.replace('@', &format!("{number:01000}")).replace('#', &number.to_string());
+                world.run_batch(format!("{edit}\r\n").as_bytes());
+            }
+        });
+        assert!(
+            pages.len() > 10 && pages.iter().all(|it| !Page::parse(it).unwrap().is_withdrawal())
+        );
+        assert_eq!(new.import(&pages), 0);
+        assert!(new.replies(&reads) == expected, "seed {seed}");
+    }
+}
+
+#[test]
+fn slot_starts_over_without_its_capture_but_not_forever() {
+    let mut world = World::with_every_type(300, 1000);
+    let is_withdrawn = |list: &[u8]| Page::list(list).next().unwrap().unwrap().is_withdrawal();
+    let (first, _) = world.read_page(&[]).unwrap();
+    let repeated = |cursor: &Vec<u8>| {
+        assert!(!is_withdrawn(&world.read_page(cursor)?.1));
+        world.read_page(cursor).inspect(|it| assert!(is_withdrawn(&it.1))).map(|it| it.0)
+    };
+    assert_eq!(std::iter::successors(Some(first), repeated).take(100).count(), 9);
+
+    let (cursor, _) = world.read_page(&[]).unwrap();
+    world.replies("FLUSHDB");
+    assert!(is_withdrawn(&world.read_page(&cursor).unwrap().1));
+}
+
+#[test]
+fn copies_for_a_stalled_backup_are_bounded() {
+    let mut world = World::resp();
+    let count = world.node.budget.limit() / 4 / 10_000;
+    let write_all = |world: &mut World| {
+        (0..count).for_each(|it| drop(world.replies(&format!("SETRANGE {{t}}{it} 10000 x"))));
+    };
+    write_all(&mut world);
+    let (cursor, _) = world.read_page(&[]).unwrap();
+    write_all(&mut world);
+    assert!(
+        Page::list(&world.read_page(&cursor).unwrap().1).next().unwrap().unwrap().is_withdrawal()
+    );
+}
+
+#[test]
+fn stop_during_a_layout_conversion_loses_nothing() {
+    let (mut old, mut new) = (World::resp(), World::resp());
+    old.replies("MSET a 1 b 2");
+    let single = NamespaceRules { is_single: true, ..NamespaceRules::default() };
+    old.node.layouts().set(Rules { namespaces: [(NAMESPACE, single)].into(), ..Rules::default() });
+    old.replies("MSET c 3 d 4; SETRANGE long 200000 x");
+    new.restart_from(&old.save(), &mut first_map());
+    assert_eq!(new.replies("EXISTS a b c d; STRLEN long; DBSIZE"), ":4\r\n:200001\r\n:5\r\n");
 }
 
 #[test]

@@ -41,13 +41,13 @@ const COMMAND_ERRORS: &[PrefixMapping] = &[
     ("INDOUBT ", 504, "in-doubt"),
     ("TRYAGAIN there is no room", 503, "no-room-now"),
     ("TRYAGAIN ", 503, "not-served"),
+    ("LOADING ", 503, "not-served"),
     ("CLUSTERDOWN ", 503, "cluster-down"),
     ("NOREPLICAS ", 503, "too-few-copies"),
     // Ringhold nodes do not send these in the view where any node serves all keys. They too mean
     // that the request was not executed.
     ("MOVED ", 503, "not-served"),
     ("ASK ", 503, "not-served"),
-    ("LOADING ", 503, "not-served"),
     ("MASTERDOWN ", 503, "not-served"),
     ("READONLY ", 503, "not-served"),
     ("NOAUTH ", 401, "unauthorized"),
@@ -68,7 +68,8 @@ const CONNECTION_ERRORS: &[PrefixMapping] = &[
 ];
 
 /// The starts of the errors that come from routing a script, and not from running it.
-const ROUTING_ERRORS: [&str; 10] = [
+const ROUTING_ERRORS: [&str; 11] = [
+    "LOADING Redis is",
     "TRYAGAIN the key's slot is",
     "TRYAGAIN too many bytes",
     "CLUSTERDOWN The cluster",
@@ -138,7 +139,7 @@ pub fn for_memcached(text: &[u8]) -> Option<(ErrorKind, &[u8])> {
         b"NOAUTH" | b"NOPERM" | b"WRONGPASS" => (ErrorKind::Denied, text),
         b"WRONGTYPE" => (ErrorKind::Invalid, text),
         b"OOM" => (ErrorKind::OutOfMemory, &b"out of memory storing object"[..]),
-        b"TRYAGAIN" | b"CLUSTERDOWN" | b"NOREPLICAS" => (ErrorKind::Temporary, text),
+        b"TRYAGAIN" | b"CLUSTERDOWN" | b"NOREPLICAS" | b"LOADING" => (ErrorKind::Temporary, text),
         b"ERR" => (ErrorKind::Internal, rest),
         _ => (ErrorKind::Internal, text),
     })
@@ -154,7 +155,7 @@ impl Fault {
     /// Returns `None` for any other reply.
     pub fn from_reply(reply: &[u8]) -> Option<Self> {
         match reply.strip_prefix(b"-")?.split(u8::is_ascii_whitespace).next()? {
-            b"TRYAGAIN" | b"NOREPLICAS" => Some(Self::NotServed),
+            b"TRYAGAIN" | b"NOREPLICAS" | b"LOADING" => Some(Self::NotServed),
             b"CLUSTERDOWN" => Some(Self::Down),
             b"INDOUBT" => Some(Self::InDoubt),
             _ => None,

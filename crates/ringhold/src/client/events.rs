@@ -32,6 +32,7 @@ pub struct ClusterEvent {
     /// - `settings`: the cluster's settings changed.
     /// - `balancer`: the load balancer made a decision.
     /// - `failover`, `hand-over`: slots got a new primary, after a failure or as planned.
+    /// - `restored`: a node has loaded slots from its snapshot.
     /// - `filling`, `filled`: new replicas of slots started or finished syncing.
     /// - `removed`: replicas of slots were removed.
     /// - `reset`: slots lost all their replicas.

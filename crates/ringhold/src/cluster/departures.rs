@@ -31,11 +31,14 @@ impl Departures {
         self.0.extend(left.map(|(id, _)| (id, now)));
     }
 
-    /// Returns the nodes of `map` that are no longer listed. One that died with slots stays.
+    /// Returns the nodes of `map` that are no longer listed. One that holds or claims slots stays.
     pub(super) fn unlisted(&self, now: Instant, map: &Map) -> Vec<NodeId> {
         let is_recent = |id: NodeId| self.0.get(&id).is_some_and(|at| now.since(*at) < LISTED_FOR);
         let unlisted = map.nodes().filter(|(id, record)| {
-            has_left(record) && !is_recent(*id) && map.holds_no_slots(record.member(*id))
+            has_left(record)
+                && !is_recent(*id)
+                && map.holds_no_slots(record.member(*id))
+                && !map.is_stopped(*id)
         });
         unlisted.map(|(id, _)| id).collect()
     }

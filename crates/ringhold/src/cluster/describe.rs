@@ -99,6 +99,7 @@ pub(crate) fn settings_json(map: &Map) -> Value {
         "transfer_rate": settings.transfer_rate,
         "memory": map.memory,
         "ack": Ack::from(map.ack),
+        "config": Value::from_iter(map.config().values.iter().map(|(name, it)| (&**name, &**it))),
     })
 }
 

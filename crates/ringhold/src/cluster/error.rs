@@ -37,7 +37,8 @@ pub enum ClusterError {
         /// The last known addresses of the peers.
         peers: Vec<String>,
     },
-    /// A configured setting conflicts with the cluster's value.
+    /// A configured setting conflicts with the cluster's value. This is no longer reported, because
+    /// the cluster's value takes precedence.
     Differs {
         /// The name of the setting.
         setting: &'static str,

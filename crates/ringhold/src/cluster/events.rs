@@ -151,7 +151,9 @@ fn batch(before: &Map, map: &Map) -> String {
             log_node_change(record, change);
         }
     }
-    if (before.settings, before.ack, before.memory) != (map.settings, map.ack, map.memory) {
+    if (before.settings, before.ack, before.memory) != (map.settings, map.ack, map.memory)
+        || before.config().values != map.config().values
+    {
         let settings = settings_json(map);
         tracing::info!("the cluster settings changed to {settings}");
         write(&mut text, "settings", &settings);
@@ -191,7 +193,7 @@ fn log_move(event: &str, data: &Value) {
     let slots = data["slots"].as_u64().unwrap_or_default();
     let [from, to] = ["from", "to"].map(|field| data[field].as_str().unwrap_or("none"));
     match event {
-        "failover" if from == to => {
+        "restored" => {
             tracing::info!(slots, from, to, "node {to} resumed {slots} slots after a restart");
         }
         "failover" => {
@@ -240,6 +242,12 @@ pub(super) fn moves_of(old: &SlotConfig, new: &SlotConfig, mut add: impl FnMut(M
     let (from, to) = (node(old.primary), node(new.primary));
     if old.generation.resets() != new.generation.resets() {
         return add(("reset", None, to));
+    }
+    // Only a snapshot makes a later process of an in-sync member the primary.
+    let is_successor =
+        |it: Member| !old.isr.contains(&it) && old.isr.iter().any(|old| old.node == it.node);
+    if new.primary.is_some_and(is_successor) {
+        return add(("restored", from, to));
     }
     if old.primary != new.primary {
         add((if new.is_clean { "hand-over" } else { "failover" }, from, to));

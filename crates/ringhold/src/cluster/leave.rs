@@ -33,7 +33,7 @@ pub(crate) fn hand_over(shared: &Shared, timeout: Duration) -> bool {
                 tracing::info!(
                     node = %shared.node.name,
                     "leaving without replacing this node's replicas, which would evict entries: \
-                     the other nodes wait up to --rebuild-delay for it to return"
+                     the other nodes wait for it to return (see --rebuild-delay)"
                 );
                 return true;
             }

@@ -269,7 +269,7 @@ impl MemberLoop {
         if now.instant >= self.next_tick {
             self.tick(now);
         } else if self.shards.is_converting() {
-            self.step_layouts(now);
+            self.tick_shards(now);
         }
         self.transfer(now);
         self.handle_outputs(now)?;
@@ -327,10 +327,8 @@ impl MemberLoop {
         self.security.note_members(!has_old_node && !may_be_recalled);
     }
 
-    fn step_layouts(&mut self, now: Now) {
-        for command in
-            self.shards.step_layouts(self.shared.node.clock.at(now.instant)).unwrap_or_default()
-        {
+    fn tick_shards(&mut self, now: Now) {
+        for command in self.shards.tick(self.shared.node.clock.at(now.instant)) {
             self.step(Input::Operate { command });
         }
     }
@@ -396,7 +394,7 @@ impl MemberLoop {
         self.step(Input::Tick);
         let period_min = self.machine.controller().tick_period_min();
         self.next_tick = self.next_tick.max(now.instant.after(period_min));
-        self.step_layouts(now);
+        self.tick_shards(now);
         self.shards.end_tick(activity);
         self.clock_log.tick(&self.shared.node.clock, now);
         let is_due =

@@ -99,6 +99,8 @@ pub enum Notice {
     /// An operator has removed this node, which holds no more data and should now be stopped.
     /// Otherwise the cluster eventually declares it dead, and requests that it has forwarded are in
     /// doubt.
+    ///
+    /// Every node also gets this notice when an operator stops the whole cluster.
     #[doc(alias = "Removed")]
     LetGo,
     /// The node is no longer a member.

@@ -88,7 +88,7 @@ impl ShardDriver {
         self.locking.applier.iter_mut().for_each(Applier::submit);
     }
 
-    /// Returns whether [`Self::step_layouts`] should run again at once.
+    /// Returns whether [`Self::tick`] should run again at once.
     pub(super) fn is_converting(&self) -> bool {
         self.lifecycle.is_converting() && !self.is_busy
     }
@@ -101,8 +101,8 @@ impl ShardDriver {
         self.lifecycle.is_settled_alone(map)
     }
 
-    pub(super) fn step_layouts(&mut self, now: Now) -> Option<Vec<Command>> {
-        self.drive(now, Lifecycle::step_layouts)
+    pub(super) fn tick(&mut self, now: Now) -> Vec<Command> {
+        self.drive(now, Lifecycle::tick)
     }
 
     pub(super) fn stop_serving_if_empty(&mut self, now: Now) -> Option<bool> {
@@ -202,7 +202,7 @@ fn perform(shared: &Shared, now: Now, output: Output) {
     let namespaces = &shared.node.namespaces;
     match output {
         Output::RetryHeld => shared.shards.outbox.retry_held(),
-        Output::Published(view) => shared.status.publish(&view),
+        Output::Published(view) => publish(shared, now, &view),
         Output::Layout { namespace, report } => log(&namespaces.name_of(namespace), &report),
         Output::PresetIgnored { namespace } => {
             let name = namespaces.name_of(namespace);
@@ -211,9 +211,24 @@ fn perform(shared: &Shared, now: Now, output: Output) {
                  `ringhold ns update {name} --layout single`"
             );
         }
+        Output::Displaced { count } => tracing::warn!(
+            entries = count,
+            "{count} entries were evicted or left out to fit the slots that a node has taken \
+             over or loaded: add memory or a node"
+        ),
         Output::MemoryLimitRefused { why } => {
             shared.status.note(now.instant, Notice::MemoryStays { why });
         }
+    }
+}
+
+fn publish(shared: &Shared, now: Now, view: &Arc<View>) {
+    if shared.status.view().is_none() && view.map.is_removed(view.me.node) {
+        tracing::warn!("this node was removed, so it takes no slots until `ringhold node add`");
+    }
+    shared.status.publish(view);
+    if view.map.is_told_to_stop(view.me) {
+        shared.status.note_cluster_stop(now.instant);
     }
 }
 

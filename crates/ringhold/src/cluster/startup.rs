@@ -185,13 +185,7 @@ impl Startup {
         }
         let own = recovered.as_ref().and_then(|recovered| recovered.map.as_ref());
         let map = found.as_ref().map(|found| &found.map).or(own);
-        // A returning node's settings were those used to bootstrap the cluster, and may have been
-        // changed since.
-        let is_returning =
-            context.rejoin.is_some() || found.as_ref().is_some_and(|it| it.is_recalled);
-        if let Some(map) = map.filter(|_| !is_returning) {
-            check_settings_match(settings, map.settings)?;
-        }
+        map.inspect(|map| log_overridden_flags(settings, map));
         let hash_seed = match (map, &recovered) {
             (Some(map), _) => map.hash_seed,
             (None, Some(_)) => return Err(ClusterError::Unknown),
@@ -410,17 +404,22 @@ fn discovery_params(
     DiscoveryParams { name, nonce, seeds, policy, log, recall_wait, abandoned: None }
 }
 
-/// Checks that the node's configured settings do not conflict with the cluster's.
-fn check_settings_match(settings: &Settings, has: ClusterSettings) -> Result<(), ClusterError> {
+/// Tells the operator which settings of the cluster take precedence over this node's flags.
+fn log_overridden_flags(settings: &Settings, map: &Map) {
     for (setting, told, has) in [
-        ("replicas", settings.replicas, has.replicas),
-        ("min-insync", settings.insync_min, has.insync_min),
+        ("replicas", settings.replicas, map.settings.replicas),
+        ("min-insync", settings.insync_min, map.settings.insync_min),
     ] {
         if let Some(told) = told.filter(|&told| told != has) {
-            return Err(ClusterError::Differs { setting, told, has });
+            tracing::warn!(
+                "--{setting} {told} applies only to a new cluster, and this one has {has}: omit \
+                 the flag, or use `ringhold cluster set`"
+            );
         }
     }
-    Ok(())
+    for (name, value) in &map.config().values {
+        tracing::info!("the cluster has stored {name}={value}, which takes precedence over flags");
+    }
 }
 
 /// Returns the name of the node that wrote the log, unless that node was ever called `name` or is

@@ -63,7 +63,7 @@ impl fmt::Display for MembershipEnd {
             ),
             Self::Removed => f.write_str(
                 "this node was removed from its cluster, which has taken over its data: restart \
-                 it to rejoin",
+                 it and run `ringhold node add` to add it again",
             ),
             Self::CalledBack { peers } => write!(
                 f,
@@ -358,6 +358,14 @@ impl MemberStatus {
     pub(super) fn note(&self, now: Instant, notice: Notice) {
         if self.state.lock().note(now, &notice) {
             self.events.lock().add_notice(&notice);
+            self.changed.notify_all();
+        }
+    }
+
+    /// Asks the node's owner to stop it, because an operator is stopping the cluster.
+    pub(super) fn note_cluster_stop(&self, now: Instant) {
+        if self.state.lock().note(now, &Notice::LetGo) {
+            tracing::info!("an operator is stopping the cluster");
             self.changed.notify_all();
         }
     }

@@ -1,6 +1,7 @@
 //! Authenticates the requests of the control plane, and checks the permission for each route.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use hyper::header::{AUTHORIZATION, HeaderValue, ORIGIN, WWW_AUTHENTICATE};
 use hyper::http::request::Parts;
@@ -24,6 +25,9 @@ use super::server::long_uri;
 
 /// Characters of a request's target, and of its body, that the audit log keeps.
 const AUDITED_LEN_MAX: usize = 1024;
+
+/// Interval at which a backup that goes on is added to the audit log again.
+const BACKUP_AUDIT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The client on one connection.
 #[derive(Debug)]
@@ -78,8 +82,10 @@ fn permission_for(resource: Resource<'_>, method: &Method) -> Option<Permission>
         Resource::Report(Report::SlowLog) => {
             Permission::of(CommandId::SlowLog, if is_read { b"get" } else { b"reset" })
         }
+        Resource::Backup(_) if is_read => Permission::Backup,
+        Resource::Backup(_) => Permission::Restore,
         _ if !is_read => Permission::Manage,
-        Resource::Backup(_)
+        Resource::Stop
         | Resource::ForceTakeover
         | Resource::ClusterNodes
         | Resource::ClusterNode(_)
@@ -87,12 +93,14 @@ fn permission_for(resource: Resource<'_>, method: &Method) -> Option<Permission>
         // Clients need the map and the invalidations, which name no key.
         Resource::Cluster | Resource::Invalidations | Resource::OpenApi => return None,
         Resource::Namespace(_) => command(CommandId::DbSize),
+        Resource::Settings => Permission::of(CommandId::Config, b"get"),
         Resource::Locate(_) | Resource::Explain(_) => command(CommandId::Exists),
         Resource::Load { is_by_key: true } | Resource::Balancer("why") => {
             Permission::of(CommandId::HotKeys, b"get")
         }
         Resource::Namespaces
         | Resource::Events
+        | Resource::Manifest
         | Resource::Balancer(_)
         | Resource::Load { is_by_key: false }
         | Resource::Sizing
@@ -126,6 +134,44 @@ impl State {
         operation
     }
 
+    /// Returns the response to a request whose sender lacks a further permission.
+    pub(super) fn refuse_without(&self, permission: Permission, parts: &Parts) -> Option<Reply> {
+        self.refuse_unless_permitted(permission, Target::Nothing, parts)
+    }
+
+    fn refuse_unless_permitted(
+        &self,
+        permission: Permission,
+        target: Target<'_>,
+        parts: &Parts,
+    ) -> Option<Reply> {
+        let (Principal { user, address, .. }, node) = (principal(parts), &self.shared.node);
+        let denial = user.check(permission, target).err()?;
+        denial.record(user, "http", address, node);
+        Some(self.problem(403, "forbidden", &denial.message(user, node)))
+    }
+
+    /// Returns whether a request changes the cluster, deletes many keys, or reads all keys or
+    /// users.
+    pub(super) fn is_audited(&self, resource: Resource<'_>, parts: &Parts, query: &Query) -> bool {
+        if !parts.method.is_safe() {
+            return permission_for(resource, &parts.method).is_some();
+        }
+        let Resource::Backup(name) = resource else {
+            return resource == Resource::Manifest && query.flag("users") == Some(true);
+        };
+        // A client can make up a cursor, so the first request is not the only one that counts.
+        let (now, mut last) = (self.now().instant, self.audited_backup.lock());
+        let reader = format!("{} {name}", principal(parts).user.name());
+        let is_due = query.text("cursor").is_none()
+            || last.0 != reader
+            || now.since(last.1) >= BACKUP_AUDIT_INTERVAL;
+        if is_due {
+            *last = (reader, now);
+        }
+        is_due
+    }
+
     /// Returns the response to a request that its sender may not make.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other routes use no entries")]
     pub(super) fn check_permission(
@@ -135,8 +181,7 @@ impl State {
         query: &Query,
     ) -> Option<Reply> {
         let permission = permission_for(resource, &parts.method)?;
-        let (Principal { user, address, is_on_admin_listener }, node) =
-            (principal(parts), &self.shared.node);
+        let (Principal { is_on_admin_listener, .. }, node) = (principal(parts), &self.shared.node);
         let id_of = |name| self.resolve_namespace(name).map_or(UNKNOWN_NAMESPACE, |(id, _)| id);
         let key: Vec<u8>;
         let target = match resource {
@@ -156,9 +201,8 @@ impl State {
             }
             _ => Target::Nothing,
         };
-        if let Err(denial) = user.check(permission, target) {
-            denial.record(user, "http", address, node);
-            return Some(self.problem(403, "forbidden", &denial.message(user, node)));
+        if let Some(refusal) = self.refuse_unless_permitted(permission, target, parts) {
+            return Some(refusal);
         }
         let is_administrative =
             !parts.method.is_safe() && !matches!(resource, Resource::Keys { .. });
@@ -192,17 +236,11 @@ pub(super) struct Audit<'a> {
 }
 
 impl<'a> Audit<'a> {
-    /// Starts auditing a request if it changes the cluster or deletes many keys.
-    pub(super) fn begin(
-        resource: Resource<'_>,
-        parts: &Parts,
-        node: &'a NodeState,
-    ) -> Option<Self> {
-        permission_for(resource, &parts.method).filter(|_| !parts.method.is_safe())?;
+    pub(super) fn begin(parts: &Parts, node: &'a NodeState) -> Self {
         let request_line =
             format!("{} {:.AUDITED_LEN_MAX$}", parts.method, long_uri::target(parts));
         let body = parts.extensions.get().cloned().unwrap_or_default();
-        Some(Self { node, sender: principal(parts).clone(), request_line, body, status: None })
+        Self { node, sender: principal(parts).clone(), request_line, body, status: None }
     }
 }
 

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use ringhold_node::auth::http::Principal;
 use ringhold_node::dispatch::events::{AllSessions, Events};
 use ringhold_node::dispatch::forwarded::PeerSessions;
-use ringhold_node::dispatch::{RequestBatch, Sessions};
+use ringhold_node::dispatch::{READ_LEN, RequestBatch, Sessions};
 use ringhold_node::session::large_value::Body;
 use ringhold_node::session::{Disposition, Progress, Session};
 use ringhold_request::forward_frame::{Frame, connection_and_number_of};
@@ -469,12 +469,46 @@ impl State {
 
     /// Executes a command in a namespace, on all members involved, and returns its RESP2 reply.
     pub(super) async fn command(&self, namespace: NamespaceId, args: &[&[u8]]) -> Vec<u8> {
-        let now = self.now().unix();
-        let record = ClientRecord::new(0, "control:0".into(), "control:0".into(), now);
-        let session = Session::internal(Arc::new(record), namespace);
         let mut bytes = Vec::new();
         command(&mut bytes, args);
-        self.local.serve(session, [&bytes, &[]]).response().await.bytes
+        self.local.serve(self.internal_session(namespace), [&bytes, &[]]).response().await.bytes
+    }
+
+    /// Like [`Self::command`] for a pipeline. Returns the replies one after another.
+    pub(super) async fn commands(
+        &self,
+        namespace: NamespaceId,
+        commands: &[[&[u8]; 4]],
+    ) -> Vec<u8> {
+        let session = self.local.serve(self.internal_session(namespace), [&[], &[]]);
+        let mut commands = commands
+            .iter()
+            .map(|args| {
+                let mut bytes = Vec::new();
+                command(&mut bytes, args);
+                bytes
+            })
+            .collect::<Vec<_>>()
+            .into_iter()
+            .peekable();
+        loop {
+            if let Some(mut bytes) = commands.next_if(|_| session.accepts_input()) {
+                while let Some(more) = commands.next_if(|it| bytes.len() + it.len() <= READ_LEN) {
+                    bytes.extend_from_slice(&more);
+                }
+                session.feed(&bytes);
+            } else if !session.advance().await {
+                return session.take().bytes;
+            }
+            // Other connections share this thread.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    fn internal_session(&self, namespace: NamespaceId) -> Session {
+        let record =
+            ClientRecord::new(0, "control:0".into(), "control:0".into(), self.now().unix());
+        Session::internal(Arc::new(record), namespace)
     }
 }
 

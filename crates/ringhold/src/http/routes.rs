@@ -14,7 +14,7 @@ use ringhold_node::auth::http::AccessError;
 use ringhold_node::commands::http::too_many_connections;
 use ringhold_shard::invalidation::InvalidationPolls;
 use ringhold_store::hash::HashSeed;
-use ringhold_types::time::Now;
+use ringhold_types::time::{Instant, Now};
 use ringhold_wire::http::encode::{ProblemDetails, problem};
 use ringhold_wire::http::routes::{self, Body, Resource, decode_name};
 use serde_json::Value;
@@ -44,6 +44,10 @@ pub(super) struct State {
     /// State of the invalidation polls of near caches.
     pub(super) invalidation_polls: InvalidationPolls,
     pub(super) readiness: Mutex<Readiness>,
+    /// The user and the namespace of the last audited backup, and its time.
+    pub(super) audited_backup: Mutex<(String, Instant)>,
+    /// When this node last told all nodes that a restore is in progress.
+    pub(super) refilled_at: Mutex<Option<Instant>>,
 }
 
 pub(super) type Reply = Response<ResponseBody>;
@@ -97,8 +101,18 @@ impl State {
         // Seed with the run id, so that poll ids differ between processes.
         let invalidation_polls =
             InvalidationPolls::new(HashSeed::new(0).hash(shared.node.run_id.as_bytes()));
-        let readiness = Mutex::default();
-        Self { shared, local, clock, body_budget, operations, invalidation_polls, readiness }
+        let (readiness, audited_backup, refilled_at) = Default::default();
+        Self {
+            shared,
+            local,
+            clock,
+            body_budget,
+            operations,
+            invalidation_polls,
+            readiness,
+            audited_backup,
+            refilled_at,
+        }
     }
 
     pub(super) fn now(&self) -> Now {
@@ -187,7 +201,9 @@ impl State {
             Ok(query) => query,
             Err(refusal) => return refusal,
         };
-        let audit = Audit::begin(resource, parts, &self.shared.node);
+        let audit = self
+            .is_audited(resource, parts, &query)
+            .then(|| Audit::begin(parts, &self.shared.node));
         let reply = match self.check_permission(resource, parts, &query) {
             Some(refusal) => refusal,
             None => self.dispatch(resource, parts, &query, body).await,
@@ -261,6 +277,9 @@ impl State {
                 self.administer(resource, parts, query, body).await
             }
             Resource::ForceTakeover if is_post => self.force_takeover(query).await,
+            Resource::Stop => self.stop_cluster(query).await,
+            Resource::Settings => self.settings().await,
+            Resource::Manifest => self.manifest(parts, query, body).await.unwrap_or_else(|it| it),
             Resource::Events if is_read => self.events(parts),
             Resource::Rebalance if is_post => self.rebalance(query).await,
             Resource::Balancer(part) => self.balancer(part, parts, query, body).await,

@@ -4,14 +4,18 @@ use std::time::Duration;
 
 use ringhold_cluster::map::health::{NodeCounts, SlotCounts};
 use ringhold_cluster::map::view::View;
+use ringhold_node::state::NodeState;
 use ringhold_types::slot::SLOTS;
-use ringhold_types::time::Instant;
+use ringhold_types::time::Now;
 use serde::Serialize;
 
 use crate::cluster::MemberStatus;
 
 /// How long a loss of data is reported.
 const RESET_REPORT_TIME: Duration = Duration::from_secs(600);
+
+/// A backup is overdue after two intervals and this time.
+const BACKUP_GRACE: Duration = Duration::from_secs(600);
 /// A sentence names at most this many nodes.
 const NAMES_MAX: usize = 3;
 
@@ -47,6 +51,7 @@ pub(crate) struct Health {
 
 /// The observations that a diagnosis is based on. The default is a node that is not a member.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent observations")]
 struct Facts {
     alive_count: usize,
     has_quorum: bool,
@@ -59,6 +64,12 @@ struct Facts {
     missing_voters: usize,
     cut_links: usize,
     has_recent_reset: bool,
+    is_loading: bool,
+    stopped: Vec<String>,
+    differences: Vec<&'static str>,
+    has_restore_failed: bool,
+    has_backup_failed: bool,
+    is_backup_overdue: bool,
 }
 
 /// One kind of problem.
@@ -71,7 +82,7 @@ struct Rule {
 }
 
 /// The kinds of problems, worst first.
-const RULES: [Rule; 10] = [
+const RULES: [Rule; 16] = [
     Rule {
         code: "joining",
         status: Status::Critical,
@@ -96,6 +107,12 @@ const RULES: [Rule; 10] = [
             nodes_are(&it.undeclared, "unresponsive and will not be replaced automatically")
         },
         remedy: "Restore them, or run `ringhold node remove NAME --dead`.",
+    },
+    Rule {
+        code: "loading",
+        status: Status::Critical,
+        detect: |it| it.is_loading.then(|| "The cluster is loading its entries from disk.".into()),
+        remedy: "Wait. The logs of the nodes show the progress.",
     },
     Rule {
         code: "unavailable",
@@ -128,6 +145,12 @@ const RULES: [Rule; 10] = [
         remedy: "Restart each failed node, or run `ringhold node remove NAME --dead`.",
     },
     Rule {
+        code: "stopped-nodes",
+        status: Status::Warning,
+        detect: |it| nodes_are(&it.stopped, "stopped, and the cluster lacks those replicas"),
+        remedy: "Start each one again, or run `ringhold node remove NAME --dead`.",
+    },
+    Rule {
         code: "degraded",
         status: Status::Warning,
         detect: |it| some(it.slots.degraded, "slot has", "slots have", "too few replicas"),
@@ -145,19 +168,56 @@ const RULES: [Rule; 10] = [
         detect: |it| some(it.cut_links, "node is", "nodes are", "reachable only through a relay"),
         remedy: "Check the network and firewall between the nodes.",
     },
+    Rule {
+        code: "settings-differ",
+        status: Status::Warning,
+        detect: |it| {
+            let names = it.differences.join(", ");
+            (!names.is_empty()).then(|| format!("The nodes differ in {names}."))
+        },
+        remedy: "Compare them with `ringhold cluster get`, and give all nodes the same values.",
+    },
+    Rule {
+        code: "restore-failed",
+        status: Status::Warning,
+        detect: |it| it.has_restore_failed.then(|| "A backup was not restored in full.".into()),
+        remedy: "The log of the node that tried says why. Then use `ringhold restore`.",
+    },
+    Rule {
+        code: "backup-failed",
+        status: Status::Warning,
+        detect: |it| it.has_backup_failed.then(|| "The last scheduled backup failed.".into()),
+        remedy: "The log of the node that tried says why. Check the free space in --backup-dir.",
+    },
+    Rule {
+        code: "backup-overdue",
+        status: Status::Warning,
+        detect: |it| it.is_backup_overdue.then(|| "The last good backup is too old.".into()),
+        remedy: "Check that a node with --backup-dir is running, or raise --backup-interval.",
+    },
 ];
 
 impl Health {
-    /// Diagnoses the cluster from what this node knows, without asking any other.
-    pub(crate) fn of(status: &MemberStatus, now: Instant) -> Self {
+    /// Diagnoses the cluster from what this node knows, and the settings in which the nodes differ.
+    pub(crate) fn of(
+        status: &MemberStatus,
+        node: &NodeState,
+        differences: Vec<&'static str>,
+        now: Now,
+    ) -> Self {
         let view = status.view().filter(|view| view.map.is_alive(view.me));
-        view.map(|view| Facts::of(&view, status, now)).unwrap_or_default().diagnose()
+        let facts = view.map(|view| Facts::of(&view, status, node, now)).unwrap_or_default();
+        Facts { differences, ..facts }.diagnose()
     }
 }
 
 impl Facts {
-    fn of(view: &View, status: &MemberStatus, now: Instant) -> Self {
+    fn of(view: &View, status: &MemberStatus, node: &NodeState, now: Now) -> Self {
         let (map, voters) = (&view.map, status.voter_status());
+        let backup_age = node.clock.wall(now).unix().0.saturating_sub(map.backups().saved_ms);
+        let (backup_age, now) =
+            (Duration::from_millis(backup_age).min(node.uptime(now)), now.instant);
+        let stopped = map.nodes().filter(|(id, it)| !it.is_alive && map.is_stopped(*id));
         let dead = map.nodes().filter(|(_, it)| !it.is_alive && !it.state.is_draining());
         let suspects =
             map.nodes().filter(|(id, it)| it.is_alive && voters.suspects.contains(&it.member(*id)));
@@ -172,6 +232,14 @@ impl Facts {
             missing_voters: voters.missing_voters(map).unwrap_or(0),
             undeclared: voters.undeclared,
             cut_links: status.cut_links(),
+            is_loading: node.loading.is_active(),
+            stopped: stopped.map(|(_, it)| it.name.to_string()).collect(),
+            differences: Vec::new(),
+            has_restore_failed: map.backups().has_restore_failed,
+            has_backup_failed: map.backups().has_failed(),
+            is_backup_overdue: map
+                .backup_interval()
+                .is_some_and(|it| backup_age > 2 * it + BACKUP_GRACE),
             has_recent_reset: reset_at.is_some_and(|at| now.since(at) < RESET_REPORT_TIME),
         }
     }

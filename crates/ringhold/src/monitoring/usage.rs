@@ -46,3 +46,22 @@ pub(crate) fn removed(shared: &Shared) -> Removed {
     });
     removed
 }
+
+/// The figures of one node that a backup and a restore need.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Summary {
+    pub(crate) run_id: String,
+    pub(crate) evicted: u64,
+    pub(crate) memory_limit_bytes: u64,
+}
+
+impl Summary {
+    pub(super) fn of(shared: &Shared) -> Self {
+        Self {
+            run_id: shared.node.run_id.clone(),
+            evicted: removed(shared).evicted,
+            memory_limit_bytes: shared.node.budget.limit(),
+        }
+    }
+}

@@ -330,9 +330,14 @@ pub(super) fn shared(settings: &NodeConfig, node: NodeState) -> Shared {
     let shard_states = node.new_shards().map(ShardState::with_diagnostics);
     let mut shards = Shards::new(shard_states, SharedOutbox::default());
     shards.outbox.broker = Arc::clone(&node.broker);
+    node.loading.set_may_restore(settings.restores_backup);
+    if settings.snapshot_dir.clone().is_some_and(|path| SnapshotDir(path).has_snapshot()) {
+        node.loading.expect_snapshot();
+    }
     Shared {
         shards,
         node,
+        config: settings.clone(),
         status: MemberStatus::default(),
         memory: (settings.memory_by == MemoryBy::Cluster).then_some(settings.memory),
         stall_timeout: STALL_TIMEOUT,

@@ -13,6 +13,7 @@ use ringhold_cluster::map::Map;
 use ringhold_cluster::map::view::View;
 use ringhold_node::snapshot::file::{FileReader, Origin};
 use ringhold_types::id::Member;
+use ringhold_types::size::ByteSize;
 use tracing::warn;
 
 use super::atomic_file::{AtomicFile, PARTIAL};
@@ -24,22 +25,31 @@ const SNAPSHOT: &str = "snapshot";
 pub(crate) struct SnapshotDir(pub(crate) PathBuf);
 
 impl SnapshotDir {
-    /// Creates the directory and checks that it is writable. At the stop, that would be too late.
-    pub(crate) fn prepare(&self) -> io::Result<()> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
-        AtomicFile::create(&self.0.join("probe")).map(drop)
+    /// Returns whether the directory has a snapshot.
+    pub(crate) fn has_snapshot(&self) -> bool {
+        !self.files(SNAPSHOT).is_empty()
+    }
+
+    /// Returns the reason why a snapshot of `len` bytes could not be saved now.
+    pub(crate) fn obstacle(&self, len: u64) -> Option<String> {
+        let writable = rustix::fs::access(&self.0, rustix::fs::Access::WRITE_OK);
+        match writable
+            .and_then(|()| rustix::fs::statvfs(&self.0))
+            .map(|it| it.f_bavail.saturating_mul(it.f_frsize))
+        {
+            Ok(free) if free >= len => None,
+            Ok(free) => Some(format!(
+                "--snapshot-dir has {} free, but a snapshot can take {}",
+                ByteSize(free),
+                ByteSize(len)
+            )),
+            Err(error) => Some(format!("--snapshot-dir is not writable ({error})")),
+        }
     }
 
     /// Warns if the disk could not hold a full cache of `memory` bytes.
     pub(super) fn check_space(&self, memory: u64) {
-        let Ok(disk) = rustix::fs::statvfs(&self.0) else { return };
-        let [free, memory] = [disk.f_bavail.saturating_mul(disk.f_frsize), memory];
-        if free < memory {
-            let [free, memory] = [free, memory].map(ringhold_types::size::ByteSize);
-            warn!(
-                "--snapshot-dir has {free} free, but a snapshot can take {memory}: free some space"
-            );
-        }
+        self.obstacle(memory).inspect(|why| warn!("{why}: free some space"));
     }
 
     pub(super) fn path_of(&self, map: &Map, member: Member) -> PathBuf {
@@ -99,6 +109,12 @@ impl SnapshotDir {
             .filter(|path| path.extension().is_some_and(|it| it == extension) && path.is_file())
             .collect()
     }
+}
+
+/// Creates a directory and checks that it is writable. When a file is due, that would be too late.
+pub(crate) fn prepare_directory(path: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+    AtomicFile::create(&path.join("probe")).map(drop)
 }
 
 fn prefix(map: &Map, member: Member) -> String {

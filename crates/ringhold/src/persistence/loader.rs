@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use ringhold_cluster::map::Map;
 use ringhold_node::snapshot::file::ReadError;
-use ringhold_node::snapshot::load::{Load, LoadError, LoadRequest};
+use ringhold_node::snapshot::load::{Load, LoadCounts, LoadError, LoadRequest};
 use ringhold_node::snapshot::restart::{RestartStep, WarmRestart};
 use ringhold_types::id::NamespaceId;
 use tracing::{error, info, warn};
@@ -155,20 +155,24 @@ impl Task {
         };
         self.restart.loaded(&slots);
         self.needs_single.append(&mut load.needs_single);
-        let (entries, expired, took) = (load.tally.written, load.tally.expired, progress.elapsed());
+        let LoadCounts { tally, dropped, relocated, .. } = load.counts;
+        let (entries, expired, took) = (tally.written, tally.expired, progress.elapsed());
         info!(
             entries,
             "loaded {entries} entries of {} slots from the snapshot in {took:.2?}; {expired} had expired",
             slots.len()
         );
-        for (count, cause) in [
-            (load.dropped.for_memory, "they do not fit --memory or --max-value"),
-            (load.dropped.for_layout, "the node stopped while it changed their layout"),
-        ] {
-            if count > 0 {
-                warn!("left out {count} entries of the snapshot, because {cause}");
-                self.incomplete.push(path.to_owned());
-            }
+        if dropped > 0 {
+            warn!(
+                "left out {dropped} entries of the snapshot: they do not fit --memory or --max-value"
+            );
+            self.incomplete.push(path.to_owned());
+        }
+        if relocated > 0 {
+            warn!(
+                "the node stopped while it converted a namespace to the single layout: all entries \
+                 are kept, but the namespace stays sharded"
+            );
         }
         Ok(())
     }

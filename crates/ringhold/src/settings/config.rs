@@ -13,7 +13,7 @@ use ringhold_shard::messaging::events::EventClasses;
 use ringhold_wire::http::decode::database;
 
 use super::announced::{check_announced, name_of};
-use super::{Alone, ListenAddress, Protection, Settings, SettingsError};
+use super::{Alone, Duty, ListenAddress, Protection, Settings, SettingsError};
 use crate::tls::server::Acceptor;
 
 /// The complete configuration of a node: its [`Settings`], which it dereferences to, and further
@@ -21,6 +21,7 @@ use crate::tls::server::Acceptor;
 /// [`Node::start_with`](crate::Node::start_with).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "independent options")]
 pub struct NodeConfig {
     /// The basic settings.
     pub settings: Settings,
@@ -49,8 +50,8 @@ pub struct NodeConfig {
     /// The CPU time after which a script or a transaction is stopped and rolled back, from 1 s to
     /// 60 s. Default: 10 s. Give all nodes the same value.
     pub script_timeout: Duration,
-    /// The eviction policy of the Redis databases at startup, by its Redis name. Default:
-    /// `allkeys-lfu`. Give all nodes the same one.
+    /// The eviction policy of the Redis databases until `CONFIG SET` changes it, by its Redis name.
+    /// Default: `allkeys-lfu`. Give all nodes the same one.
     pub maxmemory_policy: String,
     /// The keyspace notifications to publish until `CONFIG SET` changes them, as Redis class
     /// letters such as `KEA`. Default: none. Give all nodes the same value.
@@ -85,6 +86,16 @@ pub struct NodeConfig {
     /// Directory in which a planned stop saves the entries for the next start. It is also the
     /// default for [`Settings::data_dir`], because the metadata log proves a snapshot current.
     pub snapshot_dir: Option<PathBuf>,
+    /// Directory for scheduled backups of the whole cluster. The nodes that have one take turns.
+    pub backup_dir: Option<PathBuf>,
+    /// Time between scheduled backups, or zero to write them only on `SAVE` and `BGSAVE`.
+    /// Default: 1 h.
+    pub backup_interval: Duration,
+    /// The number of backups that stay in the directory, at least 1. Default: 3.
+    pub backup_keep: usize,
+    /// Whether to restore the newest backup when the cluster has lost all entries, which brings
+    /// back old values. Default: false. Give all nodes the same value.
+    pub restores_backup: bool,
     /// This node's PEM certificate chain, for mutual TLS between nodes.
     pub peer_tls_cert_file: Option<PathBuf>,
     /// The PEM private key of the peer certificate.
@@ -119,6 +130,10 @@ impl From<Settings> for NodeConfig {
             acl_file: None,
             audit_log: None,
             snapshot_dir: None,
+            backup_dir: None,
+            backup_interval: Duration::from_secs(3600),
+            backup_keep: 3,
+            restores_backup: false,
             peer_tls_cert_file: None,
             peer_tls_key_file: None,
             peer_tls_ca_file: None,
@@ -197,6 +212,7 @@ impl NodeConfig {
         self.event_classes()?;
         self.check_replica_port()?;
         self.check_tls()?;
+        self.check_backups()?;
         self.check_admin()?;
         self.check_memcached()?;
         self.check_bootstrap_expect()
@@ -229,6 +245,18 @@ impl NodeConfig {
                 format!("`{letters}` has an unknown class: use letters of Ag$lshzxeKEtmdn");
             SettingsError::new("notify-keyspace-events", reason)
         })
+    }
+
+    fn check_backups(&self) -> Result<(), SettingsError> {
+        let (setting, reason) = match self.backup_dir {
+            _ if self.backup_keep == 0 => ("backup-keep", "must be at least 1"),
+            None if self.restores_backup => ("restore-backup", "requires --backup-dir"),
+            Some(_) if self.duty == Duty::Witness => {
+                ("backup-dir", "is not for a witness: omit it")
+            }
+            Some(_) | None => return Ok(()),
+        };
+        Err(SettingsError::new(setting, reason.to_owned()))
     }
 
     fn check_tls(&self) -> Result<(), SettingsError> {

@@ -197,6 +197,18 @@ file_with_settings! {
         /// `snapshot-dir`: see [`super::NodeConfig::snapshot_dir`].
         #[serde(default, deserialize_with = "text")]
         pub snapshot_dir: Option<PathBuf>,
+        /// `backup-dir`: see [`super::NodeConfig::backup_dir`].
+        #[serde(default, deserialize_with = "text")]
+        pub backup_dir: Option<PathBuf>,
+        /// `backup-interval`: see [`super::NodeConfig::backup_interval`].
+        #[serde(default, deserialize_with = "seconds")]
+        pub backup_interval: Option<u64>,
+        /// `backup-keep`: see [`super::NodeConfig::backup_keep`].
+        #[serde(default, deserialize_with = "count")]
+        pub backup_keep: Option<usize>,
+        /// `restore-backup`: see [`super::NodeConfig::restores_backup`].
+        #[serde(default, deserialize_with = "switch")]
+        pub restore_backup: Option<bool>,
         /// `peer-tls-cert-file`: see [`super::NodeConfig::peer_tls_cert_file`].
         #[serde(default, deserialize_with = "text")]
         pub peer_tls_cert_file: Option<PathBuf>,

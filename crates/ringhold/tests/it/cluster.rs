@@ -230,8 +230,7 @@ fn rejected_join_names_the_flag_to_fix() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
     assert!(start_error(&named("b", &[&first])).contains("--node"), "the name is taken");
-    let told = Settings { replicas: Some(3), ..named("c", &[&first]) };
-    assert!(start_error(&told).contains("omit --replicas"));
+
     let alone = named("c", &[]);
     assert!(start_error(&Settings { alone: Alone::Founds, ..alone.clone() }).contains("--join"));
     assert!(start_error(&Settings { duty: Duty::Witness, ..alone }).contains("--join"));

@@ -240,7 +240,14 @@ fn removing_a_dead_node_is_permanent_and_idempotent() {
     assert_eq!((status, &problem["code"]), (404, &"no-such-node".into()), "{problem}");
 
     let again = start("b", &[&first]);
-    await_all(&[&first, &again], "b joins as a new node", |cluster| replicated(cluster, 2));
+    assert_eq!(again.cluster().nodes[1].state, "standby");
+    await_all(&[&first], "b has joined", |cluster| cluster.nodes[1].is_alive);
+    apply_change(
+        &mut client,
+        "POST /v1/cluster/nodes",
+        &format!(r#"{{"peer":"{}"}}"#, again.peer()),
+    );
+    await_all(&[&first, &again], "b is added again", |cluster| replicated(cluster, 2));
     again.stop();
     first.stop();
 }

@@ -116,7 +116,9 @@ fn permission_of(route: &Route) -> Option<&'static str> {
         ("get", "/hotkeys" | "/cluster/balancer/why") => "hotkeys|get",
         ("get", "/slowlog") => "slowlog|get",
         ("delete", "/slowlog") => "slowlog|reset",
-        (_, "/backup") => "manage",
+        ("get", "/backup") => "manage|backup",
+        ("post", "/backup") => "manage|restore",
+        ("get", "/cluster/settings") => "config|get",
         ("get", _) => "info",
         _ => "manage",
     })

@@ -36,7 +36,7 @@ pub const SET: Event = (b'$', "set");
 
 /// A value of `notify-keyspace-events`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct EventClasses(pub(super) u16);
+pub struct EventClasses(pub u16);
 
 impl EventClasses {
     #[inline]

@@ -60,10 +60,15 @@ impl ShardState {
         if is_awaited {
             self.log.loading.insert(slot, Loading { saved, generation, is_complete: false });
             self.store.set_role(slot, Role::Backup);
-            let last = &mut self.log.versions[slot.index() >> self.log.shards_log2];
-            *last = Version(version).min(VERSION_MAX).max(*last);
+            self.raise_version(slot, Version(version));
         }
         is_awaited
+    }
+
+    /// Makes the later versions of a slot that is being loaded exceed `version`.
+    pub fn raise_version(&mut self, slot: Slot, version: Version) {
+        let last = &mut self.log.versions[slot.index() >> self.log.shards_log2];
+        *last = version.min(VERSION_MAX).max(*last);
     }
 
     /// Returns whether a load of `slot` may continue.

@@ -8,6 +8,7 @@
 
 pub mod growth;
 pub mod snapshots;
+pub mod stops;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -61,6 +62,8 @@ enum Action {
     Kill(HostId),
     /// Sends a stop signal. The node stays down until it is started.
     Stop(HostId),
+    /// Asks a node to stop the whole cluster.
+    StopCluster(HostId),
     TruncateSnapshot,
     /// Makes a standalone node convert the second database when another node joins.
     SpanSlots(HostId),
@@ -102,6 +105,8 @@ struct Restarts {
     stopping: BTreeSet<HostId>,
     /// Whether a scenario has run in which a slot may be reset.
     may_have_lost: bool,
+    /// The entries of a full cache, which must all survive.
+    full: Option<stops::FullCache>,
 }
 
 impl Restarts {
@@ -125,7 +130,8 @@ impl Restarts {
     }
 
     fn stop(&mut self, world: &mut World, host: HostId) {
-        let deadline = world.host(host).local(world.now()).after(snapshots::DRAIN_TIMEOUT);
+        let timeout = self.full.as_ref().map_or(snapshots::DRAIN_TIMEOUT, |it| it.drain_timeout);
+        let deadline = world.host(host).local(world.now()).after(timeout);
         if let Some(node) = world.machine_mut::<Node>(host) {
             node.stop(HandOver::Replicas, Some(deadline));
         }
@@ -149,6 +155,10 @@ impl Restarts {
         match action {
             Action::Kill(host) => world.kill(host),
             Action::Stop(host) => self.stop(world, host),
+            Action::StopCluster(host) => {
+                world.machine_mut::<Node>(host).into_iter().for_each(Node::stop_cluster);
+                self.stopping.extend(world.of_kind(HostKind::Node));
+            }
             Action::TruncateSnapshot => {
                 let mut files = self.cluster.conditions.snapshot_files.borrow_mut();
                 if let Some(file) = files.values_mut().max_by_key(|file| file.len()) {
@@ -181,6 +191,7 @@ impl Restarts {
         let hosts: Vec<HostId> = world.of_kind(HostKind::Node).collect();
         let (voters, others) = self.cluster.fault_context(world)?.voters_and_others(world)?;
         let (event, script) = match prng.below(6) {
+            _ if let Some(full) = &self.full => (snapshots::PLANNED, full.scenario(&hosts, prng)),
             _ if self.has_snapshots() => snapshots::scenario(&hosts, prng),
             0 => ("restart.moved", moved(deployment, hosts, world.now(), prng)),
             1 => ("restart.staggered", staggered(&hosts, prng)),
@@ -322,7 +333,9 @@ impl System for Restarts {
             kinds: KindSet::default(),
             duration: Duration::from_secs(1),
             // Each scenario has its own bound.
-            heal_max: 4 * HEAL_MAX,
+            heal_max: if self.full.is_some() { 8 } else { 4 } * HEAL_MAX,
+            operations_per_second: self.cluster.profile().operations_per_second
+                / if self.full.is_some() { 16 } else { 1 },
             ..self.cluster.profile()
         }
     }
@@ -355,14 +368,20 @@ impl System for Restarts {
         for _ in 0..hosts {
             world.add_host(HostKind::Node, design.clone().into_factory());
         }
-        self.cluster.add_clients(world, mix, WEIGHTS);
+        let weights = self
+            .full
+            .as_mut()
+            .map_or(WEIGHTS, |it| it.build(world, mix, &self.cluster.conditions, &mut prng));
+        self.cluster.add_clients(world, mix, weights);
         let nowhere = world.add_host(HostKind::Extra, Box::new(|_| Box::new(Vacant)));
         if prng.chance(1, 2) {
             world.vanish(nowhere);
         }
         deployment.nowhere.set(nowhere);
         self.scenarios_left = 1 + prng.below(2);
-        if style == styles[0] && prng.chance(1, 2) || style == styles[1] && prng.chance(1, 6) {
+        if style == styles[0] && prng.chance(1, 2)
+            || style == styles[1] && self.full.is_none() && prng.chance(1, 6)
+        {
             world.cover("restart.split-start");
             self.scenarios_left -= 1;
             self.schedule(world.now(), split_start(&deployment, &mut prng));
@@ -393,17 +412,20 @@ impl System for Restarts {
             self.perform(world, action);
         }
         self.finish_stops(world);
+        let is_healthy = self.is_healthy(world);
+        self.full.iter_mut().for_each(|it| it.note_health(is_healthy, world.now()));
         self.cluster.conditions.measure(world);
         self.check_single_leadership(world)?;
         if self.clusters.len() > 1 {
             world.history_mut().unchecked_keys.extend((0..KEYS_MAX).map(Key));
         }
         self.cluster.invariants.sample(world, false)?;
-        if self.is_healthy(world) {
+        if is_healthy {
             self.acted_at = world.now();
             self.formed_count.get_or_insert(self.clusters.len());
             let mut prng = self.prng.take().expect("the system has been built");
-            let is_due = self.scenarios_left > 0 && prng.chance(1, 50);
+            let is_filled = self.full.as_mut().is_none_or(|it| it.fill(world));
+            let is_due = is_filled && self.scenarios_left > 0 && prng.chance(1, 50);
             if let Some(script) = is_due.then(|| self.scenario(world, &mut prng)).flatten() {
                 self.scenarios_left -= 1;
                 self.schedule(world.now(), script);
@@ -417,7 +439,9 @@ impl System for Restarts {
     }
 
     fn is_healed(&self, world: &World) -> bool {
-        self.scenarios_left == 0 && self.is_healthy(world)
+        self.scenarios_left == 0
+            && self.is_healthy(world)
+            && self.full.as_ref().is_none_or(|it| it.is_settled(world.now()))
     }
 
     fn at_end(&mut self, world: &World) -> Result<(), Anomaly> {
@@ -431,12 +455,14 @@ impl System for Restarts {
         {
             return Err(Anomaly { kind: "lost-in-planned-stop", text: format!("{config:?}") });
         }
+        self.full.iter().try_for_each(|it| it.check(world))?;
         replicas::compare(&nodes(world).collect::<Vec<_>>(), map, world.history().layout)
     }
 
     fn minimums(&self) -> &'static [Minimum] {
         match self.has_snapshots() {
             true if self.is_growing() => growth::MINIMUMS,
+            true if self.full.is_some() => stops::MINIMUMS,
             true => snapshots::MINIMUMS,
             false => MINIMUMS,
         }

@@ -4,18 +4,16 @@
 //! production [`Readiness`] reports that process as ready. No slot may be reset, no entry evicted
 //! and no acknowledged key lost. The clients' history is checked without allowing for eviction.
 
-mod ballast;
-
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use ballast::Ballast;
 use ringhold_cluster::map::{AckMode, Settings};
 use ringhold_cluster::readiness::{Observation, Readiness};
 use ringhold_membership::leave::HandOver;
 use ringhold_types::prng::Prng;
 use ringhold_types::time::Duration;
 
+use super::ballast::Ballast;
 use super::conditions::RATE;
 use super::node::{Node, NodeConfig, Successor};
 use super::{Cluster, KEYS_MAX, SLOTS_FEW, WEIGHTS, memory};
@@ -320,13 +318,7 @@ impl System for Rolling {
 
     fn at_end(&mut self, world: &World) -> Result<(), Anomaly> {
         self.cluster.at_end(world)?;
-        let present = self.ballast.present(world);
-        let lost = self.kept.iter().filter(|key| present.binary_search(key).is_err()).count();
-        if lost > 0 {
-            let text = format!("{lost} of {} acknowledged keys are gone", self.kept.len());
-            return Err(Anomaly { kind: "lost", text });
-        }
-        Ok(())
+        self.ballast.check_kept(&self.kept, world)
     }
 
     fn minimums(&self) -> &'static [Minimum] {

@@ -11,7 +11,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 
 use super::Shard;
-use crate::budget::BudgetClass;
+use crate::budget::{Budget, BudgetClass};
 use crate::entry::{Change, Eviction, Log, Lookup, Role};
 use crate::evict::LocatedEntry;
 use crate::hash::KeyHash;
@@ -87,7 +87,7 @@ impl Shard {
     /// Returns the bytes by which the engine exceeds its limit.
     #[must_use]
     pub fn overdrawn_bytes(&self) -> u64 {
-        self.normal.budget.used().saturating_sub(self.limit())
+        self.normal.budget.used().saturating_sub(self.normal.budget.ceiling(BudgetClass::Backup))
     }
 
     /// Presizes the part of a slot's table that covers the given hash for a total of `entries`
@@ -146,6 +146,12 @@ impl Shard {
         let is_low = budget.used() > context + (all - context) / 2
             || !budget.can_commit(0, budget.headroom() / 4 * 3);
         is_low && all > context
+    }
+
+    /// Returns the budget of the whole engine.
+    #[must_use]
+    pub fn budget(&self) -> &Budget {
+        &self.normal.budget
     }
 
     /// Returns the memory limit of the whole engine, in bytes.
@@ -273,6 +279,7 @@ impl Shard {
         }
         let context = &mut self.normal;
         let located = LocatedEntry { key_hash, table_idx, idx, table_entry };
+        context.budget.note_eviction();
         store.remove_entry(context, log, located, |key| Change::Evict { key });
         store.shrink_table(context, table_idx, key_hash.fragment());
         true

@@ -7,6 +7,7 @@ use core::ops::Bound;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::time::UnixTime;
 
+use super::capture::Intent;
 use super::ops::{Found, ITEM_EVACUATIONS};
 use super::{EvictionLimits, Shard, Shortage, Target};
 use crate::collection::{Chunk, Collection, Delta, Garbage, Inverse};
@@ -94,6 +95,7 @@ impl Shard {
             };
             found = moved;
         }
+        self.preserve(target, Some(found), Intent::Edit(delta));
         let change = Change::Edit { key: target.key, previous, delta };
         let version = log.append(target.ns, target.key_hash.slot, change);
         let location = found.table_entry.location();
@@ -131,6 +133,7 @@ impl Shard {
             assert!(it.kind() == other.kind(), "an entry keeps its type");
             core::mem::swap(it, other);
         };
+        self.preserve(target, self.find(target), Intent::Replace);
         self.find(target).and_then(|found| self.change_collection(found, 0, swap)).is_some()
     }
 

@@ -8,6 +8,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::KEY_LEN_MAX;
 use ringhold_types::time::UnixTime;
 
+use super::capture::Intent;
 use super::{EVACUATIONS_MAX, EvictionLimits, Probe, Shard, Shortage};
 use crate::budget::BudgetClass;
 use crate::collection::Collection;
@@ -128,9 +129,13 @@ impl Shard {
             {
                 Ok(Outcome::Kept)
             }
-            Decision::Touch(deadlines) => self.touch(target, deadlines, log),
+            Decision::Touch(deadlines) => {
+                self.preserve(target, current, Intent::Touch);
+                self.touch(target, deadlines, log)
+            }
             Decision::Put(put) | Decision::Move(put) => {
                 let created = found.is_none() || is_expired;
+                self.preserve(target, current, Intent::Replace);
                 self.put(target, current, put, log).map(|version| Outcome::Put { version, created })
             }
         };
@@ -502,7 +507,7 @@ impl Shard {
         log: &mut L,
     ) -> Option<Version> {
         debug_assert!(!self.normal.journal.is_open, "a transaction takes the general path");
-        let (idx, _) = probe.found?;
+        let (idx, _) = probe.found.filter(|_| self.normal.captures.is_empty())?;
         let is_primary = self.normal.role(probe.key_hash.slot) == Role::Primary;
         let store = self.stores.get_mut(probe.store_idx).filter(|store| store.ns == ns)?;
         let table = &mut store.tables[probe.table_idx];

@@ -2,6 +2,7 @@
 
 use ringhold_types::entry::Version;
 
+use super::capture::Intent;
 use super::ops::Found;
 use super::{Shard, Target};
 use crate::entry::{
@@ -62,6 +63,7 @@ impl Shard {
             self.update(target.ns, target.key, target.key_hash, target.now, log, |_| put)?;
             return Ok(true);
         }
+        self.preserve(target, Some(found), Intent::Replace);
         if self.normal.journal.is_open {
             self.save_for_patch(target, found, patch);
         }

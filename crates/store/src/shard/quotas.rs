@@ -5,10 +5,12 @@ use ringhold_types::limits::NAMESPACES_MAX;
 use ringhold_types::time::UnixTime;
 
 use super::{FORCED_EVACUATIONS, Shard};
+use crate::budget::Refill;
+use crate::budget::allowance::ALLOWANCE_DIVISOR;
 use crate::entry::{Eviction, Log, UpdateError};
 use crate::evict::EvacuationMode;
 use crate::namespace::{NamespaceStore, ShardContext};
-use crate::quota::Report;
+use crate::quota::{Excess, Report};
 use crate::spare::spared_max;
 
 /// Another shard frees at least the bytes of a write divided by this in one call, so that the
@@ -37,7 +39,9 @@ impl NamespaceStore {
     /// Returns whether the namespace exceeds its quota and can evict in this shard.
     pub(super) fn is_over_quota(&self, context: &ShardContext) -> bool {
         self.quota.as_ref().is_some_and(|quota| {
-            self.can_evict() && quota.used_elsewhere() + self.quota_bytes(context) > quota.limit
+            self.can_evict()
+                && !quota.has_excess(Excess::Tolerated)
+                && quota.used_elsewhere() + self.quota_bytes(context) > quota.limit
         })
     }
 
@@ -153,7 +157,7 @@ impl Shard {
             store.quota = limit.map(join).transpose()?;
         }
         store.recount_quota(context);
-        store.quota.iter().for_each(|quota| quota.reset_ceiling());
+        store.quota.iter().for_each(|quota| quota.reset_ceiling(Excess::Configured));
         Ok(true)
     }
 
@@ -165,7 +169,14 @@ impl Shard {
             let mode = self.evacuation_mode();
             let (store, context) = (&mut self.stores[idx], &mut self.normal);
             store.recount_quota(context);
-            store.quota.iter().for_each(|quota| quota.lower_ceiling());
+            let is_restoring = context.budget.is_refilling(Refill::Restore);
+            store.quota.iter().for_each(|it| {
+                if is_restoring {
+                    it.stretch(it.limit / ALLOWANCE_DIVISOR);
+                } else {
+                    it.lower_ceiling();
+                }
+            });
             if !store.is_over_quota(context) {
                 return true;
             } else if !store.has_quota_share(context, 0) {
@@ -175,13 +186,13 @@ impl Shard {
             }
             let is_last =
                 context.evacuations_left() <= FORCED_EVACUATIONS || !context.may_apply_policy();
-            if !store.evict_segment(
-                context,
-                log,
-                now,
-                if is_last { EvacuationMode::Force } else { mode },
-            ) {
+            let (mode, before) =
+                (if is_last { EvacuationMode::Force } else { mode }, context.work.evicted);
+            if !store.evict_segment(context, log, now, mode) {
                 return true;
+            }
+            if store.quota.as_ref().is_some_and(|quota| quota.has_excess(Excess::Promoted)) {
+                context.budget.count_displaced(context.work.evicted - before);
             }
             has_evicted = true;
             while context.trim_pool() {}

@@ -10,8 +10,10 @@ use core::mem;
 use ringhold_types::slot::Slot;
 
 use super::Shard;
+use crate::budget::Refill;
 use crate::entry::{Eviction, Role};
 use crate::namespace::{NamespaceStore, ShardContext};
+use crate::quota::Excess;
 use crate::segment::Queue;
 
 /// The counters that attribute a namespace's memory in one shard to the roles.
@@ -35,6 +37,7 @@ impl Shard {
         match (before, role) {
             (Role::Primary, Role::Backup) => {
                 self.normal.budget.add_backup();
+                self.normal.captures.cancel(|_, other| other == slot);
                 let estimators = self.stores.iter_mut().flat_map(|store| &mut store.estimator);
                 estimators.for_each(|estimator| estimator.drop_slot(slot));
             }
@@ -156,6 +159,8 @@ impl NamespaceStore {
         }
         self.by_role = RoleUsage { backup_large_bytes, misplaced_bytes: Some(0), is_stale: false };
         self.recount_quota(context);
-        self.quota.iter().for_each(|quota| quota.reset_ceiling());
+        let is_refill = context.budget.is_refilling(Refill::Peer);
+        let cause = if is_refill { Excess::Tolerated } else { Excess::Promoted };
+        self.quota.iter().for_each(|quota| quota.reset_ceiling(cause));
     }
 }

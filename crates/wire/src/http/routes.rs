@@ -46,6 +46,12 @@ pub enum Resource<'p> {
     Cluster,
     /// Forced takeover after the loss of a quorum.
     ForceTakeover,
+    /// `/v1/cluster/stop`
+    Stop,
+    /// `/v1/cluster/manifest`
+    Manifest,
+    /// `/v1/cluster/settings`
+    Settings,
     /// The nodes of the cluster.
     ClusterNodes,
     /// The node with this id or name.
@@ -134,6 +140,9 @@ pub fn resource(path: &str) -> Option<Resource<'_>> {
         "/v1/ns" => Some(Resource::Namespaces),
         "/v1/cluster" => Some(Resource::Cluster),
         "/v1/cluster/force-takeover" => Some(Resource::ForceTakeover),
+        "/v1/cluster/stop" => Some(Resource::Stop),
+        "/v1/cluster/manifest" => Some(Resource::Manifest),
+        "/v1/cluster/settings" => Some(Resource::Settings),
         "/v1/cluster/sizing" => Some(Resource::Sizing),
         "/v1/cluster/nodes" => Some(Resource::ClusterNodes),
         "/v1/cluster/events" => Some(Resource::Events),

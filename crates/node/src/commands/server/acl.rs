@@ -1,4 +1,4 @@
-//! `ACL`. [`crate::auth::change`] has carried out `SETUSER` and `DELUSER` before they arrive here.
+//! `ACL`. A [`super::proposal`] has carried out `SETUSER` and `DELUSER` before they arrive here.
 
 use std::sync::Arc;
 

@@ -1,51 +1,84 @@
 //! The internal commands through which a backup reads a slot and a restore writes one. The key
 //! only selects the slot. The formats are in docs/protocol/snapshot.md.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use ringhold_cluster::codec::{Decode, Encode, encode_bytes};
+use ringhold_cluster::encoded_struct;
 use ringhold_request::error::Failure;
-use ringhold_request::limits::REPLY_LEN_MAX;
-use ringhold_shard::Key;
 use ringhold_shard::access::with_eviction;
+use ringhold_shard::{Key, ShardState};
+use ringhold_store::budget::Refill;
 use ringhold_store::entry::{Decision, UpdateError};
+use ringhold_types::time::Now;
 
 use crate::commands::{Call, CommandResult};
-use crate::snapshot::export::{Cursor, Export, PAGE_LEN};
+use crate::snapshot::export::Export;
 use crate::snapshot::import::Import;
 use crate::snapshot::page::{Page, Part, Record};
+use crate::state::NodeState;
 
-/// Values up to this many bytes are read in one command, and so as of one moment.
-const ATOMIC_LEN_MAX: usize = REPLY_LEN_MAX / 2;
+/// Number of times that a slot starts over before its backup fails.
+const RESTARTS_MAX: u8 = 8;
+
+/// The position in a slot, whose capture the primary keeps.
+#[derive(Default)]
+struct Cursor {
+    /// It changes with each page, so a repeated request finds no capture and cannot skip a page.
+    id: u128,
+    restart_count: u8,
+}
+encoded_struct!(Cursor { id, restart_count });
 
 /// `CLUSTER KEY-BACKUP key cursor`
 pub(crate) fn read(call: &mut Call<'_, '_>) -> CommandResult {
-    let (Key { namespace, at, .. }, node, now) = (call.key(2), call.node, call.now);
-    let mut next = Some(match call.args.get(3) {
-        [] => Cursor::default(),
-        bytes => Cursor::from_bytes(bytes)
-            .ok()
-            .filter(Cursor::is_valid)
-            .ok_or(Failure::text("ERR invalid cursor"))?,
-    });
-    let (mut pages, mut page) = (Vec::new(), Vec::new());
-    call.access.read(at.slot, |shard| {
-        let export = Export { shard, node, namespace, slot: at.slot, now };
-        let len_max = |it: &Cursor| if it.is_within_value() { ATOMIC_LEN_MAX } else { PAGE_LEN };
-        while let Some(cursor) = next.take_if(|it| pages.len() < len_max(it)) {
-            next = export.read_page(cursor, &mut page);
-            if page.is_empty() {
-                // A slot may have any number of expired entries.
-                break;
-            }
-            encode_bytes(&page, &mut pages);
-        }
-    });
+    let (key, cursor, node, now) = (call.key(2), call.args.get(3), call.node, call.now);
+    let (next, pages) =
+        call.access.write(key.at.slot, |shard, _| read_page(shard, key, cursor, node, now))?;
     call.access.record_copy(pages.len());
-    let start = call.out.bytes.len();
+    // A page cannot be read twice, so the reply is never deferred. Its length is bounded.
     let mut reply = call.reply();
     reply.array(2);
-    reply.bulk(&next.map(|cursor| cursor.to_bytes()).unwrap_or_default());
+    reply.bulk(&next);
     reply.bulk(&pages);
-    call.check_reply_budget(start)
+    Ok(())
+}
+
+/// Returns the next cursor and a list of pages. Without its capture, the slot starts over.
+pub(crate) fn read_page(
+    shard: &mut ShardState,
+    Key { namespace, at, .. }: Key<'_>,
+    cursor: &[u8],
+    node: &NodeState,
+    now: Now,
+) -> Result<(Vec<u8>, Vec<u8>), Failure> {
+    // The previous primary may run an older release, with another kind of cursor.
+    let Cursor { id, mut restart_count } = Cursor::from_bytes(cursor).unwrap_or_default();
+    let kept = shard.store_mut().take_capture(id, namespace, at.slot);
+    let (export, mut pages, mut page) =
+        (Export { shard, node, namespace, slot: at.slot, now }, Vec::new(), Vec::new());
+    if kept.is_none() && !cursor.is_empty() {
+        if restart_count >= RESTARTS_MAX {
+            return Err(Failure::text(
+                "ERR a slot keeps changing faster than the backup reads it: write to a faster \
+                 disk, or when there are fewer writes",
+            ));
+        }
+        restart_count += 1;
+        encode_bytes(&export.header().to_bytes(), &mut pages);
+    }
+    let mut capture = kept.unwrap_or_else(|| export.begin());
+    let has_more = export.read_page(&mut capture, &mut page);
+    if !page.is_empty() {
+        encode_bytes(&page, &mut pages);
+    }
+    if !has_more {
+        return Ok((Vec::new(), pages));
+    }
+    let number = node.process.random_count.fetch_add(1, Relaxed);
+    let id = u128::from(node.hash_seed.hash(node.run_id.as_bytes()) | 1) << 64 | u128::from(number);
+    shard.store_mut().keep_capture(id, capture, now.unix());
+    Ok((Cursor { id, restart_count }.to_bytes(), pages))
 }
 
 /// `CLUSTER KEY-RESTORE key page`
@@ -77,4 +110,11 @@ pub(crate) fn write(call: &mut Call<'_, '_>) -> CommandResult {
     call.access.record_copy(page.bytes.len());
     call.reply().bulk(&tally.to_bytes());
     Ok(())
+}
+
+/// `CLUSTER REFILL`
+pub(super) fn refill(call: &mut Call<'_, '_>) {
+    call.node.loading.extend_refill(call.now.instant);
+    call.node.budget.set_refill(Refill::Restore);
+    call.reply().ok();
 }

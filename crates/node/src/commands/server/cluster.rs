@@ -40,6 +40,10 @@ pub(crate) fn cluster(call: &mut Call<'_, '_>) -> CommandResult {
         super::acl::as_user(call);
         return Ok(());
     }
+    if call.args.is(1, "refill") {
+        super::backup::refill(call);
+        return Ok(());
+    }
     if call.args.is(1, "sizing") {
         super::diagnostics::sizing(call);
         return Ok(());

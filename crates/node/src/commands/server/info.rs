@@ -5,16 +5,20 @@
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering::Relaxed;
 
+use ringhold_cluster::map::backups::JobKind;
 use ringhold_cluster::map::health::{NodeCounts, SlotCounts};
+use ringhold_cluster::map::view::View;
 use ringhold_request::args::Args;
 use ringhold_request::limits::REDIS_VERSION;
 use ringhold_shard::Removed;
 use ringhold_store::ttl_stats::TtlStats;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
+use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::CommandId;
 
 use crate::commands::{Call, CommandResult, KeyCounts};
+use crate::routing::merge::head;
 use crate::session::Session;
 use crate::stats::{CallId, CallStats, Counter};
 use crate::telemetry::micros;
@@ -52,6 +56,9 @@ pub(crate) fn info(call: &mut Call<'_, '_>) -> CommandResult {
         ("keyspace", "Keyspace", true, keyspace),
     ];
     let mut text = String::new();
+    if call.args.len() == 2 && call.args.is(1, "evictions") {
+        text = evictions(call);
+    }
     for (name, heading, is_default, section) in sections {
         if is_requested(call.args, name, is_default) {
             let mut lines = Lines::default();
@@ -67,6 +74,22 @@ pub(crate) fn info(call: &mut Call<'_, '_>) -> CommandResult {
     }
     call.reply().verbatim(text.as_bytes());
     Ok(())
+}
+
+/// Lists the evicted keys of each node by its run id. `ringhold import` compares two such lists.
+fn evictions(call: &Call<'_, '_>) -> String {
+    let (mut own, mut lines) = (Lines::default(), Lines("# Evictions\r\n".to_owned()));
+    server(call, &mut own);
+    stats(call, &mut own);
+    let others = call.session.broadcast.iter().flat_map(|it| it.replies()).filter_map(|reply| {
+        let Item::Bulk(text) = head(reply)? else { return None };
+        str::from_utf8(text).ok()
+    });
+    for text in others.chain([own.0.as_str()]) {
+        let field = |name| text.lines().find_map(|it| it.strip_prefix(name)).unwrap_or_default();
+        lines.add(&format!("evicted_keys_{}", field("run_id:")), field("evicted_keys:"));
+    }
+    lines.0
 }
 
 /// Returns whether the arguments of `INFO` select the section `name`.
@@ -202,17 +225,21 @@ fn memory(call: &Call<'_, '_>, lines: &mut Lines) {
     }
 }
 
-fn persistence(_call: &Call<'_, '_>, lines: &mut Lines) {
+fn persistence(call: &Call<'_, '_>, lines: &mut Lines) {
+    let view = call.node.latest_view.get().unwrap_or_else(View::of_non_member);
+    let backups = view.map.backups();
+    let is_saving =
+        backups.is_requested || view.map.running_job().is_some_and(|it| it.kind == JobKind::Backup);
+    lines.add("loading", u8::from(call.node.loading.is_active()));
+    lines.add("rdb_bgsave_in_progress", u8::from(is_saving));
+    lines.add("rdb_last_save_time", super::save::last_save_time(call.node));
+    lines.add("rdb_last_bgsave_status", if backups.has_failed() { "err" } else { "ok" });
+    lines.add("rdb_saves", backups.saved_count);
     for (field, value) in [
-        ("loading", "0"),
         ("async_loading", "0"),
         ("rdb_changes_since_last_save", "0"),
-        ("rdb_bgsave_in_progress", "0"),
-        ("rdb_last_save_time", "0"),
-        ("rdb_last_bgsave_status", "ok"),
         ("rdb_last_bgsave_time_sec", "-1"),
         ("rdb_current_bgsave_time_sec", "-1"),
-        ("rdb_saves", "0"),
         ("rdb_last_cow_size", "0"),
         ("aof_enabled", "0"),
         ("aof_rewrite_in_progress", "0"),

@@ -138,6 +138,9 @@ pub fn load_report(
                 slots.insert(slot, SlotCost { slot, cost: Cost::default(), len });
             }
         }
+        for (slot, len) in shard.large_values() {
+            slots.entry(slot).and_modify(|it| it.len += len);
+        }
     };
     access.read_each_with_pause(read, &mut pause);
     let long_term = node.load.long_term(now.instant, &ours, &mut pause);

@@ -6,10 +6,12 @@
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
+use ringhold_node::loading::LOADING;
 use ringhold_types::time::Instant;
 use ringhold_wire::http::encode::{ProblemDetails, problem};
 
 use crate::clock::boot_time;
+use crate::persistence::SnapshotDir;
 use crate::settings::NodeConfig;
 use crate::tls::Transport;
 use crate::tls::server::{Acceptor, Application};
@@ -25,8 +27,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of bytes read from a client.
 const REQUEST_LEN_MAX: usize = 8 * 1024;
 
-const RESP_ERROR: &str = "-CLUSTERDOWN this node has not joined a cluster yet\r\n";
-const MEMCACHED_ERROR: &str = "SERVER_ERROR CLUSTERDOWN this node has not joined a cluster yet\r\n";
+const NOT_JOINED: &str = "CLUSTERDOWN this node has not joined a cluster yet";
 const PROBLEM: ProblemDetails<'_> = ProblemDetails {
     status: 503,
     code: "joining",
@@ -41,6 +42,8 @@ pub(crate) struct WaitingRoom<'a> {
     listeners: &'a [(ListenerProtocol, Vec<Bound>)],
     /// The body of an HTTP error response.
     problem: String,
+    /// The error for Redis and memcached clients.
+    error: &'static str,
     tls: Option<&'a Acceptor>,
     opens_at: Instant,
     clients: Vec<Client>,
@@ -59,9 +62,12 @@ impl<'a> WaitingRoom<'a> {
         config: &'a NodeConfig,
     ) -> Self {
         let problem = problem(PROBLEM, &config.node, 0, None);
+        let has_snapshot =
+            config.snapshot_dir.clone().is_some_and(|it| SnapshotDir(it).has_snapshot());
         Self {
             listeners,
             problem,
+            error: if has_snapshot || config.restores_backup { LOADING } else { NOT_JOINED },
             tls: config.tls.as_deref(),
             opens_at: boot_time().after(OPENS_AFTER),
             clients: Vec::new(),
@@ -89,7 +95,9 @@ impl<'a> WaitingRoom<'a> {
                 }
             }
         }
-        self.clients.retain_mut(|client| client.is_waiting(&self.problem) && now < client.deadline);
+        self.clients.retain_mut(|client| {
+            client.is_waiting(&self.problem, self.error) && now < client.deadline
+        });
         self.clients.drain(..self.clients.len().saturating_sub(CLIENTS_MAX));
     }
 }
@@ -112,7 +120,7 @@ fn accept(listener: &Listener) -> io::Result<Box<dyn Stream>> {
 impl Client {
     /// Reads what has arrived and replies if that is a whole request. Returns whether more is
     /// expected.
-    fn is_waiting(&mut self, problem: &str) -> bool {
+    fn is_waiting(&mut self, problem: &str, error: &str) -> bool {
         let left = (REQUEST_LEN_MAX - self.request.len()) as u64;
         let read = (&mut self.stream).take(left).read_to_end(&mut self.request);
         let is_open = read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
@@ -125,8 +133,8 @@ impl Client {
         }
         let reply = match self.protocol {
             ListenerProtocol::Http | ListenerProtocol::Admin => http_reply(&self.request, problem),
-            ListenerProtocol::Resp | ListenerProtocol::RespCluster => RESP_ERROR.to_owned(),
-            ListenerProtocol::Memcached => MEMCACHED_ERROR.to_owned(),
+            ListenerProtocol::Resp | ListenerProtocol::RespCluster => format!("-{error}\r\n"),
+            ListenerProtocol::Memcached => format!("SERVER_ERROR {error}\r\n"),
         };
         // The reply fits into an empty socket buffer, so an error means that the client has gone.
         drop(self.stream.write_all(reply.as_bytes()).and_then(|()| self.stream.close()));

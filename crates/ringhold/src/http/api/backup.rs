@@ -1,8 +1,10 @@
 //! `/v1/ns/{ns}/backup`: reads and writes the entries of a namespace in pages.
 //!
-//! No node keeps state between requests, so a client can repeat any of them after a failover.
+//! The client holds the cursor, and can repeat any request on any node. A slot that was read in
+//! part then starts over. Many slots are read in one round, so that the nodes work in parallel.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::LazyLock;
 
 use base64::Engine as _;
@@ -32,8 +34,12 @@ const RESPONSE_TIME: Duration = Duration::from_secs(1);
 /// The bytes by which a request may exceed two values: the name and value of a hash field.
 const BODY_MARGIN_LEN: usize = 4 << 20;
 
-/// Number of empty slots after which all nodes are asked for the next one with entries.
-const EMPTY_COUNT_MAX: u8 = 8;
+/// The bytes that a round aims for. Clients of the other nodes wait while those are read.
+const ROUND_LEN: usize = 256 * 1024;
+/// The number of slots in a round.
+const WINDOW: RangeInclusive<usize> = 4..=128;
+/// Interval at which all nodes are reminded that a restore is in progress.
+const REFILL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A key of each slot, to route commands by.
 static KEYS: LazyLock<Vec<[u8; 2]>> = LazyLock::new(|| {
@@ -49,14 +55,35 @@ struct Cursor {
     cluster: u128,
     namespace: NamespaceId,
     home: Option<Slot>,
+    /// The slots that have been begun, and the first that has not.
+    open: Vec<OpenSlot>,
+    next: Option<Slot>,
+    /// The number of slots in the next round.
+    window: u8,
+}
+encoded_struct!(Cursor { cluster, namespace, home, open, next, window });
+
+struct OpenSlot {
     slot: Slot,
     /// The position within the slot, or empty at its start.
     within: Vec<u8>,
-    /// The number of reads in a row that found nothing.
-    empty_count: u8,
 }
+encoded_struct!(OpenSlot { slot, within });
 
-encoded_struct!(Cursor { cluster, namespace, home, slot, within, empty_count });
+impl Cursor {
+    fn is_done(&self) -> bool {
+        self.open.is_empty() && self.next.is_none()
+    }
+
+    fn take_round(&mut self) -> Vec<OpenSlot> {
+        let window = usize::from(self.window).clamp(*WINDOW.start(), *WINDOW.end());
+        while let Some(slot) = self.next.filter(|_| self.open.len() < window) {
+            self.open.push(OpenSlot { slot, within: Vec::new() });
+            self.next = Slot::new(slot.number() + 1).filter(|_| self.home.is_none());
+        }
+        self.open.drain(..window.min(self.open.len())).collect()
+    }
+}
 
 impl State {
     /// Reads or writes pages.
@@ -78,18 +105,20 @@ impl State {
             );
             return self.problem(409, "upgrade-needed", &detail);
         }
-        let result = if parts.method.is_safe() {
+        let result = if self.shared.node.loading.is_blocking() {
+            Err(self.not_served())
+        } else if parts.method.is_safe() {
             self.read_pages(namespace, view.map.cluster.0, query.text("cursor")).await
         } else if view.map.is_upgraded() || self.propose(&Command::Upgrade, Map::is_upgraded).await
         {
-            self.write_pages(namespace, body).await
+            self.receive_pages(namespace, query, body).await
         } else {
             Err(self.not_served())
         };
         result.unwrap_or_else(|refusal| refusal)
     }
 
-    async fn read_pages(
+    pub(crate) async fn read_pages(
         &self,
         namespace: NamespaceId,
         cluster: u128,
@@ -97,16 +126,10 @@ impl State {
     ) -> Result<Reply, Reply> {
         let current_home = || self.shared.node.layouts().home(namespace);
         let home = current_home();
-        let start = Cursor {
-            cluster,
-            namespace,
-            home,
-            slot: Slot::MIN,
-            within: Vec::new(),
-            empty_count: 0,
-        };
+        let start =
+            Cursor { cluster, namespace, home, open: Vec::new(), next: Some(Slot::MIN), window: 0 };
         let parse = |text| Cursor::from_bytes(&URL_SAFE_NO_PAD.decode(text).ok()?).ok();
-        let Some(cursor) = cursor.map_or(Some(start), parse) else {
+        let Some(mut cursor) = cursor.map_or(Some(start), parse) else {
             return Err(self.problem(
                 400,
                 "bad-parameter",
@@ -115,14 +138,18 @@ impl State {
         };
         let is_current =
             (cursor.cluster, cursor.namespace, cursor.home) == (cluster, namespace, home);
-        let (mut next, mut pages) = (Some(cursor), Vec::new());
-        let deadline = self.now().instant.after(RESPONSE_TIME);
-        while let Some(cursor) = next
-            .take_if(|_| is_current && pages.len() < RESPONSE_LEN && self.now().instant < deadline)
+        let (mut pages, deadline) = (Vec::new(), self.now().instant.after(RESPONSE_TIME));
+        while is_current
+            && !cursor.is_done()
+            && pages.len() < RESPONSE_LEN
+            && self.now().instant < deadline
         {
-            next = self.read_slot(cursor, &mut pages).await?;
-            // Other connections share this thread.
-            tokio::task::yield_now().await;
+            match self.read_round(&mut cursor, &mut pages).await {
+                Ok(()) => {}
+                Err(refusal) if pages.is_empty() => return Err(refusal),
+                // A page cannot be read again, so the client gets those that there are.
+                Err(_) => break,
+            }
         }
         if !is_current || current_home() != home {
             let detail = "the namespace was replaced or changed its layout: start the backup again";
@@ -131,8 +158,8 @@ impl State {
         let mut reply = text_reply("application/octet-stream", String::new());
         reply.body_mut().push(pages);
         reply.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        if let Some(next) = next {
-            let value = HeaderValue::try_from(URL_SAFE_NO_PAD.encode(next.to_bytes()));
+        if !cursor.is_done() {
+            let value = HeaderValue::try_from(URL_SAFE_NO_PAD.encode(cursor.to_bytes()));
             reply
                 .headers_mut()
                 .insert("ringhold-cursor", value.expect("base64 is a valid header value"));
@@ -140,49 +167,89 @@ impl State {
         Ok(reply)
     }
 
-    /// Appends the pages at `cursor`, and returns the next cursor.
-    async fn read_slot(
-        &self,
-        cursor: Cursor,
-        pages: &mut Vec<u8>,
-    ) -> Result<Option<Cursor>, Reply> {
-        let args = [&b"CLUSTER"[..], b"KEY-BACKUP", &KEYS[cursor.slot.index()], &cursor.within];
-        let reply = self.command(cursor.namespace, &args).await;
-        let [Item::Array(2), Item::Bulk(within), Item::Bulk(read)] = items(&reply)[..] else {
-            return Err(self.step_failed(&reply));
-        };
-        pages.extend_from_slice(read);
-        let empty_count = if read.is_empty() { cursor.empty_count.saturating_add(1) } else { 0 };
-        let slot = match Slot::new(cursor.slot.number() + 1).filter(|_| cursor.home.is_none()) {
-            _ if !within.is_empty() => Some(cursor.slot),
-            Some(slot) if empty_count >= EMPTY_COUNT_MAX => {
-                let found =
-                    self.scan(cursor.namespace, ScanPosition { slot, fragment: 0 }, b"", 1).await;
-                let (keys, rest) = found.ok_or_else(|| self.not_served())?;
-                keys.iter().map(|key| Slot::of_key(key)).chain(rest.map(|it| it.slot)).min()
+    /// Appends the next page of some slots, and advances `cursor` for those that did not fail.
+    async fn read_round(&self, cursor: &mut Cursor, pages: &mut Vec<u8>) -> Result<(), Reply> {
+        let (round, start, mut result) = (cursor.take_round(), pages.len(), Ok(()));
+        let commands =
+            Vec::from_iter(round.iter().map(|it| step(b"KEY-BACKUP", it.slot, &it.within)));
+        let (replies, count) = (self.commands(cursor.namespace, &commands).await, round.len());
+        let mut rest = &replies[..];
+        for open in round {
+            let (reply, items) = take_reply(&mut rest);
+            if let [Item::Array(2), Item::Bulk(within), Item::Bulk(read)] = items[..] {
+                pages.extend_from_slice(read);
+                cursor.open.extend(
+                    (!within.is_empty()).then(|| OpenSlot { within: within.to_vec(), ..open }),
+                );
+            } else {
+                cursor.open.push(open);
+                result = Err(reply);
             }
-            next => next,
-        };
-        Ok(slot.map(|slot| Cursor { slot, within: within.to_vec(), empty_count, ..cursor }))
+        }
+        result.map_err(|reply| self.step_failed(reply))?;
+        let len = pages.len() - start;
+        cursor.window = (count * ROUND_LEN / len.max(ROUND_LEN / 2)).try_into().unwrap_or(u8::MAX);
+        if let Some(slot) = cursor.next.filter(|_| len == 0) {
+            // The namespace is sparse, so ask all nodes for the next slot with entries.
+            let found =
+                self.scan(cursor.namespace, ScanPosition { slot, fragment: 0 }, b"", 1).await;
+            let (keys, rest) = found.ok_or_else(|| self.not_served())?;
+            cursor.next =
+                keys.iter().map(|key| Slot::of_key(key)).chain(rest.map(|it| it.slot)).min();
+        }
+        Ok(())
     }
 
-    async fn write_pages(&self, namespace: NamespaceId, body: Upload) -> Result<Reply, Reply> {
+    async fn receive_pages(
+        &self,
+        namespace: NamespaceId,
+        query: &Query,
+        body: Upload,
+    ) -> Result<Reply, Reply> {
         let len_max = BODY_MARGIN_LEN + 2 * self.shared.node.geometry.value_len_max;
         let body = self.read_buffered(body, len_max).await.map_err(|error| {
             self.body_error(error, "body-too-large", "the pages are too long: raise --max-value")
         })?;
-        let pages = self.split_by_slot(namespace, &body.bytes).map_err(|why| {
+        if query.flag("refill") == Some(true) {
+            self.announce_refill().await;
+        }
+        self.write_pages(namespace, &body.bytes).await
+    }
+
+    /// Lets all nodes exceed their memory limit for a restore.
+    pub(crate) async fn announce_refill(&self) {
+        let now = self.now().instant;
+        if self.refilled_at.lock().is_none_or(|at| now.since(at) >= REFILL_INTERVAL) {
+            self.query_each_node(&[b"CLUSTER", b"REFILL"]).await;
+            *self.refilled_at.lock() = Some(now);
+        }
+    }
+
+    pub(crate) async fn write_pages(
+        &self,
+        namespace: NamespaceId,
+        list: &[u8],
+    ) -> Result<Reply, Reply> {
+        let pages = self.split_by_slot(namespace, list).map_err(|why| {
             self.problem(400, "bad-body", &format!("invalid page ({why}): send pages of a backup"))
         })?;
         let mut tally = Tally::default();
-        for (slot, page) in pages {
-            let args = [&b"CLUSTER"[..], b"KEY-RESTORE", &KEYS[slot.index()], &page];
-            let reply = self.command(namespace, &args).await;
-            let [Item::Bulk(counts)] = items(&reply)[..] else {
-                return Err(self.step_failed(&reply));
-            };
-            tally += Tally::from_bytes(counts).map_err(|_| self.not_served())?;
-            tokio::task::yield_now().await;
+        let mut unsent = &pages[..];
+        while !unsent.is_empty() {
+            // A page must not follow one of its slot that may yet fail.
+            let mut slots = BTreeSet::new();
+            let round =
+                unsent.iter().take(*WINDOW.end()).take_while(|(slot, _)| slots.insert(*slot));
+            let commands =
+                Vec::from_iter(round.map(|(slot, page)| step(b"KEY-RESTORE", *slot, page)));
+            let replies = self.commands(namespace, &commands).await;
+            let mut rest = &replies[..];
+            for _ in &commands {
+                let (reply, items) = take_reply(&mut rest);
+                let [Item::Bulk(counts)] = items[..] else { return Err(self.step_failed(reply)) };
+                tally += Tally::from_bytes(counts).map_err(|_| self.not_served())?;
+            }
+            unsent = &unsent[commands.len()..];
         }
         let Tally { written, expired, orphaned } = tally;
         Ok(json_reply(&json!({ "written": written, "expired": expired, "orphaned": orphaned })))
@@ -221,11 +288,14 @@ impl State {
     }
 }
 
-fn items(reply: &[u8]) -> Vec<Item<'_>> {
-    Decoder::new(LIMITS)
-        .decode(reply)
-        .ok()
-        .flatten()
-        .map(|it| it.items().collect())
-        .unwrap_or_default()
+/// Returns the internal command `name` for a slot.
+fn step<'a>(name: &'a [u8], slot: Slot, arg: &'a [u8]) -> [&'a [u8]; 4] {
+    [b"CLUSTER", name, &KEYS[slot.index()], arg]
+}
+
+/// Removes the first reply from `rest`, and returns its bytes and items. Both are empty at the end.
+fn take_reply<'a>(rest: &mut &'a [u8]) -> (&'a [u8], Vec<Item<'a>>) {
+    let Ok(Some(reply)) = Decoder::new(LIMITS).decode(rest) else { return Default::default() };
+    *rest = &rest[reply.bytes.len()..];
+    (reply.bytes, reply.items().collect())
 }

@@ -79,7 +79,7 @@ impl Change {
                      progress",
             ),
             (Some(Command::DeclareDead { .. }), _) => {
-                Some("the node has been declared dead: if restarted, it joins as a new node")
+                Some("the node has been declared dead: restart it and add it again")
             }
             _ if undo.is_empty() => {
                 Some("an earlier request made this change: request the opposite change instead")
@@ -90,7 +90,7 @@ impl Change {
             {
                 Some(
                     "other nodes have taken over the node's slots and its process is exiting: \
-                     restart it to add it back",
+                     restart it and add it again",
                 )
             }
             _ if phase == Phase::Ending => {

@@ -52,6 +52,9 @@ impl State {
     }
 
     fn check_readiness(&self, view: &View) -> Result<(), NotReady> {
+        if self.shared.node.loading.is_blocking() {
+            return Err(NotReady::Loading);
+        }
         let now = self.now().instant;
         self.observe(view, |seen| self.readiness.lock().check(now, seen))
     }
@@ -72,6 +75,7 @@ impl State {
         if let Err(reason) = self.check_readiness(&view) {
             let code = match reason {
                 NotReady::NoQuorum => "no-quorum",
+                NotReady::Loading => "loading",
                 NotReady::Syncing { .. } | NotReady::VotersChanging => "starting",
             };
             return self.problem(503, code, &reason.to_string());

@@ -59,6 +59,7 @@ pub(crate) fn reply(shared: &Shared, now: Now, headers: &HeaderMap) -> Reply {
     membership(shared, now, &mut out);
     if let Some(view) = shared.status.view() {
         cluster(shared, &view.map, &mut out);
+        backups(&view.map, &mut out);
     }
     let (mut registry, mut body) = (Registry::with_prefix("ringhold"), String::new());
     registry.register_collector(Box::new(out));
@@ -169,6 +170,12 @@ fn storage(shared: &Shared, out: &mut Families) {
     out.gauge("item_bytes", "Size of keys, values and their headers.").set(item_bytes);
     out.gauge("memory_used_bytes", "Memory used by entries.").set(node.budget.used());
     out.gauge("memory_limit_bytes", "Memory limit for entries.").set(node.budget.limit());
+    out.gauge("memory_allowance_bytes", "Memory above the limit that loaded entries may use.")
+        .set(node.budget.allowance());
+    out.counter("displaced_entries", "Entries evicted or left out because slots moved or loaded.")
+        .set(node.budget.displaced_count());
+    out.gauge("loading", "Whether the cluster is loading a snapshot or a backup.")
+        .set(node.loading.is_active());
     out.gauge("shards", "Shards of the storage engine.").set(shared.shards.count());
     let namespaces = usage::namespaces(shared);
     let mut add = |name, help, value_of: fn(&usage::NamespaceUsage) -> Option<u64>| {
@@ -182,6 +189,21 @@ fn storage(shared: &Shared, out: &mut Families) {
     add("namespace_entries", "Entries of a namespace, including backups.", |it| Some(it.entries));
     add("namespace_memory_used_bytes", "Memory used by a namespace.", |it| Some(it.used_bytes));
     add("namespace_quota_bytes", "Quota of a namespace on this node.", |it| it.quota_bytes);
+}
+
+fn backups(map: &Map, out: &mut Families) {
+    let backups = map.backups();
+    out.gauge(
+        "backup_interval_seconds",
+        "Time between scheduled backups, or 0 without a schedule.",
+    )
+    .set(map.backup_interval().unwrap_or_default().as_secs());
+    out.gauge("backup_last_success_timestamp_seconds", "End of the last good scheduled backup.")
+        .set(backups.saved_ms / 1000);
+    out.gauge("backup_failed", "Whether the last scheduled backup failed.")
+        .set(backups.has_failed());
+    out.gauge("backup_running", "Whether a node is writing or restoring a scheduled backup.")
+        .set(map.running_job().is_some());
 }
 
 fn process(node: &NodeState, now: Now, out: &mut Families) {

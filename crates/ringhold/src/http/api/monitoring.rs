@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 
 use crate::http::query::Query;
 use crate::http::routes::{Reply, State, json_reply};
-use crate::monitoring::Figures;
 use crate::monitoring::diagnosis::Health;
 use crate::monitoring::history::{SPAN_MS, STEP_MS, Step};
 use crate::monitoring::interval::Interval;
+use crate::monitoring::{Figures, drift};
 
 /// The default and the largest `limit` of a slow log request.
 const SLOW_LOG_LIMIT: u16 = 128;
@@ -39,7 +39,7 @@ const COLUMNS: [Column; 7] = [
 impl State {
     pub(crate) async fn report(&self, report: Report, method: &Method, query: &Query) -> Reply {
         match report {
-            Report::Health => json_reply(&json!(self.cluster_health())),
+            Report::Health => json_reply(&json!(self.cluster_health().await)),
             Report::Overview => self.overview().await,
             Report::History => self.history(query).await,
             Report::SlowLog if method == Method::DELETE => self.clear_slow_log().await,
@@ -47,8 +47,15 @@ impl State {
         }
     }
 
-    fn cluster_health(&self) -> Health {
-        Health::of(&self.shared.status, self.now().instant)
+    async fn cluster_health(&self) -> Health {
+        let (status, node) = (&self.shared.status, &self.shared.node);
+        // A report of a failure must not wait for the node that has failed.
+        let voters = status.voter_status();
+        let nodes = match voters.has_quorum && voters.suspects.is_empty() {
+            true => self.collect("settings", 0).await.0,
+            false => BTreeMap::new(),
+        };
+        Health::of(status, node, drift::differences(&nodes), self.now())
     }
 
     fn wall_ms(&self) -> u64 {
@@ -56,7 +63,7 @@ impl State {
     }
 
     /// Returns the report of each node by name, and the names of the live nodes that gave none.
-    async fn collect<R: DeserializeOwned>(
+    pub(super) async fn collect<R: DeserializeOwned>(
         &self,
         kind: &str,
         number: u64,
@@ -82,7 +89,7 @@ impl State {
         json_reply(&json!({
             "node": self.shared.node.name,
             "time_ms": self.wall_ms(),
-            "health": self.cluster_health(),
+            "health": self.cluster_health().await,
             "total": figures_json(&total),
             "nodes": nodes,
             "namespaces": total.namespaces,

@@ -123,7 +123,12 @@ impl State {
             Ok(body) => body,
             Err(reply) => return reply,
         };
-        let text: &[u8] = if body.bytes.is_empty() { b"{}" } else { &body.bytes };
+        self.configure_namespace(name, if body.bytes.is_empty() { b"{}" } else { &body.bytes })
+            .await
+    }
+
+    /// Like [`Self::put_namespace`], with the JSON of the body.
+    pub(crate) async fn configure_namespace(&self, name: &str, text: &[u8]) -> Reply {
         let settings: SettingsBody = match parse_json(text) {
             Ok(settings) => settings,
             Err(why) => {

@@ -1,5 +1,4 @@
-//! Cluster administration over HTTP: adding, reweighting, rezoning, draining and removing nodes,
-//! and changing cluster settings.
+//! Cluster administration over HTTP: adding, reweighting, rezoning, draining and removing nodes.
 //!
 //! Each request is translated into commands for the metadata leader. Commands can be lost, so each
 //! is resent until the map reflects it. The resulting migration is tracked as an operation.
@@ -13,9 +12,9 @@ use hyper::StatusCode;
 use hyper::header::{HeaderValue, LOCATION};
 use hyper::http::request::Parts;
 use ringhold_cluster::leader::target::Progress;
+use ringhold_cluster::map::Map;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::node::{NodeRecord, NodeState};
-use ringhold_cluster::map::{Map, Settings};
 use ringhold_types::id::{Member, NodeId};
 use ringhold_types::limits::ZONE_LEN_MAX;
 use ringhold_types::node::Weight;
@@ -24,14 +23,11 @@ use serde::Deserialize;
 
 use super::cluster_change::{Change, has_other_data_nodes};
 use super::move_progress::Phase;
-use super::namespaces::Ack;
 use super::operations::{Operation, Subject};
 use crate::http::query::Query;
-use crate::http::request_body::JsonBytes;
 use crate::http::routes::{Reply, State, json_reply};
 use crate::http::server::long_uri;
 use crate::http::server::upload::Upload;
-use crate::settings::MEMORY_MIN;
 
 /// Polling interval while the map does not change.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -75,19 +71,6 @@ struct NodeChange {
     weight: Option<f64>,
     zone: Option<String>,
     drain: Option<bool>,
-}
-
-/// A partial update of the cluster settings. Omitted fields keep their values.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct ClusterChange {
-    replicas: Option<u8>,
-    min_insync: Option<u8>,
-    voters: Option<u8>,
-    transfer_rate: Option<JsonBytes>,
-    memory: Option<JsonBytes>,
-    auto_reset: Option<bool>,
-    ack: Option<Ack>,
 }
 
 /// Error for a zone name longer than [`ZONE_LEN_MAX`].
@@ -228,39 +211,6 @@ impl State {
         self.preview_or_start(change, query).await
     }
 
-    /// Changes cluster-wide settings.
-    async fn change_cluster(self: &Arc<Self>, parts: &Parts, body: Upload) -> Reply {
-        let example = r#"{"replicas":3} or {"memory":"4GiB"}"#;
-        let change: ClusterChange = match self.parse_body(parts, body, example).await {
-            Ok(change) => change,
-            Err(reply) => return *reply,
-        };
-        let Some(view) = self.shared.status.view() else { return self.not_joined() };
-        let now = view.map.settings;
-        let settings = Settings {
-            replicas: change.replicas.unwrap_or(now.replicas),
-            insync_min: change.min_insync.unwrap_or(now.insync_min),
-            is_auto_reset: change.auto_reset.unwrap_or(now.is_auto_reset),
-            voters: change.voters.unwrap_or(now.voters),
-            transfer_rate: change.transfer_rate.map_or(now.transfer_rate, |JsonBytes(rate)| rate),
-        };
-        if change.memory.is_some_and(|JsonBytes(memory)| (1..MEMORY_MIN).contains(&memory)) {
-            let detail =
-                "memory must be at least 8 MiB, or 0 for a fraction of each machine's memory";
-            return self.problem(400, "bad-setting", detail);
-        }
-        if !settings.is_valid() {
-            let detail = "replicas must be 1 to 8, min_insync 1 to replicas, voters 1, 3, 5 or 0 \
-                 (automatic), and transfer_rate above 0 bytes per second";
-            return self.problem(400, "bad-setting", detail);
-        }
-        let ack = change.ack.map(|ack| Command::SetAck { ack: ack.into() });
-        let memory = change.memory.map(|JsonBytes(memory)| Command::SetMemory { memory });
-        let first = [Command::SetCluster { settings }].into_iter().chain(ack).chain(memory);
-        let first = first.collect();
-        self.change(Change { kind: "settings", node: None, first, last: None, lost: 0 }).await
-    }
-
     /// Starts a change and responds with its operation: 200 if it finishes promptly, otherwise 202.
     pub(crate) async fn change(self: &Arc<Self>, change: Change) -> Reply {
         let Some(view) = self.shared.status.view() else { return self.not_joined() };
@@ -292,6 +242,10 @@ impl State {
         undo: Vec<Command>,
         operation: Arc<Operation>,
     ) {
+        // An earlier feature version forgets the change when the node restarts.
+        if change.node.is_some() && change.kind != "drain" {
+            self.commit_one(&Command::EnableVersion3, &operation).await;
+        }
         if self.commit_all(&change.first, &operation).await {
             match self.await_migration(&change, &undo, &operation).await {
                 MigrationOutcome::Completed => self.finish(&change, &operation).await,

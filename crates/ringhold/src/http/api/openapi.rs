@@ -162,6 +162,7 @@ fn requests() -> Map<String, Value> {
             "properties": {
                 "replicas": count, "min_insync": count, "voters": { "enum": [0, 1, 3, 5] }, "transfer_rate": size,
                 "memory": size, "auto_reset": flag, "ack": ack,
+                "config": { "type": "object", "additionalProperties": { "type": ["string", "null"] } },
             },
         },
         "BalancerChange": balancer_settings(),
@@ -246,6 +247,12 @@ fn commands() -> Map<String, Value> {
             "properties": { "id": { "type": "string" }, "fields": { "type": "array", "items": of("HashField") } },
         },
         "Restored": { "type": "object", "additionalProperties": { "type": "integer" } },
+        "Manifest": { "type": "object", "properties": {
+            "namespaces": { "type": "array" }, "settings": { "type": ["object", "null"] },
+            "users": { "type": ["object", "null"], "additionalProperties": { "type": "string" } },
+        } },
+        "Settings": { "type": "object", "required": ["settings", "nodes", "differences", "unreported"] },
+        "Stopping": { "type": "object", "required": ["nodes", "warnings"] },
         "Published": only("receivers", json!({ "type": "integer" })),
         "CommandResult": only("result", of("CommandReply")),
         "CommandReply": { "anyOf": [

@@ -34,6 +34,8 @@ function describe({ kind, data }) {
       return ["critical", `${slots} lost every replica and restarted empty on ${to}`];
     case "hand-over":
       return ["busy", `${slots} handed over from ${from} to ${to}`];
+    case "restored":
+      return ["ok", `${slots} loaded from the snapshot of ${to}`];
     case "filled":
       return ["ok", `${replicas} synced to ${to}`];
     case "removed":

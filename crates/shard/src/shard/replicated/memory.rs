@@ -110,6 +110,9 @@ impl ShardState {
         let need = need.max(
             self.replication_mut().map_or(0, |replication| mem::take(&mut replication.needed_len)),
         );
+        if matches!(message.body, Body::TransferPart { .. }) {
+            self.store.budget().stretch(need);
+        }
         for _ in 0..EVICTIONS_MIN + (need + self.store.overdrawn_bytes()) / EVICTED_LEN_MIN {
             if self.store.is_ready_for_replicated(message.slot, need) {
                 return;
@@ -223,12 +226,14 @@ impl ShardState {
         if !is_replica || !replication.replicas.has(slot) {
             return;
         }
+        let is_for_move = replication.replicas.view().map.is_receiving(from);
         self.log.begin(now);
         self.begin_step(slot);
         for &EntryVersion { namespace, hash, version } in nominated {
             let at = KeyHash { slot, hash };
             if self.store.evict_offered(namespace, at, version, now.unix(), &mut self.log) {
                 mark("memory.evicted-for-backup");
+                self.store.budget().count_displaced(is_for_move.into());
             }
         }
         self.end_steps();

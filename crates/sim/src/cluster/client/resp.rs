@@ -191,7 +191,7 @@ pub(super) fn parse_reply(
 /// Classifies an error reply by its code.
 fn classify_error(text: &str) -> ParsedReply {
     match text.split(' ').next() {
-        Some("TRYAGAIN" | "CLUSTERDOWN") => ParsedReply::NotServed,
+        Some("TRYAGAIN" | "CLUSTERDOWN" | "LOADING") => ParsedReply::NotServed,
         // The transaction was rolled back, so the checker must find none of its writes.
         Some("EXECABORT") if text.contains("memory") => ParsedReply::NotServed,
         Some("INDOUBT") => ParsedReply::InDoubt,

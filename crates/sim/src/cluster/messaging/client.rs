@@ -284,7 +284,7 @@ impl Connection {
                 self.on_reply(request, items, ledger, out);
                 continue;
             }
-            let codes = ["INDOUBT", "TRYAGAIN", "CLUSTERDOWN", "NOREPLICAS", "OOM"];
+            let codes = ["INDOUBT", "TRYAGAIN", "CLUSTERDOWN", "NOREPLICAS", "OOM", "LOADING"];
             assert!(codes.iter().any(|code| items[0].contains(code)), "{request:?} got {items:?}");
             match request {
                 Request::Setup | Request::Subscribe(_) => return false,

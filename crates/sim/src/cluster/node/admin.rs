@@ -5,6 +5,7 @@ use std::sync::Arc;
 use ringhold_cluster::map::balancing::{LoadWeights, Tuning};
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::node::{NodeName, NodeState};
+use ringhold_cluster::map::stops::StopScope;
 use ringhold_cluster::map::{AckMode, NamespaceRecord, Settings};
 use ringhold_membership::Input as MemberInput;
 use ringhold_membership::leave::{
@@ -25,6 +26,8 @@ const TICKS_PER_SECOND: u64 = 100;
 /// The phases of a graceful leave, which match those of a real server during shutdown.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Leaving {
+    /// The node asks the whole cluster to stop.
+    Ordering,
     /// The node stops waiting at the deadline, if there is one.
     HandingOver { leave: GracefulLeave, deadline: Option<Instant> },
     /// The departure was proposed. The process exits at this time even if it does not commit.
@@ -189,6 +192,11 @@ impl Node {
         self.leaving.get_or_insert(Leaving::HandingOver { leave, deadline });
     }
 
+    /// Does what `ringhold cluster stop` does.
+    pub(crate) fn stop_cluster(&mut self) {
+        self.leaving = Some(Leaving::Ordering);
+    }
+
     /// Returns the bytes of slot transfers that the node sends per tick.
     pub(super) fn transfer_len(&self) -> usize {
         let len = self.controller().map().settings.transfer_rate.div_ceil(TICKS_PER_SECOND);
@@ -197,9 +205,20 @@ impl Node {
 
     /// Advances a graceful leave, if one was ordered.
     pub(super) fn leave(&mut self, now: Now, out: &mut Outputs) {
-        let Some(leaving) = self.leaving else { return };
         let Some(me) = self.controller().me() else { return };
+        if matches!(self.leaving, None | Some(Leaving::Ordering))
+            && self.controller().map().is_told_to_stop(me)
+        {
+            out.cover("cluster.told-to-stop");
+            self.leaving = None;
+            self.stop(HandOver::Replicas, None);
+        }
+        let Some(leaving) = self.leaving else { return };
         let (mut leave, deadline) = match leaving {
+            Leaving::Ordering => {
+                let command = Command::Stop { by: me, scope: StopScope::Cluster };
+                return self.step_machine(now, MemberInput::Operate { command }, out);
+            }
             Leaving::HandingOver { leave, deadline } => (leave, deadline),
             Leaving::Departing { deadline } if now.instant < deadline => return,
             Leaving::Departing { .. } => return self.exit(out),

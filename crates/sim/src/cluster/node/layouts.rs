@@ -32,7 +32,7 @@ impl Node {
 
     /// Steps the layout driver, and starts a vote if one is due.
     pub(super) fn step_layouts(&mut self, now: Now, out: &mut Outputs) {
-        let mut commands = self.drive(now, out, Lifecycle::step_layouts).unwrap_or_default();
+        let mut commands = self.drive(now, out, Lifecycle::tick);
         if self.conditions.layout.get() == Layout::Single
             && self.ticks.is_multiple_of(TICKS_PER_BEGIN + u64::from(self.host.0))
             && let Some(namespace) = self.namespace_to_change()

@@ -95,7 +95,9 @@ impl ShardDriver<'_> {
                 }
             }
             Output::Layout { report: Report::Converted, .. } => self.out.cover("layout.converted"),
-            Output::Layout { .. } => self.out.note(|| format!("{output:?}")),
+            Output::Layout { .. } | Output::Displaced { .. } => {
+                self.out.note(|| format!("{output:?}"));
+            }
             Output::PresetIgnored { .. } | Output::MemoryLimitRefused { .. } => {
                 unreachable!("simulated nodes have no preset, and set their own memory limit")
             }

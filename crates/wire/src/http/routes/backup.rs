@@ -1,10 +1,50 @@
-//! The routes that `ringhold backup` and `ringhold restore` use.
+//! The routes that keep entries and settings through a stop or a loss of the cluster.
 
 use super::{Body, Kind, NAMESPACE, Route, query, read};
 
+const MANIFEST: &str = "/v1/cluster/manifest";
 const PATH: &str = "/v1/ns/{ns}/backup";
 
-pub(super) const ROUTES: [Route; 2] = [
+pub(super) const ROUTES: [Route; 6] = [
+    Route {
+        path: "/v1/cluster/stop",
+        method: "post",
+        id: "stopCluster",
+        description: "Makes every node save its snapshot and exit.",
+        parameters: &[query("force", Kind::Boolean, "also stop if a node cannot save its entries")],
+        request_body: Body::None,
+        responses: &[(202, "the nodes that are stopping", Body::Json("Stopping"))],
+        problems: &[409, 503],
+    },
+    Route {
+        problems: &[503],
+        ..read(
+            "/v1/cluster/settings",
+            "getSettings",
+            "Returns the settings that the cluster stores, and those in effect on each node.",
+            &[(200, "the settings", Body::Json("Settings"))],
+        )
+    },
+    Route {
+        parameters: &[query("users", Kind::Boolean, "include the stored users")],
+        problems: &[503],
+        ..read(
+            MANIFEST,
+            "getManifest",
+            "Returns what a backup records besides the entries.",
+            &[(200, "the manifest", Body::Json("Manifest"))],
+        )
+    },
+    Route {
+        path: MANIFEST,
+        method: "post",
+        id: "restoreManifest",
+        description: "Applies the settings and the users that a manifest has.",
+        parameters: &[],
+        request_body: Body::Json("Manifest"),
+        responses: &[(204, "applied", Body::None)],
+        problems: &[409, 413, 503],
+    },
     Route {
         parameters: &[
             NAMESPACE,
@@ -23,7 +63,14 @@ pub(super) const ROUTES: [Route; 2] = [
         method: "post",
         id: "restoreEntries",
         description: "Writes pages in the snapshot format. The request is safe to repeat.",
-        parameters: &[NAMESPACE],
+        parameters: &[
+            NAMESPACE,
+            query(
+                "refill",
+                Kind::Boolean,
+                "exceed the memory limit by up to a quarter before evicting",
+            ),
+        ],
         request_body: Body::Value,
         responses: &[(200, "the numbers of entries by outcome", Body::Json("Restored"))],
         problems: &[404, 409, 413, 503, 507],

@@ -468,6 +468,19 @@ macro_rules! command_rows { ($consumer:ident) => { $crate::with_messaging_rows! 
         flags: LSF.and(Flags::NOSCRIPT).and(DANGER).and(Flags::ADMIN_CATEGORY),
         summary: "Reports the replication role, which is always master.",
     }
+    Save => save::save {
+        name: "save", arity: 1, group: Group::Server, since: "1.0.0", flags: ADMIN,
+        summary: "Writes a backup of the cluster, and waits for it.",
+    }
+    BgSave => save::bgsave {
+        name: "bgsave", arity: -1, group: Group::Server, since: "1.0.0", flags: ADMIN,
+        syntax: "[SCHEDULE]", summary: "Starts a backup of the cluster.",
+    }
+    LastSave => save::lastsave {
+        name: "lastsave", arity: 1, group: Group::Server, since: "1.0.0",
+        flags: LSF.and(DANGER).and(Flags::ADMIN_CATEGORY), tips: VOLATILE,
+        summary: "Returns the Unix time of the last good backup.",
+    }
     Command => command::command {
         name: "command", arity: -1, group: Group::Server, since: "2.8.13", flags: LSC,
         tips: UNORDERED, subcommands: COMMAND,

@@ -356,6 +356,10 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
              deletions, for GET /v1/cluster/operations.",
     }
     {
+        name: "cluster|refill", arity: 2, since: "8.2.0", flags: ADMIN, traits: Traits::INTERNAL,
+        summary: "Internal: lets a restore exceed this node's memory limit.",
+    }
+    {
         name: "cluster|replicas", arity: 3, since: "5.0.0", flags: ADMIN, tips: VOLATILE,
         syntax: "node-id", complexity: O_NODES,
         summary: "Returns an empty list, because replicas belong to slots and not to nodes.",

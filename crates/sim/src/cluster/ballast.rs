@@ -10,6 +10,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Now, UnixTime};
 
+use crate::check::Anomaly;
 use crate::cluster::node::{HASH_SEED, PORT_RESP};
 use crate::cluster::{SLOTS_FEW, newest_map, nodes};
 use crate::host::HostKind;
@@ -77,6 +78,17 @@ impl Ballast {
             })
         };
         (0..self.count).filter(is_present).collect()
+    }
+
+    /// Checks that the keys in `kept` are still present.
+    pub(super) fn check_kept(&self, kept: &[u32], world: &World) -> Result<(), Anomaly> {
+        let present = self.present(world);
+        let lost = kept.iter().filter(|key| present.binary_search(key).is_err()).count();
+        if lost > 0 {
+            let text = format!("{lost} of {} acknowledged keys are gone", kept.len());
+            return Err(Anomaly { kind: "lost", text });
+        }
+        Ok(())
     }
 }
 

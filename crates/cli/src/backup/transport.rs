@@ -1,0 +1,56 @@
+//! Sends the requests of a backup or a restore over HTTP.
+
+use ringhold::persistence::backup::{BackupError, NamespaceRequest, Request, Response, Transport};
+use serde_json::{Value, json};
+
+use crate::client::{Client, OLDER_RELEASE, encoded};
+
+const MANIFEST: &str = "/v1/cluster/manifest";
+
+impl Transport for Client {
+    fn send(&self, request: &Request) -> Result<Response, BackupError> {
+        send(self, request).map_err(|error| BackupError::Cluster(format!("{error:#}")))
+    }
+}
+
+fn send(client: &Client, request: &Request) -> anyhow::Result<Response> {
+    let send = |method, path: &str, body| {
+        let response = client.send_with_retries(method, path, body)?;
+        let cursor = response.field("ringhold-cursor").map(str::to_owned);
+        anyhow::Ok((response.body, cursor))
+    };
+    let (path, request) = match request {
+        Request::Manifest { has_users } => {
+            return match send("GET", &format!("{MANIFEST}?users={has_users}"), &[]) {
+                Err(error) if error.to_string().ends_with(OLDER_RELEASE) && !has_users => {
+                    let namespaces = client.try_get_json("/v1/ns")?["namespaces"].take();
+                    Ok((
+                        json!({ "namespaces": namespaces, "unreported": ["all"] })
+                            .to_string()
+                            .into(),
+                        None,
+                    ))
+                }
+                result => result,
+            };
+        }
+        Request::ApplyManifest(json) => return send("POST", MANIFEST, json),
+        Request::Namespace(name, request) => (format!("/v1/ns/{}", encoded(name)), request),
+    };
+    match request {
+        NamespaceRequest::Configure(json) => send("PUT", &path, json),
+        NamespaceRequest::IsEmpty => {
+            let list: Value =
+                serde_json::from_slice(&send("GET", &format!("{path}/keys?limit=1"), &[])?.0)?;
+            Ok(((list["keys"] == json!([]) && list["next"].is_null()).to_string().into(), None))
+        }
+        NamespaceRequest::Read(None) => send("GET", &format!("{path}/backup"), &[]),
+        NamespaceRequest::Read(Some(cursor)) => {
+            send("GET", &format!("{path}/backup?cursor={}", encoded(cursor)), &[])
+        }
+        NamespaceRequest::Write { pages, is_refill } => {
+            let query = if *is_refill { "?refill=true" } else { "" };
+            send("POST", &format!("{path}/backup{query}"), pages)
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Feature versions: the parts of the map that older releases cannot decode.
+//!
+//! | Version | Adds |
+//! |--:|---|
+//! | 2 | [Layouts](super::layout), collections, scripts, users and snapshots |
+//! | 3 | [Planned stops](super::stops), stored settings and scheduled backups |
+//!
+//! The first command of a version enables it, if every live member supports it. An older process
+//! can then no longer register.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
+
+use ringhold_types::id::NodeId;
+
+use super::Map;
+use super::assignments::Assignment;
+use super::backups::Backups;
+use super::config::Config;
+use super::node::NodeRecord;
+use super::stops::Stops;
+use crate::codec::encoded_struct;
+
+/// The highest feature version of this release.
+pub const VERSION: u16 = 3;
+
+/// The state that version 3 adds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Version3 {
+    pub(super) stops: Stops,
+    pub(super) config: Config,
+    pub(super) assignments: BTreeMap<NodeId, Assignment>,
+    pub(super) backups: Backups,
+}
+encoded_struct!(Version3 { stops, config, assignments, backups });
+
+impl Map {
+    /// Returns the highest feature version that is enabled.
+    #[must_use]
+    pub fn feature_version(&self) -> u16 {
+        1 + u16::from(self.is_upgraded()) + u16::from(self.version_3.is_some())
+    }
+
+    /// Returns a live node that lacks feature `version`. While there is one, no command of that
+    /// version may be proposed, because the node may be the leader.
+    #[must_use]
+    pub fn node_below(&self, version: u16) -> Option<&NodeRecord> {
+        self.nodes.values().find(|node| node.is_alive && node.announced.versions.max < version)
+    }
+
+    pub(super) fn version_3(&self) -> &Version3 {
+        static DISABLED: LazyLock<Version3> = LazyLock::new(Version3::default);
+        self.version_3.as_deref().unwrap_or(&DISABLED)
+    }
+
+    /// Returns the state to change, or `None` if the version is not enabled.
+    pub(super) fn version_3_mut(&mut self) -> Option<&mut Version3> {
+        self.version_3.as_mut().map(Arc::make_mut)
+    }
+
+    /// Like [`Self::version_3_mut`], but enables the version if every member supports it.
+    pub(super) fn enable_version_3(&mut self) -> Option<&mut Version3> {
+        if self.node_below(3).is_none() {
+            self.upgrade();
+            self.version_3.get_or_insert_default();
+        }
+        self.version_3_mut()
+    }
+}

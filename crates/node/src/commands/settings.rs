@@ -1,0 +1,270 @@
+//! The settings that Redis clients query and change, under their Redis names.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use ringhold_cluster::map::config::{EVICTION_POLICY, NO_EVICTION};
+use ringhold_request::number;
+use ringhold_shard::messaging::events::EventClasses;
+use ringhold_types::limits::DATABASES;
+
+use crate::namespaces::EVICTION_POLICIES;
+use crate::state::NodeState;
+use crate::telemetry::slow_log;
+
+/// The only setting that applies to one node, because machines differ.
+pub(crate) const MEMORY: &str = "maxmemory";
+/// The only setting whose value is case-sensitive.
+pub(crate) const EVENTS: &str = "notify-keyspace-events";
+/// The upper bound that Redis accepts for most settings.
+const INT_MAX: u64 = i32::MAX as u64;
+/// Maximum length of a value, in bytes.
+const TEXT_LEN_MAX: usize = 128;
+
+type Getter = fn(&NodeState) -> String;
+/// The error describes the accepted values.
+type Parser = fn(&str) -> Result<u64, String>;
+type Setter = fn(&NodeState, u64);
+
+pub(crate) struct Setting {
+    pub(crate) name: &'static str,
+    pub(crate) get: Getter,
+    /// `None` if the setting is immutable.
+    change: Option<(Parser, Setter)>,
+}
+
+/// A valid new value of a setting.
+pub(crate) struct Change {
+    pub(crate) name: &'static str,
+    pub(crate) text: Arc<str>,
+    value: u64,
+    set: Setter,
+}
+
+const fn fixed(name: &'static str, get: Getter) -> Setting {
+    Setting { name, get, change: None }
+}
+
+const fn mutable(name: &'static str, get: Getter, parse: Parser, set: Setter) -> Setting {
+    Setting { name, get, change: Some((parse, set)) }
+}
+
+pub(crate) const SETTINGS: &[Setting] = &[
+    fixed("appendonly", |_| "no".to_owned()),
+    fixed("cluster-enabled", |_| "no".to_owned()),
+    fixed("databases", |_| DATABASES.to_string()),
+    fixed("io-threads", |node| node.workers.to_string()),
+    mutable(
+        "latency-monitor-threshold",
+        |node| node.telemetry.spikes.threshold_ms.load(Relaxed).to_string(),
+        |text| parse_in_range(text, 0..=INT_MAX),
+        |node, value| node.telemetry.spikes.threshold_ms.store(value, Relaxed),
+    ),
+    fixed("latency-tracking", |_| "yes".to_owned()),
+    fixed("latency-tracking-info-percentiles", |_| "50 99 99.9".to_owned()),
+    mutable(
+        "maxclients",
+        |node| node.tunables.connections_max.load(Relaxed).to_string(),
+        |text| parse_in_range(text, 1..=u32::MAX.into()),
+        |node, count| {
+            node.tunables.connections_max.store(count.try_into().unwrap_or(usize::MAX), Relaxed);
+        },
+    ),
+    mutable(
+        MEMORY,
+        |node| node.budget.limit().to_string(),
+        |text| parse_memory(text).ok_or_else(|| "argument must be a memory value".to_owned()),
+        |node, bytes| node.budget.set_limit(bytes).expect("the limit has been checked"),
+    ),
+    // Clients are never evicted for their combined memory use.
+    fixed("maxmemory-clients", |_| "0".to_owned()),
+    mutable(
+        "maxmemory-eviction-tenacity",
+        |node| node.tunables.eviction_hints[1].load(Relaxed).to_string(),
+        |text| parse_in_range(text, 0..=100),
+        |node, value| node.tunables.eviction_hints[1].store(value, Relaxed),
+    ),
+    // The callers apply the policy, because that takes the shards.
+    mutable(EVICTION_POLICY, |node| policy(node).to_owned(), parse_policy, |_, _| {}),
+    mutable(
+        "maxmemory-samples",
+        |node| node.tunables.eviction_hints[0].load(Relaxed).to_string(),
+        |text| parse_in_range(text, 1..=INT_MAX),
+        |node, value| node.tunables.eviction_hints[0].store(value, Relaxed),
+    ),
+    mutable(
+        EVENTS,
+        |node| node.broker.events().to_string(),
+        |text| Ok(text.parse::<EventClasses>()?.0.into()),
+        |node, bits| node.broker.preset_events(EventClasses(bits.try_into().unwrap_or(0))),
+    ),
+    fixed("port", |node| node.resp_port.to_string()),
+    fixed("proto-max-bulk-len", |node| node.geometry.value_len_max.to_string()),
+    fixed("replica-read-only", |_| "yes".to_owned()),
+    fixed("save", save_points),
+    mutable(
+        "script-timeout",
+        |node| Duration::from_nanos(node.scripts.timeout_ns()).as_secs().to_string(),
+        |text| parse_in_range(text, 1..=ringhold_script::TIMEOUT_MAX.as_secs()),
+        |node, seconds| node.scripts.set_timeout(Duration::from_secs(seconds)),
+    ),
+    fixed("slave-read-only", |_| "yes".to_owned()),
+    mutable(
+        "slowlog-log-slower-than",
+        |node| node.telemetry.slow_log.threshold_us.load(Relaxed).to_string(),
+        |text| {
+            let micros = number::parse_i64(text.as_bytes()).filter(|micros| *micros >= -1);
+            Ok(micros.ok_or("argument must be a number of microseconds, or -1")?.cast_unsigned())
+        },
+        |node, micros| node.telemetry.slow_log.threshold_us.store(micros.cast_signed(), Relaxed),
+    ),
+    mutable(
+        "slowlog-max-len",
+        |node| node.telemetry.slow_log.len_max().to_string(),
+        |text| parse_in_range(text, 0..=slow_log::ENTRIES_MAX),
+        |node, count| node.telemetry.slow_log.set_len_max(count.try_into().unwrap_or(usize::MAX)),
+    ),
+    mutable(
+        "timeout",
+        |node| (node.tunables.idle_timeout_ms.load(Relaxed) / 1000).to_string(),
+        |text| parse_in_range(text, 0..=INT_MAX),
+        |node, seconds| node.tunables.idle_timeout_ms.store(seconds * 1000, Relaxed),
+    ),
+];
+
+impl Setting {
+    /// Validates a value. Returns `None` for the current value of an immutable setting.
+    pub(crate) fn parse(&self, text: &str, node: &NodeState) -> Result<Option<Change>, String> {
+        let text = if self.name == EVENTS { text.to_owned() } else { text.to_ascii_lowercase() };
+        let Some((parse, set)) = self.change else {
+            return if (self.get)(node) == text {
+                Ok(None)
+            } else {
+                Err("can't set immutable config".into())
+            };
+        };
+        let value = parse(&text)?;
+        if text.len() > TEXT_LEN_MAX {
+            return Err(format!("argument must be at most {TEXT_LEN_MAX} bytes long"));
+        }
+        if self.name == MEMORY {
+            node.budget.check_limit(value).map_err(|error| error.to_string())?;
+        }
+        Ok(Some(Change { name: self.name, text: text.into(), value, set }))
+    }
+}
+
+impl Change {
+    pub(crate) fn apply(&self, node: &NodeState) {
+        (self.set)(node, self.value);
+    }
+}
+
+pub(crate) fn find(name: &str) -> Option<&'static Setting> {
+    SETTINGS.iter().find(|setting| setting.name == name)
+}
+
+fn shared() -> impl Iterator<Item = &'static Setting> {
+    SETTINGS.iter().filter(|it| it.change.is_some() && it.name != MEMORY)
+}
+
+/// Returns whether a cluster can store the setting called `name`.
+#[must_use]
+pub fn is_shared(name: &str) -> bool {
+    shared().any(|it| it.name == name)
+}
+
+/// Returns this node's values of the settings that a cluster can store.
+#[must_use]
+pub fn shared_values(node: &NodeState) -> BTreeMap<&'static str, String> {
+    shared().map(|it| (it.name, (it.get)(node))).collect()
+}
+
+/// Returns a value in the form in which a cluster stores it.
+///
+/// # Errors
+///
+/// A message that lists the accepted names or values.
+pub fn check_shared(
+    name: &str,
+    text: Option<&str>,
+    node: &NodeState,
+) -> Result<Option<Arc<str>>, String> {
+    let Some(setting) = shared().find(|it| it.name == name) else {
+        let names = Vec::from_iter(shared().map(|it| it.name)).join(", ");
+        return Err(format!("unknown setting {name}: expected one of {names}"));
+    };
+    let change = text.map(|text| setting.parse(text, node)).transpose();
+    Ok(change.map_err(|why| format!("{name}: {why}"))?.flatten().map(|it| it.text))
+}
+
+/// Returns the Redis name of the eviction policy: `noeviction` if no database evicts.
+pub(crate) fn policy(node: &NodeState) -> &'static str {
+    let mut databases =
+        node.namespaces.all().into_iter().filter(|namespace| namespace.id.0 < DATABASES);
+    databases.find(|it| it.policy.is_evicted).map_or(NO_EVICTION, |it| it.eviction_name)
+}
+
+/// Describes the backup schedule as Redis does: every so many seconds, after at least 0 changes.
+fn save_points(node: &NodeState) -> String {
+    let interval = node.latest_view.get().and_then(|view| view.map.backup_interval());
+    interval.map(|it| format!("{} 0", it.as_secs())).unwrap_or_default()
+}
+
+fn parse_policy(text: &str) -> Result<u64, String> {
+    let idx = EVICTION_POLICIES.iter().position(|name| *name == text).map(|idx| idx as u64);
+    idx.ok_or_else(|| {
+        format!("argument(s) must be one of the following: {}", EVICTION_POLICIES.join(", "))
+    })
+}
+
+/// Parses an integer within `range`. The error messages match those of Redis.
+fn parse_in_range(text: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
+    let number =
+        number::parse_i64(text.as_bytes()).ok_or("argument couldn't be parsed into an integer")?;
+    u64::try_from(number).ok().filter(|number| range.contains(number)).ok_or_else(|| {
+        format!("argument must be between {} and {} inclusive", range.start(), range.end())
+    })
+}
+
+/// Parses a byte count in `redis.conf` notation: `100mb` is 100 × 2^20, `100m` is 100 × 10^6.
+fn parse_memory(text: &str) -> Option<u64> {
+    let text = text.to_ascii_lowercase();
+    let digits = text.trim_end_matches(|byte: char| byte.is_ascii_alphabetic());
+    let unit: u64 = match &text[digits.len()..] {
+        "" | "b" => 1,
+        "k" => 1000,
+        "kb" => 1 << 10,
+        "m" => 1_000_000,
+        "mb" => 1 << 20,
+        "g" => 1_000_000_000,
+        "gb" => 1 << 30,
+        _ => return None,
+    };
+    number::parse_u64(digits.as_bytes())?.checked_mul(unit)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_sizes_parse_as_in_redis() {
+        for (text, bytes) in [
+            ("100", Some(100)),
+            ("1kb", Some(1024)),
+            ("1K", Some(1000)),
+            ("2GB", Some(2 << 30)),
+            ("x", None),
+            ("", None),
+            ("1tb", None),
+            ("-1", None),
+        ] {
+            assert_eq!(parse_memory(text), bytes, "{text}");
+        }
+        assert!(SETTINGS.is_sorted_by_key(|setting| setting.name));
+    }
+}

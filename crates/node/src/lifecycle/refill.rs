@@ -1,0 +1,70 @@
+//! Tells the memory budget when entries return or arrive, and reports what that evicts.
+
+use std::time::Duration;
+
+use ringhold_cluster::map::view::View;
+use ringhold_store::budget::Refill;
+use ringhold_types::time::Instant;
+
+use crate::state::NodeState;
+
+/// How long a refill lasts beyond its last transfer. The primary roles return only after that.
+const REFILL_LINGER: Duration = Duration::from_secs(5);
+/// How long evictions are attributed to a finished transfer. Ticks evict what it has overdrawn.
+const RECEIVE_LINGER: Duration = Duration::from_millis(500);
+/// Minimum interval between two reports of displaced entries.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct RefillTracker {
+    own: Condition,
+    peer: Condition,
+    receiving: Condition,
+    reported_count: u64,
+    reported_at: Instant,
+}
+
+/// A fact of the current map, and when it last held.
+#[derive(Debug, Default)]
+struct Condition {
+    holds: bool,
+    held_at: Option<Instant>,
+}
+
+impl Condition {
+    fn is_recent(&mut self, now: Instant, linger: Duration) -> bool {
+        self.held_at = self.holds.then_some(now).or(self.held_at);
+        self.held_at.is_some_and(|at| now.since(at) <= linger)
+    }
+}
+
+impl RefillTracker {
+    /// Call this before the shards get the view.
+    pub(super) fn follow(&mut self, View { map, me, .. }: &View, node: &NodeState, now: Instant) {
+        self.receiving.holds = map.is_receiving(*me);
+        self.peer.holds = !map.claims().is_empty();
+        self.own.holds = map.loading_nodes().any(|it| it == me.node)
+            || self.receiving.holds && map.claims().contains_key(&me.node);
+        self.update_budget(node, now);
+    }
+
+    /// Returns the number of entries that have been displaced since the last report, if one is due.
+    pub(super) fn tick(&mut self, node: &NodeState, now: Instant) -> Option<u64> {
+        self.update_budget(node, now);
+        let count = node.budget.displaced_count() - self.reported_count;
+        (count > 0 && now.since(self.reported_at) >= REPORT_INTERVAL).then(|| {
+            (self.reported_count, self.reported_at) = (self.reported_count + count, now);
+            count
+        })
+    }
+
+    fn update_budget(&mut self, node: &NodeState, now: Instant) {
+        let parts = [
+            node.loading.is_refilling(now).then_some(Refill::Restore),
+            self.own.is_recent(now, REFILL_LINGER).then_some(Refill::Own),
+            self.peer.is_recent(now, REFILL_LINGER).then_some(Refill::Peer),
+        ];
+        node.budget.set_refill(parts.into_iter().flatten().max().unwrap_or_default());
+        node.budget.set_receiving(self.receiving.is_recent(now, RECEIVE_LINGER));
+    }
+}

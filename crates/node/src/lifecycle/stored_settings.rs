@@ -1,0 +1,93 @@
+//! Keeps a node's settings in step with those that the cluster stores.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ringhold_cluster::map::Map;
+use ringhold_cluster::map::command::Command;
+use ringhold_cluster::map::config::{Config, EVICTION_POLICY};
+use ringhold_cluster::map::view::View;
+use ringhold_types::time::Instant;
+
+use super::Context;
+use crate::commands::settings::{self, MEMORY};
+use crate::namespaces::configure;
+use crate::state::NodeState;
+
+/// Interval at which a change is proposed until the map has it.
+const RESEND_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Debug)]
+pub(super) struct StoredSettings {
+    /// The values that the node was started with.
+    flags: BTreeMap<&'static str, String>,
+    applied: Config,
+    proposed_at: Instant,
+}
+
+impl StoredSettings {
+    pub(super) fn new(node: &NodeState) -> Self {
+        Self {
+            flags: settings::shared_values(node),
+            applied: Config::default(),
+            proposed_at: Instant(0),
+        }
+    }
+
+    /// Applies the settings of `map`. Returns `None` if a long request is in the way.
+    pub(super) fn apply(&mut self, map: &Map, ctx: &mut Context<'_>) -> Option<()> {
+        if *map.config() == self.applied {
+            return Some(());
+        }
+        let (node, _pause) = (ctx.node, ctx.try_pause()?);
+        for (&name, flag) in &self.flags {
+            let (old, new) = (self.applied.values.get(name), map.config().values.get(name));
+            if old.or(new).is_none() || node.tunables.unstored().contains_key(name) {
+                continue;
+            }
+            let text = new.map_or(flag.as_str(), |it| it);
+            // A value that only a later release accepts is skipped, and shows as a difference.
+            let Some(Ok(Some(change))) = settings::find(name).map(|it| it.parse(text, node)) else {
+                continue;
+            };
+            change.apply(node);
+            if name == EVICTION_POLICY {
+                node.namespaces.set_database_policy(text, map);
+                for namespace in node.namespaces.all() {
+                    // Writes to the namespace will also run out of memory, and report that.
+                    let _is_applied = configure(ctx.shards, &namespace, ctx.now).is_ok();
+                }
+            }
+        }
+        self.applied = map.config().clone();
+        Some(())
+    }
+
+    /// Returns the command that stores what has so far changed only on this node.
+    pub(super) fn store(
+        &mut self,
+        View { map, me, .. }: &View,
+        node: &NodeState,
+        now: Instant,
+    ) -> Option<Command> {
+        let mut unstored = node.tunables.unstored();
+        if unstored.is_empty() {
+            return None;
+        }
+        let memory = node.budget.limit();
+        unstored.retain(|name, value| match &**name {
+            // Storing the value after the upgrade could undo a later change on another node.
+            _ if map.node_below(3).is_some() => false,
+            MEMORY => map.assigned_memory(me.node) != Some(memory),
+            _ => !map.has_config(&[(std::sync::Arc::clone(name), value.clone())].into()),
+        });
+        if unstored.is_empty() || now.since(self.proposed_at) < RESEND_INTERVAL {
+            return None;
+        }
+        self.proposed_at = now;
+        Some(match unstored.contains_key(MEMORY) {
+            true => Command::SetOwnMemory { by: *me, memory },
+            false => Command::Configure { as_of: map.config().ver, values: unstored.clone() },
+        })
+    }
+}

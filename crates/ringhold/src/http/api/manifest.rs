@@ -1,0 +1,147 @@
+//! `/v1/cluster/manifest`: what a backup records besides the entries.
+
+use std::collections::BTreeMap;
+
+use hyper::StatusCode;
+use hyper::http::request::Parts;
+use ringhold_cluster::map::Map;
+use ringhold_cluster::map::command::Command;
+use ringhold_cluster::map::health::SlotCounts;
+use ringhold_cluster::map::users::{RULES_LEN_MAX, USERS_MAX, UserChange};
+use ringhold_node::auth::{Permission, check_stored};
+use ringhold_wire::resp::table::CommandId;
+use serde_json::{Value, json};
+
+use super::namespaces;
+use super::settings::ClusterChange;
+use crate::cluster::settings_json;
+use crate::http::query::Query;
+use crate::http::routes::{Reply, State, json_reply};
+use crate::http::server::upload::Upload;
+use crate::monitoring::usage::Summary;
+use crate::persistence::backup::Manifest;
+
+/// Maximum bytes of a manifest: all users, with a margin for escapes.
+const BODY_LEN_MAX: usize = 2 * USERS_MAX * RULES_LEN_MAX;
+
+impl State {
+    pub(crate) async fn manifest(
+        &self,
+        parts: &Parts,
+        query: &Query,
+        body: Upload,
+    ) -> Result<Reply, Reply> {
+        let check_acl = |name| self.refuse_without(Permission::of(CommandId::Acl, name), parts);
+        if parts.method.is_safe() {
+            let mut manifest = self.read_manifest().await?;
+            match query.flag("users") {
+                Some(true) => check_acl(b"list").map_or(Ok(()), Err)?,
+                Some(false) | None => manifest.users = None,
+            }
+            return Ok(json_reply(&json!(manifest)));
+        }
+        let body = self.read_buffered(body, BODY_LEN_MAX).await.map_err(|error| {
+            self.body_error(error, "body-too-large", "the manifest is too long")
+        })?;
+        let manifest: Manifest =
+            serde_json::from_slice(&body.bytes).map_err(|it| self.bad_manifest(&it))?;
+        manifest.users.as_ref().and_then(|_| check_acl(b"setuser")).map_or(Ok(()), Err)?;
+        self.apply_manifest(manifest).await
+    }
+
+    pub(crate) async fn read_manifest(&self) -> Result<Manifest, Reply> {
+        let (summaries, unreported) = self.collect::<Summary>("summary", 0).await;
+        let (node, map) =
+            (&self.shared.node, &self.shared.status.view().ok_or_else(|| self.not_joined())?.map);
+        let limits = map.nodes().filter(|(_, it)| it.is_live_data_node()).map(|(_, record)| {
+            summaries
+                .get(record.name.as_str())
+                .map_or(record.announced.memory, |it| it.memory_limit_bytes)
+        });
+        let nodes = map.data_node_count() as u64;
+        Ok(Manifest {
+            cluster: format!("{:032x}", map.cluster.0),
+            time_ms: node.clock.wall(self.now()).unix().0,
+            nodes,
+            capacity_bytes: limits.fold(0, u64::saturating_add)
+                / nodes.min(map.settings.replicas.into()).max(1),
+            resets: SlotCounts::of(map).resets,
+            evictions: summaries.into_values().map(|it| (it.run_id, it.evicted)).collect(),
+            unreported,
+            namespaces: node.namespaces.all().iter().map(namespaces::settings_json).collect(),
+            settings: Some(settings_json(map)),
+            users: Some(
+                map.users
+                    .rules
+                    .iter()
+                    .map(|(name, it)| (name.to_string(), it.to_string()))
+                    .collect(),
+            ),
+        })
+    }
+
+    pub(crate) async fn apply_manifest(&self, manifest: Manifest) -> Result<Reply, Reply> {
+        let map = &self.shared.status.view().ok_or_else(|| self.not_joined())?.map;
+        self.upgrade_needed(map).map_or(Ok(()), Err)?;
+        let users = self
+            .checked_users(&manifest.users.unwrap_or_default(), map)
+            .map_err(|why| self.bad_manifest(&why))?;
+        if let Some(settings) = manifest.settings {
+            self.restore_settings(settings, map).await?;
+        }
+        for mut change in users {
+            while let Some(view) =
+                self.shared.status.view().filter(|it| !it.map.users.reflects(&change))
+            {
+                change.as_of = view.map.users.ver;
+                if !self
+                    .propose(&Command::SetUsers { change: change.clone() }, |map| {
+                        map.users.ver != change.as_of
+                    })
+                    .await
+                {
+                    return Err(self.commit_timed_out());
+                }
+            }
+        }
+        let mut reply = Reply::default();
+        *reply.status_mut() = StatusCode::NO_CONTENT;
+        Ok(reply)
+    }
+
+    fn checked_users(
+        &self,
+        users: &BTreeMap<String, String>,
+        map: &Map,
+    ) -> Result<Vec<UserChange>, String> {
+        let new_count =
+            users.keys().filter(|name| !map.users.rules.contains_key(name.as_str())).count();
+        if map.users.rules.len() + new_count > USERS_MAX {
+            return Err(format!("the cluster would have more than {USERS_MAX} users"));
+        }
+        users
+            .iter()
+            .filter_map(|(name, rules)| check_stored(name, rules, &self.shared.node).transpose())
+            .collect()
+    }
+
+    async fn restore_settings(&self, settings: Value, map: &Map) -> Result<(), Reply> {
+        let change: ClusterChange =
+            serde_json::from_value(settings).map_err(|it| self.bad_manifest(&it))?;
+        if let Some(count) = change.min_insync.filter(|it| usize::from(*it) > map.data_node_count())
+        {
+            let detail = format!("the backup has min_insync={count}: start that many nodes first");
+            return Err(self.problem(409, "bad-setting", &detail));
+        }
+        for command in self.begin_settings(&change).await? {
+            if !self.propose(&command, |map| !map.is_changed_by(0, &command)).await {
+                return Err(self.commit_timed_out());
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn bad_manifest(&self, why: &dyn std::fmt::Display) -> Reply {
+        self.problem(400, "bad-body", &format!("cannot apply the manifest: {why}"))
+    }
+}

@@ -1,0 +1,128 @@
+//! Reads and changes the settings that the cluster stores.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use hyper::http::request::Parts;
+use ringhold_cluster::map::command::Command;
+use ringhold_cluster::map::config::ConfigValues;
+use ringhold_cluster::map::{Map, Settings};
+use ringhold_node::commands::settings::check_shared;
+use serde::Deserialize;
+use serde_json::json;
+
+use super::cluster_change::Change;
+use super::namespaces::Ack;
+use crate::cluster::settings_json;
+use crate::http::request_body::JsonBytes;
+use crate::http::routes::{Reply, State, json_reply};
+use crate::http::server::upload::Upload;
+use crate::monitoring::drift;
+use crate::settings::MEMORY_MIN;
+
+/// A partial update of the cluster settings. Omitted fields keep their values.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ClusterChange {
+    replicas: Option<u8>,
+    pub(super) min_insync: Option<u8>,
+    voters: Option<u8>,
+    transfer_rate: Option<JsonBytes>,
+    memory: Option<JsonBytes>,
+    auto_reset: Option<bool>,
+    ack: Option<Ack>,
+    /// The settings of `CONFIG SET`. Null returns one to the flags of each node.
+    #[serde(default)]
+    config: BTreeMap<String, Option<String>>,
+}
+
+impl State {
+    pub(crate) async fn settings(&self) -> Reply {
+        let Some(view) = self.shared.status.view() else { return self.not_joined() };
+        let (nodes, unreported) = self.collect("settings", 0).await;
+        json_reply(&json!({
+            "settings": settings_json(&view.map),
+            "differences": drift::differences(&nodes),
+            "nodes": nodes,
+            "unreported": unreported,
+        }))
+    }
+
+    pub(super) async fn change_cluster(self: &Arc<Self>, parts: &Parts, body: Upload) -> Reply {
+        let example = r#"{"replicas":3} or {"memory":"4GiB"}"#;
+        let change: ClusterChange = match self.parse_body(parts, body, example).await {
+            Ok(change) => change,
+            Err(reply) => return *reply,
+        };
+        match self.begin_settings(&change).await {
+            Ok(first) => {
+                self.change(Change { kind: "settings", node: None, first, last: None, lost: 0 })
+                    .await
+            }
+            Err(reply) => reply,
+        }
+    }
+
+    /// Validates all of `change` and stores its `config`. Returns the commands for the rest, which
+    /// may move slots.
+    pub(super) async fn begin_settings(
+        &self,
+        change: &ClusterChange,
+    ) -> Result<Vec<Command>, Reply> {
+        let invalid = |detail: &str| self.problem(400, "bad-setting", detail);
+        let view = self.shared.status.view().ok_or_else(|| self.not_joined())?;
+        let (commands, mut values) =
+            (change.commands(view.map.settings).map_err(invalid)?, ConfigValues::new());
+        for (name, text) in &change.config {
+            let value = check_shared(name, text.as_deref(), &self.shared.node);
+            values.insert(name.as_str().into(), value.map_err(|why| invalid(&why))?);
+        }
+        let mut is_stored = values.is_empty();
+        while !is_stored {
+            let view = self.shared.status.view().ok_or_else(|| self.not_joined())?;
+            self.upgrade_needed(&view.map).map_or(Ok(()), Err)?;
+            let as_of = view.map.config().ver;
+            if !self
+                .propose(&Command::Configure { as_of, values: values.clone() }, |map| {
+                    map.config().ver != as_of
+                })
+                .await
+            {
+                return Err(self.commit_timed_out());
+            }
+            is_stored = self.shared.status.view().is_some_and(|it| it.map.has_config(&values));
+        }
+        Ok(commands)
+    }
+
+    /// Returns the refusal of a request that needs feature version 3, if a member lacks that.
+    pub(super) fn upgrade_needed(&self, map: &Map) -> Option<Reply> {
+        let name = &map.node_below(3)?.name;
+        let detail = format!("node {name} runs an older release: upgrade or remove it first");
+        Some(self.problem(409, "upgrade-needed", &detail))
+    }
+}
+
+impl ClusterChange {
+    fn commands(&self, now: Settings) -> Result<Vec<Command>, &'static str> {
+        let settings = Settings {
+            replicas: self.replicas.unwrap_or(now.replicas),
+            insync_min: self.min_insync.unwrap_or(now.insync_min),
+            is_auto_reset: self.auto_reset.unwrap_or(now.is_auto_reset),
+            voters: self.voters.unwrap_or(now.voters),
+            transfer_rate: self.transfer_rate.map_or(now.transfer_rate, |JsonBytes(rate)| rate),
+        };
+        if self.memory.is_some_and(|JsonBytes(memory)| (1..MEMORY_MIN).contains(&memory)) {
+            return Err(
+                "memory must be at least 8 MiB, or 0 for a fraction of each machine's memory",
+            );
+        }
+        if !settings.is_valid() {
+            return Err("replicas must be 1 to 8, min_insync 1 to replicas, voters 1, 3, 5 or 0 \
+                        (automatic), and transfer_rate above 0 bytes per second");
+        }
+        let ack = self.ack.map(|ack| Command::SetAck { ack: ack.into() });
+        let memory = self.memory.map(|JsonBytes(memory)| Command::SetMemory { memory });
+        Ok([Command::SetCluster { settings }].into_iter().chain(ack).chain(memory).collect())
+    }
+}

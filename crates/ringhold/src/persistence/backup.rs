@@ -1,0 +1,197 @@
+//! Backs up a serving cluster and restores it, for the CLI and for scheduled backups.
+
+mod contents;
+mod restore;
+mod write;
+
+use std::collections::BTreeMap;
+use std::{fmt, io};
+
+use ringhold_cluster::codec::Malformed;
+use ringhold_node::snapshot::file::ReadError;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+pub use self::contents::Contents;
+pub use self::restore::{Restore, Restored};
+pub use self::write::write;
+
+/// A request to a cluster. All are safe to repeat.
+#[derive(Clone, Debug)]
+pub enum Request {
+    /// Returns the manifest.
+    Manifest {
+        /// Whether to include the users.
+        has_users: bool,
+    },
+    /// Applies the settings and users of a manifest, given as JSON.
+    ApplyManifest(Vec<u8>),
+    /// A request about the namespace with this name.
+    Namespace(String, NamespaceRequest),
+}
+
+/// A request about one namespace.
+#[derive(Clone, Debug)]
+pub enum NamespaceRequest {
+    /// Creates the namespace or replaces its settings, given as JSON.
+    Configure(Vec<u8>),
+    /// Returns `true` or `false`.
+    IsEmpty,
+    /// Returns the pages at a cursor.
+    Read(Option<String>),
+    /// Writes pages.
+    Write {
+        /// A list of pages.
+        pages: Vec<u8>,
+        /// Whether the backup is of a cluster with at most this one's memory.
+        is_refill: bool,
+    },
+}
+
+/// The body of a successful response, and its cursor.
+pub type Response = (Vec<u8>, Option<String>);
+
+/// A way to reach a cluster.
+pub trait Transport {
+    /// Sends a request, and repeats it through a failover.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError::Cluster`] if it is refused or keeps failing.
+    fn send(&self, request: &Request) -> Result<Response, BackupError>;
+}
+
+/// What a backup records besides the entries.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Manifest {
+    /// The cluster's id.
+    pub cluster: String,
+    /// The Unix time in milliseconds.
+    pub time_ms: u64,
+    /// The number of data nodes.
+    pub nodes: u64,
+    /// Their memory limits together, divided by the number of replicas.
+    pub capacity_bytes: u64,
+    /// How often a slot has lost all replicas.
+    pub resets: u64,
+    /// The entries that each process has evicted, by its run id.
+    pub evictions: BTreeMap<String, u64>,
+    /// The nodes that are missing from `evictions`.
+    pub unreported: Vec<String>,
+    /// The rows of `GET /v1/ns`.
+    pub namespaces: Vec<Value>,
+    /// A body for `PATCH /v1/cluster`.
+    pub settings: Option<Value>,
+    /// The rules of each stored user.
+    pub users: Option<BTreeMap<String, String>>,
+}
+
+/// The reason why a backup or a restore failed.
+#[derive(Debug)]
+pub enum BackupError {
+    /// The cluster refused a request or did not answer.
+    Cluster(String),
+    /// The file could not be written.
+    Write(io::Error),
+    /// The file is unreadable or damaged.
+    Read(ReadError),
+    /// Slots lost all their replicas meanwhile.
+    SlotsLost,
+    /// A node of release 0.1.0 left out this key.
+    Unstable(Vec<u8>),
+    /// The namespace with this name has entries.
+    NotEmpty(String),
+    /// The entries did not fit, and this many were evicted.
+    Evicted(u64),
+    /// Parts of large values found their start gone.
+    Orphaned,
+}
+
+impl fmt::Display for BackupError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Cluster(why) => f.write_str(why),
+            Self::Write(error) => {
+                write!(f, "cannot write the file (check the path and the free space): {error}")
+            }
+            Self::Read(error) => error.fmt(f),
+            Self::SlotsLost => {
+                f.write_str("some slots lost all their replicas meanwhile: see `ringhold status`")
+            }
+            Self::Unstable(key) => write!(
+                f,
+                "the key \"{}\" is over 32 MiB and kept changing on a node of release 0.1.0: \
+                 upgrade the nodes, or pause its writers",
+                key.escape_ascii()
+            ),
+            Self::NotEmpty(name) => write!(
+                f,
+                "namespace {name:?} already has entries: pass --overwrite to replace the keys \
+                 that are in the file"
+            ),
+            Self::Evicted(count) => write!(
+                f,
+                "the nodes evicted {count} entries meanwhile: add memory or raise the quota, and \
+                 restore again with --overwrite"
+            ),
+            Self::Orphaned => f.write_str(
+                "some large values were evicted or changed before they were complete: add memory \
+                 or pause their writers, and restore again with --overwrite",
+            ),
+        }
+    }
+}
+
+impl std::error::Error for BackupError {}
+
+impl From<ReadError> for BackupError {
+    fn from(error: ReadError) -> Self {
+        Self::Read(error)
+    }
+}
+
+impl From<Malformed> for BackupError {
+    fn from(why: Malformed) -> Self {
+        Self::Read(why.into())
+    }
+}
+
+impl dyn Transport + '_ {
+    /// Sends a request and parses its JSON response.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError::Cluster`] if the request fails.
+    pub fn json<T: serde::de::DeserializeOwned>(
+        &self,
+        request: &Request,
+    ) -> Result<T, BackupError> {
+        serde_json::from_slice(&self.send(request)?.0)
+            .map_err(|error| BackupError::Cluster(format!("invalid JSON response: {error}")))
+    }
+
+    pub(crate) fn manifest(&self) -> Result<Manifest, BackupError> {
+        self.json(&Request::Manifest { has_users: false })
+    }
+
+    pub(crate) fn is_empty(&self, namespace: &Value) -> Result<bool, BackupError> {
+        self.json(&NamespaceRequest::IsEmpty.about(namespace))
+    }
+}
+
+impl NamespaceRequest {
+    fn about(self, namespace: &Value) -> Request {
+        Request::Namespace(name_of(namespace).to_owned(), self)
+    }
+}
+
+impl Manifest {
+    fn to_json(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("a manifest has only text keys")
+    }
+}
+
+fn name_of(namespace: &Value) -> &str {
+    namespace["name"].as_str().unwrap_or_default()
+}

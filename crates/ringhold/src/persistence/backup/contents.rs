@@ -1,0 +1,126 @@
+//! Validates a backup, and finds out which of its pages count.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{BufReader, Seek};
+
+use ringhold_cluster::codec::Malformed;
+use ringhold_node::snapshot::file::{Block, FileReader, ReadError};
+use ringhold_node::snapshot::page::{Page, Part};
+use ringhold_types::id::NamespaceId;
+use ringhold_types::limits::NAMESPACES_MAX;
+use ringhold_types::slot::Slot;
+use serde_json::Value;
+
+use super::{BackupError, Manifest};
+use crate::persistence::BUFFER_LEN;
+
+/// A summary of an intact file.
+#[derive(Debug, Default)]
+pub struct Contents {
+    /// The default for a snapshot, or a backup of format version 1.
+    pub manifest: Manifest,
+    pub(super) namespaces: BTreeMap<NamespaceId, Namespace>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Namespace {
+    pub(super) settings: Value,
+    pub(super) entry_count: u64,
+    /// A key that the backup lacks.
+    pub(super) unstable_key: Option<Vec<u8>>,
+    slot_entry_counts: BTreeMap<Slot, u64>,
+    /// How often each slot started over. Only the pages after the last time count.
+    pub(super) withdrawals: BTreeMap<Slot, u64>,
+}
+
+impl Namespace {
+    /// Validates and counts the records of a page.
+    pub(super) fn add(&mut self, page: &Page<'_>) -> Result<(), Malformed> {
+        let count = self.slot_entry_counts.entry(page.header.slot).or_default();
+        self.entry_count -= *count;
+        if page.is_withdrawal() {
+            *count = 0;
+            *self.withdrawals.entry(page.header.slot).or_default() += 1;
+        }
+        for record in page.records() {
+            let record = record?;
+            match record.part {
+                Part::First => *count += 1,
+                Part::After(_) => {}
+                Part::Withdrawn | Part::Unstable => *count = count.saturating_sub(1),
+            }
+            if record.part == Part::Unstable {
+                self.unstable_key = Some(record.key.to_vec());
+            }
+        }
+        self.entry_count += *count;
+        Ok(())
+    }
+}
+
+impl Contents {
+    /// Reads a whole file, and calls `progress` with the number of bytes so far.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError::Read`] if the file is damaged.
+    pub fn of(file: &File, progress: &mut dyn FnMut(u64)) -> Result<Self, BackupError> {
+        let (mut contents, invalid) = (Self::default(), |field| Malformed::OutOfRange { field });
+        read_blocks(file, progress, |block| {
+            let Self { manifest, namespaces } = &mut contents;
+            match block {
+                Block::Origin(_) => {}
+                Block::Manifest(json) => {
+                    *manifest = serde_json::from_slice(json).map_err(|_| invalid("manifest"))?;
+                }
+                Block::Namespace(saved) => {
+                    let settings = serde_json::from_str(&saved.json)
+                        .ok()
+                        .filter(|_| namespaces.len() < NAMESPACES_MAX);
+                    namespaces.entry(saved.id).or_default().settings =
+                        settings.ok_or_else(|| invalid("namespace"))?;
+                }
+                Block::Page(page) => {
+                    let namespace = namespaces.get_mut(&page.header.namespace);
+                    namespace.ok_or_else(|| invalid("namespace of a page"))?.add(&page)?;
+                }
+            }
+            Ok(())
+        })?;
+        Ok(contents)
+    }
+
+    /// Keeps only the namespace called `name`. Returns whether there is one.
+    pub fn select(&mut self, name: &str) -> bool {
+        self.namespaces.retain(|_, it| it.settings["name"] == name);
+        !self.namespaces.is_empty()
+    }
+
+    /// Returns the number of entries, including those that have expired since.
+    #[must_use]
+    pub fn entry_count(&self) -> u64 {
+        self.namespaces.values().map(|it| it.entry_count).sum()
+    }
+
+    /// Returns a key that the backup lacks.
+    #[must_use]
+    pub fn unstable_key(&self) -> Option<&[u8]> {
+        self.namespaces.values().find_map(|it| it.unstable_key.as_deref())
+    }
+}
+
+/// Calls `visit` for each block of `file`.
+pub(super) fn read_blocks(
+    mut file: &File,
+    progress: &mut dyn FnMut(u64),
+    mut visit: impl FnMut(Block<'_>) -> Result<(), BackupError>,
+) -> Result<(), BackupError> {
+    file.rewind().map_err(ReadError::Io)?;
+    let mut reader = FileReader::new(BufReader::with_capacity(BUFFER_LEN, file))?;
+    while let Some(block) = reader.next_block()? {
+        visit(block)?;
+        progress(reader.position());
+    }
+    Ok(())
+}

@@ -1,0 +1,196 @@
+//! Loads a validated backup into a serving cluster.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::time::Duration;
+
+use ringhold_node::snapshot::file::Block;
+use serde_json::{Value, json};
+
+use super::contents::read_blocks;
+use super::{BackupError, Contents, Manifest, NamespaceRequest, Request, Transport, name_of};
+
+/// The bytes of pages after which a request is sent.
+const REQUEST_LEN: usize = 256 * 1024;
+/// Time in which the ticks of all nodes evict what the last writes have overdrawn.
+const SETTLING: Duration = Duration::from_millis(250);
+/// Clusters whose memory differs by less than one in this many count as the same size. Machines of
+/// one type differ a little.
+const SIZE_TOLERANCE: u64 = 50;
+
+/// The steps of a restore, in their order.
+#[derive(Clone, Copy)]
+pub struct Restore<'a> {
+    /// The target.
+    pub cluster: &'a dyn Transport,
+    /// The backup.
+    pub file: &'a File,
+    /// The part of it to restore.
+    pub contents: &'a Contents,
+}
+
+impl std::fmt::Debug for Restore<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Restore").field("file", self.file).finish_non_exhaustive()
+    }
+}
+
+/// The result of writing the entries.
+#[derive(Debug, Default)]
+pub struct Restored {
+    /// Entries that were written.
+    pub entries: u64,
+    /// Entries that had expired.
+    pub expired: u64,
+    /// Parts of large values whose start was gone.
+    pub orphaned: u64,
+    /// Entries that any node evicted meanwhile.
+    pub evicted: u64,
+    /// The nodes whose evictions are unknown.
+    pub unreported: Vec<String>,
+}
+
+impl Restored {
+    /// Checks that the cluster has every entry.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError::Evicted`] or [`BackupError::Orphaned`].
+    pub fn check(&self) -> Result<(), BackupError> {
+        match (self.evicted, self.orphaned) {
+            (0, 0) => Ok(()),
+            (0, _) => Err(BackupError::Orphaned),
+            (count, _) => Err(BackupError::Evicted(count)),
+        }
+    }
+}
+
+impl Restore<'_> {
+    /// Fails if a namespace with entries in the file has some in the cluster too.
+    pub fn check_empty(&self) -> Result<(), BackupError> {
+        let saved = self.contents.namespaces.values().filter(|it| it.entry_count > 0);
+        for current in self.cluster.manifest()?.namespaces {
+            if saved.clone().any(|it| it.settings["name"] == current["name"])
+                && !self.cluster.is_empty(&current)?
+            {
+                return Err(BackupError::NotEmpty(name_of(&current).to_owned()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies the cluster settings of the backup.
+    pub fn settings(&self) -> Result<(), BackupError> {
+        self.apply(&Manifest {
+            settings: self.contents.manifest.settings.clone(),
+            ..Manifest::default()
+        })
+    }
+
+    /// Gives the saved settings to the namespaces that are missing, or are empty and unconfigured.
+    /// Returns a warning for each other one that differs.
+    pub fn namespaces(&self) -> Result<Vec<String>, BackupError> {
+        let defaults = json!({
+            "quota": null, "default_ttl": null, "eviction": true, "ack": "strict", "layout": "sharded",
+            "cross_slot_transactions": "allow",
+        });
+        let fields = || defaults.as_object().into_iter().flat_map(|it| it.keys());
+        let (existing, mut warnings) = (self.cluster.manifest()?.namespaces, Vec::new());
+        for saved in self.contents.namespaces.values() {
+            let settings = &saved.settings;
+            // A node's flags or the cluster's settings may have given it some of the saved values.
+            let is_unconfigured = |it: &Value| {
+                fields().all(|field| it[field] == defaults[field] || it[field] == settings[field])
+            };
+            match existing.iter().find(|it| it["name"] == settings["name"]) {
+                Some(current) if fields().all(|field| current[field] == settings[field]) => {}
+                Some(current)
+                    if !is_unconfigured(current) || !self.cluster.is_empty(current)? =>
+                {
+                    let text = format!(
+                        "namespace {} keeps its settings; the file has {settings}",
+                        settings["name"]
+                    );
+                    warnings.extend((saved.entry_count > 0).then_some(text));
+                }
+                Some(_) | None => {
+                    let request =
+                        NamespaceRequest::Configure(settings.to_string().into()).about(settings);
+                    self.cluster.send(&request).map_err(|why| {
+                        BackupError::Cluster(format!(
+                            "cannot configure namespace {}: {why}",
+                            settings["name"]
+                        ))
+                    })?;
+                }
+            }
+        }
+        Ok(warnings)
+    }
+
+    /// Writes the entries, and calls `progress` with the bytes of the file so far.
+    pub fn entries(&self, progress: &mut dyn FnMut(u64)) -> Result<Restored, BackupError> {
+        let before = self.cluster.manifest()?;
+        let capacity = before.capacity_bytes.saturating_add(before.capacity_bytes / SIZE_TOLERANCE);
+        let is_refill = (1..=capacity).contains(&self.contents.manifest.capacity_bytes);
+        let mut restored = Restored::default();
+        self.for_each_request(progress, |namespace, pages| {
+            let counts: Value = self
+                .cluster
+                .json(&NamespaceRequest::Write { pages, is_refill }.about(namespace))?;
+            restored.expired += counts["expired"].as_u64().unwrap_or(0);
+            restored.orphaned += counts["orphaned"].as_u64().unwrap_or(0);
+            Ok(())
+        })?;
+        std::thread::park_timeout(SETTLING);
+        let after = self.cluster.manifest()?;
+        if (&after.cluster, after.resets) != (&before.cluster, before.resets) {
+            return Err(BackupError::SlotsLost);
+        }
+        let evicted = after.evictions.iter().map(|(id, count)| {
+            count.saturating_sub(before.evictions.get(id).copied().unwrap_or(0))
+        });
+        let entries = self.contents.entry_count().saturating_sub(restored.expired);
+        Ok(Restored { entries, evicted: evicted.sum(), unreported: after.unreported, ..restored })
+    }
+
+    /// Stores the users of the backup. This comes last, because it may end the caller's access.
+    pub fn users(&self) -> Result<(), BackupError> {
+        self.apply(&Manifest { users: self.contents.manifest.users.clone(), ..Manifest::default() })
+    }
+
+    fn apply(&self, manifest: &Manifest) -> Result<(), BackupError> {
+        self.cluster.send(&Request::ApplyManifest(manifest.to_json())).map(drop)
+    }
+
+    /// Calls `send` with lists of the pages that count.
+    fn for_each_request(
+        &self,
+        progress: &mut dyn FnMut(u64),
+        mut send: impl FnMut(&Value, Vec<u8>) -> Result<(), BackupError>,
+    ) -> Result<(), BackupError> {
+        let (mut open, mut withdrawals) = (None::<(&Value, Vec<u8>)>, BTreeMap::new());
+        read_blocks(self.file, progress, |block| {
+            let Block::Page(page) = block else { return Ok(()) };
+            let Some(namespace) = self.contents.namespaces.get(&page.header.namespace) else {
+                return Ok(());
+            };
+            if let Some(&count) = namespace.withdrawals.get(&page.header.slot)
+                && let left @ 1.. =
+                    withdrawals.entry((page.header.namespace, page.header.slot)).or_insert(count)
+            {
+                *left -= u64::from(page.is_withdrawal());
+                return Ok(());
+            }
+            let settings = &namespace.settings;
+            if let Some((to, pages)) =
+                open.take_if(|it| it.0["name"] != settings["name"] || it.1.len() >= REQUEST_LEN)
+            {
+                send(to, pages)?;
+            }
+            page.append_to(&mut open.get_or_insert_with(|| (settings, Vec::new())).1);
+            Ok(())
+        })?;
+        open.map_or(Ok(()), |(to, pages)| send(to, pages))
+    }
+}

@@ -1,0 +1,152 @@
+//! Lets entries that have fitted the memory limit before fit it again.
+//!
+//! The same entries take more or less memory depending on the order in which they were written. A
+//! full cache may therefore not fit after a restart. During such a *refill*, the limit grows by an
+//! *allowance* instead of evicting. Afterward the allowance only shrinks with the usage, and the
+//! first eviction revokes it: a cache that evicts has no complete set of entries to keep.
+
+use core::sync::atomic::Ordering::Relaxed;
+use core::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
+
+use super::{Budget, BudgetClass};
+
+/// The allowance is at most the limit divided by this.
+pub(crate) const ALLOWANCE_DIVISOR: u64 = 4;
+/// The same on a node that only sends entries, and needs memory for its logs.
+const SENDER_DIVISOR: u64 = 32;
+/// The limit divided by this stays free within the allowance, so that no shard evicts ahead.
+const SLACK_DIVISOR: u64 = 128;
+/// A revocation is forgotten once the limit divided by this is free.
+const AMPLE_DIVISOR: u64 = 8;
+
+/// A node's part in a refill.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Refill {
+    /// There is none.
+    #[default]
+    Off,
+    /// Another node has stopped or is returning.
+    Peer,
+    /// This node is getting its own slots back.
+    Own,
+    /// A backup of a cluster of the same size is being restored.
+    Restore,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Allowance {
+    bytes: AtomicU64,
+    refill: AtomicU8,
+    /// Whether nothing has been evicted since a refill began.
+    is_intact: AtomicBool,
+    is_receiving: AtomicBool,
+    displaced_count: AtomicU64,
+}
+
+impl Budget {
+    /// Returns the bytes by which the usage may currently exceed the limit.
+    #[must_use]
+    pub fn allowance(&self) -> u64 {
+        self.allowance.bytes.load(Relaxed)
+    }
+
+    /// Begins, continues or ends a refill. Call this periodically.
+    pub fn set_refill(&self, refill: Refill) {
+        let (Allowance { bytes, is_intact, .. }, limit) = (&self.allowance, self.limit());
+        let is_new = self.allowance.refill.swap(refill as u8, Relaxed) < refill as u8;
+        if is_new || refill != Refill::Off && self.used() < limit - limit / AMPLE_DIVISOR {
+            is_intact.store(true, Relaxed);
+        }
+        match refill {
+            Refill::Off | Refill::Peer => {
+                bytes.fetch_min(self.excess(0).max(self.committed_excess()), Relaxed);
+            }
+            // A restore consists of ordinary writes, which do not ask for an allowance.
+            Refill::Restore if self.is_intact() => bytes.store(limit / ALLOWANCE_DIVISOR, Relaxed),
+            Refill::Own | Refill::Restore => {}
+        }
+    }
+
+    /// During a refill, raises the allowance so that `need` more bytes fit, as far as it may.
+    pub fn stretch(&self, need: u64) {
+        if self.is_refilling(Refill::Peer) && self.is_intact() {
+            let divisor =
+                if self.is_refilling(Refill::Own) { ALLOWANCE_DIVISOR } else { SENDER_DIVISOR };
+            let wanted = self.excess(need).max(self.committed_excess());
+            self.allowance.bytes.fetch_max(wanted.min(self.limit() / divisor), Relaxed);
+        }
+    }
+
+    /// Ends the allowance, except for entries that may not be evicted.
+    pub fn revoke_allowance(&self) {
+        self.allowance.is_intact.store(false, Relaxed);
+        self.allowance.bytes.fetch_min(self.committed_excess(), Relaxed);
+    }
+
+    /// Sets whether the node is receiving slots, so that its evictions count as displaced entries.
+    pub fn set_receiving(&self, is_receiving: bool) {
+        self.allowance.is_receiving.store(is_receiving, Relaxed);
+    }
+
+    /// Returns the number of entries that were evicted or left out because slots moved or were
+    /// loaded.
+    #[must_use]
+    pub fn displaced_count(&self) -> u64 {
+        self.allowance.displaced_count.load(Relaxed)
+    }
+
+    /// Counts entries that a load has left out.
+    pub fn count_left_out(&self, count: u64) {
+        self.allowance.displaced_count.fetch_add(count, Relaxed);
+    }
+
+    /// Counts evictions as displaced entries, unless all evictions currently are.
+    pub fn count_displaced(&self, count: u64) {
+        if !self.allowance.is_receiving.load(Relaxed) {
+            self.count_left_out(count);
+        }
+    }
+
+    /// Records the eviction of an entry.
+    pub(crate) fn note_eviction(&self) {
+        // With memory to spare, the cause is a quota, which says nothing about other namespaces.
+        if self.is_intact() && !self.has_capacity(self.limit() / SLACK_DIVISOR / 2) {
+            self.revoke_allowance();
+        }
+        if self.allowance.is_receiving.load(Relaxed) {
+            self.count_left_out(1);
+        }
+    }
+
+    /// Returns whether the node's part in a refill is at least `refill`.
+    pub(crate) fn is_refilling(&self, refill: Refill) -> bool {
+        self.allowance.refill.load(Relaxed) >= refill as u8
+    }
+
+    /// Returns how much the charge for fragmentation may grow. It must not cause the first
+    /// eviction.
+    pub(super) fn fragmentation_growth_max(&self) -> u64 {
+        let taken = self.used() + self.limit() / SLACK_DIVISOR + self.allowance();
+        if self.is_intact() {
+            self.ceiling(BudgetClass::Normal).saturating_sub(taken)
+        } else {
+            u64::MAX
+        }
+    }
+
+    fn is_intact(&self) -> bool {
+        self.allowance.is_intact.load(Relaxed)
+    }
+
+    /// Returns the allowance that the usage and `need` more bytes take.
+    fn excess(&self, need: u64) -> u64 {
+        let taken = (self.used() + self.limit() / SLACK_DIVISOR).saturating_add(need);
+        taken.saturating_sub(self.base_ceiling(BudgetClass::Normal))
+    }
+
+    /// Returns the allowance that leaves the headroom free of entries that may not be evicted.
+    fn committed_excess(&self) -> u64 {
+        let taken = self.committed.load(Relaxed) + self.headroom();
+        taken.saturating_sub(self.base_ceiling(BudgetClass::Normal))
+    }
+}
