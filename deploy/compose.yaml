@@ -11,6 +11,8 @@ x-node: &node
     RINGHOLD_JOIN: ringhold:7381
     RINGHOLD_BOOTSTRAP_EXPECT: "3"
     RINGHOLD_DATA_DIR: /var/lib/ringhold
+    # A stop saves the entries here, and the next start loads them.
+    RINGHOLD_SNAPSHOT_DIR: /var/lib/ringhold
     RINGHOLD_INSECURE: "true"
     RINGHOLD_SERVER_NAME: ringhold,cache-1,cache-2,cache-3
   networks:
@@ -19,7 +21,8 @@ x-node: &node
   # A node uses half of this for entries.
   mem_limit: ${NODE_MEMORY:-1g}
   # A stop waits up to 30 s for the hand-over, and as long again for requests in flight.
-  stop_grace_period: 65s
+  # Then it writes the snapshot.
+  stop_grace_period: 5m
   restart: unless-stopped
 
 services:

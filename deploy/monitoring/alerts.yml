@@ -121,3 +121,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: More than 90% of the allowed connections are open.
+      - alert: RingholdBackupOverdue
+        expr: >-
+          time() - ringhold_backup_last_success_timestamp_seconds
+          > 2 * (ringhold_backup_interval_seconds > 0)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The last good scheduled backup is more than two intervals old.

@@ -207,3 +207,21 @@ tests:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 30m
         exp_samples: [{labels: '{alertname="RingholdConnectionsNearLimit",job="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - series: 'ringhold_backup_last_success_timestamp_seconds{job="good"}'
+        values: '0+60x40'
+      - series: 'ringhold_backup_last_success_timestamp_seconds{job="bad"}'
+        values: '0+0x40'
+      - series: 'ringhold_backup_last_success_timestamp_seconds{job="off"}'
+        values: '0+0x40'
+      - series: 'ringhold_backup_interval_seconds{job="good"}'
+        values: '60+0x40'
+      - series: 'ringhold_backup_interval_seconds{job="bad"}'
+        values: '60+0x40'
+      - series: 'ringhold_backup_interval_seconds{job="off"}'
+        values: '0+0x40'
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="RingholdBackupOverdue",job="bad"}', value: 1}]

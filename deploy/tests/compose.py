@@ -149,7 +149,7 @@ def node_that_was_cut_off_serves_no_stale_value(deployment):
     until("every slot is replicated", lambda: cluster("cache-3")["replicated"] == 16384)
 
 
-def down_and_up_at_new_addresses_keeps_the_metadata(deployment):
+def down_and_up_at_new_addresses_keeps_the_entries(deployment):
     assert served("cache-1", "PUT", "/v1/ns/sessions", "{}")[0] in (200, 201)
     cluster_id, before = cluster("cache-1")["id"], deployment.addresses()
     deployment.compose("down")
@@ -160,7 +160,7 @@ def down_and_up_at_new_addresses_keeps_the_metadata(deployment):
     deployment.await_healthy(*PORTS)
     assert not before.items() & deployment.addresses().items()
     assert {cluster(node)["id"] for node in PORTS} == {cluster_id}
-    assert served("cache-2", "GET", f"/v1/keys/{KEYS[0]}")[0] == 404
+    check_keys("cache-2", b"second")
     assert served("cache-2", "PUT", "/v1/ns/sessions/keys/k", "v")[0] == 201
 
 
@@ -184,7 +184,7 @@ STEPS = [
     kill_loses_nothing,
     rolling_restart_loses_nothing,
     node_that_was_cut_off_serves_no_stale_value,
-    down_and_up_at_new_addresses_keeps_the_metadata,
+    down_and_up_at_new_addresses_keeps_the_entries,
     full_cache_stays_within_a_256_mib_limit,
 ]
 

@@ -70,6 +70,7 @@ def write_secrets(folder: Path) -> None:
         f"-addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:*.{PEERS}"
     )
     run(*request.split(), cwd=folder / "tls")
+    run("cp", "tls.crt", "ca.crt", cwd=folder / "tls")
     run("chmod", "-R", "a+rX", folder / "auth", folder / "tls")
 
 
@@ -99,7 +100,7 @@ def await_pods() -> None:
     wait_until("all are ready", lambda: all(succeeds(*client(it, "node", "ready")) for it in PODS))
 
 
-def check_cluster() -> None:
+def check_cluster(objects: dict[str, Any]) -> None:
     await_pods()
     nodes = run(*client(PODS[0], "node", "list", "--json"))
     assert all(f'"z{pod[-1]}"' in nodes and f"{pod}.{PEERS}:7389" in nodes for pod in PODS), nodes
@@ -108,6 +109,17 @@ def check_cluster() -> None:
     print("the pods form a cluster with zones, TLS and passwords", flush=True)
 
     containers = [f"{NAME}-{pod}" for pod in PODS]
+    [container] = objects["StatefulSet"]["spec"]["template"]["spec"]["containers"]
+    hook = ["docker", "exec", containers[2], *container["lifecycle"]["preStop"]["exec"]["command"]]
+    assert "is safe to stop" in run(*hook)
+    run("docker", "kill", containers[0])
+    wait_until("a stop is unsafe", lambda: not succeeds(*client(PODS[2], "node", "safe-to-stop")))
+    with subprocess.Popen(hook) as waiting:
+        run("docker", "start", containers[0])
+    assert waiting.returncode == 0
+    print("the preStop hook waits for a pod that is down", flush=True)
+
+    await_pods()
     run("docker", "stop", "-t", "120", *containers)
     run("docker", "start", *containers)
     await_pods()
@@ -131,7 +143,7 @@ def main(exe: Path) -> None:
             stack.callback(run, "docker", "rm", "--force", "--volumes", f"{NAME}-{pod}")
             stack.callback(subprocess.call, ["docker", "logs", "--tail=10", f"{NAME}-{pod}"])
             start_pod(folder, objects, pod)
-        check_cluster()
+        check_cluster(objects)
 
 
 if __name__ == "__main__":

@@ -55,7 +55,9 @@ def check_service() -> None:
 
     shell("systemctl reload ringhold; dpkg --install /ringhold.deb")
     assert (unit("MainPID"), shell("ringhold get greeting")) == (pid, "hello")
+    shell("ringhold set kept through-a-restart")
     assert "pages" in shell("systemctl restart ringhold; ringhold ns list")
+    assert "through-a-restart" in shell("ringhold get kept")
     shell(f"kill -KILL {unit('MainPID')}")
     wait_until("it restarts", lambda: (unit("NRestarts"), unit("ActiveState")) == ("1", "active"))
 

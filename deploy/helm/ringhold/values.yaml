@@ -18,7 +18,7 @@ tls:
   secretName: ""
 
 snapshots:
-  # Keeps the entries when all pods stop together. Raise storage.size to hold them.
+  # Keeps the entries when all pods stop. Raise storage.size to hold them.
   enabled: false
 
 # Each pod's volume, for the metadata log and snapshots.
@@ -43,8 +43,10 @@ zones:
   label: topology.kubernetes.io/zone
   whenUnsatisfiable: ScheduleAnyway
 
-# Twice --drain-timeout, and time to write a snapshot.
-terminationGracePeriodSeconds: 300
+# How long a pod waits before its stop until that would lose neither entries nor the quorum.
+safeToStopWaitSeconds: 120
+# That wait, twice --drain-timeout, and time to write a snapshot.
+terminationGracePeriodSeconds: 420
 clusterDomain: cluster.local
 podAnnotations: {}
 nodeSelector: {}

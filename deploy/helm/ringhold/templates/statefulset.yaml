@@ -84,12 +84,27 @@ spec:
             {{- if .Values.tls.secretName }}
             - { name: RINGHOLD_TLS_CERT_FILE, value: /etc/ringhold/tls/tls.crt }
             - { name: RINGHOLD_TLS_KEY_FILE, value: /etc/ringhold/tls/tls.key }
+            - { name: RINGHOLD_TLS_SERVER_NAME, value: "$(RINGHOLD_NODE).{{ $peers }}" }
             {{- end }}
           ports:
             - { name: resp, containerPort: 7379 }
             - { name: http, containerPort: 7380 }
             - { name: peer, containerPort: 7381 }
             - { name: resp-cluster, containerPort: 7389 }
+          # An update does not wait for a pod of a lower number that is down. The wait leaves most of
+          # a short grace period to the stop itself.
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - ringhold
+                  - node
+                  - safe-to-stop
+                  - --wait={{ min (int .Values.safeToStopWaitSeconds) (div .Values.terminationGracePeriodSeconds 3) }}
+                  {{- if .Values.tls.secretName }}
+                  - --endpoint=https://127.0.0.1:7380
+                  - --tls-ca-file=/etc/ringhold/tls/ca.crt
+                  {{- end }}
           startupProbe:
             httpGet: { path: /livez, port: http, scheme: {{ $scheme }} }
             periodSeconds: 2
