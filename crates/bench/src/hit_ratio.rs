@@ -20,11 +20,10 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
-use serde_json::{Value, json};
-
 use engine::Engine;
 use policies::{Cache, Lru, S3Fifo, Variant};
 use requests::{Replay, Requests, value_len};
+use serde_json::{Value, json};
 use tiny_lfu::TinyLfu;
 
 /// Names of the caches, in column order.

@@ -1,6 +1,7 @@
 //! Ringhold's benchmarks. `cargo xtask bench NAME` builds this program with the `dist` profile and
 //! runs it. Reports are written to `target/bench`.
 
+mod backup;
 mod balance;
 mod client;
 mod clock;
@@ -48,6 +49,7 @@ const USAGE: &str = "usage: cargo xtask bench peers [--case NAME] [--rounds N] [
        cargo xtask bench library [--rounds N] [--fills N] [--kills N]
        cargo xtask bench size [--nodes N] [--restarts N] [--first-port N] [--binary FILE]
        cargo xtask bench snapshot [--rounds N]
+       cargo xtask bench backup [--rounds N]
        cargo xtask bench soak [--secs N] [--pause-ms N] [--binary FILE]
        cargo xtask bench tls [--rounds N] [--secs N] [--keys N] [--binary FILE] [--redis PROGRAM]
        cargo xtask bench transports [--rounds N]
@@ -89,6 +91,7 @@ fn bench(args: &[&str]) -> anyhow::Result<()> {
         ["memcached", ref flags @ ..] => memcached::run(&root, flags)?,
         ["messaging", ref flags @ ..] => messaging::run(&root, flags)?,
         ["size", ref flags @ ..] => size::run(&root, flags)?,
+        ["backup", ref flags @ ..] => backup::run(&root, flags)?,
         ["snapshot", ref flags @ ..] => snapshot::run(&root, flags)?,
         ["soak", ref flags @ ..] => soak::run(&root, flags)?,
         ["tls", ref flags @ ..] => tls::run(&root, flags)?,

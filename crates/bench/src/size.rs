@@ -11,6 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use nodes::Nodes;
 use ringhold_blackbox::clock::Clock;
 use ringhold_blackbox::cluster::SLOTS;
 use rustix::process::Signal;
@@ -19,7 +20,6 @@ use serde_json::{Value, json};
 use crate::client::{Client, Protocol};
 use crate::report::{self, log_progress, median};
 use crate::servers::build;
-use nodes::Nodes;
 
 /// Number of keys. About 95% of the slots get at least one.
 const KEYS: usize = 50_000;
