@@ -11,7 +11,7 @@
 //! once, as a whole chunk if all of it is free. While the engine grows quickly, up to 4 MiB more is
 //! faulted in ahead of use (`prefault`).
 //!
-//! Byte buffers of the sizes in between, up to 16 KiB, share pages (`pieces`).
+//! Byte buffers of the sizes in between, up to 64 KiB, share pages (`pieces`).
 //!
 //! Other sizes go to the system allocator, and so do allocations that are not zeroed. The engine
 //! always requests zeroed memory, whereas a growing `Vec` only passes through these sizes briefly.

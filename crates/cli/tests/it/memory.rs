@@ -35,9 +35,10 @@ fn mixed(n: u64) -> u64 {
     x.wrapping_mul(0xD6E8_FEB8_6659_FD93) >> 16
 }
 
-/// Writes `bytes` in total over `keys` distinct keys, with value lengths chosen by `len`.
-fn write(address: &str, keys: u64, bytes: u64, len: impl Fn(u64) -> usize) {
-    let mut client = Client::connect(address);
+/// Writes `bytes` in total over `keys` distinct keys, with value lengths chosen by `len`. Returns
+/// the most resident bytes of the executable meanwhile, which the kernel may unmap at any time.
+fn write(server: &Server, keys: u64, bytes: u64, len: impl Fn(u64) -> usize) -> u64 {
+    let (mut client, mut text) = (Client::connect(&server.resp), 0);
     let value = "v".repeat(1 << 20);
     let (mut written, mut n) = (0, 0);
     let mut requests = String::new();
@@ -57,16 +58,17 @@ fn write(address: &str, keys: u64, bytes: u64, len: impl Fn(u64) -> usize) {
             written += u64::try_from(key.len() + value.len()).unwrap();
         }
         client.check(&requests, &"+OK\r\n".repeat(PIPELINE));
+        text = text.max(memory_bytes(server, "RssFile"));
     }
+    text
 }
 
 /// Writes several times the memory limit and checks the process's peak resident size.
 fn check(keys: u64, len: impl Fn(u64) -> usize) {
     let server = Server::start("a", &["--memory", &LIMIT.to_string()]);
     server.await_ready();
-    write(&server.resp, keys, WRITE_FACTOR * LIMIT, len);
-    let (text, now) = (memory_bytes(&server, "RssFile"), memory_bytes(&server, "RssAnon"));
-    let most = memory_bytes(&server, "VmHWM") - text;
+    let text = write(&server, keys, WRITE_FACTOR * LIMIT, len);
+    let (most, now) = (memory_bytes(&server, "VmHWM") - text, memory_bytes(&server, "RssAnon"));
     let allowed = LIMIT + LIMIT * 3 / 100 + OVERHEAD_MAX;
     assert!(most <= allowed, "peak {most} bytes, current {now}, allowed {allowed}");
     assert!(now > LIMIT * 3 / 4, "the store should be nearly full: {now} bytes");

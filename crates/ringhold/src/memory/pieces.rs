@@ -1,4 +1,4 @@
-//! Allocates *pieces*: the engine's buffers of up to 16 KiB that are not a multiple of a page.
+//! Allocates *pieces*: the engine's buffers of up to 64 KiB that are not a multiple of a page.
 //!
 //! These hold long collection elements and the ends of large values. In the system allocator, small
 //! and long-lived allocations settle in the holes that evicted ones leave, until the holes can be
@@ -15,10 +15,12 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{Mutex, PoisonError};
 
-use super::{CHUNK_LEN, STEP, WARM_DIVISOR, WARM_MAX, abort_on_violation, blocks, system};
+use super::{
+    CHUNK_LEN, STEP, STEPPED_MAX, WARM_DIVISOR, WARM_MAX, abort_on_violation, blocks, system,
+};
 
 /// The sizes of pieces in bytes. They are rounded up to a multiple of [`SIZE_STEP`].
-const SIZES: RangeInclusive<usize> = 512..=16 * 1024;
+const SIZES: RangeInclusive<usize> = 512..=STEPPED_MAX;
 const SIZE_STEP: usize = 128;
 const CLASSES: usize = *SIZES.end() / SIZE_STEP + 1;
 /// Size of a span in bytes. One word has a bit for each of its pages.

@@ -344,6 +344,17 @@ fn split_chunk_regains_its_huge_page_once_it_stays_full() {
 }
 
 #[test]
+fn last_page_of_a_value_never_comes_from_the_system_allocator() {
+    let _exclusive = exclusive();
+    for len in (512..=STEPPED_MAX).step_by(32) {
+        let block = Block::new(len, 1);
+        let address = block.start.addr();
+        assert!(super::pieces::has(address) || super::blocks().has(address), "{len} bytes");
+        block.end();
+    }
+}
+
+#[test]
 fn pieces_never_overlap_and_only_unused_pages_are_released() {
     use std::collections::{BTreeMap, BTreeSet};
 
@@ -354,8 +365,8 @@ fn pieces_never_overlap_and_only_unused_pages_are_released() {
         live.range(..offset + len).next_back().is_none_or(|(at, size)| at + size <= offset)
     };
     let pages = |offset: usize, len: usize| offset / STEP..(offset + len).div_ceil(STEP);
-    (0..64).for_each(|_| pieces.grow());
-    for (size_min, spread) in [(6000, 1), (512, 1), (513, 15_000), (16_383, 1), (900, 300)] {
+    (0..128).for_each(|_| pieces.grow());
+    for (size_min, spread) in [(6000, 1), (512, 1), (513, 65_000), (16_383, 1), (900, 300)] {
         for _ in 0..2000 {
             let size = size_min + below(spread);
             let offset = pieces.take(size).expect("a span is free");
