@@ -121,6 +121,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: More than 90% of the allowed connections are open.
+      - alert: RingholdRestoreFailed
+        expr: ringhold_backup_restore_failed > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The cluster lost its entries, and did not restore its backup in full.
       - alert: RingholdBackupOverdue
         expr: >-
           time() - ringhold_backup_last_success_timestamp_seconds

@@ -225,3 +225,13 @@ tests:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 30m
         exp_samples: [{labels: '{alertname="RingholdBackupOverdue",job="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - series: 'ringhold_backup_restore_failed{job="good"}'
+        values: '0+0x40'
+      - series: 'ringhold_backup_restore_failed{job="bad"}'
+        values: '1+0x40'
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="RingholdRestoreFailed",job="bad"}', value: 1}]

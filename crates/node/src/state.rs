@@ -219,6 +219,8 @@ pub struct Process {
     pub is_draining: AtomicBool,
     /// Whether the node has passed its readiness check at least once.
     pub has_been_ready: AtomicBool,
+    /// Whether the node has a backup directory, which the map may not show yet.
+    pub writes_backups: AtomicBool,
     /// The unknown commands that clients have sent, for the log.
     pub unknown_commands: UnknownCommands,
     /// Number of commands that have picked random elements. It seeds the next one.

@@ -12,7 +12,7 @@ use std::io::{self, BufWriter};
 use std::time::Duration;
 
 pub use atomic_file::AtomicFile;
-pub(crate) use backup_dir::BackupDir;
+pub(crate) use backup_dir::{BackupDir, BackupFile};
 pub(crate) use directory::{SnapshotDir, prepare_directory};
 pub(crate) use loader::{LoadFailure, Loader};
 use ringhold_cluster::map::node::NodeState;

@@ -123,6 +123,7 @@ fn spool(input: &mut dyn Read, args: &RestoreArgs) -> anyhow::Result<File> {
 }
 
 fn prepare(restore: Restore<'_>, args: &RestoreArgs) -> anyhow::Result<()> {
+    restore.check_values()?;
     if !args.overwrite {
         restore.check_empty()?;
     }

@@ -138,6 +138,54 @@ fn lone_node_keeps_its_last_backups_and_restores_the_newest_intact_one() {
 }
 
 #[test]
+fn backup_that_was_not_restored_outlasts_those_of_the_empty_cache() {
+    let folder = Folder::default();
+    let dir = folder.arg("backups");
+    let flags = ["--backup-dir", &dir, "--backup-keep", "1", "--backup-interval", "0"];
+    let mut node = Server::start("a", &[&flags[..], &["--data-dir", &folder.arg("a")]].concat());
+    assert!(node.command("SET k v") == "+OK" && node.command("SAVE") == "+OK");
+    node.restart();
+    assert!(node.command("DBSIZE") == 0 && node.command("SAVE") == "+OK");
+    let kept = files_in(&dir).into_iter().find(|it| it.extension().unwrap() == "unused").unwrap();
+    assert_eq!(ringhold(&node, &["restore", kept.to_str().unwrap()]).0, Some(0));
+    assert_eq!(node.command("GET k"), "v");
+}
+
+#[test]
+fn deleted_user_does_not_return_with_a_second_restore() {
+    let folder = Folder::default();
+    let flags = ["--backup-dir", &folder.arg("b"), "--backup-interval", "0", "--restore-backup"];
+    let first = Server::start("a", &flags);
+    for command in ["ACL SETUSER old on >secret role=admin", "SET k v", "SAVE"] {
+        assert_eq!(first.command(command), "+OK");
+    }
+    drop(first);
+    let mut node = Server::start("a", &[&flags[..], &["--data-dir", &folder.arg("a")]].concat());
+    assert!(node.command("GET k") == "v" && node.command("ACL DELUSER old") == 1);
+    node.restart();
+    assert!(node.command("GET k") == "v" && node.command("ACL DELUSER old") == 0);
+}
+
+#[test]
+fn restore_role_suffices_and_a_value_that_is_too_long_is_refused_beforehand() {
+    let (folder, source) = (Folder::default(), Server::start("a", &[]));
+    let (file, password) = (folder.arg("backup"), folder.arg("password"));
+    fs::write(&password, "secret").unwrap();
+    fs::write(format!("{file}.1f.partial"), "left by a kill").unwrap();
+    source.pipeline(100, |idx| format!("SET k{idx} v"));
+    source.command("SETRANGE long 2000000 x");
+    assert_eq!(ringhold(&source, &["backup", &file]).0, Some(0));
+    assert_eq!(files_in(&folder.arg("")).len(), 2);
+    for (limit, code, count) in [("1MiB", 1, 0), ("4MiB", 0, 101)] {
+        let target = Server::start("b", &["--max-value", limit]);
+        target.command("ACL SETUSER loader on >secret role=restore");
+        let args = ["restore", &file, "--user", "loader", "--password-file", &password];
+        let (actual, text) = ringhold(&target, &args);
+        assert!(actual == Some(code) && target.command("DBSIZE") == count, "{text}");
+    }
+}
+
+#[test]
 fn backups_run_on_their_schedule() {
     let folder = Folder::default();
     let node = Server::start("a", &["--backup-dir", &folder.arg("a"), "--backup-interval", "1"]);

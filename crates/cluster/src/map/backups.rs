@@ -11,14 +11,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ringhold_types::id::{Member, NodeId};
-use ringhold_types::slot::Slot;
 
 use super::Map;
+use super::health::SlotCounts;
 use super::slot_set::SlotSet;
 use crate::codec::{encoded_enum, encoded_struct};
 
 /// The scheduled backups of a cluster. Times are Unix milliseconds, and 0 means never.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Backups {
     /// The members with a backup directory.
     pub directories: BTreeMap<Member, Directory>,
@@ -31,8 +32,17 @@ pub struct Backups {
     pub requested_after: u64,
     /// Whether no backup has begun since that request.
     pub is_requested: bool,
-    /// Whether the last job to end was a restore that failed.
+    /// Whether a restore has failed, and since then none has succeeded and no backup was requested.
     pub has_restore_failed: bool,
+    /// The number of slot resets up to the last total loss. Files with fewer are from before it.
+    pub resets_at_loss: u64,
+    /// How the cluster went on after that loss, or after its creation.
+    pub recovery: Recovery,
+    /// The time of a file whose restore has begun and not ended.
+    pub partial_ms: u64,
+    /// Whether the cluster's users and settings are newer than those in any file of another
+    /// cluster.
+    pub has_own_settings: bool,
     /// The number of the last job that wrote a backup, and of the last that failed to.
     pub saved_number: u64,
     pub failed_number: u64,
@@ -53,6 +63,10 @@ encoded_struct!(Backups {
     requested_after,
     is_requested,
     has_restore_failed,
+    resets_at_loss,
+    recovery,
+    partial_ms,
+    has_own_settings,
     saved_number,
     failed_number,
     saved_count,
@@ -61,6 +75,18 @@ encoded_struct!(Backups {
     intact,
     last_node,
 });
+
+/// How a cluster went on after it had no entries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Recovery {
+    /// Without all entries of a backup, if it has gone on at all.
+    #[default]
+    Unrestored,
+    /// The same, for lack of a file. One that turns up before the next backup is still restored.
+    Waived,
+    Restored,
+}
+encoded_enum!(Recovery, "recovery" { 0 => Unrestored, 1 => Waived, 2 => Restored });
 
 /// A member's backup directory and its schedule.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -71,18 +97,38 @@ pub struct Directory {
     pub is_restoring: bool,
     /// When the newest usable backup began.
     pub newest_ms: u64,
+    /// Whether it is from before the last total loss, or from another cluster.
+    pub predates_loss: bool,
     /// The number of data nodes that a restore waits for.
     pub node_count: u64,
 }
-encoded_struct!(Directory { interval_ms, is_restoring, newest_ms, node_count });
+encoded_struct!(Directory { interval_ms, is_restoring, newest_ms, predates_loss, node_count });
 
 /// A backup or restore in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Job {
     pub by: Member,
     pub kind: JobKind,
+    /// Whether a slot has been reset since the job began, which makes it fail.
+    pub has_lost_slots: bool,
+    /// Whether the cluster may have entries from the interrupted restore of another file.
+    pub has_leftovers: bool,
+    /// Whether the job continues an interrupted restore, so that no client has written yet.
+    pub is_continued: bool,
 }
-encoded_struct!(Job { by, kind });
+encoded_struct!(Job { by, kind, has_lost_slots, has_leftovers, is_continued });
+
+/// How a [`Job`] ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JobOutcome {
+    Done,
+    Failed,
+    /// The file to restore is damaged, and nothing was written.
+    Unreadable,
+    /// Nothing was restored, because the cluster has entries.
+    Declined,
+}
+encoded_enum!(JobOutcome, "job outcome" { 0 => Done, 1 => Failed, 2 => Unreadable, 3 => Declined });
 
 /// The direction of a [`Job`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,7 +149,7 @@ pub enum BackupChange {
     /// Starts a job, unless a live member has one.
     Begin { after: u64, kind: JobKind },
     /// Ends the member's job.
-    End { after: u64, at_ms: u64, is_ok: bool },
+    End { after: u64, at_ms: u64, outcome: JobOutcome },
     /// Records that the cluster goes on without a restore.
     SkipRestore { after: u64 },
 }
@@ -111,7 +157,7 @@ encoded_enum!(BackupChange, "backup change" {
     1 => Announce { directory },
     2 => Request { id },
     3 => Begin { after, kind },
-    4 => End { after, at_ms, is_ok },
+    4 => End { after, at_ms, outcome },
     5 => SkipRestore { after },
 });
 
@@ -120,6 +166,64 @@ impl Backups {
     #[must_use]
     pub fn has_failed(&self) -> bool {
         self.failed_number > self.saved_number
+    }
+
+    /// Returns whether no slot has the entries of the last backup or restore.
+    #[must_use]
+    pub fn is_all_lost(&self) -> bool {
+        self.intact.is_empty()
+    }
+
+    fn begin(&mut self, by: Member, kind: JobKind) {
+        let file_ms = self.directories.get(&by).map_or(0, |it| it.newest_ms);
+        let is_continued = kind == JobKind::Restore && self.partial_ms != 0 && self.is_all_lost();
+        let has_leftovers = is_continued && self.partial_ms != file_ms;
+        self.job = Some(Job { by, kind, has_lost_slots: false, has_leftovers, is_continued });
+        (self.begun_count, self.last_node) = (self.begun_count.saturating_add(1), Some(by.node));
+        match kind {
+            JobKind::Backup => {
+                self.is_requested = false;
+                self.has_restore_failed |= std::mem::take(&mut self.partial_ms) != 0;
+            }
+            // A mix of two files matches neither.
+            JobKind::Restore => self.partial_ms = if has_leftovers { 1 } else { file_ms },
+        }
+    }
+
+    /// Returns whether the cluster goes on with the entries that it has now.
+    fn end_backup(&mut self, job: Job, at_ms: u64, outcome: JobOutcome) -> bool {
+        self.ended_ms = at_ms;
+        if outcome != JobOutcome::Done || job.has_lost_slots {
+            self.failed_number = self.begun_count;
+            return false;
+        }
+        (self.saved_number, self.saved_ms) = (self.begun_count, at_ms);
+        self.saved_count = self.saved_count.saturating_add(1);
+        if self.recovery == Recovery::Waived {
+            self.recovery = Recovery::Unrestored;
+        }
+        true
+    }
+
+    /// Like [`Self::end_backup`]. Otherwise the restore is due again.
+    fn end_restore(&mut self, job: Job, outcome: JobOutcome) -> bool {
+        if job.has_lost_slots && self.is_all_lost() && outcome != JobOutcome::Unreadable {
+            return false;
+        }
+        if outcome != JobOutcome::Unreadable || !job.is_continued {
+            self.partial_ms = 0;
+        }
+        match outcome {
+            JobOutcome::Done => {
+                (self.recovery, self.has_restore_failed) = (Recovery::Restored, false)
+            }
+            JobOutcome::Failed => {
+                (self.recovery, self.has_restore_failed) = (Recovery::Unrestored, true)
+            }
+            JobOutcome::Declined => self.recovery = Recovery::Unrestored,
+            JobOutcome::Unreadable => self.has_restore_failed = true,
+        }
+        outcome != JobOutcome::Unreadable
     }
 }
 
@@ -166,31 +270,26 @@ impl Map {
             BackupChange::Request { id } if id != backups.request_id => {
                 (backups.request_id, backups.requested_after, backups.is_requested) =
                     (id, number, true);
+                backups.has_restore_failed = false;
             }
-            BackupChange::SkipRestore { after } if after == number && running.is_none() => {
+            BackupChange::SkipRestore { after }
+                if after == number && running.is_none() && backups.is_all_lost() =>
+            {
+                backups.has_restore_failed |= std::mem::take(&mut backups.partial_ms) != 0;
                 (backups.intact, backups.job) = (self.slots().collect(), None);
+                backups.recovery = Recovery::Waived;
             }
             BackupChange::Begin { after, kind } if after == number && running.is_none() => {
-                backups.begun_count = number.saturating_add(1);
-                (backups.job, backups.last_node) = (Some(Job { by, kind }), Some(by.node));
-                backups.is_requested &= kind == JobKind::Restore;
+                backups.begin(by, kind);
             }
-            BackupChange::End { after, at_ms, is_ok } if after == number => {
-                let Some(Job { kind, .. }) = backups.job.take_if(|it| it.by == by) else { return };
-                match (kind, is_ok) {
-                    (JobKind::Backup, true) => {
-                        (backups.saved_number, backups.saved_ms, backups.ended_ms) =
-                            (number, at_ms, at_ms);
-                        backups.saved_count = backups.saved_count.saturating_add(1);
-                    }
-                    (JobKind::Backup, false) => {
-                        (backups.failed_number, backups.ended_ms) = (number, at_ms);
-                    }
-                    (JobKind::Restore, _) => {}
-                }
-                backups.has_restore_failed = kind == JobKind::Restore && !is_ok;
-                if is_ok || kind == JobKind::Restore {
-                    backups.intact = self.slots().collect();
+            BackupChange::End { after, at_ms, outcome } if after == number => {
+                let Some(job) = backups.job.take_if(|it| it.by == by) else { return };
+                let goes_on = match job.kind {
+                    JobKind::Backup => backups.end_backup(job, at_ms, outcome),
+                    JobKind::Restore => backups.end_restore(job, outcome),
+                };
+                if goes_on {
+                    (backups.intact, backups.has_own_settings) = (self.slots().collect(), true);
                 }
             }
             BackupChange::Request { .. }
@@ -206,9 +305,14 @@ impl Map {
     }
 
     /// Records that `slots` have lost their entries.
-    pub(super) fn note_resets(&mut self, slots: impl Iterator<Item = Slot>) {
-        if let Some(state) = self.version_3_mut() {
-            slots.for_each(|slot| state.backups.intact.remove(slot));
+    pub(super) fn note_resets(&mut self, slots: &SlotSet) {
+        let resets = SlotCounts::of(self).resets;
+        let Some(state) = self.version_3_mut().filter(|_| !slots.is_empty()) else { return };
+        let backups = &mut state.backups;
+        slots.iter().for_each(|slot| backups.intact.remove(slot));
+        backups.job.iter_mut().for_each(|job| job.has_lost_slots = true);
+        if backups.is_all_lost() {
+            (backups.resets_at_loss, backups.recovery) = (resets, Recovery::Unrestored);
         }
     }
 }

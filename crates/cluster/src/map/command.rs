@@ -501,7 +501,7 @@ impl Map {
             is_applicable
         });
         let is_reset = |slot: &Slot| self.slot(*slot).generation != before.slot(*slot).generation;
-        self.note_resets(batch.slots.iter().filter(is_reset).collect::<SlotSet>().iter());
+        self.note_resets(&batch.slots.iter().filter(is_reset).collect());
     }
 
     fn register(&mut self, name: &NodeName, after: Incarnation, announced: &Announcement) {

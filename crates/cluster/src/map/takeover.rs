@@ -60,7 +60,6 @@ impl Map {
             Replicas::Kept => !config.isr.iter().all(survives) && self.is_shedding(config),
             Replicas::Discarded => true,
         });
-        map.note_resets(stale.iter());
         let cluster_incarnation = map.cluster_incarnation;
         map.change_slots(&stale, map.idx, |config, _| {
             // The lost log may have reset the slot too. A node that still holds that data must not
@@ -74,6 +73,7 @@ impl Map {
             config.generation = config.generation.next();
             true
         });
+        map.note_resets(&stale);
         map
     }
 

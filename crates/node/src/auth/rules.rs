@@ -20,9 +20,10 @@ const RULES_MAX: usize = RULES_LEN_MAX / 2;
 const SYNTAX: &str = "Syntax error";
 
 /// The built-in roles, each with the rules that it stands for.
-const ROLES: [(&str, &str); 5] = [
+const ROLES: [(&str, &str); 6] = [
     ("admin", "~* &* +@all"),
     ("backup", "%R~* -@all +manage|backup +info +ping +dbsize +save +bgsave +lastsave"),
+    ("restore", "~* -@all +manage|restore +info +ping +dbsize +scan"),
     ("read-write", "~* &* +@all -@admin -flushall -script|flush +role"),
     (
         "read-only",
@@ -280,11 +281,13 @@ impl Selector {
             "db" => NamespaceName::of_database,
             "role" => {
                 let role = ROLES.iter().find(|(role, _)| *role == value);
-                let (_, rules) =
-                    role.ok_or("The roles are admin, read-write, read-only, metrics and backup")?;
+                let (_, rules) = role.ok_or(
+                    "The roles are admin, read-write, read-only, metrics, backup and restore",
+                )?;
                 // A role must not widen the patterns that the user already has.
                 let (has_keys, has_channels) = (!self.keys.is_empty(), !self.channels.is_empty());
-                let widens = |rule: &str| has_keys && rule == "~*" || has_channels && rule == "&*";
+                let widens =
+                    |rule: &str| has_keys && rule.ends_with("~*") || has_channels && rule == "&*";
                 let mut rules = rules.split(' ').filter(|rule| !widens(rule));
                 return rules.try_for_each(|rule| self.apply(rule));
             }

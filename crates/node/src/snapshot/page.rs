@@ -124,6 +124,18 @@ impl<'a> Record<'a> {
         }
     }
 
+    /// Returns the length of a string up to the end of this part, in bytes, or 0 for a collection.
+    #[must_use]
+    pub fn value_len(&self) -> u64 {
+        match (self.contents, self.part) {
+            (Contents::Bytes(KIND_BYTES, bytes), Part::After(offset)) => {
+                offset.saturating_add(bytes.len() as u64)
+            }
+            (Contents::Bytes(KIND_BYTES, bytes), _) => bytes.len() as u64,
+            (Contents::Bytes(..) | Contents::Elements(_), _) => 0,
+        }
+    }
+
     /// Appends the record to a page.
     #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {

@@ -2,7 +2,7 @@
 //!
 //! The nodes take turns, so that the load does not grow with their number and the files end up on
 //! different disks. A restore is due once every slot has been reset since the last backup, or in a
-//! new cluster. It falls to the node with the newest file.
+//! new cluster. It falls to the node with the newest file, and to the next if that file is damaged.
 
 #[cfg(test)]
 mod tests;
@@ -10,7 +10,7 @@ mod tests;
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use ringhold_cluster::map::backups::{BackupChange, Directory, JobKind};
+use ringhold_cluster::map::backups::{BackupChange, Directory, Job, JobKind, JobOutcome, Recovery};
 use ringhold_cluster::map::health::is_complete;
 use ringhold_cluster::map::view::View;
 use ringhold_types::id::Member;
@@ -29,10 +29,8 @@ pub enum ScheduleStep {
     Wait,
     /// Propose the change, and poll again after a pause. It may be lost.
     Propose(BackupChange),
-    /// Find out whether the cluster has entries, and call [`Schedule::inspected`].
-    Inspect,
     /// Do the job, and call [`Schedule::finished`].
-    Run(JobKind),
+    Run(Job),
 }
 
 /// The schedule of one process.
@@ -43,35 +41,22 @@ pub struct Schedule {
     rebuild_delay: Duration,
     /// Since when a restore has been due.
     lost_since: Option<Instant>,
-    is_empty: Option<bool>,
     /// Whether a running member has been seen with a slot that has kept its entries.
     has_survivor: bool,
     /// The number of the last job that this process ran, and its outcome.
-    job: Option<(u64, bool)>,
+    job: Option<(u64, JobOutcome)>,
 }
 
 impl Schedule {
     /// Starts the schedule of a process.
     #[must_use]
     pub fn new(now: Instant, rebuild_delay: Duration) -> Self {
-        Self {
-            started_at: now,
-            rebuild_delay,
-            lost_since: None,
-            is_empty: None,
-            has_survivor: false,
-            job: None,
-        }
+        Self { started_at: now, rebuild_delay, lost_since: None, has_survivor: false, job: None }
     }
 
-    /// Records whether the cluster is without entries.
-    pub fn inspected(&mut self, is_empty: bool) {
-        self.is_empty = Some(is_empty);
-    }
-
-    /// Records whether the job succeeded.
-    pub fn finished(&mut self, is_ok: bool) {
-        self.job = self.job.map(|(number, _)| (number, is_ok));
+    /// Records how the job ended.
+    pub fn finished(&mut self, outcome: JobOutcome) {
+        self.job = self.job.map(|(number, _)| (number, outcome));
     }
 
     /// Returns whether the cluster may have lost all entries, so that clients must wait.
@@ -102,58 +87,57 @@ impl Schedule {
         }
         match (map.running_job(), self.job) {
             (Some(job), _) if job.by != view.me => return ScheduleStep::Wait,
-            (Some(_), Some((number, is_ok))) if number == after => {
-                return ScheduleStep::Propose(BackupChange::End {
-                    after,
-                    at_ms: now.unix().0,
-                    is_ok,
-                });
+            (Some(_), Some((number, outcome))) if number == after => {
+                let at_ms = now.unix().0;
+                return ScheduleStep::Propose(BackupChange::End { after, at_ms, outcome });
             }
             (Some(job), _) => {
-                self.job = Some((after, false));
-                return ScheduleStep::Run(job.kind);
+                self.job = Some((after, JobOutcome::Failed));
+                return ScheduleStep::Run(job);
             }
             (None, _) => {}
         }
-        if backups.intact.is_empty() && map.backup_directories().any(|(_, it)| it.is_restoring) {
-            return self.poll_restore(view, now.instant);
+        let is_wanted = |it: Directory| {
+            let is_late_file = backups.recovery == Recovery::Waived && it.predates_loss;
+            it.is_restoring && (backups.is_all_lost() || is_late_file)
+        };
+        let candidates = map.backup_directories().filter(|(_, it)| is_wanted(*it));
+        if let Some(newest) = candidates.min_by_key(|(_, it)| Reverse(it.newest_ms)) {
+            return self.poll_restore(view, newest, now.instant);
         }
-        (self.lost_since, self.is_empty) = (None, None);
+        self.lost_since = None;
         match self.is_backup_due(view, directory, now) {
             true => ScheduleStep::Propose(BackupChange::Begin { after, kind: JobKind::Backup }),
             false => ScheduleStep::Wait,
         }
     }
 
-    fn poll_restore(&mut self, View { map, me, .. }: &View, now: Instant) -> ScheduleStep {
-        let (backups, directories) = (map.backups(), map.backup_directories());
-        let restoring = directories.filter(|(_, it)| it.is_restoring);
-        let newest = restoring.min_by_key(|(_, it)| Reverse(it.newest_ms));
-        let is_late = now.since(*self.lost_since.get_or_insert(now)) >= self.rebuild_delay;
-        let Some((_, directory)) = newest.filter(|(member, _)| member == me) else {
-            return ScheduleStep::Wait;
-        };
-        let (after, has_file) = (backups.begun_count, directory.newest_ms > 0);
+    fn poll_restore(
+        &mut self,
+        View { map, me, .. }: &View,
+        (member, directory): (Member, Directory),
+        now: Instant,
+    ) -> ScheduleStep {
+        let waited = now.since(*self.lost_since.get_or_insert(now));
         // A node that is missing may have a newer file, and its memory is needed.
         let has_nodes = map.data_node_count() as u64 >= directory.node_count
             && is_complete(map)
             && (map.backup_directories().count() >= map.data_node_count()
-                || now.since(self.lost_since.unwrap_or(now)) >= ANNOUNCE_TIME);
-        let is_interrupted = backups.job.is_some_and(|job| job.kind == JobKind::Restore);
-        let change = match self.is_empty {
-            Some(false) => BackupChange::SkipRestore { after },
-            _ if !has_nodes && !is_late => return ScheduleStep::Wait,
-            _ if !has_file => BackupChange::SkipRestore { after },
-            None if !is_interrupted => return ScheduleStep::Inspect,
-            None | Some(true) => BackupChange::Begin { after, kind: JobKind::Restore },
-        };
-        ScheduleStep::Propose(change)
+                || waited >= ANNOUNCE_TIME);
+        if member != *me || !has_nodes && waited < self.rebuild_delay {
+            return ScheduleStep::Wait;
+        }
+        let after = map.backups().begun_count;
+        ScheduleStep::Propose(match directory.newest_ms {
+            0 => BackupChange::SkipRestore { after },
+            _ => BackupChange::Begin { after, kind: JobKind::Restore },
+        })
     }
 
     fn is_backup_due(&self, View { map, me, .. }: &View, directory: Directory, now: Now) -> bool {
         let backups = map.backups();
-        // A job that is still listed was interrupted.
-        let is_wanted = backups.is_requested || backups.job.is_some();
+        // A job that is still listed was interrupted. After a loss, there is no hurry to save.
+        let is_wanted = backups.is_requested || backups.job.is_some() && !backups.is_all_lost();
         let is_staying = |it: &Member| map.node(it.node).is_some_and(|it| !it.state.is_draining());
         let able = map
             .backup_directories()

@@ -305,6 +305,27 @@ fn copies_for_a_stalled_backup_are_bounded() {
 }
 
 #[test]
+fn stalled_backup_neither_refuses_nor_evicts_large_strings() {
+    let mut world = World::resp();
+    let (count, value) = (world.node.budget.limit() * 7 / 10 / 100_000, vec![b'v'; 100_000]);
+    let write_all = |world: &mut World| {
+        for idx in 0..count {
+            let mut request = Vec::new();
+            let key = format!("{{t}}{idx}");
+            ringhold_wire::resp::command::command(&mut request, &[b"SET", key.as_bytes(), &value]);
+            let (start, end) = request.split_at(60_000);
+            world.run_batch(start);
+            world.run_batch(end);
+            assert_eq!(world.batch.output().bytes, b"+OK\r\n");
+        }
+    };
+    write_all(&mut world);
+    world.read_page(&[]).unwrap();
+    write_all(&mut world);
+    assert_eq!(world.replies("DBSIZE"), format!(":{count}\r\n"));
+}
+
+#[test]
 fn stop_during_a_layout_conversion_loses_nothing() {
     let (mut old, mut new) = (World::resp(), World::resp());
     old.replies("MSET a 1 b 2");

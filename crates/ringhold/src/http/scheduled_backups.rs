@@ -7,7 +7,8 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use ringhold_cluster::map::backups::{Directory, JobKind};
+use ringhold_cluster::map::Map;
+use ringhold_cluster::map::backups::{Directory, Job, JobKind, JobOutcome, Recovery};
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::view::View;
 use ringhold_node::auth::audit::Event;
@@ -17,19 +18,25 @@ use tokio::runtime::Handle;
 use tracing::{error, warn};
 
 use super::routes::{Reply, State, json_reply};
-use crate::persistence::BackupDir;
-use crate::persistence::backup::{BackupError, NamespaceRequest, Request, Response, Transport};
+use crate::persistence::backup::{
+    BackupError, NamespaceRequest, Request, Response, Restore, Transport,
+};
+use crate::persistence::{BackupDir, BackupFile};
 
 /// Interval between polls of the schedule, and between attempts at a request.
 const POLL_PERIOD: Duration = Duration::from_millis(50);
 /// Time after which a request that keeps failing fails the job.
 const RETRY_TIME: Duration = Duration::from_secs(60);
+/// Time for all nodes to learn of a restore, and so to stop serving clients.
+const BLOCKING_DELAY: Duration = Duration::from_millis(250);
 
 struct Runner {
     state: Arc<State>,
     runtime: Handle,
     dir: BackupDir,
-    directory: Directory,
+    newest: Option<BackupFile>,
+    /// Whether that file has been kept from retention.
+    is_protected: bool,
     schedule: Schedule,
 }
 
@@ -40,8 +47,9 @@ pub(super) fn start(state: &Arc<State>, runtime: &Handle) -> io::Result<Option<J
     let runner = Runner {
         state: Arc::clone(state),
         runtime: runtime.clone(),
-        dir: BackupDir { path, keep: config.backup_keep },
-        directory: Directory::default(),
+        dir: BackupDir::new(path, config.backup_keep),
+        newest: None,
+        is_protected: false,
         schedule: Schedule::new(state.now().instant, config.rebuild_delay),
     };
     std::thread::Builder::new().name("backup".to_owned()).spawn(|| runner.run()).map(Some)
@@ -65,63 +73,112 @@ impl Runner {
     }
 
     fn read_directory(&mut self) {
-        let (config, (newest_ms, node_count)) =
-            (&self.state.shared.config, self.dir.newest().unwrap_or_default());
-        self.directory = Directory {
+        (self.newest, self.is_protected) = (self.dir.newest(), false);
+    }
+
+    fn directory(&self, map: &Map) -> Directory {
+        let (config, newest) = (&self.state.shared.config, self.newest.as_ref());
+        let node_count = newest.map_or(0, |it| it.manifest.nodes);
+        Directory {
             interval_ms: config.backup_interval.as_millis().try_into().unwrap_or(u64::MAX),
             is_restoring: config.restores_backup,
-            newest_ms,
+            newest_ms: newest.map_or(0, |it| it.time_ms),
+            predates_loss: newest.is_some_and(|it| it.predates_loss(map)),
             node_count: node_count.max(config.bootstrap_expect.unwrap_or(1) as u64),
-        };
+        }
     }
 
     fn step(&mut self, view: &View) {
-        let shared = Arc::clone(&self.state.shared);
-        shared
-            .node
-            .loading
-            .set_may_restore(self.directory.is_restoring && self.schedule.may_restore(view));
-        match self.schedule.poll(view, self.directory, shared.node.clock.wall(self.state.now())) {
+        let (shared, directory) = (Arc::clone(&self.state.shared), self.directory(&view.map));
+        let may_restore = directory.is_restoring && self.schedule.may_restore(view);
+        shared.node.loading.set_may_restore(may_restore);
+        let backups = view.map.backups();
+        if !backups.is_all_lost() && backups.recovery == Recovery::Unrestored && !self.is_protected
+        {
+            // A failure is reported by the next backup, which tries again.
+            drop(self.protect(&view.map));
+            self.is_protected = directory.predates_loss;
+        }
+        match self.schedule.poll(view, directory, shared.node.clock.wall(self.state.now())) {
             ScheduleStep::Wait => {}
             ScheduleStep::Propose(change) => {
                 shared.shards.outbox.send_command(Command::Backup { by: view.me, change });
             }
-            ScheduleStep::Inspect => match is_empty(self) {
-                Ok(true) => self.schedule.inspected(true),
-                Ok(false) => {
-                    warn!("no backup is restored, because the cluster already has entries");
-                    self.schedule.inspected(false);
-                }
-                Err(why) => warn!("cannot tell yet whether a backup has to be restored: {why}"),
-            },
-            ScheduleStep::Run(kind) => {
-                let (action, result) = match kind {
-                    JobKind::Backup => ("scheduled backup", self.dir.write(self)),
-                    JobKind::Restore => ("automatic restore", self.dir.restore(self)),
+            ScheduleStep::Run(job) => {
+                let (action, result) = match job.kind {
+                    JobKind::Backup => ("scheduled backup", self.back_up(&view.map)),
+                    JobKind::Restore => ("automatic restore", self.restore(job, &view.map)),
                 };
-                let is_ok = result.inspect_err(|why| error!("the {action} failed: {why}")).is_ok();
-                let outcome = if is_ok { "ok" } else { "failed" };
+                let result = result.inspect_err(|why| error!("the {action} failed: {why}"));
+                let result = result.unwrap_or(JobOutcome::Failed);
+                let outcome = match result {
+                    JobOutcome::Done => "ok",
+                    JobOutcome::Failed | JobOutcome::Unreadable => "failed",
+                    JobOutcome::Declined => "skipped",
+                };
                 shared.node.audit(&Event { user: "(node)", client: "", action, outcome });
-                self.schedule.finished(is_ok);
+                self.schedule.finished(result);
                 self.read_directory();
             }
         }
     }
-}
 
-fn is_empty(cluster: &dyn Transport) -> Result<bool, BackupError> {
-    cluster.manifest()?.namespaces.iter().try_fold(true, |all, it| Ok(all && cluster.is_empty(it)?))
-}
+    /// Keeps the newest file from retention if the cluster has lost its entries and not restored
+    /// it.
+    fn protect(&self, map: &Map) -> io::Result<()> {
+        let is_needed = |it: &&BackupFile| {
+            it.predates_loss(map) && map.backups().recovery != Recovery::Restored
+        };
+        self.newest.as_ref().filter(is_needed).map_or(Ok(()), BackupFile::protect)
+    }
 
-impl Transport for Runner {
-    fn send(&self, request: &Request) -> Result<Response, BackupError> {
+    fn back_up(&self, map: &Map) -> Result<JobOutcome, BackupError> {
+        self.protect(map).map_err(BackupError::Write)?;
+        let has_lost_slots = || {
+            let job = self.state.shared.status.view().and_then(|it| it.map.backups().job);
+            job.is_none_or(|job| job.has_lost_slots)
+        };
+        self.dir.write(self, has_lost_slots).map(|()| JobOutcome::Done)
+    }
+
+    fn restore(&mut self, job: Job, map: &Map) -> Result<JobOutcome, BackupError> {
+        let opened = self.newest.as_ref().and_then(|it| Some((it, self.dir.open(it)?)));
+        let Some((newest, (file, contents))) = opened else { return Ok(JobOutcome::Unreadable) };
+        if job.has_leftovers {
+            warn!("removing the entries of another backup, whose restore was interrupted");
+            self.clear()?;
+        } else if !job.is_continued {
+            std::thread::park_timeout(BLOCKING_DELAY);
+            if !is_empty(self)? {
+                warn!("no backup is restored, because the cluster already has entries");
+                return Ok(JobOutcome::Declined);
+            }
+        }
+        let restore = Restore { cluster: self, file: &file, contents: &contents };
+        newest.restore(restore, map.backups()).map(|()| JobOutcome::Done)
+    }
+
+    fn clear(&self) -> Result<(), BackupError> {
+        self.state.shared.node.namespaces.all().iter().try_for_each(|namespace| {
+            let id = namespace.id;
+            let flush = move |state: Arc<State>| async move {
+                let is_done = state.command(id, &[b"FLUSHDB"]).await == b"+OK\r\n";
+                is_done.then(Reply::default).ok_or_else(|| state.not_served())
+            };
+            self.repeat(flush).map(drop)
+        })
+    }
+
+    /// Runs the futures of `attempt` on the control plane until one succeeds or fails for good.
+    fn repeat<F>(&self, attempt: impl Fn(Arc<State>) -> F) -> Result<Response, BackupError>
+    where
+        F: Future<Output = Result<Reply, Reply>> + Send + 'static,
+    {
         let deadline = self.state.now().instant.after(RETRY_TIME);
         while !self.is_stopping() {
-            let (state, request, (sender, receiver)) =
-                (Arc::clone(&self.state), request.clone(), mpsc::sync_channel(1));
-            drop(
-                self.runtime.spawn(async move { drop(sender.send(state.execute(request).await)) }),
-            );
+            let (future, (sender, receiver)) =
+                (attempt(Arc::clone(&self.state)), mpsc::sync_channel(1));
+            drop(self.runtime.spawn(async move { drop(sender.send(future.await)) }));
             let Ok(Ok(reply) | Err(reply)) = receiver.recv() else { break };
             let (head, body) = reply.into_parts();
             if head.status.is_success() {
@@ -137,6 +194,19 @@ impl Transport for Runner {
             std::thread::park_timeout(POLL_PERIOD);
         }
         Err(BackupError::Cluster("the node is stopping".to_owned()))
+    }
+}
+
+fn is_empty(cluster: &dyn Transport) -> Result<bool, BackupError> {
+    cluster.manifest()?.namespaces.iter().try_fold(true, |all, it| Ok(all && cluster.is_empty(it)?))
+}
+
+impl Transport for Runner {
+    fn send(&self, request: &Request) -> Result<Response, BackupError> {
+        self.repeat(|state| {
+            let request = request.clone();
+            async move { state.execute(request).await }
+        })
     }
 }
 

@@ -181,7 +181,8 @@ const RULES: [Rule; 16] = [
         code: "restore-failed",
         status: Status::Warning,
         detect: |it| it.has_restore_failed.then(|| "A backup was not restored in full.".into()),
-        remedy: "The log of the node that tried says why. Then use `ringhold restore`.",
+        remedy: "The log of the node that tried says why. Use `ringhold restore` if you need \
+                 the entries, and then send BGSAVE.",
     },
     Rule {
         code: "backup-failed",

@@ -17,7 +17,8 @@ pub struct AtomicFile {
 }
 
 impl AtomicFile {
-    /// Starts the file that will replace `path`.
+    /// Starts the file that will replace `path`, and deletes earlier attempts whose process is
+    /// gone.
     ///
     /// # Errors
     ///
@@ -28,9 +29,12 @@ impl AtomicFile {
         }
         // Replace the target of a symbolic link, not the link.
         let path = fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
+        remove_abandoned(&path);
         let partial =
             path.with_added_extension(format!("{:x}.{PARTIAL}", crate::random::random_u64()?));
         let file = File::options().write(true).create_new(true).mode(0o600).open(&partial)?;
+        // Where locks are not supported, no attempt counts as abandoned.
+        drop(file.try_lock());
         Ok(Self { file, partial, path })
     }
 
@@ -44,6 +48,25 @@ impl AtomicFile {
         fs::rename(&self.partial, &self.path)?;
         self.path.parent().map(|dir| File::open(dir)?.sync_all()).transpose()?;
         Ok(self.file.metadata()?.len())
+    }
+}
+
+/// Deletes the partial files for `path` that no process has locked.
+fn remove_abandoned(path: &Path) {
+    let entries = path.parent().and_then(|dir| fs::read_dir(dir).ok());
+    for partial in entries.into_iter().flatten().flatten().map(|entry| entry.path()) {
+        let attempt = partial.with_extension("");
+        let is_attempt = partial.extension().is_some_and(|it| it == PARTIAL)
+            && attempt.with_extension("") == path
+            && attempt
+                .extension()
+                .is_some_and(|it| it.as_encoded_bytes().iter().all(u8::is_ascii_hexdigit));
+        if is_attempt
+            && partial.is_file()
+            && File::open(&partial).is_ok_and(|it| it.try_lock().is_ok())
+        {
+            drop(fs::remove_file(&partial));
+        }
     }
 }
 

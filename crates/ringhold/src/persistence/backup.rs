@@ -9,6 +9,7 @@ use std::{fmt, io};
 
 use ringhold_cluster::codec::Malformed;
 use ringhold_node::snapshot::file::ReadError;
+use ringhold_types::size::ByteSize;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -73,6 +74,8 @@ pub struct Manifest {
     pub nodes: u64,
     /// Their memory limits together, divided by the number of replicas.
     pub capacity_bytes: u64,
+    /// The longest value that the node accepts, in bytes, or 0 if that is unknown.
+    pub value_bytes_max: u64,
     /// How often a slot has lost all replicas.
     pub resets: u64,
     /// The entries that each process has evicted, by its run id.
@@ -102,6 +105,13 @@ pub enum BackupError {
     Unstable(Vec<u8>),
     /// The namespace with this name has entries.
     NotEmpty(String),
+    /// The file has a value that the cluster would refuse.
+    TooLong {
+        /// Its length in bytes.
+        len: u64,
+        /// The cluster's limit.
+        max: u64,
+    },
     /// The entries did not fit, and this many were evicted.
     Evicted(u64),
     /// Parts of large values found their start gone.
@@ -129,6 +139,12 @@ impl fmt::Display for BackupError {
                 f,
                 "namespace {name:?} already has entries: pass --overwrite to replace the keys \
                  that are in the file"
+            ),
+            Self::TooLong { len, max } => write!(
+                f,
+                "the backup has a value of {}, but the limit is {}: raise --max-value on all nodes",
+                ByteSize(*len),
+                ByteSize(*max)
             ),
             Self::Evicted(count) => write!(
                 f,

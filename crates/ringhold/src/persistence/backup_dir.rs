@@ -4,8 +4,9 @@
 use std::fs::{self, File};
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
+use ringhold_cluster::map::Map;
+use ringhold_cluster::map::backups::Backups;
 use ringhold_node::snapshot::file::{Block, FileReader, ReadError};
 use ringhold_types::size::ByteSize;
 use tracing::{error, info, warn};
@@ -14,23 +15,47 @@ use super::AtomicFile;
 use super::atomic_file::PARTIAL;
 use super::backup::{self, BackupError, Contents, Manifest, Request, Restore, Transport};
 
+/// A name with a later time than this, which is in the year 2286, is not one of ours.
+const TIME_MS_MAX: u64 = 9_999_999_999_999;
+
 /// The directory for a node's scheduled backups.
 #[derive(Clone, Debug)]
 pub(crate) struct BackupDir {
-    pub(crate) path: PathBuf,
+    path: PathBuf,
     /// The number of files to keep.
-    pub(crate) keep: usize,
+    keep: usize,
+    /// The files that a restore has found damaged.
+    damaged: Vec<PathBuf>,
+}
+
+/// A backup in the directory.
+#[derive(Clone, Debug)]
+pub(crate) struct BackupFile {
+    pub(crate) time_ms: u64,
+    path: PathBuf,
+    /// The default if it cannot be read.
+    pub(crate) manifest: Manifest,
 }
 
 impl BackupDir {
-    /// Returns the time of the newest file and the number of nodes that it is from.
-    pub(crate) fn newest(&self) -> Option<(u64, u64)> {
-        let (time_ms, path) = self.backups().pop()?;
-        Some((time_ms, manifest_of(&path).map_or(0, |it| it.nodes)))
+    pub(crate) fn new(path: PathBuf, keep: usize) -> Self {
+        Self { path, keep, damaged: Vec::new() }
+    }
+
+    /// Returns the newest file that is not known to be damaged.
+    pub(crate) fn newest(&self) -> Option<BackupFile> {
+        let (time_ms, path) =
+            self.backups().into_iter().rfind(|it| !self.damaged.contains(&it.1))?;
+        Some(BackupFile { time_ms, manifest: manifest_of(&path).unwrap_or_default(), path })
     }
 
     /// Writes a backup with users and settings, and only then deletes the oldest ones.
-    pub(crate) fn write(&self, cluster: &dyn Transport) -> Result<(), BackupError> {
+    /// `has_lost_slots` returns whether a slot has been reset since the job began.
+    pub(crate) fn write(
+        &self,
+        cluster: &dyn Transport,
+        has_lost_slots: impl Fn() -> bool,
+    ) -> Result<(), BackupError> {
         // A process that was killed has left these. No other node is writing now.
         remove(self.files(|rest| rest.ends_with(PARTIAL)));
         let manifest: Manifest = cluster.json(&Request::Manifest { has_users: true })?;
@@ -40,6 +65,9 @@ impl BackupDir {
         let path = self.path.join(format!("ringhold-{time_ms}.backup"));
         let mut file = AtomicFile::create(&path).map_err(BackupError::Write)?;
         let (entries, len) = backup::write(cluster, &manifest, &mut file, &mut drop)?;
+        if has_lost_slots() {
+            return Err(BackupError::SlotsLost);
+        }
         file.commit().map_err(BackupError::Write)?;
         info!(
             entries,
@@ -51,19 +79,18 @@ impl BackupDir {
         Ok(())
     }
 
-    /// Restores the newest intact backup.
-    pub(crate) fn restore(&self, cluster: &dyn Transport) -> Result<(), BackupError> {
-        for (_, path) in self.backups().into_iter().rev() {
-            let file = File::open(&path).map_err(|error| BackupError::Read(ReadError::Io(error)));
-            match file.and_then(|file| Ok((Contents::of(&file, &mut drop)?, file))) {
-                Ok((contents, file)) => {
-                    return restore(&path, Restore { cluster, file: &file, contents: &contents })
-                        .inspect_err(|_| protect(&path));
-                }
-                Err(why) => error!("cannot restore {}: {why}", path.display()),
-            }
-        }
-        Err(ReadError::Io(io::Error::other("--backup-dir has no intact backup")).into())
+    /// Opens and checks a file. One that is damaged no longer counts as the newest.
+    pub(crate) fn open(
+        &mut self,
+        BackupFile { path, .. }: &BackupFile,
+    ) -> Option<(File, Contents)> {
+        let file = File::open(path).map_err(|error| BackupError::Read(ReadError::Io(error)));
+        let opened = file.and_then(|file| Contents::of(&file, &mut drop).map(|it| (file, it)));
+        let fail = |why: &BackupError| {
+            error!("cannot restore {}: {why}", path.display());
+            self.damaged.push(path.clone());
+        };
+        opened.inspect_err(fail).ok()
     }
 
     fn backups(&self) -> Vec<(u64, PathBuf)> {
@@ -76,44 +103,76 @@ impl BackupDir {
         let mut files = Vec::from_iter(entries.filter_map(|entry| {
             let name = entry.file_name().into_string().ok()?;
             let (time, rest) = name.strip_prefix("ringhold-")?.split_once(".backup")?;
-            Some((time.parse().ok().filter(|_| is_match(rest))?, entry.path()))
+            Some((
+                time.parse().ok().filter(|it| *it <= TIME_MS_MAX && is_match(rest))?,
+                entry.path(),
+            ))
         }));
         files.sort_unstable();
         files
     }
 }
 
-fn restore(path: &Path, restore: Restore<'_>) -> Result<(), BackupError> {
-    let (saved, current) = (&restore.contents.manifest, restore.cluster.manifest()?);
-    let age = Duration::from_secs(current.time_ms.saturating_sub(saved.time_ms) / 1000);
-    warn!(
-        age_seconds = age.as_secs(),
-        "the cluster has lost its entries: restoring {}, which is {age:?} old; keys that were \
-         changed or deleted since then get their old values back",
-        path.display()
-    );
-    // A cluster that has kept its metadata has newer users and settings than the file.
-    if saved.cluster != current.cluster {
-        restore.users()?;
-        if let Err(why) = restore.settings() {
-            warn!("cannot restore the cluster settings: {why}");
+impl BackupFile {
+    /// Restores the entries, and also the users and settings if the cluster has none of its own.
+    pub(crate) fn restore(
+        &self,
+        restore: Restore<'_>,
+        backups: &Backups,
+    ) -> Result<(), BackupError> {
+        let (saved, current) = (&restore.contents.manifest, restore.cluster.manifest()?);
+        let age_seconds = current.time_ms.saturating_sub(saved.time_ms) / 1000;
+        warn!(
+            age_seconds,
+            "the cluster has lost its entries: restoring {}, which is {age_seconds}s old; keys that \
+             were changed or deleted since then get their old values back",
+            self.path.display()
+        );
+        restore.check_values()?;
+        if saved.cluster != current.cluster && !backups.has_own_settings {
+            restore.users()?;
+            if let Err(why) = restore.settings() {
+                warn!("cannot restore the cluster settings: {why}");
+            }
         }
+        restore.namespaces()?.iter().for_each(|warning| warn!("{warning}"));
+        let restored = restore.entries(&mut drop)?;
+        restored.check()?;
+        info!(
+            entries = restored.entries,
+            "restored {} entries; {} had expired", restored.entries, restored.expired
+        );
+        Ok(())
     }
-    restore.namespaces()?.iter().for_each(|warning| warn!("{warning}"));
-    let restored = restore.entries(&mut drop)?;
-    restored.check()?;
-    info!(
-        entries = restored.entries,
-        "restored {} entries; {} had expired", restored.entries, restored.expired
-    );
-    Ok(())
-}
 
-/// Keeps a backup that could not be restored from being deleted for newer ones.
-fn protect(path: &Path) {
-    let kept = path.with_extension("unused");
-    if fs::hard_link(path, &kept).is_ok() {
-        warn!("the backup is also kept as {} until you delete it", kept.display());
+    /// Returns whether the file is from before the cluster last lost all its entries.
+    pub(crate) fn predates_loss(&self, map: &Map) -> bool {
+        self.manifest.cluster != format!("{:032x}", map.cluster.0)
+            || self.manifest.resets < map.backups().resets_at_loss
+    }
+
+    /// Keeps the file from being deleted for newer ones, which lack its entries.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file can be neither linked nor copied.
+    pub(crate) fn protect(&self) -> io::Result<()> {
+        let kept = self.path.with_extension("unused");
+        if kept.exists() || !self.path.exists() {
+            return Ok(());
+        }
+        // Some network file systems have no hard links.
+        fs::hard_link(&self.path, &kept).or_else(|_| {
+            let mut copy = AtomicFile::create(&kept)?;
+            io::copy(&mut File::open(&self.path)?, &mut copy)?;
+            copy.commit().map(drop)
+        })?;
+        warn!(
+            "the cluster lacks the entries of its last backup, which is kept as {}: load it with \
+             `ringhold restore`, or delete it",
+            kept.display()
+        );
+        Ok(())
     }
 }
 

@@ -1,8 +1,8 @@
 //! Reads a slot in steps as it was at one moment, while commands keep changing it.
 //!
 //! A [`Capture`] scans the slot in fragment order. Between two steps the shard keeps it, and copies
-//! each unread entry before its first change. A large string is shared instead, and a collection is
-//! [frozen](crate::collection::frozen). The copies are read first, so they stay few.
+//! each unread entry before its first change. A large string is shared until then, and a collection
+//! is [frozen](crate::collection::frozen). The copies are read first, so they stay few.
 //!
 //! The copies are outside the budget, so that they evict nothing. A capture is dropped if they
 //! exceed their own limit, if its slot is cleared or demoted, or if its reader is gone.
@@ -246,12 +246,16 @@ impl Capture {
         self.len -= copy.len(&key);
         let (item, offset, elements, mut bytes) =
             (Item::new(&copy.item), copy.offset, &mut None, Vec::new());
+        let from = || usize::try_from(offset.unwrap_or(0)).expect("an offset is within a value");
         let (contents, has_more) = match &mut copy.value {
             CopiedValue::InItem => (Some(Contents::Bytes(item.kind(), item.value())), false),
-            CopiedValue::Bytes(bytes) => (Some(Contents::Bytes(item.kind(), bytes)), false),
+            CopiedValue::Bytes(bytes) => {
+                let (from, rest) = (from(), &bytes[from()..]);
+                let len = rest.len().min(PART_LEN);
+                (Some(Contents::Bytes(item.kind(), &rest[..len])), from + len < bytes.len())
+            }
             CopiedValue::Shared(large) => {
-                let from =
-                    usize::try_from(offset.unwrap_or(0)).expect("an offset is within a value");
+                let from = from();
                 while bytes.len() < PART_LEN && from + bytes.len() < large.len() {
                     bytes.extend_from_slice(large.chunk_at(from + bytes.len()));
                 }
@@ -302,7 +306,15 @@ impl Capture {
             let clock = self.clock;
             entry.into_iter().filter(|it| !it.item.is_expired(clock)).for_each(|it| self.copy(it));
         }
-        let copy = self.copies.get_mut(key).map(|copy| &mut copy.value);
+        let mut copy = self.copies.get_mut(key).map(|copy| &mut copy.value);
+        // The pages of a replaced value would stay in the budget, and evict other entries.
+        if let (Some(value), Intent::Replace) = (&mut copy, intent)
+            && let CopiedValue::Shared(large) = value
+        {
+            self.len += large.len();
+            self.value_len_max = self.value_len_max.max(large.len());
+            **value = CopiedValue::Bytes(Vec::from_iter(large.chunks()).concat().into());
+        }
         if let (Some(CopiedValue::Collection(frozen)), Some(collection)) =
             (copy, entry.and_then(|it| it.trees()))
         {
@@ -339,7 +351,7 @@ impl Capture {
 }
 
 impl Copied {
-    /// Returns the bytes outside the budget, which counts a shared string like that of any reader.
+    /// Returns the bytes outside the budget.
     fn len(&self, key: &[u8]) -> usize {
         let value_len = match &self.value {
             CopiedValue::InItem | CopiedValue::Shared(_) => 0,

@@ -155,7 +155,7 @@ impl Goal {
             node.tunables.unstored().retain(|name, _| !values.contains_key(name));
             Ok(Self::Settings { as_of: map.config().ver, values })
         } else {
-            save::check(id, args, map)?;
+            save::check(id, args, map, node)?;
             Ok(Self::Backup { id: now.0 ^ u64::from(me.node.0).reverse_bits(), after: 0 })
         }
     }

@@ -51,14 +51,19 @@ fn confirm(call: &mut Call<'_, '_>, status: &str) -> CommandResult {
 }
 
 /// Checks a request before it is proposed.
-pub(super) fn check(id: CommandId, args: Args<'_>, map: &Map) -> CommandResult {
+pub(super) fn check(id: CommandId, args: Args<'_>, map: &Map, node: &NodeState) -> CommandResult {
     if args.len() > 1 + usize::from(args.is(1, "schedule")) {
         return Err(Failure::SYNTAX);
     }
     if id == CommandId::BgSave && args.len() == 1 && map.running_job().is_some() {
         return Err(Failure::text("ERR Background save already in progress"));
     }
-    map.backup_directories().next().map(drop).ok_or(NO_DIRECTORY)
+    require_writer(map, node)
+}
+
+fn require_writer(map: &Map, node: &NodeState) -> CommandResult {
+    let is_starting = node.process.writes_backups.load(Relaxed) && map.node_below(3).is_none();
+    (is_starting || map.backup_directories().next().is_some()).then_some(()).ok_or(NO_DIRECTORY)
 }
 
 /// Returns whether a backup with a number above `after` is complete.
@@ -78,6 +83,6 @@ pub(super) fn is_saved(
     } else if node.process.is_draining.load(Relaxed) || !view.has_quorum(now) {
         Err(Failure::text("INDOUBT this node can no longer follow the backup: check LASTSAVE"))
     } else {
-        view.map.backup_directories().next().map(|_| false).ok_or(NO_DIRECTORY)
+        require_writer(&view.map, node).map(|()| false)
     }
 }

@@ -8,6 +8,7 @@ use ringhold_cluster::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Setti
 use ringhold_types::id::MapIdx;
 use ringhold_types::prng::Prng;
 
+use super::JobOutcome::{Declined, Done, Failed, Unreadable};
 use super::*;
 
 const INTERVAL_S: u64 = 300;
@@ -18,7 +19,6 @@ struct World {
     seconds: u64,
     prng: Prng,
     sent: Vec<Command>,
-    is_empty: bool,
 }
 
 impl World {
@@ -31,18 +31,12 @@ impl World {
             interval_ms: INTERVAL_S * 1000,
             is_restoring: true,
             newest_ms: 0,
+            predates_loss: false,
             node_count: 2,
         };
         let nodes =
             [(); 2].map(|()| (FIRST_MEMBER, Schedule::new(Instant(0), RETRY_DELAY), directory));
-        let mut world = Self {
-            map,
-            nodes,
-            seconds: 0,
-            prng: Prng::new(seed),
-            sent: Vec::new(),
-            is_empty: false,
-        };
+        let mut world = Self { map, nodes, seconds: 0, prng: Prng::new(seed), sent: Vec::new() };
         world.restart(1);
         world
     }
@@ -75,7 +69,6 @@ impl World {
         });
         (self.nodes[idx].0, self.nodes[idx].1) =
             (to, Schedule::new(self.now().instant, RETRY_DELAY));
-        self.is_empty |= idx == 0;
     }
 
     fn view(&self, idx: usize) -> View {
@@ -83,7 +76,7 @@ impl World {
     }
 
     /// Runs until a node does a job, and returns the node, the job and the seconds until then.
-    fn next_job(&mut self, is_ok: bool) -> (usize, JobKind, u64) {
+    fn next_job(&mut self, outcome: JobOutcome) -> (usize, JobKind, u64) {
         for elapsed in 0..2 * INTERVAL_S {
             self.seconds += 1;
             for idx in [0, 1, 0, 1] {
@@ -91,7 +84,6 @@ impl World {
                 let (by, schedule, directory) = &mut self.nodes[idx];
                 match schedule.poll(&view, *directory, now) {
                     ScheduleStep::Wait => {}
-                    ScheduleStep::Inspect => schedule.inspected(self.is_empty),
                     ScheduleStep::Propose(change) => {
                         self.sent.push(Command::Backup { by: *by, change });
                         let is_repeatable = |it: &&Command| {
@@ -110,11 +102,12 @@ impl World {
                             self.apply(command);
                         }
                     }
-                    ScheduleStep::Run(kind) => {
-                        schedule.finished(is_ok);
-                        self.is_empty = false;
-                        if is_ok && kind == JobKind::Backup {
-                            directory.newest_ms = now.unix().0;
+                    ScheduleStep::Run(Job { kind, .. }) => {
+                        schedule.finished(outcome);
+                        match (kind, outcome) {
+                            (JobKind::Backup, Done) => directory.newest_ms = now.unix().0,
+                            (_, Unreadable) => directory.newest_ms = 0,
+                            _ => {}
                         }
                         return (idx, kind, elapsed);
                     }
@@ -122,6 +115,18 @@ impl World {
             }
         }
         panic!("no job: {:?}", self.map.backups());
+    }
+
+    fn job(&self) -> Job {
+        self.map.backups().job.unwrap()
+    }
+
+    /// Writes a backup on each node, and crashes both.
+    fn after_total_loss(seed: u64) -> Self {
+        let mut world = Self::new(seed);
+        assert_eq!([(); 2].map(|()| world.next_job(Done).0), [0, 1]);
+        [0, 1].into_iter().for_each(|idx| world.restart(idx));
+        world
     }
 
     fn may_restore(&mut self) -> bool {
@@ -134,13 +139,13 @@ impl World {
 fn nodes_take_turns_and_a_failed_or_interrupted_backup_is_soon_repeated() {
     for seed in 0..20 {
         let mut world = World::new(seed);
-        assert!(matches!(world.next_job(true), (0, JobKind::Backup, 59..80)));
-        assert!(matches!(world.next_job(false), (1, JobKind::Backup, 300..320)));
-        assert!(matches!(world.next_job(true), (0, JobKind::Backup, 60..80)));
+        assert!(matches!(world.next_job(Done), (0, JobKind::Backup, 59..80)));
+        assert!(matches!(world.next_job(Failed), (1, JobKind::Backup, 300..320)));
+        assert!(matches!(world.next_job(Done), (0, JobKind::Backup, 60..80)));
         world.apply(Command::Backup { by: FIRST_MEMBER, change: BackupChange::Request { id: 1 } });
-        assert!(matches!(world.next_job(true), (1, JobKind::Backup, ..20)));
+        assert!(matches!(world.next_job(Done), (1, JobKind::Backup, ..20)));
         world.restart(1);
-        assert!(matches!(world.next_job(true), (0, JobKind::Backup, ..20)));
+        assert!(matches!(world.next_job(Done), (0, JobKind::Backup, ..20)));
     }
 }
 
@@ -148,21 +153,73 @@ fn nodes_take_turns_and_a_failed_or_interrupted_backup_is_soon_repeated() {
 fn newest_backup_is_restored_after_a_total_loss_even_if_that_is_interrupted() {
     for seed in 0..20 {
         let mut world = World::new(seed);
-        assert_eq!([(); 2].map(|()| world.next_job(true).0), [0, 1]);
+        assert_eq!([(); 2].map(|()| world.next_job(Done).0), [0, 1]);
         assert!(!world.may_restore());
         [0, 1].into_iter().for_each(|idx| world.restart(idx));
-        assert!(matches!(world.next_job(true), (1, JobKind::Restore, ..20)), "seed {seed}");
+        assert!(matches!(world.next_job(Done), (1, JobKind::Restore, ..20)), "seed {seed}");
         world.restart(1);
         assert!(world.may_restore());
-        assert!(matches!(world.next_job(true), (1, JobKind::Restore, ..20)), "seed {seed}");
-        assert!(world.next_job(true).1 == JobKind::Backup && !world.may_restore());
+        assert!(matches!(world.next_job(Done), (1, JobKind::Restore, ..20)), "seed {seed}");
+        assert!(world.next_job(Done).1 == JobKind::Backup && !world.may_restore());
     }
 }
 
 #[test]
-fn cluster_with_entries_is_not_restored() {
+fn cluster_with_entries_goes_on_without_a_restore() {
     let mut world = World::new(0);
     world.nodes[0].2.newest_ms = 1;
     assert!(world.may_restore());
-    assert!(world.next_job(true).1 == JobKind::Backup && !world.may_restore());
+    assert_eq!(world.next_job(Declined).1, JobKind::Restore);
+    assert!(world.next_job(Done).1 == JobKind::Backup && !world.may_restore());
+    assert_eq!(world.map.backups().recovery, Recovery::Unrestored);
+}
+
+#[test]
+fn backup_during_which_the_slots_are_reset_does_not_cancel_the_restore() {
+    let mut world = World::new(0);
+    assert_eq!([(); 2].map(|()| world.next_job(Done).0), [0, 1]);
+    world.restart(0);
+    assert_eq!(world.next_job(Done).1, JobKind::Restore);
+    assert!(world.map.backups().has_failed());
+}
+
+#[test]
+fn damaged_file_passes_the_turn_and_a_failure_lasts_until_a_backup_is_requested() {
+    for seed in 0..20 {
+        let mut world = World::after_total_loss(seed);
+        assert!(matches!(world.next_job(Unreadable), (1, JobKind::Restore, ..20)));
+        assert!(matches!(world.next_job(Failed), (0, JobKind::Restore, ..20)));
+        assert_eq!([(); 2].map(|()| world.next_job(Done).1), [JobKind::Backup; 2]);
+        assert!(world.map.backups().has_restore_failed);
+        world.apply(Command::Backup {
+            by: world.nodes[0].0,
+            change: BackupChange::Request { id: 1 },
+        });
+        assert!(!world.map.backups().has_restore_failed);
+    }
+}
+
+#[test]
+fn interrupted_restore_is_cleared_for_another_file_or_counts_as_failed() {
+    for has_other_file in [true, false] {
+        let mut world = World::after_total_loss(0);
+        assert_eq!(world.next_job(Done).0, 1);
+        assert!(!world.job().is_continued);
+        world.nodes[1].2.newest_ms = 0;
+        world.nodes[0].2.newest_ms *= u64::from(has_other_file);
+        world.restart(1);
+        let (_, kind, _) = world.next_job(Done);
+        assert_eq!([kind == JobKind::Restore, world.job().has_leftovers], [has_other_file; 2]);
+        assert_eq!(world.map.backups().has_restore_failed, !has_other_file);
+    }
+}
+
+#[test]
+fn file_that_turns_up_before_the_first_backup_is_restored() {
+    let mut world = World::new(0);
+    let change = BackupChange::SkipRestore { after: 0 };
+    world.apply(Command::Backup { by: FIRST_MEMBER, change });
+    (world.nodes[1].2.newest_ms, world.nodes[1].2.predates_loss) = (1, true);
+    assert!(matches!(world.next_job(Done), (1, JobKind::Restore, ..20)));
+    assert_eq!(world.next_job(Done).1, JobKind::Backup);
 }

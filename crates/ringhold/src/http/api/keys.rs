@@ -140,6 +140,9 @@ impl State {
                 "invalid cursor: pass the next field of the previous page",
             );
         };
+        if self.shared.node.loading.is_blocking() {
+            return self.not_served();
+        }
         if self.shared.shards.is_routed() {
             return match self.cluster_key_page(namespace, &params).await {
                 Some((keys, next)) => page(&keys, next),
@@ -170,13 +173,12 @@ impl State {
         if prefix.is_empty() && query.flag("all") != Some(true) {
             return self.problem(400, "nothing-named", "specify prefix=… or all=true");
         }
+        if self.shared.node.loading.is_blocking() {
+            return self.not_served();
+        }
         let subject = Subject::Keys { namespace: name, prefix: prefix.clone() };
         let Some(operation) = self.operations.begin(subject, self.now()) else {
-            return self.problem(
-                503,
-                "too-many-operations",
-                "too many running operations: wait for one to finish",
-            );
+            return self.too_many_operations();
         };
         let task = if self.shared.shards.is_routed() {
             tokio::spawn(Arc::clone(self).clear_cluster_keys(Arc::clone(&operation), id, prefix))

@@ -65,6 +65,7 @@ impl State {
             nodes,
             capacity_bytes: limits.fold(0, u64::saturating_add)
                 / nodes.min(map.settings.replicas.into()).max(1),
+            value_bytes_max: node.geometry.value_len_max as u64,
             resets: SlotCounts::of(map).resets,
             evictions: summaries.into_values().map(|it| (it.run_id, it.evicted)).collect(),
             unreported,

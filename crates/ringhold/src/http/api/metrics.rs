@@ -202,6 +202,8 @@ fn backups(map: &Map, out: &mut Families) {
         .set(backups.saved_ms / 1000);
     out.gauge("backup_failed", "Whether the last scheduled backup failed.")
         .set(backups.has_failed());
+    out.gauge("backup_restore_failed", "Whether the automatic restore failed.")
+        .set(backups.has_restore_failed);
     out.gauge("backup_running", "Whether a node is writing or restoring a scheduled backup.")
         .set(map.running_job().is_some());
 }

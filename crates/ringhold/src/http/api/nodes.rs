@@ -211,6 +211,11 @@ impl State {
         self.preview_or_start(change, query).await
     }
 
+    pub(crate) fn too_many_operations(&self) -> Reply {
+        let detail = "too many running operations: wait for one to finish";
+        self.problem(503, "too-many-operations", detail)
+    }
+
     /// Starts a change and responds with its operation: 200 if it finishes promptly, otherwise 202.
     pub(crate) async fn change(self: &Arc<Self>, change: Change) -> Reply {
         let Some(view) = self.shared.status.view() else { return self.not_joined() };
@@ -218,11 +223,7 @@ impl State {
         let (node, warnings) = (change.node.clone(), change.warnings(&view.map));
         let subject = Subject::Slots { kind: change.kind, node, lost: change.lost, warnings };
         let Some(operation) = self.operations.begin(subject, self.now()) else {
-            return self.problem(
-                503,
-                "too-many-operations",
-                "too many running operations: wait for one to finish",
-            );
+            return self.too_many_operations();
         };
         let task = tokio::spawn(Arc::clone(self).run_change(change, undo, Arc::clone(&operation)));
         let has_ended = tokio::time::timeout(SYNC_RESPONSE_TIMEOUT, task).await.is_ok();

@@ -196,16 +196,25 @@ pub(crate) struct Operations {
     last: AtomicU64,
 }
 
+fn is_full(history: &VecDeque<Arc<Operation>>) -> bool {
+    history.iter().filter(|entry| entry.is_running()).count() >= RUNNING_MAX
+}
+
 impl Operations {
     /// Creates an empty history for the node with the given name.
     pub(crate) fn new(node: &str, clock: Arc<NodeClock>) -> Self {
         Self { node: node.into(), clock, history: Mutex::default(), last: AtomicU64::new(0) }
     }
 
+    /// Returns whether too many operations are running for another one.
+    pub(crate) fn is_full(&self) -> bool {
+        is_full(&self.history.lock())
+    }
+
     /// Registers a new operation. Returns `None` if too many are running.
     pub(crate) fn begin(&self, subject: Subject, now: Now) -> Option<Arc<Operation>> {
         let mut history = self.history.lock();
-        if history.iter().filter(|entry| entry.is_running()).count() >= RUNNING_MAX {
+        if is_full(&history) {
             return None;
         }
         if history.len() >= HISTORY_MAX

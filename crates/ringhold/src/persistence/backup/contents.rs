@@ -27,6 +27,8 @@ pub struct Contents {
 pub(super) struct Namespace {
     pub(super) settings: Value,
     pub(super) entry_count: u64,
+    /// The length of the longest string, in bytes.
+    pub(super) value_len_max: u64,
     /// A key that the backup lacks.
     pub(super) unstable_key: Option<Vec<u8>>,
     slot_entry_counts: BTreeMap<Slot, u64>,
@@ -45,6 +47,7 @@ impl Namespace {
         }
         for record in page.records() {
             let record = record?;
+            self.value_len_max = self.value_len_max.max(record.value_len());
             match record.part {
                 Part::First => *count += 1,
                 Part::After(_) => {}

@@ -79,6 +79,13 @@ impl Restore<'_> {
         Ok(())
     }
 
+    /// Fails if the cluster would refuse one of the values.
+    pub fn check_values(&self) -> Result<(), BackupError> {
+        let len = self.contents.namespaces.values().map(|it| it.value_len_max).max().unwrap_or(0);
+        let max = self.cluster.manifest()?.value_bytes_max;
+        if max > 0 && len > max { Err(BackupError::TooLong { len, max }) } else { Ok(()) }
+    }
+
     /// Applies the cluster settings of the backup.
     pub fn settings(&self) -> Result<(), BackupError> {
         self.apply(&Manifest {
