@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use ringhold_types::size::ByteSize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::Exit;
 use crate::client::{Client, ClientArgs, Effect, encoded, send_and_print};
@@ -86,7 +86,7 @@ pub(crate) fn run(args: &NamespacesArgs) -> anyhow::Result<Exit> {
             let path = format!("/v1/ns/{}", encoded(&args.name));
             send_and_print(&args.client, Effect::Read, "GET", &path, &[], table)
         }
-        Action::Set(args) => put(args, &json!({ "ack": "strict" })),
+        Action::Set(args) => put(args, &Value::Null),
         Action::Update(args) => {
             let path = format!("/v1/ns/{}", encoded(&args.name));
             match Client::new(&args.client)?.send(Effect::Read, "GET", &path, &[], &[])? {

@@ -33,6 +33,7 @@ use ringhold_types::time::Now;
 
 use self::refill::RefillTracker;
 use self::stored_settings::StoredSettings;
+use crate::commands::settings::MEMORY;
 use crate::layout::driver::{LayoutDriver, Preset, Report};
 use crate::state::NodeState;
 
@@ -350,8 +351,15 @@ impl Lifecycle {
 
     /// Applies the cluster's memory limit if it has changed since the previous map.
     fn apply_memory_limit(&self, map: &Map, ctx: &mut Context<'_>) {
-        let Some(own) = self.memory else { return };
         let before = self.view.as_ref().map_or(0, |view| view.map.memory);
+        let Some(own) = self.memory else {
+            // The change has cleared the limits of all nodes, but does not apply to this one.
+            let assigned = self.view.as_ref().and_then(|it| it.map.assigned_memory(it.me.node));
+            if let Some(limit) = assigned.filter(|_| map.memory != before) {
+                ctx.node.tunables.unstored().insert(MEMORY.into(), Some(limit.to_string().into()));
+            }
+            return;
+        };
         let limit = match map.memory {
             configured if configured == before => return,
             0 => own,

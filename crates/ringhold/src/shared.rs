@@ -38,7 +38,7 @@ pub(crate) const UNAUTHENTICATED_LARGE_MAX: usize = 16;
 pub(crate) const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
 /// The reply to a memcached client at the connection limit.
 pub(crate) const TOO_MANY_MEMCACHED_CLIENTS: &[u8] =
-    b"SERVER_ERROR too many open connections (--max-connections)\r\n";
+    b"SERVER_ERROR too many open connections (--max-connections or maxclients)\r\n";
 
 /// The limit that a connection is counted against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

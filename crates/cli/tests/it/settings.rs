@@ -55,3 +55,25 @@ fn lone_node_keeps_what_a_transaction_has_set() {
     let count = node.pipeline(300, |idx| format!("SETRANGE k{idx} 100000 v"));
     assert!(count < 300 && node.command("DBSIZE") == count, "{count}");
 }
+
+#[test]
+fn changing_one_setting_keeps_the_others() {
+    let folder = Folder::default();
+    let mut node = Server::start("a", &["--data-dir", &folder.arg("a"), "--memory", "16MiB"]);
+    let run = |node: &Server, args: &str| {
+        let (code, text) = ringhold(node, &Vec::from_iter(args.split(' ')));
+        assert_eq!(code, Some(0), "{args}: {text}");
+    };
+    assert_eq!(node.command("CONFIG SET maxmemory 20mb maxmemory-policy noeviction"), "+OK");
+    run(&node, "cluster set ack=confirm memory=64MiB");
+    run(&node, "ns set default --default-ttl 1h");
+    let namespace = node.json("/v1/ns/default");
+    assert_eq!((&namespace["eviction"], &namespace["ack"]), (&json!(false), &json!("confirm")));
+
+    run(&node, "cluster set maxmemory-policy=default");
+    eventually("the database evicts", || node.json("/v1/ns/default")["eviction"] == true);
+    node.stop();
+    node.restart();
+    node.await_ready();
+    assert_eq!(node.command("CONFIG GET maxmemory")[1], "20971520");
+}

@@ -165,7 +165,7 @@ pub fn too_many_connections() -> Refusal {
     Refusal {
         status: 503,
         code: "too-many-connections",
-        detail: "too many connections to this node (--max-connections), retry",
+        detail: "too many connections to this node (--max-connections or maxclients), retry",
         ..too_large()
     }
 }

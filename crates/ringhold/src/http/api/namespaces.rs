@@ -5,6 +5,7 @@ use std::sync::Arc;
 use hyper::StatusCode;
 use hyper::http::request::Parts;
 use ringhold_cluster::map::command::Command;
+use ringhold_cluster::map::config::{EVICTION_POLICY, NO_EVICTION};
 use ringhold_cluster::map::{AckMode, Map, NamespaceRecord};
 use ringhold_node::namespaces::{
     Namespace, NamespaceError, NamespacePolicy, Namespaces, configure, drop_from,
@@ -12,6 +13,7 @@ use ringhold_node::namespaces::{
 use ringhold_shard::access::Access;
 use ringhold_store::entry::UpdateError;
 use ringhold_types::id::NamespaceId;
+use ringhold_types::limits::DATABASES;
 use ringhold_types::size::ByteSize;
 use ringhold_wire::http::decode::TTL_MAX;
 use ringhold_wire::http::routes::decode_name;
@@ -157,7 +159,7 @@ impl State {
             layout: settings.layout.unwrap_or(current.layout),
             cross_slot: settings.cross_slot_transactions.unwrap_or(current.cross_slot),
         };
-        let policy = match self.parse_policy(settings, wanted.layout) {
+        let policy = match self.parse_policy(name, settings, wanted.layout) {
             Ok(policy) => policy,
             Err(reply) => return *reply,
         };
@@ -268,6 +270,7 @@ impl State {
 
     fn parse_policy(
         &self,
+        name: &str,
         settings: &SettingsBody,
         layout: Layout,
     ) -> Result<NamespacePolicy, Box<Reply>> {
@@ -284,12 +287,16 @@ impl State {
             let detail = "default_ttl must be from 1ms to ten years, or null for none";
             return Err(Box::new(self.problem(400, "bad-ttl", detail)));
         }
-        let ack = self.shared.status.view().map_or(AckMode::Strict, |view| view.map.ack);
+        let view = self.shared.status.view();
+        let ack = view.as_ref().map_or(AckMode::Strict, |view| view.map.ack);
+        let stored = view.as_ref().and_then(|it| it.map.config().values.get(EVICTION_POLICY));
+        let is_protected = node.namespaces.id_of(name).is_some_and(|id| id.0 < DATABASES)
+            && stored.map_or(&*self.shared.config.maxmemory_policy, |it| it) == NO_EVICTION;
         Ok(NamespacePolicy {
             quota,
             default_ttl,
             // A single namespace typically holds queues, and evicting one loses jobs.
-            is_evicted: settings.eviction.unwrap_or(layout == Layout::Sharded),
+            is_evicted: settings.eviction.unwrap_or(layout == Layout::Sharded && !is_protected),
             ack: settings.ack.map_or(ack, AckMode::from),
         })
     }

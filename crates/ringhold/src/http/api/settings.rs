@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use hyper::http::request::Parts;
 use ringhold_cluster::map::command::Command;
-use ringhold_cluster::map::config::ConfigValues;
+use ringhold_cluster::map::config::{ConfigValues, EVICTION_POLICY};
 use ringhold_cluster::map::{Map, Settings};
 use ringhold_node::commands::settings::check_shared;
 use serde::Deserialize;
@@ -54,6 +54,9 @@ impl State {
             Ok(change) => change,
             Err(reply) => return *reply,
         };
+        if self.operations.is_full() {
+            return self.too_many_operations();
+        }
         match self.begin_settings(&change).await {
             Ok(first) => {
                 self.change(Change { kind: "settings", node: None, first, last: None, lost: 0 })
@@ -77,6 +80,16 @@ impl State {
             let value = check_shared(name, text.as_deref(), &self.shared.node);
             values.insert(name.as_str().into(), value.map_err(|why| invalid(&why))?);
         }
+        // The records of databases have their own flag for eviction, which only a value changes.
+        if values.get(EVICTION_POLICY) == Some(&None) {
+            let flag = Some(self.shared.config.maxmemory_policy.as_str().into());
+            self.store_config(&[(EVICTION_POLICY.into(), flag)].into()).await?;
+        }
+        self.store_config(&values).await?;
+        Ok(commands)
+    }
+
+    async fn store_config(&self, values: &ConfigValues) -> Result<(), Reply> {
         let mut is_stored = values.is_empty();
         while !is_stored {
             let view = self.shared.status.view().ok_or_else(|| self.not_joined())?;
@@ -90,9 +103,9 @@ impl State {
             {
                 return Err(self.commit_timed_out());
             }
-            is_stored = self.shared.status.view().is_some_and(|it| it.map.has_config(&values));
+            is_stored = self.shared.status.view().is_some_and(|it| it.map.has_config(values));
         }
-        Ok(commands)
+        Ok(())
     }
 
     /// Returns the refusal of a request that needs feature version 3, if a member lacks that.
