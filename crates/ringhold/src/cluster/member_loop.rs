@@ -382,8 +382,10 @@ impl MemberLoop {
             if self.machine.controller().me().is_none() {
                 // Peers do not connect to a node before it is registered.
                 self.reachability = Reachability::NotSince(now.instant);
-            } else if now.instant.since(since) >= UNREACHABLE_WARN_AFTER {
-                self.note_unreached(now.instant);
+            } else if now.instant.since(since) >= UNREACHABLE_WARN_AFTER
+                && let Some(notice) = self.unreached_notice()
+            {
+                self.shared.status.note(now.instant, notice);
             }
         }
         self.shared.shards.outbox.review_channels(now.instant, self.machine.controller().view());
@@ -530,12 +532,12 @@ impl MemberLoop {
         }
     }
 
-    fn note_unreached(&self, now: Instant) {
+    /// Returns the notice that no peer has connected to this node, if that is so.
+    fn unreached_notice(&self) -> Option<Notice> {
         let controller = self.machine.controller();
-        let record = controller.me().and_then(|me| controller.map().node(me.node));
-        if let Some(peer) = record.and_then(|record| record.announced.peer.0.first()) {
-            self.shared.status.note(now, Notice::Unreached { peer: peer.to_string() });
-        }
+        let peer = controller.map().node(controller.me()?.node)?.announced.peer.0.first()?;
+        matches!(self.reachability, Reachability::NotSince(_))
+            .then(|| Notice::Unreached { peer: peer.to_string() })
     }
 
     /// Performs the outputs of the workers and the machine. Messages that shards produce in the
@@ -657,6 +659,8 @@ impl MemberLoop {
                 return Err(Exit::End(MembershipEnd::NameTaken { name }));
             }
             Output::Superseded => {
+                // A node that nobody can reach may be declared dead before the notice is due.
+                self.unreached_notice().inspect(|notice| tracing::warn!("{notice}"));
                 let controller = self.machine.controller();
                 let record = controller.me().and_then(|me| controller.map().node(me.node));
                 let is_leaving = record.is_some_and(|it| it.state.is_draining());
