@@ -333,7 +333,7 @@ impl Leader {
         }
     }
 
-    /// Returns the voter that should take over leadership, if this leader's node is leaving or at
+    /// Returns the voter that should take over leadership, if this leader may not vote or at
     /// least two members suspect it.
     fn successor(
         &mut self,
@@ -341,8 +341,8 @@ impl Leader {
         map: &Map,
         voters: impl FnOnce() -> BTreeSet<Member>,
     ) -> Option<Member> {
-        if is_leaving(map, self.own) {
-            let mut others = voters().into_iter().filter(|&member| !is_leaving(map, member));
+        if !map.may_vote(self.own.node) {
+            let mut others = voters().into_iter().filter(|member| map.may_vote(member.node));
             return others.find(|&member| self.arbiter.is_fresh(now, member));
         }
         let is_settled = now.since(self.arbiter.elected_at()) >= TENURE_MIN;

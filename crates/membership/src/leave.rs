@@ -85,7 +85,13 @@ impl GracefulLeave {
             return LeaveStep::NoSuccessor;
         }
         let record = map.node(me.node);
-        if record.is_some_and(|record| record.state.is_draining()) {
+        let is_saving = map.saves_snapshots(me.node) && map.node_below(3).is_none();
+        // An operator may have begun a drain, which claims nothing.
+        let lacks_claim = is_saving
+            && self.proposed_at.is_none()
+            && !map.is_told_to_stop(me)
+            && !map.holds_no_slots(me);
+        if !lacks_claim && record.is_some_and(|record| record.state.is_draining()) {
             if self.alone_since.is_some() {
                 return LeaveStep::Wait;
             }
@@ -101,7 +107,7 @@ impl GracefulLeave {
             return LeaveStep::Wait;
         }
         self.proposed_at = Some(now);
-        if map.saves_snapshots(me.node) && map.node_below(3).is_none() {
+        if is_saving {
             return LeaveStep::Propose(Command::Stop { by: me, scope: StopScope::Member });
         }
         let weight = record.map(|record| record.announced.weight).unwrap_or_default();

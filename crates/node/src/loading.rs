@@ -56,7 +56,8 @@ impl Loading {
     }
 
     pub(crate) fn follow(&self, View { map, me, .. }: &View) {
-        self.is_any_loading.store(map.loading_nodes().next().is_some(), Release);
+        let is_any_loading = map.loading_nodes().next().is_some() || map.awaits_start(*me);
+        self.is_any_loading.store(is_any_loading, Release);
         self.is_self_loading.store(map.loading_nodes().any(|node| node == me.node), Release);
         let is_restoring = map.backups().job.is_some_and(|job| job.kind == JobKind::Restore)
             && map.backup_directories().any(|(_, it)| it.is_restoring);

@@ -119,7 +119,7 @@ pub(crate) enum Excess {
     Configured,
     /// The node has become the primary of more slots.
     Promoted,
-    /// The same during a [refill](crate::budget::Refill). Only writes evict the excess.
+    /// There is or has been a [refill](crate::budget::Refill). Only writes evict the excess.
     Tolerated,
 }
 
@@ -168,7 +168,7 @@ impl Quota {
 
     /// Sets the ceiling to the reported usage.
     pub(crate) fn reset_ceiling(&self, cause: Excess) {
-        if matches!(cause, Excess::Configured) || !self.has_excess(Excess::Tolerated) {
+        if matches!(cause, Excess::Configured) || !self.is_tolerant() {
             self.account.excess.store(cause as u8, Relaxed);
         }
         self.account.inherited.store(self.account.used.load(Relaxed), Relaxed);
@@ -177,6 +177,21 @@ impl Quota {
     /// Returns whether the ceiling is above the limit because of `cause`.
     pub(crate) fn has_excess(&self, cause: Excess) -> bool {
         self.ceiling() > self.limit && self.account.excess.load(Relaxed) == cause as u8
+    }
+
+    /// Returns whether only writes evict a usage above the limit.
+    pub(crate) fn is_tolerant(&self) -> bool {
+        self.account.excess.load(Relaxed) == Excess::Tolerated as u8
+    }
+
+    /// Tolerates an excess from the start of a refill until the usage is within the limit after it.
+    pub(crate) fn follow_refill(&self, is_refilling: bool) {
+        let Account { excess, used, .. } = &*self.account;
+        if is_refilling && !self.has_excess(Excess::Configured) {
+            excess.store(Excess::Tolerated as u8, Relaxed);
+        } else if self.is_tolerant() && used.load(Relaxed) <= self.limit {
+            excess.store(Excess::Promoted as u8, Relaxed);
+        }
     }
 
     /// Raises the ceiling to `bytes` above the limit, for a restore.

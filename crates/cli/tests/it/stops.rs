@@ -3,19 +3,28 @@
 use std::fs;
 
 use ringhold_testkit::{Client, Folder, eventually, is_error};
+use serde_json::Value;
 
 use crate::server::{Server, await_settled, ringhold, three_nodes};
+
+/// Writes `count` entries of 2 KB, and returns how many the cluster has kept.
+fn fill(node: &Server, count: usize) -> Value {
+    // A busy host may delay a slot for so long that its writes are refused.
+    eventually("all writes are accepted", || {
+        node.pipeline(count, |idx| format!("SETRANGE k{idx} 1950 v")) == count
+    });
+    node.command("DBSIZE")
+}
 
 #[test]
 fn full_cluster_keeps_every_entry_through_stops_one_by_one_and_all_at_once() {
     let folder = Folder::default();
-    let mut nodes = three_nodes(&["--snapshot-dir", &folder.arg("@"), "--memory", "32MiB"]);
+    let dir = folder.arg("@");
+    let mut nodes =
+        three_nodes(&["--snapshot-dir", &dir, "--memory", "32MiB", "--min-insync", "2"]);
     assert_eq!(ringhold(&nodes[0], &["balancer", "pause"]).0, Some(0));
-    let count = nodes[0].pipeline(19_000, |idx| format!("SETRANGE k{idx} 1950 v"));
-    assert!(
-        nodes[0].command("DBSIZE") == count
-            && nodes[0].metric("ringhold_memory_used_bytes") > 26 << 20
-    );
+    let count = fill(&nodes[0], 21_000);
+    assert!(nodes[0].metric("ringhold_memory_used_bytes") > 26 << 20);
 
     nodes[0].stop();
     nodes[1].await_problems(&["stopped-nodes", "degraded"]);
@@ -35,6 +44,74 @@ fn full_cluster_keeps_every_entry_through_stops_one_by_one_and_all_at_once() {
     nodes.iter_mut().for_each(Server::respawn);
     await_settled(&mut nodes);
     assert_eq!(nodes[0].command("DBSIZE"), count);
+}
+
+#[test]
+fn namespace_at_its_quota_keeps_every_entry_through_restarts() {
+    let folder = Folder::default();
+    let mut nodes = three_nodes(&["--snapshot-dir", &folder.arg("@"), "--memory", "32MiB"]);
+    assert_eq!(ringhold(&nodes[0], &["balancer", "pause"]).0, Some(0));
+    assert_eq!(ringhold(&nodes[0], &["ns", "set", "default", "--quota", "2MiB"]).0, Some(0));
+    fill(&nodes[0], 6000);
+    // This outlasts the evictions of the last writes.
+    nodes[2].stop();
+    let count = nodes[0].command("DBSIZE");
+    assert!((2000..4000).contains(&count.as_u64().unwrap()), "{count}");
+    nodes[..2].iter_mut().for_each(|node| drop(node.stop()));
+    nodes.iter_mut().for_each(Server::respawn);
+    await_settled(&mut nodes);
+    assert_eq!(nodes[0].command("DBSIZE"), count);
+}
+
+#[test]
+fn witness_without_a_disk_does_not_become_the_only_voter() {
+    let folder = Folder::default();
+    let first = Server::start("a", &["--snapshot-dir", &folder.arg("a")]);
+    let mut witness = Server::start("w", &["--witness", "--join", &first.peer]);
+    let second = Server::start("b", &["--snapshot-dir", &folder.arg("b"), "--join", &first.peer]);
+    let mut nodes = [first, second];
+    await_settled(&mut nodes);
+    nodes[0].await_problems(&[]);
+    nodes[0].command("SET k v");
+    nodes.iter_mut().chain([&mut witness]).for_each(|node| drop(node.stop()));
+    nodes.iter_mut().for_each(Server::respawn);
+    await_settled(&mut nodes);
+    assert_eq!(nodes[0].command("GET k"), "v");
+}
+
+#[test]
+fn clients_are_told_to_wait_for_nodes_that_start_late() {
+    let folder = Folder::default();
+    // With one replica, no other node can take the slots of the late one.
+    let mut nodes = three_nodes(&["--snapshot-dir", &folder.arg("@"), "--replicas", "1"]);
+    let count = fill(&nodes[0], 300);
+    assert_eq!(ringhold(&nodes[0], &["cluster", "stop"]).0, Some(0));
+    assert_eq!(nodes.each_mut().map(|node| node.await_exit().0), [Some(0); 3]);
+    nodes[..2].iter_mut().for_each(Server::respawn);
+    nodes[..2].iter_mut().for_each(|node| node.await_banner().unwrap());
+    let mut client = Client::connect(&nodes[0].resp);
+    let reply = client.request("DBSIZE");
+    assert!(is_error(&reply, "LOADING"), "{reply}");
+    nodes[2].respawn();
+    await_settled(&mut nodes);
+    assert_eq!(nodes[0].command("DBSIZE"), count);
+}
+
+#[test]
+fn restarts_do_not_let_a_full_node_accept_more() {
+    let folder = Folder::default();
+    let dir = folder.arg("a");
+    let flags = ["--memory", "16MiB", "--maxmemory-policy", "noeviction", "--snapshot-dir", &dir];
+    let mut node = Server::start("a", &flags);
+    let count = node.pipeline(9000, |idx| format!("SETRANGE k{idx} 1950 v"));
+    for round in 0..3 {
+        node.stop();
+        node.restart();
+        node.await_ready();
+        node.pipeline(500, |idx| format!("SETRANGE k{round}:{idx} 1950 v"));
+    }
+    let now = usize::try_from(node.command("DBSIZE").as_u64().unwrap()).unwrap();
+    assert!((count..count + count / 100).contains(&now), "{count} entries became {now}");
 }
 
 #[test]

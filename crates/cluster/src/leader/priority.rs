@@ -77,10 +77,9 @@ impl Priorities<'_> {
         let mut urgent_left = urgent_count(map, config, eligible).saturating_sub(running_count);
         // The last replica must still be copied from a draining node that saves nothing.
         let is_kept = |it: &Member| eligible.contains(it) || map.is_stopped(it.node);
-        if urgent_left > 0
-            && config.isr.iter().any(is_kept)
-            && map.claimants(slot).any(|it| map.is_stopped(it))
-        {
+        // A claimant that has restarted is not eligible until the leader has heard from it.
+        let is_back = |node| config.isr.iter().any(|it| it.node == node && eligible.contains(it));
+        if urgent_left > 0 && config.isr.iter().any(is_kept) && !map.claimants(slot).all(is_back) {
             urgent_left = 0;
         }
         step(map, config, target_owners, |member| {

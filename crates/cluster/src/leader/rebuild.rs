@@ -19,6 +19,7 @@ use crate::balancer::report::LoadReport;
 use crate::map::Map;
 use crate::map::node::NodeState;
 use crate::testing::coverage::mark;
+use crate::testing::mutants::{Rule, without};
 
 /// Percentage of its memory limit that a rebuild may fill on a member. Eviction starts at 96%, and
 /// the rest allows for the error of the estimate.
@@ -97,17 +98,19 @@ impl RebuildDelay {
             self.restart();
             return &NONE;
         }
+        let awaits_loads = !without(Rule::SurveyAfterLoad);
         let deferred = self.deferred.get_or_insert_with(|| {
             let holds_slots = |member: &Member| map.configs().any(|it| it.0.isr.contains(member));
             // A node that restarts with its cluster is empty only until it has its own slots back.
-            let is_returning = |it: &Member| map.saves_snapshots(it.node) && it.incarnation.0 > 1;
+            let is_returning =
+                |it: &Member| map.saves_snapshots(it.node) && it.incarnation.0 > 1 && awaits_loads;
             incoming(map, plan)
                 .into_keys()
                 .filter(|it| is_returning(it) || holds_slots(it))
                 .collect()
         });
         // A report from before a load lacks the loaded entries.
-        if deferred.is_empty() || map.loading_nodes().next().is_some() {
+        if deferred.is_empty() || awaits_loads && map.loading_nodes().next().is_some() {
             self.survey = None;
             return deferred;
         }

@@ -13,6 +13,7 @@ use super::Map;
 use super::node::NodeState;
 use super::slot_set::SlotSet;
 use crate::codec::{encoded_enum, encoded_struct};
+use crate::testing::mutants::{Rule, without};
 
 /// The members that stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +60,36 @@ impl Map {
         self.version_3().stops.is_stopping && self.is_stopped(node)
     }
 
+    /// Returns whether `node` may be a voter.
+    ///
+    /// While a node with snapshots is stopped, the data nodes keep the majority. A witness or a
+    /// standby may have no disk, and the snapshots are useless without the metadata log.
+    #[must_use]
+    pub fn may_vote(&self, node: NodeId) -> bool {
+        let Some(record) = self.node(node).filter(|it| !it.state.is_draining()) else {
+            return false;
+        };
+        let has_stopped = |node: &NodeId| {
+            self.node(*node).is_some_and(|record| record.state == NodeState::Draining)
+        };
+        if record.is_data_node() || !self.saving_nodes.iter().any(has_stopped) {
+            return true;
+        }
+        let others = self.nodes().filter(|(id, it)| {
+            *id < node && it.is_alive && !it.is_data_node() && !it.state.is_draining()
+        });
+        others.count() + 1 < self.nodes().filter(|(_, it)| it.is_data_node()).count()
+    }
+
+    /// Returns whether this `member` has started after a stop of the cluster, and some slot waits
+    /// for a node that has not.
+    #[must_use]
+    pub fn awaits_start(&self, member: Member) -> bool {
+        let is_unstarted = |it: &Member| self.is_told_to_stop(*it) && self.saves_snapshots(it.node);
+        !self.is_told_to_stop(member)
+            && self.configs().any(|(config, _)| config.primary.is_some_and(|it| is_unstarted(&it)))
+    }
+
     /// Returns whether `member` must exit, because an operator has stopped the cluster.
     #[must_use]
     pub fn is_told_to_stop(&self, member: Member) -> bool {
@@ -87,6 +118,7 @@ impl Map {
     /// Adds `slots` to the claim of `node`, if it saves snapshots.
     pub(super) fn claim(&mut self, node: NodeId, slots: &SlotSet) {
         if self.saves_snapshots(node)
+            && !without(Rule::StopClaim)
             && let Some(state) = self.version_3_mut()
         {
             state.stops.claims.entry(node).or_default().extend(slots);

@@ -140,6 +140,10 @@ rules! {
     SnapshotVerified,
     /// The reset of a lost slot waits for the nodes that may have a snapshot of it.
     SnapshotWait,
+    /// Memory is surveyed only after the snapshots are loaded, and also on nodes that look empty.
+    SurveyAfterLoad,
+    /// A node that stops claims its slots.
+    StopClaim,
 }
 
 #[cfg(ringhold_mutants)]

@@ -303,8 +303,7 @@ impl Controller {
                 .is_some_and(|(id, log)| log.membership().is_voter(id));
             // While a seat is open, any node that stays may have to fill it. This is how members
             // without the log learn that the cluster cannot lose another node yet.
-            let is_staying = self.map.node(member.node).is_some_and(|it| !it.state.is_draining());
-            let is_voter = is_voter || is_short_of_voters && is_staying;
+            let is_voter = is_voter || is_short_of_voters && self.map.may_vote(member.node);
             self.send_or_handle(now, member, Control::MetaBeatReply { id, term, is_voter }, out);
             if !doubted.is_empty() {
                 let suspicions = Suspicions { suspects: doubted.clone(), relayed: Vec::new() };

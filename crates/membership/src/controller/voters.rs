@@ -101,7 +101,7 @@ impl Controller {
             .map
             .nodes()
             .filter(|(_, record)| record.announced.raft_id != 0)
-            .filter(|(_, record)| !record.state.is_draining())
+            .filter(|(node, _)| self.map.may_vote(*node))
             .map(candidate)
             .collect();
         let mine = RaftId(self.identity.announced.raft_id);
@@ -115,8 +115,8 @@ impl Controller {
         let mine = RaftId(self.identity.announced.raft_id);
         let mut changes = changes(log.membership(), &candidates, self.map.settings.voters);
         if !candidates.iter().any(|candidate| candidate.id == mine) {
-            // This node is leaving, and a leader cannot remove itself. Another voter must take over
-            // the leadership and finish the change. If there is no such voter, add one.
+            // This node may not vote, and a leader cannot remove itself. Another voter must take
+            // over the leadership and finish the change. If there is no such voter, add one.
             let is_successor = |it: &Candidate<'_>| {
                 it.liveness == Liveness::Responsive && log.membership().voters.contains(&it.id)
             };

@@ -41,10 +41,13 @@ impl Condition {
 impl RefillTracker {
     /// Call this before the shards get the view.
     pub(super) fn follow(&mut self, View { map, me, .. }: &View, node: &NodeState, now: Instant) {
-        self.receiving.holds = map.is_receiving(*me);
+        let is_receiving = map.is_receiving(*me);
         self.peer.holds = !map.claims().is_empty();
         self.own.holds = map.loading_nodes().any(|it| it == me.node)
-            || self.receiving.holds && map.claims().contains_key(&me.node);
+            || is_receiving && map.claims().contains_key(&me.node);
+        // A receiver that lacks memory also makes the primaries of its backup slots evict.
+        self.receiving.holds = is_receiving
+            || self.peer.holds && map.configs().any(|it| !it.0.transfer_targets.is_empty());
         self.update_budget(node, now);
     }
 

@@ -77,6 +77,13 @@ impl Budget {
         }
     }
 
+    /// Like [`Self::can_commit`], for a client's write. Only a restore may use the allowance for
+    /// that, or each restart would let a full node accept more.
+    pub(crate) fn can_admit(&self, bytes: u64, headroom: u64) -> bool {
+        let withheld = if self.is_refilling(Refill::Restore) { 0 } else { self.allowance() };
+        self.can_commit(bytes, headroom.saturating_add(withheld))
+    }
+
     /// Ends the allowance, except for entries that may not be evicted.
     pub fn revoke_allowance(&self) {
         self.allowance.is_intact.store(false, Relaxed);

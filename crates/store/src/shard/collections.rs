@@ -183,9 +183,13 @@ impl Shard {
         bytes: u64,
         allowance: u64,
     ) -> Result<(), UpdateError> {
-        let budget = &self.normal.budget;
+        let (budget, headroom) =
+            (&self.normal.budget, self.normal.headroom().saturating_sub(allowance));
         let fits = self.eviction(target.ns).applies_to(deadline)
-            || budget.can_commit(bytes, self.normal.headroom().saturating_sub(allowance));
+            || match self.normal.role(target.key_hash.slot) {
+                Role::Primary => budget.can_admit(bytes, headroom),
+                Role::Backup => budget.can_commit(bytes, headroom),
+            };
         if fits { Ok(()) } else { Err(UpdateError::Full { retry: false }) }
     }
 

@@ -406,7 +406,7 @@ impl Shard {
             Some(old) => len.saturating_sub(old.stored_len()),
             None => (target.key.len() + len).max(1),
         };
-        let fits = growth == 0 || context.budget.can_commit(growth as u64, context.headroom());
+        let fits = growth == 0 || context.budget.can_admit(growth as u64, context.headroom());
         if fits { Ok(()) } else { Err(UpdateError::Full { retry: false }) }
     }
 

@@ -40,7 +40,7 @@ impl NamespaceStore {
     pub(super) fn is_over_quota(&self, context: &ShardContext) -> bool {
         self.quota.as_ref().is_some_and(|quota| {
             self.can_evict()
-                && !quota.has_excess(Excess::Tolerated)
+                && !quota.is_tolerant()
                 && quota.used_elsewhere() + self.quota_bytes(context) > quota.limit
         })
     }
@@ -175,6 +175,7 @@ impl Shard {
                     it.stretch(it.limit / ALLOWANCE_DIVISOR);
                 } else {
                     it.lower_ceiling();
+                    it.follow_refill(context.budget.is_refilling(Refill::Peer));
                 }
             });
             if !store.is_over_quota(context) {

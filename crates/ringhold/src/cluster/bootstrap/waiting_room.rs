@@ -27,6 +27,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of bytes read from a client.
 const REQUEST_LEN_MAX: usize = 8 * 1024;
 
+const LOADING_INFO: &str = "# Persistence\r\nloading:1\r\n";
 const NOT_JOINED: &str = "CLUSTERDOWN this node has not joined a cluster yet";
 const PROBLEM: ProblemDetails<'_> = ProblemDetails {
     status: 503,
@@ -133,12 +134,25 @@ impl Client {
         }
         let reply = match self.protocol {
             ListenerProtocol::Http | ListenerProtocol::Admin => http_reply(&self.request, problem),
-            ListenerProtocol::Resp | ListenerProtocol::RespCluster => format!("-{error}\r\n"),
+            ListenerProtocol::Resp | ListenerProtocol::RespCluster => {
+                resp_reply(&self.request, error)
+            }
             ListenerProtocol::Memcached => format!("SERVER_ERROR {error}\r\n"),
         };
         // The reply fits into an empty socket buffer, so an error means that the client has gone.
         drop(self.stream.write_all(reply.as_bytes()).and_then(|()| self.stream.close()));
         false
+    }
+}
+
+/// Clients that wait for a load poll `INFO`, and take an error for a broken server.
+fn resp_reply(request: &[u8], error: &str) -> String {
+    let mut words = request.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+    let name = words.find(|word| !b"*$".contains(&word[0])).unwrap_or_default();
+    if error == LOADING && name.eq_ignore_ascii_case(b"INFO") {
+        format!("${}\r\n{LOADING_INFO}\r\n", LOADING_INFO.len())
+    } else {
+        format!("-{error}\r\n")
     }
 }
 
@@ -154,4 +168,20 @@ fn http_reply(request: &[u8], problem: &str) -> String {
     };
     let (len, body) = (body.len(), if method == b"HEAD" { "" } else { body });
     format!("HTTP/1.1 {head}\r\ncontent-length: {len}\r\nconnection: close\r\n\r\n{body}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn info_reports_a_load_and_other_commands_fail() {
+        for request in ["*1\r\n$4\r\ninfo\r\n", "INFO persistence\r\n"] {
+            assert!(resp_reply(request.as_bytes(), LOADING).ends_with("\nloading:1\r\n\r\n"));
+            assert!(resp_reply(request.as_bytes(), NOT_JOINED).starts_with("-CLUSTERDOWN"));
+        }
+        for request in ["*2\r\n$3\r\nGET\r\n$4\r\ninfo\r\n", ""] {
+            assert!(resp_reply(request.as_bytes(), LOADING).starts_with("-LOADING"));
+        }
+    }
 }

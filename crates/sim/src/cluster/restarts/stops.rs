@@ -67,7 +67,8 @@ impl FullCache {
         prng: &mut Prng,
     ) -> Weights {
         let replicas = pick(prng, &[1, 2, 2, 2, 2, if mix.nodes > 3 { 3 } else { 2 }]);
-        conditions.settings.set(Some(Settings { replicas, ..Settings::DEFAULT }));
+        let insync_min = pick(prng, &[1, 1, replicas.min(2)]);
+        conditions.settings.set(Some(Settings { replicas, insync_min, ..Settings::DEFAULT }));
 
         let capacity = memory::LIMIT * u64::from(mix.nodes) / u64::from(replicas);
         let percent = match mix.values {
