@@ -23,6 +23,8 @@ use crate::{Exit, print_stderr};
 
 /// Timeout for connecting and for each read or write.
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// The same while one of several endpoints is chosen.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum response body length in bytes: the largest value, 512 MiB, plus 1 MiB of overhead.
 const BODY_LEN_MAX: usize = 513 * 1024 * 1024;
 /// The status for a forwarded request that timed out. The request may have been applied.
@@ -39,7 +41,8 @@ pub(crate) const OLDER_RELEASE: &str = " (the node may run an older release)";
 /// Flags that select the node and the output format.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ClientArgs {
-    /// Address of the node: an http, https, redis or rediss URL
+    /// Address of the node: an http, https, redis or rediss URL. Of several, separated by commas,
+    /// the first that is ready is used
     #[arg(long, env = "RINGHOLD_ENDPOINT", default_value = "http://127.0.0.1:7380")]
     #[arg(hide_env_values = true)]
     pub(crate) endpoint: String,
@@ -62,6 +65,7 @@ pub(crate) struct Client {
     namespace: String,
     login: Option<Login>,
     tls: Option<Connector>,
+    timeout: Duration,
     /// The keep-alive connection from the previous request.
     connection: RefCell<Option<Transport<TcpStream>>>,
 }
@@ -122,9 +126,27 @@ enum Failure {
 }
 
 impl Client {
-    /// Creates a client from the command-line flags.
+    /// Creates a client for the first endpoint that is ready, or else for the first that responds.
     pub(crate) fn new(args: &ClientArgs) -> anyhow::Result<Self> {
-        let url = parse_endpoint(&args.endpoint)?;
+        let endpoints = Vec::from_iter(args.endpoint.split(',').map(str::trim));
+        let urls: Vec<Url<'_>> =
+            endpoints.into_iter().map(parse_endpoint).collect::<anyhow::Result<_>>()?;
+        let mut unready = None;
+        for &url in urls.iter().filter(|_| urls.len() > 1) {
+            let Ok(client) = Self::at(url, args) else { continue };
+            let probe = Self { timeout: PROBE_TIMEOUT, ..client };
+            let status = probe.exchange("GET", "/readyz", &[], &[]).map(|it| it.status);
+            let client = Self { timeout: TIMEOUT, connection: RefCell::new(None), ..probe };
+            match status {
+                Ok(200) => return Ok(client),
+                Ok(_) => unready = unready.or(Some(client)),
+                Err(_) => {}
+            }
+        }
+        unready.map_or_else(|| Self::at(urls[0], args), Ok)
+    }
+
+    fn at(url: Url<'_>, args: &ClientArgs) -> anyhow::Result<Self> {
         let (login, tls) = (args.access.login(None)?, args.access.tls(url));
         let address = if url.is_resp {
             &http_address(url, login.as_ref(), tls.as_ref())?
@@ -141,6 +163,7 @@ impl Client {
             namespace: args.namespace.clone(),
             login,
             tls: tls.as_ref().map(Connector::new).transpose()?,
+            timeout: TIMEOUT,
             connection: RefCell::new(None),
         })
     }
@@ -153,6 +176,7 @@ impl Client {
             namespace: "default".to_owned(),
             login: None,
             tls: None,
+            timeout: TIMEOUT,
             connection: RefCell::new(None),
         }
     }
@@ -311,9 +335,9 @@ impl Client {
 
     fn connect(&self) -> anyhow::Result<Transport<TcpStream>> {
         let addresses: Vec<_> = self.authority.to_socket_addrs()?.collect();
-        let stream = crate::dial::connect(&addresses, TIMEOUT)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        stream.set_write_timeout(Some(TIMEOUT))?;
+        let stream = crate::dial::connect(&addresses, self.timeout)?;
+        stream.set_read_timeout(Some(self.timeout))?;
+        stream.set_write_timeout(Some(self.timeout))?;
         stream.set_nodelay(true)?;
         secure(stream, &self.authority, self.tls.as_ref())
     }

@@ -229,6 +229,16 @@ fn dead_node_is_removed_and_no_longer_counts_as_a_voter() {
 }
 
 #[test]
+fn subcommand_skips_an_endpoint_that_is_down() {
+    let (mut down, up) = (Server::start("a", &[]), Server::start("b", &[]));
+    down.kill();
+    up.put("greeting", "hello");
+    let endpoints = format!("{},http://{}", down.http, up.http);
+    let (code, text) = crate::server::ringhold_at(&endpoints, &["get", "greeting"]);
+    assert_eq!((code, text.trim_end()), (Some(0), "hello"));
+}
+
+#[test]
 fn unreachable_node_warns_about_its_announced_address() {
     let a = Server::start("a", &[]);
     // Nothing listens on port 1 (tcpmux).
