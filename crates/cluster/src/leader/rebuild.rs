@@ -109,8 +109,12 @@ impl RebuildDelay {
                 .filter(|it| is_returning(it) || holds_slots(it))
                 .collect()
         });
-        // A report from before a load lacks the loaded entries.
-        if deferred.is_empty() || awaits_loads && map.loading_nodes().next().is_some() {
+        // A report from before a load or a transfer lacks the entries that it brings.
+        let is_filling = map.loading_nodes().next().is_some()
+            || deferred
+                .iter()
+                .any(|it| map.claims().contains_key(&it.node) && map.is_receiving(*it));
+        if deferred.is_empty() || awaits_loads && is_filling {
             self.survey = None;
             return deferred;
         }

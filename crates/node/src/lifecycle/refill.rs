@@ -42,12 +42,16 @@ impl RefillTracker {
     /// Call this before the shards get the view.
     pub(super) fn follow(&mut self, View { map, me, .. }: &View, node: &NodeState, now: Instant) {
         let is_receiving = map.is_receiving(*me);
+        let mut moving = map.configs().filter(|it| !it.0.transfer_targets.is_empty()).peekable();
+        let (is_any_moving, is_sending) =
+            (moving.peek().is_some(), moving.any(|it| it.0.primary == Some(*me)));
         self.peer.holds = !map.claims().is_empty();
+        // A sender needs memory too, and its first eviction would revoke the whole allowance.
         self.own.holds = map.loading_nodes().any(|it| it == me.node)
-            || is_receiving && map.claims().contains_key(&me.node);
+            || is_receiving && map.claims().contains_key(&me.node)
+            || is_sending && node.budget.allowance() > 0;
         // A receiver that lacks memory also makes the primaries of its backup slots evict.
-        self.receiving.holds = is_receiving
-            || self.peer.holds && map.configs().any(|it| !it.0.transfer_targets.is_empty());
+        self.receiving.holds = is_receiving || is_sending || self.peer.holds && is_any_moving;
         self.update_budget(node, now);
     }
 

@@ -658,19 +658,21 @@ impl MemberLoop {
                 let name = self.shared.node.name.clone();
                 return Err(Exit::End(MembershipEnd::NameTaken { name }));
             }
-            Output::Superseded => {
-                // A node that nobody can reach may be declared dead before the notice is due.
-                self.unreached_notice().inspect(|notice| tracing::warn!("{notice}"));
-                let controller = self.machine.controller();
-                let record = controller.me().and_then(|me| controller.map().node(me.node));
-                let is_leaving = record.is_some_and(|it| it.state.is_draining());
-                return Err(match is_leaving {
-                    true => Exit::End(MembershipEnd::Removed),
-                    false => Exit::Rejoin(Rejoin::declared_dead(controller.map())),
-                });
-            }
+            Output::Superseded => return Err(self.superseded()),
         }
         Ok(())
+    }
+
+    /// Returns how the thread ends once the map shows this member as dead.
+    fn superseded(&self) -> Exit {
+        let controller = self.machine.controller();
+        let record = controller.me().and_then(|me| controller.map().node(me.node));
+        if record.is_some_and(|it| it.state.is_draining()) {
+            return Exit::End(MembershipEnd::Removed);
+        }
+        // A node that nobody can reach may be declared dead before the notice is due.
+        self.unreached_notice().inspect(|notice| tracing::warn!("{notice}"));
+        Exit::Rejoin(Rejoin::declared_dead(controller.map()))
     }
 
     /// Accepts a recall if this node is still empty. Otherwise surveys decide about a merge.
