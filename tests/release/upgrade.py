@@ -179,6 +179,10 @@ def upgrade(cluster: Cluster, old: Path, new: Path, stack: contextlib.ExitStack)
     for node, (command, reply) in zip(itertools.cycle(cluster.nodes), NEW_FEATURES.items()):
         assert node.resp(command) == [reply], command
     a.json("/v1/ns/db2", "PUT", {"layout": "single"})
+    assert a.json("/v1/cluster/settings")["feature_version"] == 2
+    a.json("/v1/cluster", "PATCH", {"feature_version": 3})
+    restart(b, new)
+    assert b.json("/v1/cluster/settings")["feature_version"] == 3
     load.stop()
     assert not load.failures, load.failures
     values = b.resp(*(f"GET {key}" for key in load.counters))[1::2]

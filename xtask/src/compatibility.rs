@@ -91,8 +91,8 @@ listed and serve reads only with [`--replica-reads`](guide/replica-reads.md).
 
 A cluster can return these errors:
 
-- `TRYAGAIN`: nothing was executed. This happens, for example, for a fraction of a second after a
-  node fails.
+- `TRYAGAIN`: nothing was executed. This happens, for example, if a slot has no primary for
+  `failover-timeout`.
 - `INDOUBT`: a write was executed but its acknowledgment did not arrive, or only some parts of a
   command were executed.
 - `CLUSTERDOWN`: nothing was executed, because no node serves the slot or a majority of the voters
@@ -119,8 +119,8 @@ A cluster can return these errors:
   `slowlog-log-slower-than`, `slowlog-max-len` and `latency-monitor-threshold`. It also stores
   `maxmemory-samples` and `maxmemory-eviction-tenacity`, which have no effect because eviction does
   not sample.
-- Those, `notify-keyspace-events` and `script-timeout` are [stored](guide/configuration.md#stored-settings),
-  so there is no `CONFIG REWRITE`.
+- Those, `notify-keyspace-events`, `script-timeout` and `failover-timeout` are
+  [stored](guide/configuration.md#stored-settings), so there is no `CONFIG REWRITE`.
 - All other settings are read-only.
   `maxmemory-clients` is 0, because no client is disconnected for the total memory
   use of all clients.

@@ -20,6 +20,7 @@ const SETTINGS: &str = "Settings to change, shown here with example values:
   memory=4GiB          memory for entries on nodes started without --memory
   auto_reset=false     restart a slot empty once it has lost every replica
   ack=relaxed          default acknowledgment mode: strict, relaxed or confirm
+  feature_version=3    finish an upgrade, which rules out a rollback
 The settings of CONFIG SET go by their Redis names, as in maxmemory-policy=noeviction.
 The value `default` returns one of those to the flags of each node";
 
@@ -128,6 +129,8 @@ fn table_of_settings(response: &Value) -> String {
     let stored = fields(&response["settings"]).into_iter().filter(|(name, _)| name != "config");
     let mut rows =
         Vec::from_iter(stored.map(|(name, it)| [name, "cluster".to_owned(), shown(&it)]));
+    let version = response.get("feature_version").map(shown);
+    rows.extend(version.map(|it| ["feature_version".to_owned(), "cluster".to_owned(), it]));
     let nodes = fields(&response["nodes"]);
     for (name, first) in nodes.values().next().map(fields).unwrap_or_default() {
         let source =
@@ -147,7 +150,9 @@ fn table_of_settings(response: &Value) -> String {
 fn parse_setting(text: &str) -> Result<(String, Value), String> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     let value = match name {
-        "replicas" | "min_insync" | "voters" => value.parse::<u8>().ok().map(Value::from),
+        "replicas" | "min_insync" | "voters" | "feature_version" => {
+            value.parse::<u8>().ok().map(Value::from)
+        }
         "auto_reset" => value.parse::<bool>().ok().map(Value::from),
         "transfer_rate" | "memory" => value.parse().ok().map(|ByteCount(bytes)| bytes.into()),
         "ack" => matches!(value, "strict" | "relaxed" | "confirm").then(|| value.into()),
@@ -155,7 +160,7 @@ fn parse_setting(text: &str) -> Result<(String, Value), String> {
         _ => {
             return Err(
                 "unknown setting: expected replicas, min_insync, voters, transfer_rate, memory, \
-                 auto_reset, ack, or a setting of CONFIG SET other than maxmemory"
+                 auto_reset, ack, feature_version, or a setting of CONFIG SET other than maxmemory"
                     .to_owned(),
             );
         }

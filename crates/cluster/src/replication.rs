@@ -34,6 +34,7 @@ mod propose;
 mod queue;
 mod received;
 mod replica;
+mod required;
 mod scheduler;
 pub(crate) mod slow_backups;
 mod transfer;
@@ -61,8 +62,8 @@ pub use log::GatedReply;
 use log::Spares;
 pub use log_excess::LogExcess;
 use received::{Fetched, PartHeader, Replicate, Session, SessionHeader, TransferDone};
+use replica::Replica;
 pub use replica::{Phase, Role};
-use replica::{Replica, RequiredSet};
 use scheduler::{NextCheck, Scheduler, SlotBitset};
 use slow_backups::AckLatencies;
 
@@ -433,6 +434,13 @@ impl Replicas {
         self.replica(slot).role
     }
 
+    /// Returns the highest epoch of `slot` that this member has accepted.
+    #[inline]
+    #[must_use]
+    pub fn epoch(&self, slot: Slot) -> Epoch {
+        self.replica(slot).promised
+    }
+
     /// Returns the sequence number of this replica's last operation on `slot`.
     #[must_use]
     pub fn last(&self, slot: Slot) -> Seq {
@@ -666,55 +674,6 @@ impl Replicas {
                     self.scheduler.proposing.insert(idx);
                 }
             }
-        }
-    }
-
-    /// Returns the members whose acknowledgments and read leases the primary of `slot` needs: the
-    /// other in-sync members in the newest map, plus every addition that it has proposed under this
-    /// configuration.
-    pub(crate) fn required_members(&self, slot: Slot) -> impl Iterator<Item = Member> {
-        let needs = self.replica(slot).required_set;
-        let one = if let RequiredSet::One(member) = needs { Some(member) } else { None };
-        let by_map = (needs == RequiredSet::ByMap).then(|| self.required_by_map(slot));
-        one.into_iter().chain(by_map.into_iter().flatten())
-    }
-
-    /// Collects [`Replicas::required_members`] into a list, for callers that modify the slot while
-    /// they iterate.
-    #[must_use]
-    pub(crate) fn required(&self, slot: Slot) -> Required {
-        let mut required = Required::new();
-        match self.replica(slot).required_set {
-            RequiredSet::Empty => {}
-            RequiredSet::One(member) => required.push(member),
-            RequiredSet::ByMap => required.extend(self.required_by_map(slot)),
-        }
-        required
-    }
-
-    fn required_by_map(&self, slot: Slot) -> impl Iterator<Item = Member> {
-        let isr = &self.view.map.slot(slot).isr;
-        let in_sync = isr.iter().copied().filter(|member| *member != self.view.me);
-        let pending = self.replica(slot).primary.iter().flat_map(|primary| &primary.pending_add);
-        let is_added = |member: &Member| !isr.contains(member) && !without(Rule::PendingAdditions);
-        in_sync.chain(pending.copied().filter(is_added))
-    }
-
-    /// Updates the cached required set of `slot` after a change to the map or to the proposed
-    /// additions.
-    fn cache_required(&mut self, slot: Slot) {
-        let mut required = self.required_by_map(slot);
-        let needs = match (required.next(), required.next()) {
-            (None, _) => RequiredSet::Empty,
-            (Some(one), None) => RequiredSet::One(one),
-            (Some(_), Some(_)) => RequiredSet::ByMap,
-        };
-        drop(required);
-        let has_transfer_targets = !self.view.map.slot(slot).transfer_targets.is_empty();
-        let replica = self.replica_mut(slot);
-        if let Some(primary) = &mut replica.primary {
-            replica.required_set = needs;
-            primary.is_changing = has_transfer_targets || primary.has_change();
         }
     }
 

@@ -28,6 +28,7 @@ mod intercept;
 mod keyless;
 mod latency;
 mod layout;
+mod local;
 mod measure;
 mod memcache;
 mod messaging;
@@ -36,7 +37,9 @@ mod multi_step;
 mod peer_backpressure;
 mod peer_batch;
 mod pending;
+mod recording;
 mod route;
+mod settlement;
 mod throttle;
 
 use std::ops::Range;
@@ -65,6 +68,7 @@ use ringhold_wire::memcache::encode::Envelope;
 use ringhold_wire::resp::decode::DecodeError;
 use ringhold_wire::resp::table::CommandId;
 
+use self::settlement::Settlement;
 use crate::auth::http::AccessError;
 use crate::load::Sampler;
 use crate::session::partial::still_missing_len;
@@ -131,8 +135,9 @@ pub struct RequestBatch {
     waiting: Vec<PendingOutput>,
     /// Output position (bytes, inserts) up to which the current connection's replies are final.
     released_end: OutputPosition,
-    /// The next ticket number that this worker will issue.
-    ticket_next: u32,
+    /// The number of this worker's next request. Its low 32 bits are the next ticket.
+    number_next: u64,
+    settlement: Settlement,
     /// Shards that may have pending replication messages or notifications.
     dirty: ShardSet,
     /// Slot and connection of each forwarded request that is on hold, oldest first.
@@ -293,6 +298,9 @@ impl RequestBatch {
     /// Creates an empty batch for worker `worker`. Allocates a 1 MiB input buffer.
     #[must_use]
     pub fn new(node: &NodeState, worker: usize) -> Self {
+        // A replaced metadata log can give out an incarnation twice. The later process then still
+        // starts beyond the numbers of the earlier one.
+        let number_next = (1 << 32) + (node.started.unix_micros << 8);
         Self {
             input: vec![0; INPUT_LEN],
             input_len: 0,
@@ -311,7 +319,8 @@ impl RequestBatch {
             worker,
             waiting: Vec::new(),
             released_end: OutputPosition::default(),
-            ticket_next: 0,
+            number_next,
+            settlement: Settlement::new(number_next),
             dirty: ShardSet::default(),
             held_requests: Vec::new(),
             sampler: Sampler::new(&node.load, worker, worker < node.workers),

@@ -15,6 +15,7 @@
 //! A request may hold shards and routes for minutes, so any attempt to lock may fail ([`Locking`]).
 //! The caller then repeats the step.
 
+mod feature_level;
 mod refill;
 mod stored_settings;
 
@@ -31,6 +32,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::size::ByteSize;
 use ringhold_types::time::Now;
 
+use self::feature_level::FeatureLevel;
 use self::refill::RefillTracker;
 use self::stored_settings::StoredSettings;
 use crate::commands::settings::MEMORY;
@@ -115,6 +117,7 @@ enum Mode {
 pub struct Lifecycle {
     mode: Mode,
     layouts: LayoutDriver,
+    level: FeatureLevel,
     refill: RefillTracker,
     settings: StoredSettings,
     /// Emptied once it has been applied or compared with the map.
@@ -164,6 +167,7 @@ impl Lifecycle {
         Self {
             mode,
             layouts,
+            level: FeatureLevel::new(start != Start::Join),
             refill,
             settings,
             preset,
@@ -209,6 +213,7 @@ impl Lifecycle {
         ctx.out.extend(self.refill.tick(node, now).map(|count| Output::Displaced { count }));
         let mut commands = self.step_layouts(ctx).unwrap_or_default();
         commands.extend(self.view.as_ref().and_then(|view| self.settings.store(view, node, now)));
+        commands.extend(self.view.as_ref().and_then(|view| self.level.poll(&view.map, now)));
         commands
     }
 

@@ -5,6 +5,8 @@ pub(crate) mod client_context;
 pub(crate) mod local_commands;
 pub(crate) mod merge;
 pub(crate) mod multi_step;
+pub(crate) mod patience;
 pub(crate) mod scatter;
 pub(crate) mod scripts;
+pub(crate) mod slot_order;
 pub(crate) mod split;

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use ringhold_request::buffer_budget::{BufferBudget, FREE_LEN_MAX, Waiting};
+use ringhold_request::forward_frame::Sequence;
 use ringhold_request::output::Output;
 use ringhold_shard::access::Access;
 use ringhold_shard::client_registry::{ClientRecord, Input};
@@ -106,6 +107,14 @@ pub struct Session {
 pub(crate) struct ForwardedOrigin {
     /// The requesting member.
     pub(crate) from: Member,
+    /// The index of the requesting worker.
+    pub(crate) worker: usize,
+    /// Set if the request may be sent several times.
+    pub(crate) sequence: Option<Sequence>,
+    /// Whether the reply accounts for the earlier sends of the request.
+    pub(crate) is_conclusive: bool,
+    /// Whether this member was deposed before the sequenced request committed.
+    pub(crate) is_deposed: bool,
     /// Index of the map whose slot assignment a keyless request refers to. It is 0 for a request
     /// that is routed by its keys.
     pub(crate) map: MapIdx,

@@ -12,6 +12,7 @@ use ringhold_shard::ShardState;
 use ringhold_shard::client_registry::Clients;
 use ringhold_shard::content_types::ContentTypes;
 use ringhold_shard::messaging::Broker;
+use ringhold_shard::records::Settlements;
 use ringhold_store::budget::{Budget, Geometry};
 use ringhold_store::hash::{HashSeed, KeyHash};
 use ringhold_types::clock::NodeClock;
@@ -24,6 +25,7 @@ use crate::layout::Layouts;
 use crate::load::Load;
 use crate::loading::Loading;
 use crate::namespaces::Namespaces;
+use crate::routing::patience::FAILOVER_TIMEOUT_DEFAULT;
 use crate::stats::Stats;
 use crate::telemetry::Telemetry;
 use crate::unknown_commands::UnknownCommands;
@@ -71,6 +73,8 @@ pub struct NodeState {
     pub scripts: Scripts,
     /// Subscriptions, tracked keys and blocked commands.
     pub broker: Arc<Broker>,
+    /// The requests that each worker of the cluster has reported as settled.
+    pub settlements: Arc<Settlements>,
     /// The RESP clients.
     pub clients: Clients,
     /// Limit on the memory that connections use for buffering.
@@ -166,6 +170,8 @@ pub struct Tunables {
     /// Time without a request after which a connection is closed, in milliseconds. 0 disables the
     /// timeout.
     pub idle_timeout_ms: AtomicU64,
+    /// Time for which a request waits for a failover, in milliseconds.
+    pub failover_timeout_ms: AtomicU64,
     /// Maximum number of concurrent connections.
     pub connections_max: AtomicUsize,
     /// The Redis settings `maxmemory-samples` and `maxmemory-eviction-tenacity`. They are stored so
@@ -181,6 +187,7 @@ impl Tunables {
     pub fn new(idle_timeout_ms: u64, connections_max: usize) -> Self {
         Self {
             idle_timeout_ms: AtomicU64::new(idle_timeout_ms),
+            failover_timeout_ms: AtomicU64::new(FAILOVER_TIMEOUT_DEFAULT.as_secs() * 1000),
             connections_max: AtomicUsize::new(connections_max),
             eviction_hints: [AtomicU64::new(5), AtomicU64::new(10)],
             unstored: Mutex::default(),
@@ -303,6 +310,7 @@ impl NodeState {
             content_types: Arc::default(),
             tunables: Tunables::new(0, usize::MAX),
             scripts: Scripts::default(),
+            settlements: Arc::default(),
             broker: Arc::default(),
             clients: Clients::default(),
             buffer_budget: BufferBudget::default(),
@@ -321,6 +329,7 @@ impl NodeState {
         (0..self.geometry.shards).map(|idx| {
             let mut shard = ShardState::new(idx, &self.geometry, self.hash_seed, &self.budget);
             shard.set_broker(&self.broker);
+            shard.follow_settlements(Arc::clone(&self.settlements));
             shard
         })
     }

@@ -5,18 +5,22 @@
 //! with [`Outcome::NotPrimary`].
 //!
 //! ```text
-//! frame   = 1 ticket map namespace protocol bytes   request
-//!         | 3 ticket map namespace protocol bytes   read that also requests a hot-key lease
-//!         | 5 ticket map namespace protocol bytes   request that is chained to the previous ticket
-//!         | 2 ticket map outcome                    reply
-//! ticket  = 8 bytes, little-endian: identifies the reply's position in the client's reply order
-//! map     = 8 bytes, little-endian: for a request on all slots of a member, the index of the
-//!           map that defines those slots, otherwise 0; the reply echoes it
+//! frame    = 1 ticket map namespace protocol bytes            request
+//!          | 3 ticket map namespace protocol bytes            read that requests a hot-key lease
+//!          | 5 ticket map namespace protocol bytes            chained request of release 0.1.0
+//!          | 6 ticket map namespace protocol bytes sequence   request that may be sent again
+//!          | 2 ticket map outcome                             reply
+//!          | 7 ticket map bytes                               the worker's settled requests
+//! ticket   = 8 bytes, little-endian: identifies the reply's position in the client's reply order
+//! map      = 8 bytes, little-endian: for a request on all slots of a member, the index of the
+//!            map that defines those slots; with a sequence, the number of earlier sends;
+//!            otherwise 0. The reply echoes it
+//! sequence = number (8 bytes), predecessor (8 bytes), epoch, may-be-applied
 //! ```
 
 use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader, encode_bytes, encoded_enum};
 use ringhold_cluster::replication::Ticket;
-use ringhold_types::id::{MapIdx, Member, NamespaceId};
+use ringhold_types::id::{Epoch, MapIdx, Member, NamespaceId};
 
 use crate::buffer_budget::FREE_LEN_MAX;
 
@@ -40,6 +44,11 @@ const REQUEST_WITH_LEASE: u8 = 3;
 /// The first byte of the frames between brokers, which share the request lane.
 pub const LINK_TAG: u8 = 4;
 const REQUEST_CHAINED: u8 = 5;
+const REQUEST_SEQUENCED: u8 = 6;
+const SETTLED: u8 = 7;
+
+/// Maximum length of an encoded [`Sequence`], in bytes.
+pub const SEQUENCE_LEN_MAX: usize = 8 + 8 + 10 + 1;
 
 /// Returns whether a frame on the request lane is for the broker, and so is not a [`Frame`].
 #[must_use]
@@ -92,15 +101,51 @@ encoded_enum!(ClientProtocol, "protocol" { 2 => Resp2, 3 => Resp3, 4 => Http, 5 
 
 /// The variants of a request frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
 pub enum RequestMode {
     /// An ordinary request.
-    Plain = REQUEST,
+    Plain,
     /// The sender requests a hot-key lease, to serve the reply to other clients too.
-    WantsLease = REQUEST_WITH_LEASE,
-    /// The request may run only if the one with the previous ticket has. It needs feature version
-    /// 2.
-    Chained = REQUEST_CHAINED,
+    WantsLease,
+    /// A request of release 0.1.0 that depends on the previous one. It is always refused, and its
+    /// sender then repeats it as a plain request.
+    Chained,
+    /// A request that may be sent several times. It needs feature version 3.
+    Sequenced(Sequence),
+}
+
+/// The place of a request among those of its worker (docs/design/exactly-once.md).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Sequence {
+    /// The number under which the reply is recorded, or 0 for a read that is simply repeated.
+    pub number: u64,
+    /// The number of a request for the same slot that must have run before this one, or 0.
+    pub predecessor: u64,
+    /// The slot's epoch in the sender's map.
+    pub epoch: Epoch,
+    /// Whether an earlier send may have changed data.
+    pub may_be_applied: bool,
+}
+
+impl Encode for Sequence {
+    #[inline]
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.number.to_le_bytes());
+        out.extend_from_slice(&self.predecessor.to_le_bytes());
+        self.epoch.encode(out);
+        self.may_be_applied.encode(out);
+    }
+}
+
+impl Decode for Sequence {
+    #[inline]
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        Ok(Self {
+            number: u64::from_le_bytes(reader.array()?),
+            predecessor: u64::from_le_bytes(reader.array()?),
+            epoch: Epoch::decode(reader)?,
+            may_be_applied: bool::decode(reader)?,
+        })
+    }
 }
 
 /// A client request forwarded to another member.
@@ -109,7 +154,8 @@ pub struct ForwardedRequest<'a> {
     /// Request id assigned by the sender.
     pub ticket: Ticket,
     /// If nonzero, the request applies to all slots that this map assigns to the receiver.
-    /// Otherwise it applies to the slots of its keys.
+    /// Otherwise it applies to the slots of its keys. A [sequenced](RequestMode::Sequenced) request
+    /// always does, and counts its earlier sends here.
     pub map: MapIdx,
     /// The client's selected database. An HTTP request carries its namespace in `bytes` instead.
     pub namespace: NamespaceId,
@@ -134,6 +180,9 @@ pub enum Outcome<'a> {
     /// Nothing was modified and there is currently no memory for the reply. The sender should
     /// retry.
     RetryLater,
+    /// The primary was deposed before a sequenced request committed. Its successor can tell
+    /// whether the request took effect.
+    Unknown,
 }
 
 /// A frame on the request lane.
@@ -150,12 +199,20 @@ pub enum Frame<'a> {
         /// Result of the request.
         outcome: Outcome<'a>,
     },
+    /// A worker's report of its settled requests.
+    Settled {
+        /// Any ticket of the worker.
+        ticket: Ticket,
+        /// An encoded [`Settled`](crate::settled::Settled).
+        bytes: &'a [u8],
+    },
 }
 
 const DONE: u8 = 0;
 const NOT_PRIMARY: u8 = 1;
 const LEASED: u8 = 2;
 const RETRY_LATER: u8 = 3;
+const UNKNOWN: u8 = 4;
 
 impl<'a> Frame<'a> {
     /// Encodes the frame.
@@ -181,12 +238,26 @@ impl<'a> Frame<'a> {
     pub fn encode(self, out: &mut Vec<u8>) {
         match self {
             Self::ForwardedRequest(request) => {
-                out.push(request.mode as u8);
+                out.push(match request.mode {
+                    RequestMode::Plain => REQUEST,
+                    RequestMode::WantsLease => REQUEST_WITH_LEASE,
+                    RequestMode::Chained => REQUEST_CHAINED,
+                    RequestMode::Sequenced(_) => REQUEST_SEQUENCED,
+                });
                 out.extend_from_slice(&request.ticket.0.to_le_bytes());
                 out.extend_from_slice(&request.map.0.to_le_bytes());
                 request.namespace.encode(out);
                 request.protocol.encode(out);
                 encode_bytes(request.bytes, out);
+                if let RequestMode::Sequenced(sequence) = request.mode {
+                    sequence.encode(out);
+                }
+            }
+            Self::Settled { ticket, bytes } => {
+                out.push(SETTLED);
+                out.extend_from_slice(&ticket.0.to_le_bytes());
+                out.extend_from_slice(&0u64.to_le_bytes());
+                encode_bytes(bytes, out);
             }
             Self::Reply { ticket, map, outcome } => {
                 out.push(REPLY);
@@ -207,6 +278,7 @@ impl<'a> Frame<'a> {
                         idx.encode(out);
                     }
                     Outcome::RetryLater => out.push(RETRY_LATER),
+                    Outcome::Unknown => out.push(UNKNOWN),
                 }
             }
         }
@@ -224,15 +296,16 @@ impl<'a> Frame<'a> {
         let ticket = Ticket(u64::from_le_bytes(reader.array()?));
         let map = MapIdx(u64::from_le_bytes(reader.array()?));
         let frame = match tag {
-            REQUEST | REQUEST_WITH_LEASE | REQUEST_CHAINED => {
+            REQUEST | REQUEST_WITH_LEASE | REQUEST_CHAINED | REQUEST_SEQUENCED => {
                 let namespace = NamespaceId::decode(&mut reader)?;
                 let protocol = ClientProtocol::decode(&mut reader)?;
+                let bytes = reader.bytes()?;
                 let mode = match tag {
+                    REQUEST_SEQUENCED => RequestMode::Sequenced(Sequence::decode(&mut reader)?),
                     REQUEST_WITH_LEASE => RequestMode::WantsLease,
                     REQUEST_CHAINED => RequestMode::Chained,
                     _ => RequestMode::Plain,
                 };
-                let bytes = reader.bytes()?;
                 Self::ForwardedRequest(ForwardedRequest {
                     ticket,
                     map,
@@ -248,10 +321,12 @@ impl<'a> Frame<'a> {
                     LEASED => Outcome::Leased(u32::decode(&mut reader)?, reader.bytes()?),
                     NOT_PRIMARY => Outcome::NotPrimary(MapIdx::decode(&mut reader)?),
                     RETRY_LATER => Outcome::RetryLater,
+                    UNKNOWN => Outcome::Unknown,
                     tag => return Err(Malformed::Unknown { field: "outcome", tag }),
                 };
                 Self::Reply { ticket, map, outcome }
             }
+            SETTLED => Self::Settled { ticket, bytes: reader.bytes()? },
             tag => return Err(Malformed::Unknown { field: "request", tag }),
         };
         match reader.len() {
@@ -268,9 +343,19 @@ pub fn set_ticket(frame: &mut [u8], ticket: Ticket) {
     }
 }
 
-/// Makes an encoded request plain if it is chained, and returns whether it was.
-pub fn unchain(frame: &mut [u8]) -> bool {
-    frame.first_mut().filter(|tag| **tag == REQUEST_CHAINED).map(|tag| *tag = REQUEST).is_some()
+/// Turns the encoded request that begins at offset `start` and ends `frames` into a
+/// [sequenced](RequestMode::Sequenced) one. It must have no sequence yet.
+#[inline]
+pub fn add_sequence(frames: &mut Vec<u8>, start: usize, sequence: Sequence) {
+    frames[start] = REQUEST_SEQUENCED;
+    sequence.encode(frames);
+}
+
+/// Undoes [`add_sequence`] for the bytes that the request had before.
+pub fn make_plain(frame: &mut [u8]) {
+    if let [tag @ REQUEST_SEQUENCED, ..] = frame {
+        *tag = REQUEST;
+    }
 }
 
 /// Overwrites the map index of an encoded request.
@@ -280,12 +365,13 @@ pub fn set_map(frame: &mut [u8], map: MapIdx) {
     }
 }
 
-/// Returns the ticket of an encoded request, or `None` if the frame is a reply or malformed.
+/// Returns the ticket of an encoded request, or `None` for any other frame.
 #[must_use]
 pub fn ticket_of(frame: &[u8]) -> Option<Ticket> {
     let (&tag, rest) = frame.split_first()?;
     let ticket = Ticket(u64::from_le_bytes(*rest.first_chunk()?));
-    matches!(tag, REQUEST | REQUEST_WITH_LEASE | REQUEST_CHAINED).then_some(ticket)
+    matches!(tag, REQUEST | REQUEST_WITH_LEASE | REQUEST_CHAINED | REQUEST_SEQUENCED)
+        .then_some(ticket)
 }
 
 /// Size class of a reply longer than [`SHORT_LEN_MAX`]. Each class has its own memory budget, so
@@ -338,7 +424,7 @@ pub fn worker_for(from: Member, frame: &[u8], workers: usize) -> Option<usize> {
     let (&tag, rest) = frame.split_first()?;
     let requester = worker_of(Ticket(u64::from_le_bytes(*rest.first_chunk()?)));
     match tag {
-        REQUEST | REQUEST_WITH_LEASE | REQUEST_CHAINED => {
+        REQUEST | REQUEST_WITH_LEASE | REQUEST_CHAINED | REQUEST_SEQUENCED | SETTLED => {
             (requester + from.node.0 as usize).checked_rem(workers)
         }
         REPLY => (requester <= workers).then_some(requester),
@@ -364,6 +450,17 @@ mod tests {
             Frame::ForwardedRequest(request),
             Frame::ForwardedRequest(ForwardedRequest { mode: RequestMode::WantsLease, ..request }),
             Frame::ForwardedRequest(ForwardedRequest { mode: RequestMode::Chained, ..request }),
+            Frame::ForwardedRequest(ForwardedRequest {
+                mode: RequestMode::Sequenced(Sequence {
+                    number: u64::MAX,
+                    predecessor: 7,
+                    epoch: Epoch(300),
+                    may_be_applied: true,
+                }),
+                ..request
+            }),
+            Frame::Settled { ticket: request.ticket, bytes: b"\x01\x00" },
+            Frame::Reply { ticket: request.ticket, map: MapIdx(2), outcome: Outcome::Unknown },
             Frame::Reply {
                 ticket: request.ticket,
                 map: MapIdx(0),

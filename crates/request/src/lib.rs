@@ -16,3 +16,4 @@ pub mod long_double;
 pub mod number;
 pub mod output;
 pub mod score;
+pub mod settled;

@@ -105,6 +105,14 @@ impl Output {
         OutputPosition { bytes: self.bytes.len(), inserts: self.inserts.len() }
     }
 
+    /// Returns the number of bytes after `from`, including those of large values.
+    #[inline]
+    #[must_use]
+    pub fn len_since(&self, from: OutputPosition) -> usize {
+        let inserted: usize = self.inserts[from.inserts..].iter().map(|it| it.len).sum();
+        self.bytes.len() - from.bytes + inserted
+    }
+
     /// Truncates the buffer to `bytes_len` bytes and `inserts_len` inserts.
     pub fn truncate(&mut self, bytes_len: usize, inserts_len: usize) {
         self.bytes.truncate(bytes_len);

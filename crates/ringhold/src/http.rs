@@ -127,6 +127,7 @@ async fn serve(state: Arc<State>, mut receiver: mpsc::Receiver<HandedOver>, mail
             reader.local.process_messages(&mailbox);
         }
     }));
+    drop(tokio::spawn(Arc::clone(&state.local).report_settled()));
     drop(tokio::spawn(Arc::clone(&state).follow_namespaces()));
     drop(tokio::spawn(Arc::clone(&state).follow_startup()));
     drop(tokio::spawn(Recorder::start(Arc::clone(&state.shared))));

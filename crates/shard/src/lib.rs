@@ -15,6 +15,6 @@ mod shard;
 
 pub use shard::{
     Key, Removed, SavedSlot, ShardState, access, collections, content_types, effect, fill_leases,
-    invalidation, locks, member, observer, prefetch, receipts, slot_walk, testing, transaction,
-    watch,
+    invalidation, locks, member, observer, prefetch, receipts, records, slot_walk, testing,
+    transaction, watch,
 };

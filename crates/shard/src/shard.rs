@@ -21,6 +21,7 @@ pub mod observer;
 mod patches;
 pub mod prefetch;
 pub mod receipts;
+pub mod records;
 mod removals;
 mod replicated;
 pub mod slot_walk;
@@ -58,6 +59,7 @@ use crate::shard::fill_leases::{Claim, Grant, LeaseLost, Leases};
 use crate::shard::invalidation::ChangeMarks;
 use crate::shard::observer::Observer;
 use crate::shard::receipts::Receipts;
+use crate::shard::records::Records;
 use crate::shard::watch::Watches;
 
 /// A key with its slot and hash, which are computed once per request.
@@ -106,6 +108,7 @@ struct ShardLog {
     leases: Leases,
     observer: Observer,
     receipts: Receipts,
+    records: Records,
     /// `Some` while the shard takes part in a transaction.
     participation: Option<transaction::Participation>,
     /// Recent changes for near cache invalidation, or `None` if no client is requesting them.
@@ -266,6 +269,7 @@ impl ShardState {
                 leases: Leases::new(Arc::clone(budget)),
                 observer: Observer::default(),
                 receipts: Receipts::default(),
+                records: Records::default(),
                 participation: None,
                 marks: None,
                 last_transfer_id: 0,
@@ -671,6 +675,7 @@ impl ShardState {
         self.log.leases.tick(now);
         self.log.watches.tick(now.instant);
         self.log.receipts.tick(&self.store, &self.log.mode, now);
+        self.trim_records();
         self.log.marks.take_if(|marks| marks.is_idle(now.instant));
         let mut tick = self.store.tick(now.unix(), &mut self.log, items_max);
         self.scan_for_expired(now);

@@ -19,6 +19,7 @@ pub mod memory;
 mod messaging;
 pub mod node;
 pub(crate) mod operator;
+mod pipelines;
 mod replica_reads;
 pub(crate) mod replicas;
 pub mod restarts;
@@ -176,6 +177,10 @@ enum Variant {
     Busy,
     /// Busy workers, stuck workers and full memory come on top of the other faults.
     Limits,
+    /// One fault at a time, which pipelining clients must not notice.
+    Once,
+    /// Three nodes with slow links, and no faults.
+    Far,
 }
 
 impl Variant {
@@ -204,7 +209,7 @@ pub struct Cluster {
 }
 
 /// The cluster systems that `--system` can select.
-pub const ENTRIES: [SystemEntry; 13] = [
+pub const ENTRIES: [SystemEntry; 15] = [
     SystemEntry {
         name: "cluster",
         description: "the Ringhold cluster under all faults that it must tolerate",
@@ -267,6 +272,8 @@ pub const ENTRIES: [SystemEntry; 13] = [
     },
     limits::BUSY,
     limits::LIMITS,
+    pipelines::ONCE,
+    pipelines::FAR,
     rolling::ENTRY,
 ];
 
@@ -393,6 +400,9 @@ impl Cluster {
         }
         if mix.values == Values::Messaging {
             messaging::add_clients(world, mix, &self.conditions);
+        }
+        if mix.values == Values::Messaging || matches!(self.variant, Variant::Once | Variant::Far) {
+            pipelines::add_clients(world, mix, &self.conditions);
         }
         if self.variant == Variant::Single {
             votes::add_client(world, mix, clients + probes, Rc::clone(&self.conditions));
@@ -545,18 +555,21 @@ impl System for Cluster {
                 | Variant::Single
                 | Variant::Busy
                 | Variant::Limits
+                | Variant::Once
                 | Variant::Library => [3, 7],
                 Variant::Pair => [2, 2],
-                Variant::Witness | Variant::Evicting | Variant::OneLink => [3, 3],
+                Variant::Witness | Variant::Evicting | Variant::OneLink | Variant::Far => [3, 3],
             },
-            mode: (self.variant == Variant::Takeover).then_some(Mode::OneAtATime),
+            mode: matches!(self.variant, Variant::Takeover | Variant::Once)
+                .then_some(Mode::OneAtATime),
             clients: [8, 24],
             // Use few keys, so that a slot gets several writes within the loss window.
             keys: if self.variant == Variant::Relaxed { [32, 46] } else { [200, KEYS_MAX] },
             operations_per_second: RATE,
             kinds: match self.variant {
                 Variant::OneLink => links,
-                Variant::Evicting | Variant::Busy => KindSet::default(),
+                Variant::Once => pipelines::fault_kinds(),
+                Variant::Evicting | Variant::Busy | Variant::Far => KindSet::default(),
                 Variant::Takeover => kinds().without(KindSet::of(&[FaultKind::Own])),
                 Variant::Common
                 | Variant::Tight
@@ -613,7 +626,10 @@ impl System for Cluster {
             );
         }
         if prng.chance(1, 2)
-            && !matches!(self.variant, Variant::OneLink | Variant::Takeover | Variant::Busy)
+            && !matches!(
+                self.variant,
+                Variant::OneLink | Variant::Takeover | Variant::Busy | Variant::Far
+            )
             && !replaces_nodes
         {
             let nodes = u8::try_from(hosts).unwrap_or(u8::MAX);
@@ -625,6 +641,9 @@ impl System for Cluster {
         }
         if self.variant == Variant::Evicting {
             faults::allow_eviction(world);
+        }
+        if self.variant == Variant::Far {
+            pipelines::slow_links(world, mix, &self.conditions);
         }
         if self.variant == Variant::Tight {
             faults::limit_memory(world, &self.conditions);
@@ -656,6 +675,7 @@ impl System for Cluster {
         self.faults.takeover.sample(world);
         self.check_invalid_replicas(world)?;
         self.sample_limits(world)?;
+        self.sample_pipelines(world)?;
         self.sample_messaging(world, is_calm)?;
         self.invariants.sample(world, is_calm)
     }
@@ -720,6 +740,7 @@ impl System for Cluster {
         self.votes_until.map_or(Ok(()), |until| votes::check_progress(world, until))?;
         balance::check(&map.balancing)?;
         self.check_messaging(world)?;
+        self.check_pipelines(world)?;
         let doomed = &self.faults.takeover.resettable;
         let reset = Slot::all()
             .find(|&slot| map.slot(slot).generation.0 > 1 + u64::from(doomed.contains(slot)));
@@ -742,7 +763,12 @@ impl System for Cluster {
             Variant::Busy => coverage::MINIMUMS_BUSY,
             Variant::Limits => coverage::MINIMUMS_LIMITS,
             Variant::Tight => &MINIMUMS_TIGHT,
-            Variant::Pair | Variant::Witness | Variant::Evicting | Variant::OneLink => &[],
+            Variant::Once => pipelines::MINIMUMS,
+            Variant::Pair
+            | Variant::Witness
+            | Variant::Evicting
+            | Variant::OneLink
+            | Variant::Far => &[],
         }
     }
 }

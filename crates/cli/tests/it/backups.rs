@@ -127,6 +127,7 @@ fn lone_node_keeps_its_last_backups_and_restores_the_newest_intact_one() {
     fs::write(&files[1], "damaged").unwrap();
     node.restart();
     assert_eq!(node.command("GET n"), "2");
+    assert!(node.command("SAVE") == "+OK" && files[1].with_extension("unused").exists());
     assert_eq!(Server::start("b", &flags[..6]).command("DBSIZE"), 0, "a restore is opt-in");
 
     fs::remove_dir_all(&dir).unwrap();

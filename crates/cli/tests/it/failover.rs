@@ -6,7 +6,9 @@ use ringhold_blackbox::clock::Clock;
 use ringhold_blackbox::cluster::Cluster;
 use ringhold_blackbox::trial::{Fault, STALL_MAX, Trial};
 
-use crate::server::EXE;
+use ringhold_testkit::Client;
+
+use crate::server::{EXE, three_nodes};
 
 /// Maximum time that a request waits for a slot's hand-over before it is rejected.
 const HAND_OVER_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -21,6 +23,22 @@ fn acknowledged_writes_survive_any_killed_or_frozen_node() {
         let round = trial.round(victim, fault).unwrap_or_else(|error| panic!("{error:#}"));
         let longest = round.waits.iter().map(|waits| waits.during.max(waits.after)).max();
         assert!(longest < Some(STALL_MAX), "{fault:?} {round:#?}");
+    }
+}
+
+#[test]
+fn pipelines_on_a_surviving_node_run_exactly_once_through_a_kill() {
+    let mut nodes = three_nodes(&[]);
+    let mut client = Client::connect(&nodes[0].resp);
+    let pipeline = String::from_iter((0..100).map(|idx| format!("INCR k{idx}\r\nGET k{idx}\r\n")));
+    for round in 1..=20 {
+        client.send(pipeline.as_str());
+        if round == 10 {
+            nodes[2].kill();
+        }
+        for _ in 0..100 {
+            assert_eq!((client.line(), client.bulk()), (format!(":{round}"), round.to_string()));
+        }
     }
 }
 

@@ -70,7 +70,9 @@ fn changing_one_setting_keeps_the_others() {
     let namespace = node.json("/v1/ns/default");
     assert_eq!((&namespace["eviction"], &namespace["ack"]), (&json!(false), &json!("confirm")));
 
+    run(&node, "ns set db2 --layout single");
     run(&node, "cluster set maxmemory-policy=default");
+    assert_eq!(node.json("/v1/ns/db2")["eviction"], false);
     eventually("the database evicts", || node.json("/v1/ns/default")["eviction"] == true);
     node.stop();
     node.restart();

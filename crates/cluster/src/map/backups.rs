@@ -38,8 +38,10 @@ pub struct Backups {
     pub resets_at_loss: u64,
     /// How the cluster went on after that loss, or after its creation.
     pub recovery: Recovery,
-    /// The time of a file whose restore has begun and not ended.
+    /// The time of a file whose restore has begun and not ended, while no client has been served.
     pub partial_ms: u64,
+    /// The time of the last file that was restored.
+    pub restored_ms: u64,
     /// Whether the cluster's users and settings are newer than those in any file of another
     /// cluster.
     pub has_own_settings: bool,
@@ -66,6 +68,7 @@ encoded_struct!(Backups {
     resets_at_loss,
     recovery,
     partial_ms,
+    restored_ms,
     has_own_settings,
     saved_number,
     failed_number,
@@ -106,6 +109,7 @@ encoded_struct!(Directory { interval_ms, is_restoring, newest_ms, predates_loss,
 
 /// A backup or restore in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Job {
     pub by: Member,
     pub kind: JobKind,
@@ -215,10 +219,11 @@ impl Backups {
         }
         match outcome {
             JobOutcome::Done => {
-                (self.recovery, self.has_restore_failed) = (Recovery::Restored, false)
+                (self.recovery, self.has_restore_failed) = (Recovery::Restored, false);
+                self.restored_ms = self.directories.get(&job.by).map_or(0, |it| it.newest_ms);
             }
             JobOutcome::Failed => {
-                (self.recovery, self.has_restore_failed) = (Recovery::Unrestored, true)
+                (self.recovery, self.has_restore_failed) = (Recovery::Unrestored, true);
             }
             JobOutcome::Declined => self.recovery = Recovery::Unrestored,
             JobOutcome::Unreadable => self.has_restore_failed = true,
@@ -304,10 +309,24 @@ impl Map {
         }
     }
 
+    /// Gives up an interrupted restore once a node may serve clients, whose writes it would undo.
+    pub(super) fn settle_restore(&mut self) {
+        let Backups { partial_ms: 1.., job, directories, .. } = self.backups() else { return };
+        let restores = |member: Member| directories.get(&member).is_some_and(|it| it.is_restoring);
+        let is_blocked = match job {
+            Some(_) => self.members().any(restores),
+            None => self.members().filter(|it| self.is_data_member(*it)).all(restores),
+        };
+        if !is_blocked && let Some(state) = self.version_3_mut() {
+            (state.backups.partial_ms, state.backups.has_restore_failed) = (0, true);
+        }
+    }
+
     /// Records that `slots` have lost their entries.
     pub(super) fn note_resets(&mut self, slots: &SlotSet) {
-        let resets = SlotCounts::of(self).resets;
+        let (resets, idx) = (SlotCounts::of(self).resets, self.idx);
         let Some(state) = self.version_3_mut().filter(|_| !slots.is_empty()) else { return };
+        state.records_lost_at = idx;
         let backups = &mut state.backups;
         slots.iter().for_each(|slot| backups.intact.remove(slot));
         backups.job.iter_mut().for_each(|job| job.has_lost_slots = true);

@@ -288,6 +288,7 @@ impl Map {
             self.apply_one(term, command);
         }
         self.settle_claims();
+        self.settle_restore();
     }
 
     /// Returns whether `command` would change the map if it were committed next, in `term`.

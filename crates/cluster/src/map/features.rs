@@ -3,7 +3,7 @@
 //! | Version | Adds |
 //! |--:|---|
 //! | 2 | [Layouts](super::layout), collections, scripts, users and snapshots |
-//! | 3 | [Planned stops](super::stops), stored settings and scheduled backups |
+//! | 3 | [Planned stops](super::stops), stored settings, scheduled backups and completion records |
 //!
 //! The first command of a version enables it, if every live member supports it. An older process
 //! can then no longer register.
@@ -14,7 +14,8 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
-use ringhold_types::id::NodeId;
+use ringhold_types::id::{MapIdx, NodeId};
+use ringhold_types::slot::Slot;
 
 use super::Map;
 use super::assignments::Assignment;
@@ -34,8 +35,10 @@ pub(super) struct Version3 {
     pub(super) config: Config,
     pub(super) assignments: BTreeMap<NodeId, Assignment>,
     pub(super) backups: Backups,
+    /// The last map that reset a slot or restored one from a snapshot.
+    pub(super) records_lost_at: MapIdx,
 }
-encoded_struct!(Version3 { stops, config, assignments, backups });
+encoded_struct!(Version3 { stops, config, assignments, backups, records_lost_at });
 
 impl Map {
     /// Returns the highest feature version that is enabled.
@@ -49,6 +52,24 @@ impl Map {
     #[must_use]
     pub fn node_below(&self, version: u16) -> Option<&NodeRecord> {
         self.nodes.values().find(|node| node.is_alive && node.announced.versions.max < version)
+    }
+
+    /// Returns whether all members keep completion records, so that a write can be sent again.
+    #[inline]
+    #[must_use]
+    pub fn has_records(&self) -> bool {
+        self.version_3.is_some()
+    }
+
+    /// Returns whether `slot` may have lost completion records since map `since`.
+    #[must_use]
+    pub fn may_lack_records(&self, slot: Slot, since: MapIdx) -> bool {
+        self.version_3().records_lost_at > since && self.slot(slot).ver > since
+    }
+
+    pub(super) fn note_lost_records(&mut self) {
+        let idx = self.idx;
+        self.version_3_mut().into_iter().for_each(|state| state.records_lost_at = idx);
     }
 
     pub(super) fn version_3(&self) -> &Version3 {

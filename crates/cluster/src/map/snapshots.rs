@@ -79,6 +79,9 @@ impl Map {
             }
             SnapshotChange::Restore { ref batch, saved } if saved.node == by.node => {
                 self.claim_lost_slots(batch);
+                if batch.slots.iter().any(|slot| self.is_lost(self.slot(slot))) {
+                    self.note_lost_records();
+                }
                 self.change_lost_slots(batch, saved, |config| {
                     config.isr = [by].into_iter().collect();
                     config.transfer_targets.clear();

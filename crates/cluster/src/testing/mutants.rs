@@ -120,7 +120,7 @@ rules! {
     Receipts,
     /// A blocked command registers again when its slot gets another primary.
     WakeOnMove,
-    /// A primary refuses a chained request unless it has executed the one before it.
+    /// A primary refuses a request unless its predecessor is recorded or settled.
     ChainOrder,
     /// A woken waiter that does not pop passes the wake-up to the next one.
     PassWakeUp,
@@ -144,6 +144,10 @@ rules! {
     SurveyAfterLoad,
     /// A node that stops claims its slots.
     StopClaim,
+    /// A completion record is kept until its request is settled.
+    RecordUntilSettled,
+    /// A request that is sent again makes the later reads of its slot start over.
+    RepeatReads,
 }
 
 #[cfg(ringhold_mutants)]

@@ -12,6 +12,7 @@ use ringhold_shard::messaging::events::EventClasses;
 use ringhold_types::limits::DATABASES;
 
 use crate::namespaces::EVICTION_POLICIES;
+use crate::routing::patience::FAILOVER_TIMEOUT_SECONDS;
 use crate::state::NodeState;
 use crate::telemetry::slow_log;
 
@@ -56,6 +57,12 @@ pub(crate) const SETTINGS: &[Setting] = &[
     fixed("appendonly", |_| "no".to_owned()),
     fixed("cluster-enabled", |_| "no".to_owned()),
     fixed("databases", |_| DATABASES.to_string()),
+    mutable(
+        "failover-timeout",
+        |node| (node.tunables.failover_timeout_ms.load(Relaxed) / 1000).to_string(),
+        |text| parse_in_range(text, FAILOVER_TIMEOUT_SECONDS),
+        |node, seconds| node.tunables.failover_timeout_ms.store(seconds * 1000, Relaxed),
+    ),
     fixed("io-threads", |node| node.workers.to_string()),
     mutable(
         "latency-monitor-threshold",

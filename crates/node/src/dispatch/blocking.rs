@@ -27,7 +27,7 @@ use crate::layout::locator::Locator;
 use crate::routing::client_context::ClientContext;
 use crate::routing::merge::Merge;
 use crate::routing::multi_step::error;
-use crate::routing::split::encode_command;
+use crate::routing::split::{Kind, encode_command};
 use crate::session::blocked::{Blocked, Next};
 use crate::session::queue::Queue;
 use crate::session::reply_queue::{Part, RETRY_INTERVAL, Route, Scatter};
@@ -174,7 +174,8 @@ impl RequestBatch {
         let (id, args) = command.iter().next().expect("an attempt is one command");
         let bytes = encode_command(args);
         let frame = ClientContext::of(session).frame_for(session, &bytes, false);
-        let part = Part::new(frame, Route::Slot(slot), id.command().is_write()).delayed(not_before);
+        let part = Part::new(frame, Route::Slot(slot), Kind::of(id.command().is_write()))
+            .delayed(not_before);
         self.send_intercepted(Scatter::new(vec![part], Merge::One), connection, session);
         Ok(())
     }

@@ -2,7 +2,7 @@
 //! request](crate::session::reply_queue::direct), and takes no shard lock.
 
 use ringhold_cluster::map::view::View;
-use ringhold_request::forward_frame::{ForwardedRequest, RequestMode, ticket};
+use ringhold_request::forward_frame::{ForwardedRequest, RequestMode, Sequence, ticket};
 use ringhold_types::id::MapIdx;
 use ringhold_wire::http::decode::Method;
 use ringhold_wire::resp::table::{CommandId, Routing, Traits};
@@ -12,6 +12,7 @@ use super::route::RouteContext;
 use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::layout::{Gate, is_gated};
 use crate::routing::client_context::ClientContext;
+use crate::routing::slot_order::Link;
 use crate::routing::split::{
     Kind, {self},
 };
@@ -45,27 +46,39 @@ impl RequestBatch {
         let bytes = self.requests[idx].start..self.start_after(idx, read);
         let target = self.direct_target(idx, session, ctx);
         let Some(target) = target.filter(|_| bytes.len() <= REQUEST_LEN_MAX) else { return false };
-        let mode = if let Some(queue) =
-            session.reply_queue.as_ref().filter(|it| it.conflicts_with(&[target.slot]))
-        {
-            let is_supported = ctx
-                .view
-                .map
-                .node(target.primary.node)
-                .is_some_and(|it| !it.announced.is_outdated());
-            if !(is_supported
-                && queue.may_chain(target.slot, self.ticket_next)
-                && self.released_end == self.output.position())
+        let (queue, is_read) = (session.reply_queue.as_deref(), target.kind == Kind::Read);
+        let link = queue.map_or(Link::Clear, |it| it.link(target.slot, self.number_next));
+        let epoch = ctx.view.map.slot(target.slot).epoch;
+        let plain = Sequence { number: 0, predecessor: 0, epoch, may_be_applied: false };
+        let sequence = match link {
+            _ if target.kind == Kind::Announcement
+                && queue.is_some_and(|it| it.may_await_data(target.slot)) =>
             {
                 return false;
             }
-            RequestMode::Chained
-        } else {
-            match self.read_hot_key(idx, read, session, target.kind != Kind::Read, ctx) {
-                Ok(true) => RequestMode::WantsLease,
-                Ok(false) => RequestMode::Plain,
-                Err(CacheHit) => return true,
+            _ if target.is_recorded => match link.predecessor() {
+                Some(predecessor) => {
+                    Some(Sequence { number: self.number_next, predecessor, ..plain })
+                }
+                None => return false,
+            },
+            Link::Clear => None,
+            Link::Recorded(_) | Link::Reads
+                if is_read
+                    && ctx.view.map.has_records()
+                    && !queue.is_some_and(|it| it.has_deferred()) =>
+            {
+                Some(plain)
             }
+            Link::Recorded(_) | Link::Reads | Link::Blocked => return false,
+        };
+        let mode = match sequence
+            .is_none()
+            .then(|| self.read_hot_key(idx, read, session, !is_read, ctx))
+        {
+            Some(Ok(true)) => RequestMode::WantsLease,
+            Some(Ok(false)) | None => RequestMode::Plain,
+            Some(Err(CacheHit)) => return true,
         };
         let (ticket, now) =
             (ticket(self.worker, read.connection, self.take_tickets(1)), ctx.now.instant);
@@ -80,7 +93,7 @@ impl RequestBatch {
         let queue = session.reply_queue.as_mut().expect("the output has been queued");
         ctx.shards
             .outbox
-            .send_copy(target.primary, queue.push_direct(request, target, ctx.view.map.idx, now));
+            .send_copy(target.primary, queue.push_direct(request, target, sequence, now));
         true
     }
 
@@ -122,7 +135,8 @@ impl RequestBatch {
             }
             _ => return None,
         };
-        Some(Target { primary, slot, kind })
+        let is_recorded = kind != Kind::Read && view.map.has_records();
+        Some(Target { primary, slot, kind, is_recorded, map: view.map.idx })
     }
 
     /// Returns whether command `idx` uses only its first key, and nothing of its connection but the

@@ -5,16 +5,18 @@
 
 use std::collections::BTreeSet;
 
-use ringhold_cluster::codec::Malformed;
+use ringhold_cluster::codec::{Decode as _, Malformed};
 use ringhold_cluster::replication::{Release, Ticket};
 use ringhold_request::forward_frame::{
-    Frame, Outcome, PEER_SESSION_FIRST, connection_and_number_of, is_link_frame,
+    Frame, Outcome, PEER_SESSION_FIRST, connection_and_number_of, is_link_frame, worker_of,
 };
+use ringhold_request::settled::Settled;
 use ringhold_shard::locks::Shards;
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::Now;
 
 use super::forwarded::PeerSessions;
+use super::settlement::origin;
 use super::{RequestBatch, Sessions};
 use crate::session::{Progress, Session};
 use crate::state::NodeState;
@@ -78,6 +80,14 @@ impl<S: Sessions> Events<'_, S> {
             Frame::ForwardedRequest(request) => {
                 self.batch.add_forwarded(from, &request, self.node);
                 Received::Request
+            }
+            Frame::Settled { ticket, bytes } => {
+                let (origin, settled) =
+                    (origin(from, worker_of(ticket)), Settled::from_bytes(bytes)?);
+                if let Some(view) = self.node.latest_view.get() {
+                    self.node.settlements.report(origin, settled, &view.map);
+                }
+                Received::Nothing
             }
             Frame::Reply { ticket, map, outcome } => {
                 self.batch.cache_leased_reply(ticket, outcome);

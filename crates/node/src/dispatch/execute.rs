@@ -20,7 +20,7 @@ use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::{CommandId, Traits};
 
 use super::backpressure::charge;
-use super::pending::ExecutedWrite;
+use super::recording::PlainWrite;
 use super::route::{RouteContext, RouteOutcome, catch_up, is_admitted};
 use super::{
     CONNECTION_OUTPUT_LEN_MAX, ConnectionInput, ORDINARY_WORK, OutputRange, RequestBatch,
@@ -107,8 +107,9 @@ impl RequestBatch {
             });
         }
         block.release();
-        if ctx.is_some() {
+        if let Some(ctx) = ctx {
             self.flush_dirty_shards(shards, node.clock.catch_up(now));
+            self.settle(sessions, shards, (node, ctx.view), now.instant);
         }
         self.reads = reads;
         self.flush_counts(node);
@@ -144,6 +145,9 @@ impl RequestBatch {
                 self.limit_peer_reply(read.connection, session, ctx);
             }
             self.release_ready_replies(session, ctx);
+            if session.reply_queue.is_some() {
+                self.settlement.watch(read.connection);
+            }
         }
         if ctx.is_some() || session.held_since.is_some() || session.poll_at.is_some() {
             if !session.is_paused {
@@ -227,7 +231,7 @@ impl RequestBatch {
                 Some(ctx) if self.requests[idx].location.is_none() && !session.is_memcache() => {
                     idx + usize::from(self.forward_directly(idx, read, session, ctx))
                 }
-                Some(_) | None => self.execute_plain(run, read.connection, session, block, batch),
+                Some(_) | None => self.execute_plain(run, read, session, block, batch),
             };
             if next > idx {
                 session.end_hold();
@@ -263,13 +267,13 @@ impl RequestBatch {
     fn execute_plain(
         &mut self,
         mut run: Run,
-        connection: usize,
+        read: &ConnectionInput,
         session: &mut Session,
         block: &mut Block<'_>,
         batch: BatchContext<'_>,
     ) -> usize {
         if session.is_memcache() {
-            return self.execute_plain_memcache(run, connection, session, block, batch);
+            return self.execute_plain_memcache(run, read, session, block, batch);
         }
         let idx = run.requests.start;
         if self.is_inspected(session) {
@@ -289,7 +293,7 @@ impl RequestBatch {
             if run.is_routed {
                 run.requests.end = idx + 1;
             }
-            next = self.execute_plain_writes(run, connection, session, block, batch);
+            next = self.execute_plain_writes(run, read, session, block, batch);
         }
         if next > idx && self.sampler.left() == 0 {
             self.time_fast_path(idx, batch.node);
@@ -439,7 +443,9 @@ impl RequestBatch {
         if session.incoming.is_some()
             || session.reply_queue.as_deref().is_some_and(ReplyQueue::may_block)
             || session.forwarded.is_some_and(|it| {
-                !self.held_requests.is_empty() || it.lease == HotKeyLease::Requested
+                !self.held_requests.is_empty()
+                    || it.lease == HotKeyLease::Requested
+                    || it.sequence.is_some_and(|it| it.number != 0)
             })
         {
             return start;
@@ -540,7 +546,7 @@ impl RequestBatch {
     fn execute_plain_writes(
         &mut self,
         Run { requests, out_len_max, .. }: Run,
-        connection: usize,
+        read: &ConnectionInput,
         session: &mut Session,
         block: &Block<'_>,
         batch: BatchContext<'_>,
@@ -549,7 +555,7 @@ impl RequestBatch {
         while next < end
             && self.output.bytes.len() <= out_len_max
             && batch.node.clients.pause_at(batch.now) == Pause::Off
-            && self.execute_set(next, block.probe(next), connection, session, batch)
+            && self.execute_set(next, block.probe(next), read, session, batch)
         {
             next += 1;
         }
@@ -563,7 +569,7 @@ impl RequestBatch {
         &mut self,
         idx: usize,
         probe: Probe,
-        connection: usize,
+        read: &ConnectionInput,
         session: &mut Session,
         batch: BatchContext<'_>,
     ) -> bool {
@@ -590,20 +596,27 @@ impl RequestBatch {
         let value = &self.input[self.ranges[args.start + 2].clone()];
         let key = Key { namespace: *namespace, bytes, at: *at };
         let mut shard = shards.write(shards.shard_of(at.slot));
-        let is_standalone = shard.is_standalone();
-        if !is_standalone && !is_admitted(&shard, at.slot, now, session.reply_queue.as_deref()) {
-            return false;
-        }
+        let (is_standalone, mut id) = (shard.is_standalone(), None);
         (resp.command, resp.subcommand) = (CommandId::Set as u16, u8::MAX);
+        if !is_standalone {
+            let is_admitted = is_admitted(&shard, at.slot, now, session.reply_queue.as_deref());
+            match is_admitted
+                .then(|| self.admit_plain_write(at.slot, session, &mut shard, key.namespace))
+            {
+                Some(Ok(recorded)) => id = recorded,
+                Some(Err(_)) | None => return false,
+            }
+            id.iter().for_each(|_| shard.begin_step(at.slot));
+        }
         let (counts, out) = (&mut self.counts, &mut self.output);
         let from = out.position();
         commands::set_plain(PlainSet { key, value, probe }, &mut shard, batch, counts, out);
         counts.add(Counter::Commands, 1);
         counts.call(CallId::plain(CommandId::Set), 1);
         if !is_standalone {
-            let gate = shard.gate(at.slot, Some(key.namespace), &[key]);
-            let write = ExecutedWrite { from, slot: at.slot, gate };
-            self.finish_write(connection, write, &mut shard, shards.shard_of(at.slot));
+            let (slot, bytes) = (at.slot, self.requests[idx].start..self.start_after(idx, read));
+            let write = PlainWrite { from, slot, namespace: key.namespace, id, bytes };
+            self.finish_plain_write((read.connection, session), write, &mut shard, batch);
         }
         true
     }

@@ -19,8 +19,11 @@ use crate::commands::{self};
 use crate::layout::locator::Locator;
 use crate::routing::client_context::ClientContext;
 use crate::routing::merge::Merge;
+use crate::routing::multi_step::MultiStepCommand;
+use crate::routing::scatter::PIPELINED_PARTS_MAX;
+use crate::routing::slot_order::Link;
 use crate::routing::split::{
-    RoutedCommand, Scope, SplitRequest, {self},
+    Kind, RoutedCommand, Scope, SplitRequest, {self},
 };
 use crate::session::reply_queue::{Dependency, Part, Route, Scatter};
 use crate::session::resp::ReplyMode;
@@ -57,6 +60,7 @@ impl RequestBatch {
             return RouteOutcome::Done;
         }
         if !footprint.is_write
+            && !self.is_behind(session, footprint.scope)
             && (self.read_backup(idx, session, ctx)
                 || self.read_replica(idx, session, footprint.scope, ctx))
         {
@@ -77,9 +81,10 @@ impl RequestBatch {
         ctx: RouteContext<'_>,
     ) -> RouteOutcome {
         let Footprint { scope, is_write } = footprint;
-        let is_single_slot = matches!(scope, Scope::Slot(_));
+        let (is_single_slot, is_behind) =
+            (matches!(scope, Scope::Slot(_)), self.is_behind(session, scope));
         let has_forwarded = session.reply_queue.as_ref().is_some_and(|queue| queue.has_forwarded());
-        if !is_single_slot && has_forwarded {
+        if has_forwarded && self.is_barrier(idx, session, scope) && (is_behind || !is_single_slot) {
             // The request must not overtake requests in flight, which may still be rerouted.
             return RouteOutcome::Held;
         }
@@ -91,7 +96,7 @@ impl RequestBatch {
             self.await_parts(Box::new(parts), read.connection);
             return RouteOutcome::Done;
         }
-        let wants_lease = match self.read_hot_key(idx, read, session, is_write, ctx) {
+        let wants_lease = match self.read_hot_key(idx, read, session, is_write || is_behind, ctx) {
             Ok(wants_lease) => wants_lease,
             Err(CacheHit) => return RouteOutcome::Done,
         };
@@ -104,6 +109,7 @@ impl RequestBatch {
                 return RouteOutcome::Held;
             }
         }
+        let kind = self.ordering_kind(idx, session, is_write);
         let split_result = if is_redirected {
             Err(match scope.slots() {
                 [slot] => {
@@ -120,8 +126,13 @@ impl RequestBatch {
                 let by_digest = self.command_of(idx).filter(|(id, _)| id.with_source().is_some());
                 split_request.script =
                     by_digest.and_then(|(_, args)| ctx.node.scripts.cache.named(args.get(1)));
-                let first =
-                    self.forward(read.connection, session, split_request, footprint, wants_lease);
+                let first = self.forward(
+                    read.connection,
+                    session,
+                    split_request,
+                    (scope, kind),
+                    wants_lease,
+                );
                 if let Some(at) = self.requests[idx].key().filter(|_| wants_lease) {
                     self.hot_keys.record_lease_request(at.hash, first, ctx.now.instant);
                 }
@@ -130,6 +141,41 @@ impl RequestBatch {
             Err(failure) => self.fail(idx, session, &failure, ctx),
         }
         RouteOutcome::Done
+    }
+
+    /// Returns whether an earlier request for one of the slots in `scope` is unfinished.
+    fn is_behind(&self, session: &Session, scope: &Scope) -> bool {
+        session.reply_queue.as_ref().is_some_and(|queue| {
+            scope.slots().iter().any(|slot| queue.link(*slot, self.number_next) != Link::Clear)
+        })
+    }
+
+    /// Returns whether request `idx` cannot be in flight together with others.
+    fn is_barrier(&self, idx: usize, session: &Session, scope: &Scope) -> bool {
+        let (Some((id, args)), ProtocolState::Resp(resp)) =
+            (self.command_of(idx), &session.protocol)
+        else {
+            return false;
+        };
+        let queued = resp.queue.iter().flat_map(|queue| queue.iter());
+        let part_count_max = args.len() + queued.map(|(_, args)| args.len()).sum::<usize>();
+        *scope == Scope::AllSlots
+            || scope.slots().len() > 1 && part_count_max > PIPELINED_PARTS_MAX
+            || MultiStepCommand::is_needed(id, scope.slots(), resp)
+    }
+
+    /// Returns the kind of request `idx` as far as its order in a pipeline depends on it.
+    pub(super) fn ordering_kind(&self, idx: usize, session: &Session, is_write: bool) -> Kind {
+        let announces = |id, args: Args<'_>| split::kind(id, args) == Kind::Announcement;
+        let is_announcement = match (self.command_of(idx), &session.protocol) {
+            _ if !is_write => return Kind::Read,
+            (Some((CommandId::Exec, _)), ProtocolState::Resp(resp)) => {
+                resp.queue.iter().flat_map(|it| it.iter()).any(|(id, args)| announces(id, args))
+            }
+            (Some((id, args)), _) => announces(id, args),
+            (None, _) => false,
+        };
+        if is_announcement { Kind::Announcement } else { Kind::Write }
     }
 
     /// Returns the parts of request `idx` if it is an `MGET` that can be grouped by primary.
@@ -252,9 +298,8 @@ impl RequestBatch {
         (ClientContext { protocol: ClientProtocol::Memcache, ..client }, bytes)
     }
 
-    /// Returns the frame that forwards request `idx` unchanged. Returns `None` if the input buffer
-    /// does not hold the request in a form that can be forwarded, as with an inline command or
-    /// `EXEC`.
+    /// Returns the frame that forwards request `idx` as a whole. Returns `None` for `EXEC`, whose
+    /// commands are not in the input buffer.
     pub(super) fn frame_of(
         &self,
         idx: usize,
@@ -263,9 +308,12 @@ impl RequestBatch {
         session: &Session,
     ) -> Option<Vec<u8>> {
         let is_whole = match &self.requests[idx].kind {
-            RequestKind::Resp { is_inline, command, .. } => {
-                !is_inline && *command != Some(CommandId::Exec)
+            RequestKind::Resp { command: Some(CommandId::Exec), .. } => false,
+            RequestKind::Resp { is_inline: true, .. } => {
+                let bytes = split::encode_command(self.command_of(idx)?.1);
+                return Some(client.frame_for(session, &bytes, false));
             }
+            RequestKind::Resp { .. } => true,
             RequestKind::Http { .. } | RequestKind::Memcache { .. } => {
                 let (client, bytes) = self.forwarded_form(idx, read, client);
                 return Some(client.frame(&bytes, false));
@@ -284,22 +332,21 @@ impl RequestBatch {
         connection: usize,
         session: &mut Session,
         SplitRequest { parts, merge, kinds, contexts, script }: SplitRequest,
-        Footprint { scope, is_write }: Footprint<'_>,
+        (scope, kind): (&Scope, Kind),
         wants_lease: bool,
     ) -> Ticket {
         let client = ClientContext::of(session);
         let mut contexts = contexts.into_iter();
+        // A transaction on the slots of one member is not split.
+        let other_slots = scope.slots().get(1..).filter(|_| matches!(merge, Merge::Last));
         let part = |(to, bytes): RoutedCommand| {
-            Part::new(
-                contexts.next().unwrap_or(client).frame_for(session, &bytes, wants_lease),
-                to,
-                is_write,
-            )
+            let frame = contexts.next().unwrap_or(client).frame_for(session, &bytes, wants_lease);
+            Part::new(frame, to, kind).with_other_slots(other_slots.unwrap_or_default().to_vec())
         };
         let mut parts = Box::new(Scatter::new(parts.into_iter().map(part).collect(), merge));
         parts.set_kinds(&kinds);
         parts.script = script;
-        parts.is_multi_slot = scope.slots().len() > 1;
+        parts.is_spanning = other_slots.is_some_and(|slots| !slots.is_empty());
         let first_ticket = self.await_parts(parts, connection);
         if let (ProtocolState::Resp(resp), Some(waiting)) =
             (&mut session.protocol, self.waiting.last_mut())

@@ -31,6 +31,8 @@ pub(super) struct Requester {
     pub(super) ticket: Ticket,
     pub(super) map: MapIdx,
     pub(super) protocol: ClientProtocol,
+    /// Whether the request may be sent several times.
+    pub(super) is_sequenced: bool,
 }
 
 #[derive(Debug)]
@@ -46,6 +48,8 @@ pub(super) enum Waiting {
 pub struct PeerSessions {
     slab: Vec<Option<(Requester, Waiting)>>,
     free: Vec<usize>,
+    /// The sessions of long reads that have yielded.
+    yielding: Vec<usize>,
     /// The last short reply frame, kept for its capacity.
     frame: Vec<u8>,
 }
@@ -75,6 +79,14 @@ impl PeerSessions {
             Some(slab_idx) => self.slab[slab_idx] = Some((requester, waiting)),
             None => self.slab.push(Some((requester, waiting))),
         }
+    }
+
+    /// Returns whether a long read of the same client as that of `requester` has yet to finish.
+    #[inline]
+    pub(super) fn is_reading_for(&self, requester: Requester) -> bool {
+        let client = |it: &Requester| (it.member, it.ticket.0 >> u32::BITS);
+        let mut readers = self.yielding.iter().flat_map(|idx| &self.slab[idx - PEER_SESSION_FIRST]);
+        readers.any(|(reader, _)| client(reader) == client(&requester))
     }
 
     fn remove(&mut self, idx: usize) -> (Requester, Waiting) {
@@ -114,6 +126,7 @@ impl PeerSessions {
             ((to, Waiting::Commit(_, reply)), Release::Done) => {
                 self.reply(to, Outcome::Done(&reply), shards);
             }
+            ((to, _), _) if to.is_sequenced => self.reply(to, Outcome::Unknown, shards),
             ((to, _), _) => {
                 let (formatter, mut out) =
                     (SessionFormatter::of_peer(to.protocol, node), Output::default());
@@ -138,7 +151,11 @@ impl PeerSessions {
             return false;
         };
         copy_output(batch.output(), output, reply);
-        if session.forwarded_outcome(reply).is_none() {
+        let (is_waiting, is_yielding) =
+            (session.forwarded_outcome(reply).is_none(), session.is_deferred);
+        self.yielding.retain(|idx| *idx != output.connection);
+        if is_waiting {
+            self.yielding.extend(is_yielding.then_some(output.connection));
             return true;
         }
         if let (to, Waiting::Session(mut session, reply)) = self.remove(output.connection)

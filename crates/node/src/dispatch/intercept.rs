@@ -22,6 +22,7 @@ use crate::routing::client_context::ClientContext;
 use crate::routing::local_commands::{LocalCommands, is_local};
 use crate::routing::merge::Merge;
 use crate::routing::scripts;
+use crate::routing::split::Kind;
 use crate::session::interception::Interception;
 use crate::session::reply_queue::{Part, Scatter};
 use crate::session::resp::{ReplyMode, RespSession};
@@ -113,7 +114,7 @@ impl RequestBatch {
             ctx.node.scripts.kill_switch.kill_everywhere();
         }
         let part = |(to, bytes): (_, Vec<u8>)| {
-            Part::new(ClientContext::RESP.frame(&bytes, false), to, false)
+            Part::new(ClientContext::RESP.frame(&bytes, false), to, Kind::Read)
         };
         let mut parts = Scatter::new(requests.into_iter().map(part).collect(), Merge::Each);
         parts.broadcast_at = Some(ctx.now.instant);

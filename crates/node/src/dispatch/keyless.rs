@@ -67,7 +67,7 @@ impl RequestBatch {
         if is_write || !gates.is_empty() {
             (0..shards.count()).for_each(|shard| self.dirty.insert(shard));
         }
-        let gated = Gated { gates, is_write, retry: None };
+        let gated = Gated { gates, is_write };
         self.await_commits(read.connection, from, gated, &mut access);
         Ok(())
     }
@@ -101,7 +101,7 @@ impl RequestBatch {
             |slot| access.read(slot, |shard| shard.gate(slot, None, &[])).map(|gate| (slot, gate));
         let gates: Gates = Slot::all().filter(is_mine).filter_map(gate).collect();
         (0..shards.count()).for_each(|shard| self.dirty.insert(shard));
-        let gated = Gated { gates, is_write, retry: None };
+        let gated = Gated { gates, is_write };
         self.await_commits(read.connection, from, gated, &mut access);
         Ok(())
     }

@@ -27,7 +27,7 @@ impl RequestBatch {
     pub(super) fn begin_latency_sample(&mut self, session: &Session, node: &NodeState) {
         self.counts.timings.sample_weight = self.sampler.weight();
         self.latency.held_since = session.held_since;
-        self.latency.ticket_first = self.ticket_next;
+        self.latency.ticket_first = self.ticket_next();
         self.latency.started_at = node.telemetry.now();
     }
 
@@ -53,7 +53,7 @@ impl RequestBatch {
         let weight = std::mem::take(&mut self.counts.timings.sample_weight);
         // The later steps of a command take further tickets, but no request follows before its end.
         let has_steps = session.reply_queue.as_ref().is_some_and(|queue| queue.has_barrier());
-        let ticket_next = (!has_steps).then_some(self.ticket_next);
+        let ticket_next = (!has_steps).then_some(self.ticket_next());
         let sample = |series, since| OpenSample { series, since, weight, ticket_next };
         let class = self.class_of(idx, is_write).filter(|_| session.is_client());
         let since = self.latency.held_since.unwrap_or(now.instant);
@@ -62,7 +62,7 @@ impl RequestBatch {
             return self.latency.released.extend(latency);
         }
         session.open_samples.extend(latency);
-        let awaits_backups = self.ticket_next != self.latency.ticket_first
+        let awaits_backups = self.ticket_next() != self.latency.ticket_first
             && matches!(
                 self.waiting.last().map(|it| &it.reply.dependency),
                 Some(Dependency::Writes { .. } | Dependency::Commits { is_write: true, .. })

@@ -17,10 +17,10 @@ use crate::commands::layout::cross_slot;
 use crate::commands::{BatchContext, http};
 use crate::layout::locator::Locator;
 use crate::layout::{Gate, is_gated};
+use crate::routing::patience::{HOLD_TIMEOUT, LEADERLESS_TIMEOUT};
 use crate::routing::split::{
     Scope, {self},
 };
-use crate::session::reply_queue::{ACK_TIMEOUT, HOLD_TIMEOUT};
 use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;
 use crate::stats::Counter;
@@ -101,8 +101,8 @@ impl RequestBatch {
         must_wait
     }
 
-    /// Puts a request on hold for a change of the map. Rejects it before a member that forwarded it
-    /// would report it as in doubt.
+    /// Puts a request on hold for a change of the map. Rejects it before a member of an older
+    /// release that forwarded it would report it as in doubt.
     #[cold]
     pub(super) fn hold_for_map(
         &mut self,
@@ -111,7 +111,7 @@ impl RequestBatch {
         ctx: RouteContext<'_>,
     ) -> RouteOutcome {
         let since = *session.held_since.get_or_insert(ctx.now.instant);
-        let timeout = if ctx.node.loading.is_active() { HOLD_TIMEOUT } else { ACK_TIMEOUT * 3 / 5 };
+        let timeout = if ctx.node.loading.is_active() { HOLD_TIMEOUT } else { LEADERLESS_TIMEOUT };
         if !ctx.view.busy().has_passed(timeout, since, ctx.now.instant) {
             return RouteOutcome::Held;
         }

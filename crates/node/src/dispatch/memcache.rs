@@ -160,7 +160,7 @@ impl RequestBatch {
         {
             return RouteOutcome::Held;
         }
-        let (start, ticket) = (self.output.bytes.len(), self.ticket_next);
+        let (start, ticket) = (self.output.bytes.len(), self.ticket_next());
         self.envelope = Some(envelope);
         let outcome = match session.memcache_mut().map(|state| &mut state.list_error) {
             // The remaining keys of a failed list are skipped, since each might wait for a timeout.
@@ -174,7 +174,7 @@ impl RequestBatch {
         };
         self.envelope = None;
         // A reply that took a ticket is translated when it leaves the reply queue.
-        if let Some(state) = session.memcache_mut().filter(|_| ticket == self.ticket_next) {
+        if let Some(state) = session.memcache_mut().filter(|_| ticket == self.ticket_next()) {
             errors::translate(envelope, start, &mut self.output.bytes, &mut state.list_error);
         }
         if outcome == RouteOutcome::Done {

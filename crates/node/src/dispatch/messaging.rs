@@ -179,7 +179,7 @@ impl RequestBatch {
             });
         }
         held.release(&ctx.node.broker, ctx.now);
-        self.wait(from, first, Dependency::Commits { remaining, is_write: true, retry: None });
+        self.wait(from, first, Dependency::Commits { remaining, is_write: true });
         true
     }
 }

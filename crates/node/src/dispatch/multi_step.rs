@@ -21,6 +21,7 @@ use crate::commands::detach_watched;
 use crate::layout::locator::Locator;
 use crate::routing::client_context::ClientContext;
 use crate::routing::multi_step::{MultiStepCommand, Next, Placement, Request};
+use crate::routing::split::Kind;
 use crate::session::pending::SessionFormatter;
 use crate::session::reply_queue::{Dependency, Part, Resume, Route, RunningCommand, Scatter};
 use crate::session::resp::ReplyMode;
@@ -40,7 +41,7 @@ impl RequestBatch {
         let routes = shards.routes();
         let Some(view) = routes.as_deref() else { return };
         self.released_end = self.output.position();
-        self.advance(session, Resume::Last, RouteContext { shards, node, now, view });
+        self.advance(session, Resume::Required, RouteContext { shards, node, now, view });
         session.schedule_poll(now);
         charge(session, node);
     }
@@ -123,7 +124,7 @@ impl RequestBatch {
         let part = |Request { slot, namespace, bytes, is_write }| {
             let frame = ClientContext { namespace, ..ClientContext::of(session) }
                 .frame_for(session, &bytes, false);
-            Part::new(frame, Route::Slot(slot), is_write)
+            Part::new(frame, Route::Slot(slot), Kind::of(is_write))
         };
         let connection = running.connection;
         let mut parts = Scatter::of_step(requests.into_iter().map(part).collect(), running);

@@ -82,6 +82,9 @@ impl RequestBatch {
         ctx: RouteContext<'_>,
     ) -> bool {
         let kind = self.kind_of(idx, session, is_write);
+        // A recorded reply cannot be discarded.
+        let is_kept = kind == Kind::Read && session.recorded_request().is_some();
+        let kind = if is_kept { Kind::WriteReturningValue } else { kind };
         let Some(origin) = session.forwarded.as_mut().filter(|_| kind != Kind::Read) else {
             return true;
         };
@@ -90,7 +93,7 @@ impl RequestBatch {
         let is_free = |(class, limit)| *self.undelivered.total(origin.from, class, ctx) < limit;
         let len_max = undelivered_len_max(ctx.node);
         let limits = [(SizeClass::Medium, 2 * len_max), (SizeClass::Large, len_max)];
-        let has_capacity = kind == Kind::Write || limits.into_iter().all(is_free);
+        let has_capacity = kind != Kind::WriteReturningValue || limits.into_iter().all(is_free);
         origin.reply_state =
             if has_capacity { PeerReplyState::Final } else { PeerReplyState::Deferred };
         has_capacity
@@ -105,7 +108,9 @@ impl RequestBatch {
                 ProtocolState::Resp(resp),
             ) => {
                 let mut queued = resp.queue.iter().flat_map(|queue| queue.iter());
-                queued.any(|(id, args)| split::kind(id, args) != Kind::Write)
+                queued.any(|(id, args)| {
+                    matches!(split::kind(id, args), Kind::Read | Kind::WriteReturningValue)
+                })
             }
             _ if !is_write => return Kind::Read,
             (RequestKind::Resp { command: Some(id), args, is_inline, .. }, _) => {

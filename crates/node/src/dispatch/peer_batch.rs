@@ -6,12 +6,8 @@
 
 use std::sync::Arc;
 
-use ringhold_cluster::replication::Ticket;
-use ringhold_cluster::testing::coverage::mark;
-use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::forward_frame::{
     ClientProtocol, ForwardedRequest, Outcome, PEER_SESSION_FIRST, RequestMode, SHORT_LEN_MAX,
-    ticket_after, worker_of,
 };
 use ringhold_request::output::OutputPosition;
 use ringhold_shard::client_registry::ClientRecord;
@@ -35,7 +31,6 @@ use crate::state::NodeState;
 pub(super) struct PeerBatch {
     arrivals: Vec<Arrival>,
     sessions: SharedSessions,
-    chains: Chains,
 }
 
 #[derive(Debug)]
@@ -75,32 +70,6 @@ impl SharedSessions {
     }
 }
 
-/// The ticket that may follow the last executed request of each remote worker. Workers that share
-/// an entry at worst have a chained request refused.
-#[derive(Debug, Default)]
-struct Chains(Vec<Option<(Member, Ticket)>>);
-
-impl Chains {
-    const LEN: usize = 256;
-
-    fn idx_of(requester: Requester) -> usize {
-        (requester.member.node.0 as usize * 17 + worker_of(requester.ticket)) % Self::LEN
-    }
-
-    #[inline]
-    fn record(&mut self, executed: Requester) {
-        if self.0.is_empty() {
-            self.0.resize(Self::LEN, None);
-        }
-        self.0[Self::idx_of(executed)] = Some((executed.member, ticket_after(executed.ticket, 1)));
-    }
-
-    fn is_continued_by(&self, next: Requester) -> bool {
-        self.0.get(Self::idx_of(next)) == Some(&Some((next.member, next.ticket)))
-            || without(Rule::ChainOrder)
-    }
-}
-
 impl RequestBatch {
     /// Decodes a request from member `from`. The batch must not contain connections, and must be
     /// run with [`Self::execute_forwarded`].
@@ -111,7 +80,9 @@ impl RequestBatch {
         node: &NodeState,
     ) {
         let &ForwardedRequest { ticket, map, namespace, protocol, mode, bytes } = request;
-        let requester = Requester { member: from, is_local: false, ticket, map, protocol };
+        let is_sequenced = matches!(mode, RequestMode::Sequenced(_));
+        let requester =
+            Requester { member: from, is_local: false, ticket, map, protocol, is_sequenced };
         let mut arrival = Arrival {
             requester,
             origin: ForwardedOrigin::of(from, request),
@@ -165,8 +136,9 @@ impl RequestBatch {
         for (read, mut arrival) in reads.iter_mut().zip(peers.arrivals.drain(..)) {
             let is_local = ctx.is_some_and(|it| it.view.me == arrival.requester.member);
             let (to, from) = (Requester { is_local, ..arrival.requester }, self.output.position());
-            if arrival.mode == RequestMode::Chained && !peers.chains.is_continued_by(to) {
-                mark("forward.chain-refused");
+            // The client's later requests must not overtake a read that has yielded.
+            let is_early = to.is_sequenced && peer_sessions.is_reading_for(to);
+            if is_early || arrival.mode == RequestMode::Chained {
                 peer_sessions.reply(to, Outcome::NotPrimary(MapIdx(0)), shards);
                 continue;
             }
@@ -176,9 +148,6 @@ impl RequestBatch {
             self.sampler.record_batch();
             let consumed = self.execute_read(read, &mut session, &mut block, batch, ctx);
             let is_complete = consumed == read.bytes.end;
-            if is_complete && matches!(session.forwarded_outcome(&[]), Some(Outcome::Done(_))) {
-                peers.chains.record(to);
-            }
             if is_complete
                 && self.is_reusable(read, &session, node)
                 && self.reply_without_session(&session, to, peer_sessions, shards)
@@ -262,7 +231,9 @@ impl RequestBatch {
         };
         match &self.waiting[..] {
             [] => peer_sessions.reply(to, outcome, shards),
-            [only] if is_one_write(&only.reply.dependency) => {
+            [only]
+                if is_one_write(&only.reply.dependency) && matches!(outcome, Outcome::Done(_)) =>
+            {
                 peer_sessions.insert(
                     to,
                     Waiting::Commit(only.reply.first_ticket, SmallVec::from_slice(reply)),

@@ -4,7 +4,6 @@ use std::ops::Range;
 
 use ringhold_request::forward_frame::ticket;
 use ringhold_request::output::OutputPosition;
-use ringhold_shard::ShardState;
 use ringhold_shard::access::Access;
 use ringhold_shard::locks::Shards;
 use ringhold_types::id::Seq;
@@ -13,10 +12,12 @@ use ringhold_types::time::{Instant, Now};
 
 use super::RequestBatch;
 use super::route::RouteContext;
+use crate::routing::patience::Patience;
+use crate::routing::scatter::SendContext;
 use crate::session::Session;
 use crate::session::pending::SessionFormatter;
 use crate::session::reply_queue::{
-    Dependency, ReplyQueue, Resume, Scatter, {self},
+    Dependency, ReplyQueue, Resume, {self},
 };
 use crate::stats::Counter;
 
@@ -36,18 +37,6 @@ pub(super) type Gates = Vec<(Slot, Seq)>;
 pub(super) struct Gated {
     pub(super) gates: Gates,
     pub(super) is_write: bool,
-    /// For a read, the frame and slot with which it can be retried on another member.
-    pub(super) retry: Option<(Vec<u8>, Slot)>,
-}
-
-/// A plain write that has been executed on a replicated shard.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ExecutedWrite {
-    /// The start of the write's reply in the output.
-    pub(super) from: OutputPosition,
-    pub(super) slot: Slot,
-    /// The operation that must commit before the reply is sent, if any.
-    pub(super) gate: Option<Seq>,
 }
 
 impl RequestBatch {
@@ -56,7 +45,7 @@ impl RequestBatch {
         &mut self,
         connection: usize,
         from: OutputPosition,
-        Gated { gates, is_write, retry }: Gated,
+        Gated { gates, is_write }: Gated,
         access: &mut Access<'_>,
     ) {
         let left = u32::try_from(gates.len()).unwrap_or(u32::MAX);
@@ -68,18 +57,15 @@ impl RequestBatch {
             let ticket = ticket(self.worker, connection, first.wrapping_add(number));
             access.write(slot, |shard, _| shard.wait(slot, gate, ticket, is_write));
         }
-        let first_ticket = ticket(self.worker, connection, first);
-        let retry =
-            retry.map(|(frame, slot)| Box::new(Scatter::of_read(frame, first_ticket, slot)));
-        self.wait(from, first, Dependency::Commits { remaining: left, is_write, retry });
+        self.wait(from, first, Dependency::Commits { remaining: left, is_write });
     }
 
     /// Marks the reply that starts at output position `from` as pending.
     pub(super) fn wait(&mut self, from: OutputPosition, first: u32, waits: Dependency) {
         // An executed request without output means that replies are turned off, so errors are
         // suppressed too.
-        let is_suppressed =
-            matches!(waits, Dependency::Commits { .. }) && from == self.output.position();
+        let is_suppressed = matches!(waits, Dependency::Commits { .. } | Dependency::Direct(_))
+            && from == self.output.position();
         self.waiting.push(PendingOutput {
             bytes: from.bytes..self.output.bytes.len(),
             inserts: from.inserts..self.output.inserts.len(),
@@ -99,11 +85,7 @@ impl RequestBatch {
         let OutputPosition { bytes: end, inserts } = self.output.position();
         if end == from.bytes {
             // The client has turned replies off.
-            return self.wait(
-                from,
-                first,
-                Dependency::Commits { remaining: 1, is_write: true, retry: None },
-            );
+            return self.wait(from, first, Dependency::Commits { remaining: 1, is_write: true });
         }
         if let Some(PendingOutput { bytes, inserts: own, reply }) = self.waiting.last_mut()
             && bytes.end == from.bytes
@@ -124,26 +106,14 @@ impl RequestBatch {
 
     /// Reserves `count` consecutive ticket numbers and returns the first.
     pub(super) fn take_tickets(&mut self, count: u32) -> u32 {
-        let first = self.ticket_next;
-        self.ticket_next = first.wrapping_add(count);
+        let first = self.ticket_next();
+        self.number_next += u64::from(count);
         first
     }
 
-    /// Marks the shard as dirty after a plain write, and holds back the reply that starts at `from`
-    /// until the write commits.
-    pub(super) fn finish_write(
-        &mut self,
-        connection: usize,
-        ExecutedWrite { from, slot, gate }: ExecutedWrite,
-        shard: &mut ShardState,
-        shard_idx: usize,
-    ) {
-        self.dirty.insert(shard_idx);
-        if let Some(gate) = gate {
-            let first = self.take_tickets(1);
-            shard.wait(slot, gate, ticket(self.worker, connection, first), true);
-            self.wait_for_write(from, first);
-        }
+    #[inline]
+    pub(super) fn ticket_next(&self) -> u32 {
+        u32::try_from(self.number_next & u64::from(u32::MAX)).expect("the mask has 32 bits")
     }
 
     /// Moves the connection's unreleased output from the batch into its reply queue.
@@ -206,7 +176,10 @@ impl RequestBatch {
             });
             let is_client = session.is_client();
             let queue = session.reply_queue.insert(queue);
-            queue.poll(ctx.now.instant, ctx.view, |to, frame| {
+            let (now, view, number_next) = (ctx.now.instant, ctx.view, self.number_next);
+            let patience = Patience::of(ctx.node, view, now);
+            let sending = SendContext { now, view, patience, number_next, has_deferred: false };
+            queue.poll(sending, |to, frame| {
                 if to == ctx.view.me {
                     ctx.shards.outbox.send_to_self(to, frame);
                 } else {

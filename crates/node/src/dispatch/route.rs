@@ -1,46 +1,36 @@
 //! Routes requests on a cluster member: each one is executed locally, put on hold, or forwarded.
 //!
 //! A request's arguments determine the slots that it touches ([`crate::routing::split`]). If this
-//! member is the primary of all of them, their shards stay locked from the admission check to the
-//! end of execution, so the check cannot become stale. The reply then waits until the state that it
-//! reveals is committed. Pending replies are kept in the connection's [reply
-//! queue](crate::session::reply_queue) while its later requests proceed.
+//! member is the primary of all of them, it [executes](super::local) the request. Pending replies
+//! are kept in the connection's [reply queue](crate::session::reply_queue) while its later requests
+//! proceed.
 
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::Admission;
 use ringhold_request::args::Args;
 use ringhold_request::error::Fault;
 use ringhold_request::output::OutputPosition;
+use ringhold_shard::ShardState;
 use ringhold_shard::access::Access;
 use ringhold_shard::locks::Shards;
-use ringhold_shard::{Key, ShardState};
-use ringhold_store::entry::Lookup;
-use ringhold_types::entry::Deadlines;
-use ringhold_types::id::{MapIdx, NamespaceId};
+use ringhold_types::id::MapIdx;
 use ringhold_types::slot::Slot;
-use ringhold_types::time::{Duration, Now};
-use ringhold_wire::http::decode::{Decoder, Method};
+use ringhold_types::time::Now;
+use ringhold_wire::http::decode::Method;
 use ringhold_wire::resp::table::{CommandId, Traits};
 
-use super::hot_key_cache::LEASED_REPLY_LEN_MAX;
-use super::pending::{Gated, Gates};
 use super::throttle::is_throttled;
 use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::commands::layout::is_refused_in_cluster;
-use crate::commands::{BatchContext, http, unwatch_all};
+use crate::commands::{BatchContext, unwatch_all};
 use crate::layout::locator::Locator;
-use crate::routing::client_context::ClientContext;
-use crate::routing::split::{
-    Scope, {self},
-};
+use crate::routing::patience::{HOLD_TIMEOUT, Patience};
+use crate::routing::split::{self, Scope};
 use crate::session::pending::SessionFormatter;
-use crate::session::reply_queue::{Dependency, HOLD_TIMEOUT, ReplyFormatter as _, ReplyQueue};
-use crate::session::resp::{ReplyMode, RespSession};
-use crate::session::{HotKeyLease, ProtocolState, Session};
+use crate::session::reply_queue::{Dependency, ReplyFormatter as _, ReplyQueue};
+use crate::session::resp::ReplyMode;
+use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;
-
-/// Minimum remaining time to live of an entry for a hot-key lease to be granted.
-const LEASED_TTL_MIN: Duration = Duration::from_secs(1);
 
 /// The result of routing a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,18 +58,6 @@ pub(super) fn catch_up(batch: &mut BatchContext<'_>, ctx: &mut Option<RouteConte
     if now.instant > batch.now.instant {
         batch.now = now;
         ctx.iter_mut().for_each(|ctx| ctx.now = now);
-    }
-}
-
-/// Returns the shards that the session's request on `slots` must lock.
-fn shards_to_lock<B: FromIterator<usize>>(session: &Session, slots: &[Slot], shards: &Shards) -> B {
-    match &session.protocol {
-        ProtocolState::Resp(RespSession { queue: Some(queue), .. }) if queue.locks_all_shards() => {
-            (0..shards.count()).collect()
-        }
-        ProtocolState::Resp(_) | ProtocolState::Http(_) => {
-            slots.iter().map(|&slot| shards.shard_of(slot)).collect()
-        }
     }
 }
 
@@ -114,7 +92,8 @@ impl RequestBatch {
         let mut has_forwarded = false;
         for waiting in &mut self.waiting[before..] {
             waiting.reply.is_head = is_head;
-            has_forwarded |= matches!(waiting.reply.dependency, Dependency::Peers(_));
+            has_forwarded |=
+                matches!(waiting.reply.dependency, Dependency::Peers(_) | Dependency::Direct(_));
         }
         if has_forwarded {
             // Update the reply queue now, so that later requests see the forwarded one and do not
@@ -181,7 +160,13 @@ impl RequestBatch {
             return self.hold_for_map(idx, session, ctx);
         }
         let slots = footprint.scope.slots();
-        let is_behind = session.reply_queue.as_ref().is_some_and(|it| it.conflicts_with(slots));
+        let is_behind = session.reply_queue.as_ref().is_some_and(|queue| {
+            queue.would_overtake(slots, self.ordering_kind(idx, session, footprint.is_write))
+        });
+        // Neither of these can be forwarded, which is how other requests wait for their turn.
+        if is_behind && (session.incoming.is_some() || session.is_cluster_view()) {
+            return RouteOutcome::Held;
+        }
         let sender_map = session.forwarded.map_or(MapIdx(0), |origin| origin.map);
         let must_forward = is_behind || sender_map != MapIdx(0) && sender_map != ctx.view.map.idx;
         let admission = match footprint.scope {
@@ -222,10 +207,6 @@ impl RequestBatch {
             // Without a current map, the member that is listed as primary may be gone too.
             Err(Admission::Elsewhere(_) | Admission::Held) if is_down(session, &ctx) => {
                 self.hold(idx, session, Fault::Down, ctx)
-            }
-            // The request must not overtake requests in flight, which may still be rerouted.
-            Err(Admission::Elsewhere(_)) if is_behind && session.forwarded.is_none() => {
-                RouteOutcome::Held
             }
             Err(Admission::Elsewhere(_)) => {
                 self.forward_or_redirect(idx, read, session, footprint, ctx)
@@ -304,193 +285,8 @@ impl RequestBatch {
         }
     }
 
-    /// Executes a request if this member is the serving primary of all its `slots`.
-    fn execute_locally(
-        &mut self,
-        idx: usize,
-        read: &ConnectionInput,
-        session: &mut Session,
-        Footprint { scope, is_write }: Footprint<'_>,
-        ctx: RouteContext<'_>,
-    ) -> Result<(), Admission> {
-        let slots = scope.slots();
-        let RouteContext { shards, node, now, .. } = ctx;
-        let shard_idxs = shards_to_lock(session, slots, shards);
-        let namespace = self.namespace_of(idx, is_write, session, ctx);
-        let mut access = Access::holding(shards, shard_idxs);
-        let now = node.clock.catch_up(now);
-        for &slot in slots {
-            let admitted = access.read(slot, |shard| {
-                if is_write {
-                    shard.may_write(slot, now)?;
-                }
-                // A write needs read admission too. Deleting a missing key or failing a condition
-                // only reads, so no backup acknowledgment would reveal that another member has
-                // become the primary.
-                shard.may_read(slot, namespace, now)
-            });
-            if is_write && admitted == Err(Admission::Held) {
-                let is_new = session.held_since.is_none();
-                for &slot in slots {
-                    access.write(slot, |shard, _| shard.recall(slot, now, is_new));
-                }
-            }
-            admitted?;
-        }
-        let from = self.output.position();
-        // Capture this first, because the command may change the namespace or protocol.
-        let client = ClientContext::of(session);
-        access.begin_steps(slots.iter().copied());
-        self.execute_one(idx, session, &mut access, node, now);
-        access.end_steps();
-        if session.is_deferred {
-            // There is no reply to wait for, but the read may have found an expired entry.
-            slots.iter().for_each(|&slot| self.dirty.insert(shards.shard_of(slot)));
-            return Ok(());
-        }
-        if session.uses_messaging()
-            && self.hold_messages((read.connection, session), from, slots, &mut access, ctx)
-        {
-            return Ok(());
-        }
-        let step = if let [slot] = slots { Some(*slot) } else { None };
-        if let Some(slot) = step {
-            let is_short = self.output.inserts.len() == from.inserts
-                && self.output.bytes.len() - from.bytes <= LEASED_REPLY_LEN_MAX;
-            let is_wanted = session.forwarded.is_some_and(|it| it.lease == HotKeyLease::Requested);
-            let may_lease = is_wanted && !is_write && namespace.is_none() && is_short;
-            if may_lease && !self.would_lease_delay_others(slot, read.connection, node) {
-                self.grant_hot_key_lease(idx, session, &mut access, slot, now);
-            }
-        }
-        let key = self.only_key(idx, session, node);
-        let gate = |&slot: &Slot| {
-            let gate = match namespace {
-                None => access.read(slot, |shard| shard.gate(slot, None, key.as_slice())),
-                Some(_) => access.write(slot, |shard, _| {
-                    let confirmed = shard.confirm(slot, namespace, now);
-                    confirmed.or_else(|| shard.gate(slot, namespace, key.as_slice()))
-                }),
-            };
-            gate.map(|gate| (slot, gate))
-        };
-        let gates: Gates = slots.iter().filter_map(gate).collect();
-        // A read can also append to the log, when it finds an expired entry. In a relaxed
-        // namespace no gate shows that.
-        if is_write || !gates.is_empty() || namespace.is_some() {
-            slots.iter().for_each(|&slot| self.dirty.insert(shards.shard_of(slot)));
-        }
-        // A pending read reply may be invalidated, and the read must then be retried on another
-        // member.
-        let is_repeated = !is_write && !gates.is_empty();
-        let frame = if is_repeated { self.frame_of(idx, read, client, session) } else { None };
-        let gated = Gated { gates, is_write, retry: frame.zip(step) };
-        self.await_commits(read.connection, from, gated, &mut access);
-        Ok(())
-    }
-
-    /// A lease blocks the writes to its slot. A home slot holds a whole namespace, and each write
-    /// in a queue of held requests would wait for the lease of the read before it.
-    fn would_lease_delay_others(&self, slot: Slot, connection: usize, node: &NodeState) -> bool {
-        node.layouts().is_home(slot)
-            || self.held_requests.iter().any(|it| it.0 == slot && it.1 != connection)
-    }
-
-    /// Grants a hot-key lease on the reply just written, unless the entry expires soon.
-    fn grant_hot_key_lease(
-        &self,
-        idx: usize,
-        session: &mut Session,
-        access: &mut Access<'_>,
-        slot: Slot,
-        now: Now,
-    ) {
-        let Some(origin) = &mut session.forwarded else { return };
-        let kind = &self.requests[idx].kind;
-        let key = if let RequestKind::Resp { args, key: Some(at), namespace, .. } = kind {
-            let bytes = &self.input[self.ranges[args.start + 1].clone()];
-            Key { namespace: *namespace, bytes, at: *at }
-        } else if let RequestKind::Http { head, key, plain: Some(plain), .. } = kind {
-            let bytes = &self.input[head.clone()][plain.key.clone()];
-            Key { namespace: plain.namespace, bytes, at: *key }
-        } else {
-            return;
-        };
-        let is_long_lived = access.read(slot, |shard| {
-            let Lookup::Hit(entry) = shard.peek(key, now) else { return false };
-            let (Deadlines { hard, soft }, clock) = (entry.deadlines(), shard.clock(slot, now));
-            [hard, soft].into_iter().flatten().all(|end| end.remaining(clock) >= LEASED_TTL_MIN)
-        });
-        if is_long_lived
-            && let Some(length) =
-                access.write(slot, |shard, _| shard.grant_hot_key_lease(slot, now))
-        {
-            origin.lease = HotKeyLease::Granted(u32::try_from(length.as_micros()).unwrap_or(0));
-        }
-    }
-
-    /// Returns the namespace of all keys of a request. Returns `None` if strict acknowledgment
-    /// applies regardless of the namespace, as when all namespaces are strict.
-    fn namespace_of(
-        &self,
-        idx: usize,
-        is_write: bool,
-        session: &Session,
-        ctx: RouteContext<'_>,
-    ) -> Option<NamespaceId> {
-        if ctx.view.map.is_strict() {
-            return None;
-        }
-        match (&self.requests[idx].kind, &session.protocol) {
-            // These commands may touch several databases.
-            (RequestKind::Resp { command: Some(id), .. }, _)
-                if id.command().traits.has(Traits::CROSS_DATABASE) =>
-            {
-                None
-            }
-            // The next step of a multi-step command relies on this write, so it must be committed
-            // even in a relaxed namespace.
-            (RequestKind::Resp { command: Some(CommandId::Cluster), .. }, _) if is_write => None,
-            (
-                RequestKind::Resp { .. } | RequestKind::Memcache { .. },
-                ProtocolState::Resp(resp),
-            ) => Some(resp.namespace),
-            (RequestKind::Http { plain: Some(plain), .. }, _) => Some(plain.namespace),
-            (RequestKind::Http { head, .. }, _) => {
-                let request = Decoder::new().decode(&self.input[head.clone()]).ok()??;
-                http::namespace_of(&request, ctx.node)
-            }
-            _ => None,
-        }
-    }
-
-    /// Returns the key of a request that has exactly one.
-    fn only_key<'a>(&'a self, idx: usize, session: &Session, node: &NodeState) -> Option<Key<'a>> {
-        match (&self.requests[idx].kind, &session.protocol) {
-            (
-                RequestKind::Resp { args, command: Some(id), is_inline: false, .. },
-                ProtocolState::Resp(resp),
-            ) if Args { input: &self.input, ranges: &self.ranges[args.clone()] }
-                .key_idxs(id.command())
-                .eq([1])
-                && !id.command().traits.has(Traits::LOCKS_ALL_SHARDS) =>
-            {
-                let bytes = self.input.get(self.ranges.get(args.start + 1)?.clone())?;
-                Some(Key {
-                    namespace: resp.namespace,
-                    bytes,
-                    at: node.locate(resp.namespace, bytes),
-                })
-            }
-            (RequestKind::Http { key, .. } | RequestKind::Memcache { key: Some(key), .. }, _) => {
-                Some(Key { namespace: NamespaceId::DEFAULT, bytes: &[], at: *key })
-            }
-            _ => None,
-        }
-    }
-
-    /// Puts a request on hold until it can be executed. After [`HOLD_TIMEOUT`], rejects it with
-    /// `fault`.
+    /// Puts a request on hold until it can be executed. Once its wait has timed out, rejects it
+    /// with `fault`.
     fn hold(
         &mut self,
         idx: usize,
@@ -499,7 +295,12 @@ impl RequestBatch {
         ctx: RouteContext<'_>,
     ) -> RouteOutcome {
         let since = *session.held_since.get_or_insert(ctx.now.instant);
-        if !ctx.view.busy().has_passed(HOLD_TIMEOUT, since, ctx.now.instant) {
+        let timeout = if session.forwarded.is_some() || fault != Fault::NotServed {
+            HOLD_TIMEOUT
+        } else {
+            Patience::of(ctx.node, ctx.view, ctx.now.instant).unsent
+        };
+        if !ctx.view.busy().has_passed(timeout, since, ctx.now.instant) {
             return RouteOutcome::Held;
         }
         self.reject(idx, session, fault, ctx)
@@ -516,6 +317,14 @@ impl RequestBatch {
         session.end_hold();
         // Drop the request's large value, so that the next request does not pick it up.
         session.incoming = None;
+        if let Some(origin) = &mut session.forwarded
+            && fault == Fault::NotServed
+            && ctx.view.map.has_records()
+        {
+            // The sender decides how long its client waits.
+            origin.redirect_map = Some(ctx.view.map.idx);
+            return RouteOutcome::Done;
+        }
         let from = self.output.position();
         let is_led = ctx.view.has_leader(ctx.now.instant);
         let formatter = SessionFormatter::of(session, ctx.node, is_led);
@@ -590,6 +399,6 @@ pub(super) fn is_admitted(
     now: Now,
     queue: Option<&ReplyQueue>,
 ) -> bool {
-    let is_unblocked = !queue.is_some_and(ReplyQueue::may_block);
+    let is_unblocked = !queue.is_some_and(|queue| queue.may_block_write(slot));
     is_unblocked && shard.may_write(slot, now).is_ok()
 }

@@ -13,7 +13,7 @@ use ringhold_types::time::{Duration, Instant, Now};
 
 use super::RequestBatch;
 use super::route::{RouteContext, RouteOutcome};
-use crate::session::reply_queue::HOLD_TIMEOUT;
+use crate::routing::patience::HOLD_TIMEOUT;
 use crate::session::reply_queue::reservation::DEFERRAL_TIMEOUT;
 use crate::session::{PeerReplyState, Session, Throttled};
 

@@ -53,7 +53,7 @@ pub(crate) struct Request {
     pub(crate) slot: Slot,
     pub(crate) namespace: NamespaceId,
     pub(crate) bytes: Vec<u8>,
-    /// Whether the request may change an entry, and so must not be sent twice.
+    /// Whether the request may change an entry.
     pub(crate) is_write: bool,
 }
 
@@ -179,6 +179,11 @@ impl MultiStepCommand {
     pub(crate) fn awaits_value(&self) -> bool {
         matches!(self, Self::Copy(copying) if copying.is_reading())
             || matches!(self, Self::Gather(gathering) if gathering.is_reading())
+    }
+
+    /// Returns whether a request of the command may need several slots on one member.
+    pub(crate) fn may_span_slots(&self) -> bool {
+        matches!(self, Self::SingleNode | Self::Conditional(_))
     }
 
     /// Returns the number of bytes retained for later steps.

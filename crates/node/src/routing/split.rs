@@ -85,7 +85,7 @@ pub(crate) fn is_write(id: CommandId, args: Args<'_>) -> bool {
     id.resolve(args.get(1)).is_write()
 }
 
-/// Classification of a command for backpressure on long replies.
+/// Classification of a command, for its order in a pipeline and for backpressure on long replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// Changes nothing, so a long reply can be discarded and requested again.
@@ -94,6 +94,15 @@ pub(crate) enum Kind {
     Write,
     /// May change data and return a value.
     WriteReturningValue,
+    /// A write with a short reply that typically tells a consumer about data in other keys.
+    Announcement,
+}
+
+impl Kind {
+    /// Returns the kind of a request about which nothing else is known.
+    pub(crate) fn of(is_write: bool) -> Self {
+        if is_write { Self::Write } else { Self::Read }
+    }
 }
 
 /// Classifies a command by its name and arguments.
@@ -104,8 +113,13 @@ pub(crate) fn kind(id: CommandId, args: Args<'_>) -> Kind {
         ReturnsValue::Always => true,
         ReturnsValue::WithOption { name, from } => (from..args.len()).any(|idx| args.is(idx, name)),
     };
+    let is_announcement = {
+        use CommandId::{LPush, LPushX, RPush, RPushX, XAdd, ZAdd};
+        matches!(id, LPush | LPushX | RPush | RPushX | XAdd | ZAdd)
+    };
     match command.is_write() {
         false => Kind::Read,
+        true if is_announcement => Kind::Announcement,
         true if returns_value => Kind::WriteReturningValue,
         true => Kind::Write,
     }

@@ -7,7 +7,7 @@ use ringhold_cluster::replication::Release;
 use ringhold_request::buffer_budget::BufferBudget;
 use ringhold_request::error::Fault;
 use ringhold_request::forward_frame::{
-    ClientProtocol, ForwardedRequest, Outcome, RequestMode, SHORT_LEN_MAX,
+    ClientProtocol, ForwardedRequest, Outcome, RequestMode, SHORT_LEN_MAX, worker_of,
 };
 use ringhold_request::output::Output;
 use ringhold_shard::client_registry::ClientRecord;
@@ -29,12 +29,12 @@ use crate::state::NodeState;
 
 impl ForwardedOrigin {
     pub(crate) fn of(from: Member, request: &ForwardedRequest<'_>) -> Self {
-        let lease = if request.mode == RequestMode::WantsLease {
-            HotKeyLease::Requested
-        } else {
-            HotKeyLease::No
-        };
-        Self { from, map: request.map, lease, ..Self::default() }
+        let plain = Self { from, worker: worker_of(request.ticket), ..Self::default() };
+        match request.mode {
+            RequestMode::Plain | RequestMode::Chained => Self { map: request.map, ..plain },
+            RequestMode::WantsLease => Self { lease: HotKeyLease::Requested, ..plain },
+            RequestMode::Sequenced(sequence) => Self { sequence: Some(sequence), ..plain },
+        }
     }
 }
 
@@ -75,10 +75,14 @@ impl Session {
     #[must_use]
     pub(crate) fn forwarded_outcome<'a>(&self, reply: &'a [u8]) -> Option<Outcome<'a>> {
         let origin = self.forwarded?;
+        let may_be_applied = origin.sequence.is_some_and(|it| it.may_be_applied);
         match origin.redirect_map {
+            _ if origin.is_deposed => Some(Outcome::Unknown),
             Some(idx) => Some(Outcome::NotPrimary(idx)),
             None if origin.reply_state == PeerReplyState::Deferred => Some(Outcome::RetryLater),
             None if self.awaits_replies() || self.is_paused || self.has_work => None,
+            // A refusal says nothing about an earlier send.
+            None if may_be_applied && !origin.is_conclusive => Some(Outcome::NotPrimary(MapIdx(0))),
             None => Some(match origin.lease {
                 HotKeyLease::Granted(micros) => Outcome::Leased(micros, reply),
                 HotKeyLease::No | HotKeyLease::Requested => Outcome::Done(reply),
@@ -112,9 +116,17 @@ impl Session {
     /// Handles the outcome of the commit with ticket `number`. The session needs to be polled
     /// unless the result is [`Progress::Nothing`].
     pub fn on_release(&mut self, number: u32, release: Release) -> Progress {
-        if let Some(origin) = self.forwarded.as_mut().filter(|_| release != Release::Done) {
-            // The reply will come from another primary, which has granted no lease.
-            origin.lease = HotKeyLease::No;
+        if release != Release::Done
+            && let (Some(origin), Some(queue)) = (&mut self.forwarded, &mut self.reply_queue)
+            && (origin.sequence.is_some() || release == Release::NotExecuted)
+        {
+            // The sender takes the request to the next primary.
+            let progress = queue.release(number, release);
+            if progress != Progress::Nothing {
+                origin.is_deposed = origin.sequence.is_some();
+                origin.redirect_map = Some(MapIdx(0));
+            }
+            return progress;
         }
         let queue = self.reply_queue.as_mut();
         queue.map_or(Progress::Nothing, |queue| queue.release(number, release))
@@ -136,7 +148,8 @@ impl Session {
             Outcome::Done(_)
             | Outcome::Leased(..)
             | Outcome::NotPrimary(_)
-            | Outcome::RetryLater => {
+            | Outcome::RetryLater
+            | Outcome::Unknown => {
                 self.with_reply_queue(|queue| queue.on_reply(number, map, outcome))
             }
         }

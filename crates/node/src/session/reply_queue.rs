@@ -5,55 +5,53 @@
 //! replies wait behind it. Each awaited event has a ticket, a number that the worker issues
 //! sequentially.
 //!
-//! Most pending replies are `+OK` for pipelined writes, each waiting for its own commit. Such a run
-//! is stored as one entry, but its replies are released as if they were separate.
+//! A run of short replies that each wait for one event, as those of pipelined publishes do, is
+//! stored as one entry. Its replies are released as if they were separate.
 //!
-//! Limits: a connection with [`REPLIES_MAX`] queued replies or [`TEXT_LEN_MAX`] bytes of them
-//! executes no more requests until some have been released. [`reservation`] limits the replies from
+//! Limits: a connection with [`REPLIES_MAX`] queued replies, [`SCATTERS_MAX`] that are not
+//! [direct], or [`TEXT_LEN_MAX`] bytes of them executes no more requests until some have been
+//! released. [`reservation`] limits the replies from
 //! other members.
 
 pub(crate) mod direct;
 pub(crate) mod pool;
 pub(crate) mod reservation;
+mod sending;
 #[cfg(test)]
 mod tests;
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use direct::{Direct, Directs};
+use direct::{Direct, Directs, Stage};
 use reservation::PEER_REPLIES_LEN_MAX;
 pub(crate) use reservation::{Claim, Resume};
-use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::Release;
 use ringhold_request::error::Fault;
 use ringhold_request::forward_frame::Outcome;
 use ringhold_request::output::{Insert, Output};
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::slot::Slot;
-use ringhold_types::time::{Duration, Instant};
+use ringhold_types::time::Instant;
 use ringhold_wire::memcache::encode::Envelope;
 use ringhold_wire::resp::Protocol;
 
 use crate::memcache;
-use crate::routing::scatter::FAILOVER_GRACE;
+pub(crate) use crate::routing::patience::RETRY_INTERVAL;
 pub(crate) use crate::routing::scatter::{Part, Route, RunningCommand, Scatter, Subject};
+use crate::routing::slot_order::RECORDED_READ_LEN_MAX;
+use crate::routing::split::Kind;
 
 /// Maximum number of queued replies per connection.
 const REPLIES_MAX: usize = 4096;
+/// Maximum number of those that are not direct. Each new request is compared with all of them.
+const SCATTERS_MAX: usize = 256;
 /// Maximum bytes of queued replies per connection, not counting its latest batch.
 const TEXT_LEN_MAX: usize = 1024 * 1024;
 /// Bytes of capacity for replies that a queue keeps when it holds none.
 const TEXT_CAPACITY_KEPT: usize = 4000;
 /// Maximum bytes of forwarded requests per connection, not counting the latest request.
 const FRAMES_LEN_MAX: usize = 8 * 1024 * 1024;
-/// How long a request that no member can execute is retried. Like [`ACK_TIMEOUT`], it does not
-/// count the time in which a member is [busy](ringhold_cluster::failover::busy).
-pub(crate) const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time after which an executed write that has not been acknowledged is reported as in doubt.
-pub(crate) const ACK_TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval between retries of a request that no member can execute.
-pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The event that a reply waits for.
 #[derive(Debug)]
@@ -66,9 +64,6 @@ pub(crate) enum Dependency {
         remaining: u32,
         /// Whether the request may have changed data.
         is_write: bool,
-        /// For a read, the request to send to the next primary. The reply is invalid if this member
-        /// stops being the primary before the commit.
-        retry: Option<Box<Scatter>>,
     },
     /// The commits of consecutive writes whose replies have the same length, with one ticket each.
     Writes {
@@ -79,7 +74,7 @@ pub(crate) enum Dependency {
     },
     /// Replies from other members, with one ticket per part.
     Peers(Box<Scatter>),
-    /// The reply of one primary, with one ticket.
+    /// The reply of one primary, or a commit on this member, with one ticket.
     Direct(Direct),
 }
 
@@ -110,9 +105,9 @@ impl Dependency {
 
     fn buffered_len(&self) -> usize {
         match self {
-            Self::EarlierReplies | Self::Writes { .. } | Self::Commits { retry: None, .. } => 0,
-            Self::Commits { retry: Some(parts), .. } | Self::Peers(parts) => parts.buffered_len(),
-            Self::Direct(direct) => direct.bytes.len(),
+            Self::EarlierReplies | Self::Writes { .. } | Self::Commits { .. } => 0,
+            Self::Peers(parts) => parts.buffered_len(),
+            Self::Direct(direct) => direct.frame.len(),
         }
     }
 }
@@ -187,6 +182,10 @@ struct Reply {
 }
 
 impl Reply {
+    fn scatter(&self) -> Option<&Scatter> {
+        self.pending_reply.dependency.scatter()
+    }
+
     /// Returns the first ticket number after those of this entry.
     fn ticket_next(&self) -> u32 {
         self.pending_reply.first_ticket.wrapping_add(self.tickets)
@@ -219,7 +218,7 @@ impl Reply {
                 Dependency::Commits { remaining, .. } => *remaining == 0,
                 Dependency::Writes { missing, .. } => *missing == 0,
                 Dependency::Peers(parts) => parts.is_finished(),
-                Dependency::Direct(direct) => direct.is_answered,
+                Dependency::Direct(direct) => direct.is_finished(),
             }
     }
 }
@@ -259,6 +258,7 @@ impl ReplyQueue {
     /// replies have been released.
     pub(crate) fn is_full(&self) -> bool {
         self.count >= REPLIES_MAX
+            || self.scatter_count >= SCATTERS_MAX
             || self.text.len() >= TEXT_LEN_MAX
             || self.frames_len >= FRAMES_LEN_MAX
             || self.peer_replies_len >= PEER_REPLIES_LEN_MAX
@@ -288,7 +288,13 @@ impl ReplyQueue {
         self.peer_replies_len
     }
 
-    /// Returns whether any entry is a request that was forwarded to other members.
+    /// Returns whether a request has been deferred, or a read has been too long to be recorded,
+    /// since the queue was last empty.
+    pub(crate) fn has_deferred(&self) -> bool {
+        self.has_deferred
+    }
+
+    /// Returns whether any entry is a request that was forwarded, or may yet be.
     #[inline]
     pub(crate) fn has_forwarded(&self) -> bool {
         self.scatter_count + self.directs.count > 0
@@ -306,26 +312,35 @@ impl ReplyQueue {
         pending.filter_map(|reply| reply.pending_reply.dependency.scatter())
     }
 
-    /// Returns whether a request on any of `slots` must wait, because it would overtake an earlier
-    /// forwarded request.
-    pub(crate) fn conflicts_with(&self, slots: &[Slot]) -> bool {
-        self.scatter_count > 0 && self.scatter().any(|parts| parts.conflicts_with(slots))
-            || slots.iter().any(|slot| self.awaits_slot(*slot))
+    /// Returns whether this member may not execute a new request of `kind` on `slots` now, because
+    /// it would overtake an earlier one.
+    pub(crate) fn would_overtake(&self, slots: &[Slot], kind: Kind) -> bool {
+        let is_ahead = |&slot: &Slot| {
+            let mut scatters = self.replies.iter().rev().filter_map(Reply::scatter);
+            self.scatter_count > 0 && scatters.any(|parts| parts.has_open(slot))
+                || self.would_overtake_direct(slot, kind)
+                || kind == Kind::Announcement && self.may_await_data(slot)
+        };
+        slots.iter().any(is_ahead)
     }
 
-    /// Returns whether a multi-slot request or a multi-step command is in flight, which blocks all
-    /// later requests.
+    /// Returns whether a request is in flight that blocks all later ones.
     pub(crate) fn has_barrier(&self) -> bool {
-        self.scatter_count > 0 && self.scatter().any(Scatter::is_barrier)
+        let mut scatters = self.replies.iter().rev().filter(|reply| reply.scatter().is_some());
+        let is_blocking =
+            |it: &Reply| !it.is_finished() && it.scatter().is_some_and(|it| it.is_barrier);
+        self.scatter_count > 0 && scatters.next().is_some_and(is_blocking)
     }
 
-    /// Returns whether a multi-step command or a split write is in progress. Such a command blocks
-    /// later requests, so it is always the last entry.
+    /// Returns whether a multi-step command or a split write is in progress.
     pub(crate) fn must_complete(&self) -> bool {
-        let Some(last) = self.replies.back() else { return false };
-        let is_open =
-            |parts: &Scatter| parts.is_step() || !last.is_finished() && parts.is_split_write();
-        last.pending_reply.dependency.scatter().is_some_and(is_open)
+        let is_open = |reply: &Reply| {
+            reply.scatter().is_some_and(|parts| {
+                let has_begun = parts.is_barrier || parts.has_begun();
+                parts.is_step() || !reply.is_finished() && parts.is_split_write() && has_begun
+            })
+        };
+        self.scatter_count > 0 && self.replies.iter().any(is_open)
     }
 
     /// Appends reply bytes that wait only for earlier replies.
@@ -396,9 +411,17 @@ impl ReplyQueue {
         Some((reply, part as usize))
     }
 
+    /// Returns the index of the unfinished entry whose first ticket is `number`.
+    #[inline]
+    fn position_of(&self, number: u32) -> Option<usize> {
+        let at = self.entry_idx_of(number)?;
+        let reply = self.replies.get(at)?;
+        (reply.pending_reply.first_ticket == number && !reply.is_finished()).then_some(at)
+    }
+
     /// Like [`Self::find`], for a forwarded request. A direct request is promoted.
     fn find_scatter(&mut self, number: u32) -> Option<(&mut Scatter, usize)> {
-        self.promote(self.entry_idx_of(number)?);
+        self.promote_sent(self.entry_idx_of(number)?);
         let (reply, part) = self.find(number)?;
         Some((reply.pending_reply.dependency.scatter_mut()?, part))
     }
@@ -406,6 +429,17 @@ impl ReplyQueue {
     /// Handles the outcome of the commit with ticket `number`. Returns whether this made replies or
     /// a retry ready to send.
     pub(crate) fn release(&mut self, number: u32, release: Release) -> Progress {
+        if let Some(at) = self.position_of(number)
+            && self.replies[at].direct().is_some_and(|it| it.stage == Stage::Committing)
+        {
+            match release {
+                Release::Done => self.commit_direct(at),
+                Release::InDoubt | Release::NotExecuted => {
+                    self.promote(at).into_iter().for_each(|parts| parts.discard_reply(0));
+                }
+            }
+            return Progress::All;
+        }
         let Some((reply, part)) = self.find(number) else { return Progress::Nothing };
         if let Dependency::Writes { missing, .. } = &mut reply.pending_reply.dependency {
             if release == Release::Done {
@@ -441,7 +475,7 @@ impl ReplyQueue {
         for part in 0..count {
             let remaining = u32::from(missing >> part & 1 == 1);
             let first = entry.pending_reply.first_ticket.wrapping_add(part);
-            let dependency = Dependency::Commits { remaining, is_write: true, retry: None };
+            let dependency = Dependency::Commits { remaining, is_write: true };
             let pending_reply = PendingReply::new(first, dependency);
             let (len, inserts) = (entry.len / count as usize, Vec::new());
             self.replies.push_back(Reply { pending_reply, tickets: 1, len, inserts, ..entry });
@@ -451,24 +485,18 @@ impl ReplyQueue {
 
     fn release_one(&mut self, number: u32, release: Release) -> bool {
         let Some((reply, _)) = self.find(number) else { return false };
-        let Dependency::Commits { remaining, retry, .. } = &mut reply.pending_reply.dependency
-        else {
+        let Dependency::Commits { remaining, .. } = &mut reply.pending_reply.dependency else {
             return false;
         };
-        match (release, retry.take()) {
-            (Release::Done, kept) => {
+        match release {
+            Release::Done => {
                 *remaining -= 1;
-                *retry = kept;
                 // Report progress only for the last commit, because a command on all slots waits
                 // for thousands.
                 return *remaining == 0;
             }
-            (Release::InDoubt, _) => reply.fault = Some(Fault::InDoubt),
-            (Release::NotExecuted, Some(parts)) => {
-                reply.pending_reply.dependency = Dependency::Peers(parts);
-                self.scatter_count += 1;
-            }
-            (Release::NotExecuted, None) => reply.fault = Some(Fault::NotServed),
+            Release::InDoubt => reply.fault = Some(Fault::InDoubt),
+            Release::NotExecuted => reply.fault = Some(Fault::NotServed),
         }
         true
     }
@@ -484,8 +512,10 @@ impl ReplyQueue {
         let Some((parts, part)) = parts else { return false };
         let before = parts.replies_len;
         let is_awaited = parts.on_reply(part, map, outcome);
+        let is_unrecorded = parts.is_recorded_read(part)
+            && matches!(outcome, Outcome::Done(it) if it.len() > RECORDED_READ_LEN_MAX);
         self.peer_replies_len += parts.replies_len - before;
-        self.has_deferred |= matches!(outcome, Outcome::RetryLater);
+        self.has_deferred |= is_unrecorded || matches!(outcome, Outcome::RetryLater);
         is_awaited
     }
 
@@ -499,65 +529,12 @@ impl ReplyQueue {
     /// Marks all unanswered requests to `member` as having an unknown outcome. Returns whether the
     /// session needs to be polled.
     pub(crate) fn mark_lost(&mut self, member: Member) -> bool {
-        self.promote_all();
+        self.promote_all_sent();
         let scatter = self
             .replies
             .iter_mut()
             .filter_map(|reply| reply.pending_reply.dependency.scatter_mut());
         scatter.filter_map(|parts| parts.mark_lost(member).then_some(())).count() > 0
-    }
-
-    /// Sends the forwarded requests that are due, using the newest map, and fails entries that have
-    /// timed out.
-    pub(crate) fn poll(
-        &mut self,
-        now: Instant,
-        view: &View,
-        mut send: impl FnMut(Member, Vec<u8>),
-    ) {
-        self.follow_map(view.map.idx);
-        if self.scatter_count > 0 {
-            // Whether an earlier request of the current chain is unfinished.
-            let mut is_blocked = false;
-            for reply in &mut self.replies {
-                let is_finished = reply.is_finished();
-                let parts = reply.pending_reply.dependency.scatter_mut();
-                // A direct request either starts a chain, is unfinished, or proves that the rest
-                // has run.
-                is_blocked &= parts.as_ref().is_some_and(|parts| parts.is_chained);
-                match parts.filter(|_| !is_finished) {
-                    Some(parts) if is_blocked && parts.has_unsent() => reply.since = now,
-                    Some(parts) if !is_blocked => {
-                        parts.poll(now, &mut reply.since, view, &mut send);
-                    }
-                    Some(_) | None => {}
-                }
-                is_blocked |= !reply.is_finished();
-            }
-        }
-        while let Some(at) = self.replies.iter().position(|reply| !reply.is_finished())
-            && view.busy().has_passed(ACK_TIMEOUT, self.replies[at].since, now)
-            && !self.replies[at]
-                .pending_reply
-                .dependency
-                .scatter()
-                .is_some_and(Scatter::has_deferred)
-        {
-            if let Dependency::Writes { .. } = self.replies[at].pending_reply.dependency {
-                // Some writes of the run may already be committed.
-                self.split_writes(at);
-                continue;
-            }
-            self.promote(at);
-            let reply = &mut self.replies[at];
-            let is_write = match &reply.pending_reply.dependency {
-                Dependency::EarlierReplies | Dependency::Direct(_) => false,
-                Dependency::Writes { .. } => true,
-                Dependency::Commits { is_write, .. } => *is_write,
-                Dependency::Peers(parts) => parts.has_writes(),
-            };
-            reply.fault = Some(if is_write { Fault::InDoubt } else { Fault::NotServed });
-        }
     }
 
     /// Removes and returns the current step of a multi-step command if it has completed. Call this
@@ -578,21 +555,6 @@ impl ReplyQueue {
         Some(parts)
     }
 
-    /// Returns when the queue must be polled next, even if no event arrives.
-    pub(crate) fn next_poll_at(&self, now: Instant) -> Option<Instant> {
-        if self.scatter_count > 0 && self.scatter().any(Scatter::has_unsent) {
-            return Some(now.after(RETRY_INTERVAL));
-        }
-        if let Some(end) = self.gathers_until(now) {
-            return Some(end);
-        }
-        let oldest = self.replies.iter().find(|reply| !reply.is_finished())?;
-        let end = oldest.since.after(ACK_TIMEOUT);
-        // A busy member has extended the timeout if the reply is still waiting after it.
-        let end = if end > now { end } else { now.after(FAILOVER_GRACE) };
-        Some(if self.has_forwarded() { end.min(now.after(FAILOVER_GRACE)) } else { end })
-    }
-
     /// Moves the replies that are ready to `out`, in order.
     pub(crate) fn drain_ready(&mut self, formatter: &impl ReplyFormatter, out: &mut Output) {
         // Number of bytes of `text` that have been released.
@@ -605,6 +567,7 @@ impl ReplyQueue {
             self.count -= dependency.replies();
             let own = released_len..released_len + reply.len;
             released_len = own.end;
+            self.directs.count -= usize::from(matches!(dependency, Dependency::Direct(_)));
             match (reply.fault, dependency) {
                 // Ignore the entry's fault, because each part derives its own error from a timeout.
                 (_, Dependency::Peers(parts)) => {
@@ -612,10 +575,9 @@ impl ReplyQueue {
                     self.peer_replies_len -= parts.replies_len;
                     parts.write_reply(formatter, is_head, out);
                 }
-                (_, Dependency::Direct(direct)) => {
-                    self.directs.count -= 1;
-                    self.peer_replies_len -= direct.bytes.len();
-                    out.bytes.extend_from_slice(&self.directs.buffer[direct.bytes]);
+                (_, Dependency::Direct(direct)) if direct.stage == Stage::Answered => {
+                    self.peer_replies_len -= direct.reply.len();
+                    out.bytes.extend_from_slice(&self.directs.buffer[direct.reply]);
                 }
                 (Some(fault), _) => {
                     formatter.count(fault);
@@ -625,7 +587,8 @@ impl ReplyQueue {
                     None,
                     Dependency::EarlierReplies
                     | Dependency::Commits { .. }
-                    | Dependency::Writes { .. },
+                    | Dependency::Writes { .. }
+                    | Dependency::Direct(_),
                 ) => {
                     copy_range(&self.text, own, &mut out.bytes);
                     let placed = |insert: Insert| Insert { at: start + insert.at, ..insert };

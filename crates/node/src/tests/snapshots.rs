@@ -313,9 +313,12 @@ fn stalled_backup_neither_refuses_nor_evicts_large_strings() {
             let mut request = Vec::new();
             let key = format!("{{t}}{idx}");
             ringhold_wire::resp::command::command(&mut request, &[b"SET", key.as_bytes(), &value]);
-            let (start, end) = request.split_at(60_000);
-            world.run_batch(start);
-            world.run_batch(end);
+            let mut rest = &request[..];
+            while !rest.is_empty() {
+                world.batch.begin();
+                let len = world.batch.read_buffer(&mut world.one.0).len().min(rest.len());
+                world.run_batch(rest.split_off(..len.min(60_000)).unwrap());
+            }
             assert_eq!(world.batch.output().bytes, b"+OK\r\n");
         }
     };

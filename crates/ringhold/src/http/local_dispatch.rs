@@ -59,6 +59,9 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum interval between checks of a waiting request, even if no event arrives.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Interval at which an idle control plane reports its settled requests.
+const SETTLEMENT_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The control plane's equivalent of a worker, with one session per request.
 #[derive(Debug)]
 struct LocalWorker {
@@ -271,6 +274,21 @@ impl LocalDispatcher {
     /// Processes messages from other members and from the shards.
     pub(super) fn process_messages(&self, mailbox: &Mailbox) {
         self.worker.lock().process_messages(mailbox, &self.shared);
+    }
+
+    /// Reports the settled requests while no batch does. Never returns.
+    pub(super) async fn report_settled(self: Arc<Self>) {
+        let Shared { shards, node, .. } = &*self.shared;
+        loop {
+            tokio::time::sleep(SETTLEMENT_INTERVAL).await;
+            let Some(mut worker) = self.worker.try_lock().filter(|_| shards.is_routed()) else {
+                continue;
+            };
+            let LocalWorker { batch, clock, requests } = &mut *worker;
+            let sessions = AllSessions { clients: requests, peers: &mut PeerSessions::default() };
+            Events { batch, sessions, shards, node }.report_settled(clock.now());
+            shards.outbox.deliver();
+        }
     }
 
     /// Returns the number of in-flight requests.

@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use ringhold_cluster::map::Map;
-use ringhold_cluster::map::backups::{Directory, Job, JobKind, JobOutcome, Recovery};
+use ringhold_cluster::map::backups::{Backups, Directory, Job, JobKind, JobOutcome, Recovery};
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::view::View;
 use ringhold_node::auth::audit::Event;
@@ -123,13 +123,15 @@ impl Runner {
         }
     }
 
-    /// Keeps the newest file from retention if the cluster has lost its entries and not restored
-    /// it.
+    /// Keeps the newest files from retention if the cluster has lost their entries and not restored
+    /// them. One that could not be read may well be intact.
     fn protect(&self, map: &Map) -> io::Result<()> {
+        let Backups { recovery, restored_ms, .. } = *map.backups();
         let is_needed = |it: &&BackupFile| {
-            it.predates_loss(map) && map.backups().recovery != Recovery::Restored
+            it.predates_loss(map) && (recovery != Recovery::Restored || it.time_ms > restored_ms)
         };
-        self.newest.as_ref().filter(is_needed).map_or(Ok(()), BackupFile::protect)
+        let unread = self.dir.unread();
+        self.newest.iter().chain(&unread).filter(is_needed).try_for_each(BackupFile::protect)
     }
 
     fn back_up(&self, map: &Map) -> Result<JobOutcome, BackupError> {

@@ -49,6 +49,14 @@ impl BackupDir {
         Some(BackupFile { time_ms, manifest: manifest_of(&path).unwrap_or_default(), path })
     }
 
+    /// Returns the files that a restore could not read.
+    pub(crate) fn unread(&self) -> Vec<BackupFile> {
+        let unread = self.backups().into_iter().filter(|it| self.damaged.contains(&it.1));
+        unread
+            .map(|(time_ms, path)| BackupFile { time_ms, path, manifest: Manifest::default() })
+            .collect()
+    }
+
     /// Writes a backup with users and settings, and only then deletes the oldest ones.
     /// `has_lost_slots` returns whether a slot has been reset since the job began.
     pub(crate) fn write(
@@ -128,13 +136,13 @@ impl BackupFile {
              were changed or deleted since then get their old values back",
             self.path.display()
         );
-        restore.check_values()?;
         if saved.cluster != current.cluster && !backups.has_own_settings {
             restore.users()?;
             if let Err(why) = restore.settings() {
                 warn!("cannot restore the cluster settings: {why}");
             }
         }
+        restore.check_values()?;
         restore.namespaces()?.iter().for_each(|warning| warn!("{warning}"));
         let restored = restore.entries(&mut drop)?;
         restored.check()?;

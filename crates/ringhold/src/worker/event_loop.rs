@@ -672,6 +672,7 @@ impl Worker {
             self.next_client_check = now.instant.after(TICK);
             self.check_clients(now);
             self.batch.report_load(&self.shared.node, now);
+            self.events().report_settled(now);
             // Otherwise a clock jump would go unnoticed until the next request.
             check_clock(&self.shared.shards, &mut self.clock);
         }

@@ -291,10 +291,7 @@ async fn increment_counters(client: Client, name: usize, should_stop: Arc<Atomic
         }
         match client.incr(&format!("count:{name}:{}", turn % 50), 1).await {
             Ok(_) => acknowledged += 1,
-            Err(error @ ClientError::Unknown { .. }) => {
-                eprintln!("{error}");
-                unknown += 1;
-            }
+            Err(ClientError::Unknown { .. }) => unknown += 1,
             Err(error) => panic!("{error}"),
         }
         // One task always has a request in flight, and the others leave CPU time to the nodes.

@@ -110,3 +110,19 @@ fn client_that_never_reads_remote_replies_is_disconnected() {
     resp(&first).await_info("connected_clients:1");
     [second, first].into_iter().for_each(Node::stop);
 }
+
+#[test]
+fn records_of_long_replies_do_not_evict_entries() {
+    let settings = |name, join: &[&Node]| Settings { memory: 32 << 20, ..named(name, join) };
+    let first = Node::start(&settings("a", &[])).expect("the node starts");
+    let second = Node::start(&settings("b", &[&first])).expect("the node starts");
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| replicated(cluster, 2));
+    let ([big], client) = (keys_of(&first), &mut resp(&first));
+    (0..300).for_each(|idx| set_value_of_len(client, &format!("filler{idx}"), 60_000));
+    set_value_of_len(client, &big, 1 << 20);
+    let mut clients = [(); 3].map(|()| resp(&first));
+    clients.iter_mut().for_each(|it| it.send(format!("GETEX {big} EX 1000\r\n").repeat(20)));
+    clients.iter_mut().for_each(|it| (0..20).for_each(|_| expect_value(it, 1 << 20)));
+    check(client, "DBSIZE", ":301");
+    [second, first].into_iter().for_each(Node::stop);
+}

@@ -479,6 +479,7 @@ pub(crate) fn with_lost_slots() -> (Node, [String; 2]) {
     let mut http = Client::connect(&first.http()[0]);
     let (line, change) = ("PATCH /v1/cluster", r#"{"replicas":1,"auto_reset":false}"#);
     assert!(matches!(send(&mut http, line, "", change).0, 200 | 202));
+    resp(&first).check("CONFIG SET failover-timeout 1\r\n", "+OK\r\n");
     let is_single = |cluster: &ClusterSnapshot| {
         cluster.nodes.iter().all(|node| node.copies == node.primaries && node.copies == 8192)
     };
@@ -493,10 +494,10 @@ pub(crate) fn with_lost_slots() -> (Node, [String; 2]) {
 }
 
 #[test]
-fn request_for_an_unserved_slot_waits_a_second_then_fails() {
+fn request_for_an_unserved_slot_fails_after_the_failover_timeout() {
     /// A slow host can only lengthen the wait, so one attempt within the upper bound suffices.
     fn check_held(request: impl Fn()) {
-        retry(2, "the request fails before the timeout for acknowledgments", || {
+        retry(2, "the request fails long before the default timeout", || {
             let since = now();
             request();
             let held = now() - since;

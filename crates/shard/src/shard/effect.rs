@@ -25,6 +25,7 @@
 //!                                               patch a string that has version `previous`
 //!         | 12 0 member client waiter number reply
 //!                                               record the reply to a blocking pop
+//!         | 13 0 member worker number reply     record the reply to a request
 //! ```
 //!
 //! Change 7 is the most common one and has fixed-width little-endian fields: namespace (2 bytes),
@@ -54,6 +55,7 @@ use smallvec::SmallVec;
 use crate::shard::content_types::{self, ContentTypes};
 use crate::shard::fill_leases::Grant;
 use crate::shard::receipts::ReceiptId;
+use crate::shard::records::{Origin, RequestId};
 
 /// Highest version accepted from another member, so that a faulty peer cannot exhaust the version
 /// space.
@@ -71,9 +73,10 @@ const CREATE: u8 = 9;
 const EDIT: u8 = 10;
 const PATCH: u8 = 11;
 const RECEIPT: u8 = 12;
+const RECORD: u8 = 13;
 
-/// Capacity to reserve for further changes once an operation turns out to have more than one.
-const PART_CHANGES_TYPICAL: usize = 63;
+/// Capacity to reserve for further changes once an operation turns out to have more than two.
+const PART_CHANGES_TYPICAL: usize = 62;
 /// Length of a plain put's header, in bytes.
 const PLAIN_HEADER_LEN: usize = 17;
 
@@ -184,6 +187,15 @@ impl Writer {
     pub fn receipt(&mut self, id: ReceiptId, reply: &[u8]) {
         self.begin(RECEIPT, NamespaceId::DEFAULT);
         id.encode(&mut self.buffer.bytes);
+        encode_bytes(reply, &mut self.buffer.bytes);
+    }
+
+    /// Appends the completion record of a request.
+    #[inline]
+    pub fn record(&mut self, id: RequestId, reply: &[u8]) {
+        self.begin(RECORD, NamespaceId::DEFAULT);
+        id.origin.encode(&mut self.buffer.bytes);
+        self.buffer.bytes.extend_from_slice(&id.number.to_le_bytes());
         encode_bytes(reply, &mut self.buffer.bytes);
     }
 
@@ -369,6 +381,8 @@ pub enum Effect<'a> {
     },
     /// Records the reply to a blocking pop.
     Receipt { id: ReceiptId, reply: &'a [u8] },
+    /// Records the reply to a request.
+    Record { id: RequestId, reply: &'a [u8] },
     /// Removes all entries of the slot in one namespace.
     Clear { namespace: NamespaceId },
     /// A size hint for the transfer that the following entries belong to. It only affects the size
@@ -394,13 +408,15 @@ impl Effect<'_> {
             Self::Clear { .. }
             | Self::Lease { .. }
             | Self::Receipt { .. }
+            | Self::Record { .. }
             | Self::Reserve { .. } => None,
         }
     }
 }
 
-/// The changes of an operation. There is nearly always one, except in state transfers.
-pub(crate) type Effects<'a> = SmallVec<[Effect<'a>; 1]>;
+/// The changes of an operation. There is nearly always one and its record, except in state
+/// transfers.
+pub(crate) type Effects<'a> = SmallVec<[Effect<'a>; 2]>;
 
 /// Decodes an effect into the slot's clock at execution and the list of changes.
 ///
@@ -412,7 +428,7 @@ pub fn read(bytes: &[u8]) -> Result<(UnixTime, Effects<'_>), Malformed> {
     let clock = UnixTime(u64::from_le_bytes(reader.array()?));
     let mut effects = Effects::new();
     while !reader.is_empty() {
-        if effects.len() == 1 {
+        if effects.len() == 2 {
             effects.reserve(PART_CHANGES_TYPICAL);
         }
         effects.push(effect(&mut reader)?);
@@ -420,13 +436,27 @@ pub fn read(bytes: &[u8]) -> Result<(UnixTime, Effects<'_>), Malformed> {
     Ok((clock, effects))
 }
 
-/// Decodes an effect that consists of a single plain put. Returns `None` for any other or invalid
-/// input.
+/// Decodes an effect that consists of a single plain put, and perhaps its record. Returns `None`
+/// for any other or invalid input.
 #[inline]
-pub(crate) fn plain_put(bytes: &[u8]) -> Option<PlainPut<'_>> {
+pub(crate) fn plain_put(bytes: &[u8]) -> Option<(PlainPut<'_>, Option<Record<'_>>)> {
     let [PUT_PLAIN, rest @ ..] = bytes.get(size_of::<u64>()..)? else { return None };
     let mut reader = Reader::new(rest);
-    plain(&mut reader).ok().filter(|_| reader.is_empty())
+    let put = plain(&mut reader).ok()?;
+    if reader.is_empty() {
+        return Some((put, None));
+    }
+    let [RECORD, 0] = reader.array().ok()? else { return None };
+    Some((put, Some(record(&mut reader).ok().filter(|_| reader.is_empty())?)))
+}
+
+/// A request and its reply.
+pub(crate) type Record<'a> = (RequestId, &'a [u8]);
+
+#[inline(always)]
+fn record<'a>(reader: &mut Reader<'a>) -> Result<Record<'a>, Malformed> {
+    let (origin, number) = (Origin::decode(reader)?, u64::from_le_bytes(reader.array()?));
+    Ok((RequestId { origin, number }, reader.bytes()?))
 }
 
 /// Decodes the changes of an effect one by one, up to the first error.
@@ -538,6 +568,7 @@ fn effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, Malformed> {
         RESERVE => Effect::Reserve { namespace, entries: u64::decode(reader)? },
         CLEAR => Effect::Clear { namespace },
         RECEIPT => Effect::Receipt { id: ReceiptId::decode(reader)?, reply: reader.bytes()? },
+        RECORD => record(reader).map(|(id, reply)| Effect::Record { id, reply })?,
         LEASE => Effect::Lease {
             namespace,
             hash: u64::decode(reader)?,

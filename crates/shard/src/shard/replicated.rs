@@ -47,6 +47,7 @@ use crate::shard::content_types::ContentTypes;
 use crate::shard::effect::Writer;
 use crate::shard::fill_leases::Grant;
 use crate::shard::receipts::ReceiptId;
+use crate::shard::records::RequestId;
 
 /// Uncommitted operations may use at most 1/n of the memory limit.
 const LOG_MEMORY_DIVISOR: u64 = 16;
@@ -218,6 +219,24 @@ impl Replication {
     pub(super) fn append_receipt(&mut self, slot: Slot, id: ReceiptId, reply: &[u8], stamp: Stamp) {
         if self.replicas.has_followers(slot) {
             self.record(slot, None, stamp, |writer, _| writer.receipt(id, reply));
+        }
+    }
+
+    /// Appends the completion record of a request to the open step of `slot`.
+    #[inline]
+    pub(super) fn append_record(&mut self, slot: Slot, id: RequestId, reply: &[u8], stamp: Stamp) {
+        if !self.replicas.has_followers(slot) {
+            return;
+        }
+        let step = self.steps.iter_mut().find(|step| step.slot == slot);
+        let step = step.expect("a record belongs to a step");
+        let clock = UnixTime(stamp.clock_us / 1000);
+        let writer =
+            step.writer.get_or_insert_with(|| Writer::with_buffer(self.replicas.buffer(), clock));
+        writer.record(id, reply);
+        step.stamp = stamp;
+        if step.touched == Touched::None {
+            step.touched = Touched::One(admission::TOUCHES_NOTHING);
         }
     }
 

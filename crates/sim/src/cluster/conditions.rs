@@ -51,6 +51,8 @@ pub struct Conditions {
     pub settings: Cell<Option<Settings>>,
     /// The nodes' rebuild delay, unless it is the usual one of simulated nodes.
     pub rebuild_delay: Cell<Option<Duration>>,
+    /// Whether the nodes pause the balancer.
+    pub is_balancer_paused: Cell<bool>,
     /// Whether nodes save a snapshot when they stop.
     pub has_snapshots: Cell<bool>,
     /// The snapshot of every member that has saved one.
@@ -62,6 +64,10 @@ pub struct Conditions {
     /// Whether the run has the clients of [`super::transactions`], and their observations.
     pub(super) has_transactions: Cell<bool>,
     pub(super) transactions: RefCell<Observations>,
+    /// Whether the run counts round trips, so that no connection is ever congested.
+    pub(super) is_far: Cell<bool>,
+    /// The observations of the pipelining clients, if the run has them.
+    pub(super) pipelines: RefCell<super::pipelines::Observations>,
     /// For each slot, the member that received a corrupted message. Its replica may be invalidated.
     corrupted: RefCell<BTreeMap<Slot, Member>>,
 }

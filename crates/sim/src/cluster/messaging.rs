@@ -47,16 +47,11 @@ enum Object {
     /// The list from which elements are moved to the queue of the same number.
     Staging(u32),
     Counter(u32),
-    /// A counter that only one pipelining client uses.
-    Sequence(u32),
 }
 
 impl Object {
     fn group_key(self) -> u32 {
-        let (Self::Queue(number)
-        | Self::Staging(number)
-        | Self::Counter(number)
-        | Self::Sequence(number)) = self;
+        let (Self::Queue(number) | Self::Staging(number) | Self::Counter(number)) = self;
         number * GROUP_LEN
     }
 
@@ -101,8 +96,6 @@ pub(super) struct Ledger {
     tick: Tick,
     queues: queues::Log,
     messages: messages::Log,
-    /// When the replies for each sequence first failed to increase.
-    reordered_at: BTreeMap<u32, Tick>,
     /// By the name of the client's connection.
     beliefs: BTreeMap<String, BTreeMap<Object, Belief>>,
     healthy_since: Option<Moment>,
@@ -155,7 +148,7 @@ pub(super) fn add_clients(world: &mut World, mix: &Mix, conditions: &Rc<Conditio
     let of_queue =
         |it| [Role::Producer(it), Role::Mover(it), Role::Consumer(it), Role::Consumer(it)];
     let others = [Role::Publisher, Role::Subscriber, Role::Tracker].repeat(3);
-    for role in (0..KEYS).flat_map(of_queue).chain(others).chain((0..KEYS).map(Role::Pipeliner)) {
+    for role in (0..KEYS).flat_map(of_queue).chain(others) {
         let (conditions, nodes) = (Rc::clone(conditions), mix.nodes);
         let factory = move |birth: &StartContext<'_>| -> Box<dyn Machine> {
             Box::new(Client::new(role, birth.seed, nodes, Rc::clone(&conditions)))
@@ -224,12 +217,6 @@ impl Cluster {
                 [Object::Queue(number), Object::Staging(number)].map(|it| it.contents(world));
             ledger.queues.check_conserved(number, &stored.concat(), until)?;
             ledger.messages.check_committed(number, until)?;
-            if let Some(tick) = ledger.reordered_at.get(&number).filter(|it| **it <= until) {
-                return Err(Anomaly {
-                    kind: "pipeline-order",
-                    text: format!("sequence {number}, tick {tick}"),
-                });
-            }
         }
         Ok(())
     }

@@ -447,7 +447,7 @@ impl Node {
             self.shards.reclaim(now, RECLAIMED_MAX, out);
             self.worker.node().broker.tick(0, now.instant);
         }
-        self.worker.tick(now);
+        self.worker.tick(now, &self.shards);
         self.step_machine(now, MemberInput::Tick, out);
         if !self.has_exited {
             self.step_layouts(now, out);

@@ -219,6 +219,7 @@ impl Delivery for Collector {
 
     fn undelivered_len(&self, _to: Member, _me: Member, _length: SizeClass) -> usize {
         let checks = self.backpressure_checks.replace(self.backpressure_checks.get() + 1);
-        if checks.is_multiple_of(CONGESTED_EVERY) { usize::MAX / 2 } else { 0 }
+        let is_congested = checks.is_multiple_of(CONGESTED_EVERY) && !self.conditions.is_far.get();
+        if is_congested { usize::MAX / 2 } else { 0 }
     }
 }

@@ -218,7 +218,10 @@ impl Worker {
     }
 
     /// Queues the waiting sessions whose timer is due.
-    pub(crate) fn tick(&mut self, now: Now) {
+    pub(crate) fn tick(&mut self, now: Now, shards: &Shards) {
+        if shards.stall.get().is_none() {
+            self.events(shards).report_settled(now);
+        }
         self.ready.extend(self.batch.unpark_due(&mut self.peer_sessions, &mut self.waiting, now));
         for idx in std::mem::take(&mut self.waiting) {
             let Some(session) = self.session(idx) else { continue };

@@ -88,9 +88,9 @@ fn topology(call: &mut Call<'_, '_>) -> CommandResult {
     let sub = call.args.get(1).to_ascii_lowercase();
     match sub.as_slice() {
         b"slots" if call.node.has_replica_reads => {
-            slots(&view.map, &replica_entries(&view.map), &mut call.reply());
+            slots(&view, &replica_entries(&view.map), &mut call.reply());
         }
-        b"slots" => slots(&view.map, &BTreeMap::new(), &mut call.reply()),
+        b"slots" => slots(&view, &BTreeMap::new(), &mut call.reply()),
         b"shards" => shards(&view, &mut call.reply()),
         b"nodes" => {
             let text = nodes(&view);
@@ -210,12 +210,14 @@ fn endpoint_of(map: &Map, member: Member) -> (&str, u16) {
 
 /// Returns the ranges of consecutive slots that share a live primary, as `(first, last, primary)`.
 fn ranges(map: &Map) -> Vec<(u16, u16, Member)> {
-    ranges_by(map, |primary, _| primary)
+    ranges_by(map, None, |primary, _| primary)
 }
 
-/// Returns the ranges of consecutive slots that have a live primary and equal `owners_of`.
+/// Returns the ranges of consecutive slots that have equal `owners_of`. A slot without a live
+/// primary is left out, unless there is a `substitute`.
 fn ranges_by<T: PartialEq>(
     map: &Map,
+    substitute: Option<Member>,
     owners_of: impl Fn(Member, &SlotConfig) -> T,
 ) -> Vec<(u16, u16, T)> {
     let mut ranges: Vec<(u16, u16, T)> = Vec::new();
@@ -223,7 +225,7 @@ fn ranges_by<T: PartialEq>(
     let home = map.home(NamespaceId::DEFAULT);
     for slot in Slot::all() {
         let config = map.slot(home.unwrap_or(slot));
-        let Some(primary) = config.primary.filter(|member| map.is_alive(*member)) else {
+        let Some(primary) = config.primary.filter(|it| map.is_alive(*it)).or(substitute) else {
             continue;
         };
         let (number, owners) = (slot.number(), owners_of(primary, config));
@@ -265,8 +267,11 @@ fn replica_entries(map: &Map) -> BTreeMap<Member, SlotsEntry<'_>> {
     map.members().filter_map(entry).collect()
 }
 
-fn slots(map: &Map, replicas: &BTreeMap<Member, SlotsEntry<'_>>, reply: &mut Encoder<'_>) {
-    let ranges = ranges_by(map, |primary, config| {
+/// Some clients reject a map with holes, and others one with a node that is down. This node
+/// therefore stands in for a dead primary, and redirects the client once there is a new one.
+fn slots(view: &View, replicas: &BTreeMap<Member, SlotsEntry<'_>>, reply: &mut Encoder<'_>) {
+    let (map, me) = (&*view.map, Some(view.me).filter(|me| view.map.is_alive(*me)));
+    let ranges = ranges_by(map, me, |primary, config| {
         let backups = config.isr.iter().filter(|it| **it != primary && replicas.contains_key(it));
         (primary, Vec::from_iter(backups.copied()))
     });

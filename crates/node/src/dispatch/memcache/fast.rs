@@ -1,7 +1,6 @@
 //! The fast paths for memcached: plain reads under the locks of their block, and unconditional
 //! writes to prefetched entries.
 
-use ringhold_request::forward_frame::ticket;
 use ringhold_shard::Key;
 use ringhold_shard::client_registry::Pause;
 use ringhold_shard::prefetch::Block;
@@ -11,14 +10,15 @@ use ringhold_wire::resp::table::CommandId;
 
 use crate::commands::BatchContext;
 use crate::dispatch::execute::Run;
+use crate::dispatch::recording::PlainWrite;
 use crate::dispatch::route::is_admitted;
-use crate::dispatch::{RequestBatch, RequestKind};
+use crate::dispatch::{ConnectionInput, RequestBatch, RequestKind};
 use crate::layout::Gate;
 use crate::memcache::entry::{Editor, KeyRequest};
 use crate::memcache::{
     access, errors, read, {self},
 };
-use crate::session::reply_queue::{Dependency, ReplyQueue};
+use crate::session::reply_queue::ReplyQueue;
 use crate::session::resp::RespSession;
 use crate::session::{ProtocolState, Session};
 
@@ -29,7 +29,7 @@ impl RequestBatch {
     pub(in crate::dispatch) fn execute_plain_memcache(
         &mut self,
         mut run: Run,
-        connection: usize,
+        read: &ConnectionInput,
         session: &mut Session,
         block: &mut Block<'_>,
         batch: BatchContext<'_>,
@@ -53,7 +53,7 @@ impl RequestBatch {
             }
             if next == start && !node.disabled_commands.has(CommandId::Set) {
                 block.release();
-                next = self.execute_memcache_sets(&run, connection, resp, block, batch);
+                next = self.execute_memcache_sets(&run, read, session, block, batch);
             }
         }
         if next == start {
@@ -114,12 +114,12 @@ impl RequestBatch {
     fn execute_memcache_sets(
         &mut self,
         Run { requests, out_len_max, .. }: &Run,
-        connection: usize,
-        session: &mut RespSession,
+        read: &ConnectionInput,
+        session: &mut Session,
         block: &Block<'_>,
-        BatchContext { shards, node, now }: BatchContext<'_>,
+        batch: BatchContext<'_>,
     ) -> usize {
-        let is_checked = session.login.needs_checks(self.users_generation);
+        let BatchContext { shards, node, now } = batch;
         for idx in requests.clone() {
             let RequestKind::Memcache { number, key: Some(at), namespace, .. } =
                 self.requests[idx].kind
@@ -134,18 +134,29 @@ impl RequestBatch {
             };
             let (key, from) =
                 (Key { namespace, bytes: exchange.key(), at }, self.output.position());
-            if namespace != session.namespace
+            let ProtocolState::Resp(resp) = &session.protocol else { return idx };
+            if namespace != resp.namespace
                 || from.bytes > *out_len_max
                 || node.clients.pause_at(now) != Pause::Off
-                || is_checked && access::check(operation, key.bytes, session).is_err()
+                || resp.login.needs_checks(self.users_generation)
+                    && access::check(operation, key.bytes, resp).is_err()
             {
                 return idx;
             }
-            let shard = &mut *shards.write(shards.shard_of(at.slot));
-            if !shard.is_standalone() && !is_admitted(shard, at.slot, now, None) {
-                return idx;
+            let (shard, mut id) = (&mut *shards.write(shards.shard_of(at.slot)), None);
+            if !shard.is_standalone() {
+                let is_admitted = is_admitted(shard, at.slot, now, session.reply_queue.as_deref());
+                match is_admitted
+                    .then(|| self.admit_plain_write(at.slot, session, shard, namespace))
+                {
+                    Some(Ok(recorded)) => id = recorded,
+                    Some(Err(_)) | None => return idx,
+                }
+                id.iter().for_each(|_| shard.begin_step(at.slot));
             }
-            memcache::count(operation, 1, session, &mut self.counts);
+            if let ProtocolState::Resp(resp) = &mut session.protocol {
+                memcache::count(operation, 1, resp, &mut self.counts);
+            }
             let (request, out) = (KeyRequest { exchange, key, node, now }, &mut self.output);
             let mut editor = Editor { request, shard, others: &shards, out, copied_len: 0 };
             let envelope = || exchange.request.format.envelope();
@@ -153,16 +164,11 @@ impl RequestBatch {
                 errors::write(&failure, &mut self.counts, out);
                 errors::translate(envelope(), from.bytes, &mut out.bytes, &mut None);
             }
-            if shard.is_standalone() {
-                continue;
-            }
-            self.dirty.insert(shards.shard_of(at.slot));
-            if let Some(gate) = shard.gate(at.slot, Some(namespace), &[key]) {
+            if !shard.is_standalone() {
                 self.envelope = Some(envelope());
-                let first = self.take_tickets(1);
-                shard.wait(at.slot, gate, ticket(self.worker, connection, first), true);
-                let commit = Dependency::Commits { remaining: 1, is_write: true, retry: None };
-                self.wait(from, first, commit);
+                let bytes = self.requests[idx].start..self.start_after(idx, read);
+                let write = PlainWrite { from, slot: at.slot, namespace, id, bytes };
+                self.finish_plain_write((read.connection, session), write, shard, batch);
                 self.envelope = None;
             }
         }

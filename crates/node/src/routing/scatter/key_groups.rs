@@ -13,11 +13,12 @@ use ringhold_request::forward_frame::ticket_of;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
 
-use super::{Part, Route, Scatter, State};
+use super::{Part, Route, Scatter, SendContext, State};
 use crate::layout::locator::Locator;
 use crate::routing::client_context::ClientContext;
 use crate::routing::merge::Merge;
-use crate::routing::split::encode_args;
+use crate::routing::slot_order::SlotOrder;
+use crate::routing::split::{Kind, encode_args};
 
 /// Maximum number of keys of a command that is grouped. A group locks all of its shards at once.
 const KEYS_MAX: usize = 1024;
@@ -44,18 +45,18 @@ impl KeyGroups {
         let (mut numbers, mut commands) = (BTreeMap::new(), Vec::new());
         for ((slot, key), part) in self.keys.iter().zip(part_order).filter(|it| *it.1 == source) {
             let number = *numbers.entry(group_of(*slot)).or_insert_with(|| {
-                commands.push((*slot, vec![&b"MGET"[..]]));
+                commands.push((Vec::new(), vec![&b"MGET"[..]]));
                 commands.len() - 1
             });
+            commands[number].0.push(*slot);
             commands[number].1.push(&self.bytes[key.clone()]);
             *part = parts.len() + number;
         }
-        for (slot, argv) in commands {
-            parts.push(Part::new(
-                self.client.frame(&encode_args(&argv), false),
-                Route::Slot(slot),
-                false,
-            ));
+        for (mut slots, argv) in commands {
+            let first = slots.swap_remove(0);
+            slots.retain(|slot| *slot != first);
+            let frame = self.client.frame(&encode_args(&argv), false);
+            parts.push(Part::new(frame, Route::Slot(first), Kind::Read).with_other_slots(slots));
         }
     }
 }
@@ -81,14 +82,32 @@ impl Scatter {
         Some(Self {
             tickets: parts.len() + key_count,
             groups: Some(groups),
-            is_multi_slot: true,
+            is_barrier: key_count > super::PIPELINED_PARTS_MAX,
             ..Self::new(parts, Merge::Interleave(part_order))
         })
     }
 
+    /// Splits the unsent groups that a write is waiting behind. Only the read of one slot can be
+    /// recorded, and so let the write follow at once.
+    pub(super) fn ungroup_before_writes(&mut self, order: &SlotOrder, ctx: &SendContext<'_>) {
+        let count =
+            self.groups.as_ref().filter(|_| ctx.view.map.has_records()).map_or(0, |it| it.count);
+        for number in 0..count {
+            let part = &self.parts[number];
+            if matches!(part.state, State::Unsent(..))
+                && !part.other_slots.is_empty()
+                && part.slots().any(|slot| order.is_write_waiting(slot))
+            {
+                self.ungroup(number, None);
+            }
+        }
+    }
+
     /// Replaces part `number` by one part per slot. Returns false if it is not a group.
     pub(super) fn ungroup(&mut self, number: usize, deferred_until: Option<Instant>) -> bool {
-        let groups = self.groups.as_deref().filter(|groups| number < groups.count);
+        // A group of one slot may have been recorded, so it keeps its number.
+        let is_group = self.parts.get(number).is_some_and(|part| !part.other_slots.is_empty());
+        let groups = self.groups.as_deref().filter(|_| is_group);
         let (Some(groups), Merge::Interleave(part_order)) = (groups, &mut self.merge) else {
             return false;
         };
@@ -100,7 +119,8 @@ impl Scatter {
         }
         // The new parts get a retry period of their own.
         self.has_progressed = true;
-        self.parts[number].state = State::Replied(b"*0\r\n".to_vec());
+        let group = &mut self.parts[number];
+        (group.state, group.is_replaced) = (State::Replied(b"*0\r\n".to_vec()), true);
         self.set_tickets(ticket_of(&self.parts[0].frame).expect("a part is a request"));
         true
     }

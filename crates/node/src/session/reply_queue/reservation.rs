@@ -11,7 +11,7 @@ use ringhold_request::buffer_budget::FREE_LEN_MAX;
 use ringhold_types::id::MapIdx;
 use ringhold_types::time::{Duration, Instant};
 
-use super::ReplyQueue;
+use super::{ReplyQueue, Scatter};
 
 /// Maximum bytes of read replies that a connection buffers behind the next reply to be sent.
 pub(crate) const PEER_REPLIES_LEN_MAX: usize = 8 * 1024 * 1024;
@@ -39,9 +39,9 @@ pub(crate) enum Claim {
 pub(crate) enum Resume {
     /// The entry that is next in line.
     Next,
-    /// The last entry, which [must complete](ReplyQueue::must_complete) even though no replies are
-    /// being sent.
-    Last,
+    /// The first entry that something which [must complete](ReplyQueue::must_complete) may depend
+    /// on, even though no replies are being sent.
+    Required,
 }
 
 impl ReplyQueue {
@@ -56,7 +56,7 @@ impl ReplyQueue {
         let Some((parts, part)) = parts else { return Claim::Nothing };
         // A request that blocks later ones counts as next in line. There is at most one, and
         // nothing follows it.
-        let is_next = is_first || parts.is_barrier();
+        let is_next = is_first || parts.is_barrier;
         match parts.claim(part, map) {
             Some(claim) => claim,
             None if is_next && parts.replies_len + len <= FREE_LEN_MAX => Claim::Nothing,
@@ -89,7 +89,9 @@ impl ReplyQueue {
         }
         let reply = match target {
             Resume::Next => self.replies.iter_mut().find(|reply| !reply.is_finished()),
-            Resume::Last => self.replies.back_mut(),
+            Resume::Required => self.replies.iter_mut().find(|reply| {
+                !reply.is_finished() && reply.scatter().is_some_and(Scatter::is_irrevocable)
+            }),
         };
         if let Some(reply) = reply
             && let Some(parts) = reply.pending_reply.dependency.scatter_mut()

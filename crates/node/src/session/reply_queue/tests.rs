@@ -7,17 +7,28 @@ use std::sync::Arc;
 use ringhold_cluster::map::command::{Batch, Command};
 use ringhold_cluster::map::node::{Announcement, NodeName};
 use ringhold_cluster::map::slot_set::SlotSet;
-use ringhold_cluster::map::view::Leases;
+use ringhold_cluster::map::view::{Leases, View};
 use ringhold_cluster::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Settings};
 use ringhold_request::buffer_budget::{BufferBudget, FREE_LEN_MAX};
 use ringhold_request::forward_frame::{connection_and_number_of, ticket_of};
 use ringhold_types::id::{Incarnation, NodeId};
 use ringhold_types::slot::SLOTS;
+use ringhold_types::time::Duration;
 
 use super::*;
 use crate::routing::merge::Merge;
+use crate::routing::patience::{HOLD_TIMEOUT, Patience};
+use crate::routing::scatter::SendContext;
 use crate::routing::split::Kind;
 use crate::session::Session;
+use crate::session::reply_queue::direct::Target;
+
+const ACK_TIMEOUT: Duration = Duration::from_secs(5);
+
+fn context(now: Instant, view: &View) -> SendContext<'_> {
+    let patience = Patience { sent: ACK_TIMEOUT, unsent: HOLD_TIMEOUT };
+    SendContext { now, view, patience, number_next: 3 << 31, has_deferred: false }
+}
 
 /// Formats each fault as just an error code.
 struct CodeFormatter;
@@ -67,7 +78,7 @@ impl Fixture {
 
     fn look(&mut self) {
         let sent = &mut self.sent;
-        self.queue.poll(self.now, &self.view, |to, _| {
+        self.queue.poll(context(self.now, &self.view), |to, _| {
             assert_eq!(to, FIRST_MEMBER);
             *sent += 1;
         });
@@ -82,11 +93,16 @@ impl Fixture {
 }
 
 fn commits(left: u32, is_write: bool) -> Dependency {
-    Dependency::Commits { remaining: left, is_write, retry: None }
+    Dependency::Commits { remaining: left, is_write }
+}
+
+/// Returns the start of a request frame.
+fn request() -> Vec<u8> {
+    [&[1][..], &[0; 31]].concat()
 }
 
 fn forwarded(is_write: bool) -> Box<Scatter> {
-    let part = Part::new(vec![0; 32], Route::Slot(Slot::MIN), is_write);
+    let part = Part::new(request(), Route::Slot(Slot::MIN), Kind::of(is_write));
     Box::new(Scatter::new(vec![part], Merge::One))
 }
 
@@ -209,9 +225,12 @@ fn write_with_unknown_outcome_is_in_doubt() {
 #[test]
 fn lost_or_invalidated_read_is_retried() {
     let mut fixture = Fixture::new();
-    let retry = Some(forwarded(false));
-    fixture.push(0, Dependency::Commits { remaining: 1, is_write: false, retry }, "void;");
+    let (primary, slot, map) = (FIRST_MEMBER, Slot::MIN, fixture.view.map.idx);
+    let target = Target { primary, slot, kind: Kind::Read, is_recorded: false, map };
+    let read = fixture.queue.keep_local(target, |out| out.extend(request()));
+    fixture.push(0, read, "void;");
     assert_eq!(fixture.queue.release(0, Release::NotExecuted), Progress::All);
+    fixture.now = fixture.now.after(RETRY_INTERVAL);
     fixture.look();
     assert!(fixture.queue.mark_lost(FIRST_MEMBER));
     fixture.now = fixture.now.after(RETRY_INTERVAL);
@@ -256,10 +275,12 @@ fn rejected_request_is_retried_after_a_delay() {
     assert_eq!(fixture.sent, 2);
 }
 
+fn distinct_slots(count: u32) -> Vec<Route> {
+    Slot::all().take(count as usize).map(Route::Slot).collect()
+}
+
 fn parts(of: &[Route], merge: Merge) -> Dependency {
-    // A request frame starts with the byte 1.
-    let frame = [&[1][..], &[0; 31]].concat();
-    let parts = of.iter().map(|&to| Part::new(frame.clone(), to, true));
+    let parts = of.iter().map(|&to| Part::new(request(), to, Kind::Write));
     Dependency::Peers(Box::new(Scatter::new(parts.collect(), merge)))
 }
 
@@ -306,11 +327,7 @@ fn partially_applied_command_is_in_doubt() {
     ];
     for (replies, expected) in cases {
         let mut fixture = Fixture::new();
-        fixture.push(
-            0,
-            parts(&[Route::Slot(Slot::MIN); 2], Merge::Written(Merge::AllOk.into())),
-            "",
-        );
+        fixture.push(0, parts(&distinct_slots(2), Merge::Written(Merge::AllOk.into())), "");
         fixture.look();
         for (number, reply) in (0..).zip(replies) {
             assert!(fixture.queue.on_reply(number, MapIdx(0), Outcome::Done(reply.as_bytes())));
@@ -368,7 +385,7 @@ fn member_that_joins_during_a_keyless_command_is_included() {
     assert!(fixture.queue.on_reply(0, MapIdx(1), Outcome::NotPrimary(MapIdx(5))));
     fixture.now = fixture.now.after(RETRY_INTERVAL);
     let mut forwarded = Vec::new();
-    fixture.queue.poll(fixture.now, &fixture.view, |to, frame| {
+    fixture.queue.poll(context(fixture.now, &fixture.view), |to, frame| {
         let (_, number) = connection_and_number_of(ticket_of(&frame).expect("request frame"));
         forwarded.push((to, number));
     });
@@ -433,7 +450,7 @@ fn flush_that_a_handover_interrupts_is_repeated_until_the_timeout() {
             fixture.look();
             assert_eq!(fixture.sent, sent);
             assert!(fixture.queue.on_reply(0, MapIdx(1), Outcome::Done(reply.as_bytes())));
-            fixture.now = fixture.now.after(HOLD_TIMEOUT);
+            fixture.now = fixture.now.after(HOLD_TIMEOUT / 4);
         }
         fixture.now = fixture.now.after(ACK_TIMEOUT);
         fixture.look();
@@ -521,7 +538,7 @@ fn backup_only_member_gets_node_requests_but_no_slot_requests() {
     let other = map.members().last().expect("the member is registered");
     let request = |fixture: &mut Fixture, number, subject| {
         fixture.push(number, parts(&[Route::Member(other, subject)], Merge::Concatenate), "");
-        fixture.queue.poll(fixture.now, &fixture.view, |_, _| fixture.sent += 1);
+        fixture.queue.poll(context(fixture.now, &fixture.view), |_, _| fixture.sent += 1);
         fixture.expect_output(if fixture.sent == 0 { "*0\r\n" } else { "" });
         fixture.sent
     };
@@ -564,7 +581,10 @@ fn member_is_not_skipped_based_on_a_stale_map() {
 
 /// Returns a session with `count` forwarded reads in flight.
 fn session_with_reads(fixture: &mut Fixture, count: u32) -> Session {
-    (0..count).for_each(|number| fixture.push(number, Dependency::Peers(forwarded(false)), ""));
+    for (number, to) in (0..).zip(distinct_slots(count)) {
+        let read = Scatter::new(vec![Part::new(request(), to, Kind::Read)], Merge::One);
+        fixture.push(number, Dependency::Peers(Box::new(read)), "");
+    }
     fixture.look();
     let mut session = Session::http();
     session.reply_queue = Some(Box::new(std::mem::take(&mut fixture.queue)));
@@ -651,7 +671,7 @@ fn transaction_does_not_overtake_a_deferrable_command() {
 fn parts_in_flight_are_limited_by_the_window() {
     const COUNT: u32 = 3000;
     let mut fixture = Fixture::new();
-    fixture.push(0, parts(&[Route::Slot(Slot::MIN); COUNT as usize], Merge::Sum), "");
+    fixture.push(0, parts(&distinct_slots(COUNT), Merge::Sum), "");
     for number in 0..COUNT {
         fixture.look();
         assert_eq!(fixture.sent, (number + 1024).min(COUNT) as usize);

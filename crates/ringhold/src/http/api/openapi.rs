@@ -161,7 +161,7 @@ fn requests() -> Map<String, Value> {
             "additionalProperties": false,
             "properties": {
                 "replicas": count, "min_insync": count, "voters": { "enum": [0, 1, 3, 5] }, "transfer_rate": size,
-                "memory": size, "auto_reset": flag, "ack": ack,
+                "memory": size, "auto_reset": flag, "ack": ack, "feature_version": count,
                 "config": { "type": "object", "additionalProperties": { "type": ["string", "null"] } },
             },
         },

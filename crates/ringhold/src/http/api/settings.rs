@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use hyper::http::request::Parts;
 use ringhold_cluster::map::command::Command;
-use ringhold_cluster::map::config::{ConfigValues, EVICTION_POLICY};
-use ringhold_cluster::map::{Map, Settings};
+use ringhold_cluster::map::config::{ConfigValues, EVICTION_POLICY, NO_EVICTION};
+use ringhold_cluster::map::{Map, NamespaceRecord, Settings, features};
 use ringhold_node::commands::settings::check_shared;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::limits::DATABASES;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -31,6 +33,8 @@ pub(super) struct ClusterChange {
     memory: Option<JsonBytes>,
     auto_reset: Option<bool>,
     ack: Option<Ack>,
+    /// Enables the newest feature version, which ends the possibility of a rollback.
+    feature_version: Option<u16>,
     /// The settings of `CONFIG SET`. Null returns one to the flags of each node.
     #[serde(default)]
     config: BTreeMap<String, Option<String>>,
@@ -42,6 +46,7 @@ impl State {
         let (nodes, unreported) = self.collect("settings", 0).await;
         json_reply(&json!({
             "settings": settings_json(&view.map),
+            "feature_version": view.map.feature_version(),
             "differences": drift::differences(&nodes),
             "nodes": nodes,
             "unreported": unreported,
@@ -74,19 +79,34 @@ impl State {
     ) -> Result<Vec<Command>, Reply> {
         let invalid = |detail: &str| self.problem(400, "bad-setting", detail);
         let view = self.shared.status.view().ok_or_else(|| self.not_joined())?;
-        let (commands, mut values) =
+        let (mut commands, mut values) =
             (change.commands(view.map.settings).map_err(invalid)?, ConfigValues::new());
         for (name, text) in &change.config {
             let value = check_shared(name, text.as_deref(), &self.shared.node);
             values.insert(name.as_str().into(), value.map_err(|why| invalid(&why))?);
         }
-        // The records of databases have their own flag for eviction, which only a value changes.
         if values.get(EVICTION_POLICY) == Some(&None) {
-            let flag = Some(self.shared.config.maxmemory_policy.as_str().into());
-            self.store_config(&[(EVICTION_POLICY.into(), flag)].into()).await?;
+            commands.extend(self.allow_eviction(&view.map));
         }
         self.store_config(&values).await?;
+        if change.feature_version.is_some() {
+            self.upgrade_needed(&view.map).map_or(Ok(()), Err)?;
+            if !self.propose(&Command::EnableVersion3, Map::has_records).await {
+                return Err(self.commit_timed_out());
+            }
+        }
         Ok(commands)
+    }
+
+    /// Returns the commands that undo a stored `noeviction` in the records of databases, unless the
+    /// flag has that policy too. A `single` database stays protected, as it is by default.
+    fn allow_eviction(&self, map: &Map) -> Vec<Command> {
+        let is_lifted = self.shared.config.maxmemory_policy != NO_EVICTION
+            && map.config().values.get(EVICTION_POLICY).is_some_and(|it| &**it == NO_EVICTION);
+        let is_affected = |id: NamespaceId| is_lifted && id.0 < DATABASES && map.home(id).is_none();
+        let records = map.namespaces().filter(|(id, _)| is_affected(*id));
+        let evictable = records.map(|(_, it)| NamespaceRecord { is_evictable: true, ..it.clone() });
+        evictable.map(|record| Command::PutNamespace { record }).collect()
     }
 
     async fn store_config(&self, values: &ConfigValues) -> Result<(), Reply> {
@@ -129,6 +149,9 @@ impl ClusterChange {
             return Err(
                 "memory must be at least 8 MiB, or 0 for a fraction of each machine's memory",
             );
+        }
+        if self.feature_version.is_some_and(|version| version != features::VERSION) {
+            return Err("feature_version can only be raised to 3, the newest of this release");
         }
         if !settings.is_valid() {
             return Err("replicas must be 1 to 8, min_insync 1 to replicas, voters 1, 3, 5 or 0 \

@@ -24,7 +24,7 @@ use crate::shard::effect::Writer;
 
 /// Key hash of a no-op operation. It matches no key and differs from the value that stands for all
 /// keys.
-const TOUCHES_NOTHING: u64 = 2;
+pub(super) const TOUCHES_NOTHING: u64 = 2;
 
 /// Returns the acknowledgment modes of all non-strict namespaces.
 pub(super) fn modes_of(map: &Map) -> Vec<(NamespaceId, AckMode)> {
@@ -114,6 +114,24 @@ impl ShardState {
                 || replication.replicas.is_lagging(slot, replication.now)
         };
         gate.filter(waits)
+    }
+
+    /// Returns whether every write to `slot` waits for a backup.
+    #[inline]
+    #[must_use]
+    pub fn are_writes_gated(&self, slot: Slot, namespace: Option<NamespaceId>) -> bool {
+        self.replication().is_some_and(|it| {
+            it.ack_of(namespace) != AckMode::Relaxed && it.replicas.has_required(slot)
+        })
+    }
+
+    /// Returns whether the reply about `keys` will wait for a backup once the open step of `slot`
+    /// has ended, even if replication does not lag.
+    #[inline]
+    #[must_use]
+    pub fn will_wait(&self, slot: Slot, namespace: Option<NamespaceId>, keys: &[Key<'_>]) -> bool {
+        self.are_writes_gated(slot, namespace)
+            && (self.step_len(slot) > 0 || self.gate(slot, namespace, keys).is_some())
     }
 
     /// In confirm mode, makes the other replicas of `slot` confirm that this member is still the

@@ -32,7 +32,8 @@ pub(super) fn bulk_bytes_needed(shard: &Shard, slot: Slot, effect: &[u8]) -> Opt
 fn net_growth(shard: &Shard, slot: Slot, effect: &[u8]) -> Option<u64> {
     let (mut new_lens, mut cleared) = (BTreeMap::new(), BTreeSet::new());
     let (mut added, mut is_one_string) = (0, false);
-    for (number, change) in effect::changes(effect).enumerate() {
+    let changes = effect::changes(effect).filter(|it| !matches!(it, Effect::Record { .. }));
+    for (number, change) in changes.enumerate() {
         is_one_string = false;
         if let Effect::Put { namespace, key, value, .. } = change {
             new_lens.insert((namespace, key), value.len());

@@ -84,8 +84,19 @@ impl ReplicaStore<'_, '_> {
                 writer.receipt(id, reply);
                 emit(writer.finish());
             }
+            self.emit_records(slot, clock, emit);
         }
         next
+    }
+
+    fn emit_records(&self, slot: Slot, clock: UnixTime, emit: &mut dyn FnMut(EffectBytes)) {
+        let mut part = None;
+        for (id, reply) in self.log.records.of_slot(slot) {
+            mark("record.transferred");
+            part.get_or_insert_with(|| Writer::new(clock)).record(id, reply);
+            part.take_if(|it| it.len() >= PART_LEN).into_iter().for_each(|it| emit(it.finish()));
+        }
+        part.into_iter().for_each(|it| emit(it.finish()));
     }
 
     /// Returns the first step at or after `position`.

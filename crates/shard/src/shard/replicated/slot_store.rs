@@ -48,7 +48,9 @@ impl ReplicaStore<'_, '_> {
     /// bytes long.
     pub(super) fn memory_needed(&self, slot: Slot, changes: &[Effect<'_>], len: usize) -> u64 {
         // Fast path for the common single put.
-        if let [Effect::Put { namespace, .. }] = changes {
+        if let [Effect::Put { namespace, .. }]
+        | [Effect::Put { namespace, .. }, Effect::Record { .. }] = changes
+        {
             let namespace_len = self.shard.namespace_bytes_needed(*namespace);
             return self.shard.backup_bytes_needed(slot, 1, len).saturating_add(namespace_len);
         }
@@ -237,6 +239,10 @@ impl ReplicaStore<'_, '_> {
                 self.log.receipts.insert(slot, id, reply, self.shard, self.log.now);
                 return Ok(());
             }
+            Effect::Record { id, reply } => {
+                self.log.records.insert(slot, id, reply, self.shard);
+                return Ok(());
+            }
             Effect::Lease { namespace, hash, grant } => {
                 // If there is no capacity, the lease counts as ended after a failover to this
                 // member, and its holder requests a new one.
@@ -270,6 +276,7 @@ impl ReplicaStore<'_, '_> {
             | Effect::Clear { .. }
             | Effect::Lease { .. }
             | Effect::Receipt { .. }
+            | Effect::Record { .. }
             | Effect::Collection(_)
             | Effect::Patch(_)
             | Effect::Reserve { .. } => return self.remove(target, change),
@@ -304,7 +311,8 @@ impl ReplicaStore<'_, '_> {
         if self.probe.key_hash().slot != slot || !self.log.leases.is_empty() {
             return false;
         }
-        let Some(PlainPut { namespace, key, version, value }) = effect::plain_put(effect) else {
+        let Some((PlainPut { namespace, key, version, value }, record)) = effect::plain_put(effect)
+        else {
             return false;
         };
         self.apply_as(version);
@@ -312,6 +320,9 @@ impl ReplicaStore<'_, '_> {
         if is_done {
             let last = self.version(slot);
             *last = version.max(*last);
+            if let Some((id, reply)) = record {
+                self.log.records.insert(slot, id, reply, self.shard);
+            }
         }
         is_done
     }
@@ -342,6 +353,7 @@ impl SlotStore for ReplicaStore<'_, '_> {
         self.log.with_removals(|removals, now| removals.note_sync(slot, now));
         self.log.leases.invalidate_slot(slot);
         self.log.receipts.clear(slot, self.shard);
+        self.log.records.clear(slot);
         self.clocks.release(slot);
     }
 

@@ -9,7 +9,6 @@ use ringhold_types::time::{Duration, Instant, Now};
 use super::messages::{Sent, Subscription};
 use super::queues::Element;
 use super::{KEYS, Ledger, Object, Tick};
-use crate::cluster::client::resp::write_command;
 use crate::cluster::conditions::Conditions;
 use crate::cluster::node::PORT_RESP;
 use crate::history::Layout;
@@ -29,8 +28,6 @@ pub(super) enum Role {
     Publisher,
     Subscriber,
     Tracker,
-    /// Pipelines increments of a counter, followed by a read.
-    Pipeliner(u32),
 }
 
 /// A request that awaits its reply. A tick is the one at which it was sent.
@@ -44,8 +41,6 @@ enum Request {
     Publish(Tick),
     Subscribe(u32),
     Read(Object),
-    /// A command on a sequence, with the amount that it adds.
-    Count(u32, u64),
 }
 
 #[derive(Debug, Default)]
@@ -55,8 +50,6 @@ struct Connection {
     input: Vec<u8>,
     requests: VecDeque<Request>,
     subscribed_at: Option<Tick>,
-    /// The value in the last reply to a [`Request::Count`].
-    count: u64,
 }
 
 #[derive(Debug)]
@@ -150,7 +143,7 @@ impl Client {
             Role::Consumer(_) if self.prng.chance(1, 20) => 2500,
             Role::Consumer(_) | Role::Mover(_) => 5,
             Role::Producer(_) => 30,
-            Role::Publisher | Role::Tracker | Role::Pipeliner(_) => 100,
+            Role::Publisher | Role::Tracker => 100,
         };
         Duration::from_millis(self.prng.below(millis_max))
     }
@@ -184,11 +177,7 @@ impl Client {
             Role::Publisher if is_variant => {
                 (Request::Setup, "CONFIG SET notify-keyspace-events Klx".to_owned())
             }
-            Role::Producer(_)
-            | Role::Mover(_)
-            | Role::Consumer(_)
-            | Role::Publisher
-            | Role::Pipeliner(_) => return,
+            Role::Producer(_) | Role::Mover(_) | Role::Consumer(_) | Role::Publisher => return,
         };
         self.send(connection, request, &line, out);
     }
@@ -198,10 +187,6 @@ impl Client {
         let (tick, timeout) = (ledger.tick(), ["0", "6", "0.02"][self.below(3) as usize]);
         let (request, line) = match self.role {
             Role::Subscriber => return false,
-            Role::Pipeliner(number) => {
-                self.count(number, connection, out);
-                return true;
-            }
             Role::Publisher => {
                 (0..=self.below(3)).for_each(|_| self.publish(connection, ledger, out));
                 return true;
@@ -239,16 +224,6 @@ impl Client {
         };
         self.send(connection, request, &line, out);
         true
-    }
-
-    fn count(&mut self, number: u32, connection: &mut Connection, out: &mut Outputs) {
-        let (key, mut bytes) = (Object::Sequence(number).name(), Vec::new());
-        for (name, amount) in (0..=self.below(4)).map(|_| ("INCR", 1)).chain([("GET", 0)]) {
-            // Inline commands are never chained.
-            write_command(&[name.as_bytes(), key.as_bytes()], &mut bytes);
-            connection.requests.push_back(Request::Count(number, amount));
-        }
-        out.send(self.conn, bytes);
     }
 
     fn publish(&mut self, connection: &mut Connection, ledger: &mut Ledger, out: &mut Outputs) {
@@ -295,7 +270,6 @@ impl Connection {
                 | Request::Push(_)
                 | Request::Move
                 | Request::Publish(_)
-                | Request::Count(..)
                 | Request::Read(_) => {}
             }
         }
@@ -335,12 +309,6 @@ impl Connection {
             Request::Subscribe(channel) => {
                 self.subscribed_at = Some(tick);
                 messages.subscriptions.insert(tick, Subscription { channel, received: Vec::new() });
-            }
-            Request::Count(sequence, amount) => {
-                let value = items.first().map_or(0, |it| number(it));
-                if value < std::mem::replace(&mut self.count, value) + amount {
-                    ledger.reordered_at.entry(sequence).or_insert(tick);
-                }
             }
             Request::Read(counter) => ledger.believe(&self.name, counter, items),
         }

@@ -122,8 +122,10 @@ impl Node {
                 out,
             );
         }
-        if is_member && self.controller().map().balancing.tuning != TUNING {
-            let command = Command::SetBalancer { tuning: TUNING };
+        let mut tuning = TUNING;
+        tuning.is_enabled &= !self.conditions.is_balancer_paused.get();
+        if is_member && self.controller().map().balancing.tuning != tuning {
+            let command = Command::SetBalancer { tuning };
             self.step_machine(now, MemberInput::Operate { command }, out);
         }
     }

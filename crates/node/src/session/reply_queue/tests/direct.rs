@@ -1,12 +1,14 @@
 //! Tests of direct requests, and of grouped keys.
 
 use ringhold_request::args::Args;
-use ringhold_request::forward_frame::{ClientProtocol, ForwardedRequest, RequestMode, ticket};
+use ringhold_request::forward_frame::{
+    ClientProtocol, ForwardedRequest, RequestMode, Sequence, ticket,
+};
 use ringhold_types::id::NamespaceId;
 
 use super::*;
 use crate::routing::client_context::ClientContext;
-use crate::session::reply_queue::direct::{GATHER_TIME_MAX, Target};
+use crate::session::reply_queue::direct::GATHER_TIME_MAX;
 
 impl Fixture {
     fn push_direct(&mut self, number: u32, is_write: bool) {
@@ -15,19 +17,18 @@ impl Fixture {
             map: MapIdx(0),
             namespace: NamespaceId::DEFAULT,
             protocol: ClientProtocol::Resp2,
-            mode: if self.queue.may_chain(Slot::MIN, number) {
-                RequestMode::Chained
-            } else {
-                RequestMode::Plain
-            },
+            mode: RequestMode::Plain,
             bytes: b"request",
         };
-        let target = Target {
-            primary: FIRST_MEMBER,
-            slot: Slot::MIN,
-            kind: if is_write { Kind::Write } else { Kind::Read },
-        };
-        self.queue.push_direct(request, target, self.view.map.idx, self.now);
+        let (kind, map) = (Kind::of(is_write), self.view.map.idx);
+        let is_recorded = is_write && self.view.map.has_records();
+        let target = Target { primary: FIRST_MEMBER, slot: Slot::MIN, kind, is_recorded, map };
+        let sequence = self.view.map.has_records().then(Sequence::default);
+        self.queue.push_direct(request, target, sequence, self.now);
+    }
+
+    fn is_slot_busy(&self) -> bool {
+        self.queue.would_overtake(&[Slot::MIN], Kind::Write)
     }
 
     fn answer(&mut self, number: u32, text: &str) -> bool {
@@ -63,11 +64,8 @@ fn direct_request_handles_any_three_events_like_a_scatter() {
                 it.queue.resume(Resume::Next, it.now, &it.view, || true);
                 it.look();
                 it.queue.drain_ready(&CodeFormatter, &mut out);
-                let state = [
-                    it.queue.conflicts_with(&[Slot::MIN]),
-                    it.queue.has_forwarded(),
-                    it.queue.buffered_len() > 0,
-                ];
+                let state =
+                    [it.is_slot_busy(), it.queue.has_forwarded(), it.queue.buffered_len() > 0];
                 (is_awaited, out.bytes, it.sent, state)
             });
             assert_eq!(got, expected, "case {case:o}");
@@ -76,20 +74,19 @@ fn direct_request_handles_any_three_events_like_a_scatter() {
 }
 
 #[test]
-fn refused_chain_is_resent_in_order() {
+fn lost_writes_are_sent_again_together_and_a_read_behind_them_starts_over() {
     let mut fixture = Fixture::new();
+    Arc::make_mut(&mut fixture.view.map).apply(MapIdx(2), 1, &[Command::EnableVersion3]);
     (0..4).for_each(|number| fixture.push_direct(number, number < 3));
-    assert!(!fixture.queue.may_chain(Slot::MIN, 4), "the last one is a read");
-    for number in [0, 2, 3] {
-        fixture.queue.on_reply(number, MapIdx(0), Outcome::NotPrimary(MapIdx(0)));
+    assert!(fixture.answer(3, "early;") && fixture.queue.mark_lost(FIRST_MEMBER));
+    fixture.now = fixture.now.after(RETRY_INTERVAL);
+    fixture.look();
+    assert_eq!(fixture.sent, 4);
+    assert!(!fixture.answer(0, "old;"), "only the reply to the latest send counts");
+    for (number, reply) in (0..).zip(["a;", "b;", "c;", "read;"]) {
+        assert!(fixture.queue.on_reply(number, MapIdx(1), Outcome::Done(reply.as_bytes())));
     }
-    fixture.queue.discard_reply(1);
-    for (count, number) in (1..).zip([0, 2, 3]) {
-        fixture.now = fixture.now.after(HOLD_TIMEOUT / 2);
-        fixture.look();
-        assert!(fixture.sent == count && fixture.answer(number, "+"));
-    }
-    fixture.expect_output("+-INDOUBT ;++");
+    fixture.expect_output("a;b;c;read;");
 }
 
 #[test]
@@ -127,10 +124,7 @@ fn queue_that_never_empties_keeps_a_bounded_buffer() {
         fixture.expect_output("");
         fixture.answer(number, "+");
         fixture.expect_output(&format!("+{number}"));
-        assert!(
-            fixture.queue.directs.buffer.len() < 20_000
-                && fixture.queue.conflicts_with(&[Slot::MIN])
-        );
+        assert!(fixture.queue.directs.buffer.len() < 20_000 && fixture.is_slot_busy());
     }
 }
 

@@ -1,0 +1,251 @@
+//! The primary's part in exactly-once requests: it looks a request up before it executes it, and
+//! records the reply with the changes (docs/design/exactly-once.md).
+
+use std::ops::Range;
+
+use ringhold_cluster::replication::{Admission, Ticket};
+use ringhold_request::error::Fault;
+use ringhold_request::forward_frame::{
+    ClientProtocol, ForwardedRequest, Frame, RequestMode, Sequence, ticket,
+};
+use ringhold_request::output::{OutputPosition, copy_inserts};
+use ringhold_shard::ShardState;
+use ringhold_shard::access::Access;
+use ringhold_shard::records::{Origin, RequestId, Verdict};
+use ringhold_types::id::{MapIdx, Member, NamespaceId, Seq};
+use ringhold_types::slot::Slot;
+use ringhold_types::time::Now;
+
+use super::pending::Gated;
+use super::route::RouteContext;
+use super::{ConnectionInput, RequestBatch, settlement};
+use crate::commands::BatchContext;
+use crate::routing::client_context::ClientContext;
+use crate::routing::scripts;
+use crate::routing::split::{self, Kind};
+use crate::session::Session;
+use crate::session::reply_queue::Dependency;
+use crate::session::reply_queue::direct::Target;
+
+/// Number of requests that are searched for a write behind a local read.
+const LOOKAHEAD: usize = 32;
+
+/// Stands for a reply that is too long to be recorded. No reply of any protocol is this byte.
+const UNRECORDED: &[u8] = &[0];
+
+/// How a forwarded request that is to be recorded continues.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Recorded {
+    /// It executes, and its reply is recorded under this id, if there is one.
+    Execute(Option<RequestId>),
+    /// Its reply has been written.
+    Answered,
+}
+
+/// A write that has been executed on a fast path.
+#[derive(Debug)]
+pub(super) struct PlainWrite {
+    /// The start of its reply in the output.
+    pub(super) from: OutputPosition,
+    pub(super) slot: Slot,
+    pub(super) namespace: NamespaceId,
+    /// Set if the write is to be recorded, in which case its step is open.
+    pub(super) id: Option<RequestId>,
+    /// The request in the input buffer.
+    pub(super) bytes: Range<usize>,
+}
+
+impl Session {
+    /// Returns the origin and sequence of a forwarded request that is to be recorded.
+    #[inline]
+    pub(super) fn recorded_request(&self) -> Option<(Origin, Sequence)> {
+        let forwarded = self.forwarded.as_ref()?;
+        let sequence = forwarded.sequence.filter(|it| it.number != 0)?;
+        Some((settlement::origin(forwarded.from, forwarded.worker), sequence))
+    }
+
+    /// Notes that the reply to a forwarded request holds for all its sends.
+    #[inline]
+    pub(super) fn mark_conclusive(&mut self) {
+        self.forwarded.iter_mut().for_each(|origin| origin.is_conclusive = true);
+    }
+}
+
+impl RequestBatch {
+    /// Answers request `idx` from its record if it has been executed. The caller holds the shards
+    /// of `slots`, which this member serves.
+    ///
+    /// # Errors
+    ///
+    /// [`Admission`] if the request must not execute now.
+    #[inline]
+    pub(super) fn look_up(
+        &mut self,
+        (idx, connection): (usize, usize),
+        session: &mut Session,
+        slots: &[Slot],
+        access: &mut Access<'_>,
+        ctx: RouteContext<'_>,
+    ) -> Result<Recorded, Admission> {
+        let Some((origin, sequence)) = session.recorded_request() else {
+            return Ok(Recorded::Execute(None));
+        };
+        let &[slot] = slots else {
+            // Each slot replicates on its own, so a failover may have kept only some of the
+            // changes.
+            if sequence.may_be_applied {
+                session.mark_conclusive();
+                self.reject(idx, session, Fault::InDoubt, ctx);
+                return Ok(Recorded::Answered);
+            }
+            return Ok(Recorded::Execute(None));
+        };
+        let (from, shard) = (self.output.position(), access.held(slot).expect("the shard is held"));
+        match shard.check_request(slot, origin, &sequence) {
+            Verdict::Refused => return Err(Admission::Elsewhere(None)),
+            Verdict::Executed(UNRECORDED) => drop(self.reject(idx, session, Fault::InDoubt, ctx)),
+            Verdict::Executed(reply) => self.output.bytes.extend_from_slice(reply),
+            Verdict::New => {
+                let id = RequestId { origin, number: sequence.number };
+                let may_record = access.write(slot, |shard, _| shard.may_record(origin));
+                return may_record
+                    .then_some(Recorded::Execute(Some(id)))
+                    .ok_or(Admission::Throttled);
+            }
+        }
+        session.mark_conclusive();
+        let gate = access.read(slot, |shard| shard.gate(slot, None, &[]));
+        let gates = gate.map(|gate| (slot, gate));
+        let gated = Gated { gates: gates.into_iter().collect(), is_write: true };
+        self.await_commits(connection, from, gated, access);
+        Ok(Recorded::Answered)
+    }
+
+    /// Returns the id under which a plain write is recorded, if any. Returns `Err` if the write
+    /// needs the general path.
+    #[inline]
+    pub(super) fn admit_plain_write(
+        &self,
+        slot: Slot,
+        session: &Session,
+        shard: &mut ShardState,
+        namespace: NamespaceId,
+    ) -> Result<Option<RequestId>, Admission> {
+        if let Some((origin, sequence)) = session.recorded_request() {
+            let is_new = shard.check_request(slot, origin, &sequence) == Verdict::New;
+            let id = RequestId { origin, number: sequence.number };
+            return (is_new && shard.may_record(origin)).then_some(Some(id)).ok_or(Admission::Held);
+        }
+        let view = shard.replicas().map(|replicas| replicas.view());
+        let view = view.filter(|it| it.map.has_records() && session.forwarded.is_none());
+        let is_resendable = |_: &_| shard.are_writes_gated(slot, Some(namespace));
+        let id = view.filter(is_resendable).map(|view| self.next_id(view.me));
+        id.is_none_or(|id| shard.may_record(id.origin)).then_some(id).ok_or(Admission::Throttled)
+    }
+
+    /// Records the reply to a plain write if it has an id, and holds it back until it commits.
+    #[inline]
+    pub(super) fn finish_plain_write(
+        &mut self,
+        (connection, session): (usize, &mut Session),
+        PlainWrite { from, slot, namespace, id, bytes }: PlainWrite,
+        shard: &mut ShardState,
+        BatchContext { shards, now, .. }: BatchContext<'_>,
+    ) {
+        self.dirty.insert(shards.shard_of(slot));
+        if let Some(id) = id {
+            session.mark_conclusive();
+            self.record_reply((slot, id), from, shard, now);
+            shard.end_steps();
+        }
+        let Some(gate) = shard.gate(slot, Some(namespace), &[]) else { return };
+        let Some(id) = id.filter(|_| session.forwarded.is_none()) else {
+            let first = self.take_tickets(1);
+            shard.wait(slot, gate, ticket(self.worker, connection, first), true);
+            let commit = Dependency::Commits { remaining: 1, is_write: true };
+            return match self.envelope {
+                Some(_) => self.wait(from, first, commit),
+                None => self.wait_for_write(from, first),
+            };
+        };
+        let map = shard.replicas().map_or(MapIdx(0), |replicas| replicas.view().map.idx);
+        let (primary, kind) = (id.origin.member, Kind::Write);
+        let target = Target { primary, slot, kind, is_recorded: true, map };
+        let protocol = match session.is_memcache() {
+            true => ClientProtocol::Memcache,
+            false => ClientContext::of(session).protocol,
+        };
+        let encode = |input: &[u8], ticket, out: &mut Vec<u8>| {
+            let (map, mode, bytes) = (MapIdx(0), RequestMode::Plain, &input[bytes]);
+            let request = ForwardedRequest { ticket, map, namespace, protocol, mode, bytes };
+            Frame::ForwardedRequest(request).encode(out);
+        };
+        self.await_commit_or_resend((connection, session), (from, gate), target, shard, encode);
+        self.queue_output(session, now.instant);
+    }
+
+    /// Records the reply that starts at `from` in the open step of `slot`. Returns false if it
+    /// shows that nothing has run, and that the request will come again with its script.
+    #[inline]
+    pub(super) fn record_reply(
+        &self,
+        (slot, id): (Slot, RequestId),
+        from: OutputPosition,
+        shard: &mut ShardState,
+        now: Now,
+    ) -> bool {
+        let (reply, inserts) =
+            (&self.output.bytes[from.bytes..], &self.output.inserts[from.inserts..]);
+        if self.output.len_since(from) > shard.record_len_max() {
+            shard.record_reply(slot, id, UNRECORDED, now);
+        } else if !inserts.is_empty() {
+            let mut whole = Vec::new();
+            copy_inserts(&self.output.bytes, from.bytes, inserts, &mut whole);
+            shard.record_reply(slot, id, &whole, now);
+        } else if scripts::is_missing(reply) {
+            return false;
+        } else {
+            shard.record_reply(slot, id, reply, now);
+        }
+        true
+    }
+
+    /// Returns the id of a client's request that takes the next ticket.
+    #[inline]
+    pub(super) fn next_id(&self, me: Member) -> RequestId {
+        RequestId { origin: settlement::origin(me, self.worker), number: self.number_next }
+    }
+
+    /// Returns whether a write to `slot` follows soon after request `idx`.
+    pub(super) fn is_followed_by_write(
+        &self,
+        idx: usize,
+        read: &ConnectionInput,
+        slot: Slot,
+    ) -> bool {
+        (idx + 1..read.requests.end).take(LOOKAHEAD).any(|next| {
+            self.requests[next].key().is_some_and(|at| at.slot == slot)
+                && self.command_of(next).is_some_and(|(id, args)| split::is_write(id, args))
+        })
+    }
+
+    /// Holds back the reply of a client's request, which starts at `from`, until `gate` commits.
+    /// Keeps the frame that `encode` appends, to send it to the next primary if need be. The caller
+    /// must queue the output before the next request.
+    #[inline]
+    pub(super) fn await_commit_or_resend(
+        &mut self,
+        (connection, session): (usize, &mut Session),
+        (from, gate): (OutputPosition, Seq),
+        target: Target,
+        shard: &mut ShardState,
+        encode: impl FnOnce(&[u8], Ticket, &mut Vec<u8>),
+    ) {
+        let number = self.take_tickets(1);
+        let ticket = ticket(self.worker, connection, number);
+        shard.wait(target.slot, gate, ticket, target.kind != Kind::Read);
+        let queue = session.reply_queue.get_or_insert_with(|| self.queue_pool.take());
+        let dependency = queue.keep_local(target, |out| encode(&self.input, ticket, out));
+        self.wait(from, number, dependency);
+    }
+}

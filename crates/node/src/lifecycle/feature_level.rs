@@ -1,0 +1,78 @@
+//! Decides when a cluster enables its newest [feature version](ringhold_cluster::map::features).
+//!
+//! That ends the possibility of a rollback, so an upgraded cluster waits. A new one does not.
+
+use std::time::Duration;
+
+use ringhold_cluster::map::Map;
+use ringhold_cluster::map::command::Command;
+use ringhold_cluster::map::features::VERSION;
+use ringhold_types::time::Instant;
+
+/// How long an upgraded cluster can roll back, unless an operator ends that sooner.
+const ROLLBACK_TIME: Duration = Duration::from_secs(3600);
+/// Interval at which the command is proposed until the map has it.
+const RESEND_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Debug)]
+pub(super) struct FeatureLevel {
+    /// Whether this process began as the only member, and has seen no member of an older release.
+    is_new_cluster: bool,
+    /// When the command is next proposed. `None` while it cannot be.
+    due_at: Option<Instant>,
+}
+
+impl FeatureLevel {
+    pub(super) const fn new(is_alone: bool) -> Self {
+        Self { is_new_cluster: is_alone, due_at: None }
+    }
+
+    pub(super) fn poll(&mut self, map: &Map, now: Instant) -> Option<Command> {
+        if map.feature_version() == VERSION {
+            return None;
+        }
+        let has_older_member = map.node_below(VERSION).is_some();
+        self.is_new_cluster &= !has_older_member;
+        // A lone node needs no records, and may yet be joined by an older one.
+        if has_older_member || map.members().nth(1).is_none() {
+            self.due_at = None;
+            return None;
+        }
+        let delay = if self.is_new_cluster { Duration::ZERO } else { ROLLBACK_TIME };
+        let due_at = self.due_at.get_or_insert_with(|| now.after(delay));
+        (now >= *due_at).then(|| {
+            *due_at = now.after(RESEND_INTERVAL);
+            Command::EnableVersion3
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringhold_cluster::map::node::{Announcement, NodeName};
+    use ringhold_shard::testing::with_newcomer;
+    use ringhold_types::id::{Incarnation, MapIdx};
+
+    use super::*;
+
+    fn register(map: &mut Map, after: u32, version: u16) {
+        let mut announced = Box::new(Announcement::of(9 + u128::from(after), 9, "c:1"));
+        announced.versions.max = version;
+        let (name, after) = (NodeName::new("c").unwrap(), Incarnation(after));
+        map.apply(MapIdx(map.idx.0 + 1), 1, &[Command::Register { name, after, announced }]);
+    }
+
+    #[test]
+    fn new_cluster_enables_the_version_at_once_and_an_upgraded_one_after_an_hour() {
+        let (mut map, start) = (with_newcomer().1, Instant(1));
+        assert_eq!(FeatureLevel::new(true).poll(&map, start), Some(Command::EnableVersion3));
+        assert_eq!(FeatureLevel::new(false).poll(&map, start), None);
+
+        let (mut level, upgraded) = (FeatureLevel::new(true), start.after(2 * ROLLBACK_TIME));
+        register(&mut map, 0, VERSION - 1);
+        assert_eq!((level.poll(&map, start), level.poll(&map, upgraded)), (None, None));
+        register(&mut map, 1, VERSION);
+        assert_eq!(level.poll(&map, upgraded), None);
+        assert_eq!(level.poll(&map, upgraded.after(ROLLBACK_TIME)), Some(Command::EnableVersion3));
+    }
+}

@@ -1,0 +1,170 @@
+//! One request's share of a [pass](SlotOrder) over the requests of its connection.
+
+use ringhold_cluster::testing::coverage::mark;
+use ringhold_cluster::testing::mutants::{Rule, without};
+use ringhold_request::error::Fault;
+use ringhold_types::id::{MapIdx, Member};
+use ringhold_types::slot::Slot;
+use ringhold_types::time::Instant;
+
+use super::{Part, Route, Scatter, SendContext, State, WINDOW, too_long};
+use crate::routing::broadcast;
+use crate::routing::merge::Merge;
+use crate::routing::patience::LEADERLESS_TIMEOUT;
+use crate::routing::slot_order::{Link, SlotOrder};
+use crate::routing::split::Kind;
+
+impl Scatter {
+    /// Returns what this request is to a new one for `slot`, or `None` if that does not depend on
+    /// it.
+    pub(crate) fn link(&self, slot: Slot, number_next: u64) -> Option<Link> {
+        let mut parts = self.parts.iter().rev().filter(|part| part.slots().any(|it| it == slot));
+        let link_of = |part: &Part| match part.link(number_next) {
+            Link::Clear => part.is_repeatable().then_some(Link::Reads),
+            link @ (Link::Recorded(_) | Link::Reads | Link::Blocked) => Some(link),
+        };
+        parts.find_map(link_of)
+    }
+
+    /// Returns whether part `number` is a read that was sent to be recorded.
+    pub(crate) fn is_recorded_read(&self, number: usize) -> bool {
+        self.parts.get(number).is_some_and(|part| part.is_recorded() && !part.is_write())
+    }
+
+    /// Returns whether a part for `slot` may yet be sent, or sent again.
+    pub(crate) fn has_open(&self, slot: Slot) -> bool {
+        let is_open = |part: &&Part| !part.is_finished() || part.is_repeatable();
+        self.parts.iter().filter(is_open).any(|part| part.slots().any(|it| it == slot))
+    }
+
+    /// Returns whether an unfinished part stores data in a slot other than `slot`.
+    pub(crate) fn writes_other_than(&self, slot: Slot) -> bool {
+        self.window().any(|part| {
+            matches!(part.kind, Kind::Write | Kind::WriteReturningValue)
+                && !part.is_finished()
+                && part.slots().any(|it| it != slot)
+        })
+    }
+
+    /// Brings the parts up to date with the newest map, before the pass. `since` is the start of
+    /// the wait. Returns whether any part has to be sent.
+    pub(crate) fn prepare(
+        &mut self,
+        since: &mut Instant,
+        order: &mut SlotOrder,
+        &SendContext { now, view, .. }: &SendContext<'_>,
+    ) -> bool {
+        if self.broadcast_at.is_some_and(|at| view.busy().has_passed(broadcast::TIMEOUT, at, now)) {
+            self.fail_pending();
+        }
+        if std::mem::take(&mut self.has_progressed) && self.window().any(Part::is_new) {
+            // Parts that were waiting for earlier ones get the whole timeout for themselves.
+            *since = now;
+        }
+        let is_to_be_sent = |part: &Part| {
+            let is_known = matches!(part.state, State::Unsent(idx, _) if idx <= view.map.idx);
+            matches!(part.to, Route::Member(..)) && is_known
+        };
+        if self.map_idx != view.map.idx && self.window().any(is_to_be_sent) {
+            if self.map_idx != MapIdx(0) {
+                self.resend_to_members(view.map.idx);
+                self.add_new_members(view);
+            }
+            self.map_idx = view.map.idx;
+        }
+        for part in self.parts[self.finished_count..].iter_mut().take(WINDOW) {
+            if part.is_orphaned(view, now) {
+                part.mark_lost();
+            }
+            if part.is_write() && part.is_unsent() {
+                part.slots().for_each(|slot| order.expect_write(slot));
+            }
+        }
+        self.move_window();
+        self.has_unsent()
+    }
+
+    /// Makes a read start over if it has overtaken a request that the pass has sent.
+    fn repeat_if_overtaking(&mut self, number: usize, order: &SlotOrder) {
+        let part = &mut self.parts[number];
+        let is_overtaking = part.is_repeatable()
+            && matches!(part.state, State::Sent(..) | State::Replied(_))
+            && part.slots().any(|slot| order.has_sent(slot));
+        if !is_overtaking || without(Rule::RepeatReads) {
+            return;
+        }
+        mark("forward.read-repeated");
+        if let State::Replied(reply) = &part.state {
+            self.replies_len = self.replies_len.saturating_sub(reply.len());
+        }
+        part.state = State::Unsent(MapIdx(0), Instant(0));
+        self.finished_count = self.finished_count.min(number);
+    }
+
+    /// Sends the parts that have their turn, and fails those whose wait since `since` has timed
+    /// out. Returns the bytes of the replies that it has discarded.
+    pub(crate) fn send_window(
+        &mut self,
+        since: &mut Instant,
+        order: &mut SlotOrder,
+        ctx: &SendContext<'_>,
+        send: &mut dyn FnMut(Member, Vec<u8>),
+    ) -> usize {
+        self.ungroup_before_writes(order, ctx);
+        let is_blocked = |part: &Part| part.is_unsent() && part.turn(order, ctx).is_none();
+        // A split write that has begun must complete even if its client is gone.
+        let may_send = !self.is_split_write() || self.has_begun() || !self.window().any(is_blocked);
+        if ctx.has_deferred && self.window().any(is_blocked) {
+            // An earlier request may wait for memory for much longer than the timeout.
+            *since = ctx.now;
+        }
+        let timeout = ctx.patience.unsent;
+        let timeout = if self.is_spanning { timeout.min(LEADERLESS_TIMEOUT) } else { timeout };
+        let is_late = ctx.view.busy().has_passed(timeout, *since, ctx.now);
+        let (is_full, replies_len) = (self.is_full(), self.replies_len);
+        let is_transaction = matches!(self.merge, Merge::PerCommand(_));
+        let first = if self.is_barrier { self.finished_count } else { 0 };
+        for number in first..self.parts.len() {
+            let is_for_member = matches!(self.parts[number].to, Route::Member(..));
+            let is_behind = is_transaction && is_for_member && number > self.finished_count;
+            if is_behind || number >= self.finished_count + WINDOW {
+                break;
+            }
+            self.repeat_if_overtaking(number, order);
+            let part = &mut self.parts[number];
+            if part.is_write() && part.is_unsent() {
+                part.slots().for_each(|slot| order.reach_write(slot));
+            }
+            if is_full && !part.is_write() && matches!(part.state, State::Unsent(..)) {
+                part.state = too_long();
+            } else if is_late && matches!(part.state, State::Unsent(..)) {
+                part.state = State::Failed(Fault::NotServed);
+            } else if may_send && let Some((to, frame)) = part.send(order, ctx) {
+                part.slots().for_each(|slot| order.note_sent(slot));
+                send(to, frame);
+            }
+            part.pass(order, ctx);
+            self.finished_count += usize::from(number == self.finished_count && part.is_finished());
+            // The later commands of a transaction must not overtake one on all slots.
+            if is_transaction && is_for_member && !part.is_finished() {
+                break;
+            }
+        }
+        replies_len - self.replies_len
+    }
+}
+
+impl Part {
+    fn pass(&self, order: &mut SlotOrder, ctx: &SendContext<'_>) {
+        // An answered read starts over as a whole, so it is final only once all its slots are
+        // clear.
+        let link = match self.link(ctx.number_next) {
+            Link::Clear if self.is_repeatable() && !order.are_clear(self.slots()) => Link::Reads,
+            Link::Clear => return,
+            // If its reply is too long to be recorded, all requests behind it are refused.
+            Link::Recorded(_) if ctx.has_deferred && !self.is_write() => Link::Blocked,
+            link @ (Link::Recorded(_) | Link::Reads | Link::Blocked) => link,
+        };
+        self.slots().for_each(|slot| order.pass(slot, self.kind, link));
+    }
+}

@@ -1,0 +1,31 @@
+//! Tests of the verdicts that a shard's records give.
+
+use super::*;
+use crate::testing::{pair, with_newcomer};
+
+#[test]
+fn request_runs_once_and_in_order_and_is_refused_once_it_is_settled() {
+    let ((mut shard, _, member), map) = (pair(), with_newcomer().1);
+    let (origin, slot) = (Origin { member, worker: 0 }, Slot::MIN);
+    let ShardState { store, log, .. } = &mut shard;
+    let records = &mut log.records;
+    let request = |number, predecessor| Sequence { number, predecessor, ..Sequence::default() };
+    assert_eq!(records.check(origin, &request(5, 0)), Verdict::New);
+    assert_eq!(records.check(origin, &request(6, 5)), Verdict::Refused);
+
+    for number in [5, 3] {
+        records.insert(slot, RequestId { origin, number }, b":1\r\n", store);
+    }
+    assert_eq!(records.check(origin, &request(5, 0)), Verdict::Executed(b":1\r\n"));
+    assert_eq!(records.check(origin, &request(6, 5)), Verdict::New);
+
+    records.settlements.report(origin, Settled::new(6, Vec::from_iter(Some(3..4))), &map);
+    records.trim(&map, store);
+    assert_eq!(records.check(origin, &request(3, 0)), Verdict::Executed(b":1\r\n"));
+    assert_eq!(records.check(origin, &request(5, 0)), Verdict::Refused);
+    assert_eq!(records.check(origin, &request(6, 5)), Verdict::New);
+
+    records.settlements.report(origin, Settled::new(6, Vec::new()), &map);
+    records.trim(&map, store);
+    assert_eq!((records.of_slot(slot).count(), records.settlements.records_len()), (0, 0));
+}
