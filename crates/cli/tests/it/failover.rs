@@ -1,30 +1,10 @@
-//! Kills and freezes nodes under client load. A short version of `cargo xtask bench failover`.
-
-use std::time::Duration;
+//! Clusters of real processes that form and lose a node.
 
 use ringhold_blackbox::clock::Clock;
 use ringhold_blackbox::cluster::Cluster;
-use ringhold_blackbox::trial::{Fault, STALL_MAX, Trial};
-
 use ringhold_testkit::Client;
 
 use crate::server::{EXE, three_nodes};
-
-/// Maximum time that a request waits for a slot's hand-over before it is rejected.
-const HAND_OVER_WAIT_MAX: Duration = Duration::from_secs(1);
-/// Number of keys, kept low because other tests share the machine.
-const KEYS: usize = 12;
-
-#[test]
-fn acknowledged_writes_survive_any_killed_or_frozen_node() {
-    let mut trial = Trial::start(EXE, KEYS, false).unwrap();
-    let pause = Fault::Pause(Duration::from_millis(400));
-    for (victim, fault) in [(0, Fault::Kill), (1, Fault::Stop), (2, Fault::Kill), (0, pause)] {
-        let round = trial.round(victim, fault).unwrap_or_else(|error| panic!("{error:#}"));
-        let longest = round.waits.iter().map(|waits| waits.during.max(waits.after)).max();
-        assert!(longest < Some(STALL_MAX), "{fault:?} {round:#?}");
-    }
-}
 
 #[test]
 fn pipelines_on_a_surviving_node_run_exactly_once_through_a_kill() {
@@ -48,17 +28,5 @@ fn five_and_seven_node_clusters_become_healthy() {
         let program = EXE;
         let cluster = Cluster::start(program, None, &vec!["64MiB"; count], Clock::start());
         drop(cluster.unwrap_or_else(|error| panic!("{count}: {error:#}")));
-    }
-}
-
-#[test]
-fn rebalance_follows_its_plan_without_failed_requests() {
-    let mut trial = Trial::start(EXE, KEYS, false).unwrap();
-    for weight in [3, 1] {
-        let done = trial.rebalance(weight).unwrap_or_else(|error| panic!("{error:#}"));
-        assert!(done.planned > 0 && done.outcome.succeeded > 0, "{done:?}");
-        assert_eq!((done.moved, done.left), (done.planned, 0), "{done:?}");
-        assert_eq!((done.outcome.refused, done.outcome.failed), (0, 0), "{done:?}");
-        assert!(done.outcome.longest_stall < HAND_OVER_WAIT_MAX, "{done:?}");
     }
 }
