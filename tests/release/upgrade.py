@@ -110,7 +110,8 @@ def contents(cluster: Cluster, node: Node) -> dict[str, object]:
         "entries": node.resp(*reads, "GET large", "TTL k0", "SELECT 3", *reads),
         **{f"commands {n}": node.resp(*SHARED.replace("#", n).split("; ")) for n in "012345"},
         "namespace": {name: it for name, it in namespace.items() if name.startswith((*NAMESPACE,))},
-        "settings": node.json("/v1/cluster?slots=false")["settings"],
+        # The released builds lack the field for stored settings, of which there are none.
+        "settings": {"config": {}, **node.json("/v1/cluster?slots=false")["settings"]},
     }
     if cluster.has_collections:
         found["collections"] = on_collections(node, SHARED_COLLECTIONS)
