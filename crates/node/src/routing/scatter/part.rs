@@ -176,7 +176,7 @@ impl Part {
         self.recorded_since.is_some()
     }
 
-    /// Returns whether the part is a read that is executed anew if it is sent again.
+    /// Returns whether the part is a read that runs again if it is sent again.
     pub(super) fn is_repeatable(&self) -> bool {
         !self.is_write() && !self.is_recorded() && !self.is_replaced
     }
