@@ -40,7 +40,7 @@ use ringhold_shard::member::MemberShards;
 use ringhold_types::clock::NodeClock;
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::{Duration, Instant, Now};
-use shards::Postponed;
+use shards::{Orders, Postponed};
 
 use crate::controller::{
     Controller, Destination, Identity, Input as CoreInput, Output as CoreOutput, Sender,
@@ -239,6 +239,7 @@ pub struct MemberMachine {
     clock_offset: Duration,
     clock: ClockSync,
     postponed: Postponed,
+    orders: Orders,
     /// The pending recall from another cluster, with the connection that it arrived on.
     pending_recall: Option<(u64, Recall)>,
     /// An empty list for the outputs of [`Peers`], kept to reuse its allocation.
@@ -291,6 +292,7 @@ impl MemberMachine {
             clock_offset: Duration::ZERO,
             clock: ClockSync::default(),
             postponed: Postponed::default(),
+            orders: Orders::default(),
             pending_recall: None,
             spare: Vec::new(),
         }
@@ -480,7 +482,7 @@ impl MemberMachine {
                     self.controller.step(now.instant, outcome, &mut more);
                     queue.extend(more);
                 }
-                CoreOutput::Migrate { order } => shards::migrate(now, &order, shards),
+                CoreOutput::Migrate { order } => self.orders.push(order),
                 CoreOutput::Probe { member } => {
                     self.peers.probe(now.instant, member, self.controller.map(), &mut peer);
                 }
@@ -640,6 +642,7 @@ impl MemberMachine {
         if let Some((_, recall)) = &self.pending_recall {
             self.controller.note_recall(now.instant, recall);
         }
+        self.orders.deliver(now, shards);
         let as_of = self.controller.view().map.idx;
         let mut proposals = Proposals::new();
         let additions = if self.should_batch_additions(now.instant) {

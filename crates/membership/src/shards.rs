@@ -6,13 +6,18 @@
 //! | Views and reconnections | [`Postponed`], and retried on every tick |
 //! | Replication messages | left to the owner of the shards ([`MemberShards::receive`]) |
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ringhold_cluster::leader::MigrationOrder;
 use ringhold_cluster::map::view::View;
+use ringhold_shard::ShardState;
 use ringhold_shard::member::MemberShards;
 use ringhold_types::id::{MapIdx, Member};
+use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
 use super::controller::Input;
@@ -57,15 +62,38 @@ impl Postponed {
     }
 }
 
-/// Passes a migration order to the shards of its slots.
-pub(super) fn migrate(now: Now, order: &MigrationOrder, shards: &mut impl MemberShards) {
-    let Some(mask) = shards.count().checked_sub(1) else { return };
-    for slot in order.batch.slots.iter() {
-        shards.try_step(now, slot.index() & mask, |shard| {
-            let ver = shard.replicas().map_or(MapIdx(0), |it| it.view().map.slot(slot).ver);
-            if ver <= order.batch.as_of {
-                shard.want(slot, ver, order.action);
+/// The migration orders for the next tick.
+///
+/// An order can name thousands of slots, and the leader repeats it until it is carried out. A slow
+/// node that applied every repetition would fall further and further behind, and the heartbeats on
+/// the same connection with it. So only the latest order for each action is kept.
+#[derive(Debug, Default)]
+pub(super) struct Orders(Vec<MigrationOrder>);
+
+impl Orders {
+    pub(super) fn push(&mut self, order: MigrationOrder) {
+        self.0.retain(|earlier| earlier.action != order.action);
+        self.0.push(order);
+    }
+
+    /// Passes the orders to the shards of their slots, locking each shard once per order.
+    pub(super) fn deliver(&mut self, now: Now, shards: &mut impl MemberShards) {
+        let Some(mask) = shards.count().checked_sub(1) else { return self.0.clear() };
+        for order in self.0.drain(..) {
+            let mut by_shard = vec![Vec::new(); shards.count()];
+            order.batch.slots.iter().for_each(|slot| by_shard[slot.index() & mask].push(slot));
+            for (idx, slots) in by_shard.iter().enumerate().filter(|(_, it)| !it.is_empty()) {
+                shards.try_step(now, idx, |shard| request_step(&order, slots, shard));
             }
-        });
+        }
+    }
+}
+
+fn request_step(order: &MigrationOrder, slots: &[Slot], shard: &mut ShardState) {
+    for &slot in slots {
+        let ver = shard.replicas().map_or(MapIdx(0), |it| it.view().map.slot(slot).ver);
+        if ver <= order.batch.as_of {
+            shard.want(slot, ver, order.action);
+        }
     }
 }

@@ -25,6 +25,8 @@ use crate::testing::mutants::{Rule, without};
 const MESSAGE_LEN_MAX: usize = 256 << 10;
 /// The rate at which a busy backup is expected to receive and apply operations: 16 MB/s.
 const TRANSIT_LEN_PER_MICROSECOND: u64 = 16;
+/// Maximum interval between two `Sync` messages of a session.
+const SYNC_INTERVAL_MAX: Duration = Duration::from_millis(500);
 
 impl Replicas {
     /// Applies the new configuration of `slot`. `old` is its configuration in the previously
@@ -619,7 +621,9 @@ impl Replicas {
         if self.view.map.slot(slot).ver != ver {
             return;
         }
-        if let Some(primary) = &mut self.replica_mut(slot).primary {
+        if let Some(primary) = &mut self.replica_mut(slot).primary
+            && primary.migration_step != Some((ver, want))
+        {
             (primary.migration_step, primary.is_changing) = (Some((ver, want)), true);
             self.wake(slot);
         }
@@ -671,9 +675,7 @@ impl Replicas {
             let Some(primary) = &mut self.replica_mut(slot).primary else { return };
             match primary.followers.iter_mut().find(|follower| follower.member == member) {
                 None => self.open_session(now, slot, member, out),
-                Some(follower)
-                    if !follower.is_synced && now.since(follower.sent_at) >= RESEND_AFTER =>
-                {
+                Some(follower) if !follower.is_synced && is_sync_overdue(follower, now) => {
                     follower.sent_at = now;
                     let sid = follower.sid;
                     self.send_sync(slot, member, sid, out);
@@ -763,6 +765,13 @@ fn resend_after(log_len: usize, send_delay: Duration) -> Duration {
     let transit = Duration::from_micros(log_len as u64 / TRANSIT_LEN_PER_MICROSECOND);
     // The acknowledgment waits in the backup's queue, which is under similar load.
     RESEND_AFTER + transit + 2 * send_delay
+}
+
+/// Returns whether `Sync` must be sent again. The interval doubles, because thousands of slots are
+/// promoted together, and a slow backup would get duplicates faster than it can answer them.
+fn is_sync_overdue(follower: &Follower, now: Instant) -> bool {
+    let waited = follower.sent_at.since(follower.replied_at);
+    now.since(follower.sent_at) >= waited.clamp(RESEND_AFTER, SYNC_INTERVAL_MAX)
 }
 
 /// Returns the outcome of a reply that was waiting for a commit when its primary stepped down.

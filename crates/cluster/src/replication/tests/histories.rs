@@ -186,6 +186,22 @@ fn operation_is_not_sent_again_while_it_may_be_in_the_send_queue() {
 }
 
 #[test]
+fn sync_is_repeated_at_growing_intervals() {
+    let mut stage = Stage::of(3);
+    stage.kill(A);
+    stage.take_over(member(2));
+    (0..300).for_each(|_| stage.tick());
+    let count = std::cell::Cell::new(0);
+    stage.lose(|body| {
+        count.update(|it| it + u32::from(matches!(body, Body::Sync { .. })));
+        true
+    });
+    assert!((5..=10).contains(&count.get()), "{count:?} in three seconds");
+    stage.run(600);
+    assert!(stage.may_write(member(2)));
+}
+
+#[test]
 fn unresponsive_transfer_target_does_not_block_writes() {
     // The first run hits the slot's limit on operations, and the second the shard's limit on bytes.
     for len_max in [usize::MAX, 10_000] {
