@@ -165,7 +165,7 @@ pub(crate) fn text() -> String {
 fn row(command: &Command, text: &mut String) {
     let name = command.name.to_uppercase().replace('|', " ");
     let written = writeln!(text, "| `{name}` | {} | {} |", command.since, command.summary);
-    debug_assert!(written.is_ok(), "writing to a String cannot fail");
+    assert!(written.is_ok(), "writing to a String cannot fail");
 }
 
 #[cfg(test)]

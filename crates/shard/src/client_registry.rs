@@ -414,7 +414,7 @@ impl ClientRecord {
             names.library,
             names.library_version,
         );
-        debug_assert!(written.is_ok(), "writing to a String cannot fail");
+        assert!(written.is_ok(), "writing to a String cannot fail");
     }
 
     /// Returns the age of the connection, in seconds.

@@ -1,41 +1,36 @@
 //! Coverage marks in rarely taken protocol branches, so that a simulation can report which ones its
 //! seeds reached.
 //!
-//! Like `debug_assert!`, a mark is active only in builds with debug assertions and costs nothing
-//! otherwise. The idea comes from `CODE_PROBE` in `FoundationDB`.
+//! A server never calls [`take`], so a mark costs it one load. The idea comes from `CODE_PROBE` in
+//! `FoundationDB`.
 
-#[cfg(debug_assertions)]
-mod counts {
-    use std::cell::RefCell;
-    use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
-    thread_local! {
-        static COUNTS: RefCell<BTreeMap<&'static str, u64>> = const { RefCell::new(BTreeMap::new()) };
-    }
+static IS_RECORDING: AtomicBool = AtomicBool::new(false);
 
-    /// Records that the named branch was taken.
-    pub fn mark(branch: &'static str) {
-        COUNTS.with_borrow_mut(|counts| *counts.entry(branch).or_default() += 1);
-    }
+thread_local! {
+    static COUNTS: RefCell<BTreeMap<&'static str, u64>> = const { RefCell::new(BTreeMap::new()) };
+}
 
-    /// Returns and resets this thread's hit count for each branch.
-    #[must_use]
-    pub fn take() -> BTreeMap<&'static str, u64> {
-        COUNTS.take()
+/// Records that the named branch was taken.
+#[inline]
+pub fn mark(branch: &'static str) {
+    if IS_RECORDING.load(Relaxed) {
+        count(branch);
     }
 }
 
-#[cfg(debug_assertions)]
-pub use counts::{mark, take};
+#[cold]
+fn count(branch: &'static str) {
+    COUNTS.with_borrow_mut(|counts| *counts.entry(branch).or_default() += 1);
+}
 
-/// Does nothing: marks are not recorded without debug assertions.
-#[cfg(not(debug_assertions))]
-#[inline]
-pub const fn mark(_branch: &'static str) {}
-
-/// Returns an empty map: marks are not recorded without debug assertions.
-#[cfg(not(debug_assertions))]
+/// Returns and resets this thread's hit count for each branch. The first call starts the recording.
 #[must_use]
-pub const fn take() -> std::collections::BTreeMap<&'static str, u64> {
-    std::collections::BTreeMap::new()
+pub fn take() -> BTreeMap<&'static str, u64> {
+    IS_RECORDING.store(true, Relaxed);
+    COUNTS.take()
 }

@@ -506,7 +506,7 @@ impl Shard {
         value: &[u8],
         log: &mut L,
     ) -> Option<Version> {
-        debug_assert!(!self.normal.journal.is_open, "a transaction takes the general path");
+        assert!(!self.normal.journal.is_open, "a transaction takes the general path");
         let (idx, _) = probe.found.filter(|_| self.normal.captures.is_empty())?;
         let is_primary = self.normal.role(probe.key_hash.slot) == Role::Primary;
         let store = self.stores.get_mut(probe.store_idx).filter(|store| store.ns == ns)?;

@@ -188,7 +188,7 @@ fn id_of(map: &Map, member: Member) -> String {
         Sha256::new().chain_update(map.cluster.0.to_le_bytes()).chain_update(name).finalize();
     digest.iter().take(20).fold(String::new(), |mut id, byte| {
         let written = write!(id, "{byte:02x}");
-        debug_assert!(written.is_ok(), "writing to a String cannot fail");
+        assert!(written.is_ok(), "writing to a String cannot fail");
         id
     })
 }
@@ -345,7 +345,7 @@ fn nodes(view: &Arc<View>) -> String {
             } else {
                 write!(line, " {first}-{last}")
             };
-            debug_assert!(written.is_ok(), "writing to a String cannot fail");
+            assert!(written.is_ok(), "writing to a String cannot fail");
         }
         text.extend([&line, "\n"]);
     }

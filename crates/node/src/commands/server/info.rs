@@ -33,7 +33,7 @@ struct Lines(String);
 impl Lines {
     fn add(&mut self, field: &str, value: impl std::fmt::Display) {
         let written = write!(self.0, "{field}:{value}\r\n");
-        debug_assert!(written.is_ok(), "writing to a String cannot fail");
+        assert!(written.is_ok(), "writing to a String cannot fail");
     }
 }
 

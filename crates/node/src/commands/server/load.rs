@@ -108,10 +108,10 @@ fn line(
 ) {
     let slot = slot.map_or_else(|| "-".to_owned(), |slot| slot.number().to_string());
     let written = write!(text, "{slot} {entries} {bytes}");
-    debug_assert!(written.is_ok(), "writing to a String cannot fail");
+    assert!(written.is_ok(), "writing to a String cannot fail");
     for rate in rates.iter().flatten() {
         let written = write!(text, " {rate:.2}");
-        debug_assert!(written.is_ok(), "writing to a String cannot fail");
+        assert!(written.is_ok(), "writing to a String cannot fail");
     }
     text.push('\n');
 }
