@@ -110,14 +110,19 @@ impl Log {
         }
         Ok(Self(sender))
     }
-}
 
-impl Drop for Log {
-    fn drop(&mut self) {
+    /// Waits until the queued lines are written.
+    pub(crate) fn flush(&self) {
         let (done, flushed) = sync_channel(1);
         if self.0.try_send(Message::Flush(done)).is_ok() {
             let _is_flushed = flushed.recv_timeout(FLUSH_TIMEOUT).is_ok();
         }
+    }
+}
+
+impl Drop for Log {
+    fn drop(&mut self) {
+        self.flush();
     }
 }
 

@@ -36,9 +36,9 @@ pub(crate) fn run(mut args: ServeArgs, warnings: &[String]) -> anyhow::Result<Ex
     // A file that cannot be read is reported below, in the log format that the flags select.
     args.log = args.log.or_file(&args.read_file().unwrap_or_default());
     let is_json = args.log.is_json();
-    let _log = Log::install(args.log)?;
+    let log = Log::install(args.log)?;
     warnings.iter().for_each(|warning| warn!("{warning}"));
-    match serve(args) {
+    match serve(args, &log) {
         // Every line of a JSON log must be JSON, including the last.
         Err(failure) if is_json => {
             error!("{failure:#}");
@@ -48,7 +48,7 @@ pub(crate) fn run(mut args: ServeArgs, warnings: &[String]) -> anyhow::Result<Ex
     }
 }
 
-fn serve(args: ServeArgs) -> anyhow::Result<Exit> {
+fn serve(args: ServeArgs, log: &Log) -> anyhow::Result<Exit> {
     let is_json = args.log.is_json();
     supervision::abort_on_panic();
     if args.ends_with_parent {
@@ -76,6 +76,8 @@ fn serve(args: ServeArgs) -> anyhow::Result<Exit> {
     if is_json {
         log_start(&node, &settings);
     } else {
+        // The banner bypasses the queue, and must not overtake the warnings of the start.
+        log.flush();
         announce(&node, &settings);
     }
     supervision::notify_when_ready(node.membership())?;
