@@ -74,7 +74,7 @@ impl Observation<'_> {
     /// Returns whether the leader still has to add or replace a voter, and has a node for it.
     fn is_voter_change_due(&self) -> bool {
         let candidates = self.map.nodes().filter(|(id, record)| {
-            let may_vote = record.announced.raft_id != 0 && !record.state.is_draining();
+            let may_vote = record.announced.raft_id != 0 && self.map.may_vote(*id);
             may_vote && self.is_up(record.member(*id))
         });
         let candidates: Vec<Member> = candidates.map(|(id, record)| record.member(id)).collect();

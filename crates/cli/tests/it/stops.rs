@@ -80,6 +80,21 @@ fn witness_without_a_disk_does_not_become_the_only_voter() {
 }
 
 #[test]
+fn witnesses_without_a_disk_do_not_outvote_a_lone_data_node() {
+    let folder = Folder::default();
+    let mut node = Server::start("a", &["--snapshot-dir", &folder.arg("a")]);
+    node.command("SET k v");
+    let mut witnesses =
+        ["v", "w"].map(|it| Server::start(it, &["--witness", "--join", &node.peer]));
+    witnesses.iter().for_each(Server::await_ready);
+    node.stop();
+    witnesses.iter_mut().for_each(|it| it.kill());
+    node.restart();
+    node.await_ready();
+    assert_eq!(node.command("GET k"), "v");
+}
+
+#[test]
 fn clients_are_told_to_wait_for_nodes_that_start_late() {
     let folder = Folder::default();
     // With one replica, no other node can take the slots of the late one.

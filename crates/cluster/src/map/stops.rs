@@ -62,23 +62,26 @@ impl Map {
 
     /// Returns whether `node` may be a voter.
     ///
-    /// While a node with snapshots is stopped, the data nodes keep the majority. A witness or a
-    /// standby may have no disk, and the snapshots are useless without the metadata log.
+    /// In a cluster with snapshots, the data nodes keep the majority. A witness or a standby may
+    /// have no disk, and the snapshots are useless without the metadata log.
     #[must_use]
     pub fn may_vote(&self, node: NodeId) -> bool {
         let Some(record) = self.node(node).filter(|it| !it.state.is_draining()) else {
             return false;
         };
-        let has_stopped = |node: &NodeId| {
-            self.node(*node).is_some_and(|record| record.state == NodeState::Draining)
+        let needs_log = |saving: &NodeId| {
+            self.node(*saving).is_some_and(|it| {
+                it.state == NodeState::Draining || it.is_data_node() && !self.saves_snapshots(node)
+            })
         };
-        if record.is_data_node() || !self.saving_nodes.iter().any(has_stopped) {
+        if record.is_data_node() || !self.saving_nodes.iter().any(needs_log) {
             return true;
         }
         let others = self.nodes().filter(|(id, it)| {
             *id < node && it.is_alive && !it.is_data_node() && !it.state.is_draining()
         });
-        others.count() + 1 < self.nodes().filter(|(_, it)| it.is_data_node()).count()
+        self.settings.voters != 1
+            && others.count() + 1 < self.nodes().filter(|(_, it)| it.is_data_node()).count()
     }
 
     /// Returns whether this `member` has started after a stop of the cluster, and some slot waits
