@@ -22,7 +22,7 @@ impl ChangeCounts {
             return;
         }
         for slot in map.changed_since(before) {
-            moves_of(before.slot(slot), map.slot(slot), |(event, ..)| match event {
+            moves_of(slot, before, map, |(event, ..)| match event {
                 "failover" => self.failovers += 1,
                 "hand-over" => self.handovers += 1,
                 "filling" => self.syncs_started += 1,

@@ -12,10 +12,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use ringhold_cluster::map::Map;
 use ringhold_cluster::map::health::SlotCounts;
 use ringhold_cluster::map::node::NodeRecord;
-use ringhold_cluster::map::{Map, SlotConfig};
 use ringhold_types::id::{Member, NodeId};
+use ringhold_types::slot::Slot;
 use serde_json::{Value, json};
 
 use super::{Notice, decision_json, settings_json, state_name};
@@ -232,12 +233,13 @@ type Move = (&'static str, Option<NodeId>, Option<NodeId>);
 fn moves(before: &Map, map: &Map) -> BTreeMap<Move, usize> {
     let mut moves = BTreeMap::new();
     for slot in map.changed_since(before) {
-        moves_of(before.slot(slot), map.slot(slot), |one| *moves.entry(one).or_default() += 1);
+        moves_of(slot, before, map, |one| *moves.entry(one).or_default() += 1);
     }
     moves
 }
 
-pub(super) fn moves_of(old: &SlotConfig, new: &SlotConfig, mut add: impl FnMut(Move)) {
+pub(super) fn moves_of(slot: Slot, before: &Map, map: &Map, mut add: impl FnMut(Move)) {
+    let (old, new) = (before.slot(slot), map.slot(slot));
     let node = |member: Option<Member>| member.map(|member| member.node);
     let (from, to) = (node(old.primary), node(new.primary));
     if old.generation.resets() != new.generation.resets() {
@@ -250,7 +252,10 @@ pub(super) fn moves_of(old: &SlotConfig, new: &SlotConfig, mut add: impl FnMut(M
         return add(("restored", from, to));
     }
     if old.primary != new.primary {
-        add((if new.is_clean { "hand-over" } else { "failover" }, from, to));
+        // A stopping node hands nothing over to one that is stopping too.
+        let is_stopping = |it: Option<NodeId>| it.is_some_and(|it| map.is_stopped(it));
+        let is_planned = new.is_clean || is_stopping(from) && is_stopping(to);
+        add((if is_planned { "hand-over" } else { "failover" }, from, to));
     }
     for target in &new.transfer_targets {
         if old.transfer_id_of(target.member).is_none() {
@@ -270,9 +275,11 @@ mod tests {
     use ringhold_cluster::map::command::{Batch as Slots, Command};
     use ringhold_cluster::map::node::{Announcement, NodeName};
     use ringhold_cluster::map::slot_set::SlotSet;
+    use ringhold_cluster::map::snapshots::SnapshotChange;
+    use ringhold_cluster::map::stops::StopScope;
     use ringhold_cluster::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Settings};
     use ringhold_types::id::{Incarnation, MapIdx};
-    use ringhold_types::slot::{SLOTS, Slot};
+    use ringhold_types::slot::SLOTS;
 
     use super::*;
 
@@ -351,6 +358,33 @@ mod tests {
         assert!(chunk.text.contains(hand_over), "{}", chunk.text);
         assert_eq!(names(&events.after(5).text), expected[8..]);
         assert_eq!(events.after(7).text, "");
+    }
+
+    #[test]
+    fn takeover_between_stopping_nodes_is_no_failover() {
+        let (mut events, mut map, first) = (Events::default(), bootstrapped(), FIRST_MEMBER);
+        let (name, announced) =
+            (NodeName::new("b").unwrap(), Box::new(Announcement::of(2, 2, "b:1")));
+        apply(&mut events, &mut map, Command::Register { name, after: Incarnation(0), announced });
+        let second = map.members().last().unwrap();
+        let all = |as_of| Slots { slots: SlotSet::all(), as_of: MapIdx(as_of) };
+        let save = |by| Command::Snapshot { by, change: SnapshotChange::Set { is_saving: true } };
+        for command in [
+            Command::SetTransferTargets { batch: all(2), members: vec![second], term: 1 },
+            Command::AddReplica {
+                batch: all(3),
+                by: first,
+                target: second,
+                transfer_id: MapIdx(3),
+            },
+            save(first),
+            save(second),
+            Command::Stop { by: first, scope: StopScope::Cluster },
+            Command::TakeOver { batch: all(7), by: second },
+        ] {
+            apply(&mut events, &mut map, command);
+        }
+        assert_eq!(names(&events.after(7).text), ["hand-over", "removed", "map"]);
     }
 
     #[test]
