@@ -168,6 +168,40 @@ fn deleted_user_does_not_return_with_a_second_restore() {
 }
 
 #[test]
+fn users_return_even_if_the_entries_cannot() {
+    let folder = Folder::default();
+    let flags = ["--backup-dir", &folder.arg("b"), "--backup-interval", "0", "--restore-backup"];
+    let first = Server::start("a", &flags);
+    first.command("SETRANGE long 2000000 x");
+    assert!(first.command("ACL SETUSER app on >secret") == "+OK" && first.command("SAVE") == "+OK");
+    drop(first);
+    let node = Server::start("a", &[&flags[..], &["--max-value", "1MiB"]].concat());
+    node.await_problems(&["restore-failed"]);
+    assert!(node.command("DBSIZE") == 0 && node.command("ACL DELUSER app") == 1);
+}
+
+#[test]
+fn backup_that_is_newer_than_the_restored_one_is_kept() {
+    let folder = Folder::default();
+    let start = |name, more: &[&str]| {
+        let flags = ["--backup-dir", &folder.arg(name), "--backup-interval", "0"];
+        Server::start(name, &[&flags[..], more].concat())
+    };
+    for name in ["a", "b"] {
+        let node = start(name, &[]);
+        assert!(node.command(&format!("SET k {name}")) == "+OK" && node.command("SAVE") == "+OK");
+    }
+    let newer = files_in(&folder.arg("b")).remove(0);
+    let first = start("a", &["--restore-backup"]);
+    assert_eq!(first.command("GET k"), "a");
+    let late = start("b", &["--join", &first.peer, "--backup-keep", "1"]);
+    eventually("the late node writes a backup", || {
+        late.command("SAVE") == "+OK" && !newer.exists()
+    });
+    assert!(newer.with_extension("unused").exists());
+}
+
+#[test]
 fn restore_role_suffices_and_a_value_that_is_too_long_is_refused_beforehand() {
     let (folder, source) = (Folder::default(), Server::start("a", &[]));
     let (file, password) = (folder.arg("backup"), folder.arg("password"));

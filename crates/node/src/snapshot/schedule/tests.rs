@@ -223,3 +223,16 @@ fn file_that_turns_up_before_the_first_backup_is_restored() {
     assert!(matches!(world.next_job(Done), (1, JobKind::Restore, ..20)));
     assert_eq!(world.next_job(Done).1, JobKind::Backup);
 }
+
+#[test]
+fn interrupted_restore_is_given_up_once_no_node_blocks_the_clients() {
+    let mut world = World::after_total_loss(0);
+    assert!(matches!(world.next_job(Done), (1, JobKind::Restore, _)));
+    let (by, directory) = (world.nodes[0].0, Directory { is_restoring: false, ..world.nodes[0].2 });
+    world.apply(Command::Backup { by, change: BackupChange::Announce { directory } });
+    assert!(!world.map.backups().has_restore_failed);
+    world.restart(1);
+    assert!(world.map.backups().has_restore_failed);
+    // The next attempt must check again that the cluster is empty.
+    assert!(world.next_job(Declined).1 == JobKind::Restore && !world.job().is_continued);
+}
