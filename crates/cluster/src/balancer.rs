@@ -61,6 +61,9 @@ pub(crate) struct Balancer {
     have_nodes_changed: bool,
     /// Time since which load or memory use has been above its threshold.
     above_since: Option<Instant>,
+    /// When new reports were requested for a decision. A small cache can fill between two periodic
+    /// ones, and a move to a full node would evict its entries.
+    requested_at: Option<Instant>,
     polled_at: Instant,
 }
 
@@ -75,6 +78,7 @@ impl Balancer {
             stalled_since: None,
             have_nodes_changed: false,
             above_since: None,
+            requested_at: None,
             polled_at: now,
         }
     }
@@ -89,32 +93,29 @@ impl Balancer {
         }
     }
 
-    /// Evaluates the reports if the poll interval has passed, and appends any decision or outcome
-    /// to `out`.
-    pub(crate) fn poll(&mut self, now: Instant, map: &Map, out: &mut Vec<Command>) {
-        if now.since(self.polled_at) < POLL_INTERVAL {
+    /// Evaluates the reports if the poll interval has passed or the requested ones have arrived.
+    /// Appends any decision or outcome to `out`, and the members that must report to `requests`.
+    pub(crate) fn poll(
+        &mut self,
+        now: Instant,
+        map: &Map,
+        out: &mut Vec<Command>,
+        requests: &mut Vec<Member>,
+    ) {
+        let is_current =
+            self.requested_at.is_some_and(|at| self.unreported(at, map).next().is_none());
+        if now.since(self.polled_at) < POLL_INTERVAL && !is_current {
             return;
         }
         self.polled_at = now;
+        let requested_at = self.requested_at.take().unwrap_or(now);
         if let Some(number) = map.pending_decision().filter(|_| !map.balancing.tuning.is_enabled) {
             out.push(Command::BalancerOutcome { number, outcome: Outcome::Cancelled });
             return;
         }
-        let has_changed = map.changed_since(&self.map).next().is_some();
-        if has_changed || !is_settled(map) {
-            self.have_nodes_changed |= self.map.idx > MapIdx(0) && self.map.nodes != map.nodes;
-            (self.map, self.quiet_since, self.above_since) = (map.clone(), now, None);
-            if has_changed {
-                self.stalled_since = None;
-            }
-            if now.since(*self.stalled_since.get_or_insert(now)) >= STALL_TIMEOUT {
-                let outcome = Outcome::GivenUp;
-                let last = map.pending_decision();
-                out.extend(last.map(|number| Command::BalancerOutcome { number, outcome }));
-            }
+        if self.is_moving(now, map, out) {
             return;
         }
-        self.stalled_since = None;
         let tuning = map.balancing.tuning;
         let settled_at = self.quiet_since.after(seconds(tuning.settle_s));
         let is_fresh = |at: Instant| at >= settled_at && now.since(at) < REPORT_AGE_MAX;
@@ -144,11 +145,18 @@ impl Balancer {
         if now.since(since) < seconds(tuning.hold_s) {
             return;
         }
-        self.above_since = None;
         let is_backing_off =
             |cause: &Cause| backoff_ms(&map.balancing, *cause, model.load_level_max(), now_ms) > 0;
         // The search is expensive, so skip causes that are in backoff.
-        let Some(cause) = model.causes().find(|cause| !is_backing_off(cause)) else { return };
+        let Some(cause) = model.causes().find(|cause| !is_backing_off(cause)) else {
+            self.above_since = None;
+            return;
+        };
+        if !is_current {
+            self.requested_at = Some(requested_at);
+            return requests.extend(self.unreported(requested_at, map));
+        }
+        self.above_since = None;
         let stamp = DecisionStamp { number: map.balancing.next_number(), at_ms: now_ms };
         let (decision, overrides) = model.decide(cause, stamp);
         // If memory pressure cannot be relieved, `decide` falls back to balancing load.
@@ -165,6 +173,31 @@ impl Balancer {
             let decision = Box::new(decision);
             out.push(Command::BalancerRecord { decision, overrides, as_of: map.idx });
         }
+    }
+
+    /// Returns whether any slot is out of place or has just moved. Abandons a stalled move.
+    fn is_moving(&mut self, now: Instant, map: &Map, out: &mut Vec<Command>) -> bool {
+        let has_changed = map.changed_since(&self.map).next().is_some();
+        if !has_changed && is_settled(map) {
+            self.stalled_since = None;
+            return false;
+        }
+        self.have_nodes_changed |= self.map.idx > MapIdx(0) && self.map.nodes != map.nodes;
+        (self.map, self.quiet_since, self.above_since) = (map.clone(), now, None);
+        if has_changed {
+            self.stalled_since = None;
+        }
+        if now.since(*self.stalled_since.get_or_insert(now)) >= STALL_TIMEOUT {
+            let (last, outcome) = (map.pending_decision(), Outcome::GivenUp);
+            out.extend(last.map(|number| Command::BalancerOutcome { number, outcome }));
+        }
+        true
+    }
+
+    /// Returns the data members whose last report is from before `since`.
+    fn unreported(&self, since: Instant, map: &Map) -> impl Iterator<Item = Member> {
+        let older = self.reports.iter().filter(move |(_, (at, _))| *at < since);
+        older.map(|(member, _)| *member).filter(|member| map.is_data_member(*member))
     }
 
     /// Returns the median of the members' wall clocks, in milliseconds. A single clock may be

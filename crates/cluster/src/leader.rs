@@ -277,7 +277,7 @@ impl Leader {
         self.deaths.declare(now, map, self.term, heard, &mut out.commands);
         self.migrate(now, map, out);
         self.declare_exited_dead(now, map, &mut out.commands);
-        self.balancer.poll(now, map, &mut out.commands);
+        self.balancer.poll(now, map, &mut out.commands, &mut out.report_requests);
     }
 
     /// Updates the placement and emits the steps toward it.

@@ -9,6 +9,7 @@ pub(crate) mod allowance;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use core::fmt;
+use core::sync::atomic::AtomicBool;
 use core::sync::atomic::Ordering::Relaxed;
 
 use ringhold_types::limits::{VALUE_LEN_CEILING, VALUE_LEN_DEFAULT};
@@ -235,6 +236,8 @@ pub struct Budget {
     fragmented: AtomicU64,
     /// Number of backup slots on this node. The backup reserve applies only while this is nonzero.
     backups: AtomicU64,
+    /// Whether those slots are about to be dropped, so that the reserve does not apply.
+    is_reserve_waived: AtomicBool,
     /// Bytes of the namespaces' table directories. Included in `used` and never evicted.
     directories: AtomicU64,
     /// Bytes charged to each shard. Excludes `writing` and `pinned`, which eviction cannot free.
@@ -276,6 +279,7 @@ impl Budget {
             pinned: AtomicU64::new(0),
             fragmented: AtomicU64::new(0),
             backups: AtomicU64::new(0),
+            is_reserve_waived: AtomicBool::new(false),
             directories: AtomicU64::new(0),
             shard_bytes: (0..geometry.shards).map(|_| AtomicU64::new(0)).collect(),
             shard_protected: (0..geometry.shards).map(|_| AtomicU64::new(0)).collect(),
@@ -426,10 +430,17 @@ impl Budget {
         self.base_ceiling(budget_class) + self.allowance()
     }
 
+    /// Sets whether the node's backup slots are only passing, and not worth evicting for a reserve.
+    pub fn waive_reserve(&self, is_waived: bool) {
+        self.is_reserve_waived.store(is_waived, Relaxed);
+    }
+
     fn base_ceiling(&self, budget_class: BudgetClass) -> u64 {
         let limit = self.limit();
         match budget_class {
-            BudgetClass::Normal if self.backups.load(Relaxed) > 0 => {
+            BudgetClass::Normal
+                if self.backups.load(Relaxed) > 0 && !self.is_reserve_waived.load(Relaxed) =>
+            {
                 limit - limit / RESERVE_DIVISOR
             }
             BudgetClass::Normal | BudgetClass::Backup => limit,

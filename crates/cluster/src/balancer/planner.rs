@@ -76,6 +76,8 @@ struct NodeLoad {
     /// Estimated forwarding load if the node had no slots and forwarded every request.
     forwarding_load_max: u64,
     used: u64,
+    /// Memory use while the planned moves run, when no outgoing replica has been dropped yet.
+    used_peak: u64,
     limit: u64,
 }
 
@@ -198,6 +200,7 @@ impl LoadModel {
                     operations_total,
                 ),
                 used: report.used,
+                used_peak: report.used,
                 limit: report.limit.max(1),
             })
             .collect();
@@ -437,12 +440,18 @@ impl LoadModel {
             Some(at) => owners.swap(0, at),
             None => {
                 owners[0] = to;
-                self.nodes[to].used += *len;
-                self.nodes[from].used = self.nodes[from].used.saturating_sub(*len);
+                let len = *len;
+                self.move_memory(len, from, to);
             }
         }
         self.nodes[from].load = self.nodes[from].load.saturating_sub(less);
         self.nodes[to].load += more;
+    }
+
+    fn move_memory(&mut self, len: u64, from: usize, to: usize) {
+        self.nodes[from].used = self.nodes[from].used.saturating_sub(len);
+        self.nodes[to].used += len;
+        self.nodes[to].used_peak += len;
     }
 
     /// Hands over slots from overloaded primaries to backups that are below their share.
@@ -578,8 +587,8 @@ impl LoadModel {
         let mut others = owners.iter().filter(|&&owner| owner != owners[at]);
         let has_zone = zone_of(owners[at]) == zone_of(to)
             || others.all(|&owner| zone_of(owner) != zone_of(to));
-        let NodeLoad { used, limit, .. } = self.nodes[to];
-        let has_memory = used.saturating_add(*len) <= limit / 1000 * u64::from(MEMORY_HIGH);
+        let NodeLoad { used_peak, limit, .. } = self.nodes[to];
+        let has_memory = used_peak.saturating_add(*len) <= limit / 1000 * u64::from(MEMORY_HIGH);
         !owners.contains(&to) && has_zone && has_memory
     }
 
@@ -605,25 +614,23 @@ impl LoadModel {
                 let ModelSlot { owners, len, is_pinned, .. } = &model.items[item];
                 let at = owners.iter().position(|owner| *owner == full)?;
                 let may_go = !is_pinned && *len > 0 && model.can_replace_owner(item, at, free);
-                may_go.then_some((at == 0, Reverse(*len), item))
+                may_go.then_some((at == 0, Reverse(*len), item, at))
             };
             let mut places: Vec<_> = (0..model.items.len()).filter_map(place).collect();
             places.sort_unstable();
             let before = left.slots;
-            for (is_primary, Reverse(len), item) in places {
+            for (is_primary, Reverse(len), item, at) in places {
                 if left.slots == 0 || model.memory_imbalance(MEMORY_TARGET) != Some((full, free)) {
                     break;
                 }
-                if len > left.len || !model.can_replace_owner(item, 0, free) && is_primary {
+                if len > left.len || !model.can_replace_owner(item, at, free) {
                     continue;
                 }
                 if is_primary {
                     model.set_primary(item, free);
                 } else {
-                    let others = model.items[item].owners.iter_mut();
-                    others.filter(|owner| **owner == full).for_each(|owner| *owner = free);
-                    model.nodes[free].used += len;
-                    model.nodes[full].used = model.nodes[full].used.saturating_sub(len);
+                    model.items[item].owners[at] = free;
+                    model.move_memory(len, full, free);
                 }
                 model.items[item].is_pinned = true;
                 left.take(len);

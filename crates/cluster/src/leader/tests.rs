@@ -145,9 +145,12 @@ impl Fixture {
             let by = config.primary.expect("slot has a primary");
             config.transfer_targets.iter().map(move |transfer_target| (slot, by, *transfer_target))
         });
-        for (slot, by, transfer_target) in transfers.collect::<Vec<_>>() {
-            let batch = Batch { slots: SlotSet::from_iter([slot]), as_of: self.map.idx };
-            let (target, transfer_id) = (transfer_target.member, transfer_target.transfer_id);
+        let mut groups = super::Groups::new();
+        for (slot, by, to) in transfers {
+            groups.entry((by, to.member, to.transfer_id)).or_default().insert(slot);
+        }
+        for ((by, target, transfer_id), slots) in groups {
+            let batch = Batch { slots, as_of: self.map.idx };
             let command = Command::AddReplica { batch, by, target, transfer_id };
             self.map.apply(MapIdx(self.map.idx.0 + 1), TERM, &[command]);
         }

@@ -52,6 +52,8 @@ impl RefillTracker {
             || is_sending && node.budget.allowance() > 0;
         // A receiver that lacks memory also makes the primaries of its backup slots evict.
         self.receiving.holds = is_receiving || is_sending || self.peer.holds && is_any_moving;
+        // With one replica, a slot is a backup only while it moves.
+        node.budget.waive_reserve(map.settings.replicas == 1 && !is_receiving);
         self.update_budget(node, now);
     }
 

@@ -51,8 +51,6 @@ pub struct Conditions {
     pub settings: Cell<Option<Settings>>,
     /// The nodes' rebuild delay, unless it is the usual one of simulated nodes.
     pub rebuild_delay: Cell<Option<Duration>>,
-    /// Whether the nodes pause the balancer.
-    pub is_balancer_paused: Cell<bool>,
     /// Whether nodes save a snapshot when they stop.
     pub has_snapshots: Cell<bool>,
     /// The snapshot of every member that has saved one.

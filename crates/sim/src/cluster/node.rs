@@ -276,6 +276,8 @@ impl Node {
         machine.step(system, input, &mut shards, &mut member_outputs);
         if self.controller().map().idx != before.idx {
             out.note(|| trace::changes(&before, self.controller().map()));
+            let budget = &self.worker.node().budget;
+            out.note(|| format!("uses {} bytes, allowance {}", budget.used(), budget.allowance()));
         }
         map_changes::report(&before, self.controller().map(), &self.conditions, out);
         self.apply_outputs(now, member_outputs, out);

@@ -424,8 +424,7 @@ impl System for Restarts {
             self.acted_at = world.now();
             self.formed_count.get_or_insert(self.clusters.len());
             let mut prng = self.prng.take().expect("the system has been built");
-            let is_filled =
-                self.full.as_mut().is_none_or(|it| it.fill(world, &self.cluster.conditions));
+            let is_filled = self.full.as_mut().is_none_or(|it| it.fill(world));
             let is_due = is_filled && self.scenarios_left > 0 && prng.chance(1, 50);
             if let Some(script) = is_due.then(|| self.scenario(world, &mut prng)).flatten() {
                 self.scenarios_left -= 1;

@@ -161,7 +161,8 @@ impl Shards {
         }
         let evicted = self.write_each().map(|shard| shard.removed().evicted).sum();
         if evicted > self.evicted {
-            self.evicted = evicted;
+            let count = evicted - std::mem::replace(&mut self.evicted, evicted);
+            out.note(|| format!("evicted {count} entries"));
             out.cover("cluster.evicted");
         }
     }

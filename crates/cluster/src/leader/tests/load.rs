@@ -68,6 +68,11 @@ impl Fixture {
             }
             for _ in 0..20 {
                 let out = self.advance(Duration::from_millis(50), &members);
+                for &member in &out.report_requests {
+                    let report = reports(&self.map, costs).remove(&member).unwrap();
+                    let report = LoadReport { at_ms: self.now.0 / 1_000_000, ..report };
+                    self.leader.on_load_report(self.now, member, report);
+                }
                 self.carry_out(out);
             }
         }
@@ -613,4 +618,45 @@ fn data_moves_from_a_full_node_to_one_with_free_memory() {
     assert_eq!(decision.chosen.len, 1000 * moved as u64);
     let fullest = decision.node_levels.iter().map(|figure| figure.predicted).max();
     assert!(fullest.is_some_and(|level| level <= 800), "{fullest:?}");
+}
+
+#[test]
+fn no_node_is_sent_more_than_fits_before_its_own_replicas_have_left() {
+    let (fixture, mut copied_count) = (cluster(5, 40), 0);
+    for seed in 0..200 {
+        let (mut reported, mut prng) =
+            (reports(&fixture.map, &skewed(40, CORE, seed)), Prng::new(seed));
+        for report in reported.values_mut() {
+            (report.used, report.limit) = (3500 + prng.below(2500), 6000);
+        }
+        for cause in [Cause::Load, Cause::Memory] {
+            let (decision, _) = load_model(&fixture.map, &reported).decide(cause, STAMP);
+            for (member, report) in &reported {
+                let incoming =
+                    decision.moves.iter().filter(|it| it.is_copied && it.to == member.node);
+                let count: u64 = incoming.map(|it| it.slots.len() as u64).sum();
+                assert!(count == 0 || report.used + 1000 * count <= 5400, "seed {seed}");
+                copied_count += count;
+            }
+        }
+    }
+    assert!(copied_count > 50, "{copied_count}");
+}
+
+#[test]
+fn cache_that_fills_between_two_reports_gets_no_copies() {
+    let (mut fixture, costs) = (cluster(3, 30), skewed(30, 1000, 0));
+    let (members, mut is_full) = (Vec::from_iter(fixture.map.members()), false);
+    for _ in 0..60 {
+        for (member, mut report) in reports(&fixture.map, &costs) {
+            if is_full || member == FIRST_MEMBER {
+                report.used = report.limit;
+            }
+            fixture.leader.on_load_report(fixture.now, member, report);
+        }
+        let out = fixture.advance(Duration::from_secs(1), &members);
+        assert_eq!(out.commands, []);
+        is_full |= !out.report_requests.is_empty();
+    }
+    assert!(is_full, "the balancer was about to decide");
 }

@@ -122,10 +122,8 @@ impl Node {
                 out,
             );
         }
-        let mut tuning = TUNING;
-        tuning.is_enabled &= !self.conditions.is_balancer_paused.get();
-        if is_member && self.controller().map().balancing.tuning != tuning {
-            let command = Command::SetBalancer { tuning };
+        if is_member && self.controller().map().balancing.tuning != TUNING {
+            let command = Command::SetBalancer { tuning: TUNING };
             self.step_machine(now, MemberInput::Operate { command }, out);
         }
     }

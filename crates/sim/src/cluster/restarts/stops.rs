@@ -83,15 +83,13 @@ impl FullCache {
     }
 
     /// Fills the healthy cluster. Returns whether that is done.
-    pub(super) fn fill(&mut self, world: &World, conditions: &Conditions) -> bool {
+    pub(super) fn fill(&mut self, world: &World) -> bool {
         let is_past =
             |since: Option<Moment>| since.is_some_and(|at| world.now().since(at) >= FILL_SETTLING);
         if is_past(self.healthy_since) {
             self.ballast.start();
         }
         if self.ballast.is_written() {
-            // In a full cache its moves evict entries, with or without a restart.
-            conditions.is_balancer_paused.set(true);
             self.written_at.get_or_insert_with(|| world.now());
         }
         if self.kept.is_empty() && is_past(self.written_at) {
