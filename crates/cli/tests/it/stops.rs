@@ -95,6 +95,38 @@ fn witnesses_without_a_disk_do_not_outvote_a_lone_data_node() {
 }
 
 #[test]
+fn witness_votes_with_a_data_node_and_its_standby() {
+    let folder = Folder::default();
+    let node = Server::start("a", &["--snapshot-dir", &folder.arg("a")]);
+    let standby = ["--standby", "--snapshot-dir", &folder.arg("b"), "--join", &node.peer];
+    let _standby = Server::start("b", &standby);
+    let _witness = Server::start("w", &["--witness", "--join", &node.peer]);
+    node.await_cluster(|it| voters(it) == [1, 2, 3]);
+}
+
+#[test]
+fn standby_does_not_take_the_vote_of_the_witness() {
+    let folder = Folder::default();
+    let first = Server::start("a", &["--zone", "x", "--snapshot-dir", &folder.arg("a")]);
+    let join = |name: &str, flags: &[&str]| {
+        let node = Server::start(name, &[flags, &["--join", &first.peer]].concat());
+        node.await_ready();
+        node
+    };
+    let _second = join("b", &["--zone", "y", "--snapshot-dir", &folder.arg("b")]);
+    let _standby = join("s", &["--zone", "x", "--standby"]);
+    let _witness = join("w", &["--zone", "z", "--witness"]);
+    first.await_cluster(|it| voters(it) == [1, 2, 4]);
+}
+
+fn voters(cluster: &serde_json::Value) -> Vec<u64> {
+    let voters = cluster["metadata"]["voters"].as_array().into_iter().flatten();
+    let mut ids: Vec<u64> = voters.filter_map(serde_json::Value::as_u64).collect();
+    ids.sort_unstable();
+    ids
+}
+
+#[test]
 fn clients_are_told_to_wait_for_nodes_that_start_late() {
     let folder = Folder::default();
     // With one replica, no other node can take the slots of the late one.

@@ -10,7 +10,7 @@ use ringhold_types::id::{Member, NodeId};
 use ringhold_types::slot::Slot;
 
 use super::Map;
-use super::node::NodeState;
+use super::node::{NodeRecord, NodeState};
 use super::slot_set::SlotSet;
 use crate::codec::{encoded_enum, encoded_struct};
 use crate::testing::mutants::{Rule, without};
@@ -62,26 +62,30 @@ impl Map {
 
     /// Returns whether `node` may be a voter.
     ///
-    /// In a cluster with snapshots, the data nodes keep the majority. A witness or a standby may
+    /// In a cluster with snapshots, the nodes that save them keep the majority. Another node may
     /// have no disk, and the snapshots are useless without the metadata log.
     #[must_use]
     pub fn may_vote(&self, node: NodeId) -> bool {
         let Some(record) = self.node(node).filter(|it| !it.state.is_draining()) else {
             return false;
         };
-        let needs_log = |saving: &NodeId| {
-            self.node(*saving).is_some_and(|it| {
-                it.state == NodeState::Draining || it.is_data_node() && !self.saves_snapshots(node)
-            })
+        let saving = || self.saving_nodes.iter().filter_map(|id| self.node(*id));
+        let is_any_stopped = saving().any(|it| it.state == NodeState::Draining);
+        // During a stop the data nodes alone count, so that a start waits for no other node.
+        let keeps_log = |id: NodeId, it: &NodeRecord| {
+            it.is_data_node() || !is_any_stopped && self.saves_snapshots(id)
         };
-        if record.is_data_node() || !self.saving_nodes.iter().any(needs_log) {
+        if keeps_log(node, record) || !is_any_stopped && !saving().any(NodeRecord::is_data_node) {
             return true;
         }
-        let others = self.nodes().filter(|(id, it)| {
-            *id < node && it.is_alive && !it.is_data_node() && !it.state.is_draining()
+        // A witness is placed to survive the loss of a zone, which a standby need not be.
+        let rank = |id: NodeId, it: &NodeRecord| (!it.announced.is_witness, id);
+        let preferred = self.nodes().filter(|(id, it)| {
+            let is_candidate = it.is_alive && !it.state.is_draining() && !keeps_log(*id, it);
+            is_candidate && rank(*id, it) < rank(node, record)
         });
         self.settings.voters != 1
-            && others.count() + 1 < self.nodes().filter(|(_, it)| it.is_data_node()).count()
+            && preferred.count() + 1 < self.nodes().filter(|(id, it)| keeps_log(*id, it)).count()
     }
 
     /// Returns whether this `member` has started after a stop of the cluster, and some slot waits
