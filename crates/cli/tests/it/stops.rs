@@ -119,9 +119,9 @@ fn standby_does_not_take_the_vote_of_the_witness() {
     first.await_cluster(|it| voters(it) == [1, 2, 4]);
 }
 
-fn voters(cluster: &serde_json::Value) -> Vec<u64> {
+fn voters(cluster: &Value) -> Vec<u64> {
     let voters = cluster["metadata"]["voters"].as_array().into_iter().flatten();
-    let mut ids: Vec<u64> = voters.filter_map(serde_json::Value::as_u64).collect();
+    let mut ids: Vec<u64> = voters.filter_map(Value::as_u64).collect();
     ids.sort_unstable();
     ids
 }
