@@ -175,9 +175,10 @@ pub(crate) fn expect(bytes: u64) {
     }
 }
 
-/// Returns whether chunk `number` is certain to fill up in an engine of `expected` bytes.
-fn will_be_full(number: usize, expected: usize) -> bool {
-    expected == 0 || (number + 1) * CHUNK_LEN <= expected / 8 * 7
+/// Returns whether one chunk more than `taken` is certain to fill up in an engine of `expected`
+/// bytes. Its number does not tell, because a full engine frees and reuses early chunks too.
+fn will_be_full(taken: usize, expected: usize) -> bool {
+    expected == 0 || (taken + 1) * CHUNK_LEN <= expected / 8 * 7
 }
 
 /// Returns the size class for `size` bytes, or `None` if the system allocator handles that size.
@@ -410,8 +411,9 @@ impl Blocks {
         }
         self.warm += if is_warm { count * size } else { 0 };
         let cold = if is_warm { [0; WORDS] } else { all };
-        let is_split = ready.is_none()
-            && (is_first || !will_be_full(number, EXPECTED.load(Ordering::Relaxed)));
+        let taken = self.counts.iter().sum();
+        let is_split =
+            ready.is_none() && (is_first || !will_be_full(taken, EXPECTED.load(Ordering::Relaxed)));
         let pages = if is_split { Pages::Small } else { Pages::Huge };
         self.chunks[number] =
             Chunk { free: all, cold, free_count: count, class, pages, ..Chunk::EMPTY };
