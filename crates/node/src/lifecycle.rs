@@ -18,6 +18,7 @@
 mod feature_level;
 mod refill;
 mod stored_settings;
+mod switches;
 
 use std::sync::Arc;
 
@@ -283,7 +284,9 @@ impl Lifecycle {
             let refusal = ctx.node.budget.set_limit(limit).err();
             ctx.out.extend(refusal.map(|it| Output::MemoryLimitRefused { why: it.to_string() }));
         }
-        self.view = Some(Arc::clone(view));
+        if let Some(before) = self.view.replace(Arc::clone(view)) {
+            switches::announce(&before.map, &view.map, ctx.node);
+        }
         ctx.out.push(Output::Published(Arc::clone(view)));
         Some(())
     }

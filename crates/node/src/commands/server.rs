@@ -16,6 +16,7 @@ pub(super) mod load;
 pub(crate) mod proposal;
 pub(super) mod reports;
 pub(super) mod save;
+pub(crate) mod sentinel;
 pub(super) mod traces;
 
 use std::sync::atomic::Ordering;

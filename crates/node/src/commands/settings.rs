@@ -9,6 +9,7 @@ use std::time::Duration;
 use ringhold_cluster::map::config::{EVICTION_POLICY, NO_EVICTION};
 use ringhold_request::number;
 use ringhold_shard::messaging::events::EventClasses;
+use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
 
 use crate::namespaces::EVICTION_POLICIES;
@@ -18,8 +19,9 @@ use crate::telemetry::slow_log;
 
 /// The only setting that applies to one node, because machines differ.
 pub(crate) const MEMORY: &str = "maxmemory";
-/// The only setting whose value is case-sensitive.
 pub(crate) const EVENTS: &str = "notify-keyspace-events";
+/// The services that Sentinel clients may ask for, as `NAME` or `NAME=DATABASE`.
+const SENTINEL_NAMES: &str = "sentinel-names";
 /// The upper bound that Redis accepts for most settings.
 const INT_MAX: u64 = i32::MAX as u64;
 /// Maximum length of a value, in bytes.
@@ -118,6 +120,8 @@ pub(crate) const SETTINGS: &[Setting] = &[
         |text| parse_in_range(text, 1..=ringhold_script::TIMEOUT_MAX.as_secs()),
         |node, seconds| node.scripts.set_timeout(Duration::from_secs(seconds)),
     ),
+    // Its users read it from the map.
+    mutable(SENTINEL_NAMES, sentinel_names, check_sentinel_names, |_, _| {}),
     fixed("slave-read-only", |_| "yes".to_owned()),
     mutable(
         "slowlog-log-slower-than",
@@ -145,7 +149,8 @@ pub(crate) const SETTINGS: &[Setting] = &[
 impl Setting {
     /// Validates a value. Returns `None` for the current value of an immutable setting.
     pub(crate) fn parse(&self, text: &str, node: &NodeState) -> Result<Option<Change>, String> {
-        let text = if self.name == EVENTS { text.to_owned() } else { text.to_ascii_lowercase() };
+        let is_case_sensitive = matches!(self.name, EVENTS | SENTINEL_NAMES);
+        let text = if is_case_sensitive { text.to_owned() } else { text.to_ascii_lowercase() };
         let Some((parse, set)) = self.change else {
             return if (self.get)(node) == text {
                 Ok(None)
@@ -219,6 +224,35 @@ pub(crate) fn policy(node: &NodeState) -> &'static str {
 fn save_points(node: &NodeState) -> String {
     let interval = node.latest_view.get().and_then(|view| view.map.backup_interval());
     interval.map(|it| format!("{} 0", it.as_secs())).unwrap_or_default()
+}
+
+fn sentinel_names(node: &NodeState) -> String {
+    let view = node.latest_view.get();
+    let stored = view.as_ref().and_then(|it| it.map.config().values.get(SENTINEL_NAMES));
+    stored.map_or("mymaster", |it| it).to_owned()
+}
+
+/// Returns the configured Sentinel services with their databases.
+pub(crate) fn sentinel_services(node: &NodeState) -> Vec<(String, NamespaceId)> {
+    parse_services(&sentinel_names(node)).unwrap_or_default()
+}
+
+fn check_sentinel_names(text: &str) -> Result<u64, String> {
+    parse_services(text).map(|_| 0).ok_or_else(|| {
+        "argument must list names of letters, digits, '-', '_' and '.', each with an optional \
+         database from 0 to 15, as in mymaster,queues=1"
+            .to_owned()
+    })
+}
+
+fn parse_services(text: &str) -> Option<Vec<(String, NamespaceId)>> {
+    let parse = |item: &str| {
+        let (name, database) = item.split_once('=').unwrap_or((item, "0"));
+        let database = database.parse().ok().filter(|it| *it < DATABASES)?;
+        let is_word = name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it));
+        (is_word && !name.is_empty()).then(|| (name.to_owned(), NamespaceId(database)))
+    };
+    text.split([',', ' ']).filter(|it| !it.is_empty()).map(parse).collect()
 }
 
 fn parse_policy(text: &str) -> Result<u64, String> {

@@ -28,7 +28,7 @@ use shorthand::*;
 use stream_rows::{READ_GROUP_STREAMS, READ_STREAMS, XGROUP, XINFO};
 use subcommands::{
     ACL, CLIENT, CLUSTER, COMMAND, CONFIG, HOTKEYS, LATENCY, MEMORY, OBJECT, PUBSUB, SCRIPT,
-    SLOWLOG,
+    SENTINEL, SLOWLOG,
 };
 
 /// The positions of a command's keys among its arguments, and how the keys are accessed.

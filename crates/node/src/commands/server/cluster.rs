@@ -182,7 +182,7 @@ fn keys_in_slot(call: &mut Call<'_, '_>) -> CommandResult {
 
 /// Returns the Redis Cluster node ID of `member`: 40 hexadecimal digits derived only from the
 /// cluster ID and the node name.
-fn id_of(map: &Map, member: Member) -> String {
+pub(super) fn id_of(map: &Map, member: Member) -> String {
     let name = map.node(member.node).map_or("", |record| record.name.as_str());
     let digest =
         Sha256::new().chain_update(map.cluster.0.to_le_bytes()).chain_update(name).finalize();
@@ -198,7 +198,7 @@ fn endpoint(addresses: &Addresses) -> Option<(&str, u16)> {
     split_address(addresses.0.first()?)
 }
 
-fn split_address(address: &str) -> Option<(&str, u16)> {
+pub(super) fn split_address(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     Some((host.trim_start_matches('[').trim_end_matches(']'), port.parse().ok()?))
 }

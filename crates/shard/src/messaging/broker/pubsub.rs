@@ -52,6 +52,17 @@ impl Broker {
         count
     }
 
+    /// Sends a notice of this node to its own subscribers of `channel`. Patterns do not match it,
+    /// because they belong to applications that do not expect it.
+    pub fn notify_local(&self, channel: &[u8], payload: &[u8]) {
+        let state = &mut *self.lock();
+        let Some(audience) = state.topics.of(TopicKind::Channel).get(channel) else { return };
+        let topic = Topic { kind: TopicKind::Channel, name: channel.into() };
+        let encoded = encode_items(&[b"message", channel, payload]);
+        let to = audience.local.iter().map(|it| &it.record);
+        state.delivery.push(Push::Message { encoded, topic, namespace: None }, to);
+    }
+
     /// Returns the number of subscribers that `message` would reach now.
     pub fn receiver_count(&self, message: &Message) -> u64 {
         let state = self.lock();
@@ -141,6 +152,10 @@ fn encode(topic: &Topic, Message { channel, payload, kind }: &Message) -> Vec<u8
         (_, MessageKind::Shard) => &[b"smessage", channel, payload],
         _ => &[b"message", channel, payload],
     };
+    encode_items(items)
+}
+
+fn encode_items(items: &[&[u8]]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(items.iter().map(|item| item.len() + 16).sum());
     let mut encoder = Encoder::new(&mut bytes, Protocol::Two);
     encoder.array(items.len());

@@ -468,6 +468,10 @@ macro_rules! command_rows { ($consumer:ident) => { $crate::with_messaging_rows! 
         flags: LSF.and(Flags::NOSCRIPT).and(DANGER).and(Flags::ADMIN_CATEGORY),
         summary: "Reports the replication role, which is always master.",
     }
+    Sentinel => sentinel::sentinel {
+        name: "sentinel", arity: -2, group: Group::Server, since: "2.8.4", subcommands: SENTINEL,
+        summary: "Subcommands with which a Sentinel client finds a healthy node.",
+    }
     Save => save::save {
         name: "save", arity: 1, group: Group::Server, since: "1.0.0", flags: ADMIN,
         summary: "Writes a backup of the cluster, and waits for it.",

@@ -596,3 +596,55 @@ pub(super) const ACL: &[Command] = subcommands! {
         summary: "Returns the connection's user.",
     }
 };
+
+pub(super) const SENTINEL: &[Command] = subcommands! {
+    Sentinel in Server:
+    {
+        name: "sentinel|ckquorum", arity: 3, since: "2.8.4", flags: LSC,
+        syntax: "service", summary: "Checks that a failover is possible.",
+    }
+    {
+        name: "sentinel|get-master-addr-by-name", arity: 3, since: "2.8.4", flags: LSC,
+        syntax: "service", summary: "Returns the address of the node to use.",
+    }
+    {
+        name: "sentinel|get-primary-addr-by-name", arity: 3, since: "8.0.0", flags: LSC,
+        syntax: "service", summary: "Valkey's name for GET-MASTER-ADDR-BY-NAME.",
+    }
+    {
+        name: "sentinel|help", arity: 2, since: "6.2.0", flags: LSC,
+        summary: "Lists the subcommands.",
+    }
+    {
+        name: "sentinel|master", arity: 3, since: "2.8.4", flags: LSC,
+        syntax: "service", summary: "Describes the node to use.",
+    }
+    {
+        name: "sentinel|masters", arity: 2, since: "2.8.4", flags: LSC,
+        summary: "Describes the node to use for each service.",
+    }
+    {
+        name: "sentinel|myid", arity: 2, since: "6.2.0", flags: LSC,
+        summary: "Returns the ID of this node.",
+    }
+    {
+        name: "sentinel|primaries", arity: 2, since: "8.0.0", flags: LSC,
+        summary: "Valkey's name for MASTERS.",
+    }
+    {
+        name: "sentinel|primary", arity: 3, since: "8.0.0", flags: LSC,
+        syntax: "service", summary: "Valkey's name for MASTER.",
+    }
+    {
+        name: "sentinel|replicas", arity: 3, since: "5.0.0", flags: LSC,
+        syntax: "service", summary: "Returns an empty list, because every node accepts writes.",
+    }
+    {
+        name: "sentinel|sentinels", arity: 3, since: "2.8.4", flags: LSC,
+        syntax: "service", summary: "Lists the other nodes.",
+    }
+    {
+        name: "sentinel|slaves", arity: 3, since: "2.8.0", flags: LSC,
+        syntax: "service", summary: "The older name for REPLICAS.",
+    }
+};
