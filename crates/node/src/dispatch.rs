@@ -17,6 +17,7 @@ mod access;
 mod backpressure;
 mod backup_read;
 mod blocking;
+mod client_ids;
 mod decode;
 mod direct;
 pub mod events;
@@ -176,6 +177,8 @@ struct Request {
     /// Offset of the request in the input buffer.
     start: usize,
     kind: RequestKind,
+    /// Whether the client has given it an [id](client_ids), which no fast path handles.
+    has_tag: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -270,7 +273,7 @@ impl Request {
             | RequestKind::HandOver
             | RequestKind::HttpContinue => None,
         };
-        Self { location, start, kind }
+        Self { location, start, kind, has_tag: false }
     }
 }
 

@@ -7,17 +7,19 @@
 //!
 //! ```text
 //! target ──► attempt ──► outcome ──► return the response to the user
-//!    ▲                     ├───────► retry after a delay ──┐  not executed, or a read
+//!    ▲                     ├───────► retry after a delay ──┐  not executed, or safe to repeat
 //!    │                     └───────► fail                  │  timed out, or a write in doubt
 //!    └─────────────────────────────────────────────────────┘
 //! ```
 //!
-//! A write is retried only if it was definitely not executed. Every node serves every key, so a
-//! client needs to reach only one node. The table just saves the forwarding hop.
+//! A write is retried only if it has an [id](crate::client_request) or was definitely not executed.
+//! Every node serves every key, so a client needs to reach only one node. The table just saves the
+//! forwarding hop.
 
 pub mod command;
 mod freshness;
 mod hot_keys;
+mod lanes;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -26,6 +28,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 pub use freshness::{Freshness, ReadStamp, WriteGuard};
 pub use hot_keys::HotKeySet;
+pub use lanes::Lanes;
 use ringhold_ring::fallback_order::{Need, route};
 use ringhold_ring::owners::NodeIdx;
 use ringhold_types::prng::Prng;
@@ -34,6 +37,7 @@ use ringhold_types::time::Duration;
 use smallvec::SmallVec;
 pub use table::{RoutingTable, TableError};
 
+use crate::client_request::{ClientRequestId, KnownMap, RETENTION, RequestTag};
 use crate::error::class::ErrorClass;
 
 /// Base delay of the exponential backoff, which doubles with each attempt.
@@ -44,6 +48,11 @@ const BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// Capacity of the retry budget: retries may outnumber responses by this much before they get the
 /// maximum backoff.
 const BUDGET_MAX: u32 = 1000;
+/// Time after which a write that is in doubt is not sent again. The rest of [`RETENTION`] covers
+/// the delay of the last send.
+const REPEAT_TIME_MAX: Duration = Duration::from_secs(RETENTION.as_secs() / 3);
+/// A write is given up once this many nodes have reported it as in doubt. One may have been cut off.
+const DOUBT_REPORTS_MAX: u8 = 2;
 
 /// Whether a request can modify data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +72,8 @@ pub enum AttemptOutcome {
     NotSent,
     /// The request was sent, but no response arrived.
     NoResponse,
+    /// The node did not execute the write, because it cannot record it under its id.
+    IdRefused,
 }
 
 impl From<ErrorClass> for AttemptOutcome {
@@ -100,7 +111,9 @@ impl AttemptOutcome {
     const fn execution(self) -> Execution {
         match self {
             // All other errors are final: a retry would fail the same way.
-            Self::NotSent | Self::Status(408 | 429 | 503) => Execution::NotExecuted,
+            Self::NotSent | Self::IdRefused | Self::Status(408 | 429 | 503) => {
+                Execution::NotExecuted
+            }
             // Nodes never send 500 or 502. These come from a proxy in front of the node.
             Self::NoResponse | Self::Status(500 | 502 | 504) => Execution::InDoubt,
             Self::Status(_) => Execution::Completed,
@@ -153,13 +166,68 @@ pub struct Call {
     failed_nodes: SmallVec<[NodeIdx; 4]>,
     /// Selects the node for the first attempt, if that need not be the primary.
     via_any_node: Option<usize>,
+    identity: Option<Identity>,
+    /// Whether an attempt at a write may have been executed.
+    is_in_doubt: bool,
+    doubt_report_count: u8,
+}
+
+/// What makes a write safe to repeat.
+#[derive(Clone, Copy, Debug)]
+struct Identity {
+    id: ClientRequestId,
+    slot: Slot,
+    since: KnownMap,
 }
 
 impl Call {
     /// Creates a call that times out after `timeout`.
     #[must_use]
     pub fn new(effect: Effect, timeout: Duration) -> Self {
-        Self { effect, timeout, attempts: 0, failed_nodes: SmallVec::new(), via_any_node: None }
+        Self {
+            effect,
+            timeout,
+            attempts: 0,
+            failed_nodes: SmallVec::new(),
+            via_any_node: None,
+            identity: None,
+            is_in_doubt: false,
+            doubt_report_count: 0,
+        }
+    }
+
+    /// Gives a write to `slot` an id from [`Lanes`]. The map `since` must have feature version 3.
+    #[must_use]
+    pub fn with_id(self, id: ClientRequestId, slot: Slot, since: KnownMap) -> Self {
+        Self { identity: Some(Identity { id, slot, since }), ..self }
+    }
+
+    /// Returns the tag for the next attempt.
+    #[must_use]
+    pub fn tag(&self) -> Option<RequestTag> {
+        self.identity
+            .map(|it| RequestTag { id: it.id, since: self.is_in_doubt.then_some(it.since) })
+    }
+
+    /// Returns whether an attempt at a write may have been executed.
+    #[must_use]
+    pub const fn is_in_doubt(&self) -> bool {
+        self.is_in_doubt
+    }
+
+    /// Returns whether a second attempt may start beside one that is late, and if so prepares it.
+    pub fn begin_hedge(&mut self, elapsed: Duration) -> bool {
+        let is_repeatable = self.identity.is_some() && elapsed < REPEAT_TIME_MAX;
+        self.is_in_doubt |= is_repeatable;
+        is_repeatable || self.effect == Effect::Read
+    }
+
+    /// Frees the lane of a call that has its final response.
+    pub fn release(&mut self, lanes: &Lanes) {
+        if let Some(Identity { id, slot, .. }) = self.identity.take().filter(|_| !self.is_in_doubt)
+        {
+            lanes.pool(slot).push(id);
+        }
     }
 
     /// Lets the first attempt go to any node, for reads of a [hot key](HotKeySet). `number` selects
@@ -209,7 +277,7 @@ impl Call {
         self.failed_nodes.len() < table.nodes().len()
     }
 
-    /// Returns whether a response with `status` is final, and if so credits `budget` with one
+    /// Returns whether a first response with `status` is final, and if so credits `budget` with one
     /// retry. All other outcomes must be passed to [`Call::decide`].
     #[must_use]
     pub fn accept_if_final(status: u16, budget: &RetryBudget) -> bool {
@@ -235,11 +303,25 @@ impl Call {
         if let AttemptOutcome::Status(status) = outcome
             && Self::accept_if_final(status, budget)
         {
-            return RetryDecision::Accept;
+            // These refusals precede the lookup of the id, so they say nothing about other attempts.
+            let is_unrecorded = matches!(status, 400..=403 | 413 | 422 | 500..);
+            return if self.is_in_doubt && is_unrecorded {
+                RetryDecision::Unknown
+            } else {
+                RetryDecision::Accept
+            };
         }
-        let execution = outcome.execution();
-        if execution == Execution::InDoubt && self.effect == Effect::Write {
-            return RetryDecision::Unknown;
+        self.is_in_doubt |=
+            outcome.execution() == Execution::InDoubt && self.effect == Effect::Write;
+        if self.is_in_doubt {
+            self.doubt_report_count +=
+                u8::from(matches!(outcome, AttemptOutcome::Status(500 | 504)));
+            if self.identity.is_none() || self.doubt_report_count >= DOUBT_REPORTS_MAX {
+                return RetryDecision::Unknown;
+            }
+            self.timeout = self.timeout.min(REPEAT_TIME_MAX);
+        } else if outcome == AttemptOutcome::IdRefused && self.identity.take().is_some() {
+            return RetryDecision::Retry { after: Duration::ZERO };
         }
         let (elapsed, random) = when();
         self.attempts += 1;
@@ -255,10 +337,12 @@ impl Call {
             let most = u64::try_from(doubled.min(BACKOFF_MAX).as_micros()).unwrap_or(u64::MAX);
             Duration::from_micros(most / 2 + Prng::new(random).below(most / 2 + 1))
         };
-        if elapsed.saturating_add(after) >= self.timeout {
-            RetryDecision::NotExecuted
-        } else {
+        if elapsed.saturating_add(after) < self.timeout {
             RetryDecision::Retry { after }
+        } else if self.is_in_doubt {
+            RetryDecision::Unknown
+        } else {
+            RetryDecision::NotExecuted
         }
     }
 }

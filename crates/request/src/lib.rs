@@ -6,6 +6,7 @@
 pub mod args;
 pub mod buffer_budget;
 pub mod client_policy;
+pub mod client_request;
 pub mod error;
 pub mod forward_frame;
 pub mod glob;

@@ -28,6 +28,7 @@ mod near;
 mod oneshot;
 mod pool;
 mod request;
+mod request_ids;
 mod resp;
 mod response;
 mod servers;
@@ -66,8 +67,10 @@ use pool::Sent;
 use request::{Op, Request};
 use response::Response;
 use ringhold_request::client_policy::{
-    AttemptOutcome, Call, Effect, HotKeySet, RetryBudget, RetryDecision, RoutingTable, WriteGuard,
+    AttemptOutcome, Call, Effect, HotKeySet, Lanes, RetryBudget, RetryDecision, RoutingTable,
+    WriteGuard,
 };
+use ringhold_request::client_request::KnownMap;
 use ringhold_ring::owners::NodeIdx;
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::{SLOTS, Slot};
@@ -92,6 +95,8 @@ const HOT_KEY_CHECK_INTERVAL: u64 = 32;
 /// a separate HTTP request with its own system calls.
 const HOT_KEY_CHECK_INTERVAL_RESP: u64 = 256;
 
+/// Minimum delay before a write is also sent to a second node. A failover takes less.
+const WRITE_HEDGE_AFTER_MIN: Duration = Duration::from_secs(1);
 /// Minimum timeout for requests that a node may hold open for several seconds.
 const LONG_POLL_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 
@@ -152,6 +157,7 @@ struct Inner {
     local: Option<Arc<LocalNode>>,
     settings: ClientBuilder,
     budget: RetryBudget,
+    lanes: Lanes,
     limiter: Limiter,
     /// Notified when a request to a node fails or is slow, which suggests that the map has changed.
     map_refresh: Arc<Notify>,
@@ -176,6 +182,8 @@ struct Routes {
     /// The cluster id and the map index.
     cluster: String,
     idx: u64,
+    /// The same, if writes get request ids.
+    for_ids: Option<KnownMap>,
     table: RoutingTable,
     /// The endpoints, indexed like the nodes in `table`.
     endpoints: Vec<Arc<Endpoint>>,
@@ -227,7 +235,7 @@ struct AttemptResult {
 impl AttemptResult {
     fn of(node: NodeIdx, result: Result<Response, TransportError>) -> Self {
         let (heard, response, why) = match result {
-            Ok(response) => (AttemptOutcome::Status(response.status), Some(response), None),
+            Ok(response) => (request_ids::outcome_of(&response), Some(response), None),
             Err(TransportError::NotProcessed(why)) => (AttemptOutcome::NotSent, None, Some(why)),
             Err(TransportError::NoResponse(why)) => (AttemptOutcome::NoResponse, None, Some(why)),
         };
@@ -323,6 +331,9 @@ impl Inner {
     /// Creates the routing and retry state for a request.
     fn call(&self, request: &Request<'_>) -> Call {
         let call = Call::new(request.effect, self.timeout_of(request));
+        if request.effect == Effect::Write {
+            return self.identify(call, request);
+        }
         let key = request.key.filter(|_| matches!(request.op, Op::Value | Op::ValueAndHotFlag));
         let is_hot = key.is_some_and(|key| self.hot_keys.contains(key, boot_time));
         // Only its primary serves a `single` namespace, however hot a key is.
@@ -354,10 +365,15 @@ impl Inner {
             endpoint.is_up(request)
                 && !request.avoid.iter().any(|address| **address == *endpoint.authority)
         })?;
+        let tag = call.tag();
         let late_after = match request.effect {
             Effect::Read if !request.is_long_poll => left.min(self.settings.hedge_after),
+            Effect::Write if tag.is_some() => {
+                left.min(self.settings.hedge_after.max(WRITE_HEDGE_AFTER_MIN))
+            }
             Effect::Read | Effect::Write => left,
         };
+        let request = &Request { tag: tag.as_ref(), ..*request };
         let sent = routes.endpoints[node.index()].send(request, slot, late_after);
         let sent = sent.unwrap_or_else(Sent::not_sent);
         Some(Attempt { routes, node, sent })
@@ -377,6 +393,7 @@ impl Inner {
         match (&mut attempt.sent.reply).await {
             Event::Done(Ok(response)) if Call::accept_if_final(response.status, &self.budget) => {
                 attempt.routes.endpoints[attempt.node.index()].release(attempt.sent.connection);
+                call.release(&self.lanes);
                 self.record_hot_key(request, &response);
                 Ok(response)
             }
@@ -423,6 +440,7 @@ impl Inner {
             let when = || (start_time.elapsed(), random_number());
             let after = match call.decide(heard, node, &routes.table, when, &self.budget) {
                 RetryDecision::Accept if let Some(response) = outcome.response => {
+                    call.release(&self.lanes);
                     self.record_hot_key(request, &response);
                     return Ok(response);
                 }
@@ -441,13 +459,15 @@ impl Inner {
                 call.clear_failed_nodes();
             }
             let left = self.timeout_of(request).saturating_sub(start_time.elapsed());
-            let none = || ClientError::Unreachable { tried: Vec::new() };
-            attempt = self.start(call, request, left).ok_or_else(none)?;
+            attempt = self.start(call, request, left).ok_or_else(|| match call.is_in_doubt() {
+                true => unknown(&routes, outcome),
+                false => ClientError::Unreachable { tried: Vec::new() },
+            })?;
             event = (&mut attempt.sent.reply).await;
         }
     }
 
-    /// Waits for a late response. Hedges a read by also sending it to another node.
+    /// Waits for a late response. Also sends the request to another node, if that is safe.
     async fn wait_and_hedge(
         &self,
         call: &mut Call,
@@ -461,7 +481,11 @@ impl Inner {
         let slot = routes.slot_of(request);
         let is_other = |it: NodeIdx| it != node && routes.endpoints[it.index()].is_up(request);
         let other = call.target(&routes.table, slot, is_other).filter(|it| *it != node);
-        let second = other.filter(|_| request.effect == Effect::Read && !request.is_long_poll);
+        let second = other.filter(|_| {
+            !request.is_long_poll && !left.is_zero() && call.begin_hedge(start_time.elapsed())
+        });
+        let tag = call.tag();
+        let request = &Request { tag: tag.as_ref(), ..*request };
         let second = second.and_then(|other| {
             let sent = routes.endpoints[other.index()].send(request, slot, Duration::MAX).ok()?;
             Some((other, sent.reply))

@@ -15,6 +15,7 @@
 mod access;
 pub(crate) mod api;
 mod dashboard;
+mod idempotency;
 mod local_dispatch;
 mod pipeline;
 mod query;

@@ -14,7 +14,7 @@ pub mod messaging;
 mod shard;
 
 pub use shard::{
-    Key, Removed, SavedSlot, ShardState, access, collections, content_types, effect, fill_leases,
-    invalidation, locks, member, observer, prefetch, receipts, records, slot_walk, testing,
-    transaction, watch,
+    Key, Removed, SavedSlot, ShardState, access, client_records, collections, content_types,
+    effect, fill_leases, invalidation, locks, member, observer, prefetch, receipts, records,
+    slot_walk, testing, transaction, watch,
 };

@@ -9,6 +9,7 @@
 
 pub mod access;
 mod change_marks;
+pub mod client_records;
 pub mod collections;
 pub mod content_types;
 pub mod effect;
@@ -55,6 +56,7 @@ pub use snapshots::SavedSlot;
 
 use crate::diagnostics::Cause;
 use crate::messaging::KeyId;
+use crate::shard::client_records::ClientRecords;
 use crate::shard::fill_leases::{Claim, Grant, LeaseLost, Leases};
 use crate::shard::invalidation::ChangeMarks;
 use crate::shard::observer::Observer;
@@ -109,6 +111,7 @@ struct ShardLog {
     observer: Observer,
     receipts: Receipts,
     records: Records,
+    client_records: ClientRecords,
     /// `Some` while the shard takes part in a transaction.
     participation: Option<transaction::Participation>,
     /// Recent changes for near cache invalidation, or `None` if no client is requesting them.
@@ -270,6 +273,7 @@ impl ShardState {
                 observer: Observer::default(),
                 receipts: Receipts::default(),
                 records: Records::default(),
+                client_records: ClientRecords::default(),
                 participation: None,
                 marks: None,
                 last_transfer_id: 0,
@@ -676,6 +680,7 @@ impl ShardState {
         self.log.watches.tick(now.instant);
         self.log.receipts.tick(&self.store, &self.log.mode, now);
         self.trim_records();
+        self.log.client_records.tick(&self.store, &self.log.mode, now);
         self.log.marks.take_if(|marks| marks.is_idle(now.instant));
         let mut tick = self.store.tick(now.unix(), &mut self.log, items_max);
         self.scan_for_expired(now);

@@ -42,6 +42,7 @@ use ringhold_cluster::map::{AckMode, Map, Settings};
 use ringhold_cluster::meta::MetaLog;
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::replication::{Phase, Role};
+use ringhold_request::client_request::KnownMap;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::{SLOTS, Slot};
@@ -663,6 +664,9 @@ impl System for Cluster {
         };
         let map = node.controller().map();
         self.invariants.observe_map(map);
+        if map.has_records() {
+            self.conditions.known_map.set(Some(KnownMap { cluster: map.cluster.0, idx: map.idx }));
+        }
         if map.home(NamespaceId::DEFAULT).is_some() {
             self.conditions.has_become_single.set(true);
         }

@@ -148,6 +148,10 @@ rules! {
     RecordUntilSettled,
     /// A request that is sent again makes the later reads of its slot start over.
     RepeatReads,
+    /// A transfer carries the completion records of its slot.
+    TransferRecords,
+    /// A client's write that is sent again gets the reply of its first execution.
+    ClientRecords,
 }
 
 #[cfg(ringhold_mutants)]

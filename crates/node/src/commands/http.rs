@@ -1,5 +1,6 @@
 //! Handlers for HTTP requests on keys.
 
+pub mod idempotency;
 mod lease;
 mod page;
 mod response;

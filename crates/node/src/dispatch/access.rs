@@ -70,6 +70,9 @@ impl RequestBatch {
         let is_audited = matches!(kind, RequestKind::Resp { command: Some(id), .. } if audit::may_be_audited(*id));
         let is_inspected = is_audited || self.is_inspected(session);
         let mut outcome = is_inspected.then(|| self.inspect(idx, session, batch, ctx)).flatten();
+        if self.requests[idx].has_tag && outcome.is_none() {
+            outcome = self.check_tag(idx, session, batch, ctx);
+        }
         if is_messaging && outcome.is_none() {
             outcome = self.before_messaging(idx, read.connection, session, batch, ctx);
         }

@@ -4,6 +4,7 @@
 
 use std::ops::Range;
 
+use ringhold_request::client_request::WRAPPER;
 use ringhold_request::limits::COMMAND_LEN_MAX;
 use ringhold_shard::prefetch::KeyLocation;
 use ringhold_store::hash::KeyHash;
@@ -130,6 +131,12 @@ fn push_resp(
     let Some(name) = batch.ranges.get(args.start) else { return };
     let command = find(&batch.input[name.clone()])
         .filter(|&id| !node.disabled_commands.has(id) || is_internal_step(id, session));
+    if command.is_none()
+        && args.len() > 2
+        && batch.input[name.clone()].eq_ignore_ascii_case(WRAPPER.as_bytes())
+    {
+        return push_tagged(batch, node, session, start, args.start + 2..args.end);
+    }
     let mut key = None;
     if let Some(command) = command.filter(|id| id.is_keyed())
         && let Some(arg) = batch.ranges.get(args.start + 1)
@@ -147,6 +154,22 @@ fn push_resp(
         request.location = Some(KeyLocation::new(namespace, at, true));
     }
     batch.requests.push(request);
+}
+
+/// Adds a command whose tag is the argument before `args`.
+#[inline(never)]
+fn push_tagged(
+    batch: &mut RequestBatch,
+    node: &NodeState,
+    session: &RespSession,
+    start: usize,
+    args: Range<usize>,
+) {
+    let name = &batch.input[batch.ranges[args.start].clone()];
+    let (command, namespace) =
+        (find(name).filter(|id| !node.disabled_commands.has(*id)), session.namespace);
+    let kind = RequestKind::Resp { args, command, key: None, namespace, is_inline: false };
+    batch.requests.push(Request { has_tag: true, ..Request::new(start, kind) });
 }
 
 /// Returns whether the command may be a step of a [multi-step command](crate::routing::multi_step)
@@ -244,7 +267,8 @@ pub(super) fn decode_http(
                 let start = head.start;
                 let is_keep_alive = request.is_keep_alive;
                 let kind = RequestKind::Http { head, body, key, plain, is_keep_alive, access };
-                batch.requests.push(Request::new(start, kind));
+                let has_tag = request.tag.is_some();
+                batch.requests.push(Request { has_tag, ..Request::new(start, kind) });
             }
             Err(refusal) if refusal.is_for_control => {
                 batch.requests.push(Request::new(at, RequestKind::HandOver));

@@ -257,7 +257,7 @@ impl RequestBatch {
         if let [slot, ..] = scope.slots()
             && primaries.all(|primary| Some(primary) == first)
         {
-            return whole(*slot, split::encode_transaction(&queue), Merge::Last);
+            return whole(*slot, split::encode_transaction(&queue, self.tag_of(idx)), Merge::Last);
         }
         split::split_queue(&queue, client, locator, &members)
     }

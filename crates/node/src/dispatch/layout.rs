@@ -60,7 +60,11 @@ impl RequestBatch {
         {
             return self.hold_for_map(idx, session, RouteContext { shards, node, now, view });
         }
-        self.execute_one(idx, session, &mut Access::each(shards), node, now);
+        if self.requests[idx].has_tag {
+            self.execute_tagged_standalone(idx, session, BatchContext { shards, node, now });
+        } else {
+            self.execute_one(idx, session, &mut Access::each(shards), node, now);
+        }
         RouteOutcome::Done
     }
 

@@ -99,7 +99,11 @@ impl RequestBatch {
         let executed =
             Executed { idx, read, footprint, namespace, from: self.output.position(), client };
         access.begin_steps(slots.iter().copied());
-        self.execute_one(idx, session, &mut access, ctx.node, ctx.now);
+        if let (&[slot], true) = (slots, is_write && self.requests[idx].has_tag) {
+            self.execute_tagged((idx, slot), session, &mut access, ctx.node, ctx.now);
+        } else {
+            self.execute_one(idx, session, &mut access, ctx.node, ctx.now);
+        }
         let is_recorded =
             !session.is_deferred && self.record(executed, id, session, &mut access, ctx);
         access.end_steps();
@@ -160,7 +164,8 @@ impl RequestBatch {
         access: &mut Access<'_>,
         ctx: RouteContext<'_>,
     ) {
-        let is_final = is_recorded || session.recorded_request().is_some();
+        let is_final =
+            is_recorded || session.recorded_request().is_some() || self.requests[idx].has_tag;
         let key = self.only_key(idx, session, ctx.node).filter(|_| !is_final);
         let gate = |&slot: &Slot| {
             let gate = match namespace {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringhold_request::args::Args;
+use ringhold_request::client_request::RequestTag;
 use ringhold_request::error::Failure;
 use ringhold_script::Script;
 use ringhold_types::id::Member;
@@ -307,12 +308,14 @@ pub(crate) fn runs_on_any_node(id: CommandId) -> bool {
 }
 
 /// Encodes a transaction as one request: `MULTI`, the queued commands and `EXEC`.
-pub(crate) fn encode_transaction(queue: &Queue) -> Vec<u8> {
+pub(crate) fn encode_transaction(queue: &Queue, tag: Option<RequestTag>) -> Vec<u8> {
     let mut bytes = encode_args(&[b"MULTI"]);
     for (_, args) in queue.iter() {
         bytes.extend_from_slice(&encode_command(args));
     }
+    let start = bytes.len();
     command(&mut bytes, &[b"EXEC"]);
+    tag.inspect(|it| it.wrap_command(&mut bytes, start));
     bytes
 }
 

@@ -10,6 +10,8 @@ use super::Fault;
 
 /// The problem code of a script that failed, and whose earlier writes may remain.
 pub const SCRIPT_ERROR: &str = "script-error";
+/// The problem code of a write that was not executed, because its reply cannot be recorded now.
+pub const ID_REFUSED: &str = "request-id-refused";
 
 /// The HTTP equivalent of a RESP error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +41,9 @@ const COMMAND_ERRORS: &[PrefixMapping] = &[
     ("WRONGTYPE ", 409, "wrong-type"),
     ("OOM ", 507, "no-room"),
     ("INDOUBT ", 504, "in-doubt"),
+    ("IDREFUSED ", 503, ID_REFUSED),
+    ("IDREUSED ", 422, "idempotency-key-reused"),
+    ("IDINVALID ", 400, "bad-request-id"),
     ("TRYAGAIN there is no room", 503, "no-room-now"),
     ("TRYAGAIN ", 503, "not-served"),
     ("LOADING ", 503, "not-served"),
@@ -68,7 +73,10 @@ const CONNECTION_ERRORS: &[PrefixMapping] = &[
 ];
 
 /// The starts of the errors that come from routing a script, and not from running it.
-const ROUTING_ERRORS: [&str; 11] = [
+const ROUTING_ERRORS: [&str; 14] = [
+    "IDREFUSED ",
+    "IDREUSED ",
+    "IDINVALID ",
     "LOADING Redis is",
     "TRYAGAIN the key's slot is",
     "TRYAGAIN too many bytes",

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use ringhold_request::client_policy::{HotKeySet, RetryBudget, RoutingTable};
+use ringhold_request::client_policy::{HotKeySet, Lanes, RetryBudget, RoutingTable};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
@@ -27,7 +27,7 @@ use crate::random::random_u64;
 use crate::settings::ListenAddress;
 use crate::tls::Connector;
 
-/// Default request timeout. It exceeds both a failover and a node's `ACK_TIMEOUT`.
+/// Default request timeout. It exceeds a failover.
 const TIMEOUT: Duration = Duration::from_secs(6);
 /// Default delay before a read is also sent to a second node.
 const HEDGE_AFTER: Duration = Duration::from_millis(500);
@@ -64,17 +64,19 @@ pub struct ClientBuilder {
     pub(super) options: ConnectionOptions,
     pub(super) timeout: Duration,
     pub(super) hedge_after: Duration,
+    pub(super) has_request_ids: bool,
     near: Vec<Rule>,
     near_bytes: u64,
 }
 
 impl fmt::Debug for ClientBuilder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { options, timeout, hedge_after, near, near_bytes } = self;
+        let Self { options, timeout, hedge_after, has_request_ids, near, near_bytes } = self;
         f.debug_struct("ClientBuilder")
             .field("transport", &options.transport)
             .field("timeout", timeout)
             .field("hedge_after", hedge_after)
+            .field("has_request_ids", has_request_ids)
             .field("near", near)
             .field("near_bytes", near_bytes)
             .finish_non_exhaustive()
@@ -98,6 +100,7 @@ impl ClientBuilder {
             },
             timeout: TIMEOUT,
             hedge_after: HEDGE_AFTER,
+            has_request_ids: true,
             near: Vec::new(),
             near_bytes: near::DEFAULT_CAPACITY,
         }
@@ -154,13 +157,24 @@ impl ClientBuilder {
     }
 
     /// Sets the delay after which a pending read is also sent to another node. The first response
-    /// wins.
+    /// wins. A write with a request id waits at least a second.
     ///
     /// The default of 500 ms only protects against a hung node. A delay slightly above the usual
     /// p99 latency reduces tail latency at the cost of a few extra reads.
     #[must_use]
     pub const fn hedge_after(mut self, hedge_after: Duration) -> Self {
         self.hedge_after = hedge_after;
+        self
+    }
+
+    /// Sends writes without request ids, which saves CPU time on the nodes.
+    ///
+    /// By default, a write to one slot of a cluster has an id, with which the client repeats it
+    /// safely on another node. Without one, a write whose node fails ends with
+    /// [`ClientError::Unknown`].
+    #[must_use]
+    pub const fn without_request_ids(mut self) -> Self {
+        self.has_request_ids = false;
         self
     }
 
@@ -317,6 +331,7 @@ impl ClientBuilder {
             homes: Vec::new(),
             cluster: String::new(),
             idx: 0,
+            for_ids: None,
             table: RoutingTable::unknown(1),
             endpoints: seeds.clone(),
         };
@@ -368,6 +383,7 @@ impl ClientBuilder {
             local,
             near: NearCache::new(&self.near, self.near_bytes),
             settings: self,
+            lanes: Lanes::default(),
             budget: RetryBudget::new(),
             limiter: Limiter::new(),
             map_refresh: Arc::new(Notify::new()),

@@ -59,9 +59,16 @@ pub(super) enum WireProtocol {
 
 impl WireProtocol {
     fn encode(&self, request: &Request<'_>, out: &mut Vec<u8>) {
+        let start = out.len();
         match self {
-            Self::Http { fields } => http::encode(request, fields, out),
-            Self::Resp { .. } => resp::encode(request, out),
+            Self::Http { fields } => {
+                http::encode(request, fields, out);
+                request.tag.inspect(|it| it.add_header(out, start));
+            }
+            Self::Resp { .. } => {
+                resp::encode(request, out);
+                request.tag.inspect(|it| it.wrap_command(out, start));
+            }
         }
     }
 }

@@ -7,7 +7,9 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringhold_request::client_policy::RoutingTable;
+use ringhold_request::client_request::KnownMap;
 use ringhold_ring::owners::{NodeIdx, Owners};
+use ringhold_types::id::MapIdx;
 use ringhold_types::slot::Slot;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -146,7 +148,11 @@ fn routes_of(
         Some((path_of(name), Slot::new(slot.as_u64()?.try_into().ok()?)?))
     };
     let homes = map["home_slots"].as_object().into_iter().flatten().filter_map(home).collect();
-    Ok(Routes { cluster, idx, table, endpoints, homes })
+    // A lone node has no failover to hide, and is faster without ids.
+    let has_ids = map["feature_version"].as_u64() >= Some(3) && nodes.len() > 1;
+    let id = u128::from_str_radix(&cluster, 16).ok().filter(|_| has_ids);
+    let for_ids = id.map(|cluster| KnownMap { cluster, idx: MapIdx(idx) });
+    Ok(Routes { cluster, idx, for_ids, table, endpoints, homes })
 }
 
 /// Keeps a client's routes up to date until the client is dropped, by long-polling the nodes in

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use ringhold_request::client_policy::Effect;
+use ringhold_request::client_request::RequestTag;
 use ringhold_types::entry::Version;
 use ringhold_types::slot::Slot;
 
@@ -110,6 +111,8 @@ pub(super) struct Request<'a> {
     pub(super) is_long_poll: bool,
     /// Addresses of a node that must not receive this request.
     pub(super) avoid: &'a [String],
+    /// The id of this attempt at a write.
+    pub(super) tag: Option<&'a RequestTag>,
 }
 
 impl<'a> Request<'a> {
@@ -126,19 +129,35 @@ impl<'a> Request<'a> {
             | Op::Command { .. }
             | Op::Other(_) => Effect::Write,
         };
-        Self { effect, path, key: Some(key), op, is_long_poll: false, avoid: &[] }
+        Self { effect, path, key: Some(key), op, is_long_poll: false, avoid: &[], tag: None }
     }
 
     /// Creates a read-only request without a key.
     pub(super) const fn read(path: &'a str, rest: &'a str) -> Self {
         let op = Op::Other(RawHttp { rest, ..RawHttp::of("GET") });
-        Self { effect: Effect::Read, path, key: None, op, is_long_poll: false, avoid: &[] }
+        Self {
+            effect: Effect::Read,
+            path,
+            key: None,
+            op,
+            is_long_poll: false,
+            avoid: &[],
+            tag: None,
+        }
     }
 
     /// Creates a request without a key that may change state.
     pub(super) const fn write(path: &'a str, raw: RawHttp<'a>) -> Self {
         let op = Op::Other(raw);
-        Self { effect: Effect::Write, path, key: None, op, is_long_poll: false, avoid: &[] }
+        Self {
+            effect: Effect::Write,
+            path,
+            key: None,
+            op,
+            is_long_poll: false,
+            avoid: &[],
+            tag: None,
+        }
     }
 
     /// Returns the slot of the request's key in a sharded namespace.

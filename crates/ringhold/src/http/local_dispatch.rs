@@ -44,13 +44,14 @@ use crate::shared::Shared;
 use crate::worker::mailbox::{Mail, Mailbox};
 
 /// Request headers that affect key requests.
-const FIELDS: [HeaderName; 7] = [
+const FIELDS: [HeaderName; 8] = [
     CONTENT_ENCODING,
     CONTENT_RANGE,
     CONTENT_TYPE,
     IF_MATCH,
     IF_NONE_MATCH,
     HeaderName::from_static("ringhold-fill-lease"),
+    HeaderName::from_static(ringhold_request::client_request::HEADER),
     HeaderName::from_static("ringhold-ttl"),
 ];
 
@@ -464,7 +465,10 @@ impl State {
     /// Executes a key request. Returns `None` if the response cannot be parsed, which indicates a
     /// bug.
     pub(super) async fn serve(&self, parts: &Parts, body: &[u8]) -> Option<Reply> {
-        let head = plain_head(parts, body.len());
+        let mut head = plain_head(parts, body.len());
+        if let Some(tag) = self.key_request_tag(parts, &head, body) {
+            tag.add_header(&mut head, 0);
+        }
         let response = self
             .local
             .serve(Session::http_internal().on_behalf_of(principal(parts)), [&head, body])

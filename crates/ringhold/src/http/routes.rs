@@ -188,7 +188,10 @@ impl State {
         if !parts.method.is_safe() {
             parts.extensions.insert(AuditedBody::default());
         }
-        self.route(parts, body).await
+        match self.accept_idempotency_key(parts) {
+            Ok(status) => status.mark(self.route(parts, body).await),
+            Err(detail) => self.problem(400, "bad-request-id", detail),
+        }
     }
 
     async fn route(self: &Arc<Self>, parts: &Parts, mut body: Upload) -> Reply {

@@ -26,6 +26,7 @@
 //!         | 12 0 member client waiter number reply
 //!                                               record the reply to a blocking pop
 //!         | 13 0 member worker number reply     record the reply to a request
+//!         | 14 0 name number reply              the same under a client's id
 //! ```
 //!
 //! Change 7 is the most common one and has fixed-width little-endian fields: namespace (2 bytes),
@@ -43,6 +44,7 @@ pub use collection::{Base, CollectionEffect};
 pub use patch::{PatchEffect, encode_spans};
 use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader, encode_bytes};
 use ringhold_cluster::replication::effect_buffer::{EffectBuffer, EffectBytes};
+use ringhold_request::client_request::ClientRequestId;
 use ringhold_store::collection::Collection;
 use ringhold_store::entry::{Change, ChangeValue, EntryRef, KIND_MAX, ValueRef};
 use ringhold_store::hash::HashSeed;
@@ -74,6 +76,7 @@ const EDIT: u8 = 10;
 const PATCH: u8 = 11;
 const RECEIPT: u8 = 12;
 const RECORD: u8 = 13;
+const CLIENT_RECORD: u8 = 14;
 
 /// Capacity to reserve for further changes once an operation turns out to have more than two.
 const PART_CHANGES_TYPICAL: usize = 62;
@@ -196,6 +199,13 @@ impl Writer {
         self.begin(RECORD, NamespaceId::DEFAULT);
         id.origin.encode(&mut self.buffer.bytes);
         self.buffer.bytes.extend_from_slice(&id.number.to_le_bytes());
+        encode_bytes(reply, &mut self.buffer.bytes);
+    }
+
+    /// Appends the reply to a request with a client's id.
+    pub fn client_record(&mut self, id: ClientRequestId, reply: &[u8]) {
+        self.begin(CLIENT_RECORD, NamespaceId::DEFAULT);
+        id.encode(&mut self.buffer.bytes);
         encode_bytes(reply, &mut self.buffer.bytes);
     }
 
@@ -383,6 +393,8 @@ pub enum Effect<'a> {
     Receipt { id: ReceiptId, reply: &'a [u8] },
     /// Records the reply to a request.
     Record { id: RequestId, reply: &'a [u8] },
+    /// Records the reply to a request with a client's id.
+    ClientRecord { id: ClientRequestId, reply: &'a [u8] },
     /// Removes all entries of the slot in one namespace.
     Clear { namespace: NamespaceId },
     /// A size hint for the transfer that the following entries belong to. It only affects the size
@@ -409,6 +421,7 @@ impl Effect<'_> {
             | Self::Lease { .. }
             | Self::Receipt { .. }
             | Self::Record { .. }
+            | Self::ClientRecord { .. }
             | Self::Reserve { .. } => None,
         }
     }
@@ -567,6 +580,9 @@ fn effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, Malformed> {
         REMOVE => Effect::Remove { namespace, key: bytes(reader, "key", KEY_LEN_MAX)? },
         RESERVE => Effect::Reserve { namespace, entries: u64::decode(reader)? },
         CLEAR => Effect::Clear { namespace },
+        CLIENT_RECORD => {
+            Effect::ClientRecord { id: Decode::decode(reader)?, reply: reader.bytes()? }
+        }
         RECEIPT => Effect::Receipt { id: ReceiptId::decode(reader)?, reply: reader.bytes()? },
         RECORD => record(reader).map(|(id, reply)| Effect::Record { id, reply })?,
         LEASE => Effect::Lease {

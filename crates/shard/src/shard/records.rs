@@ -71,6 +71,8 @@ pub struct Settlements {
     by_origin: RwLock<BTreeMap<Origin, Arc<Settled>>>,
     /// Bytes of the records in all shards.
     records_len: AtomicU64,
+    /// The same for the [records of clients](super::client_records).
+    client_records_len: Arc<AtomicU64>,
 }
 
 impl Settlements {
@@ -91,6 +93,12 @@ impl Settlements {
     #[must_use]
     pub fn records_len(&self) -> u64 {
         self.records_len.load(Relaxed)
+    }
+
+    /// Returns the memory that the replies to clients' request ids take, in bytes.
+    #[must_use]
+    pub fn client_records_len(&self) -> u64 {
+        self.client_records_len.load(Relaxed)
     }
 
     fn of(&self, origin: Origin) -> Option<Arc<Settled>> {
@@ -257,6 +265,7 @@ fn refuse_successor() -> Verdict<'static> {
 impl ShardState {
     /// Makes this shard follow the reports in `settlements`.
     pub fn follow_settlements(&mut self, settlements: Arc<Settlements>) {
+        self.log.client_records.node_len = Arc::clone(&settlements.client_records_len);
         self.log.records.settlements = settlements;
     }
 
@@ -302,7 +311,7 @@ impl ShardState {
         let version = self.log.versions[slot.index() >> self.log.shards_log2].0;
         let stamp = Stamp { clock_us: self.log.now_of(slot, now).unix_micros, version };
         if let OrderingMode::Replicated(replication) = &mut self.log.mode {
-            replication.append_record(slot, id, reply, stamp);
+            replication.append_record(slot, stamp, |writer| writer.record(id, reply));
             self.log.records.insert(slot, id, reply, &self.store);
         }
     }

@@ -47,7 +47,6 @@ use crate::shard::content_types::ContentTypes;
 use crate::shard::effect::Writer;
 use crate::shard::fill_leases::Grant;
 use crate::shard::receipts::ReceiptId;
-use crate::shard::records::RequestId;
 
 /// Uncommitted operations may use at most 1/n of the memory limit.
 const LOG_MEMORY_DIVISOR: u64 = 16;
@@ -224,7 +223,12 @@ impl Replication {
 
     /// Appends the completion record of a request to the open step of `slot`.
     #[inline]
-    pub(super) fn append_record(&mut self, slot: Slot, id: RequestId, reply: &[u8], stamp: Stamp) {
+    pub(super) fn append_record(
+        &mut self,
+        slot: Slot,
+        stamp: Stamp,
+        write: impl FnOnce(&mut Writer),
+    ) {
         if !self.replicas.has_followers(slot) {
             return;
         }
@@ -233,7 +237,7 @@ impl Replication {
         let clock = UnixTime(stamp.clock_us / 1000);
         let writer =
             step.writer.get_or_insert_with(|| Writer::with_buffer(self.replicas.buffer(), clock));
-        writer.record(id, reply);
+        write(writer);
         step.stamp = stamp;
         if step.touched == Touched::None {
             step.touched = Touched::One(admission::TOUCHES_NOTHING);
@@ -421,6 +425,10 @@ impl ShardState {
     pub fn set_view(&mut self, now: Now, view: Arc<View>) {
         let old = self.replicas().map(|replicas| Arc::clone(&replicas.view().map));
         let new = Arc::clone(&view);
+        if !new.map.has_records() && new.map.node_below(3).is_some() {
+            // A lone node may have made some, and an older release could not decode them.
+            self.log.client_records.clear_all();
+        }
         self.with_replication(now, |replicas, store, out| {
             replicas.set_view(now.instant, view, store, out);
         });

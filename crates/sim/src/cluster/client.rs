@@ -8,24 +8,23 @@
 
 mod collections;
 mod http;
+mod library;
 mod near_cache;
 pub(super) mod resp;
 
 use std::rc::Rc;
 
 use ringhold_request::client_policy::{
-    AttemptOutcome, Call, Effect, ReadStamp, RetryBudget, RetryDecision, RoutingTable,
+    AttemptOutcome, Call, Lanes, ReadStamp, RetryBudget, RoutingTable,
 };
-use ringhold_ring::owners::{NodeIdx, Owners};
 use ringhold_types::prng::Prng;
-use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::{Duration, Instant, Now};
 
 use crate::cluster::client::near_cache::NearCache;
 use crate::cluster::conditions::Conditions;
 use crate::cluster::node::{PORT_HTTP, PORT_RESP, PORT_RESP_CLUSTER};
+use crate::cluster::votes;
 use crate::cluster::worker::Protocol;
-use crate::cluster::{slot_of, votes};
 use crate::history::{CallId, Key, Layout, Operation, Outcome, Reply, Value};
 use crate::machine::{Address, ConnId, HostId, Input, Machine, Output, Outputs};
 use crate::time::{MILLISECOND, nanos};
@@ -45,16 +44,10 @@ const TICK_STRIDE: u32 = 10;
 const LONG_PER_MILLE: [u64; 2] = [10, 400];
 /// One client in this many uses the cluster view and follows `MOVED` redirects.
 const CLIENTS_PER_VIEW_CLIENT: u32 = 8;
-/// One library client in this many has a near cache.
-const CLIENTS_PER_NEAR_CACHE: u32 = 7;
 /// Maximum number of redirects followed for one operation.
 const REDIRECTS_MAX: u32 = 5;
 /// One operation in this many reconnects to a random node.
 const OPERATIONS_PER_RECONNECT: u64 = 20;
-/// Number of slot groups, each with its own owners, in a client's routing table.
-const OWNER_GROUPS: u16 = 8;
-/// One operation in this many replaces the client's routing table.
-const OPERATIONS_PER_REMAP: u64 = 100;
 /// Delay before connecting to another node after a failed connection attempt.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// Maximum time that the holder of a fill lease takes to load the value, in nanoseconds.
@@ -177,6 +170,7 @@ pub struct Client {
     host: HostId,
     /// Routing table and retry budget, if the client follows the library's policy.
     library: Option<(RoutingTable, RetryBudget)>,
+    lanes: Box<Lanes>,
     /// Index among the clients.
     number: u32,
     /// Near cache, if the client has one.
@@ -219,6 +213,7 @@ impl Client {
             next_host: None,
             host: HostId(0),
             library: None,
+            lanes: Box::default(),
             number,
             near_cache: None,
             conn: None,
@@ -241,98 +236,6 @@ impl Client {
     #[must_use]
     pub(crate) fn into_vote_client(self) -> Self {
         Self { role: Role::Votes, preferred_protocol: Protocol::Resp, resp: Protocol::Resp, ..self }
-    }
-
-    /// Makes this client route and retry like the client library. Some such clients also get a near
-    /// cache for the last few of the `keys` keys.
-    #[must_use]
-    pub(crate) fn with_library_policy(mut self, keys: u32) -> Self {
-        let count = u16::try_from(self.nodes).expect("the node count fits in a u16");
-        // Half of the clients of each protocol get a routing table.
-        let is_mapped = self.number / 2 % 2 == 1;
-        let table = if is_mapped { self.random_table() } else { RoutingTable::unknown(count) };
-        self.library = Some((table, RetryBudget::new()));
-        self.near_cache = self
-            .number
-            .is_multiple_of(CLIENTS_PER_NEAR_CACHE)
-            .then(|| NearCache::new(self.nodes, keys));
-        self
-    }
-
-    /// Generates a random routing table that may never have matched the cluster. Replies must be
-    /// correct however wrong the table is.
-    fn random_table(&mut self) -> RoutingTable {
-        let count = u16::try_from(self.nodes).expect("the node count fits in a u16");
-        let mut any_node = || {
-            let node = self.prng.below(count.into());
-            NodeIdx(u16::try_from(node).expect("a node index fits in a u16"))
-        };
-        let mut owners = || {
-            let mut owners = Owners::NONE;
-            owners.push(any_node());
-            owners.push(any_node());
-            owners
-        };
-        let groups: Vec<Owners> = (0..OWNER_GROUPS).map(|_| owners()).collect();
-        let group_of = (0..SLOTS).map(|slot| slot % OWNER_GROUPS).collect();
-        RoutingTable::new(count, groups, group_of).expect("every slot has a group")
-    }
-
-    /// Routes a new operation to the node in the routing table, if the table has one for its slot.
-    fn route(&mut self, out: &mut Outputs) {
-        if self.library.as_ref().is_some_and(|(table, _)| !table.owners(Slot::MIN).is_empty())
-            && self.prng.chance(1, OPERATIONS_PER_REMAP)
-        {
-            let table = self.random_table();
-            self.library.iter_mut().for_each(|library| library.0 = table.clone());
-        }
-        let (Some((table, _)), Some(current)) = (&self.library, &mut self.current) else { return };
-        let slot = slot_of(key_of(&current.operation));
-        let Some(call) = current.retry_state.as_mut().filter(|_| !table.owners(slot).is_empty())
-        else {
-            return;
-        };
-        let node = call.target(table, slot, |_| true).expect("the routing table has nodes");
-        let host = HostId(u32::from(node.0));
-        if self.conn.is_none() || self.host != host {
-            self.next_host = Some(host);
-            self.disconnect(out);
-        }
-    }
-
-    /// Applies the library's retry policy to a failure. Returns false if the policy does not apply
-    /// to this operation.
-    fn apply_retry_policy(
-        &mut self,
-        failure: AttemptOutcome,
-        now: Instant,
-        out: &mut Outputs,
-    ) -> bool {
-        let (Some((table, budget)), Some(current)) = (&self.library, &mut self.current) else {
-            return false;
-        };
-        let Some(call) = &mut current.retry_state else { return false };
-        let past = self.timeout.saturating_sub(current.deadline.since(now));
-        let node = NodeIdx(u16::try_from(self.host.0).expect("a node index fits in a u16"));
-        let when = || (past, self.prng.next_u64());
-        let outcome = match call.decide(failure, node, table, when, budget) {
-            RetryDecision::Retry { after } => {
-                out.cover("cluster.retried");
-                let slot = slot_of(key_of(&current.operation));
-                let next = call.target(table, slot, |_| true).expect("the routing table has nodes");
-                self.next_host = Some(HostId(u32::from(next.0)));
-                current.is_sent = false;
-                current.retry_at = Some(now.after(after));
-                out.push(Output::WakeAt(now.after(after)));
-                self.disconnect(out);
-                return true;
-            }
-            RetryDecision::Unknown => Outcome::Unknown,
-            RetryDecision::NotExecuted => Outcome::NotApplied,
-            RetryDecision::Accept => unreachable!("only failures reach the retry policy"),
-        };
-        self.finish(now, outcome, out);
-        true
     }
 
     fn tick(&mut self, now: Instant, out: &mut Outputs) {
@@ -395,10 +298,9 @@ impl Client {
         out.push(Output::Invoked { call: CallId(call), operation: operation.clone() });
         let deadline = now.after(self.timeout);
         let uses_policy = self.library.is_some() && form == RequestForm::Plain;
-        let effect = if operation.is_write() { Effect::Write } else { Effect::Read };
         self.current = Some(InFlight {
             reading,
-            retry_state: uses_policy.then(|| Call::new(effect, self.timeout)),
+            retry_state: uses_policy.then(|| self.library_call(&operation, protocol)),
             call,
             operation,
             version,
@@ -498,6 +400,11 @@ impl Client {
                 Protocol::Resp | Protocol::View => {
                     resp::request(&current.operation, current.form, &mut bytes);
                 }
+            }
+            match (current.retry_state.as_ref().and_then(Call::tag), current.protocol) {
+                (Some(tag), Protocol::Http) => tag.add_header(&mut bytes, 0),
+                (Some(tag), Protocol::Resp | Protocol::View) => tag.wrap_command(&mut bytes, 0),
+                (None, _) => {}
             }
             out.send(conn, bytes);
         }
@@ -651,7 +558,15 @@ impl Client {
     }
 
     fn finish(&mut self, now: Instant, outcome: Outcome, out: &mut Outputs) {
-        let Some(current) = self.current.take() else { return };
+        let Some(mut current) = self.current.take() else { return };
+        let outcome = match (&mut current.retry_state, outcome) {
+            (Some(call), Outcome::Done(_)) => {
+                call.release(&self.lanes);
+                outcome
+            }
+            (Some(call), Outcome::NotApplied) if call.is_in_doubt() => Outcome::Unknown,
+            _ => outcome,
+        };
         self.end_near(&current, outcome);
         out.push(Output::Returned { call: CallId(current.call), outcome });
         self.think(now, out);

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use ringhold_cluster::map::Settings;
 use ringhold_cluster::replication::message::{Body, Message};
+use ringhold_request::client_request::KnownMap;
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Duration;
@@ -41,6 +42,8 @@ pub struct Conditions {
     pub layout: Cell<Layout>,
     /// Whether a node has seen the default namespace become `single`.
     pub has_become_single: Cell<bool>,
+    /// A map that some node has, once request ids are enabled.
+    pub known_map: Cell<Option<KnownMap>>,
     /// Whether nodes keep starting votes on the layout of a second database.
     pub is_voting: Cell<bool>,
     /// Whether the first node serves alone for a while, and may have to convert that database.

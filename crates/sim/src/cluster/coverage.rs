@@ -121,6 +121,7 @@ pub const MINIMUMS: &[Minimum] = &[
 /// Requirements for `cluster-library`.
 pub const MINIMUMS_LIBRARY: [Minimum; 7] = [
     minimum("cluster.retried", 90),
+    minimum("record.client-found", 20),
     minimum("cluster.in-doubt", 20),
     minimum("near.used", 90),
     minimum("near.used-for-long", 90),

@@ -49,6 +49,12 @@ pub enum Method {
 }
 
 impl Method {
+    /// Returns whether the request may change the entry.
+    #[must_use]
+    pub const fn is_write(self) -> bool {
+        !matches!(self, Self::Get | Self::Head | Self::FillLease)
+    }
+
     /// Returns whether the request body is a value or part of one.
     #[must_use]
     pub const fn has_value(self) -> bool {
@@ -93,6 +99,8 @@ pub struct Request<'a> {
     pub early: Duration,
     /// `Ringhold-Fill-Lease`: the lease under which the value was computed.
     pub lease: Option<u64>,
+    /// Raw `Ringhold-Request` value, for a write.
+    pub tag: Option<&'a [u8]>,
     /// `Content-Type`, unless it is the HTML form type.
     pub content_type: Option<&'a [u8]>,
     /// `Content-Encoding`.
@@ -160,6 +168,7 @@ impl<'a> Request<'a> {
             fill_within: FILL_WITHIN_DEFAULT,
             early: Duration::ZERO,
             lease: None,
+            tag: None,
             content_type: None,
             content_encoding: None,
             is_wait_preferred: false,
@@ -191,6 +200,7 @@ impl<'a> Request<'a> {
             || self.cursor > 0
             || self.limit.is_some()
             || self.lease.is_some()
+            || self.tag.is_some()
             || self.content_type.is_some()
             || self.content_encoding.is_some()
             || matches!(self.method, Method::Incr | Method::FillLease);
@@ -426,6 +436,11 @@ fn request<'a>(head: &httparse::Request<'_, 'a>, head_len: usize) -> Result<Requ
     let used = head_len.saturating_add(request.body_len);
     parse_target(head, target, deferred, &mut request)
         .map_err(|refusal| Refusal { used: Some(used), ..refusal })?;
+    if !request.method.is_write() {
+        request.tag = None;
+    } else if deferred.has_idempotency_key {
+        return Err(for_control(refusal(400, "bad-request-id", "send Ringhold-Request instead")));
+    }
     Ok(request)
 }
 
@@ -438,6 +453,7 @@ pub(super) struct DeferredHeaders<'a> {
     pub(super) lease: Option<&'a [u8]>,
     /// Whether there is a `Content-Range`.
     pub(super) has_content_range: bool,
+    has_idempotency_key: bool,
 }
 
 /// Parses the header fields into `request`.
@@ -488,6 +504,8 @@ fn fields<'a>(
                     ));
                 }
             }
+            15 if is("idempotency-key") => deferred.has_idempotency_key = true,
+            16 if is("ringhold-request") => request.tag = Some(field.value),
             16 if is("content-encoding") => request.content_encoding = Some(field.value),
             17 if is("transfer-encoding") => add_to_list(&mut coding, field.value),
             19 if is("ringhold-fill-lease") => deferred.lease = Some(field.value),

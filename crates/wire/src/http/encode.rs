@@ -155,6 +155,7 @@ fn status_line(status: u16) -> &'static str {
         414 => "414 URI Too Long",
         415 => "415 Unsupported Media Type",
         417 => "417 Expectation Failed",
+        422 => "422 Unprocessable Content",
         429 => "429 Too Many Requests",
         431 => "431 Request Header Fields Too Large",
         501 => "501 Not Implemented",

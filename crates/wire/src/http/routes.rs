@@ -288,6 +288,10 @@ const IF_NONE_MATCH: Parameter = field(
     "If-None-Match",
     "proceed only if the entry has none of these versions, or with * if it is missing",
 );
+const IDEMPOTENCY: Parameter = field(
+    "Idempotency-Key",
+    "a unique text: for 60 s, a repeated write has no effect and gets the first response",
+);
 const CURSOR: Parameter =
     query("cursor", Kind::Text, "for a collection, the next field of the previous page");
 const LIMIT: Parameter =
@@ -327,11 +331,11 @@ macro_rules! key_routes {
                     query("stale_for", Kind::Duration, "how long the entry remains readable as stale after its ttl"),
                     field("Ringhold-TTL", "the time to live, if the query specifies none"),
                     field("Ringhold-Fill-Lease", "the fill lease under which this value was computed"),
-                    IF_MATCH, IF_NONE_MATCH,
+                    IF_MATCH, IF_NONE_MATCH, IDEMPOTENCY,
                 ],
                 request_body: Body::Value,
                 responses: &[(201, "created", Body::None), (204, "replaced", Body::None)],
-                problems: &[404, 412, 413, 503, 507],
+                problems: &[404, 412, 413, 422, 503, 507],
             },
             Route {
                 path: $path,
@@ -341,11 +345,11 @@ macro_rules! key_routes {
                 parameters: &[
                     $($ns,)? KEY,
                     query("strict", Kind::Boolean, "respond with 404 if the key does not exist"),
-                    IF_MATCH, IF_NONE_MATCH,
+                    IF_MATCH, IF_NONE_MATCH, IDEMPOTENCY,
                 ],
                 request_body: Body::None,
                 responses: &[(204, "the key was deleted or did not exist", Body::None)],
-                problems: &[404, 412],
+                problems: &[404, 412, 422],
             },
             Route {
                 path: concat!($path, ":incr"),
@@ -357,41 +361,41 @@ macro_rules! key_routes {
                     query("by", Kind::Integer, "amount to add (default 1)"),
                     query("initial", Kind::Integer, "initial value of a missing counter (default 0)"),
                     query("ttl", Kind::Duration, "the time to live, if this request creates the counter"),
-                    IF_MATCH, IF_NONE_MATCH,
+                    IF_MATCH, IF_NONE_MATCH, IDEMPOTENCY,
                 ],
                 request_body: Body::None,
                 responses: &[(200, "the new value", Body::Text)],
-                problems: &[404, 409, 412, 503, 507],
+                problems: &[404, 409, 412, 422, 503, 507],
             },
             Route {
                 path: concat!($path, ":touch"),
                 method: "post",
                 id: concat!("touchKey", $suffix),
                 description: "Sets a new time to live without changing the value or version.",
-                parameters: &[$($ns,)? KEY, TTL, IF_MATCH, IF_NONE_MATCH],
+                parameters: &[$($ns,)? KEY, TTL, IF_MATCH, IF_NONE_MATCH, IDEMPOTENCY],
                 request_body: Body::None,
                 responses: &[(204, "done", Body::None)],
-                problems: &[404, 412, 503, 507],
+                problems: &[404, 412, 422, 503, 507],
             },
             Route {
                 path: concat!($path, ":append"),
                 method: "post",
                 id: concat!("appendKey", $suffix),
                 description: "Appends the body to the value. A missing key is treated as empty.",
-                parameters: &[$($ns,)? KEY, IF_MATCH, IF_NONE_MATCH],
+                parameters: &[$($ns,)? KEY, IF_MATCH, IF_NONE_MATCH, IDEMPOTENCY],
                 request_body: Body::Value,
                 responses: &[(204, "done", Body::None)],
-                problems: &[404, 409, 412, 413, 503, 507],
+                problems: &[404, 409, 412, 413, 422, 503, 507],
             },
             Route {
                 path: concat!($path, ":prepend"),
                 method: "post",
                 id: concat!("prependKey", $suffix),
                 description: "Prepends the body to the value. A missing key is treated as empty.",
-                parameters: &[$($ns,)? KEY, IF_MATCH, IF_NONE_MATCH],
+                parameters: &[$($ns,)? KEY, IF_MATCH, IF_NONE_MATCH, IDEMPOTENCY],
                 request_body: Body::Value,
                 responses: &[(204, "done", Body::None)],
-                problems: &[404, 409, 412, 413, 503, 507],
+                problems: &[404, 409, 412, 413, 422, 503, 507],
             },
             Route {
                 path: concat!($path, ":fill-lease"),
@@ -484,10 +488,10 @@ const COMMANDS: Route = Route {
     method: "post",
     id: "runCommand",
     description: "Executes a Redis command, or a transaction of several.",
-    parameters: &[],
+    parameters: &[IDEMPOTENCY],
     request_body: Body::Json("CommandRequest"),
     responses: &[(200, "the reply", Body::Json("CommandResult"))],
-    problems: &[404, 409, 412, 413, 415, 500, 503, 504, 507],
+    problems: &[404, 409, 412, 413, 415, 422, 500, 503, 504, 507],
 };
 
 const OTHER_ROUTES: [Route; 14] = [
@@ -495,7 +499,7 @@ const OTHER_ROUTES: [Route; 14] = [
     Route {
         path: "/v1/ns/{ns}/commands",
         id: "runCommandOf",
-        parameters: &[NAMESPACE],
+        parameters: &[NAMESPACE, IDEMPOTENCY],
         ..COMMANDS
     },
     Route {
@@ -503,10 +507,10 @@ const OTHER_ROUTES: [Route; 14] = [
         method: "post",
         id: "batch",
         description: "Executes up to 1000 operations, preserving their order per key.",
-        parameters: &[],
+        parameters: &[IDEMPOTENCY],
         request_body: Body::Json("Batch"),
         responses: &[(200, "the result of each operation", Body::Json("BatchResults"))],
-        problems: &[413, 415],
+        problems: &[413, 415, 422],
     },
     read(
         "/v1/ns",

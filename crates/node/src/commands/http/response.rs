@@ -105,7 +105,7 @@ impl<'a> ResponseWriter<'a> {
     }
 
     /// Like [`Self::head`], but leaves `Cache-Control` to [`Freshness::fields`].
-    fn head_of_entry(&mut self, status: u16) -> Head<'_> {
+    pub(super) fn head_of_entry(&mut self, status: u16) -> Head<'_> {
         let mut head = Head::new(&mut self.out.bytes, status);
         head.fields(self.out.date.line());
         head.fields(self.node.http_fields.as_bytes());

@@ -215,7 +215,7 @@ impl State {
             }
         };
         let results = vec![String::new(); operations.len()];
-        let mut execution = Execution { state: self, operations, results, values_len: 0 };
+        let mut execution = Execution { state: self, parts, operations, results, values_len: 0 };
         pipeline::run(&self.local, principal(parts), &mut execution).await;
         let results = execution.results.join(",");
         text_reply("application/json", format!("{{\"results\":[{results}]}}\n"))
@@ -225,6 +225,7 @@ impl State {
 /// A batch in progress.
 struct Execution<'a> {
     state: &'a State,
+    parts: &'a Parts,
     operations: Vec<BatchOperation>,
     /// The JSON result of each operation. Empty until it is known.
     results: Vec<String>,
@@ -262,6 +263,15 @@ impl Requests for Execution<'_> {
         {
             out.truncate(start);
             self.fail(idx, 400, "bad-operation", detail);
+        }
+        if out.len() > start
+            && let Some(tag) = self.state.idempotency_tag(
+                self.parts,
+                &[b"batch", &(idx as u64).to_le_bytes()],
+                &[&out[start..]],
+            )
+        {
+            tag.add_header(out, start);
         }
     }
 

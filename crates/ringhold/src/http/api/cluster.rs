@@ -70,6 +70,7 @@ impl State {
                 if params.is_packed {
                     json["packed"] = packed(&view.map);
                 }
+                json["feature_version"] = view.map.feature_version().into();
                 json["home_slots"] = self.home_slots(&view.map);
                 json_reply(&json)
             }

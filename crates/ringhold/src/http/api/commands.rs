@@ -13,6 +13,7 @@ use ringhold_node::auth::{Permission, Target};
 use ringhold_request::client_policy::command::{
     CommandRules, NEEDS_CONNECTION, NEEDS_CONNECTION_DETAIL,
 };
+use ringhold_request::client_request::{HEADER, RequestTag};
 use ringhold_request::error::class::{SCRIPT_ERROR, classify_command, classify_script};
 use ringhold_request::json::write_reply;
 use ringhold_types::size::ByteSize;
@@ -50,6 +51,8 @@ struct Body {
 #[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
 struct Encoded {
     bytes: Vec<u8>,
+    /// The offset of the last command.
+    last_start: usize,
     needs_connection: bool,
     is_write: bool,
     is_transaction: bool,
@@ -77,7 +80,7 @@ impl State {
         let Some((namespace, _)) = self.resolve_namespace(namespace) else {
             return self.no_such_namespace();
         };
-        let request = match parse(&body.bytes) {
+        let mut request = match parse(&body.bytes) {
             Ok(request) => request,
             Err(why) => return self.problem(400, "bad-body", &format!("{why}; {EXAMPLE}")),
         };
@@ -90,6 +93,15 @@ impl State {
         }
         if let Some(refusal) = self.check_sender(&request, parts) {
             return refusal;
+        }
+        let tag = self.idempotency_tag(
+            parts,
+            &[b"command", &namespace.0.to_le_bytes()],
+            &[&request.bytes],
+        );
+        let tag = tag.or_else(|| RequestTag::parse(parts.headers.get(HEADER)?.as_bytes()));
+        if let Some(tag) = tag.filter(|_| request.is_write) {
+            tag.wrap_command(&mut request.bytes, request.last_start);
         }
         let output = self
             .local
@@ -209,7 +221,8 @@ impl<'de> Visitor<'de> for TransactionVisitor {
             Encoded { bytes: b"MULTI\r\n".to_vec(), is_transaction: true, ..Encoded::default() };
         for _ in 0..=COMMANDS_MAX {
             let Some(Command(one)) = list.next_element()? else {
-                all.bytes.extend_from_slice(b"EXEC\r\n");
+                all.last_start = all.bytes.len();
+                all.bytes.extend_from_slice(b"*1\r\n$4\r\nEXEC\r\n");
                 return Ok(all);
             };
             all.bytes.extend(one.bytes);
@@ -243,6 +256,7 @@ impl<'de> Visitor<'de> for CommandVisitor {
         let CommandRules { needs_connection, is_script, .. } = rules;
         Ok(Encoded {
             bytes,
+            last_start: 0,
             needs_connection,
             is_write: rules.is_write(),
             is_transaction: false,

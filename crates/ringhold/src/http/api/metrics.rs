@@ -174,6 +174,13 @@ fn storage(shared: &Shared, out: &mut Families) {
         .set(node.budget.allowance());
     out.counter("displaced_entries", "Entries evicted or left out because slots moved or loaded.")
         .set(node.budget.displaced_count());
+    out.gauge("request_records_bytes", "Replies that are kept for the retries of other nodes.")
+        .set(node.settlements.records_len());
+    out.gauge(
+        "client_records_bytes",
+        "Replies that are kept for idempotency keys and request ids.",
+    )
+    .set(node.settlements.client_records_len());
     out.gauge("loading", "Whether the cluster is loading a snapshot or a backup.")
         .set(node.loading.is_active());
     out.gauge("shards", "Shards of the storage engine.").set(shared.shards.count());

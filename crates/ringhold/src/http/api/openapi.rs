@@ -379,6 +379,7 @@ fn cluster() -> Map<String, Value> {
             "properties": {
                 "index": count, "id": text, "settings": { "type": "object" },
                 "served": count, "replicated": count, "degraded": count, "moving": count,
+                "feature_version": count,
                 "home_slots": { "type": "object", "additionalProperties": count, "description": "the slot of each single namespace, by name" },
                 "nodes": { "type": "array", "items": { "$ref": "#/components/schemas/ClusterNode" } },
                 "slots": { "type": "array", "items": { "$ref": "#/components/schemas/SlotRange" } },

@@ -23,6 +23,7 @@ use tokio::time::Instant;
 use super::body_budget::Reservation;
 use super::upload::Upload;
 use crate::http::access::principal;
+use crate::http::idempotency::IdempotencyKey;
 use crate::http::local_dispatch::plain_head;
 use crate::http::routes::{Reply, State};
 use crate::worker::slow_client::time_max;
@@ -98,7 +99,9 @@ impl State {
         let hint = body.size_hint();
         let len = hint.exact().and_then(|len| usize::try_from(len).ok());
         let is_short = len.is_some_and(|len| len < STREAMED_LEN_MIN);
-        let head = if is_short { Vec::new() } else { plain_head(parts, 0) };
+        // The fingerprint of an idempotent request covers its body.
+        let is_buffered = is_short || parts.extensions.get::<IdempotencyKey>().is_some();
+        let head = if is_buffered { Vec::new() } else { plain_head(parts, 0) };
         let request = Decoder::new().decode(&head).ok().flatten();
         // Allocating pages for a refused write would evict the entries of others.
         let is_permitted = |it| principal(parts).user.check_request(it, &self.shared.node).is_ok();

@@ -5,6 +5,7 @@
 
 use ringhold_cluster::replication::effect_buffer::EffectBytes;
 use ringhold_cluster::testing::coverage::mark;
+use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_store::collection::{Chunk, DeltaWriter, Kind};
 use ringhold_store::entry::EntryRef;
 use ringhold_store::hash::{FRAGMENT_BITS, KeyHash};
@@ -91,9 +92,15 @@ impl ReplicaStore<'_, '_> {
 
     fn emit_records(&self, slot: Slot, clock: UnixTime, emit: &mut dyn FnMut(EffectBytes)) {
         let mut part = None;
-        for (id, reply) in self.log.records.of_slot(slot) {
+        for (id, reply) in
+            self.log.records.of_slot(slot).filter(|_| !without(Rule::TransferRecords))
+        {
             mark("record.transferred");
             part.get_or_insert_with(|| Writer::new(clock)).record(id, reply);
+            part.take_if(|it| it.len() >= PART_LEN).into_iter().for_each(|it| emit(it.finish()));
+        }
+        for (id, reply) in self.log.client_records.of_slot(slot) {
+            part.get_or_insert_with(|| Writer::new(clock)).client_record(id, reply);
             part.take_if(|it| it.len() >= PART_LEN).into_iter().for_each(|it| emit(it.finish()));
         }
         part.into_iter().for_each(|it| emit(it.finish()));

@@ -239,6 +239,10 @@ impl ReplicaStore<'_, '_> {
                 self.log.receipts.insert(slot, id, reply, self.shard, self.log.now);
                 return Ok(());
             }
+            Effect::ClientRecord { id, reply } => {
+                self.log.client_records.insert(slot, id, reply, self.shard, self.log.now);
+                return Ok(());
+            }
             Effect::Record { id, reply } => {
                 self.log.records.insert(slot, id, reply, self.shard);
                 return Ok(());
@@ -277,6 +281,7 @@ impl ReplicaStore<'_, '_> {
             | Effect::Lease { .. }
             | Effect::Receipt { .. }
             | Effect::Record { .. }
+            | Effect::ClientRecord { .. }
             | Effect::Collection(_)
             | Effect::Patch(_)
             | Effect::Reserve { .. } => return self.remove(target, change),
@@ -354,6 +359,7 @@ impl SlotStore for ReplicaStore<'_, '_> {
         self.log.leases.invalidate_slot(slot);
         self.log.receipts.clear(slot, self.shard);
         self.log.records.clear(slot);
+        self.log.client_records.clear(slot);
         self.clocks.release(slot);
     }
 

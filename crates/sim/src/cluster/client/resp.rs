@@ -84,7 +84,7 @@ pub(super) fn request(operation: &Operation, form: RequestForm, out: &mut Vec<u8
 }
 
 /// Returns whether the operation is outside the default database.
-fn needs_select(operation: &Operation) -> bool {
+pub(super) fn needs_select(operation: &Operation) -> bool {
     operation.keys().eq([votes::KEY])
 }
 
@@ -191,7 +191,7 @@ pub(super) fn parse_reply(
 /// Classifies an error reply by its code.
 fn classify_error(text: &str) -> ParsedReply {
     match text.split(' ').next() {
-        Some("TRYAGAIN" | "CLUSTERDOWN" | "LOADING") => ParsedReply::NotServed,
+        Some("TRYAGAIN" | "CLUSTERDOWN" | "LOADING" | "IDREFUSED") => ParsedReply::NotServed,
         // The transaction was rolled back, so the checker must find none of its writes.
         Some("EXECABORT") if text.contains("memory") => ParsedReply::NotServed,
         Some("INDOUBT") => ParsedReply::InDoubt,

@@ -1,0 +1,102 @@
+//! The ids that clients give to their writes, so that they can repeat them on any node
+//! (docs/protocol/request-ids.md).
+
+use std::fmt;
+
+use ringhold_cluster::codec::encoded_struct;
+use ringhold_types::id::MapIdx;
+use ringhold_types::time::Duration;
+
+/// The RESP command that gives an id to the command in its remaining arguments.
+pub const WRAPPER: &str = "ONCE";
+/// The HTTP header that does the same.
+pub const HEADER: &str = "ringhold-request";
+/// How long a replica keeps the reply at least.
+pub const RETENTION: Duration = Duration::from_secs(60);
+/// The bit that marks the number of an id as a fingerprint.
+const FINGERPRINT: u64 = 1 << 63;
+
+/// Identifies a client's write.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClientRequestId {
+    /// A secret of the client.
+    pub name: u128,
+    /// A counter, which releases the replies to the lower numbers of `name`, or a fingerprint of
+    /// the only request of `name`.
+    pub number: u64,
+}
+encoded_struct!(ClientRequestId { name, number });
+
+/// A map that the client had before it first sent a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KnownMap {
+    pub cluster: u128,
+    pub idx: MapIdx,
+}
+
+/// What one send of a request carries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RequestTag {
+    pub id: ClientRequestId,
+    /// Set if an earlier send may have been executed.
+    pub since: Option<KnownMap>,
+}
+
+impl ClientRequestId {
+    /// Creates the id for an idempotency key.
+    #[must_use]
+    pub const fn with_fingerprint(name: u128, fingerprint: u64) -> Self {
+        Self { name, number: fingerprint | FINGERPRINT }
+    }
+
+    #[must_use]
+    pub const fn has_fingerprint(self) -> bool {
+        self.number & FINGERPRINT != 0
+    }
+}
+
+impl RequestTag {
+    /// Parses `name.number` or `name.number.cluster.map`, all in hexadecimal.
+    #[must_use]
+    pub fn parse(text: &[u8]) -> Option<Self> {
+        let mut fields =
+            str::from_utf8(text).ok()?.split('.').map(|it| u128::from_str_radix(it, 16).ok());
+        let id =
+            ClientRequestId { name: fields.next()??, number: fields.next()??.try_into().ok()? };
+        let Some(cluster) = fields.next() else { return Some(Self { id, since: None }) };
+        let since = KnownMap { cluster: cluster?, idx: MapIdx(fields.next()??.try_into().ok()?) };
+        fields.next().is_none().then_some(Self { id, since: Some(since) })
+    }
+
+    /// Adds the tag to the RESP command at offset `start`.
+    ///
+    /// # Panics
+    ///
+    /// If no array starts there.
+    pub fn wrap_command(&self, bytes: &mut Vec<u8>, start: usize) {
+        let digits = start + 1..line_end(bytes, start);
+        let count =
+            crate::number::parse_u64(&bytes[digits.clone()]).expect("a command is an array");
+        let tag = self.to_string();
+        let head =
+            format!("{}\r\n${}\r\n{WRAPPER}\r\n${}\r\n{tag}", count + 2, WRAPPER.len(), tag.len());
+        bytes.splice(digits, head.into_bytes());
+    }
+
+    /// Adds the tag to the HTTP request at offset `start`.
+    pub fn add_header(&self, bytes: &mut Vec<u8>, start: usize) {
+        let end = line_end(bytes, start);
+        bytes.splice(end..end, format!("\r\n{HEADER}: {self}").into_bytes());
+    }
+}
+
+fn line_end(bytes: &[u8], start: usize) -> usize {
+    start + bytes[start..].iter().take_while(|it| **it != b'\r').count()
+}
+
+impl fmt::Display for RequestTag {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:x}.{:x}", self.id.name, self.id.number)?;
+        self.since.map_or(Ok(()), |it| write!(f, ".{:x}.{:x}", it.cluster, it.idx.0))
+    }
+}
