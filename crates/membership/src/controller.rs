@@ -259,9 +259,7 @@ pub struct Controller {
     campaign_at: Option<Instant>,
     /// The most recently recalled node.
     last_recalled: NodeId,
-    /// In a two-node cluster: the other node, if it was the sole voter and its process ended while
-    /// in contact with this one.
-    lost_sole_voter: Option<NodeId>,
+    pair: takeover::Pair,
     /// Commands that this leader will propose at the end of the step.
     commands: Vec<Command>,
     is_superseded: bool,
@@ -368,7 +366,7 @@ impl Controller {
             round,
             campaign_at: None,
             last_recalled: NodeId(0),
-            lost_sole_voter: None,
+            pair: takeover::Pair::default(),
             commands: Vec::new(),
             is_superseded: false,
             exits: Exits::default(),

@@ -126,6 +126,22 @@ fn sole_voter_of_two_nodes_restarts_without_data_loss() {
 }
 
 #[test]
+fn sole_voter_that_stalls_before_its_crash_loses_no_data() {
+    let mut a = Server::start("a", &[]);
+    let b = Server::start("b", &["--join", &a.peer]);
+    b.await_cluster(|it| alive_count(it) == 2 && it["replicated"] == SLOTS && is_even(it));
+    a.put("greeting", "hello");
+    a.freeze();
+    eventually("the survivor detects that the leader is silent", || {
+        // Without `--confirm`, this only reports whether a takeover is possible.
+        let (_, text) = ringhold(&b, &["cluster", "force-takeover"]);
+        text.contains("confirm=").then_some(()).ok_or(text)
+    });
+    a.restart();
+    b.await_value("greeting", "hello");
+}
+
+#[test]
 fn forced_takeover_succeeds_and_the_old_voter_rejoins() {
     let folder = Folder::default();
     let mut a = Server::start("a", &["--data-dir", folder.to_str().unwrap()]);

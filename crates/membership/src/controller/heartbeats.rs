@@ -47,7 +47,7 @@ impl Controller {
         status: LocalStatus,
         out: &mut Vec<Output>,
     ) {
-        self.heartbeats.set_slack(self.slack());
+        self.heartbeats.set_slack(self.slack().max(self.pair.slack(now)));
         for (peer, beat) in
             self.monitoring.tick(now, status, &self.view.leases, &mut self.heartbeats)
         {

@@ -435,7 +435,7 @@ impl Controller {
             || log.membership().voters.iter().filter_map(|id| member_of(map, *id)).collect();
         let mut lead_out = LeaderOutput::default();
         leading.lead.tick(now, map, voters, &mut lead_out);
-        lead_out.commands.extend(leading.removals.take_due(now, map));
+        lead_out.commands.extend(leading.removals.take_due(now, map, self.pair.slack(now)));
         if !leading.waiting.is_empty() {
             self.round += 1;
             let round = self.round;

@@ -109,10 +109,10 @@ impl Controller {
         };
         self.overload.note_reply(now, from, sent_at);
         self.learn_leader(term, from);
-        self.lost_sole_voter = None;
         self.is_voter = is_voter;
         self.meta_acked_at = self.meta_acked_at.max(sent_at);
         self.exits.note_leader_reply(self.meta_acked_at);
+        self.pair.note_leader_reply(now, self.meta_acked_at, &self.map);
         self.view.leases.hold_meta(sent_at.after(META_LEASE));
     }
 

@@ -45,7 +45,7 @@ impl Controller {
     pub(super) fn on_rejected(&mut self, now: Instant, member: Member, out: &mut Vec<Output>) {
         self.note_process_exit(now, member);
         let was_leader = self.leader() == Some(member) && self.log.is_some();
-        if self.should_send_recalls(now) || was_leader || self.lost_sole_voter.is_some() {
+        if self.should_send_recalls(now) || was_leader || self.pair.lost_voter.is_some() {
             out.push(Output::Recall { node: member.node });
         }
     }

@@ -9,7 +9,7 @@ use ringhold_cluster::failover::detector::DETECT;
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::command::Command;
 use ringhold_types::id::{MapIdx, Member};
-use ringhold_types::time::Instant;
+use ringhold_types::time::{Duration, Instant};
 
 /// The leader's delayed removals.
 #[derive(Debug, Default)]
@@ -48,10 +48,11 @@ impl DelayedRemovals {
 
     /// Takes the removals whose victim has the map, or has been out of contact for so long that it
     /// will not rely on its replicas.
-    pub(super) fn take_due(&mut self, now: Instant, map: &Map) -> Vec<Command> {
+    pub(super) fn take_due(&mut self, now: Instant, map: &Map, slack: Duration) -> Vec<Command> {
         self.confirmed.retain(|member, _| map.is_alive(*member));
         let is_due = |(_, victim): &(Member, Member), delayed: &mut Delayed| {
-            self.confirmed.get(victim) >= Some(&delayed.idx) || now.since(delayed.since) > DETECT
+            self.confirmed.get(victim) >= Some(&delayed.idx)
+                || now.since(delayed.since) > DETECT + slack
         };
         self.delayed.extract_if(.., is_due).map(|(_, delayed)| delayed.command).collect()
     }

@@ -7,7 +7,8 @@
 //! An operator can force a takeover. It is automatic when a survey proves that the voters have
 //! restarted without their logs ([`crate::recovery`]). A two-node cluster need not wait
 //! for that if the other node was in contact with the sole voter until it ended: the voter had no
-//! time to continue alone, so the other node has every acknowledged write.
+//! time to continue alone, so the other node has every acknowledged write. [`PAIR_SLACK`] makes
+//! that hold even if one of the two had stalled.
 
 use std::sync::Arc;
 
@@ -18,12 +19,48 @@ use ringhold_cluster::map::view::LEADER_TIMEOUT;
 use ringhold_cluster::meta::MetaLog;
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_types::id::{Member, NodeId};
-use ringhold_types::time::Instant;
+use ringhold_types::time::{Duration, Instant};
 
 use super::{Controller, Output};
 
 /// Number of terms that a new log skips, so that delayed messages of the old log cannot disrupt it.
 const TERMS_SKIPPED: u64 = 1 << 20;
+/// Time that a two-node cluster adds to its failure detection. A node often stalls before it
+/// crashes, and the survivor must discard its replicas after any silence that was long enough for
+/// the voter to continue alone.
+const PAIR_SLACK: Duration = Duration::from_millis(2500);
+/// The part of [`PAIR_SLACK`] that the survivor relies on. The rest covers clock drift.
+const PAIR_SLACK_TRUSTED: Duration = Duration::from_millis(2250);
+
+/// What a node tracks for the takeover in a two-node cluster.
+#[derive(Debug, Default)]
+pub(super) struct Pair {
+    /// Until when this node's peer may rely on [`PAIR_SLACK`], even if a third node has joined.
+    slack_until: Option<Instant>,
+    /// Until when the leader cannot have removed this node's replicas unseen.
+    in_sync_until: Option<Instant>,
+    /// The sole voter, if its process ended before `in_sync_until`.
+    pub(super) lost_voter: Option<NodeId>,
+}
+
+impl Pair {
+    /// Records that the leader has answered a heartbeat. The leader answers its own, too.
+    pub(super) fn note_leader_reply(&mut self, now: Instant, sent_at: Instant, map: &Map) {
+        self.lost_voter = None;
+        // Earlier releases add no slack.
+        let has_slack = map.members().take(3).count() == 2 && map.node_below(3).is_none();
+        let trusted = if has_slack { PAIR_SLACK_TRUSTED } else { Duration::ZERO };
+        self.in_sync_until = Some(sent_at.after(DETECT + trusted));
+        if has_slack {
+            self.slack_until = Some(now.after(DETECT + PAIR_SLACK));
+        }
+    }
+
+    /// Returns the time that this node waits beyond [`DETECT`] before it removes a silent replica.
+    pub(super) fn slack(&self, now: Instant) -> Duration {
+        if Some(now) < self.slack_until { PAIR_SLACK } else { Duration::ZERO }
+    }
+}
 
 impl Controller {
     /// Returns whether a leader backed by a quorum has recently acknowledged a heartbeat.
@@ -74,7 +111,7 @@ impl Controller {
         let term = terms.into_iter().flatten().max().unwrap_or(0) + TERMS_SKIPPED;
         let (seed, durability) = (self.identity.seed, self.identity.durability);
         self.log = Some(MetaLog::bootstrap_at_term(id, seed, durability, map, term));
-        (self.leading, self.leader, self.lost_sole_voter) = (None, None, None);
+        (self.leading, self.leader, self.pair.lost_voter) = (None, None, None);
         self.start_log(now, out);
     }
 
@@ -95,15 +132,15 @@ impl Controller {
         let map = Arc::clone(&self.map);
         let mut others = map.members().filter(|other| Some(*other) != self.me);
         let is_only_other = others.next() == Some(member) && others.next().is_none();
-        let was_in_contact = now.since(self.meta_acked_at) < DETECT;
+        let was_in_contact = Some(now) < self.pair.in_sync_until;
         if self.log.is_none() && self.leader() == Some(member) && is_only_other && was_in_contact {
-            self.lost_sole_voter = Some(member.node);
+            self.pair.lost_voter = Some(member.node);
         }
     }
 
     /// Handles an accepted recall: the new process of `node` is joining and has no log.
     pub(super) fn on_recall_accepted(&mut self, now: Instant, node: NodeId, out: &mut Vec<Output>) {
-        if self.lost_sole_voter == Some(node) && self.log.is_none() {
+        if self.pair.lost_voter == Some(node) && self.log.is_none() {
             self.take_over(now, out);
         }
     }
