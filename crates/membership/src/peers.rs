@@ -432,6 +432,7 @@ impl Peers {
     /// Runs the timers for relays, reconnects and probes. Call every 10 ms.
     pub(crate) fn tick(&mut self, now: Instant, map: &Map, out: &mut Vec<PeerOutput>) {
         self.tick_relays(now, map, out);
+        self.abandon_overtaken_dials(now, out);
         let waiting: Vec<Target> = self
             .links
             .iter()

@@ -1,16 +1,19 @@
 //! The state of one outbound connection: its queue while it opens, and the delay between attempts.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use ringhold_request::forward_frame::ticket_of;
 use ringhold_types::prng::Prng;
 use ringhold_types::time::{Duration, Instant};
 
-use super::{FRAME_OVERHEAD, Lane, QUEUE_LEN_MAX, QUEUE_MAX, Target};
+use super::{FRAME_OVERHEAD, Lane, PeerOutput, Peers, QUEUE_LEN_MAX, QUEUE_MAX, Target};
 
 /// Maximum delay that [`Link::back_off`] adds.
 const BACKOFF_MAX: Duration = Duration::from_secs(4);
+
+/// Time that an attempt gets to succeed after a later one to the same member has.
+const OVERTAKEN_WAIT: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
 pub(super) struct Link {
@@ -84,5 +87,36 @@ impl Link {
     pub(super) fn take_queue(&mut self) -> Vec<Vec<u8>> {
         self.queue_len = 0;
         std::mem::take(&mut self.queue).into()
+    }
+}
+
+impl Peers {
+    /// Ends the attempts to restore a connection that began during an outage which is now over.
+    /// Their first packet is lost, and they would hold up their lane until they time out.
+    pub(super) fn abandon_overtaken_dials(&mut self, now: Instant, out: &mut Vec<PeerOutput>) {
+        let is_restoring = |link: &Link| link.was_lost && !link.is_open;
+        if !self.links.values().any(is_restoring) {
+            return;
+        }
+        let mut reached_at = BTreeMap::new();
+        for (target, link) in self.links.iter().filter(|(_, it)| it.is_open) {
+            if let Target::Member(member, _) = *target {
+                let latest = reached_at.entry(member).or_default();
+                *latest = link.opened_at.max(*latest);
+            }
+        }
+        for (target, link) in self.links.iter_mut().filter(|(_, it)| is_restoring(it)) {
+            if let Target::Member(member, _) = target
+                && reached_at
+                    .get(member)
+                    .is_some_and(|&at| at > link.dialed_at && now.since(at) >= OVERTAKEN_WAIT)
+            {
+                link.retry_at = now;
+                if let Some(connection) = link.connection.take() {
+                    self.outbound.remove(&connection);
+                    out.push(PeerOutput::Close { connection });
+                }
+            }
+        }
     }
 }
