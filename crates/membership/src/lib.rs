@@ -16,6 +16,7 @@ pub mod fuzzing;
 pub mod handshake;
 pub mod leave;
 pub mod peers;
+mod proposal_pace;
 mod recovery;
 mod shards;
 pub mod survey;
@@ -29,13 +30,12 @@ use ringhold_cluster::clock::ClockSync;
 use ringhold_cluster::failover::busy::Activity;
 use ringhold_cluster::failover::monitoring::Reason;
 use ringhold_cluster::map::command::Command;
-use ringhold_cluster::map::health::SlotCounts;
 use ringhold_cluster::map::takeover::Replicas;
 use ringhold_cluster::map::{BootstrapParams, ClusterId, Map};
 use ringhold_cluster::meta::disk::{self, Header, Recovered};
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::meta::output::Persist;
-use ringhold_cluster::replication::{Additions, Proposals};
+use ringhold_cluster::replication::Proposals;
 use ringhold_shard::member::MemberShards;
 use ringhold_types::clock::NodeClock;
 use ringhold_types::id::{MapIdx, Member};
@@ -46,16 +46,12 @@ use crate::controller::{
     Controller, Destination, Identity, Input as CoreInput, Output as CoreOutput, Sender,
 };
 use crate::peers::{Frames, Lane, PeerOutput, Peers, RECALL_ACCEPTED, Recall};
+use crate::proposal_pace::ProposalPace;
 use crate::survey::{Finding, Survey};
 
 /// Maximum capacity of an output list that is kept for reuse. A map change can produce messages for
 /// thousands of slots.
 const SPARE_MAX: usize = 64;
-/// Interval at which synced replicas are added to their slots while any slot is under-replicated.
-const ADD_INTERVAL_DEGRADED: Duration = Duration::from_millis(100);
-/// Interval at which synced replicas are added while slots are only migrating. It is longer because
-/// all nodes process a new map at once, which clients notice.
-const ADD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How a process enters its cluster.
 #[derive(Debug)]
@@ -230,11 +226,7 @@ pub struct MemberMachine {
     is_transferring: bool,
     /// Whether the memory for replicas was nearly used up when it was last checked.
     is_low_on_memory: bool,
-    /// When synced replicas were last added to their slots.
-    added_at: Instant,
-    /// The cached interval between replica additions, and the index of the map that it was computed
-    /// from.
-    add_interval: (MapIdx, Duration),
+    proposal_pace: ProposalPace,
     overshoot_len: usize,
     clock_offset: Duration,
     clock: ClockSync,
@@ -286,8 +278,7 @@ impl MemberMachine {
             transfer_shard: 0,
             is_transferring: false,
             is_low_on_memory: false,
-            added_at: Instant(0),
-            add_interval: (MapIdx(0), ADD_INTERVAL),
+            proposal_pace: ProposalPace::default(),
             overshoot_len: 0,
             clock_offset: Duration::ZERO,
             clock: ClockSync::default(),
@@ -645,22 +636,27 @@ impl MemberMachine {
         self.orders.deliver(now, shards);
         let as_of = self.controller.view().map.idx;
         let mut proposals = Proposals::new();
-        let additions = if self.should_batch_additions(now.instant) {
-            Additions::Deferred
-        } else {
-            self.added_at = now.instant;
-            Additions::Proposed
-        };
+        let map = &self.controller.view().map;
+        let additions =
+            self.proposal_pace.is_due(now.instant, as_of).then(|| match self.is_transferring {
+                true => self.proposal_pace.batch_additions(now.instant, map),
+                false => self.proposal_pace.add_now(now.instant),
+            });
         (self.is_transferring, self.clock_offset) = (false, Duration::ZERO);
         for idx in 0..shards.count() {
             shards.try_step(now, idx, |shard| {
                 self.clock_offset = self.clock_offset.max(shard.tick_replication(now));
                 // A proposal from an older map could undo a change that the shard has not seen.
-                if shard.replicas().is_some_and(|it| it.view().map.idx == as_of) {
+                if let Some(additions) = additions
+                    && shard.replicas().is_some_and(|it| it.view().map.idx == as_of)
+                {
                     shard.propose(now, additions, &mut proposals);
                 }
                 self.is_transferring |= shard.is_transferring();
             });
+        }
+        if additions.is_some() {
+            self.proposal_pace.note(now.instant, as_of, &proposals);
         }
         if !proposals.is_empty() {
             self.step_controller(now, CoreInput::Propose { proposals, as_of }, shards, out);
@@ -677,21 +673,6 @@ impl MemberMachine {
         self.peers.tick(now.instant, self.controller.map(), &mut peer);
         self.controller.set_relayed(self.peers.relayed_members().collect());
         self.handle_peer_outputs(now, peer, shards, out);
-    }
-
-    /// Returns whether to delay adding synced replicas. Every addition sends a new map to all
-    /// nodes, so additions are batched while more transfers are in progress.
-    fn should_batch_additions(&mut self, now: Instant) -> bool {
-        if !self.is_transferring {
-            return false;
-        }
-        let map = &self.controller.view().map;
-        if self.add_interval.0 != map.idx {
-            let is_degraded = SlotCounts::of(map).degraded > 0;
-            self.add_interval =
-                (map.idx, if is_degraded { ADD_INTERVAL_DEGRADED } else { ADD_INTERVAL });
-        }
-        now.since(self.added_at) < self.add_interval.1
     }
 
     /// Lets the shards send transfer data in round-robin order until `len` bytes are sent or no
