@@ -7,6 +7,7 @@ pub mod large_value;
 pub(crate) mod messaging;
 pub(crate) mod partial;
 pub(crate) mod pending;
+pub(crate) mod pipeline_faults;
 mod pushes;
 pub(crate) mod queue;
 pub(crate) mod reply_queue;
@@ -100,6 +101,8 @@ pub struct Session {
     pub(crate) open_samples: Vec<OpenSample>,
     /// Whether monitors have seen the next request, which has not completed.
     pub(crate) is_request_shown: bool,
+    /// Whether a write has arrived since the reply queue was last empty.
+    pub(crate) has_pipelined_write: bool,
 }
 
 /// The origin and status of a forwarded request.
@@ -223,6 +226,7 @@ impl Session {
             forwarded: None,
             open_samples: Vec::new(),
             is_request_shown: false,
+            has_pipelined_write: false,
         }
     }
 

@@ -98,6 +98,9 @@ impl RequestBatch {
         };
         if outcome == RouteOutcome::Done && !session.is_deferred {
             session.is_request_shown = false;
+            if self.output.bytes.get(from.bytes) == Some(&b'-') {
+                self.finish_error(idx, from.bytes, read, session);
+            }
             if is_audited {
                 self.audit(idx, from.bytes, session, batch.node);
             }

@@ -144,6 +144,7 @@ impl RequestBatch {
             if session.forwarded.is_some() {
                 self.limit_peer_reply(read.connection, session, ctx);
             }
+            self.note_pipelined_writes(read, session);
             self.release_ready_replies(session, ctx);
             if session.reply_queue.is_some() {
                 self.settlement.watch(read.connection);

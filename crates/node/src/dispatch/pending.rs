@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use ringhold_request::error::Fault;
 use ringhold_request::forward_frame::ticket;
 use ringhold_request::output::OutputPosition;
 use ringhold_shard::access::Access;
@@ -10,12 +11,13 @@ use ringhold_types::id::Seq;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Instant, Now};
 
-use super::RequestBatch;
 use super::route::RouteContext;
+use super::{ConnectionInput, RequestBatch};
 use crate::routing::patience::Patience;
 use crate::routing::scatter::SendContext;
 use crate::session::Session;
 use crate::session::pending::SessionFormatter;
+use crate::session::pipeline_faults::mark_alone;
 use crate::session::reply_queue::{
     Dependency, ReplyQueue, Resume, {self},
 };
@@ -138,6 +140,41 @@ impl RequestBatch {
         self.output.truncate(from.bytes, from.inserts);
     }
 
+    fn has_write(&self, mut requests: Range<usize>) -> bool {
+        requests.any(|idx| {
+            !self.requests[idx].is_get()
+                && self.command_of(idx).is_some_and(|(id, _)| id.command().is_write())
+        })
+    }
+
+    #[inline]
+    pub(super) fn note_pipelined_writes(&self, read: &ConnectionInput, session: &mut Session) {
+        if self.has_pending_replies(session) && !session.has_pipelined_write {
+            session.has_pipelined_write = self.has_write(read.requests.clone());
+        }
+    }
+
+    /// [Marks](crate::session::pipeline_faults) the error of request `idx` if a write may follow.
+    #[cold]
+    pub(super) fn finish_error(
+        &mut self,
+        idx: usize,
+        start: usize,
+        read: &ConnectionInput,
+        session: &Session,
+    ) {
+        let is_pending = self.waiting.last().is_some_and(|it| it.bytes.end > start);
+        // A restore refuses the later writes too.
+        if Fault::from_reply(&self.output.bytes[start..]).is_some()
+            && !is_pending
+            && !self.is_restoring
+            && session.is_single_server_client()
+            && (read.decoded < read.bytes.end || self.has_write(idx + 1..read.requests.end))
+        {
+            mark_alone(&mut self.output.bytes, start);
+        }
+    }
+
     /// Queues the connection's replies that must wait, and releases those that are ready into the
     /// output.
     pub(super) fn release_ready_replies(&mut self, session: &mut Session, ctx: RouteContext<'_>) {
@@ -161,6 +198,7 @@ impl RequestBatch {
                 self.release_samples(session);
             }
             if session.reply_queue.is_none() {
+                session.has_pipelined_write = false;
                 self.take_intercepted_reply(from, session);
             }
         }

@@ -16,6 +16,7 @@ use ringhold_types::time::{Instant, Now};
 use ringhold_wire::http::decode::Refusal;
 use ringhold_wire::resp::Protocol;
 
+use super::pipeline_faults::mark_alone;
 use super::resp::RespSession;
 use super::{ForwardedOrigin, HotKeyLease, PeerReplyState, ProtocolState, Session};
 use crate::auth::http::{HttpAccess, Principal};
@@ -229,6 +230,8 @@ pub(crate) struct SessionFormatter<'a> {
     has_leader: bool,
     /// Whether an unavailable slot is reported as loading. Nodes do not say that to each other.
     is_loading: bool,
+    /// The bytes of unexecuted requests, if the client has a pipeline with writes.
+    pipeline_rest_len: Option<usize>,
 }
 
 impl<'a> SessionFormatter<'a> {
@@ -244,6 +247,8 @@ impl<'a> SessionFormatter<'a> {
             node,
             has_leader,
             is_loading: session.is_client() && node.loading.is_active(),
+            pipeline_rest_len: (session.has_pipelined_write && session.is_single_server_client())
+                .then_some(session.leftover.len()),
         }
     }
 
@@ -254,6 +259,7 @@ impl<'a> SessionFormatter<'a> {
             node,
             has_leader: true,
             is_loading: false,
+            pipeline_rest_len: None,
         }
     }
 
@@ -274,6 +280,12 @@ impl<'a> SessionFormatter<'a> {
 impl ReplyFormatter for SessionFormatter<'_> {
     fn protocol(&self) -> Protocol {
         self.protocol.unwrap_or(Protocol::Two)
+    }
+
+    fn finish_error(&self, out: &mut Output, start: usize, queued_count: usize) {
+        if self.pipeline_rest_len.is_some_and(|len| len + queued_count > 0) {
+            mark_alone(&mut out.bytes, start);
+        }
     }
 
     fn count(&self, fault: Fault) {

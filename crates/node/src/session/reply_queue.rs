@@ -251,6 +251,8 @@ pub(crate) trait ReplyFormatter {
     fn fault(&self, fault: Fault, is_head: bool, out: &mut Output);
     /// Counts a fault that reaches the client.
     fn count(&self, _fault: Fault) {}
+    /// Adapts the error at `start`, behind which `queued_count` replies wait, to its pipeline.
+    fn finish_error(&self, _out: &mut Output, _start: usize, _queued_count: usize) {}
 }
 
 impl ReplyQueue {
@@ -599,6 +601,8 @@ impl ReplyQueue {
                 memcache::errors::translate(envelope, start, &mut out.bytes, &mut self.list_error);
             } else if is_suppressed {
                 out.truncate(start, inserts);
+            } else if out.bytes.get(start) == Some(&b'-') {
+                formatter.finish_error(out, start, self.count);
             }
         }
         if let Some(entry) = self.replies.front_mut()

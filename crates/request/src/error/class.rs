@@ -13,6 +13,9 @@ pub const SCRIPT_ERROR: &str = "script-error";
 /// The problem code of a write that was not executed, because its reply cannot be recorded now.
 pub const ID_REFUSED: &str = "request-id-refused";
 
+/// Follows the code of a fault if the client must repeat only that command, and not its pipeline.
+pub const ALONE_SUFFIX: &str = "_ALONE";
+
 /// The HTTP equivalent of a RESP error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ErrorClass {
@@ -49,6 +52,10 @@ const COMMAND_ERRORS: &[PrefixMapping] = &[
     ("LOADING ", 503, "not-served"),
     ("CLUSTERDOWN ", 503, "cluster-down"),
     ("NOREPLICAS ", 503, "too-few-copies"),
+    ("TRYAGAIN_ALONE ", 503, "not-served"),
+    ("LOADING_ALONE ", 503, "not-served"),
+    ("CLUSTERDOWN_ALONE ", 503, "cluster-down"),
+    ("NOREPLICAS_ALONE ", 503, "too-few-copies"),
     // Ringhold nodes do not send these in the view where any node serves all keys. They too mean
     // that the request was not executed.
     ("MOVED ", 503, "not-served"),
@@ -73,7 +80,11 @@ const CONNECTION_ERRORS: &[PrefixMapping] = &[
 ];
 
 /// The starts of the errors that come from routing a script, and not from running it.
-const ROUTING_ERRORS: [&str; 14] = [
+const ROUTING_ERRORS: [&str; 18] = [
+    "TRYAGAIN_ALONE ",
+    "LOADING_ALONE ",
+    "CLUSTERDOWN_ALONE ",
+    "NOREPLICAS_ALONE ",
     "IDREFUSED ",
     "IDREUSED ",
     "IDINVALID ",
