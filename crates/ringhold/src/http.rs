@@ -14,6 +14,7 @@
 
 mod access;
 pub(crate) mod api;
+mod backup_pace;
 mod dashboard;
 mod idempotency;
 mod local_dispatch;

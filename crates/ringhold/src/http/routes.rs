@@ -23,6 +23,7 @@ use super::access::{Audit, AuditedBody, Caller};
 use super::api::health::is_verbose;
 use super::api::operations::Operations;
 use super::api::{metrics, openapi};
+use super::backup_pace::Pacer;
 use super::dashboard;
 use super::local_dispatch::LocalDispatcher;
 use super::query::Query;
@@ -48,6 +49,7 @@ pub(super) struct State {
     pub(super) audited_backup: Mutex<(String, Instant)>,
     /// When this node last told all nodes that a restore is in progress.
     pub(super) refilled_at: Mutex<Option<Instant>>,
+    pub(super) backup_pacer: Mutex<Pacer>,
 }
 
 pub(super) type Reply = Response<ResponseBody>;
@@ -101,7 +103,7 @@ impl State {
         // Seed with the run id, so that poll ids differ between processes.
         let invalidation_polls =
             InvalidationPolls::new(HashSeed::new(0).hash(shared.node.run_id.as_bytes()));
-        let (readiness, audited_backup, refilled_at) = Default::default();
+        let (readiness, audited_backup, refilled_at, backup_pacer) = Default::default();
         Self {
             shared,
             local,
@@ -112,6 +114,7 @@ impl State {
             readiness,
             audited_backup,
             refilled_at,
+            backup_pacer,
         }
     }
 

@@ -17,6 +17,7 @@ use ringhold_cluster::map::command::Command;
 use ringhold_node::commands::keys::keyspace::ScanPosition;
 use ringhold_node::snapshot::import::Tally;
 use ringhold_node::snapshot::page::Page;
+use ringhold_node::stats::Counter;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::Duration;
@@ -24,18 +25,16 @@ use ringhold_wire::resp::reply::{Decoder, Item};
 use serde_json::json;
 
 use super::cluster_keys::LIMITS;
+use crate::http::backup_pace::Pace;
 use crate::http::query::Query;
 use crate::http::routes::{Reply, State, json_reply, text_reply};
 use crate::http::server::upload::Upload;
 
-/// A response ends once it has this many bytes, or has taken this long.
-const RESPONSE_LEN: usize = 1 << 20;
+/// A response ends once it has taken this long.
 const RESPONSE_TIME: Duration = Duration::from_secs(1);
 /// The bytes by which a request may exceed two values: the name and value of a hash field.
 const BODY_MARGIN_LEN: usize = 4 << 20;
 
-/// The bytes that a round aims for. Clients of the other nodes wait while those are read.
-const ROUND_LEN: usize = 256 * 1024;
 /// The number of slots in a round.
 const WINDOW: RangeInclusive<usize> = 4..=128;
 /// Interval at which all nodes are reminded that a restore is in progress.
@@ -139,12 +138,15 @@ impl State {
         let is_current =
             (cursor.cluster, cursor.namespace, cursor.home) == (cluster, namespace, home);
         let (mut pages, deadline) = (Vec::new(), self.now().instant.after(RESPONSE_TIME));
+        let pace = self.backup_pace(home);
         while is_current
             && !cursor.is_done()
-            && pages.len() < RESPONSE_LEN
+            && pages.len() < pace.response_len()
             && self.now().instant < deadline
         {
-            match self.read_round(&mut cursor, &mut pages).await {
+            match self.read_round(&mut cursor, pace, &mut pages).await {
+                // The timer rounds up to its next millisecond.
+                Ok(()) if pace == Pace::Yielding => tokio::time::sleep(Duration::ZERO).await,
                 Ok(()) => {}
                 Err(refusal) if pages.is_empty() => return Err(refusal),
                 // A page cannot be read again, so the client gets those that there are.
@@ -167,8 +169,24 @@ impl State {
         Ok(reply)
     }
 
+    /// A `single` namespace does not yield, because every write to it is copied until it is read.
+    fn backup_pace(&self, home: Option<Slot>) -> Pace {
+        let stats = &self.shared.node.stats;
+        let read_count = stats.total(Counter::Hits) + stats.total(Counter::Misses);
+        if home.is_some() {
+            Pace::Full
+        } else {
+            self.backup_pacer.lock().pace(self.now().instant, read_count)
+        }
+    }
+
     /// Appends the next page of some slots, and advances `cursor` for those that did not fail.
-    async fn read_round(&self, cursor: &mut Cursor, pages: &mut Vec<u8>) -> Result<(), Reply> {
+    async fn read_round(
+        &self,
+        cursor: &mut Cursor,
+        pace: Pace,
+        pages: &mut Vec<u8>,
+    ) -> Result<(), Reply> {
         let (round, start, mut result) = (cursor.take_round(), pages.len(), Ok(()));
         let commands =
             Vec::from_iter(round.iter().map(|it| step(b"KEY-BACKUP", it.slot, &it.within)));
@@ -188,7 +206,9 @@ impl State {
         }
         result.map_err(|reply| self.step_failed(reply))?;
         let len = pages.len() - start;
-        cursor.window = (count * ROUND_LEN / len.max(ROUND_LEN / 2)).try_into().unwrap_or(u8::MAX);
+        cursor.window = (count * pace.round_len() / len.max(pace.round_len() / 2))
+            .try_into()
+            .unwrap_or(u8::MAX);
         if let Some(slot) = cursor.next.filter(|_| len == 0) {
             // The namespace is sparse, so ask all nodes for the next slot with entries.
             let found =
