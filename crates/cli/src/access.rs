@@ -97,6 +97,18 @@ pub(crate) fn parse_endpoint(text: &str) -> anyhow::Result<Url<'_>> {
     Url::parse(text.trim()).map_err(|it| anyhow!("invalid endpoint {}: {}", it.node, it.why))
 }
 
+/// Tries each endpoint of a comma-separated `list`. If all fail, returns the first error.
+pub(crate) fn first_usable<'a, T>(
+    list: &'a str,
+    attempt: impl FnMut(&'a str) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let endpoints = list.split(',').map(str::trim);
+    endpoints.clone().try_for_each(|it| parse_endpoint(it).map(drop))?;
+    let mut results = endpoints.map(attempt);
+    let first = results.next().expect("a split has at least one part");
+    first.or_else(|error| results.find_map(Result::ok).ok_or(error))
+}
+
 /// Performs the TLS handshake with `authority` on a blocking socket, if `tls` is set.
 pub(crate) fn secure(
     socket: TcpStream,

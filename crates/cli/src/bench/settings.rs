@@ -8,7 +8,7 @@ use clap::{Args, ValueEnum};
 use ringhold::tls::Connector;
 use ringhold_types::quantity::parse_duration;
 
-use crate::access::{AccessArgs, Login, parse_endpoint};
+use crate::access::{AccessArgs, Login, first_usable, parse_endpoint};
 use crate::bench::connection::OPEN_TIMEOUT;
 use crate::bench::keys::{KeyPattern, Sampler};
 use crate::bench::protocol::{Codec, ProtocolName};
@@ -18,12 +18,15 @@ use crate::bench::values::{Lengths, Values};
 const KEY_LEN_MAX: usize = 250;
 /// Maximum number of requests in flight per connection.
 const PIPELINE_MAX: usize = 1_000_000;
+/// Time that each of several endpoints has to accept a connection.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Flags of `ringhold bench`.
 #[derive(Args, Clone, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "each bool is a command-line flag")]
 pub(crate) struct BenchArgs {
-    /// Server to benchmark: `HOST:PORT`, or an http, https, redis or rediss URL
+    /// Server to benchmark: `HOST:PORT`, or an http, https, redis or rediss URL. Of several,
+    /// separated by commas, the first that accepts a connection is used
     #[arg(
         long,
         visible_alias = "addr",
@@ -183,7 +186,14 @@ impl BenchArgs {
         let fill =
             self.fill.map(u8::try_from).transpose().context("--fill must be a single byte")?;
         let values = Values::new(lengths, fill, self.seed);
-        let url = parse_endpoint(&self.endpoint)?;
+        let url = first_usable(&self.endpoint, |endpoint| {
+            let url = parse_endpoint(endpoint)?;
+            if self.endpoint.contains(',') {
+                std::net::TcpStream::connect_timeout(&resolve(url.address)?, PROBE_TIMEOUT)
+                    .with_context(|| format!("cannot connect to {}", url.address))?;
+            }
+            Ok(url)
+        })?;
         let host = url.address;
         let protocol = if url.is_resp { ProtocolName::Resp } else { self.protocol };
         let codec = Codec::new(protocol, &pattern, values, &self.framing(host)?)?;

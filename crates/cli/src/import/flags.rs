@@ -30,7 +30,8 @@ pub(crate) struct ImportArgs {
     /// Print the report as JSON
     #[arg(long)]
     pub(super) json: bool,
-    /// Address of the Ringhold node: an http, https, redis or rediss URL
+    /// Address of the Ringhold node: an http, https, redis or rediss URL. Of several, separated by
+    /// commas, the first that responds is used
     #[arg(long, env = "RINGHOLD_ENDPOINT", default_value = "redis://127.0.0.1:7379")]
     #[arg(hide_env_values = true)]
     pub(super) endpoint: String,

@@ -8,7 +8,7 @@ use ringhold_types::limits::VALUE_LEN_DEFAULT;
 use super::ImportArgs;
 use super::connection::{Connection, Dialer, Reply, field, host_and_port};
 use super::pacer::{Pacer, now};
-use crate::access::parse_endpoint;
+use crate::access::{first_usable, parse_endpoint};
 use crate::client::{Client, ClientArgs};
 
 const DEFAULT_PORT: u16 = 7379;
@@ -35,13 +35,18 @@ pub(super) struct Target {
 
 impl Target {
     pub(super) fn connect(args: &ImportArgs) -> anyhow::Result<Self> {
-        let url = parse_endpoint(&args.endpoint)?;
+        first_usable(&args.endpoint, |endpoint| Self::connect_to(endpoint, args))
+    }
+
+    fn connect_to(endpoint: &str, args: &ImportArgs) -> anyhow::Result<Self> {
+        let url = parse_endpoint(endpoint)?;
         ensure!(
             !(url.is_resp && url.address.contains('/')),
             "--endpoint has a path: select a database with --db FROM:TO"
         );
         let (host, port) = host_and_port(url.address.split('/').next().unwrap_or_default());
-        let port = if url.is_resp { port.unwrap_or(DEFAULT_PORT) } else { resp_port(args)? };
+        let port =
+            if url.is_resp { port.unwrap_or(DEFAULT_PORT) } else { resp_port(endpoint, args)? };
         let (mut connection, info) =
             Dialer::new(url, &args.access, "--")?.connect(&format!("{host}:{port}"))?;
         let connected = now();
@@ -119,8 +124,8 @@ fn evictions(connection: &mut Connection) -> anyhow::Result<String> {
 }
 
 /// Requests the node's RESP port over HTTP.
-fn resp_port(args: &ImportArgs) -> anyhow::Result<u16> {
-    let (endpoint, access) = (args.endpoint.clone(), args.access.clone());
+fn resp_port(endpoint: &str, args: &ImportArgs) -> anyhow::Result<u16> {
+    let (endpoint, access) = (endpoint.to_owned(), args.access.clone());
     let client =
         Client::new(&ClientArgs { endpoint, access, namespace: String::new(), json: false })?;
     let node = client.try_get_json("/v1/node")?;
