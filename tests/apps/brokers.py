@@ -34,18 +34,26 @@ class Ringhold:
         return random.choice(self.ports)
 
     def primary_idx(self) -> int:
-        # Only the queues' database has keys.
-        (idx,) = [idx for idx, node in enumerate(self.nodes) if node.key_count()]
+        port = int(send(self.ports[0], "SENTINEL GET-MASTER-ADDR-BY-NAME db2").split()[4])
+        (idx,) = [idx for idx, node in enumerate(self.nodes) if node.port("RESP") == port]
         return idx
 
     def replace(self, idx: int) -> None:
+        self.kill(idx)
+        self.restart(idx)
+
+    def kill(self, idx: int) -> None:
         victim = self.nodes[idx]
         others = [node for node in self.nodes if node is not victim]
         self.ports = [node.port("RESP") for node in others]
         victim.kill()
         wait_until("the node is dead", lambda: not any(node.is_settled(3) for node in others))
-        peers = ",".join(f"{HOST}:{node.port('  peer')}" for node in others)
-        self.nodes[idx] = Node(self.exe, victim.log, ["--join", peers], victim.port("  peer"))
+
+    def restart(self, idx: int) -> None:
+        victim = self.nodes[idx]
+        peers = ",".join(f"{HOST}:{it.port('  peer')}" for it in self.nodes if it is not victim)
+        ports = victim.port("  peer"), victim.port("RESP")
+        self.nodes[idx] = Node(self.exe, victim.log, ["--join", peers], *ports)
         self.stack.callback(self.nodes[idx].kill)
         wait_until("the cluster has settled", lambda: all(it.is_settled(3) for it in self.nodes))
         self.ports = [node.port("RESP") for node in self.nodes]

@@ -43,11 +43,13 @@ def send(port: int, *commands: str) -> str:
 class Node:
     """A server process. Database 2 has the single layout, and the others are sharded."""
 
-    def __init__(self, exe: str, log: Path, flags: list[str], peer_port: int = 0) -> None:
+    def __init__(
+        self, exe: str, log: Path, flags: list[str], peer_port: int = 0, resp_port: int = 0
+    ) -> None:
         self.log = log
         args = [exe, "serve", "--node", log.stem, "--memory", "128MiB", "--single-layout", "db2"]
-        args += ["--peer", f"{HOST}:{peer_port}"]
-        for listener in ("--resp", "--http", "--resp-cluster", "--memcached"):
+        args += ["--peer", f"{HOST}:{peer_port}", "--resp", f"{HOST}:{resp_port}"]
+        for listener in ("--http", "--resp-cluster", "--memcached"):
             args += [listener, f"{HOST}:0"]
         with log.open("w") as file:
             self.process = subprocess.Popen(args + flags, stdout=file, stderr=file)

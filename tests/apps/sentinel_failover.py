@@ -1,0 +1,65 @@
+"""Kills the node that Sentinel names. Each library must continue without it, and lose no write.
+
+Start it with `.ci/apps sentinel`.
+"""
+
+import contextlib
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+from brokers import Ringhold
+from cluster import send, wait_until
+from queue_failover import HERE, LOGS
+from runner import INTERPRETERS
+
+KILL_COUNT = 4
+# More jobs than a Celery worker prefetches.
+PROGRESS_LINES = 20
+# Each adds numbers to a set with its file's extension as the key, and logs the acknowledged ones.
+WRITERS = ["py", "rb", "php"]
+
+
+def await_progress(file: Path) -> None:
+    goal = file.read_text().count("\n") + PROGRESS_LINES
+    wait_until(f"{file} grows", lambda: file.read_text().count("\n") >= goal)
+
+
+def main(stack: contextlib.ExitStack) -> None:
+    broker, folder = Ringhold(stack, sys.argv[1]), LOGS / "sentinel"
+    shutil.rmtree(folder, ignore_errors=True)
+    folder.mkdir(parents=True)
+    (folder / "run").touch()
+    ports = " ".join(map(str, broker.ports))
+    programs = {name: HERE / f"sentinel/writer.{name}" for name in WRITERS}
+    programs |= dict.fromkeys(["producer", "worker"], HERE / "queues/celery_app.py")
+    for name, program in programs.items():
+        process = subprocess.Popen(
+            [*INTERPRETERS[program.suffix], str(program), name],
+            cwd=folder,
+            env=os.environ | {"SENTINELS": ports, "PORT": "", "PYTHONDONTWRITEBYTECODE": "1"},
+            stdout=stack.enter_context((folder / name).open("w")),
+            stderr=stack.enter_context((folder / f"{name}.log").open("w")),
+            start_new_session=True,
+        )
+        stack.callback(os.killpg, process.pid, signal.SIGKILL)
+    await_progress(folder / "run")
+    for _ in range(KILL_COUNT):
+        named = broker.primary_idx()
+        broker.kill(named)
+        for name in [*WRITERS, "run"]:
+            await_progress(folder / name)
+        broker.restart(named)
+    for name in WRITERS:
+        acknowledged = set((folder / name).read_text().split()[:-1])
+        stored = set(send(broker.port(), "SELECT 2", f"SMEMBERS {name}").split())
+        assert acknowledged <= stored, f"{name} lost {acknowledged - stored}"
+    print(f"redis-py, redis-rb, php-redis and Celery continued through {KILL_COUNT} kills")
+
+
+if __name__ == "__main__":
+    with contextlib.ExitStack() as resources:
+        main(resources)
