@@ -210,7 +210,7 @@ pub struct Cluster {
 }
 
 /// The cluster systems that `--system` can select.
-pub const ENTRIES: [SystemEntry; 15] = [
+pub const ENTRIES: [SystemEntry; 16] = [
     SystemEntry {
         name: "cluster",
         description: "the Ringhold cluster under all faults that it must tolerate",
@@ -274,6 +274,7 @@ pub const ENTRIES: [SystemEntry; 15] = [
     limits::BUSY,
     limits::LIMITS,
     pipelines::ONCE,
+    pipelines::STRAGGLERS,
     pipelines::FAR,
     rolling::ENTRY,
 ];

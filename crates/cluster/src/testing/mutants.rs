@@ -150,6 +150,18 @@ rules! {
     RepeatReads,
     /// A transfer carries the completion records of its slot.
     TransferRecords,
+    /// A first send is looked up too, because it can arrive after a later one.
+    CheckFirstSend,
+    /// A write that changes nothing is recorded too.
+    RecordUnchanged,
+    /// Only the reply to the latest send of a request counts.
+    LatestSend,
+    /// A reply from a record waits until that record is committed.
+    RecordGate,
+    /// A settled request is refused.
+    RefuseSettled,
+    /// A request that names another epoch of its slot is refused.
+    RequestEpoch,
     /// A client's write that is sent again gets the reply of its first execution.
     ClientRecords,
 }

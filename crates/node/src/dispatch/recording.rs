@@ -4,6 +4,7 @@
 use std::ops::Range;
 
 use ringhold_cluster::replication::{Admission, Ticket};
+use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::error::Fault;
 use ringhold_request::forward_frame::{
     ClientProtocol, ForwardedRequest, Frame, RequestMode, Sequence, ticket,
@@ -115,7 +116,7 @@ impl RequestBatch {
         }
         session.mark_conclusive();
         let gate = access.read(slot, |shard| shard.gate(slot, None, &[]));
-        let gates = gate.map(|gate| (slot, gate));
+        let gates = gate.filter(|_| !without(Rule::RecordGate)).map(|gate| (slot, gate));
         let gated = Gated { gates: gates.into_iter().collect(), is_write: true };
         self.await_commits(connection, from, gated, access);
         Ok(Recorded::Answered)

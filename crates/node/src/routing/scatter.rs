@@ -17,6 +17,7 @@ pub(crate) use part::{FAILOVER_GRACE, Part, Route, SendContext, Subject, number_
 use part::{State, is_primary};
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::Ticket;
+use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::error::Fault;
 use ringhold_request::forward_frame::{Outcome, set_ticket, ticket_after, ticket_of};
 use ringhold_request::limits::{REPLIES_TOO_LONG, REPLY_LEN_MAX};
@@ -296,7 +297,7 @@ impl Scatter {
         let Some(&Part { state: State::Sent(_, map_idx, at), .. }) = self.parts.get(number) else {
             return false;
         };
-        if map_idx != map {
+        if map_idx != map && !without(Rule::LatestSend) {
             return false;
         }
         if outcome == Outcome::Unknown {

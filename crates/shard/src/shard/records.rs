@@ -240,11 +240,13 @@ impl Records {
         let Some(log) = self.log(origin) else {
             return if sequence.predecessor == 0 { Verdict::New } else { refuse_successor() };
         };
-        if let Ok(idx) = log.search(sequence.number) {
+        if let Ok(idx) = log.search(sequence.number)
+            && (sequence.may_be_applied || !without(Rule::CheckFirstSend))
+        {
             mark("record.found");
             return Verdict::Executed(&log.records[idx].reply);
         }
-        if log.settled.contains(sequence.number) {
+        if log.settled.contains(sequence.number) && !without(Rule::RefuseSettled) {
             return Verdict::Refused;
         }
         let has_run = |number| log.search(number).is_ok() || log.settled.contains(number);
@@ -277,7 +279,9 @@ impl ShardState {
         let Some(replicas) = self.replicas() else { return Verdict::Refused };
         // A transfer omits settled records. Those were settled before this epoch began, and so
         // before any send that names it.
-        if replicas.epoch(slot) != sequence.epoch || is_dead(&replicas.view().map, origin.member) {
+        if replicas.epoch(slot) != sequence.epoch && !without(Rule::RequestEpoch)
+            || is_dead(&replicas.view().map, origin.member)
+        {
             return Verdict::Refused;
         }
         self.log.records.check(origin, sequence)
@@ -308,6 +312,9 @@ impl ShardState {
     /// Records the reply to request `id`, as a part of the open step of `slot`.
     #[inline]
     pub fn record_reply(&mut self, slot: Slot, id: RequestId, reply: &[u8], now: Now) {
+        if without(Rule::RecordUnchanged) && self.step_len(slot) == 0 {
+            return;
+        }
         let version = self.log.versions[slot.index() >> self.log.shards_log2].0;
         let stamp = Stamp { clock_us: self.log.now_of(slot, now).unix_micros, version };
         if let OrderingMode::Replicated(replication) = &mut self.log.mode {

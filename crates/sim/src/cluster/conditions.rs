@@ -42,6 +42,8 @@ pub struct Conditions {
     pub layout: Cell<Layout>,
     /// Whether a node has seen the default namespace become `single`.
     pub has_become_single: Cell<bool>,
+    /// Whether some forwarded requests arrive late, and some replies never.
+    pub has_stragglers: Cell<bool>,
     /// A map that some node has, once request ids are enabled.
     pub known_map: Cell<Option<KnownMap>>,
     /// Whether nodes keep starting votes on the layout of a second database.

@@ -119,7 +119,7 @@ pub const MINIMUMS: &[Minimum] = &[
 ];
 
 /// Requirements for `cluster-library`.
-pub const MINIMUMS_LIBRARY: [Minimum; 7] = [
+pub const MINIMUMS_LIBRARY: [Minimum; 8] = [
     minimum("cluster.retried", 90),
     minimum("record.client-found", 20),
     minimum("cluster.in-doubt", 20),

@@ -7,6 +7,7 @@ mod layouts;
 mod lifecycle;
 mod snapshots;
 pub(crate) mod stall;
+mod stragglers;
 mod surveyor;
 
 use std::collections::BTreeSet;
@@ -82,6 +83,7 @@ pub struct Node {
     /// Present until the process has found its cluster. `machine` is a placeholder until then.
     starting: Option<Box<entry::Starting>>,
     surveyor: surveyor::Surveyor,
+    stragglers: stragglers::Stragglers,
     machine: MemberMachine,
     /// The host's clocks in the current step. Only the member machine reads them.
     system: Now,
@@ -197,6 +199,7 @@ impl Node {
             lifecycle: starting.is_none().then(|| lifecycle::start(&origin, &worker, &shards)),
             starting,
             surveyor: surveyor::Surveyor::default(),
+            stragglers: stragglers::Stragglers::new(birth.seed),
             machine: MemberMachine::new(Now::default(), identity, &origin, seeds, 0)
                 .with_clock(Arc::clone(worker.clock())),
             system: Now::default(),
@@ -292,7 +295,8 @@ impl Node {
         {
             self.worker.serve(now, &self.shards, out);
             let messages = std::mem::take(&mut self.shards.pending().messages);
-            let requests = std::mem::take(&mut self.shards.pending().requests);
+            let mut requests = std::mem::take(&mut self.shards.pending().requests);
+            requests.retain(|(to, frame)| !self.delays_request(now.instant, *to, frame));
             if messages.is_empty() && requests.is_empty() {
                 break;
             }
@@ -332,7 +336,9 @@ impl Node {
                 MemberOutput::Close { connection } => out.push(Output::Close(conn(connection))),
                 MemberOutput::Write { write } => self.write_log(write, out),
                 MemberOutput::Request { from, frame } => {
-                    self.shards.pending().received.push((from, frame));
+                    if !self.drops_reply(now.instant, from, &frame) {
+                        self.shards.pending().received.push((from, frame));
+                    }
                 }
                 MemberOutput::Unsent { frames, .. } => self.worker.unsent(&frames, &self.shards),
                 MemberOutput::Lost { to } => self.worker.lost(to, &self.shards),
@@ -449,6 +455,7 @@ impl Node {
             self.shards.reclaim(now, RECLAIMED_MAX, out);
             self.worker.node().broker.tick(0, now.instant);
         }
+        self.tick_stragglers(now.instant);
         self.worker.tick(now, &self.shards);
         self.step_machine(now, MemberInput::Tick, out);
         if !self.has_exited {

@@ -5,6 +5,7 @@
 //! acknowledged writes. In addition:
 //!
 //! - `cluster-once` has one fault at a time, and no client of a healthy node may get an error.
+//! - `cluster-stragglers` adds late requests and lost replies to that.
 //! - `cluster-far` has slow links between its nodes, and counts the round trips of each pipeline.
 
 mod client;
@@ -36,6 +37,17 @@ pub(super) const ONCE: SystemEntry = SystemEntry {
     description: "one fault at a time; pipelines run exactly once, and without an error",
     is_correct: true,
     make: || Box::new(Cluster { variant: Variant::Once, ..Cluster::default() }),
+};
+
+pub(super) const STRAGGLERS: SystemEntry = SystemEntry {
+    name: "cluster-stragglers",
+    description: "as cluster-once, and some forwarded requests arrive late or lose their replies",
+    is_correct: true,
+    make: || {
+        let cluster = Cluster { variant: Variant::Once, ..Cluster::default() };
+        cluster.conditions.has_stragglers.set(true);
+        Box::new(cluster)
+    },
 };
 
 pub(super) const FAR: SystemEntry = SystemEntry {
