@@ -39,7 +39,7 @@ use ringhold_cluster::replication::Proposals;
 use ringhold_shard::member::MemberShards;
 use ringhold_types::clock::NodeClock;
 use ringhold_types::id::{MapIdx, Member};
-use ringhold_types::time::{Duration, Instant, Now};
+use ringhold_types::time::{Duration, Now};
 use shards::{Orders, Postponed};
 
 use crate::controller::{

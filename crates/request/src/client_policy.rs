@@ -51,7 +51,7 @@ const BUDGET_MAX: u32 = 1000;
 /// Time after which a write that is in doubt is not sent again. The rest of [`RETENTION`] covers
 /// the delay of the last send.
 const REPEAT_TIME_MAX: Duration = Duration::from_secs(RETENTION.as_secs() / 3);
-/// A write is given up once this many nodes have reported it as in doubt. One may have been cut off.
+/// A write is given up once this many nodes have reported it as in doubt. One may be cut off.
 const DOUBT_REPORTS_MAX: u8 = 2;
 
 /// Whether a request can modify data.
@@ -303,7 +303,7 @@ impl Call {
         if let AttemptOutcome::Status(status) = outcome
             && Self::accept_if_final(status, budget)
         {
-            // These refusals precede the lookup of the id, so they say nothing about other attempts.
+            // These refusals precede the lookup of the id, and say nothing about other attempts.
             let is_unrecorded = matches!(status, 400..=403 | 413 | 422 | 500..);
             return if self.is_in_doubt && is_unrecorded {
                 RetryDecision::Unknown

@@ -23,6 +23,26 @@ fn pipelines_on_a_surviving_node_run_exactly_once_through_a_kill() {
 }
 
 #[test]
+fn timed_out_command_does_not_ask_for_a_retry_of_later_writes() {
+    let nodes = three_nodes(&["--replicas", "1"]);
+    let [here, away] = [0, 2].map(|idx| {
+        let mut own = Client::connect(&nodes[idx].resp_cluster);
+        (0..999).find(|key| own.request(&format!("GET {key}")).is_null()).unwrap()
+    });
+    nodes[0]
+        .request_until("PATCH /v1/cluster", r#"{"auto_reset":false}"#, |status, _| status < 300);
+    let mut client = Client::connect(&nodes[0].resp);
+    client.check("CONFIG SET failover-timeout 1\r\n", "+OK\r\n");
+    nodes[2].freeze();
+    for (next, is_alone) in [("INCR", true), ("STRLEN", false)] {
+        client.send(format!("GET {away}\r\n{next} {here}\r\n"));
+        let (error, reply) = (client.line(), client.line());
+        assert!(error.starts_with('-') && error.contains("_ALONE ") == is_alone, "{error}");
+        assert_eq!(reply, ":1");
+    }
+}
+
+#[test]
 fn five_and_seven_node_clusters_become_healthy() {
     for count in [5, 7] {
         let program = EXE;

@@ -11,6 +11,7 @@ mod dev;
 mod drain;
 mod failover;
 mod health;
+mod idempotency;
 mod import;
 mod keys;
 mod loss;
@@ -20,6 +21,7 @@ mod misses;
 mod recovery;
 mod released;
 mod restart;
+mod sentinel;
 mod server;
 mod settings;
 mod snapshots;
@@ -31,7 +33,7 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Output};
 use std::thread::Builder;
 
-use ringhold_testkit::{Process, any_port, eventually};
+use ringhold_testkit::{Process, any_port, eventually, free_address};
 use rustix::process::Signal;
 
 use crate::server::EXE;
@@ -155,6 +157,13 @@ fn bench_fails_when_the_server_is_gone() {
     let output = bench(&[&flags.split(' ').collect::<Vec<_>>()[..], &[&address]].concat());
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(!output.status.success() && text.contains("cannot reconnect to"), "{text}");
+}
+
+#[test]
+fn bench_skips_an_endpoint_that_is_down() {
+    let list = format!("{},{}", free_address(), serve(MockBehavior::Correct));
+    let output = bench(&["--protocol", "resp", "--requests", "100", "--endpoint", &list]);
+    assert!(output.status.success(), "{output:?}");
 }
 
 #[test]

@@ -240,7 +240,7 @@ pub(crate) fn sentinel_services(node: &NodeState) -> Vec<(String, NamespaceId)> 
 fn check_sentinel_names(text: &str) -> Result<u64, String> {
     parse_services(text).map(|_| 0).ok_or_else(|| {
         "argument must list names of letters, digits, '-', '_' and '.', each with an optional \
-         database from 0 to 15, as in mymaster,queues=1"
+         database from 0 to 15, as in cache,queues=1"
             .to_owned()
     })
 }

@@ -147,3 +147,34 @@ fn inconsistent_table_is_rejected() {
         assert_eq!(RoutingTable::new(count, vec![owners], group_of).err(), expected);
     }
 }
+
+#[test]
+fn write_with_an_id_is_repeated_and_never_reported_as_not_executed_after_that() {
+    use AttemptOutcome::{IdRefused, NoResponse, Status};
+    let (lanes, table, budget) = (Lanes::default(), RoutingTable::unknown(3), RetryBudget::new());
+    let since = KnownMap { cluster: 1, idx: Default::default() };
+    let begin = |name| {
+        let id = lanes.take(Slot::MIN, || Some(name)).unwrap();
+        Call::new(Effect::Write, RETENTION).with_id(id, Slot::MIN, since)
+    };
+    let decide = |call: &mut Call, outcome, secs| {
+        call.decide(outcome, NodeIdx(0), &table, || (Duration::from_secs(secs), 0), &budget)
+    };
+    for (outcome, secs, decision) in [
+        (Status(200), 1, RetryDecision::Accept),
+        (Status(401), 1, RetryDecision::Unknown),
+        (Status(503), 20, RetryDecision::Unknown),
+        (IdRefused, 20, RetryDecision::Unknown),
+    ] {
+        let mut call = begin(1);
+        assert!(matches!(decide(&mut call, NoResponse, 0), RetryDecision::Retry { .. }));
+        assert_eq!(call.tag().unwrap().to_string(), "1.1.1.0");
+        assert_eq!(decide(&mut call, outcome, secs), decision);
+        call.release(&lanes);
+    }
+    begin(2).release(&lanes);
+    let mut call = begin(3);
+    assert_eq!(call.tag(), RequestTag::parse(b"2.2"));
+    assert!(matches!(decide(&mut call, IdRefused, 0), RetryDecision::Retry { .. }));
+    assert_eq!(decide(&mut call, NoResponse, 0), RetryDecision::Unknown);
+}

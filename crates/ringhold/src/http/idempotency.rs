@@ -84,7 +84,7 @@ impl State {
         request: &[&[u8]],
     ) -> Option<RequestTag> {
         let IdempotencyKey(key) = parts.extensions.get()?;
-        let scope = [&[principal(parts).user.name.as_bytes(), key], scope].concat();
+        let scope = [&[principal(parts).user.name().as_bytes(), key], scope].concat();
         Some(tag_of(&scope, request, &self.shared.node))
     }
 

@@ -439,7 +439,8 @@ fn request<'a>(head: &httparse::Request<'_, 'a>, head_len: usize) -> Result<Requ
     if !request.method.is_write() {
         request.tag = None;
     } else if deferred.has_idempotency_key {
-        return Err(for_control(refusal(400, "bad-request-id", "send Ringhold-Request instead")));
+        let refusal = refusal(400, "bad-request-id", "send Ringhold-Request instead");
+        return Err(for_control(Refusal { used: Some(used), ..refusal }));
     }
     Ok(request)
 }

@@ -65,7 +65,7 @@ pub(crate) fn sentinel(call: &mut Call<'_, '_>) -> CommandResult {
         "ERR No such master with that name: add it with CONFIG SET sentinel-names",
     ));
     let others = Vec::from_iter(servers(map).filter(|it| it.member != view.me));
-    let master = |name: &str, server, reply: &mut Encoder<'_>| {
+    let service = |name: &str, server, reply: &mut Encoder<'_>| {
         let fields = [
             ("name", name),
             ("flags", if is_current { "master" } else { "s_down,master" }),
@@ -86,10 +86,10 @@ pub(crate) fn sentinel(call: &mut Call<'_, '_>) -> CommandResult {
             }
             Ok(_) | Err(_) => call.reply().null_array(),
         },
-        b"master" | b"primary" => master(&name, target?, &mut call.reply()),
+        b"master" | b"primary" => service(&name, target?, &mut call.reply()),
         b"masters" | b"primaries" => {
             call.reply().array(targets.len());
-            targets.iter().for_each(|(name, server)| master(name, *server, &mut call.reply()));
+            targets.iter().for_each(|(name, server)| service(name, *server, &mut call.reply()));
         }
         b"replicas" | b"slaves" => target.map(|_| call.reply().array(0))?,
         b"sentinels" => {

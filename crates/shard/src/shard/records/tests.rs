@@ -1,7 +1,10 @@
 //! Tests of the verdicts that a shard's records give.
 
+use ringhold_request::client_request::{ClientRequestId, RETENTION};
+
 use super::*;
-use crate::testing::{pair, with_newcomer};
+use crate::shard::client_records::Finding;
+use crate::testing::{later, pair, with_newcomer};
 
 #[test]
 fn request_runs_once_and_in_order_and_is_refused_once_it_is_settled() {
@@ -28,4 +31,19 @@ fn request_runs_once_and_in_order_and_is_refused_once_it_is_settled() {
     records.settlements.report(origin, Settled::new(6, Vec::new()), &map);
     records.trim(&map, store);
     assert_eq!((records.of_slot(slot).count(), records.settlements.records_len()), (0, 0));
+}
+
+#[test]
+fn client_record_lasts_a_minute_from_its_own_write() {
+    let (mut shard, slot) = (pair().0, Slot::MIN);
+    let [first, second] = [1, 2].map(|number| ClientRequestId { name: 7, number });
+    for (id, halves) in [(first, 0), (second, 1), (first, 1)] {
+        let now = later(RETENTION / 2 * halves);
+        shard.log.client_records.insert(slot, id, b"+", &shard.store, now);
+    }
+    for (halves, finding) in [(2, Finding::Executed(b"+")), (4, Finding::Missing)] {
+        shard.log.client_records.tick(&shard.store, &shard.log.mode, later(RETENTION / 2 * halves));
+        assert_eq!(shard.find_client_record(slot, second), finding);
+    }
+    assert_eq!(shard.log.client_records.node_len.load(Relaxed), 0);
 }

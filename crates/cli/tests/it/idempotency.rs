@@ -1,0 +1,155 @@
+//! Writes that clients repeat under an idempotency key or a request id.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use ringhold::client::Transport;
+use ringhold_testkit::{Client, DEADLINE, SetOnDrop, command, eventually, send};
+
+use crate::server::{Server, three_nodes};
+
+fn keyed(node: &Server, key: &str, line: &str, body: &str) -> (u16, String) {
+    let fields = format!("Idempotency-Key: {key}\r\nContent-Type: application/json\r\n");
+    let (status, _, body) = send(&mut Client::connect(&node.http), line, &fields, body);
+    (status, body)
+}
+
+/// Increments each of `keys` once through each route, and returns the responses.
+fn increment(node: &Server, keys: &[String]) -> Vec<String> {
+    let requests = keys.iter().flat_map(|key| {
+        let script = "return redis.call('incr', KEYS[1])";
+        [
+            ("a", format!("POST /v1/keys/{key}:incr"), String::new()),
+            ("b", "POST /v1/commands".into(), format!(r#"{{"command":["INCR","{key}"]}}"#)),
+            ("c", "POST /v1/commands".into(), format!(r#"{{"transaction":[["INCR","{key}"]]}}"#)),
+            (
+                "d",
+                "POST /v1/commands".into(),
+                format!(r#"{{"command":["EVAL","{script}",1,"{key}"]}}"#),
+            ),
+            (
+                "e",
+                "POST /v1/batch".into(),
+                format!(r#"{{"operations":[{{"op":"incr","key":"{key}"}}]}}"#),
+            ),
+        ]
+    });
+    let responses = Vec::from_iter(requests.map(|(id, line, body)| {
+        let (status, body) = keyed(node, id, &line, &body);
+        assert_eq!(status, 200, "{line}: {body}");
+        body
+    }));
+    keys.iter().for_each(|key| assert_eq!(node.command(&format!("GET {key}")), "5"));
+    responses
+}
+
+#[test]
+fn repeated_request_gets_its_first_response_through_moves_and_a_kill() {
+    let (keys, a) = (Vec::from_iter((0..12).map(|it| format!("k{it}"))), Server::start("a", &[]));
+    let first = increment(&a, &keys);
+    assert_eq!(increment(&a, &keys), first);
+    let [b, mut c] = ["b", "c"].map(|name| Server::start(name, &["--join", &a.peer]));
+    b.await_cluster(|it| it["nodes"][2]["primaries"].as_u64() > Some(0));
+    b.await_problems(&[]);
+    assert_eq!(increment(&b, &keys), first);
+
+    let keys = Vec::from_iter((0..12).map(|it| format!("later{it}")));
+    let first = increment(&c, &keys);
+    c.kill();
+    assert_eq!(increment(&b, &keys), first);
+}
+
+#[test]
+fn key_belongs_to_one_request_of_one_user() {
+    let node = Server::start("a", &[]);
+    let long = "x".repeat(300_000);
+    for (key, line, body, status) in [
+        ("1", "PUT /v1/keys/k", &*long, 201),
+        ("\"1\"", "PUT /v1/keys/k", &long, 201),
+        ("1", "PUT /v1/keys/k", &long.replacen('x', "y", 1), 422),
+        ("1", "DELETE /v1/keys/k", "", 422),
+        ("1", "GET /v1/keys/k", "", 200),
+        ("1", "PUT /v1/ns/db1/keys/k", "v", 201),
+        (&long[..256], "DELETE /v1/keys/k", "", 400),
+        ("2", "POST /v1/commands", r#"{"command":["DEL","k","other"]}"#, 400),
+        ("2", "POST /v1/commands", r#"{"command":["BLPOP","list",0]}"#, 400),
+        ("2", "POST /v1/commands", r#"{"command":["FLUSHALL"]}"#, 400),
+        ("3", "POST /v1/keys/n:incr", "", 200),
+    ] {
+        assert_eq!(keyed(&node, key, line, body).0, status, "{key} {line}");
+    }
+    assert_eq!(node.command("GET k"), long);
+    assert_eq!(node.command("ACL SETUSER other on >secret ~* +@all"), "+OK");
+    keyed(&node, "3\r\nAuthorization: Bearer other:secret", "POST /v1/keys/n:incr", "");
+    assert_eq!(node.command("GET n"), "2");
+}
+
+#[test]
+fn request_id_is_refused_without_effect_if_it_cannot_protect_the_write() {
+    let node = Server::start("a", &[]);
+    let mut client = Client::connect(&node.resp);
+    let mut once = |args: &str| {
+        client.send(command(&Vec::from_iter(["ONCE"].into_iter().chain(args.split(' ')))));
+        client.line().split(' ').next().unwrap().to_owned()
+    };
+    for (args, reply) in [
+        ("a.1 INCR n", ":1"),
+        ("a.1 INCR n", ":1"),
+        ("a.2 INCR n", ":2"),
+        ("a.1 INCR n", "-IDREUSED"),
+        ("a.3.ff.1 INCR n", "-INDOUBT"),
+        ("a INCR n", "-IDINVALID"),
+        ("a.3 MSET n 9 m 9", "-IDREFUSED"),
+    ] {
+        assert_eq!(once(args), reply, "{args}");
+    }
+    let accepted = (0x100..).take_while(|it| once(&format!("{it:x}.1 INCR m")) != "-IDREFUSED");
+    assert_eq!(accepted.count().to_string(), node.command("GET m"));
+    assert_eq!((once("a.2 INCR n"), node.command("GET n")), (":2".into(), "2".into()));
+}
+
+/// Checks every reply of some counters while `fault` hits the primary of a third of them.
+fn count_through(fault: fn(&mut Server)) {
+    let (mut nodes, is_over, count) = (three_nodes(&[]), AtomicBool::new(false), AtomicU64::new(0));
+    let seed = nodes[0].http.clone();
+    let counter = async |transport| {
+        let builder = ringhold::Client::builder().transport(transport).timeout(DEADLINE);
+        let client = builder.connect([&seed]).await.unwrap();
+        for round in (1..).take_while(|_| !is_over.load(Relaxed)) {
+            let tasks = (0..30).map(|idx| {
+                let (client, key) = (client.clone(), format!("{transport:?}{idx}"));
+                tokio::spawn(async move {
+                    match idx % 2 {
+                        0 => client.incr(&key, 1).await.ok(),
+                        _ => client.command(["INCR", key.as_str()]).await.unwrap().as_integer(),
+                    }
+                })
+            });
+            for task in Vec::from_iter(tasks) {
+                assert_eq!(task.await.unwrap(), Some(round));
+            }
+            count.fetch_add(1, Relaxed);
+        }
+    };
+    std::thread::scope(|scope| {
+        let _stop = SetOnDrop(&is_over);
+        for transport in [Transport::Http, Transport::Resp] {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            scope.spawn(move || runtime.unwrap().block_on(counter(transport)));
+        }
+        eventually("the clients run", || count.load(Relaxed) > 20);
+        fault(&mut nodes[2]);
+        let before = count.load(Relaxed);
+        eventually("the clients go on", || count.load(Relaxed) > before + 20);
+    });
+}
+
+#[test]
+fn rust_client_counts_exactly_through_a_kill() {
+    count_through(|node| node.kill());
+}
+
+#[test]
+fn rust_client_counts_exactly_through_a_freeze() {
+    count_through(|node| node.freeze());
+}
