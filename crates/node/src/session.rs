@@ -103,6 +103,8 @@ pub struct Session {
     pub(crate) is_request_shown: bool,
     /// Whether a write has arrived since the reply queue was last empty.
     pub(crate) has_pipelined_write: bool,
+    /// Whether input was left unexecuted behind the pending replies.
+    pub(crate) has_held_input: bool,
 }
 
 /// The origin and status of a forwarded request.
@@ -227,6 +229,7 @@ impl Session {
             open_samples: Vec::new(),
             is_request_shown: false,
             has_pipelined_write: false,
+            has_held_input: false,
         }
     }
 

@@ -14,6 +14,7 @@ mod memcache;
 mod multi_step;
 mod patches;
 #[cfg(feature = "scripts")]
+mod resends;
 mod rollback;
 #[cfg(feature = "scripts")]
 mod scripts;

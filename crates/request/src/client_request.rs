@@ -13,6 +13,9 @@ pub const WRAPPER: &str = "ONCE";
 pub const HEADER: &str = "ringhold-request";
 /// How long a replica keeps the reply at least.
 pub const RETENTION: Duration = Duration::from_secs(60);
+/// The error for a command that no id can protect.
+pub const UNSUPPORTED: &str = "IDREFUSED a request id needs a write to the keys of one slot that \
+    does not block: send the request without one";
 /// The bit that marks the number of an id as a fingerprint.
 const FINGERPRINT: u64 = 1 << 63;
 

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use ringhold::client::Transport;
 use ringhold_testkit::{Client, DEADLINE, SetOnDrop, command, eventually, send};
+use serde_json::json;
 
 use crate::server::{Server, three_nodes};
 
@@ -70,10 +71,7 @@ fn key_belongs_to_one_request_of_one_user() {
         ("1", "DELETE /v1/keys/k", "", 422),
         ("1", "GET /v1/keys/k", "", 200),
         ("1", "PUT /v1/ns/db1/keys/k", "v", 201),
-        (&long[..256], "DELETE /v1/keys/k", "", 400),
-        ("2", "POST /v1/commands", r#"{"command":["DEL","k","other"]}"#, 400),
-        ("2", "POST /v1/commands", r#"{"command":["BLPOP","list",0]}"#, 400),
-        ("2", "POST /v1/commands", r#"{"command":["FLUSHALL"]}"#, 400),
+        ("\"\"", "DELETE /v1/keys/k", "", 400),
         ("3", "POST /v1/keys/n:incr", "", 200),
     ] {
         assert_eq!(keyed(&node, key, line, body).0, status, "{key} {line}");
@@ -82,6 +80,27 @@ fn key_belongs_to_one_request_of_one_user() {
     assert_eq!(node.command("ACL SETUSER other on >secret ~* +@all"), "+OK");
     keyed(&node, "3\r\nAuthorization: Bearer other:secret", "POST /v1/keys/n:incr", "");
     assert_eq!(node.command("GET n"), "2");
+}
+
+#[test]
+fn response_says_if_a_key_was_ignored_and_a_changed_batch_repeats_nothing() {
+    let node = Server::start("a", &[]);
+    for (line, body) in [
+        ("POST /v1/commands", r#"{"transaction":[["INCR","p"],["INCR","q"]]}"#),
+        ("POST /v1/commands", r#"{"command":["PUBLISH","news",1]}"#),
+        ("POST /v1/keys/k:fill-lease", ""),
+    ] {
+        let (status, head, _) =
+            send(&mut Client::connect(&node.http), line, "Idempotency-Key: 1\r\n", body);
+        assert!(status < 300 && head.contains("ringhold-idempotency: ignored"), "{line}: {head}");
+    }
+    let batch = |keys: &[&str]| {
+        let all = Vec::from_iter(keys.iter().map(|key| json!({ "op": "incr", "key": key })));
+        keyed(&node, "2", "POST /v1/batch", &json!({ "operations": all }).to_string()).1
+    };
+    batch(&["p", "q", "q"]);
+    assert!(batch(&["q"]).contains("idempotency-key-reused"));
+    assert_eq!(node.command("MGET p q"), json!(["2", "3"]));
 }
 
 #[test]
@@ -100,8 +119,11 @@ fn request_id_is_refused_without_effect_if_it_cannot_protect_the_write() {
         ("a.3.ff.1 INCR n", "-INDOUBT"),
         ("a INCR n", "-IDINVALID"),
         ("a.3 MSET n 9 m 9", "-IDREFUSED"),
+        (&format!("b.1 APPEND long {}", "x".repeat(500_000)), ":500000"),
+        (&format!("b.1 APPEND long {}", "x".repeat(500_000)), ":500000"),
+        (&format!("b.2 SET long {}", "x".repeat(20 << 20)), "-ERR"),
     ] {
-        assert_eq!(once(args), reply, "{args}");
+        assert_eq!(once(args), reply, "{args:.40}");
     }
     let accepted = (0x100..).take_while(|it| once(&format!("{it:x}.1 INCR m")) != "-IDREFUSED");
     assert_eq!(accepted.count().to_string(), node.command("GET m"));

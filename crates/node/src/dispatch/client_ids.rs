@@ -5,8 +5,8 @@
 
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
-use ringhold_request::args::blocking;
-use ringhold_request::client_request::{KnownMap, RequestTag};
+use ringhold_request::args::{Args, blocking};
+use ringhold_request::client_request::{KnownMap, RequestTag, UNSUPPORTED};
 use ringhold_request::error::Failure;
 use ringhold_request::error::class::classify;
 use ringhold_request::output::{OutputPosition, copy_inserts};
@@ -30,10 +30,6 @@ use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;
 
 const MALFORMED: &str = "IDINVALID a request id is NAME.NUMBER, both in hexadecimal";
-const UNSUPPORTED_KEY: &str = "IDINVALID an idempotency key needs a write that does not block and \
-    whose keys share a slot: give them one hash tag, or send no key";
-const UNSUPPORTED: &str = "IDREFUSED a request id needs a write that does not block and whose keys \
-    share a slot: send the request without one";
 const NOT_ENABLED: &str = "IDREFUSED request ids need feature version 3: finish the upgrade with \
     `ringhold cluster set feature_version=3`";
 const FULL: &str = "IDREFUSED the replies of the last minute fill a sixteenth of the memory: retry, \
@@ -65,9 +61,7 @@ impl RequestBatch {
     ) -> Option<RouteOutcome> {
         let error = match self.tag_of(idx) {
             None => MALFORMED,
-            Some(tag) if !self.is_recordable(idx, session, batch.node) => {
-                if tag.id.has_fingerprint() { UNSUPPORTED_KEY } else { UNSUPPORTED }
-            }
+            Some(_) if !self.is_recordable(idx, session, batch.node) => UNSUPPORTED,
             Some(_) if ctx.is_some_and(|it| !it.view.map.has_records()) => NOT_ENABLED,
             Some(_) => return None,
         };
@@ -101,17 +95,20 @@ impl RequestBatch {
         else {
             return true;
         };
-        let is_invalid = !resp.is_authenticated || !id.command().accepts_arity(args.len());
-        let is_read = |id: CommandId| id.command().flags.has(Flags::READONLY);
+        let is_invalid = !resp.is_authenticated
+            || !id.command().accepts_arity(args.len())
+            || session.incoming.as_ref().is_some_and(|it| it.is_too_long());
+        let is_read =
+            |(id, args): (CommandId, Args<'_>)| id.resolve(args.get(1)).flags.has(Flags::READONLY);
         let (scope, is_write) = self.scope_of(idx, session, node);
         let is_one_write = is_write && matches!(scope, Scope::Slot(_));
         match &resp.queue {
-            _ if is_invalid || is_read(id) => true,
+            _ if is_invalid || is_read((id, args)) => true,
             _ if !is_simple(resp, Some(id)) => false,
             Some(queue) => {
                 let mut queued = Locator::of(node, resp).through(queue);
                 queue.has_error
-                    || queue.iter().all(|(id, _)| is_read(id))
+                    || queue.iter().all(is_read)
                     || is_one_write
                         && !queued.any(|(id, args, locator)| is_local(id, args, locator, &scope))
             }

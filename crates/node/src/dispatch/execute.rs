@@ -724,7 +724,7 @@ fn begin_streaming(
     match &mut session.protocol {
         ProtocolState::Resp(resp) if resp.memcache.is_some() => None,
         ProtocolState::Resp(resp) if resp.is_authenticated && resp.queue.is_none() => {
-            let awaited = resp.decoder.pending_arg(rest, resp.limits(VALUE_LEN_CEILING))?;
+            let awaited = resp.pending_arg(rest, VALUE_LEN_CEILING)?;
             let (id, key) = value_awaited(rest, &awaited)?;
             let (arg, len, bytes) = (awaited.args.len(), awaited.len, rest.get(key)?);
             let (start, line) = (awaited.start, awaited.line);

@@ -23,6 +23,7 @@ use crate::routing::client_context::ClientContext;
 use crate::routing::multi_step::{MultiStepCommand, Next, Placement, Request};
 use crate::routing::split::Kind;
 use crate::session::pending::SessionFormatter;
+use crate::session::reply_queue::ReplyFormatter as _;
 use crate::session::reply_queue::{Dependency, Part, Resume, Route, RunningCommand, Scatter};
 use crate::session::resp::ReplyMode;
 use crate::session::{ProtocolState, Session};
@@ -111,7 +112,9 @@ impl RequestBatch {
             unreachable!("a step belongs to a multi-step command of a RESP client")
         };
         let next = running.command.advance(replies, resp);
+        let start = self.output.bytes.len();
         self.apply_next(next, running, session);
+        formatter.finish_error(&mut self.output, start, 0);
     }
 
     /// Queues the next step of a multi-step command, or writes its final reply.

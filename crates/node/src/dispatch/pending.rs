@@ -143,12 +143,15 @@ impl RequestBatch {
     fn has_write(&self, mut requests: Range<usize>) -> bool {
         requests.any(|idx| {
             !self.requests[idx].is_get()
-                && self.command_of(idx).is_some_and(|(id, _)| id.command().is_write())
+                && self
+                    .command_of(idx)
+                    .is_some_and(|(id, _)| id.command().is_write() || id.publishes())
         })
     }
 
     #[inline]
     pub(super) fn note_pipelined_writes(&self, read: &ConnectionInput, session: &mut Session) {
+        session.has_held_input = !session.leftover.is_empty();
         if self.has_pending_replies(session) && !session.has_pipelined_write {
             session.has_pipelined_write = self.has_write(read.requests.clone());
         }

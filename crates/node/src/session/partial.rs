@@ -47,8 +47,7 @@ pub(crate) fn still_missing_len(session: &mut Session, value_len_max: usize) -> 
     if !resp.decoder.advance(rest, limits)
         || may_stream
             && resp
-                .decoder
-                .pending_arg(rest, limits)
+                .pending_arg(rest, value_len_max)
                 .is_some_and(|it| value_awaited(rest, &it).is_some())
     {
         return 0;

@@ -230,8 +230,8 @@ pub(crate) struct SessionFormatter<'a> {
     has_leader: bool,
     /// Whether an unavailable slot is reported as loading. Nodes do not say that to each other.
     is_loading: bool,
-    /// The bytes of unexecuted requests, if the client has a pipeline with writes.
-    pipeline_rest_len: Option<usize>,
+    /// The number of later replies from which on an error may be followed by a write.
+    followed_from: Option<usize>,
 }
 
 impl<'a> SessionFormatter<'a> {
@@ -247,8 +247,7 @@ impl<'a> SessionFormatter<'a> {
             node,
             has_leader,
             is_loading: session.is_client() && node.loading.is_active(),
-            pipeline_rest_len: (session.has_pipelined_write && session.is_single_server_client())
-                .then_some(session.leftover.len()),
+            followed_from: session.followed_from(),
         }
     }
 
@@ -259,7 +258,7 @@ impl<'a> SessionFormatter<'a> {
             node,
             has_leader: true,
             is_loading: false,
-            pipeline_rest_len: None,
+            followed_from: None,
         }
     }
 
@@ -283,7 +282,7 @@ impl ReplyFormatter for SessionFormatter<'_> {
     }
 
     fn finish_error(&self, out: &mut Output, start: usize, queued_count: usize) {
-        if self.pipeline_rest_len.is_some_and(|len| len + queued_count > 0) {
+        if self.followed_from.is_some_and(|count| queued_count >= count) {
             mark_alone(&mut out.bytes, start);
         }
     }

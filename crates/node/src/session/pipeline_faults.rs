@@ -12,6 +12,14 @@ use crate::commands::fault_text;
 use crate::loading::LOADING;
 
 impl Session {
+    /// Returns how many replies must be queued behind an error for a write to follow it, or `None`
+    /// if no error is to be marked.
+    pub(super) fn followed_from(&self) -> Option<usize> {
+        let is_marked =
+            (self.has_held_input || self.has_pipelined_write) && self.is_single_server_client();
+        is_marked.then_some(usize::from(!self.has_held_input))
+    }
+
     /// Returns whether the replies go to a Redis client that takes the cluster for one server.
     pub(crate) fn is_single_server_client(&self) -> bool {
         let ProtocolState::Resp(resp) = &self.protocol else { return false };

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ringhold_request::client_request::WRAPPER;
 use ringhold_request::limits::COMMAND_LEN_MAX;
 use ringhold_shard::client_registry::{ClientRecord, ClientState};
 use ringhold_shard::watch::Token;
@@ -11,7 +12,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::VALUE_LEN_CEILING;
 use ringhold_types::time::{Instant, Now};
 use ringhold_wire::resp::Protocol;
-use ringhold_wire::resp::decode::{Decoder, LIMITS_UNAUTHENTICATED, Limits, limits};
+use ringhold_wire::resp::decode::{Decoder, LIMITS_UNAUTHENTICATED, Limits, PendingArg, limits};
 use ringhold_wire::resp::prefix_cache::PrefixCache;
 use ringhold_wire::resp::table::find;
 
@@ -222,13 +223,24 @@ impl RespSession {
         if self.is_authenticated { limits(arg_len_max) } else { LIMITS_UNAUTHENTICATED }
     }
 
+    /// Returns the argument that an incomplete command waits for, not counting a request id.
+    pub(crate) fn pending_arg(&self, rest: &[u8], len_max: usize) -> Option<PendingArg<'_>> {
+        let awaited = self.decoder.pending_arg(rest, self.limits(len_max))?;
+        Some(match awaited.args {
+            [name, _, args @ ..] if rest[name.clone()].eq_ignore_ascii_case(WRAPPER.as_bytes()) => {
+                PendingArg { args, ..awaited }
+            }
+            _ => awaited,
+        })
+    }
+
     /// Returns whether an incomplete command is waiting for an argument of more than `len_max`
     /// bytes that would have to be buffered. An oversized value that can be streamed is instead
     /// discarded as it arrives and rejected afterward.
     ///
     /// `rest` must be the input that the decoder saw last.
     pub(crate) fn awaits_oversized_arg(&self, rest: &[u8], len_max: usize) -> bool {
-        let awaited = self.decoder.pending_arg(rest, self.limits(VALUE_LEN_CEILING));
+        let awaited = self.pending_arg(rest, VALUE_LEN_CEILING);
         awaited.is_some_and(|awaited| {
             let is_buffered = self.queue.is_some() || value_awaited(rest, &awaited).is_none();
             awaited.len > self.buffered_len_max(rest, len_max) && is_buffered
@@ -238,7 +250,7 @@ impl RespSession {
     /// Returns the limit on the awaited argument. It is `len_max`, except for the payload of
     /// `RESTORE`, which may hold many values.
     pub(crate) fn buffered_len_max(&self, rest: &[u8], len_max: usize) -> usize {
-        match self.decoder.pending_arg(rest, self.limits(COMMAND_LEN_MAX)).map(|it| it.args) {
+        match self.pending_arg(rest, COMMAND_LEN_MAX).map(|it| it.args) {
             Some([name, _, _]) if find(&rest[name.clone()]).is_some_and(|id| id.restores()) => {
                 COMMAND_LEN_MAX
             }

@@ -3,7 +3,6 @@
 use ringhold_request::client_policy::command::CommandRules;
 use ringhold_request::client_policy::{AttemptOutcome, Call};
 use ringhold_request::error::class::ID_REFUSED;
-use ringhold_request::limits::COMMAND_LEN_MAX;
 use ringhold_types::slot::Slot;
 
 use super::request::{Op, Put, Request};
@@ -11,8 +10,8 @@ use super::response::Response;
 use super::{Inner, Routes};
 use crate::random::random_u64;
 
-/// A RESP command with an id is buffered whole, so a longer write goes without one.
-const PAYLOAD_LEN_MAX: usize = COMMAND_LEN_MAX / 4;
+/// A longer write goes without an id. It may be late only for its size, and a hedge doubles it.
+const PAYLOAD_LEN_MAX: usize = 16 << 20;
 
 impl Inner {
     /// Gives the call of a write an id, if the cluster can record it.

@@ -1,6 +1,7 @@
 //! Turns an `Idempotency-Key` into a [request id](ringhold_request::client_request). That happens
 //! on the client's node, because only it knows the user.
 
+use hyper::Method;
 use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
 use ringhold_node::commands::http::idempotency::tag_of;
@@ -14,66 +15,54 @@ use super::routes::{Reply, State};
 use super::server::long_uri;
 
 const KEY: &str = "idempotency-key";
-const KEY_LEN_MAX: usize = 255;
 
 /// The idempotency key of a request that it protects, kept in the request's extensions.
 #[derive(Clone, Debug)]
 pub(super) struct IdempotencyKey(Vec<u8>);
 
-/// Whether a response has to say that its request's key had no effect.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct KeyStatus {
-    is_ignored: bool,
-}
-
-impl KeyStatus {
-    pub(super) fn mark(self, mut reply: Reply) -> Reply {
-        if self.is_ignored {
-            reply.headers_mut().insert("ringhold-idempotency", HeaderValue::from_static("ignored"));
-        }
-        reply
-    }
+/// Tells the client that its idempotency key or request id has not protected the request.
+pub(super) fn mark_ignored(mut reply: Reply) -> Reply {
+    reply.headers_mut().insert("ringhold-idempotency", HeaderValue::from_static("ignored"));
+    reply
 }
 
 impl State {
-    /// Adds the [`IdempotencyKey`] to a request that has one.
+    /// Adds the [`IdempotencyKey`] to a request that has one. Returns whether a key or an id is
+    /// ignored, as in earlier releases, whose clients must keep working.
     ///
     /// # Errors
     ///
     /// The explanation of an invalid header.
-    pub(super) fn accept_idempotency_key(
-        &self,
-        parts: &mut Parts,
-    ) -> Result<KeyStatus, &'static str> {
+    pub(super) fn accept_idempotency_key(&self, parts: &mut Parts) -> Result<bool, &'static str> {
         if parts.headers.get(HEADER).is_some_and(|it| RequestTag::parse(it.as_bytes()).is_none()) {
             return Err("a request id is NAME.NUMBER, both in hexadecimal");
         }
+        let (path, has_id) = (long_uri::path(parts), parts.headers.contains_key(HEADER));
         let mut values = parts.headers.get_all(KEY).into_iter().map(HeaderValue::as_bytes);
         let Some(value) = values.next().filter(|_| !parts.method.is_safe()) else {
-            return Ok(KeyStatus { is_ignored: false });
+            return Ok(has_id
+                && !matches!(
+                    resource(path),
+                    Some(Resource::Key { .. } | Resource::Commands { .. })
+                ));
         };
-        // Earlier releases ignore the header, so it must not fail requests during an upgrade.
+        let is_supported = match resource(path) {
+            Some(Resource::Key { .. }) => {
+                parts.method != Method::POST || !path.ends_with(":fill-lease")
+            }
+            other => matches!(other, Some(Resource::Batch | Resource::Commands { .. })),
+        };
         let is_enabled = !self.shared.shards.is_routed()
             || self.shared.status.view().is_none_or(|it| it.map.has_records());
-        if !is_enabled
-            || !matches!(
-                resource(long_uri::path(parts)),
-                Some(Resource::Key { .. } | Resource::Batch | Resource::Commands { .. })
-            )
-        {
-            return Ok(KeyStatus { is_ignored: true });
+        if !is_supported || !is_enabled {
+            return Ok(true);
         }
         let key = if let [b'"', inner @ .., b'"'] = value { inner } else { value };
-        if values.next().is_some()
-            || parts.headers.contains_key(HEADER)
-            || !(1..=KEY_LEN_MAX).contains(&key.len())
-        {
-            return Err(
-                "send one Idempotency-Key of 1 to 255 bytes, such as a UUID, and no Ringhold-Request",
-            );
+        if values.next().is_some() || has_id || key.is_empty() {
+            return Err("send one Idempotency-Key with a unique text, and no Ringhold-Request");
         }
         parts.extensions.insert(IdempotencyKey(key.to_vec()));
-        Ok(KeyStatus { is_ignored: false })
+        Ok(false)
     }
 
     /// Returns the tag for the idempotency key of a `request`. A key is unique within its `scope`.

@@ -25,6 +25,7 @@ use super::api::operations::Operations;
 use super::api::{metrics, openapi};
 use super::backup_pace::Pacer;
 use super::dashboard;
+use super::idempotency::mark_ignored;
 use super::local_dispatch::LocalDispatcher;
 use super::query::Query;
 use super::server::body::ResponseBody;
@@ -191,10 +192,12 @@ impl State {
         if !parts.method.is_safe() {
             parts.extensions.insert(AuditedBody::default());
         }
-        match self.accept_idempotency_key(parts) {
-            Ok(status) => status.mark(self.route(parts, body).await),
-            Err(detail) => self.problem(400, "bad-request-id", detail),
-        }
+        let is_ignored = match self.accept_idempotency_key(parts) {
+            Ok(is_ignored) => is_ignored,
+            Err(detail) => return self.problem(400, "bad-request-id", detail),
+        };
+        let reply = self.route(parts, body).await;
+        if is_ignored { mark_ignored(reply) } else { reply }
     }
 
     async fn route(self: &Arc<Self>, parts: &Parts, mut body: Upload) -> Reply {

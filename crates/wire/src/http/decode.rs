@@ -438,7 +438,8 @@ fn request<'a>(head: &httparse::Request<'_, 'a>, head_len: usize) -> Result<Requ
         .map_err(|refusal| Refusal { used: Some(used), ..refusal })?;
     if !request.method.is_write() {
         request.tag = None;
-    } else if deferred.has_idempotency_key {
+    }
+    if deferred.has_idempotency_key && !matches!(request.method, Method::Get | Method::Head) {
         let refusal = refusal(400, "bad-request-id", "send Ringhold-Request instead");
         return Err(for_control(Refusal { used: Some(used), ..refusal }));
     }

@@ -9,6 +9,7 @@ use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use ringhold_node::commands::http::{in_doubt, overloaded};
+use ringhold_request::client_request::RequestTag;
 use ringhold_wire::http::encode::Head;
 use ringhold_wire::http::response;
 use serde::de::{Error as _, SeqAccess, Visitor};
@@ -214,8 +215,10 @@ impl State {
                 return self.problem(400, "bad-batch", &detail);
             }
         };
+        let digest = self.idempotency_tag(parts, &[&body.bytes], &[]).map(|it| it.id.name);
         let results = vec![String::new(); operations.len()];
-        let mut execution = Execution { state: self, parts, operations, results, values_len: 0 };
+        let mut execution =
+            Execution { state: self, parts, digest, operations, results, values_len: 0 };
         pipeline::run(&self.local, principal(parts), &mut execution).await;
         let results = execution.results.join(",");
         text_reply("application/json", format!("{{\"results\":[{results}]}}\n"))
@@ -226,6 +229,8 @@ impl State {
 struct Execution<'a> {
     state: &'a State,
     parts: &'a Parts,
+    /// A digest of the body, if the batch has an idempotency key.
+    digest: Option<u128>,
     operations: Vec<BatchOperation>,
     /// The JSON result of each operation. Empty until it is known.
     results: Vec<String>,
@@ -234,6 +239,23 @@ struct Execution<'a> {
 }
 
 impl Execution<'_> {
+    /// Names operation `idx` by its entry, so that a changed batch cannot write to it again.
+    fn tag_of(&self, idx: usize) -> Option<RequestTag> {
+        let digest = self.digest?.to_le_bytes();
+        let entry = |idx: usize| {
+            let BatchOperation { ns, key, key_b64, .. } = &self.operations[idx];
+            [ns, key, key_b64].map(|it| it.as_deref().unwrap_or_default().as_bytes())
+        };
+        let earlier =
+            (0..idx).filter(|it| self.operations[*it].op != Op::Get && entry(*it) == entry(idx));
+        let ([ns, key, key_b64], count) = (entry(idx), earlier.count() as u64);
+        self.state.idempotency_tag(
+            self.parts,
+            &[b"batch", ns, key, key_b64, &count.to_le_bytes()],
+            &[&digest],
+        )
+    }
+
     fn fail(&mut self, idx: usize, status: u16, code: &str, detail: &str) {
         let problem = self.state.problem_text(status, code, detail);
         self.results[idx] = format!("{{\"problem\":{problem},\"status\":{status}}}");
@@ -265,11 +287,7 @@ impl Requests for Execution<'_> {
             self.fail(idx, 400, "bad-operation", detail);
         }
         if out.len() > start
-            && let Some(tag) = self.state.idempotency_tag(
-                self.parts,
-                &[b"batch", &(idx as u64).to_le_bytes()],
-                &[&out[start..]],
-            )
+            && let Some(tag) = self.tag_of(idx)
         {
             tag.add_header(out, start);
         }

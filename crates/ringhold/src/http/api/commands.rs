@@ -13,7 +13,7 @@ use ringhold_node::auth::{Permission, Target};
 use ringhold_request::client_policy::command::{
     CommandRules, NEEDS_CONNECTION, NEEDS_CONNECTION_DETAIL,
 };
-use ringhold_request::client_request::{HEADER, RequestTag};
+use ringhold_request::client_request::{HEADER, RequestTag, UNSUPPORTED};
 use ringhold_request::error::class::{SCRIPT_ERROR, classify_command, classify_script};
 use ringhold_request::json::write_reply;
 use ringhold_types::size::ByteSize;
@@ -26,6 +26,8 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use crate::http::access::principal;
+use crate::http::idempotency::mark_ignored;
+use crate::http::local_dispatch::RequestOutput;
 use crate::http::request_body::parse_json;
 use crate::http::routes::{Reply, State, text_reply};
 use crate::http::server::upload::Upload;
@@ -80,7 +82,7 @@ impl State {
         let Some((namespace, _)) = self.resolve_namespace(namespace) else {
             return self.no_such_namespace();
         };
-        let mut request = match parse(&body.bytes) {
+        let request = match parse(&body.bytes) {
             Ok(request) => request,
             Err(why) => return self.problem(400, "bad-body", &format!("{why}; {EXAMPLE}")),
         };
@@ -99,21 +101,29 @@ impl State {
             &[b"command", &namespace.0.to_le_bytes()],
             &[&request.bytes],
         );
-        let tag = tag.or_else(|| RequestTag::parse(parts.headers.get(HEADER)?.as_bytes()));
-        if let Some(tag) = tag.filter(|_| request.is_write) {
-            tag.wrap_command(&mut request.bytes, request.last_start);
+        let run = |bytes: &[u8]| {
+            self.local.serve_commands(namespace, bytes, Some(principal(parts))).response()
+        };
+        let id = tag.or_else(|| RequestTag::parse(parts.headers.get(HEADER)?.as_bytes()));
+        if let Some(id) = id {
+            let mut tagged = request.bytes.clone();
+            id.wrap_command(&mut tagged, request.last_start);
+            let output = run(&tagged).await;
+            if tag.is_none() || !is_unsupported(&output.bytes) {
+                return self.response_to(&request, output, len_max);
+            }
         }
-        let output = self
-            .local
-            .serve_commands(namespace, &request.bytes, Some(principal(parts)))
-            .response()
-            .await;
+        let reply = self.response_to(&request, run(&request.bytes).await, len_max);
+        if tag.is_some() { mark_ignored(reply) } else { reply }
+    }
+
+    fn response_to(&self, request: &Encoded, output: RequestOutput, len_max: usize) -> Reply {
         let Some(replies) = output.into_bytes(len_max) else {
             let limit = ByteSize::from(len_max);
             let detail = format!("executed, but the reply exceeds {limit}: request less at a time");
-            return self.unreported(&request, &detail);
+            return self.unreported(request, &detail);
         };
-        if replies.is_empty() { self.session_ended() } else { self.result_of(&request, &replies) }
+        if replies.is_empty() { self.session_ended() } else { self.result_of(request, &replies) }
     }
 
     /// Builds the error for a waiting command whose session was closed.
@@ -179,6 +189,13 @@ impl State {
         json["outcome"] = "unknown".into();
         self.problem(status, code, "").map(|_| json.to_string().into())
     }
+}
+
+/// Returns whether the request was refused, without any effect, because it cannot have an id.
+fn is_unsupported(replies: &[u8]) -> bool {
+    let mut lines = replies.split(|it| *it == b'\n');
+    let first = lines.find(|it| !it.starts_with(b"+")).and_then(|it| it.strip_prefix(b"-"));
+    first.is_some_and(|it| it.trim_ascii_end() == UNSUPPORTED.as_bytes())
 }
 
 fn parse(body: &[u8]) -> Result<Encoded, String> {
