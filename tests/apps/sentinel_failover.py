@@ -21,6 +21,8 @@ KILL_COUNT = 4
 PROGRESS_LINES = 20
 # Each adds numbers to a set with its file's extension as the key, and logs the acknowledged ones.
 WRITERS = ["py", "rb", "php"]
+# A Celery worker can crash while it closes a broken connection that has an unacknowledged job.
+SUPERVISOR = ["sh", "-c", 'while true; do "$@"; sleep 1; done', "supervisor"]
 
 
 def await_progress(file: Path) -> None:
@@ -37,8 +39,9 @@ def main(stack: contextlib.ExitStack) -> None:
     programs = {name: HERE / f"sentinel/writer.{name}" for name in WRITERS}
     programs |= dict.fromkeys(["producer", "worker"], HERE / "queues/celery_app.py")
     for name, program in programs.items():
+        supervisor = SUPERVISOR if name == "worker" else []
         process = subprocess.Popen(
-            [*INTERPRETERS[program.suffix], str(program), name],
+            [*supervisor, *INTERPRETERS[program.suffix], str(program), name],
             cwd=folder,
             env=os.environ | {"SENTINELS": ports, "PORT": "", "PYTHONDONTWRITEBYTECODE": "1"},
             stdout=stack.enter_context((folder / name).open("w")),

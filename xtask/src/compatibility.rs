@@ -97,6 +97,7 @@ A cluster can return these errors:
   command were executed.
 - `CLUSTERDOWN`: nothing was executed, because no node serves the slot or a majority of the voters
   has been down for more than ten seconds.
+- `TRYAGAIN_ALONE` and its relatives: the same for [one command of a pipeline](guide/consistency.md#request-outcomes).
 
 ## Differences in administrative commands
 

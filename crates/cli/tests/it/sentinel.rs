@@ -39,9 +39,9 @@ fn clients_are_sent_to_the_next_primary_on_a_stop_and_on_a_kill() {
         let mut subscriber = Client::connect(&nodes[usize::from(!is_planned)].resp);
         subscriber.request("SUBSCRIBE +switch-master");
         if is_planned {
-            drop(nodes[0].stop())
+            drop(nodes[0].stop());
         } else {
-            nodes[0].kill()
+            nodes[0].kill();
         }
         let start = format!("mymaster {} ", nodes[0].resp.replace(':', " "));
         let new = eventually("a switch", || {

@@ -82,7 +82,7 @@ impl RequestBatch {
                 );
             }
             ProtocolState::Resp(_) | ProtocolState::Http(_) => {
-                self.answer(idx, session, Err(error), batch.node)
+                self.answer(idx, session, Err(error), batch.node);
             }
         }
         Some(RouteOutcome::Done)

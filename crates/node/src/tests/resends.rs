@@ -48,7 +48,7 @@ fn resend_without_commits(seed: u64) {
         (Arc::clone(primary.replicas().unwrap().view()), later(Duration::from_secs(2)));
     view.leases.hold(sender, now.instant.after(Duration::from_secs(1)));
     let current = view.map.slot(Slot::of_key(b"n")).epoch;
-    let shards = &Shards::new([primary].into_iter(), OnlyRefusals).single_threaded();
+    let shards = &Shards::new([primary], OnlyRefusals).single_threaded();
     shards.pause().route_by(view);
     let (mut prng, mut executed, mut peers) =
         (Prng::new(seed), BTreeSet::new(), PeerSessions::default());

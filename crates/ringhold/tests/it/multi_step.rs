@@ -181,7 +181,7 @@ fn unserved_step_fails_the_command_and_reports_progress() {
     let (node, [own, lost]) = with_lost_slots();
     let client = &mut resp(&node);
     check(client, &format!("SET {own} 1; RENAME {own} {lost}; INCR {own}"), "+OK");
-    assert!(client.line().starts_with("-TRYAGAIN "));
+    assert!(client.line().starts_with("-TRYAGAIN_ALONE "));
     client.expect(":2\r\n");
     check(client, &format!("WATCH {own}; MULTI; MSET {lost} 5 {own} 5"), "+OK; +OK; +QUEUED");
     let partly = "-INDOUBT 1 of 2 parts were done, 0 in doubt: a write was refused (TRYAGAIN)";

@@ -206,6 +206,17 @@ impl ReplicaStore<'_, '_> {
         }
     }
 
+    /// Stores the reply in `change`, if it has one.
+    fn keep_reply(&mut self, slot: Slot, change: &Effect<'_>) {
+        if let Effect::Record { id, reply } = *change {
+            self.log.records.insert(slot, id, reply, self.shard);
+        } else if let Effect::ClientRecord { id, reply } = *change {
+            self.log.client_records.insert(slot, id, reply, self.shard, self.log.now);
+        } else if let Effect::Receipt { id, reply } = *change {
+            self.log.receipts.insert(slot, id, reply, self.shard, self.log.now);
+        }
+    }
+
     /// Applies one change.
     fn change(
         &mut self,
@@ -235,16 +246,8 @@ impl ReplicaStore<'_, '_> {
             }
             Effect::Patch(ref effect) => return self.apply_patch(slot, clock, effect, holding),
             Effect::Reserve { .. } => return Ok(()),
-            Effect::Receipt { id, reply } => {
-                self.log.receipts.insert(slot, id, reply, self.shard, self.log.now);
-                return Ok(());
-            }
-            Effect::ClientRecord { id, reply } => {
-                self.log.client_records.insert(slot, id, reply, self.shard, self.log.now);
-                return Ok(());
-            }
-            Effect::Record { id, reply } => {
-                self.log.records.insert(slot, id, reply, self.shard);
+            Effect::Receipt { .. } | Effect::Record { .. } | Effect::ClientRecord { .. } => {
+                self.keep_reply(slot, change);
                 return Ok(());
             }
             Effect::Lease { namespace, hash, grant } => {
