@@ -81,11 +81,13 @@ class Node:
         """Returns whether the cluster is balanced and can survive the loss of a node."""
         status = self.status()
         alive = [node for node in status.get("nodes", []) if node["alive"]]
-        shares = [node["primaries"] * node_count / SLOT_COUNT for node in alive]
+        active = [node for node in alive if node["state"] != "standby"]
+        shares = [node["primaries"] * node_count / SLOT_COUNT for node in active]
         return (
             len(shares) == node_count
             and min(shares) > 0.9
-            and len(status["metadata"]["voters"] or []) == node_count
+            # A node does not know the voters if a standby has taken its place among them.
+            and len(status["metadata"]["voters"] or alive[1:]) == node_count
             and not status["metadata"]["missing_voters"]
             and (status["replicated"], status["moving"]) == (SLOT_COUNT, 0)
         )

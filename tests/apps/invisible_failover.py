@@ -37,20 +37,29 @@ CONVERSATIONS = [
 
 
 class OneSurvivor(Ringhold):
-    """All connections go to one node, which starts without the queues."""
+    """All connections go to one node. A data node soon has the queues, and a standby never does."""
 
-    def __init__(self, stack: contextlib.ExitStack, exe: str) -> None:
+    def __init__(self, stack: contextlib.ExitStack, exe: str, *, is_standby: bool) -> None:
         super().__init__(stack, exe)
         self.survivor = self.nodes[self.primary_idx() - 1]
+        if is_standby:
+            flags = ["--standby", "--join", f"{HOST}:{self.survivor.port('  peer')}"]
+            self.survivor = Node(exe, self.survivor.log.with_stem("standby"), flags)
+            stack.callback(self.survivor.kill)
+            wait_until("the standby serves", lambda: self.survivor.send("GET k").startswith("$"))
 
     def port(self) -> int:
         return self.survivor.port("RESP")
+
+    def restart(self, idx: int) -> None:
+        super().restart(idx)
+        wait_until("the survivor has caught up", lambda: self.survivor.is_settled(3))
 
     def freeze(self, idx: int) -> None:
         self.nodes[idx].process.send_signal(signal.SIGSTOP)
         time.sleep(FREEZE_SECONDS)
         self.nodes[idx].process.send_signal(signal.SIGCONT)
-        wait_until("the cluster has settled", lambda: self.survivor.is_settled(3))
+        wait_until("the cluster has settled", lambda: all(it.is_settled(3) for it in self.nodes))
 
 
 def pipeline(stack: contextlib.ExitStack, node: Node, row: tuple[str, ...]) -> Callable[[int], None]:
@@ -94,8 +103,8 @@ def repeat(exchange: Callable[[int], None], is_over: threading.Event) -> tuple[i
     return number, longest
 
 
-def trial(stack: contextlib.ExitStack, exe: str, kill_count: int) -> None:
-    broker, is_over, apps = OneSurvivor(stack, exe), threading.Event(), []
+def trial(stack: contextlib.ExitStack, broker: OneSurvivor, kill_count: int) -> None:
+    is_over, apps = threading.Event(), []
     shutil.rmtree(LOGS / "survivor", ignore_errors=True)
     for library in LIBRARIES:
         apps.append(Application(library, broker, LOGS / "survivor" / library.name))
@@ -137,9 +146,10 @@ def main() -> None:
     parser.add_argument("exe", help="the Ringhold binary")
     parser.add_argument("--kills", type=int, default=200, help="default: 200")
     args = parser.parse_args()
-    for left in range(args.kills, 0, -KILLS_PER_CLUSTER):
+    for idx, left in enumerate(range(args.kills, 0, -KILLS_PER_CLUSTER)):
         with contextlib.ExitStack() as stack:
-            trial(stack, args.exe, min(left, KILLS_PER_CLUSTER))
+            broker = OneSurvivor(stack, args.exe, is_standby=idx % 2 == 0)
+            trial(stack, broker, min(left, KILLS_PER_CLUSTER))
         sys.stdout.flush()
 
 
