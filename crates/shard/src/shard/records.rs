@@ -38,6 +38,8 @@ const MEMORY_DIVISOR: u64 = 16;
 const LEN_MAX: usize = 64 << 20;
 /// Bytes by which a shard's records may grow before it updates their charge.
 const UNCHARGED_LEN_MAX: u64 = 4096;
+/// Number of the newest records that a search visits one by one.
+const RECENT_COUNT: usize = 32;
 
 /// The worker that sends a request until it has a reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -140,13 +142,14 @@ impl OriginLog {
     /// Returns the index of record `number`, or the index at which it belongs.
     #[inline]
     fn search(&self, number: u64) -> Result<usize, usize> {
-        match self.records.back().map(|last| last.number) {
-            Some(last) if last == number => Ok(self.records.len() - 1),
-            Some(last) if last > number => {
-                self.records.binary_search_by_key(&number, |record| record.number)
+        // Backups get their records a little later than primaries, so most searches end near the
+        // back. A binary search would touch older records, which are no longer in the CPU's cache.
+        for (idx, record) in self.records.iter().enumerate().rev().take(RECENT_COUNT) {
+            if record.number <= number {
+                return if record.number == number { Ok(idx) } else { Err(idx + 1) };
             }
-            Some(_) | None => Err(self.records.len()),
         }
+        self.records.binary_search_by_key(&number, |record| record.number)
     }
 
     /// Removes the records that `is_dropped` selects, and returns their bytes.
