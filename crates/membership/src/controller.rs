@@ -613,6 +613,8 @@ impl Controller {
         self.note_process_exit(now, member);
         self.watch(now, member, Reason::Check);
         self.heartbeats.refused(member);
+        // Redirects to this member now wait for its successor.
+        self.view.leases.forget_applied(member);
         self.on_probed(now, member, ProbeOutcome::Refused, out);
         if self.leader() != Some(member) {
             return;

@@ -264,6 +264,13 @@ impl Leases {
         }
     }
 
+    /// Makes [`Self::has_applied`] false for `member` until its next heartbeat.
+    pub fn forget_applied(&self, member: Member) {
+        if let Some(peer) = self.peers.get(&member.node).filter(|peer| peer.member == member) {
+            peer.applied.store(0, Ordering::Relaxed);
+        }
+    }
+
     /// Returns the expiry time of the metadata lease.
     #[inline]
     #[must_use]

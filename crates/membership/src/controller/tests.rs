@@ -442,6 +442,17 @@ fn no_lease_is_granted_while_shards_apply_a_map() {
     assert!(controller.view().leases.granted_until(B.node) > Instant(0));
 }
 
+#[test]
+fn member_that_refuses_connections_is_no_target_for_redirects() {
+    let mut controller = publishing();
+    apply_view(&mut controller);
+    let idx = controller.view().map.idx;
+    beat(&mut controller, HeartbeatMessage::Request { id: 1, idx, is_low_on_memory: false });
+    assert!(controller.view().leases.has_applied(B, idx));
+    controller.step(Instant(1), Input::Refused { member: B }, &mut Vec::new());
+    assert!(!controller.view().leases.has_applied(B, idx));
+}
+
 /// Otherwise, a shard that has not yet seen another member take over its slot would keep serving
 /// it.
 #[test]

@@ -32,7 +32,8 @@ use crate::stats::Counter;
 
 /// Maximum time to delay a redirect to a member that may not yet know that it owns the slot. That
 /// member would redirect the client back, and clients follow only a few redirects. Members report
-/// their current map to each other every 50 ms.
+/// their current map to each other every 50 ms. A redirect to a process that has exited waits
+/// too, because the failover usually commits within this time.
 const REDIRECT_DELAY_MAX: Duration = Duration::from_millis(250);
 
 /// Returns whether the primaries of `slots` are known to have applied the map that made them
