@@ -142,6 +142,14 @@ impl Controller {
         };
         let Pace { busy_at, is_idle: was_idle, .. } = self.pace;
         let is_idle = is_small && now.since(busy_at) >= IDLE_AFTER;
-        self.pace = Pace { busy_at, ticked_at: now, period_min, period_busy, period_idle, was_idle, is_idle };
+        self.pace = Pace {
+            busy_at,
+            ticked_at: now,
+            period_min,
+            period_busy,
+            period_idle,
+            was_idle,
+            is_idle,
+        };
     }
 }
