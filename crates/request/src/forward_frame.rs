@@ -215,7 +215,7 @@ const RETRY_LATER: u8 = 3;
 const UNKNOWN: u8 = 4;
 
 impl<'a> Frame<'a> {
-    /// Encodes the frame.
+    /// Encodes the frame, with spare capacity for [`add_sequence`].
     #[must_use]
     pub fn to_bytes(self) -> Vec<u8> {
         let (Self::ForwardedRequest(ForwardedRequest { bytes, .. })
@@ -223,7 +223,7 @@ impl<'a> Frame<'a> {
         else {
             return self.encode_with_capacity(HEADER_LEN_MAX);
         };
-        self.encode_with_capacity(HEADER_LEN_MAX + bytes.len())
+        self.encode_with_capacity(HEADER_LEN_MAX + bytes.len() + SEQUENCE_LEN_MAX)
     }
 
     /// Encodes the frame into a buffer preallocated with `capacity` bytes.

@@ -97,12 +97,15 @@ impl PeerSessions {
     #[inline]
     pub(super) fn reply(&mut self, to: Requester, outcome: Outcome<'_>, shards: &Shards) {
         let frame = Frame::Reply { ticket: to.ticket, map: to.map, outcome };
-        if to.is_local {
-            shards.outbox.send_to_self(to.member, frame.to_bytes());
-        } else if matches!(outcome, Outcome::Done(bytes) if bytes.len() <= SHORT_LEN_MAX) {
+        if matches!(outcome, Outcome::Done(bytes) if bytes.len() <= SHORT_LEN_MAX) {
             self.frame.clear();
             frame.encode(&mut self.frame);
-            shards.outbox.send_copy(to.member, &self.frame);
+            match to.is_local {
+                true => shards.outbox.send_copy_to_self(to.member, &self.frame),
+                false => shards.outbox.send_copy(to.member, &self.frame),
+            }
+        } else if to.is_local {
+            shards.outbox.send_to_self(to.member, frame.to_bytes());
         } else {
             shards.outbox.send_request(to.member, frame.to_bytes());
         }

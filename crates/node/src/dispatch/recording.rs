@@ -3,11 +3,11 @@
 
 use std::ops::Range;
 
-use ringhold_cluster::replication::{Admission, Ticket};
+use ringhold_cluster::replication::Admission;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::error::Fault;
 use ringhold_request::forward_frame::{
-    ClientProtocol, ForwardedRequest, Frame, RequestMode, Sequence, ticket,
+    ClientProtocol, ForwardedRequest, Frame, RequestMode, Sequence, set_ticket, ticket,
 };
 use ringhold_request::output::{OutputPosition, copy_inserts};
 use ringhold_shard::ShardState;
@@ -54,6 +54,15 @@ pub(super) struct PlainWrite {
     pub(super) id: Option<RequestId>,
     /// The request in the input buffer.
     pub(super) bytes: Range<usize>,
+}
+
+/// A client's request as it would be sent to the next primary.
+#[derive(Debug)]
+pub(super) enum Resend {
+    /// Unchanged, as this range of the input buffer.
+    Input(NamespaceId, ClientProtocol, Range<usize>),
+    /// As this frame, which lacks its ticket.
+    Frame(Vec<u8>),
 }
 
 impl Session {
@@ -176,12 +185,8 @@ impl RequestBatch {
             true => ClientProtocol::Memcache,
             false => ClientContext::of(session).protocol,
         };
-        let encode = |input: &[u8], ticket, out: &mut Vec<u8>| {
-            let (map, mode, bytes) = (MapIdx(0), RequestMode::Plain, &input[bytes]);
-            let request = ForwardedRequest { ticket, map, namespace, protocol, mode, bytes };
-            Frame::ForwardedRequest(request).encode(out);
-        };
-        self.await_commit_or_resend((connection, session), (from, gate), target, shard, encode);
+        let resend = Resend::Input(namespace, protocol, bytes);
+        self.await_commit_or_resend((connection, session), (from, gate), target, shard, resend);
         self.queue_output(session, now.instant);
     }
 
@@ -231,7 +236,7 @@ impl RequestBatch {
     }
 
     /// Holds back the reply of a client's request, which starts at `from`, until `gate` commits.
-    /// Keeps the frame that `encode` appends, to send it to the next primary if need be. The caller
+    /// Keeps the frame of `resend`, to send it to the next primary if need be. The caller
     /// must queue the output before the next request.
     #[inline]
     pub(super) fn await_commit_or_resend(
@@ -240,13 +245,23 @@ impl RequestBatch {
         (from, gate): (OutputPosition, Seq),
         target: Target,
         shard: &mut ShardState,
-        encode: impl FnOnce(&[u8], Ticket, &mut Vec<u8>),
+        resend: Resend,
     ) {
         let number = self.take_tickets(1);
         let ticket = ticket(self.worker, connection, number);
         shard.wait(target.slot, gate, ticket, target.kind != Kind::Read);
         let queue = session.reply_queue.get_or_insert_with(|| self.queue_pool.take());
-        let dependency = queue.keep_local(target, |out| encode(&self.input, ticket, out));
+        let dependency = queue.keep_local(target, |out| match resend {
+            Resend::Input(namespace, protocol, bytes) => {
+                let (map, mode, bytes) = (MapIdx(0), RequestMode::Plain, &self.input[bytes]);
+                let request = ForwardedRequest { ticket, map, namespace, protocol, mode, bytes };
+                Frame::ForwardedRequest(request).encode(out);
+            }
+            Resend::Frame(mut frame) => {
+                set_ticket(&mut frame, ticket);
+                out.append(&mut frame);
+            }
+        });
         self.wait(from, number, dependency);
     }
 }

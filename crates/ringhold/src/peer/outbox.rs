@@ -434,6 +434,12 @@ impl Delivery for SharedOutbox {
         self.route_received(me, frame);
     }
 
+    fn send_copy_to_self(&self, me: Member, frame: &[u8]) {
+        if let Some(worker) = self.mailbox_for(me, frame) {
+            worker.put_copy(me, frame);
+        }
+    }
+
     fn undelivered_len(&self, to: Member, me: Member, class: SizeClass) -> usize {
         if to == me { self.unread_len(me, class) } else { self.unsent_len(to, class) }
     }

@@ -147,11 +147,8 @@ fn distribute(from: Member, mut bytes: &[u8], outbox: &SharedOutbox, own: &Arc<M
         let run = frames_in(bytes)
             .take_while(|it| mailbox_of(it).map(Arc::as_ptr) == mailbox.map(Arc::as_ptr));
         let (run, rest) = bytes.split_at(run.map(|frame| HEAD_LEN + frame.len()).sum());
-        let mail = Mail::Frames { from, packet: Packet::Packed(run.to_vec()) };
-        match mailbox {
-            Some(mailbox) if Arc::ptr_eq(mailbox, own) => own.put_own(mail),
-            Some(other) => other.put(mail),
-            None => {}
+        if let Some(mailbox) = mailbox {
+            mailbox.put(Mail::Frames { from, packet: Packet::Packed(run.to_vec()) });
         }
         bytes = rest;
     }

@@ -55,6 +55,8 @@ const LOG_LEN_MAX: usize = 4 << 20;
 /// Maximum bytes by which all shards together exceed their limits. Twice this much fits the send
 /// queue to a backup.
 const LOG_EXCESS_LEN_MAX: usize = 32 << 20;
+/// Number of steps for which a shard keeps its allocation.
+const STEPS_KEPT_MAX: usize = 16;
 
 /// The replication state of a shard.
 #[derive(Debug)]
@@ -340,9 +342,12 @@ impl ShardState {
     /// [`Replicas::prefetch_for_read`].
     #[inline]
     pub(crate) fn prefetch_replication(&self, slot: Slot, may_write: bool) {
-        match self.replicas() {
-            Some(replicas) if may_write => replicas.prefetch_for_write(slot),
-            Some(replicas) => replicas.prefetch_for_read(slot),
+        match self.replication() {
+            Some(Replication { replicas, clocks, .. }) if may_write => {
+                replicas.prefetch_for_write(slot);
+                clocks.prefetch(slot);
+            }
+            Some(Replication { replicas, .. }) => replicas.prefetch_for_read(slot),
             None => {}
         }
         if may_write {
@@ -416,7 +421,7 @@ impl ShardState {
                 replication.append_operation(step.slot, writer, step.touched, step.stamp);
             }
         }
-        if replication.steps.spilled() {
+        if replication.steps.capacity() > STEPS_KEPT_MAX {
             replication.steps = SmallVec::new();
         }
     }
