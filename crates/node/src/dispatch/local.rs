@@ -152,8 +152,9 @@ impl RequestBatch {
         let Some(id) = id.or_else(|| may_be_resent().then(|| self.next_id(ctx.view.me))) else {
             return false;
         };
-        session.mark_conclusive();
-        access.write(slot, |shard, _| self.record_reply((slot, id), from, shard, ctx.now))
+        access.write(slot, |shard, _| {
+            self.record_reply((slot, id), from, session, shard, (ctx.node, ctx.now))
+        })
     }
 
     /// Holds back the reply until the state that it reveals, and its record, are committed.

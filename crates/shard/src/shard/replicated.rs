@@ -430,6 +430,7 @@ impl ShardState {
     pub fn set_view(&mut self, now: Now, view: Arc<View>) {
         let old = self.replicas().map(|replicas| Arc::clone(&replicas.view().map));
         let new = Arc::clone(&view);
+        self.log.records.count_view();
         if !new.map.has_records() && new.map.node_below(3).is_some() {
             // A lone node may have made some, and an older release could not decode them.
             self.log.client_records.clear_all();
@@ -467,6 +468,7 @@ impl ShardState {
                     }
                     store.probe = probe;
                     replicas.receive(now.instant, from, message, store, out);
+                    store.log.delegated.end_message(message.slot, replicas);
                 }
             });
             let Some(message) = stopped_at else { return };

@@ -61,6 +61,7 @@ pub(super) const MINIMUMS: &[Minimum] = &[
     minimum("pipeline.completed", 100),
     minimum("forward.resent", 50),
     minimum("forward.read-repeated", 25),
+    minimum("record.delegated", 25),
     minimum("record.found", 25),
     minimum("record.transferred", 25),
 ];

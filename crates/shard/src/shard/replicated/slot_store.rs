@@ -21,7 +21,7 @@ use super::bulk::bulk_bytes_needed;
 use crate::diagnostics::Cause;
 use crate::shard::collections::NewCollection;
 use crate::shard::content_types::ContentTypes;
-use crate::shard::effect::{self, Base, CollectionEffect, Effect, PlainPut, VERSION_MAX};
+use crate::shard::effect::{self, Base, CollectionEffect, Effect, PlainPut, Record, VERSION_MAX};
 use crate::shard::{OrderingMode, ShardLog};
 
 /// How much of its slot a replica holds.
@@ -206,10 +206,16 @@ impl ReplicaStore<'_, '_> {
         }
     }
 
+    #[inline]
+    fn keep_record(&mut self, slot: Slot, record: Record<'_>) {
+        self.log.records.insert(slot, record.id, record.reply, self.shard);
+        self.log.delegated.offer(record);
+    }
+
     /// Stores the reply in `change`, if it has one.
     fn keep_reply(&mut self, slot: Slot, change: &Effect<'_>) {
-        if let Effect::Record { id, reply } = *change {
-            self.log.records.insert(slot, id, reply, self.shard);
+        if let Effect::Record(record) = *change {
+            self.keep_record(slot, record);
         } else if let Effect::ClientRecord { id, reply } = *change {
             self.log.client_records.insert(slot, id, reply, self.shard, self.log.now);
         } else if let Effect::Receipt { id, reply } = *change {
@@ -328,8 +334,8 @@ impl ReplicaStore<'_, '_> {
         if is_done {
             let last = self.version(slot);
             *last = version.max(*last);
-            if let Some((id, reply)) = record {
-                self.log.records.insert(slot, id, reply, self.shard);
+            if let Some(record) = record {
+                self.keep_record(slot, record);
             }
         }
         is_done
