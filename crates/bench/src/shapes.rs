@@ -67,7 +67,8 @@ pub(crate) fn run(root: &Path, flags: &[&str]) -> anyhow::Result<()> {
     ensure!(rounds > 0 && !layouts.is_empty(), "{}", crate::USAGE);
     let (binary, mut text, mut figures) = (build(root)?, String::new(), json!({}));
     for layout in layouts {
-        let both = [Deployment::ringhold(&binary, layout, options)?, Deployment::valkey(layout, options)?];
+        let both =
+            [Deployment::ringhold(&binary, layout, options)?, Deployment::valkey(layout, options)?];
         writeln!(text, "## {}\n", layout.name())?;
         compare_idle(&both, &mut text)?;
         figures[layout.name()] = compare(&both, rounds, &mut text)?.into();
@@ -102,7 +103,8 @@ fn compare(both: &[Deployment; 2], rounds: usize, text: &mut String) -> anyhow::
             ratios.push(their.0 / our.0);
             speeds.push(their.1.div_duration_f64(our.1));
         }
-        let ([our, their, speed], ratio) = ([ours, theirs, speeds].map(|it| median(&it)), with_spread(&ratios, 2));
+        let ([our, their, speed], ratio) =
+            ([ours, theirs, speeds].map(|it| median(&it)), with_spread(&ratios, 2));
         let row = format!("| {name} | {pipeline} | {our:.2} | {their:.2} | {ratio} | {speed:.2} |");
         log_progress(&row)?;
         writeln!(text, "{row}")?;
@@ -117,7 +119,10 @@ fn compare(both: &[Deployment; 2], rounds: usize, text: &mut String) -> anyhow::
 fn expand(template: &str, number: &str) -> anyhow::Result<Vec<String>> {
     if let [before, repeated, after] = template.split(['[', ']']).collect::<Vec<_>>()[..] {
         let (count, words) = repeated.split_once(' ').context("a repetition has no words")?;
-        return expand(&[before, &format!("{words} ").repeat(count.parse()?), after].concat(), number);
+        return expand(
+            &[before, &format!("{words} ").repeat(count.parse()?), after].concat(),
+            number,
+        );
     }
     let expand_word = |word: &str| match word.strip_prefix('@') {
         Some(len) => Ok("x".repeat(len.parse()?)),
@@ -133,7 +138,9 @@ fn preload(deployment: &Deployment) -> anyhow::Result<()> {
         let mut count = 0;
         for n in first..first + 100 {
             let score = n as f64 * 1.5;
-            let mut all = format!("SET s:# @100;HSET h:# {fields};HSET big f:# @100;ZADD board {score} user:{n}");
+            let mut all = format!(
+                "SET s:# @100;HSET h:# {fields};HSET big f:# @100;ZADD board {score} user:{n}"
+            );
             if n < 1000 {
                 write!(all, ";RPUSH list @30;SADD tag:a m{n};SADD tag:b m{}", n + 950)?;
             }

@@ -46,6 +46,8 @@ pub const LINK_TAG: u8 = 4;
 const REQUEST_CHAINED: u8 = 5;
 const REQUEST_SEQUENCED: u8 = 6;
 const SETTLED: u8 = 7;
+/// The first byte of a frame of replication messages on the request lane.
+pub const REPLICATION_TAG: u8 = 8;
 
 /// Maximum length of an encoded [`Sequence`], in bytes.
 pub const SEQUENCE_LEN_MAX: usize = 8 + 8 + 10 + 1;
@@ -54,6 +56,13 @@ pub const SEQUENCE_LEN_MAX: usize = 8 + 8 + 10 + 1;
 #[must_use]
 pub fn is_link_frame(frame: &[u8]) -> bool {
     frame.first() == Some(&LINK_TAG)
+}
+
+/// Returns the replication messages in a frame on the request lane, if it consists of such.
+#[inline]
+#[must_use]
+pub fn replication_in(frame: &[u8]) -> Option<&[u8]> {
+    frame.strip_prefix(&[REPLICATION_TAG])
 }
 
 /// Packs a worker index, a connection index and a sequence number into a ticket.

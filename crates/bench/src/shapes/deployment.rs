@@ -28,7 +28,8 @@ pub(super) enum Layout {
 }
 
 impl Layout {
-    pub(super) const ALL: [Self; 4] = [Self::Node, Self::Sharded, Self::SingleBackup, Self::SingleOther];
+    pub(super) const ALL: [Self; 4] =
+        [Self::Node, Self::Sharded, Self::SingleBackup, Self::SingleOther];
 
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -89,7 +90,9 @@ impl Deployment {
         let port = servers[0].port;
         if layout != Layout::Node {
             let link = slow_link::to(port, options.round_trip)?;
-            servers.push(start(&format!("--repl-diskless-load on-empty-db --replicaof 127.0.0.1 {link}"))?);
+            servers.push(start(&format!(
+                "--repl-diskless-load on-empty-db --replicaof 127.0.0.1 {link}"
+            ))?);
             await_replica(port)?;
         }
         Ok(Self { port, servers })
@@ -103,7 +106,8 @@ impl Deployment {
 
 fn await_replica(port: u16) -> anyhow::Result<()> {
     let count = || stdout_of("valkey-cli", &["-p", &port.to_string(), "wait", "1", "100"]).ok();
-    let synced = Clock::start().wait_for(Duration::from_secs(30), || count().filter(|it| it == "1"));
+    let synced =
+        Clock::start().wait_for(Duration::from_secs(30), || count().filter(|it| it == "1"));
     synced.map(drop).context("timed out waiting for a replica")
 }
 

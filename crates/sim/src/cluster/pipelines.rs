@@ -64,6 +64,7 @@ pub(super) const MINIMUMS: &[Minimum] = &[
     minimum("record.delegated", 25),
     minimum("record.found", 25),
     minimum("record.transferred", 25),
+    minimum("replication.shared-lane", 50),
 ];
 
 /// Number of clients in a run.

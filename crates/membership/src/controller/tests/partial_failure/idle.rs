@@ -12,13 +12,14 @@ fn advance(world: &mut World, is_busy: bool) {
     world.run(5);
 }
 
-fn failover_ms(seed: u64, is_process_only: bool, is_busy: bool) -> u64 {
+/// An even seed kills a process, and an odd one its host.
+fn failover_ms(seed: u64, is_busy: bool) -> u64 {
     let mut world = World::new(seed, 3);
     (0..1000 + seed).for_each(|_| advance(&mut world, is_busy));
     assert!(world.hosts.iter().all(|it| it.controller.idle_until().is_none() == is_busy));
     let victim = usize::try_from(seed % 3).expect("the value is small");
     let dead = world.hosts[victim].controller.me().expect("the host is registered");
-    world.kill(victim, is_process_only);
+    world.kill(victim, seed.is_multiple_of(2));
     let has_failed_over = |_: &u64| {
         advance(&mut world, is_busy);
         world.map().slots().all(|slot| !world.map().slot(slot).isr.contains(&dead))
@@ -28,9 +29,9 @@ fn failover_ms(seed: u64, is_process_only: bool, is_busy: bool) -> u64 {
 
 #[test]
 fn idle_cluster_fails_over_within_a_tick_of_a_busy_one() {
-    for is_process_only in [true, false] {
+    for parity in [0, 1] {
         let [idle, busy] = [false, true].map(|is_busy| {
-            (0..SEEDS).map(|seed| failover_ms(seed, is_process_only, is_busy)).sum::<u64>() / SEEDS
+            (0..SEEDS).map(|seed| failover_ms(2 * seed + parity, is_busy)).sum::<u64>() / SEEDS
         });
         assert!(idle <= busy + 10, "{idle} ms against {busy} ms on average");
     }
