@@ -48,7 +48,7 @@ use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader, encode_bytes};
 use ringhold_cluster::replication::effect_buffer::{EffectBuffer, EffectBytes};
 use ringhold_request::client_request::ClientRequestId;
 use ringhold_store::collection::Collection;
-use ringhold_store::entry::{Change, ChangeValue, EntryRef, KIND_MAX, ValueRef};
+use ringhold_store::entry::{Change, ChangeValue, EntryRef, KIND_BYTES, KIND_MAX, ValueRef};
 use ringhold_store::hash::HashSeed;
 use ringhold_types::entry::{ContentType, Deadlines, Version};
 use ringhold_types::id::NamespaceId;
@@ -238,7 +238,12 @@ impl Writer {
         if let Some(trees) = entry.trees() {
             return self.put_trees(namespace, &put, trees);
         }
+        let packed;
         let chunks = match entry.value() {
+            value if put.kind != KIND_BYTES => {
+                packed = collection::plain_form(put.kind, value);
+                Chunks::One(&packed)
+            }
             ValueRef::Bytes(bytes) => Chunks::One(bytes),
             ValueRef::Large(large) => Chunks::Many(large),
         };

@@ -192,7 +192,7 @@ impl Replication {
         // An even hash matches no key, so reads do not wait for the removal.
         let key = if is_removal && without(Rule::EvictionGate) { Some(2) } else { key };
         let stepped = self.record(slot, key, stamp, |writer, content_types| {
-            writer.change(namespace, change, Version(stamp.version), content_types);
+            writer.stored_change(namespace, change, Version(stamp.version), content_types);
         });
         // Later deltas need the put of a collection, so it is never dropped as superseded.
         if let (Some((step, start)), Change::Put { key, value, .. }) = (stepped, change)

@@ -484,6 +484,7 @@ impl Shard {
         collection: &mut Option<Box<Collection>>,
         log: &mut dyn Log,
     ) -> Result<Version, UpdateError> {
+        collection.iter_mut().for_each(|it| it.share_seed(&self.normal.seed));
         let charge = collection.as_deref().map_or(0, Collection::charge);
         self.admit(target, found, draft.deadlines, usize::try_from(charge).unwrap_or(usize::MAX))?;
         self.reserve_outside_log(target, charge, log)?;

@@ -6,7 +6,7 @@ use ringhold_request::args::collection::End;
 use ringhold_request::error::Failure;
 use ringhold_request::score;
 use ringhold_shard::access::VISIT_WORK;
-use ringhold_store::collection::{Delta, DeltaWriter, Element, Kind, Splice, View};
+use ringhold_store::collection::{Delta, DeltaWriter, Element, Kind, Splice, Stored, View};
 use ringhold_types::time::UnixTime;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
@@ -131,7 +131,7 @@ impl<'o> Task<'o> {
         &mut self,
         view: View<'v>,
         name: &[u8],
-    ) -> Result<Option<Element<'v>>, Failure> {
+    ) -> Result<Option<Stored<'v>>, Failure> {
         self.search_in(view, 1)?;
         self.touch(name.len())?;
         Ok(view.get(name))
@@ -157,7 +157,7 @@ impl<'o> Task<'o> {
 
     /// Adds all elements of `view`.
     pub(crate) fn put_all(&mut self, view: View<'_>) -> CommandResult {
-        view.iter().try_for_each(|element| self.put(element))
+        view.try_for_each(0..view.stored_len(), |element| self.put(element))
     }
 
     pub(crate) fn remove(&mut self, name: &[u8]) -> CommandResult {
@@ -198,7 +198,7 @@ impl<'o> Task<'o> {
             self.admit_edit(0)?;
             self.edits.remove_range(ranks);
         } else {
-            view.range(ranks).try_for_each(|element| self.remove(element.name))?;
+            view.range(ranks).try_for_each(|element| self.remove(&element.name))?;
         }
         Ok(())
     }
@@ -240,7 +240,7 @@ impl<'o> Task<'o> {
     }
 
     /// Replies with a string.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn bulk(&mut self, bytes: &[u8]) -> CommandResult {
         self.limits.admit_reply(self.out.len() - self.start + bytes.len())?;
         self.work += bytes.len() as u64;
@@ -271,6 +271,7 @@ impl<'o> Task<'o> {
     }
 
     /// Replies with a field and its value, or a member and its score.
+    #[inline(always)]
     pub(crate) fn pair(&mut self, element: Element<'_>) -> CommandResult {
         self.bulk(element.name)?;
         if self.delta().kind() == Kind::Hash {
@@ -285,11 +286,15 @@ impl<'o> Task<'o> {
         &mut self,
         shape: Shape,
         count: usize,
-        elements: &mut dyn Iterator<Item = Element<'_>>,
+        elements: &mut dyn Iterator<Item = Stored<'_>>,
     ) -> CommandResult {
         self.visit(count)?;
         self.head(shape, count);
-        self.body(shape, elements)
+        let shape = shape.in_protocol(self.protocol);
+        for stored in elements {
+            self.element(shape, stored.element())?;
+        }
+        Ok(())
     }
 
     /// Replies with the elements at `ranks`, starting at `from`. A read that replies with nothing
@@ -308,7 +313,9 @@ impl<'o> Task<'o> {
         self.resume_at = Some(self.step.end).filter(|end| *end < ranks.len());
         let ranks = from.ranks(ranks, self.step.clone());
         self.visit(ranks.len())?;
-        self.body(shape, &mut from.iter(view, ranks))
+        let (shape, sum) = (shape.in_protocol(self.protocol), ranks.start + ranks.end);
+        let ranks = ranks.map(|rank| if from == End::Front { rank } else { sum - 1 - rank });
+        view.try_for_each(ranks, |element| self.element(shape, element))
     }
 
     fn head(&mut self, shape: Shape, count: usize) {
@@ -322,24 +329,15 @@ impl<'o> Task<'o> {
         }
     }
 
-    fn body(
-        &mut self,
-        shape: Shape,
-        elements: &mut dyn Iterator<Item = Element<'_>>,
-    ) -> CommandResult {
-        let shape = shape.in_protocol(self.protocol);
-        for element in elements {
-            match shape {
-                Shape::Names | Shape::Set => self.bulk(element.name)?,
-                Shape::Values => self.bulk(element.value)?,
-                Shape::Map | Shape::FlatPairs => self.pair(element)?,
-                Shape::Pairs | Shape::NestedPairs => {
-                    self.reply().array(2);
-                    self.pair(element)?;
-                }
-            }
+    #[inline(always)]
+    fn element(&mut self, shape: Shape, element: Element<'_>) -> CommandResult {
+        match shape {
+            Shape::Names | Shape::Set => return self.bulk(element.name),
+            Shape::Values => return self.bulk(element.value),
+            Shape::Pairs | Shape::NestedPairs => self.reply().array(2),
+            Shape::Map | Shape::FlatPairs => {}
         }
-        Ok(())
+        self.pair(element)
     }
 }
 

@@ -195,6 +195,10 @@ impl Gathering {
 }
 
 impl Sources for Gathering {
+    fn seed(&self) -> &HashSeed {
+        &self.seed
+    }
+
     fn string(&self, key: &[u8]) -> Result<Option<ValueRef<'_>>, Failure> {
         match self.sources.get(key).filter(|source| !source.header.is_empty()) {
             Some(Fetched { collection: Some(_), .. }) => Err(Failure::WRONG_TYPE),

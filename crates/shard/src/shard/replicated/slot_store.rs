@@ -6,7 +6,7 @@ use ringhold_cluster::replication::message::Stamp;
 use ringhold_cluster::replication::{ApplyError, SlotStore, StoreRole};
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
-use ringhold_store::collection::{Built, Collection, DeltaWriter, Kind, is_valid_packed};
+use ringhold_store::collection::{Built, Collection, DeltaWriter, Kind, imported, is_valid_packed};
 use ringhold_store::entry::{Decision, Lookup, Outcome, Put, Role, Value};
 use ringhold_store::hash::KeyHash;
 use ringhold_store::shard::{Probe, Shard, Target};
@@ -271,12 +271,13 @@ impl ReplicaStore<'_, '_> {
             self.log.leases.end(namespace, at.hash);
         }
         let target = Target { ns: namespace, key, key_hash: at, now: clock };
-        let own_type;
+        let (own_type, own_value);
         let decision = match *change {
             Effect::Put { kind, client_flags, deadlines, content_type, value, .. } => {
                 own_type = self.content_types.intern_text(content_type);
                 let content_type = own_type.borrow();
-                let value = Value::Bytes(value);
+                own_value = imported(kind, value);
+                let value = Value::Bytes(&own_value);
                 let put = Put { value, kind, deadlines, client_flags, content_type };
                 if self.shard.insert_backup_entry(target, &put, self.log).is_some() {
                     return Ok(());
