@@ -20,7 +20,7 @@
 //!         | 9 namespace key version soft hard kind delta
 //!                                               write a collection that is not packed
 //!         | 10 namespace key version previous kind delta
-//!                                               edit one that has version `previous`
+//!                                               edit any collection of version `previous`
 //!         | 11 namespace key version previous growth spans
 //!                                               patch a string that has version `previous`
 //!         | 12 0 member client waiter number reply
@@ -381,7 +381,7 @@ pub enum Effect<'a> {
         content_type: &'a [u8],
         value: &'a [u8],
     },
-    /// Creates or edits a collection that is not packed.
+    /// Creates a collection that is not packed, or edits any.
     Collection(CollectionEffect<'a>),
     /// Changes parts of a string.
     Patch(PatchEffect<'a>),

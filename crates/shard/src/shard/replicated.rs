@@ -9,6 +9,7 @@ mod admission;
 mod bulk;
 mod clocks;
 mod memory;
+mod packed;
 mod patches;
 mod replica_read;
 mod scan;

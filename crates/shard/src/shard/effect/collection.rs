@@ -1,4 +1,4 @@
-//! The changes that create or edit a collection that is not packed.
+//! The changes that create a collection that is not packed, or edit any.
 
 use std::borrow::Cow;
 

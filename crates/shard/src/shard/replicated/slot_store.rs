@@ -59,6 +59,7 @@ impl ReplicaStore<'_, '_> {
         for change in changes {
             if let Effect::Collection(effect) = change {
                 growth += effect.delta.growth();
+                written += usize::from(written == 0 && self.edits_packed(slot, effect));
             } else if let Effect::Patch(effect) = change {
                 growth += self.patch_bytes_needed(slot, effect);
                 written = written.max(usize::from(effect.growth > 0));
@@ -201,7 +202,7 @@ impl ReplicaStore<'_, '_> {
         }
         match self.shard.edit_collection(target, delta, self.log) {
             Ok(Some(_)) => Ok(()),
-            Ok(None) => Err(ApplyError::Malformed),
+            Ok(None) => self.edit_packed(target, delta),
             Err(_) => Err(ApplyError::OutOfMemory),
         }
     }
