@@ -210,6 +210,12 @@ pub struct DeltaWriter {
     totals: Totals,
 }
 
+impl From<Delta<'_>> for DeltaWriter {
+    fn from(Delta { kind, bytes, totals }: Delta<'_>) -> Self {
+        Self { kind, bytes: bytes.to_vec(), totals }
+    }
+}
+
 impl DeltaWriter {
     /// Starts an empty delta, without allocating.
     #[inline]

@@ -4,6 +4,7 @@
 //! [`compute`] is a function of its [`Sources`]. A node that serves all keys runs it on the locked
 //! shards. Otherwise the client's node fetches the sources ([`crate::routing::multi_step`]).
 
+mod selection;
 mod set_operations;
 mod sort;
 pub(crate) mod strings;
@@ -20,6 +21,8 @@ use ringhold_store::collection::{Kind, Operand, View};
 use ringhold_store::entry::{EntryRef, Lookup, ValueRef};
 use ringhold_store::hash::HashSeed;
 use ringhold_wire::resp::table::{CommandId, Group, find};
+pub(crate) use selection::{Selection, select};
+pub(crate) use set_operations::Operation;
 
 use super::sorted_ranges::{Form, Query};
 use crate::commands::atomic::LockScope;
@@ -82,8 +85,8 @@ pub(crate) fn compute(
     if result_kind(id) == Kind::List {
         return sort::compute(id, args, sources, task);
     }
-    if id != CommandId::ZRangeStore {
-        return set_operations::compute(id, args, sources, task);
+    if let Some(operation) = Operation::of(id) {
+        return set_operations::compute(operation, id, args, sources, task);
     }
     let query = Query::parse(args.from(3), Form::Stored)?;
     let mut members = query.run(sources.typed(args.get(2), &[Kind::SortedSet])?);

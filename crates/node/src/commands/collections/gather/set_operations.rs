@@ -18,7 +18,7 @@ const PREPARED_COUNT_MAX: usize = 16;
 const ORDERED_COUNT_MAX: usize = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Operation {
+pub(crate) enum Operation {
     Union,
     Intersection,
     /// Only the size of the intersection.
@@ -27,9 +27,13 @@ enum Operation {
 }
 
 impl Operation {
-    fn of(id: CommandId) -> Self {
+    /// Returns the operation of a command that combines keys, if it is one on sets.
+    pub(crate) fn of(id: CommandId) -> Option<Self> {
         use CommandId as Id;
-        if matches!(id, Id::SUnion | Id::SUnionStore | Id::ZUnion | Id::ZUnionStore) {
+        if id == Id::ZRangeStore || result_kind(id) == Kind::List {
+            return None;
+        }
+        Some(if matches!(id, Id::SUnion | Id::SUnionStore | Id::ZUnion | Id::ZUnionStore) {
             Self::Union
         } else if matches!(id, Id::SDiff | Id::SDiffStore | Id::ZDiff | Id::ZDiffStore) {
             Self::Difference
@@ -37,7 +41,7 @@ impl Operation {
             Self::Cardinality
         } else {
             Self::Intersection
-        }
+        })
     }
 }
 
@@ -77,8 +81,8 @@ impl Options {
     fn parse(id: CommandId, mut args: Args<'_>, key_count: usize) -> Result<Self, Failure> {
         let shape = if result_kind(id) == Kind::Set { Shape::Set } else { Shape::Names };
         let mut options = Self { weights: Vec::new(), aggregate: sum, shape, limit: 0 };
-        let is_counted = Operation::of(id) == Operation::Cardinality;
-        let has_weights = !is_counted && Operation::of(id) != Operation::Difference;
+        let is_counted = Operation::of(id) == Some(Operation::Cardinality);
+        let has_weights = !is_counted && Operation::of(id) != Some(Operation::Difference);
         while args.len() > 0 {
             let used = if has_weights && args.is(0, "weights") && args.len() > key_count {
                 let weights: Option<_> =
@@ -129,12 +133,13 @@ fn source_keys(id: CommandId, args: Args<'_>) -> Result<(Args<'_>, usize), Failu
 }
 
 pub(super) fn compute(
+    operation: Operation,
     id: CommandId,
     args: Args<'_>,
     sources: &dyn Sources,
     task: &mut Task<'_>,
 ) -> CommandResult {
-    let (operation, kind) = (Operation::of(id), result_kind(id));
+    let kind = result_kind(id);
     let (keys, key_count) = source_keys(id, args)?;
     task.search(key_count)?;
     let options = Options::parse(id, keys.from(key_count), key_count);
