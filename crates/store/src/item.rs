@@ -216,14 +216,10 @@ impl<'a> Item<'a> {
     }
 
     /// Returns the handle of a large item.
+    #[inline]
     pub(crate) fn handle(self) -> u32 {
-        let at = self.header_len();
-        u32::from_le_bytes([
-            self.bytes[at],
-            self.bytes[at + 1],
-            self.bytes[at + 2],
-            self.bytes[at + 3],
-        ])
+        let handle = self.bytes[self.header_len()..].first_chunk();
+        u32::from_le_bytes(*handle.expect("a large item has a handle"))
     }
 
     #[inline]

@@ -36,7 +36,7 @@ const ZEROED_LEN_MIN: usize = 512;
 const GUESS_RADIUS: usize = 12;
 /// Bytes that the system allocator adds to each allocation.
 pub(super) const ALLOCATION_OVERHEAD: u64 = 16;
-const CACHE_LINE_LEN: usize = 64;
+pub(super) const CACHE_LINE_LEN: usize = 64;
 
 /// The rule by which a leaf is allocated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -165,6 +165,7 @@ impl Node {
     }
 
     /// Returns the leaf that holds `rank`, and the rank of that leaf's first record.
+    #[inline]
     pub(super) fn leaf_at(&self, rank: usize) -> (Records<'_>, usize) {
         let (mut node, mut first) = (self, 0);
         loop {
@@ -331,8 +332,14 @@ impl<const KEY_LEN: usize> Tree<KEY_LEN> {
             (node, rank) = (&branch.children[idx], rank + branch.start(idx));
         };
         // Hashes, and often scores, are spread evenly between the bounds of a leaf.
-        let spacing = (high - low) / (records.count() as u64 + 2) + 1;
-        let guess = usize::try_from(key.saturating_sub(low) / spacing).unwrap_or(usize::MAX);
+        // A float division is several times faster than one of 64-bit integers on many processors.
+        let share = key.saturating_sub(low) as f64 / ((high - low) as f64 + 1.0);
+        #[expect(
+            clippy::cast_possible_truncation,
+            clippy::cast_sign_loss,
+            reason = "any guess works"
+        )]
+        let guess = (share * records.count() as f64) as usize;
         let end = records
             .count_by_prefix(guess.min(records.count()), |record| Self::key_of(record) <= key);
         let count = bisect_from_end(end, |idx| {

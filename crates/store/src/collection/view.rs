@@ -4,9 +4,11 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::ops::Range;
 
+use ringhold_types::prefetch::prefetch;
 use ringhold_types::time::UnixTime;
 
 use super::element::score_key;
+use super::leaf::CACHE_LINE_LEN;
 use super::packed::Packed;
 use super::record::{Form, Record};
 use super::tree::{Cursor, bisect};
@@ -76,6 +78,8 @@ impl<'a> View<'a> {
 
     #[inline]
     pub(crate) fn of_packed(kind: Kind, bytes: &'a [u8]) -> Self {
+        // The trailer, the starts and the records would otherwise miss the cache one after another.
+        bytes.rchunks(CACHE_LINE_LEN).for_each(|line| prefetch(&line[0]));
         Packed::of(kind, bytes).into()
     }
 

@@ -19,6 +19,8 @@ const CHANGE_WORK: u64 = 20 * VISIT_WORK;
 const SEARCH_WORK: u64 = CHANGE_WORK / 2;
 /// The work of passing one element of a packed collection.
 const COMPARE_WORK: u64 = VISIT_WORK / 4;
+/// A score of up to this many characters is quick to print.
+const SHORT_SCORE_LEN_MAX: usize = 15;
 
 /// Collects the reply and the edits of a command.
 #[derive(Debug)]
@@ -259,14 +261,15 @@ impl<'o> Task<'o> {
 
     /// Replies with a score, or null.
     pub(crate) fn score(&mut self, score: Option<f64>) -> CommandResult {
-        // Printing a fraction takes about as long as a lookup.
-        self.search(usize::from(score.is_some_and(|score| score.fract() != 0.0)))?;
-        match (score.map(score::format), self.protocol) {
-            (Some(text), Protocol::Three) => {
-                self.out.extend([b",", text.as_bytes(), b"\r\n"].into_iter().flatten());
-            }
-            (text, _) => self.bulk_or_null(text.as_ref().map(|text| text.as_bytes()))?,
+        let Some(text) = score.map(score::format) else { return self.bulk_or_null(None) };
+        // Printing many digits takes about as long as a lookup.
+        self.search(usize::from(text.len() > SHORT_SCORE_LEN_MAX))?;
+        if self.protocol == Protocol::Two {
+            return self.bulk(text.as_bytes());
         }
+        self.out.push(b',');
+        self.out.extend_from_slice(text.as_bytes());
+        self.out.extend_from_slice(b"\r\n");
         Ok(())
     }
 
