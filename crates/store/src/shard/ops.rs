@@ -527,7 +527,7 @@ impl Shard {
             content_type: ContentType::NONE,
         };
         let version = log.append(ns, probe.key_hash.slot, change);
-        item::set_plain_version(item, version);
+        item::set_version(item, version);
         item[at..at + value.len()].copy_from_slice(value);
         table.set(idx, table_entry.with_hit());
         if sample_id(probe.key_hash) < store.sample_threshold && is_primary {
