@@ -429,7 +429,15 @@ impl Controller {
         if self.is_superseded {
             return;
         }
-        self.note_input(now, &input);
+        if matches!(
+            input,
+            Input::Heard { .. }
+                | Input::Propose { .. }
+                | Input::Operate { .. }
+                | Input::Applied { .. }
+        ) {
+            self.pace.busy_at = now;
+        }
         match input {
             Input::Tick { is_low_on_memory } => self.tick(now, is_low_on_memory, out),
             Input::Received { from, control } => self.receive(now, from, control, out),

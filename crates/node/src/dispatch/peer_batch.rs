@@ -234,9 +234,10 @@ impl RequestBatch {
             [only]
                 if is_one_write(&only.reply.dependency) && matches!(outcome, Outcome::Done(_)) =>
             {
-                let (number, reply) = (only.reply.first_ticket, SmallVec::from_slice(reply));
-                let delegated_at = session.forwarded.and_then(|it| it.delegated_at);
-                peer_sessions.insert(to, Waiting::Commit { number, reply, delegated_at });
+                peer_sessions.insert(
+                    to,
+                    Waiting::Commit(only.reply.first_ticket, SmallVec::from_slice(reply)),
+                );
                 self.waiting.clear();
             }
             _ => return false,
