@@ -1,6 +1,8 @@
 //! Compares collections and scripts with Valkey: CPU time per request, memory per element, and the
 //! cost of a replicated write as its collection grows.
 
+mod sweep;
+
 use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
@@ -38,15 +40,16 @@ const SMALL_HASHES: (&str, &str, f64) = ("hashes of 10 fields", "HSET h:/ field%
 
 pub(crate) fn run(root: &Path, flags: &[&str]) -> anyhow::Result<()> {
     let parts = match *flags {
-        [] => vec!["cpu", "memory", "growth"],
-        ["--part", part @ ("cpu" | "memory" | "growth")] => vec![part],
-        _ => bail!("usage: cargo xtask bench collections [--part cpu|memory|growth]"),
+        [] => vec!["cpu", "memory", "sweep", "growth"],
+        ["--part", part @ ("cpu" | "memory" | "sweep" | "growth")] => vec![part],
+        _ => bail!("usage: cargo xtask bench collections [--part cpu|memory|sweep|growth]"),
     };
     let (binary, mut text) = (servers::build(root)?, String::new());
     for part in &parts {
         match *part {
             "cpu" => cpu(&binary, &mut text)?,
             "memory" => memory(&binary, &mut text)?,
+            "sweep" => sweep::run(&binary, &mut text)?,
             _ => growth(&binary, &mut text)?,
         }
     }
@@ -200,9 +203,14 @@ fn memory(binary: &str, text: &mut String) -> anyhow::Result<()> {
 
 /// Returns the bytes that a server reports, and its resident bytes.
 fn memory_of(server: &Server) -> anyhow::Result<[u64; 2]> {
-    let (resident, info) = (server.settled_rss()?, ask(server, &["INFO", "memory"])?);
+    let resident = server.settled_rss()?;
+    Ok([used_memory(server)?, resident])
+}
+
+fn used_memory(server: &Server) -> anyhow::Result<u64> {
+    let info = ask(server, &["INFO", "memory"])?;
     let used = info.lines().find_map(|line| line.strip_prefix("used_memory:"));
-    Ok([used.context("INFO has no used_memory")?.parse()?, resident])
+    Ok(used.context("INFO has no used_memory")?.parse()?)
 }
 
 /// Starts two nodes, and returns once every slot has two replicas.

@@ -20,6 +20,7 @@ mod peers;
 mod placement;
 mod report;
 mod servers;
+mod shapes;
 mod shards;
 mod size;
 mod snapshot;
@@ -47,6 +48,8 @@ const USAGE: &str = "usage: cargo xtask bench peers [--case NAME] [--rounds N] [
        cargo xtask bench operations [--rounds N]
        cargo xtask bench idle [--rounds N] [--rate N]
        cargo xtask bench library [--rounds N] [--fills N] [--kills N]
+       cargo xtask bench shapes [--layout node|sharded|single-backup|single-other] [--rounds N]
+                                [--round-trip-us N] [--io-uring true|false]
        cargo xtask bench size [--nodes N] [--restarts N] [--first-port N] [--binary FILE]
        cargo xtask bench snapshot [--rounds N]
        cargo xtask bench backup [--rounds N]
@@ -90,6 +93,7 @@ fn bench(args: &[&str]) -> anyhow::Result<()> {
         ["library", ref flags @ ..] => library::run(&root, library::Plan::parse(flags)?)?,
         ["memcached", ref flags @ ..] => memcached::run(&root, flags)?,
         ["messaging", ref flags @ ..] => messaging::run(&root, flags)?,
+        ["shapes", ref flags @ ..] => shapes::run(&root, flags)?,
         ["size", ref flags @ ..] => size::run(&root, flags)?,
         ["backup", ref flags @ ..] => backup::run(&root, flags)?,
         ["snapshot", ref flags @ ..] => snapshot::run(&root, flags)?,

@@ -429,15 +429,7 @@ impl Controller {
         if self.is_superseded {
             return;
         }
-        if matches!(
-            input,
-            Input::Heard { .. }
-                | Input::Propose { .. }
-                | Input::Operate { .. }
-                | Input::Applied { .. }
-        ) {
-            self.pace.busy_at = now;
-        }
+        self.note_input(now, &input);
         match input {
             Input::Tick { is_low_on_memory } => self.tick(now, is_low_on_memory, out),
             Input::Received { from, control } => self.receive(now, from, control, out),

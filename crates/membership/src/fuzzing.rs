@@ -76,7 +76,7 @@ pub fn effects(bytes: &[u8]) -> bool {
             Effect::Collection(effect) => writer.collection(&effect),
             Effect::Patch(effect) => writer.patch(&effect),
             Effect::ClientRecord { id, reply } => writer.client_record(id, reply),
-            Effect::Record { id, reply } => writer.record(id, reply),
+            Effect::Record(record) => writer.record(record),
             Effect::Reserve { namespace, entries } => writer.reserve(namespace, entries),
             Effect::Put {
                 namespace,

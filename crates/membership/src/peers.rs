@@ -18,6 +18,7 @@ mod hello;
 mod link;
 mod recall;
 mod relay;
+mod sharing;
 #[cfg(test)]
 mod tests;
 
@@ -39,8 +40,10 @@ use ringhold_cluster::map::node::Announcement;
 use ringhold_cluster::map::{ClusterId, Map};
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::replication::message::Message;
+use ringhold_request::forward_frame::replication_in;
 use ringhold_types::id::{Member, NodeId};
 use ringhold_types::time::{Duration, Instant};
+pub use sharing::Sharing;
 
 use crate::controller::{Destination, ProbeOutcome, Sender};
 use crate::survey::NodeStatus;
@@ -268,7 +271,8 @@ impl Peers {
         map: &Map,
         out: &mut Vec<PeerOutput>,
     ) {
-        for (channel, frame) in messages.into_frames() {
+        for (channel, mut frame) in messages.into_frames() {
+            let channel = self.share(now, channel, map, &mut frame);
             drop(self.send_to_member(now, channel, map, frame, out));
         }
     }
@@ -707,7 +711,10 @@ fn on_frame(
             out.push(PeerOutput::Data { from, messages: messages_of(frame, buffer)? });
         }
         (Lane::Requests, Sender::Member(from)) => {
-            out.push(PeerOutput::Request { from, frame: frame.to_vec() });
+            out.push(match replication_in(frame) {
+                Some(frame) => PeerOutput::Data { from, messages: messages_of(frame, buffer)? },
+                None => PeerOutput::Request { from, frame: frame.to_vec() },
+            });
         }
         (
             Lane::Data

@@ -78,6 +78,8 @@ const REPORT_PERIOD: Duration = Duration::from_millis(100);
 /// Target number of sampled requests per period.
 const SAMPLE_GOAL: u64 = 50;
 const SAMPLE_MAX: usize = 100;
+/// Unless all requests are sampled, a random choice of this many slots stands for those of one.
+const SLOTS_MAX: usize = 8;
 /// Upper bound in nanoseconds on the fixed cost of a batch (wake-up, read and send), as on a slow,
 /// lightly loaded machine.
 const BATCH_NANOS_MAX: f64 = 100_000.0;
@@ -203,7 +205,10 @@ impl Load {
 
     fn add(&self, now: Instant, amounts: impl Iterator<Item = (Option<Slot>, Amounts)>) {
         let mut rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner);
-        amounts.for_each(|(slot, amounts)| rows.update(slot, |row| row.add(now, &amounts)));
+        for (slot, amounts) in amounts {
+            rows.slot_sampled_at = slot.map(|_| now).or(rows.slot_sampled_at);
+            rows.update(slot, |row| row.add(now, &amounts));
+        }
     }
 
     /// Visits all rows in chunks and calls `pause` after each chunk. Rows may change between
@@ -417,7 +422,13 @@ impl Sampler {
     pub(crate) fn prepare(&mut self, slots: &[Slot], is_write: bool) -> SampleStart {
         let mut begun = std::mem::take(&mut self.spare);
         begun.slots.clear();
-        begun.slots.extend_from_slice(slots);
+        let stride = if self.gap > 1 { slots.len().div_ceil(SLOTS_MAX) } else { 1 };
+        if stride > 1 {
+            let first = usize::try_from(self.prng.below(stride as u64)).unwrap_or(0);
+            begun.slots.extend(slots[first..].iter().step_by(stride));
+        } else {
+            begun.slots.extend_from_slice(slots);
+        }
         begun.keys.clear();
         SampleStart { is_write, slots: begun.slots, keys: begun.keys, ..SampleStart::default() }
     }

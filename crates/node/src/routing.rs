@@ -8,5 +8,6 @@ pub(crate) mod multi_step;
 pub(crate) mod patience;
 pub(crate) mod scatter;
 pub(crate) mod scripts;
+mod slot_map;
 pub(crate) mod slot_order;
 pub(crate) mod split;

@@ -116,6 +116,10 @@ pub(crate) struct ForwardedOrigin {
     pub(crate) worker: usize,
     /// Set if the request may be sent several times.
     pub(crate) sequence: Option<Sequence>,
+    /// The index of the client's connection, if this is the first send of such a request.
+    pub(crate) connection: Option<u32>,
+    /// The node's view count at the execution, if the reply was delegated to the requester.
+    pub(crate) delegated_at: Option<u64>,
     /// Whether the reply accounts for the earlier sends of the request.
     pub(crate) is_conclusive: bool,
     /// Whether this member was deposed before the sequenced request committed.

@@ -87,6 +87,7 @@ impl<'a> Args<'a> {
 
     /// Returns whether argument `idx` equals `keyword`, ignoring ASCII case.
     #[must_use]
+    #[inline]
     pub fn is(&self, idx: usize, keyword: &str) -> bool {
         idx < self.len() && self.get(idx).eq_ignore_ascii_case(keyword.as_bytes())
     }

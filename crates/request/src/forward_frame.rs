@@ -46,6 +46,8 @@ pub const LINK_TAG: u8 = 4;
 const REQUEST_CHAINED: u8 = 5;
 const REQUEST_SEQUENCED: u8 = 6;
 const SETTLED: u8 = 7;
+/// The first byte of a frame of replication messages on the request lane.
+pub const REPLICATION_TAG: u8 = 8;
 
 /// Maximum length of an encoded [`Sequence`], in bytes.
 pub const SEQUENCE_LEN_MAX: usize = 8 + 8 + 10 + 1;
@@ -54,6 +56,13 @@ pub const SEQUENCE_LEN_MAX: usize = 8 + 8 + 10 + 1;
 #[must_use]
 pub fn is_link_frame(frame: &[u8]) -> bool {
     frame.first() == Some(&LINK_TAG)
+}
+
+/// Returns the replication messages in a frame on the request lane, if it consists of such.
+#[inline]
+#[must_use]
+pub fn replication_in(frame: &[u8]) -> Option<&[u8]> {
+    frame.strip_prefix(&[REPLICATION_TAG])
 }
 
 /// Packs a worker index, a connection index and a sequence number into a ticket.
@@ -215,7 +224,7 @@ const RETRY_LATER: u8 = 3;
 const UNKNOWN: u8 = 4;
 
 impl<'a> Frame<'a> {
-    /// Encodes the frame.
+    /// Encodes the frame, with spare capacity for [`add_sequence`].
     #[must_use]
     pub fn to_bytes(self) -> Vec<u8> {
         let (Self::ForwardedRequest(ForwardedRequest { bytes, .. })
@@ -223,7 +232,7 @@ impl<'a> Frame<'a> {
         else {
             return self.encode_with_capacity(HEADER_LEN_MAX);
         };
-        self.encode_with_capacity(HEADER_LEN_MAX + bytes.len())
+        self.encode_with_capacity(HEADER_LEN_MAX + bytes.len() + SEQUENCE_LEN_MAX)
     }
 
     /// Encodes the frame into a buffer preallocated with `capacity` bytes.

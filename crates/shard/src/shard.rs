@@ -12,6 +12,7 @@ mod change_marks;
 pub mod client_records;
 pub mod collections;
 pub mod content_types;
+mod delegation;
 pub mod effect;
 mod expiry_scan;
 pub mod fill_leases;
@@ -111,6 +112,7 @@ struct ShardLog {
     observer: Observer,
     receipts: Receipts,
     records: Records,
+    delegated: delegation::DelegatedReplies,
     client_records: ClientRecords,
     /// `Some` while the shard takes part in a transaction.
     participation: Option<transaction::Participation>,
@@ -273,6 +275,7 @@ impl ShardState {
                 observer: Observer::default(),
                 receipts: Receipts::default(),
                 records: Records::default(),
+                delegated: delegation::DelegatedReplies::default(),
                 client_records: ClientRecords::default(),
                 participation: None,
                 marks: None,

@@ -12,7 +12,7 @@ pub const FRAGMENT_BITS: u32 = 26;
 
 /// The secret hash seed that all nodes of a cluster share. It prevents clients from crafting keys
 /// that collide in a table.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub struct HashSeed {
     secrets: RapidSecrets,
 }

@@ -1,7 +1,7 @@
 //! The item format: the encoding of an entry in a log segment.
 //!
 //! ```text
-//! flags u16 · klen u8 · vlen u16 (u32 if WIDE) · version u56
+//! flags u16 · klen u8 · vlen u8 (u32 if WIDE) · version u56
 //! [klen u16 if LONGKEY] [hard u40 if TTL] [soft u40 if SOFT]
 //! [client flags u32 if META] [type u16 if TYPE]
 //! key · value · [length u8 · text if type is 0xFFFF] · zeros to a multiple of 4
@@ -11,7 +11,7 @@
 //! handle to the key and value. Its `vlen` is still the real value length. Inline content type text
 //! follows the value, so code that reads a key or value can ignore it. Deadlines are milliseconds
 //! since 2025-01-01 UTC. All ones means *never*, and is written when a deadline is removed in
-//! place.
+//! place. Without WIDE, the two highest flags are bits 8 and 9 of `vlen`.
 
 #[cfg(any(test, fuzzing))]
 pub mod check;
@@ -24,7 +24,7 @@ use ringhold_types::time::UnixTime;
 use crate::entry::KIND_BYTES;
 use crate::handles::LargeValue;
 
-/// `vlen` takes four bytes instead of two.
+/// `vlen` takes four bytes instead of ten bits.
 const WIDE: u16 = 1 << 0;
 /// The header contains a hard deadline.
 const TTL: u16 = 1 << 1;
@@ -45,7 +45,10 @@ const KIND_MASK: u16 = 15 << KIND_SHIFT;
 const _: () = assert!(KIND_BYTES == 0, "a string has no kind bit set");
 const CREDIT_SHIFT: u16 = 11;
 const CREDIT_MASK: u16 = 7 << CREDIT_SHIFT;
+const VALUE_LEN_SHIFT: u16 = 14;
 
+/// Maximum value length, in bytes, of an item without `WIDE`.
+const NARROW_VALUE_MAX: usize = 1023;
 /// Maximum key length, in bytes, of an item without `LONGKEY`.
 const SHORT_KEY_MAX: usize = 254;
 /// The origin of stored deadlines: 2025-01-01 UTC in Unix milliseconds.
@@ -59,20 +62,20 @@ pub(crate) const ALIGN: usize = 4;
 static HEADER_LENS: [u8; 128] = header_lens();
 
 /// Header length in bytes of an item without optional fields, which is the common case.
-const HEADER_LEN_PLAIN: usize = 12;
+const HEADER_LEN_PLAIN: usize = 11;
 const _: () = assert!(
     header_lens()[0] as usize == HEADER_LEN_PLAIN,
     "the plain header has no optional fields"
 );
-const _: () = assert!(header_lens()[TTL as usize] == 17, "a hard deadline adds five bytes");
+const _: () = assert!(header_lens()[TTL as usize] == 16, "a hard deadline adds five bytes");
 
 const fn header_lens() -> [u8; 128] {
     let mut lens = [0; 128];
     let mut flags: u16 = 0;
     while flags < 128 {
-        let mut len = 12;
+        let mut len = 11;
         if flags & WIDE != 0 {
-            len += 2;
+            len += 3;
         }
         if flags & LONGKEY != 0 {
             len += 2;
@@ -139,7 +142,7 @@ impl<'a> Item<'a> {
 
     #[inline]
     fn version_offset(self) -> usize {
-        if self.flags & WIDE == 0 { 5 } else { 7 }
+        if self.flags & WIDE == 0 { 4 } else { 7 }
     }
 
     #[inline]
@@ -155,10 +158,10 @@ impl<'a> Item<'a> {
     /// Returns the length of the value, whether it is inline or large.
     #[inline(always)]
     pub(crate) fn value_len(self) -> usize {
-        let low = u16::from_le_bytes([self.bytes[3], self.bytes[4]]);
         if self.flags & WIDE == 0 {
-            usize::from(low)
+            usize::from(self.bytes[3]) | usize::from(self.flags >> VALUE_LEN_SHIFT) << 8
         } else {
+            let low = u16::from_le_bytes([self.bytes[3], self.bytes[4]]);
             let high = u16::from_le_bytes([self.bytes[5], self.bytes[6]]);
             usize::from(low) | usize::from(high) << 16
         }
@@ -208,7 +211,7 @@ impl<'a> Item<'a> {
     /// other than a hard deadline.
     #[inline(always)]
     pub(crate) fn plain_value_of(self, key: &[u8]) -> Option<&'a [u8]> {
-        if self.flags & (SHAPE & !TTL | KIND_MASK) != 0 || self.key_len() != key.len() {
+        if self.flags & (SHAPE & !(TTL | WIDE) | KIND_MASK) != 0 || self.key_len() != key.len() {
             return None;
         }
         let (own, rest) = self.bytes.get(self.header_len()..)?.split_at_checked(key.len())?;
@@ -216,14 +219,10 @@ impl<'a> Item<'a> {
     }
 
     /// Returns the handle of a large item.
+    #[inline]
     pub(crate) fn handle(self) -> u32 {
-        let at = self.header_len();
-        u32::from_le_bytes([
-            self.bytes[at],
-            self.bytes[at + 1],
-            self.bytes[at + 2],
-            self.bytes[at + 3],
-        ])
+        let handle = self.bytes[self.header_len()..].first_chunk();
+        u32::from_le_bytes(*handle.expect("a large item has a handle"))
     }
 
     #[inline]
@@ -343,18 +342,13 @@ pub(crate) fn set_deadlines(bytes: &mut [u8], deadlines: Deadlines) -> bool {
 #[inline(always)]
 pub(crate) fn plain_value_offset(bytes: &[u8], key: &[u8], value_len: usize) -> Option<usize> {
     let item = Item::new(bytes);
-    let is_plain = item.flags & !CREDIT_MASK == u16::from(KIND_BYTES) << KIND_SHIFT;
+    let is_plain = item.flags & (SHAPE & !WIDE | KIND_MASK) == 0;
     let is_match = is_plain && item.value_len() == value_len && item.key() == key;
-    is_match.then(|| HEADER_LEN_PLAIN + key.len())
-}
-
-/// Sets the version of the item at the start of `bytes`, which must have no optional fields.
-#[inline]
-pub(crate) fn set_plain_version(bytes: &mut [u8], version: Version) {
-    bytes[5..HEADER_LEN_PLAIN].copy_from_slice(&version.0.to_le_bytes()[..7]);
+    is_match.then(|| item.header_len() + key.len())
 }
 
 /// Sets the version of the item at the start of `bytes`.
+#[inline]
 pub(crate) fn set_version(bytes: &mut [u8], version: Version) {
     let at = Item::new(bytes).version_offset();
     bytes[at..at + 7].copy_from_slice(&version.0.to_le_bytes()[..7]);
@@ -408,7 +402,7 @@ impl<'a> ItemDraft<'a> {
             Payload::Inline { key, value } => (key.len(), value.len(), false),
             Payload::Handle { value_len, .. } => (0, value_len, true),
         };
-        set(value_len > usize::from(u16::MAX) || large, WIDE)
+        set(value_len > NARROW_VALUE_MAX || large, WIDE)
             | set(self.deadlines.hard.is_some(), TTL)
             | set(self.deadlines.soft.is_some(), SOFT)
             | set(self.client_flags != 0, META)
@@ -497,12 +491,14 @@ impl<'a> ItemDraft<'a> {
         let flags = self.flags();
         let key_len = u16::try_from(key_len).expect("key length fits in u16");
         let value_len = u32::try_from(value_len).expect("value length fits in u32");
-        let [f0, f1] = flags.to_le_bytes();
         let [v0, v1, ..] = value_len.to_le_bytes();
+        let flags =
+            if flags & WIDE == 0 { flags | u16::from(v1) << VALUE_LEN_SHIFT } else { flags };
+        let [f0, f1] = flags.to_le_bytes();
         let [a, b, c, d, e, f, g, _] = version.0.to_le_bytes();
         if flags & SHAPE == 0 {
             let short = key_len.to_le_bytes()[0];
-            out[..HEADER_LEN_PLAIN].copy_from_slice(&[f0, f1, short, v0, v1, a, b, c, d, e, f, g]);
+            out[..HEADER_LEN_PLAIN].copy_from_slice(&[f0, f1, short, v0, a, b, c, d, e, f, g]);
             return HEADER_LEN_PLAIN;
         }
         self.encode_long_header(flags, version, key_len, value_len, out)
@@ -519,8 +515,8 @@ impl<'a> ItemDraft<'a> {
         out[..2].copy_from_slice(&flags.to_le_bytes());
         out[2] = if flags & LONGKEY == 0 { key_len.to_le_bytes()[0] } else { 0 };
         let mut at = if flags & WIDE == 0 {
-            out[3..5].copy_from_slice(&value_len.to_le_bytes()[..2]);
-            5
+            out[3] = value_len.to_le_bytes()[0];
+            4
         } else {
             out[3..7].copy_from_slice(&value_len.to_le_bytes());
             7

@@ -61,7 +61,7 @@ const TABLE_ENTRIES_MOVED_MAX: u64 = 32 * 1024;
 pub(crate) struct ShardContext {
     pub(crate) idx: usize,
     pub(crate) geometry: Geometry,
-    pub(crate) seed: HashSeed,
+    pub(crate) seed: Arc<HashSeed>,
     pub(crate) budget: Arc<Budget>,
     /// Empty segment buffers, which remain charged to the budget.
     pub(crate) pool: Vec<Box<[u8]>>,

@@ -134,7 +134,7 @@ impl Shard {
         let mut context = ShardContext {
             idx,
             geometry,
-            seed,
+            seed: Arc::new(seed),
             budget,
             pool: Vec::new(),
             garbage: Garbage::default(),

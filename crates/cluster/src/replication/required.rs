@@ -25,6 +25,15 @@ impl Replicas {
         self.replica(slot).required_set != RequiredSet::Empty
     }
 
+    /// Returns whether the primary of `slot` requires only `member`, and will until the next view.
+    #[inline]
+    #[must_use]
+    pub fn is_sole_backup(&self, slot: Slot, member: Member) -> bool {
+        let replica = self.replica(slot);
+        replica.required_set == RequiredSet::One(member)
+            && replica.primary.as_ref().is_some_and(|primary| !primary.is_changing)
+    }
+
     /// Collects [`Replicas::required_members`] into a list, for callers that modify the slot while
     /// they iterate.
     #[must_use]

@@ -158,6 +158,10 @@ rules! {
     LatestSend,
     /// A reply from a record waits until that record is committed.
     RecordGate,
+    /// A backup takes a delegated reply only from a committed operation.
+    DelegatedCommit,
+    /// A primary sends a delegated reply itself if it has applied a view since the execution.
+    DelegatedView,
     /// A settled request is refused.
     RefuseSettled,
     /// A request that names another epoch of its slot is refused.

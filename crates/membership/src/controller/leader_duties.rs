@@ -117,8 +117,12 @@ impl Controller {
         let Some(log) = self.log.as_ref().filter(|log| !log.is_persisting()) else { return };
         let has_leader = log.leader().is_some() && self.leader.is_some();
         if !has_leader || now.since(self.log_ticked_at) >= self.entry_interval() / 2 {
+            for _ in 0..self.log_tick_count(now) {
+                if self.log.as_ref().is_some_and(|log| !log.is_persisting()) {
+                    self.with_log(now, out, MetaLog::tick);
+                }
+            }
             self.log_ticked_at = now;
-            self.with_log(now, out, MetaLog::tick);
         }
     }
 

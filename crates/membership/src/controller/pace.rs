@@ -1,14 +1,17 @@
-//! Lets the observers of a large cluster skip ticks while they are idle or overloaded
-//! (docs/design/scaling.md).
+//! Lets a node skip ticks: any member of a small cluster while it is idle, and the observers of a
+//! large cluster also while they are overloaded (docs/design/scaling.md).
 //!
-//! Ticks drive heartbeats, retries and polls, so skipping them slows all of these down together.
-//! Voters never skip one, because Raft counts ticks.
+//! Ticks drive heartbeats, retries and polls, so skipping them slows all of these down together. An
+//! idle node ticks once per heartbeat. It stops being idle at the first late reply, which is long
+//! before any timeout, so a failover takes no longer.
 
+use ringhold_cluster::control_message::Control;
 use ringhold_cluster::meta::TICK_MS;
 use ringhold_cluster::timing::HEARTBEAT_PERIOD;
 use ringhold_types::time::{Duration, Instant};
 
-use super::Controller;
+use super::leader_tracker::LEADER_TIMEOUT;
+use super::{Controller, Input};
 
 const TICK: Duration = Duration::from_millis(TICK_MS);
 /// Time without replication, map changes or doubts after which a node is idle. It outlasts a fence.
@@ -17,6 +20,8 @@ const IDLE_AFTER: Duration = Duration::from_millis(500);
 const SLACK_DIVISOR: u32 = 20;
 /// Maximum interval between ticks, at which leases are still renewed in time.
 const PERIOD_MAX: Duration = HEARTBEAT_PERIOD.saturating_mul(2);
+/// A peer is late if it has answered no heartbeat that was sent within this time.
+const LATE_AFTER: Duration = HEARTBEAT_PERIOD.saturating_mul(2);
 
 /// The schedule of the next tick.
 #[derive(Debug, Default)]
@@ -29,6 +34,9 @@ pub(super) struct Pace {
     period_min: Duration,
     period_busy: Duration,
     period_idle: Duration,
+    /// Whether this member of a small cluster was idle before the last tick, and after it.
+    was_idle: bool,
+    is_idle: bool,
 }
 
 impl Pace {
@@ -42,7 +50,62 @@ impl Pace {
     }
 }
 
+/// Returns whether `input` also occurs in a healthy cluster without clients.
+fn is_routine(input: &Input) -> bool {
+    let Input::Received { control, .. } = input else {
+        return matches!(input, Input::Tick { .. } | Input::Activity { .. } | Input::Load { .. });
+    };
+    if let Control::MetaBeat { suspicions, .. } = control {
+        return suspicions.suspects.is_empty() && suspicions.relayed.is_empty();
+    }
+    matches!(
+        control,
+        Control::Beat { .. }
+            | Control::MetaBeatReply { .. }
+            | Control::Raft { .. }
+            | Control::Load { .. }
+    )
+}
+
 impl Controller {
+    /// Returns until when an idle member of a small cluster needs no tick, unless it gets an input.
+    /// Its leases do not depend on demand, so it need not look for requests meanwhile.
+    #[must_use]
+    pub fn idle_until(&self) -> Option<Instant> {
+        let period = Some(self.pace.period()).filter(|it| self.pace.is_idle && !it.is_zero())?;
+        Some(self.pace.ticked_at.after(period))
+    }
+
+    /// Ends the idle state if `input` starts work that ticks continue.
+    pub(super) fn note_input(&mut self, now: Instant, input: &Input) {
+        let is_work = matches!(
+            input,
+            Input::Heard { .. }
+                | Input::Propose { .. }
+                | Input::Operate { .. }
+                | Input::Applied { .. }
+        );
+        if is_work || !is_routine(input) && !self.map.is_large() {
+            self.pace.busy_at = now;
+        }
+    }
+
+    /// Returns the number of ticks that the log is owed, whose timeouts count ticks. A stall of
+    /// this process is not made up for.
+    pub(super) fn log_tick_count(&self, now: Instant) -> u128 {
+        let elapsed = now.since(self.log_ticked_at).clamp(TICK, HEARTBEAT_PERIOD);
+        if self.pace.was_idle { elapsed.as_nanos() / TICK.as_nanos() } else { 1 }
+    }
+
+    /// Returns whether the leader and all peers reply on time, and nothing awaits a commit.
+    fn is_calm(&self, now: Instant) -> bool {
+        self.leader.is_some()
+            && now.since(self.meta_acked_at) <= LEADER_TIMEOUT
+            && self.heartbeats.overdue(now, LATE_AFTER).next().is_none()
+            && self.relayed.is_empty()
+            && self.is_quiescent()
+    }
+
     /// Returns whether this node needs the tick at `now`. The caller may skip it otherwise.
     #[must_use]
     pub fn is_tick_due(&self, now: Instant) -> bool {
@@ -60,17 +123,33 @@ impl Controller {
     /// Measures the delay of this tick and schedules the next one.
     pub(super) fn update_pace(&mut self, now: Instant) {
         self.overload.tick(now, self.pace.period_idle.max(TICK));
-        if self.view.leases.is_any_wanted() || !self.reported_suspects.is_empty() {
+        let is_small = !self.map.is_large();
+        if self.view.leases.is_any_wanted()
+            || !self.reported_suspects.is_empty()
+            || is_small && !self.is_calm(now)
+        {
             self.pace.busy_at = now;
         }
         let slowed = (self.slack() / SLACK_DIVISOR).min(PERIOD_MAX);
-        let [period_min, period_busy, period_idle] = if self.log.is_some() || !self.map.is_large() {
+        let [period_min, period_busy, period_idle] = if is_small {
+            [Duration::ZERO, Duration::ZERO, HEARTBEAT_PERIOD]
+        } else if self.log.is_some() {
             [Duration::ZERO; 3]
         } else if self.monitoring.on_demand().next().is_none() {
             [slowed, slowed, slowed.max(HEARTBEAT_PERIOD)]
         } else {
             [slowed, slowed.max(HEARTBEAT_PERIOD), PERIOD_MAX]
         };
-        self.pace = Pace { ticked_at: now, period_min, period_busy, period_idle, ..self.pace };
+        let Pace { busy_at, is_idle: was_idle, .. } = self.pace;
+        let is_idle = is_small && now.since(busy_at) >= IDLE_AFTER;
+        self.pace = Pace {
+            busy_at,
+            ticked_at: now,
+            period_min,
+            period_busy,
+            period_idle,
+            was_idle,
+            is_idle,
+        };
     }
 }

@@ -17,7 +17,7 @@ const FRAME_LEN_TYPICAL: usize = 16 << 10;
 const MESSAGE_LEN_TYPICAL: usize = 64;
 /// Maximum size in bytes of a frame whose decoded messages share its buffer instead of copying from
 /// it.
-const SHARED_LEN_MAX: usize = 64 << 10;
+pub(super) const SHARED_LEN_MAX: usize = 64 << 10;
 
 /// A destination member and the lane to use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -7,7 +7,7 @@ use ringhold_request::forward_frame::ticket_of;
 use ringhold_types::prng::Prng;
 use ringhold_types::time::{Duration, Instant};
 
-use super::{FRAME_OVERHEAD, Lane, PeerOutput, Peers, QUEUE_LEN_MAX, QUEUE_MAX, Target};
+use super::{FRAME_OVERHEAD, Lane, PeerOutput, Peers, QUEUE_LEN_MAX, QUEUE_MAX, Sharing, Target};
 
 /// Maximum delay that [`Link::back_off`] adds.
 const BACKOFF_MAX: Duration = Duration::from_secs(4);
@@ -30,6 +30,8 @@ pub(super) struct Link {
     pub(super) queue: VecDeque<Vec<u8>>,
     /// Memory used by `queue`, in bytes.
     pub(super) queue_len: usize,
+    /// Used by the `data` lane only.
+    pub(super) sharing: Sharing,
 }
 
 impl Link {
@@ -45,6 +47,7 @@ impl Link {
             wasted: Duration::ZERO,
             queue: VecDeque::new(),
             queue_len: 0,
+            sharing: Sharing::default(),
         }
     }
 

@@ -3,6 +3,7 @@
 
 use ringhold_request::error::Failure;
 use ringhold_shard::access::Access;
+use ringhold_store::hash::KeyHash;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::{CommandId, Flags};
 
@@ -126,15 +127,21 @@ impl<'c> Call<'_, 'c> {
                 transaction.written_len += self.args.values().map(<[u8]>::len).sum::<usize>();
             }
         }
+        if id.is_self_contained(self.args.len()) {
+            return self.pin(self.key(1).at);
+        }
         let foreign = self.locator().foreign_key(id, self.args).map(|(namespace, _)| namespace);
         for namespace in foreign.into_iter().chain([self.session.namespace]) {
             for key in self.args.keys(command) {
-                let at = self.key_in(namespace, key).at;
-                // The source and destination of a `COPY` each belong to only one of its databases.
-                if self.access.holds(at.slot) {
-                    self.access.write(at.slot, |shard, _| shard.store_mut().pin(at.hash));
-                }
+                self.pin(self.key_in(namespace, key).at);
             }
+        }
+    }
+
+    fn pin(&mut self, at: KeyHash) {
+        // The source and destination of a `COPY` each belong to only one of its databases.
+        if self.access.holds(at.slot) {
+            self.access.write(at.slot, |shard, _| shard.store_mut().pin(at.hash));
         }
     }
 

@@ -253,7 +253,11 @@ impl Editor<'_> {
             } else {
                 Source::Removed
             };
-            self.store((count > 0).then(|| NewCollection::new(kind, built)), deadlines, source)?;
+            let mut new = (count > 0).then(|| NewCollection::new(kind, built));
+            with_eviction(self.shards, self.shard, now, |shard| {
+                let put = new.as_mut().map(|new| source.decision(new.put(deadlines)));
+                shard.store_edited(key, put.unwrap_or(Decision::Delete), delta, now)
+            })?;
             Some(count)
         } else if delta.adds() && view.stored_len() + delta.edit_count() > ELEMENTS_MAX {
             return Err(TOO_MANY_ELEMENTS);

@@ -24,6 +24,7 @@ use ringhold_types::time::UnixTime;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
+use smallvec::SmallVec;
 
 use super::entry::{
     ValueType, {self},
@@ -35,9 +36,11 @@ use super::options::{Base, Expiry, ExpiryOption, Unit};
 use super::{BatchContext, Call, CommandResult};
 use crate::stats::{CallId, Counter, Counts};
 
-/// A `SET key value` command without options.
+/// A `SET key value` command without options, or an `MSET` of one pair, which most parts of a
+/// split `MSET` are.
 #[derive(Clone, Copy)]
 pub(crate) struct PlainSet<'a> {
+    pub(crate) id: CommandId,
     pub(crate) key: Key<'a>,
     pub(crate) value: &'a [u8],
     /// The result of prefetching the key.
@@ -153,7 +156,7 @@ pub(super) fn read_as(
 /// the key's shard.
 #[inline]
 pub(crate) fn set_plain(
-    PlainSet { key, value, probe }: PlainSet<'_>,
+    PlainSet { id, key, value, probe }: PlainSet<'_>,
     shard: &mut ShardState,
     BatchContext { shards, node, now }: BatchContext<'_>,
     counts: &mut Counts,
@@ -170,7 +173,7 @@ pub(crate) fn set_plain(
         if let Err(error) = written {
             let Failure { text, .. } = error.into();
             counts.error(&text);
-            counts.failed(CallId::plain(CommandId::Set));
+            counts.failed(CallId::plain(id));
             Encoder::new(&mut out.bytes, Protocol::Two).error(&text);
             return;
         }
@@ -224,7 +227,8 @@ fn set_options(call: &Call<'_, '_>) -> Result<SetOptions, Failure> {
     let (mut options, mut time) = (SetOptions::PLAIN, None);
     let mut idx = 3;
     while idx < call.args.len() {
-        let arg = call.args.get(idx).to_ascii_lowercase();
+        let mut arg = SmallVec::<[u8; 16]>::from_slice(call.args.get(idx));
+        arg.make_ascii_lowercase();
         // `NX` and `XX` may be repeated, but `IFEQ` may not, and they exclude each other.
         let is_compatible = |wanted| [Condition::Always, wanted].contains(&options.condition);
         match arg.as_slice() {

@@ -5,8 +5,8 @@ use std::ops::Range;
 use ringhold_cluster::map::view::View;
 use ringhold_request::client_policy::command::CommandRules;
 use ringhold_shard::access::Access;
-use ringhold_shard::prefetch::prefetch_keys;
-use ringhold_wire::resp::table::{CommandId, Flags, Traits};
+use ringhold_shard::prefetch::{KeyLocation, prefetch_keys};
+use ringhold_wire::resp::table::{CommandId, Flags, Routing, Traits};
 
 use super::route::{RouteContext, RouteOutcome};
 use super::{ConnectionInput, RequestBatch, RequestKind};
@@ -76,20 +76,12 @@ impl RequestBatch {
         if is_messaging && outcome.is_none() {
             outcome = self.before_messaging(idx, read.connection, session, batch, ctx);
         }
-        if let (
-            RequestKind::Resp {
-                command: Some(CommandId::MGet), namespace, args, key: Some(_), ..
-            },
-            None,
-        ) = (&self.requests[idx].kind, outcome)
+        if let RequestKind::Resp { command: Some(id), args, .. } = &self.requests[idx].kind
             && args.len() > 3
+            && matches!(id.command().routing, Routing::PerSlot(_))
+            && outcome.is_none()
         {
-            let keys = self.ranges[args.clone()][1..]
-                .iter()
-                .map(|it| batch.node.locate(*namespace, &self.input[it.clone()]));
-            let is_local =
-                |slot| ctx.is_none_or(|it| it.view.map.slot(slot).primary == Some(it.view.me));
-            prefetch_keys(batch.shards, *namespace, keys.take_while(|at| is_local(at.slot)));
+            self.prefetch_batch(idx, batch, ctx);
         }
         let outcome = match (outcome, ctx) {
             (Some(outcome), _) => outcome,
@@ -109,6 +101,23 @@ impl RequestBatch {
             }
         }
         outcome
+    }
+
+    /// Prefetches the entries of multi-key command `idx`, up to the first on another member.
+    #[inline(never)]
+    fn prefetch_batch(&self, idx: usize, batch: BatchContext<'_>, ctx: Option<RouteContext<'_>>) {
+        let (Some((id, args)), Some(namespace)) =
+            (self.command_of(idx), self.decoded_namespace(idx, batch.node))
+        else {
+            return;
+        };
+        let (step, is_write) = (id.command().keys[0].step, id.command().is_write());
+        let keys =
+            (1..args.len()).step_by(step).map(|at| batch.node.locate(namespace, args.get(at)));
+        let is_local =
+            |slot| ctx.is_none_or(|it| it.view.map.slot(slot).primary == Some(it.view.me));
+        let local = keys.take_while(|at| is_local(at.slot));
+        prefetch_keys(batch.shards, local.map(|at| KeyLocation::new(namespace, at, is_write)));
     }
 
     /// Refuses or holds request `idx`. Returns `None` if it is to be routed as usual.

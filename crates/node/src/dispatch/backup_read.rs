@@ -71,7 +71,7 @@ impl RequestBatch {
             return false;
         }
         let namespace = resp.namespace;
-        let mut access = Access::holding(shards, vec![shards.shard_of(slot)]);
+        let mut access = Access::holding_slot(shards, slot);
         let is_readable = |bytes| {
             let key = Key { namespace, bytes, at: node.locate(namespace, bytes) };
             key.at.slot == slot && access.read(slot, |shard| shard.may_read_as_backup(key, now))

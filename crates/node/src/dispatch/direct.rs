@@ -3,9 +3,10 @@
 
 use ringhold_cluster::map::view::View;
 use ringhold_request::forward_frame::{ForwardedRequest, RequestMode, Sequence, ticket};
+use ringhold_shard::Key;
 use ringhold_types::id::MapIdx;
 use ringhold_wire::http::decode::Method;
-use ringhold_wire::resp::table::{CommandId, Routing, Traits};
+use ringhold_wire::resp::table::CommandId;
 
 use super::forward::CacheHit;
 use super::route::RouteContext;
@@ -22,7 +23,7 @@ use crate::state::NodeState;
 use crate::stats::Counter;
 
 /// Maximum bytes of a direct request. A longer one costs more to copy than to allocate.
-const REQUEST_LEN_MAX: usize = 16_000;
+pub(super) const REQUEST_LEN_MAX: usize = 16_000;
 
 impl RequestBatch {
     /// Takes the requests for other members' slots off the local fast paths.
@@ -143,22 +144,39 @@ impl RequestBatch {
     /// database and the protocol version.
     #[inline]
     pub(super) fn is_self_contained(&self, idx: usize, node: &NodeState) -> bool {
-        let Some((id, args)) = self.command_of(idx) else { return false };
-        if matches!((id, args.len()), (CommandId::Get, 2) | (CommandId::Set, 3..)) {
-            return true;
-        }
-        let command = id.command();
-        let special = [
-            Traits::NOT_QUEUED,
-            Traits::LOCKS_ALL_SHARDS,
-            Traits::INTERNAL,
-            Traits::CROSS_DATABASE,
-            Traits::MESSAGING,
-        ];
-        matches!(command.routing, Routing::Single | Routing::PerSlot(_))
-            && !special.into_iter().any(|it| command.traits.has(it))
-            && command.accepts_arity(args.len())
-            && args.key_idxs(command).eq([1])
-            && (node.layouts().is_gate(Gate::Open) || !is_gated(command))
+        let RequestKind::Resp { command: Some(id), args, .. } = &self.requests[idx].kind else {
+            return false;
+        };
+        id.is_self_contained(args.len())
+            && (node.layouts().is_gate(Gate::Open) || !is_gated(id.command()))
+    }
+
+    /// Returns the key of command `idx` as the decoder has located it, if the command is
+    /// self-contained and runs now.
+    #[inline]
+    pub(super) fn decoded_key(
+        &self,
+        idx: usize,
+        session: &Session,
+        node: &NodeState,
+    ) -> Option<(CommandId, Key<'_>)> {
+        let (
+            &RequestKind::Resp {
+                ref args,
+                command: Some(id),
+                key: Some(at),
+                namespace,
+                is_inline: false,
+            },
+            ProtocolState::Resp(resp),
+        ) = (&self.requests[idx].kind, &session.protocol)
+        else {
+            return None;
+        };
+        let is_current =
+            resp.is_authenticated && resp.queue.is_none() && namespace == resp.namespace;
+        let bytes = &self.input[self.ranges[args.start + 1].clone()];
+        (is_current && self.is_self_contained(idx, node))
+            .then_some((id, Key { namespace, bytes, at }))
     }
 }

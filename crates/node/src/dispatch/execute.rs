@@ -578,7 +578,7 @@ impl RequestBatch {
         let (
             RequestKind::Resp {
                 args,
-                command: Some(CommandId::Set),
+                command: Some(command @ (CommandId::Set | CommandId::MSet)),
                 key: Some(at),
                 namespace,
                 is_inline: false,
@@ -598,7 +598,7 @@ impl RequestBatch {
         let key = Key { namespace: *namespace, bytes, at: *at };
         let mut shard = shards.write(shards.shard_of(at.slot));
         let (is_standalone, mut id) = (shard.is_standalone(), None);
-        (resp.command, resp.subcommand) = (CommandId::Set as u16, u8::MAX);
+        (resp.command, resp.subcommand) = (*command as u16, u8::MAX);
         if !is_standalone {
             let is_admitted = is_admitted(&shard, at.slot, now, session.reply_queue.as_deref());
             match is_admitted
@@ -611,9 +611,10 @@ impl RequestBatch {
         }
         let (counts, out) = (&mut self.counts, &mut self.output);
         let from = out.position();
-        commands::set_plain(PlainSet { key, value, probe }, &mut shard, batch, counts, out);
+        let set = PlainSet { id: *command, key, value, probe };
+        commands::set_plain(set, &mut shard, batch, counts, out);
         counts.add(Counter::Commands, 1);
-        counts.call(CallId::plain(CommandId::Set), 1);
+        counts.call(CallId::plain(*command), 1);
         if !is_standalone {
             let (slot, bytes) = (at.slot, self.requests[idx].start..self.start_after(idx, read));
             let write = PlainWrite { from, slot, namespace: key.namespace, id, bytes };

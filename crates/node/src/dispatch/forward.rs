@@ -12,12 +12,13 @@ use ringhold_wire::http::decode::Method;
 use ringhold_wire::resp::table::CommandId;
 
 use super::hot_key_cache::CacheDecision;
+use super::recording::Resend;
 use super::route::{Footprint, RouteContext, RouteOutcome};
 use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::commands::server::cluster;
 use crate::commands::{self};
 use crate::layout::locator::Locator;
-use crate::routing::client_context::ClientContext;
+use crate::routing::client_context::{ClientContext, prefix_of};
 use crate::routing::merge::Merge;
 use crate::routing::multi_step::MultiStepCommand;
 use crate::routing::scatter::PIPELINED_PARTS_MAX;
@@ -299,32 +300,36 @@ impl RequestBatch {
         (ClientContext { protocol: ClientProtocol::Memcache, ..client }, bytes)
     }
 
-    /// Returns the frame that forwards request `idx` as a whole. Returns `None` for `EXEC`, whose
-    /// commands are not in the input buffer.
-    pub(super) fn frame_of(
+    /// Returns the form in which request `idx` can be forwarded as a whole. Returns `None` for
+    /// `EXEC`, whose commands are not in the input buffer.
+    #[inline]
+    pub(super) fn resend_of(
         &self,
         idx: usize,
         read: &ConnectionInput,
         client: ClientContext,
         session: &Session,
-    ) -> Option<Vec<u8>> {
-        let is_whole = match &self.requests[idx].kind {
-            RequestKind::Resp { command: Some(CommandId::Exec), .. } => false,
-            RequestKind::Resp { is_inline: true, .. } => {
-                let bytes = split::encode_command(self.command_of(idx)?.1);
-                return Some(client.frame_for(session, &bytes, false));
-            }
-            RequestKind::Resp { .. } => true,
-            RequestKind::Http { .. } | RequestKind::Memcache { .. } => {
-                let (client, bytes) = self.forwarded_form(idx, read, client);
-                return Some(client.frame(&bytes, false));
-            }
-            RequestKind::RespInvalid(_)
+    ) -> Option<Resend> {
+        let frame = match &self.requests[idx].kind {
+            RequestKind::Resp { command: Some(CommandId::Exec), .. }
+            | RequestKind::RespInvalid(_)
             | RequestKind::HttpRejected(_)
             | RequestKind::HandOver
-            | RequestKind::HttpContinue => false,
+            | RequestKind::HttpContinue => return None,
+            RequestKind::Resp { is_inline: true, .. } => {
+                client.frame_for(session, &split::encode_command(self.command_of(idx)?.1), false)
+            }
+            RequestKind::Resp { .. } if !client.is_no_touch && prefix_of(session).is_empty() => {
+                let bytes = self.requests[idx].start..self.start_after(idx, read);
+                return Some(Resend::Input(client.namespace, client.protocol, bytes));
+            }
+            RequestKind::Resp { .. } => client.frame_for(session, self.bytes_of(idx, read), false),
+            RequestKind::Http { .. } | RequestKind::Memcache { .. } => {
+                let (client, bytes) = self.forwarded_form(idx, read, client);
+                client.frame(&bytes, false)
+            }
         };
-        is_whole.then(|| client.frame_for(session, self.bytes_of(idx, read), false))
+        Some(Resend::Frame(frame))
     }
 
     /// Queues the parts of a request for forwarding. Returns the ticket of the first part.

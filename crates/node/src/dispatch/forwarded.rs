@@ -6,6 +6,7 @@
 //! [`PEER_SESSION_FIRST`], so they never collide with connection indexes.
 
 use ringhold_cluster::replication::{Release, Ticket};
+use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::error::Fault;
 use ringhold_request::forward_frame::{
     ClientProtocol, Frame, Outcome, PEER_SESSION_FIRST, SHORT_LEN_MAX, connection_and_number_of,
@@ -37,8 +38,8 @@ pub(super) struct Requester {
 
 #[derive(Debug)]
 pub(super) enum Waiting {
-    /// An executed write whose commit has this ticket number. The requester does the timing out.
-    Commit(u32, SmallVec<[u8; 16]>),
+    /// An executed write whose commit has ticket `number`. The requester does the timing out.
+    Commit { number: u32, reply: SmallVec<[u8; 16]>, delegated_at: Option<u64> },
     /// A session and the reply bytes that it has produced so far.
     Session(Box<Session>, Vec<u8>),
 }
@@ -58,7 +59,7 @@ impl Sessions for PeerSessions {
     fn session(&mut self, idx: usize) -> Option<&mut Session> {
         match self.get(idx)? {
             Waiting::Session(session, _) => Some(session),
-            Waiting::Commit(..) => None,
+            Waiting::Commit { .. } => None,
         }
     }
 }
@@ -97,12 +98,15 @@ impl PeerSessions {
     #[inline]
     pub(super) fn reply(&mut self, to: Requester, outcome: Outcome<'_>, shards: &Shards) {
         let frame = Frame::Reply { ticket: to.ticket, map: to.map, outcome };
-        if to.is_local {
-            shards.outbox.send_to_self(to.member, frame.to_bytes());
-        } else if matches!(outcome, Outcome::Done(bytes) if bytes.len() <= SHORT_LEN_MAX) {
+        if matches!(outcome, Outcome::Done(bytes) if bytes.len() <= SHORT_LEN_MAX) {
             self.frame.clear();
             frame.encode(&mut self.frame);
-            shards.outbox.send_copy(to.member, &self.frame);
+            match to.is_local {
+                true => shards.outbox.send_copy_to_self(to.member, &self.frame),
+                false => shards.outbox.send_copy(to.member, &self.frame),
+            }
+        } else if to.is_local {
+            shards.outbox.send_to_self(to.member, frame.to_bytes());
         } else {
             shards.outbox.send_request(to.member, frame.to_bytes());
         }
@@ -119,12 +123,15 @@ impl PeerSessions {
         node: &NodeState,
     ) -> bool {
         let (idx, number) = connection_and_number_of(ticket);
-        if !matches!(self.get(idx), Some(Waiting::Commit(awaited, _)) if *awaited == number) {
+        if !matches!(self.get(idx), Some(Waiting::Commit { number: awaited, .. }) if *awaited == number)
+        {
             return false;
         }
         match (self.remove(idx), release) {
-            ((to, Waiting::Commit(_, reply)), Release::Done) => {
-                self.reply(to, Outcome::Done(&reply), shards);
+            ((to, Waiting::Commit { reply, delegated_at, .. }), Release::Done) => {
+                if !has_reply(delegated_at, node) {
+                    self.reply(to, Outcome::Done(&reply), shards);
+                }
             }
             ((to, _), _) if to.is_sequenced => self.reply(to, Outcome::Unknown, shards),
             ((to, _), _) => {
@@ -161,11 +168,21 @@ impl PeerSessions {
         if let (to, Waiting::Session(mut session, reply)) = self.remove(output.connection)
             && let Some(outcome) = session.forwarded_outcome(&reply)
         {
-            self.reply(to, outcome, shards);
+            let delegated_at = session.forwarded.and_then(|it| it.delegated_at);
+            if !matches!(outcome, Outcome::Done(_)) || !has_reply(delegated_at, node) {
+                self.reply(to, outcome, shards);
+            }
             session.end(shards, node);
         }
         false
     }
+}
+
+/// Returns whether the requester of a committed write has taken the reply from its record.
+#[inline]
+fn has_reply(delegated_at: Option<u64>, node: &NodeState) -> bool {
+    delegated_at
+        .is_some_and(|at| at == node.settlements.view_count() || without(Rule::DelegatedView))
 }
 
 /// Appends one connection's output to `out`, copying its large values in place.

@@ -54,7 +54,7 @@ impl RequestBatch {
         // A client that has turned replies off gets no error for a partial result either.
         let has_reply = from != self.output.position();
         let gates = match refused.filter(|_| has_reply) {
-            None => gates,
+            None => gates.into(),
             Some(admission) => {
                 self.output.truncate(from.bytes, from.inserts);
                 if !is_write {
@@ -82,7 +82,7 @@ impl RequestBatch {
         ctx: RouteContext<'_>,
     ) -> Result<(), Admission> {
         let RouteContext { shards, node, now, view } = ctx;
-        let mut access = Access::holding(shards, (0..shards.count()).collect());
+        let mut access = Access::holding(shards, 0..shards.count());
         let mut slot_walk = SlotWalk::new(view, now, is_write);
         access.read_each(|shard| {
             slot_walk.check_shard(shard);

@@ -5,7 +5,6 @@
 
 use ringhold_cluster::replication::Admission;
 use ringhold_request::args::Args;
-use ringhold_request::forward_frame::set_ticket;
 use ringhold_request::output::OutputPosition;
 use ringhold_shard::Key;
 use ringhold_shard::access::Access;
@@ -35,15 +34,17 @@ use crate::state::NodeState;
 /// Minimum remaining time to live of an entry for a hot-key lease to be granted.
 const LEASED_TTL_MIN: Duration = Duration::from_secs(1);
 
-/// Returns the shards that the session's request on `slots` must lock.
-fn shards_to_lock<B: FromIterator<usize>>(session: &Session, slots: &[Slot], shards: &Shards) -> B {
-    match &session.protocol {
-        ProtocolState::Resp(RespSession { queue: Some(queue), .. }) if queue.locks_all_shards() => {
-            (0..shards.count()).collect()
+/// Locks the shards that the session's request on `slots` needs.
+#[inline]
+fn lock<'c>(session: &Session, slots: &[Slot], shards: &'c Shards) -> Access<'c> {
+    match (&session.protocol, slots) {
+        (ProtocolState::Resp(RespSession { queue: Some(queue), .. }), _)
+            if queue.locks_all_shards() =>
+        {
+            Access::holding(shards, 0..shards.count())
         }
-        ProtocolState::Resp(_) | ProtocolState::Http(_) => {
-            slots.iter().map(|&slot| shards.shard_of(slot)).collect()
-        }
+        (_, &[slot]) => Access::holding_slot(shards, slot),
+        _ => Access::holding(shards, slots.iter().map(|&slot| shards.shard_of(slot))),
     }
 }
 
@@ -73,7 +74,7 @@ impl RequestBatch {
     ) -> Result<(), Admission> {
         let (slots, is_write) = (footprint.scope.slots(), footprint.is_write);
         let namespace = self.namespace_of(idx, is_write, session, ctx);
-        let mut access = Access::holding(ctx.shards, shards_to_lock(session, slots, ctx.shards));
+        let mut access = lock(session, slots, ctx.shards);
         let ctx = RouteContext { now: ctx.node.clock.catch_up(ctx.now), ..ctx };
         // A write needs read admission too. Deleting a missing key or failing a condition only
         // reads, so no backup acknowledgment would reveal that another member has become the
@@ -151,8 +152,9 @@ impl RequestBatch {
         let Some(id) = id.or_else(|| may_be_resent().then(|| self.next_id(ctx.view.me))) else {
             return false;
         };
-        session.mark_conclusive();
-        access.write(slot, |shard, _| self.record_reply((slot, id), from, shard, ctx.now))
+        access.write(slot, |shard, _| {
+            self.record_reply((slot, id), from, session, shard, (ctx.node, ctx.now))
+        })
     }
 
     /// Holds back the reply until the state that it reveals, and its record, are committed.
@@ -166,7 +168,7 @@ impl RequestBatch {
     ) {
         let is_final =
             is_recorded || session.recorded_request().is_some() || self.requests[idx].has_tag;
-        let key = self.only_key(idx, session, ctx.node).filter(|_| !is_final);
+        let key = if is_final { None } else { self.only_key(idx, session, ctx.node) };
         let gate = |&slot: &Slot| {
             let gate = match namespace {
                 None => access.read(slot, |shard| shard.gate(slot, None, key.as_slice())),
@@ -182,16 +184,13 @@ impl RequestBatch {
         let is_write = footprint.is_write;
         if let (&[(slot, gate)], Some(client)) = (&gates[..], client)
             && (is_recorded || !is_write)
-            && let Some(mut frame) = self.frame_of(idx, read, client, session)
+            && let Some(resend) = self.resend_of(idx, read, client, session)
         {
             let (primary, kind) = (ctx.view.me, self.ordering_kind(idx, session, is_write));
             let target = Target { primary, slot, kind, is_recorded, map: ctx.view.map.idx };
             let (caller, reply) = ((read.connection, session), (from, gate));
             return access.write(slot, |shard, _| {
-                self.await_commit_or_resend(caller, reply, target, shard, |_, ticket, out| {
-                    set_ticket(&mut frame, ticket);
-                    out.append(&mut frame);
-                });
+                self.await_commit_or_resend(caller, reply, target, shard, resend);
             });
         }
         self.await_commits(read.connection, from, Gated { gates, is_write }, access);
@@ -291,6 +290,9 @@ impl RequestBatch {
 
     /// Returns the key of a request that has exactly one.
     fn only_key<'a>(&'a self, idx: usize, session: &Session, node: &NodeState) -> Option<Key<'a>> {
+        if let Some((_, key)) = self.decoded_key(idx, session, node) {
+            return Some(key);
+        }
         match (&self.requests[idx].kind, &session.protocol) {
             (
                 RequestKind::Resp { args, command: Some(id), is_inline: false, .. },

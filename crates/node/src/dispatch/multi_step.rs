@@ -70,7 +70,9 @@ impl RequestBatch {
         let input = if *is_inline { &self.inline } else { &self.input };
         let args = Args { input, ranges: &self.ranges[args.clone()] };
         let primary_of = &|slot| ctx.view.map.slot(slot).primary;
-        let placement = Placement { locator: Locator::of(ctx.node, resp), primary_of };
+        let (locator, feature_version) =
+            (Locator::of(ctx.node, resp), ctx.view.map.feature_version());
+        let placement = Placement { locator, primary_of, feature_version };
         let is_over_budget = resp.watched_len > FREE_LEN_MAX && ctx.node.buffer_budget.is_full();
         let started = if *id == CommandId::Watch && is_over_budget {
             Err(Failure::TRY_AGAIN)

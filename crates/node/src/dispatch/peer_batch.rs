@@ -234,10 +234,9 @@ impl RequestBatch {
             [only]
                 if is_one_write(&only.reply.dependency) && matches!(outcome, Outcome::Done(_)) =>
             {
-                peer_sessions.insert(
-                    to,
-                    Waiting::Commit(only.reply.first_ticket, SmallVec::from_slice(reply)),
-                );
+                let (number, reply) = (only.reply.first_ticket, SmallVec::from_slice(reply));
+                let delegated_at = session.forwarded.and_then(|it| it.delegated_at);
+                peer_sessions.insert(to, Waiting::Commit { number, reply, delegated_at });
                 self.waiting.clear();
             }
             _ => return false,

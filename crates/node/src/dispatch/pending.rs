@@ -10,7 +10,9 @@ use ringhold_shard::locks::Shards;
 use ringhold_types::id::Seq;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Instant, Now};
+use smallvec::SmallVec;
 
+use super::direct::REQUEST_LEN_MAX;
 use super::route::RouteContext;
 use super::{ConnectionInput, RequestBatch};
 use crate::routing::patience::Patience;
@@ -33,7 +35,7 @@ pub(super) struct PendingOutput {
 }
 
 /// The operations, as slot and sequence number, that must commit before a reply is sent.
-pub(super) type Gates = Vec<(Slot, Seq)>;
+pub(super) type Gates = SmallVec<[(Slot, Seq); 1]>;
 
 /// The commits that a reply waits for, and how to handle their failure.
 pub(super) struct Gated {
@@ -221,11 +223,13 @@ impl RequestBatch {
             let patience = Patience::of(ctx.node, view, now);
             let sending = SendContext { now, view, patience, number_next, has_deferred: false };
             queue.poll(sending, |to, frame| {
-                if to == ctx.view.me {
-                    ctx.shards.outbox.send_to_self(to, frame);
-                } else {
-                    self.counts.add(Counter::Forwarded, is_client.into());
-                    ctx.shards.outbox.send_request(to, frame);
+                let (is_local, outbox) = (to == ctx.view.me, &ctx.shards.outbox);
+                self.counts.add(Counter::Forwarded, (is_client && !is_local).into());
+                match (is_local, frame.len() <= REQUEST_LEN_MAX) {
+                    (true, true) => outbox.send_copy_to_self(to, frame),
+                    (true, false) => outbox.send_to_self(to, frame.to_vec()),
+                    (false, true) => outbox.send_copy(to, frame),
+                    (false, false) => outbox.send_request(to, frame.to_vec()),
                 }
             });
             let Some(step) = queue.take_finished_step() else { return };

@@ -3,15 +3,17 @@
 
 use std::ops::Range;
 
-use ringhold_cluster::replication::{Admission, Ticket};
+use ringhold_cluster::replication::Admission;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::error::Fault;
 use ringhold_request::forward_frame::{
-    ClientProtocol, ForwardedRequest, Frame, RequestMode, Sequence, ticket,
+    ClientProtocol, ForwardedRequest, Frame, RequestMode, SHORT_LEN_MAX, Sequence, set_ticket,
+    ticket,
 };
 use ringhold_request::output::{OutputPosition, copy_inserts};
 use ringhold_shard::ShardState;
 use ringhold_shard::access::Access;
+use ringhold_shard::effect::Record;
 use ringhold_shard::records::{Origin, RequestId, Verdict};
 use ringhold_types::id::{MapIdx, Member, NamespaceId, Seq};
 use ringhold_types::slot::Slot;
@@ -27,6 +29,7 @@ use crate::routing::split::{self, Kind};
 use crate::session::Session;
 use crate::session::reply_queue::Dependency;
 use crate::session::reply_queue::direct::Target;
+use crate::state::NodeState;
 
 /// Number of requests that are searched for a write behind a local read.
 const LOOKAHEAD: usize = 32;
@@ -56,6 +59,15 @@ pub(super) struct PlainWrite {
     pub(super) bytes: Range<usize>,
 }
 
+/// A client's request as it would be sent to the next primary.
+#[derive(Debug)]
+pub(super) enum Resend {
+    /// Unchanged, as this range of the input buffer.
+    Input(NamespaceId, ClientProtocol, Range<usize>),
+    /// As this frame, which lacks its ticket.
+    Frame(Vec<u8>),
+}
+
 impl Session {
     /// Returns the origin and sequence of a forwarded request that is to be recorded.
     #[inline]
@@ -63,6 +75,18 @@ impl Session {
         let forwarded = self.forwarded.as_ref()?;
         let sequence = forwarded.sequence.filter(|it| it.number != 0)?;
         Some((settlement::origin(forwarded.from, forwarded.worker), sequence))
+    }
+
+    /// Leaves the reply to the requester if that is the only backup of `slot`, and if the reply
+    /// waits for the commit and nothing else. Returns the index of the client's connection if so.
+    #[inline]
+    fn delegate_reply(&mut self, slot: Slot, shard: &ShardState, node: &NodeState) -> Option<u32> {
+        // Messages and invalidations leave the primary at the commit, ahead of the reply.
+        let has_messages = self.uses_messaging() || node.broker.is_observing();
+        let origin = self.forwarded.as_mut().filter(|_| !has_messages)?;
+        let connection = origin.connection.filter(|_| shard.may_delegate(slot, origin.from))?;
+        origin.delegated_at = Some(node.settlements.view_count());
+        Some(connection)
     }
 
     /// Notes that the reply to a forwarded request holds for all its sends.
@@ -151,12 +175,11 @@ impl RequestBatch {
         (connection, session): (usize, &mut Session),
         PlainWrite { from, slot, namespace, id, bytes }: PlainWrite,
         shard: &mut ShardState,
-        BatchContext { shards, now, .. }: BatchContext<'_>,
+        BatchContext { shards, node, now }: BatchContext<'_>,
     ) {
         self.dirty.insert(shards.shard_of(slot));
         if let Some(id) = id {
-            session.mark_conclusive();
-            self.record_reply((slot, id), from, shard, now);
+            self.record_reply((slot, id), from, session, shard, (node, now));
             shard.end_steps();
         }
         let Some(gate) = shard.gate(slot, Some(namespace), &[]) else { return };
@@ -176,12 +199,8 @@ impl RequestBatch {
             true => ClientProtocol::Memcache,
             false => ClientContext::of(session).protocol,
         };
-        let encode = |input: &[u8], ticket, out: &mut Vec<u8>| {
-            let (map, mode, bytes) = (MapIdx(0), RequestMode::Plain, &input[bytes]);
-            let request = ForwardedRequest { ticket, map, namespace, protocol, mode, bytes };
-            Frame::ForwardedRequest(request).encode(out);
-        };
-        self.await_commit_or_resend((connection, session), (from, gate), target, shard, encode);
+        let resend = Resend::Input(namespace, protocol, bytes);
+        self.await_commit_or_resend((connection, session), (from, gate), target, shard, resend);
         self.queue_output(session, now.instant);
     }
 
@@ -192,21 +211,27 @@ impl RequestBatch {
         &self,
         (slot, id): (Slot, RequestId),
         from: OutputPosition,
+        session: &mut Session,
         shard: &mut ShardState,
-        now: Now,
+        (node, now): (&NodeState, Now),
     ) -> bool {
+        session.mark_conclusive();
         let (reply, inserts) =
             (&self.output.bytes[from.bytes..], &self.output.inserts[from.inserts..]);
+        let record = Record { id, reply, connection: None };
         if self.output.len_since(from) > shard.record_len_max() {
-            shard.record_reply(slot, id, UNRECORDED, now);
+            shard.record_reply(slot, Record { reply: UNRECORDED, ..record }, now);
         } else if !inserts.is_empty() {
             let mut whole = Vec::new();
             copy_inserts(&self.output.bytes, from.bytes, inserts, &mut whole);
-            shard.record_reply(slot, id, &whole, now);
+            shard.record_reply(slot, Record { reply: &whole, ..record }, now);
         } else if scripts::is_missing(reply) {
             return false;
         } else {
-            shard.record_reply(slot, id, reply, now);
+            let is_short = reply.len() <= SHORT_LEN_MAX;
+            let connection =
+                if is_short { session.delegate_reply(slot, shard, node) } else { None };
+            shard.record_reply(slot, Record { connection, ..record }, now);
         }
         true
     }
@@ -231,7 +256,7 @@ impl RequestBatch {
     }
 
     /// Holds back the reply of a client's request, which starts at `from`, until `gate` commits.
-    /// Keeps the frame that `encode` appends, to send it to the next primary if need be. The caller
+    /// Keeps the frame of `resend`, to send it to the next primary if need be. The caller
     /// must queue the output before the next request.
     #[inline]
     pub(super) fn await_commit_or_resend(
@@ -240,13 +265,23 @@ impl RequestBatch {
         (from, gate): (OutputPosition, Seq),
         target: Target,
         shard: &mut ShardState,
-        encode: impl FnOnce(&[u8], Ticket, &mut Vec<u8>),
+        resend: Resend,
     ) {
         let number = self.take_tickets(1);
         let ticket = ticket(self.worker, connection, number);
         shard.wait(target.slot, gate, ticket, target.kind != Kind::Read);
         let queue = session.reply_queue.get_or_insert_with(|| self.queue_pool.take());
-        let dependency = queue.keep_local(target, |out| encode(&self.input, ticket, out));
+        let dependency = queue.keep_local(target, |out| match resend {
+            Resend::Input(namespace, protocol, bytes) => {
+                let (map, mode, bytes) = (MapIdx(0), RequestMode::Plain, &self.input[bytes]);
+                let request = ForwardedRequest { ticket, map, namespace, protocol, mode, bytes };
+                Frame::ForwardedRequest(request).encode(out);
+            }
+            Resend::Frame(mut frame) => {
+                set_ticket(&mut frame, ticket);
+                out.append(&mut frame);
+            }
+        });
         self.wait(from, number, dependency);
     }
 }

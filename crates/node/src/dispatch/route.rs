@@ -230,6 +230,9 @@ impl RequestBatch {
         if session.incoming.as_ref().is_some_and(|incoming| incoming.is_too_long()) {
             return (Scope::Session, false);
         }
+        if let Some((id, key)) = self.decoded_key(idx, session, node) {
+            return (Scope::Slot(key.at.slot), id.command().is_write());
+        }
         match (&self.requests[idx].kind, &session.protocol) {
             (
                 RequestKind::Resp { args, command: Some(id), is_inline, .. },

@@ -80,7 +80,7 @@ impl Load {
         // Sum of the latest rates of the slots that use their long-window rates.
         let mut short_sum = rest;
         let (mut estimates, mut steady) = (Vec::new(), Vec::new());
-        let visit = |slot: Option<Slot>, mut row: SlotStats| {
+        let mut visit = |slot: Option<Slot>, mut row: SlotStats| {
             // The row may have been updated since the scan started.
             let now = now.max(row.at);
             row.decay(now);
@@ -107,7 +107,15 @@ impl Load {
                 }
             }
         };
-        self.for_each_row(visit, &mut pause);
+        let rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner);
+        let (sampled_at, unattributed) = (rows.slot_sampled_at, rows.get(0));
+        drop(rows);
+        // After twelve windows, the rates of all slots have decayed to a few millionths.
+        if sampled_at.is_some_and(|at| now.since(at) < 12 * WINDOWS[0]) {
+            self.for_each_row(visit, &mut pause);
+        } else if let Some((slot, row)) = unattributed {
+            visit(slot, row);
+        }
         shrink_toward_mean(&mut steady);
         pause();
         let mut long_sum = [0.0; MEASURES];

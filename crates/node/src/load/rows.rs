@@ -22,6 +22,8 @@ type Rates = [f32; MEASURES];
 /// The statistics per slot. The key `None` collects the costs that belong to no slot.
 #[derive(Debug, Default)]
 pub(super) struct Rows {
+    /// When a request for any slot was last sampled.
+    pub(super) slot_sampled_at: Option<Instant>,
     pages: BTreeMap<usize, Box<[Option<Row>]>>,
     /// The start and the checkpoints of the last two intervals with samples, oldest first.
     intervals: [(Instant, BTreeMap<Option<Slot>, Rates>); 2],
@@ -66,7 +68,7 @@ impl Rows {
         (0..count).filter_map(move |at| self.get(page * PAGE_ROWS + at))
     }
 
-    fn get(&self, idx: usize) -> Option<(Option<Slot>, SlotStats)> {
+    pub(super) fn get(&self, idx: usize) -> Option<(Option<Slot>, SlotStats)> {
         let Row { since, at, rates, total, measured } =
             self.pages.get(&(idx / PAGE_ROWS))?[idx % PAGE_ROWS]?;
         let slot = idx.checked_sub(1).and_then(|it| Slot::new(it.try_into().ok()?));

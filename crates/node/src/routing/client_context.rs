@@ -62,13 +62,7 @@ impl ClientContext {
 
     /// Like [`Self::frame`], for a part of the current request of `session`.
     pub(crate) fn frame_for(self, session: &Session, bytes: &[u8], wants_lease: bool) -> Vec<u8> {
-        let ProtocolState::Resp(resp) = &session.protocol else {
-            return self.frame(bytes, wants_lease);
-        };
-        let mut prefix = resp.login.forwarded_prefix().unwrap_or_default();
-        if let Some(caller) = resp.caller() {
-            prefix.extend(encode_args(&[b"CLUSTER", b"AS-CLIENT", &caller.to_bytes()]));
-        }
+        let prefix = prefix_of(session);
         if prefix.is_empty() {
             self.frame(bytes, wants_lease)
         } else {
@@ -88,4 +82,15 @@ impl ClientContext {
         let request = ForwardedRequest { ticket, map, namespace, protocol, mode, bytes };
         Frame::ForwardedRequest(request).to_bytes()
     }
+}
+
+/// Returns the commands that tell a peer on whose behalf the session's current request runs.
+#[inline]
+pub(crate) fn prefix_of(session: &Session) -> Vec<u8> {
+    let ProtocolState::Resp(resp) = &session.protocol else { return Vec::new() };
+    let mut prefix = resp.login.forwarded_prefix().unwrap_or_default();
+    if let Some(caller) = resp.caller() {
+        prefix.extend(encode_args(&[b"CLUSTER", b"AS-CLIENT", &caller.to_bytes()]));
+    }
+    prefix
 }

@@ -91,13 +91,16 @@ const LIMITS: Limits = Limits { bulk_len_max: usize::MAX / 2, elements_max: usiz
 
 /// Splits `bytes` into complete RESP replies.
 pub(crate) fn split_replies(bytes: &[u8]) -> Vec<&[u8]> {
-    let (mut rest, mut found) = (bytes, Vec::new());
+    replies_in(bytes).collect()
+}
+
+fn replies_in(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut decoder = Decoder::new(LIMITS);
-    while let Ok(Some(reply)) = decoder.decode(rest) {
-        found.push(reply.bytes);
-        rest = &rest[reply.bytes.len()..];
-    }
-    found
+    std::iter::from_fn(move || {
+        let reply = decoder.decode(rest).ok()??.bytes;
+        rest = &rest[reply.len()..];
+        Some(reply)
+    })
 }
 
 /// Returns the first item of a reply.
@@ -107,25 +110,24 @@ pub(crate) fn head(reply: &[u8]) -> Option<Item<'_>> {
 
 /// Returns the encoded elements of an array reply.
 pub(crate) fn elements(reply: &[u8]) -> Vec<&[u8]> {
+    elements_in(reply).collect()
+}
+
+fn elements_in(reply: &[u8]) -> impl Iterator<Item = &[u8]> {
     let end = reply.iter().position(|&byte| byte == b'\n').map_or(reply.len(), |at| at + 1);
-    split_replies(&reply[end..])
+    replies_in(&reply[end..])
 }
 
 /// Merges `part_replies` according to `rule` and appends the result, encoded in `protocol`.
-pub(crate) fn merge(
-    rule: &Merge,
-    part_replies: Vec<Vec<u8>>,
-    protocol: Protocol,
-    out: &mut Vec<u8>,
-) {
+pub(crate) fn merge(rule: &Merge, part_replies: &[Vec<u8>], protocol: Protocol, out: &mut Vec<u8>) {
     if let Merge::One = rule {
-        return part_replies.into_iter().for_each(|reply| out.extend_from_slice(&reply));
+        return part_replies.iter().for_each(|reply| out.extend_from_slice(reply));
     }
     if let Merge::PerCommand(commands) = rule {
         Encoder::new(out, protocol).array(commands.len());
-        let mut part_replies = part_replies.into_iter();
+        let mut rest = part_replies;
         for (rule, parts) in commands {
-            merge(rule, part_replies.by_ref().take(*parts).collect(), protocol, out);
+            merge(rule, rest.split_off(..*parts).unwrap_or_default(), protocol, out);
         }
         return;
     }
@@ -133,7 +135,7 @@ pub(crate) fn merge(
         Encoder::new(out, protocol).array(part_replies.len());
         return out.extend(part_replies.concat());
     }
-    if matches!(rule, Merge::Written(_)) && write_in_doubt(&part_replies, out) {
+    if matches!(rule, Merge::Written(_)) && write_in_doubt(part_replies, out) {
         return;
     }
     if let Some(error) = part_replies.iter().find(|reply| is_error(reply)) {
@@ -141,13 +143,13 @@ pub(crate) fn merge(
     }
     match rule {
         Merge::One | Merge::PerCommand(_) | Merge::Each => {}
-        Merge::Lcs(Ok(options)) => merge_lcs(*options, &part_replies, protocol, out),
+        Merge::Lcs(Ok(options)) => merge_lcs(*options, part_replies, protocol, out),
         Merge::Lcs(Err(Failure { text, .. })) | Merge::Fail(Failure { text, .. }) => {
             Encoder::new(out, protocol).error(text);
         }
         Merge::Written(rule) => merge(rule, part_replies, protocol, out),
         Merge::Last => {
-            let last = part_replies.last().and_then(|reply| split_replies(reply).pop());
+            let last = part_replies.last().and_then(|reply| replies_in(reply).last());
             out.extend_from_slice(last.unwrap_or_default());
         }
         Merge::Sum => {
@@ -159,8 +161,7 @@ pub(crate) fn merge(
         }
         Merge::AllOk => Encoder::new(out, protocol).ok(),
         Merge::Interleave(part_order) => {
-            let mut lists: Vec<_> =
-                part_replies.iter().map(|reply| elements(reply).into_iter()).collect();
+            let mut lists: Vec<_> = part_replies.iter().map(|reply| elements_in(reply)).collect();
             Encoder::new(out, protocol).array(part_order.len());
             for &part in part_order {
                 match lists.get_mut(part).and_then(Iterator::next) {
@@ -178,7 +179,7 @@ pub(crate) fn merge(
             Encoder::new(out, protocol).array(all.len());
             all.iter().for_each(|element| out.extend_from_slice(element));
         }
-        Merge::Pages(seed) => merge_pages(&part_replies, *seed, protocol, out),
+        Merge::Pages(seed) => merge_pages(part_replies, *seed, protocol, out),
         Merge::FirstNonNull => {
             let some = part_replies.iter().find(|reply| !matches!(head(reply), Some(Item::Null)));
             match some {
@@ -232,9 +233,10 @@ mod tests {
 
     #[track_caller]
     fn check(rule: &Merge, part_replies: &[&str], expected: &str) {
-        let part_replies = part_replies.iter().map(|reply| reply.as_bytes().to_vec()).collect();
+        let part_replies: Vec<_> =
+            part_replies.iter().map(|reply| reply.as_bytes().to_vec()).collect();
         let mut out = Vec::new();
-        merge(rule, part_replies, Protocol::Two, &mut out);
+        merge(rule, &part_replies, Protocol::Two, &mut out);
         assert_eq!(String::from_utf8_lossy(&out), expected);
     }
 

@@ -36,6 +36,8 @@ use crate::session::resp::RespSession;
 pub(crate) struct Placement<'a> {
     pub(crate) locator: Locator<'a>,
     pub(crate) primary_of: &'a dyn Fn(Slot) -> Option<Member>,
+    /// The feature version that all members support.
+    pub(crate) feature_version: u16,
 }
 
 impl Placement<'_> {
@@ -153,7 +155,7 @@ impl MultiStepCommand {
             return conditional::begin_pairs(id, args, session, locator);
         }
         if routing == Routing::MultiStep(Steps::Gather) {
-            return Ok(gather::begin(id, args, session, locator));
+            return Ok(gather::begin(id, args, session, placement));
         }
         if routing == Routing::MultiStep(Steps::ReadStreams) {
             return streams::begin(id, args, session);

@@ -455,7 +455,7 @@ impl Scatter {
         let replies: Vec<_> =
             self.parts.into_iter().map(|part| part.into_reply(formatter)).collect();
         match fault {
-            None => merge(&self.merge, replies, formatter.protocol(), &mut out.bytes),
+            None => merge(&self.merge, &replies, formatter.protocol(), &mut out.bytes),
             Some(_) if write_in_doubt(&replies, &mut out.bytes) => {}
             Some(fault) => formatter.fault(fault, is_head, out),
         }

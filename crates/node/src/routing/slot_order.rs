@@ -17,10 +17,9 @@
 //! kinds, except those that themselves follow an announcement in their slot. Otherwise a pipeline
 //! of `ZADD` and `EXPIRE` pairs would take a round trip for each key.
 
-use std::collections::BTreeMap;
-
 use ringhold_types::slot::Slot;
 
+use crate::routing::slot_map::SlotMap;
 use crate::routing::split::Kind;
 
 /// Maximum length of a read's reply that is recorded, and so replicated.
@@ -84,22 +83,23 @@ struct SlotState {
 /// The state of one pass over a connection's requests, from the oldest to the newest.
 #[derive(Debug, Default)]
 pub(crate) struct SlotOrder {
-    slots: BTreeMap<Slot, SlotState>,
+    slots: SlotMap<SlotState>,
     /// The unfinished writes that an announcement waits for.
     written: WrittenSlots,
+    /// Whether the pass has reached the newest request.
+    pub(crate) is_at_last: bool,
 }
 
 impl SlotOrder {
     /// Before the pass, notes a write that has yet to be sent.
     pub(crate) fn expect_write(&mut self, slot: Slot) {
-        self.slots.entry(slot).or_default().unsent_write_count += 1;
+        self.state_mut(slot).unsent_write_count += 1;
     }
 
     /// Notes that the pass has reached such a write.
     pub(crate) fn reach_write(&mut self, slot: Slot) {
-        if let Some(state) = self.slots.get_mut(&slot) {
-            state.unsent_write_count = state.unsent_write_count.saturating_sub(1);
-        }
+        let state = self.state_mut(slot);
+        state.unsent_write_count = state.unsent_write_count.saturating_sub(1);
     }
 
     pub(crate) fn is_write_waiting(&self, slot: Slot) -> bool {
@@ -126,12 +126,12 @@ impl SlotOrder {
     }
 
     pub(crate) fn note_sent(&mut self, slot: Slot) {
-        self.slots.entry(slot).or_default().has_sent = true;
+        self.state_mut(slot).has_sent = true;
     }
 
     /// Passes an unfinished request, which is the `link` of those that follow it.
     pub(crate) fn pass(&mut self, slot: Slot, kind: Kind, link: Link) {
-        let state = self.slots.entry(slot).or_default();
+        let state = self.state_mut(slot);
         if state.link != Link::Blocked {
             state.link = link;
         }
@@ -149,6 +149,10 @@ impl SlotOrder {
     }
 
     fn state(&self, slot: Slot) -> SlotState {
-        self.slots.get(&slot).copied().unwrap_or_default()
+        self.slots.get(slot).copied().unwrap_or_default()
+    }
+
+    fn state_mut(&mut self, slot: Slot) -> &mut SlotState {
+        self.slots.get_or_insert_with(slot, SlotState::default)
     }
 }

@@ -3,7 +3,6 @@
 //! Each part is a complete command for one slot, or for all slots of one member.
 //! [`crate::routing::merge`] combines the replies. A split command is atomic only within each slot.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringhold_request::args::Args;
@@ -11,14 +10,18 @@ use ringhold_request::client_request::RequestTag;
 use ringhold_request::error::Failure;
 use ringhold_script::Script;
 use ringhold_types::id::Member;
-use ringhold_types::slot::Slot;
+use ringhold_types::slot::{SLOTS, Slot};
+use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::command::command;
+use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::{Combine, Command, CommandId, KeySpec, ReturnsValue, Routing};
+use smallvec::{SmallVec, smallvec};
 
 use crate::commands::{LcsOptions, Pairs};
 use crate::layout::locator::Locator;
 use crate::routing::client_context::ClientContext;
 use crate::routing::merge::Merge;
+use crate::routing::slot_map::SlotMap;
 use crate::session::queue::Queue;
 use crate::session::reply_queue::{Route, Subject};
 
@@ -58,12 +61,19 @@ impl Scope {
 
 /// Returns the scope of a command.
 pub(crate) fn scope(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> Scope {
+    if id.is_self_contained(args.len()) {
+        return Scope::Slot(locator.node.layouts().slot_of(locator.namespace, args.get(1)));
+    }
     let command = id.resolve(args.get(1));
     if let Some(home) = locator.home().filter(|_| is_confined_to_database(id, command)) {
         return Scope::Slot(home);
     }
     if matches!(command.routing, Routing::AllSlots { .. } | Routing::AllNodes) {
         return Scope::AllSlots;
+    }
+    if let (Routing::PerSlot(_), [KeySpec { step, .. }]) = (command.routing, command.keys) {
+        let slots = (1..args.len()).step_by(*step).map(|idx| Slot::of_key(args.get(idx)));
+        return locator.home().map_or_else(|| Scope::of_slots(slots.collect()), Scope::Slot);
     }
     let mut slots = locator.slots(id, args);
     match (slots.next(), slots.next()) {
@@ -254,13 +264,14 @@ fn split_by_keys(
     if !(args.len() - 1).is_multiple_of(step) {
         return Err(Failure::arity(id.command()));
     }
-    let mut parts: Vec<(Slot, Vec<&[u8]>)> = Vec::new();
-    let mut part_of: BTreeMap<Slot, usize> = BTreeMap::new();
-    let mut part_order = Vec::new();
+    let key_count = (args.len() - 1) / step;
+    let mut parts: Vec<(Slot, SmallVec<[&[u8]; 3]>)> =
+        Vec::with_capacity(key_count.min(SLOTS.into()));
+    let (mut part_of, mut part_order) = (SlotMap::default(), Vec::with_capacity(key_count));
     for idx in (1..args.len()).step_by(step) {
         let slot = locator.key(args.get(idx)).slot;
-        let part = *part_of.entry(slot).or_insert_with(|| {
-            parts.push((slot, vec![args.get(0)]));
+        let part = *part_of.get_or_insert_with(slot, || {
+            parts.push((slot, smallvec![args.get(0)]));
             parts.len() - 1
         });
         parts[part].1.extend((idx..idx + step).map(|idx| args.get(idx)));
@@ -282,19 +293,26 @@ pub(crate) fn split_queue(
     locator: Locator<'_>,
     members: &[Member],
 ) -> Result<SplitRequest, Failure> {
-    let (mut parts, mut commands, mut kinds) = (Vec::new(), Vec::new(), Vec::new());
-    let mut contexts = Vec::new();
+    let count = queue.len();
+    let (mut parts, mut commands) = (Vec::with_capacity(count), Vec::with_capacity(count));
+    let (mut kinds, mut contexts) = (Vec::with_capacity(count), Vec::with_capacity(count));
     let home = locator
         .through(queue)
         .find_map(|(id, args, locator)| scope(id, args, locator).slots().first().copied());
     for (id, args, locator) in locator.through(queue) {
-        let (more, rule) = if scope(id, args, locator) == Scope::Session {
-            (vec![(Route::Slot(home.unwrap_or(Slot::MIN)), encode_command(args))], Merge::One)
-        } else {
-            split(id, args, locator, members)?
+        let slot = match scope(id, args, locator) {
+            Scope::Session => Some(home.unwrap_or(Slot::MIN)),
+            Scope::Slot(slot) => Some(slot),
+            Scope::Slots(_) | Scope::AllSlots => None,
         };
-        commands.push((rule, more.len()));
-        parts.extend(more);
+        if let Some(slot) = slot {
+            commands.push((Merge::One, 1));
+            parts.push((Route::Slot(slot), encode_command(args)));
+        } else {
+            let (more, rule) = split(id, args, locator, members)?;
+            commands.push((rule, more.len()));
+            parts.extend(more);
+        }
         kinds.resize(parts.len(), kind(id, args));
         contexts.resize(parts.len(), client);
         client = client.after(id, args);
@@ -309,10 +327,9 @@ pub(crate) fn runs_on_any_node(id: CommandId) -> bool {
 
 /// Encodes a transaction as one request: `MULTI`, the queued commands and `EXEC`.
 pub(crate) fn encode_transaction(queue: &Queue, tag: Option<RequestTag>) -> Vec<u8> {
-    let mut bytes = encode_args(&[b"MULTI"]);
-    for (_, args) in queue.iter() {
-        bytes.extend_from_slice(&encode_command(args));
-    }
+    let mut bytes = Vec::with_capacity(queue.buffered_len());
+    command(&mut bytes, &[b"MULTI"]);
+    queue.iter().for_each(|(_, args)| append_command(args, &mut bytes));
     let start = bytes.len();
     command(&mut bytes, &[b"EXEC"]);
     tag.inspect(|it| it.wrap_command(&mut bytes, start));
@@ -321,13 +338,26 @@ pub(crate) fn encode_transaction(queue: &Queue, tag: Option<RequestTag>) -> Vec<
 
 /// Encodes a decoded command as RESP.
 pub(crate) fn encode_command(args: Args<'_>) -> Vec<u8> {
-    let argv: Vec<&[u8]> = (0..args.len()).map(|idx| args.get(idx)).collect();
-    encode_args(&argv)
+    let mut bytes = buffer_for(args.values());
+    append_command(args, &mut bytes);
+    bytes
+}
+
+fn append_command(args: Args<'_>, out: &mut Vec<u8>) {
+    let mut encoder = Encoder::new(out, Protocol::Two);
+    encoder.array(args.len());
+    args.values().for_each(|arg| encoder.bulk(arg));
+}
+
+/// Returns a buffer that the command `argv` fits.
+fn buffer_for<'a>(argv: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+    const FRAMING_LEN_MAX: usize = 16;
+    Vec::with_capacity(argv.fold(FRAMING_LEN_MAX, |len, arg| len + arg.len() + FRAMING_LEN_MAX))
 }
 
 /// Encodes a list of arguments as a RESP command.
 pub(crate) fn encode_args(argv: &[&[u8]]) -> Vec<u8> {
-    let mut bytes = Vec::new();
+    let mut bytes = buffer_for(argv.iter().copied());
     command(&mut bytes, argv);
     bytes
 }

@@ -7,7 +7,8 @@ use ringhold_cluster::replication::Release;
 use ringhold_request::buffer_budget::BufferBudget;
 use ringhold_request::error::Fault;
 use ringhold_request::forward_frame::{
-    ClientProtocol, ForwardedRequest, Outcome, RequestMode, SHORT_LEN_MAX, worker_of,
+    ClientProtocol, ForwardedRequest, Outcome, RequestMode, SHORT_LEN_MAX,
+    connection_and_number_of, worker_of,
 };
 use ringhold_request::output::Output;
 use ringhold_shard::client_registry::ClientRecord;
@@ -34,7 +35,12 @@ impl ForwardedOrigin {
         match request.mode {
             RequestMode::Plain | RequestMode::Chained => Self { map: request.map, ..plain },
             RequestMode::WantsLease => Self { lease: HotKeyLease::Requested, ..plain },
-            RequestMode::Sequenced(sequence) => Self { sequence: Some(sequence), ..plain },
+            RequestMode::Sequenced(sequence) => {
+                let (connection, _) = connection_and_number_of(request.ticket);
+                let connection =
+                    u32::try_from(connection).ok().filter(|_| request.map == MapIdx(0));
+                Self { sequence: Some(sequence), connection, ..plain }
+            }
         }
     }
 }

@@ -30,6 +30,11 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
+    /// Creates an empty queue with capacity for a few short commands.
+    pub(crate) fn new() -> Self {
+        Self { bytes: Vec::with_capacity(256), args: Vec::with_capacity(16), ..Self::default() }
+    }
+
     /// Creates a queue with one command.
     pub(crate) fn of(id: CommandId, argv: &[&[u8]]) -> Self {
         Self {

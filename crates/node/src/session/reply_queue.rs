@@ -398,6 +398,13 @@ impl ReplyQueue {
         // Tickets increase in reply order, and a number is reused only after four billion others.
         let base = self.replies.front()?.pending_reply.first_ticket;
         let number = number.wrapping_sub(base);
+        // In a pipeline, each entry usually has one ticket.
+        let is_own = |it: &Reply| {
+            it.tickets > 0 && it.pending_reply.first_ticket == base.wrapping_add(number)
+        };
+        if self.replies.get(number as usize).is_some_and(is_own) {
+            return Some(number as usize);
+        }
         let is_before = |reply: &Reply| reply.ticket_next().wrapping_sub(base) <= number;
         Some(self.replies.partition_point(is_before))
     }

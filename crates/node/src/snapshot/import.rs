@@ -9,7 +9,7 @@ use ringhold_cluster::codec::encoded_struct;
 use ringhold_request::limits::DEADLINE_MAX_MILLIS;
 use ringhold_shard::collections::NewCollection;
 use ringhold_shard::{Key, ShardState};
-use ringhold_store::collection::{Built, Collection, Delta, DeltaWriter, Element, Kind};
+use ringhold_store::collection::{Built, Collection, Delta, DeltaWriter, Element, Kind, imported};
 use ringhold_store::entry::{Decision, Lookup, Put, UpdateError, Value};
 use ringhold_store::large::Patch;
 use ringhold_types::entry::Deadlines;
@@ -112,7 +112,8 @@ impl<'a> Import<'a> {
         match record.contents {
             Contents::Bytes(kind, bytes) => {
                 let own_type = self.node.content_types.intern_text(record.content_type);
-                let (value, content_type) = (Value::Bytes(bytes), own_type.borrow());
+                let bytes = imported(kind, bytes);
+                let (value, content_type) = (Value::Bytes(&bytes), own_type.borrow());
                 let put =
                     Put { value, kind, deadlines, client_flags: record.client_flags, content_type };
                 shard.put_saved(key, put, self.now)

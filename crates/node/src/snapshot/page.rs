@@ -8,7 +8,7 @@ use std::iter;
 use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader, encode_bytes, encoded_struct};
 use ringhold_shard::content_types;
 use ringhold_shard::effect::VERSION_MAX;
-use ringhold_store::collection::{Delta, Kind, is_valid_packed};
+use ringhold_store::collection::{Delta, Kind, exported, is_valid_packed};
 use ringhold_store::entry::KIND_BYTES;
 pub(super) use ringhold_store::shard::capture::Contents;
 use ringhold_types::entry::{ContentType, Deadlines, Version};
@@ -164,7 +164,7 @@ impl<'a> Record<'a> {
             self.client_flags.encode(out);
             encode_bytes(self.content_type, out);
         }
-        encode_bytes(value, out);
+        encode_bytes(&if is_delta { value.into() } else { exported(kind, value) }, out);
     }
 
     #[inline]

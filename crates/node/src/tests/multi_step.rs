@@ -34,6 +34,9 @@ use Event::{Concurrent, Lost, Normal, Refused};
 struct Cluster {
     world: World,
     client: RespSession,
+    feature_version: u16,
+    /// Bytes of all requests and replies.
+    moved_len: usize,
 }
 
 fn queue_of(commands: &str) -> Queue {
@@ -62,13 +65,15 @@ impl Cluster {
         let mut world = World::resp();
         let record = Arc::new(ClientRecord::new(0, "a:1".into(), "b:2".into(), world.now.unix()));
         world.one.0 = Session::internal(Arc::clone(&record), NamespaceId::DEFAULT);
-        let mut cluster = Self { world, client: RespSession::new(record) };
+        let mut cluster =
+            Self { world, client: RespSession::new(record), feature_version: 3, moved_len: 0 };
         cluster.run_concurrent(commands);
         cluster
     }
 
     fn execute(&mut self, bytes: &[u8]) -> Vec<u8> {
         self.world.run_batch(bytes);
+        self.moved_len += bytes.len() + self.world.batch.output().bytes.len();
         self.world.batch.output().bytes.clone()
     }
 
@@ -82,8 +87,11 @@ impl Cluster {
             &|slot: Slot| Some(Member { node: NodeId(slot.number().into()), ..Member::default() });
         let queue = queue_of(line);
         let (id, args) = queue.iter().next().expect("the line has a command");
-        let placement =
-            Placement { locator: Locator::of(&self.world.node, &self.client), primary_of };
+        let placement = Placement {
+            locator: Locator::of(&self.world.node, &self.client),
+            primary_of,
+            feature_version: self.feature_version,
+        };
         let (mut multi_step, mut next) =
             match MultiStepCommand::begin(id, args, &self.client, placement) {
                 Ok(begun) => begun,
@@ -307,4 +315,62 @@ fn merge_of_sketches_keeps_a_concurrent_addition_and_the_ttl() {
     let mut cluster = Cluster::new("PFADD a x; PFADD b y; EXPIRE a 9");
     assert_eq!(cluster.run("PFMERGE a b", &[Normal, Normal, Concurrent("PFADD a z")]), "+OK");
     assert_eq!(cluster.run_concurrent("PFCOUNT a; TTL a"), ":3 :9");
+}
+
+/// Creates sets `s0` to `s3` and sorted sets `z0` to `z3` of growing sizes, and two other keys.
+fn cluster_with_sets() -> Cluster {
+    let mut cluster = Cluster::new("SET string 1; RPUSH list 1");
+    for (idx, (count, step)) in [(5, 30), (200, 5), (1100, 3), (1500, 2)].into_iter().enumerate() {
+        for number in (0..count).map(|it| it * step) {
+            cluster.run_concurrent(&format!(
+                "SADD s{idx} {number}; ZADD z{idx} 0.{number}{idx} {number}"
+            ));
+        }
+    }
+    cluster
+}
+
+#[test]
+fn set_operations_across_nodes_reply_as_on_one_node() {
+    let keys = ["s0", "s1", "s2", "s3", "none", "z0", "z1", "z2", "z3", "string", "list"];
+    let commands = [
+        "SINTER @",
+        "SDIFF @",
+        "SUNION @",
+        "SINTERCARD 3 @ LIMIT 70",
+        "SINTERSTORE to @",
+        "ZINTER 3 @ WEIGHTS 1 0.3 7 WITHSCORES",
+        "ZDIFF 3 @ WITHSCORES",
+        "ZUNION 3 @ WITHSCORES",
+        "ZDIFFSTORE to 3 @",
+    ];
+    let (mut cluster, mut prng) = (cluster_with_sets(), ringhold_types::prng::Prng::new(1));
+    for (round, command) in commands.iter().cycle().take(450).enumerate() {
+        let bound = if round % 5 == 0 {
+            11
+        } else if command.starts_with('S') {
+            5
+        } else {
+            9
+        };
+        let sources = [(); 3].map(|()| keys[usize::try_from(prng.below(bound)).unwrap()]);
+        let line = command.replace('@', &sources.join(" "));
+        cluster.feature_version = if round % 4 == 0 { 2 } else { 3 };
+        assert!(cluster.run(&line, &[]) == cluster.run_concurrent(&line), "{line}");
+    }
+}
+
+#[test]
+fn intersection_and_difference_leave_the_large_operand_in_place() {
+    let mut cluster = cluster_with_sets();
+    for line in ["SINTER s3 s0", "SINTER s0 s3", "ZINTER 3 z2 s0 z3", "SDIFF s0 s3"] {
+        cluster.moved_len = 0;
+        assert!(cluster.run(line, &[]).starts_with('*') && cluster.moved_len < 1000, "{line}");
+    }
+}
+
+#[test]
+fn intersection_starts_again_if_its_filtered_destination_has_changed() {
+    let events = [Normal, Normal, Concurrent("SREM s3 30")];
+    assert_eq!(cluster_with_sets().run("SINTERSTORE s3 s0 s3", &events), ":4");
 }

@@ -103,3 +103,13 @@ fn consumer_drains_a_stream_that_has_filled_the_memory() {
     while world.tick_once() {}
     assert!(world.lines(&add)[0].starts_with("1-"));
 }
+
+#[test]
+fn approximate_trim_of_a_long_stream_keeps_less_than_one_batch_more() {
+    let mut world = World::resp();
+    for added in 1..1400 {
+        world.lines("XADD s MAXLEN ~ 1280 * f v");
+        let len = if added < 1280 { added } else { 1280 + added % 10 };
+        assert_eq!(world.lines("XLEN s"), [format!(":{len}")]);
+    }
+}

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use ringhold_store::collection::{Element, View};
+use ringhold_store::collection::{Stored, View};
 
 use crate::args::Args;
 use crate::error::Failure;
@@ -30,7 +30,7 @@ impl End {
     }
 
     /// Iterates over `ranks` of `view`, starting at this end.
-    pub fn iter(self, view: View<'_>, ranks: Range<usize>) -> impl Iterator<Item = Element<'_>> {
+    pub fn iter(self, view: View<'_>, ranks: Range<usize>) -> impl Iterator<Item = Stored<'_>> {
         let mut elements = view.range(ranks);
         std::iter::from_fn(
             move || if self == Self::Front { elements.next() } else { elements.next_back() },

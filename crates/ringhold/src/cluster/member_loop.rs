@@ -219,7 +219,8 @@ impl MemberLoop {
     }
 
     fn run_once(&mut self, events: &mut Events) -> Result<(), Exit> {
-        let due = self.next_tick.min(self.next_transfer);
+        let idle_until = self.machine.controller().idle_until();
+        let due = self.next_tick.max(idle_until.unwrap_or_default()).min(self.next_transfer);
         let wait = match self.connections.has_more() || self.shards.is_converting() {
             true => Duration::ZERO,
             false => due.since(self.clock.now().instant),
@@ -231,7 +232,9 @@ impl MemberLoop {
             _ => {}
         }
         let now = self.clock.now();
-        if now.instant >= self.next_tick && !self.machine.controller().is_tick_due(now.instant) {
+        let is_time = now.instant >= self.next_tick;
+        let is_tick_due = is_time && self.machine.controller().is_tick_due(now.instant);
+        if is_time && !is_tick_due && idle_until.is_none() {
             self.next_tick = now.instant.after(TICK);
             if events.is_empty() && !wait.is_zero() && !self.machine.is_transferring() {
                 return Ok(());
@@ -242,7 +245,7 @@ impl MemberLoop {
             self.throttle.note_late(now.instant.since(due), pace);
         }
         events.iter().for_each(|event| self.connections.on_event(event));
-        if now.instant >= self.next_tick || events.iter().any(|event| event.token() == WAKER) {
+        if is_tick_due || events.iter().any(|event| event.token() == WAKER) {
             self.connections.resume_released();
         }
         self.connections.accept(now.instant);
@@ -266,7 +269,7 @@ impl MemberLoop {
         if let Some(report) = self.load_reporter.as_ref().and_then(LoadReporter::take) {
             self.step(Input::Load { report });
         }
-        if now.instant >= self.next_tick {
+        if is_tick_due {
             self.tick(now);
         } else if self.shards.is_converting() {
             self.tick_shards(now);

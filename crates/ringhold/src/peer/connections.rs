@@ -457,7 +457,7 @@ impl Connections {
 
     /// Returns the detached connections that have received data since the last call.
     pub(crate) fn heard(&self) -> Vec<Link> {
-        self.detached.values().filter_map(Detached::heard).collect()
+        self.detached.values().flat_map(Detached::heard).collect()
     }
 
     /// Closes the connections whose setup has timed out or whose secret is retired.

@@ -187,27 +187,41 @@ impl SharedOutbox {
         }
         let channels = self.channels.read();
         for channel in due {
-            let Some(mut writer) = channels.get(&channel).map(|writer| writer.lock()) else {
-                continue;
-            };
-            if !writer.is_open() {
-                continue;
-            }
-            let mut refused = Vec::new();
+            let lock = |it| channels.get(&it).map(|writer| writer.lock()).filter(|it| it.is_open());
+            let Some(mut writer) = lock(channel) else { continue };
             if channel.lane == Lane::Requests {
-                let packets = self.outgoing.lock().take_requests(channel.to);
-                packets.into_iter().for_each(|it| writer.send_packet(it, &mut refused));
-            } else {
-                let frames = self.outgoing.lock().messages.take_for(channel);
+                self.send_requests(channel.to, writer);
+                continue;
+            }
+            // Only here does a thread hold two writers, so there is no other order.
+            let mut requests =
+                (channel.lane == Lane::Data).then(|| lock(Channel::requests(channel.to))).flatten();
+            let frames = self.outgoing.lock().messages.take_for(channel);
+            for mut frame in frames {
+                let mut shares = |requests: &PeerWriter| {
+                    let backlog_len = writer.unsent_len() + requests.unsent_len();
+                    writer.sharing.route(&mut frame, backlog_len) == Lane::Requests
+                };
+                let shared = requests.as_deref_mut().filter(|it| shares(it));
                 // Replication retransmits the frames that the queue refuses.
-                frames.into_iter().for_each(|frame| drop(writer.send_operations(frame)));
+                drop(shared.unwrap_or(&mut writer).send_operations(frame));
             }
-            // The cluster thread learns of a broken connection from its own events.
-            if matches!(writer.flush(), Ok(Flush::Interrupted)) {
-                self.outgoing.lock().is_flush_due = true;
-            }
-            drop(writer);
-            self.requests_unsent(&refused);
+            requests.into_iter().for_each(|requests| self.send_requests(channel.to, requests));
+            self.flush_writer(writer);
+        }
+    }
+
+    fn send_requests(&self, to: Member, mut writer: MutexGuard<'_, PeerWriter>) {
+        let (packets, mut refused) = (self.outgoing.lock().take_requests(to), Vec::new());
+        packets.into_iter().for_each(|it| writer.send_packet(it, &mut refused));
+        self.flush_writer(writer);
+        self.requests_unsent(&refused);
+    }
+
+    fn flush_writer(&self, mut writer: MutexGuard<'_, PeerWriter>) {
+        // The cluster thread learns of a broken connection from its own events.
+        if matches!(writer.flush(), Ok(Flush::Interrupted)) {
+            self.outgoing.lock().is_flush_due = true;
         }
     }
 
@@ -234,6 +248,7 @@ impl SharedOutbox {
             writer.tolerate_busy_peer(now, view.busy().until(*to));
             if *lane == Lane::Data {
                 view.leases.set_send_delay(*to, writer.measure_delay(now));
+                writer.sharing.review(now, &view.map);
             }
         }
     }
@@ -432,6 +447,12 @@ impl Delivery for SharedOutbox {
 
     fn send_to_self(&self, me: Member, frame: Vec<u8>) {
         self.route_received(me, frame);
+    }
+
+    fn send_copy_to_self(&self, me: Member, frame: &[u8]) {
+        if let Some(worker) = self.mailbox_for(me, frame) {
+            worker.put_copy(me, frame);
+        }
     }
 
     fn undelivered_len(&self, to: Member, me: Member, class: SizeClass) -> usize {

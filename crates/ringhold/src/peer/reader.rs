@@ -43,6 +43,10 @@ struct Receiver {
     /// this lock, which keeps them in order.
     connection: Mutex<Option<Connection>>,
     has_received: AtomicBool,
+    /// Whether a `requests` connection has brought replication messages since the last
+    /// [`Detached::heard`], and whether it has brought other frames.
+    has_messages: AtomicBool,
+    has_requests: AtomicBool,
     /// Whether a frame has been completed since the last [`Detached::receiving_since`].
     has_completed: AtomicBool,
     /// Whether the worker has stopped reading the connection.
@@ -85,10 +89,17 @@ impl Drop for PeerReader {
 impl PeerReader {
     /// Creates the reader and the cluster thread's handle. `waker` wakes the cluster thread.
     pub(crate) fn new(connection: Connection, link: Link, waker: Arc<Waker>) -> (Self, Detached) {
-        let (connection, [has_received, has_completed, is_released]) =
+        let (connection, [has_received, has_messages, has_requests, has_completed, is_released]) =
             (Mutex::new(Some(connection)), Default::default());
-        let receiver =
-            Arc::new(Receiver { link, connection, has_received, has_completed, is_released });
+        let receiver = Arc::new(Receiver {
+            link,
+            connection,
+            has_received,
+            has_messages,
+            has_requests,
+            has_completed,
+            is_released,
+        });
         (
             Self { receiver: Arc::clone(&receiver), waker },
             Detached { receiver, receiving_since: None },
@@ -106,6 +117,13 @@ impl PeerReader {
         take: impl FnOnce(Received<'_>),
     ) -> ReadStatus {
         self.receiver.read(buffer, take)
+    }
+
+    /// Records that a `requests` connection has brought a frame that belongs to `lane`.
+    #[inline]
+    pub(crate) fn note_frame(&self, lane: Lane) {
+        let Receiver { has_messages, has_requests, .. } = &*self.receiver;
+        if lane == Lane::Data { has_messages } else { has_requests }.store(true, Ordering::Relaxed);
     }
 
     /// Registers the connection for readable events.
@@ -155,9 +173,13 @@ impl Detached {
         self.receiver.link
     }
 
-    /// Returns the link if the peer has sent anything since the last call.
-    pub(crate) fn heard(&self) -> Option<Link> {
-        self.receiver.has_received.swap(false, Ordering::Relaxed).then_some(self.receiver.link)
+    /// Returns the link once for each lane whose traffic has arrived since the last call.
+    pub(crate) fn heard(&self) -> impl Iterator<Item = Link> + use<> {
+        let Receiver { link, has_received, has_messages, has_requests, .. } = &*self.receiver;
+        let [has_received, has_messages, has_requests] =
+            [has_received, has_messages, has_requests].map(|it| it.swap(false, Ordering::Relaxed));
+        let own = (has_requests || has_received && !has_messages).then_some(*link);
+        own.into_iter().chain(has_messages.then_some(Link { lane: Lane::Data, ..*link }))
     }
 
     /// Returns since when one frame has been arriving, if more of it has since the last tick.
@@ -170,7 +192,8 @@ impl Detached {
         has_received.then(|| *self.receiving_since.get_or_insert(now))
     }
 
-    /// Reads the requests and replies that have arrived, on behalf of the worker.
+    /// Reads the requests and replies that have arrived, on behalf of the worker. Replication
+    /// messages among them are lost, and retransmitted.
     pub(crate) fn read_requests(
         &self,
         buffer: &mut ReadBuffer,

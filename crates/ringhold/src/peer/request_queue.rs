@@ -20,6 +20,27 @@ pub(crate) enum Packet {
 }
 
 impl Packet {
+    /// Starts a packed buffer with a copy of a short frame.
+    pub(crate) fn packed(frame: &[u8]) -> Self {
+        let mut packet = Self::Packed(Vec::with_capacity(PACKED_LEN_MIN));
+        assert!(packet.try_append(frame), "an empty buffer takes any frame");
+        packet
+    }
+
+    /// Appends a copy of a short frame. Returns false if it needs another packet.
+    #[inline]
+    pub(crate) fn try_append(&mut self, frame: &[u8]) -> bool {
+        let len = u32::try_from(frame.len()).expect("only short frames are copied");
+        match self {
+            Self::Packed(bytes) if bytes.len() < PACKED_LEN_MAX => {
+                bytes.extend_from_slice(&len.to_le_bytes());
+                bytes.extend_from_slice(frame);
+                true
+            }
+            Self::Packed(_) | Self::Single(_) => false,
+        }
+    }
+
     pub(crate) fn frames(&self) -> impl Iterator<Item = &[u8]> {
         match self {
             Self::Single(frame) => frames_in(&[]).chain(Some(&frame[..])),
@@ -42,18 +63,9 @@ impl Packet {
 
 /// Appends a copy of `frame` to the packets for `to`.
 pub(super) fn pack(packets: &mut Vec<(Member, Packet)>, to: Member, frame: &[u8]) {
-    let head = u32::try_from(frame.len()).expect("only short frames are copied").to_le_bytes();
-    let append = |bytes: &mut Vec<u8>| {
-        bytes.extend_from_slice(&head);
-        bytes.extend_from_slice(frame);
-    };
-    match packets.iter_mut().rfind(|(member, _)| *member == to) {
-        Some((_, Packet::Packed(bytes))) if bytes.len() < PACKED_LEN_MAX => append(bytes),
-        _ => {
-            let mut bytes = Vec::with_capacity(PACKED_LEN_MIN.max(head.len() + frame.len()));
-            append(&mut bytes);
-            packets.push((to, Packet::Packed(bytes)));
-        }
+    let last = packets.iter_mut().rfind(|(member, _)| *member == to);
+    if !last.is_some_and(|(_, packet)| packet.try_append(frame)) {
+        packets.push((to, Packet::packed(frame)));
     }
 }
 

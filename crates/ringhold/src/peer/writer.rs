@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};
 use std::net::Shutdown;
 
+use ringhold_membership::peers::Sharing;
 use ringhold_request::forward_frame::{SizeClass, long_reply_len, ticket_of};
 use ringhold_types::time::{Duration, Instant};
 use socket2::Socket;
@@ -61,6 +62,8 @@ pub(crate) struct PeerWriter {
     checkpoint: (Instant, u64),
     /// Whether [`USER_TIMEOUT`] is off.
     is_patient: bool,
+    /// Used by the `data` lane only.
+    pub(super) sharing: Sharing,
 }
 
 impl PeerWriter {
@@ -78,6 +81,7 @@ impl PeerWriter {
             flushed_until: Instant(u64::MAX),
             checkpoint: (Instant(u64::MAX), 0),
             is_patient: false,
+            sharing: Sharing::default(),
         }
     }
 

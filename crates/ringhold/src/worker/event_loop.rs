@@ -233,6 +233,7 @@ impl Worker {
     pub(crate) fn run(mut self) {
         let mut events = Events::with_capacity(EVENTS_PER_POLL);
         self.shared.watchdog.attach(self.idx);
+        self.mailbox.attach();
         if self.shared.io_uring == IoUring::Used {
             self.uring = UringBatch::open();
         }
@@ -242,7 +243,8 @@ impl Worker {
         loop {
             let is_idle = self.ready.is_empty()
                 && self.accepts_left.is_empty()
-                && !self.peer_readers.has_more();
+                && !self.peer_readers.has_more()
+                && !self.mailbox.has_own();
             let may_wait = is_idle && self.coalescing_since.is_none();
             let wait = if may_wait { self.time_to_tick() } else { Duration::ZERO };
             if let Err(error) = self.poll.poll(&mut events, Some(wait)) {
@@ -262,6 +264,8 @@ impl Worker {
             self.take_events(&events, now);
             if self.peer_readers.has_more() {
                 self.read_peers(now);
+            } else if self.mailbox.has_own() {
+                self.read_mail(now);
             }
             self.end_sleeps(now);
             self.flush_broker();

@@ -1,6 +1,9 @@
 //! Messages from other threads to a worker.
 
 use std::io;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, ThreadId};
 
 use mio::{Poll, Waker};
 use parking_lot::Mutex;
@@ -46,6 +49,9 @@ pub(crate) struct Mailbox {
     /// `None` once the mailbox is closed.
     messages: Mutex<Option<Vec<Mail>>>,
     waker: MailboxWaker,
+    /// The worker's thread. Its own messages set `has_own` instead of costing two system calls.
+    owner: OnceLock<ThreadId>,
+    has_own: AtomicBool,
 }
 
 /// The mechanism that wakes the reader of a mailbox.
@@ -72,12 +78,28 @@ impl MailboxWaker {
 impl Mailbox {
     pub(crate) fn new(poll: &Poll) -> io::Result<Self> {
         let waker = MailboxWaker::Worker(Waker::new(poll.registry(), MAILBOX)?);
-        Ok(Self { messages: Mutex::new(Some(Vec::new())), waker })
+        Ok(Self::with_waker(waker))
     }
 
     /// Creates the control plane's mailbox.
     pub(crate) fn of_control() -> Self {
-        Self { messages: Mutex::new(Some(Vec::new())), waker: MailboxWaker::Control(Notify::new()) }
+        Self::with_waker(MailboxWaker::Control(Notify::new()))
+    }
+
+    fn with_waker(waker: MailboxWaker) -> Self {
+        let (owner, has_own) = Default::default();
+        Self { messages: Mutex::new(Some(Vec::new())), waker, owner, has_own }
+    }
+
+    /// Makes the calling thread the reader. It must check [`Self::has_own`] before each wait.
+    pub(crate) fn attach(&self) {
+        self.owner.get_or_init(|| thread::current().id());
+    }
+
+    /// Returns whether there are messages for which the reader will not be woken.
+    #[inline]
+    pub(crate) fn has_own(&self) -> bool {
+        self.has_own.load(Ordering::Relaxed)
     }
 
     /// Waits until the control plane's mailbox may have messages.
@@ -91,23 +113,35 @@ impl Mailbox {
     /// Queues a message and wakes the reader. The queue needs no limit, because the client requests
     /// in flight bound the number of messages.
     pub(crate) fn put(&self, mail: Mail) {
+        self.add(|waiting| waiting.push(mail));
+    }
+
+    /// Queues a copy of a short frame of the request lane.
+    pub(crate) fn put_copy(&self, sender: Member, frame: &[u8]) {
+        self.add(|waiting| {
+            if let Some(Mail::Frames { from, packet }) = waiting.last_mut()
+                && *from == sender
+                && packet.try_append(frame)
+            {
+                return;
+            }
+            waiting.push(Mail::Frames { from: sender, packet: Packet::packed(frame) });
+        });
+    }
+
+    #[inline]
+    fn add(&self, push: impl FnOnce(&mut Vec<Mail>)) {
         let mut messages = self.messages.lock();
         // The reader has exited, and its clients are gone.
         let Some(waiting) = &mut *messages else { return };
         let is_first = waiting.is_empty();
-        waiting.push(mail);
+        push(waiting);
         drop(messages);
-        if is_first {
+        if is_first && self.owner.get() == Some(&thread::current().id()) {
+            self.has_own.store(true, Ordering::Relaxed);
+        } else if is_first {
             // If the wake fails, the worker reads its mailbox on the next tick.
             drop(self.waker.wake());
-        }
-    }
-
-    /// Queues a message from the reader itself without waking it. The caller must then call
-    /// [`Mailbox::take`].
-    pub(crate) fn put_own(&self, mail: Mail) {
-        if let Some(waiting) = &mut *self.messages.lock() {
-            waiting.push(mail);
         }
     }
 
@@ -121,6 +155,7 @@ impl Mailbox {
     }
 
     pub(crate) fn take(&self) -> Vec<Mail> {
+        self.has_own.store(false, Ordering::Relaxed);
         self.messages.lock().as_mut().map(std::mem::take).unwrap_or_default()
     }
 

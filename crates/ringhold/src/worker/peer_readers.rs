@@ -1,6 +1,6 @@
 //! The peer connections that a worker reads. `data` connections carry operations for this node's
 //! backups and acknowledgments for its primaries. `requests` connections carry forwarded requests
-//! and replies.
+//! and replies, and at times the same messages as the `data` connections.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use mio::Token;
 use mio::event::Event;
 use ringhold_cluster::replication::message::Message;
 use ringhold_membership::peers::{Lane, messages_in};
-use ringhold_request::forward_frame::is_link_frame;
+use ringhold_request::forward_frame::{is_link_frame, replication_in};
 use ringhold_shard::member;
 use ringhold_types::id::Member;
 use ringhold_types::time::Now;
@@ -92,18 +92,21 @@ impl Worker {
         let PeerReaders { all, buffer, messages, .. } = &mut self.peer_readers;
         let Some(reader) = &all[idx] else { return ReadStatus::Eof };
         let (Link { from, to, lane }, shards) = (reader.link(), &self.shared.shards);
-        if lane == Lane::Requests {
-            return reader
-                .read(buffer, |it| distribute(from, it.bytes(), &shards.outbox, &self.mailbox));
-        }
         let (mut is_valid, mut long) = (true, None);
         let status = reader.read(buffer, |received| match received.len {
+            _ if lane == Lane::Requests => {
+                is_valid = decode_shared(received, reader, messages);
+                distribute(from, received.bytes(), &shards.outbox, &self.mailbox);
+            }
             // The cluster thread may need the connection's lock, so copy without it.
             LONG_FRAME_LEN.. => long = Some((Arc::clone(received.buffer), received.len)),
             _ => is_valid = decode(received, messages),
         });
         if let Some((buffer, len)) = long {
             is_valid = decode(Received { buffer: &buffer, len }, messages);
+        }
+        if is_valid && messages.is_empty() {
+            return status;
         }
         // Hold the routes, so that this node's member identity cannot change while the messages are
         // applied.
@@ -136,6 +139,17 @@ fn decode(received: Received<'_>, messages: &mut Vec<Message>) -> bool {
     })
 }
 
+/// Does the same for the replication frames on a `requests` connection.
+fn decode_shared(received: Received<'_>, reader: &PeerReader, messages: &mut Vec<Message>) -> bool {
+    let mut end = 0;
+    frames_in(received.bytes()).all(|frame| {
+        end += HEAD_LEN + frame.len();
+        let shared = replication_in(frame);
+        reader.note_frame(shared.map_or(Lane::Requests, |_| Lane::Data));
+        shared.is_none_or(|it| messages_in(received.buffer, end - it.len()..end, messages).is_ok())
+    })
+}
+
 /// Posts each run of frames to its worker. Those of the reading worker, `own`, go through its
 /// mailbox too, because the cluster thread may have queued earlier frames there.
 fn distribute(from: Member, mut bytes: &[u8], outbox: &SharedOutbox, own: &Arc<Mailbox>) {
@@ -147,11 +161,8 @@ fn distribute(from: Member, mut bytes: &[u8], outbox: &SharedOutbox, own: &Arc<M
         let run = frames_in(bytes)
             .take_while(|it| mailbox_of(it).map(Arc::as_ptr) == mailbox.map(Arc::as_ptr));
         let (run, rest) = bytes.split_at(run.map(|frame| HEAD_LEN + frame.len()).sum());
-        let mail = Mail::Frames { from, packet: Packet::Packed(run.to_vec()) };
-        match mailbox {
-            Some(mailbox) if Arc::ptr_eq(mailbox, own) => own.put_own(mail),
-            Some(other) => other.put(mail),
-            None => {}
+        if let Some(mailbox) = mailbox {
+            mailbox.put(Mail::Frames { from, packet: Packet::Packed(run.to_vec()) });
         }
         bytes = rest;
     }

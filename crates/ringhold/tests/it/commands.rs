@@ -312,7 +312,7 @@ fn object_and_memory_usage_describe_an_entry() {
         ),
         ("OBJECT ENCODING\r\n", "-ERR wrong number of arguments for 'object|encoding' command\r\n"),
         ("OBJECT NOPE s\r\n", "-ERR unknown subcommand 'NOPE'. Try OBJECT HELP.\r\n"),
-        // The header (12 bytes), the key and value rounded up to a multiple of 4, and the entry's
+        // The header (11 bytes), the key and value rounded up to a multiple of 4, and the entry's
         // share of the table (12 bytes).
         ("MEMORY USAGE s\r\n", ":32\r\n"),
         ("MEMORY USAGE s SAMPLES 5\r\n", ":32\r\n"),

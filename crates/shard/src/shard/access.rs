@@ -13,9 +13,11 @@ use ringhold_store::shard::QuotaShortage;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
+use smallvec::SmallVec;
 
 use crate::shard::ShardState;
 use crate::shard::locks::{Delivery, Shards, WriteGuard};
+use crate::shard::prefetch::ShardSet;
 use crate::shard::slot_walk::SlotWalk;
 use crate::shard::transaction::Transaction;
 
@@ -24,7 +26,7 @@ pub struct Access<'c> {
     shards: &'c Shards,
     /// Shards that stay locked for the whole command, in ascending order. If empty, each key locks
     /// its shard separately.
-    held: Vec<(usize, WriteGuard<'c>)>,
+    held: SmallVec<[(usize, WriteGuard<'c>); 1]>,
     /// Selects the slots of a keyless command. `None` means all slots for which this member is the
     /// primary.
     slot_walk: Option<SlotWalk<'c>>,
@@ -48,12 +50,18 @@ impl<'c> Access<'c> {
     /// Creates an access that locks each key's shard on demand.
     #[inline]
     pub fn each(shards: &'c Shards) -> Self {
-        Self { shards, held: Vec::new(), slot_walk: None, work: 0, transaction: None }
+        Self { shards, held: SmallVec::new(), slot_walk: None, work: 0, transaction: None }
     }
 
     /// Creates an access for a keyless command on a cluster member.
     pub fn with_slot_walk(shards: &'c Shards, slot_walk: SlotWalk<'c>) -> Self {
-        Self { shards, held: Vec::new(), slot_walk: Some(slot_walk), work: 0, transaction: None }
+        Self {
+            shards,
+            held: SmallVec::new(),
+            slot_walk: Some(slot_walk),
+            work: 0,
+            transaction: None,
+        }
     }
 
     /// Removes and returns the slot walk, which holds the outcome of a keyless command.
@@ -63,10 +71,19 @@ impl<'c> Access<'c> {
 
     /// Creates an access that keeps `shard_idxs` locked until it is dropped, so that its operations
     /// are atomic. `shard_idxs` may be in any order and contain duplicates.
-    pub fn holding(shards: &'c Shards, mut shard_idxs: Vec<usize>) -> Self {
-        shard_idxs.sort_unstable();
-        shard_idxs.dedup();
-        let held = shard_idxs.into_iter().map(|idx| (idx, shards.write(idx))).collect();
+    pub fn holding(shards: &'c Shards, shard_idxs: impl IntoIterator<Item = usize>) -> Self {
+        let mut set = ShardSet::default();
+        shard_idxs.into_iter().for_each(|idx| set.insert(idx));
+        let mut held = SmallVec::with_capacity(set.count());
+        set.iter().for_each(|idx| held.push((idx, shards.write(idx))));
+        Self { shards, held, slot_walk: None, work: 0, transaction: None }
+    }
+
+    /// Like [`Self::holding`], for the shard of `slot`.
+    #[inline]
+    pub fn holding_slot(shards: &'c Shards, slot: Slot) -> Self {
+        let idx = shards.shard_of(slot);
+        let held = SmallVec::from_buf([(idx, shards.write(idx))]);
         Self { shards, held, slot_walk: None, work: 0, transaction: None }
     }
 

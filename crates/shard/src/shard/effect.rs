@@ -20,13 +20,15 @@
 //!         | 9 namespace key version soft hard kind delta
 //!                                               write a collection that is not packed
 //!         | 10 namespace key version previous kind delta
-//!                                               edit one that has version `previous`
+//!                                               edit any collection of version `previous`
 //!         | 11 namespace key version previous growth spans
 //!                                               patch a string that has version `previous`
 //!         | 12 0 member client waiter number reply
 //!                                               record the reply to a blocking pop
 //!         | 13 0 member worker number reply     record the reply to a request
 //!         | 14 0 name number reply              the same under a client's id
+//!         | 15 0 member worker number reply connection
+//!                                               like 13, and the origin takes the reply from it
 //! ```
 //!
 //! Change 7 is the most common one and has fixed-width little-endian fields: namespace (2 bytes),
@@ -46,7 +48,7 @@ use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader, encode_bytes};
 use ringhold_cluster::replication::effect_buffer::{EffectBuffer, EffectBytes};
 use ringhold_request::client_request::ClientRequestId;
 use ringhold_store::collection::Collection;
-use ringhold_store::entry::{Change, ChangeValue, EntryRef, KIND_MAX, ValueRef};
+use ringhold_store::entry::{Change, ChangeValue, EntryRef, KIND_BYTES, KIND_MAX, ValueRef};
 use ringhold_store::hash::HashSeed;
 use ringhold_types::entry::{ContentType, Deadlines, Version};
 use ringhold_types::id::NamespaceId;
@@ -77,6 +79,7 @@ const PATCH: u8 = 11;
 const RECEIPT: u8 = 12;
 const RECORD: u8 = 13;
 const CLIENT_RECORD: u8 = 14;
+const DELEGATED_RECORD: u8 = 15;
 
 /// Capacity to reserve for further changes once an operation turns out to have more than two.
 const PART_CHANGES_TYPICAL: usize = 62;
@@ -195,11 +198,12 @@ impl Writer {
 
     /// Appends the completion record of a request.
     #[inline]
-    pub fn record(&mut self, id: RequestId, reply: &[u8]) {
-        self.begin(RECORD, NamespaceId::DEFAULT);
+    pub fn record(&mut self, Record { id, reply, connection }: Record<'_>) {
+        self.begin(connection.map_or(RECORD, |_| DELEGATED_RECORD), NamespaceId::DEFAULT);
         id.origin.encode(&mut self.buffer.bytes);
         self.buffer.bytes.extend_from_slice(&id.number.to_le_bytes());
         encode_bytes(reply, &mut self.buffer.bytes);
+        connection.inspect(|it| it.encode(&mut self.buffer.bytes));
     }
 
     /// Appends the reply to a request with a client's id.
@@ -234,7 +238,12 @@ impl Writer {
         if let Some(trees) = entry.trees() {
             return self.put_trees(namespace, &put, trees);
         }
+        let packed;
         let chunks = match entry.value() {
+            value if put.kind != KIND_BYTES => {
+                packed = collection::plain_form(put.kind, value);
+                Chunks::One(&packed)
+            }
             ValueRef::Bytes(bytes) => Chunks::One(bytes),
             ValueRef::Large(large) => Chunks::Many(large),
         };
@@ -372,7 +381,7 @@ pub enum Effect<'a> {
         content_type: &'a [u8],
         value: &'a [u8],
     },
-    /// Creates or edits a collection that is not packed.
+    /// Creates a collection that is not packed, or edits any.
     Collection(CollectionEffect<'a>),
     /// Changes parts of a string.
     Patch(PatchEffect<'a>),
@@ -392,7 +401,7 @@ pub enum Effect<'a> {
     /// Records the reply to a blocking pop.
     Receipt { id: ReceiptId, reply: &'a [u8] },
     /// Records the reply to a request.
-    Record { id: RequestId, reply: &'a [u8] },
+    Record(Record<'a>),
     /// Records the reply to a request with a client's id.
     ClientRecord { id: ClientRequestId, reply: &'a [u8] },
     /// Removes all entries of the slot in one namespace.
@@ -459,17 +468,25 @@ pub(crate) fn plain_put(bytes: &[u8]) -> Option<(PlainPut<'_>, Option<Record<'_>
     if reader.is_empty() {
         return Some((put, None));
     }
-    let [RECORD, 0] = reader.array().ok()? else { return None };
-    Some((put, Some(record(&mut reader).ok().filter(|_| reader.is_empty())?)))
+    let [tag @ (RECORD | DELEGATED_RECORD), 0] = reader.array().ok()? else { return None };
+    Some((put, Some(record(tag, &mut reader).ok().filter(|_| reader.is_empty())?)))
 }
 
 /// A request and its reply.
-pub(crate) type Record<'a> = (RequestId, &'a [u8]);
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Record<'a> {
+    pub id: RequestId,
+    pub reply: &'a [u8],
+    /// The index of the client's connection, if the reply is [delegated](super::delegation).
+    pub connection: Option<u32>,
+}
 
 #[inline(always)]
-fn record<'a>(reader: &mut Reader<'a>) -> Result<Record<'a>, Malformed> {
+fn record<'a>(tag: u8, reader: &mut Reader<'a>) -> Result<Record<'a>, Malformed> {
     let (origin, number) = (Origin::decode(reader)?, u64::from_le_bytes(reader.array()?));
-    Ok((RequestId { origin, number }, reader.bytes()?))
+    let reply = reader.bytes()?;
+    let connection = (tag == DELEGATED_RECORD).then(|| u32::decode(reader)).transpose()?;
+    Ok(Record { id: RequestId { origin, number }, reply, connection })
 }
 
 /// Decodes the changes of an effect one by one, up to the first error.
@@ -584,7 +601,7 @@ fn effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, Malformed> {
             Effect::ClientRecord { id: Decode::decode(reader)?, reply: reader.bytes()? }
         }
         RECEIPT => Effect::Receipt { id: ReceiptId::decode(reader)?, reply: reader.bytes()? },
-        RECORD => record(reader).map(|(id, reply)| Effect::Record { id, reply })?,
+        RECORD | DELEGATED_RECORD => Effect::Record(record(tag, reader)?),
         LEASE => Effect::Lease {
             namespace,
             hash: u64::decode(reader)?,

@@ -48,6 +48,11 @@ pub trait Delivery: Debug {
     /// sent it.
     fn send_to_self(&self, me: Member, frame: Vec<u8>);
 
+    /// Is to [`Self::send_to_self`] what [`Self::send_copy`] is to [`Self::send_request`].
+    fn send_copy_to_self(&self, me: Member, frame: &[u8]) {
+        self.send_to_self(me, frame.to_vec());
+    }
+
     /// Returns the bytes of long replies ([`ringhold_request::forward_frame::long_reply_len`]) in
     /// class `class` that are queued for `to`. The recipient may be this member, `me`.
     fn undelivered_len(&self, to: Member, me: Member, class: SizeClass) -> usize;

@@ -54,6 +54,7 @@ pub fn receive(now: Now, from: Member, messages: &[Message], shards: &Shards, se
             let own = order[start..end].iter().map(|&number| (&messages[number], &probes[number]));
             let mut shard = shards.write(idx);
             shard.receive(now, from, own, &shards);
+            shard.take_delegated(|me, frame| shards.outbox.send_copy_to_self(me, frame));
             shards.flush(&mut shard, now);
         }
         start = end;

@@ -50,11 +50,10 @@ pub fn probe_messages(shards: &Shards, seed: HashSeed, messages: &[Message]) -> 
     probes
 }
 
-/// Prefetches the entries of a multi-key read. The caller must hold no shard lock.
+/// Prefetches the entries of a request with several keys. The caller must hold no shard lock.
 #[inline(never)]
-pub fn prefetch_keys(shards: &Shards, namespace: NamespaceId, keys: impl Iterator<Item = KeyHash>) {
-    let mut locations =
-        keys.take(KEYS_MAX).map(|at| Some(KeyLocation::new(namespace, at, false))).peekable();
+pub fn prefetch_keys(shards: &Shards, keys: impl Iterator<Item = KeyLocation>) {
+    let mut locations = keys.take(KEYS_MAX).map(Some).peekable();
     let mut block = Block::empty();
     while locations.peek().is_some() {
         let chunk: ArrayVec<_, BLOCK_LEN> = locations.by_ref().take(BLOCK_LEN).collect();
@@ -280,6 +279,10 @@ impl ShardSet {
     #[inline]
     pub fn insert(&mut self, shard_idx: usize) {
         self.bits[shard_idx / 64] |= 1 << (shard_idx % 64);
+    }
+
+    pub fn count(&self) -> usize {
+        self.bits.iter().filter(|bits| **bits != 0).map(|bits| bits.count_ones() as usize).sum()
     }
 
     /// Returns the shard indexes in ascending order.

@@ -30,7 +30,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 use smallvec::SmallVec;
 
-use super::{OrderingMode, ShardState};
+use super::{OrderingMode, ShardState, effect};
 
 /// New requests wait while records take more than the node's memory divided by this.
 const MEMORY_DIVISOR: u64 = 16;
@@ -75,6 +75,7 @@ pub struct Settlements {
     records_len: AtomicU64,
     /// The same for the [records of clients](super::client_records).
     client_records_len: Arc<AtomicU64>,
+    view_count: AtomicU64,
 }
 
 impl Settlements {
@@ -101,6 +102,14 @@ impl Settlements {
     #[must_use]
     pub fn client_records_len(&self) -> u64 {
         self.client_records_len.load(Relaxed)
+    }
+
+    /// Returns a number that grows before any shard applies a view. A commit reaches its worker
+    /// through locks, so the worker then sees every earlier change of it.
+    #[inline]
+    #[must_use]
+    pub fn view_count(&self) -> u64 {
+        self.view_count.load(Relaxed)
     }
 
     fn of(&self, origin: Origin) -> Option<Arc<Settled>> {
@@ -203,6 +212,10 @@ impl Records {
         if self.len > self.charged_len + UNCHARGED_LEN_MAX {
             self.charge(store);
         }
+    }
+
+    pub(super) fn count_view(&self) {
+        self.settlements.view_count.fetch_add(1, Relaxed);
     }
 
     fn charge(&mut self, store: &Shard) {
@@ -312,17 +325,17 @@ impl ShardState {
         usize::try_from(self.store.limit() / MEMORY_DIVISOR).map_or(LEN_MAX, |it| it.min(LEN_MAX))
     }
 
-    /// Records the reply to request `id`, as a part of the open step of `slot`.
+    /// Stores `record`, as a part of the open step of `slot`.
     #[inline]
-    pub fn record_reply(&mut self, slot: Slot, id: RequestId, reply: &[u8], now: Now) {
+    pub fn record_reply(&mut self, slot: Slot, record: effect::Record<'_>, now: Now) {
         if without(Rule::RecordUnchanged) && self.step_len(slot) == 0 {
             return;
         }
         let version = self.log.versions[slot.index() >> self.log.shards_log2].0;
         let stamp = Stamp { clock_us: self.log.now_of(slot, now).unix_micros, version };
         if let OrderingMode::Replicated(replication) = &mut self.log.mode {
-            replication.append_record(slot, stamp, |writer| writer.record(id, reply));
-            self.log.records.insert(slot, id, reply, &self.store);
+            replication.append_record(slot, stamp, |writer| writer.record(record));
+            self.log.records.insert(slot, record.id, record.reply, &self.store);
         }
     }
 

@@ -9,6 +9,7 @@ mod admission;
 mod bulk;
 mod clocks;
 mod memory;
+mod packed;
 mod patches;
 mod replica_read;
 mod scan;
@@ -55,6 +56,8 @@ const LOG_LEN_MAX: usize = 4 << 20;
 /// Maximum bytes by which all shards together exceed their limits. Twice this much fits the send
 /// queue to a backup.
 const LOG_EXCESS_LEN_MAX: usize = 32 << 20;
+/// Number of steps for which a shard keeps its allocation.
+const STEPS_KEPT_MAX: usize = 16;
 
 /// The replication state of a shard.
 #[derive(Debug)]
@@ -190,7 +193,7 @@ impl Replication {
         // An even hash matches no key, so reads do not wait for the removal.
         let key = if is_removal && without(Rule::EvictionGate) { Some(2) } else { key };
         let stepped = self.record(slot, key, stamp, |writer, content_types| {
-            writer.change(namespace, change, Version(stamp.version), content_types);
+            writer.stored_change(namespace, change, Version(stamp.version), content_types);
         });
         // Later deltas need the put of a collection, so it is never dropped as superseded.
         if let (Some((step, start)), Change::Put { key, value, .. }) = (stepped, change)
@@ -340,9 +343,12 @@ impl ShardState {
     /// [`Replicas::prefetch_for_read`].
     #[inline]
     pub(crate) fn prefetch_replication(&self, slot: Slot, may_write: bool) {
-        match self.replicas() {
-            Some(replicas) if may_write => replicas.prefetch_for_write(slot),
-            Some(replicas) => replicas.prefetch_for_read(slot),
+        match self.replication() {
+            Some(Replication { replicas, clocks, .. }) if may_write => {
+                replicas.prefetch_for_write(slot);
+                clocks.prefetch(slot);
+            }
+            Some(Replication { replicas, .. }) => replicas.prefetch_for_read(slot),
             None => {}
         }
         if may_write {
@@ -416,7 +422,7 @@ impl ShardState {
                 replication.append_operation(step.slot, writer, step.touched, step.stamp);
             }
         }
-        if replication.steps.spilled() {
+        if replication.steps.capacity() > STEPS_KEPT_MAX {
             replication.steps = SmallVec::new();
         }
     }
@@ -425,6 +431,7 @@ impl ShardState {
     pub fn set_view(&mut self, now: Now, view: Arc<View>) {
         let old = self.replicas().map(|replicas| Arc::clone(&replicas.view().map));
         let new = Arc::clone(&view);
+        self.log.records.count_view();
         if !new.map.has_records() && new.map.node_below(3).is_some() {
             // A lone node may have made some, and an older release could not decode them.
             self.log.client_records.clear_all();
@@ -462,6 +469,7 @@ impl ShardState {
                     }
                     store.probe = probe;
                     replicas.receive(now.instant, from, message, store, out);
+                    store.log.delegated.end_message(message.slot, replicas);
                 }
             });
             let Some(message) = stopped_at else { return };

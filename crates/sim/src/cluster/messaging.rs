@@ -74,9 +74,9 @@ impl Object {
         else {
             return Vec::new();
         };
-        let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         match (entry.collection(UnixTime(0)), entry.value()) {
-            (Some(list), _) => list.iter().map(|element| text(element.name)).collect(),
+            (Some(list), _) => list.iter().map(|element| text(&element.name)).collect(),
             (None, ValueRef::Bytes(bytes)) => vec![text(bytes)],
             (None, ValueRef::Large(_)) => unreachable!("a counter is short"),
         }

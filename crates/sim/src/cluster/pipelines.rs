@@ -61,8 +61,10 @@ pub(super) const MINIMUMS: &[Minimum] = &[
     minimum("pipeline.completed", 100),
     minimum("forward.resent", 50),
     minimum("forward.read-repeated", 25),
+    minimum("record.delegated", 25),
     minimum("record.found", 25),
     minimum("record.transferred", 25),
+    minimum("replication.shared-lane", 50),
 ];
 
 /// Number of clients in a run.

@@ -34,7 +34,7 @@ const RECORD_OVERHEAD: u64 = 6;
 /// Bytes allowed per tree for the leaves and branches of a split.
 const SPLIT_GROWTH: u64 = 3 * PAGE_LEN as u64;
 /// The capacity with which a writer starts, which covers most commands.
-const CAPACITY_MIN: usize = 128;
+const CAPACITY_MIN: usize = 512;
 
 /// One change. Elements are in their encoded form.
 #[derive(Clone, Debug)]
@@ -45,6 +45,13 @@ pub(super) enum Edit<'a> {
     RemoveRange(Range<usize>),
     Splice(Splice<'a>),
     RemoveSpan(Range<&'a [u8]>),
+}
+
+impl<'a> Edit<'a> {
+    #[inline]
+    pub(super) fn as_put(&self) -> Option<&'a [u8]> {
+        if let Self::Put(element) = self { Some(element) } else { None }
+    }
 }
 
 /// Totals over the edits of a delta.
@@ -137,10 +144,12 @@ impl<'a> Delta<'a> {
     /// Returns the elements that [`DeltaWriter::put`] added.
     pub fn elements(&self) -> impl Iterator<Item = Element<'a>> + use<'a> {
         let kind = self.kind;
-        self.edits().filter_map(move |edit| {
-            let Edit::Put(element) = edit else { return None };
-            Some(Element::stored(kind, element))
-        })
+        self.edits().filter_map(move |edit| Some(Element::stored(kind, edit.as_put()?)))
+    }
+
+    /// Returns whether every edit adds or replaces an element.
+    pub(super) fn only_adds(&self) -> bool {
+        self.totals.added_count == self.totals.edit_count
     }
 
     /// Returns whether an added hash field has a deadline.
@@ -167,7 +176,7 @@ impl<'a> Delta<'a> {
     }
 }
 
-#[inline]
+#[inline(always)]
 fn take_edit<'a>(rest: &mut &'a [u8]) -> Option<Edit<'a>> {
     let tag = *rest.split_off_first()?;
     let number = take_varint(rest)?;
@@ -199,6 +208,12 @@ pub struct DeltaWriter {
     kind: Kind,
     bytes: Vec<u8>,
     totals: Totals,
+}
+
+impl From<Delta<'_>> for DeltaWriter {
+    fn from(Delta { kind, bytes, totals }: Delta<'_>) -> Self {
+        Self { kind, bytes: bytes.to_vec(), totals }
+    }
 }
 
 impl DeltaWriter {
@@ -292,6 +307,7 @@ impl DeltaWriter {
 
     #[inline]
     fn add(&mut self, element: Element<'_>) {
+        put_varint(element.encoded_len(self.kind), &mut self.bytes);
         element.encode(self.kind, &mut self.bytes);
         self.totals.added_count += 1;
         self.totals.has_deadline |= self.kind == Kind::Hash && element.deadline.is_some();

@@ -14,6 +14,8 @@ use alloc::vec::Vec;
 
 use ringhold_types::time::UnixTime;
 
+use super::text::Text;
+
 /// The type of a collection. The number is the entry's [kind](crate::entry::EntryRef::kind).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -54,6 +56,28 @@ pub struct Element<'a> {
     pub deadline: Option<UnixTime>,
 }
 
+/// An [`Element`] as a collection returns it, with any integers printed.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Stored<'a> {
+    /// See [`Element::name`].
+    pub name: Text<'a>,
+    /// See [`Element::value`].
+    pub value: Text<'a>,
+    /// See [`Element::score`].
+    pub score: f64,
+    /// See [`Element::deadline`].
+    pub deadline: Option<UnixTime>,
+}
+
+impl Stored<'_> {
+    /// Borrows the element.
+    #[inline]
+    #[must_use]
+    pub fn element(&self) -> Element<'_> {
+        Element { name: &self.name, value: &self.value, score: self.score, deadline: self.deadline }
+    }
+}
+
 impl<'a> Element<'a> {
     /// Creates an element of a set or list.
     #[inline]
@@ -63,7 +87,7 @@ impl<'a> Element<'a> {
     }
 
     /// Decodes an element. Returns `None` if the bytes are invalid.
-    #[inline]
+    #[inline(always)]
     pub(super) fn decode(kind: Kind, mut bytes: &'a [u8]) -> Option<Self> {
         match kind {
             Kind::Set | Kind::List => Some(Self::named(bytes)),
@@ -89,29 +113,49 @@ impl<'a> Element<'a> {
     }
 
     /// Decodes an element that has been validated.
-    #[inline]
+    #[inline(always)]
     pub(super) fn stored(kind: Kind, bytes: &'a [u8]) -> Self {
         Self::decode(kind, bytes).expect("stored elements are valid")
     }
 
-    /// Appends the length of the encoding, and the encoding.
-    #[inline]
+    /// Returns the length of the encoding.
+    #[inline(always)]
+    pub(super) fn encoded_len(&self, kind: Kind) -> usize {
+        let other_len = match kind {
+            Kind::Set | Kind::List => 0,
+            Kind::SortedSet => size_of::<u64>(),
+            Kind::Stream => self.value.len() + size_of::<u16>(),
+            Kind::Hash => {
+                let header_len = (2 * self.name.len() + 1).ilog2() as usize / 7 + 1;
+                header_len + self.deadline.map_or(0, |_| size_of::<u64>()) + self.value.len()
+            }
+        };
+        self.name.len() + other_len
+    }
+
+    /// Appends the encoding.
+    #[inline(always)]
     pub(super) fn encode(&self, kind: Kind, out: &mut Vec<u8>) {
-        let order_key = self.order_key(kind).map(u64::to_be_bytes);
-        let order_key = order_key.as_ref().map_or(&[][..], |bytes| bytes);
-        let len = order_key.len() + self.name.len();
-        if kind == Kind::Hash {
-            let header = 2 * self.name.len() + usize::from(self.deadline.is_some());
-            put_varint((header | 1).ilog2() as usize / 7 + 1 + len + self.value.len(), out);
-            put_varint(header, out);
-            [self.name, order_key, self.value].iter().for_each(|it| out.extend_from_slice(it));
-        } else if kind == Kind::Stream {
-            let name_len = u16::try_from(len).expect("the caller limits names").to_le_bytes();
-            put_varint(len + self.value.len() + name_len.len(), out);
-            [self.name, self.value, &name_len].iter().for_each(|it| out.extend_from_slice(it));
-        } else {
-            put_varint(len, out);
-            [order_key, self.name].iter().for_each(|it| out.extend_from_slice(it));
+        match kind {
+            Kind::Set | Kind::List => out.extend_from_slice(self.name),
+            Kind::SortedSet => {
+                out.extend_from_slice(&score_key(self.score).to_be_bytes());
+                out.extend_from_slice(self.name);
+            }
+            Kind::Stream => {
+                let name_len = u16::try_from(self.name.len()).expect("the caller limits names");
+                out.extend_from_slice(self.name);
+                out.extend_from_slice(self.value);
+                out.extend_from_slice(&name_len.to_le_bytes());
+            }
+            Kind::Hash => {
+                put_varint(2 * self.name.len() + usize::from(self.deadline.is_some()), out);
+                out.extend_from_slice(self.name);
+                if let Some(deadline) = self.deadline {
+                    out.extend_from_slice(&deadline.as_millis().to_be_bytes());
+                }
+                out.extend_from_slice(self.value);
+            }
         }
     }
 
@@ -146,10 +190,14 @@ pub(super) fn put_varint(mut number: usize, out: &mut Vec<u8>) {
 }
 
 /// Removes a LEB128 number of at most five bytes from the start of `bytes`.
-#[inline]
+#[inline(always)]
 pub(super) fn take_varint(bytes: &mut &[u8]) -> Option<usize> {
-    let mut number = 0;
-    for shift in [0, 7, 14, 21, 28] {
+    let first = *bytes.split_off_first()?;
+    if first < 0x80 {
+        return Some(first.into());
+    }
+    let mut number = usize::from(first & 0x7F);
+    for shift in [7, 14, 21, 28] {
         let byte = *bytes.split_off_first()?;
         number |= usize::from(byte & 0x7F) << shift;
         if byte < 0x80 {

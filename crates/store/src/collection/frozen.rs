@@ -10,7 +10,7 @@ use core::ops::Range;
 use ringhold_types::time::UnixTime;
 
 use super::delta::Edit;
-use super::{Collection, Delta, DeltaWriter, Element, Kind};
+use super::{Collection, Delta, DeltaWriter, Element, Kind, Stored};
 
 /// The bytes after which a part of a value ends.
 pub const PART_LEN: usize = 64 * 1024;
@@ -47,13 +47,13 @@ struct Parts {
 }
 
 impl Parts {
-    fn push(&mut self, kind: Kind, element: Element<'_>) {
+    fn push(&mut self, kind: Kind, element: Stored<'_>) {
         if self.all.back().is_none_or(|part| len_of(part) >= PART_LEN) {
             self.all.push_back(DeltaWriter::new(kind));
         }
         let part = self.all.back_mut().expect("there is an open part");
         self.len -= len_of(part);
-        part.put(element);
+        part.put(element.element());
         self.len += len_of(part);
     }
 
@@ -120,7 +120,7 @@ impl Frozen {
                 Edit::Remove(name) => self.copy_name(name, collection),
                 Edit::Splice(splice) => self.copy_name(splice.name, collection),
                 Edit::RemoveSpan(names) => {
-                    let removed = view.range(view.rank_of(names.start)..view.rank_of(names.end));
+                    let removed = view.records(view.rank_of(names.start)..view.rank_of(names.end));
                     removed.for_each(|old| self.copy_name(old.name, collection));
                 }
                 Edit::Insert(..) | Edit::RemoveRange(_) => unreachable!("only lists have these"),
@@ -136,7 +136,7 @@ impl Frozen {
                 view.get(name)
             }
             Some(Rest::FromName(next)) if *name >= **next => {
-                view.at(view.rank_of(name)).filter(|it| it.name == name)
+                view.at(view.rank_of(name)).filter(|it| *it.name == *name)
             }
             _ => return,
         };
@@ -175,8 +175,8 @@ impl Frozen {
     /// Copies about one part of the elements that are still in the collection.
     fn copy_part(&mut self, collection: &Collection) {
         let (view, end) = (collection.view(self.clock), self.head.len + PART_LEN);
-        let mut add = |element: Element<'_>| {
-            if !self.edited.contains(element.name) {
+        let mut add = |element: Stored<'_>| {
+            if !self.edited.contains(&*element.name) {
                 self.head.push(collection.kind, element);
             }
             self.head.len < end
@@ -192,7 +192,7 @@ impl Frozen {
             Rest::FromName(name) => {
                 let mut unread = view.range(view.rank_of(&name)..usize::MAX);
                 unread.find(|it| !add(*it))?;
-                Some(Rest::FromName(unread.next()?.name.into()))
+                Some(Rest::FromName(unread.next()?.name[..].into()))
             }
         });
     }

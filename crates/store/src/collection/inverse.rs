@@ -1,6 +1,6 @@
 //! The edits that take a collection back to an earlier state.
 
-use alloc::vec::Vec;
+use alloc::boxed::Box;
 
 use ringhold_types::time::UnixTime;
 
@@ -14,7 +14,7 @@ use super::{Collection, DeltaWriter, Element, Garbage, Kind, Splice};
 pub(crate) struct Inverse {
     edits: DeltaWriter,
     /// The earlier cursors. A receiver sees neither the edits nor their inverses.
-    cursors: Vec<TransferCursor>,
+    cursors: Box<[TransferCursor]>,
 }
 
 impl Inverse {
@@ -35,10 +35,10 @@ impl Inverse {
             Edit::Put(_) if kind == Kind::List => edits.remove_range(view.len()..view.len() + 1),
             Edit::Insert(idx, _) => edits.remove_range(idx..idx + 1),
             Edit::RemoveRange(ref ranks) => {
-                view.range(ranks.clone()).for_each(|old| edits.insert(ranks.start, old.name));
+                view.range(ranks.clone()).for_each(|old| edits.insert(ranks.start, &old.name));
             }
             Edit::Splice(Splice { name, offset, removed_len, bytes }) => {
-                let old = view.at(view.rank_of(name)).filter(|old| old.name == name);
+                let old = view.record(view.rank_of(name)).filter(|old| old.name == name);
                 if let Some(old) = old.and_then(|old| old.value.get(offset..offset + removed_len)) {
                     edits.splice(Splice { name, offset, removed_len: bytes.len(), bytes: old });
                 }
@@ -50,7 +50,7 @@ impl Inverse {
                 if let Some(new) = added.filter(|_| removed.is_empty()) {
                     edits.remove(Element::stored(kind, &new).name);
                 }
-                view.range(removed).for_each(|old| edits.put(old));
+                view.records(removed).for_each(|old| edits.put(old));
             }
             Edit::Put(new) => self.record_name(Element::stored(kind, new).name, collection),
             Edit::Remove(name) => self.record_name(name, collection),
@@ -59,8 +59,8 @@ impl Inverse {
     }
 
     fn record_name(&mut self, name: &[u8], collection: &Collection) {
-        match collection.find(collection.hash_of(name), name).1 {
-            Some(old) => self.edits.put(Element::stored(collection.kind, old)),
+        match collection.record_of(name) {
+            Some(old) => self.edits.put(old.stored().element()),
             None => self.edits.remove(name),
         }
     }

@@ -1,5 +1,7 @@
 //! Compares collections with a naive model under random edits.
 
+mod numbers;
+
 use alloc::format;
 use alloc::vec::Vec;
 
@@ -21,11 +23,19 @@ struct Model {
     rows: Vec<Row>,
     prng: Prng,
     name_count: usize,
+    /// If set, texts are [numbers](numbers::text_of) and fields have no deadlines.
+    odd_per_mille: Option<usize>,
 }
 
 impl Model {
     fn new(kind: Kind, name_count: usize) -> Self {
-        Self { kind, rows: Vec::new(), prng: Prng::new(name_count as u64), name_count }
+        Self {
+            kind,
+            rows: Vec::new(),
+            prng: Prng::new(name_count as u64),
+            name_count,
+            odd_per_mille: None,
+        }
     }
 
     fn below(&mut self, bound: usize) -> usize {
@@ -34,6 +44,9 @@ impl Model {
 
     fn text(&mut self) -> Vec<u8> {
         let number = self.below(self.name_count);
+        if let Some(odd_per_mille) = self.odd_per_mille {
+            return numbers::text_of(number, odd_per_mille);
+        }
         let repeats = match number {
             0 => 0,
             777 => 30_000,
@@ -41,6 +54,14 @@ impl Model {
             _ => 1 + number % 7,
         };
         format!("{number}").repeat(repeats).into_bytes()
+    }
+
+    fn score(&mut self, idx: usize) -> f64 {
+        if self.odd_per_mille.is_some() && self.prng.chance(1, 2) {
+            let integer = self.prng.next_u64().cast_signed() >> self.below(64);
+            return integer as f64 / [1.0, 10.0, 1000.0, 7.0, 1e-280][self.below(5)];
+        }
+        [f64::NEG_INFINITY, -1.5, -0.0, 0.0, idx as f64][self.below(5)]
     }
 
     /// Makes a few random edits, of which `add_percent` add an element.
@@ -61,11 +82,13 @@ impl Model {
                 }
                 (kind, is_added) => {
                     self.rows.retain(|row| row.1 != name);
-                    let has_deadline = self.name_count > 100 && self.prng.chance(1, 2);
+                    let has_deadline = self.name_count > 100
+                        && self.odd_per_mille.is_none()
+                        && self.prng.chance(1, 2);
                     let element = Element {
                         name: &name,
                         value: if kind == Kind::Hash { &value } else { &[] },
-                        score: [f64::NEG_INFINITY, -1.5, -0.0, 0.0, idx as f64][self.below(5)],
+                        score: self.score(idx),
                         deadline: has_deadline.then(|| UnixTime(1 + self.prng.below(100))),
                     };
                     if is_added {
@@ -82,7 +105,7 @@ impl Model {
     }
 
     fn check(&mut self, view: View<'_>) {
-        let mut rows: Vec<Row> = view.iter().rev().map(|it| row(self.kind, it)).collect();
+        let mut rows: Vec<Row> = view.iter().rev().map(|it| row(self.kind, it.element())).collect();
         rows.reverse();
         if self.kind != Kind::List {
             self.rows.sort();
@@ -92,7 +115,7 @@ impl Model {
         }
         assert!(rows == self.rows && view.len() == rows.len(), "{:?} differs", self.kind);
         for (rank, it) in view.iter().enumerate().filter(|_| self.kind == Kind::SortedSet) {
-            assert_eq!(view.count_up_to(it.score, |name| name < it.name), rank);
+            assert_eq!(view.count_up_to(it.score, |name| *name < *it.name), rank);
         }
     }
 
@@ -137,7 +160,7 @@ fn packed_collections_match_the_model_until_they_become_trees() {
                 assert!(step >= 300);
                 break;
             };
-            assert!(is_valid_packed(kind, bytes));
+            assert!(is_valid_packed(kind, &exported(kind as u8, bytes)));
         }
     }
 }
@@ -181,6 +204,7 @@ fn damaged_input_is_rejected_or_harmless() {
             let Built::Packed(packed) = View::empty(kind).with_delta(delta.delta(), seed).0 else {
                 panic!("three short elements are packed")
             };
+            let packed = exported(kind as u8, &packed).into_owned();
             let [bytes, packed] = [delta.delta().bytes().to_vec(), packed].map(|mut bytes| {
                 let idx = model.below(bytes.len() + 1);
                 bytes.iter_mut().skip(idx).take(1).for_each(|it| *it ^= 1 << model.below(8));
@@ -189,7 +213,8 @@ fn damaged_input_is_rejected_or_harmless() {
             let Some(delta) = Delta::parse(kind, &bytes) else { continue };
             collection.apply(delta, &mut Garbage::default());
             if is_valid_packed(kind, &packed) {
-                let (built, count) = View::of_packed(kind, &packed).with_delta(delta, seed);
+                let (built, count) =
+                    View::of_packed(kind, &imported(kind as u8, &packed)).with_delta(delta, seed);
                 assert_eq!(built.view(kind).stored_len(), count);
             }
         }

@@ -9,7 +9,7 @@ use alloc::boxed::Box;
 use ringhold_types::time::UnixTime;
 
 use super::delta::Edit;
-use super::{Collection, DeltaWriter, Kind};
+use super::{Collection, DeltaWriter, Kind, Stored};
 
 /// Number of cursors that a collection keeps. Nothing reports an abandoned transfer, so a new
 /// cursor replaces the oldest one.
@@ -56,13 +56,15 @@ impl TransferCursor {
 impl Collection {
     /// Starts transfer `id` to a receiver that has just been sent an empty collection.
     pub(crate) fn begin_transfer(&mut self, id: u32) {
-        self.cursors.retain(|cursor| cursor.id != id);
-        if self.cursors.len() == CURSORS_MAX {
-            self.cursors.remove(0);
+        let mut cursors = core::mem::take(&mut self.cursors).into_vec();
+        cursors.retain(|cursor| cursor.id != id);
+        if cursors.len() == CURSORS_MAX {
+            cursors.remove(0);
         }
         let last = self.view(UnixTime(0)).iter().next_back().filter(|_| self.kind == Kind::Stream);
-        let names = [Box::default(), last.unwrap_or_default().name.into()];
-        self.cursors.push(TransferCursor { id, next: Some(0), names });
+        let names = [Box::default(), last.unwrap_or_default().name[..].into()];
+        cursors.push(TransferCursor { id, next: Some(0), names });
+        self.cursors = cursors.into();
     }
 
     /// Returns about `len` more bytes for transfer `id`.
@@ -75,8 +77,8 @@ impl Collection {
         };
         let Some(from) = self.cursors[idx].next else { return Chunk::Done };
         let (view, mut chunk) = (self.view(UnixTime(0)), DeltaWriter::new(self.kind));
-        let mut add = |element| {
-            chunk.put(element);
+        let mut add = |stored: Stored<'_>| {
+            chunk.put(stored.element());
             chunk.delta().bytes().len() < len
         };
         let next = if self.kind == Kind::List {
@@ -86,7 +88,7 @@ impl Collection {
             let next: Option<Box<[u8]>> = {
                 let mut rest =
                     view.range(view.rank_of(first)..usize::MAX).take_while(|it| *it.name <= **last);
-                rest.find(|it| !add(*it)).and_then(|_| rest.next()).map(|it| it.name.into())
+                rest.find(|it| !add(*it)).and_then(|_| rest.next()).map(|it| it.name[..].into())
             };
             let has_more = next.is_some();
             self.cursors[idx].names[0] = next.unwrap_or_default();

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use core::mem;
 use core::ops::Range;
 
-use super::leaf::{ALLOCATION_OVERHEAD, Leaf, PAGE_LEN, Records, START_LEN};
+use super::leaf::{ALLOCATION_OVERHEAD, Fit, Leaf, NewRecord, PAGE_LEN, Records, START_LEN};
 
 /// A full leaf shares its records with a neighbor of at most this many bytes instead of splitting.
 /// That keeps leaves about 80% full instead of 69%.
@@ -23,6 +23,15 @@ const CHILDREN_MAX: usize = if cfg!(test) { 4 } else { 64 };
 const CHILDREN_STEP: usize = 4;
 /// A subtree of at most this many bytes is freed at once.
 const FREED_AT_ONCE_MAX: u64 = 16 * 1024;
+
+/// From this many bytes on, a tree that grows at an edge allocates pages, because two unfilled ones
+/// matter little. Other inserts leave a fifth of each page empty, so they wait for a larger tree.
+const PAGED_EDGE_MIN: u64 = 32 * 1024;
+const PAGED_MIN: u64 = 96 * 1024;
+/// Without pages, a list allocates ahead by its size divided by this.
+const SPARE_DIVISOR: u64 = 12;
+/// Records of this many bytes fill pages too unevenly at any size.
+const LONG_RECORD_LEN: usize = 192;
 
 /// A sequence of records whose first `KEY_LEN` bytes, at most 8, are their key.
 #[derive(Debug, Default)]
@@ -86,12 +95,50 @@ impl Garbage {
 
 /// Returns the first index in `range` for which `is_before` is false.
 #[inline]
-pub(super) fn bisect(mut range: Range<usize>, is_before: impl Fn(usize) -> bool) -> usize {
+pub(super) fn bisect(mut range: Range<usize>, mut is_before: impl FnMut(usize) -> bool) -> usize {
     while !range.is_empty() {
         let middle = range.start.midpoint(range.end);
         range = if is_before(middle) { middle + 1..range.end } else { range.start..middle };
     }
     range.start
+}
+
+/// Reads records by rank, and descends the tree only to get to another leaf.
+#[derive(Debug, Default)]
+pub(super) struct Cursor<'a> {
+    root: Option<&'a Node>,
+    leaf: Records<'a>,
+    /// The rank of the first record of `leaf`.
+    first: usize,
+}
+
+impl<'a> Cursor<'a> {
+    #[inline]
+    pub(super) fn of(root: &'a Node) -> Self {
+        Self { root: Some(root), ..Self::default() }
+    }
+
+    #[inline]
+    pub(super) fn of_leaf(leaf: Records<'a>) -> Self {
+        Self { leaf, ..Self::default() }
+    }
+
+    /// Returns the leaf that holds `rank`, and the index in that leaf.
+    #[inline(always)]
+    pub(super) fn seek(&mut self, rank: usize) -> (Records<'a>, usize) {
+        if rank.wrapping_sub(self.first) >= self.leaf.count()
+            && let Some(root) = self.root
+        {
+            (self.leaf, self.first) = root.leaf_at(rank);
+        }
+        (self.leaf, rank - self.first)
+    }
+
+    #[inline(always)]
+    pub(super) fn get(&mut self, rank: usize) -> &'a [u8] {
+        let (leaf, idx) = self.seek(rank);
+        leaf.get(idx)
+    }
 }
 
 impl Default for Node {
@@ -118,6 +165,7 @@ impl Node {
     }
 
     /// Returns the leaf that holds `rank`, and the rank of that leaf's first record.
+    #[inline]
     pub(super) fn leaf_at(&self, rank: usize) -> (Records<'_>, usize) {
         let (mut node, mut first) = (self, 0);
         loop {
@@ -138,13 +186,13 @@ impl Node {
         }
     }
 
-    fn get_mut(&mut self, rank: usize) -> &mut [u8] {
+    fn leaf_mut(&mut self, rank: usize) -> (&mut Leaf, usize) {
         match self {
-            Self::Leaf(leaf) => leaf.get_mut(rank),
+            Self::Leaf(leaf) => (leaf, rank),
             Self::Branch(branch) => {
                 let idx = branch.child_at(rank);
                 let start = branch.start(idx);
-                branch.children[idx].get_mut(rank - start)
+                branch.children[idx].leaf_mut(rank - start)
             }
         }
     }
@@ -154,9 +202,7 @@ impl Node {
         match (self, next) {
             (Self::Leaf(one), Self::Leaf(next)) => {
                 // A removal must not need memory, so two small allocations do not become a page.
-                let len = one.len() + next.len();
-                len <= PAGE_LEN / 4
-                    || len <= PAGE_LEN / 4 * 3 && one.charge() + next.charge() >= PAGE_LEN as u64
+                one.len() + next.len() <= PAGE_LEN / 4 * 3 && one.can_absorb(next)
             }
             (Self::Branch(one), Self::Branch(next)) => {
                 one.children.len() + next.children.len() <= CHILDREN_MAX / 4 * 3
@@ -170,7 +216,12 @@ impl Branch {
     /// Returns the child that holds `rank`, or the last one if `rank` is past the end.
     #[inline]
     fn child_at(&self, rank: usize) -> usize {
-        self.ends[..self.ends.len() - 1].partition_point(|end| *end as usize <= rank)
+        // Queues and streams are mostly accessed at their ends.
+        match &self.ends[..self.ends.len() - 1] {
+            [first, ..] if rank < *first as usize => 0,
+            ends @ [.., last] if rank >= *last as usize => ends.len(),
+            ends => ends.partition_point(|end| *end as usize <= rank),
+        }
     }
 
     /// Returns the rank of the first record of child `idx`.
@@ -253,6 +304,11 @@ impl<const KEY_LEN: usize> Tree<KEY_LEN> {
         (self.count() > 0).then(|| Self::first_key_of(&self.root))
     }
 
+    /// Returns the greatest key.
+    pub(super) fn last_key(&self) -> Option<u64> {
+        Some(Self::key_of(Cursor::of(&self.root).get(self.count().checked_sub(1)?)))
+    }
+
     /// Returns the number of leading records that have a smaller key, or have this key and satisfy
     /// `is_counted`. Also returns the last of them, if it has this key.
     #[inline]
@@ -276,8 +332,14 @@ impl<const KEY_LEN: usize> Tree<KEY_LEN> {
             (node, rank) = (&branch.children[idx], rank + branch.start(idx));
         };
         // Hashes, and often scores, are spread evenly between the bounds of a leaf.
-        let spacing = (high - low) / (records.count() as u64 + 2) + 1;
-        let guess = usize::try_from(key.saturating_sub(low) / spacing).unwrap_or(usize::MAX);
+        // A float division is several times faster than one of 64-bit integers on many processors.
+        let share = key.saturating_sub(low) as f64 / ((high - low) as f64 + 1.0);
+        #[expect(
+            clippy::cast_possible_truncation,
+            clippy::cast_sign_loss,
+            reason = "any guess works"
+        )]
+        let guess = (share * records.count() as f64) as usize;
         let end = records
             .count_by_prefix(guess.min(records.count()), |record| Self::key_of(record) <= key);
         let count = bisect_from_end(end, |idx| {
@@ -288,16 +350,32 @@ impl<const KEY_LEN: usize> Tree<KEY_LEN> {
         (rank + count, last.filter(|record| Self::key_of(record) == key))
     }
 
-    /// Returns the bytes after the key of the record at `rank`.
-    pub(super) fn tail_mut(&mut self, rank: usize) -> &mut [u8] {
-        &mut self.root.get_mut(rank)[KEY_LEN..]
+    /// Calls [`Leaf::overwrite`] for the record at `rank`. Its key must stay.
+    #[inline]
+    pub(super) fn overwrite(&mut self, rank: usize, record: NewRecord<'_>) -> bool {
+        let (leaf, idx) = self.root.leaf_mut(rank);
+        leaf.overwrite(idx, record)
     }
 
-    /// Inserts a record, given in two parts, so that it has `rank`.
-    pub(super) fn insert(&mut self, rank: usize, record: [&[u8]; 2]) {
+    /// Calls [`Leaf::splice`] for the record at `rank`. Its key must stay.
+    pub(super) fn splice(&mut self, rank: usize, part: Range<usize>, bytes: &[u8]) -> bool {
+        let (leaf, idx) = self.root.leaf_mut(rank);
+        leaf.splice(idx, part, bytes)
+    }
+
+    /// Inserts a record so that it has `rank`.
+    pub(super) fn insert(&mut self, rank: usize, record: NewRecord<'_>) {
         let is_at_edge = rank == 0 || rank == self.count();
-        let mut siblings = Vec::new();
-        Self::insert_below(&mut self.root, rank, &Insertion { record, is_at_edge }, &mut siblings);
+        let is_paged = match self.root.charge() {
+            PAGED_EDGE_MIN.. if is_at_edge => true,
+            charge => charge >= PAGED_MIN && record.len() < LONG_RECORD_LEN,
+        };
+        let (fit, mut siblings) = (if is_paged { Fit::Page } else { Fit::Tight }, Vec::new());
+        let is_push = is_at_edge && !is_paged && KEY_LEN == 0;
+        let spare_len = if is_push { self.root.charge() / SPARE_DIVISOR } else { 0 };
+        let new =
+            Insertion { record, is_at_edge, fit, spare_len: spare_len.try_into().unwrap_or(0) };
+        Self::insert_below(&mut self.root, rank, &new, &mut siblings);
         if !siblings.is_empty() {
             siblings.insert(0, mem::take(&mut self.root));
             self.root =
@@ -359,7 +437,7 @@ impl<const KEY_LEN: usize> Tree<KEY_LEN> {
         let mut idx = branch.child_at(rank.saturating_sub(1));
         if matches!(&branch.children[idx], Node::Leaf(leaf) if !new.fits(leaf) && !new.stands_alone(leaf))
         {
-            Self::share_with_neighbor(branch, idx);
+            Self::share_with_neighbor(branch, idx, new.fit);
             idx = branch.child_at(rank.saturating_sub(1));
         }
         let start = branch.start(idx);
@@ -386,12 +464,12 @@ impl<const KEY_LEN: usize> Tree<KEY_LEN> {
     }
 
     /// Moves records from the leaf at `idx` to a neighbor, if one has enough free space.
-    fn share_with_neighbor(branch: &mut Branch, idx: usize) {
+    fn share_with_neighbor(branch: &mut Branch, idx: usize, fit: Fit) {
         for left in idx.saturating_sub(1)..=idx {
             if let [Node::Leaf(one), Node::Leaf(next), ..] = &mut branch.children[left..]
                 && (if left == idx { next.len() } else { one.len() }) <= NEIGHBOR_LEN_MAX
             {
-                one.balance(next);
+                one.balance(next, fit);
                 branch.keys[left + 1] = Self::key_of(next.records().get(0));
                 return branch.recount();
             }
@@ -442,7 +520,10 @@ fn bisect_from_end(end: usize, is_before: impl Fn(usize) -> bool) -> usize {
 
 /// A record on its way to a leaf.
 struct Insertion<'a> {
-    record: [&'a [u8]; 2],
+    record: NewRecord<'a>,
+    fit: Fit,
+    /// Bytes to allocate for later pushes.
+    spare_len: usize,
     /// Whether it becomes the first or last record of the tree. It then starts a new leaf instead
     /// of halving a full one, so that a sequence of pushes leaves full leaves behind.
     is_at_edge: bool,
@@ -450,26 +531,30 @@ struct Insertion<'a> {
 
 impl Insertion<'_> {
     #[inline]
-    fn len(&self) -> usize {
-        self.record[0].len() + self.record[1].len() + START_LEN
-    }
-
-    #[inline]
     fn fits(&self, leaf: &Leaf) -> bool {
-        leaf.count() == 0 || leaf.len() + self.len() <= PAGE_LEN
+        leaf.count() == 0 || leaf.len_with(&self.record) <= PAGE_LEN
     }
 
     /// Returns whether the record gets a leaf of its own if it does not fit in `leaf`.
     fn stands_alone(&self, leaf: &Leaf) -> bool {
-        self.is_at_edge || leaf.count() == 1 || self.len() > PAGE_LEN / 2
+        self.is_at_edge
+            || leaf.count() == 1
+            || self.record.len() + START_LEN > PAGE_LEN / 2
+            || leaf.is_recoded_by(&self.record)
     }
 
     fn apply(&self, leaf: &mut Leaf, idx: usize, siblings: &mut Vec<Node>) {
+        leaf.fit = self.fit;
         if self.fits(leaf) {
+            leaf.reserve_ahead(&self.record, self.spare_len);
             return leaf.insert(idx, self.record);
         }
         if self.stands_alone(leaf) {
-            let (mut own, right) = (Leaf::default(), leaf.split_off(idx));
+            // A leaf that pushes leave behind grows no more.
+            if self.is_at_edge && leaf.len() < PAGE_LEN / 8 * 7 {
+                leaf.trim(Fit::Tight);
+            }
+            let (mut own, right) = (Leaf::empty(self.fit), leaf.split_off(idx));
             if idx == 0 { leaf } else { &mut own }.insert(0, self.record);
             return siblings
                 .extend([own, right].into_iter().filter(|it| it.count() > 0).map(Node::Leaf));

@@ -57,14 +57,14 @@ impl Shard {
         self.normal.begin_call();
         let Some(mut found) = self.find(target) else { return Ok(None) };
         let entry = self.stores[found.store_idx].entry(found.table_entry);
-        if entry.trees().is_none_or(|it| it.kind() != delta.kind()) {
+        let Some(trees) = entry.trees().filter(|it| it.kind() == delta.kind()) else {
             return Ok(None);
-        }
+        };
         // A backup has checked its memory for the whole operation, and must not fail halfway.
         let is_backup = self.normal.role(target.key_hash.slot) == Role::Backup;
         let (mut reserved, previous) =
-            (if is_backup { 0 } else { delta.reservation() }, entry.version());
-        let (deadline, size) = (entry.item.hard(), entry.trees().map_or(0, Collection::charge));
+            (if is_backup { 0 } else { trees.reservation(delta) }, entry.version());
+        let (deadline, size) = (entry.item.hard(), trees.charge());
         let table_idx = self.normal.table_idx(target.key_hash.slot);
         if self.normal.journal.is_open {
             self.save(target, Some(found));

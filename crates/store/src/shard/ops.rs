@@ -484,6 +484,7 @@ impl Shard {
         collection: &mut Option<Box<Collection>>,
         log: &mut dyn Log,
     ) -> Result<Version, UpdateError> {
+        collection.iter_mut().for_each(|it| it.share_seed(&self.normal.seed));
         let charge = collection.as_deref().map_or(0, Collection::charge);
         self.admit(target, found, draft.deadlines, usize::try_from(charge).unwrap_or(usize::MAX))?;
         self.reserve_outside_log(target, charge, log)?;
@@ -526,7 +527,7 @@ impl Shard {
             content_type: ContentType::NONE,
         };
         let version = log.append(ns, probe.key_hash.slot, change);
-        item::set_plain_version(item, version);
+        item::set_version(item, version);
         item[at..at + value.len()].copy_from_slice(value);
         table.set(idx, table_entry.with_hit());
         if sample_id(probe.key_hash) < store.sample_threshold && is_primary {

@@ -227,8 +227,12 @@ impl Command {
     }
 
     /// Returns the index of the named subcommand, or `u8::MAX` if there is none.
+    #[inline]
     #[must_use]
     pub fn subcommand_idx(&self, name: &[u8]) -> u8 {
+        if self.subcommands.is_empty() {
+            return u8::MAX;
+        }
         let mut names = self.subcommands.iter().map(|sub| sub.short_name().as_bytes());
         let idx = names.position(|known| known.eq_ignore_ascii_case(name));
         idx.and_then(|idx| u8::try_from(idx).ok()).unwrap_or(u8::MAX)
@@ -281,7 +285,40 @@ static IS_KEYED: [bool; COMMANDS.len()] = {
     all
 };
 
+/// The one copy of the rows that requests read. Each use of a constant may get its own.
+static ROWS: &[Command] = COMMANDS;
+
+/// The lowest and highest number of arguments with which each command is self-contained.
+#[expect(clippy::indexing_slicing, reason = "evaluated at compile time")]
+static SELF_CONTAINED: [(usize, usize); COMMANDS.len()] = {
+    let (mut all, mut idx) = ([(usize::MAX, 0); COMMANDS.len()], 0);
+    while idx < all.len() {
+        let Command { arity, keys, routing, traits, subcommands, .. } = COMMANDS[idx];
+        let count_min = arity.unsigned_abs() as usize;
+        match (routing, keys) {
+            _ if !IS_KEYED[idx] || !traits.is_self_contained() || !subcommands.is_empty() => {}
+            (Routing::Single, [_]) => {
+                all[idx] = (count_min, if arity < 0 { usize::MAX } else { count_min });
+            }
+            (Routing::PerSlot(_), [KeySpec { step, .. }]) => all[idx] = (1 + *step, 1 + *step),
+            _ => {}
+        }
+        idx += 1;
+    }
+    all
+};
+
 impl CommandId {
+    /// Returns whether a call with `arg_count` arguments has a valid arity, uses no key but
+    /// argument 1, and needs nothing of its connection but the database and the protocol version.
+    #[inline]
+    #[must_use]
+    pub fn is_self_contained(self, arg_count: usize) -> bool {
+        #[expect(clippy::indexing_slicing, reason = "there is a row per id")]
+        let (count_min, count_max) = SELF_CONTAINED[self as usize];
+        (count_min..=count_max).contains(&arg_count)
+    }
+
     /// Returns whether argument 1 is a key.
     #[inline]
     #[must_use]
@@ -326,13 +363,17 @@ impl CommandId {
     #[must_use]
     pub fn command(self) -> &'static Command {
         #[expect(clippy::indexing_slicing, reason = "there is a row per id")]
-        &COMMANDS[self as usize]
+        &ROWS[self as usize]
     }
 
     /// Returns the row of the subcommand named by `first_arg`, or else the command's own row.
+    #[inline]
     #[must_use]
     pub fn resolve(self, first_arg: &[u8]) -> &'static Command {
         let command = self.command();
+        if command.subcommands.is_empty() {
+            return command;
+        }
         command.subcommand(first_arg).unwrap_or(command)
     }
 }

@@ -350,3 +350,15 @@ fn replies_are_encoded_in_the_negotiated_version() {
         assert_eq!(String::from_utf8_lossy(&out), expected);
     }
 }
+
+#[test]
+fn self_contained_call_has_a_valid_arity_and_only_its_first_key() {
+    for (command, count) in COMMANDS.iter().flat_map(|it| (1..12).map(move |count| (it, count))) {
+        let has_one_key = command.key_idxs(count, |_| Some(2)).eq([1]);
+        let is_valid = has_one_key && command.accepts_arity(count);
+        assert!(is_valid || !command.id.is_self_contained(count), "{} {count}", command.name);
+    }
+    for (name, count) in [("get", 2), ("set", 5), ("hset", 10), ("mset", 3), ("del", 2)] {
+        assert!(find(name.as_bytes()).is_some_and(|it| it.is_self_contained(count)), "{name}");
+    }
+}

@@ -5,6 +5,7 @@
 //! If the fault heals before the node dies, the delayed messages are delivered, as on connections
 //! that survive a fault. There is no data, so replicas are simply declared synced.
 
+mod idle;
 mod shards;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -160,7 +161,9 @@ impl World {
         match event {
             Event::Tick => {
                 self.schedule(10 * MS, host, Event::Tick);
-                self.step(host, Input::Tick { is_low_on_memory: false });
+                if self.hosts[host].controller.is_tick_due(self.now) {
+                    self.step(host, Input::Tick { is_low_on_memory: false });
+                }
                 if self.for_shards.is_none() {
                     self.sync_replicas(host);
                 }

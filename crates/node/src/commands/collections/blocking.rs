@@ -53,7 +53,7 @@ fn pop(call: &mut Call<'_, '_>, kind: Kind, end: End) -> CommandResult {
             let Some(element) = end.iter(view, ranks.clone()).next() else { return Ok(()) };
             task.reply().array(if kind == Kind::List { 2 } else { 3 });
             task.bulk(args.get(idx))?;
-            task.bulk(element.name)?;
+            task.bulk(&element.name)?;
             if kind == Kind::SortedSet {
                 task.score(Some(element.score))?;
             }

@@ -9,7 +9,7 @@ use ringhold_request::args::collection::{End, NO_KEYS, magnitude};
 use ringhold_request::error::Failure;
 use ringhold_request::glob::Pattern;
 use ringhold_request::{number, score};
-use ringhold_store::collection::{Element, Kind, View};
+use ringhold_store::collection::{Kind, Stored, View};
 use ringhold_types::prng::Prng;
 use ringhold_wire::resp::table::CommandId;
 
@@ -132,7 +132,7 @@ fn scan(call: &mut Call<'_, '_>, kind: Kind) -> CommandResult {
             ScanOptions::parse(args.from(if view.is_empty() { args.len() } else { 3 }), kind)?;
         let (mut found, mut count, mut len, mut matched_len) = (Vec::new(), 0, 0, 0);
         let next = view.scan(cursor, |element| {
-            let Element { name, value, .. } = element.unwrap_or_default();
+            let Stored { name, value, .. } = element.unwrap_or_default();
             (count, len) = (count + 1, len + name.len() + value.len());
             matched_len += name.len() * options.pattern_len;
             found.extend(element);
@@ -140,7 +140,8 @@ fn scan(call: &mut Call<'_, '_>, kind: Kind) -> CommandResult {
         });
         task.visit(count)?;
         task.touch(4 * matched_len)?;
-        found.retain(|element| options.pattern.is_none_or(|pattern| pattern.matches(element.name)));
+        found
+            .retain(|element| options.pattern.is_none_or(|pattern| pattern.matches(&element.name)));
         task.reply().array(2);
         task.bulk(itoa::Buffer::new().format(next.unwrap_or(0)).as_bytes())?;
         if !options.has_pairs || kind == Kind::Hash {
@@ -151,7 +152,7 @@ fn scan(call: &mut Call<'_, '_>, kind: Kind) -> CommandResult {
         task.search(found.len())?;
         task.reply().array(2 * found.len());
         found.iter().try_for_each(|it| {
-            task.bulk(it.name)?;
+            task.bulk(&it.name)?;
             task.bulk(score::format(it.score).as_bytes())
         })
     })
@@ -178,7 +179,7 @@ fn random(call: &mut Call<'_, '_>, kind: Kind) -> CommandResult {
         let picked = pick(view, count.unwrap_or(1), &mut prng, task)?;
         match count {
             Some(_) => task.elements(shape, picked.len(), &mut picked.into_iter()),
-            None => task.bulk_or_null(picked.first().map(|element| element.name)),
+            None => task.bulk_or_null(picked.first().map(|element| &*element.name)),
         }
     })
 }
@@ -189,14 +190,14 @@ pub(crate) fn pick<'v>(
     count: i64,
     prng: &mut Prng,
     task: &mut Task<'_>,
-) -> Result<Vec<Element<'v>>, Failure> {
+) -> Result<Vec<Stored<'v>>, Failure> {
     let wanted = if count < 0 && !view.is_empty() {
         magnitude(count)
     } else {
         magnitude(count).min(view.len())
     };
     task.search_in(view, wanted)?;
-    task.allocate::<Element<'_>>(wanted)?;
+    task.allocate::<Stored<'_>>(wanted)?;
     // A Fisher-Yates shuffle of the ranks that stores only the displaced ones.
     let (mut picked, mut displaced, mut left) = (Vec::new(), BTreeMap::new(), view.stored_len());
     while picked.len() < wanted {

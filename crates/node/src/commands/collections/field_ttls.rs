@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
-use ringhold_store::collection::{Element, Kind};
+use ringhold_store::collection::{Element, Kind, Stored};
 use ringhold_types::time::UnixTime;
 
 use crate::commands::collections::Task;
@@ -104,9 +104,10 @@ fn update_each(call: &mut Call<'_, '_>, names: Args<'_>, update: PerField<'_>) -
         for name in names.values() {
             let stored = task.get(hash, name)?;
             let old = changed.get(name).copied().unwrap_or(stored);
-            let deadline = update(old, task)?;
+            let deadline = update(old.as_ref().map(Stored::element), task)?;
             if let Some(old) = old.filter(|old| old.deadline != deadline) {
-                changed.insert(name, write(Element { deadline, ..old }, task)?);
+                let new = Stored { deadline, ..old };
+                changed.insert(name, write(new.element(), task)?.map(|_| new));
             }
         }
         Ok(())

@@ -4,6 +4,7 @@
 //! [`compute`] is a function of its [`Sources`]. A node that serves all keys runs it on the locked
 //! shards. Otherwise the client's node fetches the sources ([`crate::routing::multi_step`]).
 
+mod selection;
 mod set_operations;
 mod sort;
 pub(crate) mod strings;
@@ -16,9 +17,12 @@ use ringhold_request::args::sort::{
 };
 use ringhold_request::error::Failure;
 use ringhold_shard::Key;
-use ringhold_store::collection::{Kind, View};
+use ringhold_store::collection::{Kind, Operand, View};
 use ringhold_store::entry::{EntryRef, Lookup, ValueRef};
+use ringhold_store::hash::HashSeed;
 use ringhold_wire::resp::table::{CommandId, Group, find};
+pub(crate) use selection::{Selection, select};
+pub(crate) use set_operations::Operation;
 
 use super::sorted_ranges::{Form, Query};
 use crate::commands::atomic::LockScope;
@@ -30,6 +34,15 @@ use crate::commands::{Call, CommandResult, layout};
 pub(crate) trait Sources {
     /// Returns the collection at one of the command's keys, or `None` if the key is missing.
     fn collection(&self, key: &[u8]) -> Result<Option<View<'_>>, Failure>;
+
+    /// Returns the cluster's hash seed.
+    fn seed(&self) -> &HashSeed;
+
+    /// Returns a source of a set operation and its size. The operand may lack members that cannot
+    /// affect the result.
+    fn operand(&self, key: &[u8], kinds: &[Kind]) -> Result<(Operand<'_>, usize), Failure> {
+        self.typed(key, kinds).map(|view| (Operand::Stored(view), view.len()))
+    }
 
     /// Like [`Sources::collection`], for a string.
     fn string(&self, key: &[u8]) -> Result<Option<ValueRef<'_>>, Failure>;
@@ -72,12 +85,12 @@ pub(crate) fn compute(
     if result_kind(id) == Kind::List {
         return sort::compute(id, args, sources, task);
     }
-    if id != CommandId::ZRangeStore {
-        return set_operations::compute(id, args, sources, task);
+    if let Some(operation) = Operation::of(id) {
+        return set_operations::compute(operation, id, args, sources, task);
     }
     let query = Query::parse(args.from(3), Form::Stored)?;
     let mut members = query.run(sources.typed(args.get(2), &[Kind::SortedSet])?);
-    members.try_for_each(|member| task.put(member))
+    members.try_for_each(|member| task.put(member.element()))
 }
 
 /// Runs any of these commands on this node.
@@ -128,6 +141,10 @@ impl Call<'_, '_> {
 }
 
 impl Sources for Call<'_, '_> {
+    fn seed(&self) -> &HashSeed {
+        &self.node.hash_seed
+    }
+
     fn string(&self, key: &[u8]) -> Result<Option<ValueRef<'_>>, Failure> {
         match self.locked_entry(self.key_of(key))? {
             Some((_, Some(_))) => Err(Failure::WRONG_TYPE),

@@ -3,7 +3,7 @@
 use ringhold_request::error::Failure;
 use ringhold_request::long_double::LongDouble;
 use ringhold_request::number;
-use ringhold_store::collection::{Element, Kind};
+use ringhold_store::collection::{Element, Kind, Stored};
 use ringhold_wire::resp::table::CommandId;
 
 use super::elements;
@@ -51,7 +51,7 @@ pub(crate) fn hsetnx(call: &mut Call<'_, '_>) -> CommandResult {
 pub(crate) fn hget(call: &mut Call<'_, '_>) -> CommandResult {
     let name = call.args.get(2);
     call.view_collection(1, Kind::Hash, &mut |hash, task| {
-        task.bulk_or_null(hash.get(name).map(|it| it.value))
+        task.bulk_or_null(hash.get(name).as_ref().map(|it| &*it.value))
     })
 }
 
@@ -61,7 +61,9 @@ pub(crate) fn hmget(call: &mut Call<'_, '_>) -> CommandResult {
     call.view_collection(1, Kind::Hash, &mut |hash, task| {
         task.search_in(hash, names.len())?;
         task.reply().array(names.len());
-        names.values().try_for_each(|name| task.bulk_or_null(hash.get(name).map(|it| it.value)))
+        names
+            .values()
+            .try_for_each(|name| task.bulk_or_null(hash.get(name).as_ref().map(|it| &*it.value)))
     })
 }
 
@@ -92,7 +94,8 @@ pub(crate) fn hvals(call: &mut Call<'_, '_>) -> CommandResult {
 pub(crate) fn hincrby(call: &mut Call<'_, '_>) -> CommandResult {
     let (zero, by) = (zero_field(call.args.get(2)), call.args.integer(3)?);
     call.edit_collection(1, Kind::Hash, &mut |hash, task| {
-        let field = hash.get(zero.name).unwrap_or(zero);
+        let stored = hash.get(zero.name);
+        let field = stored.as_ref().map_or(zero, Stored::element);
         let old = number::parse_i64(field.value)
             .ok_or(Failure::text("ERR hash value is not an integer"))?;
         let sum = old.checked_add(by).ok_or(Failure::OVERFLOW)?;
@@ -108,7 +111,8 @@ pub(crate) fn hincrbyfloat(call: &mut Call<'_, '_>) -> CommandResult {
     let by = LongDouble::parse(call.args.get(3)).ok_or(NOT_FLOAT)?;
     LongDouble::ZERO.checked_add(by).ok_or(Failure::text("ERR value is NaN or Infinity"))?;
     call.edit_collection(1, Kind::Hash, &mut |hash, task| {
-        let field = hash.get(zero.name).unwrap_or(zero);
+        let stored = hash.get(zero.name);
+        let field = stored.as_ref().map_or(zero, Stored::element);
         // Converting a number of thousands of digits is slow.
         task.search(field.value.len().min(ringhold_request::long_double::TEXT_LEN_MAX))?;
         let old =

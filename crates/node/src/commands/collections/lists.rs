@@ -2,7 +2,7 @@
 
 use ringhold_request::args::collection::{End, index_range, magnitude};
 use ringhold_request::error::Failure;
-use ringhold_store::collection::{Kind, View};
+use ringhold_store::collection::{Kind, Text, View};
 use ringhold_wire::resp::table::CommandId;
 
 use super::elements;
@@ -78,15 +78,15 @@ fn pop(call: &mut Call<'_, '_>, end: End, id: CommandId) -> CommandResult {
         }
         Some(count) => elements::pop(list, end, count, Shape::Names, task),
         None => {
-            task.bulk_or_null(peek(list, end))?;
+            task.bulk_or_null(peek(list, end).as_deref())?;
             task.remove_ranks(list, end.ranks(0..list.len(), 0..1))
         }
     })?;
     Ok(())
 }
 
-fn peek(list: View<'_>, end: End) -> Option<&[u8]> {
-    end.iter(list, 0..list.len()).next().map(|element| element.name)
+fn peek(list: View<'_>, end: End) -> Option<Text<'_>> {
+    list.at(end.ranks(0..list.len(), 0..1).start).map(|element| element.name)
 }
 
 /// `LMOVE source destination LEFT | RIGHT LEFT | RIGHT`
@@ -106,7 +106,7 @@ pub(crate) fn rpoplpush(call: &mut Call<'_, '_>) -> CommandResult {
 fn move_element(call: &mut Call<'_, '_>, from: End, to: End) -> CommandResult {
     let mut moved = None;
     call.edit_collection(1, Kind::List, &mut |list, task| {
-        moved = peek(list, from).map(<[u8]>::to_vec);
+        moved = peek(list, from).map(|it| it.to_vec());
         task.bulk_or_null(moved.as_deref())
     })?;
     let Some(moved) = moved else { return Ok(()) };
@@ -145,7 +145,8 @@ pub(crate) fn lindex(call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;
     call.view_collection(1, Kind::List, &mut |list, task| {
         let idx = if list.is_empty() { 0 } else { args.integer(2)? };
-        task.bulk_or_null(list.range(index_range(idx, idx, list.len())).next().map(|it| it.name))
+        let element = list.range(index_range(idx, idx, list.len())).next();
+        task.bulk_or_null(element.map(|it| it.name).as_deref())
     })
 }
 
@@ -189,9 +190,9 @@ impl<'a> Search<'a> {
         for (position, element) in self.from.iter(list, 0..list.len()).enumerate() {
             task.visit(1)?;
             task.touch(if element.name.len() == self.name.len() { self.name.len() } else { 0 })?;
-            if element.name == self.name && self.skipped > 0 {
+            if *element.name == *self.name && self.skipped > 0 {
                 self.skipped -= 1;
-            } else if element.name == self.name {
+            } else if *element.name == *self.name {
                 task.search(1)?;
                 found.push(self.from.ranks(0..list.len(), position..position + 1).start);
             }

@@ -47,10 +47,10 @@ pub(crate) fn spop(call: &mut Call<'_, '_>) -> CommandResult {
     call.edit_collection(1, Kind::Set, &mut |set, task| {
         let wanted = i64::try_from(count.unwrap_or(1)).unwrap_or(i64::MAX);
         let picked = elements::pick(set, wanted, &mut prng, task)?;
-        picked.iter().try_for_each(|member| task.remove(member.name))?;
+        picked.iter().try_for_each(|member| task.remove(&member.name))?;
         match count {
             Some(_) => task.elements(Shape::Set, picked.len(), &mut picked.into_iter()),
-            None => task.bulk_or_null(picked.first().map(|member| member.name)),
+            None => task.bulk_or_null(picked.first().map(|member| &*member.name)),
         }
     })?;
     Ok(())

@@ -6,7 +6,7 @@ use ringhold_request::args::Args;
 use ringhold_request::args::collection::{End, index_range};
 use ringhold_request::error::Failure;
 use ringhold_request::score;
-use ringhold_store::collection::{Element, Kind, View};
+use ringhold_store::collection::{Kind, Stored, View};
 
 use crate::commands::collections::Shape;
 use crate::commands::{Call, CommandResult};
@@ -174,7 +174,7 @@ impl<'a> Query<'a> {
     }
 
     /// Returns the selected members.
-    pub(crate) fn run<'v>(&self, set: View<'v>) -> impl Iterator<Item = Element<'v>> {
+    pub(crate) fn run<'v>(&self, set: View<'v>) -> impl Iterator<Item = Stored<'v>> {
         self.from.iter(set, self.ranks(set))
     }
 

@@ -147,7 +147,7 @@ fn rank(call: &mut Call<'_, '_>, from: End, id: CommandId) -> CommandResult {
             }
             return Ok(());
         };
-        let rank = set.count_up_to(member.score, |name| name < member.name);
+        let rank = set.count_up_to(member.score, |name| *name < *member.name);
         let rank = from.ranks(0..set.len(), rank..rank + 1).start;
         if !has_score {
             return task.count(rank);

@@ -17,7 +17,6 @@ mod side_effect;
 mod stream;
 
 use std::borrow::Cow;
-use std::io::Write as _;
 
 pub(crate) use claim::{xautoclaim, xclaim};
 pub(crate) use entries::{xadd, xdel, xlen, xrange, xrevrange, xsetid, xtrim};
@@ -30,6 +29,7 @@ use ringhold_request::args::Args;
 use ringhold_request::args::stream_id::StreamId;
 use ringhold_request::error::Failure;
 pub(crate) use side_effect::SideEffect;
+use smallvec::SmallVec;
 pub(crate) use stream::Stream;
 
 use crate::commands::collections::Task;
@@ -66,11 +66,10 @@ fn bad_options(args: Args<'_>) -> Failure {
 impl Task<'_> {
     /// Replies with the ID of an entry.
     fn stream_id(&mut self, id: StreamId) -> CommandResult {
-        const LEN_MAX: usize = 41;
-        let mut text = [0; LEN_MAX];
-        let mut rest = &mut text[..];
-        write!(rest, "{id}").expect("an ID has at most 41 characters");
-        let len = LEN_MAX - rest.len();
-        self.bulk(&text[..len])
+        let (mut text, mut digits) = (SmallVec::<[u8; 64]>::new(), itoa::Buffer::new());
+        text.extend_from_slice(digits.format(id.ms).as_bytes());
+        text.push(b'-');
+        text.extend_from_slice(digits.format(id.seq).as_bytes());
+        self.bulk(&text)
     }
 }

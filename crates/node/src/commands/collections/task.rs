@@ -6,7 +6,7 @@ use ringhold_request::args::collection::End;
 use ringhold_request::error::Failure;
 use ringhold_request::score;
 use ringhold_shard::access::VISIT_WORK;
-use ringhold_store::collection::{Delta, DeltaWriter, Element, Kind, Splice, View};
+use ringhold_store::collection::{Delta, DeltaWriter, Element, Kind, Splice, Stored, View};
 use ringhold_types::time::UnixTime;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
@@ -19,6 +19,8 @@ const CHANGE_WORK: u64 = 20 * VISIT_WORK;
 const SEARCH_WORK: u64 = CHANGE_WORK / 2;
 /// The work of passing one element of a packed collection.
 const COMPARE_WORK: u64 = VISIT_WORK / 4;
+/// A score of up to this many characters is quick to print.
+const SHORT_SCORE_LEN_MAX: usize = 15;
 
 /// Collects the reply and the edits of a command.
 #[derive(Debug)]
@@ -131,7 +133,7 @@ impl<'o> Task<'o> {
         &mut self,
         view: View<'v>,
         name: &[u8],
-    ) -> Result<Option<Element<'v>>, Failure> {
+    ) -> Result<Option<Stored<'v>>, Failure> {
         self.search_in(view, 1)?;
         self.touch(name.len())?;
         Ok(view.get(name))
@@ -157,7 +159,7 @@ impl<'o> Task<'o> {
 
     /// Adds all elements of `view`.
     pub(crate) fn put_all(&mut self, view: View<'_>) -> CommandResult {
-        view.iter().try_for_each(|element| self.put(element))
+        view.try_for_each(0..view.stored_len(), |element| self.put(element))
     }
 
     pub(crate) fn remove(&mut self, name: &[u8]) -> CommandResult {
@@ -198,7 +200,7 @@ impl<'o> Task<'o> {
             self.admit_edit(0)?;
             self.edits.remove_range(ranks);
         } else {
-            view.range(ranks).try_for_each(|element| self.remove(element.name))?;
+            view.range(ranks).try_for_each(|element| self.remove(&element.name))?;
         }
         Ok(())
     }
@@ -240,7 +242,7 @@ impl<'o> Task<'o> {
     }
 
     /// Replies with a string.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn bulk(&mut self, bytes: &[u8]) -> CommandResult {
         self.limits.admit_reply(self.out.len() - self.start + bytes.len())?;
         self.work += bytes.len() as u64;
@@ -259,18 +261,20 @@ impl<'o> Task<'o> {
 
     /// Replies with a score, or null.
     pub(crate) fn score(&mut self, score: Option<f64>) -> CommandResult {
-        // Printing a fraction takes about as long as a lookup.
-        self.search(usize::from(score.is_some_and(|score| score.fract() != 0.0)))?;
-        match (score.map(score::format), self.protocol) {
-            (Some(text), Protocol::Three) => {
-                self.out.extend([b",", text.as_bytes(), b"\r\n"].into_iter().flatten());
-            }
-            (text, _) => self.bulk_or_null(text.as_ref().map(|text| text.as_bytes()))?,
+        let Some(text) = score.map(score::format) else { return self.bulk_or_null(None) };
+        // Printing many digits takes about as long as a lookup.
+        self.search(usize::from(text.len() > SHORT_SCORE_LEN_MAX))?;
+        if self.protocol == Protocol::Two {
+            return self.bulk(text.as_bytes());
         }
+        self.out.push(b',');
+        self.out.extend_from_slice(text.as_bytes());
+        self.out.extend_from_slice(b"\r\n");
         Ok(())
     }
 
     /// Replies with a field and its value, or a member and its score.
+    #[inline(always)]
     pub(crate) fn pair(&mut self, element: Element<'_>) -> CommandResult {
         self.bulk(element.name)?;
         if self.delta().kind() == Kind::Hash {
@@ -285,11 +289,15 @@ impl<'o> Task<'o> {
         &mut self,
         shape: Shape,
         count: usize,
-        elements: &mut dyn Iterator<Item = Element<'_>>,
+        elements: &mut dyn Iterator<Item = Stored<'_>>,
     ) -> CommandResult {
         self.visit(count)?;
         self.head(shape, count);
-        self.body(shape, elements)
+        let shape = shape.in_protocol(self.protocol);
+        for stored in elements {
+            self.element(shape, stored.element())?;
+        }
+        Ok(())
     }
 
     /// Replies with the elements at `ranks`, starting at `from`. A read that replies with nothing
@@ -308,7 +316,9 @@ impl<'o> Task<'o> {
         self.resume_at = Some(self.step.end).filter(|end| *end < ranks.len());
         let ranks = from.ranks(ranks, self.step.clone());
         self.visit(ranks.len())?;
-        self.body(shape, &mut from.iter(view, ranks))
+        let (shape, sum) = (shape.in_protocol(self.protocol), ranks.start + ranks.end);
+        let ranks = ranks.map(|rank| if from == End::Front { rank } else { sum - 1 - rank });
+        view.try_for_each(ranks, |element| self.element(shape, element))
     }
 
     fn head(&mut self, shape: Shape, count: usize) {
@@ -322,24 +332,15 @@ impl<'o> Task<'o> {
         }
     }
 
-    fn body(
-        &mut self,
-        shape: Shape,
-        elements: &mut dyn Iterator<Item = Element<'_>>,
-    ) -> CommandResult {
-        let shape = shape.in_protocol(self.protocol);
-        for element in elements {
-            match shape {
-                Shape::Names | Shape::Set => self.bulk(element.name)?,
-                Shape::Values => self.bulk(element.value)?,
-                Shape::Map | Shape::FlatPairs => self.pair(element)?,
-                Shape::Pairs | Shape::NestedPairs => {
-                    self.reply().array(2);
-                    self.pair(element)?;
-                }
-            }
+    #[inline(always)]
+    fn element(&mut self, shape: Shape, element: Element<'_>) -> CommandResult {
+        match shape {
+            Shape::Names | Shape::Set => return self.bulk(element.name),
+            Shape::Values => return self.bulk(element.value),
+            Shape::Pairs | Shape::NestedPairs => self.reply().array(2),
+            Shape::Map | Shape::FlatPairs => {}
         }
-        Ok(())
+        self.pair(element)
     }
 }
 

@@ -25,7 +25,7 @@ pub(crate) fn multi(call: &mut Call<'_, '_>) -> CommandResult {
     if call.session.queue.is_some() {
         return Err(Failure::text("ERR MULTI calls can not be nested"));
     }
-    call.session.queue = Some(Box::default());
+    call.session.queue = Some(Box::new(Queue::new()));
     call.reply().ok();
     Ok(())
 }

@@ -47,7 +47,7 @@ pub(super) fn read(
     if !access.is_holding() {
         // The key may have changed since the lookup, so start over under the lock.
         let shards = access.shards();
-        let mut locked = Access::holding(shards, vec![shards.shard_of(key.at.slot)]);
+        let mut locked = Access::holding_slot(shards, key.at.slot);
         super::read(request, key, &mut locked, now, response);
         return access.add_work(locked.take_work());
     }

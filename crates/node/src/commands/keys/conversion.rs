@@ -160,7 +160,7 @@ fn move_value(source: Key<'_>, target: Key<'_>, call: &mut Call<'_, '_>) -> Comm
         return keys::move_between(call, source, target, true).map(drop);
     }
     let both = [source, target].map(|key| shards.shard_of(key.at.slot));
-    let unlocked = std::mem::replace(call.access, Access::holding(shards, both.into()));
+    let unlocked = std::mem::replace(call.access, Access::holding(shards, both));
     let moved = keys::move_between(call, source, target, true);
     *call.access = unlocked;
     moved.map(drop)

@@ -81,7 +81,7 @@ fn of_collection(view: View<'_>, wall: WallTime, task: &mut Task<'_>) -> Result<
         Kind::List => Payload::new(rdb::Kind::List, view.len()),
     };
     for element in view.iter() {
-        let (name, value, score) = (element.name, element.value, element.score);
+        let (name, value, score) = (&*element.name, &*element.value, element.score);
         let deadline_ms = element.deadline.map(|it| wall.to_unix(millis(it), task.clock));
         task.touch(name.len() + value.len())?;
         payload.element(rdb::Element { name, value, score, deadline_ms });

@@ -17,6 +17,7 @@ use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 
 use crate::commands::atomic::LockScope;
+use crate::commands::collections::gather::{self, Selection};
 use crate::commands::entry::{
     ValueType, {self},
 };
@@ -136,18 +137,25 @@ pub(crate) fn run(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// `CLUSTER KEY-EXPORT key`
+/// `CLUSTER KEY-EXPORT key [MAX count | SET members | ZSET members]`
 fn export(call: &mut Call<'_, '_>) -> CommandResult {
     let (key, now, protocol) = (call.key(2), call.now, call.session.protocol);
-    let contents = call.contents_of(key)?;
+    let (contents, count) = match gather::select(call, key, call.args.from(3))? {
+        Selection::All => (call.contents_of(key)?, None),
+        Selection::Some { members, count } => (Some(members), Some(count)),
+        Selection::TooMany { count } => return call.reply_count(count),
+    };
     call.access.write(key.at.slot, |shard, _| {
         shard.remove_if_expired(key, now);
         let mut reply = Encoder::new(&mut call.out.bytes, protocol);
         let Lookup::Hit(entry) = shard.peek(key, now) else { return reply.null() };
-        reply.array(2);
+        reply.array(2 + usize::from(count.is_some()));
         reply.bulk(&Header::bytes_of(Some(entry), call.node));
         match contents {
-            Some(contents) => reply.bulk(contents.delta().bytes()),
+            Some(contents) => {
+                reply.bulk(contents.delta().bytes());
+                count.into_iter().for_each(|count| reply.unsigned(count as u64));
+            }
             None => bulk_of(&entry, call.out, protocol),
         }
     });

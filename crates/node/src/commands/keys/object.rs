@@ -76,7 +76,9 @@ fn encoding(entry: &EntryRef<'_>) -> &'static str {
 /// Returns Redis's name for its compact or its general encoding of the collection's type.
 fn collection_encoding(view: View<'_>) -> &'static str {
     match (view.kind(), view.is_packed()) {
-        (Kind::Set, true) if view.iter().all(|it| number::parse_i64(it.name).is_some()) => "intset",
+        (Kind::Set, true) if view.iter().all(|it| number::parse_i64(&it.name).is_some()) => {
+            "intset"
+        }
         (Kind::Stream, _) => "stream",
         (_, true) => "listpack",
         (Kind::Hash | Kind::Set, false) => "hashtable",

@@ -5,12 +5,16 @@
 mod estimate;
 mod format;
 
+use std::cell::Cell;
+
 use estimate::{Histogram, estimate, register_of};
 pub(crate) use format::DENSE_LEN;
 use format::{REGISTER_COUNT, Register, Sketch};
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_store::entry::ValueRef;
+use ringhold_store::hash::HashSeed;
+use smallvec::SmallVec;
 
 use super::editor::{Draft, Write};
 use crate::commands::collections::gather::Sources;
@@ -20,9 +24,19 @@ use crate::commands::{Call, CommandResult};
 /// The work of reading one sketch, in bytes of copying that take as long.
 pub(crate) const SKETCH_WORK: usize = 4 * REGISTER_COUNT;
 
+/// Number of counts that a thread remembers.
+const MEMO_COUNT: usize = 128;
+
+thread_local! {
+    /// The hashes of recently counted sketches, and their counts. A count depends only on the
+    /// sketch, so this affects only speed.
+    static MEMOS: [Cell<Option<(u64, u64)>>; MEMO_COUNT] =
+        const { [const { Cell::new(None) }; MEMO_COUNT] };
+}
+
 /// `PFADD key [element …]`
 pub(crate) fn pfadd(call: &mut Call<'_, '_>) -> CommandResult {
-    let added: Vec<_> = call.args.from(2).values().map(register_of).collect();
+    let added: SmallVec<[_; 4]> = call.args.from(2).values().map(register_of).collect();
     let mut is_changed = false;
     call.edit_string(1, ValueType::String, &mut |value| {
         add(value, &added).inspect(|write| is_changed = !matches!(write, Write::Nothing))
@@ -56,16 +70,27 @@ fn add(value: Option<ValueRef<'_>>, added: &[Register]) -> Result<Write, Failure
 /// Returns the result of `PFCOUNT` for `keys`.
 pub(crate) fn count(keys: Args<'_>, sources: &dyn Sources) -> Result<u64, Failure> {
     let mut histogram: Histogram = [0; _];
-    let tally = |register: Register| histogram[usize::from(register.value)] += 1;
     if keys.len() > 1 {
-        union(keys, sources)?.0.into_iter().for_each(tally);
+        union(keys, sources)?.0.iter().for_each(|it| histogram[usize::from(it.value)] += 1);
     } else if let Some(sketch) = sources.string(keys.get(0))?.map(Sketch::parse).transpose()? {
-        match sketch.cached_count {
-            Some(count) => return Ok(count),
-            None => sketch.visit(tally)?,
-        }
+        return sketch.cached_count.map_or_else(|| count_of(sketch, sources.seed()), Ok);
     }
     Ok(estimate(&histogram))
+}
+
+/// Counts one sketch. Hashing it is many times faster than reading its registers.
+fn count_of(sketch: Sketch<'_>, seed: &HashSeed) -> Result<u64, Failure> {
+    let hash = seed.hash(sketch.body) ^ u64::from(sketch.is_dense);
+    let idx = usize::from(hash.to_le_bytes()[0]) % MEMO_COUNT;
+    if let Some((_, count)) = MEMOS.with(|memos| memos[idx].get()).filter(|it| it.0 == hash) {
+        return Ok(count);
+    }
+    // Neighbors are often equal, and increments of one counter would wait for each other.
+    let mut parts: [Histogram; 4] = [[0; _]; _];
+    sketch.visit(|it| parts[it.idx % 4][usize::from(it.value)] += 1)?;
+    let count = estimate(&std::array::from_fn(|value| parts.iter().map(|it| it[value]).sum()));
+    MEMOS.with(|memos| memos[idx].set(Some((hash, count))));
+    Ok(count)
 }
 
 /// Returns the sketch that `PFMERGE` stores for `keys`, which include the destination.

@@ -41,7 +41,7 @@ impl ReplyPlan {
         let mut lists: Vec<_> = replies.iter().map(|reply| elements(reply).into_iter()).collect();
         let next = |&share_idx: &usize| lists[share_idx].next().unwrap_or_default().to_vec();
         let mut out = Vec::new();
-        merge(&self.merge, self.share_idxs.iter().map(next).collect(), protocol, &mut out);
+        merge(&self.merge, &Vec::from_iter(self.share_idxs.iter().map(next)), protocol, &mut out);
         out
     }
 }

@@ -22,6 +22,8 @@ use crate::routing::split::{Kind, encode_args};
 
 /// Maximum number of keys of a command that is grouped. A group locks all of its shards at once.
 const KEYS_MAX: usize = 1024;
+/// Number of keys for which a primary's group allocates at once.
+const GROUP_KEYS_TYPICAL: usize = 60;
 
 /// The keys of a grouped command.
 #[derive(Debug)]
@@ -43,9 +45,12 @@ impl KeyGroups {
         parts: &mut Vec<Part>,
     ) {
         let (mut numbers, mut commands) = (BTreeMap::new(), Vec::new());
+        let capacity = if parts.is_empty() { self.keys.len().min(GROUP_KEYS_TYPICAL) } else { 1 };
         for ((slot, key), part) in self.keys.iter().zip(part_order).filter(|it| *it.1 == source) {
             let number = *numbers.entry(group_of(*slot)).or_insert_with(|| {
-                commands.push((Vec::new(), vec![&b"MGET"[..]]));
+                let mut argv = Vec::with_capacity(1 + capacity);
+                argv.push(&b"MGET"[..]);
+                commands.push((Vec::with_capacity(capacity), argv));
                 commands.len() - 1
             });
             commands[number].0.push(*slot);
@@ -73,7 +78,10 @@ impl Scatter {
         let mut bytes = Vec::with_capacity(args.values().map(<[u8]>::len).sum());
         let keys = Vec::from_iter(args.from(1).values().map(|key| {
             bytes.extend_from_slice(key);
-            (locator.key(key).slot, bytes.len() - key.len()..bytes.len())
+            (
+                locator.node.layouts().slot_of(locator.namespace, key),
+                bytes.len() - key.len()..bytes.len(),
+            )
         }));
         let mut groups = Box::new(KeyGroups { client, bytes, keys, count: 0 });
         let (mut part_order, mut parts) = (vec![0; key_count], Vec::new());

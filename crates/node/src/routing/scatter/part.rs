@@ -18,7 +18,7 @@ use ringhold_cluster::map::view::View;
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_request::error::Fault;
 use ringhold_request::forward_frame::{
-    SEQUENCE_LEN_MAX, Sequence, add_sequence, connection_and_number_of, set_map, ticket_of,
+    Sequence, add_sequence, connection_and_number_of, set_map, ticket_of,
 };
 use ringhold_request::output::Output;
 use ringhold_types::id::{MapIdx, Member};
@@ -207,10 +207,13 @@ impl Part {
         let (State::Sent(to, _, at), Route::Slot(slot)) = (&self.state, self.to) else {
             return false;
         };
+        if now.since(*at) < FAILOVER_GRACE {
+            return false;
+        }
         let config = view.map.slot(slot);
         // A handover may have followed the failover.
         let has_failed = !config.is_clean || !config.isr.contains(to) && !view.map.is_alive(*to);
-        config.primary != Some(*to) && has_failed && now.since(*at) >= FAILOVER_GRACE
+        config.primary != Some(*to) && has_failed
     }
 
     /// Schedules a part that was not executed to be resent once map `idx` is known.
@@ -300,13 +303,14 @@ impl Part {
         }
     }
 
-    /// Returns the frame to send and its recipient, if the part is due, has its turn, and a live
-    /// member can execute it.
+    /// Passes the frame to `send` and returns its recipient, if the part is due, has its turn, and
+    /// a live member can execute it.
     pub(super) fn send(
         &mut self,
         order: &SlotOrder,
         ctx: &SendContext<'_>,
-    ) -> Option<(Member, Vec<u8>)> {
+        send: &mut dyn FnMut(Member, &[u8]),
+    ) -> Option<Member> {
         let (State::Unsent(idx, after), map) = (&self.state, &ctx.view.map) else { return None };
         let (is_known, is_due) = (*idx <= map.idx, *after <= ctx.now);
         let to = match self.to {
@@ -325,8 +329,8 @@ impl Part {
         };
         let to = to.filter(|to| is_known && is_due && map.is_alive(*to))?;
         let (predecessor, is_recorded) = self.turn(order, ctx)?;
-        let mut frame = Vec::with_capacity(self.frame.len() + SEQUENCE_LEN_MAX);
-        frame.extend_from_slice(&self.frame);
+        // The sequence differs for each send, so it is removed again below.
+        let (tag, len) = (self.frame[0], self.frame.len());
         let echo = match self.to {
             Route::Member(..) => map.idx,
             Route::Slot(slot) if self.has_lost_record(slot, ctx.view) => {
@@ -339,7 +343,7 @@ impl Part {
                 let number = if is_recorded { self.number(ctx.number_next) } else { 0 };
                 let (epoch, may_be_applied) = (map.slot(slot).epoch, self.may_be_applied);
                 add_sequence(
-                    &mut frame,
+                    &mut self.frame,
                     0,
                     Sequence { number, predecessor, epoch, may_be_applied },
                 );
@@ -350,10 +354,13 @@ impl Part {
         if self.may_be_applied && is_recorded {
             mark("forward.resent");
         }
-        set_map(&mut frame, echo);
+        set_map(&mut self.frame, echo);
+        send(to, &self.frame);
+        self.frame.truncate(len);
+        self.frame[0] = tag;
         self.send_count += 1;
         self.state = State::Sent(to, echo, ctx.now);
-        Some((to, frame))
+        Some(to)
     }
 
     /// Returns whether an unrecorded read needs a sequence. Without one, it may get a hot-key

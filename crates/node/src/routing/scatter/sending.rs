@@ -108,7 +108,7 @@ impl Scatter {
         since: &mut Instant,
         order: &mut SlotOrder,
         ctx: &SendContext<'_>,
-        send: &mut dyn FnMut(Member, Vec<u8>),
+        send: &mut dyn FnMut(Member, &[u8]),
     ) -> usize {
         self.ungroup_before_writes(order, ctx);
         let is_blocked = |part: &Part| part.is_unsent() && part.turn(order, ctx).is_none();
@@ -123,6 +123,8 @@ impl Scatter {
         let is_late = ctx.view.busy().has_passed(timeout, *since, ctx.now);
         let (is_full, replies_len) = (self.is_full(), self.replies_len);
         let is_transaction = matches!(self.merge, Merge::PerCommand(_));
+        // The groups of a command share no slot, so only a later request can depend on them.
+        let is_followed = !order.is_at_last || self.groups.is_none();
         let first = if self.is_barrier { self.finished_count } else { 0 };
         for number in first..self.parts.len() {
             let is_for_member = matches!(self.parts[number].to, Route::Member(..));
@@ -139,11 +141,12 @@ impl Scatter {
                 part.state = too_long();
             } else if is_late && matches!(part.state, State::Unsent(..)) {
                 part.state = State::Failed(Fault::NotServed);
-            } else if may_send && let Some((to, frame)) = part.send(order, ctx) {
+            } else if may_send && part.send(order, ctx, send).is_some() && is_followed {
                 part.slots().for_each(|slot| order.note_sent(slot));
-                send(to, frame);
             }
-            part.pass(order, ctx);
+            if is_followed {
+                part.pass(order, ctx);
+            }
             self.finished_count += usize::from(number == self.finished_count && part.is_finished());
             // The later commands of a transaction must not overtake one on all slots.
             if is_transaction && is_for_member && !part.is_finished() {

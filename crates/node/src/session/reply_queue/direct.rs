@@ -317,10 +317,10 @@ impl ReplyQueue {
         }
     }
 
-    /// Returns until when the leading replies, which are ready, wait for direct requests that were
+    /// Returns until when the leading replies, which are ready, wait for the requests that were
     /// read together with theirs.
     pub(crate) fn gathers_until(&self, now: Instant) -> Option<Instant> {
-        let first = self.replies.front().filter(|it| self.directs.count > 0 && it.is_finished())?;
+        let first = self.replies.front().filter(|it| it.is_finished())?;
         let end = first.since.after(GATHER_TIME_MAX);
         let mut pipeline = self.replies.iter().take_while(|it| it.since == first.since);
         (now < end && !self.is_full() && pipeline.any(|it| !it.is_finished())).then_some(end)

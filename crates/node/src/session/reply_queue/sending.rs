@@ -17,7 +17,7 @@ impl ReplyQueue {
     /// Sends the forwarded requests that are due, using the newest map, and fails entries that have
     /// timed out.
     #[inline]
-    pub(crate) fn poll(&mut self, ctx: SendContext<'_>, mut send: impl FnMut(Member, Vec<u8>)) {
+    pub(crate) fn poll(&mut self, ctx: SendContext<'_>, mut send: impl FnMut(Member, &[u8])) {
         self.follow_map(ctx.view.map.idx);
         if self.scatter_count > 0 {
             self.send_due(&SendContext { has_deferred: self.has_deferred, ..ctx }, &mut send);
@@ -31,7 +31,7 @@ impl ReplyQueue {
     }
 
     #[inline(never)]
-    fn send_due(&mut self, ctx: &SendContext<'_>, send: &mut dyn FnMut(Member, Vec<u8>)) {
+    fn send_due(&mut self, ctx: &SendContext<'_>, send: &mut dyn FnMut(Member, &[u8])) {
         let (mut order, mut has_unsent) = (SlotOrder::default(), false);
         for reply in self.replies.iter_mut().filter(|reply| reply.fault.is_none()) {
             if let Some(parts) = reply.pending_reply.dependency.scatter_mut() {
@@ -39,6 +39,7 @@ impl ReplyQueue {
             }
         }
         for at in (0..self.replies.len()).filter(|_| has_unsent) {
+            order.is_at_last = at + 1 == self.replies.len();
             let is_overtaking = self.replies[at]
                 .direct()
                 .is_some_and(|direct| direct.is_provisional && order.has_sent(direct.target.slot));

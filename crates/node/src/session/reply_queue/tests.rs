@@ -386,7 +386,7 @@ fn member_that_joins_during_a_keyless_command_is_included() {
     fixture.now = fixture.now.after(RETRY_INTERVAL);
     let mut forwarded = Vec::new();
     fixture.queue.poll(context(fixture.now, &fixture.view), |to, frame| {
-        let (_, number) = connection_and_number_of(ticket_of(&frame).expect("request frame"));
+        let (_, number) = connection_and_number_of(ticket_of(frame).expect("request frame"));
         forwarded.push((to, number));
     });
     assert_eq!(forwarded, [(FIRST_MEMBER, 0), (new_member, 1)]);

@@ -1,12 +1,16 @@
-//! The changes that create or edit a collection that is not packed.
+//! The changes that create a collection that is not packed, or edit any.
+
+use std::borrow::Cow;
 
 use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader, encode_bytes};
-use ringhold_store::collection::{Delta, Kind};
+use ringhold_store::collection::{Delta, Kind, exported};
+use ringhold_store::entry::{Change, ChangeValue, ValueRef};
 use ringhold_types::entry::{Deadlines, Version};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::KEY_LEN_MAX;
 
 use super::{CREATE, EDIT, Writer, bytes, deadlines, version};
+use crate::shard::content_types::ContentTypes;
 
 /// A delta and the entry that it produces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +32,31 @@ pub enum Base {
 }
 
 impl Writer {
+    /// Like [`Writer::change`], for a change from the store, which may hold a packed collection in
+    /// a form that peers do not accept.
+    #[inline]
+    pub fn stored_change(
+        &mut self,
+        namespace: NamespaceId,
+        change: &Change<'_>,
+        version: Version,
+        content_types: &ContentTypes,
+    ) {
+        let Change::Put { key, value, kind: kind @ 1.., deadlines, client_flags, content_type } =
+            *change
+        else {
+            return self.change(namespace, change, version, content_types);
+        };
+        let packed = match value {
+            ChangeValue::Bytes(bytes) => Some(plain_form(kind, ValueRef::Bytes(bytes))),
+            ChangeValue::Large(large) => Some(plain_form(kind, ValueRef::Large(large))),
+            ChangeValue::Collection(_) => None,
+        };
+        let value = packed.as_deref().map_or(value, ChangeValue::Bytes);
+        let put = Change::Put { key, value, kind, deadlines, client_flags, content_type };
+        self.change(namespace, &put, version, content_types);
+    }
+
     /// Appends the creation or edit of a collection.
     pub fn collection(&mut self, effect: &CollectionEffect<'_>) {
         self.begin(if let Base::Empty(_) = effect.base { CREATE } else { EDIT }, effect.namespace);
@@ -39,6 +68,16 @@ impl Writer {
         }
         (effect.delta.kind() as u8).encode(&mut self.buffer.bytes);
         encode_bytes(effect.delta.bytes(), &mut self.buffer.bytes);
+    }
+}
+
+/// Returns a stored value as peers accept it. A long key moves even a packed collection to a page.
+pub(super) fn plain_form(kind: u8, value: ValueRef<'_>) -> Cow<'_, [u8]> {
+    match value {
+        ValueRef::Bytes(bytes) => exported(kind, bytes),
+        ValueRef::Large(large) => {
+            exported(kind, &Vec::from_iter(large.chunks()).concat()).into_owned().into()
+        }
     }
 }
 

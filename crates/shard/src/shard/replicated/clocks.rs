@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 
 use ringhold_cluster::timing::STAMP_DELAY_MAX_US;
+use ringhold_types::prefetch::prefetch;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 
@@ -81,6 +82,12 @@ impl Clocks {
     /// Returns the clock that `slot` would have if this member took it over at `now`.
     pub(super) fn of_backup(&self, slot: Slot, now: Now) -> u64 {
         self.seen[slot.index() >> self.shards_log2].slewed(now).max(self.of(slot, now))
+    }
+
+    /// Prefetches what [`Self::observe`] updates.
+    #[inline]
+    pub(super) fn prefetch(&self, slot: Slot) {
+        prefetch(&self.seen[slot.index() >> self.shards_log2]);
     }
 
     /// Records that the remote primary of `slot` reported `clock_us`.

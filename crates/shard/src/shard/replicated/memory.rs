@@ -101,6 +101,7 @@ impl ShardState {
         self.free_memory_for_replicas(now, message, others);
         self.with_replication(now, |replicas, store, out| {
             replicas.receive(now.instant, from, message, store, out);
+            store.log.delegated.end_message(message.slot, replicas);
         });
     }
 

@@ -16,7 +16,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 
 use super::ReplicaStore;
-use crate::shard::effect::{Base, CollectionEffect, Writer};
+use crate::shard::effect::{Base, CollectionEffect, Record, Writer};
 
 /// Bytes of entries that one step of a slot scan emits. Entries with the same hash fragment are
 /// never split across steps.
@@ -96,7 +96,11 @@ impl ReplicaStore<'_, '_> {
             self.log.records.of_slot(slot).filter(|_| !without(Rule::TransferRecords))
         {
             mark("record.transferred");
-            part.get_or_insert_with(|| Writer::new(clock)).record(id, reply);
+            part.get_or_insert_with(|| Writer::new(clock)).record(Record {
+                id,
+                reply,
+                connection: None,
+            });
             part.take_if(|it| it.len() >= PART_LEN).into_iter().for_each(|it| emit(it.finish()));
         }
         for (id, reply) in self.log.client_records.of_slot(slot) {

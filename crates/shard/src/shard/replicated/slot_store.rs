@@ -6,7 +6,7 @@ use ringhold_cluster::replication::message::Stamp;
 use ringhold_cluster::replication::{ApplyError, SlotStore, StoreRole};
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
-use ringhold_store::collection::{Built, Collection, DeltaWriter, Kind, is_valid_packed};
+use ringhold_store::collection::{Built, Collection, DeltaWriter, Kind, imported, is_valid_packed};
 use ringhold_store::entry::{Decision, Lookup, Outcome, Put, Role, Value};
 use ringhold_store::hash::KeyHash;
 use ringhold_store::shard::{Probe, Shard, Target};
@@ -21,7 +21,7 @@ use super::bulk::bulk_bytes_needed;
 use crate::diagnostics::Cause;
 use crate::shard::collections::NewCollection;
 use crate::shard::content_types::ContentTypes;
-use crate::shard::effect::{self, Base, CollectionEffect, Effect, PlainPut, VERSION_MAX};
+use crate::shard::effect::{self, Base, CollectionEffect, Effect, PlainPut, Record, VERSION_MAX};
 use crate::shard::{OrderingMode, ShardLog};
 
 /// How much of its slot a replica holds.
@@ -59,6 +59,7 @@ impl ReplicaStore<'_, '_> {
         for change in changes {
             if let Effect::Collection(effect) = change {
                 growth += effect.delta.growth();
+                written += usize::from(written == 0 && self.edits_packed(slot, effect));
             } else if let Effect::Patch(effect) = change {
                 growth += self.patch_bytes_needed(slot, effect);
                 written = written.max(usize::from(effect.growth > 0));
@@ -201,15 +202,21 @@ impl ReplicaStore<'_, '_> {
         }
         match self.shard.edit_collection(target, delta, self.log) {
             Ok(Some(_)) => Ok(()),
-            Ok(None) => Err(ApplyError::Malformed),
+            Ok(None) => self.edit_packed(target, delta),
             Err(_) => Err(ApplyError::OutOfMemory),
         }
     }
 
+    #[inline]
+    fn keep_record(&mut self, slot: Slot, record: Record<'_>) {
+        self.log.records.insert(slot, record.id, record.reply, self.shard);
+        self.log.delegated.offer(record);
+    }
+
     /// Stores the reply in `change`, if it has one.
     fn keep_reply(&mut self, slot: Slot, change: &Effect<'_>) {
-        if let Effect::Record { id, reply } = *change {
-            self.log.records.insert(slot, id, reply, self.shard);
+        if let Effect::Record(record) = *change {
+            self.keep_record(slot, record);
         } else if let Effect::ClientRecord { id, reply } = *change {
             self.log.client_records.insert(slot, id, reply, self.shard, self.log.now);
         } else if let Effect::Receipt { id, reply } = *change {
@@ -265,12 +272,13 @@ impl ReplicaStore<'_, '_> {
             self.log.leases.end(namespace, at.hash);
         }
         let target = Target { ns: namespace, key, key_hash: at, now: clock };
-        let own_type;
+        let (own_type, own_value);
         let decision = match *change {
             Effect::Put { kind, client_flags, deadlines, content_type, value, .. } => {
                 own_type = self.content_types.intern_text(content_type);
                 let content_type = own_type.borrow();
-                let value = Value::Bytes(value);
+                own_value = imported(kind, value);
+                let value = Value::Bytes(&own_value);
                 let put = Put { value, kind, deadlines, client_flags, content_type };
                 if self.shard.insert_backup_entry(target, &put, self.log).is_some() {
                     return Ok(());
@@ -328,8 +336,8 @@ impl ReplicaStore<'_, '_> {
         if is_done {
             let last = self.version(slot);
             *last = version.max(*last);
-            if let Some((id, reply)) = record {
-                self.log.records.insert(slot, id, reply, self.shard);
+            if let Some(record) = record {
+                self.keep_record(slot, record);
             }
         }
         is_done

@@ -52,7 +52,7 @@ impl Model {
 
     fn check(&self, view: View<'_>) {
         assert!(
-            view.iter()
+            view.records(0..usize::MAX)
                 .map(|it| (it.name, it.value))
                 .eq(self.0.iter().map(|it| (&**it.0, &**it.1)))
         );

@@ -55,7 +55,7 @@ fn boundary_lengths_round_trip_in_every_layout() {
     ];
     let mut payloads = vec![Payload::Handle { handle: 0xDEAD_BEEF, value_len: 12_345_678 }];
     for key_len in [0, 1, 254, 255, 300] {
-        for value_len in [0, 1, 2, 3, 5, 65_535, 65_536] {
+        for value_len in [0, 1, 2, 3, 5, 255, 256, 1023, 1024, 65_535, 65_536] {
             payloads.push(Payload::Inline { key: &key[..key_len], value: &value[..value_len] });
         }
     }

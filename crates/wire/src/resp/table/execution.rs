@@ -129,6 +129,11 @@ impl Traits {
     /// May block or publish, which the client's node must prepare before it routes the command.
     pub const MESSAGING: Self = Self(1 << 7);
 
+    /// Returns whether no trait makes the command depend on more than its key.
+    pub(super) const fn is_self_contained(self) -> bool {
+        Self::BUDGETS_REPLY.and(Self::IGNORES_PAUSE).has(self)
+    }
+
     /// Returns the union of both sets.
     #[must_use]
     pub const fn and(self, other: Self) -> Self {

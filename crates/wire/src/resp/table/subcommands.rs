@@ -294,9 +294,10 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
         syntax: "key", summary: "Internal: reports why a key is missing.",
     }
     {
-        name: "cluster|key-export", arity: 3, since: "8.2.0", flags: ADMIN, keys: INSPECT_SECOND,
+        name: "cluster|key-export", arity: -3, since: "8.2.0", flags: ADMIN, keys: INSPECT_SECOND,
         traits: Traits::INTERNAL,
-        syntax: "key", summary: "Internal: returns an entry with its metadata.",
+        syntax: "key [MAX count | SET members | ZSET members]",
+        summary: "Internal: returns an entry with its metadata.",
     }
     {
         name: "cluster|key-guard", arity: 4, since: "8.2.0", flags: ADMIN, keys: INSPECT_SECOND,

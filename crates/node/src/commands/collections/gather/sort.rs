@@ -9,7 +9,7 @@ use ringhold_request::args::collection::End;
 use ringhold_request::args::sort::Options;
 use ringhold_request::error::Failure;
 use ringhold_request::score;
-use ringhold_store::collection::{Element, Kind, View};
+use ringhold_store::collection::{Element, Kind, Stored, Text, View};
 use ringhold_wire::resp::table::CommandId;
 
 use super::Sources;
@@ -19,8 +19,9 @@ use crate::commands::collections::Task;
 /// Work charged per byte of a sort key, which is compared many times and may be a copy.
 const KEY_BYTE_WORK: usize = 16;
 
-/// The number and the bytes by which an element is sorted, and its name.
-type Row<'v> = (f64, Option<Cow<'v, [u8]>>, &'v [u8]);
+/// The number and the bytes by which an element is sorted, and its name. The bytes are `None` if
+/// they are missing, or if all rows are sorted by name.
+type Row<'v> = (f64, Option<Cow<'v, [u8]>>, Text<'v>);
 
 pub(super) fn compute(
     id: CommandId,
@@ -38,7 +39,7 @@ pub(super) fn compute(
         let from = if view.kind() == Kind::Set { End::Front } else { options.from };
         let ranks = from.ranks(0..view.len(), options.window.clone());
         task.search(ranks.len())?;
-        task.allocate::<&[u8]>(ranks.len())?;
+        task.allocate::<Text<'_>>(ranks.len())?;
         from.iter(view, ranks).map(|element| element.name).collect()
     } else {
         sorted(view, &options, sources, task)?
@@ -68,15 +69,16 @@ fn sorted<'v>(
     options: &Options<'_>,
     sources: &'v dyn Sources,
     task: &mut Task<'_>,
-) -> Result<Vec<&'v [u8]>, Failure> {
+) -> Result<Vec<Text<'v>>, Failure> {
     task.search(view.len())?;
     task.allocate::<Row<'_>>(view.len())?;
     let mut rows: Vec<Row<'_>> = Vec::with_capacity(view.len());
-    for Element { name, .. } in view.iter() {
+    let is_by_name = !options.is_alpha || options.by.is_none();
+    for Stored { name, .. } in view.iter() {
         let key = follow(options.by.unwrap_or(b"#"), name, sources, task)?;
         task.touch(KEY_BYTE_WORK * key.as_deref().map_or(0, <[u8]>::len))?;
         if let Some(Cow::Owned(copy)) = &key {
-            task.allocate::<u8>(if options.is_alpha { copy.len() } else { 0 })?;
+            task.allocate::<u8>(if is_by_name { 0 } else { copy.len() })?;
         }
         let number = match key.as_deref().filter(|_| !options.is_alpha) {
             Some(text) => score::parse(text)
@@ -84,10 +86,11 @@ fn sorted<'v>(
             None => 0.0,
         };
         // Adding zero makes both zeros equal. Equal numbers are ordered by name.
-        rows.push((number + 0.0, if options.is_alpha { key } else { Some(name.into()) }, name));
+        rows.push((number + 0.0, key.filter(|_| !is_by_name), name));
     }
     rows.sort_by(|one, other| {
-        let order = one.0.total_cmp(&other.0).then_with(|| one.1.cmp(&other.1));
+        let by_bytes = || if is_by_name { one.2.cmp(&other.2) } else { one.1.cmp(&other.1) };
+        let order = one.0.total_cmp(&other.0).then_with(by_bytes);
         if options.from == End::Front { order } else { order.reverse() }
     });
     let window = End::Front.ranks(0..rows.len(), options.window.clone());
@@ -98,7 +101,7 @@ fn sorted<'v>(
 /// string at `prefix*suffix` or the hash field at `prefix*suffix->field`.
 fn follow<'v>(
     pattern: &[u8],
-    name: &'v [u8],
+    name: Text<'v>,
     sources: &'v dyn Sources,
     task: &mut Task<'_>,
 ) -> Result<Option<Cow<'v, [u8]>>, Failure> {
@@ -112,5 +115,5 @@ fn follow<'v>(
     let (prefix, rest) = (&pattern[..star], &pattern[star + 1..]);
     let arrow = rest.windows(3).position(|bytes| bytes.starts_with(b"->"));
     let (suffix, field) = arrow.map_or((rest, None), |at| (&rest[..at], Some(&rest[at + 2..])));
-    sources.follow(&[prefix, name, suffix].concat(), field)
+    sources.follow(&[prefix, &name, suffix].concat(), field)
 }

@@ -13,6 +13,10 @@ use crate::commands::{Call, CommandResult};
 
 /// The default `LIMIT` of a trim with `~`, as in Redis.
 const TRIMMED_MAX_DEFAULT: u64 = 10_000;
+/// `XADD MAXLEN ~` trims in batches of its threshold divided by this, and of at most the 100
+/// entries that Redis trims at once.
+const BATCH_DIVISOR: u64 = 128;
+const BATCH_MAX: u64 = 100;
 const ID_TOO_SMALL: Failure = Failure::text(
     "ERR The ID specified in XADD is equal or smaller than the target stream top item",
 );
@@ -92,6 +96,12 @@ impl Options {
         }
     }
 
+    /// Returns whether `XADD` leaves the trim of a stream that has `len` entries to a later call.
+    fn defers_trim(&self, len: u64) -> bool {
+        let Some(Threshold::MaxLen(max)) = self.threshold else { return false };
+        self.is_approximate && len.saturating_sub(max) < (max / BATCH_DIVISOR).min(BATCH_MAX)
+    }
+
     /// Returns the entries to trim from a stream that has `len`.
     fn excess(&self, len: u64) -> Oldest {
         let limit = self.limit.unwrap_or(TRIMMED_MAX_DEFAULT);
@@ -145,7 +155,8 @@ pub(crate) fn xadd(call: &mut Call<'_, '_>) -> CommandResult {
             return task.bulk_or_null(None);
         }
         let id = new_id.resolve(stream.last_id, now_ms)?;
-        let excess = options.excess(stream.len.saturating_add(1));
+        let len = stream.len.saturating_add(1);
+        let excess = options.excess(if options.defers_trim(len) { 0 } else { len });
         let is_trimmed_too = excess.count > stream.len && excess.covers(id);
         let last = stream.trim(excess, task)?;
         if !is_trimmed_too {

@@ -97,7 +97,7 @@ impl<'a> Group<'a> {
     pub(super) fn all(view: View<'a>) -> (usize, impl Iterator<Item = Self>) {
         let ranks = records::ranks(view, &GROUPS[..]..&SCOPE_MIN.to_be_bytes());
         let decode = move |it: Element<'a>| Self::decode(view, &it.name[GROUPS.len()..], it.value);
-        (ranks.len(), view.range(ranks).map(decode))
+        (ranks.len(), view.records(ranks).map(decode))
     }
 
     fn decode(view: View<'a>, name: &'a [u8], value: &[u8]) -> Self {
@@ -147,7 +147,7 @@ impl<'a> Group<'a> {
             let name = it.name.get(prefix.len()..).unwrap_or_default();
             Consumer { name, seen_ms, active_ms: known(active_ms) }
         };
-        (ranks.len(), self.view.range(ranks).map(decode))
+        (ranks.len(), self.view.records(ranks).map(decode))
     }
 
     pub(super) fn has_consumer(&self, name: &[u8]) -> bool {
@@ -183,7 +183,7 @@ impl<'a> Group<'a> {
     /// Removes a consumer and its pending entries.
     pub(super) fn remove_consumer(&self, name: &[u8], task: &mut Task<'_>) -> CommandResult {
         let [start, end] = self.pending_span(Some(name), &StreamId::ALL);
-        for owned in self.view.range(records::ranks(self.view, &start[..]..&end)) {
+        for owned in self.view.records(records::ranks(self.view, &start[..]..&end)) {
             task.remove(&self.pending_record(None, StreamId::at_end_of(owned.name)))?;
         }
         task.remove_span(&start[..]..&end)?;
@@ -206,7 +206,7 @@ impl<'a> Group<'a> {
         ids: &RangeInclusive<StreamId>,
     ) -> impl DoubleEndedIterator<Item = Pending<'a>> + use<'a> {
         let is_indirect = consumer.is_some();
-        self.view.range(self.pending_ranks(consumer, ids)).filter_map(move |record| {
+        self.view.records(self.pending_ranks(consumer, ids)).filter_map(move |record| {
             let id = StreamId::at_end_of(record.name);
             if is_indirect { self.pending(id) } else { Some(Pending::decode(id, record.value)) }
         })

@@ -33,7 +33,7 @@ pub(super) const BLOCKS: u8 = u8::MAX;
 
 /// Returns the value of a record.
 pub(super) fn get<'a>(view: View<'a>, name: &[u8]) -> Option<&'a [u8]> {
-    view.at(view.rank_of(name)).filter(|it| it.name == name).map(|it| it.value)
+    view.record(view.rank_of(name)).filter(|it| it.name == name).map(|it| it.value)
 }
 
 /// Returns the ranks of the records whose names are in `names`.

@@ -45,7 +45,7 @@ impl Oldest {
 impl<'a> Stream<'a> {
     pub(crate) fn of(view: View<'a>) -> Self {
         let [ms, seq, deleted_ms, deleted_seq, len, added_count, groups_added] =
-            records::numbers(view.at(0).unwrap_or_default().value);
+            records::numbers(view.record(0).unwrap_or_default().value);
         let deleted_id_max = StreamId { ms: deleted_ms, seq: deleted_seq };
         Self { view, last_id: StreamId { ms, seq }, deleted_id_max, len, added_count, groups_added }
     }
@@ -61,7 +61,7 @@ impl<'a> Stream<'a> {
             *self;
         let value = [last.ms, last.seq, deleted.ms, deleted.seq, len, added_count, groups_added]
             .map(u64::to_be_bytes);
-        records::write(&HEADER, view.at(0).map(|it| it.value), value.as_flattened(), task)
+        records::write(&HEADER, view.record(0).map(|it| it.value), value.as_flattened(), task)
     }
 
     pub(super) fn block_count(&self) -> usize {
@@ -73,7 +73,7 @@ impl<'a> Stream<'a> {
     }
 
     fn block_at(&self, rank: usize) -> Option<Block<'a>> {
-        self.view.at(rank).filter(|it| it.name[0] == BLOCKS).map(Block::of)
+        self.view.record(rank).filter(|it| it.name[0] == BLOCKS).map(Block::of)
     }
 
     /// Returns the rank of the block that would hold `id`, or of the record before all blocks.
@@ -87,7 +87,7 @@ impl<'a> Stream<'a> {
         &self,
         ids: &RangeInclusive<StreamId>,
     ) -> impl DoubleEndedIterator<Item = Block<'a>> + use<'a> {
-        let records = self.view.range(self.rank_of(*ids.start())..self.rank_of(*ids.end()) + 1);
+        let records = self.view.records(self.rank_of(*ids.start())..self.rank_of(*ids.end()) + 1);
         records.filter(|it| it.name[0] == BLOCKS).map(Block::of)
     }
 
@@ -113,7 +113,7 @@ impl<'a> Stream<'a> {
     ) -> impl Iterator<Item = (u64, Entry<'a>)> + use<'a> {
         let skipped = usize::try_from(cursor >> u8::BITS).unwrap_or(usize::MAX);
         let blocks =
-            self.view.range(self.view.rank_of(&[BLOCKS]).saturating_add(skipped)..usize::MAX);
+            self.view.records(self.view.rank_of(&[BLOCKS]).saturating_add(skipped)..usize::MAX);
         blocks
             .zip(cursor >> u8::BITS..)
             .flat_map(|(record, idx)| (idx << u8::BITS..).zip(Block::of(record).entries()))

@@ -41,7 +41,7 @@ pub(super) struct Register {
 pub(super) struct Sketch<'a> {
     pub(super) is_dense: bool,
     pub(super) cached_count: Option<u64>,
-    body: &'a [u8],
+    pub(super) body: &'a [u8],
 }
 
 impl<'a> Sketch<'a> {

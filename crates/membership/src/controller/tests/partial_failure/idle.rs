@@ -1,0 +1,38 @@
+//! Compares the failover of an idle cluster, which skips ticks, with that of a busy one.
+
+use super::World;
+
+const SEEDS: u64 = 24;
+
+/// Runs for 5 ms. Requests, which want leases, keep a busy cluster from skipping ticks.
+fn advance(world: &mut World, is_busy: bool) {
+    for view in world.hosts.iter().filter(|_| is_busy).map(|it| it.controller.view()) {
+        view.map.members().for_each(|member| view.leases.want(member));
+    }
+    world.run(5);
+}
+
+/// An even seed kills a process, and an odd one its host.
+fn failover_ms(seed: u64, is_busy: bool) -> u64 {
+    let mut world = World::new(seed, 3);
+    (0..1000 + seed).for_each(|_| advance(&mut world, is_busy));
+    assert!(world.hosts.iter().all(|it| it.controller.idle_until().is_none() == is_busy));
+    let victim = usize::try_from(seed % 3).expect("the value is small");
+    let dead = world.hosts[victim].controller.me().expect("the host is registered");
+    world.kill(victim, seed.is_multiple_of(2));
+    let has_failed_over = |_: &u64| {
+        advance(&mut world, is_busy);
+        world.map().slots().all(|slot| !world.map().slot(slot).isr.contains(&dead))
+    };
+    5 * (1..400).find(has_failed_over).expect("the slots fail over within two seconds")
+}
+
+#[test]
+fn idle_cluster_fails_over_within_a_tick_of_a_busy_one() {
+    for parity in [0, 1] {
+        let [idle, busy] = [false, true].map(|is_busy| {
+            (0..SEEDS).map(|seed| failover_ms(2 * seed + parity, is_busy)).sum::<u64>() / SEEDS
+        });
+        assert!(idle <= busy + 10, "{idle} ms against {busy} ms on average");
+    }
+}
