@@ -97,6 +97,11 @@ impl RequestBatch {
         self.input[self.input_len..end].copy_from_slice(bytes);
         let mut session = self.peers.sessions.take(&arrival);
         self.decode(node, PEER_SESSION_FIRST, &mut session, end);
+        if session.is_memcache() && self.reads.last().is_some_and(|read| read.requests.len() > 1) {
+            // The refusal of an oversized `set` follows the recorded removal, so the record cannot
+            // stand for the reply. In RESP, only the reply to the last command counts.
+            session.forwarded.iter_mut().for_each(|origin| origin.connection = None);
+        }
         if session.is_memcache() || self.reads.last().is_some_and(|read| read.decoded < end) {
             arrival.session = Some(session);
         } else {
