@@ -414,13 +414,14 @@ impl LoadModel {
         left.max_by_key(|&idx| self.level(idx)).filter(|&idx| self.level(idx) > self.tuning.goal)
     }
 
-    /// Returns the movable slots with a nonzero cost whose primary is node `idx`, each with its
-    /// cost.
+    /// Returns the movable slots whose primary is node `idx`, each with its cost. A slot stays if
+    /// the node would keep more than half of its load as forwarding: the cluster would gain more
+    /// work than the node loses, and the clients a hop.
     fn movable(&self, idx: usize) -> Vec<(Reverse<u64>, usize)> {
         let items = self.items.iter().enumerate();
         let its = items.filter(|(_, it)| it.owners.first() == Some(&idx) && !it.is_pinned);
         let costs = its.map(|(item, _)| (Reverse(self.cost(item, idx)), item));
-        costs.filter(|(Reverse(cost), _)| *cost > 0).collect()
+        costs.filter(|&(Reverse(cost), item)| cost > self.items[item].load / 2).collect()
     }
 
     /// Returns the movable slots of node `idx`, heaviest first.

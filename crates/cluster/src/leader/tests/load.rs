@@ -432,7 +432,7 @@ fn reports_with_one_entry_node(
 
 #[test]
 fn slots_leave_a_forwarding_node_only_if_that_helps() {
-    for (hundredths, helps) in [(150, false), (20, true)] {
+    for (hundredths, helps) in [(150, false), (70, false), (20, true)] {
         let mut fixture = cluster(3, 3000);
         let costs: Costs = (0..3000).map(|number| (slot(number), CORE / 6000)).collect();
         let load_level_max = |fixture: &Fixture| {
