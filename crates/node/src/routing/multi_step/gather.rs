@@ -17,6 +17,7 @@ use ringhold_store::collection::{Built, Delta, DeltaWriter, Kind, Operand, View}
 use ringhold_store::entry::{KIND_BYTES, ValueRef};
 use ringhold_store::hash::HashSeed;
 use ringhold_types::id::NamespaceId;
+use ringhold_types::limits::VALUE_LEN_CEILING;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::reply::Item;
@@ -122,6 +123,11 @@ pub(super) fn begin(
     gathering.command.push_unchecked(id, args);
     let next = gathering.start();
     (MultiStepCommand::Gather(gathering), next)
+}
+
+/// Returns whether `filter` is sent without first looking for a smaller source.
+fn is_small(filter: Delta<'_>) -> bool {
+    filter.edit_count() <= SMALL_COUNT_MAX && filter.bytes().len() <= VALUE_LEN_CEILING
 }
 
 impl Gathering {
@@ -235,7 +241,10 @@ impl Gathering {
         let (mut args, digits) =
             (vec![b"CLUSTER", &b"KEY-EXPORT"[..], &key], &mut itoa::Buffer::new());
         match self.filter() {
-            Some(filter) if is_deferred || filter.edit_count() <= SMALL_COUNT_MAX => {
+            Some(filter) if is_deferred && filter.bytes().len() > VALUE_LEN_CEILING => {
+                return Next::Reply(error(TOO_LARGE));
+            }
+            Some(filter) if is_deferred || is_small(filter) => {
                 let kind = if filter.kind() == Kind::Set { "SET" } else { "ZSET" };
                 args.extend([kind.as_bytes(), filter.bytes()]);
             }

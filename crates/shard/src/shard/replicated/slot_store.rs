@@ -59,6 +59,8 @@ impl ReplicaStore<'_, '_> {
         for change in changes {
             if let Effect::Collection(effect) = change {
                 growth += effect.delta.growth();
+                // Each new item replaces one of about its length, so several are left to the
+                // overdraft, as in a long operation.
                 written += usize::from(written == 0 && self.edits_packed(slot, effect));
             } else if let Effect::Patch(effect) = change {
                 growth += self.patch_bytes_needed(slot, effect);
