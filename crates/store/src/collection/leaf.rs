@@ -6,8 +6,9 @@
 //! ```
 //!
 //! Each record ends where the next one starts. Only starts are stored, so a record that is alone in
-//! its leaf can have any length. A leaf that has only ever held integers stores them in binary, all
-//! at the width of the widest, and needs no starts.
+//! its leaf can have any length. A leaf that holds only integers can store them in binary, all at
+//! the width of the widest, and then needs no starts. A few wide integers make that longer than
+//! text, so a tree's leaf compares the two whenever it must widen or has filled its allocation.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -324,23 +325,53 @@ impl Leaf {
 
     #[inline]
     fn width_with(&self, new: &NewRecord<'_>) -> u8 {
-        match new.integer {
-            Some(integer) if self.count == 0 || self.width > 0 => {
-                self.width.max(text::width_of(integer))
-            }
-            _ => 0,
+        let Some(needed) = new.integer.map(text::width_of) else { return 0 };
+        let width = if self.count == 0 || self.width > 0 { self.width.max(needed) } else { 0 };
+        let added_len = if width == 0 { new.len() + START_LEN } else { width.into() };
+        let fits = width == self.width && self.len() + added_len <= self.buffer.len().min(PAGE_LEN);
+        let beats_any_text = (1..=1 + START_LEN).contains(&width.into());
+        // A packed collection chooses its form after the last edit.
+        if fits || beats_any_text || self.fit == Fit::Temporary {
+            return width;
         }
+        self.binary_width_with(new, width.max(needed)).unwrap_or(0)
     }
 
-    /// Widens or prints the integers, so that `new` can join them.
+    /// Returns the width for all records and `new`, which is at least `width`. Returns `None` if
+    /// one is no integer or text is shorter. O(records).
+    #[cold]
+    fn binary_width_with(&self, new: &NewRecord<'_>, mut width: u8) -> Option<u8> {
+        let binary_len = |width| (self.count() + 1) * usize::from(width);
+        let mut text_len = new.len() + START_LEN;
+        for record in self.records().iter() {
+            if self.width == 0 {
+                width = width.max(text::width_of(text::parse(record)?));
+                if binary_len(width) > text_len + self.len() {
+                    return None;
+                }
+            } else {
+                text_len += Atom::Integer(text::read_integer(record)).len() + START_LEN;
+                if binary_len(width) <= text_len {
+                    return Some(width);
+                }
+            }
+        }
+        (self.width == 0).then_some(width)
+    }
+
+    /// Widens, prints or parses the integers, so that `new` can join them.
     #[cold]
     fn recode_for(&mut self, new: &NewRecord<'_>) {
         let (old, len) = (Self::copy_of(self.records(), 0), self.len_with(new));
         self.width = self.width_with(new);
         self.set_size(0, 0);
         self.reserve(len, old.count() + 1);
-        for idx in 0..old.count() {
-            match old.records().integer(idx) {
+        for (idx, record) in old.records().iter().enumerate() {
+            let integer = match old.width {
+                0 => text::parse(record).expect("only integers are recoded"),
+                _ => text::read_integer(record),
+            };
+            match integer {
                 integer if self.width > 0 => self.insert_integer(idx, integer),
                 integer => self.insert_bytes(idx, [Digits::default().print(integer), &[]].into()),
             }

@@ -31,6 +31,7 @@ use super::view::View;
 /// Maximum length of a packed collection in the plain form, in bytes.
 pub const PACKED_LEN_MAX: usize = 2048;
 const TRAILER_LEN: usize = 4;
+const COMPACT_TRAILER_LEN: usize = 6;
 const COUNT_END: usize = 4096;
 /// Maximum bytes of the padding and the trailer.
 const SUFFIX_LEN_MAX: usize = PACKED_LEN_MAX / 16;
@@ -161,10 +162,10 @@ impl<'a> Packed<'a> {
         with_trailer(bytes, &[len, self.leaf.count()])
     }
 
-    /// Returns the compact form, if the collection is plain and has numbers to store in binary.
+    /// Returns the shorter form, if the collection is plain and has numbers to store in binary.
     fn compact(&self) -> Option<Vec<u8>> {
         let (has_number, leaf) = (|it| record::has_number(self.kind, it), self.leaf);
-        let gains = self.form == Form::Plain
+        let may_gain = self.form == Form::Plain
             && match self.kind {
                 Kind::Hash | Kind::SortedSet | Kind::Stream => leaf.iter().any(has_number),
                 Kind::List => leaf.iter().all(has_number),
@@ -172,7 +173,7 @@ impl<'a> Packed<'a> {
                     leaf.iter().all(has_number) && leaf.iter().map(text::parse).is_sorted()
                 }
             };
-        gains.then(|| self.compact_draft().finish())
+        may_gain.then(|| self.compact_draft().finish())
     }
 
     fn compact_draft(&self) -> Draft {
@@ -248,7 +249,11 @@ impl Draft {
         };
         // A leaf holds integers only if it holds nothing else.
         let may_gain = self.leaf.count() == 0 || matches!(kind, Kind::Hash | Kind::SortedSet);
-        if self.form == Form::Plain && may_gain && record::has_number(kind, plain) {
+        if self.form == Form::Plain
+            && may_gain
+            && record::has_number(kind, plain)
+            && record::compact(kind, plain, &mut self.buffer).len() <= plain.len()
+        {
             *self = self.packed().compact_draft();
         }
         let new = match self.form {
@@ -267,17 +272,26 @@ impl Draft {
         if self.form == Form::Plain || width == 0 && matches!(self.kind, Kind::Set | Kind::List) {
             return with_trailer(self.leaf.into_encoded(), &[len, count]);
         }
+        let plain_len = padded_len(usize::from(self.plain_len) + TRAILER_LEN);
+        if padded_len(len + COMPACT_TRAILER_LEN) > plain_len {
+            return self.packed().plain();
+        }
         let last = count + COUNT_END * (1 + usize::from(width));
         with_trailer(self.leaf.into_encoded(), &[self.plain_len.into(), len, last])
     }
 }
 
-/// Appends `numbers` after padding to a size class. Classes are at most 1/16 or 8 bytes apart.
+/// Rounds `len` up to a size class. Classes are at most 1/16 or 8 bytes apart.
+#[inline]
+fn padded_len(len: usize) -> usize {
+    len.next_multiple_of((len.next_power_of_two() / 32).max(8))
+}
+
+/// Appends `numbers` after padding to a size class.
 #[inline]
 fn with_trailer(mut bytes: Vec<u8>, numbers: &[usize]) -> Vec<u8> {
     let len = bytes.len() + 2 * numbers.len();
-    let padded_len = len.next_multiple_of((len.next_power_of_two() / 32).max(8));
-    bytes.resize(bytes.len() + padded_len - len, 0);
+    bytes.resize(bytes.len() + padded_len(len) - len, 0);
     numbers.iter().for_each(|number| bytes.extend_from_slice(&number.to_le_bytes()[..2]));
     bytes
 }

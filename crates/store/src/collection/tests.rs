@@ -1,5 +1,6 @@
 //! Compares collections with a naive model under random edits.
 
+mod memory;
 mod numbers;
 
 use alloc::format;
