@@ -9,14 +9,15 @@ use core::cmp::Ordering;
 use ringhold_types::time::UnixTime;
 
 use super::record::{self, Form, Record};
-use super::text::{self, Digits};
+use super::text::Digits;
 use super::tree::{Cursor, bisect};
 use super::{Collection, Element, Garbage, Kind};
 
-/// Maximum number of hash fields or integer members, and of other members. Up to these sizes Valkey
-/// has no index either.
+/// Maximum number of hash fields or set members. It is the same for all elements, because a reload
+/// inserts them in another order and must not add an index.
 pub(super) const COUNT_MAX: usize = 512;
-const MEMBER_COUNT_MAX: usize = 128;
+/// The same for a sorted set, whose search is linear.
+const SCORED_COUNT_MAX: usize = 128;
 /// Maximum length of an element in bytes, because a search hashes several.
 const ELEMENT_LEN_MAX: usize = 136;
 /// The same for a sorted set, whose index would store each member twice.
@@ -72,13 +73,13 @@ impl Collection {
         }
         let ((mut rank, old), buffer) = (self.find_flat(new.name), &mut Vec::new());
         let record = record::compact(kind, plain, buffer);
-        let is_dense = kind == Kind::Hash || kind == Kind::Set && text::parse(plain).is_some();
+        let count_max = if kind == Kind::SortedSet { SCORED_COUNT_MAX } else { COUNT_MAX };
         if old.is_some() {
             if kind == Kind::Set || kind == Kind::Hash && self.by_position.overwrite(rank, record) {
                 return true;
             }
             self.by_position.remove(rank..rank + 1, garbage);
-        } else if self.count() >= if is_dense { COUNT_MAX } else { MEMBER_COUNT_MAX } {
+        } else if self.count() >= count_max {
             return false;
         }
         if kind == Kind::SortedSet {

@@ -49,3 +49,11 @@ fn leaves_take_the_shorter_of_text_and_binary() {
         assert!(list.charge() <= charge_max, "{wide:?}: {}", list.charge());
     }
 }
+
+#[test]
+fn flat_set_is_flat_after_a_reload() {
+    let names = words(12).chain((0..500).map(|it| it.to_string()));
+    let set = collection_of(&puts(Kind::Set, names));
+    assert!(!set.is_indexed);
+    assert!(!collection_of(&set.view(UnixTime(0)).contents()).is_indexed);
+}
