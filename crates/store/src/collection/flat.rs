@@ -10,7 +10,7 @@ use ringhold_types::time::UnixTime;
 
 use super::record::{self, Form, Record};
 use super::text::Digits;
-use super::tree::{Cursor, bisect};
+use super::tree::{Cursor, Tree, bisect};
 use super::{Collection, Element, Garbage, Kind};
 
 /// Maximum number of hash fields or set members. It is the same for all elements, because a reload
@@ -99,6 +99,21 @@ impl Collection {
         let contents = self.view(UnixTime(0)).contents();
         (self.by_position, self.is_indexed) = (Default::default(), true);
         self.put_all(contents.delta(), garbage);
+    }
+
+    /// Rebuilds a list, or a collection whose elements may be flat, without an index. O(n).
+    #[cold]
+    pub(super) fn flatten(&mut self) {
+        let (mut flat, mut plain, mut buffer) = (Tree::default(), Vec::new(), Vec::new());
+        for (rank, stored) in self.view(UnixTime(0)).iter().enumerate() {
+            plain.clear();
+            stored.element().encode(self.kind, &mut plain);
+            flat.insert(rank, record::compact(self.kind, &plain, &mut buffer));
+        }
+        if self.is_indexed || flat.root().charge() < self.by_position.root().charge() {
+            (self.by_name, self.by_order) = Default::default();
+            (self.by_position, self.is_indexed) = (flat, false);
+        }
     }
 
     /// Estimates the bytes that [`Self::add_index`] would add.

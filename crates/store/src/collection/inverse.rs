@@ -9,18 +9,29 @@ use super::ordered::Replacement;
 use super::transfer::TransferCursor;
 use super::{Collection, DeltaWriter, Element, Garbage, Kind, Splice};
 
+/// A rollback tolerates growth by the earlier charge divided by this, or by [`SLACK_BYTES_MIN`] if
+/// that is more. A leaf that has merely grown by a step then causes no rebuild.
+const SLACK_DIVISOR: u64 = 8;
+const SLACK_BYTES_MIN: u64 = 256;
+
 /// The inverses of a sequence of edits, which apply in reverse order.
 #[derive(Debug)]
 pub(crate) struct Inverse {
     edits: DeltaWriter,
     /// The earlier cursors. A receiver sees neither the edits nor their inverses.
     cursors: Box<[TransferCursor]>,
+    /// The earlier charge in bytes, or `None` if the collection had an index.
+    flat_charge: Option<u64>,
 }
 
 impl Inverse {
     /// Starts to record the way back to the current state of `collection`.
     pub(crate) fn of(collection: &Collection) -> Self {
-        Self { edits: DeltaWriter::new(collection.kind), cursors: collection.cursors.clone() }
+        Self {
+            edits: DeltaWriter::new(collection.kind),
+            cursors: collection.cursors.clone(),
+            flat_charge: (!collection.is_indexed).then(|| collection.charge()),
+        }
     }
 
     /// Returns the encoded length in bytes.
@@ -70,5 +81,11 @@ impl Inverse {
         let garbage = &mut Garbage::default();
         self.edits.delta().edits_in_reverse().for_each(|edit| collection.edit(edit, garbage));
         collection.cursors = self.cursors;
+        // The inverse edits neither remove an index nor narrow a leaf that was recoded.
+        let Some(charge) = self.flat_charge else { return };
+        let charge_max = charge + (charge / SLACK_DIVISOR).max(SLACK_BYTES_MIN);
+        if collection.is_indexed || collection.charge() > charge_max {
+            collection.flatten();
+        }
     }
 }

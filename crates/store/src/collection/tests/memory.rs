@@ -57,3 +57,23 @@ fn flat_set_is_flat_after_a_reload() {
     assert!(!set.is_indexed);
     assert!(!collection_of(&set.view(UnixTime(0)).contents()).is_indexed);
 }
+
+#[test]
+fn rollback_frees_an_index_and_recoded_leaves() {
+    for kind in KINDS {
+        let contents = puts(kind, 1000..if kind == Kind::SortedSet { 1120 } else { 1500 });
+        let long = "x".repeat(600);
+        for delta in
+            [puts(kind, words(600)), puts(kind, [long]), puts(kind, ["x"]), puts(kind, [WIDE])]
+        {
+            let (before, mut after) = (collection_of(&contents), collection_of(&contents));
+            let mut inverse = Inverse::of(&after);
+            after.apply_reversibly(delta.delta(), &mut inverse, &mut Garbage::default());
+            inverse.apply(&mut after);
+            after.check_invariants();
+            assert!(after.view(UnixTime(0)).iter().eq(before.view(UnixTime(0)).iter()));
+            assert!(!after.is_indexed, "{kind:?}");
+            assert!(after.charge() <= before.charge() + 256, "{kind:?}: {}", after.charge());
+        }
+    }
+}
