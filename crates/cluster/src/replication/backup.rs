@@ -271,7 +271,10 @@ impl Replicas {
     ) {
         let Session { slot, from, .. } = session;
         let config = self.view.map.slot(slot);
-        let is_in_sync = config.ver >= session.ver && config.isr.contains(&self.view.me);
+        // The transfer has finished or been canceled. No later map would discard its data.
+        let is_over = config.ver >= session.ver
+            && (config.isr.contains(&self.view.me)
+                || config.transfer_id_of(self.view.me).is_none());
         let replica = self.replica(slot);
         if session.epoch < replica.promised {
             return self.send_stale(slot, from, out);
@@ -279,7 +282,7 @@ impl Replicas {
         let is_old = session.epoch == replica.promised
             && replica.follows == Some(from)
             && session.sid <= replica.sid;
-        if is_old || is_in_sync || replica.primary.is_some() {
+        if is_old || is_over || replica.primary.is_some() {
             return;
         }
         let replica = self.replica_mut(slot);

@@ -339,6 +339,22 @@ fn map_older_than_a_transfer_does_not_abort_it() {
 }
 
 #[test]
+fn transfer_that_arrives_after_its_cancellation_leaves_no_replica() {
+    for is_canceled in [false, true] {
+        let (mut stage, b) = with_newcomer();
+        stage.start(2, 0);
+        stage.add_transfer_target(b);
+        (0..5).for_each(|_| stage.tick());
+        if is_canceled {
+            stage.commit_transfer_targets(&[]);
+            stage.deliver_map(b);
+        }
+        stage.deliver(|_, to, _| to == b);
+        assert_eq!(stage.has_replica(b), !is_canceled);
+    }
+}
+
+#[test]
 fn primary_without_a_metadata_lease_does_not_serve() {
     let (mut stage, b) = (Stage::of(1), member(2));
     stage.start(2, 0);

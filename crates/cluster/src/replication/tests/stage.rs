@@ -386,6 +386,10 @@ impl Stage {
     }
 
     /// Limits the uncommitted writes of member `of` to `len_max` bytes.
+    pub(super) fn has_replica(&self, member: Member) -> bool {
+        self.nodes[&member].replicas.held_generation(slot()).is_some()
+    }
+
     pub(super) fn set_send_delay(&self, from: Member, to: Member, delay: Duration) {
         self.nodes[&from].replicas.view().leases.set_send_delay(to, delay);
     }
