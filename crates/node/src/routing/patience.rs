@@ -40,8 +40,13 @@ impl Patience {
         // An election must not end the wait of the requests that are older than it.
         let grace = LEADERLESS_TIMEOUT - LEADER_TIMEOUT;
         let before = Instant(now.0.saturating_sub(Instant(0).after(grace).0));
-        let timeout =
-            if view.has_leader(before) { configured } else { configured.min(LEADERLESS_TIMEOUT) };
+        // A node that stops with its cluster must get to its snapshot.
+        let is_stopping = node.process.is_draining.load(Relaxed);
+        let timeout = if view.has_leader(before) && !is_stopping {
+            configured
+        } else {
+            configured.min(LEADERLESS_TIMEOUT)
+        };
         let unsent = if node.loading.is_active() { timeout.min(HOLD_TIMEOUT) } else { timeout };
         Self { sent: timeout + LAST_SEND_TIME, unsent }
     }
