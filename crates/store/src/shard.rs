@@ -571,7 +571,7 @@ impl Shard {
             return Err(UpdateError::TooManySpaces { max: NAMESPACES_MAX });
         }
         let charge = NamespaceStore::fixed_charge(&self.normal.geometry);
-        if !self.normal.budget.can_add_directory(charge) {
+        if !self.normal.may_overdraw && !self.normal.budget.can_add_directory(charge) {
             return Err(UpdateError::Full { retry: false });
         }
         Ok(())

@@ -187,7 +187,7 @@ impl Shard {
             (&self.normal.budget, self.normal.headroom().saturating_sub(allowance));
         let fits = self.eviction(target.ns).applies_to(deadline)
             || match self.normal.role(target.key_hash.slot) {
-                Role::Primary => budget.can_admit(bytes, headroom),
+                Role::Primary => self.normal.may_overdraw || budget.can_admit(bytes, headroom),
                 Role::Backup => budget.can_commit(bytes, headroom),
             };
         if fits { Ok(()) } else { Err(UpdateError::Full { retry: false }) }
@@ -222,7 +222,10 @@ impl Shard {
         let quota = store_idx.and_then(|idx| self.stores[idx].quota_limit()).unwrap_or(u64::MAX);
         // Otherwise everything could be evicted for a write that then fails.
         let growth = bytes.saturating_sub(self.normal.journal.uncharged_bytes);
-        if is_primary && growth > quota.min(self.normal.budget.limit()) / 2 {
+        if is_primary
+            && !self.normal.may_overdraw
+            && growth > quota.min(self.normal.budget.limit()) / 2
+        {
             return Err(UpdateError::Full { retry: false });
         }
         self.normal.incoming_charge = bytes;

@@ -397,6 +397,7 @@ impl Shard {
         let (eviction, context) = (self.eviction(target.ns), &self.normal);
         if eviction.applies_to(deadlines.hard)
             || context.is_relocating
+            || context.may_overdraw
             || context.role(target.key_hash.slot) == Role::Backup
         {
             return Ok(());
@@ -434,7 +435,7 @@ impl Shard {
             Value::Bytes(value) => {
                 let max = self.normal.geometry.value_len_max;
                 let is_backup = self.normal.role(target.key_hash.slot) == Role::Backup;
-                if value.len() > max && !is_backup {
+                if value.len() > max && !is_backup && !self.normal.may_overdraw {
                     return Err(UpdateError::TooLarge { len: value.len(), max });
                 }
                 draft.payload = Payload::Inline { key: target.key, value };

@@ -107,7 +107,7 @@ impl Shard {
         }
         let bytes = growth + large.copy_charge(patch);
         // Otherwise stalled readers could displace all entries with old pages.
-        if bytes > growth && !self.normal.budget.may_pin_more() {
+        if bytes > growth && !self.normal.may_overdraw && !self.normal.budget.may_pin_more() {
             return Err(UpdateError::Full { retry: true });
         }
         if bytes > 0 {
