@@ -65,9 +65,9 @@ struct SetArgs {
     /// turns eviction off by default. Only an empty namespace can change its layout
     #[arg(long, value_name = "LAYOUT", value_parser = ["sharded", "single"])]
     layout: Option<String>,
-    /// Whether a cluster runs transactions whose keys are in several slots, which are atomic only
-    /// within each slot
-    #[arg(long, value_name = "RULE", value_parser = ["allow", "refuse"])]
+    /// How a cluster runs transactions whose keys are in several slots. With `allow`, they are
+    /// atomic only within each slot
+    #[arg(long, value_name = "RULE", value_parser = ["allow", "atomic", "refuse"])]
     cross_slot_transactions: Option<String>,
     #[command(flatten)]
     client: ClientArgs,

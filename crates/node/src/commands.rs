@@ -11,6 +11,7 @@
 mod atomic;
 pub(crate) mod collections;
 mod connection;
+pub(crate) mod cross_slot;
 mod deferral;
 mod entry;
 mod event_names;
@@ -28,6 +29,7 @@ mod strings;
 mod timing;
 mod wall_time;
 
+pub(crate) use atomic::DOES_NOT_FIT;
 pub(crate) use connection::changes_protocol;
 pub use connection::transactions::unwatch_all;
 pub(crate) use connection::transactions::{detach_watched, finish_forwarded};

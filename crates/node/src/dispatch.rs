@@ -18,6 +18,7 @@ mod backpressure;
 mod backup_read;
 mod blocking;
 mod client_ids;
+mod cross_slot;
 mod decode;
 mod direct;
 pub mod events;
@@ -26,6 +27,7 @@ mod forward;
 pub mod forwarded;
 mod hot_key_cache;
 mod intercept;
+mod key_locks;
 mod keyless;
 mod latency;
 mod layout;
@@ -54,6 +56,7 @@ use memcache::MemcacheRequest;
 use peer_backpressure::Undelivered;
 use peer_batch::PeerBatch;
 use pending::PendingOutput;
+pub(crate) use recording::UNRECORDED;
 use ringhold_cluster::replication::Ticket;
 use ringhold_cluster::timing::HOT_KEY_LEASE_MAX;
 use ringhold_request::forward_frame::Outcome;
@@ -71,6 +74,7 @@ use ringhold_wire::resp::table::CommandId;
 
 use self::settlement::Settlement;
 use crate::auth::http::AccessError;
+use crate::cross_slot::coordinator::Coordinator;
 use crate::load::Sampler;
 use crate::session::partial::still_missing_len;
 use crate::session::reply_queue::pool::QueuePool;
@@ -139,6 +143,7 @@ pub struct RequestBatch {
     /// The number of this worker's next request. Its low 32 bits are the next ticket.
     number_next: u64,
     settlement: Settlement,
+    coordinator: Coordinator,
     /// Shards that may have pending replication messages or notifications.
     dirty: ShardSet,
     /// Slot and connection of each forwarded request that is on hold, oldest first.
@@ -324,6 +329,7 @@ impl RequestBatch {
             released_end: OutputPosition::default(),
             number_next,
             settlement: Settlement::new(number_next),
+            coordinator: Coordinator::default(),
             dirty: ShardSet::default(),
             held_requests: Vec::new(),
             sampler: Sampler::new(&node.load, worker, worker < node.workers),

@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU8};
 use std::sync::{Mutex, PoisonError};
 
+use ringhold_cluster::map::layout::CrossSlotRule;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
 use ringhold_types::slot::Slot;
@@ -24,6 +25,7 @@ const SINGLE: u8 = 1;
 const FROZEN: u8 = 1 << 1;
 const REFUSES_CROSS_SLOT: u8 = 1 << 2;
 const NEEDS_SINGLE: u8 = 1 << 3;
+const ATOMIC: u8 = 1 << 4;
 
 /// Whether the cluster accepts the commands that nodes of an older release cannot replicate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,14 +41,12 @@ pub enum Gate {
 
 /// How a node treats the requests to one namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
 pub struct NamespaceRules {
     /// Whether all keys are in the home slot.
     pub is_single: bool,
     /// Whether requests wait for a change of the layout.
     pub is_frozen: bool,
-    /// Whether a cluster refuses transactions that span slots.
-    pub refuses_cross_slot: bool,
+    pub cross_slot: CrossSlotRule,
 }
 
 /// The rules of all namespaces.
@@ -95,8 +95,13 @@ impl Layouts {
             let new = rules.namespaces.get(&id).copied().unwrap_or_default();
             let flags = (u8::from(new.is_single) * SINGLE)
                 | (u8::from(new.is_frozen) * FROZEN)
-                | (u8::from(new.refuses_cross_slot) * REFUSES_CROSS_SLOT);
-            let kept = if new.is_single { 0 } else { self.flags(id).load(Relaxed) & NEEDS_SINGLE };
+                | (u8::from(new.cross_slot == CrossSlotRule::Refuse) * REFUSES_CROSS_SLOT)
+                | (u8::from(new.cross_slot == CrossSlotRule::Atomic) * ATOMIC);
+            let kept = if flags & (SINGLE | ATOMIC) != 0 {
+                0
+            } else {
+                self.flags(id).load(Relaxed) & NEEDS_SINGLE
+            };
             self.flags(id).store(flags | kept, Release);
             any |= flags;
         }
@@ -166,6 +171,16 @@ impl Layouts {
 
     pub(crate) fn refuses_cross_slot(&self, namespace: NamespaceId) -> bool {
         self.has(namespace, REFUSES_CROSS_SLOT)
+    }
+
+    /// Returns whether a cluster commits the namespace's transactions across slots atomically.
+    pub(crate) fn is_atomic(&self, namespace: NamespaceId) -> bool {
+        self.has(namespace, ATOMIC)
+    }
+
+    #[inline]
+    pub(crate) fn is_any_atomic(&self) -> bool {
+        self.any.load(Acquire) & ATOMIC != 0
     }
 
     /// Records that this standalone node ran a command in `namespace` that a cluster runs only in

@@ -12,6 +12,7 @@
 
 pub mod auth;
 pub mod commands;
+mod cross_slot;
 pub mod dispatch;
 pub mod layout;
 pub mod lifecycle;

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use ringhold_cluster::map::config::NO_EVICTION;
+use ringhold_cluster::map::layout::CrossSlotRule;
 use ringhold_cluster::map::{AckMode, Map, NamespaceRecord};
 use ringhold_shard::access::with_eviction;
 use ringhold_shard::locks::Shards;
@@ -52,8 +53,8 @@ pub struct Namespace {
     pub policy: NamespacePolicy,
     /// Whether all keys are in the namespace's home slot.
     pub is_single: bool,
-    /// Whether a cluster refuses transactions that span slots.
-    pub refuses_cross_slot: bool,
+    /// The rule for transactions that span slots.
+    pub cross_slot: CrossSlotRule,
     /// The Redis name of the policy that applies while eviction is enabled.
     pub(crate) eviction_name: &'static str,
 }
@@ -145,7 +146,7 @@ impl Default for Namespaces {
             name: name(number),
             policy: NamespacePolicy::default(),
             is_single: false,
-            refuses_cross_slot: false,
+            cross_slot: CrossSlotRule::Allow,
             eviction_name: EVICTION_NAME_DEFAULT,
         };
         let all = (0..DATABASES).map(namespace).collect();
@@ -260,7 +261,7 @@ impl Namespaces {
                     name: record.name.to_string(),
                     policy,
                     is_single: false,
-                    refuses_cross_slot: false,
+                    cross_slot: CrossSlotRule::Allow,
                     eviction_name: EVICTION_NAME_DEFAULT,
                 }),
             }
@@ -286,7 +287,7 @@ impl Namespaces {
         for namespace in &mut self.table.write().unwrap_or_else(PoisonError::into_inner).all {
             let own = rules.namespaces.get(&namespace.id).copied().unwrap_or_default();
             namespace.is_single = own.is_single;
-            namespace.refuses_cross_slot = own.refuses_cross_slot;
+            namespace.cross_slot = own.cross_slot;
         }
         self.layouts.set(rules);
     }

@@ -501,6 +501,12 @@ impl Session {
         matches!(&self.protocol, ProtocolState::Resp(resp) if resp.messaging.is_some())
     }
 
+    /// Returns whether the request has left a program for the coordinator instead of a reply.
+    #[inline]
+    pub(crate) fn has_program(&self) -> bool {
+        matches!(&self.protocol, ProtocolState::Resp(resp) if resp.role.is_some())
+    }
+
     /// Returns whether [`Self::end`] may lock shards.
     pub(crate) fn has_watches(&self) -> bool {
         matches!(&self.protocol, ProtocolState::Resp(resp) if !resp.watched.is_empty())

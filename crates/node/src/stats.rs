@@ -39,6 +39,16 @@ pub enum Counter {
     BytesOut,
     /// Transactions in a cluster that spanned slots, including refused ones.
     CrossSlotTransactions,
+    /// Transactions, scripts and commands that this node committed across slots.
+    AtomicTransactions,
+    /// Rounds of calls to other slots. A group of transactions shares its rounds.
+    TransactionRounds,
+    /// Attempts that gave way to an older transaction and started again.
+    TransactionConflicts,
+    /// Committed writes across slots that this node could not apply.
+    TransactionWritesLost,
+    /// Requests that waited for a key that a transaction had locked.
+    LockWaits,
     /// Requests and parts of requests that were sent to other nodes, including retries.
     Forwarded,
     /// `READONLY` reads that this node served as a backup.

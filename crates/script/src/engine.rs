@@ -156,6 +156,7 @@ impl Engine {
         self.run_count += 1;
         // All requests of a batch have the same time, and so the same seed.
         let seed = invocation.seed ^ self.run_count.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let seed = host.fixed_seed().unwrap_or(seed);
         self.vm.enter(invocation.limits, Some(host), |lua| {
             lua.run_state().reset(seed);
             invoke(lua, idx, invocation, out).map_err(|error| failure_of(lua, error, ""))

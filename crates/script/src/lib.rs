@@ -65,6 +65,11 @@ pub trait Host {
     /// Returns whether the script's user may run a command.
     fn is_permitted(&self, id: CommandId, args: Args<'_>) -> bool;
 
+    /// Returns the seed of `math.random` if the run must repeat an earlier one.
+    fn fixed_seed(&mut self) -> Option<u64> {
+        None
+    }
+
     /// Executes a command, writes its whole reply or error to the bytes of the empty `reply`, and
     /// returns the work done.
     ///

@@ -16,6 +16,7 @@ mod delegation;
 pub mod effect;
 mod expiry_scan;
 pub mod fill_leases;
+pub mod intents;
 pub mod invalidation;
 pub mod locks;
 pub mod member;
@@ -114,6 +115,7 @@ struct ShardLog {
     records: Records,
     delegated: delegation::DelegatedReplies,
     client_records: ClientRecords,
+    intents: intents::Intents,
     /// `Some` while the shard takes part in a transaction.
     participation: Option<transaction::Participation>,
     /// Recent changes for near cache invalidation, or `None` if no client is requesting them.
@@ -193,7 +195,9 @@ impl Log for ShardLog {
             // A standalone node is the serving primary of every slot and has no backups to wait
             // for.
             OrderingMode::Standalone => true,
-            OrderingMode::Replicated(replication) => replication.may_remove(slot),
+            OrderingMode::Replicated(replication) => {
+                replication.may_remove(slot) && self.intents.may_expire(slot)
+            }
             OrderingMode::Applying(_) => false,
         }
     }
@@ -201,7 +205,9 @@ impl Log for ShardLog {
     #[inline]
     fn may_evict(&self, slot: Slot) -> bool {
         match &self.mode {
-            OrderingMode::Replicated(replication) => replication.may_evict(slot),
+            OrderingMode::Replicated(replication) => {
+                replication.may_evict(slot) && !self.intents.has(slot)
+            }
             OrderingMode::Standalone | OrderingMode::Applying(_) => self.may_remove(slot),
         }
     }
@@ -277,6 +283,7 @@ impl ShardState {
                 records: Records::default(),
                 delegated: delegation::DelegatedReplies::default(),
                 client_records: ClientRecords::default(),
+                intents: intents::Intents::default(),
                 participation: None,
                 marks: None,
                 last_transfer_id: 0,
@@ -393,6 +400,9 @@ impl ShardState {
         decide: impl FnOnce(Option<EntryRef<'_>>) -> Decision<'v>,
     ) -> Result<Outcome, UpdateError> {
         self.log.begin(now);
+        if self.log.intents.has(key.at.slot) {
+            self.expire_beside_intents(key, now);
+        }
         let (mut is_delete, mut is_rejected) = (false, false);
         // An entry that cannot be evicted must also fit on the backups, so reject it while one of
         // them is short of memory.
@@ -438,7 +448,9 @@ impl ShardState {
         let is_plain = match &self.log.mode {
             OrderingMode::Standalone => true,
             OrderingMode::Replicated(replication) => {
-                replication.is_all_strict() && replication.may_reply_immediately(key.at, now)
+                replication.is_all_strict()
+                    && replication.may_reply_immediately(key.at, now)
+                    && !self.has_locks(key.at.slot)
             }
             OrderingMode::Applying(_) => false,
         };
@@ -477,6 +489,7 @@ impl ShardState {
             OrderingMode::Standalone => Some(now.unix()),
             OrderingMode::Replicated(replication)
                 if replication.may_reply_immediately(probe.key_hash(), now)
+                    && !self.has_locks(probe.key_hash().slot)
                     && !self.must_confirm(replication, probe) =>
             {
                 Some(self.log.clock(probe.key_hash().slot, now))
@@ -636,6 +649,10 @@ impl ShardState {
     pub fn clear(&mut self, namespace: NamespaceId, slot: Slot, now: Now) {
         self.log.begin(now);
         self.store.clear(namespace, slot, &mut self.log);
+        // A transaction has waited for the intents of others.
+        if self.log.participation.is_none() {
+            self.log.intents.erase(namespace, slot, &self.store, now.instant);
+        }
         self.log.with_removals(|removals, now| removals.note_clear(namespace, slot, now));
     }
 
@@ -683,6 +700,7 @@ impl ShardState {
         self.log.watches.tick(now.instant);
         self.log.receipts.tick(&self.store, &self.log.mode, now);
         self.trim_records();
+        self.log.intents.tick(now.instant);
         self.log.client_records.tick(&self.store, &self.log.mode, now);
         self.log.marks.take_if(|marks| marks.is_idle(now.instant));
         let mut tick = self.store.tick(now.unix(), &mut self.log, items_max);

@@ -22,7 +22,7 @@ use super::config::ConfigValues;
 use super::stops::StopScope;
 use crate::codec::{encoded_enum, encoded_struct};
 use crate::map::balancing::{Balancing, Decision, Outcome, Override, Tuning};
-use crate::map::layout::LayoutChange;
+use crate::map::layout::{CrossSlotRule, LayoutChange};
 use crate::map::node::{Announcement, NodeName, NodeRecord, NodeState};
 use crate::map::slot_set::SlotSet;
 use crate::map::snapshots::SnapshotChange;
@@ -224,14 +224,18 @@ impl Command {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the first release has all other commands")]
     pub fn feature_version(&self) -> u16 {
         match self {
-            Self::Upgrade | Self::Layout { .. } | Self::SetUsers { .. } | Self::Snapshot { .. } => {
-                2
-            }
             Self::EnableVersion3
             | Self::Stop { .. }
             | Self::Configure { .. }
             | Self::SetOwnMemory { .. }
+            | Self::Layout {
+                change: LayoutChange::CrossSlot { rule: CrossSlotRule::Atomic },
+                ..
+            }
             | Self::Backup { .. } => 3,
+            Self::Upgrade | Self::Layout { .. } | Self::SetUsers { .. } | Self::Snapshot { .. } => {
+                2
+            }
             _ => 1,
         }
     }

@@ -33,13 +33,25 @@ pub struct LayoutRecord {
     pub ver: MapIdx,
     /// Whether all keys are in the namespace's home slot.
     pub is_single: bool,
-    /// Whether transactions that span slots are refused.
-    pub refuses_cross_slot: bool,
+    pub cross_slot: CrossSlotRule,
     /// The vote on changing to the other layout, if one is in progress.
     pub vote: Option<Vote>,
 }
 
-encoded_struct!(LayoutRecord { ver, is_single, refuses_cross_slot, vote });
+encoded_struct!(LayoutRecord { ver, is_single, cross_slot, vote });
+
+/// How a cluster runs the transactions that span slots.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum CrossSlotRule {
+    /// It splits them, so they are atomic only within each slot.
+    #[default]
+    Allow,
+    Refuse,
+    /// It commits them atomically. Setting this enables feature version 3.
+    Atomic,
+}
+
+encoded_enum!(CrossSlotRule, "cross-slot rule" { 0 => Allow, 1 => Refuse, 2 => Atomic });
 
 /// The members that have found a namespace empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,8 +74,8 @@ pub enum LayoutChange {
     Abort { as_of: MapIdx },
     /// Reports that the only holder of every slot has moved the entries to the home slot.
     Converted { by: Member, as_of: MapIdx },
-    /// Sets whether transactions that span slots are refused.
-    CrossSlot { is_refused: bool },
+    /// Sets the rule for transactions that span slots.
+    CrossSlot { rule: CrossSlotRule },
 }
 
 encoded_enum!(LayoutChange, "layout change" {
@@ -71,7 +83,7 @@ encoded_enum!(LayoutChange, "layout change" {
     2 => Vote { by, round },
     3 => Abort { as_of },
     4 => Converted { by, as_of },
-    5 => CrossSlot { is_refused },
+    5 => CrossSlot { rule },
 });
 
 impl LayoutChange {
@@ -136,6 +148,9 @@ impl Map {
         let exists = namespace.0 < DATABASES || self.namespaces.contains_key(&namespace);
         let record = self.layout(namespace).cloned().unwrap_or_default();
         let Some(record) = self.changed_layout(record, change).filter(|_| exists) else { return };
+        if record.cross_slot == CrossSlotRule::Atomic && self.enable_version_3().is_none() {
+            return;
+        }
         self.upgrade();
         if let Some(layouts) = &mut self.layouts {
             Arc::make_mut(layouts).insert(namespace, record);
@@ -157,8 +172,9 @@ impl Map {
                 (record.ver <= as_of && !record.is_single && is_alone)
                     .then_some(LayoutRecord { is_single: true, ..settled })
             }
-            LayoutChange::CrossSlot { is_refused } => (record.refuses_cross_slot != is_refused)
-                .then_some(LayoutRecord { refuses_cross_slot: is_refused, ..record }),
+            LayoutChange::CrossSlot { rule } => {
+                (record.cross_slot != rule).then_some(LayoutRecord { cross_slot: rule, ..record })
+            }
             LayoutChange::Vote { by, round } => {
                 let mut vote = record.vote.filter(|it| it.round == round && self.is_alive(by))?;
                 // An entry may have moved to a member that has already voted.

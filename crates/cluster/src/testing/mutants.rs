@@ -162,6 +162,24 @@ rules! {
     DelegatedCommit,
     /// A primary sends a delegated reply itself if it has applied a view since the execution.
     DelegatedView,
+    /// A plain read waits for a transaction that will write its key.
+    ReadsWait,
+    /// A plain write waits for a transaction that has locked its key.
+    WritesWait,
+    /// An attempt that holds locks does not wait for an older one.
+    YieldToOlder,
+    /// The backups of a slot get its intents.
+    ReplicateIntents,
+    /// A transfer carries the intents and decisions of its slot.
+    TransferIntents,
+    /// An intent stays for as long as its attempt runs.
+    IntentsWait,
+    /// Intents are resolved only after their decision is committed.
+    DecisionGate,
+    /// A decision carries the completion records of its programs.
+    RecordWithDecision,
+    /// A program is decided only if no other send of it has been.
+    DecideOnce,
     /// A settled request is refused.
     RefuseSettled,
     /// A request that names another epoch of its slot is refused.

@@ -13,7 +13,7 @@ use crate::layout::locator::Locator;
 use crate::routing::split;
 use crate::session::queue::Queue;
 
-const DOES_NOT_FIT: Failure = Failure::limit_text(
+pub(crate) const DOES_NOT_FIT: Failure = Failure::limit_text(
     "OOM the request's writes do not fit together: split it, or raise --memory or the quota",
 );
 
@@ -38,7 +38,7 @@ impl<'c> Call<'_, 'c> {
         scope: LockScope<'_>,
         body: impl FnOnce(&mut Call<'_, 'c>) -> R,
     ) -> R {
-        if self.access.is_holding() {
+        if self.access.is_holding() || self.is_replayed() {
             return body(self);
         }
         let mut locked = Access::holding(self.access.shards(), self.shards_of(scope));
@@ -86,7 +86,7 @@ impl<'c> Call<'_, 'c> {
         });
     }
 
-    fn roll_back(&mut self) {
+    pub(super) fn roll_back(&mut self) {
         self.access.roll_back(self.now);
         self.session.messaging.iter_mut().for_each(|it| it.unpublished.clear());
     }
@@ -94,6 +94,11 @@ impl<'c> Call<'_, 'c> {
     /// Runs command `id` as one of the commands of a transaction.
     pub(super) fn run_in_transaction(&mut self, id: CommandId) -> CommandResult {
         self.enlist(id);
+        if self.session.role.is_some()
+            && let Some(result) = self.run_in_role(id)
+        {
+            return result;
+        }
         timing::run_timed(id, self).map_err(|failure| self.without_futile_retry(failure))?;
         let Some(transaction) = &self.access.transaction else { return Ok(()) };
         self.limits().admit_operation(transaction.operation_len)?;

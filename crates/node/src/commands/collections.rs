@@ -5,7 +5,7 @@
 //! deletion when empty. If the handler or the write fails, nothing has changed.
 
 pub(crate) mod blocking;
-pub(super) mod elements;
+pub(crate) mod elements;
 pub(super) mod field_ttls;
 pub(crate) mod gather;
 pub(super) mod hashes;
@@ -35,6 +35,7 @@ use super::atomic::LockScope;
 use super::keys::Source;
 use super::options::Expiry;
 use super::{Call, CommandResult, Limits};
+use crate::cross_slot::Role;
 use crate::state::NodeState;
 use crate::stats::Counter;
 
@@ -55,6 +56,10 @@ pub(super) struct Lengths {
 impl Call<'_, '_> {
     /// Returns a generator that differs from call to call.
     pub(super) fn prng(&self) -> Prng {
+        if let Some(Role::Participant(time, number)) = self.session.role.as_deref() {
+            // Every round must draft the same reply.
+            return Prng::new(time.clock_us.rotate_left(32) ^ number);
+        }
         let count = self.node.process.random_count.fetch_add(1, Ordering::Relaxed);
         let input = [count.to_le_bytes(), self.now.unix_micros.to_le_bytes()];
         Prng::new(self.node.hash_seed.hash(input.as_flattened()))

@@ -72,7 +72,9 @@ pub(crate) fn is_refused_in_cluster(id: CommandId, args: Args<'_>, locator: Loca
 
 #[inline]
 fn needs_single(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> bool {
-    matches!(id.command().routing, Routing::SameSlot) && locator.spans_slots(id, args)
+    matches!(id.command().routing, Routing::SameSlot)
+        && !locator.is_atomic()
+        && locator.spans_slots(id, args)
 }
 
 /// Checks a command that is about to run or to be queued.

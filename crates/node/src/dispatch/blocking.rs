@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringhold_request::args::blocking::Request;
+use ringhold_request::error::Fault;
 use ringhold_shard::access::Access;
 use ringhold_shard::client_registry::Unblocked;
 use ringhold_shard::messaging::Sleeper;
@@ -17,6 +18,7 @@ use ringhold_types::slot::Slot;
 use ringhold_wire::resp::encode::Encoder;
 
 use super::RequestBatch;
+use super::cross_slot::program_request;
 use super::route::{RouteContext, RouteOutcome};
 use crate::commands::server::cluster;
 use crate::commands::{
@@ -27,7 +29,7 @@ use crate::layout::locator::Locator;
 use crate::routing::client_context::ClientContext;
 use crate::routing::merge::Merge;
 use crate::routing::multi_step::error;
-use crate::routing::split::{Kind, encode_command};
+use crate::routing::split::{self, Kind, Scope, encode_command};
 use crate::session::blocked::{Blocked, Next};
 use crate::session::queue::Queue;
 use crate::session::reply_queue::{Part, RETRY_INTERVAL, Route, Scatter};
@@ -172,6 +174,19 @@ impl RequestBatch {
         }
         let not_before = blocked.failing_since.map(|_| ctx.now.instant.after(RETRY_INTERVAL));
         let (id, args) = command.iter().next().expect("an attempt is one command");
+        let is_repeated = blocked.attempt.is_repeated;
+        if let scope @ Scope::Slots(_) = split::scope(id, args, Locator::of(ctx.node, resp)) {
+            if is_repeated {
+                // A program leaves no receipt, and its record is gone.
+                return Err(error(commands::fault_text(Fault::InDoubt)));
+            }
+            self.send_intercepted(
+                program_request((id, args), None, &scope, session, ctx),
+                connection,
+                session,
+            );
+            return Ok(());
+        }
         let bytes = encode_command(args);
         let frame = ClientContext::of(session).frame_for(session, &bytes, false);
         let part = Part::new(frame, Route::Slot(slot), Kind::of(id.command().is_write()))
@@ -187,7 +202,7 @@ fn blocked_of(resp: &mut RespSession) -> &mut Blocked {
 
 /// Returns whether ordinary routing must reject the command.
 fn is_refused(request: &Request<'_>, resp: &RespSession, locator: Locator<'_>) -> bool {
-    let must_be_atomic = request.is_move() || resp.is_cluster_view;
+    let must_be_atomic = request.is_move() && !locator.is_atomic() || resp.is_cluster_view;
     locator.node.layouts().is_gate(Gate::Closed)
         || must_be_atomic && locator.spans_slots(request.id, request.args)
 }

@@ -21,6 +21,7 @@ use super::route::{RouteContext, RouteOutcome};
 use super::{RequestBatch, RequestKind};
 use crate::commands::BatchContext;
 use crate::commands::http::idempotency;
+use crate::cross_slot::Role;
 use crate::layout::locator::Locator;
 use crate::routing::local_commands::is_local;
 use crate::routing::scripts;
@@ -61,7 +62,7 @@ impl RequestBatch {
     ) -> Option<RouteOutcome> {
         let error = match self.tag_of(idx) {
             None => MALFORMED,
-            Some(_) if !self.is_recordable(idx, session, batch.node) => UNSUPPORTED,
+            Some(_) if !self.is_recordable(idx, session, batch.node, ctx) => UNSUPPORTED,
             Some(_) if ctx.is_some_and(|it| !it.view.map.has_records()) => NOT_ENABLED,
             Some(_) => return None,
         };
@@ -88,8 +89,14 @@ impl RequestBatch {
         Some(RouteOutcome::Done)
     }
 
-    /// Returns whether all effects of request `idx`, if it has any, are one operation on one slot.
-    fn is_recordable(&self, idx: usize, session: &Session, node: &NodeState) -> bool {
+    /// Returns whether all effects of request `idx`, if it has any, are decided by one operation.
+    fn is_recordable(
+        &self,
+        idx: usize,
+        session: &Session,
+        node: &NodeState,
+        ctx: Option<RouteContext<'_>>,
+    ) -> bool {
         let (Some((id, args)), ProtocolState::Resp(resp)) =
             (self.command_of(idx), &session.protocol)
         else {
@@ -101,7 +108,9 @@ impl RequestBatch {
         let is_read =
             |(id, args): (CommandId, Args<'_>)| id.resolve(args.get(1)).flags.has(Flags::READONLY);
         let (scope, is_write) = self.scope_of(idx, session, node);
-        let is_one_write = is_write && matches!(scope, Scope::Slot(_));
+        // A lone node runs no programs, and records only in the slot of the keys.
+        let is_program = ctx.is_some() && self.is_program(idx, session, &scope, node);
+        let is_one_write = is_write && (matches!(scope, Scope::Slot(_)) || is_program);
         match &resp.queue {
             _ if is_invalid || is_read((id, args)) => true,
             _ if !is_simple(resp, Some(id)) => false,
@@ -168,7 +177,11 @@ impl RequestBatch {
         }
         let (from, len_max) = (self.output.position(), shard.record_len_max());
         self.execute_one(idx, session, access, node, now);
-        if !session.is_deferred
+        if let ProtocolState::Resp(RespSession { role: Some(role), .. }) = &mut session.protocol
+            && let Role::Submitted(program) = &mut **role
+        {
+            program.client_id = Some(id);
+        } else if !session.is_deferred
             && let Some(reply) = self.reply_to_record(idx, from, len_max)
         {
             access.write(slot, |shard, _| shard.add_client_record(slot, id, &reply, now));
@@ -182,7 +195,7 @@ impl RequestBatch {
         let Some((id, _)) = self.command_of(idx) else { return idempotency::compact(bytes) };
         let is_refusal = match bytes {
             // A script can return any error after its writes.
-            _ if id.runs_script() => scripts::is_missing(bytes),
+            _ if id.runs_script() || self.is_transaction_message(idx) => scripts::is_missing(bytes),
             [b'-', error @ ..] => classify(error).status >= 500,
             _ => false,
         };

@@ -18,6 +18,8 @@ use ringhold_types::time::Now;
 use super::forwarded::PeerSessions;
 use super::settlement::origin;
 use super::{RequestBatch, Sessions};
+use crate::cross_slot::coordinator;
+use crate::routing::scatter::{Scatter, number_of};
 use crate::session::{Progress, Session};
 use crate::state::NodeState;
 
@@ -100,6 +102,10 @@ impl<S: Sessions> Events<'_, S> {
     #[inline]
     pub fn on_reply(&mut self, ticket: Ticket, map: MapIdx, outcome: Outcome<'_>) -> Option<usize> {
         let (idx, number) = connection_and_number_of(ticket);
+        if idx == coordinator::CONNECTION {
+            let number = number_of(number, self.batch.number_next);
+            self.batch.coordinator.on_event(number, |parts, at| parts.on_reply(at, map, outcome));
+        }
         let session = self.sessions.session(idx)?;
         session.on_peer_reply(number, map, outcome, &self.node.buffer_budget).then_some(idx)
     }
@@ -119,11 +125,16 @@ impl<S: Sessions> Events<'_, S> {
     /// Tells a session that its request to another member was not sent and never will be.
     pub fn on_unsent(&mut self, ticket: Ticket) -> Option<usize> {
         let (idx, number) = connection_and_number_of(ticket);
+        if idx == coordinator::CONNECTION {
+            let number = number_of(number, self.batch.number_next);
+            self.batch.coordinator.on_event(number, Scatter::on_send_failed);
+        }
         self.sessions.session(idx)?.on_send_failed(number).then_some(idx)
     }
 
     /// Tells the client sessions below index `end` that their requests to `to` may have been lost.
     pub fn on_lost(&mut self, to: Member, end: usize) -> Vec<usize> {
+        self.batch.coordinator.on_lost(to);
         let clients = &mut self.sessions.clients;
         (0..end).filter(|&idx| clients.session(idx).is_some_and(|it| it.on_peer_lost(to))).collect()
     }

@@ -83,6 +83,9 @@ impl RequestBatch {
         ctx: RouteContext<'_>,
     ) -> RouteOutcome {
         let Footprint { scope, is_write } = footprint;
+        if self.is_program(idx, session, scope, ctx.node) {
+            return self.forward_program((idx, read.connection), session, scope, ctx);
+        }
         let (is_single_slot, is_behind) =
             (matches!(scope, Scope::Slot(_)), self.is_behind(session, scope));
         let has_forwarded = session.reply_queue.as_ref().is_some_and(|queue| queue.has_forwarded());
@@ -354,6 +357,12 @@ impl RequestBatch {
         parts.script = script;
         parts.is_spanning = other_slots.is_some_and(|slots| !slots.is_empty());
         let first_ticket = self.await_parts(parts, connection);
+        self.apply_reply_mode(session);
+        first_ticket
+    }
+
+    /// Applies `CLIENT REPLY` to the request that has just been queued for forwarding.
+    pub(super) fn apply_reply_mode(&mut self, session: &mut Session) {
         if let (ProtocolState::Resp(resp), Some(waiting)) =
             (&mut session.protocol, self.waiting.last_mut())
         {
@@ -362,7 +371,6 @@ impl RequestBatch {
                 resp.reply_mode = ReplyMode::On;
             }
         }
-        first_ticket
     }
 
     /// Tries to serve a read of a remote key from the hot-key cache. Returns `Err` if the reply was

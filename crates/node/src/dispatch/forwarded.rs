@@ -17,6 +17,7 @@ use ringhold_types::id::{MapIdx, Member};
 use smallvec::SmallVec;
 
 use super::Sessions;
+use crate::cross_slot::coordinator::Submission;
 use crate::dispatch::{ConnectionOutput, RequestBatch};
 use crate::session::Session;
 use crate::session::pending::SessionFormatter;
@@ -53,6 +54,8 @@ pub struct PeerSessions {
     yielding: Vec<usize>,
     /// The last short reply frame, kept for its capacity.
     frame: Vec<u8>,
+    /// The programs that the coordinator has yet to take over.
+    pub(super) submissions: Vec<Submission>,
 }
 
 impl Sessions for PeerSessions {
@@ -165,15 +168,18 @@ impl PeerSessions {
             self.yielding.extend(is_yielding.then_some(output.connection));
             return true;
         }
-        if let (to, Waiting::Session(mut session, reply)) = self.remove(output.connection)
-            && let Some(outcome) = session.forwarded_outcome(&reply)
-        {
+        let (to, Waiting::Session(mut session, reply)) = self.remove(output.connection) else {
+            return false;
+        };
+        if let Some(submission) = Submission::take_from(&mut session, (to.ticket, to.map), node) {
+            self.submissions.push(submission);
+        } else if let Some(outcome) = session.forwarded_outcome(&reply) {
             let delegated_at = session.forwarded.and_then(|it| it.delegated_at);
             if !matches!(outcome, Outcome::Done(_)) || !has_reply(delegated_at, node) {
                 self.reply(to, outcome, shards);
             }
-            session.end(shards, node);
         }
+        session.end(shards, node);
         false
     }
 }

@@ -4,10 +4,12 @@
 use ringhold_cluster::replication::Admission;
 use ringhold_request::error::Fault;
 use ringhold_shard::access::Access;
+use ringhold_shard::intents::Contention;
 use ringhold_shard::slot_walk::SlotWalk;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
+use super::key_locks::queue_locks;
 use super::pending::{Gated, Gates};
 use super::route::RouteContext;
 use super::{ConnectionInput, RequestBatch, RequestKind};
@@ -83,11 +85,18 @@ impl RequestBatch {
     ) -> Result<(), Admission> {
         let RouteContext { shards, node, now, view } = ctx;
         let mut access = Access::holding(shards, 0..shards.count());
+        // Like a command on its own, a read of all keys does not wait for transactions in flight.
+        let locks = queue_locks(session, node, |it| it.is_write() || !it.keys.is_empty());
         let mut slot_walk = SlotWalk::new(view, now, is_write);
         access.read_each(|shard| {
             slot_walk.check_shard(shard);
             // A shard with a newer map may be the primary of slots that the walk does not check.
-            if shard.replicas().is_some_and(|it| it.view().map.idx != view.map.idx) {
+            if shard.replicas().is_some_and(|it| it.view().map.idx != view.map.idx)
+                || shard.open_attempts().any(|(_, slot, _)| {
+                    shard.is_primary(slot)
+                        && shard.contention(slot, &locks, None, now.instant) != Contention::Free
+                })
+            {
                 slot_walk.refused = Some(Admission::Held);
             }
         });

@@ -72,7 +72,8 @@ impl RequestBatch {
     #[inline]
     pub(super) fn is_frozen(&self, idx: usize, session: &Session, node: &NodeState) -> bool {
         let layouts = node.layouts();
-        if !layouts.is_any_frozen() {
+        // A vote waits for the intents, so they must be able to end. `Prepare` checks its calls.
+        if !layouts.is_any_frozen() || self.is_transaction_message(idx) {
             return false;
         }
         if let ProtocolState::Http(_) = session.protocol {

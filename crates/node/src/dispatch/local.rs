@@ -94,6 +94,9 @@ impl RequestBatch {
                 return Err(Admission::Throttled);
             }
         }
+        if slots.iter().any(|&slot| access.read(slot, |shard| shard.has_locks(slot))) {
+            self.admit_to_keys((idx, footprint), session, &mut access, ctx)?;
+        }
         // Capture this first, because the command may change the namespace or protocol.
         let is_resendable = session.forwarded.is_none() && session.incoming.is_none();
         let client = (is_resendable && slots.len() == 1).then(|| ClientContext::of(session));
@@ -105,8 +108,8 @@ impl RequestBatch {
         } else {
             self.execute_one(idx, session, &mut access, ctx.node, ctx.now);
         }
-        let is_recorded =
-            !session.is_deferred && self.record(executed, id, session, &mut access, ctx);
+        let is_unanswered = session.is_deferred || session.has_program();
+        let is_recorded = !is_unanswered && self.record(executed, id, session, &mut access, ctx);
         access.end_steps();
         if session.is_deferred || is_write || is_recorded || namespace.is_some() {
             // Even a read may have found an expired entry. In a relaxed namespace no gate shows it.
@@ -116,9 +119,7 @@ impl RequestBatch {
             let caller = (read.connection, session);
             batch.hold_messages(caller, executed.from, slots, access, ctx)
         };
-        if session.is_deferred
-            || session.uses_messaging() && has_messages(self, session, &mut access)
-        {
+        if is_unanswered || session.uses_messaging() && has_messages(self, session, &mut access) {
             return Ok(());
         }
         self.offer_hot_key_lease(executed, session, &mut access, ctx);

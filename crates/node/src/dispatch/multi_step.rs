@@ -20,7 +20,7 @@ use super::{RequestBatch, RequestKind};
 use crate::commands::detach_watched;
 use crate::layout::locator::Locator;
 use crate::routing::client_context::ClientContext;
-use crate::routing::multi_step::{MultiStepCommand, Next, Placement, Request};
+use crate::routing::multi_step::{MultiStepCommand, Next, Placement, Request, error};
 use crate::routing::split::Kind;
 use crate::session::pending::SessionFormatter;
 use crate::session::reply_queue::ReplyFormatter as _;
@@ -123,7 +123,8 @@ impl RequestBatch {
     fn apply_next(&mut self, next: Next, running: Box<RunningCommand>, session: &Session) {
         let requests = match next {
             Next::Step(requests) => requests,
-            Next::Reply(_) if running.is_suppressed => return,
+            Next::Reply(_) | Next::Refusal(_) if running.is_suppressed => return,
+            Next::Refusal(failure) => return self.output.bytes.extend(error(&failure.text)),
             Next::Reply(bytes) => return self.output.bytes.extend_from_slice(&bytes),
         };
         let part = |Request { slot, namespace, bytes, is_write }| {

@@ -205,7 +205,10 @@ impl RequestBatch {
             && session.open_samples.is_empty()
             && match &session.protocol {
                 ProtocolState::Resp(resp) => {
-                    resp.is_plain() && self.is_self_contained(read.requests.start, node)
+                    let idx = read.requests.start;
+                    resp.is_plain()
+                        && (self.is_self_contained(idx, node)
+                            || self.is_transaction_message(idx) && resp.role.is_none())
                 }
                 ProtocolState::Http(_) => true,
             }

@@ -35,7 +35,7 @@ use crate::state::NodeState;
 const LOOKAHEAD: usize = 32;
 
 /// Stands for a reply that is too long to be recorded. No reply of any protocol is this byte.
-const UNRECORDED: &[u8] = &[0];
+pub(crate) const UNRECORDED: &[u8] = &[0];
 
 /// How a forwarded request that is to be recorded continues.
 #[derive(Clone, Copy, Debug)]
@@ -71,7 +71,7 @@ pub(super) enum Resend {
 impl Session {
     /// Returns the origin and sequence of a forwarded request that is to be recorded.
     #[inline]
-    pub(super) fn recorded_request(&self) -> Option<(Origin, Sequence)> {
+    pub(crate) fn recorded_request(&self) -> Option<(Origin, Sequence)> {
         let forwarded = self.forwarded.as_ref()?;
         let sequence = forwarded.sequence.filter(|it| it.number != 0)?;
         Some((settlement::origin(forwarded.from, forwarded.worker), sequence))

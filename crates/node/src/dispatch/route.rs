@@ -121,6 +121,10 @@ impl RequestBatch {
             }
             return self.route_by_scope(idx, read, session, footprint, ctx);
         }
+        if self.is_transaction_message(idx) {
+            // The requests on hold may be waiting for the locks that this one releases.
+            return self.route_by_scope(idx, read, session, footprint, ctx);
+        }
         // Forwarded requests for a slot execute in arrival order, so none may overtake one that is
         // on hold.
         let mut waiting =
@@ -158,6 +162,12 @@ impl RequestBatch {
     ) -> RouteOutcome {
         if self.is_frozen(idx, session, ctx.node) || self.awaits_gate(idx, session, ctx.node) {
             return self.hold_for_map(idx, session, ctx);
+        }
+        if self.is_program(idx, session, footprint.scope, ctx.node) {
+            let outcome = self.forward_without_local_commands(idx, read, session, footprint, ctx);
+            return outcome.unwrap_or_else(|| {
+                self.forward_program((idx, read.connection), session, footprint.scope, ctx)
+            });
         }
         let slots = footprint.scope.slots();
         let is_behind = session.reply_queue.as_ref().is_some_and(|queue| {
@@ -403,5 +413,5 @@ pub(super) fn is_admitted(
     queue: Option<&ReplyQueue>,
 ) -> bool {
     let is_unblocked = !queue.is_some_and(|queue| queue.may_block_write(slot));
-    is_unblocked && shard.may_write(slot, now).is_ok()
+    is_unblocked && !shard.has_locks(slot) && shard.may_write(slot, now).is_ok()
 }

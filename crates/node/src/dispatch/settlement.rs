@@ -15,6 +15,7 @@ use ringhold_types::time::{Duration, Instant, Now};
 
 use super::events::Events;
 use super::{RequestBatch, Sessions};
+use crate::cross_slot::coordinator::Coordinator;
 use crate::state::NodeState;
 
 /// Bounds on the interval between two reports. The first applies while they differ.
@@ -49,8 +50,13 @@ impl Settlement {
         }
     }
 
-    fn collect(&mut self, sessions: &mut impl Sessions, next: u64) -> Settled {
-        let mut open = Vec::new();
+    fn collect(
+        &mut self,
+        sessions: &mut impl Sessions,
+        coordinator: &Coordinator,
+        next: u64,
+    ) -> Settled {
+        let mut open = Vec::from_iter(coordinator.open_numbers());
         for (idx, word) in self.connections.iter_mut().enumerate().filter(|(_, word)| **word != 0) {
             let bits = *word;
             for bit in (0..64).filter(|bit| bits >> bit & 1 == 1) {
@@ -95,7 +101,7 @@ impl RequestBatch {
         }
         let state = &mut self.settlement;
         state.check_at = now.after(INTERVAL_MIN);
-        let settled = state.collect(sessions, self.number_next);
+        let settled = state.collect(sessions, &self.coordinator, self.number_next);
         let interval = match state.repetition {
             _ if settled != state.last => INTERVAL_MIN,
             Some((at, interval)) if at <= now => (2 * interval).min(INTERVAL_MAX),

@@ -194,7 +194,10 @@ impl LayoutDriver {
             let Some(vote) = &record.vote else { continue };
             let (_, since) = *self.votes.entry(namespace).or_insert((record.ver, now));
             let mut stored = 0;
-            access.read_each(|shard| stored += shard.store().namespace_stats(namespace).entries);
+            access.read_each(|shard| {
+                stored += shard.store().namespace_stats(namespace).entries;
+                stored += shard.pending_write_count(namespace) as u64;
+            });
             let change = if now.since(since) >= VOTE_TIMEOUT || entries(&access, namespace) > 0 {
                 LayoutChange::Abort { as_of: record.ver }
             } else if stored == 0 {
@@ -211,9 +214,9 @@ impl LayoutDriver {
     fn rules_of(&self, map: &Map) -> Rules {
         let mut namespaces = BTreeMap::<_, NamespaceRules>::new();
         for (id, record) in map.layouts() {
-            let (is_single, refuses_cross_slot) = (record.is_single, record.refuses_cross_slot);
+            let (is_single, cross_slot) = (record.is_single, record.cross_slot);
             let is_frozen = record.vote.is_some();
-            namespaces.insert(id, NamespaceRules { is_single, is_frozen, refuses_cross_slot });
+            namespaces.insert(id, NamespaceRules { is_single, is_frozen, cross_slot });
         }
         for (&id, conversion) in &self.conversions {
             let rules = namespaces.entry(id).or_default();

@@ -39,6 +39,11 @@ impl<'a> Locator<'a> {
         self.node.layouts().home(self.namespace)
     }
 
+    /// Returns whether requests may span slots atomically. The Redis Cluster view has its own rules.
+    pub(crate) fn is_atomic(self) -> bool {
+        self.may_select && self.node.layouts().is_atomic(self.namespace)
+    }
+
     /// Returns the slot of each key of a command, with repeats.
     pub(crate) fn slots(self, id: CommandId, args: Args<'_>) -> impl Iterator<Item = Slot> {
         let foreign = self.foreign_key(id, args);

@@ -39,7 +39,9 @@ pub(crate) struct LocalCommands {
 ///
 /// A transaction on one slot publishes on its primary, so that messages are in commit order.
 pub(crate) fn is_local(id: CommandId, args: Args<'_>, locator: Locator<'_>, scope: &Scope) -> bool {
-    !(split::runs_on_any_node(id) || id.publishes() && matches!(scope, Scope::Slot(_)))
+    !(split::runs_on_any_node(id)
+        || id.runs_script() && locator.is_atomic()
+        || id.publishes() && matches!(scope, Scope::Slot(_)))
         && split::scope(id, args, locator) == Scope::Session
 }
 

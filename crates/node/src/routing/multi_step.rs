@@ -76,6 +76,8 @@ pub(crate) enum Next {
     Step(Vec<Request>),
     /// The command is finished. Send this reply to the client.
     Reply(Vec<u8>),
+    /// The command has written nothing, and fails.
+    Refusal(Failure),
 }
 
 impl Next {
@@ -154,13 +156,39 @@ impl MultiStepCommand {
         if routing == Routing::MultiStep(Steps::ConditionalSet) {
             return conditional::begin_pairs(id, args, session, locator);
         }
+        Self::begin_steps(id, args, session, placement)
+    }
+
+    /// Starts a command of a [program](crate::cross_slot), whose every request has one slot.
+    pub(crate) fn begin_locked(
+        id: CommandId,
+        args: Args<'_>,
+        session: &RespSession,
+        locator: Locator<'_>,
+    ) -> Result<(Self, Next), Failure> {
+        // Without filters, the sources of a set operation are all read in one round.
+        Self::begin_steps(
+            id,
+            args,
+            session,
+            Placement { locator, primary_of: &|_| None, feature_version: 2 },
+        )
+    }
+
+    fn begin_steps(
+        id: CommandId,
+        args: Args<'_>,
+        session: &RespSession,
+        placement: Placement<'_>,
+    ) -> Result<(Self, Next), Failure> {
+        let routing = id.command().routing;
         if routing == Routing::MultiStep(Steps::Gather) {
             return Ok(gather::begin(id, args, session, placement));
         }
         if routing == Routing::MultiStep(Steps::ReadStreams) {
             return streams::begin(id, args, session);
         }
-        copy::begin(id, args, namespace, locator)
+        copy::begin(id, args, session.namespace, placement.locator)
     }
 
     /// Consumes the replies of a step, one per request and in request order, and returns the next

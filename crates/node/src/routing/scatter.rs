@@ -144,13 +144,15 @@ impl Scatter {
 
     /// Returns the multi-step command of this step, and each part's reply or error.
     pub(crate) fn into_replies(
-        self,
+        mut self,
         formatter: &impl ReplyFormatter,
     ) -> Option<(Box<RunningCommand>, Vec<Vec<u8>>)> {
-        Some((
-            self.running?,
-            self.parts.into_iter().map(|part| part.into_reply(formatter)).collect(),
-        ))
+        Some((self.running.take()?, self.into_part_replies(formatter)))
+    }
+
+    /// Returns each part's reply or error.
+    pub(crate) fn into_part_replies(self, formatter: &impl ReplyFormatter) -> Vec<Vec<u8>> {
+        self.parts.into_iter().map(|part| part.into_reply(formatter)).collect()
     }
 
     /// Assigns consecutive tickets to the parts, starting at `first`. The caller must have reserved

@@ -18,6 +18,7 @@ use ringhold_wire::resp::table::{Combine, Command, CommandId, KeySpec, ReturnsVa
 use smallvec::{SmallVec, smallvec};
 
 use crate::commands::{LcsOptions, Pairs};
+use crate::cross_slot::message;
 use crate::layout::locator::Locator;
 use crate::routing::client_context::ClientContext;
 use crate::routing::merge::Merge;
@@ -63,6 +64,9 @@ impl Scope {
 pub(crate) fn scope(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> Scope {
     if id.is_self_contained(args.len()) {
         return Scope::Slot(locator.node.layouts().slot_of(locator.namespace, args.get(1)));
+    }
+    if let Some(slot) = message::slot_of(id, args) {
+        return Scope::Slot(slot);
     }
     let command = id.resolve(args.get(1));
     if let Some(home) = locator.home().filter(|_| is_confined_to_database(id, command)) {
@@ -343,7 +347,7 @@ pub(crate) fn encode_command(args: Args<'_>) -> Vec<u8> {
     bytes
 }
 
-fn append_command(args: Args<'_>, out: &mut Vec<u8>) {
+pub(crate) fn append_command(args: Args<'_>, out: &mut Vec<u8>) {
     let mut encoder = Encoder::new(out, Protocol::Two);
     encoder.array(args.len());
     args.values().for_each(|arg| encoder.bulk(arg));

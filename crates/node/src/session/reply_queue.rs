@@ -334,12 +334,13 @@ impl ReplyQueue {
         self.scatter_count > 0 && scatters.next().is_some_and(is_blocking)
     }
 
-    /// Returns whether a multi-step command or a split write is in progress.
+    /// Returns whether a multi-step command, a program or a split write is in progress.
     pub(crate) fn must_complete(&self) -> bool {
         let is_open = |reply: &Reply| {
             reply.scatter().is_some_and(|parts| {
-                let has_begun = parts.is_barrier || parts.has_begun();
-                parts.is_step() || !reply.is_finished() && parts.is_split_write() && has_begun
+                let has_begun = parts.is_barrier && parts.has_writes()
+                    || parts.is_split_write() && parts.has_begun();
+                parts.is_step() || !reply.is_finished() && has_begun
             })
         };
         self.scatter_count > 0 && self.replies.iter().any(is_open)

@@ -18,6 +18,7 @@ use ringhold_wire::resp::table::find;
 
 use crate::auth::login::Login;
 use crate::commands::collections::long_read::Progress;
+use crate::cross_slot::Role;
 use crate::memcache::MemcacheSession;
 use crate::routing::broadcast::BroadcastResult;
 use crate::session::interception::Interception;
@@ -73,6 +74,8 @@ pub struct RespSession {
     /// The other nodes' replies for the next request, if they were asked.
     pub(crate) broadcast: Option<Box<BroadcastResult>>,
     pub(crate) messaging: Option<Box<Messaging>>,
+    /// Set while a peer's session takes part in a transaction across slots.
+    pub(crate) role: Option<Box<Role>>,
     /// Set after `MONITOR`.
     pub(crate) monitor: Option<Subscription>,
     /// Remembers the decoding progress within an incomplete command.
@@ -146,6 +149,7 @@ impl RespSession {
             interception: None,
             broadcast: None,
             messaging: None,
+            role: None,
             monitor: None,
             decoder: Decoder::new(),
             repeat: PrefixCache::new(),

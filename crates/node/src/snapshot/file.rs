@@ -11,8 +11,10 @@ use std::sync::Arc;
 
 use ringhold_cluster::codec::{Decode, Encode, Malformed, encoded_struct};
 use ringhold_shard::SavedSlot;
+use ringhold_shard::intents::Transition;
 use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::limits::VALUE_LEN_CEILING;
+use ringhold_types::slot::Slot;
 use twox_hash::XxHash3_64;
 
 use super::page::Page;
@@ -30,6 +32,7 @@ const ORIGIN: u8 = 1;
 const NAMESPACE: u8 = 2;
 pub(crate) const PAGE: u8 = 3;
 const MANIFEST: u8 = 4;
+pub(super) const TRANSITION: u8 = 5;
 
 /// The member that saved a snapshot. A backup has none.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +59,15 @@ pub struct SavedNamespace {
 
 encoded_struct!(SavedNamespace { id, json });
 
+/// An intent or a decision of a transaction that was in flight. Only a snapshot has these.
+#[derive(Debug)]
+pub struct SavedTransition {
+    pub slot: Slot,
+    pub transition: Transition,
+}
+
+encoded_struct!(SavedTransition { slot, transition });
+
 /// One block of a file.
 #[derive(Debug)]
 pub enum Block<'a> {
@@ -64,6 +76,7 @@ pub enum Block<'a> {
     Manifest(&'a [u8]),
     Namespace(SavedNamespace),
     Page(Page<'a>),
+    Transition(SavedTransition),
 }
 
 /// The reason why a file cannot be read.
@@ -235,6 +248,7 @@ impl<R: Read> FileReader<R> {
             ORIGIN => Ok(Some(Block::Origin(Origin::from_bytes(&self.buffer)?))),
             NAMESPACE => Ok(Some(Block::Namespace(SavedNamespace::from_bytes(&self.buffer)?))),
             MANIFEST => Ok(Some(Block::Manifest(&self.buffer))),
+            TRANSITION => Ok(Some(Block::Transition(SavedTransition::from_bytes(&self.buffer)?))),
             PAGE => Ok(Some(Block::Page(Page::parse(&self.buffer)?))),
             END if self.fill(1)? == 0 => Ok(None),
             END => Err(ReadError::Corrupt(self.position)),

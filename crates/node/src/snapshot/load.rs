@@ -133,7 +133,16 @@ impl<R: Read> Load<R> {
             Some(Block::Page(page)) if self.slots.contains(page.header.slot) => {
                 load_page(&page, shards, node, now, &mut self.counts)?;
             }
-            Some(Block::Page(_) | Block::Namespace(_) | Block::Origin(_) | Block::Manifest(_)) => {}
+            Some(Block::Transition(it)) if self.slots.contains(it.slot) => {
+                shards.write(shards.shard_of(it.slot)).load_transition(it.slot, it.transition, now);
+            }
+            Some(
+                Block::Page(_)
+                | Block::Transition(_)
+                | Block::Namespace(_)
+                | Block::Origin(_)
+                | Block::Manifest(_),
+            ) => {}
         }
         Ok(None)
     }

@@ -5,6 +5,7 @@ use std::io::{
 };
 use std::sync::Arc;
 
+use ringhold_cluster::codec::Encode;
 use ringhold_cluster::map::node::NodeState as MemberState;
 use ringhold_cluster::map::view::View;
 use ringhold_shard::SavedSlot;
@@ -12,7 +13,7 @@ use ringhold_shard::locks::{Shards, WriteGuard};
 use ringhold_types::time::Now;
 
 use super::export::Export;
-use super::file::{FileWriter, Origin, SavedNamespace};
+use super::file::{FileWriter, Origin, SavedNamespace, SavedTransition, TRANSITION};
 use crate::state::NodeState;
 
 /// Maximum number of peer addresses in a snapshot.
@@ -100,6 +101,12 @@ impl<'a> FinalState<'a> {
                     progress(done_count);
                 }
                 done_count += count;
+            }
+        }
+        for &SavedSlot { slot, .. } in &self.origin.slots {
+            for transition in self.shards[slot.index() % self.shards.len()].saved_transitions(slot)
+            {
+                file.block(TRANSITION, &SavedTransition { slot, transition }.to_bytes())?;
             }
         }
         file.finish().map(drop)

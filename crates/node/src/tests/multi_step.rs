@@ -102,6 +102,9 @@ impl Cluster {
             let requests = match next {
                 Next::Step(requests) => requests,
                 Next::Reply(reply) => return format_reply(&reply),
+                Next::Refusal(failure) => {
+                    return format_reply(&crate::routing::multi_step::error(&failure.text));
+                }
             };
             let event = events.next().unwrap_or(Normal);
             if let Concurrent(commands) = event {

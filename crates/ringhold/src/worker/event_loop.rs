@@ -270,6 +270,7 @@ impl Worker {
             self.end_sleeps(now);
             self.flush_broker();
             self.serve_ready(now);
+            self.events().coordinate(now);
             if self.wait_end.is_some_and(|end| end <= now.instant) {
                 self.end_waits(now);
             }
@@ -294,6 +295,7 @@ impl Worker {
     fn time_to_tick(&mut self) -> Duration {
         let next = self.wait_end.map_or(self.next_tick, |end| end.min(self.next_tick));
         let next = self.sleep_deadlines.first().map_or(next, |(end, _)| next.min(*end));
+        let next = self.batch.coordinate_at().map_or(next, |at| next.min(at));
         next.since(self.clock.now().instant)
     }
 

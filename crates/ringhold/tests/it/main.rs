@@ -7,6 +7,7 @@ mod authority;
 mod client;
 mod cluster;
 mod commands;
+mod cross_slot;
 mod fill_leases;
 mod get_or_load;
 mod guide;

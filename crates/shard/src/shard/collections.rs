@@ -141,9 +141,10 @@ impl ShardState {
     /// can reappear after a failover.
     pub fn expire_fields(&mut self, key: Key<'_>, now: Now) -> usize {
         self.log.begin(now);
+        let may_remove = self.for_key_alone(key.at, |shard| shard.log.may_remove(key.at.slot));
         let Lookup::Hit(entry) = self.peek(key, now) else { return 0 };
         let hash = entry.collection(self.clock(key.at.slot, now));
-        let Some(hash) = hash.filter(|_| self.log.may_remove(key.at.slot)) else { return 0 };
+        let Some(hash) = hash.filter(|_| may_remove) else { return 0 };
         let mut expired = DeltaWriter::new(Kind::Hash);
         for name in hash.expired_names().take(EXPIRED_FIELDS_MAX) {
             if expired.delta().bytes().len() < EXPIRED_NAMES_LEN_MAX {

@@ -29,6 +29,7 @@
 //!         | 14 0 name number reply              the same under a client's id
 //!         | 15 0 member worker number reply connection
 //!                                               like 13, and the origin takes the reply from it
+//!         | 16 0 bytes                          a transition of a transaction across slots
 //! ```
 //!
 //! Change 7 is the most common one and has fixed-width little-endian fields: namespace (2 bytes),
@@ -80,6 +81,7 @@ const RECEIPT: u8 = 12;
 const RECORD: u8 = 13;
 const CLIENT_RECORD: u8 = 14;
 const DELEGATED_RECORD: u8 = 15;
+const TRANSITION: u8 = 16;
 
 /// Capacity to reserve for further changes once an operation turns out to have more than two.
 const PART_CHANGES_TYPICAL: usize = 62;
@@ -211,6 +213,12 @@ impl Writer {
         self.begin(CLIENT_RECORD, NamespaceId::DEFAULT);
         id.encode(&mut self.buffer.bytes);
         encode_bytes(reply, &mut self.buffer.bytes);
+    }
+
+    /// Appends an encoded [`Transition`](super::intents::Transition).
+    pub fn transition(&mut self, bytes: &[u8]) {
+        self.begin(TRANSITION, NamespaceId::DEFAULT);
+        encode_bytes(bytes, &mut self.buffer.bytes);
     }
 
     /// Appends a size hint: the following entries are part of a total of `entries`.
@@ -404,6 +412,8 @@ pub enum Effect<'a> {
     Record(Record<'a>),
     /// Records the reply to a request with a client's id.
     ClientRecord { id: ClientRequestId, reply: &'a [u8] },
+    /// Applies an encoded [`Transition`](super::intents::Transition).
+    Transition(&'a [u8]),
     /// Removes all entries of the slot in one namespace.
     Clear { namespace: NamespaceId },
     /// A size hint for the transfer that the following entries belong to. It only affects the size
@@ -431,6 +441,7 @@ impl Effect<'_> {
             | Self::Receipt { .. }
             | Self::Record { .. }
             | Self::ClientRecord { .. }
+            | Self::Transition(_)
             | Self::Reserve { .. } => None,
         }
     }
@@ -600,6 +611,7 @@ fn effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, Malformed> {
         CLIENT_RECORD => {
             Effect::ClientRecord { id: Decode::decode(reader)?, reply: reader.bytes()? }
         }
+        TRANSITION => Effect::Transition(reader.bytes()?),
         RECEIPT => Effect::Receipt { id: ReceiptId::decode(reader)?, reply: reader.bytes()? },
         RECORD | DELEGATED_RECORD => Effect::Record(record(tag, reader)?),
         LEASE => Effect::Lease {

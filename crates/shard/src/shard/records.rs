@@ -75,6 +75,8 @@ pub struct Settlements {
     records_len: AtomicU64,
     /// The same for the [records of clients](super::client_records).
     client_records_len: Arc<AtomicU64>,
+    /// The same for the [intents and decisions](super::intents).
+    intents_len: Arc<AtomicU64>,
     view_count: AtomicU64,
 }
 
@@ -102,6 +104,13 @@ impl Settlements {
     #[must_use]
     pub fn client_records_len(&self) -> u64 {
         self.client_records_len.load(Relaxed)
+    }
+
+    /// Returns the memory that unfinished transactions across slots take, in bytes.
+    #[inline]
+    #[must_use]
+    pub fn intents_len(&self) -> u64 {
+        self.intents_len.load(Relaxed)
     }
 
     /// Returns a number that grows before any shard applies a view. A commit reaches its worker
@@ -284,6 +293,7 @@ impl ShardState {
     /// Makes this shard follow the reports in `settlements`.
     pub fn follow_settlements(&mut self, settlements: Arc<Settlements>) {
         self.log.client_records.node_len = Arc::clone(&settlements.client_records_len);
+        self.log.intents.node_len = Arc::clone(&settlements.intents_len);
         self.log.records.settlements = settlements;
     }
 

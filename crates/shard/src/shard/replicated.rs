@@ -427,6 +427,12 @@ impl ShardState {
         }
     }
 
+    /// Stops the clock of one slot at a time in microseconds, or lets it run again. It must run
+    /// before the shard's lock is released.
+    pub fn stop_clock(&mut self, at: Option<(Slot, u64)>) {
+        self.replication_mut().into_iter().for_each(|it| it.clocks.stopped = at);
+    }
+
     /// Applies a newer view.
     pub fn set_view(&mut self, now: Now, view: Arc<View>) {
         let old = self.replicas().map(|replicas| Arc::clone(&replicas.view().map));

@@ -88,6 +88,7 @@ impl ShardState {
         for (slot, loading) in self.log.loading.extract_if(.., is_decided).collect::<Vec<_>>() {
             let config = map.slot(slot);
             if config.primary != Some(*me) || config.generation != loading.generation {
+                self.log.intents.clear(slot, &self.store);
                 self.with_version(Version::default(), |Self { store, log, .. }| {
                     store
                         .namespaces()

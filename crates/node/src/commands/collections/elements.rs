@@ -237,7 +237,7 @@ fn pop_from_first(call: &mut Call<'_, '_>, kind: Kind) -> CommandResult {
 pub(crate) struct MultiPop {
     id: CommandId,
     kind: Kind,
-    keys: Range<usize>,
+    pub(crate) keys: Range<usize>,
     end: End,
     count: usize,
 }

@@ -178,9 +178,14 @@ pub(crate) fn finish_forwarded(local: &LocalCommands, reply: &[u8], call: &mut C
 
 /// Discards the open transaction, if any, after `EXEC` was rejected with `reason`. Returns the
 /// `EXECABORT` error to reply with.
-pub(crate) fn abort(call: &mut Call<'_, '_>, Failure { text: reason, .. }: &Failure) -> Failure {
+pub(crate) fn abort(call: &mut Call<'_, '_>, reason: &Failure) -> Failure {
     call.session.queue = None;
     unwatch_all(call.session, call.access);
+    aborted(reason)
+}
+
+/// Returns the reply to an `EXEC` that was rejected with `reason`.
+pub(crate) fn aborted(Failure { text: reason, .. }: &Failure) -> Failure {
     let reason = reason.strip_prefix("ERR ").unwrap_or(reason);
     Failure::owned(format!("EXECABORT Transaction discarded because of: {reason}"))
 }
@@ -205,7 +210,7 @@ fn watches_hold(queue: &Queue, call: &mut Call<'_, '_>) -> bool {
 }
 
 /// Executes the queued commands, until one reaches a limit or the time is up.
-fn execute(queue: &Queue, call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn execute(queue: &Queue, call: &mut Call<'_, '_>) -> CommandResult {
     let scripts = &call.node.scripts;
     let (started_ns, timeout_ns) = (scripts.clock_ns(call.access.work()), scripts.timeout_ns());
     let mut replies_len = ReplyLen { start: call.out.bytes.len(), copied_len: 0 };
@@ -237,18 +242,7 @@ fn run_queued(
     call: &mut Call<'_, '_>,
 ) -> CommandResult {
     let mark = (call.out.bytes.len(), call.out.inserts.len());
-    let mut inner = Call {
-        node: call.node,
-        session: &mut *call.session,
-        access: &mut *call.access,
-        now: call.now,
-        args,
-        large: &mut [],
-        may_exceed_budget: true,
-        counts: &mut *call.counts,
-        out: &mut *call.out,
-    };
-    let done = inner.run_in_transaction(id);
+    let done = call.with_args(args).run_in_transaction(id);
     let done = done.and_then(|()| {
         call.limits().admit_reply(call.out.bytes.len() - replies_len.start + replies_len.copied_len)
     });

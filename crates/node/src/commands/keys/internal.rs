@@ -208,7 +208,7 @@ fn delete(call: &mut Call<'_, '_>) -> CommandResult {
     let (target, expected, node) = (call.target(2, ValueType::Any), call.args.get(3), call.node);
     let mut is_same = false;
     entry::edit(call.access, target, |old, _| {
-        is_same = Header::bytes_of(old, node) == expected;
+        is_same = expected == ANY_HEADER || Header::bytes_of(old, node) == expected;
         if is_same { Decision::Delete } else { Decision::Keep }
     })?;
     call.reply().integer(i64::from(is_same));

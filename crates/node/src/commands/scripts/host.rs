@@ -10,6 +10,7 @@ use ringhold_wire::resp::table::{Command, CommandId, Flags, Group, Traits, find}
 
 use crate::auth::audit;
 use crate::commands::{Call, CommandResult, Limits, admit};
+use crate::cross_slot::Role;
 use crate::routing::split::{
     Scope, {self},
 };
@@ -47,6 +48,12 @@ impl Host for ScriptHost<'_, '_, '_> {
     fn is_permitted(&self, id: CommandId, args: Args<'_>) -> bool {
         let session = &*self.call.session;
         session.login.user().is_none_or(|it| it.check_command(id, args, session.namespace).is_ok())
+    }
+
+    fn fixed_seed(&mut self) -> Option<u64> {
+        let Role::Replay(replay) = self.call.session.role.as_deref_mut()? else { return None };
+        replay.seed = self.call.node.hash_seed.hash(&replay.seed.to_le_bytes());
+        Some(replay.seed)
     }
 
     fn call(
@@ -115,15 +122,18 @@ impl Rules {
         }
         let id = admit(Some(command.id), call)?;
         let scope = split::scope(id, call.args, call.locator());
-        self.check_scope(id, &scope, call)?;
+        if call.session.role.is_none() {
+            self.check_scope(id, &scope, call)?;
+        }
         let feed = &call.node.telemetry.monitors;
-        if feed.is_active() && !command.flags.has(Flags::ADMIN) {
+        if feed.is_active() && !call.is_replayed() && !command.flags.has(Flags::ADMIN) {
             let (wall, args) = (call.node.clock.wall(call.now), redacted(id, call.args));
             feed.publish(wall, call.session.namespace, "lua", args);
         }
         let counted = CallId::of(id, call.args.get(1));
-        call.counts.add(Counter::Commands, 1);
-        call.counts.call(counted, 1);
+        let count = u64::from(!call.is_replayed());
+        call.counts.add(Counter::Commands, count);
+        call.counts.call(counted, count);
         if id == CommandId::Wait {
             let backups = call.node.latest_view.backups();
             call.reply().integer(backups);
@@ -181,7 +191,10 @@ impl Rules {
             }
             Scope::AllSlots => call.access.holds_all(),
         };
-        if is_locked && call.span_slots(namespace).is_ok() {
+        let is_atomic = *scope != Scope::AllSlots && call.locator().is_atomic();
+        if is_locked
+            && (is_atomic && call.access.is_standalone() || call.span_slots(namespace).is_ok())
+        {
             return Ok(());
         }
         Err(Failure::limit(format!(

@@ -23,6 +23,7 @@ use sha2::{Digest, Sha256};
 use super::{command, load, reports};
 use crate::commands::keys::internal;
 use crate::commands::{Call, CommandResult};
+use crate::cross_slot::message;
 use crate::state::NodeState;
 
 const CLUSTER_DISABLED: Failure = Failure::text("ERR This instance has cluster support disabled");
@@ -32,6 +33,9 @@ const UNKNOWN_NODE: &str = "ERR Unknown node ";
 pub(crate) fn cluster(call: &mut Call<'_, '_>) -> CommandResult {
     if internal::is_step(CommandId::Cluster, call.args) {
         return internal::run(call);
+    }
+    if let Some(slot) = message::slot_of(CommandId::Cluster, call.args) {
+        return crate::commands::cross_slot::run(slot, call);
     }
     if call.args.is(1, "as-client") {
         return crate::commands::observed::as_client(call);

@@ -100,7 +100,7 @@ impl Pairs {
         slots.into_iter().map(part).collect()
     }
 
-    fn key_idxs(&self) -> impl Iterator<Item = usize> + use<> {
+    pub(crate) fn key_idxs(&self) -> impl Iterator<Item = usize> + use<> {
         self.idxs.clone().step_by(2)
     }
 }

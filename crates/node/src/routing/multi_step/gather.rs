@@ -125,11 +125,6 @@ pub(super) fn begin(
     (MultiStepCommand::Gather(gathering), next)
 }
 
-/// Returns whether `filter` is sent without first looking for a smaller source.
-fn is_small(filter: Delta<'_>) -> bool {
-    filter.edit_count() <= SMALL_COUNT_MAX && filter.bytes().len() <= VALUE_LEN_CEILING
-}
-
 impl Gathering {
     pub(super) fn is_reading(&self) -> bool {
         matches!(self.state, State::Reading(_))
@@ -153,7 +148,7 @@ impl Gathering {
                 };
                 let Some(fetched) = fetched else { return StepError::of(reply).reply() };
                 if self.fetched_len > self.limits.operation_len_max {
-                    return Next::Reply(error(TOO_LARGE));
+                    return Next::Refusal(Failure::limit_text(TOO_LARGE));
                 }
                 if self.is_filtered && (self.filter.is_none() || !self.is_difference()) {
                     self.filter = Some(key.clone());
@@ -236,15 +231,15 @@ impl Gathering {
     fn read_next(&mut self) -> Next {
         let is_deferred = self.unread.is_empty();
         let Some(key) = self.unread.pop().or_else(|| Some(self.deferred.pop_first()?.1)) else {
-            return self.finish().unwrap_or_else(|Failure { text, .. }| Next::Reply(error(&text)));
+            return self.finish().unwrap_or_else(Next::Refusal);
         };
         let (mut args, digits) =
             (vec![b"CLUSTER", &b"KEY-EXPORT"[..], &key], &mut itoa::Buffer::new());
         match self.filter() {
-            Some(filter) if is_deferred && filter.bytes().len() > VALUE_LEN_CEILING => {
-                return Next::Reply(error(TOO_LARGE));
+            Some(filter) if filter.bytes().len() > VALUE_LEN_CEILING => {
+                return Next::Refusal(Failure::limit_text(TOO_LARGE));
             }
-            Some(filter) if is_deferred || is_small(filter) => {
+            Some(filter) if is_deferred || filter.edit_count() <= SMALL_COUNT_MAX => {
                 let kind = if filter.kind() == Kind::Set { "SET" } else { "ZSET" };
                 args.extend([kind.as_bytes(), filter.bytes()]);
             }

@@ -2,7 +2,7 @@
 
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::command::Command;
-use ringhold_cluster::map::layout::LayoutChange;
+use ringhold_cluster::map::layout::{CrossSlotRule, LayoutChange};
 use ringhold_node::namespaces::Namespace;
 use ringhold_types::size::ByteSize;
 use serde::{Deserialize, Serialize};
@@ -25,6 +25,7 @@ pub(super) enum CrossSlot {
     #[default]
     Allow,
     Refuse,
+    Atomic,
 }
 
 /// The settings of a namespace that its layout record holds.
@@ -38,9 +39,10 @@ impl LayoutSettings {
     pub(super) fn of(namespace: &Namespace) -> Self {
         Self {
             layout: if namespace.is_single { Layout::Single } else { Layout::Sharded },
-            cross_slot: match namespace.refuses_cross_slot {
-                true => CrossSlot::Refuse,
-                false => CrossSlot::Allow,
+            cross_slot: match namespace.cross_slot {
+                CrossSlotRule::Refuse => CrossSlot::Refuse,
+                CrossSlotRule::Atomic => CrossSlot::Atomic,
+                CrossSlotRule::Allow => CrossSlot::Allow,
             },
         }
     }
@@ -56,6 +58,15 @@ impl State {
                 node.name
             );
             return Some(self.problem(409, "upgrade-needed", &detail));
+        }
+        // Enabling the version here would end the rollback of an upgrade by surprise.
+        if wanted.cross_slot == CrossSlot::Atomic
+            && view.map.feature_version() < 3
+            && view.map.members().nth(1).is_some()
+        {
+            let detail = "atomic transactions need feature version 3: upgrade every node, and run \
+                 `ringhold cluster set feature_version=3`";
+            return Some(self.problem(409, "upgrade-needed", detail));
         }
         // Failover and rebalancing can put the home slot on any data node.
         let quota = quota.filter(|_| wanted.layout == Layout::Single)?;
@@ -79,11 +90,13 @@ impl State {
         if wanted.layout != current.layout {
             self.change_layout(&namespace).await?;
         }
-        let is_refused = wanted.cross_slot == CrossSlot::Refuse;
-        let command =
-            Command::Layout { namespace: id, change: LayoutChange::CrossSlot { is_refused } };
-        let is_done =
-            |map: &Map| map.layout(id).is_some_and(|it| it.refuses_cross_slot == is_refused);
+        let rule = match wanted.cross_slot {
+            CrossSlot::Allow => CrossSlotRule::Allow,
+            CrossSlot::Refuse => CrossSlotRule::Refuse,
+            CrossSlot::Atomic => CrossSlotRule::Atomic,
+        };
+        let command = Command::Layout { namespace: id, change: LayoutChange::CrossSlot { rule } };
+        let is_done = |map: &Map| map.layout(id).is_some_and(|it| it.cross_slot == rule);
         if wanted.cross_slot != current.cross_slot && !self.propose(&command, is_done).await {
             return Err(self.commit_timed_out());
         }

@@ -29,7 +29,7 @@ const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The counters that have no labels: source, name and help text.
 #[rustfmt::skip]
-const COUNTERS: [(Counter, &str, &str); 12] = [
+const COUNTERS: [(Counter, &str, &str); 17] = [
     (Counter::Errors, "request_errors", "RESP commands that returned an error."),
     (Counter::Hits, "hits", "Key lookups that found the key."),
     (Counter::Misses, "misses", "Key lookups that did not find the key."),
@@ -41,6 +41,16 @@ const COUNTERS: [(Counter, &str, &str); 12] = [
     (Counter::ReplicaReads, "replica_reads", "READONLY reads that this node served as a backup."),
     (Counter::CrossSlotTransactions, "cross_slot_transactions",
         "Transactions in a cluster whose keys were in several slots."),
+    (Counter::AtomicTransactions, "atomic_transactions",
+        "Transactions, scripts and commands that this node committed across slots."),
+    (Counter::TransactionRounds, "transaction_rounds",
+        "Rounds of calls to other slots. A group of transactions shares its rounds."),
+    (Counter::TransactionConflicts, "transaction_conflicts",
+        "Attempts that gave way to an older transaction and started again."),
+    (Counter::TransactionWritesLost, "transaction_writes_lost",
+        "Committed writes across slots that this node could not apply."),
+    (Counter::LockWaits, "lock_waits",
+        "Requests that waited for a key that a transaction had locked."),
     (Counter::BytesIn, "received_bytes", "Bytes received from clients."),
     (Counter::BytesOut, "sent_bytes", "Bytes sent to clients."),
     (Counter::Connections, "accepted_connections", "Connections accepted."),

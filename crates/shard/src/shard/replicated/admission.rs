@@ -164,6 +164,9 @@ impl ShardState {
     /// Grants a hot-key lease on a read of `slot`. See
     /// [`ringhold_cluster::replication::Replicas::grant_hot_key_lease`].
     pub fn grant_hot_key_lease(&mut self, slot: Slot, now: Now) -> Option<Duration> {
+        if self.has_locks(slot) {
+            return None;
+        }
         self.replication_mut()?.replicas.grant_hot_key_lease(slot, now.instant)
     }
 

@@ -35,6 +35,8 @@ pub(super) struct Clocks {
     /// The furthest clock in `ahead`.
     furthest: Reading,
     pruned_at: Instant,
+    /// A slot whose clock shows a fixed time while the calls of an intent run.
+    pub(super) stopped: Option<(Slot, u64)>,
 }
 
 /// The time that a slot's clock showed at the instant `at`.
@@ -67,12 +69,16 @@ impl Clocks {
             ahead: BTreeMap::new(),
             furthest: Reading::default(),
             pruned_at: Instant(0),
+            stopped: None,
         }
     }
 
     /// Returns the clock of `slot` at `now`.
     #[inline]
     pub(super) fn of(&self, slot: Slot, now: Now) -> u64 {
+        if let Some((_, clock_us)) = self.stopped.filter(|it| it.0 == slot) {
+            return clock_us;
+        }
         if self.ahead.is_empty() {
             return now.unix_micros;
         }

@@ -13,6 +13,7 @@ impl ShardState {
         let Some(replication) = self.replication() else { return false };
         // A relaxed write does not wait for backups, and a confirmed read must not rely on leases.
         if replication.ack_of(Some(key.namespace)) != AckMode::Strict
+            || self.has_locks(key.at.slot)
             || !replication.replicas.may_read_as_backup(key.at.slot, now.instant)
         {
             return false;

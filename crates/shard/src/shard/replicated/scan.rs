@@ -3,6 +3,7 @@
 //! Entries are sent in hash order. A large collection is sent empty, and the scan then stays at its
 //! hash fragment until the elements have followed in chunks.
 
+use ringhold_cluster::codec::Encode;
 use ringhold_cluster::replication::effect_buffer::EffectBytes;
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
@@ -66,7 +67,9 @@ impl ReplicaStore<'_, '_> {
         cursor: u64,
         emit: &mut dyn FnMut(EffectBytes),
     ) -> Option<u64> {
-        let clock = UnixTime(self.clocks.of(slot, self.log.now) / 1000);
+        // A pending write needs its key even if that has expired since.
+        let clock_us = self.clocks.of(slot, self.log.now).min(self.log.intents.clock_us_min(slot));
+        let clock = UnixTime(clock_us / 1000);
         let (id, position) = ((cursor >> POSITION_BITS) as u32, cursor % (1 << POSITION_BITS));
         let next = self.step_at(slot, position, clock).map(|step| {
             if id == 0 {
@@ -102,6 +105,14 @@ impl ReplicaStore<'_, '_> {
                 connection: None,
             });
             part.take_if(|it| it.len() >= PART_LEN).into_iter().for_each(|it| emit(it.finish()));
+        }
+        for transition in
+            self.log.intents.state_of(slot).filter(|_| !without(Rule::TransferIntents))
+        {
+            mark("transaction.transferred");
+            let mut writer = Writer::new(clock);
+            writer.transition(&transition.to_bytes());
+            emit(writer.finish());
         }
         for (id, reply) in self.log.client_records.of_slot(slot) {
             part.get_or_insert_with(|| Writer::new(clock)).client_record(id, reply);

@@ -1,6 +1,7 @@
 //! The store as the replication protocol sees it: applies effects on a backup and scans a slot for
 //! a transfer.
 
+use ringhold_cluster::codec::Decode;
 use ringhold_cluster::replication::effect_buffer::EffectBytes;
 use ringhold_cluster::replication::message::Stamp;
 use ringhold_cluster::replication::{ApplyError, SlotStore, StoreRole};
@@ -226,6 +227,19 @@ impl ReplicaStore<'_, '_> {
         }
     }
 
+    fn transition(&mut self, slot: Slot, bytes: &[u8]) -> Result<(), ApplyError> {
+        let transition = Decode::from_bytes(bytes).map_err(|_| ApplyError::Malformed)?;
+        self.log.intents.apply(slot, transition, self.shard, self.log.now.instant);
+        Ok(())
+    }
+
+    fn clear_namespace(&mut self, namespace: NamespaceId, slot: Slot) {
+        self.shard.clear(namespace, slot, self.log);
+        self.log.with_removals(|removals, now| removals.note_clear(namespace, slot, now));
+        self.log.leases.end_slot(namespace, slot);
+        self.log.intents.erase(namespace, slot, self.shard, self.log.now.instant);
+    }
+
     /// Applies one change.
     fn change(
         &mut self,
@@ -245,9 +259,7 @@ impl ReplicaStore<'_, '_> {
             | Effect::Delete { namespace, key }
             | Effect::Remove { namespace, key } => (namespace, key),
             Effect::Clear { namespace } => {
-                self.shard.clear(namespace, slot, self.log);
-                self.log.with_removals(|removals, now| removals.note_clear(namespace, slot, now));
-                self.log.leases.end_slot(namespace, slot);
+                self.clear_namespace(namespace, slot);
                 return Ok(());
             }
             Effect::Collection(ref effect) => {
@@ -255,6 +267,7 @@ impl ReplicaStore<'_, '_> {
             }
             Effect::Patch(ref effect) => return self.apply_patch(slot, clock, effect, holding),
             Effect::Reserve { .. } => return Ok(()),
+            Effect::Transition(bytes) => return self.transition(slot, bytes),
             Effect::Receipt { .. } | Effect::Record { .. } | Effect::ClientRecord { .. } => {
                 self.keep_reply(slot, change);
                 return Ok(());
@@ -295,6 +308,7 @@ impl ReplicaStore<'_, '_> {
             | Effect::Receipt { .. }
             | Effect::Record { .. }
             | Effect::ClientRecord { .. }
+            | Effect::Transition(_)
             | Effect::Collection(_)
             | Effect::Patch(_)
             | Effect::Reserve { .. } => return self.remove(target, change),
@@ -372,6 +386,7 @@ impl SlotStore for ReplicaStore<'_, '_> {
         self.log.leases.invalidate_slot(slot);
         self.log.receipts.clear(slot, self.shard);
         self.log.records.clear(slot);
+        self.log.intents.clear(slot, self.shard);
         self.log.client_records.clear(slot);
         self.clocks.release(slot);
     }

@@ -400,6 +400,12 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
         name: "cluster|slots", arity: 2, since: "3.0.0", flags: LS, tips: VOLATILE,
         complexity: O_SLOTS, summary: "Lists the slot ranges and their nodes.",
     }
+    {
+        name: "cluster|transaction", arity: 5, since: "8.2.0", flags: ADMIN.and(WM),
+        traits: Traits::INTERNAL,
+        syntax: "slot header body",
+        summary: "Internal: runs one step of a transaction across slots.",
+    }
 };
 
 pub(super) const PUBSUB: &[Command] = subcommands! {

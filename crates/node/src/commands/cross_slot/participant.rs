@@ -1,0 +1,272 @@
+//! One slot's part in a transaction across slots.
+//!
+//! Preparing executes the calls and rolls them back, which yields their replies and proves that
+//! they fit. Resolving executes the writes again, so they notify and replicate like any others.
+//! Both give the same result, because the keys are locked and the time is fixed.
+
+use std::sync::Arc;
+
+use ringhold_cluster::codec::{Decode, Encode};
+use ringhold_request::error::{Failure, Fault};
+use ringhold_request::output::copy_inserts;
+use ringhold_shard::intents::{
+    AttemptId, Contention, FixedTime, Intent, Locks, PendingWrite, Transition,
+};
+use ringhold_shard::messaging::Party;
+use ringhold_shard::messaging::waiters::Line;
+use ringhold_shard::watch::Token;
+use ringhold_store::collection::Kind;
+use ringhold_types::slot::Slot;
+use ringhold_types::time::Now;
+use ringhold_wire::resp::Protocol;
+use ringhold_wire::resp::reply::Item;
+use ringhold_wire::resp::table::CommandId;
+
+use super::CHANGED;
+use crate::commands::atomic::LockScope;
+use crate::commands::{Call, CommandResult, fault_text};
+use crate::cross_slot::Role;
+use crate::cross_slot::message::{Draft, INCOMPLETE, Listener, Parsed, SlotCall, YIELD};
+use crate::cross_slot::program::is_guard;
+use crate::routing::merge::{elements, head};
+use crate::routing::multi_step::error;
+use crate::routing::split::{self, Scope, encode_args};
+use crate::stats::Counter;
+
+/// Makes the coordinator give up its attempt, so that the program is sent again.
+fn not_served() -> Failure {
+    Failure::text(fault_text(Fault::NotServed))
+}
+
+/// Drafts the calls in the body of the request, and stores them as the intent of attempt `id`.
+pub(super) fn prepare(
+    slot: Slot,
+    rank @ (since_us, id): (u64, AttemptId),
+    locks: Locks,
+    call: &mut Call<'_, '_>,
+) -> CommandResult {
+    let (shard, now) = (call.access.held(slot).ok_or(Failure::SYNTAX)?, call.now);
+    if shard.contention(slot, &locks, Some(rank), now.instant) != Contention::Free {
+        call.out.bytes.extend_from_slice(YIELD);
+        return Ok(());
+    }
+    let time = match shard.intent(slot, id) {
+        Some(intent) => intent.time,
+        None if shard.are_intents_full() => return Err(not_served()),
+        None => {
+            let clock = shard.clock(slot, now);
+            let wall_ms = call.wall_time().to_unix(clock.0.cast_signed(), clock).cast_unsigned();
+            FixedTime { clock_us: clock.0 * 1000 + now.unix_micros % 1000, wall_ms }
+        }
+    };
+    let calls = Vec::<SlotCall>::from_bytes(call.args.get(4)).map_err(|_| Failure::SYNTAX)?;
+    let mut intent = Intent { since_us, time, locks, ..Intent::default() };
+    let draft = at_fixed_time(slot, time, call, |call| {
+        call.access.begin();
+        let draft = draft(slot, &calls, &mut intent, call);
+        call.roll_back();
+        draft
+    })?;
+    calls.iter().zip(&draft.replies).try_for_each(|(made, reply)| register(made, reply, call))?;
+    call.access.write(slot, |it, _| it.transition(slot, Transition::Prepare { id, intent }, now));
+    call.reply().bulk(&draft.to_bytes());
+    Ok(())
+}
+
+/// Executes `calls` up to the first that reaches a limit, and adds their writes to `intent`.
+fn draft(
+    slot: Slot,
+    calls: &[SlotCall],
+    intent: &mut Intent,
+    call: &mut Call<'_, '_>,
+) -> Result<Draft, Failure> {
+    let (mut draft, mut replies_len) = (Draft::default(), 0);
+    for (number, made) in (0..).zip(calls) {
+        let (parsed, namespace) = (Parsed::of(&made.command)?, made.namespace);
+        call.session.namespace = namespace;
+        call.session.protocol = if made.is_resp3 { Protocol::Three } else { Protocol::Two };
+        if !belongs_to(slot, &parsed, call) || call.node.layouts().is_frozen(namespace) {
+            return Err(not_served());
+        }
+        call.access
+            .transaction
+            .iter_mut()
+            .for_each(|it| it.may_use_headroom = Some(made.may_use_headroom));
+        let len_before = stored_len(slot, &parsed, call);
+        let reply = execute(&parsed, (intent.time, number), call).and_then(|reply| {
+            replies_len += reply.len();
+            call.limits().admit_across_slots(replies_len).map(|()| reply)
+        });
+        match reply {
+            Ok(reply) => {
+                intent.growth += stored_len(slot, &parsed, call).saturating_sub(len_before) as u64;
+                let command = to_repeat(made, &parsed, &reply);
+                intent.writes.extend(command.map(|command| PendingWrite {
+                    number,
+                    namespace,
+                    command,
+                }));
+                draft.replies.push(reply.into());
+            }
+            Err(failure) if failure.is_limit() => {
+                draft.limit = Some(failure.text.into());
+                break;
+            }
+            Err(failure) => draft.replies.push(error(&failure.text).into()),
+        }
+    }
+    Ok(Draft { charge: intent.charge(), ..draft })
+}
+
+/// Returns the bytes of the values that a call may write.
+fn stored_len(slot: Slot, parsed: &Parsed<'_>, call: &Call<'_, '_>) -> usize {
+    let command = parsed.id.resolve(parsed.args().get(1));
+    let keys = parsed.args().keys(command).filter(|_| command.is_write());
+    call.access.read(slot, |shard| {
+        keys.map(|key| shard.store().stored_len(call.session.namespace, slot, key)).sum()
+    })
+}
+
+/// Returns false if the coordinator has located the keys under another layout.
+fn belongs_to(slot: Slot, parsed: &Parsed<'_>, call: &Call<'_, '_>) -> bool {
+    parsed.id.publishes()
+        || split::scope(parsed.id, parsed.args(), call.locator()) == Scope::Slot(slot)
+}
+
+/// Returns the command that gives the effect of a drafted call on any replica, if it has one.
+fn to_repeat(made: &SlotCall, parsed: &Parsed<'_>, reply: &[u8]) -> Option<Arc<[u8]>> {
+    let (id, args) = (parsed.id, parsed.args());
+    if id != CommandId::SPop {
+        let has_effect = split::is_write(id, args) || id.publishes() || is_guard(id, args);
+        return has_effect.then(|| Arc::clone(&made.command));
+    }
+    // Another replica may keep the members in another order.
+    let mut argv = vec![b"SREM", args.get(1)];
+    for element in if args.len() == 2 { vec![reply] } else { elements(reply) } {
+        if let Some(Item::Bulk(member)) = head(element) {
+            argv.push(member);
+        }
+    }
+    (argv.len() > 2).then(|| encode_args(&argv).into())
+}
+
+/// Registers the client of a drafted call for the next change of its keys.
+fn register(made: &SlotCall, reply: &[u8], call: &mut Call<'_, '_>) -> CommandResult {
+    let Some(listener) = made.listener else { return Ok(()) };
+    let parsed = Parsed::of(&made.command)?;
+    let command = parsed.id.resolve(parsed.args().get(1));
+    for key in parsed.args().keys(command).filter(|_| !is_guard(parsed.id, parsed.args())) {
+        let key = call.key_in(made.namespace, key);
+        match listener {
+            Listener::Tracking { member, client }
+                if !command.is_write() && !parsed.id.publishes() =>
+            {
+                let reader = Party { member: Some(member), id: client };
+                call.access.write(key.at.slot, |shard, _| shard.track(reader, key, call.now));
+            }
+            Listener::Blocking { member, waiter, since_us } if head(reply) == Some(Item::Null) => {
+                let (party, line) =
+                    (Party { member: Some(member), id: waiter }, Line::Pop(Kind::List as u8));
+                if !call.node.broker.add_waiter(party, since_us, line, [key.id()].into_iter()) {
+                    return Err(not_served());
+                }
+            }
+            Listener::Tracking { .. } | Listener::Blocking { .. } => {}
+        }
+    }
+    Ok(())
+}
+
+/// Executes the writes among the first `count` calls of an intent, and drops it.
+pub(super) fn resolve(slot: Slot, id: AttemptId, count: u64, call: &mut Call<'_, '_>) {
+    let found =
+        call.access.read(slot, |it| it.intent(slot, id).map(|it| (it.time, it.writes.clone())));
+    let mut reply = &b"+OK\r\n"[..];
+    if let Some((time, writes)) = found {
+        // The other slots have committed, so the writes may exceed the memory that was free.
+        call.access.write(slot, |shard, _| shard.store_mut().set_overdraft(true));
+        at_fixed_time(slot, time, call, |call| {
+            for write in writes.iter().take_while(|it| it.number < count) {
+                if repeat(slot, write, time, call).is_err() {
+                    reply = INCOMPLETE;
+                    call.counts.add(Counter::TransactionWritesLost, 1);
+                }
+            }
+        });
+        call.access.write(slot, |shard, _| {
+            shard.store_mut().set_overdraft(false);
+            shard.transition(slot, Transition::Resolve { id }, call.now);
+        });
+    }
+    call.out.bytes.extend_from_slice(reply);
+}
+
+fn repeat(
+    slot: Slot,
+    write: &PendingWrite,
+    time: FixedTime,
+    call: &mut Call<'_, '_>,
+) -> CommandResult {
+    let parsed = Parsed::of(&write.command)?;
+    call.session.namespace = write.namespace;
+    if !belongs_to(slot, &parsed, call) || call.node.namespaces.is_deleted(write.namespace) {
+        return Ok(());
+    }
+    if let Some(token) = guard_token(&parsed) {
+        let at = call.key_in(token.namespace, parsed.args().get(2)).at;
+        call.access.write(slot, |shard, _| shard.end_detached_watch(at, token));
+        return Ok(());
+    }
+    // A rollback would also drop the earlier writes from the step, so the error bypasses it.
+    call.transact(LockScope::Slot(slot), |call| {
+        call.access.transaction.iter_mut().for_each(|it| it.may_use_headroom = Some(true));
+        Ok(execute(&parsed, (time, write.number), call).map(drop))
+    })?
+}
+
+fn guard_token(parsed: &Parsed<'_>) -> Option<Token> {
+    is_guard(parsed.id, parsed.args()).then(|| Token::from_bytes(parsed.args().get(3)).ok())?
+}
+
+/// Executes one call of an open transaction, and returns its reply.
+fn execute(
+    parsed: &Parsed<'_>,
+    (time, number): (FixedTime, u64),
+    call: &mut Call<'_, '_>,
+) -> Result<Vec<u8>, Failure> {
+    if let Some(token) = guard_token(parsed) {
+        let key = call.key_in(token.namespace, parsed.args().get(2));
+        let is_changed = call.access.write(key.at.slot, |shard, _| {
+            shard.remove_if_expired(key, call.now);
+            shard.is_changed(key.at, token)
+        });
+        return Ok(if is_changed { CHANGED } else { b"+OK\r\n" }.to_vec());
+    }
+    let (from, mut reply) = (call.out.position(), Vec::new());
+    call.session.role = Some(Box::new(Role::Participant(time, number)));
+    let result = call.with_args(parsed.args()).run_in_transaction(parsed.id);
+    let result = result.and_then(|()| call.limits().admit_across_slots(call.out.len_since(from)));
+    call.session.role = None;
+    if result.is_ok() {
+        copy_inserts(&call.out.bytes, from.bytes, &call.out.inserts[from.inserts..], &mut reply);
+    }
+    call.out.truncate(from.bytes, from.inserts);
+    result.map(|()| reply)
+}
+
+/// Runs `body` with the clock of `slot` stopped at `time`. The session keeps its options.
+fn at_fixed_time<R>(
+    slot: Slot,
+    time: FixedTime,
+    call: &mut Call<'_, '_>,
+    body: impl FnOnce(&mut Call<'_, '_>) -> R,
+) -> R {
+    let before = (call.now, call.session.namespace, call.session.protocol);
+    // Other slots must not see a time that their own clocks have yet to reach.
+    call.now = Now { unix_micros: time.clock_us.min(call.now.unix_micros), ..call.now };
+    call.access.write(slot, |shard, _| shard.stop_clock(Some((slot, time.clock_us))));
+    let result = body(call);
+    call.access.write(slot, |shard, _| shard.stop_clock(None));
+    (call.now, call.session.namespace, call.session.protocol) = before;
+    result
+}

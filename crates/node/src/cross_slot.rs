@@ -1,0 +1,34 @@
+//! Atomic transactions across slots, by two-phase commit with key locks
+//! (docs/design/cross-slot.md).
+//!
+//! A *program* is a `MULTI`, a script or a multi-key write. Its client's node sends it, exactly
+//! once, to the primary of an *anchor* slot. The [`coordinator`] there runs it by [`replay`]. The
+//! primary of each slot that it uses locks the keys and stores the calls as an
+//! [intent](ringhold_shard::intents). One operation in the anchor's log then decides the attempt
+//! and records the reply.
+
+mod attempt;
+pub(crate) mod composite;
+pub(crate) mod coordinator;
+pub(crate) mod message;
+pub(crate) mod program;
+pub(crate) mod replay;
+mod round;
+
+use ringhold_shard::intents::FixedTime;
+use ringhold_types::slot::Slot;
+
+/// The part that a session has in a transaction across slots.
+#[derive(Debug)]
+pub(crate) enum Role {
+    /// It runs a program in the hope that this slot is all that it needs.
+    Trial(Slot),
+    /// That program has called on another slot, and is being rolled back.
+    Strayed,
+    /// It has a program for the coordinator.
+    Submitted(program::Program),
+    /// It runs a program on the coordinator, without access to any entry.
+    Replay(replay::Replay),
+    /// It runs the call with this number for an intent.
+    Participant(FixedTime, u64),
+}

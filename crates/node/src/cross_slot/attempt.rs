@@ -1,0 +1,312 @@
+//! One attempt to commit a group of programs, or to finish the attempt of a lost coordinator.
+//!
+//! ```text
+//!      ┌─ guesses ─┐   decision is            decision is             all intents
+//!      ▼           │   in the log             committed               are resolved
+//!    Preparing ────┴─────────────▶ Querying ─────────────▶ Resolving ─────────────▶ Forgetting
+//!      │                            ▲    │ no decision
+//!      │ conflict or fault  recovery┘    ▼
+//!      └───────────────────────────▶ Aborting
+//! ```
+//!
+//! The clients get their replies after `Resolving`, so that their next requests find no lock, and
+//! an acknowledged write no longer depends on the anchor.
+
+use ringhold_cluster::codec::Encode;
+use ringhold_cluster::replication::Admission;
+use ringhold_cluster::testing::coverage::mark;
+use ringhold_cluster::testing::mutants::{Rule, without};
+use ringhold_request::error::{Failure, Fault};
+use ringhold_request::forward_frame::Outcome;
+use ringhold_shard::intents::{AttemptId, Decision, Locks, Status, Transition};
+use ringhold_types::slot::Slot;
+
+use super::coordinator::{Context, Submission};
+use super::message::{Draft, Header, INCOMPLETE, Parsed, YIELD, decode_reply};
+use super::program::add_locks;
+use super::replay::Replay;
+use super::round::Messages;
+use crate::routing::multi_step::error;
+use crate::stats::Counter;
+
+/// From this round on, a group commits the programs that are ready and requeues the others.
+const GROUP_ROUNDS_MAX: u32 = 8;
+/// A program fails without effect after this many rounds, or once its runs have taken this many
+/// times the time limit of a script.
+const ROUNDS_MAX: u32 = 1024;
+const TIME_LIMITS_MAX: u64 = 10;
+const TOO_MANY_ROUNDS: Failure = Failure::limit_text(
+    "ERR too many calls across slots depend on earlier replies, and the request had no effect: \
+     process less per call, or give the keys one hash tag, as in {user1}:a and {user1}:b",
+);
+const PARTLY_APPLIED: &str = "INDOUBT a node could not apply all writes of the transaction: read \
+    its keys, and give all nodes the same limits";
+/// Number of guesses that a program gets in the first round. It doubles with each round.
+const GUESSES_MIN: usize = 256;
+const GUESS_DOUBLINGS_MAX: u32 = 8;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Preparing,
+    Querying,
+    Resolving,
+    Forgetting,
+    /// If an older attempt held a lock in this slot, the next attempt starts by waiting for it.
+    Aborting(Option<Slot>),
+    /// Aborting a group that is too large. The next attempt has its first half.
+    Splitting,
+}
+
+#[derive(Debug)]
+pub(super) struct Attempt {
+    pub(super) id: AttemptId,
+    phase: Phase,
+    /// The programs in the order in which they run, until they have their replies.
+    pub(super) group: Vec<Submission>,
+    /// The programs that have left the group, for a later one.
+    pub(super) postponed: Vec<Submission>,
+    /// Whether the intents may hold the calls of several programs.
+    is_grouped: bool,
+    replay: Replay,
+    /// The slots that may have an intent, once preparing is over.
+    prepared: Vec<Slot>,
+    round_count: u32,
+    spent_ns: u64,
+}
+
+impl Attempt {
+    /// Starts to run `group`, whose programs share their anchor. Returns the first requests.
+    pub(super) fn start(group: Vec<Submission>, ctx: &mut Context<'_>) -> (Self, Messages) {
+        let mut attempt = Self::of(group, Replay::default(), ctx);
+        let requests = attempt.run(ctx);
+        (attempt, requests)
+    }
+
+    /// Starts to find out what has become of attempt `id`, which has left state in `slots`.
+    pub(super) fn recover(id: AttemptId, slots: Vec<Slot>) -> (Self, Messages) {
+        let mut attempt = Self { prepared: slots, ..Self::new(id) };
+        let requests = attempt.query();
+        (attempt, requests)
+    }
+
+    fn new(id: AttemptId) -> Self {
+        let (group, postponed, replay, prepared) = Default::default();
+        Self {
+            id,
+            phase: Phase::Preparing,
+            group,
+            postponed,
+            replay,
+            prepared,
+            is_grouped: false,
+            round_count: 0,
+            spent_ns: 0,
+        }
+    }
+
+    fn of(group: Vec<Submission>, replay: Replay, ctx: &mut Context<'_>) -> Self {
+        let anchor = group[0].program.anchor;
+        let id = AttemptId { anchor, coordinator: ctx.origin, number: ctx.take_numbers(1) };
+        ctx.shard_of(anchor).begin_attempt(id);
+        Self { is_grouped: group.len() > 1, group, replay, ..Self::new(id) }
+    }
+
+    /// Takes the replies of a round. Returns the next requests, or `None` at the end.
+    pub(super) fn advance(&mut self, replies: Messages, ctx: &mut Context<'_>) -> Option<Messages> {
+        match self.phase {
+            Phase::Preparing => Some(self.on_drafts(replies, ctx)),
+            Phase::Querying => self.on_status(decode_reply(&replies.first()?.1), ctx),
+            Phase::Resolving => {
+                if replies.iter().any(|(_, reply)| reply == INCOMPLETE) {
+                    self.group.iter_mut().for_each(|it| it.reply = error(PARTLY_APPLIED));
+                }
+                ctx.counts.add(Counter::AtomicTransactions, self.group.len() as u64);
+                self.group.drain(..).for_each(|it| it.answer(Outcome::Done(&it.reply), ctx));
+                self.phase = Phase::Forgetting;
+                // Otherwise the decision becomes overdue, and the anchor's primary tries again.
+                let is_resolved = replies.iter().all(|(_, reply)| reply.starts_with(b"+"));
+                is_resolved.then(|| self.to_anchor(&Header::Forget { id: self.id }))
+            }
+            Phase::Aborting(Some(slot)) if !self.group[0].is_late(ctx) => {
+                let replay = Replay::starting_with(slot, self.replay.sent(slot).to_vec());
+                *self = Self::of(std::mem::take(&mut self.group), replay, ctx);
+                Some(self.prepare(&[slot], ctx))
+            }
+            Phase::Splitting => {
+                let postponed = self.group.split_off(self.group.len().div_ceil(2));
+                *self = Self {
+                    postponed,
+                    ..Self::of(std::mem::take(&mut self.group), Replay::default(), ctx)
+                };
+                Some(self.run(ctx))
+            }
+            Phase::Aborting(_) | Phase::Forgetting => {
+                self.group.drain(..).for_each(|it| it.send_back(ctx));
+                None
+            }
+        }
+    }
+
+    fn on_drafts(&mut self, replies: Messages, ctx: &mut Context<'_>) -> Messages {
+        if let Some((slot, _)) = replies.iter().find(|(_, reply)| reply == YIELD) {
+            mark("transaction.yielded");
+            ctx.counts.add(Counter::TransactionConflicts, 1);
+            return self.abort(Some(*slot), ctx);
+        }
+        let mut has_fault = false;
+        for (slot, reply) in replies {
+            has_fault |= Fault::from_reply(&reply).is_some_and(|it| it != Fault::TooFewReplicas);
+            let refusal = || {
+                let text = String::from_utf8_lossy(reply.trim_ascii_end());
+                Draft { limit: Some(text.trim_start_matches('-').into()), ..Draft::default() }
+            };
+            self.replay.set_draft(slot, decode_reply(&reply).unwrap_or_else(refusal));
+        }
+        // The attempt's own intents may be the cause of a fault, which a retry would only repeat.
+        match self.group[0].admit(self.replay.charge(), ctx.node) {
+            Ok(()) if has_fault => self.abort(None, ctx),
+            Ok(()) => self.run(ctx),
+            Err(failure) if !self.is_grouped => {
+                self.group[0].fail(&failure);
+                self.decide(0, ctx)
+            }
+            Err(_) => {
+                ctx.shard_of(self.id.anchor).end_attempt(self.id);
+                self.resolve(Phase::Splitting, self.replay.decision(0))
+            }
+        }
+    }
+
+    /// Runs the group, and then either decides or starts another round.
+    fn run(&mut self, ctx: &mut Context<'_>) -> Messages {
+        let scripts = &ctx.node.scripts;
+        let (started_ns, time_limit_ns) = (scripts.clock_ns(0), scripts.timeout_ns());
+        let elapsed_ns = || scripts.clock_ns(0).saturating_sub(started_ns);
+        let guesses_max = GUESSES_MIN << self.round_count.min(GUESS_DOUBLINGS_MAX);
+        let mut exact_count = 0;
+        self.replay.begin_run();
+        for (idx, submission) in self.group.iter_mut().enumerate() {
+            // A guess can make a script spin, so after a long run each round makes only one.
+            let guesses_max =
+                if self.spent_ns < time_limit_ns { guesses_max + submission.arg_count } else { 1 };
+            self.replay.begin_program(idx, guesses_max);
+            let is_complete = submission.run(&mut self.replay, ctx);
+            exact_count += usize::from(is_complete && !self.replay.has_guessed());
+            if !is_complete || elapsed_ns() >= time_limit_ns {
+                break;
+            }
+        }
+        self.spent_ns += elapsed_ns();
+        let is_long = self.round_count >= GROUP_ROUNDS_MAX;
+        if !self.replay.has_guessed() || is_long && exact_count > 0 {
+            return self.decide(exact_count, ctx);
+        }
+        if self.round_count >= ROUNDS_MAX || self.spent_ns / TIME_LIMITS_MAX >= time_limit_ns {
+            self.group[0].fail(&TOO_MANY_ROUNDS);
+            return self.decide(0, ctx);
+        }
+        if self.group[0].is_late(ctx) {
+            return self.abort(None, ctx);
+        }
+        if is_long {
+            self.postponed.extend(self.group.drain(1..));
+        }
+        let slots = self.replay.take_diverged();
+        self.prepare(&slots, ctx)
+    }
+
+    fn prepare(&mut self, slots: &[Slot], ctx: &mut Context<'_>) -> Messages {
+        let is_alone = self.round_count == 0 && slots.len() == 1;
+        self.round_count += 1;
+        ctx.counts.add(Counter::TransactionRounds, 1);
+        let (id, since_us) = (self.id, self.group[0].arrival.unix_micros);
+        let request = |&slot: &Slot| {
+            let (calls, mut locks) = (self.replay.sent(slot).to_vec(), Locks::default());
+            for call in calls.iter().flat_map(|it| Parsed::of(&it.command)) {
+                add_locks(call.id, call.args(), ctx.node.hash_seed, &mut locks);
+            }
+            (
+                slot,
+                Header::Prepare { id, since_us, locks, is_alone }.request(slot, &calls.to_bytes()),
+            )
+        };
+        slots.iter().map(request).collect()
+    }
+
+    /// Commits the first `count` programs. If that is none, the first has failed, and its error is
+    /// recorded instead, so that no other send of it can take effect.
+    fn decide(&mut self, count: usize, ctx: &Context<'_>) -> Messages {
+        self.postponed.extend(self.group.drain(count.max(1)..));
+        let (id, anchor, now) = (self.id, self.id.anchor, ctx.node.clock.catch_up(ctx.now));
+        let mut shard = ctx.shard_of(anchor);
+        let may_decide = shard.end_attempt(id)
+            && match shard.may_write(anchor, now) {
+                // A decision changes no key, so it need not wait for hot-key leases.
+                Err(Admission::Held) => shard.may_read(anchor, None, now).is_ok(),
+                admission => admission.is_ok(),
+            };
+        let is_new = |it: &Submission| it.is_new(&shard) || without(Rule::DecideOnce);
+        if !may_decide || !self.group.iter().all(is_new) {
+            drop(shard);
+            return self.abort(None, ctx);
+        }
+        if count > 1 {
+            mark("transaction.grouped");
+        }
+        // A refusal says nothing about the client's later sends.
+        self.group[0].program.client_id.take_if(|_| count == 0);
+        let decision = std::mem::take(&mut self.replay).decision(count);
+        self.prepared = decision.keys().copied().collect();
+        shard.begin_step(anchor);
+        shard.transition(anchor, Transition::Decide { id, decision: decision.clone() }, now);
+        if !without(Rule::RecordWithDecision) {
+            self.group.iter().for_each(|it| it.record(&mut shard, now));
+        }
+        shard.end_steps();
+        ctx.shards.flush(&mut shard, now);
+        if without(Rule::DecisionGate) {
+            self.resolve(Phase::Resolving, decision)
+        } else {
+            self.query()
+        }
+    }
+
+    fn on_status(&mut self, status: Option<Status>, ctx: &Context<'_>) -> Option<Messages> {
+        if let Some(Status::Decided { decision }) = status {
+            mark(if self.group.is_empty() {
+                "transaction.recovered"
+            } else {
+                "transaction.decided"
+            });
+            return Some(self.resolve(Phase::Resolving, decision));
+        }
+        // Another member may have finished the attempt. The senders then find its records.
+        self.group.drain(..).for_each(|it| it.answer(Outcome::Unknown, ctx));
+        (status? == Status::Over || without(Rule::IntentsWait)).then(|| {
+            mark("transaction.abandoned");
+            let nothing = self.prepared.iter().map(|&slot| (slot, 0)).collect();
+            self.resolve(Phase::Aborting(None), nothing)
+        })
+    }
+
+    fn abort(&mut self, contended: Option<Slot>, ctx: &Context<'_>) -> Messages {
+        ctx.shard_of(self.id.anchor).end_attempt(self.id);
+        self.resolve(Phase::Aborting(contended), self.replay.decision(0))
+    }
+
+    fn resolve(&mut self, phase: Phase, decision: Decision) -> Messages {
+        self.phase = phase;
+        let request =
+            |(slot, count)| (slot, Header::Resolve { id: self.id, count }.request(slot, &[]));
+        decision.into_iter().map(request).collect()
+    }
+
+    fn query(&mut self) -> Messages {
+        self.phase = Phase::Querying;
+        self.to_anchor(&Header::Query { id: self.id })
+    }
+
+    fn to_anchor(&self, header: &Header) -> Messages {
+        vec![(self.id.anchor, header.request(self.id.anchor, &[]))]
+    }
+}

@@ -1,0 +1,219 @@
+//! Expresses a command of a program as calls to single slots.
+//!
+//! A call cannot be taken back, so every check that can fail precedes the first write.
+
+use std::sync::Arc;
+
+use ringhold_request::args::collection::End;
+use ringhold_request::args::{Args, blocking};
+use ringhold_request::error::Failure;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::Slot;
+use ringhold_wire::resp::Protocol;
+use ringhold_wire::resp::reply::Item;
+use ringhold_wire::resp::table::{CommandId, Routing, Steps};
+
+use super::message::{Parsed, SlotCall};
+use super::replay::Replay;
+use crate::commands::collections::elements::MultiPop;
+use crate::commands::{ANY_HEADER, Pairs};
+use crate::layout::locator::Locator;
+use crate::routing::merge::{head, merge};
+use crate::routing::multi_step::{MultiStepCommand, Next, Request};
+use crate::routing::scatter::Route;
+use crate::routing::split::{self, Scope, encode_args, encode_command};
+use crate::session::resp::RespSession;
+
+type Reply = Result<Arc<[u8]>, Failure>;
+
+/// One command of a program that is being replayed.
+pub(crate) struct Composite<'a> {
+    pub(crate) id: CommandId,
+    pub(crate) args: Args<'a>,
+    pub(crate) locator: Locator<'a>,
+    pub(crate) session: &'a mut RespSession,
+    pub(crate) replay: &'a mut Replay,
+    pub(crate) may_use_headroom: bool,
+}
+
+impl Composite<'_> {
+    /// Makes the calls of the command, whose keys are in `scope`, and returns its reply.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the routing covers all other commands")]
+    pub(crate) fn run(mut self, scope: &Scope) -> Reply {
+        use CommandId as C;
+
+        let foreign = self.locator.foreign_key(self.id, self.args);
+        match (self.id, scope) {
+            // A version is assigned only by the commit, so its draft would be wrong.
+            (C::ExGet | C::ExSet | C::ExCad | C::ExIncrBy, _) | (_, Scope::AllSlots) => {
+                return Err(Failure::limit(format!(
+                    "ERR '{}' cannot be part of a transaction across slots: send it on its own, or \
+                     use a database with the single layout",
+                    self.id.resolve(self.args.get(1)).name
+                )));
+            }
+            // A flush erases the pending writes of one database, so no call may use two.
+            (C::Move | C::Copy, _) if foreign.is_some_and(|it| it.0 != self.locator.namespace) => {}
+            (_, Scope::Slot(slot)) => return self.call(*slot, encode_command(self.args)),
+            (_, Scope::Session | Scope::Slots(_)) => {}
+        }
+        match self.id {
+            C::LMove | C::BLMove | C::RPopLPush | C::BRPopLPush => self.move_element(),
+            C::SMove => self.move_member(),
+            C::Move => self.run_steps(),
+            _ => match self.id.command().routing {
+                Routing::SameSlot => self.pop_first(),
+                Routing::MultiStep(Steps::ConditionalSet) => self.set_pairs(),
+                Routing::MultiStep(_) => self.run_steps(),
+                _ => self.run_parts(),
+            },
+        }
+    }
+
+    fn call(&mut self, slot: Slot, command: Vec<u8>) -> Reply {
+        self.call_in(self.locator.namespace, slot, command)
+    }
+
+    fn call_in(&mut self, namespace: NamespaceId, slot: Slot, command: Vec<u8>) -> Reply {
+        let call = SlotCall {
+            namespace,
+            is_resp3: self.session.protocol == Protocol::Three,
+            may_use_headroom: self.may_use_headroom,
+            listener: self.replay.listener,
+            command: command.into(),
+        };
+        self.replay.call(slot, call)
+    }
+
+    /// Calls `name` on the key in argument `idx`. An error reply fails the command.
+    fn on_key(&mut self, name: &str, idx: usize, rest: &[&[u8]]) -> Reply {
+        let key = self.args.get(idx);
+        let command = encode_args(&[&[name.as_bytes(), key], rest].concat());
+        unless_error(self.call(self.locator.key(key).slot, command)?)
+    }
+
+    fn move_element(&mut self) -> Reply {
+        let (args, mut ends) = (self.args, [End::Back, End::Front]);
+        if matches!(self.id, CommandId::LMove | CommandId::BLMove) {
+            ends = [args.end(3, ["left", "right"])?, args.end(4, ["left", "right"])?];
+        }
+        if blocking::is_move(self.id) {
+            blocking::timeout(args.get(args.len() - 1))?;
+        }
+        // The type of the destination matters only if there is an element.
+        match self.on_key("LLEN", 2, &[]) {
+            Err(failure) if failure.is_limit() || !is_zero(&self.on_key("LLEN", 1, &[])?) => {
+                return Err(failure);
+            }
+            Ok(_) | Err(_) => {}
+        }
+        let popped = self.on_key(if ends[0] == End::Front { "LPOP" } else { "RPOP" }, 1, &[])?;
+        if let Some(Item::Bulk(element)) = head(&popped) {
+            self.on_key(if ends[1] == End::Front { "LPUSH" } else { "RPUSH" }, 2, &[element])?;
+        }
+        Ok(popped)
+    }
+
+    fn move_member(&mut self) -> Reply {
+        let member = self.args.get(3);
+        match self.on_key("SCARD", 2, &[]) {
+            Err(failure) if failure.is_limit() || !is_zero(&self.on_key("SCARD", 1, &[])?) => {
+                return Err(failure);
+            }
+            Ok(_) | Err(_) => {}
+        }
+        let removed = self.on_key("SREM", 1, &[member])?;
+        if !is_zero(&removed) {
+            self.on_key("SADD", 2, &[member])?;
+        }
+        Ok(removed)
+    }
+
+    /// Runs a pop on one of its keys after another, until one has an element.
+    fn pop_first(&mut self) -> Reply {
+        use CommandId::{BLMPop, BZMPop, LMPop, ZMPop};
+
+        let (args, is_counted) = (self.args, matches!(self.id, LMPop | ZMPop | BLMPop | BZMPop));
+        let keys =
+            if is_counted { MultiPop::parse(self.id, args)?.keys } else { 1..args.len() - 1 };
+        let mut argv =
+            Vec::from_iter(args.values().take(keys.start + 1).chain(args.from(keys.end).values()));
+        if is_counted {
+            argv[keys.start - 1] = b"1";
+        }
+        let mut reply = Arc::default();
+        for key in keys.clone().map(|idx| args.get(idx)) {
+            argv[keys.start] = key;
+            reply = unless_error(self.call(self.locator.key(key).slot, encode_args(&argv))?)?;
+            if let Some(Item::Array(_)) = head(&reply) {
+                break;
+            }
+        }
+        Ok(reply)
+    }
+
+    fn set_pairs(&mut self) -> Reply {
+        let (pairs, mut is_met) = (Pairs::parse(self.id, self.args)?, true);
+        if let Some(must_exist) = pairs.must_exist {
+            for idx in pairs.key_idxs() {
+                is_met &= is_zero(&self.on_key("EXISTS", idx, &[])?) != must_exist;
+            }
+        }
+        let mut reply = b":0\r\n"[..].into();
+        for part in pairs.by_slot(self.args, self.locator).into_iter().filter(|_| is_met) {
+            reply = unless_error(self.call(part.slot, part.command)?)?;
+        }
+        Ok(reply)
+    }
+
+    fn run_parts(&mut self) -> Reply {
+        let (parts, rule) = split::split(self.id, self.args, self.locator, &[])?;
+        let (mut replies, mut merged) = (Vec::new(), Vec::new());
+        for (route, command) in parts {
+            let Route::Slot(slot) = route else { unreachable!("no member was given") };
+            replies.push(self.call(slot, command)?.to_vec());
+        }
+        merge(&rule, &replies, self.session.protocol, &mut merged);
+        Ok(merged.into())
+    }
+
+    fn run_steps(&mut self) -> Reply {
+        let (mut command, mut next) =
+            MultiStepCommand::begin_locked(self.id, self.args, self.session, self.locator)?;
+        loop {
+            let requests = match next {
+                Next::Step(requests) => requests,
+                Next::Reply(reply) => return Ok(reply.into()),
+                Next::Refusal(failure) => return Err(failure),
+            };
+            let mut replies = Vec::new();
+            for Request { slot, namespace, bytes, .. } in requests {
+                replies.push(self.call_in(namespace, slot, without_version(bytes)?)?.to_vec());
+            }
+            next = command.advance(replies, self.session);
+        }
+    }
+}
+
+/// Removes the condition that a key still has the version that was read. The lock ensures that, and
+/// a drafted version differs from the committed one.
+fn without_version(step: Vec<u8>) -> Result<Vec<u8>, Failure> {
+    let parsed = Parsed::of(&step)?;
+    let args = parsed.args();
+    let is_conditional = parsed.id == CommandId::Cluster && split::is_write(parsed.id, args);
+    if !is_conditional || args.get(3).is_empty() {
+        return Ok(step);
+    }
+    let mut argv = Vec::from_iter(args.values());
+    argv[3] = ANY_HEADER;
+    Ok(encode_args(&argv))
+}
+
+fn is_zero(reply: &[u8]) -> bool {
+    reply == b":0\r\n"
+}
+
+fn unless_error(reply: Arc<[u8]>) -> Reply {
+    let Some(Item::Error(text)) = head(&reply) else { return Ok(reply) };
+    Err(Failure::owned(String::from_utf8_lossy(text).into_owned()))
+}

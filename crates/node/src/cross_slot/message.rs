@@ -1,0 +1,154 @@
+//! The requests of the protocol: `CLUSTER TRANSACTION slot header body`.
+//!
+//! Each is an exactly-once write to one slot, so its reply also proves that the slot's log has
+//! committed up to it.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use ringhold_cluster::codec::{Decode, Encode};
+use ringhold_cluster::{encoded_enum, encoded_struct};
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
+use ringhold_shard::intents::{AttemptId, Locks};
+use ringhold_types::id::{Member, NamespaceId};
+use ringhold_types::limits::VALUE_LEN_CEILING;
+use ringhold_types::slot::Slot;
+use ringhold_wire::resp::decode::{Decoded, Decoder, limits};
+use ringhold_wire::resp::reply::Item;
+use ringhold_wire::resp::table::{CommandId, find};
+
+use crate::routing::merge::head;
+use crate::routing::split::encode_args;
+
+/// The reply to a [`Header::Prepare`] that must give way to an older attempt.
+pub(crate) const YIELD: &[u8] = b"+YIELD\r\n";
+
+/// The reply to a [`Header::Resolve`] whose node has refused a write that another had drafted.
+pub(crate) const INCOMPLETE: &[u8] = b"+INCOMPLETE\r\n";
+
+#[derive(Debug)]
+pub(crate) enum Header {
+    /// Runs the RESP commands in the body as a program. The reply is the client's.
+    Begin {
+        is_multi: bool,
+        /// Whether it declares keys, and all of them are in the anchor.
+        is_confined: bool,
+    },
+    /// Makes the [`SlotCall`]s in the body the attempt's intent. The reply is their [`Draft`].
+    Prepare {
+        id: AttemptId,
+        since_us: u64,
+        locks: Locks,
+        /// Whether the attempt neither holds nor requests other locks.
+        is_alone: bool,
+    },
+    /// Asks the anchor for the attempt's status.
+    Query {
+        id: AttemptId,
+    },
+    /// Executes the writes among the first `count` calls, and drops the intent.
+    Resolve {
+        id: AttemptId,
+        count: u64,
+    },
+    Forget {
+        id: AttemptId,
+    },
+}
+encoded_enum!(Header, "transaction header" {
+    1 => Begin { is_multi, is_confined },
+    2 => Prepare { id, since_us, locks, is_alone },
+    3 => Query { id },
+    4 => Resolve { id, count },
+    5 => Forget { id },
+});
+
+impl Header {
+    pub(crate) fn request(&self, slot: Slot, body: &[u8]) -> Vec<u8> {
+        encode_args(&[b"CLUSTER", b"TRANSACTION", &slot.to_bytes(), &self.to_bytes(), body])
+    }
+
+    pub(crate) fn of(args: Args<'_>) -> Option<Self> {
+        Self::from_bytes(args.get(3)).ok()
+    }
+}
+
+/// Returns the slot of a command if it is a request of this protocol.
+#[inline]
+pub(crate) fn slot_of(id: CommandId, args: Args<'_>) -> Option<Slot> {
+    let is_request = id == CommandId::Cluster && args.is(1, "transaction");
+    is_request.then(|| Slot::from_bytes(args.get(2)).ok())?
+}
+
+/// Decodes the value in a bulk reply.
+pub(super) fn decode_reply<T: Decode>(reply: &[u8]) -> Option<T> {
+    let Item::Bulk(bytes) = head(reply)? else { return None };
+    T::from_bytes(bytes).ok()
+}
+
+/// A command on the keys of one slot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SlotCall {
+    pub(crate) namespace: NamespaceId,
+    pub(crate) is_resp3: bool,
+    /// Whether the program began by removing data, so that full memory does not stop it.
+    pub(crate) may_use_headroom: bool,
+    pub(crate) listener: Option<Listener>,
+    /// The command in RESP.
+    pub(crate) command: Arc<[u8]>,
+}
+encoded_struct!(SlotCall { namespace, is_resp3, may_use_headroom, listener, command });
+
+/// A client that must hear of the next change to the keys of a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Listener {
+    /// It caches what it reads.
+    Tracking { member: Member, client: u64 },
+    /// It blocks if the call finds nothing to pop.
+    Blocking { member: Member, waiter: u64, since_us: u64 },
+}
+encoded_enum!(Listener, "listener" {
+    1 => Tracking { member, client },
+    2 => Blocking { member, waiter, since_us },
+});
+
+/// What the calls to a slot will reply if their attempt commits.
+#[derive(Debug, Default)]
+pub(crate) struct Draft {
+    pub(crate) replies: Vec<Arc<[u8]>>,
+    /// The error of the call after those, if that has reached a limit.
+    pub(crate) limit: Option<Arc<str>>,
+    /// The memory that the intent has reserved, in bytes.
+    pub(crate) charge: u64,
+}
+encoded_struct!(Draft { replies, limit, charge });
+
+/// The first command in some RESP bytes.
+pub(crate) struct Parsed<'a> {
+    pub(crate) id: CommandId,
+    input: &'a [u8],
+    ranges: Vec<Range<usize>>,
+}
+
+impl<'a> Parsed<'a> {
+    pub(crate) fn of(input: &'a [u8]) -> Result<Self, Failure> {
+        let mut ranges = Vec::new();
+        let decoded = Decoder::new().decode(input, limits(VALUE_LEN_CEILING), &mut ranges);
+        let id = find(Args { input, ranges: &ranges }.get(0))
+            .filter(|id| id.command().accepts_arity(ranges.len()))
+            .filter(|_| decoded.is_ok_and(|it| !matches!(it, Decoded::Incomplete)));
+        let failure =
+            Failure::limit_text("ERR a command is too large to send to another node: split it");
+        Ok(Self { id: id.ok_or(failure)?, input, ranges })
+    }
+
+    pub(crate) fn args(&self) -> Args<'_> {
+        Args { input: self.input, ranges: &self.ranges }
+    }
+
+    /// Returns the bytes after the command.
+    pub(crate) fn rest(&self) -> &'a [u8] {
+        self.ranges.last().and_then(|last| self.input.get(last.end + 2..)).unwrap_or_default()
+    }
+}

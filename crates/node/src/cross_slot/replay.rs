@@ -1,0 +1,169 @@
+//! Runs programs without waiting for other nodes in the middle.
+//!
+//! A call gets its drafted reply if its slot's calls so far are those of the last round. Otherwise
+//! it gets a *guess*, so that the run goes on and reveals more calls for the next round. Only a
+//! run without a guess counts, so a bad guess costs a round and never a wrong result.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ringhold_request::error::Failure;
+use ringhold_shard::intents::Decision;
+use ringhold_types::slot::Slot;
+use ringhold_wire::resp::table::CommandId;
+
+use super::message::{Draft, Listener, Parsed, SlotCall};
+
+/// Ends a run that may be looping on a guess. No client sees it.
+const OUT_OF_GUESSES: Failure = Failure::limit_text("TRYAGAIN the run needs another round");
+
+/// What the first call to a slot and each further one count for besides their bytes.
+const SLOT_OVERHEAD_LEN: usize = 640;
+const CALL_OVERHEAD_LEN: usize = 96;
+
+/// The calls of one attempt.
+#[derive(Debug, Default)]
+pub(crate) struct Replay {
+    shares: BTreeMap<Slot, Share>,
+    /// The position of the running program in its group.
+    program_idx: usize,
+    guesses_left: usize,
+    has_guessed: bool,
+    /// Bytes of the calls and the replies of the current run.
+    len: usize,
+    /// The client of the running program, if it listens.
+    pub(crate) listener: Option<Listener>,
+    /// The source of the random seeds of its scripts.
+    pub(crate) seed: u64,
+    /// The slot of its first channel, which sends all its messages so that they stay in order.
+    pub(crate) publisher: Option<Slot>,
+}
+
+/// The calls to one slot.
+#[derive(Debug, Default)]
+struct Share {
+    /// The calls of the slot's intent, and their replies.
+    sent: Vec<SlotCall>,
+    draft: Draft,
+    /// The calls of the current run, each with its program.
+    made: Vec<(usize, SlotCall)>,
+    has_diverged: bool,
+}
+
+impl Replay {
+    pub(super) fn begin_run(&mut self) {
+        (self.has_guessed, self.len) = (false, 0);
+        for share in self.shares.values_mut() {
+            share.made.clear();
+            share.has_diverged = false;
+        }
+    }
+
+    pub(super) fn begin_program(&mut self, idx: usize, guesses_max: usize) {
+        (self.program_idx, self.guesses_left, self.publisher) = (idx, guesses_max, None);
+    }
+
+    pub(super) fn has_guessed(&self) -> bool {
+        self.has_guessed
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Returns the memory that the intents have reserved, in bytes.
+    pub(super) fn charge(&self) -> u64 {
+        self.shares.values().fold(0, |sum, it| sum.saturating_add(it.draft.charge))
+    }
+
+    /// Returns the reply to `call`, or a guess.
+    ///
+    /// # Errors
+    ///
+    /// A limit, which must end the program.
+    pub(crate) fn call(&mut self, slot: Slot, call: SlotCall) -> Result<Arc<[u8]>, Failure> {
+        let share = self.shares.entry(slot).or_default();
+        let idx = share.made.len();
+        share.has_diverged |= share.sent.get(idx) != Some(&call);
+        let reply = match (share.draft.replies.get(idx), &share.draft.limit) {
+            (Some(reply), _) if !share.has_diverged => Arc::clone(reply),
+            (None, Some(text)) if !share.has_diverged => {
+                return Err(Failure::limit(text.to_string()));
+            }
+            (earlier, _) => {
+                let parsed = Parsed::of(&call.command)?;
+                let is_alike =
+                    |_: &_| Parsed::of(&share.sent[idx].command).is_ok_and(|it| it.id == parsed.id);
+                (self.has_guessed, share.has_diverged) = (true, true);
+                self.guesses_left = self.guesses_left.saturating_sub(1);
+                earlier.filter(is_alike).map_or_else(|| guess(&parsed), Arc::clone)
+            }
+        };
+        self.len += if idx == 0 { SLOT_OVERHEAD_LEN } else { CALL_OVERHEAD_LEN };
+        self.len += call.command.len() + reply.len();
+        share.made.push((self.program_idx, call));
+        if self.guesses_left == 0 { Err(OUT_OF_GUESSES) } else { Ok(reply) }
+    }
+
+    /// Returns the slots whose intents lack a call of the last run, and takes their calls as sent.
+    pub(super) fn take_diverged(&mut self) -> Vec<Slot> {
+        let diverged =
+            self.shares.iter_mut().filter(|(_, it)| it.has_diverged && !it.made.is_empty());
+        let send = |(slot, share): (&Slot, &mut Share)| {
+            share.sent = share.made.drain(..).map(|(_, call)| call).collect();
+            share.draft = Draft::default();
+            *slot
+        };
+        diverged.map(send).collect()
+    }
+
+    pub(super) fn sent(&self, slot: Slot) -> &[SlotCall] {
+        self.shares.get(&slot).map_or(&[], |it| &it.sent)
+    }
+
+    /// Starts an attempt whose first round is `calls`.
+    pub(super) fn starting_with(slot: Slot, calls: Vec<SlotCall>) -> Self {
+        Self {
+            shares: [(slot, Share { sent: calls, ..Share::default() })].into(),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn set_draft(&mut self, slot: Slot, mut draft: Draft) {
+        let share = self.shares.entry(slot).or_default();
+        draft.replies.truncate(share.sent.len());
+        share.draft = draft;
+    }
+
+    /// Returns the decision that commits the first `program_count` programs of the last run.
+    pub(super) fn decision(&self, program_count: usize) -> Decision {
+        let count = |it: &Share| it.made.partition_point(|(idx, _)| *idx < program_count) as u64;
+        let prepared = self.shares.iter().filter(|(_, it)| !it.sent.is_empty());
+        prepared.map(|(slot, share)| (*slot, count(share))).collect()
+    }
+}
+
+/// Returns a likely reply for a missing key, so that the usual script continues.
+#[expect(clippy::wildcard_enum_match_arm, reason = "most commands reply with a count")]
+fn guess(call: &Parsed<'_>) -> Arc<[u8]> {
+    use CommandId as C;
+
+    let nulls = |count| format!("*{count}\r\n{}", "$-1\r\n".repeat(count)).into_bytes().into();
+    let reply = match call.id {
+        C::MGet => return nulls(call.args().len() - 1),
+        C::HMGet => return nulls(call.args().len() - 2),
+        C::Cluster if call.args().is(1, "key-export") => "$-1\r\n",
+        C::Get | C::GetDel | C::GetEx | C::GetSet | C::HGet | C::ZScore | C::ZRank => "$-1\r\n",
+        C::LPop | C::RPop | C::LIndex | C::LPos | C::LMove | C::RPopLPush | C::SPop => "$-1\r\n",
+        C::HGetAll | C::HKeys | C::HVals | C::LRange | C::SMembers | C::XRange => "*0\r\n",
+        C::ZRange | C::ZRangeByScore | C::ZRevRange | C::ZPopMin | C::ZPopMax => "*0\r\n",
+        C::Set | C::SetEx | C::PSetEx | C::MSet => "+OK\r\n",
+        C::Type => "+none\r\n",
+        C::Cluster | C::Incr | C::IncrBy | C::HIncrBy => ":1\r\n",
+        _ => ":0\r\n",
+    };
+    reply.as_bytes().into()
+}

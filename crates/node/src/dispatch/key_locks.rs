@@ -1,0 +1,115 @@
+//! Holds a request while a [transaction across slots](crate::cross_slot) has locked its keys.
+
+use ringhold_cluster::replication::Admission;
+use ringhold_cluster::testing::coverage::mark;
+use ringhold_cluster::testing::mutants::{Rule, without};
+use ringhold_shard::access::Access;
+use ringhold_shard::intents::{Contention, Locks, Mode};
+use ringhold_wire::resp::table::{Command, CommandId};
+
+use super::RequestBatch;
+use super::route::{Footprint, RouteContext};
+use crate::cross_slot::message::{self, Header};
+use crate::cross_slot::program::add_locks;
+use crate::session::{ProtocolState, Session};
+use crate::state::NodeState;
+use crate::stats::Counter;
+
+/// Returns the locks for the watched keys of an open transaction, and for some of its commands.
+pub(super) fn queue_locks(
+    session: &Session,
+    node: &NodeState,
+    is_locking: impl Fn(&Command) -> bool,
+) -> Locks {
+    let mut locks = Locks::default();
+    if let ProtocolState::Resp(resp) = &session.protocol
+        && let Some(queue) = &resp.queue
+    {
+        for (id, args) in queue.iter().filter(|(id, args)| is_locking(id.resolve(args.get(1)))) {
+            add_locks(id, args, node.hash_seed, &mut locks);
+        }
+        resp.watched.values().for_each(|it| locks.add(Some(it.at.hash), Mode::Read));
+    }
+    locks
+}
+
+impl RequestBatch {
+    /// Returns whether request `idx` belongs to the commit protocol.
+    #[inline]
+    pub(super) fn is_transaction_message(&self, idx: usize) -> bool {
+        self.command_of(idx).is_some_and(|(id, args)| message::slot_of(id, args).is_some())
+    }
+
+    /// Checks that request `idx`, whose shards are held, need not wait for a lock.
+    #[inline(never)]
+    pub(super) fn admit_to_keys(
+        &mut self,
+        (idx, footprint): (usize, Footprint<'_>),
+        session: &Session,
+        access: &mut Access<'_>,
+        ctx: RouteContext<'_>,
+    ) -> Result<(), Admission> {
+        let (locks, rank, may_wait) = match self
+            .command_of(idx)
+            .filter(|_| self.is_transaction_message(idx))
+        {
+            Some((_, args)) => match Header::of(args) {
+                Some(Header::Prepare { id, since_us, locks, is_alone }) => {
+                    (locks, Some((since_us, id)), is_alone)
+                }
+                // It probably needs no other slot, and must not get the limits of those that do.
+                Some(Header::Begin { is_confined: true, .. }) => (Locks::exclusive(), None, true),
+                _ => return Ok(()),
+            },
+            None if without(if footprint.is_write {
+                Rule::WritesWait
+            } else {
+                Rule::ReadsWait
+            }) =>
+            {
+                return Ok(());
+            }
+            None => (self.locks_of(idx, footprint, session, ctx.node), None, true),
+        };
+        let (mut must_wait, now) = (false, ctx.now.instant);
+        for &slot in footprint.scope.slots() {
+            self.dirty.insert(ctx.shards.shard_of(slot));
+            access.write(slot, |shard, _| {
+                if !shard.has_locks(slot) {
+                    return;
+                }
+                let contention = shard.contention(slot, &locks, rank, now);
+                if contention == Contention::Wait || contention == Contention::Yield && may_wait {
+                    must_wait = true;
+                    shard.await_locks(slot, &locks, rank, now);
+                } else {
+                    shard.end_wait(slot, &locks, rank);
+                }
+            });
+        }
+        if must_wait && session.held_since.is_none() {
+            mark("transaction.lock-wait");
+            self.counts.add(Counter::LockWaits, 1);
+        }
+        if must_wait { Err(Admission::Held) } else { Ok(()) }
+    }
+
+    fn locks_of(
+        &self,
+        idx: usize,
+        footprint: Footprint<'_>,
+        session: &Session,
+        node: &NodeState,
+    ) -> Locks {
+        let (mut locks, seed) = (Locks::default(), node.hash_seed);
+        match self.command_of(idx) {
+            Some((CommandId::Exec, _)) => return queue_locks(session, node, |_| true),
+            Some((id, args)) => add_locks(id, args, seed, &mut locks),
+            None => {
+                let mode = if footprint.is_write { Mode::Write } else { Mode::Read };
+                locks.add(self.requests[idx].key().map(|at| at.hash), mode);
+            }
+        }
+        locks
+    }
+}

@@ -1,0 +1,101 @@
+//! Tests atomic transactions across slots on whole nodes. The simulator covers faults and races.
+
+use ringhold::Node;
+use ringhold_testkit::{Client, eventually, is_error, send};
+
+use crate::cluster::{await_all, poll_until, replicated, start};
+use crate::layouts::SUM;
+use crate::multi_step::check;
+use crate::routing::{http, resp, trio};
+
+/// Each line starts with empty databases. Every letter is in a slot of its own.
+const CASES: &[&str] = &[
+    "MULTI; MSET a 1 b 2; INCR a; LPUSH b x; RENAME a c; MGET a b c; DEL b c d; EXEC",
+    "MULTI; SET a 1; SELECT 1; SET b 2; COPY b c DB 0; CLIENT SETNAME x; EXEC; SELECT 0; MGET a b c",
+    "SET b 1; MSETNX a 1 b 2; MSETNX a 1 c 3; RENAMENX a b; RENAME a b; RENAME a b; MGET a b c",
+    "SET b 1; LMOVE a b LEFT LEFT; RPUSH a 1 2; LMOVE a b LEFT LEFT; RPOPLPUSH a c; LMPOP 3 d c a LEFT; LLEN a",
+    "SADD a 1 2; SET c 1; SMOVE a c 1; SMOVE a b 1; SMOVE a b 1; SUNIONSTORE a a b; SORT a STORE d; LRANGE d 0 9",
+    "WATCH a b; SET b 1; MULTI; INCR a; INCR c; EXEC; WATCH a b; MULTI; INCR a; INCR c; EXEC",
+    "CLIENT REPLY SKIP; EVAL \"redis.call('set', 'k' .. redis.call('incr', 'a'), 7)\" 0; GET k1",
+    "RPUSH a 1 2 3 4 5 6 7 8 9; EVAL \"while redis.call('rpoplpush', 'a', 'b') do end\" 0; LRANGE b 0 -1",
+    "EVAL \"redis.call('incr', 'a') redis.call('incr', 'b') redis.call('lpop', 'a')\" 0; MGET a b",
+    "EVAL \"redis.call('get', 'b') return redis.call('set', 'a', math.random(1e9))\" 0",
+    "MULTI; MSET a 1 b 2; MOVE a 1; COPY b b DB 1; MOVE b 1; EXEC; SELECT 1; MGET a b",
+    "SADD a 1 2 3 4 5 6; EVAL \"redis.call('sadd', 'b', unpack(redis.call('spop', 'a', 3)))\" 0; SUNIONSTORE c a b",
+    "EVAL \"redis.call('set', 'b', redis.call('xadd', 'a', '*', 1, 1))\" 0; EVAL \"return redis.call('xdel', 'a', redis.call('get', 'b'))\" 0",
+];
+
+fn configure(nodes: &[Node], settings: &str) {
+    let settings = format!(r#"{{"cross_slot_transactions":"atomic"{settings}}}"#);
+    eventually("the setting", || {
+        send(&mut http(&nodes[0]), "PUT /v1/ns/default", "", &settings).0 == 200
+    });
+    for node in nodes {
+        poll_until(&mut http(node), "GET /v1/ns/default", |it| it.contains("atomic"));
+    }
+}
+
+fn replies(node: &Node, commands: &str) -> String {
+    let mut client = resp(node);
+    client.send(format!("{commands}; QUIT; ").replace("; ", "\r\n"));
+    client.rest()
+}
+
+#[test]
+fn three_nodes_reply_like_one_and_notify_their_clients() {
+    let (alone, nodes) = (start("alone", &[]), trio());
+    configure(&nodes, "");
+    for (case, node) in CASES.iter().zip(nodes.iter().cycle()) {
+        let case = format!("{case}; FLUSHALL");
+        assert_eq!(replies(node, &case), replies(&alone, &case), "{case}");
+    }
+
+    for node in &nodes {
+        let body = r#"{"transaction":[["INCR","x"],["INCR","y"]]}"#;
+        let (.., result) =
+            send(&mut http(node), "POST /v1/commands", "Idempotency-Key: k\r\n", body);
+        assert!(result.contains("[1,1]"), "{result}");
+    }
+
+    let [writer, blocked, listener]: &mut [Client; 3] = &mut nodes.each_ref().map(resp);
+    blocked.send("BLMOVE a b LEFT LEFT 0\r\n");
+    resp(&nodes[1]).await_info("blocked_clients:1");
+    check(listener, "SUBSCRIBE c", "*3; $9; subscribe; $1; c; :1");
+    check(
+        writer,
+        "EVAL \"redis.call('publish', 'c', redis.call('rpush', 'a', 'x'))\" 0; PUBLISH c 2",
+        "$-1; :1",
+    );
+    check(blocked, "LLEN b", "$1; x; :1");
+    for payload in 1..=2 {
+        listener.expect(format!("*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\n{payload}\r\n"));
+    }
+
+    check(writer, "ACL SETUSER u on nopass +@all ~d; AUTH u x", "+OK; +OK");
+    writer.send("EVAL \"redis.call('get', 'd') redis.call('del', 'b')\" 0\r\n");
+    assert!(writer.line().starts_with("-ERR ACL failure"));
+    check(blocked, "LLEN b", ":1");
+}
+
+#[test]
+fn database_stays_sharded_when_a_node_joins_and_a_limit_leaves_no_effect() {
+    let mut nodes = vec![start("a", &[])];
+    configure(&nodes, r#","quota":"4MiB","eviction":false"#);
+    let client = &mut resp(&nodes[0]);
+    check(client, SUM, ":2");
+    nodes.push(start("b", &[&nodes[0]]));
+    await_all(&[&nodes[0], &nodes[1]], "two replicas", |seen| replicated(seen, 2));
+    assert!(send(&mut http(&nodes[1]), "GET /v1/ns/default", "", "").2.contains("sharded"));
+    for refused in ["SETRANGE c 6000000 x", "KEYS *"] {
+        check(
+            client,
+            &format!("MULTI; INCR a; INCR b; {refused}"),
+            "+OK; +QUEUED; +QUEUED; +QUEUED",
+        );
+        assert!(is_error(&client.request("EXEC"), "EXECABORT"), "{refused}");
+    }
+    // Each slot's share fits on its own.
+    client.send("EVAL \"for i = 1, 100 do redis.call('setrange', i, 100000, 'x') end\" 0\r\n");
+    assert!(client.line().starts_with('-'));
+    check(client, &format!("{SUM}; DBSIZE"), ":4; :2");
+}

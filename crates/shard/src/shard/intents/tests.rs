@@ -1,0 +1,112 @@
+//! Tests of the rules for contended locks, and of the life of an intent on one shard.
+
+use ringhold_store::entry::{Eviction, KIND_BYTES, Lookup, Put, Value};
+use ringhold_types::entry::{ContentType, Deadlines};
+
+use super::*;
+use crate::testing::{hash_seed, later, pair};
+
+const SLOT: Slot = Slot::MIN;
+
+fn id(number: u64) -> AttemptId {
+    AttemptId { anchor: SLOT, coordinator: Origin::default(), number }
+}
+
+fn locks(hash: Option<u64>, mode: Mode) -> Locks {
+    let mut locks = Locks::default();
+    locks.add(hash, mode);
+    locks
+}
+
+fn apply(shard: &mut ShardState, transition: Transition) {
+    shard.begin_step(SLOT);
+    shard.transition(SLOT, transition, later(Duration::ZERO));
+    shard.end_steps();
+}
+
+fn holding(locks: Locks) -> ShardState {
+    let (mut shard, intent) = (pair().0, Intent { since_us: 5, locks, ..Intent::default() });
+    apply(&mut shard, Transition::Prepare { id: id(5), intent });
+    shard
+}
+
+#[test]
+fn older_attempt_waits_and_younger_one_yields_unless_both_read() {
+    use Contention::{Free, Wait, Yield};
+    use Mode::{Read, Write};
+
+    for (held, wanted, conflicts) in [
+        (locks(Some(1), Read), locks(Some(1), Read), false),
+        (locks(Some(1), Read), locks(Some(1), Write), true),
+        (locks(Some(1), Write), locks(Some(1), Read), true),
+        (locks(Some(1), Write), locks(Some(2), Write), false),
+        (locks(Some(1), Write), locks(None, Read), true),
+        (locks(None, Read), locks(Some(2), Write), true),
+    ] {
+        let shard = holding(held);
+        let found = [None, Some(4), Some(5), Some(6)]
+            .map(|age| shard.contention(SLOT, &wanted, age.map(|it| (it, id(it))), Instant(0)));
+        assert_eq!(found, if conflicts { [Wait, Wait, Free, Yield] } else { [Free; 4] });
+    }
+}
+
+#[test]
+fn released_key_goes_to_its_waiter_unless_that_is_gone() {
+    let (key, now, newcomer) = (&locks(Some(1), Mode::Write), Instant(0), Some((6, id(6))));
+    let mut shard = holding(key.clone());
+    shard.await_locks(SLOT, key, None, now);
+    apply(&mut shard, Transition::Resolve { id: id(5) });
+    assert_eq!(shard.contention(SLOT, key, newcomer, now), Contention::Wait);
+    assert_eq!(shard.contention(SLOT, key, newcomer, now.after(OVERDUE_TIME)), Contention::Free);
+    assert_eq!(shard.contention(SLOT, key, None, now), Contention::Free);
+    shard.end_wait(SLOT, key, None);
+    assert!(!shard.has_locks(SLOT));
+}
+
+#[test]
+fn flush_erases_only_the_pending_writes_of_its_namespace() {
+    let (mut shard, namespaces) = (pair().0, [0, 1].map(NamespaceId));
+    let write = |namespace| PendingWrite { number: 0, namespace, command: [7; 99].into() };
+    let intent = Intent { writes: namespaces.map(write).into(), ..Intent::default() };
+    apply(&mut shard, Transition::Prepare { id: id(1), intent });
+    shard.clear(namespaces[0], SLOT, later(Duration::ZERO));
+    assert_eq!(namespaces.map(|it| shard.pending_write_count(it)), [0, 1]);
+    apply(&mut shard, Transition::Resolve { id: id(1) });
+    assert_eq!(shard.log.intents.node_len.load(Relaxed), 0);
+}
+
+fn key(bytes: &[u8]) -> Key<'_> {
+    Key {
+        namespace: NamespaceId::DEFAULT,
+        bytes,
+        at: KeyHash { slot: SLOT, hash: hash_seed().hash(bytes) },
+    }
+}
+
+fn put(shard: &mut ShardState, name: &[u8], deadlines: Deadlines, now: Now) -> bool {
+    let (value, content_type) = (Value::Bytes(b"v"), ContentType::NONE);
+    let put = Put { value, kind: KIND_BYTES, deadlines, client_flags: 0, content_type };
+    shard.update(key(name), now, |_| entry::Decision::Put(put)).is_ok()
+}
+
+#[test]
+fn observed_expiry_is_final_unless_an_intent_writes_the_key() {
+    let mut shard = holding(locks(Some(key(b"locked").at.hash), Mode::Write));
+    let [before, after] = [2000, 2002].map(|ms| later(Duration::from_millis(ms)));
+    for (name, is_kept) in [(&b"locked"[..], true), (b"free", false)] {
+        assert!(put(&mut shard, name, Deadlines { hard: Some(after.unix()), soft: None }, before));
+        shard.remove_if_expired(key(name), after);
+        assert_eq!(matches!(shard.peek(key(name), before), Lookup::Hit(_)), is_kept);
+    }
+}
+
+#[test]
+fn reserved_memory_refuses_other_writes_but_not_a_resolution() {
+    let (mut shard, now) = (pair().0, later(Duration::from_secs(2)));
+    shard.configure(NamespaceId::DEFAULT, None, Eviction::Off, now).unwrap();
+    let intent = Intent { growth: shard.store.limit(), ..Intent::default() };
+    apply(&mut shard, Transition::Prepare { id: id(1), intent });
+    assert!(!put(&mut shard, b"k", Deadlines::NEVER, now));
+    shard.store.set_overdraft(true);
+    assert!(put(&mut shard, b"k", Deadlines::NEVER, now));
+}
