@@ -32,6 +32,7 @@ CONVERSATIONS = [
     ("RESP", "SELECT 0|", "+OK|", "MULTI|INCR b{0}|EXEC|", "+OK|+QUEUED|*1|:{1}|"),
     ("RESP", "SELECT 0|", "+OK|", "MSET c{0} 1 d{0} 1|DEL c{0} d{0}|", "+OK|:2|"),
     ("RESP", "SELECT 2|", "+OK|", f'EVAL "{SCRIPT}" 1 e{{0}}|', ":{1}|"),
+    ("RESP", "SELECT 9|", "+OK|", "MULTI|INCR h{0}|DECR i{0}|EXEC|", "+OK|+QUEUED|+QUEUED|*2|:{1}|:-{1}|"),
     ("memcached", "set f{0} 0 0 1|0|", "STORED|", "incr f{0} 1|", "{1}|"),
 ]
 
@@ -42,6 +43,9 @@ class OneSurvivor(Ringhold):
     def __init__(self, stack: contextlib.ExitStack, exe: str, *, is_standby: bool) -> None:
         super().__init__(stack, exe)
         self.survivor = self.nodes[self.primary_idx() - 1]
+        with contextlib.closing(HTTPConnection(HOST, self.survivor.port("HTTP"), TIMEOUT_SECONDS)) as http:
+            http.request("PUT", "/v1/ns/db9", '{"cross_slot_transactions": "atomic"}')
+            assert b"atomic" in http.getresponse().read()
         if is_standby:
             flags = ["--standby", "--join", f"{HOST}:{self.survivor.port('  peer')}"]
             self.survivor = Node(exe, self.survivor.log.with_stem("standby"), flags)

@@ -9,6 +9,7 @@ mod ballast;
 pub mod client;
 pub mod conditions;
 pub mod coverage;
+pub mod cross_slot;
 pub mod deployment;
 pub(crate) mod faults;
 pub(crate) mod invariants;
@@ -397,6 +398,9 @@ impl Cluster {
         if mix.values == Values::ReplicaReads {
             replica_reads::add_clients(world, mix, &self.conditions);
         }
+        if mix.values == Values::Transactions {
+            cross_slot::add_clients(world, mix, &self.conditions);
+        }
         if self.conditions.has_transactions.get() {
             transactions::add_clients(world, mix, &self.conditions);
         }
@@ -699,7 +703,7 @@ impl System for Cluster {
     }
 
     fn needs_more_time(&self, world: &World) -> bool {
-        self.awaits_messaging_checks(world)
+        self.awaits_messaging_checks(world) || self.drain_transactions(world)
     }
 
     fn preferred_victim(&self, world: &World) -> Option<HostId> {
@@ -746,6 +750,7 @@ impl System for Cluster {
         balance::check(&map.balancing)?;
         self.check_messaging(world)?;
         self.check_pipelines(world)?;
+        self.check_cross_slot(world)?;
         let doomed = &self.faults.takeover.resettable;
         let reset = Slot::all()
             .find(|&slot| map.slot(slot).generation.0 > 1 + u64::from(doomed.contains(slot)));

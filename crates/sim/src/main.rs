@@ -299,6 +299,7 @@ fn run_range(args: &Args) -> anyhow::Result<bool> {
     let missed = totals.coverage.unmet(match args.values {
         Values::Strings => (entry.make)().minimums(),
         Values::ReplicaReads => cluster::coverage::MINIMUMS_REPLICA_READS,
+        Values::Transactions => cluster::cross_slot::MINIMUMS,
         Values::Messaging => cluster::coverage::MINIMUMS_MESSAGING,
         Values::Collections => cluster::coverage::MINIMUMS_COLLECTIONS,
     });

@@ -74,6 +74,7 @@ pub fn flags(overrides: &Overrides) -> String {
         Values::Strings => "",
         Values::Collections => " --values collections",
         Values::ReplicaReads => " --values replica-reads",
+        Values::Transactions => " --values transactions",
         Values::Messaging => " --values messaging",
     });
     if let Some(nodes) = overrides.nodes {

@@ -71,6 +71,8 @@ pub struct Conditions {
     pub(super) is_far: Cell<bool>,
     /// The observations of the pipelining clients, if the run has them.
     pub(super) pipelines: RefCell<super::pipelines::Observations>,
+    /// The observations of the clients whose transactions span slots.
+    pub(super) cross_slot: RefCell<super::cross_slot::Observations>,
     /// For each slot, the member that received a corrupted message. Its replica may be invalidated.
     corrupted: RefCell<BTreeMap<Slot, Member>>,
 }

@@ -87,11 +87,11 @@ pub(super) fn fault_kinds() -> KindSet {
 #[derive(Debug, Default)]
 pub(super) struct Observations {
     /// The simulated time, for the clients.
-    now: Moment,
+    pub(super) now: Moment,
     /// The first reply that was neither expected nor an error.
     wrong_reply: Option<(Moment, String)>,
     /// The errors since the last sample, each with its node and the start of its pipeline.
-    errors: Vec<(HostId, Moment, String)>,
+    pub(super) errors: Vec<(HostId, Moment, String)>,
     /// When each node was last paused, or was no live member.
     unhealthy_at: BTreeMap<HostId, Moment>,
     /// The shortest time that each shape has taken on each node.
@@ -144,13 +144,16 @@ impl Cluster {
         }
     }
 
+    pub(super) fn may_lose_writes(&self, world: &World) -> bool {
+        matches!(self.variant, Variant::Relaxed | Variant::Takeover)
+            || newest_map(world).is_some_and(|map| map.configs().any(|it| it.0.generation.0 > 1))
+    }
+
     pub(super) fn check_pipelines(&self, world: &World) -> Result<(), Anomaly> {
         let seen = self.conditions.pipelines.borrow();
-        let may_lose_writes = matches!(self.variant, Variant::Relaxed | Variant::Takeover)
-            || newest_map(world).is_some_and(|map| map.configs().any(|it| it.0.generation.0 > 1));
         let evictable_from = world.history().evictable_from(history::Key(0));
         if let Some((at, text)) = &seen.wrong_reply
-            && !may_lose_writes
+            && !self.may_lose_writes(world)
             && *at < evictable_from
         {
             return Err(Anomaly { kind: "pipeline-reply", text: format!("{at}: {text}") });

@@ -406,7 +406,12 @@ impl System for Restarts {
         Ok(())
     }
 
+    fn needs_more_time(&self, world: &World) -> bool {
+        self.cluster.drain_transactions(world)
+    }
+
     fn sample(&mut self, world: &mut World, _: bool) -> Result<(), Anomaly> {
+        self.cluster.conditions.pipelines.borrow_mut().now = world.now();
         while let Some((_, action)) = self.actions.pop_front_if(|(at, _)| *at <= world.now()) {
             self.acted_at = world.now();
             self.perform(world, action);
@@ -446,6 +451,9 @@ impl System for Restarts {
 
     fn at_end(&mut self, world: &World) -> Result<(), Anomaly> {
         self.cluster.check_message_order()?;
+        if self.clusters.len() == 1 {
+            self.cluster.check_cross_slot(world)?;
+        }
         nodes(world).for_each(Node::check_invariants);
         self.cluster.check_invalid_replicas(world)?;
         let map = newest_map(world).expect("the cluster is healthy");

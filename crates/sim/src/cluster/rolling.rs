@@ -281,7 +281,7 @@ impl System for Rolling {
         let fill_percent = match mix.values {
             Values::Strings => pick(&mut prng, &FILL_PERCENTS),
             // Queues cannot be used without writes, so their cache is never full.
-            Values::Messaging | Values::ReplicaReads => {
+            Values::Messaging | Values::ReplicaReads | Values::Transactions => {
                 pick(&mut prng, &FILL_PERCENTS_COLLECTIONS[..3])
             }
             Values::Collections => pick(&mut prng, &FILL_PERCENTS_COLLECTIONS),
@@ -307,7 +307,12 @@ impl System for Rolling {
         self.cluster.after_step(world, host)
     }
 
+    fn needs_more_time(&self, world: &World) -> bool {
+        self.cluster.drain_transactions(world)
+    }
+
     fn sample(&mut self, world: &mut World, _is_calm: bool) -> Result<(), Anomaly> {
+        self.cluster.conditions.pipelines.borrow_mut().now = world.now();
         self.check_step(world)?;
         if let Some(stage) = self.advance(world) {
             self.stage = stage;

@@ -245,6 +245,7 @@ impl Worker {
         shards.routes().iter().for_each(|view| self.node.broker.follow(view, now.instant));
         loop {
             self.drain_outbox(now, shards, out);
+            self.events(shards).coordinate(now);
             self.flush_broker(shards);
             if self.ready.is_empty() && !shards.has_notifications() {
                 return;

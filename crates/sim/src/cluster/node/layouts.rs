@@ -2,13 +2,14 @@
 //! operator who changes layouts.
 
 use ringhold_cluster::map::command::Command;
-use ringhold_cluster::map::layout::LayoutChange;
+use ringhold_cluster::map::layout::{CrossSlotRule, LayoutChange};
 use ringhold_membership::Input as MemberInput;
 use ringhold_node::lifecycle::Lifecycle;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::time::Now;
 
 use super::Node;
+use crate::cluster::cross_slot;
 use crate::cluster::votes;
 use crate::history::Layout;
 use crate::machine::Outputs;
@@ -40,10 +41,19 @@ impl Node {
             let change = LayoutChange::Begin { as_of: self.controller().map().idx };
             commands.push(Command::Layout { namespace, change });
         }
+        commands.extend(self.enable_transactions());
         for command in commands {
             self.step_machine(now, MemberInput::Operate { command }, out);
         }
         self.run_until_idle(now, out);
+    }
+
+    fn enable_transactions(&self) -> Option<Command> {
+        let (seen, map) = (&mut *self.conditions.cross_slot.borrow_mut(), self.controller().map());
+        let (namespace, rule) = (cross_slot::DATABASE, CrossSlotRule::Atomic);
+        seen.is_enabled |= map.layout(namespace).is_some_and(|it| it.cross_slot == rule);
+        (seen.is_running && !seen.is_enabled && map.has_records() && self.ticks.is_multiple_of(10))
+            .then_some(Command::Layout { namespace, change: LayoutChange::CrossSlot { rule } })
     }
 
     fn namespace_to_change(&self) -> Option<NamespaceId> {
