@@ -9,7 +9,6 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
-from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
@@ -116,11 +115,9 @@ def cluster(exe: str, node_count: int) -> Iterator[list[Node]]:
 class Relay:
     """Passes traffic to a node and records its error replies, which many libraries swallow."""
 
-    def __init__(self, node: Node, label: str, before_request: Callable[["Relay"], None]) -> None:
+    def __init__(self, node: Node, label: str, before_request: Callable[[], None]) -> None:
         self.errors: list[str] = []
         self.before_request = before_request
-        # The clients whose last request has no reply yet.
-        self.waiting: set[socket.socket] = set()
         self.lock = threading.Lock()
         self.listener = socket.create_server((HOST, 0))
         self.port: int = self.listener.getsockname()[1]
@@ -131,19 +128,16 @@ class Relay:
             while True:
                 client, server = self.listener.accept()[0], socket.create_connection((HOST, port))
                 for args in (
-                    (client, server, partial(self.on_request, client)),
-                    (server, client, partial(self.on_reply, client)),
+                    (client, server, self.on_request),
+                    (server, client, self.on_reply),
                 ):
                     threading.Thread(target=copy, args=args, daemon=True).start()
 
-    def on_request(self, client: socket.socket, data: bytes) -> None:
+    def on_request(self, _data: bytes) -> None:
         with self.lock:
-            self.before_request(self)
-            if b" noreply\r\n" not in data:
-                self.waiting.add(client)
+            self.before_request()
 
-    def on_reply(self, client: socket.socket, data: bytes) -> None:
-        self.waiting.discard(client)
+    def on_reply(self, data: bytes) -> None:
         self.errors += ["".join(groups) for groups in ERROR.findall(data.decode("latin1"))]
 
     def close(self) -> None:

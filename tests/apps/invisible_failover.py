@@ -22,6 +22,8 @@ from queue_failover import LIBRARIES, LOGS, Application
 
 # The leadership ends up on the survivor, so a new cluster starts after this many kills.
 KILLS_PER_CLUSTER = 10
+# The queues alternate between a sharded database and a single one.
+DATABASES = (1, 2)
 FREEZE_SECONDS = 2
 PAUSE_SECONDS = 0.003
 KEYS = range(12)
@@ -32,7 +34,7 @@ CONVERSATIONS = [
     ("RESP", "SELECT 0|", "+OK|", "MULTI|INCR b{0}|EXEC|", "+OK|+QUEUED|*1|:{1}|"),
     ("RESP", "SELECT 0|", "+OK|", "MSET c{0} 1 d{0} 1|DEL c{0} d{0}|", "+OK|:2|"),
     ("RESP", "SELECT 2|", "+OK|", f'EVAL "{SCRIPT}" 1 e{{0}}|', ":{1}|"),
-    ("RESP", "SELECT 9|", "+OK|", "MULTI|INCR h{0}|DECR i{0}|EXEC|", "+OK|+QUEUED|+QUEUED|*2|:{1}|:-{1}|"),
+    ("RESP", "SELECT 0|", "+OK|", "MULTI|INCR h{0}|DECR i{0}|EXEC|", "+OK|+QUEUED|+QUEUED|*2|:{1}|:-{1}|"),
     ("memcached", "set f{0} 0 0 1|0|", "STORED|", "incr f{0} 1|", "{1}|"),
 ]
 
@@ -43,9 +45,6 @@ class OneSurvivor(Ringhold):
     def __init__(self, stack: contextlib.ExitStack, exe: str, *, is_standby: bool) -> None:
         super().__init__(stack, exe)
         self.survivor = self.nodes[self.primary_idx() - 1]
-        with contextlib.closing(HTTPConnection(HOST, self.survivor.port("HTTP"), TIMEOUT_SECONDS)) as http:
-            http.request("PUT", "/v1/ns/db9", '{"cross_slot_transactions": "atomic"}')
-            assert b"atomic" in http.getresponse().read()
         if is_standby:
             flags = ["--standby", "--join", f"{HOST}:{self.survivor.port('  peer')}"]
             self.survivor = Node(exe, self.survivor.log.with_stem("standby"), flags)
@@ -107,11 +106,11 @@ def repeat(exchange: Callable[[int], None], is_over: threading.Event) -> tuple[i
     return number, longest
 
 
-def trial(stack: contextlib.ExitStack, broker: OneSurvivor, kill_count: int) -> None:
+def trial(stack: contextlib.ExitStack, broker: OneSurvivor, kill_count: int, database: int) -> None:
     is_over, apps = threading.Event(), []
     shutil.rmtree(LOGS / "survivor", ignore_errors=True)
     for library in LIBRARIES:
-        apps.append(Application(library, broker, LOGS / "survivor" / library.name))
+        apps.append(Application(library, broker, LOGS / "survivor" / library.name, database))
         stack.callback(apps[-1].close)
     clients = [pipeline(stack, broker.survivor, row) for row in CONVERSATIONS]
     clients.append(http_counters(stack, broker.survivor))
@@ -140,7 +139,7 @@ def trial(stack: contextlib.ExitStack, broker: OneSurvivor, kill_count: int) -> 
         assert counts["Worker exits"] == counts["Run twice"] == 0, (app.library.name, counts)
         assert counts["Acknowledged"] == counts["Run"] + counts["Still stored"], counts
     print(
-        f"{kill_count} kills and a freeze, {hit_count} of the queues' primary: "
+        f"{kill_count} kills and a freeze, {hit_count} of db2's primary, queues in db{database}: "
         f"{sum(rounds) * len(KEYS)} correct updates, longest pause {max(pauses):.2f} s"
     )
 
@@ -153,7 +152,7 @@ def main() -> None:
     for idx, left in enumerate(range(args.kills, 0, -KILLS_PER_CLUSTER)):
         with contextlib.ExitStack() as stack:
             broker = OneSurvivor(stack, args.exe, is_standby=idx % 2 == 0)
-            trial(stack, broker, min(left, KILLS_PER_CLUSTER))
+            trial(stack, broker, min(left, KILLS_PER_CLUSTER), DATABASES[idx // 2 % 2])
         sys.stdout.flush()
 
 

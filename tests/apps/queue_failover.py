@@ -71,8 +71,8 @@ LIBRARIES = [
 class Application:
     """A library's producer and worker. A worker that exits is restarted, as systemd would do."""
 
-    def __init__(self, library: Library, broker: Broker, folder: Path) -> None:
-        self.library, self.broker, self.folder = library, broker, folder
+    def __init__(self, library: Library, broker: Broker, folder: Path, database: int = 2) -> None:
+        self.library, self.broker, self.folder, self.database = library, broker, folder, database
         folder.mkdir(parents=True)
         for name in ("acknowledged", "run"):
             (folder / name).touch()
@@ -85,11 +85,12 @@ class Application:
 
     def start(self, role: str) -> subprocess.Popen[bytes]:
         program = HERE / "queues" / self.library.program
+        server = {"PORT": str(self.balancer.port), "DATABASE": str(self.database)}
         with (self.folder / f"{role}.log").open("a") as log:
             return subprocess.Popen(
                 [*INTERPRETERS[program.suffix], str(program), role],
                 cwd=self.folder,
-                env=os.environ | {"PORT": str(self.balancer.port), "PYTHONDONTWRITEBYTECODE": "1"},
+                env=os.environ | server | {"PYTHONDONTWRITEBYTECODE": "1"},
                 stdout=log,
                 stderr=log,
                 start_new_session=True,
@@ -115,7 +116,7 @@ class Application:
             time.sleep(0.002)
 
     def query(self, *commands: str) -> str:
-        replies = send(self.broker.port(), "SELECT 2", *commands)
+        replies = send(self.broker.port(), f"SELECT {self.database}", *commands)
         if error := re.search(r"^-.*", replies, re.MULTILINE):
             raise RuntimeError(f"{commands} failed: {error[0]}")
         return replies

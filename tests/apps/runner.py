@@ -4,8 +4,10 @@ import contextlib
 import itertools
 import os
 import re
+import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -20,23 +22,17 @@ INTERPRETERS = {
 }
 # This only ends a scenario that hangs. The longest one takes minutes on a busy host.
 SCENARIO_SECONDS_MAX = 900
-# These scenarios retry failed requests, so they keep running during a failover.
-RETRYING = {"redis-py-retry"}
-# These scenarios store no keys, or have a worker that always has a request in flight, so
-# `run_with_kill` does not apply. queue_failover.py kills nodes under such workers.
-NEVER_KILLED = {
-    "celery-worker",
-    "channels-redis-pubsub",
-    "laravel-queue-backlog",
-    "redis-py-pubsub",
-    "sidekiq-worker",
-}
+# The quick run kills a node only under these scenarios.
+ALWAYS_KILLED = {"redis-py-retry"}
+# These scenarios store no keys, or take too long, for `run_with_kill`.
+NEVER_KILLED = {"channels-redis-pubsub", "laravel-queue-backlog", "redis-py-pubsub"}
+# A node is suspended for this long before it is killed, so that it dies with requests in flight.
+SUSPENSION_SECONDS = 0.05
 # Valkey sends these errors too. Libraries load scripts on demand, and probe for features.
 EXPECTED_ERRORS = "^NOSCRIPT|MAINT_NOTIFICATIONS"
-TRANSIENT_ERRORS = "^(TRYAGAIN|INDOUBT|CLUSTERDOWN)"
 
 
-def run(name: str, node: Node, before_request: Callable[[Relay], None] = lambda _: None) -> str:
+def run(name: str, node: Node, before_request: Callable[[], None] = lambda: None) -> str:
     """Runs a scenario on empty databases. Returns what went wrong, or an empty string."""
     wait_until("the databases are empty", lambda: node.send("FLUSHALL").startswith("+OK"))
     node.send('CONFIG SET notify-keyspace-events ""')
@@ -52,8 +48,7 @@ def run(name: str, node: Node, before_request: Callable[[Relay], None] = lambda 
             errors="replace",
             check=False,
         )
-    ignored = f"{EXPECTED_ERRORS}|{TRANSIENT_ERRORS}" if name in RETRYING else EXPECTED_ERRORS
-    problems = sorted({error for error in relay.errors if not re.search(ignored, error)})
+    problems = sorted({error for error in relay.errors if not re.search(EXPECTED_ERRORS, error)})
     if result.returncode:
         problems += [f"exit status {result.returncode}", (result.stdout + result.stderr)[-2000:]]
     return "\n".join(problems)
@@ -63,24 +58,24 @@ def run_with_kill(name: str, nodes: list[Node]) -> str:
     """Runs a scenario once to find the node with most of its keys, and again to kill that node."""
     samples: list[dict[Node, int]] = []
     if problem := run(
-        name, nodes[0], lambda _: samples.append({it: it.key_count() for it in nodes})
+        name, nodes[0], lambda: samples.append({it: it.key_count() for it in nodes})
     ):
         return problem
     entry, _, victim = sorted(nodes, key=lambda node: sum(sample[node] for sample in samples))
     with_keys = [idx for idx, sample in enumerate(samples) if sample[victim]]
     countdown = itertools.count(with_keys[len(with_keys) // 2], -1)
+    killer = threading.Timer(SUSPENSION_SECONDS, victim.kill)
 
-    def kill_midway(relay: Relay) -> None:
+    def kill_midway() -> None:
         if next(countdown) == 0:
-            if name not in RETRYING:
-                wait_until("no request is in flight", lambda: not relay.waiting)
-            victim.kill()
-            if name not in RETRYING:
-                wait_until("every slot is served", lambda: entry.send("DBSIZE").startswith(":"))
+            victim.process.send_signal(signal.SIGSTOP)
+            killer.start()
 
     # Both runs must send the same requests, including those that load scripts.
     nodes[0].send("SCRIPT FLUSH")
     problem = run(name, entry, kill_midway)
+    if killer.is_alive():
+        killer.join()
     return problem or ("" if victim.process.poll() else "the scenario ended before the kill")
 
 
@@ -100,7 +95,7 @@ def main(exe: str, mode: str, *chosen: str) -> int:
     if unknown := set(chosen) - set(SCENARIOS):
         sys.exit(f"unknown scenario {', '.join(unknown)}: choose from {', '.join(SCENARIOS)}")
     names = list(chosen or SCENARIOS)
-    killed = [name for name in names if mode == "all" or name in RETRYING]
+    killed = [name for name in names if mode == "all" or name in ALWAYS_KILLED]
     killed = [name for name in killed if name not in NEVER_KILLED]
     passed = []
     for title, problem in results(exe, names, killed):

@@ -120,10 +120,10 @@ class Servers(contextlib.ExitStack):
         return Client(socket.AF_INET, ("127.0.0.1", port("RESP"))), f"127.0.0.1:{port('peer')}"
 
 
-def difference(family, seed, reference, client, is_atomic):
+def difference(family, seed, reference, client, is_untagged):
     """Describes the first reply of a sequence that differs, if any."""
     commands = Generator(family, random.Random(f"{family} {seed}")).sequence(100)
-    if is_atomic and not any(words[0].startswith("SORT") for words in commands):
+    if is_untagged:
         commands = [[word.replace("{t}", "t") for word in words] for words in commands]
     setup = [["FLUSHALL"], ["HELLO", str(2 + seed % 2)]]
     expected = reference.pipeline(setup + commands)[2:]
@@ -158,18 +158,14 @@ def main():
     parser.add_argument("--family", action="append", choices=FAMILIES, help="default: all")
     args = parser.parse_args()
     seeds, results = range(args.first_seed, args.first_seed + args.seeds), []
-    for count, is_atomic in ((1, False), (3, False), (3, True)):
+    for count, is_untagged in ((1, False), (3, False), (3, True)):
         with Servers() as servers:
             reference = servers.valkey(args.valkey)
             client, peer = servers.ringhold(args.ringhold, "n0")
-            if is_atomic:
-                address = re.search(r"HTTP .*?(127.0.0.1:\d+)", (servers.folder / "n0").read_text())[1]
-                update = f"ns update default --cross-slot-transactions atomic --endpoint http://{address}"
-                subprocess.run([args.ringhold, *update.split()], check=True, stdout=subprocess.DEVNULL)
             for number in range(1, count):
                 servers.ringhold(args.ringhold, f"n{number}", "--join", peer)
             for family in args.family or FAMILIES:
-                found = [difference(family, seed, reference, client, is_atomic) for seed in seeds]
+                found = [difference(family, seed, reference, client, is_untagged) for seed in seeds]
                 for text in list(filter(None, found))[:3]:
                     print(f"{count} node(s), {text}", flush=True)
                 results += found

@@ -78,10 +78,7 @@ Ringhold adds three options:
 ## Clusters
 
 In a cluster, the standalone view (`--resp`) accepts keys from several nodes in one command or
-transaction, which is then not atomic. `RENAME`, `COPY`, `MSETNX` and `WATCH` run in several steps
-and can complete partially. See
-[multi-key commands across nodes](guide/redis.md#multi-key-commands-across-nodes) for the guarantees
-and for the commands that are rejected.
+transaction. [Transactions](guide/transactions.md) lists the differences from one Redis.
 
 The cluster view (`--resp-cluster`) implements the Redis Cluster protocol with one database,
 including `MOVED`, `CROSSSLOT`, `CLUSTER SLOTS`, `CLUSTER SHARDS` and `CLUSTER NODES`. Replicas are

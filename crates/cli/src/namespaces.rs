@@ -65,9 +65,9 @@ struct SetArgs {
     /// turns eviction off by default. Only an empty namespace can change its layout
     #[arg(long, value_name = "LAYOUT", value_parser = ["sharded", "single"])]
     layout: Option<String>,
-    /// How a cluster runs transactions whose keys are in several slots. With `allow`, they are
-    /// atomic only within each slot
-    #[arg(long, value_name = "RULE", value_parser = ["allow", "atomic", "refuse"])]
+    /// How a cluster runs transactions whose keys are in several slots. allow commits them
+    /// atomically. split is cheaper, but atomic only within each slot, and refuses such scripts
+    #[arg(long, value_name = "RULE", value_parser = ["allow", "split", "refuse"])]
     cross_slot_transactions: Option<String>,
     #[command(flatten)]
     client: ClientArgs,

@@ -14,9 +14,11 @@ pub(crate) mod message;
 pub(crate) mod program;
 pub(crate) mod replay;
 mod round;
+pub(crate) mod survey;
 
 use ringhold_shard::intents::FixedTime;
 use ringhold_types::slot::Slot;
+use ringhold_wire::resp::table::CommandId;
 
 /// The part that a session has in a transaction across slots.
 #[derive(Debug)]
@@ -29,6 +31,19 @@ pub(crate) enum Role {
     Submitted(program::Program),
     /// It runs a program on the coordinator, without access to any entry.
     Replay(replay::Replay),
-    /// It runs the call with this number for an intent.
-    Participant(FixedTime, u64),
+    /// It runs a call of an intent.
+    Participant(CallContext),
+    /// It runs a command on all keys of a fenced member.
+    Survey,
+}
+
+/// What makes the draft of a call and its resolution agree.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CallContext {
+    /// The slot to which a command on all keys is confined.
+    pub(crate) slot: Slot,
+    pub(crate) time: FixedTime,
+    pub(crate) number: u64,
+    /// The command of the program, which names the keyspace event.
+    pub(crate) id: CommandId,
 }

@@ -25,7 +25,7 @@ const SINGLE: u8 = 1;
 const FROZEN: u8 = 1 << 1;
 const REFUSES_CROSS_SLOT: u8 = 1 << 2;
 const NEEDS_SINGLE: u8 = 1 << 3;
-const ATOMIC: u8 = 1 << 4;
+const SPLITS_CROSS_SLOT: u8 = 1 << 4;
 
 /// Whether the cluster accepts the commands that nodes of an older release cannot replicate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,6 +55,8 @@ pub struct Rules {
     /// A namespace that is not listed has the default rules.
     pub namespaces: BTreeMap<NamespaceId, NamespaceRules>,
     pub gate: Gate,
+    /// Whether the cluster has the feature version of transactions across slots, or is about to.
+    pub has_transactions: bool,
 }
 
 /// The current [`Rules`] in a lock-free form, and the needs that requests report.
@@ -65,6 +67,7 @@ pub struct Layouts {
     any: AtomicU8,
     gate: AtomicU8,
     is_gate_wanted: AtomicBool,
+    has_transactions: AtomicBool,
     rules: Mutex<Rules>,
 }
 
@@ -81,6 +84,7 @@ impl Default for Layouts {
             any: AtomicU8::new(0),
             gate: AtomicU8::new(Gate::Open as u8),
             is_gate_wanted: AtomicBool::new(false),
+            has_transactions: AtomicBool::new(false),
             rules: Mutex::default(),
         }
     }
@@ -96,17 +100,14 @@ impl Layouts {
             let flags = (u8::from(new.is_single) * SINGLE)
                 | (u8::from(new.is_frozen) * FROZEN)
                 | (u8::from(new.cross_slot == CrossSlotRule::Refuse) * REFUSES_CROSS_SLOT)
-                | (u8::from(new.cross_slot == CrossSlotRule::Atomic) * ATOMIC);
-            let kept = if flags & (SINGLE | ATOMIC) != 0 {
-                0
-            } else {
-                self.flags(id).load(Relaxed) & NEEDS_SINGLE
-            };
+                | (u8::from(new.cross_slot == CrossSlotRule::Split) * SPLITS_CROSS_SLOT);
+            let kept = if new.is_single { 0 } else { self.flags(id).load(Relaxed) & NEEDS_SINGLE };
             self.flags(id).store(flags | kept, Release);
             any |= flags;
         }
         self.any.store(any, Release);
         self.gate.store(rules.gate as u8, Release);
+        self.has_transactions.store(rules.has_transactions, Release);
         *current = rules;
     }
 
@@ -175,16 +176,12 @@ impl Layouts {
 
     /// Returns whether a cluster commits the namespace's transactions across slots atomically.
     pub(crate) fn is_atomic(&self, namespace: NamespaceId) -> bool {
-        self.has(namespace, ATOMIC)
+        self.has_transactions.load(Acquire)
+            && !self.has(namespace, REFUSES_CROSS_SLOT | SPLITS_CROSS_SLOT)
     }
 
-    #[inline]
-    pub(crate) fn is_any_atomic(&self) -> bool {
-        self.any.load(Acquire) & ATOMIC != 0
-    }
-
-    /// Records that this standalone node ran a command in `namespace` that a cluster runs only in
-    /// the `single` layout.
+    /// Records that this standalone node ran a command in `namespace` that a cluster runs only as
+    /// a transaction across slots, or in the `single` layout.
     pub fn note_needs_single(&self, namespace: NamespaceId) {
         if !self.has(namespace, SINGLE | NEEDS_SINGLE) {
             self.flags(namespace).fetch_or(NEEDS_SINGLE, Release);
@@ -194,7 +191,7 @@ impl Layouts {
     /// Returns whether `namespace` must become `single` before another node receives data.
     #[must_use]
     pub fn needs_single(&self, namespace: NamespaceId) -> bool {
-        self.has(namespace, NEEDS_SINGLE)
+        self.has(namespace, NEEDS_SINGLE) && !self.is_atomic(namespace)
     }
 
     /// Returns whether the gate is in the given state.

@@ -164,7 +164,10 @@ impl Log for ShardLog {
             }
         };
         let last = &mut self.versions[slot.index() >> self.shards_log2];
-        if !matches!(change, Change::Touch { .. }) {
+        // The draft of a write and its resolution may remove different entries on the way.
+        let is_incidental = matches!(change, Change::Expire { .. } | Change::Evict { .. })
+            && matches!(&self.mode, OrderingMode::Replicated(it) if it.is_clock_stopped());
+        if !matches!(change, Change::Touch { .. }) && !is_incidental {
             *last = last.next(if without(Rule::VersionClock) { 0 } else { micros });
         }
         let version = *last;

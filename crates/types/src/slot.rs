@@ -65,7 +65,7 @@ impl Slot {
 /// Returns the bytes of `key` that determine its slot: those between the first `{` and the next `}`
 /// if there is at least one, and otherwise the whole key.
 #[must_use]
-pub(crate) fn hash_tag(key: &[u8]) -> &[u8] {
+pub fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = key.iter().position(|&byte| byte == b'{') else { return key };
     let Some((_, rest)) = key.split_at_checked(open + 1) else { return key };
     match rest.iter().position(|&byte| byte == b'}') {

@@ -6,7 +6,7 @@ import time
 import traceback
 from collections.abc import Callable
 
-URL = f"redis://127.0.0.1:{os.environ['PORT']}/2"
+URL = f"redis://127.0.0.1:{os.environ['PORT']}/{os.environ.get('DATABASE', '2')}"
 BURST_JOB_COUNT = 10
 PAUSE_SECONDS = 0.25
 

@@ -1,5 +1,5 @@
 # A Sidekiq producer or worker. The job and the producer loop are those of jobs.py.
-ENV["REDIS_URL"] = "redis://127.0.0.1:#{ENV.fetch('PORT')}/2"
+ENV["REDIS_URL"] = "redis://127.0.0.1:#{ENV.fetch('PORT')}/#{ENV.fetch('DATABASE')}"
 exec("sidekiq", "-r", __FILE__, "-c", "2") if ARGV == ["worker"]
 
 require "sidekiq"

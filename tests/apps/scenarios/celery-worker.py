@@ -6,7 +6,7 @@ import sys
 
 from celery import Celery, chord
 
-url = f"redis://127.0.0.1:{os.environ['PORT']}/2"
+url = f"redis://127.0.0.1:{os.environ['PORT']}/0"
 app = Celery("app", broker=url, backend=url)
 
 

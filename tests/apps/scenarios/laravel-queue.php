@@ -2,7 +2,7 @@
 require __DIR__ . '/../laravel.php';
 require 'Illuminate/Queue/autoload.php';
 
-$queue = new Illuminate\Queue\RedisQueue($redis, 'default', 'single', 60);
+$queue = new Illuminate\Queue\RedisQueue($redis, 'default', 'default', 60);
 $queue->setContainer($app);
 class Greet { static $done = []; function fire($job, $data) { self::$done[] = $data['to']; $job->delete(); } }
 

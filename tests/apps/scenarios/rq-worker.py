@@ -5,7 +5,7 @@ import os
 import redis
 from rq import Queue, Worker
 
-client = redis.Redis("127.0.0.1", int(os.environ["PORT"]), db=2)
+client = redis.Redis("127.0.0.1", int(os.environ["PORT"]))
 high, low = Queue("high", connection=client), Queue("low", connection=client)
 first = high.enqueue("math.sqrt", 49)
 second = low.enqueue("operator.add", 2, 3, depends_on=first)

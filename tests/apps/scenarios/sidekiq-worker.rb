@@ -1,7 +1,7 @@
 # Sidekiq: a worker process with two queues runs a job and a scheduled one.
 require "sidekiq"
 require "sidekiq/api"
-REDIS = { url: "redis://127.0.0.1:#{ENV.fetch('PORT')}/2" }
+REDIS = { url: "redis://127.0.0.1:#{ENV.fetch('PORT')}/0" }
 Redis.silence_deprecations = true
 Sidekiq.configure_client { |config| config.redis = REDIS.dup }
 Sidekiq.configure_server do |config|

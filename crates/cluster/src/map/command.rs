@@ -229,8 +229,7 @@ impl Command {
             | Self::Configure { .. }
             | Self::SetOwnMemory { .. }
             | Self::Layout {
-                change: LayoutChange::CrossSlot { rule: CrossSlotRule::Atomic },
-                ..
+                change: LayoutChange::CrossSlot { rule: CrossSlotRule::Split }, ..
             }
             | Self::Backup { .. } => 3,
             Self::Upgrade | Self::Layout { .. } | Self::SetUsers { .. } | Self::Snapshot { .. } => {

@@ -43,15 +43,15 @@ encoded_struct!(LayoutRecord { ver, is_single, cross_slot, vote });
 /// How a cluster runs the transactions that span slots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum CrossSlotRule {
-    /// It splits them, so they are atomic only within each slot.
+    /// It commits them atomically. Before feature version 3, this is [`Self::Split`].
     #[default]
     Allow,
     Refuse,
-    /// It commits them atomically. Setting this enables feature version 3.
-    Atomic,
+    /// A `MULTI` is atomic only within each slot. Setting this enables feature version 3.
+    Split,
 }
 
-encoded_enum!(CrossSlotRule, "cross-slot rule" { 0 => Allow, 1 => Refuse, 2 => Atomic });
+encoded_enum!(CrossSlotRule, "cross-slot rule" { 0 => Allow, 1 => Refuse, 2 => Split });
 
 /// The members that have found a namespace empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -148,7 +148,7 @@ impl Map {
         let exists = namespace.0 < DATABASES || self.namespaces.contains_key(&namespace);
         let record = self.layout(namespace).cloned().unwrap_or_default();
         let Some(record) = self.changed_layout(record, change).filter(|_| exists) else { return };
-        if record.cross_slot == CrossSlotRule::Atomic && self.enable_version_3().is_none() {
+        if record.cross_slot == CrossSlotRule::Split && self.enable_version_3().is_none() {
             return;
         }
         self.upgrade();

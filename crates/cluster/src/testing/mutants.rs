@@ -180,6 +180,20 @@ rules! {
     RecordWithDecision,
     /// A program is decided only if no other send of it has been.
     DecideOnce,
+    /// A command on all keys waits for the intents of other attempts.
+    FenceDrains,
+    /// An attempt commits only if its fences have held throughout.
+    FenceToken,
+    /// A decision is forgotten only after its intents are resolved.
+    ForgetGate,
+    /// An intent keeps the locks of the keys that it has only read.
+    ReadLocks,
+    /// The reply to a `Prepare` waits until its intent is committed.
+    VoteGate,
+    /// A read-only transaction waits for those that will write its keys.
+    ReadOnlyWaits,
+    /// A read-only transaction checks that its slots are unchanged.
+    ValidateReads,
     /// A settled request is refused.
     RefuseSettled,
     /// A request that names another epoch of its slot is refused.

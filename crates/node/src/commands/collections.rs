@@ -56,9 +56,9 @@ pub(super) struct Lengths {
 impl Call<'_, '_> {
     /// Returns a generator that differs from call to call.
     pub(super) fn prng(&self) -> Prng {
-        if let Some(Role::Participant(time, number)) = self.session.role.as_deref() {
+        if let Some(Role::Participant(call)) = self.session.role.as_deref() {
             // Every round must draft the same reply.
-            return Prng::new(time.clock_us.rotate_left(32) ^ number);
+            return Prng::new(call.time.clock_us.rotate_left(32) ^ call.number);
         }
         let count = self.node.process.random_count.fetch_add(1, Ordering::Relaxed);
         let input = [count.to_le_bytes(), self.now.unix_micros.to_le_bytes()];

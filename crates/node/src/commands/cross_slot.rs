@@ -1,6 +1,7 @@
 //! `CLUSTER TRANSACTION`, and the execution of a [program](crate::cross_slot).
 
 mod participant;
+pub(super) mod survey;
 
 use ringhold_cluster::codec::Encode;
 use ringhold_request::args::Args;
@@ -13,10 +14,10 @@ use ringhold_wire::resp::table::CommandId;
 use super::atomic::LockScope;
 use super::connection::transactions;
 use super::{Call, CommandResult};
-use crate::cross_slot::Role;
 use crate::cross_slot::composite::Composite;
 use crate::cross_slot::message::Header;
-use crate::cross_slot::program::Program;
+use crate::cross_slot::program::{Program, may_stray};
+use crate::cross_slot::{CallContext, Role};
 use crate::routing::split::{self, Scope};
 
 /// Ends a trial. No client sees it.
@@ -34,6 +35,7 @@ pub(super) fn run(slot: Slot, call: &mut Call<'_, '_>) -> CommandResult {
         Header::Prepare { id, since_us, locks, .. } => {
             participant::prepare(slot, (since_us, id), locks, call)?;
         }
+        Header::Read { .. } => participant::read(slot, call)?,
         Header::Resolve { id, count } => participant::resolve(slot, id, count, call),
         Header::Query { id } => {
             let status = call.access.read(slot, |shard| shard.status_of(id));
@@ -122,6 +124,12 @@ impl<'c> Call<'_, 'c> {
         }
     }
 
+    /// Returns the context of a command that is a call of an intent.
+    pub(super) fn context(&self) -> Option<&CallContext> {
+        let Role::Participant(context) = self.session.role.as_deref()? else { return None };
+        Some(context)
+    }
+
     #[inline]
     pub(super) fn is_replayed(&self) -> bool {
         matches!(self.session.role.as_deref(), Some(Role::Replay(_)))
@@ -141,7 +149,9 @@ impl<'c> Call<'_, 'c> {
             self.session.role.take_if(|_| !id.runs_script() && scope != Scope::Session)?;
         let result = match &mut *role {
             Role::Trial(slot)
-                if scope != Scope::Slot(*slot) || self.node.layouts().is_any_frozen() =>
+                if scope != Scope::Slot(*slot)
+                    || may_stray(id, args, locator)
+                    || self.node.layouts().is_any_frozen() =>
             {
                 *role = Role::Strayed;
                 Some(Err(STRAYED))
@@ -156,7 +166,11 @@ impl<'c> Call<'_, 'c> {
                 let result = reply.map(|reply| self.out.bytes.extend_from_slice(&reply));
                 Some(self.limits().admit_across_slots(replay.len()).and(result))
             }
-            Role::Trial(_) | Role::Strayed | Role::Submitted(_) | Role::Participant(..) => None,
+            Role::Trial(_)
+            | Role::Strayed
+            | Role::Submitted(_)
+            | Role::Participant(_)
+            | Role::Survey => None,
         };
         self.session.role = Some(role);
         result

@@ -1,5 +1,6 @@
 //! The rules that a database's layout imposes on commands and transactions.
 
+use ringhold_cluster::map::layout::CrossSlotRule;
 use ringhold_request::args::Args;
 use ringhold_request::args::blocking::is_move;
 use ringhold_request::error::Failure;
@@ -38,8 +39,8 @@ impl<'a> Call<'a, '_> {
     }
 
     /// Asks to use several slots of `namespace` in one atomic step. A standalone node allows it,
-    /// and converts the namespace to `single` before another node receives data. The caller must
-    /// lock the shards.
+    /// and converts the namespace to `single` if a cluster would not. The caller must lock the
+    /// shards.
     ///
     /// # Errors
     ///
@@ -57,24 +58,32 @@ impl<'a> Call<'a, '_> {
 pub(crate) fn cross_slot(node: &NodeState, namespace: NamespaceId) -> Failure {
     Failure::limit(format!(
         "CROSSSLOT Keys in request don't hash to the same slot: give them one hash tag, as in \
-         {{user1}}:a and {{user1}}:b, or empty the database and run `ringhold ns update {} \
-         --layout single`",
-        node.namespaces.name_of(namespace)
+         {{user1}}:a and {{user1}}:b, or {}",
+        remedy(node, namespace)
     ))
+}
+
+/// Returns the change of settings that lets a request use any keys of `namespace`.
+pub(super) fn remedy(node: &NodeState, namespace: NamespaceId) -> String {
+    let name = node.namespaces.name_of(namespace);
+    if node.namespaces.get(&name).is_some_and(|it| it.cross_slot != CrossSlotRule::Allow) {
+        return format!("run `ringhold ns update {name} --cross-slot-transactions allow`");
+    }
+    format!(
+        "keep them in one database, empty it and run `ringhold ns update {name} --layout single`"
+    )
 }
 
 /// Returns whether a cluster refuses a command. [`admit`] then produces the error.
 #[inline]
 pub(crate) fn is_refused_in_cluster(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> bool {
     locator.node.layouts().is_gate(Gate::Closed) && is_gated(id.command())
-        || needs_single(id, args, locator)
+        || needs_single(id, args, locator) && !locator.is_atomic()
 }
 
 #[inline]
 fn needs_single(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> bool {
-    matches!(id.command().routing, Routing::SameSlot)
-        && !locator.is_atomic()
-        && locator.spans_slots(id, args)
+    matches!(id.command().routing, Routing::SameSlot) && locator.spans_slots(id, args)
 }
 
 /// Checks a command that is about to run or to be queued.
@@ -109,7 +118,7 @@ fn check(
     }
     // A cluster runs a blocking pop on one key at a time.
     let is_divisible = || call.session.blocked().is_some() && !is_move(id);
-    if needs_single(id, args, locator) && !is_divisible() {
+    if needs_single(id, args, locator) && !is_divisible() && call.session.role.is_none() {
         call.span_slots(locator.namespace)
     } else {
         Ok(())

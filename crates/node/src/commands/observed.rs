@@ -73,7 +73,7 @@ pub(super) fn run(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
             None => super::run(id, call),
         };
         let mut outcomes = BTreeMap::new();
-        let unix_ms = call.wall_time().unix_ms();
+        let (id, unix_ms) = (call.context().map_or(id, |it| it.id), call.wall_time().unix_ms());
         for &(idx, key) in &keys {
             if let Some(reader) = party.filter(|_| is_read && caller.tracks_reads) {
                 call.access.write(key.at.slot, |shard, _| shard.track(reader, key, call.now));

@@ -17,9 +17,8 @@ pub(super) const WORK_MAX: u64 = 128_000_000_000;
 const SCRATCH_LEN_MIN: usize = 64 << 20;
 /// Maximum length of an operation, which must fit in a frame of 1 GiB with other messages.
 const OPERATION_LEN_CEILING: usize = 896 << 20;
-/// A transaction across slots may move the node's memory divided by this, up to the ceiling.
-const ACROSS_SLOTS_DIVISOR: usize = 16;
-const ACROSS_SLOTS_LEN_CEILING: usize = 48 << 20;
+/// A transaction across slots may move as many bytes as an operation, up to this ceiling.
+const ACROSS_SLOTS_LEN_CEILING: usize = 256 << 20;
 
 pub(super) const TOO_MUCH_WORK: Failure = Failure::limit_text(
     "ERR too many elements for one command (it can look up 100 million or change 50 million, or \
@@ -67,10 +66,9 @@ impl Limits {
         Err(exceeded("the request would write more than", self.operation_len_max, "split it"))
     }
 
-    /// Fails if the calls and replies of a transaction across slots may not have `len` bytes. Its
-    /// intents then fit their share of the memory, so it never waits for itself.
+    /// Fails if the calls and replies of a transaction across slots may not have `len` bytes.
     pub(crate) fn admit_across_slots(self, len: usize) -> CommandResult {
-        let len_max = (self.memory_len / ACROSS_SLOTS_DIVISOR).min(ACROSS_SLOTS_LEN_CEILING);
+        let len_max = self.operation_len_max.min(ACROSS_SLOTS_LEN_CEILING);
         if len <= len_max {
             return Ok(());
         }

@@ -157,9 +157,9 @@ fn check_shebang(id: CommandId, script: &Script, call: &Call<'_, '_>) -> Command
     }
     let namespace = call.session.namespace;
     if shebang.is_no_cluster
-        && !call.locator().is_atomic()
         && call.home_slot().is_none()
         && call.span_slots(namespace).is_err()
+        && !call.locator().is_atomic()
     {
         return Err(Failure::owned(format!(
             "ERR the script has the 'no-cluster' flag, but the database is sharded: run `ringhold \

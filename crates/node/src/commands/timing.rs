@@ -51,7 +51,7 @@ fn record(id: CommandId, duration: Duration, weight: u64, call: &mut Call<'_, '_
     }
     let wall = || call.node.clock.wall(call.now);
     let is_broadcast = command.flags.has(Flags::ADMIN) && call.session.record.is_internal();
-    let is_logged = !(command.flags.has(Flags::SKIP_SLOWLOG) || is_broadcast);
+    let is_logged = !(command.flags.has(Flags::SKIP_SLOWLOG) || is_broadcast || call.is_replayed());
     if is_logged && telemetry.slow_log.is_slow(duration) {
         let args = redacted(id, call.args);
         telemetry.slow_log.add(wall(), duration, args, Some(&call.session.record));

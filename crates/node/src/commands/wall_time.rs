@@ -3,7 +3,7 @@
 use ringhold_types::time::UnixTime;
 
 use super::Call;
-use crate::cross_slot::Role;
+use crate::cross_slot::{CallContext, Role};
 
 /// A slot clock that is at most this many milliseconds ahead of the node's counts as equal to it.
 /// Ordinary skew after a failover then does not change how a deadline reads back.
@@ -43,7 +43,7 @@ impl WallTime {
 
 impl Call<'_, '_> {
     pub(super) fn wall_time(&self) -> WallTime {
-        if let Some(Role::Participant(time, _)) = self.session.role.as_deref() {
+        if let Some(Role::Participant(CallContext { time, .. })) = self.session.role.as_deref() {
             let now = UnixTime(time.clock_us / 1000);
             return WallTime { now, offset_ms: time.wall_ms.wrapping_sub(now.0).cast_signed() };
         }

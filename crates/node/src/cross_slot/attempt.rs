@@ -9,8 +9,13 @@
 //!      └───────────────────────────▶ Aborting
 //! ```
 //!
+//! With a command on all keys, `Surveying` alternates with `Preparing`, and `Unfencing` precedes
+//! the decision.
+//!
 //! The clients get their replies after `Resolving`, so that their next requests find no lock, and
 //! an acknowledged write no longer depends on the anchor.
+
+mod read_only;
 
 use ringhold_cluster::codec::Encode;
 use ringhold_cluster::replication::Admission;
@@ -18,14 +23,15 @@ use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::error::{Failure, Fault};
 use ringhold_request::forward_frame::Outcome;
-use ringhold_shard::intents::{AttemptId, Decision, Locks, Status, Transition};
+use ringhold_shard::intents::{AttemptId, Decision, FenceToken, Locks, Status, Transition};
 use ringhold_types::slot::Slot;
 
 use super::coordinator::{Context, Submission};
 use super::message::{Draft, Header, INCOMPLETE, Parsed, YIELD, decode_reply};
 use super::program::add_locks;
 use super::replay::Replay;
-use super::round::Messages;
+use super::round::{Replies, Requests, Round};
+use super::survey::{Findings, Step};
 use crate::routing::multi_step::error;
 use crate::stats::Counter;
 
@@ -47,14 +53,26 @@ const GUESS_DOUBLINGS_MAX: u32 = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
+    /// The phases of a program [without locks](read_only).
+    Reading,
+    Validating,
     Preparing,
+    Surveying,
+    /// Checking the fences, in order to commit this many programs.
+    Unfencing(usize),
     Querying,
     Resolving,
     Forgetting,
-    /// If an older attempt held a lock in this slot, the next attempt starts by waiting for it.
-    Aborting(Option<Slot>),
+    /// After a conflict, the next attempt starts by waiting for the contended lock.
+    Aborting(Option<Conflict>),
     /// Aborting a group that is too large. The next attempt has its first half.
     Splitting,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Conflict {
+    Keys(Slot),
+    Fence,
 }
 
 #[derive(Debug)]
@@ -70,20 +88,24 @@ pub(super) struct Attempt {
     replay: Replay,
     /// The slots that may have an intent, once preparing is over.
     prepared: Vec<Slot>,
+    /// The token of each primary, or `None` if the attempt has asked for no fence.
+    fences: Option<Vec<FenceToken>>,
+    positions: read_only::Positions,
     round_count: u32,
     spent_ns: u64,
 }
 
 impl Attempt {
     /// Starts to run `group`, whose programs share their anchor. Returns the first requests.
-    pub(super) fn start(group: Vec<Submission>, ctx: &mut Context<'_>) -> (Self, Messages) {
+    pub(super) fn start(group: Vec<Submission>, ctx: &mut Context<'_>) -> (Self, Requests) {
         let mut attempt = Self::of(group, Replay::default(), ctx);
-        let requests = attempt.run(ctx);
+        let requests =
+            if attempt.group[0].is_optimistic { attempt.read(ctx) } else { attempt.run(ctx) };
         (attempt, requests)
     }
 
     /// Starts to find out what has become of attempt `id`, which has left state in `slots`.
-    pub(super) fn recover(id: AttemptId, slots: Vec<Slot>) -> (Self, Messages) {
+    pub(super) fn recover(id: AttemptId, slots: Vec<Slot>) -> (Self, Requests) {
         let mut attempt = Self { prepared: slots, ..Self::new(id) };
         let requests = attempt.query();
         (attempt, requests)
@@ -99,6 +121,8 @@ impl Attempt {
             replay,
             prepared,
             is_grouped: false,
+            fences: None,
+            positions: read_only::Positions::new(),
             round_count: 0,
             spent_ns: 0,
         }
@@ -107,27 +131,35 @@ impl Attempt {
     fn of(group: Vec<Submission>, replay: Replay, ctx: &mut Context<'_>) -> Self {
         let anchor = group[0].program.anchor;
         let id = AttemptId { anchor, coordinator: ctx.origin, number: ctx.take_numbers(1) };
-        ctx.shard_of(anchor).begin_attempt(id);
+        if !group[0].is_optimistic {
+            ctx.shard_of(anchor).begin_attempt(id);
+        }
         Self { is_grouped: group.len() > 1, group, replay, ..Self::new(id) }
     }
 
     /// Takes the replies of a round. Returns the next requests, or `None` at the end.
-    pub(super) fn advance(&mut self, replies: Messages, ctx: &mut Context<'_>) -> Option<Messages> {
+    pub(super) fn advance(&mut self, replies: Replies, ctx: &mut Context<'_>) -> Option<Requests> {
         match self.phase {
+            Phase::Reading | Phase::Validating => self.on_readings(replies, ctx),
             Phase::Preparing => Some(self.on_drafts(replies, ctx)),
-            Phase::Querying => self.on_status(decode_reply(&replies.first()?.1), ctx),
+            Phase::Surveying | Phase::Unfencing(_) => Some(self.on_findings(&replies.bytes, ctx)),
+            Phase::Querying => self.on_status(decode_reply(replies.bytes.first()?), ctx),
             Phase::Resolving => {
-                if replies.iter().any(|(_, reply)| reply == INCOMPLETE) {
+                if replies.bytes.iter().any(|reply| reply == INCOMPLETE) {
                     self.group.iter_mut().for_each(|it| it.reply = error(PARTLY_APPLIED));
                 }
                 ctx.counts.add(Counter::AtomicTransactions, self.group.len() as u64);
-                self.group.drain(..).for_each(|it| it.answer(Outcome::Done(&it.reply), ctx));
+                self.group.drain(..).for_each(|it| it.finish(replies.slots.len(), ctx));
                 self.phase = Phase::Forgetting;
                 // Otherwise the decision becomes overdue, and the anchor's primary tries again.
-                let is_resolved = replies.iter().all(|(_, reply)| reply.starts_with(b"+"));
+                let is_resolved = replies.bytes.iter().all(|reply| reply.starts_with(b"+"));
                 is_resolved.then(|| self.to_anchor(&Header::Forget { id: self.id }))
             }
-            Phase::Aborting(Some(slot)) if !self.group[0].is_late(ctx) => {
+            Phase::Aborting(Some(Conflict::Fence)) if !self.group[0].is_late(ctx) => {
+                *self = Self::of(std::mem::take(&mut self.group), Replay::default(), ctx);
+                Some(self.survey(ctx))
+            }
+            Phase::Aborting(Some(Conflict::Keys(slot))) if !self.group[0].is_late(ctx) => {
                 let replay = Replay::starting_with(slot, self.replay.sent(slot).to_vec());
                 *self = Self::of(std::mem::take(&mut self.group), replay, ctx);
                 Some(self.prepare(&[slot], ctx))
@@ -147,38 +179,60 @@ impl Attempt {
         }
     }
 
-    fn on_drafts(&mut self, replies: Messages, ctx: &mut Context<'_>) -> Messages {
-        if let Some((slot, _)) = replies.iter().find(|(_, reply)| reply == YIELD) {
-            mark("transaction.yielded");
-            ctx.counts.add(Counter::TransactionConflicts, 1);
-            return self.abort(Some(*slot), ctx);
+    fn on_drafts(&mut self, replies: Replies, ctx: &mut Context<'_>) -> Requests {
+        if let Some(idx) = replies.bytes.iter().position(|reply| reply == YIELD) {
+            return self.abort(Some(Conflict::Keys(replies.slots[idx])), ctx);
         }
         let mut has_fault = false;
-        for (slot, reply) in replies {
+        for (slot, reply) in replies.slots.into_iter().zip(replies.bytes) {
             has_fault |= Fault::from_reply(&reply).is_some_and(|it| it != Fault::TooFewReplicas);
-            let refusal = || {
-                let text = String::from_utf8_lossy(reply.trim_ascii_end());
-                Draft { limit: Some(text.trim_start_matches('-').into()), ..Draft::default() }
-            };
+            let refusal = || Draft { limit: Some(error_text(&reply).into()), ..Draft::default() };
             self.replay.set_draft(slot, decode_reply(&reply).unwrap_or_else(refusal));
         }
         // The attempt's own intents may be the cause of a fault, which a retry would only repeat.
         match self.group[0].admit(self.replay.charge(), ctx.node) {
             Ok(()) if has_fault => self.abort(None, ctx),
             Ok(()) => self.run(ctx),
-            Err(failure) if !self.is_grouped => {
-                self.group[0].fail(&failure);
-                self.decide(0, ctx)
-            }
-            Err(_) => {
-                ctx.shard_of(self.id.anchor).end_attempt(self.id);
-                self.resolve(Phase::Splitting, self.replay.decision(0))
-            }
+            Err(failure) => self.on_limit(&failure, ctx),
         }
     }
 
+    #[expect(clippy::wildcard_enum_match_arm, reason = "only two phases get findings")]
+    fn on_findings(&mut self, replies: &[Vec<u8>], ctx: &mut Context<'_>) -> Requests {
+        let is_refusal = |it: &&Vec<u8>| it.starts_with(b"-") && Fault::from_reply(it).is_none();
+        if let Some(refusal) = replies.iter().find(is_refusal) {
+            return self.on_limit(&Failure::limit(error_text(refusal)), ctx);
+        }
+        let findings = Findings::of_all(replies).unwrap_or_default();
+        let tokens = Vec::from_iter(findings.iter().map(|it| it.token));
+        let has_held = self.fences.as_ref().is_some_and(|it| it.is_empty() || *it == tokens)
+            && !tokens.is_empty();
+        match self.phase {
+            Phase::Unfencing(count) if has_held || without(Rule::FenceToken) => {
+                mark("transaction.surveyed");
+                self.fences = None;
+                self.decide(count, ctx)
+            }
+            Phase::Surveying if has_held => {
+                self.fences = Some(tokens);
+                self.replay.add_findings(&findings);
+                self.run(ctx)
+            }
+            _ => self.abort(Some(Conflict::Fence), ctx),
+        }
+    }
+
+    /// Fails a program on its own, and halves a group.
+    fn on_limit(&mut self, failure: &Failure, ctx: &mut Context<'_>) -> Requests {
+        if self.is_grouped {
+            return self.release(Phase::Splitting, ctx);
+        }
+        self.group[0].fail(failure);
+        self.decide(0, ctx)
+    }
+
     /// Runs the group, and then either decides or starts another round.
-    fn run(&mut self, ctx: &mut Context<'_>) -> Messages {
+    fn run(&mut self, ctx: &mut Context<'_>) -> Requests {
         let scripts = &ctx.node.scripts;
         let (started_ns, time_limit_ns) = (scripts.clock_ns(0), scripts.timeout_ns());
         let elapsed_ns = || scripts.clock_ns(0).saturating_sub(started_ns);
@@ -211,31 +265,70 @@ impl Attempt {
         if is_long {
             self.postponed.extend(self.group.drain(1..));
         }
+        if !self.replay.open_queries().is_empty() {
+            return self.survey(ctx);
+        }
         let slots = self.replay.take_diverged();
         self.prepare(&slots, ctx)
     }
 
-    fn prepare(&mut self, slots: &[Slot], ctx: &mut Context<'_>) -> Messages {
-        let is_alone = self.round_count == 0 && slots.len() == 1;
+    fn begin_round(&mut self, phase: Phase, ctx: &mut Context<'_>) {
+        self.phase = phase;
         self.round_count += 1;
+        self.group.iter_mut().for_each(|it| it.round_count += 1);
         ctx.counts.add(Counter::TransactionRounds, 1);
+    }
+
+    fn survey(&mut self, ctx: &mut Context<'_>) -> Requests {
+        let (id, since_us) = (self.id, self.group[0].arrival.unix_micros);
+        let step = Step::Read { id, since_us, is_alone: self.round_count == 0 };
+        self.fences.get_or_insert_default();
+        self.begin_round(Phase::Surveying, ctx);
+        Requests::ToPrimaries(step.request(&self.replay.open_queries()))
+    }
+
+    /// Lowers the fences without waiting. A primary that misses this finds its fence overdue.
+    fn cancel_fences(&mut self, ctx: &mut Context<'_>) {
+        if self.fences.take().is_some() {
+            let requests = Requests::ToPrimaries(Step::Cancel { id: self.id }.request(&[]));
+            Round::new(&requests, ctx).1.poll(ctx);
+        }
+    }
+
+    fn prepare(&mut self, slots: &[Slot], ctx: &mut Context<'_>) -> Requests {
+        let is_alone = self.round_count == 0 && slots.len() == 1;
+        self.begin_round(Phase::Preparing, ctx);
         let (id, since_us) = (self.id, self.group[0].arrival.unix_micros);
         let request = |&slot: &Slot| {
-            let (calls, mut locks) = (self.replay.sent(slot).to_vec(), Locks::default());
-            for call in calls.iter().flat_map(|it| Parsed::of(&it.command)) {
+            let (locks, calls) = self.sent_to(slot, ctx);
+            (slot, Header::Prepare { id, since_us, locks, is_alone }.request(slot, &calls))
+        };
+        Requests::ToSlots(slots.iter().map(request).collect())
+    }
+
+    /// Returns the locks and the encoding of the calls to `slot`.
+    fn sent_to(&self, slot: Slot, ctx: &Context<'_>) -> (Locks, Vec<u8>) {
+        let (calls, mut locks) = (self.replay.sent(slot).to_vec(), Locks::default());
+        for call in calls.iter().flat_map(|it| Parsed::of(&it.command)) {
+            if !without(Rule::ReadLocks)
+                || call.id.command().is_write()
+                || self.phase == Phase::Reading
+            {
                 add_locks(call.id, call.args(), ctx.node.hash_seed, &mut locks);
             }
-            (
-                slot,
-                Header::Prepare { id, since_us, locks, is_alone }.request(slot, &calls.to_bytes()),
-            )
-        };
-        slots.iter().map(request).collect()
+        }
+        (locks, calls.to_bytes())
     }
 
     /// Commits the first `count` programs. If that is none, the first has failed, and its error is
     /// recorded instead, so that no other send of it can take effect.
-    fn decide(&mut self, count: usize, ctx: &Context<'_>) -> Messages {
+    fn decide(&mut self, count: usize, ctx: &mut Context<'_>) -> Requests {
+        if count > 0 && self.fences.is_some() {
+            // The attempt has all its locks by now, so it may release those for reading.
+            self.phase = Phase::Unfencing(count);
+            return Requests::ToPrimaries(Step::Finish { id: self.id }.request(&[]));
+        }
+        self.cancel_fences(ctx);
         self.postponed.extend(self.group.drain(count.max(1)..));
         let (id, anchor, now) = (self.id, self.id.anchor, ctx.node.clock.catch_up(ctx.now));
         let mut shard = ctx.shard_of(anchor);
@@ -271,13 +364,19 @@ impl Attempt {
         }
     }
 
-    fn on_status(&mut self, status: Option<Status>, ctx: &Context<'_>) -> Option<Messages> {
+    fn on_status(&mut self, status: Option<Status>, ctx: &mut Context<'_>) -> Option<Requests> {
+        if self.group.is_empty() && status != Some(Status::Running) {
+            ctx.shards.write_each().for_each(|mut it| it.lower_fence(self.id, ctx.now.instant));
+        }
         if let Some(Status::Decided { decision }) = status {
             mark(if self.group.is_empty() {
                 "transaction.recovered"
             } else {
                 "transaction.decided"
             });
+            if without(Rule::ForgetGate) {
+                Round::new(&self.to_anchor(&Header::Forget { id: self.id }), ctx).1.poll(ctx);
+            }
             return Some(self.resolve(Phase::Resolving, decision));
         }
         // Another member may have finished the attempt. The senders then find its records.
@@ -289,24 +388,38 @@ impl Attempt {
         })
     }
 
-    fn abort(&mut self, contended: Option<Slot>, ctx: &Context<'_>) -> Messages {
-        ctx.shard_of(self.id.anchor).end_attempt(self.id);
-        self.resolve(Phase::Aborting(contended), self.replay.decision(0))
+    fn abort(&mut self, conflict: Option<Conflict>, ctx: &mut Context<'_>) -> Requests {
+        if conflict.is_some() {
+            mark("transaction.yielded");
+            ctx.counts.add(Counter::TransactionConflicts, 1);
+            self.group.iter_mut().for_each(|it| it.conflict_count += 1);
+        }
+        self.release(Phase::Aborting(conflict), ctx)
     }
 
-    fn resolve(&mut self, phase: Phase, decision: Decision) -> Messages {
+    fn release(&mut self, phase: Phase, ctx: &mut Context<'_>) -> Requests {
+        ctx.shard_of(self.id.anchor).end_attempt(self.id);
+        self.cancel_fences(ctx);
+        self.resolve(phase, self.replay.decision(0))
+    }
+
+    fn resolve(&mut self, phase: Phase, decision: Decision) -> Requests {
         self.phase = phase;
         let request =
             |(slot, count)| (slot, Header::Resolve { id: self.id, count }.request(slot, &[]));
-        decision.into_iter().map(request).collect()
+        Requests::ToSlots(decision.into_iter().map(request).collect())
     }
 
-    fn query(&mut self) -> Messages {
+    fn query(&mut self) -> Requests {
         self.phase = Phase::Querying;
         self.to_anchor(&Header::Query { id: self.id })
     }
 
-    fn to_anchor(&self, header: &Header) -> Messages {
-        vec![(self.id.anchor, header.request(self.id.anchor, &[]))]
+    fn to_anchor(&self, header: &Header) -> Requests {
+        Requests::ToSlots(vec![(self.id.anchor, header.request(self.id.anchor, &[]))])
     }
+}
+
+fn error_text(reply: &[u8]) -> String {
+    String::from_utf8_lossy(reply.trim_ascii_end()).trim_start_matches('-').to_owned()
 }

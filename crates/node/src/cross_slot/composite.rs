@@ -2,11 +2,14 @@
 //!
 //! A call cannot be taken back, so every check that can fail precedes the first write.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use ringhold_cluster::codec::Decode;
 use ringhold_request::args::collection::End;
 use ringhold_request::args::{Args, blocking};
 use ringhold_request::error::Failure;
+use ringhold_request::number;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::Protocol;
@@ -14,8 +17,11 @@ use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::{CommandId, Routing, Steps};
 
 use super::message::{Parsed, SlotCall};
+use super::program::may_stray;
 use super::replay::Replay;
+use super::survey::Query;
 use crate::commands::collections::elements::MultiPop;
+use crate::commands::keys::keyspace::{ScanPosition, flushed_namespaces};
 use crate::commands::{ANY_HEADER, Pairs};
 use crate::layout::locator::Locator;
 use crate::routing::merge::{head, merge};
@@ -44,11 +50,14 @@ impl Composite<'_> {
 
         let foreign = self.locator.foreign_key(self.id, self.args);
         match (self.id, scope) {
-            // A version is assigned only by the commit, so its draft would be wrong.
-            (C::ExGet | C::ExSet | C::ExCad | C::ExIncrBy, _) | (_, Scope::AllSlots) => {
+            (C::DbSize | C::Keys | C::RandomKey | C::Scan, Scope::AllSlots) => {
+                return self.read_all();
+            }
+            (C::FlushDb | C::FlushAll, Scope::AllSlots) => return self.flush(),
+            (C::Sort | C::SortRo, _) if may_stray(self.id, self.args, self.locator) => {}
+            (_, Scope::AllSlots) => {
                 return Err(Failure::limit(format!(
-                    "ERR '{}' cannot be part of a transaction across slots: send it on its own, or \
-                     use a database with the single layout",
+                    "ERR '{}' cannot be part of a transaction across slots: send it on its own",
                     self.id.resolve(self.args.get(1)).name
                 )));
             }
@@ -90,6 +99,54 @@ impl Composite<'_> {
         let key = self.args.get(idx);
         let command = encode_args(&[&[name.as_bytes(), key], rest].concat());
         unless_error(self.call(self.locator.key(key).slot, command)?)
+    }
+
+    fn read_all(&mut self) -> Reply {
+        let (namespace, command) = (self.locator.namespace, encode_command(self.args));
+        let cursor = number::parse_u64(self.args.get(1)).filter(|_| self.id == CommandId::Scan);
+        let from = cursor.and_then(ScanPosition::of_cursor).unwrap_or(ScanPosition::START);
+        let mut skipped = self.replay.written_slots(namespace);
+        skipped.retain(|slot| *slot >= from.slot);
+        let mut replies = self.replay.survey(Query {
+            namespace,
+            command: command[..].into(),
+            skipped: skipped.clone(),
+        })?;
+        for slot in skipped {
+            replies.push(self.call(slot, command.clone())?);
+        }
+        let (rule, mut merged) =
+            (split::split(self.id, self.args, self.locator, &[])?.1, Vec::new());
+        // An empty list of arrays would merge into a null.
+        replies.extend((self.id == CommandId::Keys).then(|| b"*0\r\n"[..].into()));
+        merge(
+            &rule,
+            &Vec::from_iter(replies.iter().map(|it| it.to_vec())),
+            self.session.protocol,
+            &mut merged,
+        );
+        Ok(merged.into())
+    }
+
+    /// Clears each slot that has entries or drafts.
+    fn flush(&mut self) -> Reply {
+        let command = encode_args(&[b"FLUSHDB"]);
+        for namespace in flushed_namespaces(self.args, self.locator.namespace)?.map(NamespaceId) {
+            let mut slots = BTreeSet::from_iter(self.replay.written_slots(namespace));
+            let query = Query { namespace, command: command[..].into(), skipped: Vec::new() };
+            slots.extend(
+                self.replay
+                    .survey(query)?
+                    .iter()
+                    .flat_map(|it| Vec::<Slot>::from_bytes(it))
+                    .flatten(),
+            );
+            self.replay.allow_guesses(slots.len());
+            for slot in slots {
+                self.call_in(namespace, slot, command.clone())?;
+            }
+        }
+        Ok(b"+OK\r\n"[..].into())
     }
 
     fn move_element(&mut self) -> Reply {
@@ -187,6 +244,7 @@ impl Composite<'_> {
                 Next::Refusal(failure) => return Err(failure),
             };
             let mut replies = Vec::new();
+            self.replay.allow_guesses(requests.len() - 1);
             for Request { slot, namespace, bytes, .. } in requests {
                 replies.push(self.call_in(namespace, slot, without_version(bytes)?)?.to_vec());
             }
@@ -195,8 +253,7 @@ impl Composite<'_> {
     }
 }
 
-/// Removes the condition that a key still has the version that was read. The lock ensures that, and
-/// a drafted version differs from the committed one.
+/// Removes the condition that a key still has the version that was read. The lock ensures that.
 fn without_version(step: Vec<u8>) -> Result<Vec<u8>, Failure> {
     let parsed = Parsed::of(&step)?;
     let args = parsed.args();

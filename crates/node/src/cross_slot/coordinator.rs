@@ -20,7 +20,7 @@ pub(crate) use submission::Submission;
 
 use super::attempt::Attempt;
 pub(crate) use super::round::CONNECTION;
-use super::round::{Messages, Round};
+use super::round::{Requests, Round};
 use crate::routing::patience::RETRY_INTERVAL;
 use crate::routing::scatter::Scatter;
 use crate::state::NodeState;
@@ -147,7 +147,12 @@ impl Coordinator {
         self.recover_at = ctx.now.instant.after(RECOVERY_INTERVAL);
         let mut overdue = BTreeMap::<AttemptId, Vec<Slot>>::new();
         for idx in 0..ctx.shards.count() {
-            for (id, slot) in ctx.shards.read(idx).overdue_attempts(ctx.now.instant) {
+            let shard = ctx.shards.read(idx);
+            shard
+                .overdue_fence(ctx.now.instant)
+                .into_iter()
+                .for_each(|id| _ = overdue.entry(id).or_default());
+            for (id, slot) in shard.overdue_attempts(ctx.now.instant) {
                 overdue.entry(id).or_default().push(slot);
             }
         }
@@ -167,10 +172,12 @@ impl Coordinator {
         self.has_changed |= had_programs && attempt.group.is_empty();
         if let Some(requests) = requests {
             self.begin_round((attempt, requests), ctx);
+        } else {
+            self.waiting.append(&mut attempt.postponed);
         }
     }
 
-    fn begin_round(&mut self, (mut attempt, requests): (Attempt, Messages), ctx: &mut Context<'_>) {
+    fn begin_round(&mut self, (mut attempt, requests): (Attempt, Requests), ctx: &mut Context<'_>) {
         self.waiting.splice(..0, attempt.postponed.drain(..));
         let (first, round) = Round::new(&requests, ctx);
         self.attempts.insert(first, (attempt, round));
@@ -185,9 +192,16 @@ impl Coordinator {
         }
         // The new group that has each key, or `None` if a program with that key must wait.
         let running = self.attempts.values().flat_map(|(attempt, _)| &attempt.group);
-        let mut owners: BTreeMap<u64, Option<usize>> =
-            running.flat_map(|it| &it.keys).map(|&key| (key, None)).collect();
+        let mut owners: BTreeMap<u64, Option<usize>> = running
+            .filter(|it| !it.is_optimistic)
+            .flat_map(|it| &it.keys)
+            .map(|&key| (key, None))
+            .collect();
         for next in std::mem::take(&mut self.waiting) {
+            if next.is_optimistic {
+                groups.push(vec![next]);
+                continue;
+            }
             let mut found = next.keys.iter().filter_map(|key| owners.get(key).copied());
             let owner = match found.next() {
                 None => Some(groups.len()),

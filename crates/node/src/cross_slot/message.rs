@@ -1,7 +1,7 @@
 //! The requests of the protocol: `CLUSTER TRANSACTION slot header body`.
 //!
-//! Each is an exactly-once write to one slot, so its reply also proves that the slot's log has
-//! committed up to it.
+//! Each but [`Header::Read`] is an exactly-once write to one slot. Every reply also proves that the
+//! slot's log has committed up to it.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use ringhold_cluster::{encoded_enum, encoded_struct};
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_shard::intents::{AttemptId, Locks};
-use ringhold_types::id::{Member, NamespaceId};
+use ringhold_types::id::{Epoch, Member, NamespaceId, Seq};
 use ringhold_types::limits::VALUE_LEN_CEILING;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::decode::{Decoded, Decoder, limits};
@@ -55,6 +55,10 @@ pub(crate) enum Header {
     Forget {
         id: AttemptId,
     },
+    /// Runs the reads in the body, if any, once they could have `locks`. The reply is a [`Reading`].
+    Read {
+        locks: Locks,
+    },
 }
 encoded_enum!(Header, "transaction header" {
     1 => Begin { is_multi, is_confined },
@@ -62,11 +66,13 @@ encoded_enum!(Header, "transaction header" {
     3 => Query { id },
     4 => Resolve { id, count },
     5 => Forget { id },
+    6 => Read { locks },
 });
 
 impl Header {
     pub(crate) fn request(&self, slot: Slot, body: &[u8]) -> Vec<u8> {
-        encode_args(&[b"CLUSTER", b"TRANSACTION", &slot.to_bytes(), &self.to_bytes(), body])
+        let name = if let Self::Read { .. } = self { "TRANSACTION-READ" } else { "TRANSACTION" };
+        encode_args(&[b"CLUSTER", name.as_bytes(), &slot.to_bytes(), &self.to_bytes(), body])
     }
 
     pub(crate) fn of(args: Args<'_>) -> Option<Self> {
@@ -77,7 +83,8 @@ impl Header {
 /// Returns the slot of a command if it is a request of this protocol.
 #[inline]
 pub(crate) fn slot_of(id: CommandId, args: Args<'_>) -> Option<Slot> {
-    let is_request = id == CommandId::Cluster && args.is(1, "transaction");
+    let is_request =
+        id == CommandId::Cluster && (args.is(1, "transaction") || args.is(1, "transaction-read"));
     is_request.then(|| Slot::from_bytes(args.get(2)).ok())?
 }
 
@@ -123,6 +130,17 @@ pub(crate) struct Draft {
     pub(crate) charge: u64,
 }
 encoded_struct!(Draft { replies, limit, charge });
+
+/// The replies of calls that have taken no lock.
+#[derive(Debug)]
+pub(crate) struct Reading {
+    pub(crate) draft: Draft,
+    /// The end of the slot's log before them. Any write or intent changes it.
+    pub(crate) epoch: Epoch,
+    pub(crate) seq: Seq,
+}
+
+encoded_struct!(Reading { draft, epoch, seq });
 
 /// The first command in some RESP bytes.
 pub(crate) struct Parsed<'a> {

@@ -2,14 +2,14 @@
 
 use ringhold_cluster::codec::Encode;
 use ringhold_cluster::map::view::View;
-use ringhold_request::args::Args;
+use ringhold_request::args::{Args, sort};
 use ringhold_request::client_request::ClientRequestId;
 use ringhold_request::error::Failure;
 use ringhold_script::{Digest, Script};
 use ringhold_shard::intents::{Locks, Mode};
 use ringhold_store::hash::HashSeed;
 use ringhold_types::slot::Slot;
-use ringhold_wire::resp::table::{CommandId, Routing};
+use ringhold_wire::resp::table::{CommandId, Flags, Routing};
 
 use super::message::{Header, Parsed};
 use crate::layout::locator::Locator;
@@ -44,6 +44,15 @@ impl Program {
         Ok(Self { anchor, is_multi, guards, commands, client_id: None })
     }
 
+    /// Returns whether the program only reads keys that it names.
+    pub(super) fn is_read_only(&self) -> bool {
+        let is_read = |(id, args): (CommandId, Args<'_>)| {
+            let command = id.resolve(args.get(1));
+            command.flags.has(Flags::READONLY) && !command.keys.is_empty() && !may_compute_keys(id)
+        };
+        self.guards.len() == 0 && self.commands.iter().all(is_read)
+    }
+
     pub(super) fn declared_keys(&self) -> impl Iterator<Item = &[u8]> {
         let all = self.guards.iter().chain(self.commands.iter());
         all.flat_map(|(id, args)| args.keys(id.resolve(args.get(1))))
@@ -61,10 +70,17 @@ pub(crate) fn is_indivisible(id: CommandId, args: Args<'_>) -> bool {
         || split::is_write(id, args) && !matches!(id.command().routing, Routing::PerSlot(_))
 }
 
-/// Returns whether a command is a script that may use other slots than those of its keys.
+#[inline]
+pub(crate) fn may_compute_keys(id: CommandId) -> bool {
+    id.runs_script() || matches!(id, CommandId::Sort | CommandId::SortRo)
+}
+
+/// Returns whether a command may use other slots than those of its declared keys.
 pub(crate) fn may_stray(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> bool {
-    if !id.runs_script() || locator.home().is_some() {
+    if !may_compute_keys(id) || locator.home().is_some() {
         return false;
+    } else if !id.runs_script() {
+        return sort::may_leave_slot(id, args);
     }
     let (cache, text) = (&locator.node.scripts.cache, args.get(1));
     let script = match id.with_source() {
@@ -118,8 +134,7 @@ pub(crate) fn add_locks(id: CommandId, args: Args<'_>, seed: HashSeed, locks: &m
     if id.publishes() {
         locks.add(Some(seed.hash(args.get(1))), Mode::Write);
     } else if command.keys.is_empty()
-        || id.runs_script()
-        || matches!(id, CommandId::Sort | CommandId::SortRo)
+        || may_compute_keys(id)
         || command.name == "cluster|key-restore"
     {
         locks.add(None, mode);

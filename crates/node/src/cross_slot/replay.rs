@@ -7,15 +7,18 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ringhold_request::error::Failure;
 use ringhold_shard::intents::Decision;
+use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
 use super::message::{Draft, Listener, Parsed, SlotCall};
+use super::survey::{Findings, Query};
+use crate::routing::split;
 
 /// Ends a run that may be looping on a guess. No client sees it.
 const OUT_OF_GUESSES: Failure = Failure::limit_text("TRYAGAIN the run needs another round");
@@ -28,6 +31,10 @@ const CALL_OVERHEAD_LEN: usize = 96;
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
     shares: BTreeMap<Slot, Share>,
+    /// Each primary's reply to the queries that have been sent.
+    findings: BTreeMap<Query, Vec<Arc<[u8]>>>,
+    /// The queries of the current run.
+    queries: BTreeSet<Query>,
     /// The position of the running program in its group.
     program_idx: usize,
     guesses_left: usize,
@@ -40,6 +47,8 @@ pub(crate) struct Replay {
     pub(crate) seed: u64,
     /// The slot of its first channel, which sends all its messages so that they stay in order.
     pub(crate) publisher: Option<Slot>,
+    /// The calls of its scripts, while a monitor is attached.
+    pub(crate) monitored: Vec<(NamespaceId, Vec<Vec<u8>>)>,
 }
 
 /// The calls to one slot.
@@ -56,6 +65,7 @@ struct Share {
 impl Replay {
     pub(super) fn begin_run(&mut self) {
         (self.has_guessed, self.len) = (false, 0);
+        self.queries.clear();
         for share in self.shares.values_mut() {
             share.made.clear();
             share.has_diverged = false;
@@ -64,6 +74,11 @@ impl Replay {
 
     pub(super) fn begin_program(&mut self, idx: usize, guesses_max: usize) {
         (self.program_idx, self.guesses_left, self.publisher) = (idx, guesses_max, None);
+    }
+
+    /// Lets the program make `count` more calls in this round, which do not depend on each other.
+    pub(super) fn allow_guesses(&mut self, count: usize) {
+        self.guesses_left += count;
     }
 
     pub(super) fn has_guessed(&self) -> bool {
@@ -106,6 +121,51 @@ impl Replay {
         self.len += call.command.len() + reply.len();
         share.made.push((self.program_idx, call));
         if self.guesses_left == 0 { Err(OUT_OF_GUESSES) } else { Ok(reply) }
+    }
+
+    /// Returns the slots in which the current run may have changed `namespace`, in ascending order.
+    pub(super) fn written_slots(&self, namespace: NamespaceId) -> Vec<Slot> {
+        let is_write = |(_, call): &(usize, SlotCall)| {
+            call.namespace == namespace
+                && Parsed::of(&call.command)
+                    .is_ok_and(|it| !it.id.publishes() && split::is_write(it.id, it.args()))
+        };
+        self.shares
+            .iter()
+            .filter(|(_, it)| it.made.iter().any(is_write))
+            .map(|(slot, _)| *slot)
+            .collect()
+    }
+
+    /// Returns each primary's reply to `query`. The guess is that there are none.
+    ///
+    /// # Errors
+    ///
+    /// A limit, which must end the program.
+    pub(super) fn survey(&mut self, query: Query) -> Result<Vec<Arc<[u8]>>, Failure> {
+        let replies = self.findings.get(&query).cloned().unwrap_or_else(|| {
+            self.has_guessed = true;
+            self.guesses_left = self.guesses_left.saturating_sub(1);
+            Vec::new()
+        });
+        self.len += CALL_OVERHEAD_LEN + query.command.len() + size_of_val(&query.skipped[..]);
+        self.len += replies.iter().map(|it| it.len()).sum::<usize>();
+        self.queries.insert(query);
+        if self.guesses_left == 0 { Err(OUT_OF_GUESSES) } else { Ok(replies) }
+    }
+
+    /// Returns the queries of the last run that have yet to be sent.
+    pub(super) fn open_queries(&self) -> Vec<Query> {
+        self.queries.iter().filter(|it| !self.findings.contains_key(it)).cloned().collect()
+    }
+
+    /// Takes each primary's replies to the [open queries](Self::open_queries).
+    pub(super) fn add_findings(&mut self, all: &[Findings]) {
+        self.findings.retain(|query, _| self.queries.contains(query));
+        for (idx, query) in self.open_queries().into_iter().enumerate() {
+            self.findings
+                .insert(query, all.iter().filter_map(|it| it.replies.get(idx).cloned()).collect());
+        }
     }
 
     /// Returns the slots whose intents lack a call of the last run, and takes their calls as sent.
@@ -160,7 +220,8 @@ fn guess(call: &Parsed<'_>) -> Arc<[u8]> {
         C::LPop | C::RPop | C::LIndex | C::LPos | C::LMove | C::RPopLPush | C::SPop => "$-1\r\n",
         C::HGetAll | C::HKeys | C::HVals | C::LRange | C::SMembers | C::XRange => "*0\r\n",
         C::ZRange | C::ZRangeByScore | C::ZRevRange | C::ZPopMin | C::ZPopMax => "*0\r\n",
-        C::Set | C::SetEx | C::PSetEx | C::MSet => "+OK\r\n",
+        C::FlushDb | C::Set | C::SetEx | C::PSetEx | C::MSet => "+OK\r\n",
+        C::BLPop | C::BRPop | C::BLMPop | C::BZPopMin | C::BZPopMax | C::BZMPop => "*-1\r\n",
         C::Type => "+none\r\n",
         C::Cluster | C::Incr | C::IncrBy | C::HIncrBy => ":1\r\n",
         _ => ":0\r\n",

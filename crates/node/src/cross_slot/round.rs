@@ -1,14 +1,15 @@
-//! The requests that a coordinator sends at one time, each to the primary of a slot.
+//! The requests that a coordinator sends at one time.
 
 use ringhold_request::forward_frame::{ClientProtocol, PEER_SESSION_FIRST, ticket};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
 
 use super::coordinator::Context;
+use super::survey::NO_SLOTS;
 use crate::routing::client_context::ClientContext;
 use crate::routing::merge::Merge;
 use crate::routing::patience::Patience;
-use crate::routing::scatter::{Part, Route, Scatter, SendContext};
+use crate::routing::scatter::{Part, Route, Scatter, SendContext, Subject};
 use crate::routing::slot_order::SlotOrder;
 use crate::routing::split::Kind;
 use crate::session::pending::SessionFormatter;
@@ -16,8 +17,23 @@ use crate::session::pending::SessionFormatter;
 /// The connection index in a coordinator's tickets. No session has it.
 pub(crate) const CONNECTION: usize = 2 * PEER_SESSION_FIRST - 1;
 
-/// The slot and the bytes of each request, or of each reply.
-pub(super) type Messages = Vec<(Slot, Vec<u8>)>;
+#[derive(Debug)]
+pub(super) enum Requests {
+    /// An exactly-once write to each of some slots.
+    ToSlots(Vec<(Slot, Vec<u8>)>),
+    /// A read of each of some slots.
+    Reads(Vec<(Slot, Vec<u8>)>),
+    /// A step of a survey, for all primaries under one map.
+    ToPrimaries(Vec<u8>),
+}
+
+/// The replies of a round, or the errors for their absence.
+#[derive(Debug)]
+pub(super) struct Replies {
+    /// The slot of each reply. A survey has none.
+    pub(super) slots: Vec<Slot>,
+    pub(super) bytes: Vec<Vec<u8>>,
+}
 
 #[derive(Debug)]
 pub(super) struct Round {
@@ -28,15 +44,23 @@ pub(super) struct Round {
 
 impl Round {
     /// Returns the number of the first request, and the unsent round.
-    pub(super) fn new(requests: &Messages, ctx: &mut Context<'_>) -> (u64, Self) {
-        let part = |(slot, bytes): &(Slot, Vec<u8>)| {
-            Part::new(ClientContext::RESP.frame(bytes, false), Route::Slot(*slot), Kind::Write)
+    pub(super) fn new(requests: &Requests, ctx: &mut Context<'_>) -> (u64, Self) {
+        let kind = Kind::of(matches!(requests, Requests::ToSlots(_)));
+        let part = |bytes, to| Part::new(ClientContext::RESP.frame(bytes, false), to, kind);
+        let (slots, parts) = match requests {
+            Requests::ToSlots(all) | Requests::Reads(all) => {
+                all.iter().map(|(slot, bytes)| (*slot, part(bytes, Route::Slot(*slot)))).unzip()
+            }
+            Requests::ToPrimaries(bytes) => {
+                let routes =
+                    ctx.view.map.members().map(|it| Route::Member(it, Subject::Slots(NO_SLOTS)));
+                (Vec::new(), routes.map(|to| part(bytes, to)).collect())
+            }
         };
-        let mut parts = Scatter::new(requests.iter().map(part).collect(), Merge::Each);
+        let mut parts = Scatter::new(parts, Merge::Each);
         let first = ctx.take_numbers(parts.tickets().max(1));
         let low = u32::try_from(first & u64::from(u32::MAX)).expect("the mask has 32 bits");
         parts.set_tickets(ticket(ctx.origin.worker.into(), CONNECTION, low));
-        let slots = requests.iter().map(|(slot, _)| *slot).collect();
         (first, Self { slots, parts, since: ctx.now.instant })
     }
 
@@ -56,9 +80,8 @@ impl Round {
         self.parts.is_finished() || view.busy().has_passed(patience.sent, self.since, now)
     }
 
-    /// Returns each slot's reply, or the error for its absence.
-    pub(super) fn into_replies(self, ctx: &Context<'_>) -> Messages {
+    pub(super) fn into_replies(self, ctx: &Context<'_>) -> Replies {
         let formatter = SessionFormatter::of_peer(ClientProtocol::Resp2, ctx.node);
-        self.slots.into_iter().zip(self.parts.into_part_replies(&formatter)).collect()
+        Replies { slots: self.slots, bytes: self.parts.into_part_replies(&formatter) }
     }
 }

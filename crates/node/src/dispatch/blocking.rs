@@ -30,7 +30,7 @@ use crate::routing::client_context::ClientContext;
 use crate::routing::merge::Merge;
 use crate::routing::multi_step::error;
 use crate::routing::split::{self, Kind, Scope, encode_command};
-use crate::session::blocked::{Blocked, Next};
+use crate::session::blocked::{Blocked, Next, Plan};
 use crate::session::queue::Queue;
 use crate::session::reply_queue::{Part, RETRY_INTERVAL, Route, Scatter};
 use crate::session::resp::{ReplyMode, RespSession};
@@ -54,7 +54,11 @@ impl RequestBatch {
         }
         let ProtocolState::Resp(resp) = &mut session.protocol else { return None };
         let locator = Locator::of(batch.node, resp);
-        let is_split = is_clustered && locator.spans_slots(id, args);
+        let plan = if is_clustered { plan_of(&request, locator) } else { Plan::Together };
+        let is_early = |it: &RouteContext<'_>| !it.view.map.has_records() && locator.is_atomic();
+        if let Some(ctx) = ctx.filter(|it| plan != Plan::Together && is_early(it)) {
+            return Some(self.hold_for_map(idx, session, ctx));
+        }
         let mut next = if let Some(reply) = resp.interception.take().and_then(|it| it.into_reply())
         {
             blocked_of(resp).on_reply(reply, batch.now.instant)
@@ -65,7 +69,7 @@ impl RequestBatch {
         } else if let Err(failure) = request.check_key_count() {
             Next::Reply(error(&failure.text))
         } else {
-            begin(&request, resp, batch).begin_round(is_split);
+            begin(&request, resp, batch).begin_round(plan);
             Next::Attempt
         };
         loop {
@@ -83,7 +87,7 @@ impl RequestBatch {
                     session.disposition = Disposition::Close;
                     return Some(RouteOutcome::Done);
                 }
-                (Next::Sleep, _) => match wake(resp, is_split, batch) {
+                (Next::Sleep, _) => match wake(resp, plan, batch) {
                     Some(next) => next,
                     None => {
                         session.end_hold();
@@ -196,6 +200,16 @@ impl RequestBatch {
     }
 }
 
+fn plan_of(request: &Request<'_>, locator: Locator<'_>) -> Plan {
+    match locator.spans_slots(request.id, request.args) {
+        false => Plan::Together,
+        true if request.is_move() || request.is_stream_read() || !locator.is_atomic() => {
+            Plan::EachKey
+        }
+        true => Plan::FirstThenAll,
+    }
+}
+
 fn blocked_of(resp: &mut RespSession) -> &mut Blocked {
     resp.messaging().blocked.as_mut().expect("a command is blocked")
 }
@@ -231,7 +245,7 @@ fn begin<'s>(
 }
 
 /// Returns how a sleeping command continues, or `None` if it sleeps on.
-fn wake(resp: &mut RespSession, is_split: bool, batch: BatchContext<'_>) -> Option<Next> {
+fn wake(resp: &mut RespSession, plan: Plan, batch: BatchContext<'_>) -> Option<Next> {
     if resp.record.is_unblocked() || blocked_of(resp).is_expired(batch.now.instant) {
         let mut reply = Vec::new();
         let mut encoder = Encoder::new(&mut reply, resp.protocol);
@@ -243,7 +257,7 @@ fn wake(resp: &mut RespSession, is_split: bool, batch: BatchContext<'_>) -> Opti
     }
     resp.record.inbox.is_woken().then(|| {
         resp.record.inbox.set_woken(false);
-        blocked_of(resp).begin_round(is_split);
+        blocked_of(resp).begin_round(plan);
         Next::Attempt
     })
 }

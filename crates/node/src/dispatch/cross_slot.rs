@@ -9,7 +9,7 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::events::Events;
 use super::route::{RouteContext, RouteOutcome};
-use super::{RequestBatch, Sessions, settlement};
+use super::{RequestBatch, RequestKind, Sessions, settlement};
 use crate::commands::detach_watched;
 use crate::cross_slot::coordinator::Context;
 use crate::cross_slot::program;
@@ -55,12 +55,14 @@ impl RequestBatch {
         scope: &Scope,
         node: &NodeState,
     ) -> bool {
-        let (true, ProtocolState::Resp(resp)) = (node.layouts().is_any_atomic(), &session.protocol)
+        let (ProtocolState::Resp(resp), RequestKind::Resp { command: Some(id), .. }) =
+            (&session.protocol, &self.requests[idx].kind)
         else {
             return false;
         };
         let is_multi = resp.queue.is_some();
-        session.forwarded.is_none()
+        (is_multi || program::may_compute_keys(*id) || scope.slots().len() > 1)
+            && session.forwarded.is_none()
             && session.incoming.is_none()
             && !resp.queue.as_ref().is_some_and(|it| it.has_error)
             && self.runs_any(idx, session, node, |id, args, locator| {

@@ -11,6 +11,7 @@ use super::RequestBatch;
 use super::route::{Footprint, RouteContext};
 use crate::cross_slot::message::{self, Header};
 use crate::cross_slot::program::add_locks;
+use crate::cross_slot::survey::Step;
 use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;
 use crate::stats::Counter;
@@ -37,7 +38,25 @@ impl RequestBatch {
     /// Returns whether request `idx` belongs to the commit protocol.
     #[inline]
     pub(super) fn is_transaction_message(&self, idx: usize) -> bool {
-        self.command_of(idx).is_some_and(|(id, args)| message::slot_of(id, args).is_some())
+        self.command_of(idx).is_some_and(|(id, args)| {
+            message::slot_of(id, args).is_some() || Step::of(id, args).is_some()
+        })
+    }
+
+    /// Raises the fence that request `idx` asks for, if any, and checks that it need not wait.
+    pub(super) fn admit_to_all_keys(
+        &self,
+        idx: usize,
+        ctx: RouteContext<'_>,
+    ) -> Result<(), Admission> {
+        let step = self.command_of(idx).and_then(|(id, args)| Step::of(id, args));
+        let Some(Step::Read { id, since_us, is_alone }) = step else { return Ok(()) };
+        let mut access = Access::holding(ctx.shards, 0..ctx.shards.count());
+        match access.raise_fence((since_us, id), ctx.view.map.idx, ctx.now.instant) {
+            Contention::Free => Ok(()),
+            Contention::Yield if !is_alone => Ok(()),
+            Contention::Yield | Contention::Wait => Err(Admission::Held),
+        }
     }
 
     /// Checks that request `idx`, whose shards are held, need not wait for a lock.
@@ -56,6 +75,9 @@ impl RequestBatch {
             Some((_, args)) => match Header::of(args) {
                 Some(Header::Prepare { id, since_us, locks, is_alone }) => {
                     (locks, Some((since_us, id)), is_alone)
+                }
+                Some(Header::Read { locks }) if !without(Rule::ReadOnlyWaits) => {
+                    (locks, None, true)
                 }
                 // It probably needs no other slot, and must not get the limits of those that do.
                 Some(Header::Begin { is_confined: true, .. }) => (Locks::exclusive(), None, true),

@@ -48,6 +48,7 @@ impl RequestBatch {
             Access::each(shards).read_each(|shard| slot_walk.check_shard(shard));
             slot_walk.refused.map_or(Ok(()), Err)?;
         }
+        self.admit_to_all_keys(idx, ctx)?;
         let from = self.output.position();
         let mut access = Access::with_slot_walk(shards, SlotWalk::new(view, now, is_write));
         self.execute_one(idx, session, &mut access, node, now);

@@ -4,6 +4,7 @@
 //! become stale. The reply then waits until the state that it reveals is committed.
 
 use ringhold_cluster::replication::Admission;
+use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::args::Args;
 use ringhold_request::output::OutputPosition;
 use ringhold_shard::Key;
@@ -24,6 +25,7 @@ use super::recording::Recorded;
 use super::route::{Footprint, RouteContext};
 use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::commands::http;
+use crate::cross_slot::message::Header;
 use crate::routing::client_context::ClientContext;
 use crate::routing::slot_order::RECORDED_READ_LEN_MAX;
 use crate::session::reply_queue::direct::Target;
@@ -120,6 +122,11 @@ impl RequestBatch {
             batch.hold_messages(caller, executed.from, slots, access, ctx)
         };
         if is_unanswered || session.uses_messaging() && has_messages(self, session, &mut access) {
+            return Ok(());
+        }
+        let header = || Header::of(self.command_of(idx)?.1);
+        if without(Rule::VoteGate) && matches!(header(), Some(Header::Prepare { .. })) {
+            session.forwarded.iter_mut().for_each(|it| it.delegated_at = None);
             return Ok(());
         }
         self.offer_hot_key_lease(executed, session, &mut access, ctx);
@@ -275,7 +282,11 @@ impl RequestBatch {
             }
             // The next step of a multi-step command relies on this write, so it must be committed
             // even in a relaxed namespace.
-            (RequestKind::Resp { command: Some(CommandId::Cluster), .. }, _) if is_write => None,
+            (RequestKind::Resp { command: Some(CommandId::Cluster), .. }, _)
+                if is_write || self.is_transaction_message(idx) =>
+            {
+                None
+            }
             (
                 RequestKind::Resp { .. } | RequestKind::Memcache { .. },
                 ProtocolState::Resp(resp),

@@ -164,6 +164,9 @@ impl RequestBatch {
             return self.hold_for_map(idx, session, ctx);
         }
         if self.is_program(idx, session, footprint.scope, ctx.node) {
+            if !ctx.view.map.has_records() {
+                return self.hold_for_map(idx, session, ctx);
+            }
             let outcome = self.forward_without_local_commands(idx, read, session, footprint, ctx);
             return outcome.unwrap_or_else(|| {
                 self.forward_program((idx, read.connection), session, footprint.scope, ctx)

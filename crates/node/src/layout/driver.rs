@@ -71,6 +71,7 @@ enum Conversion {
 
 /// The layout state of one member.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
 pub struct LayoutDriver {
     /// The rules that the node has.
     rules: Rules,
@@ -79,6 +80,8 @@ pub struct LayoutDriver {
     is_suspended: bool,
     /// Whether the node ran gated commands while it was standalone.
     needs_upgrade: bool,
+    /// Whether the cluster will enable its newest feature version without delay.
+    pub(crate) is_new_cluster: bool,
     /// The version of each record with a vote, and when this member first saw it.
     votes: BTreeMap<NamespaceId, (MapIdx, Instant)>,
     /// The namespaces for which [`Report::WillConvert`] has been issued.
@@ -231,7 +234,9 @@ impl LayoutDriver {
             false if map.outdated_nodes().next().is_some() => Gate::Closed,
             false => Gate::Ready,
         };
-        Rules { namespaces, gate }
+        let has_transactions =
+            map.has_records() || self.is_new_cluster && map.node_below(3).is_none();
+        Rules { namespaces, gate, has_transactions }
     }
 }
 

@@ -17,7 +17,7 @@ const RESEND_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(super) struct FeatureLevel {
     /// Whether this process began as the only member, and has seen no member of an older release.
-    is_new_cluster: bool,
+    pub(super) is_new_cluster: bool,
     /// When the command is next proposed. `None` while it cannot be.
     due_at: Option<Instant>,
 }

@@ -197,7 +197,7 @@ impl MultiStepCommand {
         match self {
             Self::SingleNode => Next::Reply(replies.pop().unwrap_or_default()),
             Self::Copy(copying) => copying.advance(&replies.pop().unwrap_or_default()),
-            Self::Gather(gathering) => gathering.advance(&replies.pop().unwrap_or_default()),
+            Self::Gather(gathering) => gathering.advance(&replies),
             Self::Conditional(conditional) => conditional.advance(&replies),
             Self::Streams(reading) => reading.advance(&replies),
             Self::Watch(watching) => watching.advance(&replies, session),

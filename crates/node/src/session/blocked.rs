@@ -1,7 +1,7 @@
 //! A blocking command on its client's node.
 //!
-//! The command runs as *rounds* of short attempts, one for each key, or one for all keys if they
-//! share a slot. No request ever waits on a primary.
+//! The command runs as *rounds* of short attempts, as its [`Plan`] says. No request ever waits on a
+//! primary.
 //!
 //! ```text
 //!            ┌─ empty, more keys ─┐   ┌─ no reply: the same attempt again ─┐
@@ -38,6 +38,7 @@ pub(crate) struct Blocked {
     /// The position, among the keys, of the only key of the current attempt. `None` for all keys.
     pub(crate) key: Option<usize>,
     key_count: usize,
+    plan: Plan,
     /// Whether the command is between two rounds.
     pub(crate) is_asleep: bool,
     /// Whether a primary may have the command among its waiters.
@@ -50,6 +51,16 @@ pub(crate) struct Blocked {
     pub(crate) reads_all: bool,
     /// The replies that such a round has got so far.
     results: Vec<Vec<u8>>,
+}
+
+/// The attempts of a round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Plan {
+    /// One for all keys, which share a slot.
+    Together,
+    EachKey,
+    /// One for the first key, which needs no locks, and then a transaction on all keys.
+    FirstThenAll,
 }
 
 /// What follows an attempt.
@@ -70,6 +81,7 @@ impl Blocked {
             deadline,
             key,
             key_count,
+            plan: Plan::Together,
             is_asleep,
             may_be_registered,
             failing_since,
@@ -83,8 +95,9 @@ impl Blocked {
         self.deadline.is_some_and(|deadline| deadline <= now)
     }
 
-    pub(crate) fn begin_round(&mut self, is_split: bool) {
-        (self.is_asleep, self.key) = (false, is_split.then_some(0));
+    pub(crate) fn begin_round(&mut self, plan: Plan) {
+        (self.is_asleep, self.plan, self.key) =
+            (false, plan, (plan != Plan::Together).then_some(0));
     }
 
     pub(crate) fn on_reply(&mut self, reply: Vec<u8>, now: Instant) -> Next {
@@ -120,9 +133,17 @@ impl Blocked {
         self.failing_since = None;
         self.attempt.id.number += 1;
         let was_repeated = std::mem::take(&mut self.attempt.is_repeated);
+        if self.plan == Plan::FirstThenAll
+            && self.attempt.has_slept
+            && reply.starts_with(b"-WRONGTYPE")
+        {
+            // A key that gets another type must not end the wait.
+            self.begin_round(Plan::EachKey);
+            return Next::Attempt;
+        }
         if !reply.starts_with(BLOCKED.as_bytes()) {
             // The primary that has served all keys has removed the waiter itself.
-            self.may_be_registered &= self.key.is_some() || was_repeated;
+            self.may_be_registered &= self.plan != Plan::Together || was_repeated;
             return Next::Reply(reply);
         }
         self.may_be_registered = true;
@@ -133,6 +154,10 @@ impl Blocked {
         match &mut self.key {
             // The reply may have come from a receipt, which registers nothing.
             _ if was_repeated => Next::Attempt,
+            Some(_) if self.plan == Plan::FirstThenAll => {
+                self.key = None;
+                Next::Attempt
+            }
             Some(key) if *key + 1 < self.key_count => {
                 *key += 1;
                 Next::Attempt

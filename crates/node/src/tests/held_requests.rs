@@ -19,7 +19,7 @@ use super::World;
 use crate::dispatch::Sessions as _;
 use crate::dispatch::events::{AllSessions, Events, Received};
 use crate::dispatch::forwarded::PeerSessions;
-use crate::layout::{Gate, NamespaceRules, Rules};
+use crate::layout::{NamespaceRules, Rules};
 
 /// Concatenates the replies to other members.
 #[derive(Debug, Default)]
@@ -62,7 +62,7 @@ fn one_retry_serves_all_held_requests_in_their_order_of_arrival() {
     let set_frozen = |is_frozen| {
         let rules = NamespaceRules { is_frozen, ..NamespaceRules::default() };
         node.namespaces
-            .set_rules(Rules { namespaces: [(namespace, rules)].into(), gate: Gate::Open });
+            .set_rules(Rules { namespaces: [(namespace, rules)].into(), ..Rules::default() });
     };
     let sessions = AllSessions { clients: one, peers: &mut PeerSessions::default() };
     let mut events = Events { batch, sessions, shards, node };

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use ringhold_types::slot::hash_tag;
 use ringhold_wire::resp::table::CommandId;
 
 use super::Args;
@@ -63,4 +64,14 @@ pub fn store_idx(args: Args<'_>) -> Option<usize> {
 /// Returns whether the command may read keys that are not among its arguments.
 pub fn has_patterns(args: Args<'_>) -> bool {
     args.from(2).values().any(|arg| arg.contains(&b'*'))
+}
+
+/// Returns whether a pattern may name a key outside the slot of the sorted one.
+pub fn may_leave_slot(id: CommandId, args: Args<'_>) -> bool {
+    let Ok(Options { by, gets, .. }) = Options::parse(id, args) else { return false };
+    by.into_iter().chain(gets).any(|pattern| {
+        let Some(star) = pattern.iter().position(|it| *it == b'*') else { return false };
+        let (prefix, tag) = (&pattern[..star], hash_tag(&pattern[..star]));
+        tag == prefix || tag != hash_tag(args.get(1))
+    })
 }

@@ -1,6 +1,6 @@
 //! The rules for a command that is sent on its own, over HTTP or by the Rust client.
 
-use ringhold_wire::resp::table::{Command, CommandId, Flags, Group, find};
+use ringhold_wire::resp::table::{Command, CommandId, Flags, Group, Routing, find};
 
 use super::Effect;
 use crate::args::blocking::Request;
@@ -53,6 +53,12 @@ impl CommandRules {
     #[must_use]
     pub fn is_write(self) -> bool {
         self.row.is_none_or(Command::is_write)
+    }
+
+    /// Returns whether a cluster runs the command slot by slot, like `MSET`.
+    #[must_use]
+    pub fn is_batch(self) -> bool {
+        self.row.is_some_and(|row| matches!(row.routing, Routing::PerSlot(_)))
     }
 
     /// Returns whether the command may be repeated. One without keys may change the server.

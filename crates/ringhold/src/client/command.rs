@@ -1,12 +1,14 @@
-//! Arbitrary Redis commands, and their replies.
+//! Arbitrary Redis commands and transactions, and their replies.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use ringhold_request::client_policy::Effect;
 use ringhold_request::client_policy::command::{
     CommandRules, NEEDS_CONNECTION, NEEDS_CONNECTION_DETAIL,
 };
 use ringhold_request::error::class::SCRIPT_ERROR;
+use ringhold_types::slot::Slot;
 use ringhold_wire::resp::reply::{Decoder, Item};
 use serde_json::Value;
 
@@ -98,7 +100,7 @@ impl Reply {
 impl Client {
     /// Runs a Redis command in this client's namespace. `args` starts with the command's name.
     ///
-    /// The command goes to the primary of its first key, and is retried like any other read or
+    /// The command goes to the primary of one of its keys, and is retried like any other read or
     /// write. A write invalidates the near cache for the keys that it names.
     ///
     /// ```no_run
@@ -121,28 +123,77 @@ impl Client {
     ) -> Result<Reply, ClientError> {
         let owned: Vec<_> = args.into_iter().collect();
         let args: Vec<&[u8]> = owned.iter().map(AsRef::as_ref).collect();
-        let name = args.first().ok_or_else(|| invalid("bad-command", "the command has no name"))?;
-        let rules = CommandRules::of(name, args.get(1).copied().unwrap_or_default());
-        if rules.needs_connection {
-            return Err(invalid(NEEDS_CONNECTION, NEEDS_CONNECTION_DETAIL));
-        }
+        let rules = rules_of(&args)?;
         if rules.may_block(&args) {
             let detail = "a blocking command would stall a shared connection: use a Redis client";
             return Err(invalid(NEEDS_CONNECTION, detail));
         }
         let op = Op::Command { args: &args, is_script: rules.is_script };
-        let (key, effect) = (rules.keys(&args).next(), rules.effect());
-        let near = self.inner.near.as_ref().filter(|_| rules.is_write());
-        let _writing: Option<Vec<_>> =
-            near.map(|near| rules.keys(&args).map(|key| near.write(key)).collect());
+        self.run_commands(op, &[(rules, &args)]).await
+    }
+
+    /// Runs Redis commands as one transaction, like `MULTI` and `EXEC`, and returns their replies.
+    ///
+    /// The keys may be on any nodes. No other client sees a part of the transaction, and a retry
+    /// does not repeat it. As in Redis, a command that fails gives a [`Reply::Error`], and the
+    /// others still take effect. Use a script for writes that depend on a read.
+    ///
+    /// ```no_run
+    /// # async fn example(client: ringhold::Client) -> Result<(), ringhold::ClientError> {
+    /// let transfer = [["DECRBY", "account:1", "10"], ["INCRBY", "account:2", "10"]];
+    /// let balances = client.transaction(transfer).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// - [`ClientError::Refused`] if nothing has run, because a command is invalid or forbidden,
+    ///   there are more than 1,000, or their writes do not fit.
+    /// - [`ClientError::Unknown`] if the transaction may or may not have been applied.
+    pub async fn transaction(
+        &self,
+        commands: impl IntoIterator<Item = impl IntoIterator<Item = impl AsRef<[u8]>>>,
+    ) -> Result<Vec<Reply>, ClientError> {
+        let owned = Vec::from_iter(commands.into_iter().map(Vec::from_iter));
+        let all: Vec<Vec<&[u8]>> =
+            owned.iter().map(|args| args.iter().map(AsRef::as_ref).collect()).collect();
+        let commands: Result<Vec<_>, _> =
+            all.iter().map(|args| rules_of(args).map(|rules| (rules, &args[..]))).collect();
+        let Reply::Array(replies) = self.run_commands(Op::Transaction(&all), &commands?).await?
+        else {
+            return Err(malformed());
+        };
+        Ok(replies)
+    }
+
+    async fn run_commands(
+        &self,
+        op: Op<'_>,
+        commands: &[(CommandRules, &[&[u8]])],
+    ) -> Result<Reply, ClientError> {
+        // The lowest slot records a request across slots.
+        let key = commands
+            .iter()
+            .flat_map(|(rules, args)| rules.keys(args))
+            .min_by_key(|it| Slot::of_key(it));
+        let is_read = commands.iter().all(|(rules, _)| rules.effect() == Effect::Read);
+        let effect = if is_read { Effect::Read } else { Effect::Write };
+        let writes = Vec::from_iter(commands.iter().filter(|(rules, _)| rules.is_write()));
+        let _writing: Option<Vec<_>> = self.inner.near.as_ref().map(|near| {
+            writes
+                .iter()
+                .flat_map(|(rules, args)| rules.keys(args))
+                .map(|key| near.write(key))
+                .collect()
+        });
         let request = Request { key, effect, ..Request::on(&self.path, &[], op) };
         let response = self.inner.exchange(&request).await;
-        if rules.is_write() && key.is_none() {
+        if writes.iter().any(|(rules, args)| rules.keys(args).next().is_none()) {
             self.clear_near_cache();
         }
         let response = response?;
         if response.status == 200 {
-            let malformed = || ClientError::Value { why: "invalid reply to a command".to_owned() };
             return Reply::parse(&response.body).ok_or_else(malformed);
         }
         Err(match response.problem() {
@@ -152,6 +203,19 @@ impl Client {
             problem => ClientError::Refused(problem),
         })
     }
+}
+
+fn rules_of(args: &[&[u8]]) -> Result<CommandRules, ClientError> {
+    let name = args.first().ok_or_else(|| invalid("bad-command", "the command has no name"))?;
+    let rules = CommandRules::of(name, args.get(1).copied().unwrap_or_default());
+    if rules.needs_connection {
+        return Err(invalid(NEEDS_CONNECTION, NEEDS_CONNECTION_DETAIL));
+    }
+    Ok(rules)
+}
+
+fn malformed() -> ClientError {
+    ClientError::Value { why: "invalid reply to a command".to_owned() }
 }
 
 fn invalid(code: &str, detail: &str) -> ClientError {

@@ -87,7 +87,9 @@ impl Endpoint {
     fn pool(&self, request: &Request<'_>) -> Option<&Pool> {
         match self.resp.get() {
             Some(resp) if resp::supports(request) => resp.as_ref(),
-            _ if matches!(request.op, Op::Command { .. }) => Some(&self.commands),
+            _ if matches!(request.op, Op::Command { .. } | Op::Transaction(_)) => {
+                Some(&self.commands)
+            }
             _ => Some(&self.http),
         }
     }
@@ -128,7 +130,8 @@ impl Endpoint {
         slot: Slot,
         late_after: Duration,
     ) -> Result<Sent, Arc<str>> {
-        let is_direct = request.key.is_some() || matches!(request.op, Op::Command { .. });
+        let is_direct = request.key.is_some() && !matches!(request.op, Op::Transaction(_))
+            || matches!(request.op, Op::Command { .. });
         let Some(local) = self.local.as_ref().filter(|_| is_direct) else {
             return self.pool(request).ok_or(NO_RESP)?.send(request, slot, late_after);
         };

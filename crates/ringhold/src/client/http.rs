@@ -30,7 +30,15 @@ pub(super) fn encode(request: &Request<'_>, fields: &[u8], out: &mut Vec<u8>) {
         Op::Delete | Op::DeleteVersion(_) => ("DELETE", None),
         Op::Add { .. } | Op::Touch(_) => ("POST", None),
         Op::Append(more) => ("POST", Some(more)),
-        Op::Command { args, .. } => return encode_command(request.path, args, fields, out),
+        Op::Command { args, .. } => {
+            let body = format!(r#"{{"command":{}}}"#, json_array(args));
+            return encode_commands(request.path, &body, fields, out);
+        }
+        Op::Transaction(commands) => {
+            let arrays = Vec::from_iter(commands.iter().map(|args| json_array(args)));
+            let body = format!(r#"{{"transaction":[{}]}}"#, arrays.join(","));
+            return encode_commands(request.path, &body, fields, out);
+        }
         Op::Other(RawHttp { method, body, .. }) => (method, body),
     };
     out.extend_from_slice(method.as_bytes());
@@ -58,6 +66,7 @@ pub(super) fn encode(request: &Request<'_>, fields: &[u8], out: &mut Vec<u8>) {
         | Op::Add { .. }
         | Op::Touch(_)
         | Op::Command { .. }
+        | Op::Transaction(_)
         | Op::Append(_) => Condition::Always,
     };
     match condition {
@@ -76,14 +85,17 @@ pub(super) fn encode(request: &Request<'_>, fields: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(body.unwrap_or_default());
 }
 
-/// Appends the request for a command in the namespace whose keys are at `keys_path`.
-fn encode_command(keys_path: &str, args: &[&[u8]], fields: &[u8], out: &mut Vec<u8>) {
-    let mut body = "{\"command\":[".to_owned();
+fn json_array(args: &[&[u8]]) -> String {
+    let mut json = "[".to_owned();
     for (idx, arg) in args.iter().enumerate() {
-        body.push_str(if idx > 0 { "," } else { "" });
-        write_bytes(arg, &mut body);
+        json.push_str(if idx > 0 { "," } else { "" });
+        write_bytes(arg, &mut json);
     }
-    body.push_str("]}");
+    json + "]"
+}
+
+/// Appends the request for the commands in `body`, in the namespace whose keys are at `keys_path`.
+fn encode_commands(keys_path: &str, body: &str, fields: &[u8], out: &mut Vec<u8>) {
     let raw = RawHttp { rest: "commands", body: Some(body.as_bytes()), ..RawHttp::of("POST") };
     encode(&Request::write(keys_path.strip_suffix("keys/").unwrap_or(keys_path), raw), fields, out);
 }
@@ -115,6 +127,7 @@ fn rest(op: Op<'_>, out: &mut Vec<u8>) {
         | Op::ValueAndHotFlag
         | Op::Entry
         | Op::Command { .. }
+        | Op::Transaction(_)
         | Op::DeleteVersion(_)
         | Op::Put(Put { ttl: None, stale_for: None, .. }) => {}
         Op::Put(Put { ttl, stale_for, .. }) => {

@@ -60,6 +60,8 @@ pub(super) enum Op<'a> {
         args: &'a [&'a [u8]],
         is_script: bool,
     },
+    /// Commands that take effect together. HTTP only.
+    Transaction(&'a [Vec<&'a [u8]>]),
     /// An HTTP-only request, with or without a key.
     Other(RawHttp<'a>),
 }
@@ -127,6 +129,7 @@ impl<'a> Request<'a> {
             | Op::Touch(_)
             | Op::Append(_)
             | Op::Command { .. }
+            | Op::Transaction(_)
             | Op::Other(_) => Effect::Write,
         };
         Self { effect, path, key: Some(key), op, is_long_poll: false, avoid: &[], tag: None }
@@ -177,6 +180,7 @@ impl<'a> Request<'a> {
             Op::Touch(_) => Kind::Touch,
             Op::Append(_) => Kind::Append,
             Op::Command { is_script, .. } => Kind::Command { is_script },
+            Op::Transaction(_) => Kind::Command { is_script: false },
             Op::Other(RawHttp { is_head_kept, .. }) => Kind::Other { is_head_kept },
         }
     }

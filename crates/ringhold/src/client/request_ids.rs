@@ -37,9 +37,15 @@ fn is_recordable(request: &Request<'_>, routes: &Routes) -> bool {
         Op::Put(Put { value, .. }) | Op::Append(value) => value.len() <= PAYLOAD_LEN_MAX,
         Op::Delete | Op::DeleteVersion(_) | Op::Add { .. } | Op::Touch(_) => true,
         Op::Command { args: args @ [name, first, ..], .. } if let Some(slot) = request.slot() => {
-            let mut keys = CommandRules::of(name, first).keys(args);
+            let rules = CommandRules::of(name, first);
             args.iter().map(|it| it.len()).sum::<usize>() <= PAYLOAD_LEN_MAX
-                && (routes.home(request.path).is_some() || keys.all(|it| Slot::of_key(it) == slot))
+                && (!rules.is_batch()
+                    || routes.home(request.path).is_some()
+                    || rules.keys(args).all(|it| Slot::of_key(it) == slot))
+        }
+        Op::Transaction(commands) => {
+            request.key.is_some()
+                && commands.iter().flatten().map(|it| it.len()).sum::<usize>() <= PAYLOAD_LEN_MAX
         }
         Op::Command { .. } | Op::Value | Op::ValueAndHotFlag | Op::Entry | Op::Other(_) => false,
     }

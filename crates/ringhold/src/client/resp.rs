@@ -52,7 +52,7 @@ pub(super) fn supports(request: &Request<'_>) -> bool {
     let is_about_key = request.path == KEYS && request.key.is_some_and(|key| !key.is_empty());
     is_about_key
         && match request.op {
-            Op::Other(_) | Op::ValueAndHotFlag => false,
+            Op::Transaction(_) | Op::Other(_) | Op::ValueAndHotFlag => false,
             Op::Put(Put { ttl, stale_for, fields, .. }) => {
                 fields.is_empty() && is_time(ttl) && is_time(stale_for)
             }
@@ -81,7 +81,9 @@ pub(super) fn encode(request: &Request<'_>, out: &mut Vec<u8>) {
         Op::Add { initial: 0, ttl: None, .. } => b"INCRBY",
         Op::Add { .. } => b"EXINCRBY",
         Op::Touch(_) => b"PEXPIRE",
-        Op::Other(_) | Op::ValueAndHotFlag => unreachable!("these requests are sent over HTTP"),
+        Op::Transaction(_) | Op::Other(_) | Op::ValueAndHotFlag => {
+            unreachable!("these requests are sent over HTTP")
+        }
     };
     let mut args = Args::from_iter([Arg::Bytes(name), Arg::Bytes(key)]);
     match request.op {
@@ -103,6 +105,7 @@ pub(super) fn encode(request: &Request<'_>, out: &mut Vec<u8>) {
         | Op::Delete
         | Op::Append(_)
         | Op::Command { .. }
+        | Op::Transaction(_)
         | Op::Other(_) => {}
     }
     command_with_numbers(out, &args);

@@ -69,7 +69,7 @@ mod tests {
                 instant: Instant(uptime_s * 1_000_000_000),
                 unix_micros: wall_s * 1_000_000,
             },
-            counts: [total, 0, total / 4 * 3, total / 4, 0],
+            counts: [total, 0, total / 4 * 3, total / 4, 0, 0, 0, 0],
             latency: [(bucket_of(latency_us), total)].into(),
             memory_used_bytes: 7,
         }

@@ -19,8 +19,8 @@ const BUCKETS_PER_OCTAVE: f64 = 4.0;
 pub(super) struct Reading {
     /// A wall time.
     pub(super) now: Now,
-    /// Requests, errors, hits, misses and evictions.
-    pub(super) counts: [u64; 5],
+    /// Requests, errors, hits, misses, evictions, transactions, their rounds, and lock waits.
+    pub(super) counts: [u64; 8],
     /// Requests by latency bucket.
     pub(super) latency: BTreeMap<u8, u64>,
     pub(super) memory_used_bytes: u64,
@@ -35,6 +35,10 @@ pub(crate) struct Interval {
     pub(super) hits: f64,
     pub(super) misses: f64,
     pub(crate) evictions: f64,
+    /// Transactions across slots that this node has coordinated.
+    pub(crate) transactions: f64,
+    pub(crate) rounds: f64,
+    pub(crate) lock_waits: f64,
     /// The rate of each occupied latency bucket, shortest first.
     pub(super) latency: Vec<(u8, f64)>,
     pub(crate) memory_used_bytes: u64,
@@ -57,6 +61,9 @@ impl Reading {
             sum(Counter::Hits) + sum(Counter::LeasedReads),
             sum(Counter::Misses),
             usage::removed(shared).evicted,
+            sum(Counter::AtomicTransactions),
+            sum(Counter::TransactionRounds),
+            sum(Counter::LockWaits),
         ];
         Self { now, counts, latency, memory_used_bytes: node.budget.used() }
     }
@@ -64,13 +71,24 @@ impl Reading {
     pub(super) fn since(&self, earlier: &Self) -> Interval {
         let seconds = self.now.instant.since(earlier.now.instant).as_secs_f64().max(0.001);
         let rate = |total: u64, before: u64| rounded(total.saturating_sub(before) as f64 / seconds);
-        let [requests, errors, hits, misses, evictions] =
+        let [requests, errors, hits, misses, evictions, transactions, rounds, lock_waits] =
             std::array::from_fn(|idx| rate(self.counts[idx], earlier.counts[idx]));
         let before = |bucket| earlier.latency.get(&bucket).copied().unwrap_or(0);
         let latency = self.latency.iter().map(|(&it, &total)| (it, rate(total, before(it))));
         let latency = latency.filter(|(_, rate)| *rate > 0.0).collect();
         let memory_used_bytes = self.memory_used_bytes;
-        Interval { requests, errors, hits, misses, evictions, latency, memory_used_bytes }
+        Interval {
+            requests,
+            errors,
+            hits,
+            misses,
+            evictions,
+            transactions,
+            rounds,
+            lock_waits,
+            latency,
+            memory_used_bytes,
+        }
     }
 }
 
@@ -83,6 +101,9 @@ impl Interval {
         self.hits += other.hits;
         self.misses += other.misses;
         self.evictions = rounded(self.evictions + other.evictions);
+        self.transactions = rounded(self.transactions + other.transactions);
+        self.rounds = rounded(self.rounds + other.rounds);
+        self.lock_waits = rounded(self.lock_waits + other.lock_waits);
         self.memory_used_bytes = self.memory_used_bytes.saturating_add(other.memory_used_bytes);
         for &(bucket, rate) in &other.latency {
             match self.latency.binary_search_by_key(&bucket, |(bucket, _)| *bucket) {

@@ -115,6 +115,11 @@ async fn check_commands(client: &Client) -> Result<(), ClientError> {
     assert!(matches!(failed, Err(ClientError::Script { .. })), "{failed:?}");
     assert_eq!(client.command(["GET", "runs"]).await?.as_str(), Some("1"));
     assert_eq!(code_of(client.command(["EVALSHA", &"0".repeat(40), "0"]).await), "no-such-script");
+    let replies = client.transaction([["INCR", "x"], ["INCR", "k"], ["DECR", "y"]]).await?;
+    assert!(matches!(replies[..], [Reply::Integer(1), Reply::Error(_), Reply::Integer(-1)]));
+    let refused = client.transaction([["INCR", "x"], ["NONSENSE", "y"]]).await;
+    assert_eq!(code_of(refused.map(Reply::Array)), "unknown-command");
+    assert_eq!(client.command(["GET", "x"]).await?.as_str(), Some("1"));
     client.command(["HSET", "h", "f", "v"]).await?;
     for _ in 0..3 {
         assert_eq!(code_of(client.get("h").await), "wrong-type");

@@ -23,16 +23,29 @@ const CASES: &[&str] = &[
     "MULTI; MSET a 1 b 2; MOVE a 1; COPY b b DB 1; MOVE b 1; EXEC; SELECT 1; MGET a b",
     "SADD a 1 2 3 4 5 6; EVAL \"redis.call('sadd', 'b', unpack(redis.call('spop', 'a', 3)))\" 0; SUNIONSTORE c a b",
     "EVAL \"redis.call('set', 'b', redis.call('xadd', 'a', '*', 1, 1))\" 0; EVAL \"return redis.call('xdel', 'a', redis.call('get', 'b'))\" 0",
+    "MSET a 1 b 2; MULTI; DBSIZE; SET c 3; DEL a b; KEYS *; SCAN 0; RANDOMKEY; SCAN x; DBSIZE; EXEC",
+    "MSET a 1 b 2; MULTI; SET c 3; FLUSHDB; KEYS *; SET a 4; FLUSHDB x; EXEC; KEYS *",
+    "SET a 1; SELECT 1; SET b 2; MULTI; SET c 3; FLUSHALL; SET d 4; EXEC; KEYS *; SELECT 0; DBSIZE",
+    "SET a 1; SADD b 1 2; SADD c 2; MULTI; MGET a b; SINTER b c; LLEN a; TTL d; EXEC",
+    "MSET a1 1 a2 2 b 3; EVAL \"return redis.call('del', unpack(redis.call('keys', 'a*')))\" 0; KEYS *",
+    "RPUSH a 1 2 3; MSET w1 9 w2 8; HSET h2 f x; SORT a BY w* GET h*->f GET h*; SORT a BY w* LIMIT 0 2 STORE b; LRANGE b 0 9",
+    "RPUSH c 1; ZADD e 1 m; BLPOP a b c 1; BZPOPMIN a e 1; BLMPOP 0.01 2 a b LEFT; SET b 1; BLPOP a b 1",
+    "EVAL \"redis.call('set', 'a', 1) redis.call('set', 'b', redis.call('exget', 'a')[2])\" 0; EVAL \"return redis.call('excad', 'a', redis.call('get', 'b'))\" 0",
 ];
 
-fn configure(nodes: &[Node], settings: &str) {
-    let settings = format!(r#"{{"cross_slot_transactions":"atomic"{settings}}}"#);
+fn configure(nodes: &[Node], settings: &str, expected: &str) {
     eventually("the setting", || {
-        send(&mut http(&nodes[0]), "PUT /v1/ns/default", "", &settings).0 == 200
+        send(&mut http(&nodes[0]), "PUT /v1/ns/default", "", settings).0 == 200
     });
     for node in nodes {
-        poll_until(&mut http(node), "GET /v1/ns/default", |it| it.contains("atomic"));
+        poll_until(&mut http(node), "GET /v1/ns/default", |it| it.contains(expected));
     }
+}
+
+/// Gives the default database the rules of a cluster that lacks feature version 3.
+pub(crate) fn split<const N: usize>(nodes: [Node; N]) -> [Node; N] {
+    configure(&nodes, r#"{"cross_slot_transactions":"split"}"#, "split");
+    nodes
 }
 
 fn replies(node: &Node, commands: &str) -> String {
@@ -44,7 +57,6 @@ fn replies(node: &Node, commands: &str) -> String {
 #[test]
 fn three_nodes_reply_like_one_and_notify_their_clients() {
     let (alone, nodes) = (start("alone", &[]), trio());
-    configure(&nodes, "");
     for (case, node) in CASES.iter().zip(nodes.iter().cycle()) {
         let case = format!("{case}; FLUSHALL");
         assert_eq!(replies(node, &case), replies(&alone, &case), "{case}");
@@ -71,6 +83,14 @@ fn three_nodes_reply_like_one_and_notify_their_clients() {
         listener.expect(format!("*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\n{payload}\r\n"));
     }
 
+    blocked.send("BZPOPMIN e f g 0\r\n");
+    resp(&nodes[1]).await_info("blocked_clients:1");
+    check(writer, "MULTI; ZADD g 1 x; ZADD f 1 y; EXEC", "+OK; +QUEUED; +QUEUED; *2; :1; :1");
+    check(blocked, "ZCARD g", "*3; $1; f; $1; y; $1; 1; :1");
+
+    check(writer, "CONFIG SET slowlog-log-slower-than 0; RENAME x z", "+OK; +OK");
+    assert!(replies(&nodes[0], "SLOWLOG GET 100").contains("(slots=2 rounds=2 conflicts=0)"));
+
     check(writer, "ACL SETUSER u on nopass +@all ~d; AUTH u x", "+OK; +OK");
     writer.send("EVAL \"redis.call('get', 'd') redis.call('del', 'b')\" 0\r\n");
     assert!(writer.line().starts_with("-ERR ACL failure"));
@@ -80,13 +100,13 @@ fn three_nodes_reply_like_one_and_notify_their_clients() {
 #[test]
 fn database_stays_sharded_when_a_node_joins_and_a_limit_leaves_no_effect() {
     let mut nodes = vec![start("a", &[])];
-    configure(&nodes, r#","quota":"4MiB","eviction":false"#);
+    configure(&nodes, r#"{"quota":"4MiB","eviction":false}"#, r#""eviction":false"#);
     let client = &mut resp(&nodes[0]);
     check(client, SUM, ":2");
     nodes.push(start("b", &[&nodes[0]]));
     await_all(&[&nodes[0], &nodes[1]], "two replicas", |seen| replicated(seen, 2));
     assert!(send(&mut http(&nodes[1]), "GET /v1/ns/default", "", "").2.contains("sharded"));
-    for refused in ["SETRANGE c 6000000 x", "KEYS *"] {
+    for refused in ["SETRANGE c 6000000 x", "HOTKEYS GET"] {
         check(
             client,
             &format!("MULTI; INCR a; INCR b; {refused}"),

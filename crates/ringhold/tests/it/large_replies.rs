@@ -74,7 +74,7 @@ fn pipeline_reads_large_remote_values_before_deleting_them() {
 #[test]
 fn cross_node_transaction_stops_reading_at_the_reply_limit() {
     const COUNT: usize = 100;
-    let nodes = pair();
+    let nodes = crate::cross_slot::split(pair());
     let ([[local_key], [remote_key]], client) =
         (nodes.each_ref().map(keys_of), &mut resp(&nodes[0]));
     for (big, small) in [(&local_key, &remote_key), (&remote_key, &local_key)] {

@@ -48,7 +48,7 @@ fn layouts_hold_on_every_node_and_outlive_the_first() {
     check(client, "MULTI; INCR a; DBSIZE; EXEC", "+OK; +QUEUED; +QUEUED; *2; :2; :3");
     check(client, "MOVE a 1; MOVE b 1; SELECT 1; MOVE a 0; MOVE a 0", ":1; :1; +OK; :1; :0");
     check(client, "MULTI; INCR a; INCR b; EXEC", "+OK; +QUEUED; +QUEUED");
-    assert!(client.line().contains("ringhold ns update db1 --layout single"));
+    assert!(client.line().contains("ringhold ns update db1 --cross-slot-transactions allow"));
     client.send(format!("{SUM}\r\n"));
     assert!(client.line().starts_with("-CROSSSLOT"));
     poll_until(http, "GET /metrics", |text| text.contains("cross_slot_transactions_total 1"));

@@ -7,6 +7,7 @@ use ringhold::Node;
 use ringhold_testkit::{Client, eventually, send};
 
 use crate::cluster::{await_all, replicated};
+use crate::cross_slot::split;
 use crate::routing::{http, resp, trio, with_lost_slots};
 
 /// Returns `N` keys, in different slots, whose primary is `node`.
@@ -47,7 +48,7 @@ fn race<R: Send>(nodes: &[Node; 3], act: impl Fn(usize, &mut Client) -> R + Sync
 
 #[test]
 fn cross_node_pipelines_reply_as_a_single_node_would() {
-    let nodes = trio();
+    let nodes = split(trio());
     let keys = nodes.each_ref().map(keys_of::<2>);
     let client = &mut resp(&nodes[0]);
     for (a, b) in keys.iter().flat_map(|[a, _]| keys.iter().map(move |[_, b]| (a, b))) {
@@ -131,7 +132,7 @@ fn competing_transactions_lose_no_update() {
 
 #[test]
 fn exactly_one_competing_msetnx_or_rename_succeeds() {
-    let nodes = trio();
+    let nodes = split(trio());
     let keys = nodes.each_ref().map(keys_of::<2>);
     let [[a, _], [b, _], [c, _]] = &keys;
     let client = &mut resp(&nodes[0]);
@@ -177,15 +178,15 @@ fn a_transaction_aborts_when_the_primary_of_a_watched_key_has_died() {
 }
 
 #[test]
-fn unserved_step_fails_the_command_and_reports_progress() {
+fn unserved_step_fails_the_command_without_effect() {
     let (node, [own, lost]) = with_lost_slots();
     let client = &mut resp(&node);
     check(client, &format!("SET {own} 1; RENAME {own} {lost}; INCR {own}"), "+OK");
     assert!(client.line().starts_with("-TRYAGAIN_ALONE "));
     client.expect(":2\r\n");
     check(client, &format!("WATCH {own}; MULTI; MSET {lost} 5 {own} 5"), "+OK; +OK; +QUEUED");
-    let partly = "-INDOUBT 1 of 2 parts were done, 0 in doubt: a write was refused (TRYAGAIN)";
-    check(client, &format!("EXEC; INCR {own}"), &format!("{partly}; :6"));
+    assert!(client.request("EXEC").starts_with("-TRYAGAIN"));
+    check(client, &format!("INCR {own}"), ":3");
     node.stop();
 }
 
@@ -214,7 +215,7 @@ fn large_values_count_toward_the_forwarded_reply_limit() {
 
 #[test]
 fn an_mset_without_its_last_value_writes_nothing() {
-    let nodes = trio();
+    let nodes = split(trio());
     let [_, [a], [b]] = nodes.each_ref().map(keys_of);
     let client = &mut resp(&nodes[0]);
     let (mset, queued) = (format!("MSET {a} 1 {b}"), "+OK; +QUEUED");
@@ -245,7 +246,7 @@ fn send_and_reset(mut client: Client, commands: &str) {
 
 #[test]
 fn multi_step_command_completes_after_its_client_disconnects() {
-    let nodes = trio();
+    let nodes = split(trio());
     let [[c], [a], [b]] = nodes.each_ref().map(keys_of);
     let other = &mut resp(&nodes[0]);
     for _ in 0..10 {
@@ -267,7 +268,7 @@ fn multi_step_command_completes_after_its_client_disconnects() {
 #[test]
 fn multi_step_command_completes_while_its_client_does_not_read() {
     const COUNT: usize = 8;
-    let nodes = trio();
+    let nodes = split(trio());
     let [[big], [a], [b]] = nodes.each_ref().map(keys_of);
     let (client, other) = (&mut resp(&nodes[0]), &mut resp(&nodes[0]));
     check(client, &format!("SETRANGE {big} 3999999 x; WATCH {a}"), ":4000000; +OK");

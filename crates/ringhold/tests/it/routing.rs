@@ -430,6 +430,7 @@ fn rejected_transaction_unwatches_its_keys() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
     await_all(&[&first, &second], "two replicas of every slot", |cluster| replicated(cluster, 2));
+    let [first, second] = crate::cross_slot::split([first, second]);
     let [own, remote] = local_and_remote_keys(&mut Client::connect(&first.resp_cluster()[0]));
     let mut client = resp(&first);
     client.check(&format!("WATCH {own}\r\nMULTI\r\nDBSIZE\r\n"), "+OK\r\n+OK\r\n+QUEUED\r\n");

@@ -45,8 +45,13 @@ fn scripts_run_on_a_node_that_joins_later() {
     check(new, "SCRIPT FLUSH", "+OK");
     check_error(old, &call, "NOSCRIPT");
 
+    let [first, second] = crate::cross_slot::split([first, second]);
     for rest in [format!("2 {here} {there} x"), format!("1 {there} {here}"), format!("0 {here}")] {
-        check_error(old, &format!("EVAL \"redis.call('get', ARGV[1])\" {rest}"), "--layout single");
+        check_error(
+            old,
+            &format!("EVAL \"redis.call('get', ARGV[1])\" {rest}"),
+            "--cross-slot-transactions allow",
+        );
     }
     check_error(old, &format!("EVAL \"redis.call('keys', '*')\" 1 {here}"), "CROSSSLOT");
     [first, second].into_iter().for_each(Node::stop);
@@ -59,9 +64,10 @@ fn backup_has_all_of_a_large_script_and_nothing_of_a_stopped_one() {
     let fill = "for n = 1, 30000 do redis.call('zadd', KEYS[1], n, n) end";
     check(client, &format!("EVAL \"{fill}\" 1 {key}"), "$-1");
     check(client, "CONFIG SET script-timeout 1", "+OK");
-    for (last, cause) in
-        [("while true do end", "--script-timeout"), ("redis.call('dbsize')", "CROSSSLOT")]
-    {
+    for (last, cause) in [
+        ("while true do end", "--script-timeout"),
+        ("redis.call('setrange', 'other', 500000000, 'x')", "max"),
+    ] {
         let code = format!("redis.call('zpopmin', KEYS[1], 100) {last}");
         check_error(client, &format!("EVAL \"{code}\" 1 {key}"), cause);
     }

@@ -64,6 +64,11 @@ impl<'c> Access<'c> {
         }
     }
 
+    /// Returns the slot walk of a keyless command.
+    pub fn slot_walk_mut(&mut self) -> Option<&mut SlotWalk<'c>> {
+        self.slot_walk.as_mut()
+    }
+
     /// Removes and returns the slot walk, which holds the outcome of a keyless command.
     pub fn take_slot_walk(&mut self) -> Option<SlotWalk<'c>> {
         self.slot_walk.take()

@@ -7,6 +7,7 @@
 //! Invariant: only its own resolution changes a key that an intent writes. A slot with an intent
 //! therefore evicts nothing, and removes an expired entry only when a request finds it.
 
+mod fence;
 mod locks;
 #[cfg(test)]
 mod tests;
@@ -16,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
+pub use fence::FenceToken;
 pub use locks::{Contention, Locks, Mode};
 use ringhold_cluster::codec::Encode;
 use ringhold_cluster::replication::message::Stamp;
@@ -64,10 +66,12 @@ pub struct PendingWrite {
     /// The position among the attempt's calls to the slot.
     pub number: u64,
     pub namespace: NamespaceId,
-    /// The command in RESP.
+    /// The slot's last version before the draft, from which the write gets the same versions again.
+    pub version: u64,
+    /// The command in RESP. `SPOP` is followed by the `SREM` that runs in its place.
     pub command: Arc<[u8]>,
 }
-encoded_struct!(PendingWrite { number, namespace, command });
+encoded_struct!(PendingWrite { number, namespace, version, command });
 
 /// One slot's share of an attempt.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -151,10 +155,19 @@ pub(super) struct Intents {
     /// The attempts that this member coordinates, each with the epoch in which it may be decided.
     running: BTreeMap<AttemptId, Epoch>,
     waiters: locks::Waiters,
+    fencing: fence::Fencing,
     /// Set while a key that no intent writes is checked for expiry.
     is_key_free: bool,
-    /// Bytes of the intents and decisions in all shards.
-    pub(super) node_len: Arc<AtomicU64>,
+    pub(super) node: Arc<NodeUsage>,
+}
+
+/// The memory of the intents and decisions in all shards.
+#[derive(Debug, Default)]
+pub(super) struct NodeUsage {
+    /// In bytes.
+    pub(super) len: AtomicU64,
+    /// The arrival time of the oldest attempt that has found their share exceeded.
+    oldest_us: AtomicU64,
 }
 
 impl Intents {
@@ -200,7 +213,7 @@ impl Intents {
                 (0, self.decisions.remove(&id).map(|it| charge_of(&it.value)))
             }
         };
-        self.node_len.fetch_add(added.wrapping_sub(removed.unwrap_or(0)), Relaxed);
+        self.node.len.fetch_add(added.wrapping_sub(removed.unwrap_or(0)), Relaxed);
         store.update_charge(removed.unwrap_or(0), added);
     }
 
@@ -246,7 +259,8 @@ impl ShardState {
     #[inline]
     #[must_use]
     pub fn has_locks(&self, slot: Slot) -> bool {
-        self.log.intents.has(slot) || self.log.intents.waiters.has(slot)
+        let intents = &self.log.intents;
+        intents.has(slot) || intents.waiters.has(slot) || intents.fencing.current.is_some()
     }
 
     /// Runs `check`, which may remove the key `at` but no other, as if the slot had no intent, unless one
@@ -284,10 +298,16 @@ impl ShardState {
         intents.flat_map(|it| &it.value.writes).filter(|it| it.namespace == namespace).count()
     }
 
-    /// Returns whether the node's intents leave no memory for another attempt.
+    /// Returns whether an attempt that arrived at `since_us` may add an intent. Once the intents
+    /// exceed their share of the memory, only the oldest may, so that a large one can finish.
     #[must_use]
-    pub fn are_intents_full(&self) -> bool {
-        self.log.intents.node_len.load(Relaxed) > self.store.limit() / MEMORY_DIVISOR
+    pub fn admits_intent(&self, since_us: u64) -> bool {
+        let NodeUsage { len, oldest_us } = &*self.log.intents.node;
+        if len.load(Relaxed) > self.store.limit() / MEMORY_DIVISOR {
+            return since_us <= oldest_us.fetch_min(since_us, Relaxed);
+        }
+        oldest_us.store(u64::MAX, Relaxed);
+        true
     }
 
     /// Applies and replicates `transition`, as a part of the open step of `slot`.
@@ -300,8 +320,17 @@ impl ShardState {
         {
             replication.append_record(slot, stamp, |it| it.transition(&transition.to_bytes()));
         }
+        if let Transition::Prepare { id, .. } = transition {
+            self.log.intents.lower_fence_if(now.instant, |it| it != id);
+        }
         self.log.intents.apply(slot, transition, &self.store, now.instant);
         self.wake_waiters(slot);
+    }
+
+    /// Returns the last version of `slot`. A caller that lowers it for a write to locked keys must
+    /// raise it again before any other write.
+    pub fn last_version_mut(&mut self, slot: Slot) -> &mut u64 {
+        &mut self.log.versions[slot.index() >> self.log.shards_log2].0
     }
 
     /// Returns what a snapshot must keep of the transactions in `slot`.

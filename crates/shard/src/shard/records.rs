@@ -76,7 +76,7 @@ pub struct Settlements {
     /// The same for the [records of clients](super::client_records).
     client_records_len: Arc<AtomicU64>,
     /// The same for the [intents and decisions](super::intents).
-    intents_len: Arc<AtomicU64>,
+    intents: Arc<super::intents::NodeUsage>,
     view_count: AtomicU64,
 }
 
@@ -110,7 +110,7 @@ impl Settlements {
     #[inline]
     #[must_use]
     pub fn intents_len(&self) -> u64 {
-        self.intents_len.load(Relaxed)
+        self.intents.len.load(Relaxed)
     }
 
     /// Returns a number that grows before any shard applies a view. A commit reaches its worker
@@ -293,7 +293,7 @@ impl ShardState {
     /// Makes this shard follow the reports in `settlements`.
     pub fn follow_settlements(&mut self, settlements: Arc<Settlements>) {
         self.log.client_records.node_len = Arc::clone(&settlements.client_records_len);
-        self.log.intents.node_len = Arc::clone(&settlements.intents_len);
+        self.log.intents.node = Arc::clone(&settlements.intents);
         self.log.records.settlements = settlements;
     }
 

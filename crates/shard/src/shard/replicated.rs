@@ -168,6 +168,10 @@ impl Replication {
         self.clocks.of(slot, now)
     }
 
+    pub(super) fn is_clock_stopped(&self) -> bool {
+        self.clocks.stopped.is_some()
+    }
+
     /// Appends a locally executed change to its slot's replication log.
     pub(super) fn append(
         &mut self,
@@ -438,6 +442,8 @@ impl ShardState {
         let old = self.replicas().map(|replicas| Arc::clone(&replicas.view().map));
         let new = Arc::clone(&view);
         self.log.records.count_view();
+        let is_new_map = old.as_ref().is_none_or(|it| it.idx != new.map.idx);
+        self.log.intents.lower_fence_if(now.instant, |_| is_new_map);
         if !new.map.has_records() && new.map.node_below(3).is_some() {
             // A lone node may have made some, and an older release could not decode them.
             self.log.client_records.clear_all();

@@ -20,6 +20,8 @@ pub struct SlotWalk<'a> {
     view: &'a View,
     now: Now,
     is_write: bool,
+    /// The slots that the walk leaves out, in ascending order.
+    pub skipped: Vec<Slot>,
     /// The reason why a slot was rejected, if one was.
     pub refused: Option<Admission>,
     /// The operations that must commit before the reply is sent.
@@ -29,12 +31,14 @@ pub struct SlotWalk<'a> {
 impl<'a> SlotWalk<'a> {
     /// Starts a walk over the slots whose primary in `view` is this member.
     pub fn new(view: &'a View, now: Now, is_write: bool) -> Self {
-        Self { view, now, is_write, refused: None, gates: Vec::new() }
+        Self { view, now, is_write, skipped: Vec::new(), refused: None, gates: Vec::new() }
     }
 
     /// Returns whether the walk should visit `slot`.
     pub fn includes(&self, slot: Slot) -> bool {
-        self.refused.is_none() && self.view.map.slot(slot).primary == Some(self.view.me)
+        self.refused.is_none()
+            && self.view.map.slot(slot).primary == Some(self.view.me)
+            && self.skipped.binary_search(&slot).is_err()
     }
 
     /// Returns whether the command may access `slot`. The result holds until the lock on `shard` is
@@ -43,7 +47,11 @@ impl<'a> SlotWalk<'a> {
         if !self.includes(slot) {
             return false;
         }
-        let may_write = if self.is_write { shard.may_write(slot, self.now) } else { Ok(()) };
+        let may_write = match self.is_write {
+            true if shard.fenced_by().is_some() => Err(Admission::Held),
+            true => shard.may_write(slot, self.now),
+            false => Ok(()),
+        };
         self.refused = may_write.and_then(|()| shard.may_read(slot, None, self.now)).err();
         self.refused.is_none()
     }

@@ -25,8 +25,8 @@ use crate::swarm::Mix;
 use crate::time::Moment;
 use crate::world::World;
 
-/// The database whose transactions are atomic.
-pub(super) const DATABASE: NamespaceId = NamespaceId(7);
+/// The database of the clients.
+const DATABASE: NamespaceId = NamespaceId(7);
 const CLIENTS: u32 = 8;
 
 /// What the runs with these clients must cover.
@@ -35,6 +35,8 @@ pub const MINIMUMS: &[Minimum] = &[
     minimum("transaction.grouped", 50),
     minimum("transaction.lock-wait", 50),
     minimum("transaction.yielded", 50),
+    minimum("transaction.surveyed", 50),
+    minimum("transaction.validated", 50),
     minimum("transaction.abandoned", 10),
     minimum("transaction.recovered", 10),
     minimum("transaction.transferred", 10),
@@ -45,8 +47,10 @@ pub const MINIMUMS: &[Minimum] = &[
 pub(super) struct Observations {
     /// Whether the run has the clients, and has yet to heal.
     pub(super) is_running: bool,
-    /// Whether some node has seen [`DATABASE`] become atomic.
+    /// Whether some node has the feature version of transactions.
     pub(super) is_enabled: bool,
+    /// A namespace that the first node sets to refuse them.
+    pub(super) refusing: Option<NamespaceId>,
     /// The answered requests, in the order of their replies.
     operations: Vec<(Moment, Operation)>,
     /// Set if the healed cluster has never been free of intents and decisions.
@@ -65,9 +69,12 @@ pub(super) fn add_clients(world: &mut World, mix: &Mix, conditions: &Rc<Conditio
     }
 }
 
-/// Describes an intent or a decision that some node holds.
+/// Describes a fence, an intent or a decision that some node holds.
 fn leftover(world: &World) -> Option<String> {
     nodes(world).find_map(|node| {
+        if let Some(id) = node.shards().read_each().find_map(|it| it.fenced_by()) {
+            return Some(format!("{:?} is fenced by {id:?}", node.controller().me()));
+        }
         let (id, slot, _) = node.shards().read_each().find_map(|it| it.open_attempts().next())?;
         Some(format!(
             "{:?}, as {:?} of {slot:?}, holds {id:?}",

@@ -223,7 +223,7 @@ impl Command {
     /// Looks up a subcommand by name, ignoring case.
     #[must_use]
     pub fn subcommand(&self, name: &[u8]) -> Option<&'static Self> {
-        self.subcommands.iter().find(|sub| sub.short_name().as_bytes().eq_ignore_ascii_case(name))
+        self.subcommands.get(usize::from(self.subcommand_idx(name)))
     }
 
     /// Returns the index of the named subcommand, or `u8::MAX` if there is none.
@@ -233,8 +233,10 @@ impl Command {
         if self.subcommands.is_empty() {
             return u8::MAX;
         }
-        let mut names = self.subcommands.iter().map(|sub| sub.short_name().as_bytes());
-        let idx = names.position(|known| known.eq_ignore_ascii_case(name));
+        // The subcommands that nodes send most are near the end.
+        let start = self.name.len().saturating_add(1);
+        let mut names = self.subcommands.iter().map(|sub| sub.name.as_bytes().get(start..));
+        let idx = names.rposition(|known| known.is_some_and(|it| it.eq_ignore_ascii_case(name)));
         idx.and_then(|idx| u8::try_from(idx).ok()).unwrap_or(u8::MAX)
     }
 

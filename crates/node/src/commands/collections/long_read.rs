@@ -62,7 +62,10 @@ impl Call<'_, '_> {
                 && (self.now.instant.since(progress.started) > PEER_YIELD_TIME_MAX
                     || self.node.buffer_budget.is_full())
         };
-        if self.access.transaction.is_some() || progress.is_some_and(must_finish) {
+        if self.access.transaction.is_some()
+            || self.session.role.is_some()
+            || progress.is_some_and(must_finish)
+        {
             usize::MAX
         } else {
             STEP_COUNT

@@ -4,6 +4,7 @@
 //! they fit. Resolving executes the writes again, so they notify and replicate like any others.
 //! Both give the same result, because the keys are locked and the time is fixed.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use ringhold_cluster::codec::{Decode, Encode};
@@ -20,14 +21,14 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::reply::Item;
-use ringhold_wire::resp::table::CommandId;
+use ringhold_wire::resp::table::{CommandId, Group};
 
 use super::CHANGED;
 use crate::commands::atomic::LockScope;
 use crate::commands::{Call, CommandResult, fault_text};
-use crate::cross_slot::Role;
-use crate::cross_slot::message::{Draft, INCOMPLETE, Listener, Parsed, SlotCall, YIELD};
+use crate::cross_slot::message::{Draft, INCOMPLETE, Listener, Parsed, Reading, SlotCall, YIELD};
 use crate::cross_slot::program::is_guard;
+use crate::cross_slot::{CallContext, Role};
 use crate::routing::merge::{elements, head};
 use crate::routing::multi_step::error;
 use crate::routing::split::{self, Scope, encode_args};
@@ -50,20 +51,17 @@ pub(super) fn prepare(
         call.out.bytes.extend_from_slice(YIELD);
         return Ok(());
     }
+    let earlier = shard.intent(slot, id).map(|it| it.writes.clone()).unwrap_or_default();
     let time = match shard.intent(slot, id) {
         Some(intent) => intent.time,
-        None if shard.are_intents_full() => return Err(not_served()),
-        None => {
-            let clock = shard.clock(slot, now);
-            let wall_ms = call.wall_time().to_unix(clock.0.cast_signed(), clock).cast_unsigned();
-            FixedTime { clock_us: clock.0 * 1000 + now.unix_micros % 1000, wall_ms }
-        }
+        None if !shard.admits_intent(since_us) => return Err(not_served()),
+        None => current_time(slot, call),
     };
     let calls = Vec::<SlotCall>::from_bytes(call.args.get(4)).map_err(|_| Failure::SYNTAX)?;
     let mut intent = Intent { since_us, time, locks, ..Intent::default() };
     let draft = at_fixed_time(slot, time, call, |call| {
         call.access.begin();
-        let draft = draft(slot, &calls, &mut intent, call);
+        let draft = draft(slot, &calls, &earlier, &mut intent, call);
         call.roll_back();
         draft
     })?;
@@ -73,10 +71,36 @@ pub(super) fn prepare(
     Ok(())
 }
 
-/// Executes `calls` up to the first that reaches a limit, and adds their writes to `intent`.
+fn current_time(slot: Slot, call: &Call<'_, '_>) -> FixedTime {
+    let clock = call.access.read(slot, |shard| shard.clock(slot, call.now));
+    let wall_ms = call.wall_time().to_unix(clock.0.cast_signed(), clock).cast_unsigned();
+    FixedTime { clock_us: clock.0 * 1000 + call.now.unix_micros % 1000, wall_ms }
+}
+
+/// Executes the reads in the body of the request, without an intent.
+pub(super) fn read(slot: Slot, call: &mut Call<'_, '_>) -> CommandResult {
+    let calls = Vec::<SlotCall>::from_bytes(call.args.get(4)).map_err(|_| Failure::SYNTAX)?;
+    let mut unused = Intent { time: current_time(slot, call), ..Intent::default() };
+    let draft = match calls.is_empty() {
+        true => Draft::default(),
+        false => at_fixed_time(slot, unused.time, call, |call| {
+            call.transact(LockScope::Slot(slot), |call| draft(slot, &calls, &[], &mut unused, call))
+        })?,
+    };
+    calls.iter().zip(&draft.replies).try_for_each(|(made, reply)| register(made, reply, call))?;
+    let end =
+        call.access.read(slot, |shard| shard.replicas().map(|it| (it.epoch(slot), it.last(slot))));
+    let (epoch, seq) = end.ok_or(Failure::SYNTAX)?;
+    call.reply().bulk(&Reading { draft, epoch, seq }.to_bytes());
+    Ok(())
+}
+
+/// Executes `calls` up to the first that reaches a limit, and adds their writes to `intent`. Those
+/// that repeat the `earlier` round get the same versions.
 fn draft(
     slot: Slot,
     calls: &[SlotCall],
+    mut earlier: &[PendingWrite],
     intent: &mut Intent,
     call: &mut Call<'_, '_>,
 ) -> Result<Draft, Failure> {
@@ -93,19 +117,30 @@ fn draft(
             .iter_mut()
             .for_each(|it| it.may_use_headroom = Some(made.may_use_headroom));
         let len_before = stored_len(slot, &parsed, call);
-        let reply = execute(&parsed, (intent.time, number), call).and_then(|reply| {
+        let is_same = |it: &&PendingWrite| {
+            (it.number, it.namespace) == (number, namespace)
+                && it.command.starts_with(&made.command)
+        };
+        let kept = earlier.first().filter(is_same).map(|it| it.version);
+        let context = CallContext { slot, time: intent.time, number, id: parsed.id };
+        let (versions, reply) =
+            with_versions(slot, kept, call, |call| execute(&parsed, context, call));
+        let reply = reply.and_then(|reply| {
             replies_len += reply.len();
             call.limits().admit_across_slots(replies_len).map(|()| reply)
         });
         match reply {
             Ok(reply) => {
                 intent.growth += stored_len(slot, &parsed, call).saturating_sub(len_before) as u64;
-                let command = to_repeat(made, &parsed, &reply);
-                intent.writes.extend(command.map(|command| PendingWrite {
-                    number,
-                    namespace,
-                    command,
-                }));
+                if let Some(command) = to_repeat(made, &parsed, &reply, call) {
+                    earlier = if kept.is_some() { &earlier[1..] } else { &[] };
+                    intent.writes.push(PendingWrite {
+                        number,
+                        namespace,
+                        version: versions.start,
+                        command,
+                    });
+                }
                 draft.replies.push(reply.into());
             }
             Err(failure) if failure.is_limit() => {
@@ -116,6 +151,25 @@ fn draft(
         }
     }
     Ok(Draft { charge: intent.charge(), ..draft })
+}
+
+/// Runs `body` with the versions after `from`, or else with new ones. Returns the last version
+/// before and after it.
+fn with_versions<R>(
+    slot: Slot,
+    from: Option<u64>,
+    call: &mut Call<'_, '_>,
+    body: impl FnOnce(&mut Call<'_, '_>) -> R,
+) -> (Range<u64>, R) {
+    let update = |call: &mut Call<'_, '_>, next: &dyn Fn(u64) -> u64| {
+        call.access.write(slot, |shard, _| {
+            let last = shard.last_version_mut(slot);
+            std::mem::replace(last, next(*last))
+        })
+    };
+    let newest = update(call, &|last| from.unwrap_or(last));
+    let result = body(call);
+    (from.unwrap_or(newest)..update(call, &|last| last.max(newest)), result)
 }
 
 /// Returns the bytes of the values that a call may write.
@@ -130,14 +184,25 @@ fn stored_len(slot: Slot, parsed: &Parsed<'_>, call: &Call<'_, '_>) -> usize {
 /// Returns false if the coordinator has located the keys under another layout.
 fn belongs_to(slot: Slot, parsed: &Parsed<'_>, call: &Call<'_, '_>) -> bool {
     parsed.id.publishes()
-        || split::scope(parsed.id, parsed.args(), call.locator()) == Scope::Slot(slot)
+        || [Scope::Slot(slot), Scope::AllSlots].contains(&split::scope(
+            parsed.id,
+            parsed.args(),
+            call.locator(),
+        ))
 }
 
 /// Returns the command that gives the effect of a drafted call on any replica, if it has one.
-fn to_repeat(made: &SlotCall, parsed: &Parsed<'_>, reply: &[u8]) -> Option<Arc<[u8]>> {
+fn to_repeat(
+    made: &SlotCall,
+    parsed: &Parsed<'_>,
+    reply: &[u8],
+    call: &Call<'_, '_>,
+) -> Option<Arc<[u8]>> {
     let (id, args) = (parsed.id, parsed.args());
     if id != CommandId::SPop {
-        let has_effect = split::is_write(id, args) || id.publishes() || is_guard(id, args);
+        let announces_misses = call.node.broker.active_events().has(b'm') && id.is_keyed();
+        let has_effect =
+            split::is_write(id, args) || id.publishes() || is_guard(id, args) || announces_misses;
         return has_effect.then(|| Arc::clone(&made.command));
     }
     // Another replica may keep the members in another order.
@@ -147,7 +212,7 @@ fn to_repeat(made: &SlotCall, parsed: &Parsed<'_>, reply: &[u8]) -> Option<Arc<[
             argv.push(member);
         }
     }
-    (argv.len() > 2).then(|| encode_args(&argv).into())
+    (argv.len() > 2).then(|| [&made.command, &encode_args(&argv)[..]].concat().into())
 }
 
 /// Registers the client of a drafted call for the next change of its keys.
@@ -165,8 +230,9 @@ fn register(made: &SlotCall, reply: &[u8], call: &mut Call<'_, '_>) -> CommandRe
                 call.access.write(key.at.slot, |shard, _| shard.track(reader, key, call.now));
             }
             Listener::Blocking { member, waiter, since_us } if head(reply) == Some(Item::Null) => {
+                let kind = if command.group == Group::List { Kind::List } else { Kind::SortedSet };
                 let (party, line) =
-                    (Party { member: Some(member), id: waiter }, Line::Pop(Kind::List as u8));
+                    (Party { member: Some(member), id: waiter }, Line::Pop(kind as u8));
                 if !call.node.broker.add_waiter(party, since_us, line, [key.id()].into_iter()) {
                     return Err(not_served());
                 }
@@ -186,8 +252,14 @@ pub(super) fn resolve(slot: Slot, id: AttemptId, count: u64, call: &mut Call<'_,
         // The other slots have committed, so the writes may exceed the memory that was free.
         call.access.write(slot, |shard, _| shard.store_mut().set_overdraft(true));
         at_fixed_time(slot, time, call, |call| {
+            let mut last = 0;
             for write in writes.iter().take_while(|it| it.number < count) {
-                if repeat(slot, write, time, call).is_err() {
+                let (versions, result) =
+                    with_versions(slot, Some(write.version.max(last)), call, |call| {
+                        repeat(slot, write, time, call)
+                    });
+                last = versions.end;
+                if result.is_err() {
                     reply = INCOMPLETE;
                     call.counts.add(Counter::TransactionWritesLost, 1);
                 }
@@ -207,7 +279,9 @@ fn repeat(
     time: FixedTime,
     call: &mut Call<'_, '_>,
 ) -> CommandResult {
-    let parsed = Parsed::of(&write.command)?;
+    let made = Parsed::of(&write.command)?;
+    let context = CallContext { slot, time, number: write.number, id: made.id };
+    let parsed = if made.rest().is_empty() { made } else { Parsed::of(made.rest())? };
     call.session.namespace = write.namespace;
     if !belongs_to(slot, &parsed, call) || call.node.namespaces.is_deleted(write.namespace) {
         return Ok(());
@@ -220,7 +294,7 @@ fn repeat(
     // A rollback would also drop the earlier writes from the step, so the error bypasses it.
     call.transact(LockScope::Slot(slot), |call| {
         call.access.transaction.iter_mut().for_each(|it| it.may_use_headroom = Some(true));
-        Ok(execute(&parsed, (time, write.number), call).map(drop))
+        Ok(execute(&parsed, context, call).map(drop))
     })?
 }
 
@@ -231,7 +305,7 @@ fn guard_token(parsed: &Parsed<'_>) -> Option<Token> {
 /// Executes one call of an open transaction, and returns its reply.
 fn execute(
     parsed: &Parsed<'_>,
-    (time, number): (FixedTime, u64),
+    context: CallContext,
     call: &mut Call<'_, '_>,
 ) -> Result<Vec<u8>, Failure> {
     if let Some(token) = guard_token(parsed) {
@@ -243,7 +317,7 @@ fn execute(
         return Ok(if is_changed { CHANGED } else { b"+OK\r\n" }.to_vec());
     }
     let (from, mut reply) = (call.out.position(), Vec::new());
-    call.session.role = Some(Box::new(Role::Participant(time, number)));
+    call.session.role = Some(Box::new(Role::Participant(context)));
     let result = call.with_args(parsed.args()).run_in_transaction(parsed.id);
     let result = result.and_then(|()| call.limits().admit_across_slots(call.out.len_since(from)));
     call.session.role = None;

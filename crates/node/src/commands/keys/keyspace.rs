@@ -6,6 +6,9 @@
 //! for the whole scan is returned regardless of concurrent writes.
 #![expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
 
+use std::ops::Range;
+
+use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_request::glob::Pattern;
 use ringhold_request::number;
@@ -22,7 +25,6 @@ use ringhold_wire::resp::encode::Encoder;
 use crate::commands::collections::long_read::Progress;
 use crate::commands::keys::kind_name;
 use crate::commands::{Call, CommandResult};
-use crate::layout::locator::Locator;
 
 /// Number of cursor bits that hold the hash fragment.
 const FRAGMENT_BITS: u32 = 26;
@@ -144,23 +146,37 @@ fn walk_slot(
     rest.flatten().map(|fragment| ScanPosition { slot, fragment })
 }
 
-/// Like [`walk`], but touches only the home shard of a `single` database, which may be the only
-/// one that the request has locked.
+/// The keys that a command covers.
+#[derive(Clone, Copy)]
+struct Extent {
+    namespace: NamespaceId,
+    /// The home slot of a `single` database, or the slot of an intent. `None` for all slots.
+    slot: Option<Slot>,
+}
+
+impl Extent {
+    fn of(call: &Call<'_, '_>) -> Self {
+        let slot = call.home_slot().or_else(|| Some(call.context()?.slot));
+        Self { namespace: call.session.namespace, slot }
+    }
+}
+
+/// Like [`walk`], but touches only the shards of `extent`. The request may have locked no others.
 fn walk_database(
     access: &mut Access<'_>,
-    locator: Locator<'_>,
+    extent: Extent,
     from: ScanPosition,
     count_max: u64,
     now: Now,
     mut visit: impl FnMut(EntryRef<'_>) -> bool,
 ) -> Option<ScanPosition> {
-    let Some(slot) = locator.home() else {
-        return walk(access, locator.namespace, from, count_max, now, visit);
+    let Some(slot) = extent.slot else {
+        return walk(access, extent.namespace, from, count_max, now, visit);
     };
     // A cursor from before the database was converted starts over.
     let from = if from.slot == slot { from } else { ScanPosition { slot, fragment: 0 } };
     let mut count = 0;
-    walk_slot(access, locator.namespace, from, now, |entry| {
+    walk_slot(access, extent.namespace, from, now, |entry| {
         count += 1;
         visit(entry) || count >= count_max
     })
@@ -227,9 +243,9 @@ fn list(
     let resumed_at = found.cursor.and_then(ScanPosition::of_cursor);
     let step_count = call.step_count(Some(&found)).min(count_max - found.examined_count) as u64;
     // The keys from earlier steps are already charged to the buffer budget.
-    let (charged_len, start, locator) = (found.reply.len(), call.out.bytes.len(), call.locator());
+    let (charged_len, start, extent) = (found.reply.len(), call.out.bytes.len(), Extent::of(call));
     let (from, mut has_capacity) = (resumed_at.unwrap_or(from), true);
-    let next = walk_database(call.access, locator, from, step_count, call.now, |entry| {
+    let next = walk_database(call.access, extent, from, step_count, call.now, |entry| {
         found.examined_count += 1;
         if is_listed(entry) {
             Encoder::new(&mut found.reply, call.session.protocol).bulk(entry.key());
@@ -258,8 +274,8 @@ fn list(
 pub(crate) fn randomkey(call: &mut Call<'_, '_>) -> CommandResult {
     let mut prng = ringhold_types::prng::Prng::new(call.now.unix_micros);
     let chosen = u16::try_from(prng.below(u64::from(SLOTS))).unwrap_or(0);
-    let locator = call.locator();
-    let from = match locator.home() {
+    let extent = Extent::of(call);
+    let from = match extent.slot {
         Some(slot) => {
             let fragment = u32::try_from(prng.below(1 << FRAGMENT_BITS)).unwrap_or(0);
             ScanPosition { slot, fragment }
@@ -269,7 +285,7 @@ pub(crate) fn randomkey(call: &mut Call<'_, '_>) -> CommandResult {
     let mut key = None;
     for from in [from, ScanPosition::START] {
         if key.is_none() {
-            walk_database(call.access, locator, from, 1, call.now, |entry| {
+            walk_database(call.access, extent, from, 1, call.now, |entry| {
                 key.get_or_insert_with(|| entry.key().to_vec());
                 true
             });
@@ -286,7 +302,7 @@ pub(crate) fn randomkey(call: &mut Call<'_, '_>) -> CommandResult {
 pub(crate) fn dbsize(call: &mut Call<'_, '_>) -> CommandResult {
     let namespace = call.session.namespace;
     let in_slot = |shard: &ShardState, slot| shard.store().slot_stats(namespace, slot).entries;
-    let count = if let Some(home) = call.home_slot() {
+    let count = if let Some(home) = Extent::of(call).slot {
         call.access.read(home, |shard| in_slot(shard, home))
     } else if call.access.has_slot_walk() {
         call.access.record_visits(u64::from(SLOTS));
@@ -309,19 +325,9 @@ pub fn entries(access: &Access<'_>, namespace: NamespaceId) -> u64 {
 /// `FLUSHDB [ASYNC | SYNC]`, and `FLUSHALL`, which clears the 16 databases but no other namespace.
 /// Memory is always reclaimed asynchronously.
 pub(crate) fn flush(call: &mut Call<'_, '_>) -> CommandResult {
-    let NamespaceId(own) = call.session.namespace;
-    let is_all = call.args.is(0, "flushall");
-    let namespaces = if is_all { 0..DATABASES } else { own..own + 1 };
-    let is_valid = match call.args.len() {
-        1 => true,
-        2 => call.args.is(1, "async") || call.args.is(1, "sync"),
-        _ => false,
-    };
-    if !is_valid {
-        return Err(Failure::SYNTAX);
-    }
-    let now = call.now;
-    if let Some(home) = call.home_slot().filter(|_| !is_all) {
+    let (NamespaceId(own), now) = (call.session.namespace, call.now);
+    let namespaces = flushed_namespaces(call.args, call.session.namespace)?;
+    if let Some(home) = Extent::of(call).slot.filter(|_| namespaces.len() == 1) {
         call.access.write(home, |shard, _| shard.clear(NamespaceId(own), home, now));
         call.reply().ok();
         return Ok(());
@@ -345,6 +351,17 @@ pub(crate) fn flush(call: &mut Call<'_, '_>) -> CommandResult {
     });
     call.reply().ok();
     Ok(())
+}
+
+/// Returns the ids of the namespaces that a flush clears.
+pub(crate) fn flushed_namespaces(
+    args: Args<'_>,
+    NamespaceId(own): NamespaceId,
+) -> Result<Range<u16>, Failure> {
+    if args.len() > 1 + usize::from(args.is(1, "async") || args.is(1, "sync")) {
+        return Err(Failure::SYNTAX);
+    }
+    Ok(if args.is(0, "flushall") { 0..DATABASES } else { own..own + 1 })
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::table::{Command, CommandId, Flags, Group, Traits, find};
 
 use crate::auth::audit;
-use crate::commands::{Call, CommandResult, Limits, admit};
+use crate::commands::{Call, CommandResult, Limits, admit, layout};
 use crate::cross_slot::Role;
 use crate::routing::split::{
     Scope, {self},
@@ -126,9 +126,14 @@ impl Rules {
             self.check_scope(id, &scope, call)?;
         }
         let feed = &call.node.telemetry.monitors;
-        if feed.is_active() && !call.is_replayed() && !command.flags.has(Flags::ADMIN) {
+        if feed.is_active() && !command.flags.has(Flags::ADMIN) {
             let (wall, args) = (call.node.clock.wall(call.now), redacted(id, call.args));
-            feed.publish(wall, call.session.namespace, "lua", args);
+            match call.session.role.as_deref_mut() {
+                Some(Role::Replay(replay)) => {
+                    replay.monitored.push((call.session.namespace, args.map(Vec::from).collect()));
+                }
+                _ => feed.publish(wall, call.session.namespace, "lua", args),
+            }
         }
         let counted = CallId::of(id, call.args.get(1));
         let count = u64::from(!call.is_replayed());
@@ -191,18 +196,15 @@ impl Rules {
             }
             Scope::AllSlots => call.access.holds_all(),
         };
-        let is_atomic = *scope != Scope::AllSlots && call.locator().is_atomic();
-        if is_locked
-            && (is_atomic && call.access.is_standalone() || call.span_slots(namespace).is_ok())
-        {
+
+        if is_locked && call.span_slots(namespace).is_ok() {
             return Ok(());
         }
         Err(Failure::limit(format!(
             "CROSSSLOT the script called '{}' on keys outside its slot: declare its keys and give \
-             them one hash tag, as in {{user1}}:a and {{user1}}:b, or keep them in one database, \
-             empty it and run `ringhold ns update {} --layout single`",
+             them one hash tag, as in {{user1}}:a and {{user1}}:b, or {}",
             id.command().name,
-            call.node.namespaces.name_of(namespace)
+            layout::remedy(call.node, namespace)
         )))
     }
 }

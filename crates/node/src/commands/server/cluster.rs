@@ -23,7 +23,7 @@ use sha2::{Digest, Sha256};
 use super::{command, load, reports};
 use crate::commands::keys::internal;
 use crate::commands::{Call, CommandResult};
-use crate::cross_slot::message;
+use crate::cross_slot::{message, survey};
 use crate::state::NodeState;
 
 const CLUSTER_DISABLED: Failure = Failure::text("ERR This instance has cluster support disabled");
@@ -36,6 +36,9 @@ pub(crate) fn cluster(call: &mut Call<'_, '_>) -> CommandResult {
     }
     if let Some(slot) = message::slot_of(CommandId::Cluster, call.args) {
         return crate::commands::cross_slot::run(slot, call);
+    }
+    if let Some(step) = survey::Step::of(CommandId::Cluster, call.args) {
+        return crate::commands::cross_slot::survey::run(step, call);
     }
     if call.args.is(1, "as-client") {
         return crate::commands::observed::as_client(call);

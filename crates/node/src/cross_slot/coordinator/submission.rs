@@ -11,7 +11,7 @@ use ringhold_shard::client_records::Finding;
 use ringhold_shard::effect::Record;
 use ringhold_shard::messaging::caller::BLOCKED;
 use ringhold_shard::records::{RequestId, Verdict};
-use ringhold_types::id::MapIdx;
+use ringhold_types::id::{MapIdx, NamespaceId};
 use ringhold_types::time::Now;
 use ringhold_wire::resp::reply::Item;
 
@@ -28,9 +28,13 @@ use crate::routing::patience::Patience;
 use crate::session::resp::RespSession;
 use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;
+use crate::telemetry::redacted;
 
 /// A program that reserves no more bytes than this saves the lookup of its quota.
 const UNCHECKED_CHARGE_MAX: u64 = 64 << 10;
+
+/// Leaves room for `MULTI` and a note in an entry of the slow log.
+const LOGGED_ARGS_MAX: usize = 30;
 
 #[derive(Debug)]
 pub(crate) struct Submission {
@@ -45,10 +49,17 @@ pub(crate) struct Submission {
     pub(crate) arrival: Now,
     /// The hashes of the declared keys.
     pub(super) keys: Vec<u64>,
+    /// Whether it is to run without locks.
+    pub(crate) is_optimistic: bool,
     /// An upper bound on the number of calls that follow from the arguments alone.
     pub(crate) arg_count: usize,
     /// The reply of the last run.
     pub(crate) reply: Vec<u8>,
+    /// The calls of that run that a monitor must see.
+    monitored: Vec<(NamespaceId, Vec<Vec<u8>>)>,
+    /// The totals of all its attempts.
+    pub(crate) round_count: u32,
+    pub(crate) conflict_count: u32,
 }
 
 impl Submission {
@@ -87,6 +98,10 @@ impl Submission {
             arg_count: program.guards.len()
                 + program.commands.iter().map(|(_, args)| args.len()).sum::<usize>(),
             reply: Vec::new(),
+            monitored: Vec::new(),
+            round_count: 0,
+            is_optimistic: program.is_read_only(),
+            conflict_count: 0,
             program,
         })
     }
@@ -113,6 +128,7 @@ impl Submission {
             unreachable!("a program leaves its role in place")
         };
         (*replay, self.reply) = (used, out.bytes);
+        self.monitored = std::mem::take(&mut replay.monitored);
         if let (Some(Listener::Blocking { .. }), Some(Item::Null)) =
             (self.listener, head(&self.reply))
         {
@@ -173,6 +189,32 @@ impl Submission {
     /// Returns a program that has had no effect to its sender, which sends it again or times out.
     pub(crate) fn send_back(&self, ctx: &Context<'_>) {
         self.answer(Outcome::NotPrimary(MapIdx(0)), ctx);
+    }
+
+    /// Sends the reply of a program that has ended in `slot_count` slots, and reports it.
+    pub(crate) fn finish(&self, slot_count: usize, ctx: &Context<'_>) {
+        let (telemetry, wall) = (&ctx.node.telemetry, || ctx.node.clock.wall(self.arrival));
+        for (namespace, args) in &self.monitored {
+            telemetry.monitors.publish(wall(), *namespace, "lua", args.iter().map(Vec::as_slice));
+        }
+        let duration = ctx.now.instant.since(self.arrival.instant);
+        if telemetry.slow_log.is_slow(duration) {
+            let note = format!(
+                "(slots={slot_count} rounds={} conflicts={})",
+                self.round_count, self.conflict_count
+            );
+            let mut args = Vec::from_iter(self.program.is_multi.then_some(&b"MULTI"[..]));
+            args.extend(
+                self.program
+                    .commands
+                    .iter()
+                    .flat_map(|(id, it)| redacted(id, it))
+                    .take(LOGGED_ARGS_MAX),
+            );
+            let args = Vec::from_iter(args.into_iter().chain([note.as_bytes()]));
+            telemetry.slow_log.add(wall(), duration, args.into_iter(), Some(&self.session.record));
+        }
+        self.answer(Outcome::Done(&self.reply), ctx);
     }
 
     pub(crate) fn answer(&self, outcome: Outcome<'_>, ctx: &Context<'_>) {

@@ -9,10 +9,11 @@
 //! the primaries of the larger sources, which return only the members that they share with it.
 
 use std::borrow::Cow;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringhold_request::args::Args;
-use ringhold_request::error::Failure;
+use ringhold_request::error::{Failure, Fault};
 use ringhold_store::collection::{Built, Delta, DeltaWriter, Kind, Operand, View};
 use ringhold_store::entry::{KIND_BYTES, ValueRef};
 use ringhold_store::hash::HashSeed;
@@ -43,6 +44,9 @@ const TOO_LARGE: &str = "ERR the keys are on several nodes and too large to brin
 /// Moving this many members costs about as much as the round trip that might find a smaller source.
 const SMALL_COUNT_MAX: usize = 1024;
 
+/// Memory of a [`Reference`] apart from its bytes.
+const REFERENCE_OVERHEAD_LEN: usize = 96;
+
 /// The state of a command that is fetching its sources or storing its result.
 #[derive(Debug)]
 pub(crate) struct Gathering {
@@ -52,8 +56,12 @@ pub(crate) struct Gathering {
     protocol: Protocol,
     seed: HashSeed,
     limits: Limits,
-    /// The error for a `SORT` pattern.
-    cross_slot: Failure,
+    /// The error for a `SORT` pattern, unless the command is part of a program.
+    cross_slot: Option<Failure>,
+    /// The values that such patterns name, and the references that have yet to be read.
+    followed: BTreeMap<Reference, Option<Vec<u8>>>,
+    unfollowed: RefCell<BTreeSet<Reference>>,
+    references_len: Cell<usize>,
     operation: Option<Operation>,
     result_kind: Kind,
     /// Whether sources are filtered on their primaries, which needs feature version 3.
@@ -69,6 +77,9 @@ pub(crate) struct Gathering {
     attempts: u32,
     state: State,
 }
+
+/// A key, and a field if it is to be a hash.
+type Reference = (Vec<u8>, Option<Vec<u8>>);
 
 #[derive(Debug, Default)]
 struct Fetched {
@@ -107,7 +118,12 @@ pub(super) fn begin(
         protocol: session.protocol,
         seed: node.hash_seed,
         limits: Limits::of(node),
-        cross_slot: layout::cross_slot(node, namespace),
+        cross_slot: (matches!(id, CommandId::Sort | CommandId::SortRo)
+            && !placement.locator.is_atomic())
+        .then(|| layout::cross_slot(node, namespace)),
+        followed: BTreeMap::new(),
+        unfollowed: RefCell::default(),
+        references_len: Cell::new(0),
         operation,
         result_kind: gather::result_kind(id),
         is_filtered: placement.feature_version >= 3
@@ -134,7 +150,32 @@ impl Gathering {
         2 * (self.command.buffered_len() + self.fetched_len)
     }
 
-    pub(super) fn advance(&mut self, reply: &[u8]) -> Next {
+    pub(super) fn advance(&mut self, replies: &[Vec<u8>]) -> Next {
+        if self.unfollowed.get_mut().is_empty() {
+            return self.on_reply(replies.last().map_or(&[], Vec::as_slice));
+        }
+        for (reference, reply) in self.unfollowed.take().into_iter().zip(replies) {
+            let value = match head(reply) {
+                Some(Item::Bulk(value)) => Some(value.to_vec()),
+                _ if Fault::from_reply(reply).is_some() => return StepError::of(reply).reply(),
+                _ => None,
+            };
+            self.followed.insert(reference, value);
+        }
+        self.finish().unwrap_or_else(Next::Refusal)
+    }
+
+    /// Returns the reads of the references that the last computation has lacked, if there are any.
+    fn read_references(&self) -> Option<Next> {
+        let read = |(key, field): &Reference| match field {
+            Some(field) => Request::read(Slot::of_key(key), self.namespace, &[b"HGET", key, field]),
+            None => Request::read(Slot::of_key(key), self.namespace, &[b"GET", key]),
+        };
+        let requests = Vec::from_iter(self.unfollowed.borrow().iter().map(read));
+        (!requests.is_empty()).then_some(Next::Step(requests))
+    }
+
+    fn on_reply(&mut self, reply: &[u8]) -> Next {
         match (std::mem::replace(&mut self.state, State::Writing(Vec::new())), head(reply)) {
             (State::Reading(key), Some(Item::Integer(count))) if self.is_filtered => {
                 self.deferred.insert((usize::try_from(count).unwrap_or(0), key));
@@ -266,6 +307,9 @@ impl Gathering {
             let kind = self.result_kind;
             let mut task = Task::new(kind, &mut reply, self.protocol, self.limits);
             gather::compute(id, args, self, &mut task)?;
+            if let Some(step) = self.read_references() {
+                return Ok(step);
+            }
             if destination.is_some() {
                 task.count(task.delta().edit_count())?;
             }
@@ -324,7 +368,16 @@ impl Sources for Gathering {
         }
     }
 
-    fn follow(&self, _: &[u8], _: Option<&[u8]>) -> Result<Option<Cow<'_, [u8]>>, Failure> {
-        Err(self.cross_slot.clone())
+    fn follow(&self, key: &[u8], field: Option<&[u8]>) -> Result<Option<Cow<'_, [u8]>>, Failure> {
+        self.cross_slot.clone().map_or(Ok(()), Err)?;
+        let reference = (key.to_vec(), field.map(Vec::from));
+        if let Some(value) = self.followed.get(&reference) {
+            return Ok(value.as_deref().map(Cow::from));
+        }
+        let len = REFERENCE_OVERHEAD_LEN + key.len() + field.map_or(0, <[u8]>::len);
+        if self.unfollowed.borrow_mut().insert(reference) {
+            self.references_len.update(|it| it + len);
+        }
+        self.limits.admit_across_slots(self.references_len.get()).map(|()| None)
     }
 }

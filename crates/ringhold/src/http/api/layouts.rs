@@ -25,7 +25,7 @@ pub(super) enum CrossSlot {
     #[default]
     Allow,
     Refuse,
-    Atomic,
+    Split,
 }
 
 /// The settings of a namespace that its layout record holds.
@@ -41,7 +41,7 @@ impl LayoutSettings {
             layout: if namespace.is_single { Layout::Single } else { Layout::Sharded },
             cross_slot: match namespace.cross_slot {
                 CrossSlotRule::Refuse => CrossSlot::Refuse,
-                CrossSlotRule::Atomic => CrossSlot::Atomic,
+                CrossSlotRule::Split => CrossSlot::Split,
                 CrossSlotRule::Allow => CrossSlot::Allow,
             },
         }
@@ -60,11 +60,11 @@ impl State {
             return Some(self.problem(409, "upgrade-needed", &detail));
         }
         // Enabling the version here would end the rollback of an upgrade by surprise.
-        if wanted.cross_slot == CrossSlot::Atomic
+        if wanted.cross_slot == CrossSlot::Split
             && view.map.feature_version() < 3
             && view.map.members().nth(1).is_some()
         {
-            let detail = "atomic transactions need feature version 3: upgrade every node, and run \
+            let detail = "this setting needs feature version 3: upgrade every node, and run \
                  `ringhold cluster set feature_version=3`";
             return Some(self.problem(409, "upgrade-needed", detail));
         }
@@ -93,7 +93,7 @@ impl State {
         let rule = match wanted.cross_slot {
             CrossSlot::Allow => CrossSlotRule::Allow,
             CrossSlot::Refuse => CrossSlotRule::Refuse,
-            CrossSlot::Atomic => CrossSlotRule::Atomic,
+            CrossSlot::Split => CrossSlotRule::Split,
         };
         let command = Command::Layout { namespace: id, change: LayoutChange::CrossSlot { rule } };
         let is_done = |map: &Map| map.layout(id).is_some_and(|it| it.cross_slot == rule);

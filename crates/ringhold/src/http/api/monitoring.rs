@@ -26,10 +26,13 @@ const STEP_DELAY_MS: u64 = 500;
 type Column = (&'static str, fn(&Interval) -> Value);
 
 /// The figures that have a history.
-const COLUMNS: [Column; 7] = [
+const COLUMNS: [Column; 10] = [
     ("requests_per_s", |it| it.requests.into()),
     ("errors_per_s", |it| it.errors.into()),
     ("evictions_per_s", |it| it.evictions.into()),
+    ("cross_slot_transactions_per_s", |it| it.transactions.into()),
+    ("transaction_rounds_per_s", |it| it.rounds.into()),
+    ("lock_waits_per_s", |it| it.lock_waits.into()),
     ("hit_ratio", |it| it.hit_ratio().into()),
     ("p50_us", |it| it.latency_us(0.5).into()),
     ("p99_us", |it| it.latency_us(0.99).into()),

@@ -185,7 +185,7 @@ fn requests() -> Map<String, Value> {
                 "default_ttl": duration,
                 "eviction": { "type": "boolean", "description": "by default, true if sharded and false if single" },
                 "layout": { "enum": ["sharded", "single"], "description": "unchanged if omitted" },
-                "cross_slot_transactions": { "enum": ["allow", "atomic", "refuse"], "description": "unchanged if omitted" },
+                "cross_slot_transactions": { "enum": ["allow", "split", "refuse"], "description": "unchanged if omitted" },
                 "ack": ack,
                 "name": { "type": "string", "description": "must equal the name in the path" },
                 "id": read_only, "entries": read_only, "entries_partial": read_only,

@@ -16,6 +16,12 @@ const METRICS = [
   { field: "memory_used_bytes", title: "Memory", format: format.bytes, isBinary: true },
   { field: "evictions_per_s", title: "Evictions per second", format: format.compact },
 ];
+/** Shown only if the time range has a transaction across slots. */
+const TRANSACTION_METRICS = [
+  { field: "cross_slot_transactions_per_s", title: "Cross-slot transactions per second" },
+  { field: "transaction_rounds_per_s", title: "Transaction rounds per second" },
+  { field: "lock_waits_per_s", title: "Lock waits per second" },
+].map((metric) => ({ ...metric, format: format.compact }));
 const RANGES_MS = { "5 min": 300_000, "15 min": 900_000, "1 hour": 3_600_000 };
 /** The axis of a young cluster starts at this length and grows to the chosen range. */
 const RANGE_MIN_MS = 60_000;
@@ -40,7 +46,7 @@ export function chartsPanel() {
     return h(
       "div.charts",
       {},
-      METRICS.map((metric, idx) => chart(metric, model.plots[idx], model)),
+      model.metrics.map((metric, idx) => chart(metric, model.plots[idx], model)),
     );
   };
   return panel("Performance", tools, loaded(history, charts));
@@ -54,14 +60,16 @@ const modelOf = memoize((data, range, scope, selected) => {
   const axis = { times, startMs, endMs, stepMs: data.stepMs };
   const allNames = () => [...new Set(samples.flatMap((sample) => [...sample.nodes.keys()]))];
   const names = selected || scope === "Total" ? [selected] : allNames();
-  const plots = METRICS.map((metric) => {
+  const hasTransactions = samples.some((sample) => sample.total.transaction_rounds_per_s > 0);
+  const metrics = hasTransactions ? [...METRICS, ...TRANSACTION_METRICS] : METRICS;
+  const plots = metrics.map((metric) => {
     const lines = names.map((name) => ({
       color: name ? colorOf(name) : "var(--accent)",
       values: samples.map((sample) => figuresOf(sample, name)?.[metric.field]),
     }));
     return plot(lines, axis, metric);
   });
-  return { samples, axis, plots };
+  return { samples, axis, metrics, plots };
 });
 
 /** @type {(sample: import("./history.js").Sample, name?: string) => object | undefined} */

@@ -118,12 +118,18 @@ impl ShardState {
             None if intents.has(slot) => Contention::Yield,
             None => Contention::Wait,
         };
-        locks.by_hash.iter().map(of_key).max().unwrap_or(Contention::Free)
+        let of_fence = intents.fencing.current.map_or(Contention::Free, |fence| match rank {
+            Some(rank) if rank > fence.rank => Contention::Yield,
+            None if locks.excludes(ALL_KEYS, Mode::Read) => Contention::Wait,
+            Some(_) | None => Contention::Free,
+        });
+        locks.by_hash.iter().map(of_key).fold(of_fence, Ord::max)
     }
 
     /// Reserves those of `locks` that others hold for a request that waits.
     pub fn await_locks(&mut self, slot: Slot, locks: &Locks, rank: Rank, now: Instant) {
         let intents = &mut self.log.intents;
+        intents.fencing.current.iter_mut().for_each(|it| it.has_delayed_writes |= rank.is_none());
         for (&hash, &mode) in &locks.by_hash {
             if intents.holder(slot, (hash, mode), rank).is_some()
                 && !intents.waiters.has_older((slot, hash), rank, now)

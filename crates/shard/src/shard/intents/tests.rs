@@ -72,7 +72,7 @@ fn flush_erases_only_the_pending_writes_of_its_namespace() {
     shard.clear(namespaces[0], SLOT, later(Duration::ZERO));
     assert_eq!(namespaces.map(|it| shard.pending_write_count(it)), [0, 1]);
     apply(&mut shard, Transition::Resolve { id: id(1) });
-    assert_eq!(shard.log.intents.node_len.load(Relaxed), 0);
+    assert_eq!(shard.log.intents.node.len.load(Relaxed), 0);
 }
 
 fn key(bytes: &[u8]) -> Key<'_> {

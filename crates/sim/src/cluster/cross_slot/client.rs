@@ -25,6 +25,8 @@ const PLAIN_STEP: u64 = 1 << 20;
 const SCRIPT: &str = "local v = redis.call('incr', ARGV[1]) \
     return {v, redis.call('incr', ARGV[v % 3 + 3]), redis.call('incr', ARGV[2])}";
 
+const CENSUS: &str = "return {#redis.call('keys', '*:new:*'), redis.call('get', ARGV[1])}";
+
 /// A request, with the numbers of the counters that it names.
 #[derive(Clone, Copy, Debug)]
 enum Request {
@@ -38,6 +40,10 @@ enum Request {
     /// The same, but watches and reads the third before the transaction.
     Watch([u64; 3]),
     Script(u64),
+    /// Creates a key in the slot of a counter, and counts it in another slot.
+    Create(u64),
+    /// Compares the number of such keys with that count.
+    Census,
 }
 
 #[derive(Debug)]
@@ -132,12 +138,14 @@ impl Client {
     fn choose(&mut self) -> Request {
         let any = self.prng.below(6);
         let keys = [any, (any + 1 + 2 * self.prng.below(3)) % 6, (any + 2) % 6];
-        match self.prng.below(10) {
+        match self.prng.below(12) {
             0..3 => Request::Get(any),
             3 => Request::Add(any),
             4 => Request::Audit,
             5 => Request::Watch(keys),
             6 => Request::Script(any / 2 * 2),
+            7 if self.prng.below(3) == 0 => Request::Census,
+            7 | 8 => Request::Create(any),
             _ => Request::Multi(keys),
         }
     }
@@ -148,6 +156,11 @@ impl Client {
             Request::Probe => format!("SELECT {};SMOVE k0:set k1:set m", DATABASE.0),
             Request::Get(key) => format!("GET k{key}"),
             Request::Add(key) => format!("INCRBY k{key} {PLAIN_STEP}"),
+            Request::Create(key) => format!(
+                "MULTI;SET k{key}:new:{} x;INCR k7;INCR {own};EXEC",
+                self.prng.below(u64::MAX)
+            ),
+            Request::Census => format!("EVAL \"{CENSUS}\" 0 k7"),
             Request::Audit => "MULTI;MGET k0 k1 k2 k3 k4 k5;EXEC".to_owned(),
             Request::Multi([a, b, c]) => {
                 format!("MULTI;GET k{c};INCR k{a};INCR k{b};INCR {own};EXEC")
@@ -211,6 +224,10 @@ impl Client {
             ),
             (Request::Script(key), &[even, odd, own]) => {
                 (own, vec![(key, [even - 1, even]), (even % 3 * 2 + 1, [odd - 1, odd])])
+            }
+            (Request::Create(_), &[count, own]) => (own, vec![(7, [count - 1, count])]),
+            (Request::Census, &[found, count]) if found == count => {
+                return Some(vec![(7, [count; 2])]);
             }
             _ => return None,
         };

@@ -9,7 +9,6 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::time::Now;
 
 use super::Node;
-use crate::cluster::cross_slot;
 use crate::cluster::votes;
 use crate::history::Layout;
 use crate::machine::Outputs;
@@ -25,7 +24,9 @@ impl Node {
     }
 
     /// Has the effect of a script that uses several slots of `namespace` on a standalone node.
+    /// The cluster will refuse such scripts, so the namespace has to be converted.
     pub(crate) fn span_slots(&self, namespace: NamespaceId) {
+        self.conditions.cross_slot.borrow_mut().refusing = Some(namespace);
         if self.lifecycle.as_ref().is_some_and(|it| it.is_settled_alone(self.controller().map())) {
             self.worker.node().layouts().note_needs_single(namespace);
         }
@@ -41,18 +42,27 @@ impl Node {
             let change = LayoutChange::Begin { as_of: self.controller().map().idx };
             commands.push(Command::Layout { namespace, change });
         }
-        commands.extend(self.enable_transactions());
+        commands.extend(self.configure_transactions());
         for command in commands {
             self.step_machine(now, MemberInput::Operate { command }, out);
         }
         self.run_until_idle(now, out);
     }
 
-    fn enable_transactions(&self) -> Option<Command> {
+    /// Starts the clients of transactions. Some runs split those of the default database.
+    fn configure_transactions(&self) -> Option<Command> {
         let (seen, map) = (&mut *self.conditions.cross_slot.borrow_mut(), self.controller().map());
-        let (namespace, rule) = (cross_slot::DATABASE, CrossSlotRule::Atomic);
-        seen.is_enabled |= map.layout(namespace).is_some_and(|it| it.cross_slot == rule);
-        (seen.is_running && !seen.is_enabled && map.has_records() && self.ticks.is_multiple_of(10))
+        seen.is_enabled |= map.has_records();
+        if let Some(namespace) =
+            seen.refusing.filter(|&it| map.layout(it).is_none() && map.members().count() == 1)
+        {
+            let change = LayoutChange::CrossSlot { rule: CrossSlotRule::Refuse };
+            return Some(Command::Layout { namespace, change });
+        }
+        let (namespace, rule) = (NamespaceId::DEFAULT, CrossSlotRule::Split);
+        let is_wanted = self.worker.node().hash_seed.hash(b"split").is_multiple_of(3)
+            && map.layout(namespace).is_none_or(|it| it.cross_slot != rule);
+        (is_wanted && map.has_records() && self.ticks.is_multiple_of(10))
             .then_some(Command::Layout { namespace, change: LayoutChange::CrossSlot { rule } })
     }
 

@@ -401,10 +401,22 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
         complexity: O_SLOTS, summary: "Lists the slot ranges and their nodes.",
     }
     {
+        name: "cluster|survey", arity: 4, since: "8.2.0", flags: ADMIN, traits: Traits::INTERNAL,
+        routing: Routing::AllSlots { combine: Combine::Concatenate, empty: NULL },
+        syntax: "step queries",
+        summary: "Internal: reads all keys for a transaction across slots.",
+    }
+    {
         name: "cluster|transaction", arity: 5, since: "8.2.0", flags: ADMIN.and(WM),
         traits: Traits::INTERNAL,
         syntax: "slot header body",
         summary: "Internal: runs one step of a transaction across slots.",
+    }
+    {
+        name: "cluster|transaction-read", arity: 5, since: "8.2.0", flags: ADMIN,
+        traits: Traits::INTERNAL,
+        syntax: "slot header body",
+        summary: "Internal: reads one slot for a transaction without locks.",
     }
 };
 
