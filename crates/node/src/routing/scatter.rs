@@ -207,6 +207,11 @@ impl Scatter {
         !self.parts.iter().all(Part::is_new)
     }
 
+    /// Returns the number of leading parts that are finished.
+    pub(crate) fn finished_count(&self) -> u64 {
+        self.finished_count as u64
+    }
+
     /// Returns whether every part has a reply or has failed.
     pub(crate) fn is_finished(&self) -> bool {
         self.parts[self.finished_count..].iter().all(Part::is_finished)
@@ -435,7 +440,16 @@ impl Scatter {
         let is_in_flight =
             |part: &&mut Part| matches!(part.state, State::Sent(to, ..) if to == member);
         let lost = self.parts.iter_mut().filter(is_in_flight);
-        lost.map(Part::mark_lost).count() > 0
+        let (is_transaction, next_map) =
+            (matches!(self.merge, Merge::PerCommand(_)), MapIdx(self.map_idx.0 + 1));
+        let handle = |part: &mut Part| match part.to {
+            // Only under a newer map can the lost flush no longer execute after the reply.
+            Route::Member(_, Subject::Slots(_)) if part.is_write() && !is_transaction => {
+                part.repeat(next_map);
+            }
+            Route::Member(..) | Route::Slot(_) => part.mark_lost(),
+        };
+        lost.map(handle).count() > 0
     }
 
     /// Appends the merged reply, or the error if a part failed.

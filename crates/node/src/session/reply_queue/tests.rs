@@ -434,6 +434,23 @@ fn possibly_applied_flush_is_in_doubt_if_its_retry_times_out() {
 }
 
 #[test]
+fn lost_flush_is_repeated_but_only_under_a_newer_map() {
+    let mut fixture = Fixture::new();
+    fixture.push(0, parts(&[Route::Member(FIRST_MEMBER, Subject::Slots(b""))], Merge::One), "");
+    fixture.look();
+    assert!(fixture.queue.mark_lost(FIRST_MEMBER));
+    for sent in 1..=2 {
+        fixture.now = fixture.now.after(RETRY_INTERVAL);
+        fixture.look();
+        assert_eq!(fixture.sent, sent);
+        Arc::make_mut(&mut fixture.view.map).idx = MapIdx(2);
+    }
+    assert!(fixture.queue.on_reply(0, MapIdx(2), Outcome::Done(b"+OK\r\n")));
+    fixture.look();
+    fixture.expect_output("+OK\r\n");
+}
+
+#[test]
 fn flush_that_a_handover_interrupts_is_repeated_until_the_timeout() {
     let (ok, doubt, retry) = ("+OK\r\n", "-INDOUBT deposed\r\n", "-TRYAGAIN held\r\n");
     let cases = [
