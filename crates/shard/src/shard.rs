@@ -171,6 +171,8 @@ impl Log for ShardLog {
             *last = last.next(if without(Rule::VersionClock) { 0 } else { micros });
         }
         let version = *last;
+        // A read-only transaction detects every change by the slot's last version.
+        last.0 += u64::from(matches!(change, Change::Touch { .. }));
         if let OrderingMode::Replicated(replication) = &mut self.mode {
             let stamp = Stamp { clock_us: micros, version: version.0 };
             replication.append(namespace, slot, &change, stamp, self.seed);
@@ -206,12 +208,12 @@ impl Log for ShardLog {
     }
 
     #[inline]
-    fn may_evict(&self, slot: Slot) -> bool {
+    fn may_evict(&self, at: KeyHash) -> bool {
         match &self.mode {
             OrderingMode::Replicated(replication) => {
-                replication.may_evict(slot) && !self.intents.has(slot)
+                replication.may_evict(at.slot) && !self.intents.is_locked(at)
             }
-            OrderingMode::Standalone | OrderingMode::Applying(_) => self.may_remove(slot),
+            OrderingMode::Standalone | OrderingMode::Applying(_) => self.may_remove(at.slot),
         }
     }
 }

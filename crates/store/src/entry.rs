@@ -12,6 +12,7 @@ use ringhold_types::time::UnixTime;
 
 use crate::collection::{Collection, Delta, Kind, View};
 use crate::handles::LargeValue;
+use crate::hash::KeyHash;
 use crate::item::Item;
 use crate::large::{Large, LargeWriter};
 
@@ -406,8 +407,8 @@ pub trait Log {
     /// Returns whether expired entries of `slot` may be removed now.
     fn may_remove(&self, slot: Slot) -> bool;
 
-    /// Returns whether entries of `slot` may be evicted now. This further restricts `may_remove`.
-    fn may_evict(&self, slot: Slot) -> bool {
-        self.may_remove(slot)
+    /// Returns whether the entry `at` may be evicted now.
+    fn may_evict(&self, at: KeyHash) -> bool {
+        self.may_remove(at.slot)
     }
 }

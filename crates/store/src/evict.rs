@@ -452,11 +452,11 @@ impl NamespaceStore {
         }
         let item = self.item(location);
         let is_removable = match item.is_expired(now) {
-            true => log.may_remove(key_hash.slot),
+            true => log.may_remove(key_hash.slot) || log.may_evict(key_hash),
             false => {
                 mode != EvacuationMode::Compact
                     && self.eviction.applies_to(item.hard())
-                    && log.may_evict(key_hash.slot)
+                    && log.may_evict(key_hash)
             }
         };
         let located = LocatedEntry { key_hash, table_idx, idx, table_entry };

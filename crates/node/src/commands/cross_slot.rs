@@ -7,7 +7,7 @@ use ringhold_cluster::codec::Encode;
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_script::NO_SCRIPT;
-use ringhold_shard::intents::{Contention, Locks, Transition};
+use ringhold_shard::intents::{Contention, Locks};
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
@@ -40,11 +40,6 @@ pub(super) fn run(slot: Slot, call: &mut Call<'_, '_>) -> CommandResult {
         Header::Query { id } => {
             let status = call.access.read(slot, |shard| shard.status_of(id));
             call.reply().bulk(&status.to_bytes());
-        }
-        Header::Forget { id } => {
-            call.access
-                .write(slot, |it, _| it.transition(slot, Transition::Forget { id }, call.now));
-            call.reply().ok();
         }
     }
     Ok(())

@@ -3,7 +3,7 @@
 //! ```text
 //!      ┌─ guesses ─┐   decision is            decision is             all intents
 //!      ▼           │   in the log             committed               are resolved
-//!    Preparing ────┴─────────────▶ Querying ─────────────▶ Resolving ─────────────▶ Forgetting
+//!    Preparing ────┴─────────────▶ Querying ─────────────▶ Resolving ─────────────▶ forgotten
 //!      │                            ▲    │ no decision
 //!      │ conflict or fault  recovery┘    ▼
 //!      └───────────────────────────▶ Aborting
@@ -23,8 +23,11 @@ use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::error::{Failure, Fault};
 use ringhold_request::forward_frame::Outcome;
+use ringhold_request::limits::REPLIES_TOO_LONG;
+use ringhold_shard::ShardState;
 use ringhold_shard::intents::{AttemptId, Decision, FenceToken, Locks, Status, Transition};
 use ringhold_types::slot::Slot;
+use ringhold_types::time::{Duration, Instant, Now};
 
 use super::coordinator::{Context, Submission};
 use super::message::{Draft, Header, INCOMPLETE, Parsed, YIELD, decode_reply};
@@ -45,6 +48,12 @@ const TOO_MANY_ROUNDS: Failure = Failure::limit_text(
     "ERR too many calls across slots depend on earlier replies, and the request had no effect: \
      process less per call, or give the keys one hash tag, as in {user1}:a and {user1}:b",
 );
+const FENCED_TOO_LONG: Failure = Failure::limit_text(
+    "ERR the request kept all keys locked for longer than --script-timeout, and had no effect: \
+     send SCAN from the client, or process less per call",
+);
+const READS_TOO_MUCH: &str =
+    "ERR the replies from other slots would exceed 64 MiB: read less at once";
 const PARTLY_APPLIED: &str = "INDOUBT a node could not apply all writes of the transaction: read \
     its keys, and give all nodes the same limits";
 /// Number of guesses that a program gets in the first round. It doubles with each round.
@@ -62,7 +71,6 @@ enum Phase {
     Unfencing(usize),
     Querying,
     Resolving,
-    Forgetting,
     /// After a conflict, the next attempt starts by waiting for the contended lock.
     Aborting(Option<Conflict>),
     /// Aborting a group that is too large. The next attempt has its first half.
@@ -90,6 +98,7 @@ pub(super) struct Attempt {
     prepared: Vec<Slot>,
     /// The token of each primary, or `None` if the attempt has asked for no fence.
     fences: Option<Vec<FenceToken>>,
+    fenced_at: Option<Instant>,
     positions: read_only::Positions,
     round_count: u32,
     spent_ns: u64,
@@ -122,6 +131,7 @@ impl Attempt {
             prepared,
             is_grouped: false,
             fences: None,
+            fenced_at: None,
             positions: read_only::Positions::new(),
             round_count: 0,
             spent_ns: 0,
@@ -150,10 +160,11 @@ impl Attempt {
                 }
                 ctx.counts.add(Counter::AtomicTransactions, self.group.len() as u64);
                 self.group.drain(..).for_each(|it| it.finish(replies.slots.len(), ctx));
-                self.phase = Phase::Forgetting;
                 // Otherwise the decision becomes overdue, and the anchor's primary tries again.
-                let is_resolved = replies.bytes.iter().all(|reply| reply.starts_with(b"+"));
-                is_resolved.then(|| self.to_anchor(&Header::Forget { id: self.id }))
+                if replies.bytes.iter().all(|reply| reply.starts_with(b"+")) {
+                    self.forget(ctx);
+                }
+                None
             }
             Phase::Aborting(Some(Conflict::Fence)) if !self.group[0].is_late(ctx) => {
                 *self = Self::of(std::mem::take(&mut self.group), Replay::default(), ctx);
@@ -172,7 +183,7 @@ impl Attempt {
                 };
                 Some(self.run(ctx))
             }
-            Phase::Aborting(_) | Phase::Forgetting => {
+            Phase::Aborting(_) => {
                 self.group.drain(..).for_each(|it| it.send_back(ctx));
                 None
             }
@@ -199,8 +210,7 @@ impl Attempt {
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "only two phases get findings")]
     fn on_findings(&mut self, replies: &[Vec<u8>], ctx: &mut Context<'_>) -> Requests {
-        let is_refusal = |it: &&Vec<u8>| it.starts_with(b"-") && Fault::from_reply(it).is_none();
-        if let Some(refusal) = replies.iter().find(is_refusal) {
+        if let Some(refusal) = replies.iter().find(|it| is_refusal(it)) {
             return self.on_limit(&Failure::limit(error_text(refusal)), ctx);
         }
         let findings = Findings::of_all(replies).unwrap_or_default();
@@ -215,6 +225,7 @@ impl Attempt {
             }
             Phase::Surveying if has_held => {
                 self.fences = Some(tokens);
+                self.fenced_at.get_or_insert(ctx.now.instant);
                 self.replay.add_findings(&findings);
                 self.run(ctx)
             }
@@ -266,6 +277,10 @@ impl Attempt {
             self.postponed.extend(self.group.drain(1..));
         }
         if !self.replay.open_queries().is_empty() {
+            let (time_limit, now) = (Duration::from_nanos(time_limit_ns), ctx.now.instant);
+            if self.fenced_at.is_some_and(|at| ctx.view.busy().has_passed(time_limit, at, now)) {
+                return self.on_limit(&FENCED_TOO_LONG, ctx);
+            }
             return self.survey(ctx);
         }
         let slots = self.replay.take_diverged();
@@ -332,12 +347,7 @@ impl Attempt {
         self.postponed.extend(self.group.drain(count.max(1)..));
         let (id, anchor, now) = (self.id, self.id.anchor, ctx.node.clock.catch_up(ctx.now));
         let mut shard = ctx.shard_of(anchor);
-        let may_decide = shard.end_attempt(id)
-            && match shard.may_write(anchor, now) {
-                // A decision changes no key, so it need not wait for hot-key leases.
-                Err(Admission::Held) => shard.may_read(anchor, None, now).is_ok(),
-                admission => admission.is_ok(),
-            };
+        let may_decide = shard.end_attempt(id) && may_append(&shard, anchor, now);
         let is_new = |it: &Submission| it.is_new(&shard) || without(Rule::DecideOnce);
         if !may_decide || !self.group.iter().all(is_new) {
             drop(shard);
@@ -364,7 +374,7 @@ impl Attempt {
         }
     }
 
-    fn on_status(&mut self, status: Option<Status>, ctx: &mut Context<'_>) -> Option<Requests> {
+    fn on_status(&mut self, status: Option<Status>, ctx: &Context<'_>) -> Option<Requests> {
         if self.group.is_empty() && status != Some(Status::Running) {
             ctx.shards.write_each().for_each(|mut it| it.lower_fence(self.id, ctx.now.instant));
         }
@@ -375,7 +385,7 @@ impl Attempt {
                 "transaction.decided"
             });
             if without(Rule::ForgetGate) {
-                Round::new(&self.to_anchor(&Header::Forget { id: self.id }), ctx).1.poll(ctx);
+                self.forget(ctx);
             }
             return Some(self.resolve(Phase::Resolving, decision));
         }
@@ -412,14 +422,39 @@ impl Attempt {
 
     fn query(&mut self) -> Requests {
         self.phase = Phase::Querying;
-        self.to_anchor(&Header::Query { id: self.id })
+        let id = self.id;
+        Requests::ToSlots(vec![(id.anchor, Header::Query { id }.request(id.anchor, &[]))])
     }
 
-    fn to_anchor(&self, header: &Header) -> Requests {
-        Requests::ToSlots(vec![(self.id.anchor, header.request(self.id.anchor, &[]))])
+    /// Drops the decision if this member serves the anchor.
+    fn forget(&self, ctx: &Context<'_>) {
+        let (id, now) = (self.id, ctx.node.clock.catch_up(ctx.now));
+        let mut shard = ctx.shard_of(id.anchor);
+        if may_append(&shard, id.anchor, now) {
+            shard.begin_step(id.anchor);
+            shard.transition(id.anchor, Transition::Forget { id }, now);
+            shard.end_steps();
+            ctx.shards.flush(&mut shard, now);
+        }
     }
 }
 
+/// Returns whether a reply is an error that another attempt would get too.
+fn is_refusal(reply: &[u8]) -> bool {
+    reply.starts_with(b"-") && Fault::from_reply(reply).is_none()
+}
+
 fn error_text(reply: &[u8]) -> String {
+    if reply.trim_ascii_end().ends_with(REPLIES_TOO_LONG.as_bytes()) {
+        return READS_TOO_MUCH.to_owned();
+    }
     String::from_utf8_lossy(reply.trim_ascii_end()).trim_start_matches('-').to_owned()
+}
+
+fn may_append(shard: &ShardState, anchor: Slot, now: Now) -> bool {
+    match shard.may_write(anchor, now) {
+        // A decision changes no key, so it need not wait for hot-key leases.
+        Err(Admission::Held) => shard.may_read(anchor, None, now).is_ok(),
+        admission => admission.is_ok(),
+    }
 }

@@ -30,6 +30,9 @@ use crate::routing::scatter::Route;
 use crate::routing::split::{self, Scope, encode_args, encode_command};
 use crate::session::resp::RespSession;
 
+/// Keys that all primaries together examine for a `SCAN`. Lua can `unpack` almost 8,000.
+const SCAN_COUNT_MIN: u64 = 4000;
+
 type Reply = Result<Arc<[u8]>, Failure>;
 
 /// One command of a program that is being replayed.
@@ -102,19 +105,27 @@ impl Composite<'_> {
     }
 
     fn read_all(&mut self) -> Reply {
-        let (namespace, command) = (self.locator.namespace, encode_command(self.args));
-        let cursor = number::parse_u64(self.args.get(1)).filter(|_| self.id == CommandId::Scan);
-        let from = cursor.and_then(ScanPosition::of_cursor).unwrap_or(ScanPosition::START);
-        let mut skipped = self.replay.written_slots(namespace);
-        skipped.retain(|slot| *slot >= from.slot);
+        let (from, command) =
+            self.widened_scan().unwrap_or_else(|| (Slot::MIN, encode_command(self.args)));
+        let namespace = self.locator.namespace;
+        let skipped = self.replay.written_slots(namespace, from);
+        let nonce = if self.id == CommandId::RandomKey {
+            self.replay.next_seed(self.locator.node.hash_seed)
+        } else {
+            0
+        };
         let mut replies = self.replay.survey(Query {
             namespace,
             command: command[..].into(),
             skipped: skipped.clone(),
+            nonce,
         })?;
         for slot in skipped {
             replies.push(self.call(slot, command.clone())?);
         }
+        // The first key among the replies to `RANDOMKEY` counts.
+        let first = usize::try_from(nonce).unwrap_or(0) % replies.len().max(1);
+        replies.rotate_left(first);
         let (rule, mut merged) =
             (split::split(self.id, self.args, self.locator, &[])?.1, Vec::new());
         // An empty list of arrays would merge into a null.
@@ -128,12 +139,30 @@ impl Composite<'_> {
         Ok(merged.into())
     }
 
+    /// Returns the first slot of a `SCAN`, and the command with a `COUNT` that is worth a round.
+    fn widened_scan(&self) -> Option<(Slot, Vec<u8>)> {
+        let args = Some(self.args)
+            .filter(|it| self.id == CommandId::Scan && it.len().is_multiple_of(2))?;
+        let from = ScanPosition::of_cursor(number::parse_u64(args.get(1))?)?;
+        let given = (2..args.len())
+            .step_by(2)
+            .rfind(|&idx| args.is(idx, "count"))
+            .and_then(|idx| number::parse_u64(args.get(idx + 1)));
+        let member_count = self.locator.node.latest_view.get()?.map.data_node_count().max(1) as u64;
+        let count = given.unwrap_or(1).max(SCAN_COUNT_MIN / member_count).to_string();
+        Some((
+            from.slot,
+            encode_args(&Vec::from_iter(args.values().chain([b"COUNT", count.as_bytes()]))),
+        ))
+    }
+
     /// Clears each slot that has entries or drafts.
     fn flush(&mut self) -> Reply {
         let command = encode_args(&[b"FLUSHDB"]);
         for namespace in flushed_namespaces(self.args, self.locator.namespace)?.map(NamespaceId) {
-            let mut slots = BTreeSet::from_iter(self.replay.written_slots(namespace));
-            let query = Query { namespace, command: command[..].into(), skipped: Vec::new() };
+            let mut slots = BTreeSet::from_iter(self.replay.written_slots(namespace, Slot::MIN));
+            let query =
+                Query { namespace, command: command[..].into(), skipped: Vec::new(), nonce: 0 };
             slots.extend(
                 self.replay
                     .survey(query)?

@@ -106,7 +106,9 @@ impl Coordinator {
 
     /// Returns the numbers of the requests that may yet be sent, or sent again.
     pub(crate) fn open_numbers(&self) -> impl Iterator<Item = Range<u64>> {
-        self.attempts.iter().map(|(&first, (_, it))| first..first + u64::from(it.parts.tickets()))
+        self.attempts.iter().map(|(&first, (_, it))| {
+            first + it.parts.finished_count()..first + u64::from(it.parts.tickets())
+        })
     }
 
     /// Returns when [`Self::poll`] has work to do, apart from recovery.

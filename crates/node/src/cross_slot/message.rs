@@ -11,7 +11,7 @@ use ringhold_cluster::{encoded_enum, encoded_struct};
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_shard::intents::{AttemptId, Locks};
-use ringhold_types::id::{Epoch, Member, NamespaceId, Seq};
+use ringhold_types::id::{Epoch, Member, NamespaceId};
 use ringhold_types::limits::VALUE_LEN_CEILING;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::decode::{Decoded, Decoder, limits};
@@ -26,6 +26,12 @@ pub(crate) const YIELD: &[u8] = b"+YIELD\r\n";
 
 /// The reply to a [`Header::Resolve`] whose node has refused a write that another had drafted.
 pub(crate) const INCOMPLETE: &[u8] = b"+INCOMPLETE\r\n";
+
+/// A longer reply to a [`Header::Prepare`] is recorded as [`YIELD`], so its loss restarts the
+/// attempt. Otherwise one round could fill the memory for records, and wait for itself.
+pub(crate) const RECORDED_DRAFT_LEN_MAX: usize = 512;
+
+const ARG_COUNT_TYPICAL: usize = 8;
 
 #[derive(Debug)]
 pub(crate) enum Header {
@@ -44,29 +50,18 @@ pub(crate) enum Header {
         is_alone: bool,
     },
     /// Asks the anchor for the attempt's status.
-    Query {
-        id: AttemptId,
-    },
+    Query { id: AttemptId },
     /// Executes the writes among the first `count` calls, and drops the intent.
-    Resolve {
-        id: AttemptId,
-        count: u64,
-    },
-    Forget {
-        id: AttemptId,
-    },
+    Resolve { id: AttemptId, count: u64 },
     /// Runs the reads in the body, if any, once they could have `locks`. The reply is a [`Reading`].
-    Read {
-        locks: Locks,
-    },
+    Read { locks: Locks },
 }
 encoded_enum!(Header, "transaction header" {
     1 => Begin { is_multi, is_confined },
     2 => Prepare { id, since_us, locks, is_alone },
     3 => Query { id },
     4 => Resolve { id, count },
-    5 => Forget { id },
-    6 => Read { locks },
+    5 => Read { locks },
 });
 
 impl Header {
@@ -135,12 +130,12 @@ encoded_struct!(Draft { replies, limit, charge });
 #[derive(Debug)]
 pub(crate) struct Reading {
     pub(crate) draft: Draft,
-    /// The end of the slot's log before them. Any write or intent changes it.
     pub(crate) epoch: Epoch,
-    pub(crate) seq: Seq,
+    /// The slot's last version, which any write or intent changes.
+    pub(crate) version: u64,
 }
 
-encoded_struct!(Reading { draft, epoch, seq });
+encoded_struct!(Reading { draft, epoch, version });
 
 /// The first command in some RESP bytes.
 pub(crate) struct Parsed<'a> {
@@ -151,7 +146,7 @@ pub(crate) struct Parsed<'a> {
 
 impl<'a> Parsed<'a> {
     pub(crate) fn of(input: &'a [u8]) -> Result<Self, Failure> {
-        let mut ranges = Vec::new();
+        let mut ranges = Vec::with_capacity(ARG_COUNT_TYPICAL);
         let decoded = Decoder::new().decode(input, limits(VALUE_LEN_CEILING), &mut ranges);
         let id = find(Args { input, ranges: &ranges }.get(0))
             .filter(|id| id.command().accepts_arity(ranges.len()))

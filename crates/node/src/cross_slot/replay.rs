@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use ringhold_request::error::Failure;
 use ringhold_shard::intents::Decision;
+use ringhold_store::hash::HashSeed;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
@@ -26,6 +27,8 @@ const OUT_OF_GUESSES: Failure = Failure::limit_text("TRYAGAIN the run needs anot
 /// What the first call to a slot and each further one count for besides their bytes.
 const SLOT_OVERHEAD_LEN: usize = 640;
 const CALL_OVERHEAD_LEN: usize = 96;
+
+const LISTED_KEY_LEN_MIN: usize = "$1\r\nk\r\n".len();
 
 /// The calls of one attempt.
 #[derive(Debug, Default)]
@@ -81,6 +84,12 @@ impl Replay {
         self.guesses_left += count;
     }
 
+    /// Returns a random number that is the same in every run.
+    pub(crate) fn next_seed(&mut self, hash_seed: HashSeed) -> u64 {
+        self.seed = hash_seed.hash(&self.seed.to_le_bytes());
+        self.seed
+    }
+
     pub(super) fn has_guessed(&self) -> bool {
         self.has_guessed
     }
@@ -123,15 +132,15 @@ impl Replay {
         if self.guesses_left == 0 { Err(OUT_OF_GUESSES) } else { Ok(reply) }
     }
 
-    /// Returns the slots in which the current run may have changed `namespace`, in ascending order.
-    pub(super) fn written_slots(&self, namespace: NamespaceId) -> Vec<Slot> {
+    /// Returns the slots, ascending from `from`, in which this run may have changed `namespace`.
+    pub(super) fn written_slots(&self, namespace: NamespaceId, from: Slot) -> Vec<Slot> {
         let is_write = |(_, call): &(usize, SlotCall)| {
             call.namespace == namespace
                 && Parsed::of(&call.command)
                     .is_ok_and(|it| !it.id.publishes() && split::is_write(it.id, it.args()))
         };
         self.shares
-            .iter()
+            .range(from..)
             .filter(|(_, it)| it.made.iter().any(is_write))
             .map(|(slot, _)| *slot)
             .collect()
@@ -150,6 +159,8 @@ impl Replay {
         });
         self.len += CALL_OVERHEAD_LEN + query.command.len() + size_of_val(&query.skipped[..]);
         self.len += replies.iter().map(|it| it.len()).sum::<usize>();
+        // A script usually makes a call for each key that it has listed.
+        self.guesses_left += replies.iter().map(|it| it.len() / LISTED_KEY_LEN_MIN).sum::<usize>();
         self.queries.insert(query);
         if self.guesses_left == 0 { Err(OUT_OF_GUESSES) } else { Ok(replies) }
     }

@@ -60,9 +60,11 @@ pub(crate) struct Query {
     pub(crate) command: Arc<[u8]>,
     /// In ascending order.
     pub(crate) skipped: Vec<Slot>,
+    /// Distinguishes the calls of `RANDOMKEY`, which must not share a reply.
+    pub(crate) nonce: u64,
 }
 
-encoded_struct!(Query { namespace, command, skipped });
+encoded_struct!(Query { namespace, command, skipped, nonce });
 
 /// One member's reply to each query.
 #[derive(Debug)]

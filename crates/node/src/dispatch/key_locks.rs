@@ -43,6 +43,12 @@ impl RequestBatch {
         })
     }
 
+    pub(super) fn is_prepare(&self, idx: usize) -> bool {
+        let command =
+            self.command_of(idx).filter(|&(id, args)| message::slot_of(id, args).is_some());
+        command.is_some_and(|(_, args)| matches!(Header::of(args), Some(Header::Prepare { .. })))
+    }
+
     /// Raises the fence that request `idx` asks for, if any, and checks that it need not wait.
     pub(super) fn admit_to_all_keys(
         &self,

@@ -9,6 +9,7 @@ use ringhold_request::args::Args;
 use ringhold_request::output::OutputPosition;
 use ringhold_shard::Key;
 use ringhold_shard::access::Access;
+use ringhold_shard::effect::Record;
 use ringhold_shard::locks::Shards;
 use ringhold_shard::records::RequestId;
 use ringhold_store::entry::Lookup;
@@ -25,7 +26,7 @@ use super::recording::Recorded;
 use super::route::{Footprint, RouteContext};
 use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::commands::http;
-use crate::cross_slot::message::Header;
+use crate::cross_slot::message::{RECORDED_DRAFT_LEN_MAX, YIELD};
 use crate::routing::client_context::ClientContext;
 use crate::routing::slot_order::RECORDED_READ_LEN_MAX;
 use crate::session::reply_queue::direct::Target;
@@ -124,8 +125,7 @@ impl RequestBatch {
         if is_unanswered || session.uses_messaging() && has_messages(self, session, &mut access) {
             return Ok(());
         }
-        let header = || Header::of(self.command_of(idx)?.1);
-        if without(Rule::VoteGate) && matches!(header(), Some(Header::Prepare { .. })) {
+        if without(Rule::VoteGate) && self.is_prepare(idx) {
             session.forwarded.iter_mut().for_each(|it| it.delegated_at = None);
             return Ok(());
         }
@@ -160,6 +160,12 @@ impl RequestBatch {
         let Some(id) = id.or_else(|| may_be_resent().then(|| self.next_id(ctx.view.me))) else {
             return false;
         };
+        if self.output.len_since(from) > RECORDED_DRAFT_LEN_MAX && self.is_prepare(idx) {
+            let record = Record { id, reply: YIELD, connection: None };
+            access.write(slot, |shard, _| shard.record_reply(slot, record, ctx.now));
+            session.mark_conclusive();
+            return true;
+        }
         access.write(slot, |shard, _| {
             self.record_reply((slot, id), from, session, shard, (ctx.node, ctx.now))
         })

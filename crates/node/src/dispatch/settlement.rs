@@ -56,7 +56,7 @@ impl Settlement {
         coordinator: &Coordinator,
         next: u64,
     ) -> Settled {
-        let mut open = Vec::from_iter(coordinator.open_numbers());
+        let mut open = Vec::from_iter(coordinator.open_numbers().filter(|it| !it.is_empty()));
         for (idx, word) in self.connections.iter_mut().enumerate().filter(|(_, word)| **word != 0) {
             let bits = *word;
             for bit in (0..64).filter(|bit| bits >> bit & 1 == 1) {

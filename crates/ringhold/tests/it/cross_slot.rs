@@ -119,3 +119,24 @@ fn database_stays_sharded_when_a_node_joins_and_a_limit_leaves_no_effect() {
     assert!(client.line().starts_with('-'));
     check(client, &format!("{SUM}; DBSIZE"), ":4; :2");
 }
+
+#[test]
+fn long_replies_and_scans_of_many_keys_finish() {
+    let nodes = trio();
+    let client = &mut resp(&nodes[0]);
+    let mut eval = |code: &str, expected| check(client, &format!("EVAL \"{code}\" 0"), expected);
+    eval("for i = 1, 100 do redis.call('setrange', i, 100000, 'x') end", "$-1");
+    // These replies exceed the memory for completion records.
+    eval(
+        "local n = 0 for i = 1, 100 do n = n + #(redis.call('get', i) or '') end return n",
+        ":10000100",
+    );
+    eval(
+        "for i = 1, 30 do if redis.call('randomkey') ~= redis.call('randomkey') then return 1 end end",
+        ":1",
+    );
+    eval("for i = 1, 5000 do redis.call('set', '{' .. i % 50 .. '}' .. i, 1) end", "$-1");
+    let clear = "local c, n = '0', 0 repeat local r = redis.call('scan', c, 'count', 1) c = r[1] \
+                 for _, k in ipairs(r[2]) do n = n + redis.call('del', k) end until c == '0' return n";
+    eval(clear, ":5100");
+}

@@ -4,8 +4,8 @@
 //! attempt's anchor slot has, says how many of those writes count. Both change through the slot's
 //! log, so they survive a failover, a move and a planned stop.
 //!
-//! Invariant: only its own resolution changes a key that an intent writes. A slot with an intent
-//! therefore evicts nothing, and removes an expired entry only when a request finds it.
+//! Invariant: only its own resolution changes a key that an intent writes. A locked key is
+//! therefore not evicted, and the sweep for expired entries skips its slot.
 
 mod fence;
 mod locks;
@@ -181,6 +181,11 @@ impl Intents {
         !self.has(slot) || self.is_key_free
     }
 
+    #[inline]
+    pub(super) fn is_locked(&self, at: KeyHash) -> bool {
+        self.has(at.slot) && self.of(at.slot).any(|(_, it)| it.locks.excludes(at.hash, Mode::Write))
+    }
+
     fn of(&self, slot: Slot) -> impl Iterator<Item = (AttemptId, &Intent)> {
         self.by_slot.get(&slot).into_iter().flatten().map(|(id, it)| (*id, &it.value))
     }
@@ -312,7 +317,9 @@ impl ShardState {
 
     /// Applies and replicates `transition`, as a part of the open step of `slot`.
     pub fn transition(&mut self, slot: Slot, transition: Transition, now: Now) {
-        let version = self.log.versions[slot.index() >> self.log.shards_log2].0;
+        // The calls of an intent remove expired entries without a new version.
+        *self.last_version_mut(slot) += 1;
+        let version = *self.last_version_mut(slot);
         let stamp = Stamp { clock_us: self.log.now_of(slot, now).unix_micros, version };
         if let OrderingMode::Replicated(replication) = &mut self.log.mode
             && !(without(Rule::ReplicateIntents)

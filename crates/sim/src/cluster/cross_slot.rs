@@ -44,7 +44,9 @@ pub const MINIMUMS: &[Minimum] = &[
 
 /// What the clients have seen.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
 pub(super) struct Observations {
+    pub(super) has_clients: bool,
     /// Whether the run has the clients, and has yet to heal.
     pub(super) is_running: bool,
     /// Whether some node has the feature version of transactions.
@@ -60,6 +62,7 @@ pub(super) struct Observations {
 
 pub(super) fn add_clients(world: &mut World, mix: &Mix, conditions: &Rc<Conditions>) {
     conditions.cross_slot.borrow_mut().is_running = true;
+    conditions.cross_slot.borrow_mut().has_clients = true;
     for number in 0..CLIENTS {
         let (conditions, nodes) = (Rc::clone(conditions), mix.nodes);
         let factory = move |birth: &StartContext<'_>| -> Box<dyn Machine> {

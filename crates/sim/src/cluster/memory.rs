@@ -9,6 +9,8 @@ use crate::cluster::conditions::Conditions;
 pub(super) const LIMIT: u64 = 8 << 20;
 /// Memory limit under memory pressure, in bytes.
 const LIMIT_TIGHT: u64 = 1400 << 10;
+/// What the directory and the open segments of a second namespace take, in bytes.
+const NAMESPACE_LEN: u64 = 640 << 10;
 
 /// Returns the layout of a node's memory.
 pub(super) fn geometry() -> Geometry {
@@ -19,6 +21,7 @@ pub(super) fn geometry() -> Geometry {
 /// Sets the memory limit according to `conditions`. The tight limit cannot hold everything that
 /// clients write.
 pub(super) fn update_limit(budget: &Budget, conditions: &Conditions) {
-    let limit = if conditions.is_tight.get() { LIMIT_TIGHT } else { LIMIT };
+    let extra_len = if conditions.cross_slot.borrow().has_clients { NAMESPACE_LEN } else { 0 };
+    let limit = if conditions.is_tight.get() { LIMIT_TIGHT + extra_len } else { LIMIT };
     budget.set_limit(limit).expect("the limit is large enough for the shards");
 }

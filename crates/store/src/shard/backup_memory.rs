@@ -265,7 +265,7 @@ impl Shard {
             item.version() == version && store.eviction.applies_to(item.hard())
         };
         let found = store.tables[table_idx].find(key_hash.fragment(), is_offered);
-        let Some((idx, table_entry)) = found.filter(|_| log.may_evict(key_hash.slot)) else {
+        let Some((idx, table_entry)) = found.filter(|_| log.may_evict(key_hash)) else {
             return false;
         };
         if store.spare(&self.normal, table_entry, now) || table_entry.freq() >= PROTECTED_FREQ_MIN {

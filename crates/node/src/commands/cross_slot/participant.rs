@@ -80,18 +80,23 @@ fn current_time(slot: Slot, call: &Call<'_, '_>) -> FixedTime {
 /// Executes the reads in the body of the request, without an intent.
 pub(super) fn read(slot: Slot, call: &mut Call<'_, '_>) -> CommandResult {
     let calls = Vec::<SlotCall>::from_bytes(call.args.get(4)).map_err(|_| Failure::SYNTAX)?;
-    let mut unused = Intent { time: current_time(slot, call), ..Intent::default() };
-    let draft = match calls.is_empty() {
-        true => Draft::default(),
-        false => at_fixed_time(slot, unused.time, call, |call| {
-            call.transact(LockScope::Slot(slot), |call| draft(slot, &calls, &[], &mut unused, call))
-        })?,
-    };
+    let mut draft = Draft::default();
+    if !calls.is_empty() {
+        let mut unused = Intent { time: current_time(slot, call), ..Intent::default() };
+        let before = (call.session.namespace, call.session.protocol);
+        let result = call.transact(LockScope::Slot(slot), |call| {
+            self::draft(slot, &calls, &[], &mut unused, call)
+        });
+        (call.session.namespace, call.session.protocol) = before;
+        draft = result?;
+    }
     calls.iter().zip(&draft.replies).try_for_each(|(made, reply)| register(made, reply, call))?;
-    let end =
-        call.access.read(slot, |shard| shard.replicas().map(|it| (it.epoch(slot), it.last(slot))));
-    let (epoch, seq) = end.ok_or(Failure::SYNTAX)?;
-    call.reply().bulk(&Reading { draft, epoch, seq }.to_bytes());
+    let epoch = call
+        .access
+        .read(slot, |shard| Some(shard.replicas()?.epoch(slot)))
+        .ok_or(Failure::SYNTAX)?;
+    let version = call.access.write(slot, |shard, _| *shard.last_version_mut(slot));
+    call.reply().bulk(&Reading { draft, epoch, version }.to_bytes());
     Ok(())
 }
 

@@ -39,7 +39,7 @@ pub(crate) fn run(step: Step, call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 fn answer(
-    Query { namespace, command, skipped }: Query,
+    Query { namespace, command, skipped, .. }: Query,
     call: &mut Call<'_, '_>,
 ) -> Result<Vec<u8>, Failure> {
     let (parsed, start) = (Parsed::of(&command)?, call.out.bytes.len());

@@ -270,9 +270,9 @@ fn list(
     Ok(found)
 }
 
-/// `RANDOMKEY`: returns the first key at or after a pseudo-random slot, seeded by the current time.
+/// `RANDOMKEY`: returns the first key at or after a pseudo-random slot.
 pub(crate) fn randomkey(call: &mut Call<'_, '_>) -> CommandResult {
-    let mut prng = ringhold_types::prng::Prng::new(call.now.unix_micros);
+    let mut prng = call.prng();
     let chosen = u16::try_from(prng.below(u64::from(SLOTS))).unwrap_or(0);
     let extent = Extent::of(call);
     let from = match extent.slot {

@@ -52,8 +52,7 @@ impl Host for ScriptHost<'_, '_, '_> {
 
     fn fixed_seed(&mut self) -> Option<u64> {
         let Role::Replay(replay) = self.call.session.role.as_deref_mut()? else { return None };
-        replay.seed = self.call.node.hash_seed.hash(&replay.seed.to_le_bytes());
-        Some(replay.seed)
+        Some(replay.next_seed(self.call.node.hash_seed))
     }
 
     fn call(

@@ -1,24 +1,25 @@
 //! Runs a read-only program without locks: it reads its slots, and checks that none has changed.
 //!
-//! On any conflict, fault or limit of a slot, the program queues again and takes locks.
+//! After a conflict or a fault, the program queues again and takes locks.
 
 use std::collections::BTreeMap;
 
 use ringhold_cluster::codec::Encode;
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
+use ringhold_request::error::Failure;
 use ringhold_shard::intents::Locks;
-use ringhold_types::id::{Epoch, Seq};
+use ringhold_types::id::Epoch;
 use ringhold_types::slot::Slot;
 
-use super::{Attempt, GROUP_ROUNDS_MAX, GUESSES_MIN, Phase};
+use super::{Attempt, GROUP_ROUNDS_MAX, GUESSES_MIN, Phase, error_text, is_refusal};
 use crate::cross_slot::coordinator::Context;
 use crate::cross_slot::message::{Header, Reading, SlotCall, decode_reply};
 use crate::cross_slot::round::{Replies, Requests};
 use crate::stats::Counter;
 
-/// The end of each slot's log when it was last read.
-pub(super) type Positions = BTreeMap<Slot, (Epoch, Seq)>;
+/// The epoch and the last version of each slot when it was read.
+pub(super) type Positions = BTreeMap<Slot, (Epoch, u64)>;
 
 impl Attempt {
     /// Runs the program. Returns the reads that it lacks, or else the checks.
@@ -51,12 +52,19 @@ impl Attempt {
         replies: Replies,
         ctx: &mut Context<'_>,
     ) -> Option<Requests> {
+        if let Some(refusal) = replies.bytes.iter().find(|it| is_refusal(it)) {
+            self.group[0].fail(&Failure::limit(error_text(refusal)));
+            self.group.pop()?.finish(replies.slots.len(), ctx);
+            return None;
+        }
         let is_valid = replies.slots.into_iter().zip(replies.bytes).all(|(slot, reply)| {
-            let Some(Reading { draft, epoch, seq }) = decode_reply(&reply) else { return false };
-            let earlier = self.positions.insert(slot, (epoch, seq));
+            let Some(Reading { draft, epoch, version }) = decode_reply(&reply) else {
+                return false;
+            };
+            let earlier = self.positions.insert(slot, (epoch, version));
             self.replay.set_draft(slot, draft);
             self.phase == Phase::Reading
-                || earlier == Some((epoch, seq))
+                || earlier == Some((epoch, version))
                 || without(Rule::ValidateReads)
         });
         if !is_valid || self.round_count >= GROUP_ROUNDS_MAX {

@@ -1,6 +1,6 @@
 //! Tests of the rules for contended locks, and of the life of an intent on one shard.
 
-use ringhold_store::entry::{Eviction, KIND_BYTES, Lookup, Put, Value};
+use ringhold_store::entry::{Eviction, KIND_BYTES, Log as _, Lookup, Put, Value};
 use ringhold_types::entry::{ContentType, Deadlines};
 
 use super::*;
@@ -66,7 +66,8 @@ fn released_key_goes_to_its_waiter_unless_that_is_gone() {
 #[test]
 fn flush_erases_only_the_pending_writes_of_its_namespace() {
     let (mut shard, namespaces) = (pair().0, [0, 1].map(NamespaceId));
-    let write = |namespace| PendingWrite { number: 0, namespace, command: [7; 99].into() };
+    let write =
+        |namespace| PendingWrite { number: 0, namespace, version: 0, command: [7; 99].into() };
     let intent = Intent { writes: namespaces.map(write).into(), ..Intent::default() };
     apply(&mut shard, Transition::Prepare { id: id(1), intent });
     shard.clear(namespaces[0], SLOT, later(Duration::ZERO));
@@ -109,4 +110,11 @@ fn reserved_memory_refuses_other_writes_but_not_a_resolution() {
     assert!(!put(&mut shard, b"k", Deadlines::NEVER, now));
     shard.store.set_overdraft(true);
     assert!(put(&mut shard, b"k", Deadlines::NEVER, now));
+}
+
+#[test]
+fn only_the_locked_keys_of_a_slot_are_kept_from_eviction() {
+    let mut shard = holding(locks(Some(key(b"read").at.hash), Mode::Read));
+    shard.log.begin(later(Duration::from_secs(2)));
+    assert_eq!([b"read", b"free"].map(|it| shard.log.may_evict(key(it).at)), [false, true]);
 }

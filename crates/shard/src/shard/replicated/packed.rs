@@ -97,8 +97,8 @@ impl Log for DeltaLog<'_> {
         self.log.may_remove(slot)
     }
 
-    fn may_evict(&self, slot: Slot) -> bool {
-        self.log.may_evict(slot)
+    fn may_evict(&self, at: KeyHash) -> bool {
+        self.log.may_evict(at)
     }
 }
 

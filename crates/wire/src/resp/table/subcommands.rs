@@ -408,7 +408,7 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
     }
     {
         name: "cluster|transaction", arity: 5, since: "8.2.0", flags: ADMIN.and(WM),
-        traits: Traits::INTERNAL,
+        traits: Traits::INTERNAL, returns_value: super::ReturnsValue::Always,
         syntax: "slot header body",
         summary: "Internal: runs one step of a transaction across slots.",
     }
