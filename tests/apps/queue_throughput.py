@@ -14,8 +14,9 @@ import bullmq
 import rq
 from celery import Celery
 from celery.contrib.testing.worker import start_worker
-from cluster import HOST, TIMEOUT_SECONDS, Node, cluster
 from redis import Redis
+
+from cluster import HOST, TIMEOUT_SECONDS, Node, cluster
 
 JOB_COUNT = 500
 SHARDED, SINGLE = 1, 2

@@ -56,7 +56,6 @@ use memcache::MemcacheRequest;
 use peer_backpressure::Undelivered;
 use peer_batch::PeerBatch;
 use pending::PendingOutput;
-pub(crate) use recording::UNRECORDED;
 use ringhold_cluster::replication::Ticket;
 use ringhold_cluster::timing::HOT_KEY_LEASE_MAX;
 use ringhold_request::forward_frame::Outcome;
@@ -74,7 +73,7 @@ use ringhold_wire::resp::table::CommandId;
 
 use self::settlement::Settlement;
 use crate::auth::http::AccessError;
-use crate::cross_slot::coordinator::Coordinator;
+use crate::coordinator::Coordinator;
 use crate::load::Sampler;
 use crate::session::partial::still_missing_len;
 use crate::session::reply_queue::pool::QueuePool;

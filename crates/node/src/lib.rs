@@ -12,7 +12,7 @@
 
 pub mod auth;
 pub mod commands;
-mod cross_slot;
+mod coordinator;
 pub mod dispatch;
 pub mod layout;
 pub mod lifecycle;

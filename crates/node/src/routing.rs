@@ -2,6 +2,7 @@
 
 pub(crate) mod broadcast;
 pub(crate) mod client_context;
+pub(crate) mod cross_slot;
 pub(crate) mod local_commands;
 pub(crate) mod merge;
 pub(crate) mod multi_step;

@@ -35,7 +35,7 @@ use super::atomic::LockScope;
 use super::keys::Source;
 use super::options::Expiry;
 use super::{Call, CommandResult, Limits};
-use crate::cross_slot::Role;
+use crate::routing::cross_slot::Role;
 use crate::state::NodeState;
 use crate::stats::Counter;
 

@@ -1,4 +1,4 @@
-//! `CLUSTER TRANSACTION`, and the execution of a [program](crate::cross_slot).
+//! `CLUSTER TRANSACTION`, and the execution of a [program](crate::routing::cross_slot).
 
 mod participant;
 pub(super) mod survey;
@@ -14,10 +14,10 @@ use ringhold_wire::resp::table::CommandId;
 use super::atomic::LockScope;
 use super::connection::transactions;
 use super::{Call, CommandResult};
-use crate::cross_slot::composite::Composite;
-use crate::cross_slot::message::Header;
-use crate::cross_slot::program::{Program, may_stray};
-use crate::cross_slot::{CallContext, Role};
+use crate::routing::cross_slot::composite::Composite;
+use crate::routing::cross_slot::message::Header;
+use crate::routing::cross_slot::program::{Program, may_stray};
+use crate::routing::cross_slot::{CallContext, Role};
 use crate::routing::split::{self, Scope};
 
 /// Ends a trial. No client sees it.

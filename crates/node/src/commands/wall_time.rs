@@ -3,7 +3,7 @@
 use ringhold_types::time::UnixTime;
 
 use super::Call;
-use crate::cross_slot::{CallContext, Role};
+use crate::routing::cross_slot::{CallContext, Role};
 
 /// A slot clock that is at most this many milliseconds ahead of the node's counts as equal to it.
 /// Ordinary skew after a failover then does not change how a deadline reads back.

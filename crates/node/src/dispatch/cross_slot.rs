@@ -1,4 +1,5 @@
-//! Sends a client's [program](crate::cross_slot) to its anchor, and drives the coordinator.
+//! Sends a client's [program](crate::routing::cross_slot) to its anchor, and drives the
+//! coordinator.
 
 use ringhold_request::args::Args;
 use ringhold_request::client_request::RequestTag;
@@ -11,9 +12,9 @@ use super::events::Events;
 use super::route::{RouteContext, RouteOutcome};
 use super::{RequestBatch, RequestKind, Sessions, settlement};
 use crate::commands::detach_watched;
-use crate::cross_slot::coordinator::Context;
-use crate::cross_slot::program;
+use crate::coordinator::Context;
 use crate::routing::client_context::ClientContext;
+use crate::routing::cross_slot::program;
 use crate::routing::merge::Merge;
 use crate::routing::scatter::{Part, Route, Scatter};
 use crate::routing::split::{Kind, Scope};

@@ -18,7 +18,7 @@ use ringhold_types::time::Now;
 use super::forwarded::PeerSessions;
 use super::settlement::origin;
 use super::{RequestBatch, Sessions};
-use crate::cross_slot::coordinator;
+use crate::coordinator;
 use crate::routing::scatter::{Scatter, number_of};
 use crate::session::{Progress, Session};
 use crate::state::NodeState;

@@ -17,7 +17,7 @@ use ringhold_types::id::{MapIdx, Member};
 use smallvec::SmallVec;
 
 use super::Sessions;
-use crate::cross_slot::coordinator::Submission;
+use crate::coordinator::Submission;
 use crate::dispatch::{ConnectionOutput, RequestBatch};
 use crate::session::Session;
 use crate::session::pending::SessionFormatter;

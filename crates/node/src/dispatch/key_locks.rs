@@ -1,4 +1,5 @@
-//! Holds a request while a [transaction across slots](crate::cross_slot) has locked its keys.
+//! Holds a request while a [transaction across slots](crate::routing::cross_slot) has locked its
+//! keys.
 
 use ringhold_cluster::replication::Admission;
 use ringhold_cluster::testing::coverage::mark;
@@ -9,9 +10,9 @@ use ringhold_wire::resp::table::{Command, CommandId};
 
 use super::RequestBatch;
 use super::route::{Footprint, RouteContext};
-use crate::cross_slot::message::{self, Header};
-use crate::cross_slot::program::add_locks;
-use crate::cross_slot::survey::Step;
+use crate::routing::cross_slot::message::{self, Header};
+use crate::routing::cross_slot::program::add_locks;
+use crate::routing::cross_slot::survey::Step;
 use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;
 use crate::stats::Counter;

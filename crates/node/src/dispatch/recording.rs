@@ -14,7 +14,7 @@ use ringhold_request::output::{OutputPosition, copy_inserts};
 use ringhold_shard::ShardState;
 use ringhold_shard::access::Access;
 use ringhold_shard::effect::Record;
-use ringhold_shard::records::{Origin, RequestId, Verdict};
+use ringhold_shard::records::{Origin, RequestId, UNRECORDED, Verdict};
 use ringhold_types::id::{MapIdx, Member, NamespaceId, Seq};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
@@ -33,9 +33,6 @@ use crate::state::NodeState;
 
 /// Number of requests that are searched for a write behind a local read.
 const LOOKAHEAD: usize = 32;
-
-/// Stands for a reply that is too long to be recorded. No reply of any protocol is this byte.
-pub(crate) const UNRECORDED: &[u8] = &[0];
 
 /// How a forwarded request that is to be recorded continues.
 #[derive(Clone, Copy, Debug)]

@@ -39,7 +39,8 @@ impl<'a> Locator<'a> {
         self.node.layouts().home(self.namespace)
     }
 
-    /// Returns whether requests may span slots atomically. The Redis Cluster view has its own rules.
+    /// Returns whether requests may span slots atomically. The Redis Cluster view has its own
+    /// rules.
     pub(crate) fn is_atomic(self) -> bool {
         self.may_select && self.node.layouts().is_atomic(self.namespace)
     }

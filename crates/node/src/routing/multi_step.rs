@@ -159,7 +159,8 @@ impl MultiStepCommand {
         Self::begin_steps(id, args, session, placement)
     }
 
-    /// Starts a command of a [program](crate::cross_slot), whose every request has one slot.
+    /// Starts a command of a [program](crate::routing::cross_slot), whose every request has one
+    /// slot.
     pub(crate) fn begin_locked(
         id: CommandId,
         args: Args<'_>,

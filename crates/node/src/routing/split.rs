@@ -18,9 +18,9 @@ use ringhold_wire::resp::table::{Combine, Command, CommandId, KeySpec, ReturnsVa
 use smallvec::{SmallVec, smallvec};
 
 use crate::commands::{LcsOptions, Pairs};
-use crate::cross_slot::message;
 use crate::layout::locator::Locator;
 use crate::routing::client_context::ClientContext;
+use crate::routing::cross_slot::message;
 use crate::routing::merge::Merge;
 use crate::routing::slot_map::SlotMap;
 use crate::session::queue::Queue;

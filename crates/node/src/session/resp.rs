@@ -18,9 +18,9 @@ use ringhold_wire::resp::table::find;
 
 use crate::auth::login::Login;
 use crate::commands::collections::long_read::Progress;
-use crate::cross_slot::Role;
 use crate::memcache::MemcacheSession;
 use crate::routing::broadcast::BroadcastResult;
+use crate::routing::cross_slot::Role;
 use crate::session::interception::Interception;
 use crate::session::large_value::value_awaited;
 use crate::session::messaging::Messaging;

@@ -268,8 +268,9 @@ impl ShardState {
         intents.has(slot) || intents.waiters.has(slot) || intents.fencing.current.is_some()
     }
 
-    /// Runs `check`, which may remove the key `at` but no other, as if the slot had no intent, unless one
-    /// writes the key. An expiry that a client has seen must be final, also for a fixed time.
+    /// Runs `check`, which may remove the key `at` but no other, as if the slot had no intent,
+    /// unless one writes the key. An expiry that a client has seen must be final, also for a fixed
+    /// time.
     pub(super) fn for_key_alone<R>(
         &mut self,
         at: KeyHash,

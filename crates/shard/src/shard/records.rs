@@ -32,6 +32,9 @@ use smallvec::SmallVec;
 
 use super::{OrderingMode, ShardState, effect};
 
+/// Stands for a reply that is too long to be recorded. No reply of any protocol is this byte.
+pub const UNRECORDED: &[u8] = &[0];
+
 /// New requests wait while records take more than the node's memory divided by this.
 const MEMORY_DIVISOR: u64 = 16;
 /// Maximum length of a record's reply on a node with much memory.

@@ -9,8 +9,8 @@ use crate::cluster::conditions::Conditions;
 pub(super) const LIMIT: u64 = 8 << 20;
 /// Memory limit under memory pressure, in bytes.
 const LIMIT_TIGHT: u64 = 1400 << 10;
-/// What the directory and the open segments of a second namespace take, in bytes.
-const NAMESPACE_LEN: u64 = 640 << 10;
+/// Bytes added for a second namespace, so that both directories fit in half of the limit.
+const NAMESPACE_LEN: u64 = 900 << 10;
 
 /// Returns the layout of a node's memory.
 pub(super) fn geometry() -> Geometry {

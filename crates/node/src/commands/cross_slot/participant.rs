@@ -26,9 +26,11 @@ use ringhold_wire::resp::table::{CommandId, Group};
 use super::CHANGED;
 use crate::commands::atomic::LockScope;
 use crate::commands::{Call, CommandResult, fault_text};
-use crate::cross_slot::message::{Draft, INCOMPLETE, Listener, Parsed, Reading, SlotCall, YIELD};
-use crate::cross_slot::program::is_guard;
-use crate::cross_slot::{CallContext, Role};
+use crate::routing::cross_slot::message::{
+    Draft, INCOMPLETE, Listener, Parsed, Reading, SlotCall, YIELD,
+};
+use crate::routing::cross_slot::program::is_guard;
+use crate::routing::cross_slot::{CallContext, Role};
 use crate::routing::merge::{elements, head};
 use crate::routing::multi_step::error;
 use crate::routing::split::{self, Scope, encode_args};

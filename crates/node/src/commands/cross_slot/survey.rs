@@ -1,4 +1,4 @@
-//! A primary's part in a [survey](crate::cross_slot::survey).
+//! A primary's part in a [survey](crate::routing::cross_slot::survey).
 
 use ringhold_cluster::codec::{Decode, Encode};
 use ringhold_request::error::Failure;
@@ -6,9 +6,9 @@ use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
 use crate::commands::{self, Call, CommandResult};
-use crate::cross_slot::Role;
-use crate::cross_slot::message::{Parsed, YIELD};
-use crate::cross_slot::survey::{Findings, Query, Step};
+use crate::routing::cross_slot::Role;
+use crate::routing::cross_slot::message::{Parsed, YIELD};
+use crate::routing::cross_slot::survey::{Findings, Query, Step};
 use crate::routing::multi_step::error;
 
 /// Runs `step` in a slot walk. For a read, the router has already tried to raise the fence.

@@ -10,7 +10,7 @@ use ringhold_wire::resp::table::{Command, CommandId, Flags, Group, Traits, find}
 
 use crate::auth::audit;
 use crate::commands::{Call, CommandResult, Limits, admit, layout};
-use crate::cross_slot::Role;
+use crate::routing::cross_slot::Role;
 use crate::routing::split::{
     Scope, {self},
 };

@@ -4,9 +4,9 @@ use ringhold_request::forward_frame::{ClientProtocol, PEER_SESSION_FIRST, ticket
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
 
-use super::coordinator::Context;
-use super::survey::NO_SLOTS;
+use super::Context;
 use crate::routing::client_context::ClientContext;
+use crate::routing::cross_slot::survey::NO_SLOTS;
 use crate::routing::merge::Merge;
 use crate::routing::patience::Patience;
 use crate::routing::scatter::{Part, Route, Scatter, SendContext, Subject};

@@ -45,7 +45,7 @@ impl Program {
     }
 
     /// Returns whether the program only reads keys that it names.
-    pub(super) fn is_read_only(&self) -> bool {
+    pub(crate) fn is_read_only(&self) -> bool {
         let is_read = |(id, args): (CommandId, Args<'_>)| {
             let command = id.resolve(args.get(1));
             command.flags.has(Flags::READONLY) && !command.keys.is_empty() && !may_compute_keys(id)
@@ -53,7 +53,7 @@ impl Program {
         self.guards.len() == 0 && self.commands.iter().all(is_read)
     }
 
-    pub(super) fn declared_keys(&self) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn declared_keys(&self) -> impl Iterator<Item = &[u8]> {
         let all = self.guards.iter().chain(self.commands.iter());
         all.flat_map(|(id, args)| args.keys(id.resolve(args.get(1))))
     }

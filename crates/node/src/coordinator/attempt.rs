@@ -29,12 +29,12 @@ use ringhold_shard::intents::{AttemptId, Decision, FenceToken, Locks, Status, Tr
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 
-use super::coordinator::{Context, Submission};
-use super::message::{Draft, Header, INCOMPLETE, Parsed, YIELD, decode_reply};
-use super::program::add_locks;
-use super::replay::Replay;
 use super::round::{Replies, Requests, Round};
-use super::survey::{Findings, Step};
+use super::{Context, Submission};
+use crate::routing::cross_slot::message::{Draft, Header, INCOMPLETE, Parsed, YIELD, decode_reply};
+use crate::routing::cross_slot::program::add_locks;
+use crate::routing::cross_slot::replay::Replay;
+use crate::routing::cross_slot::survey::{Findings, Step};
 use crate::routing::multi_step::error;
 use crate::stats::Counter;
 

@@ -1,8 +1,10 @@
-//! A worker's programs and [attempts](super::attempt).
+//! A worker's [programs](crate::routing::cross_slot) and [attempts](attempt).
 //!
 //! A program waits here while an attempt has one of its declared keys. Those that wait for the same
 //! keys then run as a group, with one set of rounds and one decision.
 
+mod attempt;
+mod round;
 mod submission;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,13 +20,13 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 pub(crate) use submission::Submission;
 
-use super::attempt::Attempt;
-pub(crate) use super::round::CONNECTION;
-use super::round::{Requests, Round};
 use crate::routing::patience::RETRY_INTERVAL;
 use crate::routing::scatter::Scatter;
 use crate::state::NodeState;
 use crate::stats::Counts;
+use attempt::Attempt;
+pub(crate) use round::CONNECTION;
+use round::{Requests, Round};
 
 /// Maximum number of programs in a group, and the bytes of a program that can share one.
 const GROUP_COUNT_MAX: usize = 64;
@@ -45,15 +47,15 @@ pub(crate) struct Context<'a> {
 }
 
 impl<'a> Context<'a> {
-    pub(super) fn take_numbers(&mut self, count: u32) -> u64 {
+    fn take_numbers(&mut self, count: u32) -> u64 {
         std::mem::replace(self.number_next, *self.number_next + u64::from(count))
     }
 
-    pub(super) fn shard_of(&self, slot: Slot) -> WriteGuard<'a> {
+    fn shard_of(&self, slot: Slot) -> WriteGuard<'a> {
         self.shards.write(self.shards.shard_of(slot))
     }
 
-    pub(super) fn send(&self, to: Member, frame: &[u8]) {
+    fn send(&self, to: Member, frame: &[u8]) {
         let outbox = &self.shards.outbox;
         match (to == self.view.me, frame.len() <= SHORT_LEN_MAX) {
             (true, true) => outbox.send_copy_to_self(to, frame),

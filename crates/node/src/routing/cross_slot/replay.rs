@@ -66,7 +66,7 @@ struct Share {
 }
 
 impl Replay {
-    pub(super) fn begin_run(&mut self) {
+    pub(crate) fn begin_run(&mut self) {
         (self.has_guessed, self.len) = (false, 0);
         self.queries.clear();
         for share in self.shares.values_mut() {
@@ -75,12 +75,12 @@ impl Replay {
         }
     }
 
-    pub(super) fn begin_program(&mut self, idx: usize, guesses_max: usize) {
+    pub(crate) fn begin_program(&mut self, idx: usize, guesses_max: usize) {
         (self.program_idx, self.guesses_left, self.publisher) = (idx, guesses_max, None);
     }
 
     /// Lets the program make `count` more calls in this round, which do not depend on each other.
-    pub(super) fn allow_guesses(&mut self, count: usize) {
+    pub(crate) fn allow_guesses(&mut self, count: usize) {
         self.guesses_left += count;
     }
 
@@ -90,7 +90,7 @@ impl Replay {
         self.seed
     }
 
-    pub(super) fn has_guessed(&self) -> bool {
+    pub(crate) fn has_guessed(&self) -> bool {
         self.has_guessed
     }
 
@@ -99,7 +99,7 @@ impl Replay {
     }
 
     /// Returns the memory that the intents have reserved, in bytes.
-    pub(super) fn charge(&self) -> u64 {
+    pub(crate) fn charge(&self) -> u64 {
         self.shares.values().fold(0, |sum, it| sum.saturating_add(it.draft.charge))
     }
 
@@ -133,7 +133,7 @@ impl Replay {
     }
 
     /// Returns the slots, ascending from `from`, in which this run may have changed `namespace`.
-    pub(super) fn written_slots(&self, namespace: NamespaceId, from: Slot) -> Vec<Slot> {
+    pub(crate) fn written_slots(&self, namespace: NamespaceId, from: Slot) -> Vec<Slot> {
         let is_write = |(_, call): &(usize, SlotCall)| {
             call.namespace == namespace
                 && Parsed::of(&call.command)
@@ -151,7 +151,7 @@ impl Replay {
     /// # Errors
     ///
     /// A limit, which must end the program.
-    pub(super) fn survey(&mut self, query: Query) -> Result<Vec<Arc<[u8]>>, Failure> {
+    pub(crate) fn survey(&mut self, query: Query) -> Result<Vec<Arc<[u8]>>, Failure> {
         let replies = self.findings.get(&query).cloned().unwrap_or_else(|| {
             self.has_guessed = true;
             self.guesses_left = self.guesses_left.saturating_sub(1);
@@ -166,12 +166,12 @@ impl Replay {
     }
 
     /// Returns the queries of the last run that have yet to be sent.
-    pub(super) fn open_queries(&self) -> Vec<Query> {
+    pub(crate) fn open_queries(&self) -> Vec<Query> {
         self.queries.iter().filter(|it| !self.findings.contains_key(it)).cloned().collect()
     }
 
     /// Takes each primary's replies to the [open queries](Self::open_queries).
-    pub(super) fn add_findings(&mut self, all: &[Findings]) {
+    pub(crate) fn add_findings(&mut self, all: &[Findings]) {
         self.findings.retain(|query, _| self.queries.contains(query));
         for (idx, query) in self.open_queries().into_iter().enumerate() {
             self.findings
@@ -180,7 +180,7 @@ impl Replay {
     }
 
     /// Returns the slots whose intents lack a call of the last run, and takes their calls as sent.
-    pub(super) fn take_diverged(&mut self) -> Vec<Slot> {
+    pub(crate) fn take_diverged(&mut self) -> Vec<Slot> {
         let diverged =
             self.shares.iter_mut().filter(|(_, it)| it.has_diverged && !it.made.is_empty());
         let send = |(slot, share): (&Slot, &mut Share)| {
@@ -191,26 +191,26 @@ impl Replay {
         diverged.map(send).collect()
     }
 
-    pub(super) fn sent(&self, slot: Slot) -> &[SlotCall] {
+    pub(crate) fn sent(&self, slot: Slot) -> &[SlotCall] {
         self.shares.get(&slot).map_or(&[], |it| &it.sent)
     }
 
     /// Starts an attempt whose first round is `calls`.
-    pub(super) fn starting_with(slot: Slot, calls: Vec<SlotCall>) -> Self {
+    pub(crate) fn starting_with(slot: Slot, calls: Vec<SlotCall>) -> Self {
         Self {
             shares: [(slot, Share { sent: calls, ..Share::default() })].into(),
             ..Self::default()
         }
     }
 
-    pub(super) fn set_draft(&mut self, slot: Slot, mut draft: Draft) {
+    pub(crate) fn set_draft(&mut self, slot: Slot, mut draft: Draft) {
         let share = self.shares.entry(slot).or_default();
         draft.replies.truncate(share.sent.len());
         share.draft = draft;
     }
 
     /// Returns the decision that commits the first `program_count` programs of the last run.
-    pub(super) fn decision(&self, program_count: usize) -> Decision {
+    pub(crate) fn decision(&self, program_count: usize) -> Decision {
         let count = |it: &Share| it.made.partition_point(|(idx, _)| *idx < program_count) as u64;
         let prepared = self.shares.iter().filter(|(_, it)| !it.sent.is_empty());
         prepared.map(|(slot, share)| (*slot, count(share))).collect()

@@ -53,7 +53,8 @@ pub(crate) enum Header {
     Query { id: AttemptId },
     /// Executes the writes among the first `count` calls, and drops the intent.
     Resolve { id: AttemptId, count: u64 },
-    /// Runs the reads in the body, if any, once they could have `locks`. The reply is a [`Reading`].
+    /// Runs the reads in the body, if any, once they could have `locks`. The reply is a
+    /// [`Reading`].
     Read { locks: Locks },
 }
 encoded_enum!(Header, "transaction header" {
@@ -84,7 +85,7 @@ pub(crate) fn slot_of(id: CommandId, args: Args<'_>) -> Option<Slot> {
 }
 
 /// Decodes the value in a bulk reply.
-pub(super) fn decode_reply<T: Decode>(reply: &[u8]) -> Option<T> {
+pub(crate) fn decode_reply<T: Decode>(reply: &[u8]) -> Option<T> {
     let Item::Bulk(bytes) = head(reply)? else { return None };
     T::from_bytes(bytes).ok()
 }

@@ -17,7 +17,7 @@ use super::message::decode_reply;
 use crate::routing::split::encode_args;
 
 /// Stands for the reply of a member that is not a primary.
-pub(super) const NO_SLOTS: &[u8] = b"$-1\r\n";
+pub(crate) const NO_SLOTS: &[u8] = b"$-1\r\n";
 
 /// The reply to each step is [`Findings`], or `YIELD` if the attempt has no fence.
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +42,7 @@ encoded_enum!(Step, "survey step" {
 });
 
 impl Step {
-    pub(super) fn request(self, queries: &[Query]) -> Vec<u8> {
+    pub(crate) fn request(self, queries: &[Query]) -> Vec<u8> {
         encode_args(&[b"CLUSTER", b"SURVEY", &self.to_bytes(), &queries.to_vec().to_bytes()])
     }
 
@@ -77,7 +77,7 @@ encoded_struct!(Findings { token, replies });
 
 impl Findings {
     /// Returns `None` unless every primary has its fence.
-    pub(super) fn of_all(replies: &[Vec<u8>]) -> Option<Vec<Self>> {
+    pub(crate) fn of_all(replies: &[Vec<u8>]) -> Option<Vec<Self>> {
         let all: Option<Vec<_>> =
             replies.iter().filter(|it| *it != NO_SLOTS).map(|it| decode_reply(it)).collect();
         all.filter(|it| !it.is_empty())

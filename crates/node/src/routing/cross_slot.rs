@@ -2,18 +2,15 @@
 //! (docs/design/cross-slot.md).
 //!
 //! A *program* is a `MULTI`, a script or a multi-key write. Its client's node sends it, exactly
-//! once, to the primary of an *anchor* slot. The [`coordinator`] there runs it by [`replay`]. The
-//! primary of each slot that it uses locks the keys and stores the calls as an
+//! once, to the primary of an *anchor* slot. The [`crate::coordinator`] there runs it by
+//! [`replay`]. The primary of each slot that it uses locks the keys and stores the calls as an
 //! [intent](ringhold_shard::intents). One operation in the anchor's log then decides the attempt
 //! and records the reply.
 
-mod attempt;
 pub(crate) mod composite;
-pub(crate) mod coordinator;
 pub(crate) mod message;
 pub(crate) mod program;
 pub(crate) mod replay;
-mod round;
 pub(crate) mod survey;
 
 use ringhold_shard::intents::FixedTime;

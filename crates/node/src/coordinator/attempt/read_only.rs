@@ -13,9 +13,9 @@ use ringhold_types::id::Epoch;
 use ringhold_types::slot::Slot;
 
 use super::{Attempt, GROUP_ROUNDS_MAX, GUESSES_MIN, Phase, error_text, is_refusal};
-use crate::cross_slot::coordinator::Context;
-use crate::cross_slot::message::{Header, Reading, SlotCall, decode_reply};
-use crate::cross_slot::round::{Replies, Requests};
+use crate::coordinator::Context;
+use crate::coordinator::round::{Replies, Requests};
+use crate::routing::cross_slot::message::{Header, Reading, SlotCall, decode_reply};
 use crate::stats::Counter;
 
 /// The epoch and the last version of each slot when it was read.
