@@ -98,3 +98,14 @@ def test_64_nodes_stay_usable(ui, start):
     expect(ui.page.locator("main img")).to_have_count(0)
     ui.visit("Activity")
     expect(ui.panel("Balancer")).to_contain_text(f"{MARKUP} was busy.")
+
+
+def test_transactions_across_slots_get_their_own_charts(ui, start, monkeypatch):
+    for name in ("cross_slot_transactions", "transaction_rounds", "lock_waits"):
+        monkeypatch.setitem(LEVELS, f"{name}_per_s", 70)
+    node = start("a")
+    assert LEVELS.keys() <= node.api("GET", "cluster/overview")["total"].keys()
+    inject(ui.page, node)
+    ui.open(node)
+    expect(ui.page.locator(".line")).to_have_count(9)
+    expect(ui.page.get_by_label("Lock waits per second: 70")).to_be_visible()

@@ -185,7 +185,8 @@ fn unserved_step_fails_the_command_without_effect() {
     assert!(client.line().starts_with("-TRYAGAIN_ALONE "));
     client.expect(":2\r\n");
     check(client, &format!("WATCH {own}; MULTI; MSET {lost} 5 {own} 5"), "+OK; +OK; +QUEUED");
-    assert!(client.request("EXEC").starts_with("-TRYAGAIN"));
+    client.send("EXEC\r\n");
+    assert!(client.line().starts_with("-TRYAGAIN"));
     check(client, &format!("INCR {own}"), ":3");
     node.stop();
 }
