@@ -4,6 +4,7 @@ mod access;
 mod collection_limits;
 mod collections;
 mod commands;
+mod commit_gates;
 mod dump;
 mod error_classes;
 mod expiry;
