@@ -63,10 +63,13 @@ encoded_struct!(SavedNamespace { id, json });
 #[derive(Debug)]
 pub struct SavedTransition {
     pub slot: Slot,
+    /// The time on the clock that an intent refers to, and the wall time at the same moment.
+    pub clock_ms: u64,
+    pub wall_ms: u64,
     pub transition: Transition,
 }
 
-encoded_struct!(SavedTransition { slot, transition });
+encoded_struct!(SavedTransition { slot, clock_ms, wall_ms, transition });
 
 /// One block of a file.
 #[derive(Debug)]

@@ -52,10 +52,17 @@ pub(crate) struct Import<'a> {
 impl<'a> Import<'a> {
     /// Prepares to write to a slot whose clock shows `clock`.
     pub(crate) fn new(header: &PageHeader, clock: UnixTime, node: &'a NodeState, now: Now) -> Self {
-        // A wall clock that has been set back must not prolong any TTL.
-        let elapsed_ms = node.clock.wall(now).unix().0.saturating_sub(header.wall_ms);
-        let page_clock_ms = header.clock_ms.saturating_add(elapsed_ms);
+        let page_clock_ms = saved_clock_ms(header.clock_ms, header.wall_ms, node, now);
         Self { node, now, clock, page_clock_ms, tally: Tally::default() }
+    }
+
+    /// Makes the import write as it would have at the `earlier` time, so that it keeps what has
+    /// expired since.
+    pub(super) fn as_of(self, earlier: Now) -> Self {
+        let back_ms = self.now.unix().0 - earlier.unix().0;
+        let [clock_ms, page_clock_ms] =
+            [self.clock.0, self.page_clock_ms].map(|it| it.saturating_sub(back_ms));
+        Self { now: earlier, clock: UnixTime(clock_ms), page_clock_ms, ..self }
     }
 
     /// Returns whether the entry of `record` has expired since it was saved.
@@ -185,6 +192,12 @@ impl<'a> Import<'a> {
             .for_each(|it| shifted.put(Element { deadline: self.shift(it.deadline), ..it }));
         shifted
     }
+}
+
+/// Returns the time that a clock would show now if it showed `clock_ms` at the wall time `wall_ms`.
+pub(super) fn saved_clock_ms(clock_ms: u64, wall_ms: u64, node: &NodeState, now: Now) -> u64 {
+    // A wall clock that has been set back must not prolong any TTL.
+    clock_ms.saturating_add(node.clock.wall(now).unix().0.saturating_sub(wall_ms))
 }
 
 /// Returns whether the elements of a collection can be added in any order, and more than once.

@@ -8,6 +8,7 @@ use std::io::Read;
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::testing::mutants::{Rule, without};
+use ringhold_shard::intents::Transition;
 use ringhold_shard::locks::Shards;
 use ringhold_shard::{Key, SavedSlot};
 use ringhold_store::entry::{Decision, UpdateError};
@@ -15,8 +16,8 @@ use ringhold_store::shard::Shard;
 use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::time::Now;
 
-use super::file::{Block, FileReader, ReadError};
-use super::import::{Import, Tally};
+use super::file::{Block, FileReader, ReadError, SavedTransition};
+use super::import::{Import, Tally, saved_clock_ms};
 use super::page::{Contents, Page, Part, Record};
 use crate::state::NodeState;
 
@@ -134,7 +135,7 @@ impl<R: Read> Load<R> {
                 load_page(&page, shards, node, now, &mut self.counts)?;
             }
             Some(Block::Transition(it)) if self.slots.contains(it.slot) => {
-                shards.write(shards.shard_of(it.slot)).load_transition(it.slot, it.transition, now);
+                load_transition(it, shards, node, now);
             }
             Some(
                 Block::Page(_)
@@ -148,6 +149,17 @@ impl<R: Read> Load<R> {
     }
 }
 
+/// Loads a transition. The time of an intent moves to this node's clock, as the deadlines do.
+fn load_transition(saved: SavedTransition, shards: &Shards, node: &NodeState, now: Now) {
+    let SavedTransition { slot, clock_ms, wall_ms, mut transition } = saved;
+    if let Transition::Prepare { intent, .. } = &mut transition {
+        let [saved_us, own_us] = [saved_clock_ms(clock_ms, wall_ms, node, now), now.unix().0]
+            .map(|it| it.saturating_mul(1000));
+        intent.time.clock_us = intent.time.clock_us.saturating_add(own_us).saturating_sub(saved_us);
+    }
+    shards.write(shards.shard_of(slot)).load_transition(slot, transition, now);
+}
+
 fn load_page(
     page: &Page<'_>,
     shards: &Shards,
@@ -159,8 +171,9 @@ fn load_page(
     if node.namespaces.is_deleted(namespace) {
         return Ok(());
     }
-    let mut import = Import::new(&page.header, now.unix(), node, now);
     let (mut shard, mut settings) = (shards.write(shards.shard_of(slot)), None);
+    let mut import =
+        Import::new(&page.header, now.unix(), node, now).as_of(shard.before_intents(slot, now));
     let mut is_loading = shard.is_loading(slot);
     for (idx, record) in page.records().enumerate() {
         let record = record.map_err(ReadError::Invalid)?;

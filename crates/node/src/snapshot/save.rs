@@ -86,13 +86,24 @@ impl<'a> FinalState<'a> {
     ) -> io::Result<()> {
         let (mut file, mut page, mut done_count) = (FileWriter::new(out)?, Vec::new(), 0);
         file.origin(&self.origin)?;
+        // The intents come first, because they keep the entries of their slots from expiring.
+        let wall_ms = self.node.clock.wall(now).unix().0;
+        for &SavedSlot { slot, .. } in &self.origin.slots {
+            let shard = &self.shards[slot.index() % self.shards.len()];
+            for transition in shard.saved_transitions(slot) {
+                let clock_ms = shard.clock(slot, now).0;
+                let saved = SavedTransition { slot, clock_ms, wall_ms, transition };
+                file.block(TRANSITION, &saved.to_bytes())?;
+            }
+        }
         for saved @ &SavedNamespace { id: namespace, .. } in namespaces {
             file.namespace(saved)?;
             for &SavedSlot { slot, .. } in &self.origin.slots {
                 let shard = &*self.shards[slot.index() % self.shards.len()];
                 let count = shard.store().slot_stats(namespace, slot).entries;
                 let export = Export { shard, node: self.node, namespace, slot, now };
-                let (mut capture, mut has_more) = (export.begin(), count > 0);
+                let mut capture = Export { now: shard.before_intents(slot, now), ..export }.begin();
+                let mut has_more = count > 0;
                 while has_more {
                     has_more = export.read_page(&mut capture, &mut page);
                     if !page.is_empty() {
@@ -101,12 +112,6 @@ impl<'a> FinalState<'a> {
                     progress(done_count);
                 }
                 done_count += count;
-            }
-        }
-        for &SavedSlot { slot, .. } in &self.origin.slots {
-            for transition in self.shards[slot.index() % self.shards.len()].saved_transitions(slot)
-            {
-                file.block(TRANSITION, &SavedTransition { slot, transition }.to_bytes())?;
             }
         }
         file.finish().map(drop)

@@ -8,10 +8,14 @@ use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Settings};
 use ringhold_shard::access::Access;
+use ringhold_shard::intents::{AttemptId, FixedTime, Intent, Transition};
+use ringhold_shard::records::Origin;
 use ringhold_shard::{Key, ShardState};
+use ringhold_store::entry::Lookup;
 use ringhold_types::id::{MapIdx, NamespaceId};
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::SLOTS;
+use ringhold_types::time::Now;
 
 use super::World;
 use crate::commands::server::backup::read_page;
@@ -184,6 +188,29 @@ fn downtime_counts_toward_ttls_and_a_clock_set_back_does_not_extend_them() {
             world.replies("TTL {t}s; HTTL {t}h FIELDS 1 f"),
             format!(":{key}\r\n*1\r\n:{field}\r\n")
         );
+    }
+}
+
+#[test]
+fn pending_write_finds_its_key_although_that_expired_before_the_save_or_the_load() {
+    for (saved_after_s, loaded_after_s) in [(200, 200), (0, 200), (0, -3600)] {
+        let (mut old, mut new) = (World::with_every_type(1, 1), World::resp());
+        let (at, start) = (old.node.locate(NAMESPACE, b"{t}s"), old.now);
+        let id = AttemptId { anchor: at.slot, coordinator: Origin::default(), number: 1 };
+        let time = FixedTime { clock_us: start.unix_micros, wall_ms: 0 };
+        let prepare = Transition::Prepare { id, intent: Intent { time, ..Intent::default() } };
+        old.shards.write(old.shards.shard_of(at.slot)).transition(at.slot, prepare, start);
+        old.now.unix_micros = start.unix_micros.saturating_add_signed(saved_after_s * 1_000_000);
+        new.now.unix_micros = start.unix_micros.saturating_add_signed(loaded_after_s * 1_000_000);
+        new.restart_from(&old.save(), &mut first_map());
+
+        let shard = new.shards.read(new.shards.shard_of(at.slot));
+        let then = Now { unix_micros: shard.intent(at.slot, id).unwrap().time.clock_us, ..start };
+        let key = Key { namespace: NAMESPACE, bytes: b"{t}s", at };
+        let Lookup::Hit(entry) = shard.peek(key, then) else { panic!("the key is missing") };
+        assert_eq!(entry.deadlines().hard.unwrap().0 - then.unix().0, 100_000);
+        drop(shard);
+        assert_eq!(new.replies("EXISTS {t}s") == ":0\r\n", loaded_after_s > 100);
     }
 }
 

@@ -346,6 +346,12 @@ impl ShardState {
         self.log.intents.state_of(slot)
     }
 
+    /// Returns `now`, or the earlier time at which a pending write to `slot` will look at its key.
+    #[must_use]
+    pub fn before_intents(&self, slot: Slot, now: Now) -> Now {
+        Now { unix_micros: now.unix_micros.min(self.log.intents.clock_us_min(slot)), ..now }
+    }
+
     /// Applies a transition from a snapshot, unless the load of `slot` has been canceled.
     pub fn load_transition(&mut self, slot: Slot, transition: Transition, now: Now) {
         if self.is_loading(slot) {
