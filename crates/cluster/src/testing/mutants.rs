@@ -180,6 +180,8 @@ rules! {
     RecordWithDecision,
     /// A program is decided only if no other send of it has been.
     DecideOnce,
+    /// An attempt runs, and can be decided, only in the epoch of its anchor in which it began.
+    DecideInEpoch,
     /// A command on all keys waits for the intents of other attempts.
     FenceDrains,
     /// An attempt commits only if its fences have held throughout.

@@ -376,8 +376,10 @@ impl ShardState {
     #[must_use]
     pub fn status_of(&self, id: AttemptId) -> Status {
         let Intents { decisions, running, .. } = &self.log.intents;
-        let is_current =
-            |epoch: &Epoch| self.replicas().is_some_and(|it| it.epoch(id.anchor) == *epoch);
+        let is_current = |epoch: &Epoch| {
+            self.replicas().is_some_and(|it| it.epoch(id.anchor) == *epoch)
+                || without(Rule::DecideInEpoch)
+        };
         match decisions.get(&id) {
             Some(decided) => Status::Decided { decision: decided.value.clone() },
             None if running.get(&id).is_some_and(is_current) => Status::Running,

@@ -1,10 +1,14 @@
 //! Tests of the rules for contended locks, and of the life of an intent on one shard.
 
+use ringhold_cluster::map::FIRST_MEMBER;
+use ringhold_cluster::map::command::{Batch, Command};
+use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_store::entry::{Eviction, KIND_BYTES, Log as _, Lookup, Put, Value};
 use ringhold_types::entry::{ContentType, Deadlines};
+use ringhold_types::id::MapIdx;
 
 use super::*;
-use crate::testing::{hash_seed, later, pair};
+use crate::testing::{hash_seed, later, pair, view_of, with_newcomer};
 
 const SLOT: Slot = Slot::MIN;
 
@@ -117,4 +121,33 @@ fn only_the_locked_keys_of_a_slot_are_kept_from_eviction() {
     let mut shard = holding(locks(Some(key(b"read").at.hash), Mode::Read));
     shard.log.begin(later(Duration::from_secs(2)));
     assert_eq!([b"read", b"free"].map(|it| shard.log.may_evict(key(it).at)), [false, true]);
+}
+
+/// The anchor's other primary may have answered a query with `Over`, which aborts the intents.
+fn regain_anchor(_: u64) {
+    let ((mut shard, _, other), mut map) = (pair(), with_newcomer().1);
+    shard.begin_attempt(id(1));
+    assert_eq!(shard.status_of(id(1)), Status::Running);
+    let batch = |idx| Batch { slots: SlotSet::all(), as_of: MapIdx(idx) };
+    let (by, transfer_id) = (FIRST_MEMBER, MapIdx(3));
+    let commands = [
+        Command::AddReplica { batch: batch(3), by, target: other, transfer_id },
+        Command::HandOver { batch: batch(4), by, to: other },
+        Command::HandOver { batch: batch(5), by: other, to: by },
+    ];
+    (4..).zip(commands).for_each(|(idx, command)| map.apply(MapIdx(idx), 1, &[command]));
+    shard.set_view(later(Duration::from_secs(2)), view_of(&map, by));
+    assert!(shard.is_primary(SLOT));
+    assert!(!shard.end_attempt(id(1)));
+}
+
+#[test]
+fn attempt_cannot_be_decided_after_its_anchor_has_had_another_primary() {
+    regain_anchor(0);
+}
+
+#[cfg(ringhold_mutants)]
+#[test]
+fn each_rule_for_decisions_is_needed() {
+    ringhold_cluster::testing::mutants::fails_within(10, Rule::DecideInEpoch, regain_anchor);
 }
