@@ -9,8 +9,8 @@
 //!      └───────────────────────────▶ Aborting
 //! ```
 //!
-//! With a command on all keys, `Surveying` alternates with `Preparing`, and `Unfencing` precedes
-//! the decision.
+//! With a command on all keys, `Awaiting` precedes the first `Surveying`, which alternates with
+//! `Preparing`, and `Unfencing` precedes the decision.
 //!
 //! The clients get their replies after `Resolving`, so that their next requests find no lock, and
 //! an acknowledged write no longer depends on the anchor.
@@ -66,6 +66,7 @@ enum Phase {
     Reading,
     Validating,
     Preparing,
+    Awaiting,
     Surveying,
     /// Checking the fences, in order to commit this many programs.
     Unfencing(usize),
@@ -147,11 +148,37 @@ impl Attempt {
         Self { is_grouped: group.len() > 1, group, replay, ..Self::new(id) }
     }
 
+    /// Returns the bytes of the calls and the replies that the attempt holds between rounds.
+    pub(super) fn buffered_len(&self) -> usize {
+        self.replay.len() + self.group.iter().map(|it| it.reply.len()).sum::<usize>()
+    }
+
+    /// Makes the attempt end with this round, so that its replies need not be kept. Returns false
+    /// if it is too late for that, or if it is the attempt's turn to exceed the buffer budget.
+    pub(super) fn defer(&mut self) -> bool {
+        self.lacks_memory |=
+            matches!(self.phase, Phase::Reading | Phase::Preparing | Phase::Surveying)
+                && !self.group.iter().any(|it| it.is_large);
+        self.lacks_memory
+    }
+
     /// Takes the replies of a round. Returns the next requests, or `None` at the end.
     pub(super) fn advance(&mut self, replies: Replies, ctx: &mut Context<'_>) -> Option<Requests> {
+        if std::mem::take(&mut self.lacks_memory) {
+            if !self.group[0].is_optimistic {
+                return Some(self.release(Phase::Deferring, ctx));
+            }
+            self.phase = Phase::Deferring;
+        }
         match self.phase {
+            Phase::Deferring => {
+                self.group.iter_mut().for_each(|it| (it.is_large, it.reply) = (true, Vec::new()));
+                self.postponed.splice(..0, self.group.drain(..));
+                None
+            }
             Phase::Reading | Phase::Validating => self.on_readings(replies, ctx),
             Phase::Preparing => Some(self.on_drafts(replies, ctx)),
+            Phase::Awaiting => Some(self.survey(ctx)),
             Phase::Surveying | Phase::Unfencing(_) => Some(self.on_findings(&replies.bytes, ctx)),
             Phase::Querying => self.on_status(decode_reply(replies.bytes.first()?), ctx),
             Phase::Resolving => {
@@ -296,9 +323,13 @@ impl Attempt {
 
     fn survey(&mut self, ctx: &mut Context<'_>) -> Requests {
         let (id, since_us) = (self.id, self.group[0].arrival.unix_micros);
-        let step = Step::Read { id, since_us, is_alone: self.round_count == 0 };
-        self.fences.get_or_insert_default();
+        let is_alone = self.round_count == 0;
+        if self.fences.is_none() {
+            (self.phase, self.fences) = (Phase::Awaiting, Some(Vec::new()));
+            return Requests::ToPrimaries(Step::Await { id, since_us, is_alone }.request(&[]));
+        }
         self.begin_round(Phase::Surveying, ctx);
+        let step = Step::Read { id, since_us, is_alone };
         Requests::ToPrimaries(step.request(&self.replay.open_queries()))
     }
 

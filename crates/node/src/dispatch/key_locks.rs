@@ -57,6 +57,15 @@ impl RequestBatch {
         ctx: RouteContext<'_>,
     ) -> Result<(), Admission> {
         let step = self.command_of(idx).and_then(|(id, args)| Step::of(id, args));
+        if let Some(Step::Await { id, since_us, is_alone }) = step {
+            let rank = is_alone.then_some((since_us, id));
+            let is_early = |idx| ctx.shards.read(idx).is_fence_early(rank, ctx.now.instant);
+            return if (0..ctx.shards.count()).any(is_early) {
+                Err(Admission::Held)
+            } else {
+                Ok(())
+            };
+        }
         let Some(Step::Read { id, since_us, is_alone }) = step else { return Ok(()) };
         let mut access = Access::holding(ctx.shards, 0..ctx.shards.count());
         match access.raise_fence((since_us, id), ctx.view.map.idx, ctx.now.instant) {

@@ -14,13 +14,16 @@ use crate::routing::multi_step::error;
 /// Runs `step` in a slot walk. For a read, the router has already tried to raise the fence.
 pub(crate) fn run(step: Step, call: &mut Call<'_, '_>) -> CommandResult {
     let queries = Vec::<Query>::from_bytes(call.args.get(3)).map_err(|_| Failure::SYNTAX)?;
-    let (Step::Read { id, .. } | Step::Finish { id } | Step::Cancel { id }) = step;
+    let (Step::Await { id, .. }
+    | Step::Read { id, .. }
+    | Step::Finish { id }
+    | Step::Cancel { id }) = step;
     if let Step::Finish { .. } = step {
         Slot::all().for_each(|slot| _ = call.access.visit(slot, |_| ()));
     }
     let token = call.access.fence_token(id);
     let is_served = call.access.slot_walk_mut().is_some_and(|it| it.refused.is_none());
-    if is_served && !matches!(step, Step::Read { .. }) {
+    if is_served && matches!(step, Step::Finish { .. } | Step::Cancel { .. }) {
         call.access.shards().write_each().for_each(|mut it| it.lower_fence(id, call.now.instant));
     }
     let Some(token) = token else {

@@ -22,6 +22,9 @@ pub(crate) const NO_SLOTS: &[u8] = b"$-1\r\n";
 /// The reply to each step is [`Findings`], or `YIELD` if the attempt has no fence.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Step {
+    /// Waits for the end of the pause after the last fence. If [`Self::Read`] did that, the fences
+    /// of the other primaries would be up meanwhile, and would earn as long a pause in turn.
+    Await { id: AttemptId, since_us: u64, is_alone: bool },
     /// Raises the fence if necessary, and runs the queries.
     Read {
         id: AttemptId,
@@ -39,6 +42,7 @@ encoded_enum!(Step, "survey step" {
     1 => Read { id, since_us, is_alone },
     2 => Finish { id },
     3 => Cancel { id },
+    4 => Await { id, since_us, is_alone },
 });
 
 impl Step {

@@ -56,8 +56,8 @@ impl Intents {
         let Some(fence) = self.fencing.current.take_if(|it| predicate(it.rank.1)) else { return };
         self.node.len.fetch_sub(1, Relaxed);
         if fence.has_delayed_writes {
-            self.fencing.paused_until =
-                now.after(now.since(fence.since).clamp(PAUSE_MIN, PAUSE_MAX));
+            let pause = now.since(fence.since) + self.fencing.paused_until.since(now);
+            self.fencing.paused_until = now.after(pause.clamp(PAUSE_MIN, PAUSE_MAX));
         }
     }
 
@@ -91,6 +91,15 @@ impl ShardState {
             .map(|it| it.rank.1)
     }
 
+    /// Returns whether it is too early for another fence, because the writes that the last one has
+    /// delayed are still owed time. An attempt that holds no lock passes its `rank`, and also waits
+    /// for an older fence.
+    #[must_use]
+    pub fn is_fence_early(&self, rank: Option<(u64, AttemptId)>, now: Instant) -> bool {
+        let Fencing { current, paused_until, .. } = &self.log.intents.fencing;
+        now < *paused_until || current.zip(rank).is_some_and(|(fence, rank)| fence.rank < rank)
+    }
+
     /// Removes the fence of attempt `id`, if the shard has it.
     pub fn lower_fence(&mut self, id: AttemptId, now: Instant) {
         self.log.intents.lower_fence_if(now, |it| it == id);
@@ -115,8 +124,7 @@ impl Access<'_> {
         let (mut oldest, mut may_raise) = (rank, true);
         for shard in self.held_mut() {
             oldest = shard.lock_holders().fold(oldest, Ord::min);
-            may_raise &= now >= shard.log.intents.fencing.paused_until
-                && shard.replicas().is_some_and(|it| it.view().map.idx == map);
+            may_raise &= shard.replicas().is_some_and(|it| it.view().map.idx == map);
         }
         if oldest < rank {
             self.held_mut().for_each(|shard| shard.lower_fence(rank.1, now));
