@@ -11,17 +11,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use ringhold_cluster::map::view::View;
-use ringhold_request::forward_frame::SHORT_LEN_MAX;
+use ringhold_request::buffer_budget::BufferBudget;
+use ringhold_request::forward_frame::{Outcome, SHORT_LEN_MAX};
 use ringhold_shard::intents::AttemptId;
 use ringhold_shard::locks::{Shards, WriteGuard};
 use ringhold_shard::records::Origin;
-use ringhold_types::id::Member;
+use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 pub(crate) use submission::Submission;
 
+use crate::routing::cross_slot::message::YIELD;
 use crate::routing::patience::RETRY_INTERVAL;
-use crate::routing::scatter::Scatter;
 use crate::state::NodeState;
 use crate::stats::Counts;
 use attempt::Attempt;
@@ -86,14 +87,38 @@ impl Coordinator {
         self.has_changed = true;
     }
 
-    /// Passes an event for request `number` to `handle`, with the request's index in its round.
-    pub(crate) fn on_event(
+    /// Handles the reply to the send of request `number` that had `map` to echo.
+    pub(crate) fn on_reply(
         &mut self,
         number: u64,
-        handle: impl FnOnce(&mut Scatter, usize) -> bool,
+        map: MapIdx,
+        outcome: Outcome<'_>,
+        budget: &BufferBudget,
     ) {
-        if let Some((&first, (_, round))) = self.attempts.range_mut(..=number).next_back()
-            && handle(&mut round.parts, usize::try_from(number - first).unwrap_or(usize::MAX))
+        self.on_event(number, |attempt, round, idx| {
+            let is_discarded = idx < round.parts.tickets() as usize
+                && matches!(outcome, Outcome::Done(it) if !round.has_capacity(it.len(), budget))
+                && attempt.defer();
+            let outcome = if is_discarded { Outcome::Done(YIELD) } else { outcome };
+            let is_expected = round.parts.on_reply(idx, map, outcome);
+            round.charge(attempt.buffered_len(), budget);
+            is_expected
+        });
+    }
+
+    /// Notes that request `number` was not sent.
+    pub(crate) fn on_unsent(&mut self, number: u64) {
+        self.on_event(number, |_, round, idx| round.parts.on_send_failed(idx));
+    }
+
+    /// Passes an event for request `number` to `handle`, with the request's index in its round.
+    fn on_event(
+        &mut self,
+        number: u64,
+        handle: impl FnOnce(&mut Attempt, &mut Round, usize) -> bool,
+    ) {
+        if let Some((&first, (attempt, round))) = self.attempts.range_mut(..=number).next_back()
+            && handle(attempt, round, usize::try_from(number - first).unwrap_or(usize::MAX))
         {
             self.due.insert(first);
         }
@@ -183,7 +208,8 @@ impl Coordinator {
 
     fn begin_round(&mut self, (mut attempt, requests): (Attempt, Requests), ctx: &mut Context<'_>) {
         self.waiting.splice(..0, attempt.postponed.drain(..));
-        let (first, round) = Round::new(&requests, ctx);
+        let (first, mut round) = Round::new(&requests, ctx);
+        round.charge(attempt.buffered_len(), &ctx.node.buffer_budget);
         self.attempts.insert(first, (attempt, round));
         self.due.insert(first);
     }
@@ -196,12 +222,17 @@ impl Coordinator {
         }
         // The new group that has each key, or `None` if a program with that key must wait.
         let running = self.attempts.values().flat_map(|(attempt, _)| &attempt.group);
+        let mut has_large = running.clone().any(|it| it.is_large);
         let mut owners: BTreeMap<u64, Option<usize>> = running
             .filter(|it| !it.is_optimistic)
             .flat_map(|it| &it.keys)
             .map(|&key| (key, None))
             .collect();
         for next in std::mem::take(&mut self.waiting) {
+            if next.is_large && std::mem::replace(&mut has_large, true) {
+                self.waiting.push(next);
+                continue;
+            }
             if next.is_optimistic {
                 groups.push(vec![next]);
                 continue;

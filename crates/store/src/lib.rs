@@ -37,3 +37,5 @@ mod table;
 mod tests;
 pub mod ttl_stats;
 mod usage;
+
+pub use quota::Reservation;

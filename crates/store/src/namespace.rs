@@ -430,7 +430,7 @@ impl NamespaceStore {
         } else {
             quota.limit
         };
-        let used = quota.used_elsewhere() + self.quota_bytes(context);
+        let used = quota.used_elsewhere() + quota.reserved() + self.quota_bytes(context);
         used.saturating_add(bytes) <= limit.saturating_add(excess)
     }
 

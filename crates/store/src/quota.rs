@@ -65,6 +65,8 @@ struct Account {
     ns: AtomicU16,
     used: AtomicU64,
     spared: AtomicU64,
+    /// The sum of the [`Reservation`]s.
+    reserved: Arc<AtomicU64>,
     /// See [`Quota::ceiling`].
     inherited: AtomicU64,
     /// The [`Excess`] of `inherited`.
@@ -75,11 +77,12 @@ struct Account {
 impl Accounts {
     pub(crate) fn new(shards: usize) -> Self {
         let account = |_| {
-            let (ns, used, spared, inherited, excess) = Default::default();
+            let (ns, used, spared, reserved, inherited, excess) = Default::default();
             Arc::new(Account {
                 ns,
                 used,
                 spared,
+                reserved,
                 inherited,
                 excess,
                 freeable: PerShard::new(shards, 0),
@@ -123,6 +126,19 @@ pub(crate) enum Excess {
     Tolerated,
 }
 
+/// A part of a quota that no write gets for as long as this exists.
+#[derive(Debug)]
+pub struct Reservation {
+    total: Arc<AtomicU64>,
+    bytes: u64,
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.bytes, Relaxed);
+    }
+}
+
 /// A namespace's quota as one shard holds it.
 #[derive(Debug)]
 pub(crate) struct Quota {
@@ -145,6 +161,15 @@ impl Quota {
 
     pub(crate) fn used_elsewhere(&self) -> u64 {
         self.account.used.load(Relaxed) - self.reported.used
+    }
+
+    pub(crate) fn reserve(&self, bytes: u64) -> Reservation {
+        self.account.reserved.fetch_add(bytes, Relaxed);
+        Reservation { total: Arc::clone(&self.account.reserved), bytes }
+    }
+
+    pub(crate) fn reserved(&self) -> u64 {
+        self.account.reserved.load(Relaxed)
     }
 
     pub(crate) fn spared_elsewhere(&self) -> u64 {

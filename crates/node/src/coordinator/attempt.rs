@@ -76,6 +76,8 @@ enum Phase {
     Aborting(Option<Conflict>),
     /// Aborting a group that is too large. The next attempt has its first half.
     Splitting,
+    /// Aborting for lack of memory for the replies. The programs queue again.
+    Deferring,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,6 +105,8 @@ pub(super) struct Attempt {
     positions: read_only::Positions,
     round_count: u32,
     spent_ns: u64,
+    /// Whether a reply of the current round has been discarded.
+    lacks_memory: bool,
 }
 
 impl Attempt {
@@ -136,6 +140,7 @@ impl Attempt {
             positions: read_only::Positions::new(),
             round_count: 0,
             spent_ns: 0,
+            lacks_memory: false,
         }
     }
 

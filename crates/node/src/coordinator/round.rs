@@ -1,6 +1,7 @@
 //! The requests that a coordinator sends at one time.
 
-use ringhold_request::forward_frame::{ClientProtocol, PEER_SESSION_FIRST, ticket};
+use ringhold_request::buffer_budget::{BufferBudget, FREE_LEN_MAX};
+use ringhold_request::forward_frame::{ClientProtocol, PEER_SESSION_FIRST, SHORT_LEN_MAX, ticket};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
 
@@ -40,6 +41,8 @@ pub(super) struct Round {
     slots: Vec<Slot>,
     pub(super) parts: Scatter,
     since: Instant,
+    /// The bytes of the attempt that the buffer budget knows of.
+    charged_len: usize,
 }
 
 impl Round {
@@ -61,7 +64,7 @@ impl Round {
         let first = ctx.take_numbers(parts.tickets().max(1));
         let low = u32::try_from(first & u64::from(u32::MAX)).expect("the mask has 32 bits");
         parts.set_tickets(ticket(ctx.origin.worker.into(), CONNECTION, low));
-        (first, Self { slots, parts, since: ctx.now.instant })
+        (first, Self { slots, parts, since: ctx.now.instant, charged_len: 0 })
     }
 
     /// Sends the requests that are due. Returns whether all have a reply or have timed out.
@@ -80,7 +83,22 @@ impl Round {
         self.parts.is_finished() || view.busy().has_passed(patience.sent, self.since, now)
     }
 
+    /// Charges the replies so far, and `attempt_len` more bytes, to `budget`.
+    pub(super) fn charge(&mut self, attempt_len: usize, budget: &BufferBudget) {
+        let len = attempt_len + self.parts.replies_len;
+        budget.change(std::mem::replace(&mut self.charged_len, len), len);
+    }
+
+    /// Returns whether a reply of `len` bytes can be kept.
+    pub(super) fn has_capacity(&self, len: usize, budget: &BufferBudget) -> bool {
+        // A program that only writes much gets short replies, and need not start over for them.
+        len <= SHORT_LEN_MAX && self.parts.replies_len <= FREE_LEN_MAX
+            || self.charged_len + len <= FREE_LEN_MAX
+            || !budget.is_full()
+    }
+
     pub(super) fn into_replies(self, ctx: &Context<'_>) -> Replies {
+        ctx.node.buffer_budget.change(self.charged_len, 0);
         let formatter = SessionFormatter::of_peer(ClientProtocol::Resp2, ctx.node);
         Replies { slots: self.slots, bytes: self.parts.into_part_replies(&formatter) }
     }

@@ -50,6 +50,9 @@ pub(crate) struct Submission {
     pub(super) keys: Vec<u64>,
     /// Whether it is to run without locks.
     pub(crate) is_optimistic: bool,
+    /// Whether its replies have found the buffer budget full. A worker runs one such program at a
+    /// time, which may then exceed the budget.
+    pub(super) is_large: bool,
     /// An upper bound on the number of calls that follow from the arguments alone.
     pub(crate) arg_count: usize,
     /// The reply of the last run.
@@ -99,6 +102,7 @@ impl Submission {
             reply: Vec::new(),
             monitored: Vec::new(),
             round_count: 0,
+            is_large: false,
             is_optimistic: program.is_read_only(),
             conflict_count: 0,
             program,

@@ -19,7 +19,7 @@ use super::forwarded::PeerSessions;
 use super::settlement::origin;
 use super::{RequestBatch, Sessions};
 use crate::coordinator;
-use crate::routing::scatter::{Scatter, number_of};
+use crate::routing::scatter::number_of;
 use crate::session::{Progress, Session};
 use crate::state::NodeState;
 
@@ -104,7 +104,7 @@ impl<S: Sessions> Events<'_, S> {
         let (idx, number) = connection_and_number_of(ticket);
         if idx == coordinator::CONNECTION {
             let number = number_of(number, self.batch.number_next);
-            self.batch.coordinator.on_event(number, |parts, at| parts.on_reply(at, map, outcome));
+            self.batch.coordinator.on_reply(number, map, outcome, &self.node.buffer_budget);
         }
         let session = self.sessions.session(idx)?;
         session.on_peer_reply(number, map, outcome, &self.node.buffer_budget).then_some(idx)
@@ -127,7 +127,7 @@ impl<S: Sessions> Events<'_, S> {
         let (idx, number) = connection_and_number_of(ticket);
         if idx == coordinator::CONNECTION {
             let number = number_of(number, self.batch.number_next);
-            self.batch.coordinator.on_event(number, Scatter::on_send_failed);
+            self.batch.coordinator.on_unsent(number);
         }
         self.sessions.session(idx)?.on_send_failed(number).then_some(idx)
     }

@@ -9,17 +9,20 @@ use ringhold_cluster::map::command::{Batch, Command};
 use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::map::{FIRST_MEMBER, Map};
 use ringhold_cluster::replication::Event;
+use ringhold_request::buffer_budget::FREE_LEN_MAX;
 use ringhold_request::forward_frame::{
-    ClientProtocol, ForwardedRequest, RequestMode, Sequence, SizeClass, ticket,
+    ClientProtocol, ForwardedRequest, Frame, RequestMode, Sequence, SizeClass, ticket,
 };
 use ringhold_shard::ShardState;
 use ringhold_shard::locks::{Delivery, Shards};
 use ringhold_shard::testing::{exchange, later, pair, view_of, with_newcomer};
+use ringhold_store::entry::Eviction;
 use ringhold_types::id::{MapIdx, Member, NamespaceId};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Now};
 
 use super::World;
+use crate::dispatch::Sessions;
 use crate::dispatch::events::{AllSessions, Events};
 use crate::dispatch::forwarded::PeerSessions;
 use crate::routing::cross_slot::message::Header;
@@ -56,6 +59,8 @@ struct Fixture {
     world: World,
     shards: Shards<Recorder>,
     peers: PeerSessions,
+    /// The peer sessions that have yet to reply.
+    waiting: Vec<usize>,
     frames: Rc<RefCell<Frames>>,
     map: Map,
     backup: (ShardState, Member),
@@ -66,24 +71,18 @@ fn now() -> Now {
 }
 
 impl Fixture {
-    /// Executes a request that the backup has forwarded, as far as it gets without a commit.
-    fn with_request(bytes: &[u8]) -> Self {
+    fn new() -> Self {
         let ((primary, backup, target), mut map, frames) =
             (pair(), with_newcomer().1, Rc::default());
         let batch = Batch { slots: SlotSet::all(), as_of: MapIdx(3) };
         let add = Command::AddReplica { batch, by: FIRST_MEMBER, target, transfer_id: MapIdx(3) };
         map.apply(MapIdx(4), 1, &[add, Command::EnableVersion3]);
-        let sequence = Sequence {
-            number: 1,
-            predecessor: 0,
-            epoch: map.slot(Slot::MIN).epoch,
-            may_be_applied: false,
-        };
         let shards = Shards::new([primary], Recorder(Rc::clone(&frames))).single_threaded();
         let mut fixture = Self {
             world: World::resp(),
             shards,
             peers: PeerSessions::default(),
+            waiting: Vec::new(),
             frames,
             map,
             backup: (backup, target),
@@ -91,17 +90,40 @@ impl Fixture {
         fixture.shards.write(0).follow_settlements(Arc::clone(&fixture.world.node.settlements));
         fixture.publish();
         fixture.acknowledge();
+        fixture
+    }
+
+    fn with_request(bytes: &[u8]) -> Self {
+        let mut fixture = Self::new();
+        fixture.request(1, bytes);
+        fixture
+    }
+
+    /// Executes a request that the backup has forwarded, as far as it gets without a commit.
+    fn request(&mut self, number: u32, bytes: &[u8]) {
+        let sequence = Sequence {
+            number: number.into(),
+            predecessor: 0,
+            epoch: self.map.slot(Slot::MIN).epoch,
+            may_be_applied: false,
+        };
         let request = ForwardedRequest {
-            ticket: ticket(0, 0, 1),
+            ticket: ticket(0, 0, number),
             map: MapIdx(0),
             namespace: NamespaceId::DEFAULT,
             protocol: ClientProtocol::Resp2,
             mode: RequestMode::Sequenced(sequence),
             bytes,
         };
-        fixture.world.batch.add_forwarded(target, &request, &fixture.world.node);
-        fixture.run();
-        fixture
+        self.world.batch.add_forwarded(self.backup.1, &request, &self.world.node);
+        self.run();
+    }
+
+    fn transaction(&mut self, number: u32, commands: &str) {
+        let encode = |it: &str| encode_args(&Vec::from_iter(it.split(' ').map(str::as_bytes)));
+        let body = Vec::from_iter(commands.split("; ").flat_map(encode));
+        let header = Header::Begin { is_multi: true, is_confined: false };
+        self.request(number, &header.request(Slot::MIN, &body));
     }
 
     fn publish(&mut self) {
@@ -122,8 +144,19 @@ impl Fixture {
                 events.on_release(ticket, release);
             }
         }
+        let is_idle = !events.batch.has_forwarded();
+        for idx in Vec::from_iter(self.waiting.extract_if(.., |_| is_idle)) {
+            let Some(session) = events.sessions.session(idx) else { continue };
+            events.batch.received(node, idx, session, 0);
+            events.batch.execute(&mut events.sessions, shards, node, now());
+            let output = events.batch.output_of(0);
+            let is_waiting = events.sessions.peers.collect(events.batch, output, shards, node);
+            self.waiting.extend(is_waiting.then_some(idx));
+            events.batch.begin();
+        }
         loop {
-            drop(events.batch.execute_forwarded(events.sessions.peers, shards, node, now()));
+            let peers = &mut *events.sessions.peers;
+            self.waiting.extend(events.batch.execute_forwarded(peers, shards, node, now()));
             events.coordinate(now());
             let Some(frame) = self.frames.borrow_mut().to_self.pop() else { return };
             events.on_frame(FIRST_MEMBER, &frame, now()).unwrap();
@@ -135,20 +168,21 @@ impl Fixture {
         self.run();
     }
 
+    fn reply_count(&self) -> usize {
+        let is_reply = |it: &&Vec<u8>| matches!(Frame::from_bytes(it), Ok(Frame::Reply { .. }));
+        self.frames.borrow().to_backup.iter().filter(is_reply).count()
+    }
+
     /// Returns the numbers of entries and of replies.
     fn progress(&self) -> (u64, usize) {
-        (self.shards.read(0).entries(NamespaceId::DEFAULT), self.frames.borrow().to_backup.len())
+        (self.shards.read(0).entries(NamespaceId::DEFAULT), self.reply_count())
     }
 }
 
 fn commit_across_slots(seed: u64) {
     let count = 2 + seed;
-    let body = Vec::from_iter(
-        (0..count).flat_map(|it| encode_args(&[b"INCR", it.to_string().as_bytes()])),
-    );
-    let mut fixture = Fixture::with_request(
-        &Header::Begin { is_multi: true, is_confined: false }.request(Slot::MIN, &body),
-    );
+    let mut fixture = Fixture::new();
+    fixture.transaction(1, &Vec::from_iter((0..count).map(|it| format!("INCR {it}"))).join("; "));
     for (committed, expected) in
         [("intents", (0, 0)), ("decision", (count, 0)), ("writes", (count, 1))]
     {
@@ -175,6 +209,47 @@ fn each_phase_of_a_transaction_waits_for_the_commit_of_the_last() {
 #[test]
 fn primary_sends_a_delegated_reply_only_after_a_new_view() {
     (0..2).for_each(delegate_reply);
+}
+
+#[test]
+fn transactions_in_flight_share_a_quota() {
+    let mut fixture = Fixture::new();
+    let (quota, value) = (Some(1 << 20), "x".repeat(400_000));
+    fixture.shards.write(0).configure(NamespaceId::DEFAULT, quota, Eviction::Off, now()).unwrap();
+    for number in 1..=3 {
+        fixture.transaction(number, &format!("SET a{number} {value}; INCR b{number}"));
+    }
+    (0..10).for_each(|_| fixture.acknowledge());
+    assert_eq!(fixture.progress(), (4, 3), "the third is refused");
+    for (number, commands) in [(4, "DEL a1 a2 b2"), (5, &format!("SET a4 {value}; INCR b4"))] {
+        fixture.transaction(number, commands);
+        (0..10).for_each(|_| fixture.acknowledge());
+    }
+    assert_eq!(fixture.progress(), (3, 5), "the reservations have ended");
+}
+
+#[test]
+fn transactions_with_long_replies_take_turns_while_the_buffer_budget_is_full() {
+    const LEN: usize = 200_000;
+    let mut fixture = Fixture::new();
+    for number in 1..=4 {
+        fixture.transaction(number, &format!("SETRANGE a{number} {LEN} x; INCR b{number}"));
+        (0..10).for_each(|_| fixture.acknowledge());
+    }
+    let full_len = fixture.world.node.buffer_budget.len_max();
+    fixture.world.node.buffer_budget.change(0, FREE_LEN_MAX + full_len);
+    (1..=4).for_each(|it| fixture.transaction(4 + it, &format!("GET a{it}; INCR b{it}")));
+    let (mut held_len_max, mut done_count) = (0, 4);
+    for _ in 0..40 {
+        fixture.acknowledge();
+        if fixture.waiting.is_empty() {
+            held_len_max = held_len_max.max(fixture.world.node.buffer_budget.bytes() - full_len);
+        }
+        assert!(fixture.progress().1 <= done_count + 1, "one at a time");
+        done_count = fixture.progress().1;
+    }
+    assert!((LEN / 2..LEN).contains(&held_len_max), "{held_len_max}");
+    assert_eq!((done_count, fixture.world.node.buffer_budget.bytes()), (8, full_len));
 }
 
 #[cfg(ringhold_mutants)]

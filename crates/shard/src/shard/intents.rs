@@ -23,9 +23,9 @@ use ringhold_cluster::codec::Encode;
 use ringhold_cluster::replication::message::Stamp;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_cluster::{encoded_enum, encoded_struct};
-use ringhold_store::entry;
 use ringhold_store::hash::KeyHash;
 use ringhold_store::shard::Shard;
+use ringhold_store::{Reservation, entry};
 use ringhold_types::id::{Epoch, NamespaceId};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
@@ -144,6 +144,14 @@ encoded_enum!(Status, "status" { 1 => Running, 2 => Decided { decision }, 3 => O
 struct Dated<T> {
     value: T,
     at: Instant,
+    /// The quota for the writes of an intent. Only the primary that has drafted them holds it.
+    reservations: Vec<Reservation>,
+}
+
+impl<T> Dated<T> {
+    fn new(value: T, at: Instant) -> Self {
+        Self { value, at, reservations: Vec::new() }
+    }
 }
 
 /// The intents and decisions of one shard.
@@ -197,7 +205,7 @@ impl Intents {
                 let intents = self.by_slot.entry(slot).or_default();
                 (
                     value.charge(),
-                    intents.insert(id, Dated { value, at }).map(|it| it.value.charge()),
+                    intents.insert(id, Dated::new(value, at)).map(|it| it.value.charge()),
                 )
             }
             Transition::Resolve { id } => {
@@ -211,7 +219,7 @@ impl Intents {
                 let added = charge_of(&value);
                 (
                     added,
-                    self.decisions.insert(id, Dated { value, at }).map(|it| charge_of(&it.value)),
+                    self.decisions.insert(id, Dated::new(value, at)).map(|it| charge_of(&it.value)),
                 )
             }
             Transition::Forget { id } => {
@@ -258,6 +266,15 @@ impl ShardState {
     #[must_use]
     pub fn intent(&self, slot: Slot, id: AttemptId) -> Option<&Intent> {
         Some(&self.log.intents.by_slot.get(&slot)?.get(&id)?.value)
+    }
+
+    /// Replaces the quota that the intent of attempt `id` in `slot` holds until it changes or ends.
+    pub fn hold_quota(&mut self, slot: Slot, id: AttemptId, growths: &[(NamespaceId, u64)]) {
+        let reserve = |&(namespace, len): &_| self.store.reserve_quota(namespace, len);
+        if let Some(intent) = self.log.intents.by_slot.get_mut(&slot).and_then(|it| it.get_mut(&id))
+        {
+            intent.reservations = growths.iter().filter_map(reserve).collect();
+        }
     }
 
     /// Returns whether a request to `slot` has to check for locks.

@@ -10,7 +10,7 @@ use crate::budget::allowance::ALLOWANCE_DIVISOR;
 use crate::entry::{Eviction, Log, UpdateError};
 use crate::evict::EvacuationMode;
 use crate::namespace::{NamespaceStore, ShardContext};
-use crate::quota::{Excess, Report};
+use crate::quota::{Excess, Report, Reservation};
 use crate::spare::spared_max;
 
 /// Another shard frees at least the bytes of a write divided by this in one call, so that the
@@ -79,6 +79,13 @@ impl NamespaceStore {
 }
 
 impl Shard {
+    /// Reserves `bytes` of the quota of `ns`, if it has one, for a write that will
+    /// [overdraw](Shard::set_overdraft).
+    #[must_use]
+    pub fn reserve_quota(&self, ns: NamespaceId, bytes: u64) -> Option<Reservation> {
+        Some(self.store(ns)?.quota.as_ref()?.reserve(bytes))
+    }
+
     /// Returns the cause of the last [`UpdateError::NeedRoom`] if it was a quota. The caller then
     /// uses [`Shard::free_quota`] in place of [`Shard::evict_one`].
     pub fn take_quota_shortage(&mut self) -> Option<QuotaShortage> {

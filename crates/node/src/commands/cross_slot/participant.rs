@@ -17,11 +17,13 @@ use ringhold_shard::messaging::Party;
 use ringhold_shard::messaging::waiters::Line;
 use ringhold_shard::watch::Token;
 use ringhold_store::collection::Kind;
+use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::{CommandId, Group};
+use smallvec::SmallVec;
 
 use super::CHANGED;
 use crate::commands::atomic::LockScope;
@@ -35,6 +37,9 @@ use crate::routing::merge::{elements, head};
 use crate::routing::multi_step::error;
 use crate::routing::split::{self, Scope, encode_args};
 use crate::stats::Counter;
+
+/// Bytes by which the calls to a slot make the values of each namespace grow.
+type Growths = SmallVec<[(NamespaceId, u64); 1]>;
 
 /// Makes the coordinator give up its attempt, so that the program is sent again.
 fn not_served() -> Failure {
@@ -61,14 +66,18 @@ pub(super) fn prepare(
     };
     let calls = Vec::<SlotCall>::from_bytes(call.args.get(4)).map_err(|_| Failure::SYNTAX)?;
     let mut intent = Intent { since_us, time, locks, ..Intent::default() };
-    let draft = at_fixed_time(slot, time, call, |call| {
+    call.access.write(slot, |shard, _| shard.hold_quota(slot, id, &[]));
+    let (draft, growths) = at_fixed_time(slot, time, call, |call| {
         call.access.begin();
         let draft = draft(slot, &calls, &earlier, &mut intent, call);
         call.roll_back();
         draft
     })?;
     calls.iter().zip(&draft.replies).try_for_each(|(made, reply)| register(made, reply, call))?;
-    call.access.write(slot, |it, _| it.transition(slot, Transition::Prepare { id, intent }, now));
+    call.access.write(slot, |shard, _| {
+        shard.transition(slot, Transition::Prepare { id, intent }, now);
+        shard.hold_quota(slot, id, &growths);
+    });
     call.reply().bulk(&draft.to_bytes());
     Ok(())
 }
@@ -90,7 +99,7 @@ pub(super) fn read(slot: Slot, call: &mut Call<'_, '_>) -> CommandResult {
             self::draft(slot, &calls, &[], &mut unused, call)
         });
         (call.session.namespace, call.session.protocol) = before;
-        draft = result?;
+        draft = result?.0;
     }
     calls.iter().zip(&draft.replies).try_for_each(|(made, reply)| register(made, reply, call))?;
     let epoch = call
@@ -103,15 +112,15 @@ pub(super) fn read(slot: Slot, call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 /// Executes `calls` up to the first that reaches a limit, and adds their writes to `intent`. Those
-/// that repeat the `earlier` round get the same versions.
+/// that repeat the `earlier` round get the same versions. Also returns the growth in each namespace.
 fn draft(
     slot: Slot,
     calls: &[SlotCall],
     mut earlier: &[PendingWrite],
     intent: &mut Intent,
     call: &mut Call<'_, '_>,
-) -> Result<Draft, Failure> {
-    let (mut draft, mut replies_len) = (Draft::default(), 0);
+) -> Result<(Draft, Growths), Failure> {
+    let (mut draft, mut replies_len, mut growths) = (Draft::default(), 0, Growths::new());
     for (number, made) in (0..).zip(calls) {
         let (parsed, namespace) = (Parsed::of(&made.command)?, made.namespace);
         call.session.namespace = namespace;
@@ -138,7 +147,12 @@ fn draft(
         });
         match reply {
             Ok(reply) => {
-                intent.growth += stored_len(slot, &parsed, call).saturating_sub(len_before) as u64;
+                let growth = stored_len(slot, &parsed, call).saturating_sub(len_before) as u64;
+                intent.growth += growth;
+                match growths.iter_mut().find(|it| it.0 == namespace) {
+                    Some((_, sum)) => *sum += growth,
+                    None => growths.push((namespace, growth)),
+                }
                 if let Some(command) = to_repeat(made, &parsed, &reply, call) {
                     earlier = if kept.is_some() { &earlier[1..] } else { &[] };
                     intent.writes.push(PendingWrite {
@@ -157,7 +171,7 @@ fn draft(
             Err(failure) => draft.replies.push(error(&failure.text).into()),
         }
     }
-    Ok(Draft { charge: intent.charge(), ..draft })
+    Ok((Draft { charge: intent.charge(), ..draft }, growths))
 }
 
 /// Runs `body` with the versions after `from`, or else with new ones. Returns the last version
