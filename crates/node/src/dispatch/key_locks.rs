@@ -44,10 +44,14 @@ impl RequestBatch {
         })
     }
 
+    /// Returns the header of request `idx` if it is a step of the commit protocol in one slot.
+    pub(super) fn header_of(&self, idx: usize) -> Option<Header> {
+        let (id, args) = self.command_of(idx)?;
+        message::slot_of(id, args).and_then(|_| Header::of(args))
+    }
+
     pub(super) fn is_prepare(&self, idx: usize) -> bool {
-        let command =
-            self.command_of(idx).filter(|&(id, args)| message::slot_of(id, args).is_some());
-        command.is_some_and(|(_, args)| matches!(Header::of(args), Some(Header::Prepare { .. })))
+        matches!(self.header_of(idx), Some(Header::Prepare { .. }))
     }
 
     /// Raises the fence that request `idx` asks for, if any, and checks that it need not wait.

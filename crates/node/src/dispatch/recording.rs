@@ -24,6 +24,7 @@ use super::route::RouteContext;
 use super::{ConnectionInput, RequestBatch, settlement};
 use crate::commands::BatchContext;
 use crate::routing::client_context::ClientContext;
+use crate::routing::cross_slot::message::Header;
 use crate::routing::scripts;
 use crate::routing::split::{self, Kind};
 use crate::session::Session;
@@ -129,7 +130,13 @@ impl RequestBatch {
             Verdict::Executed(reply) => self.output.bytes.extend_from_slice(reply),
             Verdict::New => {
                 let id = RequestId { origin, number: sequence.number };
-                let may_record = access.write(slot, |shard, _| shard.may_record(origin));
+                // The records that fill the memory may be the replies of decided transactions,
+                // which are settled only after these steps.
+                let may_record = access.write(slot, |shard, _| shard.may_record(origin))
+                    || matches!(
+                        self.header_of(idx),
+                        Some(Header::Query { .. } | Header::Resolve { .. })
+                    );
                 return may_record
                     .then_some(Recorded::Execute(Some(id)))
                     .ok_or(Admission::Throttled);

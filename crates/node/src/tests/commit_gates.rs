@@ -230,7 +230,7 @@ fn transactions_in_flight_share_a_quota() {
 
 #[test]
 fn transactions_with_long_replies_take_turns_while_the_buffer_budget_is_full() {
-    const LEN: usize = 200_000;
+    const LEN: usize = 100_000;
     let mut fixture = Fixture::new();
     for number in 1..=4 {
         fixture.transaction(number, &format!("SETRANGE a{number} {LEN} x; INCR b{number}"));
@@ -248,8 +248,23 @@ fn transactions_with_long_replies_take_turns_while_the_buffer_budget_is_full() {
         assert!(fixture.progress().1 <= done_count + 1, "one at a time");
         done_count = fixture.progress().1;
     }
-    assert!((LEN / 2..LEN).contains(&held_len_max), "{held_len_max}");
+    assert!((LEN..LEN + 1000).contains(&(FREE_LEN_MAX + held_len_max)), "{held_len_max}");
     assert_eq!((done_count, fixture.world.node.buffer_budget.bytes()), (8, full_len));
+}
+
+#[test]
+fn transactions_finish_although_their_replies_fill_the_memory_for_records() {
+    let mut fixture = Fixture::new();
+    let len = fixture.shards.read(0).record_len_max() * 2 / 3;
+    for command in [format!("SETRANGE a# {len} x"), "GET a#".to_owned()] {
+        let first = 1 + u32::try_from(fixture.reply_count()).unwrap();
+        for it in 0..2 {
+            let commands = format!("{command}; INCR b#").replace('#', &it.to_string());
+            fixture.transaction(first + it, &commands);
+        }
+        (0..20).for_each(|_| fixture.acknowledge());
+    }
+    assert_eq!(fixture.progress(), (4, 4));
 }
 
 #[cfg(ringhold_mutants)]
