@@ -5,6 +5,8 @@
 
 use std::io::Write;
 
+use ringhold_request::error::class::ALONE_SUFFIX;
+
 use super::{ParsedReply, RequestForm, decode_value, done, encode_value};
 use crate::cluster::{name_of, votes};
 use crate::history::{Key, Operation, Value};
@@ -190,10 +192,8 @@ pub(super) fn parse_reply(
 
 /// Classifies an error reply by its code.
 fn classify_error(text: &str) -> ParsedReply {
-    match text.split(' ').next() {
-        Some("TRYAGAIN" | "CLUSTERDOWN" | "CLUSTERDOWN_ALONE" | "LOADING" | "IDREFUSED") => {
-            ParsedReply::NotServed
-        }
+    match text.split(' ').next().map(|code| code.trim_end_matches(ALONE_SUFFIX)) {
+        Some("TRYAGAIN" | "CLUSTERDOWN" | "LOADING" | "IDREFUSED") => ParsedReply::NotServed,
         // The transaction was rolled back, so the checker must find none of its writes.
         Some("EXECABORT") if text.contains("memory") => ParsedReply::NotServed,
         Some("INDOUBT") => ParsedReply::InDoubt,
