@@ -32,6 +32,8 @@ async def main():
         await asyncio.sleep(0.05)
     await worker.close()
     assert (len(runs), len(set(runs))) == (57, 56), runs
+    assert len(await queue.addBulk([{"name": "bulk", "data": {}} for _ in range(1200)])) == 1200
+    assert await queue.getWaitingCount() == 1200
     await queue.obliterate()
     assert not any((await queue.getJobCounts()).values())
     await queue.close()

@@ -7,7 +7,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use ringhold_request::error::Failure;
@@ -63,6 +63,38 @@ struct Share {
     /// The calls of the current run, each with its program.
     made: Vec<(usize, SlotCall)>,
     has_diverged: bool,
+    /// For each command in `sent`, the positions that the current run has yet to use as guesses.
+    /// Empty until the run needs a guess.
+    unused: BTreeMap<Arc<[u8]>, VecDeque<usize>>,
+}
+
+impl Share {
+    /// Returns a likely reply to `call`, which is at position `idx` of the current run.
+    fn guess(&mut self, call: &SlotCall, idx: usize) -> Result<Arc<[u8]>, Failure> {
+        if let Some(reply) = self.reply_to_repetition(&call.command, idx) {
+            return Ok(reply);
+        }
+        let parsed = Parsed::of(&call.command)?;
+        let is_alike =
+            |_: &_| Parsed::of(&self.sent[idx].command).is_ok_and(|it| it.id == parsed.id);
+        Ok(self.draft.replies.get(idx).filter(is_alike).map_or_else(|| guess(&parsed), Arc::clone))
+    }
+
+    /// Returns the drafted reply to the next repetition of `command`, or else to its last one. A
+    /// skipped call shifts all positions, so the reply at position `idx` is a worse guess.
+    fn reply_to_repetition(&mut self, command: &[u8], idx: usize) -> Option<Arc<[u8]>> {
+        if self.unused.is_empty() {
+            for (at, call) in self.sent.iter().enumerate().take(self.draft.replies.len()) {
+                let positions = self.unused.entry(Arc::clone(&call.command)).or_default();
+                positions.pop_front_if(|it| *it < idx);
+                positions.push_back(at);
+            }
+        }
+        let positions = self.unused.get_mut(command)?;
+        let at =
+            if positions.len() > 1 { positions.pop_front() } else { positions.back().copied() };
+        self.draft.replies.get(at?).cloned()
+    }
 }
 
 impl Replay {
@@ -71,6 +103,7 @@ impl Replay {
         self.queries.clear();
         for share in self.shares.values_mut() {
             share.made.clear();
+            share.unused.clear();
             share.has_diverged = false;
         }
     }
@@ -117,13 +150,10 @@ impl Replay {
             (None, Some(text)) if !share.has_diverged => {
                 return Err(Failure::limit(text.to_string()));
             }
-            (earlier, _) => {
-                let parsed = Parsed::of(&call.command)?;
-                let is_alike =
-                    |_: &_| Parsed::of(&share.sent[idx].command).is_ok_and(|it| it.id == parsed.id);
+            _ => {
                 (self.has_guessed, share.has_diverged) = (true, true);
                 self.guesses_left = self.guesses_left.saturating_sub(1);
-                earlier.filter(is_alike).map_or_else(|| guess(&parsed), Arc::clone)
+                share.guess(&call, idx)?
             }
         };
         self.len += if idx == 0 { SLOT_OVERHEAD_LEN } else { CALL_OVERHEAD_LEN };
