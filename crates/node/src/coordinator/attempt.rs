@@ -226,6 +226,9 @@ impl Attempt {
         if let Some(idx) = replies.bytes.iter().position(|reply| reply == YIELD) {
             return self.abort(Some(Conflict::Keys(replies.slots[idx])), ctx);
         }
+        if self.is_grouped && replies.bytes.iter().any(|it| is_refusal(it)) {
+            return self.release(Phase::Splitting, ctx);
+        }
         let mut has_fault = false;
         for (slot, reply) in replies.slots.into_iter().zip(replies.bytes) {
             has_fault |= Fault::from_reply(&reply).is_some_and(|it| it != Fault::TooFewReplicas);
@@ -294,6 +297,11 @@ impl Attempt {
             }
         }
         self.spent_ns += elapsed_ns();
+        if self.is_grouped && exact_count == 0 && !self.replay.has_guessed() {
+            // The calls of the other programs may be what has reached the limit.
+            self.postponed.extend(self.group.drain(1..));
+            return self.release(Phase::Splitting, ctx);
+        }
         let is_long = self.round_count >= GROUP_ROUNDS_MAX;
         if !self.replay.has_guessed() || is_long && exact_count > 0 {
             return self.decide(exact_count, ctx);

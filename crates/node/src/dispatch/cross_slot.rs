@@ -138,5 +138,9 @@ impl<S: Sessions> Events<'_, S> {
             coordinator.recover(ctx);
         }
         coordinator.poll(ctx);
+        if coordinator.poll_at().is_none() {
+            // No further batch may follow to publish the counters.
+            node.stats.take(*worker, counts);
+        }
     }
 }

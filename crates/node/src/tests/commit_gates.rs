@@ -11,12 +11,13 @@ use ringhold_cluster::map::{FIRST_MEMBER, Map};
 use ringhold_cluster::replication::Event;
 use ringhold_request::buffer_budget::FREE_LEN_MAX;
 use ringhold_request::forward_frame::{
-    ClientProtocol, ForwardedRequest, Frame, RequestMode, Sequence, SizeClass, ticket,
+    ClientProtocol, ForwardedRequest, Frame, Outcome, RequestMode, Sequence, SizeClass, ticket,
 };
-use ringhold_shard::ShardState;
 use ringhold_shard::locks::{Delivery, Shards};
-use ringhold_shard::testing::{exchange, later, pair, view_of, with_newcomer};
-use ringhold_store::entry::Eviction;
+use ringhold_shard::testing::{SEED, exchange, later, pair, view_of, with_newcomer};
+use ringhold_shard::{Key, ShardState};
+use ringhold_store::entry::{Eviction, Lookup};
+use ringhold_store::hash::HashSeed;
 use ringhold_types::id::{MapIdx, Member, NamespaceId};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Now};
@@ -87,6 +88,7 @@ impl Fixture {
             map,
             backup: (backup, target),
         };
+        fixture.world.node.hash_seed = HashSeed::new(SEED);
         fixture.shards.write(0).follow_settlements(Arc::clone(&fixture.world.node.settlements));
         fixture.publish();
         fixture.acknowledge();
@@ -173,6 +175,17 @@ impl Fixture {
         self.frames.borrow().to_backup.iter().filter(is_reply).count()
     }
 
+    /// Returns the number of replies that are those of a committed transaction.
+    fn commit_count(&self) -> usize {
+        let is_commit = |frame: &&Vec<u8>| {
+            matches!(
+                Frame::from_bytes(frame),
+                Ok(Frame::Reply { outcome: Outcome::Done([b'*', ..]), .. })
+            )
+        };
+        self.frames.borrow().to_backup.iter().filter(is_commit).count()
+    }
+
     /// Returns the numbers of entries and of replies.
     fn progress(&self) -> (u64, usize) {
         (self.shards.read(0).entries(NamespaceId::DEFAULT), self.reply_count())
@@ -211,21 +224,39 @@ fn primary_sends_a_delegated_reply_only_after_a_new_view() {
     (0..2).for_each(delegate_reply);
 }
 
+/// Returns a primary whose quota has space for two of the returned value.
+fn with_quota() -> (Fixture, String) {
+    let (fixture, quota) = (Fixture::new(), Some(1 << 20));
+    fixture.shards.write(0).configure(NamespaceId::DEFAULT, quota, Eviction::Off, now()).unwrap();
+    (fixture, "x".repeat(200_000))
+}
+
 #[test]
 fn transactions_in_flight_share_a_quota() {
-    let mut fixture = Fixture::new();
-    let (quota, value) = (Some(1 << 20), "x".repeat(400_000));
-    fixture.shards.write(0).configure(NamespaceId::DEFAULT, quota, Eviction::Off, now()).unwrap();
-    for number in 1..=3 {
-        fixture.transaction(number, &format!("SET a{number} {value}; INCR b{number}"));
-    }
+    let (mut fixture, value) = with_quota();
+    (1..=3).for_each(|it| fixture.transaction(it, &format!("SET a{it} {value}; INCR b{it}")));
     (0..10).for_each(|_| fixture.acknowledge());
-    assert_eq!(fixture.progress(), (4, 3), "the third is refused");
+    assert_eq!((fixture.progress(), fixture.commit_count()), ((4, 3), 2), "the third is refused");
     for (number, commands) in [(4, "DEL a1 a2 b2"), (5, &format!("SET a4 {value}; INCR b4"))] {
         fixture.transaction(number, commands);
         (0..10).for_each(|_| fixture.acknowledge());
     }
-    assert_eq!(fixture.progress(), (3, 5), "the reservations have ended");
+    assert_eq!((fixture.progress(), fixture.commit_count()), ((3, 5), 4));
+}
+
+#[test]
+fn transaction_is_not_refused_for_the_writes_of_its_group() {
+    let (mut fixture, value) = with_quota();
+    // The others queue behind the first, and the last ones get to the quota first.
+    (1..=9).for_each(|it| fixture.transaction(it, &format!("INCR n; SET a{it} {value}")));
+    (0..200).for_each(|_| fixture.acknowledge());
+    assert_eq!((fixture.progress(), fixture.commit_count()), ((3, 9), 2));
+    let key = Key {
+        namespace: NamespaceId::DEFAULT,
+        bytes: b"a2",
+        at: fixture.world.node.locate(NamespaceId::DEFAULT, b"a2"),
+    };
+    assert!(matches!(fixture.shards.read(0).peek(key, now()), Lookup::Hit(_)));
 }
 
 #[test]

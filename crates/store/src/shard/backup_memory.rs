@@ -36,6 +36,9 @@ pub struct UsageByRole {
     pub backup_bytes: u64,
 }
 
+/// Typical bytes of an item's header, its padding and its place in the index.
+const ENTRY_OVERHEAD_LEN: usize = 32;
+
 impl NamespaceStore {
     /// Returns the bytes of the items in `table`, and of their values outside the log.
     pub(super) fn bytes_of(&self, table: &Table) -> u64 {
@@ -75,11 +78,11 @@ impl Shard {
         self.store(ns).map_or(0, |it| it.bytes_of(&it.tables[self.normal.table_idx(slot)]))
     }
 
-    /// Returns the bytes of a key's value even if it has expired, or 0 if the key is missing.
+    /// Returns about the bytes of an entry even if it has expired, or 0 if the key is missing.
     #[must_use]
     pub fn stored_len(&self, ns: NamespaceId, slot: Slot, key: &[u8]) -> usize {
         match self.peek(ns, key, KeyHash { slot, hash: self.normal.seed.hash(key) }, UnixTime(0)) {
-            Lookup::Hit(entry) => entry.stored_len(),
+            Lookup::Hit(entry) => ENTRY_OVERHEAD_LEN + key.len() + entry.stored_len(),
             Lookup::Miss | Lookup::Expired => 0,
         }
     }

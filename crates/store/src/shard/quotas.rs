@@ -80,10 +80,12 @@ impl NamespaceStore {
 
 impl Shard {
     /// Reserves `bytes` of the quota of `ns`, if it has one, for a write that will
-    /// [overdraw](Shard::set_overdraft).
+    /// [overdraw](Shard::set_overdraft). A namespace that can evict everything reserves nothing,
+    /// because it gets back within its quota by itself.
     #[must_use]
     pub fn reserve_quota(&self, ns: NamespaceId, bytes: u64) -> Option<Reservation> {
-        Some(self.store(ns)?.quota.as_ref()?.reserve(bytes))
+        let store = self.store(ns).filter(|it| it.eviction != Eviction::All)?;
+        Some(store.quota.as_ref()?.reserve(bytes))
     }
 
     /// Returns the cause of the last [`UpdateError::NeedRoom`] if it was a quota. The caller then

@@ -193,7 +193,7 @@ fn with_versions<R>(
     (from.unwrap_or(newest)..update(call, &|last| last.max(newest)), result)
 }
 
-/// Returns the bytes of the values that a call may write.
+/// Returns the bytes of the entries that a call may write.
 fn stored_len(slot: Slot, parsed: &Parsed<'_>, call: &Call<'_, '_>) -> usize {
     let command = parsed.id.resolve(parsed.args().get(1));
     let keys = parsed.args().keys(command).filter(|_| command.is_write());
