@@ -1,4 +1,5 @@
-//! RDB, the format of the snapshot files and `DUMP` payloads of Redis and Valkey.
+//! RDB, the format of the snapshot files and `DUMP` payloads of Redis and Valkey, and the formats
+//! that carry on from a snapshot: append-only files and replication.
 //!
 //! ```text
 //! payload = type u8 · value · version u16 · CRC-64
@@ -8,15 +9,19 @@
 //! The type byte alone determines the layout. Migration tools put arbitrary versions on payloads,
 //! so the version only selects between the numberings of Redis and Valkey, which differ from 22 on.
 
+pub mod aof;
 pub mod check;
 mod compact;
 pub mod encode;
 pub mod file;
 mod reader;
 mod stream;
+pub mod sync;
+mod template;
 #[cfg(test)]
 mod tests;
 mod value;
+pub mod writer;
 
 use core::fmt;
 
@@ -165,6 +170,9 @@ impl fmt::Display for RdbError {
             Self::Invalid(what) => write!(f, "invalid {what}"),
             Self::Unsupported(value::MODULE) => f.write_str("module types are not supported"),
             Self::Unsupported(value::ARRAY) => f.write_str("arrays are not supported"),
+            Self::Unsupported(value::PACKED_SET_WITH_TTLS | value::SET_WITH_TTLS) => {
+                f.write_str("TTLs of set members are not supported")
+            }
             Self::Unsupported(code) => write!(f, "RDB type {code} is not supported"),
             Self::TooLarge => f.write_str("the value is too large to decode"),
         }

@@ -41,8 +41,8 @@ impl RdbFile {
         self.for_each_record("importing", &mut |record| {
             match record {
                 Record::Entry(entry) => importer.add(&entry)?,
-                Record::Functions => importer.report.warn("function libraries not imported", 1),
-                Record::Metadata | Record::End => {}
+                Record::Library(_) => importer.report.warn("function libraries not imported", 1),
+                Record::IncomingEntry | Record::Property(_) | Record::Metadata | Record::End => {}
             }
             Ok(())
         })
@@ -71,7 +71,7 @@ impl RdbFile {
         }
         file.read_exact(&mut stored)?;
         ensure!(
-            checksum.matches(stored),
+            [[0; 8], checksum.value()].contains(&stored),
             "the file is truncated or corrupt (wrong checksum): copy it again"
         );
         Ok(())

@@ -147,24 +147,32 @@ impl Payload {
         payload
     }
 
-    fn number(&mut self, number: u64) {
-        match number.to_be_bytes() {
-            [.., low] if number < 0x40 => self.append(&[low]),
-            [.., high, low] if number < 0x4000 => self.append(&[0x40 | high, low]),
-            [0, 0, 0, 0, low @ ..] => self.bytes.extend([0x80].into_iter().chain(low)),
-            all => self.bytes.extend([0x81].into_iter().chain(all)),
-        }
+    fn number(&mut self, it: u64) {
+        number(it, &mut self.bytes);
     }
 
     fn string(&mut self, bytes: &[u8]) {
-        self.number(bytes.len() as u64);
-        self.append(bytes);
+        string(bytes, &mut self.bytes);
     }
 
     fn id(&mut self, id: StreamId) {
         self.number(id.ms);
         self.number(id.seq);
     }
+}
+
+pub(super) fn number(number: u64, out: &mut Vec<u8>) {
+    match number.to_be_bytes() {
+        [.., low] if number < 0x40 => out.push(low),
+        [.., high, low] if number < 0x4000 => out.extend([0x40 | high, low]),
+        [0, 0, 0, 0, low @ ..] => out.extend([0x80].into_iter().chain(low)),
+        all => out.extend([0x81].into_iter().chain(all)),
+    }
+}
+
+pub(super) fn string(bytes: &[u8], out: &mut Vec<u8>) {
+    number(bytes.len() as u64, out);
+    out.extend_from_slice(bytes);
 }
 
 /// Turns a type byte and a value into a payload.

@@ -51,6 +51,16 @@ impl<'a> Reader<'a> {
         })
     }
 
+    /// Returns the bytes that `read` consumes.
+    pub(super) fn span(
+        &mut self,
+        read: impl FnOnce(&mut Self) -> Result<(), RdbError>,
+    ) -> Result<&'a [u8], RdbError> {
+        let all = self.rest;
+        read(self)?;
+        Ok(all.split_at(all.len().saturating_sub(self.rest.len())).0)
+    }
+
     pub(super) fn skip_numbers(&mut self, count: usize) -> Result<(), RdbError> {
         (0..count).try_for_each(|_| self.number().map(drop))
     }

@@ -43,8 +43,9 @@ pub(super) fn read<E: From<RdbError>>(
     for _ in 0..reader.number()? {
         read_node(&mut seen, reader, visit)?;
     }
-    let (len, last_id) = (reader.number()?, id(reader)?);
-    require(len == seen.count && last_id >= seen.last_id, "stream header")?;
+    // Servers have written wrong lengths and load such streams, so only the entries count.
+    let (_stored_len, len, last_id) = (reader.number()?, seen.count, id(reader)?);
+    require(last_id >= seen.last_id, "stream header")?;
     let mut header =
         StreamHeader { len, last_id, deleted_id_max: StreamId::default(), added_count: len };
     if revision >= 2 {

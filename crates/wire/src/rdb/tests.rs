@@ -8,9 +8,11 @@ use alloc::vec::Vec;
 
 use ringhold_types::prng::Prng;
 
-use super::check::decode_checked;
+use super::aof::{self, manifest_files};
+use super::check::{decode_checked, decode_log_checked, decode_sync_checked};
 use super::encode::seal;
 use super::file::{Checksum, Decoder, Record};
+use super::writer::{Format, Writer};
 use super::{Encoded, Kind, Limits, Part, RdbError};
 
 const SAMPLES: [&[u8]; 4] = [
@@ -95,7 +97,8 @@ fn malformed_values_are_refused() {
     check(b"\x00\x01ab", invalid("bytes after the value"));
     check(b"\x03\x01\x01a\xfd", invalid("score"));
     check(b"\x0b\x0a\x02\0\0\0\x02\0\0\0\x01\0", invalid("packed collection"));
-    check(b"\x0f\x00\x01\x00\x00\x00", invalid("stream header"));
+    check(b"\x1d\x01\x01\x01a\x09\x09\0\0\0\x01\0\x07\x01\xff", invalid("packed collection"));
+    check(b"\x1f\x02", invalid("hash template"));
     check(b"\x0f\0\0\0\0\x02\x01g\0\0\0\0\x01g\0\0\0\0", invalid("consumer group"));
     check(b"\x07\x00\x00", Err(RdbError::Unsupported(7)));
 }
@@ -116,7 +119,7 @@ fn mutated_files_fail_the_checksum_and_hold_the_fuzzed_properties() {
     let is_intact = |file: &[u8]| {
         let ((body, stored), mut sum) = (file.split_last_chunk().unwrap(), Checksum::default());
         sum.update(body);
-        sum.matches(*stored)
+        sum.value() == *stored
     };
     let mut prng = Prng::new(1);
     for sample in SAMPLES {
@@ -127,5 +130,123 @@ fn mutated_files_fail_the_checksum_and_hold_the_fuzzed_properties() {
             assert!(!is_intact(&file));
             let _key_count = decode_checked(&file);
         }
+    }
+}
+
+#[test]
+fn stored_length_of_a_stream_is_ignored_but_not_its_last_id() {
+    check(b"\x0f\x00\x01\x05\x00\x00", Ok("0#5-0"));
+    let mut stream = super::encode::Payload::new(Kind::Stream, 1);
+    let id = super::StreamId { ms: 5, seq: 0 };
+    stream.node(&[(id, alloc::vec![[b"f", b"v"]])]);
+    let nodes = stream.finish();
+    let with = |header: &[u8]| [&nodes[..nodes.len() - 10], header, &[0; 6]].concat();
+    check(&with(b"\x09\x05\x00"), Ok("f:v#5-0 1#5-0"));
+    check(&with(b"\x01\x04\x00"), Err(RdbError::Invalid("stream header")));
+}
+
+/// The layouts are those that Redis's parser library, librdb, reads.
+#[test]
+fn additions_of_redis_enterprise_and_later_redis_are_decoded() {
+    const NAMES: &[u8] = b"\x0d\x0d\0\0\0\x02\0\x81a\x02\x81b\x02\xff";
+    const VALUES: &[u8] = b"\x0e\x0e\0\0\0\x03\0\x07\x01\x01\x01\x81x\x02\xff";
+    let file = [
+        &b"REDIS0017\x6b\x3c\x79\x05\xf1\x00\x01s\x01v"[..],
+        b"\xf2\x07\x02\x01a\x01b",
+        &[b"\x1d\x0229\x00", NAMES, VALUES].concat(),
+        &[b"\x1e\x0230", VALUES].concat(),
+        b"\x1f\x0231\x01\x02\x01a\x01b\x011\x01x",
+        b"\x20\x0232\x07\x011\x01x",
+        b"\x16\x0222\x02\x09\x01a\x011\x00\x01b\x01x",
+        b"\x17\x0223\x0e\x0e\0\0\0\x03\0\x81a\x02\x01\x01\x09\x01\xff",
+    ]
+    .concat();
+    let keys = contents(&file);
+    assert_eq!(["29", "30", "31", "32"].map(|key| &*keys[key].2), ["a:1 b:x"; 4]);
+    assert_eq!(["s", "22", "23"].map(|key| &*keys[key].2), ["v", "a:1@9 b:x", "a:1@9"]);
+    let sets = b"\x22\x01p12345678\x01x\x23\x01q12345678\x01\x00\x01m";
+    assert_eq!(decode_checked(&[&file[..], sets].concat()), 9);
+    let mut decoder = Decoder::new(b"REDIS0017").unwrap();
+    assert_eq!(decoder.decode(b"\x20\x01k\x07"), Err(RdbError::Invalid("hash template")));
+    assert_eq!(decoder.decode(b"\x6c\xff"), Err(RdbError::Unsupported(108)));
+}
+
+#[test]
+fn keys_of_slots_that_valkey_was_importing_are_left_out() {
+    // The key `b` is in slot 3300, and `a` in slot 15495.
+    let keys = contents(b"VALKEY080\xf3\x03job\x01\x00\x5f\xff\x00\x01a\x01v\x00\x01b\x01v");
+    assert_eq!(Vec::from_iter(keys.keys()), ["a"]);
+}
+
+#[test]
+fn written_file_has_the_keys_and_the_ttls_that_its_format_allows() {
+    let original = contents(SAMPLES[3]);
+    for format in [Format::Redis70, Format::Redis74, Format::Valkey9] {
+        let ((header, mut rest), mut file) = (SAMPLES[3].split_first_chunk().unwrap(), Vec::new());
+        let (mut decoder, mut refused_count) = (Decoder::new(header).unwrap(), 0);
+        let mut writer = Writer::new(format, &mut file);
+        writer.property("ctime", b"1", &mut file);
+        writer.library(b"code", &mut file);
+        while let Ok((record, len)) = decoder.decode(rest) {
+            if let Record::Entry(entry) = record {
+                refused_count += usize::from(writer.entry(&entry, &mut file).is_err());
+            }
+            rest = &rest[len..];
+        }
+        let has_ttls = format != Format::Redis70;
+        assert_eq!(writer.dropped_ttl_count(), if has_ttls { 0 } else { 4 });
+        writer.finish(&mut file);
+        let ((body, stored), mut sum) = (file.split_last_chunk().unwrap(), Checksum::default());
+        sum.update(body);
+        assert_eq!(sum.value(), *stored);
+        // A packed set and two streams have encodings of Redis 7.2.
+        let copy = contents(&file);
+        assert_eq!((copy.len() + refused_count, refused_count), (36, 3));
+        for (key, value) in copy {
+            assert_eq!(value == original[&key], has_ttls || !key.starts_with("ttls:"), "{key}");
+        }
+    }
+}
+
+#[test]
+fn transaction_of_a_log_counts_only_when_it_is_complete() {
+    let log = b"#TS:1\r\n*1\r\n$5\r\nMULTI\r\n*2\r\n$1\r\na\r\n$0\r\n\r\n#x\n*1\r\n$1\r\nb\r\n\
+        *1\r\n$4\r\nexec\r\n*1\r\n$1\r\nc\r\n";
+    for (cut, count) in [(0, 3), (1, 2), (11, 2), (12, 0)] {
+        assert_eq!(decode_log_checked(&log[..log.len() - cut]), count);
+    }
+    for bad in [&b"PING\r\n"[..], b"*0\r\n", b"*1\r\n$1\r\nab\r\n", b"*1\r\n:1\r\n"] {
+        assert_eq!(aof::Decoder::default().decode(bad).err(), Some(RdbError::Invalid("command")));
+    }
+    let mut prng = Prng::new(1);
+    for _ in 0..200 {
+        let mut log = log.to_vec();
+        let idx = usize::try_from(prng.below(log.len() as u64)).unwrap();
+        log[idx] ^= 1 << prng.below(8);
+        assert!(decode_log_checked(&log) <= 4);
+    }
+}
+
+#[test]
+fn manifest_gives_the_base_and_then_the_increments() {
+    let text = b"# comment\nfile old seq 1 type h\r\nfile \"i 1\" seq 1 type i startoffset 9\n\n\
+        type b file base seq 2\nfile i2 seq 2 type i";
+    assert_eq!(manifest_files(text), Ok(["base", "i 1", "i2"].map(Vec::from).into()));
+    for bad in ["", "file a", "file ../a type b", "file a type x", "file a type b\nfile b type b"] {
+        assert_eq!(manifest_files(bad.as_bytes()), Err(RdbError::Invalid("manifest")), "{bad}");
+    }
+}
+
+#[test]
+fn snapshot_of_a_sync_ends_at_its_length_or_its_mark() {
+    let mark = "m".repeat(39) + "!";
+    for (reply, file) in [
+        ("\n+FULLRESYNC id 7\r\n\n\n$4\r\nfile*1".into(), Some("file")),
+        (format!("+FULLRESYNC id 7\r\n$EOF:{mark}\r\nmm{mark}*1"), Some("mm")),
+        ("+FULLRESYNC id 7\r\n$5\r\nfile".into(), None),
+        ("+FULLRESYNC id -1\r\n$0\r\n".into(), None),
+        ("+CONTINUE id\r\n$0\r\n".into(), None),
+    ] {
+        assert_eq!(decode_sync_checked(reply.as_bytes()), file.map(Vec::from), "{reply}");
     }
 }

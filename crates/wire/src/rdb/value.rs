@@ -7,6 +7,7 @@ use super::compact::{Container, Items};
 use super::reader::{Reader, parse};
 use super::{
     CRC, Element, Kind, Limits, Part, RdbError, VALKEY_VERSION, Visit, encode, require, stream,
+    template,
 };
 
 pub(super) const STRING: u8 = 0;
@@ -18,9 +19,14 @@ pub(super) const SORTED_SET: u8 = 5;
 pub(super) const MODULE: u8 = 7;
 pub(super) const STREAM_2: u8 = 19;
 pub(super) const VALKEY_HASH_WITH_TTLS: u8 = 22;
-const REDIS_HASH_WITH_TTLS: u8 = 24;
+/// The release candidate of Redis 7.4 wrote the next two types without their earliest deadline.
+const EARLY_HASH_WITH_TTLS: u8 = 22;
+const EARLY_PACKED_HASH_WITH_TTLS: u8 = 23;
+pub(super) const REDIS_HASH_WITH_TTLS: u8 = 24;
 const REDIS_PACKED_HASH_WITH_TTLS: u8 = 25;
 pub(super) const ARRAY: u8 = 28;
+pub(super) const PACKED_SET_WITH_TTLS: u8 = 34;
+pub(super) const SET_WITH_TTLS: u8 = 35;
 /// The first version with Redis's own numbering.
 const REDIS_VERSION: u16 = 12;
 
@@ -43,6 +49,7 @@ enum Layout {
     Stream {
         revision: u8,
     },
+    Template,
 }
 
 impl<'a> Encoded<'a> {
@@ -53,13 +60,30 @@ impl<'a> Encoded<'a> {
     /// [`RdbError::BadChecksum`] if the payload is damaged or too short.
     pub fn from_payload(payload: &'a [u8]) -> Result<Self, RdbError> {
         match payload.split_last_chunk() {
-            Some((all @ [code, body @ .., low, high], sum))
-                if CRC.checksum(all) == u64::from_le_bytes(*sum) =>
-            {
-                Ok(Self { code: *code, version: u16::from_le_bytes([*low, *high]), body })
+            Some((all, sum)) if CRC.checksum(all) == u64::from_le_bytes(*sum) => {
+                Self::from_accepted_payload(payload)
             }
             _ => Err(RdbError::BadChecksum),
         }
+    }
+
+    /// Returns the value of a payload that a server has logged, which may lack the checksum.
+    ///
+    /// # Errors
+    ///
+    /// [`RdbError::BadChecksum`] if the payload is too short.
+    pub fn from_accepted_payload(payload: &'a [u8]) -> Result<Self, RdbError> {
+        let Some(([code, body @ .., low, high], _)) = payload.split_last_chunk::<8>() else {
+            return Err(RdbError::BadChecksum);
+        };
+        Ok(Self { code: *code, version: u16::from_le_bytes([*low, *high]), body })
+    }
+
+    /// Returns whether this is a hash in an encoding that has deadlines for its fields.
+    #[must_use]
+    pub fn has_field_ttls(self) -> bool {
+        (EARLY_HASH_WITH_TTLS..=REDIS_PACKED_HASH_WITH_TTLS).contains(&self.code)
+            && self.kind().is_ok()
     }
 
     /// Returns the value as a payload for `RESTORE`.
@@ -110,18 +134,31 @@ impl<'a> Encoded<'a> {
         Ok(require(reader.rest.is_empty(), "bytes after the value")?)
     }
 
-    /// Validates and skips a value of this type, even of some unsupported types.
+    /// Returns whether [`Self::skip`] can find the end of a value of this type.
+    pub(super) fn is_skippable(self) -> bool {
+        self.code == MODULE
+            || matches!(self.code, ARRAY | PACKED_SET_WITH_TTLS | SET_WITH_TTLS)
+                && self.version < VALKEY_VERSION
+            || self.format().is_ok()
+    }
+
+    /// Validates and skips a value of a [skippable](Self::is_skippable) type.
     pub(super) fn skip(self, reader: &mut Reader<'_>) -> Result<(), RdbError> {
         match self.code {
             MODULE => reader.number().and_then(|_| reader.skip_module_fields()),
-            ARRAY if self.version < VALKEY_VERSION => skip_array(reader),
+            ARRAY => skip_array(reader),
+            PACKED_SET_WITH_TTLS => reader.take(8).and_then(|_| reader.string().map(drop)),
+            SET_WITH_TTLS => {
+                reader.take(8)?;
+                (0..reader.number()?)
+                    .try_for_each(|_| reader.number().and_then(|_| reader.string().map(drop)))
+            }
             _ => self.read(reader, &mut |_| Ok(())),
         }
     }
 
     fn format(self) -> Result<(Kind, Layout), RdbError> {
         use Container::{Intset, Listpack, Ziplist, Zipmap};
-        let is_redis = (REDIS_VERSION..VALKEY_VERSION).contains(&self.version);
         Ok(match self.code {
             STRING => (Kind::String, Layout::String),
             LIST => (Kind::List, Layout::Plain),
@@ -141,12 +178,15 @@ impl<'a> Encoded<'a> {
             STREAM_2 => (Kind::Stream, Layout::Stream { revision: 2 }),
             20 => (Kind::Set, Layout::Packed(Listpack)),
             21 => (Kind::Stream, Layout::Stream { revision: 3 }),
-            VALKEY_HASH_WITH_TTLS if !is_redis => (Kind::Hash, Layout::Plain),
+            VALKEY_HASH_WITH_TTLS => (Kind::Hash, Layout::Plain),
             code if self.version >= VALKEY_VERSION => return Err(RdbError::Unsupported(code)),
             REDIS_HASH_WITH_TTLS => (Kind::Hash, Layout::Plain),
-            REDIS_PACKED_HASH_WITH_TTLS => (Kind::Hash, Layout::Packed(Listpack)),
+            EARLY_PACKED_HASH_WITH_TTLS | REDIS_PACKED_HASH_WITH_TTLS => {
+                (Kind::Hash, Layout::Packed(Listpack))
+            }
             26 => (Kind::Stream, Layout::Stream { revision: 4 }),
             27 => (Kind::Stream, Layout::Stream { revision: 5 }),
+            template::PACKED | template::PLAIN => (Kind::Hash, Layout::Template),
             code => return Err(RdbError::Unsupported(code)),
         })
     }
@@ -158,7 +198,7 @@ impl<'a> Encoded<'a> {
     ) -> Result<(), E> {
         let (_, layout) = self.format()?;
         let has_base = matches!(self.code, REDIS_HASH_WITH_TTLS | REDIS_PACKED_HASH_WITH_TTLS);
-        let base_ms = if has_base { reader.signed(8)? } else { 0 };
+        let base_ms = if has_base { reader.signed(8)? } else { 1 };
         match layout {
             Layout::String => visit(Part::String(&reader.string()?)),
             Layout::Plain => {
@@ -169,6 +209,7 @@ impl<'a> Encoded<'a> {
                 (0..reader.number()?).try_for_each(|_| self.read_node(container, reader, visit))
             }
             Layout::Stream { revision } => stream::read(revision, reader, visit),
+            Layout::Template => template::read(self.code, reader, visit),
         }
     }
 
@@ -179,7 +220,10 @@ impl<'a> Encoded<'a> {
         reader: &mut Reader<'_>,
         visit: Visit<'_, E>,
     ) -> Result<(), E> {
-        let offset_ms = if self.code == REDIS_HASH_WITH_TTLS { reader.number()? } else { 0 };
+        let has_offset = self.code == REDIS_HASH_WITH_TTLS
+            || self.code == EARLY_HASH_WITH_TTLS
+                && (REDIS_VERSION..VALKEY_VERSION).contains(&self.version);
+        let offset_ms = if has_offset { reader.number()? } else { 0 };
         let name = reader.string()?;
         let value = if self.kind()? == Kind::Hash { reader.string()? } else { Cow::default() };
         let score = checked_score(match self.code {
@@ -188,7 +232,7 @@ impl<'a> Encoded<'a> {
             _ => 0.0,
         })?;
         let deadline_ms = match self.code {
-            VALKEY_HASH_WITH_TTLS => Some(reader.signed(8)?).filter(|ms| *ms != -1),
+            VALKEY_HASH_WITH_TTLS if !has_offset => Some(reader.signed(8)?).filter(|ms| *ms != -1),
             _ => offset_ms.checked_sub(1).map(|ms| base_ms.saturating_add_unsigned(ms)),
         };
         visit(Part::Element(Element { name: &name, value: &value, score, deadline_ms }))
@@ -227,7 +271,7 @@ impl<'a> Encoded<'a> {
             } else {
                 0.0
             })?;
-            let ms = if self.code == REDIS_PACKED_HASH_WITH_TTLS { items.integer()? } else { 0 };
+            let ms = if self.has_field_ttls() { items.integer()? } else { 0 };
             let deadline_ms = (ms != 0).then_some(ms);
             visit(Part::Element(Element { name: &name, value: &value, score, deadline_ms }))?;
         }
