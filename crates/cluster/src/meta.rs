@@ -72,6 +72,10 @@ pub const TICK_MS: u64 = 10;
 /// Maximum size of the commands in one entry, in bytes. Larger proposals are rejected, and the
 /// caller must split them.
 pub(crate) const ENTRY_LEN_MAX: usize = 1 << 20;
+const _: () = assert!(
+    crate::map::libraries::LIBRARIES_LEN_MAX + 1024 <= ENTRY_LEN_MAX,
+    "all libraries fit one entry"
+);
 /// Size limit of an append message, in bytes. A message always carries at least one entry.
 pub(crate) const APPEND_LEN_MAX: usize = 1 << 20;
 /// Maximum size of a leader's uncommitted entries, in bytes. Further proposals fail with

@@ -26,16 +26,12 @@ pub(crate) use command_set::CATEGORIES;
 pub use command_set::Permission;
 pub use passwords::{Passwords, PasswordsError};
 pub use permissions::{Denial, KeyAccess, Target};
-use ringhold_cluster::map::command::Command;
 pub use rules::User;
 pub(crate) use users::LoginError;
 pub use users::{LocalUsers, Users};
 
 /// The services of the I/O layer that access control needs.
 pub trait AccessHost: std::fmt::Debug + Send + Sync {
-    /// Sends a command to the metadata leader. It may be lost.
-    fn propose(&self, command: Command);
-
     /// Adds an event to the audit log without blocking.
     fn audit(&self, event: &audit::Event<'_>);
 

@@ -68,6 +68,7 @@ use self::collections::{
 };
 use self::connection::{client, pubsub, transactions};
 use self::keys::{dump, expire, keyspace, object, restore};
+use self::scripts::libraries;
 use self::server::{acl, cluster, command, config, hotkeys, info, latency, save, sentinel, traces};
 use self::strings::{
     bitfields, bitmaps, compare, counters, hyperloglog, lcs, pairs, ranges, versions,

@@ -14,6 +14,7 @@ pub mod auth;
 pub mod commands;
 mod coordinator;
 pub mod dispatch;
+pub mod functions;
 pub mod layout;
 pub mod lifecycle;
 pub mod load;

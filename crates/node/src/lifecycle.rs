@@ -264,6 +264,11 @@ impl Lifecycle {
         if matches!(self.mode, Mode::Restarting) {
             self.finish_restart(view, ctx)?;
         }
+        // This comes first, because a node that has its users serves clients.
+        if !ctx.node.functions.is_current(&view.map) {
+            let _pause = ctx.try_pause()?;
+            ctx.node.functions.follow(&view.map);
+        }
         self.apply_layouts(&view.map, ctx)?;
         apply_namespaces(ctx.node, &view.map);
         self.settings.apply(&view.map, ctx)?;

@@ -21,6 +21,7 @@ use ringhold_types::time::{Duration, Now};
 use ringhold_wire::resp::table::{COMMANDS, CommandId};
 
 use crate::auth::Users;
+use crate::functions::Functions;
 use crate::layout::Layouts;
 use crate::load::Load;
 use crate::loading::Loading;
@@ -71,6 +72,8 @@ pub struct NodeState {
     pub tunables: Tunables,
     /// The Lua scripts.
     pub scripts: Scripts,
+    /// The functions of the Lua libraries.
+    pub functions: Functions,
     /// Subscriptions, tracked keys and blocked commands.
     pub broker: Arc<Broker>,
     /// The requests that each worker of the cluster has reported as settled.
@@ -232,6 +235,8 @@ pub struct Process {
     pub unknown_commands: UnknownCommands,
     /// Number of commands that have picked random elements. It seeds the next one.
     pub random_count: AtomicU64,
+    /// Number of clients' requests to change the map. It identifies the next one.
+    pub change_count: AtomicU64,
 }
 
 /// A set of disabled commands.
@@ -310,6 +315,7 @@ impl NodeState {
             content_types: Arc::default(),
             tunables: Tunables::new(0, usize::MAX),
             scripts: Scripts::default(),
+            functions: Functions::default(),
             settlements: Arc::default(),
             broker: Arc::default(),
             clients: Clients::default(),

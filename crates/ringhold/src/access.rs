@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use audit_log::AuditLog;
-use ringhold_cluster::map::command::Command;
 use ringhold_node::auth::audit::Event;
 use ringhold_node::auth::file::AclFile;
 use ringhold_node::auth::{AccessHost, LocalUsers, Passwords};
@@ -76,12 +75,6 @@ fn invalid(setting: &'static str, reason: String) -> StartError {
 }
 
 impl AccessHost for Host {
-    fn propose(&self, command: Command) {
-        if let Some(shared) = self.shared.upgrade() {
-            shared.shards.outbox.send_command(command);
-        }
-    }
-
     fn audit(&self, event: &Event<'_>) {
         let Event { user, client, action, outcome } = *event;
         tracing::info!(target: "ringhold::audit", user, client, outcome, "audit: {action}");

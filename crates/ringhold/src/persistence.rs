@@ -23,6 +23,7 @@ use ringhold_node::snapshot::save::FinalState;
 use ringhold_types::size::ByteSize;
 use ringhold_types::time::Instant;
 
+use self::backup::Manifest;
 use crate::clock::boot_time;
 use crate::http::api::namespaces::settings_json;
 use crate::shared::Shared;
@@ -48,12 +49,19 @@ pub(crate) fn save(shared: &Shared, dir: &SnapshotDir) -> io::Result<()> {
     // If memory runs out during the load, the evictable entries are the ones left out.
     namespaces.sort_by_key(|namespace| namespace.policy.is_evicted);
     let namespaces: Vec<_> = namespaces.into_iter().map(saved).collect();
+    // A warm restart has the libraries in its map, but `ringhold restore` needs them in the file.
+    let manifest = Some(view.map.libraries()).filter(|it| !it.libraries.is_empty()).map(|it| {
+        Manifest { libraries: Some(Manifest::encode_libraries(it)), ..Manifest::default() }
+            .to_json()
+    });
     let (path, count) = (dir.path_of(&view.map, view.me), state.entry_count());
     tracing::info!("saving the snapshot: ending the process now would discard it");
     let mut progress = Progress::start("saving", count);
     let written = AtomicFile::create(&path).and_then(|mut file| {
         let out = BufWriter::with_capacity(BUFFER_LEN, &mut file);
-        state.write(out, &namespaces, node.clock.at(boot_time()), |done| progress.report(done))?;
+        state.write(out, manifest.as_deref(), &namespaces, node.clock.at(boot_time()), |done| {
+            progress.report(done);
+        })?;
         file.commit()
     });
     let (path, took) = (path.display(), progress.elapsed());

@@ -11,6 +11,7 @@ mod msgpack;
 mod numbers;
 mod pattern;
 mod records;
+mod registration;
 mod replies;
 mod server;
 mod strings;
@@ -18,15 +19,19 @@ mod vm;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_wire::resp::Protocol;
 
 use self::meter::Meter;
+use self::registration::Registry;
 use self::vm::{Error, Frame, LuaResult, Native, Value, Vm};
-use super::{Digest, Hooks, Host, Invocation, KillSwitch, Limits, Script};
+use super::source::Kind;
+use super::{Digest, Function, Hooks, Host, Invocation, KillSwitch, Limits, Script, TIMED_OUT};
 
 /// Maximum heap of an idle engine, in bytes.
 const IDLE_HEAP_LEN_MAX: usize = 8 << 20;
@@ -34,12 +39,16 @@ const IDLE_HEAP_LEN_MAX: usize = 8 << 20;
 const SOURCES_LEN_MAX: usize = 8 << 20;
 /// An engine is also replaced once this many of its scripts have left the cache.
 const EVICTED_COUNT_MAX: usize = 128;
+/// Time limit of a library's top-level code, as in Redis.
+const DEFINE_WORK_MAX: u64 = 500_000_000;
 
 // Positions in Lua's registry.
 const GLOBALS: usize = 1;
 const ERROR_HANDLER: usize = 2;
 const INDEX_FUNCTION: usize = 3;
-const FIRST_SCRIPT: usize = 4;
+const DEFINE: usize = 4;
+const CALLBACK: usize = 5;
+const FIRST_SCRIPT: usize = 6;
 
 /// The functions of a library, by name.
 type Library = &'static [(&'static str, Native)];
@@ -48,7 +57,7 @@ type Library = &'static [(&'static str, Native)];
 pub struct Engine {
     vm: Vm,
     scripts: Vec<Arc<Script>>,
-    idxs: BTreeMap<Digest, usize>,
+    idxs: BTreeMap<(Kind, Digest), usize>,
     sources_len: usize,
     /// The number of `scripts` that had left the cache when they were last counted.
     evicted_count: usize,
@@ -64,6 +73,8 @@ impl std::fmt::Debug for Engine {
 /// The state of the libraries. Each run resets it, so that no script affects the next.
 #[derive(Default)]
 struct RunState {
+    kind: Cell<Kind>,
+    registry: RefCell<Registry>,
     /// Whether the script has called `redis.setresp(3)`.
     is_resp3: Cell<bool>,
     random: Cell<u64>,
@@ -77,7 +88,8 @@ struct RunState {
 }
 
 impl RunState {
-    fn reset(&self, seed: u64) {
+    fn reset(&self, kind: Kind, seed: u64) {
+        self.kind.set(kind);
         self.is_resp3.set(false);
         self.random.set(seed);
         self.json.take();
@@ -107,7 +119,16 @@ impl Engine {
 
     /// Returns the index of a script that is compiled and still in the node's cache.
     pub fn find(&self, digest: Digest) -> Option<usize> {
-        let idx = *self.idxs.get(&digest)?;
+        self.find_current(Kind::Script, digest)
+    }
+
+    /// Returns the index of a library that is compiled and still current.
+    pub fn find_library(&self, library: &Script) -> Option<usize> {
+        self.find_current(Kind::Library, library.digest)
+    }
+
+    fn find_current(&self, kind: Kind, digest: Digest) -> Option<usize> {
+        let idx = *self.idxs.get(&(kind, digest))?;
         self.scripts[idx].mark_used();
         self.scripts[idx].is_cached.load(Ordering::Relaxed).then_some(idx)
     }
@@ -123,11 +144,12 @@ impl Engine {
     /// The error reply if the source is invalid or exceeds `limits`.
     pub fn compile(&mut self, script: &Arc<Script>, limits: Limits) -> Result<usize, Failure> {
         let idx = self.scripts.len();
+        let (name, context) = match script.kind {
+            Kind::Script => (c"@user_script", "Error compiling script (new function): "),
+            Kind::Library => (c"@user_function", "Error compiling function: "),
+        };
         self.vm.enter(limits, None, |lua| {
-            let loaded = lua.load(script.code(), c"@user_script");
-            loaded.map_err(|error| {
-                failure_of(lua, error, "Error compiling script (new function): ")
-            })?;
+            lua.load(script.code(), name).map_err(|error| failure_of(lua, error, context))?;
             lua.register(FIRST_SCRIPT + idx);
             Ok::<(), Failure>(())
         })?;
@@ -136,12 +158,34 @@ impl Engine {
             self.evicted_count = evicted.count();
         }
         self.scripts.push(Arc::clone(script));
-        self.idxs.insert(script.digest, idx);
+        self.idxs.insert((script.kind, script.digest), idx);
         self.sources_len += script.source.len();
         Ok(idx)
     }
 
-    /// Runs script `idx` and appends its result to `out`, which the caller truncates on failure.
+    /// Runs the top-level code of library `idx`, and returns the functions that it registers.
+    ///
+    /// # Errors
+    ///
+    /// The error reply if the code fails, exceeds a limit or registers no valid functions.
+    pub fn list_functions(&mut self, idx: usize, limits: Limits) -> Result<Vec<Function>, Failure> {
+        let limits = Limits { work_max: limits.work_max.min(DEFINE_WORK_MAX), ..limits };
+        let listed = self.vm.enter(limits, None, |lua| {
+            lua.run_state().reset(Kind::Library, 0);
+            let registry = Registry::Listing { functions: Vec::new(), len: 0 };
+            registration::define(lua, idx, registry).map_err(|error| failure_of(lua, error, ""))
+        });
+        let listed = listed.map_err(|failure| {
+            let text =
+                if failure == TIMED_OUT { "ERR FUNCTION LOAD timeout" } else { &failure.text };
+            Failure::owned(format!("ERR Error registering functions: {text}"))
+        });
+        let Registry::Listing { functions, .. } = listed? else { unreachable!("the mode stays") };
+        crate::library::check_functions(&functions).map(|()| functions)
+    }
+
+    /// Runs script `idx`, or a function of that library, and appends its result to `out`, which the
+    /// caller truncates on failure.
     ///
     /// # Errors
     ///
@@ -157,8 +201,9 @@ impl Engine {
         // All requests of a batch have the same time, and so the same seed.
         let seed = invocation.seed ^ self.run_count.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let seed = host.fixed_seed().unwrap_or(seed);
+        let kind = self.scripts[idx].kind;
         self.vm.enter(invocation.limits, Some(host), |lua| {
-            lua.run_state().reset(seed);
+            lua.run_state().reset(kind, seed);
             invoke(lua, idx, invocation, out).map_err(|error| failure_of(lua, error, ""))
         })
     }
@@ -187,6 +232,7 @@ fn install(lua: &mut Frame<'_>) -> LuaResult<()> {
         ("bit", bit::LIBRARY),
         ("cjson", json::LIBRARY),
         ("cmsgpack", msgpack::LIBRARY),
+        ("loading", registration::LIBRARY),
         ("redis", server::LIBRARY),
         ("string", strings::LIBRARY),
         ("struct", records::LIBRARY),
@@ -202,8 +248,8 @@ fn install(lua: &mut Frame<'_>) -> LuaResult<()> {
     }
     lua.push_null()?;
     lua.push_bytes(ringhold_request::limits::REDIS_VERSION.as_bytes())?;
-    lua.call(3, 3, None)?;
-    for position in [INDEX_FUNCTION, ERROR_HANDLER, GLOBALS] {
+    lua.call(3, 4, None)?;
+    for position in [DEFINE, INDEX_FUNCTION, ERROR_HANDLER, GLOBALS] {
         lua.register(position);
     }
     Ok(())
@@ -212,23 +258,49 @@ fn install(lua: &mut Frame<'_>) -> LuaResult<()> {
 fn invoke(
     lua: &mut Frame<'_>,
     idx: usize,
-    &Invocation { args, key_count, protocol, reply_len_max, .. }: &Invocation<'_>,
+    invocation: &Invocation<'_>,
     out: &mut Vec<u8>,
 ) -> LuaResult<()> {
+    let &Invocation { args, key_count, function_position, .. } = invocation;
+    let (keys, others) = (0..key_count, key_count..args.len());
     lua.push_registered(ERROR_HANDLER)?;
     lua.push_registered(GLOBALS)?;
-    for (name, range) in [(b"KEYS", 0..key_count), (b"ARGV", key_count..args.len())] {
+    for (name, range) in [(b"KEYS", &keys), (b"ARGV", &others)] {
         lua.push_bytes(name)?;
-        lua.push_table(range.len(), 0)?;
-        for (position, arg_idx) in (1..).zip(range) {
-            lua.push_bytes(args.get(arg_idx))?;
-            lua.set_element(position);
+        // A function gets them as parameters, and must not see those of an earlier script.
+        match function_position {
+            Some(_) => lua.push_nil()?,
+            None => push_args(lua, args, range.clone())?,
         }
         lua.set_pair()?;
     }
-    lua.push_registered(FIRST_SCRIPT + idx)?;
-    lua.call(0, 1, Some(1))?;
-    replies::write_result(lua, protocol, reply_len_max, out)
+    if function_position.is_some() {
+        let registry = registration::define(lua, idx, Registry::Selecting(function_position))?;
+        if !matches!(registry, Registry::Selecting(None)) {
+            return Err("the library no longer registers the function: load it again".into());
+        }
+        lua.push_registered(CALLBACK)?;
+        // The registry must not keep the state of this call alive.
+        lua.push_nil().map(|()| lua.register(CALLBACK))?;
+        push_args(lua, args, keys)?;
+        push_args(lua, args, others)?;
+        lua.call(2, 1, Some(1))?;
+    } else {
+        lua.push_registered(FIRST_SCRIPT + idx)?;
+        lua.call(0, 1, Some(1))?;
+    }
+    replies::write_result(lua, invocation.protocol, invocation.reply_len_max, out)
+}
+
+/// Pushes a list of the arguments in `range`.
+#[inline]
+fn push_args(lua: &mut Frame<'_>, args: Args<'_>, range: Range<usize>) -> LuaResult<()> {
+    lua.push_table(range.len(), 0)?;
+    for (position, arg_idx) in (1..).zip(range) {
+        lua.push_bytes(args.get(arg_idx))?;
+        lua.set_element(position);
+    }
+    Ok(())
 }
 
 /// Converts an error that no script caught. `context` precedes the message of a Lua error.
@@ -253,8 +325,9 @@ fn failure_of(lua: &mut Frame<'_>, error: Error, context: &str) -> Failure {
     };
     let is_limit = lua.meter().is_aborted() || lua.meter().is_too_deep.get();
     let failure = if is_limit { Failure::limit } else { Failure::owned };
+    let chunk_name = lua.run_state().kind.get().chunk_name();
     failure(match lua.run_state().error_line.take() {
-        Some(line) => format!("{text} script: on @user_script:{line}."),
+        Some(line) => format!("{text} script: on @{chunk_name}:{line}."),
         None => text,
     })
 }

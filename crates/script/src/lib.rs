@@ -9,6 +9,8 @@ mod cache;
 mod engine;
 mod key_analysis;
 mod kill;
+mod library;
+mod running;
 mod source;
 
 use std::cell::Cell;
@@ -18,12 +20,15 @@ use std::sync::{Arc, Mutex};
 pub use cache::Cache;
 pub use engine::Engine;
 pub use kill::KillSwitch;
+pub use library::{FUNCTION_FLAGS, Function, library_name};
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_request::output::Output;
-use ringhold_types::time::Duration;
+use ringhold_types::time::{Duration, Instant};
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::table::CommandId;
+use running::CallSlot;
+pub use running::RunningCall;
 pub use source::{Digest, Script, Shebang};
 
 /// The default time limit of a script or a transaction.
@@ -36,6 +41,9 @@ pub const TIMED_OUT: Failure = Failure::limit_text(
 );
 /// The reply to a digest that is not in the cache. Some clients compare the whole text.
 pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+/// The stack that a thread needs to run scripts, in bytes. Lua nests up to 200 calls of C
+/// functions, and the libraries recurse up to their own limits on top of that.
+pub const STACK_LEN: usize = 8 << 20;
 /// Number of engines that a node keeps. Further concurrent scripts get a temporary one.
 const ENGINES_MAX: usize = 256;
 
@@ -97,6 +105,8 @@ pub struct Invocation<'a> {
     /// The keys, followed by the other arguments.
     pub args: Args<'a>,
     pub key_count: usize,
+    /// In a library, the number of functions that are registered before the one to call.
+    pub function_position: Option<usize>,
     /// The protocol of the client, in which the result is encoded.
     pub protocol: Protocol,
     pub reply_len_max: usize,
@@ -125,7 +135,10 @@ pub struct Scripts {
 /// An engine that is created on first use, aligned so that threads share no cache line.
 #[derive(Default)]
 #[repr(align(64))]
-struct PooledEngine(Mutex<Option<Box<Engine>>>);
+struct PooledEngine {
+    engine: Mutex<Option<Box<Engine>>>,
+    call: CallSlot,
+}
 
 impl Scripts {
     /// Creates an empty cache, and no engine yet.
@@ -159,8 +172,9 @@ impl Scripts {
         body: impl FnOnce(&mut Engine) -> Result<R, Failure>,
     ) -> Result<R, Failure> {
         let mut idxs = std::iter::once(ENGINE_IDX.get()).chain(0..ENGINES_MAX);
-        let mut guard = idxs
-            .find_map(|idx| self.engines[idx].0.try_lock().ok().inspect(|_| ENGINE_IDX.set(idx)));
+        let mut guard = idxs.find_map(|idx| {
+            self.engines[idx].engine.try_lock().ok().inspect(|_| ENGINE_IDX.set(idx))
+        });
         let mut engine = match guard.as_mut().and_then(|pooled| pooled.take()) {
             Some(engine) => engine,
             None => Box::new(Engine::new(self.hooks, &self.kill_switch)?),
@@ -170,6 +184,16 @@ impl Scripts {
             *pooled = Some(engine);
         }
         result
+    }
+
+    /// Reports the command `args` as running during `body`. Call this within [`Self::with_engine`].
+    pub fn track_call<R>(&self, args: Args<'_>, now: Instant, body: impl FnOnce() -> R) -> R {
+        self.engines[ENGINE_IDX.get()].call.track(args, now, body)
+    }
+
+    /// Returns the tracked call that has been running longest.
+    pub fn oldest_call(&self) -> Option<RunningCall> {
+        self.engines.iter().filter_map(|it| it.call.get()).min_by_key(|call| call.since)
     }
 }
 

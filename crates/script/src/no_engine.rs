@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use ringhold_request::error::Failure;
 
-use super::{Digest, Hooks, Host, Invocation, KillSwitch, Limits, Script};
+use super::{Digest, Function, Hooks, Host, Invocation, KillSwitch, Limits, Script};
 
 /// An engine that cannot be created.
 #[derive(Debug)]
@@ -21,6 +21,14 @@ impl Engine {
     }
 
     pub fn find(&self, _: Digest) -> Option<usize> {
+        match *self {}
+    }
+
+    pub fn find_library(&self, _: &Script) -> Option<usize> {
+        match *self {}
+    }
+
+    pub fn list_functions(&mut self, _: usize, _: Limits) -> Result<Vec<Function>, Failure> {
         match *self {}
     }
 

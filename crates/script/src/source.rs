@@ -11,7 +11,7 @@ use super::key_analysis;
 /// Maximum length of a script, in bytes.
 const SOURCE_LEN_MAX: usize = 1 << 20;
 /// Maximum length of a shebang line, in bytes.
-const SHEBANG_LEN_MAX: usize = 1024;
+pub(super) const SHEBANG_LEN_MAX: usize = 1024;
 
 /// The SHA-1 digest that names a script, as lowercase hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,8 +42,27 @@ pub struct Shebang {
     pub allows_oom: bool,
 }
 
-/// A script, shared by the cache and the engines that have compiled it.
+/// What a source is for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    #[default]
+    Script,
+    Library,
+}
+
+impl Kind {
+    /// Returns the name that error messages give the code.
+    pub(super) fn chunk_name(self) -> &'static str {
+        match self {
+            Self::Script => "user_script",
+            Self::Library => "user_function",
+        }
+    }
+}
+
+/// A script or a library, shared by its node and the engines that have compiled it.
 pub struct Script {
+    pub(super) kind: Kind,
     pub digest: Digest,
     pub source: Box<[u8]>,
     pub shebang: Option<Shebang>,
@@ -83,16 +102,22 @@ impl Script {
             let line = String::from_utf8_lossy(&source[2..shebang_len]);
             shebang = Some(parse_shebang(&line).map_err(Failure::owned)?);
         }
-        Ok(Self {
+        let keeps_to_keys = key_analysis::keeps_to_keys(&source[shebang_len..]);
+        Ok(Self { shebang, keeps_to_keys, ..Self::of_kind(Kind::Script, source, shebang_len) })
+    }
+
+    pub(super) fn of_kind(kind: Kind, source: &[u8], shebang_len: usize) -> Self {
+        Self {
+            kind,
             digest: Digest::of(source),
             source: source.into(),
-            shebang,
+            shebang: None,
             may_publish: Self::mentions_publish(source),
-            keeps_to_keys: key_analysis::keeps_to_keys(&source[shebang_len..]),
+            keeps_to_keys: false,
             shebang_len,
             is_cached: AtomicBool::new(false),
             is_used: AtomicBool::new(false),
-        })
+        }
     }
 
     /// Returns the Lua code. The shebang's line break stays, so that line numbers are right.

@@ -14,6 +14,7 @@ pub mod check;
 mod compact;
 pub mod encode;
 pub mod file;
+pub mod libraries;
 mod reader;
 mod stream;
 pub mod sync;

@@ -19,6 +19,7 @@ use ringhold_types::slot::Slot;
 
 use super::backups::BackupChange;
 use super::config::ConfigValues;
+use super::libraries::LibraryChange;
 use super::stops::StopScope;
 use crate::codec::{encoded_enum, encoded_struct};
 use crate::map::balancing::{Balancing, Decision, Outcome, Override, Tuning};
@@ -184,6 +185,8 @@ pub enum Command {
     SetOwnMemory { by: Member, memory: u64 },
     /// Advances the scheduled backups.
     Backup { by: Member, change: BackupChange },
+    /// Stores or deletes Lua libraries.
+    SetLibraries { change: Box<LibraryChange> },
 }
 
 encoded_enum!(Command, "command" {
@@ -216,6 +219,7 @@ encoded_enum!(Command, "command" {
     27 => Configure { as_of, values },
     28 => SetOwnMemory { by, memory },
     29 => Backup { by, change },
+    30 => SetLibraries { change },
 });
 
 impl Command {
@@ -231,6 +235,7 @@ impl Command {
             | Self::Layout {
                 change: LayoutChange::CrossSlot { rule: CrossSlotRule::Split }, ..
             }
+            | Self::SetLibraries { .. }
             | Self::Backup { .. } => 3,
             Self::Upgrade | Self::Layout { .. } | Self::SetUsers { .. } | Self::Snapshot { .. } => {
                 2
@@ -259,6 +264,7 @@ impl Command {
             | Self::EnableVersion3
             | Self::Configure { .. }
             | Self::SetUsers { .. }
+            | Self::SetLibraries { .. }
             | Self::DeclareDead { .. }
             | Self::SetTransferTargets { .. }
             | Self::Reset { .. }
@@ -478,6 +484,7 @@ impl Map {
             Command::Configure { as_of, values } => self.configure(*as_of, values),
             Command::SetOwnMemory { by, memory } => self.set_own_memory(*by, *memory),
             Command::Backup { by, change } => self.change_backups(*by, *change),
+            Command::SetLibraries { change } => self.change_libraries(change),
         }
     }
 

@@ -3,7 +3,7 @@
 //! | Version | Adds |
 //! |--:|---|
 //! | 2 | [Layouts](super::layout), collections, scripts, users and snapshots |
-//! | 3 | [Planned stops](super::stops), stored settings, scheduled backups and completion records |
+//! | 3 | [Planned stops](super::stops), stored settings, scheduled backups, completion records and libraries |
 //!
 //! The first command of a version enables it, if every live member supports it. An older process
 //! can then no longer register.
@@ -21,6 +21,7 @@ use super::Map;
 use super::assignments::Assignment;
 use super::backups::Backups;
 use super::config::Config;
+use super::libraries::LibraryTable;
 use super::node::NodeRecord;
 use super::stops::Stops;
 use crate::codec::encoded_struct;
@@ -37,8 +38,9 @@ pub(super) struct Version3 {
     pub(super) backups: Backups,
     /// The last map that reset a slot or restored one from a snapshot.
     pub(super) records_lost_at: MapIdx,
+    pub(super) libraries: Arc<LibraryTable>,
 }
-encoded_struct!(Version3 { stops, config, assignments, backups, records_lost_at });
+encoded_struct!(Version3 { stops, config, assignments, backups, records_lost_at, libraries });
 
 impl Map {
     /// Returns the highest feature version that is enabled.

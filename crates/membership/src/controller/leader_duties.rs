@@ -512,6 +512,12 @@ impl Controller {
             keeps_rest = is_kept && self.map.is_large();
             is_kept
         });
+        // Only one change of the libraries can win, and the others could make the entry too long.
+        let mut has_libraries = false;
+        commands.retain(|it| {
+            !matches!(it, Command::SetLibraries { .. })
+                || !std::mem::replace(&mut has_libraries, true)
+        });
         // An outdated process must be able to decode the entry that registers it.
         let joining = commands.iter().filter_map(|command| {
             let Command::Register { announced, .. } = command else { return None };

@@ -242,6 +242,10 @@ fn each_target<'a>(
         CommandId::Cluster if command.name.ends_with("keysinslot") => {
             check(Target::Namespace(namespace))
         }
+        // The users of all namespaces run this code.
+        CommandId::Function if command.is_write() => {
+            (0..DATABASES).try_for_each(|id| check(Target::Namespace(NamespaceId(id))))
+        }
         _ if id.runs_script() => check(Target::Namespace(namespace)),
         _ => Ok(()),
     }

@@ -23,12 +23,13 @@ const SYNTAX: &str = "Syntax error";
 const ROLES: [(&str, &str); 6] = [
     ("admin", "~* &* +@all"),
     ("backup", "%R~* -@all +manage|backup +info +ping +dbsize +save +bgsave +lastsave"),
-    ("restore", "~* -@all +manage|restore +info +ping +dbsize +scan"),
-    ("read-write", "~* &* +@all -@admin -flushall -script|flush +role"),
+    ("restore", "~* -@all +manage|restore +info +ping +dbsize +scan +function|restore"),
+    ("read-write", "~* &* +@all -@admin -flushall -script|flush -function|flush +role"),
     (
         "read-only",
         "~* -@all +@read +@connection +@transaction +cluster +asking +readonly +readwrite \
-         +eval_ro +evalsha_ro +script|exists +script|load +acl|whoami +info +time -@admin +role",
+         +eval_ro +evalsha_ro +fcall_ro +script|exists +script|load +acl|whoami +info +time \
+         -@admin +role",
     ),
     (
         "metrics",

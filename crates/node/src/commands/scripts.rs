@@ -1,11 +1,13 @@
-//! `EVAL`, `EVALSHA`, their read-only forms, and `SCRIPT`.
+//! `EVAL`, `EVALSHA`, `FCALL`, their read-only forms, and `SCRIPT`.
 
 mod host;
+pub(super) mod libraries;
+pub(super) mod library_change;
 
 use std::sync::Arc;
 
 use ringhold_request::error::Failure;
-use ringhold_script::{Digest, Engine, Invocation, Limits, NO_SCRIPT, Script};
+use ringhold_script::{Digest, Engine, Invocation, Limits, NO_SCRIPT, Script, Shebang};
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
@@ -13,6 +15,7 @@ use self::host::{Rules, ScriptHost};
 use super::atomic::LockScope;
 use super::{Call, CommandResult};
 use crate::commands::server::command::help;
+use crate::state::NodeState;
 
 /// Lower bound of the limit on a script's heap, in bytes. Above it, that is half the node's memory.
 const HEAP_LEN_MIN: usize = 32 << 20;
@@ -39,8 +42,54 @@ pub(super) fn evalsha_ro(call: &mut Call<'_, '_>) -> CommandResult {
     evaluate(CommandId::EvalShaRo, call)
 }
 
+/// `FCALL function numkeys [key …] [arg …]`
+pub(super) fn fcall(call: &mut Call<'_, '_>) -> CommandResult {
+    call_function(CommandId::FCall, call)
+}
+
+/// `FCALL_RO function numkeys [key …] [arg …]`
+pub(super) fn fcall_ro(call: &mut Call<'_, '_>) -> CommandResult {
+    call_function(CommandId::FCallRo, call)
+}
+
+/// The compiled code that a command runs.
+#[derive(Clone, Copy)]
+struct Code {
+    /// Its index in the engine.
+    idx: usize,
+    function_position: Option<usize>,
+    shebang: Option<Shebang>,
+}
+
 fn evaluate(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
-    let key_count = usize::try_from(call.integer(2)?)
+    let key_count = admit(call.integer(2)?, call)?;
+    call.node.scripts.with_engine(|engine| {
+        let idx = prepare(id, engine, call)?;
+        let code = Code { idx, function_position: None, shebang: engine.script(idx).shebang };
+        run(id, code, key_count, engine, call)
+    })
+}
+
+fn call_function(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
+    let (scripts, args) = (&call.node.scripts, call.args);
+    let function = call.node.functions.get(args.get(1));
+    let function = function.ok_or(Failure::text("ERR Function not found"))?;
+    let key_count = call.integer(2).map_err(|_| Failure::text("ERR Bad number of keys provided"));
+    let key_count = admit(key_count?, call)?;
+    scripts.with_engine(|engine| {
+        let idx = match engine.find_library(&function.library) {
+            Some(idx) => idx,
+            None => compile(&function.library, engine, call)?,
+        };
+        let (function_position, shebang) = (Some(function.position), Some(function.flags));
+        let code = Code { idx, function_position, shebang };
+        scripts.track_call(args, call.now.instant, || run(id, code, key_count, engine, call))
+    })
+}
+
+/// Checks that a script may start, and returns its number of keys.
+fn admit(key_count: i64, call: &Call<'_, '_>) -> Result<usize, Failure> {
+    let key_count = usize::try_from(key_count)
         .map_err(|_| Failure::text("ERR Number of keys can't be negative"))?;
     if key_count > call.args.len() - 3 {
         return Err(Failure::text("ERR Number of keys can't be greater than number of args"));
@@ -49,41 +98,45 @@ fn evaluate(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
     if !call.may_exceed_budget && call.node.buffer_budget.is_exhausted() {
         return Err(Failure::OVER_BUDGET);
     }
-    call.node.scripts.with_engine(|engine| {
-        let idx = prepare(id, engine, call)?;
-        let script = engine.script(idx);
-        check_shebang(id, script, call)?;
-        let home = call.home_slot();
-        let slot = home.or_else(|| (key_count > 0).then(|| Slot::of_key(call.args.get(3))));
-        // In a cluster the router has already locked the script's slot, if it has one.
-        let scope = match slot {
-            Some(slot) if home.is_some() || script.keeps_to_keys && key_count == 1 => {
-                LockScope::Slot(slot)
-            }
-            _ if !script.keeps_to_keys && call.access.is_standalone() => LockScope::AllShards,
-            _ => LockScope::Command(id),
-        };
-        let invocation = Invocation {
-            args: call.args.from(3),
-            key_count,
-            protocol: call.session.protocol,
-            reply_len_max: call.limits().reply_len_max,
-            seed: call.now.unix_micros,
-            limits: limits(call),
-        };
-        let rules = Rules::new(id, script.shebang, slot, call);
-        let result = call.transact(scope, |call| {
-            let (namespace, mut out) =
-                (call.session.namespace, std::mem::take(&mut call.out.bytes));
-            let (start, mut host) = (out.len(), ScriptHost::new(rules, call));
-            let result = engine.run(idx, &invocation, &mut host, &mut out);
-            (call.session.namespace, call.session.protocol) = (namespace, invocation.protocol);
-            call.out.bytes = out;
-            result.and_then(|()| returned_error(&call.out.bytes[start..]))
-        });
-        call.access.add_work(engine.work());
-        result.map_err(make_final)
-    })
+    Ok(key_count)
+}
+
+fn run(
+    id: CommandId,
+    Code { idx, function_position, shebang }: Code,
+    key_count: usize,
+    engine: &mut Engine,
+    call: &mut Call<'_, '_>,
+) -> CommandResult {
+    check_shebang(id, shebang, call)?;
+    let (home, keeps_to_keys) = (call.home_slot(), engine.script(idx).keeps_to_keys);
+    let slot = home.or_else(|| (key_count > 0).then(|| Slot::of_key(call.args.get(3))));
+    // In a cluster the router has already locked the script's slot, if it has one.
+    let scope = match slot {
+        Some(slot) if home.is_some() || keeps_to_keys && key_count == 1 => LockScope::Slot(slot),
+        _ if !keeps_to_keys && call.access.is_standalone() => LockScope::AllShards,
+        _ => LockScope::Command(id),
+    };
+    let invocation = Invocation {
+        args: call.args.from(3),
+        key_count,
+        function_position,
+        protocol: call.session.protocol,
+        reply_len_max: call.limits().reply_len_max,
+        seed: call.now.unix_micros,
+        limits: limits(call),
+    };
+    let rules = Rules::new(id, shebang, slot, call);
+    let result = call.transact(scope, |call| {
+        let (namespace, mut out) = (call.session.namespace, std::mem::take(&mut call.out.bytes));
+        let (start, mut host) = (out.len(), ScriptHost::new(rules, call));
+        let result = engine.run(idx, &invocation, &mut host, &mut out);
+        (call.session.namespace, call.session.protocol) = (namespace, invocation.protocol);
+        call.out.bytes = out;
+        result.and_then(|()| returned_error(&call.out.bytes[start..]))
+    });
+    call.access.add_work(engine.work());
+    result.map_err(make_final)
 }
 
 /// Turns an error that a script returned into a failure, so that it is counted.
@@ -140,16 +193,19 @@ fn compile(
 
 /// Returns the limits that remain after the earlier commands of a transaction.
 fn limits(call: &Call<'_, '_>) -> Limits {
-    let spent_ns = call.access.transaction.as_ref().map_or(0, |it| it.spent_ns);
-    let half = usize::try_from(call.node.geometry.limit / 2).unwrap_or(usize::MAX);
+    limits_after(call.access.transaction.as_ref().map_or(0, |it| it.spent_ns), call.node)
+}
+
+fn limits_after(spent_ns: u64, node: &NodeState) -> Limits {
+    let half = usize::try_from(node.geometry.limit / 2).unwrap_or(usize::MAX);
     Limits {
-        work_max: call.node.scripts.timeout_ns().saturating_sub(spent_ns),
+        work_max: node.scripts.timeout_ns().saturating_sub(spent_ns),
         heap_len_max: half.max(HEAP_LEN_MIN),
     }
 }
 
-fn check_shebang(id: CommandId, script: &Script, call: &Call<'_, '_>) -> CommandResult {
-    let Some(shebang) = script.shebang else { return Ok(()) };
+fn check_shebang(id: CommandId, shebang: Option<Shebang>, call: &Call<'_, '_>) -> CommandResult {
+    let Some(shebang) = shebang else { return Ok(()) };
     if !shebang.is_no_writes && !id.command().is_write() {
         return Err(Failure::text(
             "ERR Can not execute a script with write flag using *_ro command.",
@@ -213,7 +269,7 @@ pub(super) fn script(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// `SCRIPT KILL`, which has already been sent to the other nodes.
+/// `SCRIPT KILL` or `FUNCTION KILL`, which has already been sent to the other nodes.
 fn kill(call: &mut Call<'_, '_>) -> CommandResult {
     let peers = call.session.broadcast.as_deref();
     let is_forwarded = call.session.record.is_internal();

@@ -149,6 +149,8 @@ impl RequestBatch {
             }
             return Some(outcome);
         }
+        let (has_tag, has_pending) =
+            (self.requests[idx].has_tag, self.has_pending_replies(session));
         if let (Some((id, args)), ProtocolState::Resp(resp), None) =
             (self.command_of(idx), &mut session.protocol, &session.forwarded)
         {
@@ -159,12 +161,18 @@ impl RequestBatch {
                 return Some(RouteOutcome::Done);
             }
             let mut verdict = if is_new { resp.authorize(id, args, node) } else { Ok(()) };
-            let may_run = verdict.is_ok() && resp.is_authenticated && resp.queue.is_none();
+            // The map keeps no request ids, so a request with one is refused later.
+            let may_run =
+                verdict.is_ok() && resp.is_authenticated && resp.queue.is_none() && !has_tag;
             if may_run
                 && (resp.login.change.is_some() || is_new && proposal::is_needed(id, args, node))
             {
+                // The change must not overtake the earlier requests of a pipeline.
+                if has_pending && resp.login.change.is_none() {
+                    return Some(RouteOutcome::Held);
+                }
                 let progress =
-                    proposal::advance(&mut resp.login.change, id, args, node, now.instant);
+                    proposal::advance(resp, id, args, BatchContext { shards, node, now });
                 if progress == Ok(None) {
                     session.held_since.get_or_insert(now.instant);
                     return Some(RouteOutcome::Held);

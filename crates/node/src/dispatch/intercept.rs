@@ -56,6 +56,7 @@ impl RequestBatch {
                     | CommandId::Config
                     | CommandId::Exec
                     | CommandId::Script
+                    | CommandId::Function
                     | CommandId::EvalSha
                     | CommandId::EvalShaRo),
                 ),
@@ -110,7 +111,7 @@ impl RequestBatch {
         if has_pending {
             return Some(RouteOutcome::Held);
         }
-        if *id == CommandId::Script && args.is(1, "kill") {
+        if scripts::is_kill(*id, args) {
             ctx.node.scripts.kill_switch.kill_everywhere();
         }
         let part = |(to, bytes): (_, Vec<u8>)| {

@@ -188,5 +188,8 @@ fn may_publish(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> bool {
     if id == CommandId::EvalSha {
         return locator.node.scripts.cache.named(args.get(1)).is_some_and(|it| it.may_publish);
     }
+    if id == CommandId::FCall {
+        return locator.node.functions.get(args.get(1)).is_some_and(|it| it.library.may_publish);
+    }
     id.publishes() || id == CommandId::Eval && Script::mentions_publish(args.get(1))
 }

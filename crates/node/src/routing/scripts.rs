@@ -35,7 +35,7 @@ pub(crate) fn broadcast(
     if id == CommandId::Exec {
         return queue?.iter().find(|it| is("flush", *it)).map(|(_, args)| encode_command(args));
     }
-    if is("load", (id, args)) || is("flush", (id, args)) || is("kill", (id, args)) {
+    if is("load", (id, args)) || is("flush", (id, args)) || is_kill(id, args) {
         return queue.is_none().then(|| encode_command(args));
     }
     let idxs = if is("exists", (id, args)) || is("show", (id, args)) {
@@ -48,6 +48,11 @@ pub(crate) fn broadcast(
         idxs.map(|idx| args.get(idx)).filter(is_missing).take(FETCHED_MAX).collect();
     (!missing.is_empty())
         .then(|| encode_args(&[&[&b"SCRIPT"[..], b"FETCH"], &missing[..]].concat()))
+}
+
+/// Returns whether the command stops long scripts and functions.
+pub(crate) fn is_kill(id: CommandId, args: Args<'_>) -> bool {
+    matches!(id, CommandId::Script | CommandId::Function) && args.is(1, "kill")
 }
 
 /// Caches the scripts in the peers' replies to a broadcast. Only `SCRIPT FETCH` returns arrays.

@@ -31,7 +31,7 @@ const END: u8 = 0;
 const ORIGIN: u8 = 1;
 const NAMESPACE: u8 = 2;
 pub(crate) const PAGE: u8 = 3;
-const MANIFEST: u8 = 4;
+pub(super) const MANIFEST: u8 = 4;
 pub(super) const TRANSITION: u8 = 5;
 
 /// The member that saved a snapshot. A backup has none.

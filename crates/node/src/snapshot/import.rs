@@ -58,7 +58,7 @@ impl<'a> Import<'a> {
 
     /// Makes the import write as it would have at the `earlier` time, so that it keeps what has
     /// expired since.
-    pub(super) fn as_of(self, earlier: Now) -> Self {
+    pub(super) fn at_time(self, earlier: Now) -> Self {
         let back_ms = self.now.unix().0 - earlier.unix().0;
         let [clock_ms, page_clock_ms] =
             [self.clock.0, self.page_clock_ms].map(|it| it.saturating_sub(back_ms));

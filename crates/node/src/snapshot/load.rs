@@ -173,7 +173,7 @@ fn load_page(
     }
     let (mut shard, mut settings) = (shards.write(shards.shard_of(slot)), None);
     let mut import =
-        Import::new(&page.header, now.unix(), node, now).as_of(shard.before_intents(slot, now));
+        Import::new(&page.header, now.unix(), node, now).at_time(shard.before_intents(slot, now));
     let mut is_loading = shard.is_loading(slot);
     for (idx, record) in page.records().enumerate() {
         let record = record.map_err(ReadError::Invalid)?;

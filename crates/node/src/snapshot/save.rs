@@ -13,7 +13,7 @@ use ringhold_shard::locks::{Shards, WriteGuard};
 use ringhold_types::time::Now;
 
 use super::export::Export;
-use super::file::{FileWriter, Origin, SavedNamespace, SavedTransition, TRANSITION};
+use super::file::{FileWriter, MANIFEST, Origin, SavedNamespace, SavedTransition, TRANSITION};
 use crate::state::NodeState;
 
 /// Maximum number of peer addresses in a snapshot.
@@ -71,8 +71,8 @@ impl<'a> FinalState<'a> {
         self.origin.slots.iter().map(count).sum()
     }
 
-    /// Writes the entries of `namespaces`. Calls `progress` after each page, with the number of
-    /// entries in the finished slots.
+    /// Writes any `manifest` and the entries of `namespaces`. Calls `progress` after each page,
+    /// with the number of entries in the finished slots.
     ///
     /// # Errors
     ///
@@ -80,12 +80,14 @@ impl<'a> FinalState<'a> {
     pub fn write(
         &self,
         out: impl Write,
+        manifest: Option<&[u8]>,
         namespaces: &[SavedNamespace],
         now: Now,
         mut progress: impl FnMut(u64),
     ) -> io::Result<()> {
         let (mut file, mut page, mut done_count) = (FileWriter::new(out)?, Vec::new(), 0);
         file.origin(&self.origin)?;
+        manifest.map_or(Ok(()), |json| file.block(MANIFEST, json))?;
         // The intents come first, because they keep the entries of their slots from expiring.
         let wall_ms = self.node.clock.wall(now).unix().0;
         for &SavedSlot { slot, .. } in &self.origin.slots {

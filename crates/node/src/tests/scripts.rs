@@ -80,6 +80,7 @@ impl Host for NoCommands {
 fn run(scripts: &Scripts, code: &str, limits: Limits) -> (String, u64) {
     let (args, mut out, mut work) = (Args { input: &[], ranges: &[] }, Vec::new(), 0);
     let invocation = Invocation {
+        function_position: None,
         args,
         key_count: 0,
         protocol: Protocol::Two,

@@ -63,7 +63,7 @@ impl World {
         let (namespaces, mut file) =
             ([SavedNamespace { id: NAMESPACE, json: "{}".into() }], Vec::new());
         let state = FinalState::capture(&self.shards, &self.node, &view_of(&first_map()));
-        state.write(&mut file, &namespaces, self.now, drop).unwrap();
+        state.write(&mut file, None, &namespaces, self.now, drop).unwrap();
         file
     }
 

@@ -84,6 +84,8 @@ fn permission_for(resource: Resource<'_>, method: &Method) -> Option<Permission>
         }
         Resource::Backup(_) if is_read => Permission::Backup,
         Resource::Backup(_) => Permission::Restore,
+        // Each part of it needs a further permission.
+        Resource::Manifest if !is_read => Permission::Restore,
         _ if !is_read => Permission::Manage,
         Resource::Stop
         | Resource::ForceTakeover
@@ -139,7 +141,7 @@ impl State {
         self.refuse_unless_permitted(permission, Target::Nothing, parts)
     }
 
-    fn refuse_unless_permitted(
+    pub(super) fn refuse_unless_permitted(
         &self,
         permission: Permission,
         target: Target<'_>,

@@ -428,6 +428,10 @@ impl SharedOutbox {
 }
 
 impl Delivery for SharedOutbox {
+    fn propose(&self, command: Command) {
+        self.send_command(command);
+    }
+
     fn flush(&self, shard: &mut ShardState, now: Now) {
         shard.flush(now);
         if let Some(outbox) = shard.outbox() {

@@ -4,18 +4,26 @@ mod contents;
 mod restore;
 mod write;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::{fmt, io};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use ringhold_cluster::codec::Malformed;
+use ringhold_cluster::map::libraries::{LIBRARIES_LEN_MAX, LibraryTable};
 use ringhold_node::snapshot::file::ReadError;
+use ringhold_script::library_name;
 use ringhold_types::size::ByteSize;
+use ringhold_wire::rdb;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::contents::Contents;
 pub use self::restore::{Restore, Restored};
 pub use self::write::write;
+
+const BAD_LIBRARIES: Malformed = Malformed::OutOfRange { field: "libraries" };
 
 /// A request to a cluster. All are safe to repeat.
 #[derive(Clone, Debug)]
@@ -25,7 +33,7 @@ pub enum Request {
         /// Whether to include the users.
         has_users: bool,
     },
-    /// Applies the settings and users of a manifest, given as JSON.
+    /// Applies the settings, users and libraries of a manifest, given as JSON.
     ApplyManifest(Vec<u8>),
     /// A request about the namespace with this name.
     Namespace(String, NamespaceRequest),
@@ -88,6 +96,9 @@ pub struct Manifest {
     pub settings: Option<Value>,
     /// The rules of each stored user.
     pub users: Option<BTreeMap<String, String>>,
+    /// The Lua libraries, as a payload of `FUNCTION DUMP` in base64. `None` if the node has an
+    /// older release, or the user may not read them.
+    pub libraries: Option<String>,
 }
 
 /// The reason why a backup or a restore failed.
@@ -105,6 +116,8 @@ pub enum BackupError {
     Unstable(Vec<u8>),
     /// The namespace with this name has entries.
     NotEmpty(String),
+    /// The cluster has another version of the library with this name.
+    OtherLibrary(String),
     /// The file has a value that the cluster would refuse.
     TooLong {
         /// Its length in bytes.
@@ -139,6 +152,11 @@ impl fmt::Display for BackupError {
                 f,
                 "namespace {name:?} already has entries: pass --overwrite to replace the keys \
                  that are in the file"
+            ),
+            Self::OtherLibrary(name) => write!(
+                f,
+                "the cluster has other code for the library {name:?}: pass --overwrite to replace \
+                 it with that in the file"
             ),
             Self::TooLong { len, max } => write!(
                 f,
@@ -203,7 +221,27 @@ impl NamespaceRequest {
 }
 
 impl Manifest {
-    fn to_json(&self) -> Vec<u8> {
+    /// Encodes the value of [`Self::libraries`].
+    pub(crate) fn encode_libraries(table: &LibraryTable) -> String {
+        STANDARD.encode(rdb::libraries::encode(table.libraries.values().map(|it| &*it.source)))
+    }
+
+    /// Returns the payload in [`Self::libraries`].
+    pub(crate) fn library_payload(&self) -> Result<Option<Vec<u8>>, Malformed> {
+        self.libraries.as_ref().map(|it| STANDARD.decode(it).map_err(|_| BAD_LIBRARIES)).transpose()
+    }
+
+    /// Returns the source of each library, by name.
+    fn library_sources(&self) -> Result<BTreeMap<String, Vec<u8>>, Malformed> {
+        let Some(payload) = self.library_payload()? else { return Ok(BTreeMap::new()) };
+        let limits =
+            rdb::Limits { expanded_len_max: LIBRARIES_LEN_MAX, items_max: LIBRARIES_LEN_MAX };
+        let sources = rdb::libraries::decode(&payload, limits).map_err(|_| BAD_LIBRARIES)?;
+        let named = |it: Cow<'_, [u8]>| Some((library_name(&it).ok()?, it.into_owned()));
+        sources.into_iter().map(named).collect::<Option<_>>().ok_or(BAD_LIBRARIES)
+    }
+
+    pub(super) fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("a manifest has only text keys")
     }
 }

@@ -138,13 +138,14 @@ impl BackupFile {
         );
         if saved.cluster != current.cluster && !backups.has_own_settings {
             restore.users()?;
+            restore.libraries()?;
             if let Err(why) = restore.settings() {
                 warn!("cannot restore the cluster settings: {why}");
             }
         }
         restore.check_values()?;
         restore.namespaces()?.iter().for_each(|warning| warn!("{warning}"));
-        let restored = restore.entries(&mut drop)?;
+        let restored = restore.write_entries(&mut drop)?;
         restored.check()?;
         info!(
             entries = restored.entries,

@@ -9,6 +9,7 @@ mod cluster;
 mod commands;
 mod cross_slot;
 mod fill_leases;
+mod functions;
 mod get_or_load;
 mod guide;
 mod http;

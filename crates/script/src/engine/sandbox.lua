@@ -6,7 +6,7 @@
 local native, null, version = ...
 local base, guard = native.base, native.base.guard
 local error, next, pcall, rawget, tostring, type = error, next, pcall, rawget, tostring, type
-local format, sort, sub = string.format, table.sort, string.sub
+local format, setfenv, sort, sub = string.format, setfenv, table.sort, string.sub
 
 local function refuse_write()
   error("Attempt to modify a readonly table", 2)
@@ -144,11 +144,28 @@ local string_metatable = getmetatable("")
 string_metatable.__index = strings
 string_metatable.__metatable = readonly({ __index = globals.string })
 
-setmetatable(globals, {
+local strict = {
   __index = function(_, name)
     error("Script attempted to access nonexistent global variable '" .. name .. "'", 2)
   end,
-})
+}
+setmetatable(globals, strict)
+
+-- The top-level code of a library sees only this part of the API. Its functions share its
+-- environment, which shows them the usual globals afterward.
+local loading_api = readonly(setmetatable(allow(native.loading, redis, [[
+  log LOG_DEBUG LOG_VERBOSE LOG_NOTICE LOG_WARNING REDIS_VERSION REDIS_VERSION_NUM SERVER_NAME
+]]), strict))
+local loading_globals = setmetatable({ redis = loading_api, server = loading_api }, strict)
+local library_scope = { __newindex = refuse_write, __metatable = false, __readonly = true }
+local library_environment = setmetatable({}, library_scope)
+
+local function define(library)
+  library_scope.__index = loading_globals
+  setfenv(library, library_environment)()
+  library_scope.__index = globals
+end
+
 setfenv(0, globals._G)
 
-return globals, base.note_error_line, function(map, key) return map[key] end
+return globals, base.note_error_line, function(map, key) return map[key] end, define

@@ -7,6 +7,7 @@ use ringhold_request::output::Output;
 use ringhold_wire::resp::table::find;
 
 use super::meter::VALUE_WORK;
+use super::registration::Registry;
 use super::vm::{Error, Frame, LuaResult, Value};
 use super::{Library, numbers, replies};
 use crate::Digest;
@@ -85,7 +86,7 @@ fn push_error(lua: &mut Frame<'_>, text: &str) -> LuaResult<usize> {
     replies::push_tagged(lua, "err", format!("ERR {text}").as_bytes()).map(|()| 1)
 }
 
-fn raise(lua: &mut Frame<'_>, text: &str) -> LuaResult<usize> {
+pub(super) fn raise(lua: &mut Frame<'_>, text: &str) -> LuaResult<usize> {
     push_error(lua, text).and(Err(Error::Thrown))
 }
 
@@ -160,7 +161,9 @@ fn log(lua: &mut Frame<'_>) -> LuaResult<usize> {
         (_, Err(_)) => return raise(lua, "First argument must be a number (log level)."),
     };
     let count = &lua.run_state().log_count;
-    if count.replace(count.get() + 1) >= LOG_COUNT_MAX {
+    // The top-level code of a library has logged when it was loaded.
+    let is_repeated = matches!(*lua.run_state().registry.borrow(), Registry::Selecting(_));
+    if is_repeated || count.replace(count.get() + 1) >= LOG_COUNT_MAX {
         return Ok(0);
     }
     let parts = (2..=lua.arg_count()).filter_map(|at| lua.bytes_arg(at).ok());

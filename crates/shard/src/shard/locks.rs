@@ -14,6 +14,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::view::View;
 use ringhold_request::forward_frame::SizeClass;
 use ringhold_types::id::Member;
@@ -56,6 +57,9 @@ pub trait Delivery: Debug {
     /// Returns the bytes of long replies ([`ringhold_request::forward_frame::long_reply_len`]) in
     /// class `class` that are queued for `to`. The recipient may be this member, `me`.
     fn undelivered_len(&self, to: Member, me: Member, class: SizeClass) -> usize;
+
+    /// Sends a command to the metadata leader. It may be lost, as it is where there is no leader.
+    fn propose(&self, _: Command) {}
 }
 
 /// The [`Delivery`] of shards that belong to no cluster.

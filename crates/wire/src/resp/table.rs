@@ -8,6 +8,7 @@ mod bit_rows;
 mod collection_rows;
 mod execution;
 mod flags;
+mod function_rows;
 mod lookup;
 mod messaging_rows;
 #[macro_use]
@@ -19,6 +20,7 @@ mod subcommands;
 use bit_rows::{MERGE, STORE_SECOND};
 pub use execution::{Combine, ReturnsValue, Routing, Steps, Streamed, Traits};
 pub use flags::{Flags, Group};
+use function_rows::FUNCTION;
 pub use lookup::find;
 #[cfg_attr(
     not(test),
@@ -329,10 +331,17 @@ impl CommandId {
         IS_KEYED[self as usize]
     }
 
-    /// Returns whether the command runs a script.
+    /// Returns whether the command runs a script or a function.
     #[must_use]
     pub const fn runs_script(self) -> bool {
         matches!(self, Self::Eval | Self::EvalRo | Self::EvalSha | Self::EvalShaRo)
+            || self.calls_function()
+    }
+
+    /// Returns whether argument 1 names a function of a library.
+    #[must_use]
+    pub const fn calls_function(self) -> bool {
+        matches!(self, Self::FCall | Self::FCallRo)
     }
 
     /// Returns whether argument 3 is a `DUMP` payload.

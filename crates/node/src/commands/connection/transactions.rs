@@ -13,6 +13,7 @@ use ringhold_wire::resp::table::CommandId;
 
 use crate::commands::atomic::LockScope;
 use crate::commands::keys::internal;
+use crate::commands::server::proposal;
 use crate::commands::{Call, CommandResult, connection, layout, parse_database};
 use crate::routing::local_commands::{LocalCommands, Place};
 use crate::routing::merge::{elements, head};
@@ -41,6 +42,10 @@ pub(crate) fn queue(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
     if connection::login_name(id, args).is_some_and(|name| Some(name) != user) {
         queue.has_error = true;
         return Err(Failure::text("ERR the user cannot change inside a transaction"));
+    }
+    if proposal::is_refused_in_transaction(id, args) {
+        queue.has_error = true;
+        return Err(proposal::IN_TRANSACTION);
     }
     if !queue.push(id, args) {
         queue.has_error = true;

@@ -112,7 +112,8 @@ pub(super) fn read(slot: Slot, call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 /// Executes `calls` up to the first that reaches a limit, and adds their writes to `intent`. Those
-/// that repeat the `earlier` round get the same versions. Also returns the growth in each namespace.
+/// that repeat the `earlier` round get the same versions. Also returns the growth in each
+/// namespace.
 fn draft(
     slot: Slot,
     calls: &[SlotCall],

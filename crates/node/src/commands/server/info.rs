@@ -207,6 +207,11 @@ fn memory(call: &Call<'_, '_>, lines: &mut Lines) {
     let (script_count, scripts_len) = node.scripts.cache.usage();
     lines.add("used_memory_scripts", scripts_len);
     lines.add("number_of_cached_scripts", script_count);
+    let libraries = &node.functions.table().libraries;
+    lines
+        .add("number_of_functions", libraries.values().map(|it| it.functions.len()).sum::<usize>());
+    lines.add("number_of_libraries", libraries.len());
+    lines.add("used_memory_functions", ringhold_cluster::map::libraries::stored_len(libraries));
     // These fields describe Redis features that Ringhold does not have.
     for field in [
         "used_memory_startup",

@@ -1,34 +1,51 @@
 //! Commands that take effect through the metadata log: `ACL SETUSER`, `ACL DELUSER`, `CONFIG SET`,
-//! `SAVE` and `BGSAVE`. The request is on hold meanwhile, and its handler only writes the reply.
+//! `SAVE`, `BGSAVE` and the changes of `FUNCTION`. The request is on hold meanwhile, and its
+//! handler only writes the reply.
 //!
 //! A change is conditional on the version that it was derived from. If another change wins, it is
 //! derived again. The reply then waits briefly for the other nodes, so that a client can use the
-//! change on any of them.
+//! change on any of them. For libraries it must hear from every node that holds a slot, because
+//! those run the calls.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ringhold_cluster::failover::neighbors;
-use ringhold_cluster::map::Map;
 use ringhold_cluster::map::backups::BackupChange;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::config::ConfigValues;
+use ringhold_cluster::map::history::{ChangeId, Fate};
+use ringhold_cluster::map::libraries::stored_len;
 use ringhold_cluster::map::users::UserChange;
 use ringhold_cluster::map::view::View;
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
-use ringhold_types::id::MapIdx;
+use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::Instant;
 use ringhold_wire::resp::table::CommandId;
 
 use super::{config, save};
 use crate::auth::change;
+use crate::commands::BatchContext;
+use crate::commands::scripts::library_change::LibraryRequest;
+use crate::session::resp::RespSession;
 use crate::state::NodeState;
 
 /// A proposal is lost if the metadata leader fails.
 const RESEND_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval grows with the length of a proposal, so that copies do not fill a slow link.
+const RESEND_DELAY_PER_BYTE: Duration = Duration::from_micros(1);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the reply waits for other nodes to apply a committed change.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(crate) const IN_TRANSACTION: Failure = Failure::text(
+    "ERR this command changes the whole cluster, and is not allowed inside a transaction or a \
+     script: send it on its own",
+);
+const UNCONFIRMED: Failure = Failure::text(
+    "INDOUBT the change was not confirmed in time: check that the cluster has a quorum, and retry",
+);
 
 /// The progress of one command.
 #[derive(Debug)]
@@ -53,6 +70,12 @@ enum Goal {
         id: u64,
         after: u64,
     },
+    Libraries(LibraryRequest),
+}
+
+/// Returns whether a command always needs a proposal, which a transaction cannot wait for.
+pub(crate) fn is_refused_in_transaction(id: CommandId, args: Args<'_>) -> bool {
+    id == CommandId::Function && id.resolve(args.get(1)).is_write()
 }
 
 /// Returns whether a command outside a transaction needs a proposal.
@@ -62,7 +85,8 @@ pub(crate) fn is_needed(id: CommandId, args: Args<'_>, node: &NodeState) -> bool
             && node.latest_view.get().is_some_and(|it| it.map.node_below(3).is_none())
     };
     id.resolve(args.get(1)).accepts_arity(args.len())
-        && (id == CommandId::Acl && (args.is(1, "setuser") || args.is(1, "deluser"))
+        && (is_refused_in_transaction(id, args)
+            || id == CommandId::Acl && (args.is(1, "setuser") || args.is(1, "deluser"))
             || matches!(id, CommandId::Save | CommandId::BgSave) && is_supported()
             || id == CommandId::Config
                 && args.is(1, "set")
@@ -72,71 +96,122 @@ pub(crate) fn is_needed(id: CommandId, args: Args<'_>, node: &NodeState) -> bool
 
 /// Advances a command. Returns the number of changed users or settings once it is complete.
 pub(crate) fn advance(
-    state: &mut Option<Box<Proposal>>,
+    session: &mut RespSession,
     id: CommandId,
     args: Args<'_>,
-    node: &NodeState,
-    now: Instant,
+    ctx: BatchContext<'_>,
 ) -> Result<Option<usize>, Failure> {
+    let (node, now, is_cluster_view) = (ctx.node, ctx.now.instant, session.is_cluster_view);
     let view = node.latest_view.get().filter(|view| view.map.is_alive(view.me));
     let view = view.ok_or(Failure::text("CLUSTERDOWN this node has not joined a cluster yet"))?;
-    let plan = || Goal::plan(id, args, &view, node, now);
-    let proposal = match state {
+    let plan = || Goal::plan(id, args, is_cluster_view, &view, node, now);
+    let proposal = match &mut session.login.change {
         Some(proposal) => proposal,
-        None => state.insert(Box::new(Proposal {
-            goal: plan()?,
-            since: now,
-            resend_at: now,
-            committed: None,
-        })),
+        state => {
+            // Running the code of a library takes time.
+            let (goal, since) = (plan()?, node.clock.catch_up(ctx.now).instant);
+            state.insert(Box::new(Proposal { goal, since, resend_at: now, committed: None }))
+        }
     };
-    if proposal.committed.is_none() {
-        match proposal.goal.is_reached(&view.map) {
-            Some(true) => (proposal.committed, proposal.since) = (Some(view.map.idx), now),
-            Some(false) => (proposal.goal, proposal.resend_at) = (plan()?, now),
-            None => {}
+    while proposal.committed.is_none() {
+        match (proposal.goal.fate(&view, now), &mut proposal.goal) {
+            (Fate::Open, _) => return proposal.send(&view, ctx).map(|()| None),
+            (Fate::Unknown, _) => return Err(UNCONFIRMED),
+            (Fate::Applied, Goal::Libraries(_)) => {
+                (proposal.committed, proposal.since) = (Some(view.map.libraries().changed_at), now);
+            }
+            (Fate::Applied, _) => (proposal.committed, proposal.since) = (Some(view.map.idx), now),
+            (Fate::Superseded, Goal::Libraries(request)) => {
+                request.derive(&view.map);
+                // Another client has made progress, so the cluster is not the obstacle.
+                (proposal.since, proposal.resend_at) = (now, now);
+            }
+            (Fate::Superseded, _) => (proposal.goal, proposal.resend_at) = (plan()?, now),
         }
     }
-    let Some(idx) = proposal.committed else {
-        return proposal.send(&view, node, now).map(|()| None);
-    };
-    let count = match &proposal.goal {
-        Goal::Backup { after, .. }
-            if id == CommandId::Save && !save::is_saved(*after, &view, node, now)? =>
-        {
-            return Ok(None);
-        }
-        Goal::Backup { .. } => 0,
-        Goal::Users(change) => change.names.len(),
-        Goal::Settings { values, .. } => values.len(),
-    };
-    // Check every peer, so that the missing heartbeats are all requested at once.
-    let peers = neighbors::peers(&view.map, view.me).into_iter();
-    let is_spread = peers.filter(|peer| !view.leases.has_applied(*peer, idx)).count() == 0;
-    Ok((is_spread || view.busy().has_passed(SPREAD_TIMEOUT, proposal.since, now)).then_some(count))
+    proposal.finish(id, &view, node, now)
 }
 
 impl Proposal {
-    fn send(&mut self, view: &View, node: &NodeState, now: Instant) -> Result<(), Failure> {
+    fn send(&mut self, view: &View, ctx: BatchContext<'_>) -> Result<(), Failure> {
+        let now = ctx.now.instant;
         if view.busy().has_passed(COMMIT_TIMEOUT, self.since, now) {
-            return Err(Failure::text(
-                "INDOUBT the change was not confirmed in time: check that the cluster has a \
-                 quorum, and retry",
-            ));
+            return Err(UNCONFIRMED);
+        } else if now < self.resend_at {
+            return Ok(());
         }
-        if let Some(host) = node.users.host.get().filter(|_| now >= self.resend_at) {
-            host.propose(match &self.goal {
-                Goal::Users(change) => Command::SetUsers { change: change.clone() },
-                Goal::Settings { as_of, values } => {
-                    Command::Configure { as_of: *as_of, values: values.clone() }
-                }
-                Goal::Backup { id, .. } => {
-                    Command::Backup { by: view.me, change: BackupChange::Request { id: *id } }
-                }
-            });
-            self.resend_at = now.after(RESEND_INTERVAL);
-        }
+        self.resend_at = now.after(RESEND_INTERVAL);
+        ctx.shards.outbox.propose(match &self.goal {
+            Goal::Users(change) => Command::SetUsers { change: change.clone() },
+            Goal::Settings { as_of, values } => {
+                Command::Configure { as_of: *as_of, values: values.clone() }
+            }
+            Goal::Backup { id, .. } => {
+                Command::Backup { by: view.me, change: BackupChange::Request { id: *id } }
+            }
+            Goal::Libraries(LibraryRequest { verdict: Some(_), .. }) => return Ok(()),
+            Goal::Libraries(LibraryRequest { change, .. }) => {
+                let len = u32::try_from(stored_len(&change.added)).unwrap_or(u32::MAX);
+                self.resend_at = self.resend_at.after(RESEND_DELAY_PER_BYTE * len);
+                Command::SetLibraries { change: Box::new(change.clone()) }
+            }
+        });
         Ok(())
+    }
+
+    /// Returns the result of a committed change once it is due.
+    fn finish(
+        &self,
+        id: CommandId,
+        view: &View,
+        node: &NodeState,
+        now: Instant,
+    ) -> Result<Option<usize>, Failure> {
+        let count = match &self.goal {
+            Goal::Backup { after, .. }
+                if id == CommandId::Save && !save::is_saved(*after, view, node, now)? =>
+            {
+                return Ok(None);
+            }
+            Goal::Backup { .. } => 0,
+            Goal::Users(change) => change.names.len(),
+            Goal::Settings { values, .. } => values.len(),
+            Goal::Libraries(LibraryRequest { verdict, .. }) => {
+                // After a refusal too, the client relies on the library that it was told about.
+                let is_spread = self.are_libraries_spread(view, now)?;
+                return is_spread
+                    .then(|| verdict.clone().unwrap_or(Ok(())).map(|()| 0))
+                    .transpose();
+            }
+        };
+        let peers = neighbors::peers(&view.map, view.me).into_iter();
+        let is_spread = self.lagging(peers, view).is_empty();
+        Ok((is_spread || view.busy().has_passed(SPREAD_TIMEOUT, self.since, now)).then_some(count))
+    }
+
+    fn are_libraries_spread(&self, view: &View, now: Instant) -> Result<bool, Failure> {
+        let lagging = self.lagging(view.map.members().filter(|it| *it != view.me), view);
+        let holds_slots =
+            |it: &Member| view.map.configs().any(|(config, _)| config.isr.contains(it));
+        let has_passed = |timeout| view.busy().has_passed(timeout, self.since, now);
+        if lagging.is_empty() || !has_passed(SPREAD_TIMEOUT) {
+            return Ok(lagging.is_empty());
+        }
+        match lagging.into_iter().find(holds_slots).and_then(|it| view.map.node(it.node)) {
+            None => Ok(true),
+            Some(_) if !has_passed(COMMIT_TIMEOUT) => Ok(false),
+            Some(record) => Err(Failure::owned(format!(
+                "INDOUBT node {} has not confirmed the current libraries, and may still run the \
+                 earlier ones: check that node, and retry",
+                record.name
+            ))),
+        }
+    }
+
+    /// Returns the `peers` that may lack the change, and requests all their heartbeats at once.
+    fn lagging(&self, peers: impl Iterator<Item = Member>, view: &View) -> Vec<Member> {
+        let idx = self.committed.expect("the change is committed");
+        peers.filter(|peer| !view.leases.has_applied(*peer, idx)).collect()
     }
 }
 
@@ -144,12 +219,19 @@ impl Goal {
     fn plan(
         id: CommandId,
         args: Args<'_>,
+        is_cluster_view: bool,
         View { map, me, .. }: &View,
         node: &NodeState,
         now: Instant,
     ) -> Result<Self, Failure> {
         if id == CommandId::Acl {
             change::plan(args, map, node).map(Self::Users)
+        } else if id == CommandId::Function {
+            let number = node.process.change_count.fetch_add(1, Ordering::Relaxed);
+            let change_id = ChangeId { by: *me, number };
+            let mut request = LibraryRequest::parse(change_id, args, is_cluster_view, node)?;
+            request.derive(map);
+            Ok(Self::Libraries(request))
         } else if id == CommandId::Config {
             let values = config::shared_values(args, node)?;
             node.tunables.unstored().retain(|name, _| !values.contains_key(name));
@@ -160,19 +242,30 @@ impl Goal {
         }
     }
 
-    /// Returns whether this or another change has won, or `None` if `map` has neither.
-    fn is_reached(&mut self, map: &Map) -> Option<bool> {
-        match self {
-            Self::Users(change) => {
-                (map.users.ver != change.as_of).then(|| map.users.reflects(change))
-            }
+    /// Returns whether this or another change has won.
+    fn fate(&mut self, view: &View, now: Instant) -> Fate {
+        let map = &view.map;
+        let (is_decided, is_applied) = match self {
+            Self::Users(change) => (map.users.ver != change.as_of, map.users.reflects(change)),
             Self::Settings { as_of, values } => {
-                (map.config().ver != *as_of).then(|| map.has_config(values))
+                (map.config().ver != *as_of, map.has_config(values))
             }
             Self::Backup { id, after } => {
                 *after = map.backups().requested_after;
-                (map.backups().request_id == *id).then_some(true)
+                (map.backups().request_id == *id, true)
             }
+            Self::Libraries(LibraryRequest { change, verdict: None, .. }) => {
+                return map.libraries().history.fate_of(change.as_of, change.id);
+            }
+            // Without a leader, the map may be too old to decide from.
+            Self::Libraries(LibraryRequest { change, .. }) => {
+                (view.has_quorum(now), map.libraries().history.ver == change.as_of)
+            }
+        };
+        match (is_decided, is_applied) {
+            (false, _) => Fate::Open,
+            (true, true) => Fate::Applied,
+            (true, false) => Fate::Superseded,
         }
     }
 }

@@ -81,6 +81,9 @@ pub(crate) fn may_stray(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> 
         return false;
     } else if !id.runs_script() {
         return sort::may_leave_slot(id, args);
+    } else if id.calls_function() {
+        // This node may know another version of the library than the one that runs it.
+        return true;
     }
     let (cache, text) = (&locator.node.scripts.cache, args.get(1));
     let script = match id.with_source() {

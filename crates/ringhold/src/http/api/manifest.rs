@@ -7,22 +7,26 @@ use hyper::http::request::Parts;
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::health::SlotCounts;
+use ringhold_cluster::map::libraries::LIBRARIES_LEN_MAX;
 use ringhold_cluster::map::users::{RULES_LEN_MAX, USERS_MAX, UserChange};
-use ringhold_node::auth::{Permission, check_stored};
+use ringhold_node::auth::{Permission, Target, check_stored};
+use ringhold_types::id::NamespaceId;
+use ringhold_types::limits::DATABASES;
 use ringhold_wire::resp::table::CommandId;
 use serde_json::{Value, json};
 
 use super::namespaces;
 use super::settings::ClusterChange;
 use crate::cluster::settings_json;
+use crate::http::access::principal;
 use crate::http::query::Query;
 use crate::http::routes::{Reply, State, json_reply};
 use crate::http::server::upload::Upload;
 use crate::monitoring::usage::Summary;
 use crate::persistence::backup::Manifest;
 
-/// Maximum bytes of a manifest: all users, with a margin for escapes.
-const BODY_LEN_MAX: usize = 2 * USERS_MAX * RULES_LEN_MAX;
+/// Maximum bytes of a manifest: all users and libraries, with a margin for their encodings.
+const BODY_LEN_MAX: usize = 2 * (USERS_MAX * RULES_LEN_MAX + LIBRARIES_LEN_MAX);
 
 impl State {
     pub(crate) async fn manifest(
@@ -38,6 +42,12 @@ impl State {
                 Some(true) => check_acl(b"list").map_or(Ok(()), Err)?,
                 Some(false) | None => manifest.users = None,
             }
+            let [dump, restore] =
+                [&b"dump"[..], b"restore"].map(|it| Permission::of(CommandId::Function, it));
+            let is_allowed = |it| principal(parts).user.check(it, Target::Nothing).is_ok();
+            if ![Permission::Backup, dump, restore].into_iter().any(is_allowed) {
+                manifest.libraries = None;
+            }
             return Ok(json_reply(&json!(manifest)));
         }
         let body = self.read_buffered(body, BODY_LEN_MAX).await.map_err(|error| {
@@ -45,6 +55,14 @@ impl State {
         })?;
         let manifest: Manifest =
             serde_json::from_slice(&body.bytes).map_err(|it| self.bad_manifest(&it))?;
+        if manifest.settings.is_some() || manifest.users.is_some() {
+            self.refuse_without(Permission::Manage, parts).map_or(Ok(()), Err)?;
+        }
+        for id in (0..DATABASES).filter(|_| manifest.libraries.is_some()).map(NamespaceId) {
+            let permission = Permission::of(CommandId::Function, b"restore");
+            let refusal = self.refuse_unless_permitted(permission, Target::Namespace(id), parts);
+            refusal.map_or(Ok(()), Err)?;
+        }
         manifest.users.as_ref().and_then(|_| check_acl(b"setuser")).map_or(Ok(()), Err)?;
         self.apply_manifest(manifest).await
     }
@@ -71,6 +89,7 @@ impl State {
             unreported,
             namespaces: node.namespaces.all().iter().map(namespaces::settings_json).collect(),
             settings: Some(settings_json(map)),
+            libraries: Some(Manifest::encode_libraries(map.libraries())),
             users: Some(
                 map.users
                     .rules
@@ -84,9 +103,13 @@ impl State {
     pub(crate) async fn apply_manifest(&self, manifest: Manifest) -> Result<Reply, Reply> {
         let map = &self.shared.status.view().ok_or_else(|| self.not_joined())?.map;
         self.upgrade_needed(map).map_or(Ok(()), Err)?;
+        let payload = manifest.library_payload().map_err(|why| self.bad_manifest(&why))?;
         let users = self
             .checked_users(&manifest.users.unwrap_or_default(), map)
             .map_err(|why| self.bad_manifest(&why))?;
+        if let Some(payload) = payload {
+            self.restore_libraries(&payload).await?;
+        }
         if let Some(settings) = manifest.settings {
             self.restore_settings(settings, map).await?;
         }
@@ -124,6 +147,17 @@ impl State {
             .iter()
             .filter_map(|(name, rules)| check_stored(name, rules, &self.shared.node).transpose())
             .collect()
+    }
+
+    async fn restore_libraries(&self, payload: &[u8]) -> Result<(), Reply> {
+        let command = [b"FUNCTION", &b"RESTORE"[..], payload, b"REPLACE"];
+        match self.command(NamespaceId::DEFAULT, &command).await.trim_ascii_end() {
+            b"+OK" => Ok(()),
+            reply => match reply.strip_prefix(b"-ERR ") {
+                Some(why) => Err(self.bad_manifest(&String::from_utf8_lossy(why))),
+                None => Err(self.commit_timed_out()),
+            },
+        }
     }
 
     async fn restore_settings(&self, settings: Value, map: &Map) -> Result<(), Reply> {

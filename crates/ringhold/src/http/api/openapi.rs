@@ -250,6 +250,7 @@ fn commands() -> Map<String, Value> {
         "Manifest": { "type": "object", "properties": {
             "namespaces": { "type": "array" }, "settings": { "type": ["object", "null"] },
             "users": { "type": ["object", "null"], "additionalProperties": { "type": "string" } },
+            "libraries": { "type": ["string", "null"], "description": "a payload of FUNCTION DUMP in base64" },
         } },
         "Settings": { "type": "object", "required": ["settings", "nodes", "differences", "unreported"] },
         "Stopping": { "type": "object", "required": ["nodes", "warnings"] },

@@ -18,7 +18,7 @@ use crate::persistence::BUFFER_LEN;
 /// A summary of an intact file.
 #[derive(Debug, Default)]
 pub struct Contents {
-    /// The default for a snapshot, or a backup of format version 1.
+    /// The default for a backup of format version 1. That of a snapshot has only the libraries.
     pub manifest: Manifest,
     pub(super) namespaces: BTreeMap<NamespaceId, Namespace>,
 }
@@ -76,6 +76,7 @@ impl Contents {
                 Block::Origin(_) | Block::Transition(_) => {}
                 Block::Manifest(json) => {
                     *manifest = serde_json::from_slice(json).map_err(|_| invalid("manifest"))?;
+                    manifest.library_sources()?;
                 }
                 Block::Namespace(saved) => {
                     let settings = serde_json::from_str(&saved.json)
@@ -94,8 +95,9 @@ impl Contents {
         Ok(contents)
     }
 
-    /// Keeps only the namespace called `name`. Returns whether there is one.
+    /// Keeps only the namespace called `name`, and no libraries. Returns whether there is one.
     pub fn select(&mut self, name: &str) -> bool {
+        self.manifest.libraries = None;
         self.namespaces.retain(|_, it| it.settings["name"] == name);
         !self.namespaces.is_empty()
     }

@@ -66,10 +66,18 @@ impl Restored {
 }
 
 impl Restore<'_> {
-    /// Fails if a namespace with entries in the file has some in the cluster too.
+    /// Fails if a namespace with entries in the file has some in the cluster too, or if a library
+    /// differs.
     pub fn check_empty(&self) -> Result<(), BackupError> {
+        let manifest = self.cluster.manifest()?;
+        let libraries = manifest.library_sources()?;
+        for (name, source) in self.contents.manifest.library_sources()? {
+            if libraries.get(&name).is_some_and(|current| *current != source) {
+                return Err(BackupError::OtherLibrary(name));
+            }
+        }
         let saved = self.contents.namespaces.values().filter(|it| it.entry_count > 0);
-        for current in self.cluster.manifest()?.namespaces {
+        for current in manifest.namespaces {
             if saved.clone().any(|it| it.settings["name"] == current["name"])
                 && !self.cluster.is_empty(&current)?
             {
@@ -135,8 +143,32 @@ impl Restore<'_> {
         Ok(warnings)
     }
 
-    /// Writes the entries, and calls `progress` with the bytes of the file so far.
+    /// Stores the libraries, writes the entries, and calls `progress` with the bytes of the file so
+    /// far.
     pub fn entries(&self, progress: &mut dyn FnMut(u64)) -> Result<Restored, BackupError> {
+        self.libraries().and_then(|()| self.write_entries(progress))
+    }
+
+    /// Stores the libraries of the backup. They replace those with the same names.
+    pub(crate) fn libraries(&self) -> Result<(), BackupError> {
+        let saved = &self.contents.manifest;
+        if saved.library_sources()?.is_empty() {
+            return Ok(());
+        }
+        // An older release would ignore them.
+        if self.cluster.manifest()?.libraries.is_none() {
+            let why = "cannot restore the Lua libraries: upgrade the nodes, or give the user \
+                       +function|restore";
+            return Err(BackupError::Cluster(why.to_owned()));
+        }
+        self.apply(&Manifest { libraries: saved.libraries.clone(), ..Manifest::default() })
+    }
+
+    /// Like [`Self::entries`], without the libraries.
+    pub(crate) fn write_entries(
+        &self,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<Restored, BackupError> {
         let before = self.cluster.manifest()?;
         let capacity = before.capacity_bytes.saturating_add(before.capacity_bytes / SIZE_TOLERANCE);
         let is_refill = (1..=capacity).contains(&self.contents.manifest.capacity_bytes);

@@ -392,7 +392,8 @@ impl<'f> Frame<'f> {
                 format!("bad argument #{at} to '{}' ({text})", name.to_string_lossy())
             }
         };
-        let position = self.line().map(|line| format!("user_script:{line}: "));
+        let chunk_name = self.run_state().kind.get().chunk_name();
+        let position = self.line().map(|line| format!("{chunk_name}:{line}: "));
         self.floor = self.arg_count;
         self.truncate(self.arg_count);
         if self.push_bytes((position.unwrap_or_default() + &text).as_bytes()).is_err() {

@@ -44,7 +44,7 @@ impl Node {
             .map(|id| SavedNamespace { id, json: "{}".into() });
         let now = self.worker.clock().at(self.system.instant);
         let state = FinalState::capture(&self.shards, self.worker.node(), view);
-        state.write(&mut file, &namespaces, now, drop).expect("a vector accepts all bytes");
+        state.write(&mut file, None, &namespaces, now, drop).expect("a vector accepts all bytes");
         self.conditions.snapshot_files.borrow_mut().insert(view.me, file);
     }
 

@@ -39,7 +39,7 @@ pub(super) const ROUTES: [Route; 6] = [
         path: MANIFEST,
         method: "post",
         id: "restoreManifest",
-        description: "Applies the settings and the users that a manifest has.",
+        description: "Applies the settings, users and Lua libraries that a manifest has.",
         parameters: &[],
         request_body: Body::Json("Manifest"),
         responses: &[(204, "applied", Body::None)],

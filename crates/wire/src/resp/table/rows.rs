@@ -451,6 +451,26 @@ macro_rules! command_rows { ($consumer:ident) => { $crate::with_messaging_rows! 
         name: "script", arity: -2, group: Group::Scripting, since: "2.6.0", subcommands: SCRIPT,
         summary: "Subcommands that manage the script cache.",
     }
+    FCall => scripts::fcall {
+        name: "fcall", arity: -3, group: Group::Scripting, since: "7.0.0",
+        flags: EVAL.and(Flags::MAY_WRITE), keys: SCRIPT_CHANGE,
+        routing: Routing::SameSlot, returns_value: ReturnsValue::Always,
+        traits: Traits::CROSS_DATABASE.and(Traits::MESSAGING),
+        syntax: "function numkeys [key [key ...]] [arg [arg ...]]", complexity: O_SCRIPT,
+        summary: "Calls a function of a Lua library atomically.",
+    }
+    FCallRo => scripts::fcall_ro {
+        name: "fcall_ro", arity: -3, group: Group::Scripting, since: "7.0.0",
+        flags: EVAL.and(R), keys: SCRIPT_READ,
+        routing: Routing::SameSlot,
+        traits: Traits::CROSS_DATABASE,
+        syntax: "function numkeys [key [key ...]] [arg [arg ...]]", complexity: O_SCRIPT,
+        summary: "Calls a function that has the no-writes flag.",
+    }
+    Function => libraries::function {
+        name: "function", arity: -2, group: Group::Scripting, since: "7.0.0", subcommands: FUNCTION,
+        summary: "Subcommands that manage the cluster's Lua libraries.",
+    }
     Info => info::info {
         name: "info", arity: -1, group: Group::Server, since: "1.0.0", flags: LS.and(DANGER),
         tips: INFO_TIPS,

@@ -17,6 +17,7 @@ macro_rules! subcommands {
         },)*]
     };
 }
+pub(super) use subcommands;
 
 pub(super) const CLIENT: &[Command] = subcommands! {
     Client in Connection:
