@@ -85,6 +85,8 @@ impl ControlPlane {
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let thread = std::thread::Builder::new().name("control".to_owned());
+        // It runs the scripts of `/v1/commands`.
+        let thread = thread.stack_size(ringhold_script::STACK_LEN);
         let mailbox = Arc::new(Mailbox::of_control());
         let local = Arc::new(LocalDispatcher::new(shared));
         let (thread_mailbox, state) =

@@ -194,6 +194,8 @@ impl Instance {
                 Arc::clone(shared),
             )?;
             let thread = std::thread::Builder::new().name(format!("worker-{idx}"));
+            // The default depends on the environment, and scripts rely on a minimum.
+            let thread = thread.stack_size(ringhold_script::STACK_LEN);
             node.workers.push(thread.spawn(move || worker.run())?);
             node.mailboxes.push(mailbox);
         }
