@@ -9,15 +9,19 @@ mod channel;
 mod connector;
 mod error;
 mod pem;
+mod remedy;
 #[cfg(feature = "node")]
 pub(crate) mod server;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod verifier;
 
 #[cfg(feature = "node")]
 pub(crate) use channel::{Channel, SEALED_LEN_MAX};
 pub use connector::Connector;
+#[cfg(feature = "node")]
+pub(crate) use pem::without_byte_order_marks;
 pub use stream::Transport;
 
 /// Returns the cryptography of `ring`.

@@ -17,7 +17,7 @@ use super::map::{FETCH_TIMEOUT, RETRY_DELAY, ReusableEndpoints, fetch, follow_ma
 use super::near::{self, NearCache, Rule};
 use super::request::{Op, Request};
 use super::tls::{Tls, TlsOptions};
-use super::url::{Url, http_address};
+use super::url::{UNIX, Url, http_address};
 use super::{Client, ClientError, Inner, KEYS, Problem, Routes, Tried, path_of};
 use crate::clock::CoarseInstant;
 #[cfg(feature = "node")]
@@ -67,11 +67,13 @@ pub struct ClientBuilder {
     pub(super) has_request_ids: bool,
     near: Vec<Rule>,
     near_bytes: u64,
+    /// The namespace that the addresses select.
+    namespace: Option<String>,
 }
 
 impl fmt::Debug for ClientBuilder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { options, timeout, hedge_after, has_request_ids, near, near_bytes } = self;
+        let Self { options, timeout, hedge_after, has_request_ids, near, near_bytes, .. } = self;
         f.debug_struct("ClientBuilder")
             .field("transport", &options.transport)
             .field("timeout", timeout)
@@ -103,6 +105,7 @@ impl ClientBuilder {
             has_request_ids: true,
             near: Vec::new(),
             near_bytes: near::DEFAULT_CAPACITY,
+            namespace: None,
         }
     }
 
@@ -228,7 +231,7 @@ impl ClientBuilder {
     ) -> Result<Client, ClientError> {
         let (mut seeds, mut invalid) = (Vec::new(), Vec::new());
         let nodes: Vec<String> = nodes.into_iter().map(Into::into).collect();
-        self = nodes.iter().fold(self, |builder, node| builder.with_scheme_of(node));
+        self = nodes.iter().fold(self, |builder, node| builder.with_settings_of(node));
         for node in &nodes {
             match self.seed(node).await {
                 Ok(endpoint) => seeds.push(Arc::new(endpoint)),
@@ -319,7 +322,7 @@ impl ClientBuilder {
 
     /// Creates a client for one node without connecting, so the node may still be down.
     pub(super) fn connect_lazily(mut self, node: &str) -> Result<Client, ClientError> {
-        self = self.with_scheme_of(node);
+        self = self.with_settings_of(node);
         let invalid = |tried| ClientError::Unreachable { tried: vec![tried] };
         let endpoint = self.endpoint(node).map_err(invalid)?;
         Ok(self.client_of_one(endpoint))
@@ -338,10 +341,14 @@ impl ClientBuilder {
         self.client(seeds, routes)
     }
 
-    /// Applies the scheme of one address to all nodes, so that none gets a password in plain text.
-    fn with_scheme_of(mut self, node: &str) -> Self {
+    /// Applies the scheme, credentials and database of one address to all nodes, so that none gets a
+    /// password in plain text.
+    fn with_settings_of(mut self, node: &str) -> Self {
         let Ok(url) = Url::parse(node) else { return self };
-        if url.is_resp {
+        url.apply_login(&mut self.options.user, &mut self.options.password);
+        self.namespace = self.namespace.or_else(|| url.namespace().ok()?);
+        // The map lists no Unix sockets for RESP.
+        if url.is_resp && !url.address.starts_with(UNIX) {
             self.options.transport = Transport::Resp;
         }
         if url.is_tls && self.options.tls.is_none() {
@@ -354,29 +361,34 @@ impl ClientBuilder {
     /// Creates the endpoint for an HTTP or RESP address.
     async fn seed(&self, node: &str) -> Result<Endpoint, Tried> {
         let url = Url::parse(node)?;
+        if url.namespace()?.is_some_and(|name| Some(name) != self.namespace) {
+            let why = "another address has another database: use the same in all".to_owned();
+            return Err(Tried { node: url.address, why });
+        }
         if !url.is_resp {
             return self.endpoint(node);
         }
-        let failed = |why: Arc<str>| Tried { node: node.to_owned(), why: why.to_string() };
-        self.endpoint(&http_address(url.address, &self.options).await.map_err(failed)?)
+        let failed = |why: Arc<str>| Tried { node: url.address.clone(), why: why.to_string() };
+        self.endpoint(&http_address(&url, &self.options).await.map_err(failed)?)
     }
 
     fn endpoint(&self, node: &str) -> Result<Endpoint, Tried> {
         let Url { address, is_resp, .. } = Url::parse(node)?;
         let password = self.options.password.as_deref();
-        let why = if is_resp {
+        let why = if is_resp && !address.starts_with(UNIX) {
             "expected the node's HTTP address"
         } else if password.is_some_and(|password| password.chars().any(char::is_control)) {
             "the password contains a control character: remove any line break after it"
         } else {
-            return Ok(Endpoint::new(address, &self.options));
+            return Ok(Endpoint::new(&address, &self.options));
         };
-        Err(Tried { node: node.to_owned(), why: why.to_owned() })
+        Err(Tried { node: address, why: why.to_owned() })
     }
 
     fn client(self, seeds: Vec<Arc<Endpoint>>, routes: Routes) -> Client {
         let local = seeds.iter().find_map(|endpoint| endpoint.local.clone());
         let is_remote = local.is_none();
+        let path = path_of(self.namespace.as_deref().unwrap_or("default")).into();
         let inner = Arc::new(Inner {
             routes: RwLock::new(Arc::new(routes)),
             seeds,
@@ -395,7 +407,7 @@ impl ClientBuilder {
             tokio::spawn(follow_map(Arc::downgrade(&inner)));
             start_polling(&inner);
         }
-        Client { inner, path: KEYS.into() }
+        Client { inner, path }
     }
 }
 

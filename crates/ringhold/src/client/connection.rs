@@ -22,10 +22,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use ringhold_wire::http::response::{HEAD_LEN_MAX, ResponseError};
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep, timeout};
 
-use super::dial::dial;
+use super::dial::{Socket, dial};
 use super::oneshot::{ResponseReceiver, ResponseSender, response_channel};
 use super::request::{Kind, Request};
 use super::response::Response;
@@ -299,11 +298,12 @@ impl Drop for Shared {
 pub(super) async fn connect(
     authority: &str,
     tls: Option<&Tls>,
-) -> Result<Transport<TcpStream>, Arc<str>> {
+) -> Result<Transport<Socket>, Arc<str>> {
     let tls = tls.cloned().transpose()?;
     let connecting = async {
         let socket = dial(authority).await?;
-        socket.set_nodelay(true)?;
+        // A node's Unix sockets have no TLS.
+        let tls = tls.filter(|_| matches!(socket, Socket::Tcp(_)));
         let Some(tls) = tls else { return Ok(Transport::plain(socket)) };
         let mut stream = tls.wrap(socket, authority)?;
         stream.establish().await.map(|()| stream)
@@ -361,7 +361,7 @@ impl From<std::io::Error> for CloseReason {
 
 /// The future that performs a connection's I/O.
 struct Task {
-    stream: Transport<TcpStream>,
+    stream: Transport<Socket>,
     shared: Shared,
     out: Vec<u8>,
     /// Number of bytes written to the socket: from `out`, and in total.
@@ -384,7 +384,7 @@ struct Task {
 
 impl Task {
     fn new(
-        stream: Transport<TcpStream>,
+        stream: Transport<Socket>,
         decoder: ResponseDecoder,
         shared: Shared,
         tick: Duration,

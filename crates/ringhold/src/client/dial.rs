@@ -2,21 +2,75 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use tokio::net::{TcpStream, lookup_host};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpStream, UnixStream, lookup_host};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+
+use super::url::UNIX;
 
 /// How long an address may stay unresponsive before the next one is tried as well.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(200);
 
-/// Connects to `HOST:PORT`. The caller sets the timeout.
-pub(super) async fn dial(authority: &str) -> io::Result<TcpStream> {
-    match lookup_host(authority).await?.collect::<Vec<_>>()[..] {
-        [address] => TcpStream::connect(address).await,
-        ref addresses => first_to_accept(addresses).await,
+/// A connection to a node.
+#[derive(Debug)]
+pub(super) enum Socket {
+    Tcp(TcpStream),
+    Unix(UnixStream),
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Tcp(it) => Pin::new(it).poll_read(context, buffer),
+            Self::Unix(it) => Pin::new(it).poll_read(context, buffer),
+        }
     }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            Self::Tcp(it) => Pin::new(it).poll_write(context, bytes),
+            Self::Unix(it) => Pin::new(it).poll_write(context, bytes),
+        }
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Tcp(it) => Pin::new(it).poll_shutdown(context),
+            Self::Unix(it) => Pin::new(it).poll_shutdown(context),
+        }
+    }
+}
+
+/// Connects to `HOST:PORT` or `unix:PATH`. The caller sets the timeout.
+pub(super) async fn dial(authority: &str) -> io::Result<Socket> {
+    if let Some(path) = authority.strip_prefix(UNIX) {
+        return UnixStream::connect(path).await.map(Socket::Unix);
+    }
+    let stream = match lookup_host(authority).await?.collect::<Vec<_>>()[..] {
+        [address] => TcpStream::connect(address).await?,
+        ref addresses => first_to_accept(addresses).await?,
+    };
+    stream.set_nodelay(true)?;
+    Ok(Socket::Tcp(stream))
 }
 
 async fn first_to_accept(addresses: &[SocketAddr]) -> io::Result<TcpStream> {

@@ -13,6 +13,7 @@ use super::local::LocalNode;
 use super::pool::{Pool, Sent};
 use super::request::{Op, Request};
 use super::tls::Tls;
+use super::url::UNIX;
 use super::{local, resp};
 
 /// The error text for a node that has no RESP address.
@@ -38,7 +39,8 @@ pub(super) struct Endpoint {
 
 impl Endpoint {
     pub(super) fn new(authority: &str, options: &ConnectionOptions) -> Self {
-        let mut fields = format!("host: {authority}\r\n");
+        let host = if authority.starts_with(UNIX) { "localhost" } else { authority };
+        let mut fields = format!("host: {host}\r\n");
         let password = options.password.as_deref();
         if let Some(user) = &options.user {
             let login = BASE64_STANDARD.encode(format!("{user}:{}", password.unwrap_or_default()));

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use ringhold_wire::http::response::{Body, Decoder, RequestMethod};
 use serde_json::Value;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::connection::connect;
+use super::dial::Socket;
 use super::endpoint::Endpoint;
 use super::http::encode;
 use super::request::{RawHttp, Request};
@@ -123,7 +123,7 @@ impl Events {
 /// An open event stream from one node.
 #[derive(Debug)]
 struct Stream {
-    tcp: Transport<TcpStream>,
+    tcp: Transport<Socket>,
     input: Vec<u8>,
     /// The body decoder, or `None` until the response head has arrived.
     body: Option<Body>,

@@ -79,7 +79,9 @@ pub(super) async fn fetch(
 /// Returns the first address that is not a Unix socket. A loopback address counts only if one of
 /// the `seeds` is on loopback, because on another machine it would lead to an unrelated process.
 fn address_of<'a>(addresses: &'a Value, seeds: &[Arc<Endpoint>]) -> Option<&'a str> {
-    let is_local = seeds.iter().any(|seed| loopback_of(&seed.authority).is_some());
+    let is_local = seeds
+        .iter()
+        .any(|seed| seed.authority.starts_with("unix:") || loopback_of(&seed.authority).is_some());
     let mut addresses = addresses.as_array()?.iter().filter_map(Value::as_str);
     addresses.find(|it| !it.starts_with("unix:") && (is_local || loopback_of(it).is_none()))
 }

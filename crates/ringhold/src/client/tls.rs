@@ -17,10 +17,18 @@ pub struct TlsOptions {
     /// The certificate file and the key file.
     pub(crate) identity: Option<(PathBuf, PathBuf)>,
     pub(crate) server_name: Option<String>,
+    pub(crate) is_unverified: bool,
 }
 
 impl TlsOptions {
-    /// Trusts only the authorities in this PEM file.
+    /// Accepts any certificate, for the source of an import.
+    #[doc(hidden)]
+    pub const fn unverified(mut self) -> Self {
+        self.is_unverified = true;
+        self
+    }
+
+    /// Trusts only the authorities and the self-signed certificates in this PEM file.
     pub fn ca_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.ca_file = Some(path.into());
         self

@@ -191,9 +191,9 @@ impl CertificateFiles {
 
     fn read(&self) -> Result<Pems, SettingsError> {
         let read = |setting, path: &Path| {
-            std::fs::read(path).map_err(|error| {
-                invalid(setting, format!("cannot read {}: {error}", path.display()))
-            })
+            std::fs::read(path).map(|text| crate::tls::without_byte_order_marks(&text)).map_err(
+                |error| invalid(setting, format!("cannot read {}: {error}", path.display())),
+            )
         };
         Ok(Pems {
             cert: read(CERT_SETTING, &self.cert)?,

@@ -5,6 +5,8 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection};
 
@@ -12,6 +14,7 @@ use super::Transport;
 use super::channel::Channel;
 use super::error::invalid;
 use super::pem::PemFile;
+use super::verifier::{Pinning, Unverified};
 use crate::client::TlsOptions;
 
 /// The system's trusted authorities on Debian, Red Hat, SUSE and Alpine.
@@ -40,14 +43,11 @@ impl Connector {
     ///
     /// Fails if a file is unreadable or invalid.
     pub fn new(options: &TlsOptions) -> io::Result<Self> {
-        let ca_file = options.ca_file.clone().or_else(system_bundle);
-        let ca_file =
-            ca_file.ok_or_else(|| invalid("the system has no CA certificates: set a CA file"))?;
-        let provider = super::provider();
-        let builder = ClientConfig::builder_with_provider(provider)
+        let builder = ClientConfig::builder_with_provider(super::provider())
             .with_safe_default_protocol_versions()
             .map_err(io::Error::other)?
-            .with_root_certificates(PemFile::read(&ca_file)?.authorities()?);
+            .dangerous()
+            .with_custom_certificate_verifier(verifier(options)?);
         let config = match &options.identity {
             None => builder.with_no_client_auth(),
             Some((chain, key)) => {
@@ -75,6 +75,20 @@ impl Connector {
             ClientConnection::new(Arc::clone(&self.config), name).map_err(io::Error::other)?;
         Ok(Transport { socket, channel: Some(Box::new(Channel::new(connection.into(), None))) })
     }
+}
+
+fn verifier(options: &TlsOptions) -> io::Result<Arc<dyn ServerCertVerifier>> {
+    if options.is_unverified {
+        return Ok(Arc::new(Unverified));
+    }
+    let path = options.ca_file.clone().or_else(system_bundle);
+    let path = path.ok_or_else(|| invalid("the system has no CA certificates: set a CA file"))?;
+    let file = PemFile::read(&path)?;
+    let verifier =
+        WebPkiServerVerifier::builder_with_provider(file.authorities()?.into(), super::provider())
+            .build()
+            .map_err(|error| file.error(&error.to_string()))?;
+    Ok(Arc::new(Pinning { pinned: file.certificates()?, verifier }))
 }
 
 fn system_bundle() -> Option<PathBuf> {

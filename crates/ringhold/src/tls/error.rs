@@ -4,6 +4,13 @@ use std::io;
 
 use rustls::{AlertDescription as Alert, CertificateError as Certificate, Error, InvalidMessage};
 
+use super::remedy;
+
+/// Returns whether `error` wraps the variant `name` of the error of `webpki`, which rustls hides.
+pub(super) fn is_webpki_error(error: &Error, name: &str) -> bool {
+    matches!(error, Error::InvalidCertificate(Certificate::Other(it)) if it.to_string().contains(name))
+}
+
 pub(super) fn invalid(message: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message.into())
 }
@@ -11,6 +18,12 @@ pub(super) fn invalid(message: impl Into<String>) -> io::Error {
 #[expect(clippy::wildcard_enum_match_arm, reason = "rustls describes the other errors well")]
 pub(super) fn describe(error: &Error) -> String {
     let cause = match error {
+        _ if is_webpki_error(error, "UnsupportedCertVersion") => remedy::VERSION_1,
+        _ if is_webpki_error(error, "CaUsedAsEndEntity") => {
+            "the certificate is self-signed or that of an authority: give that certificate as the \
+             CA file, or issue one with basicConstraints=CA:FALSE"
+        }
+        Error::AlertReceived(Alert::HandshakeFailure) => remedy::OTHER_ALGORITHM,
         Error::InvalidCertificate(error) => match error {
             Certificate::Expired | Certificate::ExpiredContext { .. } => {
                 "the certificate has expired"
@@ -22,10 +35,15 @@ pub(super) fn describe(error: &Error) -> String {
                 "the certificate is not signed by a trusted authority: check the CA file"
             }
             Certificate::NotValidForName | Certificate::NotValidForNameContext { .. } => {
-                return format!("the certificate is for another host: {error}");
+                return format!(
+                    "the certificate is for another host ({error}): set the TLS server name to one \
+                     that `openssl x509 -noout -ext subjectAltName -in FILE` lists, or issue it \
+                     with that extension"
+                );
             }
-            Certificate::Other(other) if other.to_string().contains("CaUsedAsEndEntity") => {
-                "the certificate is that of an authority: use one with basicConstraints=CA:FALSE"
+            Certificate::UnsupportedSignatureAlgorithmContext { .. }
+            | Certificate::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+                remedy::OTHER_ALGORITHM
             }
             _ => return format!("invalid certificate: {error}"),
         },
@@ -33,7 +51,8 @@ pub(super) fn describe(error: &Error) -> String {
             "received plain text instead of TLS: check that the port has TLS enabled"
         }
         Error::NoCertificatesPresented | Error::AlertReceived(Alert::CertificateRequired) => {
-            "the server requires a client certificate"
+            "the server requires a client certificate, with a key of type RSA, P-256, P-384 or \
+             Ed25519"
         }
         Error::AlertReceived(Alert::UnknownCA) => {
             "the other side does not trust the authority that signed this side's certificate"

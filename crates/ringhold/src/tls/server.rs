@@ -15,13 +15,17 @@ use std::{fmt, io};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use rustls::client::verify_server_cert_signed_by_trust_anchor as verify;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use rustls::{CertificateError, Error, RootCertStore, ServerConfig, ServerConnection};
+use rustls::{
+    CertificateError, Error, RootCertStore, ServerConfig, ServerConnection, SupportedCipherSuite,
+};
 
 use super::Channel;
 use super::error::describe;
 use super::pem::PemFile;
+use super::verifier::Pinning;
 use crate::settings::NodeConfig;
 
 /// Interval between checks of the files.
@@ -136,14 +140,16 @@ impl Files<PathBuf> {
 
 impl Files<PemFile> {
     fn configs(&self) -> io::Result<Configs> {
-        let provider = super::provider();
+        let provider = provider();
         let verifier = match &self.client_ca {
             None => WebPkiClientVerifier::no_client_auth(),
             Some(file) => {
                 let roots = Arc::new(file.authorities()?);
-                WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider))
-                    .build()
-                    .map_err(|error| file.error(&error.to_string()))?
+                let verifier =
+                    WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider))
+                        .build()
+                        .map_err(|error| file.error(&error.to_string()))?;
+                Arc::new(Pinning { pinned: file.certificates()?, verifier })
             }
         };
         let chain = self.chain.certificates()?;
@@ -156,6 +162,7 @@ impl Files<PemFile> {
             .map_err(|error| self.chain.pair_error(&self.key, &error))?;
         let offering = |protocols: &[&str]| {
             let mut config = config.clone();
+            config.ignore_client_order = true;
             config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
             Arc::new(config)
         };
@@ -165,6 +172,17 @@ impl Files<PemFile> {
             resp: offering(&[]),
         })
     }
+}
+
+/// Returns the cryptography with the server's order of cipher suites. TLS 1.2 cannot renew its keys,
+/// so rustls closes a connection with AES-GCM after 2²⁴ records. `ChaCha20` has no such limit.
+fn provider() -> Arc<CryptoProvider> {
+    let mut provider = Arc::unwrap_or_clone(super::provider());
+    provider.cipher_suites.sort_by_key(|suite| match suite {
+        SupportedCipherSuite::Tls13(_) => 0,
+        SupportedCipherSuite::Tls12(suite) => u64::MAX - suite.common.confidentiality_limit,
+    });
+    provider.into()
 }
 
 /// Checks that a certificate is well-formed and valid now. Verification checks the dates before the
