@@ -9,6 +9,7 @@ import re
 TTL = "[EXAT future]"
 COMBINE = "[WEIGHTS (score)] [AGGREGATE SUM|MIN|MAX]"
 SORT = "[LIMIT int int] [ASC|DESC]"
+WITH = "[WITHDIST] [WITHHASH] [WITHCOORD] [ASC|DESC]"
 ADD = "XADD key next F name; XADD key next (name value)"
 ANY_TYPE = """SET key value; DEL key; TYPE key; EXPIREAT key future; EXPIRETIME key; RENAME key key
     COPY key key REPLACE; GET key; MGET (key); SADD key (name)"""
@@ -86,6 +87,21 @@ FAMILIES = {
     "hyperloglog": """PFADD key (name); PFADD key [value]; PFADD key batch; PFCOUNT key; DEL key
         PFCOUNT (key); PFMERGE (key); GETRANGE key 16 -1; GETRANGE key 0 7
         SET BAD sketch; PFCOUNT [key] BAD; PFMERGE key BAD""",
+    "geo": f"""GEOADD key (longitude latitude name); GEOADD key (longitude latitude name)
+        GEOADD key [NX|XX] [CH] (longitude latitude name); GEOADD key 181|x latitude name
+        GEOPOS|GEOHASH key (name); GEODIST key name name [unit]; ZSCORE key name
+        GEOSEARCH key FROMLONLAT longitude latitude BYRADIUS length unit {WITH}
+        GEOSEARCH key FROMMEMBER name BYBOX length length unit {WITH}
+        GEOSEARCHSTORE key key FROMLONLAT longitude latitude BYBOX length length unit [STOREDIST]
+        GEORADIUS|GEORADIUS_RO key longitude latitude length unit {WITH}
+        GEORADIUSBYMEMBER|GEORADIUSBYMEMBER_RO key name length unit {WITH} [ANY]
+        GEORADIUS key longitude latitude length unit [WITHHASH] STORE key
+        GEORADIUSBYMEMBER key name length unit [COUNT 0] STOREDIST key""",
+    "databases": f"""SELECT 0|1|2; SWAPDB 0|1|2|16|x 0|1|2; MOVE key 0|1|2; DBSIZE; RPUSH key (name)
+        SET key value {TTL}; HSETEX key {TTL} FIELDS #(name value); HGETALL key; LRANGE key 0 -1
+        HEXPIRETIME key FIELDS #(name); WAITAOF 0|1|2 0|-1 0|-1|x; READONLY
+        COMMANDLOG LEN large-request|large-reply|x; CLIENT CAPA redirect|x
+        CLIENT KILL NAME|NOT-DB|IDLE|FLAGS|CAPA|TYPE|NOT-IDLE 0|z ID 999999""",
 }
 SCORES = ["0", "1", "2", "-3", "0.5", "-1.25", "1e3", "7", "4", "100", "inf", "-inf"]
 CALL = "redis.pcall(ARGV[1], KEYS[1], unpack(ARGV, 2))"
@@ -116,6 +132,10 @@ WORDS = {
         for encoding in "\0\1\1\1\2"
         for runs in ("", "\x7f\xff", "\x7f\xfe", "\x7f\xfe\xfc", "\x7f\xfe\x83", "\x7f\xff" * 9)
     ],
+    "longitude": ["0", "13.361389", "15.087269", "13.4", "-0.001", "179.99", "-179.5", "-73.98"],
+    "latitude": ["0", "38.115556", "37.502669", "38", "-0.001", "60", "-55.5", "40.75"],
+    "length": ["1", "90", "200", "5000", "-1", "x"],
+    "unit": ["m", "km", "KM", "mi", "ft", "km", "x"],
     "script": [f"return {CALL}", f"redis.setresp(3) return {{{CALL}}}"],
 }
 INVALID = ["", "x", "1.5.", "nan"]

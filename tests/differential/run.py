@@ -19,6 +19,8 @@ from grammar import FAMILIES, Generator
 
 UNORDERED = {"HKEYS", "HVALS", "HGETALL", "HRANDFIELD", "HSCAN", "SMEMBERS", "SINTER", "SUNION"}
 UNORDERED |= {"SDIFF", "SPOP", "SRANDMEMBER", "SSCAN", "ZRANDMEMBER", "ZSCAN"}
+# Members at equal distances have no order.
+UNORDERED |= {"GEOSEARCH", "GEORADIUS", "GEORADIUS_RO", "GEORADIUSBYMEMBER", "GEORADIUSBYMEMBER_RO"}
 TIMES = {"idle", "inactive", "seen-time", "active-time"}
 TIMEOUT_SECS = 60
 
@@ -91,6 +93,7 @@ class Servers(contextlib.ExitStack):
     def __init__(self):
         super().__init__()
         self.folder = Path(self.enter_context(tempfile.TemporaryDirectory()))
+        self.processes = {}
 
     def spawn(self, name, command):
         log = self.folder / name
@@ -99,6 +102,7 @@ class Servers(contextlib.ExitStack):
         with log.open("w") as file:
             process = self.enter_context(subprocess.Popen(command, stdout=file, stderr=file, env=env))
         self.callback(process.kill)
+        self.processes[name] = process
         return log
 
     def valkey(self, program):
@@ -125,15 +129,15 @@ def difference(family, seed, reference, client, is_untagged):
     commands = Generator(family, random.Random(f"{family} {seed}")).sequence(100)
     if is_untagged:
         commands = [[word.replace("{t}", "t") for word in words] for words in commands]
-    setup = [["FLUSHALL"], ["HELLO", str(2 + seed % 2)]]
-    expected = reference.pipeline(setup + commands)[2:]
+    setup = [["FLUSHALL"], ["SELECT", "0"], ["HELLO", str(2 + seed % 2)]]
+    expected = reference.pipeline(setup + commands)[len(setup) :]
     for _ in range(5):
         actual = client.pipeline(setup + commands)
         # A stalled host can cause a failover, and these replies then are correct.
         faults = ("TRYAGAIN", "INDOUBT", "CLUSTERDOWN")
         if not any(kind == "-" and text.startswith(faults) for kind, text in actual):
             break
-    for words, one, other in zip(commands, expected, actual[2:], strict=True):
+    for words, one, other in zip(commands, expected, actual[len(setup) :], strict=True):
         if normalized(words, one) != normalized(words, other):
             text = f"{family} {seed}: {words}\n  valkey   {one}\n  ringhold {other}"
             return "\n".join(line[:300] for line in re.sub(r"\.{3,}", "..", text).splitlines())

@@ -143,6 +143,7 @@ pub(crate) fn text() -> String {
         (Group::Stream, "Streams"),
         (Group::Bitmap, "Bitmaps"),
         (Group::HyperLogLog, "HyperLogLog"),
+        (Group::Geo, "Geospatial indexes"),
         (Group::Generic, "Keys"),
         (Group::Transactions, "Transactions"),
         (Group::PubSub, "Publish and subscribe"),

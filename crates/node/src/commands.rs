@@ -63,18 +63,20 @@ pub(crate) use strings::pairs::{Pairs, SlotPairs};
 pub(crate) use strings::{PlainSet, reply_to_get, set_plain};
 
 use self::collections::{
-    blocking, elements, field_ttls, gather, hashes, lists, sets, sorted_ranges, sorted_sets,
+    blocking, elements, field_ttls, gather, geo, hashes, lists, sets, sorted_ranges, sorted_sets,
     streams,
 };
 use self::connection::{client, pubsub, transactions};
-use self::keys::{dump, expire, keyspace, object, restore};
+use self::keys::{dump, expire, keyspace, object, restore, swap};
 use self::scripts::libraries;
-use self::server::{acl, cluster, command, config, hotkeys, info, latency, save, sentinel, traces};
+use self::server::{
+    acl, cluster, command, config, hotkeys, info, latency, save, sentinel, sync, traces,
+};
 use self::strings::{
     bitfields, bitmaps, compare, counters, hyperloglog, lcs, pairs, ranges, versions,
 };
 use crate::session::Disposition;
-use crate::session::resp::{ReplyMode, RespSession};
+use crate::session::resp::{ReplyMode, RespSession, Wait};
 use crate::state::NodeState;
 use crate::stats::{CallId, Counter, Counts};
 
@@ -159,7 +161,13 @@ pub(crate) fn command(
     if let Some(wait) = &mut call.session.wait {
         wait.has_reply = !is_dropped && call.session.reply_mode == ReplyMode::On;
     }
-    if is_dropped || call.session.reply_mode != ReplyMode::On {
+    // The confirmations of subscriptions are pushes, which `CLIENT REPLY` does not suppress.
+    let is_push = || {
+        id.is_some_and(CommandId::changes_subscriptions)
+            && call.session.queue.is_none()
+            && call.out.bytes.get(mark.0) != Some(&b'-')
+    };
+    if (is_dropped || call.session.reply_mode != ReplyMode::On) && !is_push() {
         let is_turned_on = is_dropped
             && call.session.reply_mode == ReplyMode::On
             && match id {
@@ -175,6 +183,7 @@ pub(crate) fn command(
 }
 
 /// Validates a command and executes it, or queues it if a transaction is open.
+#[expect(clippy::wildcard_enum_match_arm, reason = "only two commands end a session")]
 fn validate_and_run(
     id: Option<CommandId>,
     call: &mut Call<'_, '_>,
@@ -213,7 +222,11 @@ fn validate_and_run(
     if !id.command().is_write() && !traits.has(Traits::BUDGETS_REPLY) {
         call.check_reply_budget(start)?;
     }
-    Ok(if id == CommandId::Quit { Disposition::Close } else { Disposition::Open })
+    Ok(match id {
+        CommandId::Quit => Disposition::Close,
+        CommandId::Sync => Disposition::HandOver,
+        _ => Disposition::Open,
+    })
 }
 
 /// Checks that the command exists, that its arity and keys are valid, and that the client may use
@@ -343,20 +356,20 @@ fn unknown_subcommand(command: &Command, arg: &[u8]) -> Failure {
 pub(crate) fn write_wait_reply(
     ended: Unblocked,
     backups: i64,
-    is_reply_enabled: bool,
+    wait: Wait,
     counts: &mut Counts,
     out: &mut Output,
 ) {
     let mark = out.bytes.len();
     let mut reply = Encoder::new(&mut out.bytes, Protocol::Two);
     match ended {
-        Unblocked::No | Unblocked::AsTimedOut => reply.integer(backups),
+        Unblocked::No | Unblocked::AsTimedOut => wait.awaited.reply(backups, &mut reply),
         Unblocked::WithError => {
             counts.error(UNBLOCKED);
             reply.error(UNBLOCKED);
         }
     }
-    if !is_reply_enabled {
+    if !wait.has_reply {
         out.bytes.truncate(mark);
     }
 }

@@ -401,6 +401,7 @@ impl RequestBatch {
         len: usize,
     ) {
         self.counts.add(Counter::BytesIn, len as u64);
+        session.add_totals(len, 0);
         if session.disposition != Disposition::Open {
             // The connection only waits for its last replies. Any remaining input belongs to the
             // control plane.

@@ -234,6 +234,7 @@ pub(crate) fn is_gated(command: &Command) -> bool {
             | Group::Stream
             | Group::Bitmap
             | Group::HyperLogLog
+            | Group::Geo
             | Group::Scripting
             | Group::PubSub
     ) || matches!(command.name, "sort" | "sort_ro" | "dump" | "restore" | "restore-asking")

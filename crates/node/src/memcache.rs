@@ -154,7 +154,7 @@ fn run_on_key(exchange: Exchange<'_>, call: &mut Call<'_, '_>) -> CommandResult 
     }
     let (result, copied_len) = call.access.write(slot, |shard, others| {
         shard.remove_if_expired(request.key, request.now);
-        let mut editor = Editor { request, shard, others, out, copied_len: 0 };
+        let mut editor = Editor { request, shard, others, out, copied_len: 0, status: None };
         #[expect(clippy::wildcard_enum_match_arm, reason = "no other operation has a key")]
         let result = match operation {
             Operation::Get(get) => editor.get(get, counts),
@@ -164,6 +164,9 @@ fn run_on_key(exchange: Exchange<'_>, call: &mut Call<'_, '_>) -> CommandResult 
             Operation::Arithmetic(arithmetic) => editor.arithmetic(arithmetic),
             _ => editor.describe(),
         };
+        if result.is_ok() {
+            stats::count_outcome(operation, editor.status, counts);
+        }
         (result, editor.copied_len)
     });
     call.access.record_copy(copied_len);

@@ -44,7 +44,8 @@ use crate::telemetry::OpenSample;
 pub enum Disposition {
     /// The connection stays open.
     Open,
-    /// The control plane takes over the connection, starting at the first unexecuted byte.
+    /// The control plane takes over the connection: for HTTP at the first unexecuted byte, and for
+    /// RESP in order to send a snapshot.
     HandOver,
     /// The connection is closed, for example on the client's request or after a protocol error.
     Close,
@@ -441,6 +442,15 @@ impl Session {
         self.batches_served = self.batches_served.wrapping_add(1);
         if let ProtocolState::Resp(resp) = &self.protocol {
             resp.record.update(resp.state(now));
+        }
+    }
+
+    /// Counts received bytes and executed requests for `CLIENT LIST`.
+    #[inline]
+    pub(crate) fn add_totals(&mut self, received_len: usize, request_count: usize) {
+        if let ProtocolState::Resp(resp) = &mut self.protocol {
+            resp.totals[0] += received_len as u64;
+            resp.totals[1] += request_count as u64;
         }
     }
 

@@ -4,7 +4,9 @@
 //! A worker counts in plain integers ([`Counts`]) during a batch and adds them to its row when the
 //! batch ends. Readers sum the rows, so a total may lag by one batch but never decreases.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ringhold_shard::Removed;
@@ -53,6 +55,19 @@ pub enum Counter {
     Forwarded,
     /// `READONLY` reads that this node served as a backup.
     ReplicaReads,
+    /// The outcomes of memcached requests other than reads, for its `stats`.
+    StoresRefused,
+    CasHits,
+    CasMisses,
+    CasConflicts,
+    DeleteHits,
+    DeleteMisses,
+    IncrementHits,
+    IncrementMisses,
+    DecrementHits,
+    DecrementMisses,
+    TouchHits,
+    TouchMisses,
     /// Reads of other nodes' hot keys that were served locally under a hot-key lease.
     LeasedReads,
 }
@@ -111,6 +126,18 @@ fn error_idx(text: &str) -> usize {
     ERROR_CODES.iter().position(|known| *known == code).unwrap_or(ERROR_CODES.len() - 1)
 }
 
+/// Scripts can invent codes. As in Redis, only this many are told apart.
+const OTHER_CODES_MAX: usize = 128;
+/// Maximum number of errors of one batch whose codes are kept.
+const OTHER_ERRORS_MAX: usize = 4096;
+
+/// Returns the code of an error that is counted as `OTHER`, if it can be the name of a field.
+fn other_code(text: &str) -> Option<Box<str>> {
+    let code = text.split(' ').next().filter(|it| !ERROR_CODES.contains(it))?;
+    let is_name = code.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    (is_name && (1..=32).contains(&code.len())).then(|| code.into())
+}
+
 /// Index of a command or subcommand in the call counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CallId(usize);
@@ -167,6 +194,8 @@ pub struct Counts {
     /// Counts of rejected and failed calls. They are skipped when flushing a batch that had none.
     error_counts: ErrorCounts<u64>,
     has_errors: bool,
+    /// The codes of the errors that are counted as `OTHER`.
+    other_codes: Vec<Box<str>>,
     pub(crate) timings: Timings,
 }
 
@@ -195,6 +224,7 @@ impl Default for Counts {
             calls: [0; CALLS],
             error_counts,
             has_errors: false,
+            other_codes: Vec::new(),
             timings: Timings::default(),
         }
     }
@@ -249,6 +279,8 @@ impl Counts {
         self.add(Counter::Errors, 1);
         self.has_errors = true;
         self.error_counts.errors[error_idx(text)] += 1;
+        self.other_codes
+            .extend(other_code(text).filter(|_| self.other_codes.len() < OTHER_ERRORS_MAX));
     }
 
     /// Counts a command that was rejected before execution, for example for missing arguments or
@@ -293,8 +325,10 @@ pub struct Stats {
     rows: Box<[WorkerCounters]>,
     /// The totals at the last reset, which are subtracted from all readings.
     base: WorkerCounters,
-    /// The numbers of expired and evicted entries at the last reset.
-    removed_base: [AtomicU64; 2],
+    /// The counts of [`Removed`] at the last reset.
+    removed_base: [AtomicU64; 3],
+    /// The errors since the last reset whose codes are not in [`ERROR_CODES`].
+    other_errors: Mutex<BTreeMap<Box<str>, u64>>,
     commands: Rate,
     bytes_in: Rate,
     bytes_out: Rate,
@@ -358,6 +392,7 @@ impl Stats {
             rows: (0..workers).map(|_| WorkerCounters::zero()).collect(),
             base: WorkerCounters::zero(),
             removed_base: Default::default(),
+            other_errors: Mutex::default(),
             commands: Rate::default(),
             bytes_in: Rate::default(),
             bytes_out: Rate::default(),
@@ -375,6 +410,7 @@ impl Stats {
             flush_counts(&mut count.rejected, &total.rejected);
             flush_counts(&mut count.failed, &total.failed);
             flush_counts(&mut count.errors, &total.errors);
+            counts.other_codes.drain(..).for_each(|code| self.add_other_error(code));
         }
     }
 
@@ -389,6 +425,29 @@ impl Stats {
     pub(crate) fn add_error(&self, text: &str) {
         self.add(0, Counter::Errors, 1);
         self.rows[0].error_counts.errors[error_idx(text)].fetch_add(1, Ordering::Relaxed);
+        other_code(text).into_iter().for_each(|code| self.add_other_error(code));
+    }
+
+    fn other_errors(&self) -> MutexGuard<'_, BTreeMap<Box<str>, u64>> {
+        self.other_errors.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn add_other_error(&self, code: Box<str>) {
+        let mut counts = self.other_errors();
+        if counts.len() < OTHER_CODES_MAX || counts.contains_key(&code) {
+            *counts.entry(code).or_default() += 1;
+        }
+    }
+
+    /// Like [`Self::errors`], without zeros, and with the codes among `OTHER` named where possible.
+    pub(crate) fn error_codes(&self) -> BTreeMap<Box<str>, u64> {
+        let mut counts = self.other_errors().clone();
+        let named_count: u64 = counts.values().sum();
+        for (code, count) in self.errors() {
+            let count = count.saturating_sub(if code == "OTHER" { named_count } else { 0 });
+            counts.extend((count > 0).then(|| (code.into(), count)));
+        }
+        counts
     }
 
     /// Returns a counter's total since the start or the last reset.
@@ -423,10 +482,12 @@ impl Stats {
     /// Returns how many of the entries that the shards have `removed` count since the last reset.
     #[must_use]
     pub fn removed_since_reset(&self, removed: Removed) -> Removed {
-        let [expired, evicted] = self.removed_base.each_ref().map(|it| it.load(Ordering::Relaxed));
+        let [expired, evicted, fields] =
+            self.removed_base.each_ref().map(|it| it.load(Ordering::Relaxed));
         Removed {
             expired: removed.expired.saturating_sub(expired),
             evicted: removed.evicted.saturating_sub(evicted),
+            expired_fields: removed.expired_fields.saturating_sub(fields),
         }
     }
 
@@ -434,6 +495,8 @@ impl Stats {
     pub fn reset(&self, removed: Removed) {
         self.removed_base[0].store(removed.expired, Ordering::Relaxed);
         self.removed_base[1].store(removed.evicted, Ordering::Relaxed);
+        self.removed_base[2].store(removed.expired_fields, Ordering::Relaxed);
+        self.other_errors().clear();
         for (rate, count) in self.rates() {
             rate.last_count.store(count, Ordering::Relaxed);
             rate.samples.iter().for_each(|sample| sample.store(0, Ordering::Relaxed));

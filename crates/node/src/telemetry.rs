@@ -31,6 +31,8 @@ use crate::stats::CallId;
 
 /// With a slow log threshold below this, constant-time commands may qualify, so the node traces.
 const TRACING_THRESHOLD: Duration = Duration::from_millis(1);
+/// Unless requests are traced, a request and a reply of up to this many bytes are not measured.
+pub(crate) const UNMEASURED_LEN_MAX: usize = 64 * 1024;
 
 /// The kind of a client's request, which selects its latency histogram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -110,6 +112,8 @@ pub struct Telemetry {
     http_errors: Mutex<BTreeMap<String, u64>>,
     /// The recent slow requests.
     pub slow_log: SlowLog,
+    /// The logs of large requests and of large replies.
+    pub(crate) large_logs: [SlowLog; 2],
     /// Set by the I/O layer at startup.
     pub reporter: OnceLock<Arc<dyn Reporter>>,
     pub(crate) spikes: Spikes,
@@ -131,7 +135,8 @@ impl Telemetry {
             clock,
             histograms: (0..workers).map(|_| WorkerHistograms::default()).collect(),
             http_errors: Mutex::default(),
-            slow_log: SlowLog::default(),
+            slow_log: SlowLog::new(10_000),
+            large_logs: [(); 2].map(|()| SlowLog::new(1 << 20)),
             reporter: OnceLock::new(),
             spikes: Spikes::default(),
             monitors: Arc::default(),
@@ -146,7 +151,9 @@ impl Telemetry {
     /// Returns whether every request must be timed and shown to monitors.
     #[inline]
     pub(crate) fn is_tracing(&self) -> bool {
-        self.monitors.is_active() || self.slow_log.has_threshold_below(TRACING_THRESHOLD)
+        self.monitors.is_active()
+            || self.slow_log.has_threshold_below(TRACING_THRESHOLD)
+            || self.large_logs.iter().any(|log| log.is_large(UNMEASURED_LEN_MAX))
     }
 
     /// Moves a batch's measurements into the histograms of `worker`.

@@ -5,6 +5,7 @@
 
 pub mod blocking;
 pub mod collection;
+pub mod geo;
 pub mod sort;
 pub mod stream_id;
 pub mod stream_read;
@@ -64,14 +65,21 @@ impl<'a> Args<'a> {
     ///
     /// All key extraction in this crate goes through this method.
     pub fn key_idxs(self, command: &Command) -> impl Iterator<Item = usize> {
-        let after_keyword = if command.id == CommandId::Sort {
-            sort::store_idx(self).map_or(0..0, |idx| idx..idx + 1)
+        let after_keyword = if command.id.has_store_option() {
+            self.store_idx(command.id).map_or(0..0, |idx| idx..idx + 1)
         } else {
             command.stream_key_idxs(self.len(), |idx, keyword| self.is(idx, keyword))
         };
         command
             .key_idxs(self.len(), move |idx| usize::try_from(parse_i64(self.get(idx))?).ok())
             .chain(after_keyword)
+    }
+
+    /// Returns the index of the key after the option `STORE`, if command `id` has one.
+    #[cold]
+    #[must_use]
+    pub fn store_idx(self, id: CommandId) -> Option<usize> {
+        if id == CommandId::Sort { sort::store_idx(self) } else { geo::store_idx(id, self) }
     }
 
     /// Returns the arguments that are keys of `command`, in order.

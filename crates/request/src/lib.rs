@@ -9,6 +9,7 @@ pub mod client_policy;
 pub mod client_request;
 pub mod error;
 pub mod forward_frame;
+pub mod geometry;
 pub mod glob;
 pub mod invalidation;
 pub mod json;

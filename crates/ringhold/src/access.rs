@@ -42,7 +42,12 @@ pub(crate) fn install(shared: &Arc<Shared>, config: &NodeConfig) -> Result<(), S
 /// Reads the password file and the ACL file, as far as the node has them.
 pub(crate) fn read_local_users(config: &NodeConfig) -> Result<LocalUsers, StartError> {
     Ok(LocalUsers {
-        passwords: config.password_file.as_deref().map(read_passwords).transpose()?,
+        passwords: config
+            .password_file
+            .as_deref()
+            .map(read_passwords)
+            .transpose()?
+            .or_else(|| config.password.clone()),
         file: config.acl_file.as_deref().map(read_acl_file).transpose()?,
     })
 }

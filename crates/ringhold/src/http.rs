@@ -20,6 +20,7 @@ mod idempotency;
 mod local_dispatch;
 mod pipeline;
 mod query;
+mod rdb_stream;
 mod request_body;
 mod routes;
 mod scheduled_backups;
@@ -167,6 +168,9 @@ async fn serve_connection(
     unauthenticated: &Unauthenticated,
     watcher: Watcher,
 ) {
+    if connection.wants_snapshot {
+        return rdb_stream::serve(connection, &state.local).await;
+    }
     let HandedOver { admission, is_authenticated, .. } = connection;
     let caller =
         Arc::new(Caller::new(&connection.stream.addresses().0, admission == Admission::Admin));

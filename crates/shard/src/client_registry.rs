@@ -55,6 +55,8 @@ pub struct ClientRecord {
     wait: AtomicU8,
     /// Whether the blocked command has a timeout.
     is_wait_timed: AtomicBool,
+    /// The numbers of bytes received, of requests executed and of bytes sent.
+    totals: [AtomicU64; 3],
 }
 
 /// No command is blocked.
@@ -137,6 +139,8 @@ pub struct Names {
     pub library_version: Box<str>,
     /// The user, or `None` if the client has not authenticated.
     pub user: Option<Arc<str>>,
+    /// `CLIENT CAPA redirect`.
+    pub can_redirect: bool,
 }
 
 impl Names {
@@ -164,6 +168,8 @@ pub struct ClientState {
     pub watched: u64,
     /// Whether `CLIENT NO-TOUCH` is on, so that the client's reads do not affect eviction.
     pub is_no_touch: bool,
+    /// The numbers of bytes received and of requests executed.
+    pub totals: [u64; 2],
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -221,6 +227,7 @@ impl ClientRecord {
             buffers: Buffers::default(),
             wait: AtomicU8::new(WAIT_NONE),
             is_wait_timed: AtomicBool::new(false),
+            totals: Default::default(),
         }
     }
 
@@ -363,24 +370,52 @@ impl ClientRecord {
         self.queued.store(state.queued, Ordering::Relaxed);
         self.watched.store(state.watched, Ordering::Relaxed);
         self.is_no_touch.store(state.is_no_touch, Ordering::Relaxed);
+        self.totals[0].store(state.totals[0], Ordering::Relaxed);
+        self.totals[1].store(state.totals[1], Ordering::Relaxed);
     }
 
-    /// Appends the client's `CLIENT LIST` line in the Redis 7.2 format, without a line break.
-    pub fn describe(&self, now: Now, session_len: usize, line: &mut String) {
-        let names = self.names();
-        let seconds = |then: u64| now.unix().as_millis().saturating_sub(then) / 1000;
-        let queued = self.queued.load(Ordering::Relaxed);
+    /// Counts bytes that were sent. Only the connection's worker calls this.
+    #[inline]
+    pub fn add_sent(&self, len: usize) {
+        self.totals[2]
+            .store(self.totals[2].load(Ordering::Relaxed) + len as u64, Ordering::Relaxed);
+    }
+
+    pub fn database(&self) -> u16 {
+        self.namespace.load(Ordering::Relaxed)
+    }
+
+    pub fn is_watching(&self) -> bool {
+        self.watched.load(Ordering::Relaxed) > 0
+    }
+
+    /// Returns the time since the client's last request, in seconds.
+    pub fn idle_s(&self, now: Now) -> u64 {
+        now.unix().as_millis().saturating_sub(self.last_active_ms.load(Ordering::Relaxed)) / 1000
+    }
+
+    /// Returns the letters of the client's flags.
+    pub fn flags(&self) -> String {
         let mut flags = String::new();
         flags.extend(self.is_monitor.load(Ordering::Relaxed).then_some('O'));
         flags.extend(self.is_subscribed().then_some('P'));
-        flags.extend((queued >= 0).then_some('x'));
+        flags.extend((self.queued.load(Ordering::Relaxed) >= 0).then_some('x'));
         flags.extend(self.is_waiting().then_some('b'));
-        let MessagingFlags { subscriptions: [sub, psub, ssub], tracking } = *lock(&self.messaging);
+        let tracking = lock(&self.messaging).tracking;
         flags
             .extend(tracking.map(|it| if it.mode == TrackingMode::Broadcast { "tB" } else { "t" }));
-        let redirect = redirect_id(tracking);
         flags.extend(self.is_no_evict.load(Ordering::Relaxed).then_some('e'));
         flags.extend(self.is_no_touch.load(Ordering::Relaxed).then_some('T'));
+        if flags.is_empty() { "N".to_owned() } else { flags }
+    }
+
+    /// Appends the client's `CLIENT LIST` line in the format of Valkey, without a line break.
+    pub fn describe(&self, now: Now, session_len: usize, line: &mut String) {
+        let (names, queued) = (self.names(), self.queued.load(Ordering::Relaxed));
+        let MessagingFlags { subscriptions: [sub, psub, ssub], tracking } = *lock(&self.messaging);
+        let (redirect, capa) = (redirect_id(tracking), if names.can_redirect { "r" } else { "" });
+        let [received, executed, sent] =
+            self.totals.each_ref().map(|it| it.load(Ordering::Relaxed));
         let held = |part: &AtomicUsize| part.load(Ordering::Relaxed);
         let (output, chunks) = (held(&self.buffers.output), held(&self.buffers.output_chunks));
         let command = COMMANDS.get(usize::from(self.command.load(Ordering::Relaxed)));
@@ -388,16 +423,16 @@ impl ClientRecord {
         let command = command.map(|command| command.subcommands.get(sub_idx).unwrap_or(command));
         let written = write!(
             line,
-            "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={sub} psub={psub} ssub={ssub} multi={queued} watch={} qbuf={} qbuf-free={} argv-mem={} multi-mem={} rbs=0 rbp=0 obl={} oll={} omem={} tot-mem={} events={} cmd={} user={} redir={redirect} resp={} lib-name={} lib-ver={}",
+            "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} capa={capa} db={} sub={sub} psub={psub} ssub={ssub} multi={queued} watch={} qbuf={} qbuf-free={} argv-mem={} multi-mem={} rbs=0 rbp=0 obl={} oll={} omem={} tot-mem={} events={} cmd={} user={} redir={redirect} resp={} lib-name={} lib-ver={} tot-net-in={received} tot-net-out={sent} tot-cmds={executed}",
             self.id,
             self.address,
             self.local_address,
             self.descriptor,
             names.name,
-            seconds(self.connected_at.as_millis()),
-            seconds(self.last_active_ms.load(Ordering::Relaxed)),
-            if flags.is_empty() { "N" } else { &flags },
-            self.namespace.load(Ordering::Relaxed),
+            self.age_s(now),
+            self.idle_s(now),
+            self.flags(),
+            self.database(),
             self.watched.load(Ordering::Relaxed),
             held(&self.buffers.input),
             held(&self.buffers.input_free),

@@ -145,6 +145,16 @@ pub struct Removed {
     pub expired: u64,
     /// Number of entries that were evicted to free memory.
     pub evicted: u64,
+    /// Number of hash fields that expired.
+    pub expired_fields: u64,
+}
+
+impl Removed {
+    pub fn add(&mut self, other: Self) {
+        self.expired += other.expired;
+        self.evicted += other.evicted;
+        self.expired_fields += other.expired_fields;
+    }
 }
 
 impl Log for ShardLog {
@@ -332,6 +342,12 @@ impl ShardState {
     #[must_use]
     pub fn expiring(&self, namespace: NamespaceId) -> TtlStats {
         self.store.ttl_stats(namespace, self.slots().filter(|&slot| self.is_primary(slot)))
+    }
+
+    /// Estimates how many of the entries that [`Self::entries`] counts are hashes with field TTLs.
+    #[must_use]
+    pub fn expiring_hashes(&self, namespace: NamespaceId) -> u64 {
+        self.store.expiring_hashes(namespace, |slot| self.is_standalone() || self.is_primary(slot))
     }
 
     /// Returns the slots of this shard in ascending order.

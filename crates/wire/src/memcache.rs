@@ -99,6 +99,8 @@ pub struct Store {
     pub expiration: Expiration,
     /// The CAS value that the entry must have.
     pub cas: Option<u64>,
+    /// The TTL with which an append or a prepend creates a missing entry.
+    pub vivify: Option<Expiration>,
     /// Whether an outdated `cas` stores the value as stale instead of failing.
     pub is_invalidating: bool,
 }
@@ -126,6 +128,8 @@ pub struct Delete {
     pub cas: Option<u64>,
     /// Whether the entry stays and becomes stale.
     pub is_invalidating: bool,
+    /// Whether the entry stays with an empty value.
+    pub is_emptying: bool,
     /// The new TTL of an entry that stays.
     pub touch: Option<Expiration>,
 }

@@ -41,7 +41,7 @@ pub(crate) fn is_administrative(command: &Command) -> bool {
             | (CommandId::Save | CommandId::BgSave, _)
             | (CommandId::Client, "kill" | "pause" | "unpause" | "unblock")
             | (CommandId::HotKeys, "start" | "stop" | "reset")
-            | (CommandId::SlowLog | CommandId::Latency, "reset")
+            | (CommandId::SlowLog | CommandId::CommandLog | CommandId::Latency, "reset")
     )
 }
 
@@ -52,6 +52,8 @@ pub(crate) fn may_be_audited(id: CommandId) -> bool {
         id,
         CommandId::FlushAll
             | CommandId::FlushDb
+            | CommandId::SwapDb
+            | CommandId::Sync
             | CommandId::Monitor
             | CommandId::Save
             | CommandId::BgSave
@@ -68,10 +70,13 @@ pub(crate) fn record_command(
     node: &NodeState,
 ) {
     let command = id.resolve(args.get(1));
-    let is_destructive = matches!(command.name, "flushall" | "flushdb" | "script|flush")
+    let is_destructive = matches!(command.name, "flushall" | "flushdb" | "swapdb" | "script|flush")
         || id == CommandId::Function && command.is_write()
         || command.name == "acl|log" && args.is(2, "reset");
-    if !(is_administrative(command) || is_destructive || id == CommandId::Monitor) {
+    if !(is_administrative(command)
+        || is_destructive
+        || matches!(id, CommandId::Monitor | CommandId::Sync))
+    {
         return;
     }
     let outcome = match reply {

@@ -85,6 +85,12 @@ impl Passwords {
         }
     }
 
+    /// Returns the set with only `password`.
+    #[must_use]
+    pub fn of(password: &[u8]) -> Self {
+        Self { digests: vec![digest_of(password)] }
+    }
+
     /// Returns whether `digest` is that of a valid password, in constant time.
     pub(super) fn accept(&self, digest: &PasswordDigest) -> bool {
         let matches = self.digests.iter().map(|known| known.as_slice().ct_eq(digest));

@@ -236,6 +236,19 @@ fn each_target<'a>(
             let stored = |idx| check(Target::Key(namespace, args.get(idx), KeyAccess::Write));
             sort::store_idx(args).map_or(Ok(()), stored)
         }
+        CommandId::GeoRadius | CommandId::GeoRadiusByMember => {
+            let stored = |idx| check(Target::Key(namespace, args.get(idx), KeyAccess::Write));
+            args.store_idx(id).map_or(Ok(()), stored)
+        }
+        CommandId::SwapDb => {
+            let mut databases = args.from(1).values().flat_map(parse_database);
+            databases.try_for_each(|id| {
+                check(Target::AllKeys(id, KeyAccess::Read))?;
+                check(Target::AllKeys(id, KeyAccess::Write))
+            })
+        }
+        CommandId::Sync => (0..DATABASES)
+            .try_for_each(|id| check(Target::AllKeys(NamespaceId(id), KeyAccess::Read))),
         CommandId::Scan | CommandId::Keys | CommandId::RandomKey | CommandId::DbSize => {
             check(Target::Namespace(namespace))
         }

@@ -8,6 +8,7 @@ pub(crate) mod blocking;
 pub(crate) mod elements;
 pub(super) mod field_ttls;
 pub(crate) mod gather;
+pub(super) mod geo;
 pub(super) mod hashes;
 pub(super) mod lists;
 pub(crate) mod long_read;

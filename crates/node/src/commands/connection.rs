@@ -2,6 +2,7 @@
 #![expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
 
 pub(super) mod client;
+mod client_filter;
 pub(super) mod pubsub;
 pub(super) mod tracking;
 pub(super) mod transactions;

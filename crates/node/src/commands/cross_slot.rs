@@ -140,8 +140,8 @@ impl<'c> Call<'_, 'c> {
             }
             _ => split::scope(id, args, locator),
         };
-        let mut role =
-            self.session.role.take_if(|_| !id.runs_script() && scope != Scope::Session)?;
+        let makes_calls = id.runs_script() || id == CommandId::SwapDb;
+        let mut role = self.session.role.take_if(|_| !makes_calls && scope != Scope::Session)?;
         let result = match &mut *role {
             Role::Trial(slot)
                 if scope != Scope::Slot(*slot)

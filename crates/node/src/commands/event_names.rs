@@ -81,7 +81,7 @@ impl Facts<'_> {
             }
             Group::Hash => b'h',
             Group::Set => b's',
-            Group::SortedSet => b'z',
+            Group::SortedSet | Group::Geo => b'z',
             Group::List => b'l',
             _ => {
                 return self
@@ -92,7 +92,8 @@ impl Facts<'_> {
         if is_deleted && command.routing == Routing::MultiStep(Steps::Gather) {
             return smallvec![DEL];
         }
-        let names = [self.collection_event()].into_iter().chain(self.second_event());
+        let names =
+            [self.collection_event()].into_iter().chain(self.later_events().iter().copied());
         names.map(|name| (class, name)).chain(is_deleted.then_some(DEL)).collect()
     }
 
@@ -147,6 +148,8 @@ impl Facts<'_> {
                 }
             }
             C::Sort => "sortstore",
+            C::GeoAdd => "zadd",
+            C::GeoRadius | C::GeoRadiusByMember => "georadiusstore",
             C::SMove => {
                 if is_source {
                     "srem"
@@ -191,7 +194,11 @@ impl Facts<'_> {
         }
     }
 
-    fn second_event(&self) -> Option<&'static str> {
-        (self.id == CommandId::HSetEx && self.expires_at_once().is_some()).then_some("hexpire")
+    fn later_events(&self) -> &'static [&'static str] {
+        match (self.id == CommandId::HSetEx).then(|| self.expires_at_once()).flatten() {
+            Some(true) => &["hexpire", "hexpired"],
+            Some(false) => &["hexpire"],
+            None => &[],
+        }
     }
 }

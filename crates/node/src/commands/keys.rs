@@ -8,6 +8,7 @@ pub(super) mod internal;
 pub mod keyspace;
 pub(super) mod object;
 pub(super) mod restore;
+pub(super) mod swap;
 
 use std::sync::Arc;
 

@@ -22,10 +22,11 @@ use super::collections::streams::SideEffect;
 use super::event_names::Facts;
 use super::{Call, CommandResult, event_names};
 
-/// `CLUSTER AS-CLIENT caller`, which has no reply.
+/// `CLUSTER AS-CLIENT caller [MONITORED]`, which has no reply.
 pub(super) fn as_client(call: &mut Call<'_, '_>) -> CommandResult {
     let caller = Caller::from_bytes(call.args.get(2)).map_err(|_| Failure::SYNTAX)?;
     call.session.messaging().caller = Some(caller);
+    call.session.is_monitored = call.args.is(3, "monitored");
     Ok(())
 }
 

@@ -131,9 +131,13 @@ fn run(
         let (namespace, mut out) = (call.session.namespace, std::mem::take(&mut call.out.bytes));
         let (start, mut host) = (out.len(), ScriptHost::new(rules, call));
         let result = engine.run(idx, &invocation, &mut host, &mut out);
+        let result = result.and_then(|()| returned_error(&out[start..]));
+        if result.is_ok() {
+            host.count_caught_error();
+        }
         (call.session.namespace, call.session.protocol) = (namespace, invocation.protocol);
         call.out.bytes = out;
-        result.and_then(|()| returned_error(&call.out.bytes[start..]))
+        result
     });
     call.access.add_work(engine.work());
     result.map_err(make_final)

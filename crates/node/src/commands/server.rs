@@ -1,5 +1,5 @@
-//! Commands about the node and its cluster. This file has the small ones: `TIME`, `ROLE` and
-//! `WAIT`.
+//! Commands about the node and its cluster. This file has the small ones: `TIME`, `ROLE`,
+//! `WAIT` and `WAITAOF`.
 #![expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
 
 pub(super) mod acl;
@@ -13,10 +13,12 @@ pub(super) mod info;
 pub(super) mod key_counts;
 pub(super) mod latency;
 pub(super) mod load;
+pub(super) mod memory_stats;
 pub(crate) mod proposal;
 pub(super) mod reports;
 pub(super) mod save;
 pub(crate) mod sentinel;
+pub(super) mod sync;
 pub(super) mod traces;
 
 use std::sync::atomic::Ordering;
@@ -26,7 +28,7 @@ use ringhold_request::number;
 use ringhold_types::time::Duration;
 
 use super::{Call, CommandResult};
-use crate::session::resp::Wait;
+use crate::session::resp::{Awaited, Wait};
 
 /// `TIME`: returns the Unix time as seconds and microseconds.
 pub(super) fn time(call: &mut Call<'_, '_>) -> CommandResult {
@@ -55,16 +57,43 @@ pub(super) fn role(call: &mut Call<'_, '_>) -> CommandResult {
 /// never blocks inside a transaction, which holds shard locks.
 pub(super) fn wait(call: &mut Call<'_, '_>) -> CommandResult {
     let replicas = call.integer(1)?;
-    let millis = number::parse_i64(call.args.get(2)).ok_or(Failure::BAD_TIMEOUT)?;
-    let millis = u64::try_from(millis).map_err(|_| Failure::NEGATIVE_TIMEOUT)?;
-    let may_wait =
-        !call.access.is_holding() && !call.node.process.is_draining.load(Ordering::Relaxed);
-    let backups = call.node.latest_view.backups();
-    if replicas <= backups || !may_wait {
-        call.reply().integer(backups);
-        return Ok(());
+    wait_for(Awaited::Backups, replicas <= call.node.latest_view.backups(), 2, call)
+}
+
+/// `WAITAOF numlocal numreplicas timeout`: replies as a Redis without append-only files does.
+pub(super) fn waitaof(call: &mut Call<'_, '_>) -> CommandResult {
+    let local = Some(call.integer(1)?).filter(|count| (0..=1).contains(count));
+    let local =
+        local.ok_or(Failure::text("ERR value is out of range, value must between 0 and 1"))?;
+    let replicas = call.integer(2).ok().filter(|count| *count >= 0);
+    let replicas = replicas.ok_or(Failure::text("ERR value is out of range, must be positive"))?;
+    if local == 1 {
+        timeout(call, 3)?;
+        return Err(Failure::text(
+            "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.",
+        ));
     }
-    let until = (millis > 0).then(|| call.now.instant.after(Duration::from_millis(millis)));
-    call.session.begin_wait(Wait { until, has_reply: true });
+    wait_for(Awaited::Logs, replicas == 0, 3, call)
+}
+
+fn timeout(call: &Call<'_, '_>, idx: usize) -> Result<Option<Duration>, Failure> {
+    let millis = number::parse_i64(call.args.get(idx)).ok_or(Failure::BAD_TIMEOUT)?;
+    let millis = u64::try_from(millis).map_err(|_| Failure::NEGATIVE_TIMEOUT)?;
+    Ok((millis > 0).then(|| Duration::from_millis(millis)))
+}
+
+fn wait_for(
+    awaited: Awaited,
+    is_met: bool,
+    timeout_idx: usize,
+    call: &mut Call<'_, '_>,
+) -> CommandResult {
+    let until = timeout(call, timeout_idx)?.map(|timeout| call.now.instant.after(timeout));
+    if is_met || call.access.is_holding() || call.node.process.is_draining.load(Ordering::Relaxed) {
+        let backups = call.node.latest_view.backups();
+        awaited.reply(backups, &mut call.reply());
+    } else {
+        call.session.begin_wait(Wait { awaited, until, has_reply: true });
+    }
     Ok(())
 }

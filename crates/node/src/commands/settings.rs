@@ -55,9 +55,46 @@ const fn mutable(name: &'static str, get: Getter, parse: Parser, set: Setter) ->
     Setting { name, get, change: Some((parse, set)) }
 }
 
+/// Valkey's other names for settings. Only the second of each pair is stored.
+pub(crate) const ALIASES: [(&str, &str); 2] = [
+    ("commandlog-execution-slower-than", "slowlog-log-slower-than"),
+    ("commandlog-slow-execution-max-len", "slowlog-max-len"),
+];
+
+/// The setting for the threshold of a log of requests.
+macro_rules! log_threshold {
+    ($name:literal, $($log:tt)+) => {
+        mutable(
+            $name,
+            |node| node.telemetry.$($log)+.threshold.load(Relaxed).to_string(),
+            |text| {
+                let value = number::parse_i64(text.as_bytes()).filter(|value| *value >= -1);
+                Ok(value.ok_or("argument must be a number of microseconds or bytes, or -1")?.cast_unsigned())
+            },
+            |node, value| node.telemetry.$($log)+.threshold.store(value.cast_signed(), Relaxed),
+        )
+    };
+}
+
+/// The setting for the capacity of a log of requests.
+macro_rules! log_len {
+    ($name:literal, $($log:tt)+) => {
+        mutable(
+            $name,
+            |node| node.telemetry.$($log)+.len_max().to_string(),
+            |text| parse_in_range(text, 0..=slow_log::ENTRIES_MAX),
+            |node, count| node.telemetry.$($log)+.set_len_max(count.try_into().unwrap_or(usize::MAX)),
+        )
+    };
+}
+
 pub(crate) const SETTINGS: &[Setting] = &[
     fixed("appendonly", |_| "no".to_owned()),
     fixed("cluster-enabled", |_| "no".to_owned()),
+    log_len!("commandlog-large-reply-max-len", large_logs[1]),
+    log_len!("commandlog-large-request-max-len", large_logs[0]),
+    log_threshold!("commandlog-reply-larger-than", large_logs[1]),
+    log_threshold!("commandlog-request-larger-than", large_logs[0]),
     fixed("databases", |_| DATABASES.to_string()),
     mutable(
         "failover-timeout",
@@ -123,21 +160,8 @@ pub(crate) const SETTINGS: &[Setting] = &[
     // Its users read it from the map.
     mutable(SENTINEL_NAMES, sentinel_names, check_sentinel_names, |_, _| {}),
     fixed("slave-read-only", |_| "yes".to_owned()),
-    mutable(
-        "slowlog-log-slower-than",
-        |node| node.telemetry.slow_log.threshold_us.load(Relaxed).to_string(),
-        |text| {
-            let micros = number::parse_i64(text.as_bytes()).filter(|micros| *micros >= -1);
-            Ok(micros.ok_or("argument must be a number of microseconds, or -1")?.cast_unsigned())
-        },
-        |node, micros| node.telemetry.slow_log.threshold_us.store(micros.cast_signed(), Relaxed),
-    ),
-    mutable(
-        "slowlog-max-len",
-        |node| node.telemetry.slow_log.len_max().to_string(),
-        |text| parse_in_range(text, 0..=slow_log::ENTRIES_MAX),
-        |node, count| node.telemetry.slow_log.set_len_max(count.try_into().unwrap_or(usize::MAX)),
-    ),
+    log_threshold!("slowlog-log-slower-than", slow_log),
+    log_len!("slowlog-max-len", slow_log),
     mutable(
         "timeout",
         |node| (node.tunables.idle_timeout_ms.load(Relaxed) / 1000).to_string(),
@@ -176,6 +200,7 @@ impl Change {
 }
 
 pub(crate) fn find(name: &str) -> Option<&'static Setting> {
+    let name = ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |it| it.1);
     SETTINGS.iter().find(|setting| setting.name == name)
 }
 

@@ -1,12 +1,14 @@
-//! Measures the execution time of commands. See [`crate::telemetry`].
+//! Measures the execution time and the size of commands. See [`crate::telemetry`].
 
 use ringhold_request::error::Failure;
+use ringhold_request::output::OutputPosition;
+use ringhold_store::large::LargeWriter;
 use ringhold_types::time::Duration;
 use ringhold_wire::resp::table::{CommandId, Flags, ReturnsValue, Traits};
 
 use super::{Call, CommandResult, observed, run};
 use crate::stats::CallId;
-use crate::telemetry::{Series, redacted};
+use crate::telemetry::{Series, UNMEASURED_LEN_MAX, redacted};
 
 /// A command with more arguments is always timed, because its cost grows with them.
 const UNTIMED_ARGS_MAX: usize = 16;
@@ -21,11 +23,51 @@ pub(super) fn run_timed(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult
     let weight = if is_sampled_only { timings.weight_of(id) } else { 1 };
     let start = (weight > 0).then(|| call.node.telemetry.now());
     let is_observed = call.node.broker.is_observing() || call.session.messaging.is_some();
+    let from = call.out.position();
+    let large_len: usize = call.large.iter().flat_map(|it| &it.writer).map(LargeWriter::len).sum();
     let result = if is_observed { observed::run(id, call) } else { run(id, call) };
+    let ends = call.args.ranges.first().zip(call.args.ranges.last());
+    let request_len =
+        large_len + ends.map_or(0, |(first, last)| last.end.saturating_sub(first.start));
+    if request_len.max(call.out.bytes.len().saturating_sub(from.bytes)) > UNMEASURED_LEN_MAX
+        || call.out.inserts.len() > from.inserts
+        || call.counts.timings.is_tracing
+    {
+        log_sizes(id, request_len, from, &result, call);
+    }
     if let Some(start) = start.filter(|_| !result.as_ref().is_err_and(Failure::is_deferred)) {
         record(id, call.node.telemetry.now().since(start), weight, call);
     }
     result
+}
+
+/// Adds a command to the logs of large requests and replies. Its reply starts at `from`.
+#[cold]
+fn log_sizes(
+    id: CommandId,
+    request_len: usize,
+    from: OutputPosition,
+    result: &CommandResult,
+    call: &Call<'_, '_>,
+) {
+    let command = id.resolve(call.args.get(1));
+    let is_internal = command.traits.has(Traits::INTERNAL)
+        || command.flags.has(Flags::ADMIN) && call.session.record.is_internal();
+    if is_internal || call.is_replayed() || result.as_ref().is_err_and(Failure::is_deferred) {
+        return;
+    }
+    let inserted_len: usize = call.out.inserts.iter().skip(from.inserts).map(|it| it.len).sum();
+    let reply_len = call.out.bytes.len().saturating_sub(from.bytes) + inserted_len;
+    for (log, len) in call.node.telemetry.large_logs.iter().zip([request_len, reply_len]) {
+        if log.is_large(len) {
+            log.add_large(
+                call.node.clock.wall(call.now),
+                len,
+                redacted(id, call.args),
+                &call.session.record,
+            );
+        }
+    }
 }
 
 fn takes_constant_time(id: CommandId, args_count: usize) -> bool {

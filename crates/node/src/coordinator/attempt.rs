@@ -28,6 +28,7 @@ use ringhold_shard::ShardState;
 use ringhold_shard::intents::{AttemptId, Decision, FenceToken, Locks, Status, Transition};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
+use ringhold_wire::resp::table::CommandId;
 
 use super::round::{Replies, Requests, Round};
 use super::{Context, Submission};
@@ -56,6 +57,8 @@ const READS_TOO_MUCH: &str =
     "ERR the replies from other slots would exceed 64 MiB: read less at once";
 const PARTLY_APPLIED: &str = "INDOUBT a node could not apply all writes of the transaction: read \
     its keys, and give all nodes the same limits";
+/// Maximum number of slots of an attempt whose notifications are ordered.
+const ORDERED_SLOTS_MAX: usize = 256;
 /// Number of guesses that a program gets in the first round. It doubles with each round.
 const GUESSES_MIN: usize = 256;
 const GUESS_DOUBLINGS_MAX: u32 = 8;
@@ -71,6 +74,8 @@ enum Phase {
     /// Checking the fences, in order to commit this many programs.
     Unfencing(usize),
     Querying,
+    /// Resolving the slots that a key leaves, so that its notification precedes that of its arrival.
+    ResolvingSources,
     Resolving,
     /// After a conflict, the next attempt starts by waiting for the contended lock.
     Aborting(Option<Conflict>),
@@ -99,6 +104,9 @@ pub(super) struct Attempt {
     replay: Replay,
     /// The slots that may have an intent, once preparing is over.
     prepared: Vec<Slot>,
+    /// The slots to resolve first, and then the part of the decision that follows them.
+    sources: Vec<Slot>,
+    rest: Decision,
     /// The token of each primary, or `None` if the attempt has asked for no fence.
     fences: Option<Vec<FenceToken>>,
     fenced_at: Option<Instant>,
@@ -134,6 +142,8 @@ impl Attempt {
             postponed,
             replay,
             prepared,
+            sources: Vec::new(),
+            rest: Decision::default(),
             is_grouped: false,
             fences: None,
             fenced_at: None,
@@ -186,18 +196,7 @@ impl Attempt {
             Phase::Awaiting => Some(self.survey(ctx)),
             Phase::Surveying | Phase::Unfencing(_) => Some(self.on_findings(&replies.bytes, ctx)),
             Phase::Querying => self.on_status(decode_reply(replies.bytes.first()?), ctx),
-            Phase::Resolving => {
-                if replies.bytes.iter().any(|reply| reply == INCOMPLETE) {
-                    self.group.iter_mut().for_each(|it| it.reply = error(PARTLY_APPLIED));
-                }
-                ctx.counts.add(Counter::AtomicTransactions, self.group.len() as u64);
-                self.group.drain(..).for_each(|it| it.finish(replies.slots.len(), ctx));
-                // Otherwise the decision becomes overdue, and the anchor's primary tries again.
-                if replies.bytes.iter().all(|reply| reply.starts_with(b"+")) {
-                    self.forget(ctx);
-                }
-                None
-            }
+            Phase::ResolvingSources | Phase::Resolving => self.on_resolved(&replies, ctx),
             Phase::Aborting(Some(Conflict::Fence)) if !self.group[0].is_late(ctx) => {
                 *self = Self::of(std::mem::take(&mut self.group), Replay::default(), ctx);
                 Some(self.survey(ctx))
@@ -220,6 +219,25 @@ impl Attempt {
                 None
             }
         }
+    }
+
+    fn on_resolved(&mut self, replies: &Replies, ctx: &mut Context<'_>) -> Option<Requests> {
+        if replies.bytes.iter().any(|reply| reply == INCOMPLETE) {
+            self.group.iter_mut().for_each(|it| it.reply = error(PARTLY_APPLIED));
+        }
+        let is_resolved = replies.bytes.iter().all(|reply| reply.starts_with(b"+"));
+        if self.phase == Phase::ResolvingSources {
+            let mut rest = std::mem::take(&mut self.rest);
+            rest.retain(|slot, _| !is_resolved || !self.sources.contains(slot));
+            return Some(self.resolve(Phase::Resolving, rest));
+        }
+        ctx.counts.add(Counter::AtomicTransactions, self.group.len() as u64);
+        self.group.drain(..).for_each(|it| it.finish(self.prepared.len(), ctx));
+        // Otherwise the decision becomes overdue, and the anchor's primary tries again.
+        if is_resolved {
+            self.forget(ctx);
+        }
+        None
     }
 
     fn on_drafts(&mut self, replies: Replies, ctx: &mut Context<'_>) -> Requests {
@@ -402,7 +420,19 @@ impl Attempt {
         }
         // A refusal says nothing about the client's later sends.
         self.group[0].program.client_id.take_if(|_| count == 0);
-        let decision = std::mem::take(&mut self.replay).decision(count);
+        let replay = std::mem::take(&mut self.replay);
+        let decision = replay.decision(count);
+        if count > 0
+            && decision.len() <= ORDERED_SLOTS_MAX
+            && ctx.node.broker.active_events().has(b'g')
+        {
+            let is_removal =
+                |call: Parsed<'_>| call.id == CommandId::Cluster && call.args().is(1, "key-delete");
+            let is_source = |slot: &Slot| {
+                replay.sent(*slot).iter().flat_map(|it| Parsed::of(&it.command)).any(is_removal)
+            };
+            self.sources = decision.keys().copied().filter(is_source).collect();
+        }
         self.prepared = decision.keys().copied().collect();
         shard.begin_step(anchor);
         shard.transition(anchor, Transition::Decide { id, decision: decision.clone() }, now);
@@ -431,7 +461,13 @@ impl Attempt {
             if without(Rule::ForgetGate) {
                 self.forget(ctx);
             }
-            return Some(self.resolve(Phase::Resolving, decision));
+            let mut first = decision.clone();
+            first.retain(|slot, _| self.sources.contains(slot));
+            if first.is_empty() || first.len() == decision.len() {
+                return Some(self.resolve(Phase::Resolving, decision));
+            }
+            self.rest = decision;
+            return Some(self.resolve(Phase::ResolvingSources, first));
         }
         // Another member may have finished the attempt. The senders then find its records.
         self.group.drain(..).for_each(|it| it.answer(Outcome::Unknown, ctx));

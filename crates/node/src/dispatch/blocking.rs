@@ -10,16 +10,20 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringhold_request::args::blocking::Request;
 use ringhold_request::error::Fault;
+use ringhold_shard::Key;
 use ringhold_shard::access::Access;
 use ringhold_shard::client_registry::Unblocked;
-use ringhold_shard::messaging::Sleeper;
 use ringhold_shard::messaging::caller::{Attempt, AttemptId, Caller};
+use ringhold_shard::messaging::{KeyId, Sleeper};
+use ringhold_store::collection;
 use ringhold_types::slot::Slot;
+use ringhold_types::time::{Duration, Now};
 use ringhold_wire::resp::encode::Encoder;
+use ringhold_wire::resp::table::CommandId;
 
-use super::RequestBatch;
 use super::cross_slot::program_request;
 use super::route::{RouteContext, RouteOutcome};
+use super::{RequestBatch, RequestKind};
 use crate::commands::server::cluster;
 use crate::commands::{
     BatchContext, {self},
@@ -37,7 +41,42 @@ use crate::session::resp::{ReplyMode, RespSession};
 use crate::session::{Disposition, ProtocolState, Session};
 use crate::state::NodeState;
 
+/// The longest time that a pop waits for a woken client, whose node may have failed.
+const DEFERENCE_MAX: Duration = Duration::from_millis(250);
+
 impl RequestBatch {
+    /// Returns whether request `idx` is a pop that must let a woken client go first, and if so puts
+    /// it on hold.
+    #[inline]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "only pops can overtake")]
+    pub(super) fn defers_to_waiter(
+        &self,
+        idx: usize,
+        session: &mut Session,
+        node: &NodeState,
+        now: Now,
+    ) -> bool {
+        use CommandId as C;
+        let RequestKind::Resp { command: Some(id), .. } = self.requests[idx].kind else {
+            return false;
+        };
+        let (kind, key_idx) = match id {
+            C::LPop | C::RPop | C::LMove | C::RPopLPush => (collection::Kind::List, 1),
+            C::ZPopMin | C::ZPopMax => (collection::Kind::SortedSet, 1),
+            C::LMPop => (collection::Kind::List, 2),
+            C::ZMPop => (collection::Kind::SortedSet, 2),
+            _ => return false,
+        };
+        let (Some((_, args)), ProtocolState::Resp(resp)) =
+            (self.command_of(idx), &session.protocol)
+        else {
+            return false;
+        };
+        resp.queue.is_none()
+            && node.broker.awaits_pop(key_id(resp, args.get(key_idx), node), kind as u8)
+            && now.instant.since(*session.held_since.get_or_insert(now.instant)) < DEFERENCE_MAX
+    }
+
     /// Starts or continues request `idx` of a client. Returns `None` if it does not block.
     pub(super) fn execute_blocking(
         &mut self,
@@ -198,6 +237,10 @@ impl RequestBatch {
         self.send_intercepted(Scatter::new(vec![part], Merge::One), connection, session);
         Ok(())
     }
+}
+
+fn key_id(resp: &RespSession, bytes: &[u8], node: &NodeState) -> KeyId {
+    Key { namespace: resp.namespace, bytes, at: node.locate(resp.namespace, bytes) }.id()
 }
 
 fn plan_of(request: &Request<'_>, locator: Locator<'_>) -> Plan {

@@ -62,14 +62,17 @@ impl RequestBatch {
             return false;
         };
         let is_multi = resp.queue.is_some();
-        (is_multi || program::may_compute_keys(*id) || scope.slots().len() > 1)
+        (is_multi
+            || program::may_compute_keys(*id)
+            || *id == CommandId::SwapDb
+            || scope.slots().len() > 1)
             && session.forwarded.is_none()
             && session.incoming.is_none()
             && !resp.queue.as_ref().is_some_and(|it| it.has_error)
             && self.runs_any(idx, session, node, |id, args, locator| {
                 locator.is_atomic()
                     && match scope {
-                        Scope::AllSlots => is_multi,
+                        Scope::AllSlots => is_multi || id == CommandId::SwapDb,
                         Scope::Slots(_) => is_multi || program::is_indivisible(id, args),
                         Scope::Session | Scope::Slot(_) => program::may_stray(id, args, locator),
                     }

@@ -12,6 +12,7 @@ use ringhold_shard::access::Access;
 use ringhold_shard::client_registry::Pause;
 use ringhold_shard::locks::Shards;
 use ringhold_shard::prefetch::Block;
+use ringhold_store::entry::Lookup;
 use ringhold_store::shard::Probe;
 use ringhold_types::limits::VALUE_LEN_CEILING;
 use ringhold_types::time::Now;
@@ -38,6 +39,7 @@ use crate::session::resp::RespSession;
 use crate::session::{Disposition, HotKeyLease, ProtocolState, Session};
 use crate::state::NodeState;
 use crate::stats::{CallId, Counter};
+use crate::telemetry::UNMEASURED_LEN_MAX;
 
 /// Consecutive requests of one connection that may take the fast path.
 #[derive(Clone)]
@@ -346,13 +348,7 @@ impl RequestBatch {
         let ended = resp.record.end_wait();
         if let Some(wait) = resp.wait.take() {
             let backups = node.latest_view.backups();
-            commands::write_wait_reply(
-                ended,
-                backups,
-                wait.has_reply,
-                &mut self.counts,
-                &mut self.output,
-            );
+            commands::write_wait_reply(ended, backups, wait, &mut self.counts, &mut self.output);
         }
         true
     }
@@ -499,7 +495,8 @@ impl RequestBatch {
                 Encoder::new(&mut out.bytes, resp.protocol).bulk(value);
                 hits += 1;
             } else {
-                let Some(lookup) = block.finish(probe, key, now) else { break };
+                let is_short = |lookup: &Lookup<'_>| !matches!(lookup, Lookup::Hit(it) if it.value().len() > UNMEASURED_LEN_MAX);
+                let Some(lookup) = block.finish(probe, key, now).filter(is_short) else { break };
                 let Some(is_hit) = commands::reply_to_get(lookup, resp.protocol, out) else {
                     break;
                 };
@@ -595,6 +592,9 @@ impl RequestBatch {
         }
         let bytes = &self.input[self.ranges[args.start + 1].clone()];
         let value = &self.input[self.ranges[args.start + 2].clone()];
+        if value.len() > UNMEASURED_LEN_MAX {
+            return false;
+        }
         let key = Key { namespace: *namespace, bytes, at: *at };
         let mut shard = shards.write(shards.shard_of(at.slot));
         let (is_standalone, mut id) = (shard.is_standalone(), None);

@@ -53,6 +53,7 @@ impl RequestBatch {
                     | CommandId::Client
                     | CommandId::Cluster
                     | CommandId::SlowLog
+                    | CommandId::CommandLog
                     | CommandId::Config
                     | CommandId::Exec
                     | CommandId::Script
@@ -73,7 +74,7 @@ impl RequestBatch {
             }
             Some(Interception { transaction: None, reply }) => {
                 let reply = reply.unwrap_or_default();
-                if !matches!(id, CommandId::Cluster | CommandId::SlowLog) {
+                if !matches!(id, CommandId::Cluster | CommandId::SlowLog | CommandId::CommandLog) {
                     scripts::add_fetched(&reply, ctx.node);
                 }
                 resp.broadcast = Some(Box::new(BroadcastResult::of(reply)));

@@ -60,6 +60,10 @@ impl RequestBatch {
         {
             return self.hold_for_map(idx, session, RouteContext { shards, node, now, view });
         }
+        if self.defers_to_waiter(idx, session, node, now) {
+            return RouteOutcome::Held;
+        }
+        session.end_hold();
         if self.requests[idx].has_tag {
             self.execute_tagged_standalone(idx, session, BatchContext { shards, node, now });
         } else {
@@ -91,7 +95,8 @@ impl RequestBatch {
                     && split::scope(id, args, locator) != Scope::Session;
             uses_entries && layouts.is_frozen(locator.namespace)
                 || locator.foreign_key(id, args).is_some_and(|(id, _)| layouts.is_frozen(id))
-                || id == CommandId::FlushAll && layouts.is_any_database_frozen()
+                || matches!(id, CommandId::FlushAll | CommandId::SwapDb)
+                    && layouts.is_any_database_frozen()
         })
     }
 

@@ -81,6 +81,7 @@ impl RequestBatch {
         batch: BatchContext<'_>,
         ctx: Option<RouteContext<'_>>,
     ) {
+        session.add_totals(0, requests.len());
         if self.sampler.left() == 0 {
             self.end_sample(requests.start, read, session, batch, ctx);
         } else {

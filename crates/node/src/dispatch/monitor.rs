@@ -2,7 +2,7 @@
 
 use ringhold_types::time::Now;
 use ringhold_wire::http::decode::Decoder;
-use ringhold_wire::resp::table::Flags;
+use ringhold_wire::resp::table::{CommandId, Flags};
 
 use super::{RequestBatch, RequestKind};
 use crate::commands::http;
@@ -26,6 +26,12 @@ impl RequestBatch {
         }
         session.is_request_shown = true;
         let wall = node.clock.wall(now);
+        if let (Some((id, _)), ProtocolState::Resp(resp)) =
+            (self.command_of(idx), &mut session.protocol)
+        {
+            resp.is_monitored = (id.runs_script() || id == CommandId::Exec)
+                && node.latest_view.get().is_some_and(|view| view.map.has_records());
+        }
         if let (Some((id, args)), ProtocolState::Resp(resp)) =
             (self.command_of(idx), &session.protocol)
         {
@@ -58,6 +64,14 @@ impl RequestBatch {
             session.disposition = Disposition::Close;
         }
         let Some(monitor) = &mut resp.monitor else { return };
+        for (namespace, args) in node.broker.take_monitored() {
+            node.telemetry.monitors.publish(
+                node.clock.wall(now),
+                namespace,
+                "lua",
+                args.iter().map(|it| &**it),
+            );
+        }
         // No line may overtake the reply to `MONITOR`.
         let may_send = session.reply_queue.is_none() && session.disposition == Disposition::Open;
         let has_more = may_send && monitor.poll(node.clock.wall(now), &mut self.output.bytes);

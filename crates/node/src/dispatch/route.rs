@@ -121,8 +121,8 @@ impl RequestBatch {
             }
             return self.route_by_scope(idx, read, session, footprint, ctx);
         }
-        if self.is_transaction_message(idx) {
-            // The requests on hold may be waiting for the locks that this one releases.
+        if self.is_transaction_message(idx) || session.is_woken_attempt() {
+            // The requests on hold may be waiting for this one: for its locks, or for its pop.
             return self.route_by_scope(idx, read, session, footprint, ctx);
         }
         // Forwarded requests for a slot execute in arrival order, so none may overtake one that is
@@ -162,6 +162,9 @@ impl RequestBatch {
     ) -> RouteOutcome {
         if self.is_frozen(idx, session, ctx.node) || self.awaits_gate(idx, session, ctx.node) {
             return self.hold_for_map(idx, session, ctx);
+        }
+        if self.defers_to_waiter(idx, session, ctx.node, ctx.now) {
+            return RouteOutcome::Held;
         }
         if self.is_program(idx, session, footprint.scope, ctx.node) {
             if !ctx.view.map.has_records() {

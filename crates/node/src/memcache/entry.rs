@@ -36,6 +36,8 @@ pub(crate) struct Editor<'a> {
     pub(crate) out: &'a mut Output,
     /// Bytes of the old value that were copied.
     pub(crate) copied_len: usize,
+    /// The status that was replied, unless the reply was a value.
+    pub(crate) status: Option<Status>,
 }
 
 /// Everything that is stored with a value.
@@ -142,6 +144,7 @@ impl Editor<'_> {
 
     #[inline(always)]
     pub(super) fn reply(&mut self, status: Status) {
+        self.status = Some(status);
         self.request.exchange.status(status, &mut self.out.bytes);
     }
 }

@@ -1,23 +1,70 @@
-//! `stats`: this node's counters under memcached's names. They cover all protocols.
+//! `stats`: this node's counters under memcached's names. Reads, stores and traffic cover all
+//! protocols, and the outcomes of the other requests only memcached's.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringhold_request::error::Failure;
 use ringhold_shard::Removed;
-use ringhold_wire::memcache::encode::Exchange;
+use ringhold_wire::memcache::encode::{Exchange, Status};
+use ringhold_wire::memcache::{Arithmetic, Get, Operation, Store};
 
 use crate::commands::{Call, CommandResult};
-use crate::stats::Counter;
+use crate::stats::{Counter, Counts};
 
 type Stats = Vec<(&'static str, String)>;
+
+/// Figures of features that Ringhold lacks. Exporters expect them.
+const ZEROS: [&str; 14] = [
+    "listen_disabled_num",
+    "time_in_listen_disabled_us",
+    "conn_yields",
+    "reserved_fds",
+    "get_flushed",
+    "get_expired",
+    "hash_is_expanding",
+    "slabs_moved",
+    "malloc_fails",
+    "expired_unfetched",
+    "evicted_unfetched",
+    "evicted_active",
+    "crawler_reclaimed",
+    "direct_reclaims",
+];
+
+/// Counts the outcome of a request that has replied with `status`, or else with a value.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other requests have no outcome")]
+pub(super) fn count_outcome(operation: &Operation, status: Option<Status>, counts: &mut Counts) {
+    use Counter as C;
+    let is_done = matches!(status, None | Some(Status::Done(_)));
+    counts.add(C::StoresRefused, (!is_done && matches!(operation, Operation::Store(_))).into());
+    let [hit, miss] = match operation {
+        Operation::Store(Store { cas: Some(_), .. }) if status == Some(Status::Changed) => {
+            [C::CasConflicts; 2]
+        }
+        Operation::Store(Store { cas: Some(_), .. }) => [C::CasHits, C::CasMisses],
+        Operation::Delete(_) => [C::DeleteHits, C::DeleteMisses],
+        Operation::Arithmetic(Arithmetic { is_decrement: true, .. }) => {
+            [C::DecrementHits, C::DecrementMisses]
+        }
+        Operation::Arithmetic(_) => [C::IncrementHits, C::IncrementMisses],
+        Operation::Touch(_) | Operation::Get(Get { touch: Some(_), .. }) => {
+            [C::TouchHits, C::TouchMisses]
+        }
+        _ => return,
+    };
+    counts.add(if is_done { hit } else { miss }, 1);
+}
 
 /// `stats [group]`
 pub(super) fn report(exchange: Exchange<'_>, call: &mut Call<'_, '_>) -> CommandResult {
     // Include the earlier requests of this batch.
     call.node.stats.take(0, call.counts);
     let stats = match exchange.key() {
-        b"" => [process(call), traffic(call), entries(call)].concat(),
+        b"" => {
+            let zeros = ZEROS.map(|name| (name, "0".to_owned())).into();
+            [process(call), traffic(call), entries(call), zeros].concat()
+        }
         b"settings" => settings(call),
         // Exporters ask for these lists of slab classes, of which there are none.
         b"items" | b"slabs" | b"sizes" => Stats::new(),
@@ -47,13 +94,15 @@ fn process(&Call { node, now, .. }: &Call<'_, '_>) -> Stats {
         ("threads", node.workers.to_string()),
         ("max_connections", node.tunables.connections_max.load(Relaxed).to_string()),
         ("curr_connections", node.connections().to_string()),
+        ("connection_structures", node.connections().to_string()),
+        ("accepting_conns", "1".to_owned()),
     ]
 }
 
 fn traffic(&Call { node, .. }: &Call<'_, '_>) -> Stats {
     let total = |counter| node.stats.total(counter);
     let commands: Vec<_> = node.stats.calls().collect();
-    let calls = |names: [&str; 2]| {
+    let calls = |names: [&str; 2]| -> u64 {
         commands.iter().filter(|it| names.contains(&it.name)).map(|it| it.calls).sum()
     };
     let counts = [
@@ -65,6 +114,18 @@ fn traffic(&Call { node, .. }: &Call<'_, '_>) -> Stats {
         ("cmd_touch", calls(["expire", "getex"])),
         ("get_hits", total(Counter::Hits)),
         ("get_misses", total(Counter::Misses)),
+        ("total_items", calls(["set", "append"]).saturating_sub(total(Counter::StoresRefused))),
+        ("delete_hits", total(Counter::DeleteHits)),
+        ("delete_misses", total(Counter::DeleteMisses)),
+        ("incr_hits", total(Counter::IncrementHits)),
+        ("incr_misses", total(Counter::IncrementMisses)),
+        ("decr_hits", total(Counter::DecrementHits)),
+        ("decr_misses", total(Counter::DecrementMisses)),
+        ("cas_hits", total(Counter::CasHits)),
+        ("cas_misses", total(Counter::CasMisses)),
+        ("cas_badval", total(Counter::CasConflicts)),
+        ("touch_hits", total(Counter::TouchHits)),
+        ("touch_misses", total(Counter::TouchMisses)),
         ("bytes_read", total(Counter::BytesIn)),
         ("bytes_written", total(Counter::BytesOut)),
     ];
@@ -75,10 +136,9 @@ fn entries(call: &Call<'_, '_>) -> Stats {
     let (mut count, mut removed) = (0, Removed::default());
     call.access.read_each(|shard| {
         count += shard.entries(call.session.namespace);
-        removed.expired += shard.removed().expired;
-        removed.evicted += shard.removed().evicted;
+        removed.add(shard.removed());
     });
-    let Removed { expired, evicted } = call.node.stats.removed_since_reset(removed);
+    let Removed { expired, evicted, .. } = call.node.stats.removed_since_reset(removed);
     vec![
         ("limit_maxbytes", call.node.budget.limit().to_string()),
         ("bytes", call.node.budget.used().to_string()),

@@ -43,7 +43,7 @@ impl Editor<'_> {
     pub(super) fn store(&mut self, store: &Store) -> CommandResult {
         let old = self.peek().map(|entry| (entry.version().0, entry.deadlines()));
         let status = match (store.mode, store.cas, old) {
-            (Mode::Append | Mode::Prepend, ..) => self.concatenate(store)?,
+            (Mode::Append | Mode::Prepend, ..) => return self.concatenate(store),
             (Mode::Add, _, Some(_)) | (Mode::Replace, None, None) => Status::NotStored,
             (_, Some(cas), None) if self.lease_cas() != Some(cas) => Status::NotFound,
             (_, Some(cas), Some((version, deadlines))) if cas != version => {
@@ -68,11 +68,16 @@ impl Editor<'_> {
         Ok(Status::Done(cas))
     }
 
-    fn concatenate(&mut self, store: &Store) -> Result<Status, Failure> {
-        let Some(entry) = string(self.peek())? else { return Ok(Status::NotStored) };
-        if store.cas.is_some_and(|cas| cas != entry.version().0) {
-            return Ok(Status::Changed);
-        }
+    fn concatenate(&mut self, store: &Store) -> CommandResult {
+        let entry = string(self.peek())?;
+        let Some(entry) = entry.filter(|it| store.cas.is_none_or(|cas| cas == it.version().0))
+        else {
+            if let (None, Some(expiration)) = (entry, store.vivify) {
+                return self.set(&Store { expiration, ..*store }, &Probe::NONE);
+            }
+            self.reply(if entry.is_some() { Status::Changed } else { Status::NotStored });
+            return Ok(());
+        };
         let (old, new) = (entry.value(), ValueRef::Bytes(self.request.exchange.value()));
         if old.len() + new.len() > self.request.node.geometry.value_len_max {
             return Err(errors::TOO_LARGE);
@@ -80,10 +85,12 @@ impl Editor<'_> {
         let value = joined(&if store.mode == Mode::Append { [old, new] } else { [new, old] });
         let metadata = Metadata::of(&entry);
         self.copied_len = value.len();
-        self.put(&value, &metadata).map(Status::Done)
+        let cas = self.put(&value, &metadata)?;
+        self.request.exchange.concatenated(cas, value.len(), &mut self.out.bytes);
+        Ok(())
     }
 
-    /// Deletes an entry of any type, or makes a string stale. Either ends the key's fill lease.
+    /// Deletes an entry of any type, or makes a string stale or empty. Each ends the key's fill lease.
     pub(super) fn delete(&mut self, delete: &Delete) -> CommandResult {
         let entry = self.peek();
         let lease = || delete.cas.and_then(|_| self.lease_cas());
@@ -95,11 +102,15 @@ impl Editor<'_> {
             (Some(_), _) => Status::Done(0),
             (None, _) => Status::NotFound,
         };
-        if let Some(entry) = string(entry.filter(|_| delete.is_invalidating))? {
+        if let Some(entry) = string(entry.filter(|_| delete.is_invalidating || delete.is_emptying))?
+        {
             // Writing the value again gives it a new version, which outdates the fills in flight.
-            let (value, mut metadata) = (joined(&[entry.value()]), Metadata::of(&entry));
-            metadata.deadlines = self.touched(metadata.deadlines, delete.touch);
-            metadata.deadlines.soft = Some(self.clock());
+            let value = if delete.is_emptying { Vec::new() } else { joined(&[entry.value()]) };
+            let mut metadata = Metadata::of(&entry);
+            if delete.is_invalidating {
+                metadata.deadlines = self.touched(metadata.deadlines, delete.touch);
+                metadata.deadlines.soft = Some(self.clock());
+            }
             self.copied_len = value.len();
             self.put(&value, &metadata)?;
         } else {

@@ -26,8 +26,9 @@ use crate::state::NodeState;
 /// failover.
 pub(crate) const TIMEOUT: Duration = Duration::from_millis(750);
 
-/// How an older release refuses `SLOWLOG`.
-const UNSUPPORTED: &[u8] = b"-ERR unknown command 'slowlog'";
+/// How an older release refuses `SLOWLOG` and `COMMANDLOG`.
+const UNSUPPORTED: [&[u8]; 2] =
+    [b"-ERR unknown command 'slowlog'", b"-ERR unknown command 'commandlog'"];
 
 /// The combined replies of the nodes.
 #[derive(Debug, Default)]
@@ -51,7 +52,7 @@ pub(crate) fn requests(
     let queue = session.queue.as_deref();
     let counts_keys = |(id, args)| id == CommandId::Info && commands::has_keyspace_section(args);
     let is_pause = id == CommandId::Client && (args.is(1, "pause") || args.is(1, "unpause"));
-    let is_query = id == CommandId::SlowLog && !args.is(1, "help")
+    let is_query = matches!(id, CommandId::SlowLog | CommandId::CommandLog) && !args.is(1, "help")
         || id == CommandId::Cluster && args.is(1, "each-node") && session.record.is_internal();
     let is_config_set =
         id == CommandId::Config && args.is(1, "set") && view.map.node_below(3).is_some();
@@ -94,9 +95,9 @@ impl BroadcastResult {
                 }
             }
             // An older release has nothing to reset, so a retry would not help.
-            let is_unsupported = reply
-                .get(..UNSUPPORTED.len())
-                .is_some_and(|it| it.eq_ignore_ascii_case(UNSUPPORTED));
+            let is_unsupported = UNSUPPORTED.iter().any(|text| {
+                reply.get(..text.len()).is_some_and(|it| it.eq_ignore_ascii_case(text))
+            });
             result.missing_count += usize::from(reply.starts_with(b"-") && !is_unsupported);
         }
         Self { replies, ..result }

@@ -89,7 +89,10 @@ impl ClientContext {
 pub(crate) fn prefix_of(session: &Session) -> Vec<u8> {
     let ProtocolState::Resp(resp) = &session.protocol else { return Vec::new() };
     let mut prefix = resp.login.forwarded_prefix().unwrap_or_default();
-    if let Some(caller) = resp.caller() {
+    if resp.is_monitored && session.is_request_shown {
+        let caller = resp.caller().unwrap_or_default().to_bytes();
+        prefix.extend(encode_args(&[b"CLUSTER", b"AS-CLIENT", &caller, b"MONITORED"]));
+    } else if let Some(caller) = resp.caller() {
         prefix.extend(encode_args(&[b"CLUSTER", b"AS-CLIENT", &caller.to_bytes()]));
     }
     prefix

@@ -4,6 +4,7 @@
 //! [`crate::routing::merge`] combines the replies. A split command is atomic only within each slot.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use ringhold_request::args::Args;
 use ringhold_request::client_request::RequestTag;
@@ -211,7 +212,13 @@ pub(crate) fn split(
             return split_by_keys(id, args, locator);
         }
     };
-    let bytes = encode_command(args);
+    let (bytes, mut members) = (encode_command(args), members.to_vec());
+    if id == CommandId::RandomKey && !members.is_empty() {
+        // The first member that has a key answers.
+        let count = locator.node.process.random_count.fetch_add(1, Ordering::Relaxed);
+        let first = locator.node.hash_seed.hash(&count.to_le_bytes()) % members.len() as u64;
+        members.rotate_left(usize::try_from(first).unwrap_or(0));
+    }
     Ok((
         members.iter().map(|&member| (Route::Member(member, subject), bytes.clone())).collect(),
         rule,

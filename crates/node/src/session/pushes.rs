@@ -21,6 +21,8 @@ use crate::state::NodeState;
 
 /// Bytes that one call writes. If the socket refuses them, they fit the connection's own allowance.
 const CHUNK_LEN: usize = FREE_LEN_MAX - 1024;
+/// An upper bound on the bytes around a key in an invalidation.
+const KEY_FRAMING_LEN: usize = 16;
 
 /// The progress of a round.
 #[derive(Debug, Default)]
@@ -73,6 +75,12 @@ impl Session {
     pub fn has_blocked(&self) -> bool {
         let ProtocolState::Resp(resp) = &self.protocol else { return false };
         resp.blocked().is_some_and(|it| it.attempt.has_slept || it.failing_since.is_some())
+    }
+
+    /// Returns whether the session runs an attempt of a command that has slept.
+    pub(crate) fn is_woken_attempt(&self) -> bool {
+        let ProtocolState::Resp(resp) = &self.protocol else { return false };
+        resp.caller().and_then(|it| it.attempt).is_some_and(|it| it.has_slept)
     }
 
     /// Returns whether a blocked command needs no batch until the broker wakes it or until
@@ -128,18 +136,26 @@ impl Session {
 impl RespSession {
     fn write_pushes(&mut self, node: &NodeState, out: &mut Vec<u8>, len_max: usize) {
         let mut feed = std::mem::take(&mut self.messaging().feed);
-        while out.len() < len_max && !feed.is_idle() {
+        // Consecutive invalidations of a broadcast share one message.
+        let (mut keys, mut keys_len) = (Vec::new(), 0);
+        while out.len() + keys_len < len_max && !feed.is_idle() {
             let from = std::mem::take(&mut feed.written_len);
             let Some(entry) = self.record.inbox.front() else {
                 // The broker has closed the inbox.
                 feed.left = 0;
                 break;
             };
+            if !matches!(entry.push, Push::Invalidation(Some(_))) {
+                self.write_invalidation(&std::mem::take(&mut keys), out);
+            }
             match &entry.push {
                 Push::Message { topic, encoded, namespace }
                     if from > 0 || self.receives(topic, *namespace) =>
                 {
-                    let (start, to) = (out.len(), encoded.len().min(from + len_max - out.len()));
+                    let (start, to) = (
+                        out.len(),
+                        encoded.len().min(from + len_max.saturating_sub(out.len()).max(1)),
+                    );
                     out.extend_from_slice(&encoded[from..to]);
                     if from == 0 && self.protocol == Protocol::Three {
                         out[start] = b'>';
@@ -150,43 +166,55 @@ impl RespSession {
                     }
                 }
                 Push::Message { .. } => {}
-                Push::Invalidation(key) => self.route_invalidation(key, node, out),
-                Push::Redirected(key) => self.write_invalidation(key, out),
+                Push::Invalidation(key) if self.route_invalidation(key, node) => {
+                    keys_len += key.as_ref().map_or(0, |(_, key)| key.len()) + KEY_FRAMING_LEN;
+                    keys.push(key.clone());
+                    if key.is_none()
+                        || self.tracking().is_none_or(|it| it.mode != TrackingMode::Broadcast)
+                    {
+                        self.write_invalidation(&std::mem::take(&mut keys), out);
+                        keys_len = 0;
+                    }
+                }
+                Push::Invalidation(_) => {}
+                Push::Redirected(key) => self.write_invalidation(std::slice::from_ref(key), out),
                 Push::RedirectBroken(target) => self.break_redirect(*target, out),
             }
             self.record.inbox.pop();
             feed.left -= 1;
         }
+        self.write_invalidation(&keys, out);
         if feed.is_idle() && !feed.has_delayed_requests {
             self.record.inbox.settle();
         }
         self.messaging().feed = feed;
     }
 
-    fn route_invalidation(&self, key: &Invalidation, node: &NodeState, out: &mut Vec<u8>) {
-        let Some(tracking) = self.tracking() else { return };
+    /// Redirects or drops an invalidation, or returns true if this connection must write it.
+    fn route_invalidation(&self, key: &Invalidation, node: &NodeState) -> bool {
+        let Some(tracking) = self.tracking() else { return false };
         // A broadcast covers keys that the client has not read, and whose names it may not know.
         if let (TrackingMode::Broadcast, Some((namespace, key)), Some(user)) =
             (tracking.mode, key, self.login.user())
         {
             let target = Target::Key(*namespace, key, KeyAccess::Inspect);
             if user.check(Permission::of(CommandId::Client, b"tracking"), target).is_err() {
-                return;
+                return false;
             }
         }
-        match tracking.redirect {
-            Some(to)
-                if !node.broker.redirect(self.record.id, to.target, key.clone(), &node.clients) =>
-            {
-                // Only a lost connection can still make the client drop its cache.
-                node.clients.kill(|it| it.id == self.record.id);
-            }
-            None if self.protocol == Protocol::Three => self.write_invalidation(key, out),
-            Some(_) | None => {}
+        let Some(to) = tracking.redirect else { return self.protocol == Protocol::Three };
+        if !node.broker.redirect(self.record.id, to.target, key.clone(), &node.clients) {
+            // Only a lost connection can still make the client drop its cache.
+            node.clients.kill(|it| it.id == self.record.id);
         }
+        false
     }
 
-    fn write_invalidation(&self, key: &Invalidation, out: &mut Vec<u8>) {
+    /// Writes one message for `keys`, if there are any. `None` must be alone.
+    fn write_invalidation(&self, keys: &[Invalidation], out: &mut Vec<u8>) {
+        if keys.is_empty() {
+            return;
+        }
         let mut push = Encoder::new(out, self.protocol);
         if self.protocol == Protocol::Three {
             push.push(2);
@@ -198,9 +226,11 @@ impl RespSession {
         } else {
             return;
         }
-        let Some((_, key)) = key else { return push.null() };
-        push.array(1);
-        push.bulk(key);
+        if keys == [None] {
+            return push.null();
+        }
+        push.array(keys.len());
+        keys.iter().flatten().for_each(|(_, key)| push.bulk(key));
     }
 
     fn break_redirect(&mut self, target: u64, out: &mut Vec<u8>) {

@@ -13,6 +13,7 @@ use ringhold_types::limits::VALUE_LEN_CEILING;
 use ringhold_types::time::{Instant, Now};
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::decode::{Decoder, LIMITS_UNAUTHENTICATED, Limits, PendingArg, limits};
+use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::prefix_cache::PrefixCache;
 use ringhold_wire::resp::table::find;
 
@@ -55,6 +56,12 @@ pub struct RespSession {
     /// Whether a Redis Cluster client has sent `READONLY`, which lets nodes other than the primary
     /// serve its reads.
     pub(crate) is_read_only: bool,
+    /// Whether `REPLCONF rdb-only 1` has announced that `SYNC` needs no replication stream.
+    pub(crate) wants_only_snapshot: bool,
+    /// Whether the primaries must report the calls of the current request to this node's monitors.
+    pub(crate) is_monitored: bool,
+    /// The numbers of bytes received and of requests executed.
+    pub(crate) totals: [u64; 2],
     /// The transaction opened by `MULTI`.
     pub(crate) queue: Option<Box<Queue>>,
     /// The keys that the next `EXEC` depends on, by namespace and hash.
@@ -89,10 +96,32 @@ pub struct RespSession {
 /// A blocked command. Later commands of the connection wait for it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Wait {
+    pub(crate) awaited: Awaited,
     /// The deadline, or `None` to block until the client is unblocked.
     pub(crate) until: Option<Instant>,
     /// Whether a reply is sent when the wait ends.
     pub(crate) has_reply: bool,
+}
+
+/// What must have a connection's writes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Awaited {
+    Backups,
+    /// Append-only files, of which there are none.
+    Logs,
+}
+
+impl Awaited {
+    pub(crate) fn reply(self, backups: i64, reply: &mut Encoder<'_>) {
+        match self {
+            Self::Backups => reply.integer(backups),
+            Self::Logs => {
+                reply.array(2);
+                reply.integer(0);
+                reply.integer(0);
+            }
+        }
+    }
 }
 
 /// A key watched with `WATCH`.
@@ -139,6 +168,9 @@ impl RespSession {
             is_no_touch: false,
             is_cluster_view: false,
             is_read_only: false,
+            wants_only_snapshot: false,
+            is_monitored: false,
+            totals: [0; 2],
             queue: None,
             watched: BTreeMap::new(),
             watched_len: 0,
@@ -207,6 +239,7 @@ impl RespSession {
                 .map_or(-1, |queue| i64::try_from(queue.len()).unwrap_or(i64::MAX)),
             watched: u64::try_from(self.watched.len()).unwrap_or(u64::MAX),
             is_no_touch: self.is_no_touch,
+            totals: self.totals,
         }
     }
 

@@ -22,8 +22,8 @@ const FEED_LEN_MAX: usize = 4 << 20;
 /// One poll takes whole lines until it has this many bytes.
 const CHUNK_LEN: usize = 256 * 1024;
 /// A line has at most this many arguments, and this many bytes of each.
-const ARGS_MAX: usize = 256;
-const ARG_LEN_MAX: usize = 1024;
+pub(crate) const ARGS_MAX: usize = 256;
+pub(crate) const ARG_LEN_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(crate) struct Feed {

@@ -1,4 +1,4 @@
-//! The most recent requests whose execution time reached a threshold.
+//! The most recent requests whose execution time, size or reply reached a threshold.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -24,6 +24,8 @@ pub struct SlowRequest {
     pub id: u64,
     /// The execution time.
     pub duration: Duration,
+    /// The bytes of the request or of its reply, in the logs of large ones.
+    pub len: Option<u64>,
     /// The command and its arguments, or the HTTP method and target.
     pub args: Vec<Vec<u8>>,
     /// The client's address, or `None` for HTTP.
@@ -35,34 +37,38 @@ pub struct SlowRequest {
 /// The slow log of a node.
 #[derive(Debug)]
 pub struct SlowLog {
-    /// The execution time in microseconds from which a request is logged. Negative turns it off.
-    pub threshold_us: AtomicI64,
+    /// The microseconds or bytes from which a request is logged. Negative turns the log off.
+    pub threshold: AtomicI64,
     len_max: AtomicUsize,
     total: AtomicU64,
     /// Newest first.
     entries: Mutex<VecDeque<SlowRequest>>,
 }
 
-impl Default for SlowLog {
-    fn default() -> Self {
+impl SlowLog {
+    pub(super) fn new(threshold: i64) -> Self {
         Self {
-            threshold_us: AtomicI64::new(10_000),
+            threshold: AtomicI64::new(threshold),
             len_max: AtomicUsize::new(128),
             total: AtomicU64::new(0),
             entries: Mutex::default(),
         }
     }
-}
 
-impl SlowLog {
+    /// Returns whether `len` bytes exceed the threshold.
+    #[inline]
+    pub(crate) fn is_large(&self, len: usize) -> bool {
+        self.threshold.load(Relaxed).cast_unsigned() < len as u64
+    }
+
     #[inline]
     pub(super) fn has_threshold_below(&self, duration: Duration) -> bool {
-        self.threshold_us.load(Relaxed).cast_unsigned() < micros(duration)
+        self.threshold.load(Relaxed).cast_unsigned() < micros(duration)
     }
 
     #[inline]
     pub(crate) fn is_slow(&self, duration: Duration) -> bool {
-        self.threshold_us.load(Relaxed).cast_unsigned() <= micros(duration)
+        self.threshold.load(Relaxed).cast_unsigned() <= micros(duration)
     }
 
     /// Logs a request that began at the wall time `wall`. An HTTP request has no `client`.
@@ -74,13 +80,34 @@ impl SlowLog {
         args: impl ExactSizeIterator<Item = &'a [u8]>,
         client: Option<&ClientRecord>,
     ) {
+        self.add_entry(wall, (duration, None), args, client);
+    }
+
+    /// Logs a request that has `len` bytes, or whose reply has.
+    pub(crate) fn add_large<'a>(
+        &self,
+        wall: Now,
+        len: usize,
+        args: impl ExactSizeIterator<Item = &'a [u8]>,
+        client: &ClientRecord,
+    ) {
+        self.add_entry(wall, (Duration::ZERO, Some(len as u64)), args, Some(client));
+    }
+
+    fn add_entry<'a>(
+        &self,
+        wall: Now,
+        (duration, len): (Duration, Option<u64>),
+        args: impl ExactSizeIterator<Item = &'a [u8]>,
+        client: Option<&ClientRecord>,
+    ) {
         let args = abbreviated(args, ARGS_MAX, ARG_LEN_MAX);
         let address = client.map(|client| client.address.clone());
         let client_name = client.map(|client| client.names().name).unwrap_or_default();
         self.total.fetch_add(1, Relaxed);
         let mut entries = lock(&self.entries);
         let id = entries.front().map_or(0, |newest| newest.id + 1).max(wall.unix_micros);
-        entries.push_front(SlowRequest { id, duration, args, address, client_name });
+        entries.push_front(SlowRequest { id, duration, len, args, address, client_name });
         entries.truncate(self.len_max());
     }
 

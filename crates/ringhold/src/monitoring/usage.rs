@@ -40,10 +40,7 @@ pub(crate) fn namespaces(shared: &Shared) -> Vec<(NamespaceId, NamespaceUsage)> 
 /// Returns the entries that the node has expired and evicted since it started.
 pub(crate) fn removed(shared: &Shared) -> Removed {
     let mut removed = Removed::default();
-    Access::each(&shared.shards).read_each(|shard| {
-        removed.expired += shard.removed().expired;
-        removed.evicted += shard.removed().evicted;
-    });
+    Access::each(&shared.shards).read_each(|shard| removed.add(shard.removed()));
     removed
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringhold_membership::handshake::{Secret, TooShort};
+use ringhold_node::auth::Passwords;
 use ringhold_node::layout::driver::Preset;
 use ringhold_node::namespaces::EVICTION_POLICIES;
 use ringhold_script as script;
@@ -107,6 +108,8 @@ pub struct NodeConfig {
     pub allow_plain_peers: Option<bool>,
     /// The cluster secret given to the builder, which replaces [`Settings::secret_file`].
     pub(crate) secret: Option<Result<Secret, TooShort>>,
+    /// The password that replaces [`Settings::password_file`].
+    pub(crate) password: Option<Passwords>,
 }
 
 impl From<Settings> for NodeConfig {
@@ -139,6 +142,7 @@ impl From<Settings> for NodeConfig {
             peer_tls_ca_file: None,
             allow_plain_peers: None,
             secret: None,
+            password: None,
             announce_http: None,
             announce_resp: None,
             announce_resp_cluster: None,
@@ -164,6 +168,17 @@ impl DerefMut for NodeConfig {
 }
 
 impl NodeConfig {
+    /// Sets the password of the default user, in place of [`Settings::password_file`].
+    pub fn set_password(&mut self, password: &[u8]) {
+        (self.password, self.password_file) = (Some(Passwords::of(password)), None);
+    }
+
+    /// Returns whether this node is given any passwords or users.
+    #[must_use]
+    pub fn has_passwords(&self) -> bool {
+        self.password.is_some() || self.password_file.is_some() || self.acl_file.is_some()
+    }
+
     /// Validates the configuration, including its [`Settings`].
     ///
     /// # Errors
@@ -178,7 +193,7 @@ impl NodeConfig {
             has_secret: self.secret.is_some()
                 || self.secret_file.is_some()
                 || self.peer_tls_cert_file.is_some(),
-            has_passwords: self.password_file.is_some() || self.acl_file.is_some(),
+            has_passwords: self.has_passwords(),
         })?;
         for (setting, address, listeners) in [
             ("announce-http", &self.announce_http, &self.http),

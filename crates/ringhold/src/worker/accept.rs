@@ -156,7 +156,13 @@ impl Worker {
             return self.reject(stream, protocol, now);
         }
         self.control.hand_over(
-            HandedOver { stream, bytes: Vec::new(), admission, is_authenticated: false },
+            HandedOver {
+                stream,
+                bytes: Vec::new(),
+                admission,
+                is_authenticated: false,
+                wants_snapshot: false,
+            },
             &self.shared,
         );
     }

@@ -27,14 +27,17 @@ impl Worker {
         let Some(mut connection) = self.connections.remove(idx) else { return };
         let is_authenticated = connection.session.is_authenticated(&self.shared.node);
         let bytes = connection.session.take_leftover();
+        let wants_snapshot = connection.session.record().is_some();
         release_resources(&mut connection, &self.shared);
         if connection.stream.deregister(self.poll.registry()).is_err() {
             self.shared.connection_closed();
             return;
         }
         let (stream, admission) = (connection.stream, Admission::Client);
-        self.control
-            .hand_over(HandedOver { stream, bytes, admission, is_authenticated }, &self.shared);
+        self.control.hand_over(
+            HandedOver { stream, bytes, admission, is_authenticated, wants_snapshot },
+            &self.shared,
+        );
     }
 
     /// Starts a lingering close after the last reply has been sent. Further input is read and

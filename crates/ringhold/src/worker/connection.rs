@@ -411,6 +411,7 @@ impl Connection {
     /// Queues the part of `bytes` that a write with the result `sent` left over. No earlier output
     /// may be queued.
     pub(crate) fn queue_remainder(&mut self, bytes: &[u8], sent: io::Result<usize>) -> Flushed {
+        self.count_sent(*sent.as_ref().unwrap_or(&0));
         let sent = match sent {
             Ok(sent) if sent == bytes.len() => return Flushed::All,
             Ok(sent) => sent,
@@ -447,7 +448,12 @@ impl Connection {
         Flushed::All
     }
 
+    fn count_sent(&self, len: usize) {
+        self.session.record().inspect(|record| record.add_sent(len));
+    }
+
     fn sent(&mut self, mut count: usize, now: Instant) {
+        self.count_sent(count);
         if count > 0 {
             // A client that is slowly reading a long reply is not idle.
             self.active_at = now;

@@ -6,6 +6,7 @@
 
 mod blocking;
 mod delivery;
+mod monitor;
 mod peers;
 mod pubsub;
 mod tracking;
@@ -117,6 +118,7 @@ struct State {
     /// Whether a slot has been cleared since the last flush.
     is_cleared: bool,
     timers: peers::Timers,
+    monitored: monitor::Monitored,
     published: u64,
 }
 
@@ -145,6 +147,7 @@ impl Default for Broker {
             has_frames: false,
             is_cleared: false,
             timers: peers::Timers::default(),
+            monitored: monitor::Monitored::default(),
             published: 0,
         };
         let (summary, is_due, receipts_len) = Default::default();

@@ -57,6 +57,12 @@ pub(super) enum Record {
         source: u64,
         target: u64,
     },
+    /// A call of a script, for the monitors of the node that has forwarded it. Needs feature
+    /// version 3.
+    Monitored {
+        namespace: NamespaceId,
+        args: Vec<Arc<[u8]>>,
+    },
 }
 
 encoded_enum!(Record, "record" {
@@ -70,5 +76,6 @@ encoded_enum!(Record, "record" {
     7 => Broadcast { writer, namespace, key },
     8 => InvalidateAll,
     9 => Redirect { source, target, key },
-    10 => RedirectBroken { source, target }
+    10 => RedirectBroken { source, target },
+    11 => Monitored { namespace, args }
 });

@@ -1,7 +1,8 @@
 //! The blocked commands, on any node, that wait for the keys of this primary.
 //!
-//! No element is ever reserved. A change wakes the oldest waiter of each line, which then pops like
-//! any other client. A pop is itself a change, so it wakes the next waiter if elements remain.
+//! A change wakes the oldest waiter of each line, which then pops like any other client. A pop is
+//! itself a change, so it wakes the next waiter if elements remain. Until a woken waiter has
+//! answered, later pops leave it an element.
 //!
 //! ```text
 //!              empty attempt            change
@@ -83,6 +84,22 @@ impl Waiters {
         waiting.woken.remove(&(waiter.since_us, party));
         waiting.asleep.insert((waiter.since_us, party));
         self.woken_at.remove(&(party, key));
+    }
+
+    /// Returns whether the waiters ahead of `place` need all `len` elements of `key`, and one of
+    /// them is on its way. Without a place, all waiters are ahead.
+    pub(super) fn is_claimed(
+        &self,
+        key: KeyId,
+        line: Line,
+        len: usize,
+        place: Option<Place>,
+    ) -> bool {
+        let Some(Waiting { asleep, woken }) = self.lines.get(&(key, line)) else { return false };
+        let is_ahead = |other: &&Place| place.is_none_or(|place| **other < place);
+        let [asleep, woken] =
+            [asleep, woken].map(|it| it.iter().take_while(is_ahead).take(len).count());
+        woken > 0 && asleep + woken >= len
     }
 
     /// Wakes a waiter in each line of `key` that `is_affected`.

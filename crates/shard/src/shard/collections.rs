@@ -158,6 +158,7 @@ impl ShardState {
             let edited = self.edit_collection(key, expired.delta(), now);
             self.replace_capture(capture);
             assert!(edited.is_ok(), "removing fields needs no memory");
+            self.log.removed.expired_fields += count as u64;
             if let Lookup::Miss = self.peek(key, now) {
                 self.log.with_removals(|it, now| {
                     it.note_key(key.namespace, key.at, Cause::Expired, now);

@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use core::ops::Bound;
 
 use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 
 use super::capture::Intent;
@@ -19,6 +20,8 @@ use crate::spare::spared_max;
 
 /// Maximum number of hashes per namespace that one search for expired fields examines.
 const DUE_HASHES_MAX: usize = 64;
+/// The number of hashes that [`Shard::expiring_hashes`] examines.
+const EXPIRING_SAMPLE_MAX: usize = 256;
 
 /// An edit reserves nothing if the free memory is this many times its need.
 const AMPLE_FACTOR: u64 = 256;
@@ -172,6 +175,19 @@ impl Shard {
             }
         }
         due
+    }
+
+    /// Returns the number of hashes with field deadlines in the slots that `is_counted`. Above a few
+    /// hundred, it is extrapolated from those that expire first.
+    pub fn expiring_hashes(&self, ns: NamespaceId, is_counted: impl Fn(Slot) -> bool) -> u64 {
+        let Some(store) = self.stores.iter().find(|it| it.ns == ns) else { return 0 };
+        let total = store.field_deadlines.len();
+        let sample = store.field_deadlines.iter().take(EXPIRING_SAMPLE_MAX);
+        let hashes = sample.filter_map(|(_, it)| {
+            store.key_hash_of(&self.normal, store.handles.get(*it)?.location)
+        });
+        let count = hashes.filter(|it| is_counted(it.slot)).count();
+        (count * total).checked_div(total.min(EXPIRING_SAMPLE_MAX)).unwrap_or(0) as u64
     }
 
     /// Refuses `bytes` more for an entry that may not be evicted, if they would take more than

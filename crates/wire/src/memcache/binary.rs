@@ -140,7 +140,7 @@ impl Header {
         let cas = Some(self.cas).filter(|&cas| cas != 0);
         let store = |mode| {
             let (client_flags, expiration) = (word(0), time(4));
-            Operation::Store(Store { mode, client_flags, expiration, cas, is_invalidating: false })
+            Operation::Store(Store { mode, client_flags, expiration, cas, ..Store::default() })
         };
         match self.format.command() {
             GET | GET_WITH_KEY => Operation::Get(Get::default()),

@@ -6,7 +6,7 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use super::binary::Head;
-use super::tokens::Tokens;
+use super::tokens::{self, Tokens};
 use super::{BinaryFormat, Expiration, Format, MetaFormat, Mode, Operation, Request, Store};
 pub use errors::{Envelope, ErrorKind};
 
@@ -167,7 +167,7 @@ impl<'a> Exchange<'a> {
                 _,
             ) => {}
             (Format::Value { .. } | Format::End, _) => out.extend_from_slice(b"END\r\n"),
-            (Format::Meta(meta), _) => self.meta_status(meta, status, out),
+            (Format::Meta(meta), _) => self.meta_status(meta, status, self.value().len(), out),
             (Format::Binary(binary), _) => self.binary_status(*binary, status, out),
         }
     }
@@ -266,7 +266,15 @@ impl<'a> Exchange<'a> {
         binary.write(Head { status, ..Head::default() }, message.as_bytes(), out);
     }
 
-    fn meta_status(self, meta: &MetaFormat, status: Status, out: &mut Vec<u8>) {
+    /// Appends the reply to an append or a prepend that has left a value of `len` bytes.
+    pub fn concatenated(self, cas: u64, len: usize, out: &mut Vec<u8>) {
+        if let Format::Meta(meta) = &self.request.format {
+            return self.meta_status(meta, Status::Done(cas), len, out);
+        }
+        self.status(Status::Done(cas), out);
+    }
+
+    fn meta_status(self, meta: &MetaFormat, status: Status, len: usize, out: &mut Vec<u8>) {
         let operation = &self.request.operation;
         let (code, cas) = match (status, operation) {
             (Status::Done(_), _) | (_, Operation::Get(_)) if meta.has(b'q') => return,
@@ -280,6 +288,9 @@ impl<'a> Exchange<'a> {
         for flag in Tokens::of(self.input, meta.flags.clone()) {
             match (flag, operation) {
                 ([b'c', ..], Operation::Store(_)) => number(b" c", cas, out),
+                ([b's', ..], Operation::Store(_)) if code == b"HD" => {
+                    number(b" s", len as u64, out)
+                }
                 _ => self.echo(flag, out),
             }
         }
@@ -287,7 +298,14 @@ impl<'a> Exchange<'a> {
     }
 
     fn begin_meta_hit(self, meta: &MetaFormat, hit: &Hit, out: &mut Vec<u8>) -> bool {
-        if meta.has(b'v') {
+        // With `C`, a client that has the current value does not get it again.
+        let is_current =
+            |flag: &[u8]| flag.strip_prefix(b"C").and_then(tokens::number) == Some(hit.cas);
+        let is_known = meta.has(b'C')
+            && matches!(self.request.operation, Operation::Get(_))
+            && Tokens::of(self.input, meta.flags.clone()).any(is_current);
+        let has_value = meta.has(b'v') && !is_known;
+        if has_value {
             number(b"VA ", hit.len as u64, out);
         } else {
             out.extend_from_slice(b"HD");
@@ -309,7 +327,7 @@ impl<'a> Exchange<'a> {
         ];
         out.extend(marks.iter().filter(|(is_set, _)| *is_set).flat_map(|(_, mark)| *mark));
         out.extend_from_slice(b"\r\n");
-        meta.has(b'v')
+        has_value
     }
 
     /// Appends the key or the opaque token, if `flag` asks for it.

@@ -17,8 +17,7 @@ pub(super) fn parse(command: u8, tokens: Tokens<'_>) -> Option<(Operation, MetaF
         format.letters |= MetaFormat::bit(letter);
         match letter {
             b'T' => touch = Some(expiration(argument)?),
-            // Later memcached releases give `ms` this flag. Ignoring it would drop an append.
-            b'N' if command != b's' => vivify = Some(expiration(argument)?),
+            b'N' => vivify = Some(expiration(argument)?),
             b'R' => recache = Some(expiration(argument)?),
             b'C' => cas = Some(number(argument)?),
             b'F' => client_flags = number(argument)?,
@@ -26,7 +25,7 @@ pub(super) fn parse(command: u8, tokens: Tokens<'_>) -> Option<(Operation, MetaF
             b'J' => initial = number(argument)?,
             b'M' => mode = Some(argument),
             b'O' if argument.len() <= OPAQUE_LEN_MAX => {}
-            _ if b"bcfhklqstuvILP".contains(&letter) => {}
+            _ if b"bcfhklqstuvxILP".contains(&letter) => {}
             _ => return None,
         }
     }
@@ -40,9 +39,11 @@ pub(super) fn parse(command: u8, tokens: Tokens<'_>) -> Option<(Operation, MetaF
                 Mode::Add => None,
                 Mode::Append | Mode::Prepend => cas.filter(|&cas| cas != 0),
             };
-            Operation::Store(Store { mode, client_flags, expiration, cas, is_invalidating })
+            Operation::Store(Store { mode, client_flags, expiration, cas, vivify, is_invalidating })
         }
-        b'd' => Operation::Delete(Delete { cas, is_invalidating, touch }),
+        b'd' => {
+            Operation::Delete(Delete { cas, is_invalidating, is_emptying: format.has(b'x'), touch })
+        }
         b'a' => {
             let is_decrement = match mode {
                 None | Some(b"I" | b"+") => false,

@@ -130,6 +130,7 @@ impl<'a> Parser<'a> {
         self.finish()?;
         self.value_len = Some(number(len).ok_or(Invalid::Syntax)?);
         Ok(Operation::Store(Store {
+            vivify: None,
             mode,
             client_flags: number(flags).ok_or(Invalid::Syntax)?,
             expiration: expiration(time).ok_or(Invalid::Syntax)?,

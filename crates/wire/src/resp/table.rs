@@ -9,6 +9,7 @@ mod collection_rows;
 mod execution;
 mod flags;
 mod function_rows;
+mod geo_rows;
 mod lookup;
 mod messaging_rows;
 #[macro_use]
@@ -29,8 +30,8 @@ pub use lookup::find;
 use shorthand::*;
 use stream_rows::{READ_GROUP_STREAMS, READ_STREAMS, XGROUP, XINFO};
 use subcommands::{
-    ACL, CLIENT, CLUSTER, COMMAND, CONFIG, HOTKEYS, LATENCY, MEMORY, OBJECT, PUBSUB, SCRIPT,
-    SENTINEL, SLOWLOG,
+    ACL, CLIENT, CLUSTER, COMMAND, COMMANDLOG, CONFIG, HOTKEYS, LATENCY, MEMORY, OBJECT, PUBSUB,
+    SCRIPT, SENTINEL, SLOWLOG,
 };
 
 /// The positions of a command's keys among its arguments, and how the keys are accessed.
@@ -142,9 +143,8 @@ impl Command {
             !self.name.is_empty() && self.arity != 0 && !self.summary.is_empty(),
             "a row sets name, arity and summary"
         );
-        // The position of the key that `SORT` stores to depends on its other options.
-        let has_many_keys = !matches!(self.keys, [] | [KeySpec { last: 0, .. }])
-            || matches!(self.id, CommandId::Sort);
+        let has_many_keys =
+            !matches!(self.keys, [] | [KeySpec { last: 0, .. }]) || self.id.has_store_option();
         assert!(
             has_many_keys
                 == matches!(
@@ -321,6 +321,20 @@ impl CommandId {
         #[expect(clippy::indexing_slicing, reason = "there is a row per id")]
         let (count_min, count_max) = SELF_CONTAINED[self as usize];
         (count_min..=count_max).contains(&arg_count)
+    }
+
+    /// Returns whether the option `STORE` can name a key to write, at a position that depends on the
+    /// other options.
+    #[inline]
+    #[must_use]
+    pub const fn has_store_option(self) -> bool {
+        matches!(self, Self::Sort | Self::GeoRadius | Self::GeoRadiusByMember)
+    }
+
+    /// Returns whether the command subscribes or unsubscribes.
+    #[must_use]
+    pub fn changes_subscriptions(self) -> bool {
+        self.command().flags.has(Flags::PUBSUB.and(Flags::NOSCRIPT))
     }
 
     /// Returns whether argument 1 is a key.

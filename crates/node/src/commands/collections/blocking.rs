@@ -144,6 +144,13 @@ fn pop_or_register(
         && !is_group
         && keys.iter().any(|key| is_other(call, *key))
         && keys.iter().all(|key| call.kind_of(*key) != Some(kind));
+    if line == Line::Pop(kind) && !keys.iter().any(|key| is_other(call, *key)) {
+        let lens = Vec::from_iter(keys.iter().map(|key| (key.id(), call.len_of(*key))));
+        if call.node.broker.queue_behind(party, attempt.since_us, line, &lens) {
+            call.out.bytes.extend([BLOCKED, "\r\n"].concat().as_bytes());
+            return Ok(false);
+        }
+    }
     let result = if is_pointless { Ok(()) } else { crate::commands::run(request.id, call) };
     if result.is_err()
         || !matches!(&call.out.bytes[start..], b"" | b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
@@ -179,6 +186,16 @@ fn pop_or_register(
 }
 
 impl Call<'_, '_> {
+    /// Returns the number of elements of the collection at `key`.
+    fn len_of(&self, key: Key<'_>) -> usize {
+        self.access.read(key.at.slot, |shard| match shard.peek(key, self.now) {
+            Lookup::Hit(entry) => {
+                entry.collection(shard.clock(key.at.slot, self.now)).map_or(0, |it| it.len())
+            }
+            Lookup::Miss | Lookup::Expired => 0,
+        })
+    }
+
     /// Returns the kind of the value at `key`, or `None` if there is none.
     pub(crate) fn kind_of(&self, key: Key<'_>) -> Option<u8> {
         self.access.read(key.at.slot, |shard| match shard.peek(key, self.now) {

@@ -1,5 +1,5 @@
-//! Commands that read several collections and write at most one: the set operations, `ZRANGESTORE`
-//! and `SORT`. Those on [`strings`] work the same way.
+//! Commands that read several collections and write at most one: the set operations, `ZRANGESTORE`,
+//! `SORT` and the geospatial searches that can store. Those on [`strings`] work the same way.
 //!
 //! [`compute`] is a function of its [`Sources`]. A node that serves all keys runs it on the locked
 //! shards. Otherwise the client's node fetches the sources ([`crate::routing::multi_step`]).
@@ -12,9 +12,7 @@ pub(crate) mod strings;
 use std::borrow::Cow;
 
 use ringhold_request::args::Args;
-use ringhold_request::args::sort::{
-    has_patterns as sort_has_patterns, store_idx as sort_store_idx,
-};
+use ringhold_request::args::sort::has_patterns as sort_has_patterns;
 use ringhold_request::error::Failure;
 use ringhold_shard::Key;
 use ringhold_store::collection::{Kind, Operand, View};
@@ -59,8 +57,8 @@ pub(crate) trait Sources {
 
 /// Returns the index of the key that receives the result, if the command stores it.
 pub(crate) fn destination_idx(id: CommandId, args: Args<'_>) -> Option<usize> {
-    if id == CommandId::Sort {
-        sort_store_idx(args)
+    if id.has_store_option() {
+        args.store_idx(id)
     } else if id == CommandId::BitOp {
         Some(2)
     } else {
@@ -70,7 +68,11 @@ pub(crate) fn destination_idx(id: CommandId, args: Args<'_>) -> Option<usize> {
 
 /// Returns the type of the command's result.
 pub(crate) fn result_kind(id: CommandId) -> Kind {
-    let kinds = [(Group::Set, Kind::Set), (Group::SortedSet, Kind::SortedSet)];
+    let kinds = [
+        (Group::Set, Kind::Set),
+        (Group::SortedSet, Kind::SortedSet),
+        (Group::Geo, Kind::SortedSet),
+    ];
     kinds.into_iter().find(|it| it.0 == id.command().group).map_or(Kind::List, |it| it.1)
 }
 
@@ -84,6 +86,10 @@ pub(crate) fn compute(
 ) -> CommandResult {
     if result_kind(id) == Kind::List {
         return sort::compute(id, args, sources, task);
+    }
+    if id.command().group == Group::Geo {
+        let source = args.get(if id == CommandId::GeoSearchStore { 2 } else { 1 });
+        return super::geo::compute(id, args, sources.typed(source, &[Kind::SortedSet])?, task);
     }
     if let Some(operation) = Operation::of(id) {
         return set_operations::compute(operation, id, args, sources, task);

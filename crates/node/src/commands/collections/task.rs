@@ -264,6 +264,12 @@ impl<'o> Task<'o> {
         let Some(text) = score.map(score::format) else { return self.bulk_or_null(None) };
         // Printing many digits takes about as long as a lookup.
         self.search(usize::from(text.len() > SHORT_SCORE_LEN_MAX))?;
+        self.double(&text)
+    }
+
+    /// Replies with a formatted floating-point number.
+    #[inline]
+    pub(crate) fn double(&mut self, text: &str) -> CommandResult {
         if self.protocol == Protocol::Two {
             return self.bulk(text.as_bytes());
         }

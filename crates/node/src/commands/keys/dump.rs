@@ -1,7 +1,6 @@
 //! `DUMP`: serializes a value in the format of Redis.
 
 use ringhold_request::error::Failure;
-use ringhold_request::limits::REPLY_LEN_MAX;
 use ringhold_store::collection::{Kind, View};
 use ringhold_store::entry::{Lookup, ValueRef};
 use ringhold_wire::rdb;
@@ -14,9 +13,6 @@ use crate::commands::collections::{Task, streams};
 use crate::commands::entry::{Usage, ValueType};
 use crate::commands::wall_time::WallTime;
 use crate::commands::{Call, CommandResult};
-
-/// Maximum length of an encoded value. The rest of a reply is left for the framing.
-const VALUE_LEN_MAX: usize = REPLY_LEN_MAX - 64;
 
 /// `DUMP key`
 pub(crate) fn dump(call: &mut Call<'_, '_>) -> CommandResult {
@@ -37,20 +33,12 @@ pub(crate) fn dump(call: &mut Call<'_, '_>) -> CommandResult {
     })
 }
 
-/// Fails if a payload of `len` bytes is too long for a reply.
-pub(crate) fn check_len(len: usize) -> CommandResult {
-    if len <= VALUE_LEN_MAX {
-        return Ok(());
-    }
-    Err(Failure::limit_text("ERR the payload would exceed 64 MiB: read the value in ranges"))
-}
-
 fn dump_string(call: &mut Call<'_, '_>) -> CommandResult {
-    let target = call.target(1, ValueType::String);
+    let (target, limits) = (call.target(1, ValueType::String), call.limits());
     let usage = if call.session.is_no_touch { Usage::Peek } else { Usage::Touch };
     let payload = call.read(target, usage, |entry, _, _| {
         let value = entry.value();
-        check_len(value.len())?;
+        limits.admit_reply(value.len())?;
         let mut payload = Payload::new(rdb::Kind::String, value.len());
         match value {
             ValueRef::Bytes(bytes) => payload.append(bytes),
@@ -85,7 +73,7 @@ fn of_collection(view: View<'_>, wall: WallTime, task: &mut Task<'_>) -> Result<
         let deadline_ms = element.deadline.map(|it| wall.to_unix(millis(it), task.clock));
         task.touch(name.len() + value.len())?;
         payload.element(rdb::Element { name, value, score, deadline_ms });
-        check_len(payload.encoded_len())?;
+        task.limits.admit_reply(payload.encoded_len())?;
     }
     Ok(payload)
 }

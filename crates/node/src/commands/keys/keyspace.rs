@@ -35,6 +35,8 @@ const COUNT_MAX: usize = 1_000_000;
 /// Number of empty slots after which a scan lists the remaining non-empty slots in one pass. That
 /// pass costs about as much as visiting this many empty slots.
 const EMPTY_MAX: u64 = 2048;
+/// Number of slots that `RANDOMKEY` tries before it scans. Some are served by other members.
+const RANDOM_ATTEMPTS_MAX: usize = 16;
 /// Maximum total length of the keys in one `SCAN` reply, in bytes. The call ends early beyond it.
 const PAGE_LEN_MAX: usize = 16 * 1024 * 1024;
 
@@ -184,8 +186,9 @@ fn walk_database(
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
 pub(crate) fn scan(call: &mut Call<'_, '_>) -> CommandResult {
-    let from = number::parse_u64(call.args.get(1)).and_then(ScanPosition::of_cursor);
-    let from = from.ok_or(Failure::text("ERR invalid cursor"))?;
+    let cursor = number::parse_u64(call.args.get(1)).ok_or(Failure::text("ERR invalid cursor"))?;
+    // A cursor of another server, which a client has kept through a migration, starts over.
+    let from = ScanPosition::of_cursor(cursor).unwrap_or(ScanPosition::START);
     let (mut pattern, mut kind) = (None, None);
     let mut count = COUNT_DEFAULT;
     let mut idx = 2;
@@ -270,26 +273,43 @@ fn list(
     Ok(found)
 }
 
-/// `RANDOMKEY`: returns the first key at or after a pseudo-random slot.
+/// `RANDOMKEY`: picks a slot that has keys, and the first key after a random position in it.
 pub(crate) fn randomkey(call: &mut Call<'_, '_>) -> CommandResult {
-    let mut prng = call.prng();
-    let chosen = u16::try_from(prng.below(u64::from(SLOTS))).unwrap_or(0);
-    let extent = Extent::of(call);
-    let from = match extent.slot {
-        Some(slot) => {
-            let fragment = u32::try_from(prng.below(1 << FRAGMENT_BITS)).unwrap_or(0);
-            ScanPosition { slot, fragment }
+    let (mut prng, extent, now) = (call.prng(), Extent::of(call), call.now);
+    let (mut key, mut used) = (None, Vec::new());
+    for attempt in 0..RANDOM_ATTEMPTS_MAX {
+        if attempt == 1 && extent.slot.is_none() {
+            call.access.record_visits(EMPTY_MAX);
+            used = call.access.used_slots_after(extent.namespace, Slot::MIN);
+            used.push(Slot::MIN);
         }
-        None => ScanPosition { slot: Slot::new(chosen).unwrap_or_default(), fragment: 0 },
-    };
-    let mut key = None;
-    for from in [from, ScanPosition::START] {
-        if key.is_none() {
-            walk_database(call.access, extent, from, 1, call.now, |entry| {
-                key.get_or_insert_with(|| entry.key().to_vec());
-                true
-            });
+        let mut below = |count: usize| usize::try_from(prng.below(count as u64)).unwrap_or(0);
+        let chosen = match used.len() {
+            0 => Slot::all().nth(below(SLOTS.into())),
+            count => Some(used[below(count)]),
+        };
+        let slot = extent.slot.or(chosen).unwrap_or_default();
+        for fragment in [u32::try_from(below(1 << FRAGMENT_BITS)).unwrap_or(0), 0] {
+            walk_slot(
+                call.access,
+                extent.namespace,
+                ScanPosition { slot, fragment },
+                now,
+                |entry| {
+                    key.get_or_insert_with(|| entry.key().to_vec());
+                    true
+                },
+            );
         }
+        if key.is_some() {
+            break;
+        }
+    }
+    if key.is_none() {
+        walk_database(call.access, extent, ScanPosition::START, 1, now, |entry| {
+            key = Some(entry.key().to_vec());
+            true
+        });
     }
     match key {
         Some(key) => call.reply().bulk(&key),

@@ -37,8 +37,12 @@ pub(crate) fn object(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// `MEMORY USAGE key [SAMPLES count]`, `MEMORY HELP`
+/// `MEMORY USAGE key [SAMPLES count]`, `MEMORY STATS`, `MEMORY HELP`
 pub(crate) fn memory(call: &mut Call<'_, '_>) -> CommandResult {
+    if call.args.is(1, "stats") {
+        crate::commands::server::memory_stats::reply(call);
+        return Ok(());
+    }
     if !call.args.is(1, "usage") {
         help(call, CommandId::Memory);
         return Ok(());

@@ -15,12 +15,15 @@ use crate::routing::split::{
     Scope, {self},
 };
 use crate::stats::{CallId, Counter};
-use crate::telemetry::redacted;
+use crate::telemetry::slow_log::abbreviated;
+use crate::telemetry::{monitor, redacted};
 
 /// Gives a script access to the shards that its command has locked.
 pub(super) struct ScriptHost<'h, 'a, 'c> {
     call: &'h mut Call<'a, 'c>,
     rules: Rules,
+    /// The error of the last call. It counts by itself unless it becomes the script's reply.
+    last_error: Option<Failure>,
 }
 
 /// The limits on the commands of a script.
@@ -40,7 +43,14 @@ impl<'h, 'a, 'c> ScriptHost<'h, 'a, 'c> {
         {
             transaction.may_use_headroom = Some(true);
         }
-        Self { call, rules }
+        Self { call, rules, last_error: None }
+    }
+
+    /// Counts the error of the last call, which the script has caught.
+    pub(super) fn count_caught_error(&mut self) {
+        if let Some(failure) = self.last_error.take().filter(|_| !self.call.is_replayed()) {
+            self.call.counts.error(&failure.text);
+        }
     }
 }
 
@@ -61,6 +71,7 @@ impl Host for ScriptHost<'_, '_, '_> {
         protocol: Protocol,
         reply: &mut Output,
     ) -> Result<u64, Failure> {
+        self.count_caught_error();
         let outer = &mut *self.call;
         let earlier_work = outer.access.take_work();
         outer.session.protocol = protocol;
@@ -90,6 +101,7 @@ impl Host for ScriptHost<'_, '_, '_> {
             call.access.record_copy(call.out.bytes.len());
             call.out.truncate(0, 0);
             call.reply().error(&failure.text);
+            self.last_error = Some(failure);
         }
         let work = outer.access.take_work();
         outer.access.add_work(earlier_work);
@@ -124,15 +136,8 @@ impl Rules {
         if call.session.role.is_none() {
             self.check_scope(id, &scope, call)?;
         }
-        let feed = &call.node.telemetry.monitors;
-        if feed.is_active() && !command.flags.has(Flags::ADMIN) {
-            let (wall, args) = (call.node.clock.wall(call.now), redacted(id, call.args));
-            match call.session.role.as_deref_mut() {
-                Some(Role::Replay(replay)) => {
-                    replay.monitored.push((call.session.namespace, args.map(Vec::from).collect()));
-                }
-                _ => feed.publish(wall, call.session.namespace, "lua", args),
-            }
+        if !command.flags.has(Flags::ADMIN) {
+            show_to_monitors(id, call);
         }
         let counted = CallId::of(id, call.args.get(1));
         let count = u64::from(!call.is_replayed());
@@ -180,7 +185,8 @@ impl Rules {
             let foreign = call.locator().foreign_key(id, call.args);
             if layouts.is_frozen(namespace)
                 || foreign.is_some_and(|(other, _)| layouts.is_frozen(other))
-                || id == CommandId::FlushAll && layouts.is_any_database_frozen()
+                || matches!(id, CommandId::FlushAll | CommandId::SwapDb)
+                    && layouts.is_any_database_frozen()
             {
                 return Err(Failure::limit_text(
                     "ERR the script uses a database whose layout is changing: wait until that is done",
@@ -205,6 +211,27 @@ impl Rules {
             id.command().name,
             layout::remedy(call.node, namespace)
         )))
+    }
+}
+
+/// Shows a call to the monitors of this node, and to those of the client's node.
+fn show_to_monitors(id: CommandId, call: &mut Call<'_, '_>) {
+    let (feed, namespace) = (&call.node.telemetry.monitors, call.session.namespace);
+    let messaging = call.session.messaging.as_ref().filter(|_| call.session.is_monitored);
+    if let Some(member) = messaging.and_then(|it| it.caller_member) {
+        let args = abbreviated(redacted(id, call.args), monitor::ARGS_MAX, monitor::ARG_LEN_MAX);
+        call.node
+            .broker
+            .send_monitored(member, (namespace, args.into_iter().map(Into::into).collect()));
+    }
+    if feed.is_active() {
+        let (wall, args) = (call.node.clock.wall(call.now), redacted(id, call.args));
+        match call.session.role.as_deref_mut() {
+            Some(Role::Replay(replay)) => {
+                replay.monitored.push((namespace, args.map(Vec::from).collect()))
+            }
+            _ => feed.publish(wall, namespace, "lua", args),
+        }
     }
 }
 

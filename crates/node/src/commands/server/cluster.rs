@@ -148,8 +148,8 @@ pub(crate) fn accept(call: &mut Call<'_, '_>) -> CommandResult {
 
 /// `READONLY`, `READWRITE`: sets whether a node other than the primary may serve reads.
 pub(crate) fn set_read_only(call: &mut Call<'_, '_>) -> CommandResult {
-    accept(call)?;
-    call.session.is_read_only = call.args.is(0, "readonly");
+    call.session.is_read_only = call.session.is_cluster_view && call.args.is(0, "readonly");
+    call.reply().ok();
     Ok(())
 }
 

@@ -307,6 +307,9 @@ fn keys(call: &mut Call<'_, '_>, are_flags_wanted: bool) -> CommandResult {
             let does_read = (3..requested.len()).any(is_get);
             return if does_read { &["RW", "access", "update"][..] } else { &["OW", "update"] };
         }
+        if command.id.has_store_option() && arg > 1 {
+            return &["OW", "update"];
+        }
         command.keys.iter().rfind(|spec| spec.first <= arg).map_or(&[][..], |spec| spec.access)
     };
     let mut reply = call.reply();

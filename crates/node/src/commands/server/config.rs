@@ -1,5 +1,7 @@
 //! `CONFIG`: the settings that Redis clients query, under their Redis names.
 
+use std::collections::BTreeMap;
+
 use ringhold_cluster::map::config::{ConfigValues, EVICTION_POLICY, NO_EVICTION};
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
@@ -12,7 +14,7 @@ use ringhold_types::limits::DATABASES;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_wire::resp::table::CommandId;
 
-use crate::commands::settings::{self, Change, EVENTS, MEMORY, SETTINGS, policy};
+use crate::commands::settings::{self, ALIASES, Change, EVENTS, MEMORY, SETTINGS, policy};
 use crate::commands::{Call, CommandResult};
 use crate::namespaces::{EVICTION_POLICIES, Namespace};
 use crate::state::NodeState;
@@ -80,25 +82,24 @@ pub(crate) fn config(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 fn get(call: &mut Call<'_, '_>) -> CommandResult {
-    let mut is_requested = [false; SETTINGS.len()];
-    for idx in 2..call.args.len() {
-        let pattern = call.args.get(idx).to_ascii_lowercase();
+    let known = SETTINGS.iter().map(|it| it.name).chain(ALIASES.map(|(alias, _)| alias));
+    let mut requested = BTreeMap::new();
+    for arg in call.args.from(2).values() {
+        let pattern = arg.to_ascii_lowercase();
         let pattern = Pattern::new(&pattern)?;
-        for (is_requested, setting) in is_requested.iter_mut().zip(SETTINGS) {
-            *is_requested |= pattern.matches(setting.name.as_bytes());
+        for name in known.clone().filter(|name| pattern.matches(name.as_bytes())) {
+            // A name that is spelled out is returned as it was sent.
+            let shown =
+                if arg.eq_ignore_ascii_case(name.as_bytes()) { arg } else { name.as_bytes() };
+            requested.entry(name).or_insert(shown);
         }
     }
-    let requested: Vec<_> = SETTINGS
-        .iter()
-        .zip(is_requested)
-        .filter_map(|(setting, is)| is.then_some(setting))
-        .collect();
     let node = call.node;
     let mut reply = call.reply();
     reply.map(requested.len());
-    for setting in requested {
-        reply.bulk(setting.name.as_bytes());
-        reply.bulk((setting.get)(node).as_bytes());
+    for (name, shown) in requested {
+        reply.bulk(shown);
+        reply.bulk(settings::find(name).map(|it| (it.get)(node)).unwrap_or_default().as_bytes());
     }
     Ok(())
 }

@@ -125,9 +125,10 @@ fn server(call: &Call<'_, '_>, lines: &mut Lines) {
     // Clients that are given a RESP address find the HTTP API through this field.
     if let Some(view) = node.latest_view.get()
         && let Some(record) = view.map.node(view.me.node)
-        && let Some((_, port)) = record.announced.http.0.first().and_then(|it| it.rsplit_once(':'))
+        && let Some(address) = record.announced.http.0.first()
     {
-        lines.add("ringhold_http_port", port);
+        lines.add("ringhold_http_address", address);
+        lines.add("ringhold_http_port", address.rsplit_once(':').map_or("", |(_, port)| port));
     }
     lines.add("server_time_usec", call.node.clock.wall(call.now).unix_micros);
     lines.add("uptime_in_seconds", uptime);
@@ -144,11 +145,13 @@ fn clients(call: &Call<'_, '_>, lines: &mut Lines) {
     lines.add("ringhold_connections", call.node.connections());
     lines.add("cluster_connections", 0);
     lines.add("maxclients", call.node.tunables.connections_max.load(Relaxed));
-    let (mut blocked, mut timed, mut subscribed) = (0, 0, 0);
+    let (mut blocked, mut timed, mut subscribed, mut watching) = (0, 0, 0, 0);
+    call.publish_record();
     call.node.clients.each(|record| {
         blocked += u32::from(record.is_waiting());
         timed += u32::from(record.is_wait_timed());
         subscribed += u32::from(record.is_subscribed());
+        watching += u32::from(record.is_watching());
     });
     let (input_max, output_max) = call.node.clients.buffers_max();
     lines.add("client_recent_max_input_buffer", input_max);
@@ -156,6 +159,7 @@ fn clients(call: &Call<'_, '_>, lines: &mut Lines) {
     lines.add("blocked_clients", blocked);
     lines.add("tracking_clients", call.node.broker.census().tracking_clients);
     lines.add("pubsub_clients", subscribed);
+    lines.add("watching_clients", watching);
     lines.add("clients_in_timeout_table", timed);
     lines.add("total_watched_keys", watched);
 }
@@ -274,6 +278,9 @@ fn stats(call: &Call<'_, '_>, lines: &mut Lines) {
     lines.add("instantaneous_output_kbps", kibibytes(stats.bytes_out_per_second()));
     lines.add("rejected_connections", stats.total(Counter::ConnectionsRejected));
     lines.add("expired_keys", removed.expired);
+    // The names of Redis and of Valkey.
+    lines.add("expired_subkeys", removed.expired_fields);
+    lines.add("expired_fields", removed.expired_fields);
     lines.add("expired_stale_perc", "0.00");
     lines.add("evicted_keys", removed.evicted);
     lines.add("keyspace_hits", stats.total(Counter::Hits));
@@ -361,7 +368,7 @@ fn latencystats(call: &Call<'_, '_>, lines: &mut Lines) {
 
 /// Writes error counts by error code.
 fn errorstats(call: &Call<'_, '_>, lines: &mut Lines) {
-    for (code, count) in call.node.stats.errors().filter(|(_, count)| *count > 0) {
+    for (code, count) in call.node.stats.error_codes() {
         lines.add(&format!("errorstat_{code}"), format_args!("count={count}"));
     }
 }
@@ -375,7 +382,10 @@ fn cluster(call: &Call<'_, '_>, lines: &mut Lines) {
         lines.add("ringhold_cluster_nodes_dead", nodes.dead);
         lines.add("ringhold_cluster_degraded_slots", slots.degraded);
         lines.add("ringhold_cluster_slot_resets", slots.resets);
+        lines.add("ringhold_cluster_id", format_args!("{:x}", view.map.cluster.0));
     }
+    let named = call.node.namespaces.all().into_iter().filter(|it| it.id.0 >= DATABASES);
+    lines.add("ringhold_named_namespaces", named.count());
 }
 
 /// Writes the counts of each database: those of the whole cluster if the nodes were asked for them,
@@ -399,24 +409,27 @@ fn keyspace(call: &Call<'_, '_>, lines: &mut Lines) {
 }
 
 fn local_counts(call: &Call<'_, '_>, namespace: NamespaceId) -> KeyCounts {
-    let (mut keys, mut expiring) = (0, TtlStats::default());
+    let (mut keys, mut expiring, mut expiring_hashes) = (0, TtlStats::default(), 0);
     call.access.read_each(|shard| {
         if shard.store().namespace_stats(namespace).entries > 0 {
             keys += shard.entries(namespace);
+            expiring_hashes += shard.expiring_hashes(namespace);
             expiring = expiring.merge(shard.expiring(namespace));
         }
     });
     let ttl_mean_ms = u64::try_from(expiring.ttl_mean(call.now.unix()).as_millis());
-    KeyCounts { keys, expires: expiring.count, ttl_mean_ms: ttl_mean_ms.unwrap_or(u64::MAX) }
+    KeyCounts {
+        keys,
+        expiring_hashes,
+        expires: expiring.count,
+        ttl_mean_ms: ttl_mean_ms.unwrap_or(u64::MAX),
+    }
 }
 
 /// Returns the entries that this node has expired and evicted since it started.
 fn removed(call: &Call<'_, '_>) -> Removed {
     let mut removed = Removed::default();
-    call.access.read_each(|shard| {
-        removed.expired += shard.removed().expired;
-        removed.evicted += shard.removed().evicted;
-    });
+    call.access.read_each(|shard| removed.add(shard.removed()));
     removed
 }
 

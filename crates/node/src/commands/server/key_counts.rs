@@ -9,6 +9,8 @@ pub(crate) struct KeyCounts {
     pub(crate) expires: u64,
     /// Mean remaining TTL in milliseconds.
     pub(crate) ttl_mean_ms: u64,
+    /// The number of hashes whose fields have TTLs.
+    pub(crate) expiring_hashes: u64,
 }
 
 impl KeyCounts {
@@ -18,7 +20,9 @@ impl KeyCounts {
             let (database, fields) = line.strip_prefix("db")?.split_once(':')?;
             let field = |name| fields.split(',').find_map(|it| it.strip_prefix(name)?.parse().ok());
             let (keys, expires) = (field("keys=")?, field("expires=")?);
-            Some((database.parse().ok()?, Self { keys, expires, ttl_mean_ms: field("avg_ttl=")? }))
+            let (ttl_mean_ms, expiring_hashes) =
+                (field("avg_ttl=")?, field("subexpiry=").unwrap_or(0));
+            Some((database.parse().ok()?, Self { keys, expires, ttl_mean_ms, expiring_hashes }))
         })
     }
 
@@ -28,6 +32,7 @@ impl KeyCounts {
         let sum_ms = ttl_sum(self).saturating_add(ttl_sum(&other));
         self.keys = self.keys.saturating_add(other.keys);
         self.expires = self.expires.saturating_add(other.expires);
+        self.expiring_hashes = self.expiring_hashes.saturating_add(other.expiring_hashes);
         let mean_ms = sum_ms.checked_div(self.expires.into()).unwrap_or(0);
         self.ttl_mean_ms = u64::try_from(mean_ms).unwrap_or(u64::MAX);
     }
@@ -35,6 +40,12 @@ impl KeyCounts {
 
 impl fmt::Display for KeyCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "keys={},expires={},avg_ttl={}", self.keys, self.expires, self.ttl_mean_ms)
+        write!(f, "keys={},expires={},avg_ttl={}", self.keys, self.expires, self.ttl_mean_ms)?;
+        // Older exporters reject a line with a fourth field, so it appears only if it is needed.
+        if self.expiring_hashes > 0 {
+            write!(f, ",subexpiry={}", self.expiring_hashes)
+        } else {
+            Ok(())
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! `SLOWLOG` and `MONITOR`.
+//! `SLOWLOG`, `COMMANDLOG` and `MONITOR`.
 
 use std::cmp::Reverse;
 
@@ -13,13 +13,17 @@ use crate::commands::connection::client;
 use crate::commands::{Call, CommandResult};
 use crate::routing::merge::{elements, head};
 use crate::telemetry::micros;
-use crate::telemetry::slow_log::SlowRequest;
+use crate::telemetry::slow_log::{SlowLog, SlowRequest};
 
 /// `MONITOR`
 pub(crate) fn monitor(call: &mut Call<'_, '_>) -> CommandResult {
     if let Some(queue) = &mut call.session.queue {
         queue.has_error = true;
         return Err(Failure::text("ERR Command not allowed inside a transaction"));
+    }
+    if !call.node.telemetry.monitors.is_active() {
+        // These were meant for earlier monitors.
+        drop(call.node.broker.take_monitored());
     }
     call.session.monitor.get_or_insert_with(|| call.node.telemetry.monitors.subscribe());
     call.session.record.set_monitor(true);
@@ -28,11 +32,34 @@ pub(crate) fn monitor(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// `SLOWLOG GET | LEN | RESET | HELP`. The logs of the other nodes count if they were asked.
+/// `SLOWLOG GET | LEN | RESET | HELP`
 pub(crate) fn slowlog(call: &mut Call<'_, '_>) -> CommandResult {
-    let log = &call.node.telemetry.slow_log;
+    if call.args.len() > 3 {
+        return Err(Failure::SYNTAX);
+    }
+    run(CommandId::SlowLog, &call.node.telemetry.slow_log, call)
+}
+
+/// `COMMANDLOG GET count type | LEN type | RESET type | HELP`
+pub(crate) fn commandlog(call: &mut Call<'_, '_>) -> CommandResult {
+    let (telemetry, last) = (&call.node.telemetry, call.args.len() - 1);
+    let log = match &call.args.get(last).to_ascii_lowercase()[..] {
+        b"large-request" => &telemetry.large_logs[0],
+        b"large-reply" => &telemetry.large_logs[1],
+        name if name == b"slow" || last == 1 => &telemetry.slow_log,
+        _ => {
+            return Err(Failure::text(
+                "ERR type should be one of the following: slow, large-request, large-reply",
+            ));
+        }
+    };
+    run(CommandId::CommandLog, log, call)
+}
+
+/// Runs a subcommand on `log`. The logs of the other nodes count if they were asked.
+fn run(id: CommandId, log: &SlowLog, call: &mut Call<'_, '_>) -> CommandResult {
     match call.args.get(1).to_ascii_lowercase().as_slice() {
-        b"get" => get(call)?,
+        b"get" => get(log, call)?,
         b"len" => {
             let others = call.session.broadcast.iter().flat_map(|result| result.replies());
             let len = others.filter_map(unsigned).fold(log.len() as u64, u64::saturating_add);
@@ -43,19 +70,18 @@ pub(crate) fn slowlog(call: &mut Call<'_, '_>) -> CommandResult {
             client::check_broadcast(call)?;
             call.reply().ok();
         }
-        _ => command::help(call, CommandId::SlowLog),
+        _ => command::help(call, id),
     }
     Ok(())
 }
 
-fn get(call: &mut Call<'_, '_>) -> CommandResult {
+fn get(log: &SlowLog, call: &mut Call<'_, '_>) -> CommandResult {
     let count = match (call.args.len(), call.integer(2)) {
         (2, _) => 10,
-        (3, Ok(count @ -1..)) => usize::try_from(count).unwrap_or(usize::MAX),
-        (3, _) => return Err(Failure::text("ERR count should be greater than or equal to -1")),
-        _ => return Err(Failure::SYNTAX),
+        (_, Ok(count @ -1..)) => usize::try_from(count).unwrap_or(usize::MAX),
+        _ => return Err(Failure::text("ERR count should be greater than or equal to -1")),
     };
-    let own: Vec<_> = call.node.telemetry.slow_log.newest(count).iter().map(encode).collect();
+    let own: Vec<_> = log.newest(count).iter().map(encode).collect();
     let others = call.session.broadcast.iter().flat_map(|result| result.replies());
     let mut entries: Vec<_> = others.flat_map(elements).chain(own.iter().map(|it| &**it)).collect();
     entries
@@ -73,7 +99,7 @@ fn encode(entry: &SlowRequest) -> Vec<u8> {
     reply.array(6);
     reply.unsigned(entry.id);
     reply.unsigned(entry.id / 1_000_000);
-    reply.unsigned(micros(entry.duration));
+    reply.unsigned(entry.len.unwrap_or_else(|| micros(entry.duration)));
     reply.array(entry.args.len());
     entry.args.iter().for_each(|arg| reply.bulk(arg));
     reply.bulk(entry.address.as_deref().unwrap_or("http:0").as_bytes());

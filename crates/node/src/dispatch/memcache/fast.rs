@@ -158,7 +158,8 @@ impl RequestBatch {
                 memcache::count(operation, 1, resp, &mut self.counts);
             }
             let (request, out) = (KeyRequest { exchange, key, node, now }, &mut self.output);
-            let mut editor = Editor { request, shard, others: &shards, out, copied_len: 0 };
+            let mut editor =
+                Editor { request, shard, others: &shards, out, copied_len: 0, status: None };
             let envelope = || exchange.request.format.envelope();
             if let Err(failure) = editor.set(store, &block.probe(idx)) {
                 errors::write(&failure, &mut self.counts, out);

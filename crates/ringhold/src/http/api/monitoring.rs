@@ -139,7 +139,7 @@ impl State {
         entries.sort_by_cached_key(|entry| Reverse(entry["id"].as_u64()));
         entries.truncate(limit.into());
         json_reply(&json!({
-            "threshold_us": self.shared.node.telemetry.slow_log.threshold_us.load(Relaxed),
+            "threshold_us": self.shared.node.telemetry.slow_log.threshold.load(Relaxed),
             "entries": entries,
             "unreported": unreported,
         }))

@@ -48,6 +48,8 @@ pub(crate) struct HandedOver {
     pub(crate) admission: Admission,
     /// Whether the client has sent valid credentials to the worker, or needs none.
     pub(crate) is_authenticated: bool,
+    /// Whether this is a RESP connection whose `SYNC` was accepted.
+    pub(crate) wants_snapshot: bool,
 }
 
 /// A stream that replays the bytes already read, then reads from the socket.
@@ -94,7 +96,7 @@ impl HandedOver {
     /// Completes the TLS handshake and reads the first bytes, unless a worker has done so. An
     /// [`Admission::Refused`] connection gets its error reply and fails.
     pub(crate) async fn open(self) -> io::Result<Opened> {
-        let mut bytes = self.bytes;
+        let mut bytes = if self.wants_snapshot { b"SYNC".to_vec() } else { self.bytes };
         let (stream, channel) = match self.stream {
             WorkerStream::Tcp(stream) => (stream, None),
             WorkerStream::Tls(stream, channel) => (stream, Some(channel)),
@@ -131,6 +133,14 @@ async fn read_preface(
 }
 
 impl Opened {
+    /// Writes bytes that are not HTTP.
+    pub(crate) async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        match &mut self.socket {
+            Socket::Tcp(stream) => stream.send(bytes).await,
+            Socket::Unix(stream) => Transport::plain(stream).send(bytes).await,
+        }
+    }
+
     /// Converts the connection into a stream for hyper.
     pub(crate) fn into_stream(self, activity: Arc<Activity>, shared: Arc<Shared>) -> ReplayStream {
         let Self { socket, bytes } = self;

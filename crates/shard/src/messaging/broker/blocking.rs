@@ -69,6 +69,40 @@ impl Broker {
         is_known
     }
 
+    /// Registers a waiter if older ones have claimed all elements of `keys`, which are given with
+    /// their lengths. Returns whether it has.
+    pub fn queue_behind(
+        &self,
+        party: Party,
+        since_us: u64,
+        line: Line,
+        keys: &[(KeyId, usize)],
+    ) -> bool {
+        let mut filled = keys.iter().filter(|(_, len)| *len > 0);
+        if !filled.clone().next().is_some_and(|(key, _)| self.may_have_waiter(*key)) {
+            return false;
+        }
+        let mut state = self.lock();
+        let party = state.resolve(party);
+        let must_wait = party.member.is_none_or(|member| state.links.contains_key(&member))
+            && filled.all(|(key, len)| {
+                state.waiters.is_claimed(*key, line, *len, Some((since_us, party)))
+            });
+        if must_wait {
+            keys.iter().for_each(|(key, _)| state.waiters.register(party, since_us, line, *key));
+        }
+        must_wait
+    }
+
+    /// Returns whether a waiter that pops from `key` was woken and has not answered.
+    pub fn awaits_pop(&self, key: KeyId, kind: u8) -> bool {
+        self.may_have_waiter(key) && self.lock().waiters.is_claimed(key, Line::Pop(kind), 1, None)
+    }
+
+    fn may_have_waiter(&self, key: KeyId) -> bool {
+        self.filter.may_contain(key)
+    }
+
     /// Removes a waiter whose attempt has ended its command and has left `empty_keys` empty.
     pub fn remove_waiter(&self, party: Party, empty_keys: &BTreeSet<KeyId>, now: Instant) {
         let mut state = self.lock_at(now);

@@ -227,6 +227,7 @@ impl State {
                     self.send(from, &Record::RedirectBroken { source, target });
                 }
             }
+            Record::Monitored { namespace, args } => self.add_monitored((namespace, args)),
             Record::RedirectBroken { source, target } => {
                 self.push_to_tracker(source, Push::RedirectBroken(target));
             }

@@ -11,7 +11,7 @@ pub(super) const MERGE: &[KeySpec] =
 /// Passes the given rows and those of this module to the macro `$consumer`.
 #[doc(hidden)]
 #[macro_export]
-macro_rules! with_bit_rows { ($consumer:ident $($rows:tt)*) => { $consumer! {
+macro_rules! with_bit_rows { ($consumer:ident $($rows:tt)*) => { $crate::with_geo_rows! { $consumer
     $($rows)*
     SetBit => bitfields::setbit {
         name: "setbit", arity: 4, group: Group::Bitmap, since: "2.2.0", flags: WM, keys: CHANGE,

@@ -126,6 +126,8 @@ pub enum Group {
     Bitmap,
     /// Commands on strings that count distinct elements.
     HyperLogLog,
+    /// Commands on sorted sets whose scores are positions.
+    Geo,
     /// Commands on keys of any type.
     Generic,
     /// `MULTI`, `EXEC` and related commands.
@@ -154,6 +156,7 @@ impl Group {
             Self::Stream => "stream",
             Self::Bitmap => "bitmap",
             Self::HyperLogLog => "hyperloglog",
+            Self::Geo => "geo",
             Self::Generic => "generic",
             Self::Transactions => "transactions",
             Self::PubSub => "pubsub",
@@ -175,6 +178,7 @@ impl Group {
             Self::Stream => Some("@stream"),
             Self::Bitmap => Some("@bitmap"),
             Self::HyperLogLog => Some("@hyperloglog"),
+            Self::Geo => Some("@geo"),
             Self::Generic => Some("@keyspace"),
             Self::Transactions => Some("@transaction"),
             Self::PubSub => Some("@pubsub"),

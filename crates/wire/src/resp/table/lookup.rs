@@ -2,7 +2,7 @@
 
 use super::{COMMANDS, CommandId};
 
-/// Maximum length of a command name, in bytes.
+/// Maximum length of a name in the hash table, in bytes. The few longer ones are searched.
 const NAME_LEN_MAX: usize = 16;
 
 /// Number of buckets: a power of two that keeps the table at most half full.
@@ -17,6 +17,10 @@ static NAMES: [(u128, Option<CommandId>); BUCKETS] = {
     let mut buckets = [(0, None); BUCKETS];
     let mut idx = 0;
     while idx < COMMANDS.len() {
+        if COMMANDS[idx].name.len() > NAME_LEN_MAX {
+            idx += 1;
+            continue;
+        }
         let packed = pack(COMMANDS[idx].name.as_bytes());
         let mut bucket = bucket_of(packed);
         while buckets[bucket].0 != 0 {
@@ -63,7 +67,7 @@ const fn bucket_of(packed: u128) -> usize {
 )]
 pub fn find(name: &[u8]) -> Option<CommandId> {
     if name.is_empty() || name.len() > NAME_LEN_MAX {
-        return None;
+        return find_long(name);
     }
     let packed = pack(name);
     let mut bucket = bucket_of(packed);
@@ -77,4 +81,9 @@ pub fn find(name: &[u8]) -> Option<CommandId> {
         }
         bucket = (bucket + 1) % BUCKETS;
     }
+}
+
+#[cold]
+fn find_long(name: &[u8]) -> Option<CommandId> {
+    COMMANDS.iter().find(|it| it.name.as_bytes().eq_ignore_ascii_case(name)).map(|it| it.id)
 }

@@ -339,6 +339,18 @@ macro_rules! command_rows { ($consumer:ident) => { $crate::with_messaging_rows! 
         traits: Traits::LOCKS_ALL_SHARDS,
         syntax: "[ASYNC|SYNC]", complexity: O_SLOTS, summary: "Empties all 16 databases.",
     }
+    SwapDb => swap::swapdb {
+        name: "swapdb", arity: 3, group: Group::Generic, since: "4.0.0", flags: W.and(DANGER),
+        routing: Routing::AllSlots { combine: Combine::AllOk, empty: OK },
+        traits: Traits::LOCKS_ALL_SHARDS.and(Traits::CROSS_DATABASE),
+        syntax: "index1 index2", complexity: "O(N) where N is the size of both databases",
+        summary: "Exchanges the keys of two databases in one transaction.",
+    }
+    WaitAof => server::waitaof {
+        name: "waitaof", arity: 4, group: Group::Connection, since: "7.2.0", flags: Flags::NOSCRIPT,
+        tips: ALL_SHARDS_MIN, syntax: "numlocal numreplicas timeout",
+        summary: "Reports that no append-only file has the connection's writes.",
+    }
     Wait => server::wait {
         name: "wait", arity: 3, group: Group::Connection, since: "3.0.0", flags: Flags::NOSCRIPT,
         tips: ALL_SHARDS_MIN,
@@ -547,6 +559,21 @@ macro_rules! command_rows { ($consumer:ident) => { $crate::with_messaging_rows! 
     SlowLog => traces::slowlog {
         name: "slowlog", arity: -2, group: Group::Server, since: "2.2.12", subcommands: SLOWLOG,
         summary: "Subcommands that read and clear the log of slow requests.",
+    }
+    CommandLog => traces::commandlog {
+        name: "commandlog", arity: -2, group: Group::Server, since: "8.1.0",
+        subcommands: COMMANDLOG,
+        summary: "Subcommands that read and clear the logs of slow and large requests.",
+    }
+    ReplConf => sync::replconf {
+        name: "replconf", arity: -1, group: Group::Server, since: "3.0.0", flags: ADMIN,
+        syntax: "[option value [option value ...]]",
+        summary: "Prepares the connection for SYNC.",
+    }
+    Sync => sync::sync {
+        name: "sync", arity: 1, group: Group::Server, since: "1.0.0", flags: ADMIN,
+        traits: Traits::NOT_QUEUED, complexity: "O(N) where N is the size of all databases",
+        summary: "Sends the databases as an RDB file, for redis-cli --rdb.",
     }
     Monitor => traces::monitor {
         name: "monitor", arity: 1, group: Group::Server, since: "1.0.0", flags: ADMIN,

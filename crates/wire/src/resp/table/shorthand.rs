@@ -126,6 +126,7 @@ pub(super) const O_EACH: &str = "O(M log N) for M of N elements";
 pub(super) const O_RANGE: &str = "O(M + log N) for M of N elements";
 pub(super) const O_ALL: &str = "O(N) where N is the number of elements";
 pub(super) const O_SORT: &str = "O(N log N) where N is the number of elements in all sources";
+pub(super) const O_AREA: &str = "O(M + log N) for M of N members near the area";
 pub(super) const O_DATABASE: &str = "O(N) where N is the number of keys in the database";
 pub(super) const O_SCRIPT: &str = "That of the script";
 pub(super) const O_CLIENTS: &str = "O(N) where N is the number of connections";

@@ -27,6 +27,11 @@ pub(super) const CLIENT: &[Command] = subcommands! {
         summary: "Decides whether the next command is tracked.",
     }
     {
+        name: "client|capa", arity: -3, since: "8.0.0", flags: SERVER,
+        syntax: "capability [capability ...]",
+        summary: "Records the client's capabilities. This port never redirects.",
+    }
+    {
         name: "client|getname", arity: 2, since: "2.6.9", flags: SERVER,
         summary: "Returns the name of the connection.",
     }
@@ -48,12 +53,12 @@ pub(super) const CLIENT: &[Command] = subcommands! {
     }
     {
         name: "client|kill", arity: -3, since: "2.4.0", flags: ADMIN,
-        syntax: "<ip:port|<[ID client-id]|[TYPE <NORMAL|MASTER|SLAVE|REPLICA|PUBSUB>]|[USER username]|[ADDR ip:port]|[LADDR ip:port]|[SKIPME <YES|NO>]|[MAXAGE maxage]> [...]>",
+        syntax: "<ip:port|<[ID client-id [client-id ...]]|[TYPE <NORMAL|MASTER|PRIMARY|SLAVE|REPLICA|PUBSUB>]|[USER username]|[ADDR ip:port]|[LADDR ip:port]|[IP ip]|[NAME name]|[LIB-NAME name]|[LIB-VER version]|[DB db]|[FLAGS flags]|[CAPA capa]|[IDLE seconds]|[SKIPME <YES|NO>]|[MAXAGE maxage]> [...]>",
         complexity: O_CLIENTS, summary: "Closes the connections that match the filters.",
     }
     {
         name: "client|list", arity: -2, since: "2.4.0", flags: ADMIN, tips: VOLATILE,
-        syntax: "[TYPE <NORMAL|MASTER|REPLICA|PUBSUB>] [ID client-id [client-id ...]]",
+        syntax: "[ID client-id [client-id ...]] [TYPE <NORMAL|MASTER|PRIMARY|SLAVE|REPLICA|PUBSUB>] [USER username] [ADDR ip:port] [LADDR ip:port] [IP ip] [NAME name] [LIB-NAME name] [LIB-VER version] [DB db] [FLAGS flags] [CAPA capa] [IDLE seconds] [SKIPME <YES|NO>] [MAXAGE maxage]",
         complexity: O_CLIENTS, summary: "Lists the open connections.",
     }
     {
@@ -200,6 +205,10 @@ pub(super) const MEMORY: &[Command] = subcommands! {
         summary: "Lists the subcommands.",
     }
     {
+        name: "memory|stats", arity: 2, since: "4.0.0", tips: VOLATILE, complexity: O_SLOTS,
+        summary: "Reports how this node's memory is used.",
+    }
+    {
         name: "memory|usage", arity: -3, since: "4.0.0", flags: R, keys: INSPECT_SECOND,
         syntax: "key [SAMPLES count]", summary: "Returns the memory used by an entry, in bytes.",
     }
@@ -239,7 +248,7 @@ pub(super) const HOTKEYS: &[Command] = subcommands! {
 pub(super) const CLUSTER: &[Command] = subcommands! {
     Cluster in Cluster:
     {
-        name: "cluster|as-client", arity: 3, since: "8.2.0", flags: ADMIN, traits: Traits::INTERNAL,
+        name: "cluster|as-client", arity: -3, since: "8.2.0", flags: ADMIN, traits: Traits::INTERNAL,
         syntax: "caller",
         summary: "Internal: names the tracking or blocked client of a forwarded request.",
     }
@@ -494,6 +503,28 @@ pub(super) const SCRIPT: &[Command] = subcommands! {
     {
         name: "script|show", arity: 3, since: "8.0.0", flags: SCRIPTING,
         syntax: "sha1", summary: "Returns the source of a cached script.",
+    }
+};
+
+pub(super) const COMMANDLOG: &[Command] = subcommands! {
+    CommandLog in Server:
+    {
+        name: "commandlog|get", arity: 4, since: "8.1.0", flags: ADMIN_IN_SCRIPTS, tips: ALL_NODES,
+        syntax: "count <SLOW|LARGE-REQUEST|LARGE-REPLY>",
+        summary: "Lists the newest entries of a log.",
+    }
+    {
+        name: "commandlog|help", arity: 2, since: "8.1.0", flags: LS,
+        summary: "Lists the subcommands.",
+    }
+    {
+        name: "commandlog|len", arity: 3, since: "8.1.0", flags: ADMIN_IN_SCRIPTS,
+        tips: ALL_NODES_SUM, syntax: "<SLOW|LARGE-REQUEST|LARGE-REPLY>",
+        summary: "Counts the entries of a log.",
+    }
+    {
+        name: "commandlog|reset", arity: 3, since: "8.1.0", flags: ADMIN, tips: CONFIG_TIPS,
+        syntax: "<SLOW|LARGE-REQUEST|LARGE-REPLY>", summary: "Clears a log.",
     }
 };
 

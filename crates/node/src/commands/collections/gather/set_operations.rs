@@ -6,7 +6,7 @@ use ringhold_request::error::Failure;
 use ringhold_request::{number, score};
 use ringhold_store::collection::{Kind, Member, Operand, Stored};
 use ringhold_store::hash::HashSeed;
-use ringhold_wire::resp::table::CommandId;
+use ringhold_wire::resp::table::{CommandId, Group};
 
 use super::{Sources, result_kind};
 use crate::commands::CommandResult;
@@ -30,7 +30,10 @@ impl Operation {
     /// Returns the operation of a command that combines keys, if it is one on sets.
     pub(crate) fn of(id: CommandId) -> Option<Self> {
         use CommandId as Id;
-        if id == Id::ZRangeStore || result_kind(id) == Kind::List {
+        if id == Id::ZRangeStore
+            || id.command().group == Group::Geo
+            || result_kind(id) == Kind::List
+        {
             return None;
         }
         Some(if matches!(id, Id::SUnion | Id::SUnionStore | Id::ZUnion | Id::ZUnionStore) {

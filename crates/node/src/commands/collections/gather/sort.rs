@@ -32,11 +32,12 @@ pub(super) fn compute(
     let mut options = Options::parse(id, args)?;
     let view = sources.typed(args.get(1), &[Kind::List, Kind::Set, Kind::SortedSet])?;
     let is_unsorted = |options: &Options<'_>| options.by.is_some_and(|it| !it.contains(&b'*'));
-    if is_unsorted(&options) && view.kind() == Kind::Set && options.store_idx.is_some() {
+    // The order of a set differs between nodes, and a script or a `STORE` must not depend on it.
+    if is_unsorted(&options) && view.kind() == Kind::Set {
         (options.by, options.is_alpha) = (None, true);
     }
     let names = if is_unsorted(&options) {
-        let from = if view.kind() == Kind::Set { End::Front } else { options.from };
+        let from = options.from;
         let ranks = from.ranks(0..view.len(), options.window.clone());
         task.search(ranks.len())?;
         task.allocate::<Text<'_>>(ranks.len())?;

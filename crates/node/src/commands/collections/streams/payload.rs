@@ -12,7 +12,6 @@ use super::group::{Consumer, Group, Pending};
 use super::stream::Stream;
 use crate::commands::CommandResult;
 use crate::commands::collections::Task;
-use crate::commands::keys::dump::check_len;
 use crate::commands::wall_time::WallTime;
 
 /// The number of entries in a node of a payload, as in Redis by default.
@@ -33,7 +32,7 @@ pub(crate) fn dump(
         let (mut node, mut len) = (Vec::new(), payload.encoded_len());
         for entry in entries.by_ref().take(NODE_ENTRIES) {
             len += entry.len();
-            check_len(len)?;
+            task.limits.admit_reply(len)?;
             let fields = Vec::from_iter(entry.fields());
             task.visit(2 * fields.len())?;
             task.touch(entry.len())?;
@@ -50,7 +49,7 @@ pub(crate) fn dump(
     let (group_count, mut groups) = Group::all(view);
     payload.header(header, stream.first_id().into(), group_count);
     groups.try_for_each(|group| dump_group(group, wall, task, &mut payload))?;
-    check_len(payload.encoded_len()).map(|()| payload)
+    task.limits.admit_reply(payload.encoded_len()).map(|()| payload)
 }
 
 fn dump_group(
@@ -71,11 +70,11 @@ fn dump_group(
     let (name, last_id, read_count) = (group.name, group.last_id.into(), group.read_count);
     payload.group(rdb::Group { name, last_id, read_count }, &pending, consumer_count);
     for consumer in consumers {
-        check_len(payload.encoded_len())?;
+        task.limits.admit_reply(payload.encoded_len())?;
         let owned = group.pending_in(Some(consumer.name), &StreamId::ALL).map(|it| it.id.into());
         payload.consumer(consumer.name, unix_ms(consumer.seen_ms), &Vec::from_iter(owned));
     }
-    check_len(payload.encoded_len())
+    task.limits.admit_reply(payload.encoded_len())
 }
 
 /// Writes the records of a new stream from parts in the order of [`rdb::Part`].
