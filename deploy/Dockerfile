@@ -10,13 +10,17 @@ FROM scratch
 COPY --from=build /out/root /
 # A named volume takes its owner from this directory.
 COPY --from=build --chown=65532:65532 /out/data /var/lib/ringhold
+# The images of Redis keep their files here.
+COPY --from=build --chown=65532:65532 /out/data /data
+COPY --from=build --chown=65532:65532 /out/data /tmp
+WORKDIR /data
 USER 65532:65532
 # These addresses need a password and a cluster secret, or RINGHOLD_INSECURE=true.
 ENV RINGHOLD_HTTP=0.0.0.0:7380 \
     RINGHOLD_RESP=0.0.0.0:7379 \
     RINGHOLD_RESP_CLUSTER=0.0.0.0:7389 \
     RINGHOLD_PEER=0.0.0.0:7381
-EXPOSE 7379 7380 7381 7389
+EXPOSE 6379 7379 7380 7381 7389
 HEALTHCHECK --interval=2s --timeout=5s --start-period=5m CMD ["ringhold", "node", "ready"]
 ENTRYPOINT ["ringhold"]
 CMD ["serve"]

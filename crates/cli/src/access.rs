@@ -1,7 +1,7 @@
 //! The credentials and TLS flags of all subcommands that connect to a node.
 
 use std::fmt;
-use std::net::TcpStream;
+use std::io::{Read, Write};
 use std::path::PathBuf;
 
 use anyhow::{Context, anyhow, ensure};
@@ -11,7 +11,7 @@ use ringhold::client::{TlsOptions, Url};
 use ringhold::tls::{Connector, Transport};
 
 /// Flags for authentication and TLS.
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 pub(crate) struct AccessArgs {
     /// User name [default: the default user]
     #[arg(long, env = "RINGHOLD_USER", value_name = "NAME")]
@@ -58,26 +58,32 @@ impl Login {
 }
 
 impl AccessArgs {
-    /// Returns the credentials, if there are any. `password` overrides the password file.
-    pub(crate) fn login(&self, password: Option<&str>) -> anyhow::Result<Option<Login>> {
-        let password = match (password, &self.password_file) {
-            (Some(password), _) => password.to_owned(),
+    /// Returns the credentials, if there are any. Those of `url` override the flags, and `password`
+    /// overrides the password file.
+    pub(crate) fn login(&self, url: &Url, password: Option<&str>) -> anyhow::Result<Option<Login>> {
+        let mut password = match (password, &self.password_file) {
+            (Some(password), _) => Some(password.to_owned()),
             (None, Some(path)) => {
                 let text = std::fs::read_to_string(path)
                     .with_context(|| format!("cannot read the password file {}", path.display()))?;
                 let mut lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
                 let line = lines.find(|line| !line.is_empty() && !line.starts_with('#'));
-                line.unwrap_or_default().to_owned()
+                Some(line.unwrap_or_default().to_owned())
             }
-            (None, None) if self.user.is_some() => String::new(),
-            (None, None) => return Ok(None),
+            (None, None) => None,
         };
+        let mut user = self.user.clone();
+        url.apply_login(&mut user, &mut password);
+        if user.is_none() && password.is_none() {
+            return Ok(None);
+        }
+        let password = password.unwrap_or_default();
         ensure!(!password.contains(['\r', '\n', '\0']), "the password has a control character");
-        Ok(Some(Login { user: self.user.clone(), password }))
+        Ok(Some(Login { user, password }))
     }
 
     /// Returns the TLS settings if the scheme or any flag selects TLS.
-    pub(crate) fn tls(&self, url: Url<'_>) -> Option<TlsOptions> {
+    pub(crate) fn tls(&self, url: &Url) -> Option<TlsOptions> {
         let mut tls = url.is_tls.then(TlsOptions::default);
         if let Some(path) = &self.tls_ca_file {
             tls = Some(tls.unwrap_or_default().ca_file(path));
@@ -93,7 +99,7 @@ impl AccessArgs {
 }
 
 /// Parses the value of `--endpoint`.
-pub(crate) fn parse_endpoint(text: &str) -> anyhow::Result<Url<'_>> {
+pub(crate) fn parse_endpoint(text: &str) -> anyhow::Result<Url> {
     Url::parse(text.trim()).map_err(|it| anyhow!("invalid endpoint {}: {}", it.node, it.why))
 }
 
@@ -109,12 +115,14 @@ pub(crate) fn first_usable<'a, T>(
     first.or_else(|error| results.find_map(Result::ok).ok_or(error))
 }
 
-/// Performs the TLS handshake with `authority` on a blocking socket, if `tls` is set.
-pub(crate) fn secure(
-    socket: TcpStream,
+/// Performs the TLS handshake with `authority` on a blocking socket, if `tls` is set and the socket
+/// is not a Unix socket.
+pub(crate) fn secure<S: Read + Write>(
+    socket: S,
     authority: &str,
     tls: Option<&Connector>,
-) -> anyhow::Result<Transport<TcpStream>> {
+) -> anyhow::Result<Transport<S>> {
+    let tls = tls.filter(|_| !authority.starts_with(crate::dial::UNIX));
     let Some(tls) = tls else { return Ok(Transport::plain(socket)) };
     let mut stream = tls.wrap(socket, authority)?;
     stream.handshake().context("the TLS handshake failed")?;

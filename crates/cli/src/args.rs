@@ -10,7 +10,6 @@ use crate::cluster::ClusterArgs;
 use crate::config::ConfigArgs;
 use crate::dev::DevArgs;
 use crate::hotkeys::HotKeysArgs;
-use crate::import::ImportArgs;
 use crate::keys::{DelArgs, GetArgs, IncrArgs, KeysArgs, SetArgs, TtlArgs};
 use crate::manual::ManualArgs;
 use crate::misses::{ExplainArgs, SizingArgs};
@@ -22,6 +21,7 @@ use crate::serve::ServeArgs;
 use crate::slowlog::SlowLogArgs;
 use crate::status::{CompletionsArgs, StatusArgs, VersionArgs};
 use crate::top::TopArgs;
+use crate::transfer::flags::{ExportArgs, ImportArgs};
 use crate::users::UsersArgs;
 
 /// A distributed in-memory cache.
@@ -52,8 +52,10 @@ pub(crate) enum Command {
     Ttl(TtlArgs),
     /// List keys
     Keys(KeysArgs),
-    /// Copy keys from a Redis or Valkey server, or from an RDB file
+    /// Copy or follow a Redis or Valkey server, or load its RDB or append-only files
     Import(Box<ImportArgs>),
+    /// Copy the keys to an RDB file, or into a Redis or Valkey server
+    Export(Box<ExportArgs>),
     /// Show the most requested keys
     Hotkeys(HotKeysArgs),
     /// Write the entries and namespaces of a serving cluster to a file

@@ -3,7 +3,6 @@
 
 use std::cell::RefCell;
 use std::io::{ErrorKind, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -17,6 +16,7 @@ use ringhold_wire::http::response::{Body, Decoder, Framing, Head, RequestMethod}
 use serde_json::Value;
 
 use crate::access::{AccessArgs, Login, parse_endpoint, secure};
+use crate::dial::{Socket, UNIX};
 use crate::format::text;
 use crate::key::Key;
 use crate::{Exit, print_stderr};
@@ -41,8 +41,8 @@ pub(crate) const OLDER_RELEASE: &str = " (the node may run an older release)";
 /// Flags that select the node and the output format.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ClientArgs {
-    /// Address of the node: an http, https, redis or rediss URL. Of several, separated by commas,
-    /// the first that is ready is used
+    /// Address of the node: an http(s), redis(s), valkey(s) or unix URL, which may have credentials
+    /// and a database. Of several, separated by commas, the first that is ready is used
     #[arg(long, env = "RINGHOLD_ENDPOINT", default_value = "http://127.0.0.1:7380")]
     #[arg(hide_env_values = true)]
     pub(crate) endpoint: String,
@@ -56,6 +56,23 @@ pub(crate) struct ClientArgs {
     pub(crate) json: bool,
 }
 
+impl ClientArgs {
+    /// Returns the namespace of `--namespace`, or of the database in the URLs.
+    pub(crate) fn selected_namespace(&self) -> anyhow::Result<String> {
+        let mut selected = self.namespace.clone();
+        for endpoint in self.endpoint.split(',') {
+            let name = parse_endpoint(endpoint)?.namespace().map_err(|error| anyhow!(error.why))?;
+            let Some(name) = name.filter(|name| name != "default") else { continue };
+            ensure!(
+                selected == "default" || selected == name,
+                "--endpoint selects {name}, and --namespace is {selected}: keep one of them"
+            );
+            selected = name;
+        }
+        Ok(selected)
+    }
+}
+
 /// An HTTP client for one node.
 pub(crate) struct Client {
     /// The node's address, as `HOST:PORT`.
@@ -67,7 +84,7 @@ pub(crate) struct Client {
     tls: Option<Connector>,
     timeout: Duration,
     /// The keep-alive connection from the previous request.
-    connection: RefCell<Option<Transport<TcpStream>>>,
+    connection: RefCell<Option<Transport<Socket>>>,
 }
 
 /// A complete HTTP response.
@@ -129,10 +146,10 @@ impl Client {
     /// Creates a client for the first endpoint that is ready, or else for the first that responds.
     pub(crate) fn new(args: &ClientArgs) -> anyhow::Result<Self> {
         let endpoints = Vec::from_iter(args.endpoint.split(',').map(str::trim));
-        let urls: Vec<Url<'_>> =
+        let urls: Vec<Url> =
             endpoints.into_iter().map(parse_endpoint).collect::<anyhow::Result<_>>()?;
         let mut unready = None;
-        for &url in urls.iter().filter(|_| urls.len() > 1) {
+        for url in urls.iter().filter(|_| urls.len() > 1) {
             let Ok(client) = Self::at(url, args) else { continue };
             let probe = Self { timeout: PROBE_TIMEOUT, ..client };
             let status = probe.exchange("GET", "/readyz", &[], &[]).map(|it| it.status);
@@ -143,24 +160,27 @@ impl Client {
                 Err(_) => {}
             }
         }
-        unready.map_or_else(|| Self::at(urls[0], args), Ok)
+        unready.map_or_else(|| Self::at(&urls[0], args), Ok)
     }
 
-    fn at(url: Url<'_>, args: &ClientArgs) -> anyhow::Result<Self> {
-        let (login, tls) = (args.access.login(None)?, args.access.tls(url));
+    fn at(url: &Url, args: &ClientArgs) -> anyhow::Result<Self> {
+        let (login, tls) = (args.access.login(url, None)?, args.access.tls(url));
         let address = if url.is_resp {
             &http_address(url, login.as_ref(), tls.as_ref())?
         } else {
-            url.address
+            &url.address
         };
         let port = if tls.is_some() { 443 } else { 80 };
-        let (host, prefix) = address.split_at(address.find('/').unwrap_or(address.len()));
+        let is_unix = address.starts_with(UNIX);
+        let (host, prefix) =
+            address.split_at(address.find('/').filter(|_| !is_unix).unwrap_or(address.len()));
         let has_port = host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-        let authority = if has_port { host.to_owned() } else { format!("{host}:{port}") };
+        let authority =
+            if has_port || is_unix { host.to_owned() } else { format!("{host}:{port}") };
         Ok(Self {
             authority,
             prefix: prefix.to_owned(),
-            namespace: args.namespace.clone(),
+            namespace: args.selected_namespace()?,
             login,
             tls: tls.as_ref().map(Connector::new).transpose()?,
             timeout: TIMEOUT,
@@ -300,7 +320,8 @@ impl Client {
         let mut request = Vec::new();
         let target = format!("{}{path}", self.prefix);
         let mut head = encode::Head::request(&mut request, method, &target);
-        head.field("host", self.authority.as_bytes());
+        let host = if self.authority.starts_with(UNIX) { "localhost" } else { &self.authority };
+        head.field("host", host.as_bytes());
         head.field("user-agent", concat!("ringhold/", env!("CARGO_PKG_VERSION")).as_bytes());
         if let Some(login) = &self.login {
             head.field("authorization", login.authorization().as_bytes());
@@ -333,12 +354,9 @@ impl Client {
         }
     }
 
-    fn connect(&self) -> anyhow::Result<Transport<TcpStream>> {
-        let addresses: Vec<_> = self.authority.to_socket_addrs()?.collect();
-        let stream = crate::dial::connect(&addresses, self.timeout)?;
-        stream.set_read_timeout(Some(self.timeout))?;
-        stream.set_write_timeout(Some(self.timeout))?;
-        stream.set_nodelay(true)?;
+    fn connect(&self) -> anyhow::Result<Transport<Socket>> {
+        let stream = Socket::open(&self.authority, self.timeout)?;
+        stream.set_timeouts(self.timeout, self.timeout)?;
         secure(stream, &self.authority, self.tls.as_ref())
     }
 }
@@ -349,7 +367,7 @@ fn is_tls_error(error: &std::io::Error) -> bool {
 
 /// Requests a node's HTTP address from its RESP port.
 fn http_address(
-    url: Url<'_>,
+    url: &Url,
     login: Option<&Login>,
     tls: Option<&TlsOptions>,
 ) -> anyhow::Result<String> {

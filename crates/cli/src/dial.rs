@@ -1,12 +1,64 @@
 //! Connects to a server by trying all addresses of its name (RFC 8305, section 5).
 
-use std::io;
-use std::net::{SocketAddr, TcpStream};
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
+use std::os::unix::net::UnixStream;
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
 /// How long an address may stay unresponsive before the next one is tried as well.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(200);
+
+/// The start of the address of a Unix socket.
+pub(crate) const UNIX: &str = "unix:";
+
+/// A blocking connection to a server.
+#[derive(Debug)]
+pub(crate) enum Socket {
+    Tcp(TcpStream),
+    Unix(UnixStream),
+}
+
+impl Socket {
+    /// Connects to `HOST:PORT` or `unix:PATH`.
+    pub(crate) fn open(address: &str, timeout: Duration) -> io::Result<Self> {
+        if let Some(path) = address.strip_prefix(UNIX) {
+            return UnixStream::connect(path).map(Self::Unix);
+        }
+        let stream = connect(&Vec::from_iter(address.to_socket_addrs()?), timeout)?;
+        stream.set_nodelay(true).map(|()| Self::Tcp(stream))
+    }
+
+    pub(crate) fn set_timeouts(&self, read: Duration, write: Duration) -> io::Result<()> {
+        let (read, write) = (Some(read), Some(write));
+        match self {
+            Self::Tcp(it) => it.set_read_timeout(read).and_then(|()| it.set_write_timeout(write)),
+            Self::Unix(it) => it.set_read_timeout(read).and_then(|()| it.set_write_timeout(write)),
+        }
+    }
+}
+
+impl Read for Socket {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match self {
+            Self::Tcp(it) => it.read(buffer),
+            Self::Unix(it) => it.read(buffer),
+        }
+    }
+}
+
+impl Write for Socket {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match self {
+            Self::Tcp(it) => it.write(bytes),
+            Self::Unix(it) => it.write(bytes),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
 
 /// Returns the first connection that opens, or the last error. `timeout` applies to each address.
 pub(crate) fn connect(addresses: &[SocketAddr], timeout: Duration) -> io::Result<TcpStream> {

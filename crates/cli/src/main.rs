@@ -16,7 +16,6 @@ mod dial;
 mod environment;
 mod format;
 mod hotkeys;
-mod import;
 mod key;
 mod keys;
 mod log;
@@ -26,17 +25,19 @@ mod namespaces;
 mod node;
 mod operation;
 mod rebalance;
+mod redis_server;
 mod ring;
 mod serve;
 mod slowlog;
 mod status;
 mod top;
+mod transfer;
 mod users;
 
 use std::io::Write;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, FromArgMatches};
+use clap::{ArgMatches, CommandFactory, FromArgMatches};
 
 use crate::args::{Cli, Command};
 
@@ -69,17 +70,37 @@ impl From<Exit> for ExitCode {
 }
 
 fn main() -> ExitCode {
-    let matches = environment::without_empty(Cli::command()).get_matches();
+    let command_line = environment::without_empty(Cli::command());
+    let (words, mut warnings) =
+        match redis_server::translate(std::env::args_os().collect(), &command_line) {
+            Ok(translated) => translated,
+            Err(error) => {
+                print_stderr(&format!("error: {error:#}"));
+                return Exit::Usage.into();
+            }
+        };
+    let matches = command_line.get_matches_from(words);
     let command = match Cli::from_arg_matches(&matches) {
         Ok(cli) => cli.command,
         Err(error) => error.exit(),
     };
-    let warnings = environment::warnings(&Cli::command(), matches.subcommand_name());
+    warnings.extend(environment::warnings(&Cli::command(), matches.subcommand_name()));
     if !matches!(command, Command::Serve(_)) {
         warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
     }
-    let outcome = match command {
-        Command::Serve(args) => serve::run(*args, &warnings),
+    match run(command, &matches, &warnings) {
+        Ok(exit) => exit.into(),
+        Err(error) if is_broken_stdout_pipe(&error) => Exit::NotDone.into(),
+        Err(error) => {
+            print_stderr(&format!("error: {error:#}"));
+            Exit::NotDone.into()
+        }
+    }
+}
+
+fn run(command: Command, matches: &ArgMatches, warnings: &[String]) -> anyhow::Result<Exit> {
+    match command {
+        Command::Serve(args) => serve::run(*args, warnings),
         Command::Dev(args) => dev::run(&args),
         Command::Get(args) => keys::get(&args),
         Command::Set(args) => keys::set(&args),
@@ -87,7 +108,8 @@ fn main() -> ExitCode {
         Command::Incr(args) => keys::incr(&args),
         Command::Ttl(args) => keys::ttl(&args),
         Command::Keys(args) => keys::keys(&args),
-        Command::Import(args) => import::run(&args),
+        Command::Import(args) => transfer::import::run(&args),
+        Command::Export(args) => transfer::export::run(&args),
         Command::Hotkeys(args) => hotkeys::run(&args),
         Command::Status(args) => status::status(&args),
         Command::Top(args) => top::run(&args),
@@ -111,14 +133,6 @@ fn main() -> ExitCode {
         Command::Version(args) => status::version(&args),
         Command::Completions(args) => status::completions(&args),
         Command::Manual(args) => manual::run(&args),
-    };
-    match outcome {
-        Ok(exit) => exit.into(),
-        Err(error) if is_broken_stdout_pipe(&error) => Exit::NotDone.into(),
-        Err(error) => {
-            print_stderr(&format!("error: {error:#}"));
-            Exit::NotDone.into()
-        }
     }
 }
 

@@ -28,7 +28,8 @@ pub(crate) struct SizingArgs {
 /// Runs `ringhold explain`.
 pub(crate) fn explain(ExplainArgs { key, client }: &ExplainArgs) -> anyhow::Result<Exit> {
     anyhow::ensure!(!key.as_ref().is_empty(), "the key is empty");
-    let path = format!("/v1/cluster/explain/{}?ns={}", encoded(key), encoded(&client.namespace));
+    let namespace = client.selected_namespace()?;
+    let path = format!("/v1/cluster/explain/{}?ns={}", encoded(key), encoded(&namespace));
     send_and_print(client, Effect::Read, "GET", &path, &[], explanation)
 }
 

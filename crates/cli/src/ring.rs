@@ -50,8 +50,9 @@ pub(crate) fn run(args: &RingArgs) -> anyhow::Result<Exit> {
             send_and_print(&args.client, Effect::Read, "GET", "/v1/cluster", &[], shares)
         }
         Action::Locate(args) => {
-            let namespace = Some(&args.client.namespace).filter(|name| *name != "default");
-            let query = namespace.map(|name| format!("?ns={}", encoded(name)));
+            let namespace =
+                Some(args.client.selected_namespace()?).filter(|name| name != "default");
+            let query = namespace.map(|name| format!("?ns={}", encoded(&name)));
             let path =
                 format!("/v1/cluster/locate/{}{}", encoded(&args.key), query.unwrap_or_default());
             send_and_print(&args.client, Effect::Read, "GET", &path, &[], location)

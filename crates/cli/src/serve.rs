@@ -57,6 +57,7 @@ fn serve(args: ServeArgs, log: &Log) -> anyhow::Result<Exit> {
     let config = args.config().map(Path::to_owned);
     let settings = settings(args)?;
     check(&settings, config.as_deref())?;
+    crate::redis_server::leftovers(&settings).iter().for_each(|warning| warn!("{warning}"));
     let mut signals = Signals::new(SIGNALS).context("cannot install signal handlers")?;
     raise_open_file_limit(&settings);
     // During startup a signal terminates the process at once: there is nothing to drain yet, and

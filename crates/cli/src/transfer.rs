@@ -1,47 +1,60 @@
-//! `ringhold import`: copies keys from a Redis or Valkey server, or from an RDB file.
+//! `ringhold import` and `ringhold export`: move keys between Ringhold and Redis or Valkey.
 //!
-//! Both sources yield keys with RDB-encoded values. The [`Importer`] selects them and writes them
-//! over RESP, so permissions, limits and replication apply as they do to any client.
+//! Every source (a server, an RDB file, an append-only file) yields keys with RDB-encoded values to
+//! a [`Sink`], which writes them to a server, compares them with one, or writes them to a file.
+//! Servers are reached over RESP, so permissions, limits and replication apply as to any client.
 
 mod connection;
+mod deadlines;
+mod dialer;
+mod digest;
+pub(crate) mod export;
 mod file;
-mod flags;
+pub(crate) mod flags;
+mod follow;
+pub(crate) mod import;
 mod importer;
-mod live;
+mod input;
+mod key_sets;
+mod logged;
 mod pacer;
 mod pieces;
+mod replay;
 mod report;
+mod scan;
+mod servers;
 mod target;
+mod verifier;
 
-use std::io::Write as _;
-use std::path::Path;
+use ringhold_wire::rdb::file::Entry;
 
-use anyhow::Context as _;
+use flags::CopyArgs;
+use pacer::Pacer;
+use report::Report;
 
-use crate::Exit;
-use file::RdbFile;
-pub(crate) use flags::ImportArgs;
-use importer::Importer;
-use live::Servers;
+/// The state that every transfer has.
+struct Job {
+    args: CopyArgs,
+    pacer: Pacer,
+    report: Report,
+}
 
-/// Runs the import. The report is printed even if an error ends it early.
-pub(crate) fn run(args: &ImportArgs) -> anyhow::Result<Exit> {
-    args.check()?;
-    let mut importer;
-    let copied = if args.source.contains("://") {
-        let servers = Servers::discover(args)?;
-        importer = Importer::connect(args)?;
-        servers.copy(&mut importer)
-    } else {
-        let file = RdbFile::verify(Path::new(&args.source))?;
-        importer = Importer::connect(args)?;
-        file.copy(&mut importer)
-    };
-    let result = copied.and_then(|()| importer.finish());
-    let mut report = importer.report;
-    report.is_finished = result.is_ok();
-    let text = if args.json { format!("{}\n", report.json()) } else { report.text() };
-    std::io::stdout().write_all(text.as_bytes()).context(crate::STDOUT)?;
-    result.context("the import is incomplete (another run starts over)")?;
-    Ok(if report.has_failures() { Exit::NotDone } else { Exit::Done })
+impl Job {
+    fn new(args: CopyArgs, pacer: Pacer, verb: &'static str) -> Self {
+        Self { args, pacer, report: Report::new(verb) }
+    }
+}
+
+/// Receives the contents of a source. An error ends the transfer; a key that is skipped goes into
+/// the report.
+trait Sink {
+    fn job(&mut self) -> &mut Job;
+
+    /// Returns the Unix time in milliseconds that the deadlines of entries refer to.
+    fn unix_ms(&self) -> i64;
+
+    fn add(&mut self, entry: &Entry<'_>) -> anyhow::Result<()>;
+
+    /// Receives the source code of a function library.
+    fn add_library(&mut self, code: &[u8]) -> anyhow::Result<()>;
 }

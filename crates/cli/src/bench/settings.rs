@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use clap::{Args, ValueEnum};
+use ringhold::client::Url;
 use ringhold::tls::Connector;
 use ringhold_types::quantity::parse_duration;
 
@@ -189,18 +190,22 @@ impl BenchArgs {
         let url = first_usable(&self.endpoint, |endpoint| {
             let url = parse_endpoint(endpoint)?;
             if self.endpoint.contains(',') {
-                std::net::TcpStream::connect_timeout(&resolve(url.address)?, PROBE_TIMEOUT)
+                std::net::TcpStream::connect_timeout(&resolve(&url.address)?, PROBE_TIMEOUT)
                     .with_context(|| format!("cannot connect to {}", url.address))?;
             }
             Ok(url)
         })?;
-        let host = url.address;
+        let host = &*url.address;
+        ensure!(
+            url.database.unwrap_or(0) == 0 && !host.starts_with(crate::dial::UNIX),
+            "the benchmark uses database 0 over TCP: give HOST:PORT as --endpoint"
+        );
         let protocol = if url.is_resp { ProtocolName::Resp } else { self.protocol };
-        let codec = Codec::new(protocol, &pattern, values, &self.framing(host)?)?;
+        let codec = Codec::new(protocol, &pattern, values, &self.framing(&url)?)?;
         Ok(Plan {
             address: resolve(host)?,
             host: host.to_owned(),
-            tls: self.access.tls(url).as_ref().map(Connector::new).transpose()?,
+            tls: self.access.tls(&url).as_ref().map(Connector::new).transpose()?,
             codec,
             connections: self.connections,
             idle_connections: self.idle_connections,
@@ -252,7 +257,7 @@ impl BenchArgs {
         Ok(if len > 4 { format!("key:%0{}d", len - 4) } else { format!("%0{len}d") })
     }
 
-    fn framing(&self, host: &str) -> anyhow::Result<Framing> {
+    fn framing(&self, url: &Url) -> anyhow::Result<Framing> {
         ensure!(self.path_prefix.starts_with('/'), "--path-prefix must start with `/`");
         let is_visible = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic());
         ensure!(is_visible(&self.path_prefix), "--path-prefix must be printable ASCII");
@@ -263,10 +268,10 @@ impl BenchArgs {
             ensure!(is_visible(&password.replace(' ', "")), "--password must be printable ASCII");
         }
         Ok(Framing {
-            host: host.to_owned(),
+            host: url.address.clone(),
             path_prefix: self.path_prefix.clone(),
             ttl: self.ttl,
-            login: self.access.login(self.password.as_deref())?,
+            login: self.access.login(url, self.password.as_deref())?,
         })
     }
 }

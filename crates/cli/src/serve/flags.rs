@@ -1,5 +1,6 @@
 //! The flags of `serve`, and how they combine with the configuration file and the defaults.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -248,6 +249,9 @@ pub(crate) struct ServeArgs {
     /// TOML configuration file, with the flag names as keys
     #[arg(long, env = "RINGHOLD_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
+    /// The password of redis-server's flag. Other users of the machine can read a command line
+    #[arg(long, hide = true, value_name = "PASSWORD", allow_hyphen_values = true)]
+    requirepass: Option<OsString>,
     /// Stop when the parent process exits, even if it is killed
     #[arg(long, hide = true)]
     pub(super) ends_with_parent: bool,
@@ -316,6 +320,9 @@ pub(crate) fn settings(args: ServeArgs) -> anyhow::Result<NodeConfig> {
         }
     }
     let mut config = NodeConfig::from(basic_settings(args.clone(), file.clone()));
+    if let Some(password) = &args.requirepass {
+        config.set_password(password.as_encoded_bytes());
+    }
     let buffers = BufferLimits::new(machine_memory(), config.memory);
     let len_of = |ByteCount(len)| usize::try_from(len).unwrap_or(usize::MAX);
     config.in_flight_len_max =

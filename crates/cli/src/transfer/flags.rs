@@ -1,10 +1,10 @@
-//! The flags of `ringhold import`.
+//! The flags of `ringhold import` and `ringhold export`.
 
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, bail, ensure};
-use clap::Args;
+use clap::{Args, ValueEnum};
 use ringhold_types::limits::DATABASES;
 use ringhold_types::quantity::Size;
 
@@ -13,12 +13,59 @@ use crate::access::AccessArgs;
 /// Flags of `ringhold import`.
 #[derive(Args, Debug)]
 pub(crate) struct ImportArgs {
-    /// An RDB file, or the redis or rediss URL of a server or of any node of its cluster
+    /// The redis(s), valkey(s) or unix URL of a server or of any node of its cluster; an RDB or
+    /// append-only file, which may be compressed with gzip; an appendonlydir; or - for standard input
     pub(super) source: String,
-    /// Overwrite keys that exist in Ringhold [default: keep them]
+    /// After the copy, keep applying the server's writes until Ctrl-C or SIGTERM. Implies --replace
+    #[arg(long)]
+    pub(super) follow: bool,
+    /// Compare the source with Ringhold instead of importing; with --follow, compare at the end
+    #[arg(long)]
+    pub(super) verify: bool,
+    #[command(flatten)]
+    pub(super) copy: CopyArgs,
+    #[command(flatten)]
+    pub(super) ringhold: EndpointArgs,
+    #[command(flatten)]
+    access: SourceArgs,
+}
+
+/// Flags of `ringhold export`.
+#[derive(Args, Debug)]
+pub(crate) struct ExportArgs {
+    /// An RDB file to write, - for standard output, or the redis(s), valkey(s) or unix URL of a server
+    pub(super) target: String,
+    /// The servers that must load the file [default: redis-7.0, or valkey-9 if a hash field has a TTL]
+    #[arg(long, value_name = "NAME")]
+    pub(super) format: Option<FileFormat>,
+    #[command(flatten)]
+    pub(super) copy: CopyArgs,
+    #[command(flatten)]
+    pub(super) ringhold: EndpointArgs,
+    #[command(flatten)]
+    access: TargetArgs,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(super) enum FileFormat {
+    /// Redis 7.0 or later and every Valkey; drops the TTLs of hash fields
+    #[value(name = "redis-7.0")]
+    Redis70,
+    /// Redis 7.4 or later
+    #[value(name = "redis-7.4")]
+    Redis74,
+    /// Valkey 9 or later
+    #[value(name = "valkey-9")]
+    Valkey9,
+}
+
+/// The flags that select and pace the keys.
+#[derive(Args, Clone, Debug, Default)]
+pub(super) struct CopyArgs {
+    /// Overwrite keys that exist in the target [default: keep them]
     #[arg(long)]
     pub(super) replace: bool,
-    /// Import only this database, optionally into another one; repeatable [default: all]
+    /// Copy only this database, optionally into another one; repeatable [default: all]
     #[arg(long = "db", value_name = "FROM[:TO]", value_parser = parse_databases)]
     databases: Vec<(u64, u64)>,
     /// Maximum keys per second
@@ -30,59 +77,117 @@ pub(crate) struct ImportArgs {
     /// Print the report as JSON
     #[arg(long)]
     pub(super) json: bool,
-    /// Address of the Ringhold node: an http, https, redis or rediss URL. Of several, separated by
-    /// commas, the first that responds is used
+}
+
+/// The flags that reach Ringhold.
+#[derive(Args, Debug)]
+pub(super) struct EndpointArgs {
+    /// Address of the Ringhold node: an http(s), redis(s), valkey(s) or unix URL. Of several,
+    /// separated by commas, the first that responds is used
     #[arg(long, env = "RINGHOLD_ENDPOINT", default_value = "redis://127.0.0.1:7379")]
     #[arg(hide_env_values = true)]
     pub(super) endpoint: String,
     #[command(flatten)]
     pub(super) access: AccessArgs,
-    /// User name on the source [default: the default user]
-    #[arg(long, value_name = "NAME", help_heading = "Source")]
-    source_user: Option<String>,
-    /// File with the password for the source
-    #[arg(long, value_name = "FILE", help_heading = "Source")]
-    source_password_file: Option<PathBuf>,
-    /// Use TLS and trust the authorities in this PEM file [default: those of the system]
-    #[arg(long, value_name = "FILE", help_heading = "Source")]
-    source_tls_ca_file: Option<PathBuf>,
-    /// PEM client certificate, for a source that requires one
-    #[arg(long, value_name = "FILE", help_heading = "Source", requires = "source_key_file")]
-    source_cert_file: Option<PathBuf>,
-    /// PEM private key of the client certificate
-    #[arg(long, value_name = "FILE", help_heading = "Source", requires = "source_cert_file")]
-    source_key_file: Option<PathBuf>,
-    /// Name to expect in the source's certificates [default: each server's host]
-    #[arg(long, value_name = "NAME", help_heading = "Source")]
-    source_tls_server_name: Option<String>,
+}
+
+/// Defines the flags that reach the other server. They differ only in their prefix.
+macro_rules! server_args {
+    ($name:ident, $side:literal, $heading:literal) => {
+        #[derive(Args, Debug)]
+        #[command(next_help_heading = $heading)]
+        struct $name {
+            /// User name on that server [default: the default user]
+            #[arg(long = concat!($side, "-user"), value_name = "NAME")]
+            server_user: Option<String>,
+            /// File with the password for that server
+            #[arg(long = concat!($side, "-password-file"), value_name = "FILE")]
+            server_password: Option<PathBuf>,
+            /// Use TLS and trust the certificates in this PEM file [default: those of the system]
+            #[arg(long = concat!($side, "-tls-ca-file"), value_name = "FILE")]
+            server_ca: Option<PathBuf>,
+            /// PEM client certificate, for a server that requires one
+            #[arg(long = concat!($side, "-cert-file"), value_name = "FILE", requires = "server_key")]
+            server_cert: Option<PathBuf>,
+            /// PEM private key of the client certificate
+            #[arg(long = concat!($side, "-key-file"), value_name = "FILE", requires = "server_cert")]
+            server_key: Option<PathBuf>,
+            /// Name to expect in that server's certificates [default: each server's host]
+            #[arg(long = concat!($side, "-tls-server-name"), value_name = "NAME")]
+            server_name: Option<String>,
+            /// Use TLS and accept any certificate, so anyone on the network path can read the data
+            #[arg(long = concat!($side, "-tls-insecure"), conflicts_with = "server_ca")]
+            server_insecure: bool,
+        }
+
+        impl $name {
+            fn access(&self) -> ServerAccess {
+                let access = AccessArgs {
+                    user: self.server_user.clone(),
+                    password_file: self.server_password.clone(),
+                    tls_ca_file: self.server_ca.clone(),
+                    cert_file: self.server_cert.clone(),
+                    key_file: self.server_key.clone(),
+                    tls_server_name: self.server_name.clone(),
+                };
+                let flag_prefix = concat!("--", $side, "-");
+                ServerAccess { access, is_unverified: self.server_insecure, flag_prefix }
+            }
+        }
+    };
+}
+
+server_args!(SourceArgs, "source", "Source");
+server_args!(TargetArgs, "target", "Target");
+
+/// The credentials and TLS settings for one side.
+pub(super) struct ServerAccess {
+    pub(super) access: AccessArgs,
+    pub(super) is_unverified: bool,
+    /// The start of the names of that side's flags.
+    pub(super) flag_prefix: &'static str,
 }
 
 impl ImportArgs {
-    pub(super) fn source_access(&self) -> AccessArgs {
-        AccessArgs {
-            user: self.source_user.clone(),
-            password_file: self.source_password_file.clone(),
-            tls_ca_file: self.source_tls_ca_file.clone(),
-            cert_file: self.source_cert_file.clone(),
-            key_file: self.source_key_file.clone(),
-            tls_server_name: self.source_tls_server_name.clone(),
-        }
+    pub(super) fn source_access(&self) -> ServerAccess {
+        self.access.access()
     }
+}
 
-    /// Checks the flags. The errors do not quote an address, which may hold a password.
-    pub(super) fn check(&self) -> anyhow::Result<()> {
-        ensure!(
-            !self.source.contains(['@', '?']) || std::path::Path::new(&self.source).exists(),
-            "the source has credentials or options: use --source-user and --source-password-file"
-        );
-        ensure!(
-            !self.endpoint.contains('?'),
-            "--endpoint has options: use --password-file or --db"
-        );
-        for &(from, to) in &self.databases {
-            ensure!(self.target_database(from) == Some(to), "--db lists {from} twice: keep one");
+impl ExportArgs {
+    pub(super) fn target_access(&self) -> ServerAccess {
+        self.access.access()
+    }
+}
+
+impl EndpointArgs {
+    pub(super) fn server_access(&self) -> ServerAccess {
+        ServerAccess { access: self.access.clone(), is_unverified: false, flag_prefix: "--" }
+    }
+}
+
+impl CopyArgs {
+    /// Checks the flags, and adds the databases that the URLs of the source and the target name.
+    pub(super) fn with_databases(
+        &self,
+        from: Option<u64>,
+        to: Option<u64>,
+    ) -> anyhow::Result<Self> {
+        let mut args = self.clone();
+        for &(from, to) in &args.databases {
+            ensure!(args.target_database(from) == Some(to), "--db lists {from} twice: keep one");
         }
-        Ok(())
+        // Services append `/0` to every URL.
+        if args.databases.is_empty() {
+            let to = to.filter(|to| *to > 0 || from.is_some());
+            args.databases.extend(to.or(from).map(|to| (from.unwrap_or(0), to)));
+        } else {
+            ensure!(
+                from.unwrap_or(0) == 0 && to.unwrap_or(0) == 0,
+                "both a URL and --db select a database: keep one of them"
+            );
+        }
+        Ok(args)
     }
 
     /// Returns the database that receives `source`, or `None` if `source` is not selected.
@@ -91,6 +196,24 @@ impl ImportArgs {
             return Some(source);
         }
         self.databases.iter().rfind(|(from, _)| *from == source).map(|(_, to)| *to)
+    }
+
+    /// Returns the selected pairs of a source database and one of Ringhold.
+    pub(super) fn database_pairs(&self) -> Vec<(u64, u64)> {
+        let is_valid = |(_, to): &(u64, u64)| *to < DATABASES.into();
+        match &self.databases[..] {
+            [] => (0..DATABASES.into()).map(|it| (it, it)).collect(),
+            pairs => pairs.iter().copied().filter(is_valid).collect(),
+        }
+    }
+
+    /// Fails if two databases go into one, where their keys could not be told apart.
+    pub(super) fn check_distinct_targets(&self) -> anyhow::Result<()> {
+        for &(from, to) in &self.databases {
+            let is_shared = self.databases.iter().any(|it| it.1 == to && it.0 != from);
+            ensure!(!is_shared, "--db maps two databases to {to}: give each its own");
+        }
+        Ok(())
     }
 }
 

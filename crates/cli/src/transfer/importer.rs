@@ -8,11 +8,11 @@ use ringhold_types::size::ByteSize;
 use ringhold_wire::rdb::file::Entry;
 use ringhold_wire::rdb::{Encoded, Kind, Limits, Part, RdbError};
 
-use super::connection::{Reply, encoded};
-use super::pacer::{Pacer, now};
-use super::report::{Report, Skip};
+use super::connection::{Reply, encoded, field};
+use super::pacer::now;
+use super::report::Skip;
 use super::target::Target;
-use super::{ImportArgs, pieces};
+use super::{Job, Sink, pieces};
 
 /// A batch is sent once it has this many keys or bytes.
 const BATCH_KEYS_MAX: usize = 512;
@@ -24,11 +24,9 @@ const RESTORE_WEIGHT_MAX: usize = 4 << 20;
 const PART_WEIGHT: usize = 64;
 const ITEM_WEIGHT: usize = 4;
 
-pub(super) struct Importer<'a> {
-    pub(super) args: &'a ImportArgs,
+pub(super) struct Importer {
+    pub(super) job: Job,
     pub(super) target: Target,
-    pub(super) pacer: Pacer,
-    pub(super) report: Report,
     batch: Batch,
     /// The databases that have been cleared of partial keys.
     cleaned: BTreeSet<u64>,
@@ -56,33 +54,59 @@ struct Size {
     has_unexpired_part: bool,
 }
 
-impl<'a> Importer<'a> {
-    pub(super) fn connect(args: &'a ImportArgs) -> anyhow::Result<Self> {
-        let (target, pacer) = (Target::connect(args)?, Pacer::new(args)?);
-        Ok(Self {
-            args,
-            target,
-            pacer,
-            report: Report::new(),
-            batch: Batch::default(),
-            cleaned: BTreeSet::new(),
-        })
+impl Sink for Importer {
+    fn job(&mut self) -> &mut Job {
+        &mut self.job
     }
 
-    /// Imports or skips a key. Fails only if the import cannot continue.
-    pub(super) fn add(&mut self, entry: &Entry<'_>) -> anyhow::Result<()> {
-        self.pacer.check_interrupt()?;
-        let Some(database) = self.args.target_database(entry.database) else { return Ok(()) };
-        let (plan, mut len) = (self.plan(entry, database), 0);
-        if database < u64::from(DATABASES) && database != self.target.connection.database() {
-            self.flush()?;
-            self.target.connection.select(database)?;
+    fn unix_ms(&self) -> i64 {
+        self.target.clock.unix_ms()
+    }
+
+    fn add(&mut self, entry: &Entry<'_>) -> anyhow::Result<()> {
+        if let Err(skip) = self.write(entry)? {
+            self.job.report.record(entry.database, &entry.key, Err(skip));
         }
-        if database == self.target.connection.database() && self.cleaned.insert(database) {
-            pieces::delete_unfinished(self)?;
+        Ok(())
+    }
+
+    fn add_library(&mut self, code: &[u8]) -> anyhow::Result<()> {
+        let mut args: Vec<&[u8]> = vec![b"FUNCTION", b"LOAD"];
+        args.extend(self.job.args.replace.then_some(&b"REPLACE"[..]));
+        args.push(code);
+        // Every primary of a cluster has the same libraries.
+        match self.target.request(&args, &self.job.pacer)? {
+            Reply::Error(text) if text.starts_with("ERR Library") && text.ends_with("exists") => {}
+            Reply::Error(text) => {
+                let name = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
+                let skip = Skip::Failed(format!("a function library was refused: {text}"));
+                self.job.report.record(0, name, Err(skip));
+            }
+            Reply::Null | Reply::Integer(_) | Reply::Bytes(_) | Reply::Array(_) => {
+                self.job.report.count("function_libraries", 1);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Importer {
+    pub(super) fn new(job: Job, target: Target) -> Self {
+        Self { job, target, batch: Batch::default(), cleaned: BTreeSet::new() }
+    }
+
+    /// Writes a key now or with the next batch. Returns the reason if it is skipped outright.
+    pub(super) fn write(&mut self, entry: &Entry<'_>) -> anyhow::Result<Result<(), Skip>> {
+        self.job.pacer.check_interrupt()?;
+        let Some(database) = self.job.args.target_database(entry.database) else {
+            return Ok(Ok(()));
+        };
+        let (plan, mut len) = (self.plan(entry, database), 0);
+        if self.has_database(database) {
+            self.select(database)?;
         }
         match plan {
-            Err(skip) => self.report.record(entry.database, &entry.key, Err(skip)),
+            Err(skip) => return Ok(Err(skip)),
             Ok(Plan::Command(command)) => {
                 len = command.len();
                 self.batch.len += len;
@@ -92,22 +116,35 @@ impl<'a> Importer<'a> {
             Ok(Plan::Pieces(kind)) => {
                 self.flush()?;
                 let outcome = pieces::write(entry, kind, self)?;
-                self.report.record(entry.database, &entry.key, outcome);
+                self.job.report.record(entry.database, &entry.key, outcome);
             }
         }
-        let due = self.pacer.charge(1, len, now());
+        let due = self.job.pacer.charge(1, len, now());
         if due.is_some()
             || self.batch.keys.len() >= BATCH_KEYS_MAX
             || self.batch.len >= BATCH_LEN_MAX
         {
             self.flush()?;
         }
-        due.map_or(Ok(()), |due| self.pacer.wait_until(due))
+        due.map_or(Ok(()), |due| self.job.pacer.wait_until(due)).map(Ok)
+    }
+
+    /// Selects a database of the target. The first time, this deletes its partial keys.
+    pub(super) fn select(&mut self, database: u64) -> anyhow::Result<()> {
+        if database != self.target.connection.database {
+            self.flush()?;
+            self.target.select(database, &self.job.pacer)?;
+        }
+        if self.cleaned.insert(database) { pieces::delete_unfinished(self) } else { Ok(()) }
+    }
+
+    fn has_database(&self, database: u64) -> bool {
+        database < DATABASES.into() || !self.target.is_ringhold()
     }
 
     pub(super) fn flush(&mut self) -> anyhow::Result<()> {
         let Batch { commands, keys, .. } = take(&mut self.batch);
-        let replies = self.target.run_idempotent(&commands, &self.pacer)?;
+        let replies = self.target.run_idempotent(&commands, &self.job.pacer)?;
         for ((database, key), reply) in keys.into_iter().zip(replies) {
             let outcome = match reply {
                 _ if reply.has_code(&["BUSYKEY"]) => Err(Skip::Exists),
@@ -115,25 +152,22 @@ impl<'a> Importer<'a> {
                 Reply::Error(text) => Err(Skip::Failed(text)),
                 Reply::Bytes(_) | Reply::Integer(_) | Reply::Array(_) => Ok(()),
             };
-            self.report.record(database, &key, outcome);
+            self.job.report.record(database, &key, outcome);
         }
         Ok(())
     }
 
     pub(super) fn finish(&mut self) -> anyhow::Result<()> {
         self.flush()?;
-        let count = self.target.evicted_count()?;
-        self.report.warn("keys that the nodes evicted meanwhile (raise --memory)", count);
-        self.report.has_evictions = count > 0;
-        Ok(())
+        self.target.report_losses(&self.job.pacer, &mut self.job.report)
     }
 
     fn plan(&self, entry: &Entry<'_>, database: u64) -> Result<Plan, Skip> {
-        let (now_ms, len_max) = (self.target.unix_ms(), self.target.value_len_max);
+        let (now_ms, len_max) = (self.unix_ms(), self.target.value_len_max);
         if entry.deadline_ms.is_some_and(|ms| ms <= now_ms) {
             return Err(Skip::Expired);
         }
-        if database >= u64::from(DATABASES) {
+        if !self.has_database(database) {
             return Err(Skip::Failed(
                 "Ringhold has databases 0 to 15: use --db FROM:TO".to_owned(),
             ));
@@ -144,15 +178,28 @@ impl<'a> Importer<'a> {
         let (kind, size) = (entry.value.kind()?, Size::of(entry.value, now_ms)?);
         if size.string_len_max > len_max {
             let limit = ByteSize::from(len_max);
-            return Err(Skip::Failed(format!("a value exceeds {limit}: raise --max-value")));
+            let setting =
+                if self.target.is_ringhold() { "--max-value" } else { "proto-max-bulk-len" };
+            return Err(Skip::Failed(format!("a value exceeds {limit}: raise {setting}")));
         }
         if !size.has_unexpired_part {
             return Err(Skip::Expired);
         }
-        if kind != Kind::String && size.weight > RESTORE_WEIGHT_MAX.min(len_max) {
+        if kind != Kind::String && !self.can_restore(entry.value, &size) {
             return Ok(Plan::Pieces(kind));
         }
         Ok(Plan::Command(if kind == Kind::String { self.set(entry)? } else { self.restore(entry) }))
+    }
+
+    /// Returns whether one `RESTORE` can carry a collection.
+    fn can_restore(&self, value: Encoded<'_>, size: &Size) -> bool {
+        let Target { info, value_len_max, .. } = &self.target;
+        if self.target.is_ringhold() {
+            return size.weight <= RESTORE_WEIGHT_MAX.min(*value_len_max);
+        }
+        // Ringhold encodes the TTLs of fields as Valkey 9 does.
+        let major = field(info, "valkey_version").and_then(|it| it.split('.').next()?.parse().ok());
+        value.encoded_len() < value_len_max / 2 && (!value.has_field_ttls() || major >= Some(9_u32))
     }
 
     /// Encodes the write of a string. Unlike `RESTORE`, `SET` accepts more than 64 MiB.
@@ -162,7 +209,7 @@ impl<'a> Importer<'a> {
             if let Part::String(value) = part {
                 let mut args: Vec<&[u8]> = vec![b"SET", &entry.key, value];
                 args.extend(deadline.iter().flat_map(|ms| [b"PXAT", ms.as_bytes()]));
-                args.extend((!self.args.replace).then_some(&b"NX"[..]));
+                args.extend((!self.job.args.replace).then_some(&b"NX"[..]));
                 command = encoded(&args);
             }
             Ok(())
@@ -175,7 +222,7 @@ impl<'a> Importer<'a> {
             (entry.deadline_ms.unwrap_or(0).to_string(), entry.value.to_payload());
         let mut args: Vec<&[u8]> =
             vec![b"RESTORE", &entry.key, deadline.as_bytes(), &payload, b"ABSTTL"];
-        args.extend(self.args.replace.then_some(&b"REPLACE"[..]));
+        args.extend(self.job.args.replace.then_some(&b"REPLACE"[..]));
         encoded(&args)
     }
 }

@@ -1,4 +1,4 @@
-//! The rate limits of an import, and waits that a signal can end.
+//! The rate limits of a transfer, and waits that a signal can end.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use anyhow::ensure;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag::{register, register_conditional_default};
 
-use super::ImportArgs;
+use super::flags::CopyArgs;
 
 /// How far the import may be ahead of its limits or catch up with them. Also the period at which a
 /// wait checks for signals.
@@ -18,7 +18,7 @@ const SLACK: Duration = Duration::from_millis(20);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
-#[expect(clippy::disallowed_methods, reason = "the import's only clock")]
+#[expect(clippy::disallowed_methods, reason = "the transfer's only clock")]
 pub(super) fn now() -> Instant {
     Instant::now()
 }
@@ -31,15 +31,25 @@ pub(super) struct Pacer {
     is_interrupted: Arc<AtomicBool>,
 }
 
+/// Returns a flag that the first SIGINT or SIGTERM sets. A second one ends the process.
+pub(super) fn catch_signals() -> anyhow::Result<Arc<AtomicBool>> {
+    let is_signaled = Arc::default();
+    for signal in [SIGINT, SIGTERM] {
+        register_conditional_default(signal, Arc::clone(&is_signaled))?;
+        register(signal, Arc::clone(&is_signaled))?;
+    }
+    Ok(is_signaled)
+}
+
 impl Pacer {
-    /// Also makes the first SIGINT or SIGTERM end the import with a report.
-    pub(super) fn new(args: &ImportArgs) -> anyhow::Result<Self> {
-        let is_interrupted = Arc::default();
-        for signal in [SIGINT, SIGTERM] {
-            register_conditional_default(signal, Arc::clone(&is_interrupted))?;
-            register(signal, Arc::clone(&is_interrupted))?;
-        }
-        Ok(Self { limits: [args.rate, args.bandwidth], due: [now(); 2], is_interrupted })
+    /// Returns a pacer whose waits and checks fail once `is_interrupted` is set.
+    pub(super) fn new(args: &CopyArgs, is_interrupted: Arc<AtomicBool>) -> Self {
+        Self { limits: [args.rate, args.bandwidth], due: [now(); 2], is_interrupted }
+    }
+
+    /// Returns a pacer without limits that the same signals interrupt.
+    pub(super) fn unlimited(&self) -> Self {
+        Self::new(&CopyArgs::default(), Arc::clone(&self.is_interrupted))
     }
 
     /// Counts work. Returns the time to wait for, if the import is ahead of a limit.
@@ -65,11 +75,11 @@ impl Pacer {
         Ok(())
     }
 
-    /// Waits before the retry of a write that was first sent at `start`, or gives up with `error`.
+    /// Waits before the retry of a request that was first sent at `start`, or gives up with `error`.
     pub(super) fn back_off(&self, start: Instant, error: &str) -> anyhow::Result<()> {
         ensure!(
             now() < start + RETRY_TIMEOUT,
-            "Ringhold has been unavailable for a minute: {error}"
+            "a server has been unavailable for a minute: {error}"
         );
         self.wait_until(now() + RETRY_DELAY)
     }

@@ -5,6 +5,7 @@
 
 use std::mem::take;
 
+use anyhow::Context as _;
 use ringhold_wire::rdb::file::Entry;
 use ringhold_wire::rdb::{Element, Kind, Part, Pending, RdbError, StreamHeader};
 
@@ -47,12 +48,9 @@ impl From<RdbError> for Stop {
 
 /// Deletes the partial keys that an earlier import has left in the selected database. Their
 /// originals may since have shrunk or expired.
-pub(super) fn delete_unfinished(importer: &mut Importer<'_>) -> anyhow::Result<()> {
-    let Importer { target, pacer, .. } = importer;
-    let mut run = |args: &[&[u8]]| match target.run_idempotent(&[encoded(args)], pacer)?.pop() {
-        Some(Reply::Error(text)) => Err(anyhow::anyhow!("cannot clean up partial keys: {text}")),
-        reply => Ok(reply.unwrap_or(Reply::Null)),
-    };
+pub(super) fn delete_unfinished(importer: &mut Importer) -> anyhow::Result<()> {
+    let (target, pacer) = (&mut importer.target, &importer.job.pacer);
+    let mut run = |args: &[&[u8]]| target.run(args, pacer).context("cannot clean up partial keys");
     // `SMEMBERS` is refused while a node runs an older release, which can still take strings.
     if run(&[b"EXISTS", UNFINISHED])? == Reply::Integer(0) {
         return Ok(());
@@ -66,11 +64,11 @@ pub(super) fn delete_unfinished(importer: &mut Importer<'_>) -> anyhow::Result<(
     Ok(())
 }
 
-/// Writes one key to the selected database. A key that Ringhold refuses partway is deleted.
+/// Writes one key to the selected database. A key that the target refuses partway is deleted.
 pub(super) fn write(
     entry: &Entry<'_>,
     kind: Kind,
-    importer: &mut Importer<'_>,
+    importer: &mut Importer,
 ) -> anyhow::Result<Result<(), Skip>> {
     match write_marked(entry, kind, importer) {
         Ok(()) => Ok(Ok(())),
@@ -80,9 +78,9 @@ pub(super) fn write(
     }
 }
 
-fn write_marked(entry: &Entry<'_>, kind: Kind, importer: &mut Importer<'_>) -> Result<(), Stop> {
+fn write_marked(entry: &Entry<'_>, kind: Kind, importer: &mut Importer) -> Result<(), Stop> {
     let key = &*entry.key;
-    if !importer.args.replace && run(&[b"EXISTS", key], importer)? == 1 {
+    if !importer.job.args.replace && run(&[b"EXISTS", key], importer)? == 1 {
         return Err(Stop::Skipped(Skip::Exists));
     }
     run(&[b"SADD", UNFINISHED, key], importer)?;
@@ -105,7 +103,7 @@ fn write_marked(entry: &Entry<'_>, kind: Kind, importer: &mut Importer<'_>) -> R
     result
 }
 
-fn attempt(entry: &Entry<'_>, kind: Kind, importer: &mut Importer<'_>) -> Result<(), Stop> {
+fn attempt(entry: &Entry<'_>, kind: Kind, importer: &mut Importer) -> Result<(), Stop> {
     let [add, length] = match kind {
         Kind::List => ["RPUSH", "LLEN"],
         Kind::Set => ["SADD", "SCARD"],
@@ -122,7 +120,7 @@ fn attempt(entry: &Entry<'_>, kind: Kind, importer: &mut Importer<'_>) -> Result
     })?;
     pieces.send(importer)?;
     let len = run(&[length.as_bytes(), key], importer)?;
-    let checked_ms = importer.target.unix_ms().saturating_add(CLOCK_MARGIN_MS);
+    let checked_ms = importer.target.clock.unix_ms().saturating_add(CLOCK_MARGIN_MS);
     let unexpired = pieces.deadlines_ms.iter().map(|ms| i64::from(*ms > checked_ms));
     if len < pieces.lasting_count + unexpired.sum::<i64>() {
         let reason = "the key was evicted or changed while it was written: check --memory";
@@ -132,17 +130,18 @@ fn attempt(entry: &Entry<'_>, kind: Kind, importer: &mut Importer<'_>) -> Result
         run(&[b"PEXPIREAT", key, ms.to_string().as_bytes()], importer)?;
     }
     importer
+        .job
         .report
-        .warn("pending IDs of deleted stream entries not imported", pieces.unclaimed_count);
+        .warn("pending IDs of deleted stream entries not copied", pieces.unclaimed_count);
     Ok(())
 }
 
 /// Runs an idempotent command with an integer reply.
-fn run(args: &[&[u8]], importer: &mut Importer<'_>) -> Result<i64, Stop> {
-    match importer.target.run_idempotent(&[encoded(args)], &importer.pacer)?.pop() {
+fn run(args: &[&[u8]], importer: &mut Importer) -> Result<i64, Stop> {
+    match importer.target.run_idempotent(&[encoded(args)], &importer.job.pacer)?.pop() {
         Some(Reply::Integer(number)) => Ok(number),
         Some(Reply::Error(text)) => Err(Stop::Skipped(Skip::Failed(text))),
-        _ => Err(anyhow::anyhow!("Ringhold sent an unexpected reply").into()),
+        _ => Err(anyhow::anyhow!("the target sent an unexpected reply").into()),
     }
 }
 
@@ -216,10 +215,10 @@ impl Pieces<'_> {
     ) {
         self.deadlines_ms.extend(deadline_ms);
         if let Some(ms) = deadline_ms.map(|ms| ms.max(0).to_string()) {
-            return self.queue(
-                &[b"HSETEX", self.key, b"PXAT", ms.as_bytes(), b"FIELDS", b"1", name, value],
-                "",
-            );
+            // Redis 7.4 has no `HSETEX`.
+            self.queue(&[b"HSET", self.key, name, value], "");
+            return self
+                .queue(&[b"HPEXPIREAT", self.key, ms.as_bytes(), b"FIELDS", b"1", name], "");
         }
         self.lasting_count += 1;
         let score = (kind == Kind::SortedSet).then(|| format!("{score:e}").into_bytes());
@@ -239,18 +238,18 @@ impl Pieces<'_> {
     }
 
     /// Runs the unsent commands, each once and in order.
-    fn send(&mut self, importer: &mut Importer<'_>) -> Result<(), Stop> {
-        importer.pacer.check_interrupt()?;
+    fn send(&mut self, importer: &mut Importer) -> Result<(), Stop> {
+        importer.job.pacer.check_interrupt()?;
         if !self.args.is_empty() {
             let args = [self.add, self.key].into_iter().chain(self.args.iter().map(Vec::as_slice));
             self.commands.push(encoded(&Vec::from_iter(args)));
             self.args.clear();
         }
         let (mut commands, start) = (take(&mut self.commands), now());
-        let due = importer.pacer.charge(0, commands.iter().map(Vec::len).sum(), start);
+        let due = importer.job.pacer.charge(0, commands.iter().map(Vec::len).sum(), start);
         self.len = 0;
         loop {
-            let replies = importer.target.pipeline(&commands)?;
+            let replies = importer.target.pipeline(&commands, &importer.job.pacer)?;
             let done_count = replies.iter().take_while(|it| !matches!(it, Reply::Error(_))).count();
             let (done, rest) = replies.split_at(done_count);
             self.unclaimed_count +=
@@ -259,12 +258,12 @@ impl Pieces<'_> {
             if transient_error(first).is_none() {
                 return Err(Stop::Skipped(Skip::Failed(text.clone())));
             }
-            importer.pacer.back_off(start, text)?;
+            importer.job.pacer.back_off(start, text)?;
             if !rest.iter().all(|it| it.has_code(NOT_EXECUTED)) {
                 return Err(Stop::InDoubt(text.clone()));
             }
             commands.drain(..done_count);
         }
-        Ok(due.map_or(Ok(()), |due| importer.pacer.wait_until(due))?)
+        Ok(due.map_or(Ok(()), |due| importer.job.pacer.wait_until(due))?)
     }
 }

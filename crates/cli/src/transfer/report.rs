@@ -1,26 +1,32 @@
-//! The progress bar and the final report of an import.
+//! The progress bar and the final report of a transfer.
 
 use std::collections::BTreeMap;
+use std::io::Write;
 use std::time::{Duration, Instant};
 
+use anyhow::Context as _;
 use indicatif::{ProgressBar, ProgressStyle};
 use ringhold_wire::rdb::RdbError;
 use serde_json::{Value, json};
 
+use super::Job;
 use super::connection::shown;
 use super::pacer::now;
+use crate::Exit;
 
 /// Maximum number of distinct failures. Further ones are counted together.
 const REASONS_MAX: usize = 32;
 /// Maximum number of keys that are named for each reason.
 const EXAMPLES_MAX: usize = 5;
 
-/// The reason why a key was not imported.
+/// The reason why a key was not copied, or did not match.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Skip {
     Exists,
     Expired,
-    /// The key should have been imported. The text is safe to print.
+    /// The two sides differ in the way that is described.
+    Differs(&'static str),
+    /// The key should have been copied. The text is safe to print.
     Failed(String),
 }
 
@@ -33,8 +39,9 @@ impl From<RdbError> for Skip {
 impl Skip {
     fn code_and_reason(&self) -> (&'static str, &str) {
         match self {
-            Self::Exists => ("exists", "already in Ringhold (--replace overwrites)"),
+            Self::Exists => ("exists", "already in the target (--replace overwrites)"),
             Self::Expired => ("expired", "expired or deleted in the source"),
+            Self::Differs(how) => ("differs", how),
             Self::Failed(text) => ("failed", text),
         }
     }
@@ -49,31 +56,72 @@ struct Skipped {
 
 pub(super) struct Report {
     /// Whether the whole source has been read.
-    pub(super) is_finished: bool,
-    pub(super) has_evictions: bool,
+    is_finished: bool,
+    has_losses: bool,
+    /// What happens to a key, such as "imported".
+    verb: &'static str,
     start: Instant,
-    imported_count: u64,
+    done_count: u64,
+    /// Further figures, by their names in JSON.
+    totals: BTreeMap<&'static str, u64>,
     skipped: BTreeMap<Skip, Skipped>,
     warnings: BTreeMap<&'static str, u64>,
 }
 
+impl Job {
+    /// Prints the report, also if an error has ended the transfer early.
+    pub(super) fn conclude(
+        mut self,
+        result: anyhow::Result<()>,
+        out: &mut dyn Write,
+    ) -> anyhow::Result<Exit> {
+        let report = &mut self.report;
+        report.is_finished = result.is_ok();
+        let text = if self.args.json { format!("{}\n", report.json()) } else { report.text() };
+        out.write_all(text.as_bytes()).context(crate::STDOUT)?;
+        result.map(|()| if report.has_failures() { Exit::NotDone } else { Exit::Done })
+    }
+}
+
 impl Report {
-    pub(super) fn new() -> Self {
-        let (skipped, warnings) = Default::default();
-        Self {
-            is_finished: false,
-            has_evictions: false,
-            start: now(),
-            imported_count: 0,
-            skipped,
-            warnings,
-        }
+    pub(super) fn new(verb: &'static str) -> Self {
+        let (totals, skipped, warnings) = Default::default();
+        let (is_finished, has_losses, start) = (false, false, now());
+        Self { is_finished, has_losses, verb, start, done_count: 0, totals, skipped, warnings }
+    }
+
+    pub(super) fn done_count(&self) -> u64 {
+        self.done_count
+    }
+
+    /// Adds to one of the further figures.
+    pub(super) fn count(&mut self, name: &'static str, count: u64) {
+        *self.totals.entry(name).or_default() += count;
+    }
+
+    /// Moves the keys that were done since there were `done_count` to one of the further figures.
+    pub(super) fn count_as(&mut self, name: &'static str, done_count: u64) {
+        let count = std::mem::replace(&mut self.done_count, done_count) - done_count;
+        self.count(name, count);
+    }
+
+    /// Forgets the keys that were copied, because they are about to be copied again.
+    pub(super) fn restart(&mut self) {
+        self.done_count = 0;
+        self.totals.remove("function_libraries");
+        self.skipped.clear();
+    }
+
+    /// Returns the description of a key that has failed, if there is one.
+    pub(super) fn first_failure(&self) -> Option<String> {
+        let (skip, skipped) = self.skipped.iter().find(|it| matches!(it.0, Skip::Failed(_)))?;
+        Some(format!("{}: {}", skipped.examples.first()?.1, skip.code_and_reason().1))
     }
 
     pub(super) fn record(&mut self, database: u64, key: &[u8], outcome: Result<(), Skip>) {
         let skip = match outcome {
             Ok(()) => {
-                self.imported_count += 1;
+                self.done_count += 1;
                 return;
             }
             Err(skip @ Skip::Failed(_))
@@ -90,30 +138,41 @@ impl Report {
         }
     }
 
-    /// Counts a loss other than a skipped key.
+    /// Counts something that the user must know, other than a skipped key.
     pub(super) fn warn(&mut self, what: &'static str, count: u64) {
         if count > 0 {
             *self.warnings.entry(what).or_default() += count;
         }
     }
 
-    pub(super) fn has_failures(&self) -> bool {
-        self.has_evictions || self.skipped.keys().any(|skip| matches!(skip, Skip::Failed(_)))
+    /// Counts a loss other than a skipped key. It makes the transfer fail.
+    pub(super) fn lose(&mut self, what: &'static str, count: u64) {
+        self.warn(what, count);
+        self.has_losses |= count > 0;
     }
 
-    pub(super) fn text(&self) -> String {
+    pub(super) fn has_failures(&self) -> bool {
+        let is_failure = |skip: &Skip| matches!(skip, Skip::Failed(_) | Skip::Differs(_));
+        self.has_losses || self.skipped.keys().any(is_failure)
+    }
+
+    fn text(&self) -> String {
         let keys = |count| format!("{count} {}", if count == 1_u64 { "key" } else { "keys" });
         let seconds = (now() - self.start).as_secs_f64();
-        let mut lines = vec![format!("imported {} in {seconds:.1} s", keys(self.imported_count))];
+        let mut lines = vec![format!("{} {} in {seconds:.1} s", self.verb, keys(self.done_count))];
+        lines.extend(
+            self.totals.iter().map(|(name, it)| format!("{}: {it}", name.replace('_', " "))),
+        );
         for (skip, Skipped { count, examples }) in &self.skipped {
-            lines.push(format!("skipped {}: {}", keys(*count), skip.code_and_reason().1));
+            let verb = if matches!(skip, Skip::Differs(_)) { "found" } else { "skipped" };
+            lines.push(format!("{verb} {}: {}", keys(*count), skip.code_and_reason().1));
             lines.extend(examples.iter().map(|(database, key)| format!("  db{database} {key}")));
         }
         lines.extend(self.warnings.iter().map(|(what, count)| format!("warning: {what}: {count}")));
         lines.join("\n") + "\n"
     }
 
-    pub(super) fn json(&self) -> Value {
+    fn json(&self) -> Value {
         let skipped = self.skipped.iter().map(|(skip, Skipped { count, examples })| {
             let (code, reason) = skip.code_and_reason();
             let examples =
@@ -122,13 +181,15 @@ impl Report {
         });
         let warnings =
             self.warnings.iter().map(|(what, count)| json!({ "reason": what, "count": count }));
-        json!({
+        let mut report = json!({
             "finished": self.is_finished,
-            "imported": self.imported_count,
+            self.verb: self.done_count,
             "elapsed_s": (now() - self.start).as_secs_f64(),
             "skipped": Value::from_iter(skipped),
             "warnings": Value::from_iter(warnings),
-        })
+        });
+        self.totals.iter().for_each(|(name, count)| report[name] = json!(count));
+        report
     }
 }
 

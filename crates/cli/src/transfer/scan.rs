@@ -1,216 +1,168 @@
-//! Reads running servers with `SCAN`, `DUMP` and `PTTL`.
+//! Reads one running server with `SCAN` and `DUMP`, and continues after a lost connection.
 //!
 //! Replication would give a snapshot, but it makes the source fork, and hosted services disable it.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::ensure;
 use indicatif::ProgressBar;
-use ringhold::client::Url;
 use ringhold_wire::rdb::Encoded;
 use ringhold_wire::rdb::file::Entry;
-use ringhold_wire::resp::command::command;
 
-use super::ImportArgs;
-use super::connection::{Connection, Dialer, Reply, field, host_and_port, shown};
-use super::importer::Importer;
-use super::report::{Skip, progress_bar};
+use super::Sink;
+use super::connection::{Reply, encoded};
+use super::dialer::Server;
+use super::report::Skip;
+use super::servers::key_counts;
+use super::target::{Clock, Target};
 
-const DEFAULT_PORT: u16 = 6379;
 /// The source buffers the payloads of a batch, so the number of keys adapts to this many bytes.
 const BATCH_LEN: usize = 4 << 20;
 const BATCH_KEYS_MAX: usize = 256;
+/// Clocks that differ by less than this count as equal.
+const SKEW_MAX_MS: u64 = 1000;
 
-/// The address of the primary of each range of slots.
-type Owners = BTreeMap<(i64, i64), String>;
+/// The number of keys to request at once. It starts at one, and at most doubles.
+pub(super) struct BatchSize(pub(super) usize);
 
-/// A standalone server, or the primaries of a cluster.
-pub(super) struct Servers {
-    dialer: Dialer,
-    seed: String,
-    /// `None` for a standalone server.
-    owners: Option<Owners>,
-    addresses: BTreeSet<String>,
-    key_count: u64,
+impl BatchSize {
+    /// Adapts to a batch of `count` keys whose payloads had `len` bytes.
+    pub(super) fn adapt(&mut self, count: usize, len: usize) {
+        let mean_len = (len / count.max(1)).max(1);
+        self.0 = (BATCH_LEN / mean_len).clamp(1, BATCH_KEYS_MAX.min(2 * self.0));
+    }
 }
 
-impl Servers {
-    /// Finds the servers, and fails unless all are reachable.
-    pub(super) fn discover(args: &ImportArgs) -> anyhow::Result<Self> {
-        let url = Url::parse(&args.source).ok().filter(|url| url.is_resp);
-        let url = url.context("invalid source: use redis://HOST:PORT or rediss://HOST:PORT")?;
-        ensure!(
-            !url.address.contains('/'),
-            "the source URL has a path: select databases with --db"
-        );
-        let (host, port) = host_and_port(url.address);
-        let seed = format!("{host}:{}", port.unwrap_or(DEFAULT_PORT));
-        let dialer = Dialer::new(url, &args.source_access(), "--source-")?;
-        let owners = owners(&dialer, &seed)?;
-        let addresses: BTreeSet<_> = match &owners {
-            Some(owners) => owners.values().cloned().collect(),
-            None => [seed.clone()].into(),
-        };
-        let mut key_count = 0;
-        for address in &addresses {
-            let (mut source, info) = dialer.connect(address)?;
-            check_no_migration(&mut source, &info)?;
-            let counts = databases(&info, args)?.into_values();
-            key_count = counts.fold(key_count, u64::saturating_add);
-        }
-        Ok(Self { dialer, seed, owners, addresses, key_count })
+/// The command that tells when a key expires.
+#[derive(Clone, Copy)]
+pub(super) enum Expiry {
+    /// Exact, but needs Redis 7 and clocks that agree.
+    Time,
+    Ttl,
+}
+
+impl Expiry {
+    /// Chooses the command for a server that has just sent `info`.
+    pub(super) fn choose(probe: &Reply, info: &str, now_ms: i64) -> Self {
+        let is_known = !probe.has_code(&["ERR", "NOPERM"]);
+        let agrees = Clock::of(info).unix_ms().abs_diff(now_ms) < SKEW_MAX_MS;
+        if is_known && agrees { Self::Time } else { Self::Ttl }
     }
 
-    pub(super) fn copy(&self, importer: &mut Importer<'_>) -> anyhow::Result<()> {
-        let bar = progress_bar("importing", "{human_pos}/{human_len} keys", self.key_count);
-        for address in &self.addresses {
-            let (mut source, info) = self.dialer.connect(address)?;
-            ensure!(
-                !importer.target.is_described_by(&info),
-                "the source is the node of --endpoint"
-            );
-            for database in databases(&info, importer.args)?.into_keys() {
-                source.select(database)?;
-                copy_database(&mut source, importer, &bar)?;
+    pub(super) const PROBE: &[&[u8]] = &[b"PEXPIRETIME", b"ringhold:probe"];
+
+    pub(super) fn command(self) -> &'static [u8] {
+        match self {
+            Self::Time => b"PEXPIRETIME",
+            Self::Ttl => b"PTTL",
+        }
+    }
+
+    /// Decodes the replies to `DUMP` and to this command into the value and the deadline. A TTL
+    /// counts from `sent_ms`, before the request, so no key outlives its original.
+    pub(super) fn decode<'a>(
+        self,
+        [payload, expiry]: [&'a Reply; 2],
+        sent_ms: i64,
+    ) -> Result<(Encoded<'a>, Option<i64>), Skip> {
+        match (payload, expiry) {
+            (Reply::Bytes(payload), &Reply::Integer(ms @ -1..)) => {
+                let base_ms = if matches!(self, Self::Ttl) { sent_ms } else { 0 };
+                Ok((Encoded::from_payload(payload)?, (ms >= 0).then(|| base_ms.saturating_add(ms))))
             }
-            check_no_migration(&mut source, &info)?;
-            let library_count = field(&info, "number_of_libraries").and_then(|it| it.parse().ok());
-            importer.report.warn("function libraries not imported", library_count.unwrap_or(0));
-        }
-        importer.flush()?;
-        ensure!(
-            self.owners.is_none() || self.owners == owners(&self.dialer, &self.seed)?,
-            "slots of the source have moved, so keys may have been missed"
-        );
-        Ok(())
-    }
-}
-
-/// Fails if a slot is moving to or from `source`, which `CLUSTER SLOTS` does not show.
-fn check_no_migration(source: &mut Connection, info: &str) -> anyhow::Result<()> {
-    if field(info, "cluster_enabled") == Some("1") {
-        let nodes = source.call(&[b"CLUSTER", b"NODES"])?.text();
-        let is_moving = nodes.contains("->-") || nodes.contains("-<-");
-        ensure!(!is_moving, "a slot of {} is migrating: finish the migration first", source.name);
-    }
-    Ok(())
-}
-
-fn owners(dialer: &Dialer, seed: &str) -> anyhow::Result<Option<Owners>> {
-    let (mut source, info) = dialer.connect(seed)?;
-    if field(&info, "cluster_enabled") != Some("1") {
-        return Ok(None);
-    }
-    let owner = |range: &Reply| {
-        let [Reply::Integer(first), Reply::Integer(last), primary, ..] = range.elements() else {
-            return None;
-        };
-        let [host, Reply::Integer(port), ..] = primary.elements() else { return None };
-        let address = match host.text().as_str() {
-            "" => format!("{}:{port}", host_and_port(seed).0),
-            host if host.contains(':') => format!("[{host}]:{port}"),
-            host => format!("{host}:{port}"),
-        };
-        Some(((*first, *last), address))
-    };
-    let owners: Option<Owners> =
-        source.call(&[b"CLUSTER", b"SLOTS"])?.elements().iter().map(owner).collect();
-    let owners = owners.filter(|owners| !owners.is_empty());
-    owners.map(Some).ok_or_else(|| anyhow!("{} lists no owners in CLUSTER SLOTS", source.name))
-}
-
-/// Returns the number of keys in each selected database that has any.
-fn databases(info: &str, args: &ImportArgs) -> anyhow::Result<BTreeMap<u64, u64>> {
-    ensure!(
-        field(info, "loading") != Some("1"),
-        "the source is still loading its data: wait for it"
-    );
-    ensure!(
-        field(info, "master_link_status") != Some("down"),
-        "the source is a replica that is not in sync: wait for it, or use its primary"
-    );
-    ensure!(
-        info.contains("# Keyspace"),
-        "the source lists no databases: use a data node, not a sentinel or proxy"
-    );
-    let parse = |line: &str| {
-        let (number, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
-        Some((number.parse().ok()?, rest.split(',').next()?.parse().ok()?))
-    };
-    Ok(info.lines().filter_map(parse).filter(|it| args.target_database(it.0).is_some()).collect())
-}
-
-fn copy_database(
-    source: &mut Connection,
-    importer: &mut Importer<'_>,
-    bar: &ProgressBar,
-) -> anyhow::Result<()> {
-    let (mut cursor, mut batch_keys) = (b"0".to_vec(), 1);
-    loop {
-        importer.pacer.check_interrupt()?;
-        let page = source.call(&[b"SCAN", &cursor, b"COUNT", b"1000"])?;
-        let [Reply::Bytes(next), Reply::Array(keys)] = page.elements() else {
-            bail!("{} sent an invalid reply to SCAN", source.name);
-        };
-        let mut keys = keys
-            .iter()
-            .filter_map(|it| if let Reply::Bytes(key) = it { Some(&key[..]) } else { None })
-            .peekable();
-        while keys.peek().is_some() {
-            let batch = Vec::from_iter(keys.by_ref().take(batch_keys));
-            let mean_len = copy_keys(&batch, source, importer, bar)? / batch.len();
-            batch_keys = (BATCH_LEN / mean_len.max(1)).clamp(1, BATCH_KEYS_MAX.min(2 * batch_keys));
-        }
-        if next == b"0" {
-            return Ok(());
-        }
-        cursor.clone_from(next);
-    }
-}
-
-/// Copies a batch of keys, and returns the length of their payloads.
-fn copy_keys(
-    keys: &[&[u8]],
-    source: &mut Connection,
-    importer: &mut Importer<'_>,
-    bar: &ProgressBar,
-) -> anyhow::Result<usize> {
-    let (mut commands, database, mut len) = (Vec::new(), source.database(), 0);
-    for key in keys {
-        command(&mut commands, &[b"DUMP", key]);
-        command(&mut commands, &[b"PTTL", key]);
-    }
-    // A TTL counts from before the request, so no key outlives its original.
-    let sent_ms = importer.target.unix_ms();
-    source.send(&commands)?;
-    for &key in keys {
-        bar.inc(1);
-        let skip = match (source.receive()?, source.receive()?) {
-            (Reply::Bytes(payload), Reply::Integer(ttl_ms @ -1..)) => {
-                len += payload.len();
-                let deadline_ms = (ttl_ms >= 0).then(|| sent_ms.saturating_add(ttl_ms));
-                match Encoded::from_payload(&payload) {
-                    Ok(value) => {
-                        importer.add(&Entry { database, key: key.into(), deadline_ms, value })?;
-                        continue;
-                    }
-                    Err(error) => Skip::Failed(error.to_string()),
-                }
-            }
-            (Reply::Null | Reply::Bytes(_), Reply::Integer(_)) => Skip::Expired,
+            (Reply::Null | Reply::Bytes(_), Reply::Integer(_)) => Err(Skip::Expired),
             (reply, _) if reply.has_code(&["MOVED", "ASK"]) => {
-                Skip::Failed("the key's slot was moving: run the import again".to_owned())
+                Err(Skip::Failed("the key's slot was moving: run the import again".to_owned()))
             }
             (Reply::Error(text), _) | (_, Reply::Error(text)) => {
-                ensure!(
-                    !text.starts_with("ERR unknown command"),
-                    "the source lacks DUMP or PTTL: import an RDB file"
-                );
-                Skip::Failed(format!("the source replied {text}"))
+                Err(Skip::Failed(format!("the server replied {text}")))
             }
-            _ => bail!("{} sent an invalid reply for {}", source.name, shown(key)),
-        };
-        importer.report.record(database, key, Err(skip));
+            _ => Err(Skip::Failed("the server sent an invalid reply".to_owned())),
+        }
     }
-    Ok(len)
+}
+
+/// A connection that reads keys.
+pub(super) struct Reader {
+    /// A cursor stays valid within one process or one Ringhold cluster, which is as far as a
+    /// [`Target`] reconnects.
+    server: Target,
+    expiry: Expiry,
+    batch: BatchSize,
+}
+
+impl Reader {
+    pub(super) fn connect(server: &Server, now_ms: i64) -> anyhow::Result<Self> {
+        let mut server = Target::connect(server)?;
+        let expiry =
+            Expiry::choose(&server.connection.request(Expiry::PROBE)?, &server.info, now_ms);
+        Ok(Self { server, expiry, batch: BatchSize(1) })
+    }
+
+    /// Passes the function libraries and the keys of the selected databases to `sink`.
+    pub(super) fn read_all(
+        &mut self,
+        sink: &mut dyn Sink,
+        bar: &ProgressBar,
+    ) -> anyhow::Result<()> {
+        self.read_libraries(sink)?;
+        let pacer = sink.job().pacer.unlimited();
+        let Self { server, expiry, batch } = self;
+        for database in key_counts(&server.info, &sink.job().args).into_keys() {
+            server.select(database, &pacer)?;
+            server.scan(&pacer, |server, keys| {
+                let mut keys = &keys[..];
+                while !keys.is_empty() {
+                    let (first, rest) = keys.split_at(batch.0.min(keys.len()));
+                    batch.adapt(first.len(), read_keys(first, server, *expiry, sink)?);
+                    bar.inc(first.len() as u64);
+                    keys = rest;
+                }
+                Ok(())
+            })?;
+        }
+        let report = &mut sink.job().report;
+        server.report_reset_slots(&pacer, report)
+    }
+
+    fn read_libraries(&mut self, sink: &mut dyn Sink) -> anyhow::Result<()> {
+        let count =
+            super::connection::number(&self.server.info, "number_of_libraries").unwrap_or(0);
+        if count == 0 {
+            return Ok(());
+        }
+        let list = self.server.request(&[b"FUNCTION", b"LIST", b"WITHCODE"], &sink.job().pacer)?;
+        if let Reply::Error(_) = list {
+            sink.job().report.warn("function libraries not copied (allow FUNCTION LIST)", count);
+        }
+        let codes = list.elements().iter().filter_map(|it| it.property("library_code")?.bytes());
+        codes.into_iter().try_for_each(|code| sink.add_library(code))
+    }
+}
+
+/// Passes a batch of keys to `sink`, and returns the length of their payloads.
+fn read_keys(
+    keys: &[&[u8]],
+    server: &mut Target,
+    expiry: Expiry,
+    sink: &mut dyn Sink,
+) -> anyhow::Result<usize> {
+    // `DUMP` counts as an access, which would erase the source's order of eviction. Older servers
+    // refuse this command, and a new connection needs it again.
+    let mut commands = vec![encoded(&[b"CLIENT", b"NO-TOUCH", b"ON"])];
+    let names = [b"DUMP", expiry.command()];
+    commands.extend(keys.iter().flat_map(|key| names.map(|name| encoded(&[name, key]))));
+    let (sent_ms, database) = (sink.unix_ms(), server.connection.database);
+    let replies = server.run_idempotent(&commands, &sink.job().pacer)?;
+    for (key, pair) in keys.iter().zip(replies[1..].chunks_exact(2)) {
+        ensure!(
+            !pair.iter().any(|reply| reply.has_code(&["ERR unknown command"])),
+            "the source lacks DUMP or PTTL: import an RDB file"
+        );
+        match expiry.decode([&pair[0], &pair[1]], sent_ms) {
+            Ok((value, deadline_ms)) => {
+                sink.add(&Entry { database, key: (*key).into(), deadline_ms, value })?;
+            }
+            Err(skip) => sink.job().report.record(database, key, Err(skip)),
+        }
+    }
+    Ok(replies.iter().filter_map(Reply::bytes).map(<[u8]>::len).sum())
 }

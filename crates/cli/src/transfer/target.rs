@@ -1,17 +1,15 @@
-//! The Ringhold node that receives the keys: its address, limits and clock.
+//! A server that keys are copied to or from: its limits and clock, and reconnection through a failover.
 
 use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
 use ringhold_types::limits::VALUE_LEN_DEFAULT;
 
-use super::ImportArgs;
-use super::connection::{Connection, Dialer, Reply, field, host_and_port};
+use super::connection::{Connection, Reply, encoded, field, number};
+use super::dialer::Server;
 use super::pacer::{Pacer, now};
-use crate::access::{first_usable, parse_endpoint};
-use crate::client::{Client, ClientArgs};
+use super::report::Report;
 
-const DEFAULT_PORT: u16 = 7379;
 /// The codes of the errors of a command that did not run and may succeed later.
 pub(super) const NOT_EXECUTED: &[&str] = &["TRYAGAIN", "CLUSTERDOWN", "NOREPLICAS", "LOADING"];
 
@@ -21,82 +19,136 @@ pub(super) fn transient_error(reply: &Reply) -> Option<&str> {
     (reply.has_code(NOT_EXECUTED) || reply.has_code(&["INDOUBT"])).then_some(text)
 }
 
+/// The time on a server, so that this machine's clock does not affect any TTL.
+#[derive(Clone, Copy)]
+pub(super) struct Clock {
+    read_at: Instant,
+    read_ms: i64,
+}
+
+impl Clock {
+    /// Takes the time from a reply to `INFO` that has just arrived. Redis before 6.2 reports none.
+    pub(super) fn of(info: &str) -> Self {
+        #[expect(clippy::disallowed_methods, reason = "the server has no time to offer")]
+        let local = || std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).ok();
+        let micros =
+            number(info, "server_time_usec").or_else(|| local()?.as_micros().try_into().ok());
+        Self { read_at: now(), read_ms: micros.unwrap_or(0_i64) / 1000 }
+    }
+
+    pub(super) fn unix_ms(self) -> i64 {
+        let elapsed_ms = i64::try_from((now() - self.read_at).as_millis()).unwrap_or(i64::MAX);
+        self.read_ms.saturating_add(elapsed_ms)
+    }
+}
+
 pub(super) struct Target {
     pub(super) connection: Connection,
-    /// The node's `--max-value`.
+    pub(super) clock: Clock,
+    /// The longest string that the server accepts.
     pub(super) value_len_max: usize,
-    /// The first reply to `INFO`, its arrival, and the node's Unix time in it.
-    info: String,
-    connected: Instant,
-    connected_ms: i64,
-    /// The evictions of each node at that time.
+    /// The first reply to `INFO`.
+    pub(super) info: String,
+    /// The nodes to reconnect to. The first is the connected one.
+    nodes: Vec<Server>,
+    /// The evictions of each node at the start.
     evictions: String,
 }
 
 impl Target {
-    pub(super) fn connect(args: &ImportArgs) -> anyhow::Result<Self> {
-        first_usable(&args.endpoint, |endpoint| Self::connect_to(endpoint, args))
-    }
-
-    fn connect_to(endpoint: &str, args: &ImportArgs) -> anyhow::Result<Self> {
-        let url = parse_endpoint(endpoint)?;
-        ensure!(
-            !(url.is_resp && url.address.contains('/')),
-            "--endpoint has a path: select a database with --db FROM:TO"
-        );
-        let (host, port) = host_and_port(url.address.split('/').next().unwrap_or_default());
-        let port =
-            if url.is_resp { port.unwrap_or(DEFAULT_PORT) } else { resp_port(endpoint, args)? };
-        let (mut connection, info) =
-            Dialer::new(url, &args.access, "--")?.connect(&format!("{host}:{port}"))?;
-        let connected = now();
-        ensure!(
-            field(&info, "ringhold_version").is_some()
-                && field(&info, "cluster_enabled") == Some("0"),
-            "{} is not the --resp port of a Ringhold node: check --endpoint",
-            connection.name
-        );
-        let micros: Option<i64> = field(&info, "server_time_usec").and_then(|it| it.parse().ok());
-        let connected_ms = micros.context("the node reports no time in INFO")? / 1000;
+    pub(super) fn connect(server: &Server) -> anyhow::Result<Self> {
+        let (mut connection, info) = server.connect()?;
+        let clock = Clock::of(&info);
         // The user may lack the permission.
-        let setting = connection.call(&[b"CONFIG", b"GET", b"proto-max-bulk-len"]).ok();
-        let value_len_max = setting
-            .and_then(|it| it.elements().get(1)?.text().parse().ok())
-            .unwrap_or(VALUE_LEN_DEFAULT);
-        let evictions = evictions(&mut connection)?;
-        Ok(Self { connection, value_len_max, info, connected, connected_ms, evictions })
+        let setting = connection.request(&[b"CONFIG", b"GET", b"proto-max-bulk-len"])?;
+        let default =
+            if field(&info, "ringhold_version").is_some() { VALUE_LEN_DEFAULT } else { 512 << 20 };
+        let value_len_max = setting.elements().get(1).and_then(|it| it.text().parse().ok());
+        let mut nodes = vec![server.clone()];
+        if field(&info, "ringhold_version").is_some() {
+            nodes.extend(server.other_nodes(&mut connection)?);
+        }
+        let (evictions, value_len_max) =
+            (evictions(&mut connection)?, value_len_max.unwrap_or(default));
+        Ok(Self { connection, clock, value_len_max, info, nodes, evictions })
     }
 
-    /// Returns the time on the node, so that this machine's clock does not affect any TTL.
-    pub(super) fn unix_ms(&self) -> i64 {
-        let elapsed_ms = i64::try_from((now() - self.connected).as_millis()).unwrap_or(i64::MAX);
-        self.connected_ms.saturating_add(elapsed_ms)
+    pub(super) fn is_ringhold(&self) -> bool {
+        field(&self.info, "ringhold_version").is_some()
     }
 
-    /// Returns whether a reply to `INFO` comes from this node.
+    /// Returns whether a reply to `INFO` comes from this server, or from a node of its cluster.
     pub(super) fn is_described_by(&self, info: &str) -> bool {
-        field(info, "run_id") == field(&self.info, "run_id")
+        is_same_data(&self.info, info)
     }
 
-    /// Returns the number of keys that all nodes have evicted since the import began.
-    pub(super) fn evicted_count(&mut self) -> anyhow::Result<u64> {
+    /// Adds the slots that a Ringhold cluster has lost since the start to the report.
+    pub(super) fn report_reset_slots(
+        &mut self,
+        pacer: &Pacer,
+        report: &mut Report,
+    ) -> anyhow::Result<()> {
+        let info = self.run(&[b"INFO", b"cluster"], pacer)?.text();
+        let resets = |info| number(info, "ringhold_cluster_slot_resets").unwrap_or(0_u64);
+        let count = resets(&info).saturating_sub(resets(&self.info));
+        report.lose("slots that lost all replicas meanwhile (copy again)", count);
+        Ok(())
+    }
+
+    /// Adds what the server has evicted or lost since the start to the report.
+    pub(super) fn report_losses(
+        &mut self,
+        pacer: &Pacer,
+        report: &mut Report,
+    ) -> anyhow::Result<()> {
+        self.report_reset_slots(pacer, report)?;
         let parse = |count: &str| count.parse().unwrap_or(0_u64);
         let now = evictions(&mut self.connection)?;
-        let counts = now
-            .lines()
-            .filter(|it| it.starts_with("evicted_keys"))
-            .filter_map(|it| it.split_once(':'));
-        Ok(counts
-            .map(|(name, it)| {
-                parse(it).saturating_sub(field(&self.evictions, name).map_or(0, parse))
-            })
-            .sum())
+        let counts = now.lines().filter(|it| it.starts_with("evicted_keys"));
+        let counts = counts.filter_map(|it| it.split_once(':')).map(|(name, it)| {
+            parse(it).saturating_sub(field(&self.evictions, name).map_or(0, parse))
+        });
+        let what = match self.is_ringhold() {
+            true => "keys that the nodes evicted meanwhile (raise --memory)",
+            false => "keys that the server evicted meanwhile (raise maxmemory)",
+        };
+        report.lose(what, counts.sum());
+        Ok(())
     }
 
-    /// Sends encoded commands, and returns their replies.
-    pub(super) fn pipeline(&mut self, commands: &[Vec<u8>]) -> anyhow::Result<Vec<Reply>> {
-        self.connection.send(&commands.concat())?;
-        commands.iter().map(|_| self.connection.receive()).collect()
+    pub(super) fn select(&mut self, database: u64, pacer: &Pacer) -> anyhow::Result<()> {
+        if database != self.connection.database {
+            self.run(&[b"SELECT", database.to_string().as_bytes()], pacer)?;
+            self.connection.database = database;
+        }
+        Ok(())
+    }
+
+    /// Sends `count` encoded commands, and returns their replies. If the connection fails, it is
+    /// replaced, and the unanswered commands get the error `INDOUBT`.
+    pub(super) fn exchange(
+        &mut self,
+        commands: &[u8],
+        count: usize,
+        pacer: &Pacer,
+    ) -> anyhow::Result<Vec<Reply>> {
+        let (mut replies, connection) = (Vec::with_capacity(count), &mut self.connection);
+        let result = connection.send(commands).and_then(|()| {
+            (0..count).try_for_each(|_| connection.receive().map(|reply| replies.push(reply)))
+        });
+        if let Err(error) = result {
+            self.reconnect(&format!("{error:#}"), pacer)?;
+            replies.resize_with(count, || Reply::Error(format!("INDOUBT {error}")));
+        }
+        Ok(replies)
+    }
+
+    pub(super) fn pipeline(
+        &mut self,
+        commands: &[Vec<u8>],
+        pacer: &Pacer,
+    ) -> anyhow::Result<Vec<Reply>> {
+        self.exchange(&commands.concat(), commands.len(), pacer)
     }
 
     /// Runs commands that may be repeated in any order, until none has a transient error.
@@ -105,30 +157,81 @@ impl Target {
         commands: &[Vec<u8>],
         pacer: &Pacer,
     ) -> anyhow::Result<Vec<Reply>> {
-        let (mut replies, start) = (self.pipeline(commands)?, now());
+        let (mut replies, start) = (self.pipeline(commands, pacer)?, now());
         while let Some(error) = replies.iter().find_map(transient_error) {
             pacer.back_off(start, error)?;
             let failed =
                 replies.iter_mut().zip(commands).filter(|it| transient_error(it.0).is_some());
             let (failed, again): (Vec<_>, Vec<_>) = failed.map(|it| (it.0, it.1.clone())).unzip();
-            failed.into_iter().zip(self.pipeline(&again)?).for_each(|(old, new)| *old = new);
+            failed.into_iter().zip(self.pipeline(&again, pacer)?).for_each(|(old, new)| *old = new);
         }
         Ok(replies)
     }
+
+    /// Runs an idempotent command. The reply may be an error that is not transient.
+    pub(super) fn request(&mut self, args: &[&[u8]], pacer: &Pacer) -> anyhow::Result<Reply> {
+        self.run_idempotent(&[encoded(args)], pacer)?.pop().context("a command has a reply")
+    }
+
+    /// Runs an idempotent command, and fails on an error reply.
+    pub(super) fn run(&mut self, args: &[&[u8]], pacer: &Pacer) -> anyhow::Result<Reply> {
+        let reply = self.request(args, pacer)?;
+        if let Reply::Error(text) = reply {
+            anyhow::bail!("{} refused {}: {text}", self.connection.name, args[0].escape_ascii());
+        }
+        Ok(reply)
+    }
+
+    /// Passes the keys of the selected database to `visit`, a page at a time.
+    pub(super) fn scan(
+        &mut self,
+        pacer: &Pacer,
+        mut visit: impl FnMut(&mut Self, Vec<&[u8]>) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let mut cursor = b"0".to_vec();
+        loop {
+            pacer.check_interrupt()?;
+            let page = self.run(&[b"SCAN", &cursor, b"COUNT", b"1000"], pacer)?;
+            let [Reply::Bytes(next), keys] = page.elements() else {
+                anyhow::bail!("{} sent an invalid reply to SCAN", self.connection.name);
+            };
+            visit(self, keys.elements().iter().filter_map(Reply::bytes).collect())?;
+            if next == b"0" {
+                return Ok(());
+            }
+            cursor.clone_from(next);
+        }
+    }
+
+    fn reconnect(&mut self, error: &str, pacer: &Pacer) -> anyhow::Result<()> {
+        let start = now();
+        loop {
+            pacer.back_off(start, error)?;
+            self.nodes.rotate_left(1);
+            let Ok((mut connection, info)) = self.nodes[0].connect() else { continue };
+            ensure!(
+                self.is_described_by(&info) || self.nodes.len() > 1,
+                "{} has restarted or failed over, so keys may be missing",
+                connection.name
+            );
+            if self.is_described_by(&info) && connection.select(self.connection.database).is_ok() {
+                self.connection = connection;
+                return Ok(());
+            }
+        }
+    }
 }
 
-/// Returns a line for each node, or on release 0.1.0 for the connected one.
+/// Returns whether two replies to `INFO` come from one process, or from one Ringhold cluster that has
+/// outlived the loss of a node.
+pub(super) fn is_same_data(first: &str, later: &str) -> bool {
+    let agree = |name| field(first, name).is_some() && field(first, name) == field(later, name);
+    let is_cluster = number(first, "ringhold_cluster_nodes_alive").is_some_and(|it: u64| it > 1);
+    agree("run_id") || is_cluster && agree("ringhold_cluster_id")
+}
+
+/// Returns a line for each node, or on other servers and release 0.1.0 for the connected one.
 fn evictions(connection: &mut Connection) -> anyhow::Result<String> {
     let all = connection.call(&[b"INFO", b"evictions"])?.text();
     Ok(if all.is_empty() { connection.call(&[b"INFO", b"stats"])?.text() } else { all })
-}
-
-/// Requests the node's RESP port over HTTP.
-fn resp_port(endpoint: &str, args: &ImportArgs) -> anyhow::Result<u16> {
-    let (endpoint, access) = (endpoint.to_owned(), args.access.clone());
-    let client =
-        Client::new(&ClientArgs { endpoint, access, namespace: String::new(), json: false })?;
-    let node = client.try_get_json("/v1/node")?;
-    let port = node["listeners"]["resp"][0].as_str().and_then(|address| host_and_port(address).1);
-    port.context("the node announces no RESP port: use --endpoint redis://HOST:PORT")
 }

@@ -1,8 +1,9 @@
-//! Tests of `ringhold import` from files and from another node. `.ci/migration` uses real servers.
+//! Tests of `ringhold import` and `export` with files and another node. `.ci/migration` uses real servers.
 
 use ringhold_testkit::Folder;
 use ringhold_wire::rdb::encode::Payload;
 use ringhold_wire::rdb::{Element, Kind};
+use ringhold_wire::resp::command::command;
 use serde_json::{Value, json};
 
 use crate::server::{Server, ringhold};
@@ -34,6 +35,15 @@ fn check_file(node: &Server, file: &[u8], flags: &[&str], code: i32, expected: &
 /// Returns a file with these records and without a checksum.
 fn file_of(records: &[&[u8]]) -> Vec<u8> {
     [&b"REDIS0011"[..], &records.concat(), b"\xff", &[0; 8]].concat()
+}
+
+/// Returns an append-only file with these commands, which are separated by semicolons.
+fn log_of(commands: &str) -> Vec<u8> {
+    let mut log = Vec::new();
+    for line in commands.split(';') {
+        command(&mut log, &Vec::from_iter(line.split_whitespace().map(str::as_bytes)));
+    }
+    log
 }
 
 /// Returns the record of a list named `k`, whose elements are numbers followed by `len` spaces.
@@ -86,8 +96,18 @@ fn bad_source_is_refused_before_anything_is_written() {
     ] {
         check_file(&node, file, &[], 1, &["nothing was imported", error]);
     }
-    check(&node, &[&format!("redis://:secret@{}", node.resp)], 1, &["--source-password-file"]);
-    check(&node, &[&format!("redis://{}?password=x", node.resp)], 1, &["--source-password-file"]);
+    for (file, error) in [
+        (&b"\x1f\x8b\x08 not deflate"[..], "gzip data is truncated or corrupt"),
+        (b"\x28\xb5\x2f\xfd", "zstd -dc"),
+        (&[&good[..], b"*1\r\n$4\r\nPING\r\nx"].concat(), "wrong checksum"),
+        (b"*2\r\n$3\r\nDEL\r\n$1\r\nk\r\nx", "redis-check-aof"),
+        (&log_of("SET k 1; JSON.SET j . 1"), "unknown command JSON.SET"),
+        (&log_of("SET k 1; LPUSH k 1"), "cannot replay LPUSH"),
+    ] {
+        check_file(&node, file, &[], 1, &["nothing was imported", error]);
+    }
+    check(&node, &[&format!("redis://{}?ssl=x", node.resp)], 1, &["unsupported option"]);
+    check(&node, &["-", "--follow"], 1, &["needs a running server"]);
     check(&node, &["file", "--db", "0:1", "--db", "0:2"], 1, &["twice"]);
     check(&node, &["file", "--db", "16"], 2, &["0 to 15"]);
     assert_eq!(node.command("DBSIZE"), 0);
@@ -103,7 +123,7 @@ fn report_names_what_was_skipped_and_why() {
             "module types are not supported\n  db0 \\u{1b}\\xff",
         ),
         (b"\xfc\x01\0\0\0\0\0\0\0\x00\x03old\x01v", "in the source\n  db0 old"),
-        (b"\xf5\x01f", "function libraries not imported: 1"),
+        (b"\xf5\x01f", "a function library was refused"),
         (b"\x00\x04good\x01v", "imported 1 key "),
         (b"\xfe\x10\x00\x03far\x01v", "--db FROM:TO\n  db16 far"),
     ]
@@ -129,4 +149,42 @@ fn partial_copy_of_a_large_collection_is_not_kept() {
     assert_eq!(node.command("CONFIG SET maxmemory-policy noeviction maxmemory 16mb"), "+OK");
     check_file(&node, &file_of(&[&list_record(40, 500_000)]), &["--replace"], 1, &["1 key: OOM"]);
     assert_eq!(node.command("DBSIZE"), 0);
+}
+
+#[test]
+fn log_is_replayed_without_expiry_and_up_to_its_last_whole_transaction() {
+    let log = log_of(
+        "SET kept 1 PXAT 5; INCR kept; PERSIST kept; SET gone 1 PXAT 5; INCR gone; \
+         PEXPIREAT string:1 9; PEXPIREAT string:1 2500000000000 GT; \
+         XADD s MAXLEN = 1 LIMIT 9 1-1 f v; MULTI; DEL kept",
+    );
+    let (node, file) = (start(), [sample(), log].concat());
+    check_file(&node, &file, &[], 0, &["imported 38 keys", "incomplete command"]);
+    assert_eq!(node.command("MGET kept gone string:1"), json!(["2", null, "12"]));
+    assert_eq!(node.command("PEXPIRETIME string:1"), 2_500_000_000_000_u64);
+    check_file(&node, &file, &["--verify"], 0, &["verified 38 keys"]);
+}
+
+#[test]
+fn file_of_an_append_only_directory_brings_the_others() {
+    let (node, folder) = (start(), Folder::default());
+    let base = folder.write("a.1.base.rdb", file_of(&[b"\x00\x01k\x03old"]));
+    let base = base.to_str().unwrap();
+    check(&node, &[base], 1, &["have the later writes"]);
+    folder.write("a.1.incr.aof", log_of("SET k new"));
+    folder.write("a.manifest", "file a.1.base.rdb seq 1 type b\nfile a.1.incr.aof seq 1 type i\n");
+    check(&node, &[base], 0, &["imported 1 key "]);
+    assert_eq!(node.command("GET k"), "new");
+}
+
+#[test]
+fn exported_file_has_every_key_and_a_url_selects_a_database() {
+    let (first, second, folder) = (start(), start(), Folder::default());
+    check_file(&first, &[&sample()[..], &[b'a'; 40]].concat(), &[], 0, &["imported 36 keys"]);
+    let path = folder.write("out.rdb", "");
+    let (status, text) = ringhold(&first, &["export", path.to_str().unwrap()]);
+    assert!(status == Some(0) && text.contains("exported 36 keys"), "{text}");
+    check(&first, &[path.to_str().unwrap(), "--verify"], 0, &["verified 36 keys"]);
+    check(&second, &[&format!("valkey://{}/3", first.resp)], 0, &["imported 1 key "]);
+    check(&second, &[path.to_str().unwrap(), "--verify"], 1, &["35 keys: missing from Ringhold"]);
 }

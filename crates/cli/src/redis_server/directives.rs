@@ -1,0 +1,144 @@
+//! Reads the settings of Redis from a command line and from `redis.conf` files.
+
+use std::ffi::OsString;
+use std::io::Read as _;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::Path;
+
+use anyhow::{Context as _, ensure};
+use clap::Command;
+use ringhold_wire::resp::inline::split_args;
+
+use super::table;
+use crate::format::escaped;
+
+/// Maximum length of a file, in bytes. The annotated one of Redis has 110 KiB.
+const FILE_LEN_MAX: u64 = 4 << 20;
+/// Maximum number of files, which also ends a cycle of `include` lines.
+const FILES_MAX: usize = 64;
+
+/// One setting with its values.
+#[derive(Debug)]
+pub(super) struct Directive {
+    /// The name in lowercase.
+    pub(super) name: String,
+    pub(super) values: Vec<OsString>,
+    /// The file and line, or `None` on the command line.
+    pub(super) place: Option<String>,
+}
+
+/// A command line, split by the program that its words are meant for.
+#[derive(Debug, Default)]
+pub(super) struct Line {
+    pub(super) own: Vec<OsString>,
+    /// Those of files come first, so that a flag overrides them.
+    pub(super) directives: Vec<Directive>,
+}
+
+impl Line {
+    /// Parses the words after the name of `command`.
+    pub(super) fn parse(words: Vec<OsString>, command: &Command) -> anyhow::Result<Self> {
+        let (mut line, mut flags, mut file_count) = (Self::default(), Vec::new(), 0);
+        let is_flag = |word: &OsString| word.as_encoded_bytes().starts_with(b"--");
+        let mut words = words.into_iter().peekable();
+        let is_file = |word: &OsString| {
+            word.as_encoded_bytes().ends_with(b".conf") || Path::new(word).is_file()
+        };
+        if let Some(path) = words.next_if(|word| !is_flag(word) && is_file(word)) {
+            read_file(Path::new(&path), &mut line.directives, &mut file_count)?;
+        }
+        while let Some(word) = words.next() {
+            let text = word.to_string_lossy();
+            let flag = text.strip_prefix("--").unwrap_or_default();
+            // Compose files often have a flag and its value in one item.
+            let (name, value) =
+                flag.split_once(['=', ' ']).map_or((flag, None), |it| (it.0, Some(it.1)));
+            let is_own =
+                command.get_arguments().any(|it| it.get_long() == Some(name) && !it.is_hide_set());
+            let path = value.map(OsString::from).or_else(|| words.peek().cloned());
+            if let Some(path) =
+                path.filter(|path| name == "config" && is_redis_file(Path::new(path)))
+            {
+                read_file(Path::new(&path), &mut line.directives, &mut file_count)?;
+                words.next_if(|_| value.is_none());
+            } else if is_own && !(flag.contains(' ') && table::is_known(name))
+                || !table::is_known(name)
+            {
+                line.own.push(word);
+            } else {
+                let mut values = Vec::from_iter(value.map(OsString::from));
+                values.extend(words.next_if(|_| values.is_empty() && name != "save"));
+                values.extend(std::iter::from_fn(|| words.next_if(|word| !is_flag(word))));
+                flags.push(Directive { name: name.to_owned(), values, place: None });
+            }
+        }
+        for directive in flags {
+            add(directive, &mut line.directives, &mut file_count)?;
+        }
+        Ok(line)
+    }
+}
+
+fn read(path: &Path) -> std::io::Result<Vec<u8>> {
+    let mut text = Vec::new();
+    std::fs::File::open(path)?.take(FILE_LEN_MAX + 1).read_to_end(&mut text)?;
+    Ok(text.strip_prefix("\u{feff}".as_bytes()).map(Vec::from).unwrap_or(text))
+}
+
+/// Returns the lines that are not blank or comments, with their numbers.
+fn lines(text: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
+    let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
+    (1..).zip(lines).filter(|(_, line)| !matches!(line, [] | [b'#', ..]))
+}
+
+/// Returns whether the first setting of a file is one of Redis, and is not TOML.
+fn is_redis_file(path: &Path) -> bool {
+    // A pipe can be read only once.
+    let text = path.is_file().then(|| read(path).ok()).flatten().unwrap_or_default();
+    let first =
+        lines(&text).next().map(|(_, line)| String::from_utf8_lossy(line).to_ascii_lowercase());
+    let words = first.as_deref().and_then(|line| line.split_once([' ', '\t']));
+    words.is_some_and(|(name, rest)| table::is_known(name) && !rest.trim_start().starts_with('='))
+}
+
+fn read_file(
+    path: &Path,
+    directives: &mut Vec<Directive>,
+    file_count: &mut usize,
+) -> anyhow::Result<()> {
+    let name = escaped(&path.to_string_lossy());
+    *file_count += 1;
+    ensure!(
+        *file_count <= FILES_MAX,
+        "{name} is one of over {FILES_MAX} files: remove the cycle of `include` lines"
+    );
+    let text = read(path).with_context(|| format!("cannot read {name}"))?;
+    ensure!(text.len() as u64 <= FILE_LEN_MAX, "{name} exceeds 4 MiB, so it is no redis.conf");
+    for (number, line) in lines(&text) {
+        let (place, mut bytes, mut ranges) =
+            (format!("{name}, line {number}"), Vec::new(), Vec::new());
+        ensure!(split_args(line, &mut bytes, &mut ranges).is_ok(), "unbalanced quotes ({place})");
+        let mut words = ranges.into_iter().map(|range| OsString::from_vec(bytes[range].to_vec()));
+        let name = words.next().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
+        add(
+            Directive { name, values: words.collect(), place: Some(place) },
+            directives,
+            file_count,
+        )?;
+    }
+    Ok(())
+}
+
+fn add(
+    directive: Directive,
+    directives: &mut Vec<Directive>,
+    file_count: &mut usize,
+) -> anyhow::Result<()> {
+    match &directive.values[..] {
+        [path] if directive.name == "include" => read_file(Path::new(path), directives, file_count),
+        _ => {
+            directives.push(directive);
+            Ok(())
+        }
+    }
+}

@@ -1,0 +1,124 @@
+use clap::CommandFactory as _;
+use ringhold_testkit::Folder;
+
+use super::translate_in;
+use crate::args::Cli;
+
+/// Checks that the translated line and its warnings, or the error, have each of `expected`, and none
+/// of those that start with `!`. Words are separated by `|`, and those before `ringhold` are variables.
+#[track_caller]
+fn check(line: &str, expected: &[&str]) {
+    let (variables, words) = line.split_once("ringhold").unwrap();
+    let variable = |name: &str| {
+        variables.split('|').find_map(|it| Some(it.strip_prefix(name)?.strip_prefix('=')?.into()))
+    };
+    let words = words.split('|').map(Into::into).collect();
+    let text = match translate_in(words, &Cli::command(), &variable) {
+        Ok((words, warnings)) => {
+            assert!(Cli::command().try_get_matches_from(&words).is_ok(), "{words:?}");
+            format!("{} {}", words.join(" ".as_ref()).to_string_lossy(), warnings.join(" "))
+        }
+        Err(error) => format!("error: {error:#}"),
+    };
+    for part in expected {
+        assert_eq!(
+            text.contains(part.trim_start_matches('!')),
+            !part.starts_with('!'),
+            "{part}: {text}"
+        );
+    }
+}
+
+#[test]
+fn flags_of_redis_become_those_of_serve() {
+    check("ringhold|serve|--memory|1GiB", &["serve --memory 1GiB", "!--resp"]);
+    check(
+        "ringhold|serve|--maxmemory|1g|--port|7000",
+        &["--memory=1000000000", "--resp=127.0.0.1:7000", "noeviction", "!--http"],
+    );
+    check(
+        "ringhold|--maxmemory 64mb|--maxmemory-policy allkeys-lru",
+        &["--memory=67108864", "=allkeys-lru", ":6379"],
+    );
+    check("ringhold|redis-server|--port|1|--resp|127.0.0.1:2", &["!--resp=", "--http=127.0.0.1:0"]);
+    check(
+        "ringhold|redis-server|--bind|*|-192.0.2.1|--unixsocket|/s",
+        &["--resp=0.0.0.0:6379,unix:/s"],
+    );
+    check(
+        "ringhold|serve|--requirepass|--odd|--hz|10|--tcp-backlog|5",
+        &["--requirepass=--odd", "hz, tcp-backlog"],
+    );
+    check(
+        "ringhold|serve|--save|300|10|60|10000|--dir|/d",
+        &["--backup-interval=60", "--snapshot-dir=/d", "--restore-backup=true"],
+    );
+    check(
+        "ringhold|redis-server|--save||--dir|/d|--appendonly|no",
+        &["!--snapshot-dir", "!not saved", "!error"],
+    );
+    let tls = "ringhold|serve|--tls-port|6380|--tls-cert-file|c|--tls-key-file|k";
+    check(
+        &format!("{tls}|--tls-ca-cert-file|a"),
+        &[":6380", "--tls-client-ca-file=a", "7379 stays closed"],
+    );
+    check(&format!("{tls}|--port|0|--tls-auth-clients|no"), &[":6380", "!client-ca", "!closed"]);
+}
+
+#[test]
+fn image_serves_redis_port_with_its_password_and_keeps_the_peer_port_private() {
+    let image = "RINGHOLD_RESP=0.0.0.0:7379|RINGHOLD_PEER=0.0.0.0:7381|REDIS_PASSWORD=p|ringhold";
+    check(
+        &format!("{image}|redis-server"),
+        &["--resp=0.0.0.0:6379", "--requirepass=p", "--peer=127.0.0.1:7381", "not saved"],
+    );
+    check(&format!("{image}|redis-server|--join|a:1"), &["!--peer", "!--node"]);
+    check(&format!("{image}|serve"), &["!--requirepass", "!--resp"]);
+}
+
+#[test]
+fn setting_that_cannot_be_kept_is_refused_with_its_remedy() {
+    for (flags, remedy) in [
+        ("--appendonly|yes", "--snapshot-dir"),
+        ("--replicaof|host|1", "--follow"),
+        ("--maxmemory|lots", "256mb"),
+        ("--save|60", "pairs"),
+        ("--port|70000", "number"),
+        ("--requirepass", "one value"),
+        ("--rename-command|CONFIG|hidden", "not renamed"),
+        ("--tls-port|1|--tls-cert-file|c|--tls-key-file|k", "tls-auth-clients no"),
+        ("--tls-ca-cert-file|a", "--tls-client-ca-file"),
+    ] {
+        check(&format!("ringhold|serve|{flags}"), &["error:", remedy]);
+    }
+}
+
+#[test]
+fn file_is_read_as_redis_reads_it_and_flags_override_it() {
+    let folder = Folder::default();
+    let other = folder.write("other", "rename-command FLUSHALL \"\"\nrename-command DEBUG \"\"\n");
+    let text = format!(
+        "\u{feff}# comment\r\nPORT 1\r\nrequirepass \"a b\"\r\nappendonly yes\r\ninclude {}\r\n",
+        other.display()
+    );
+    let path = folder.write("redis.conf", text).display().to_string();
+    check(&format!("ringhold|serve|--config|{path}"), &["appendonly", "line 4"]);
+    check(
+        &format!("ringhold|{path}|--appendonly|no|--port|2"),
+        &[":2 ", "--requirepass=a b", "--disable-command=flushall "],
+    );
+    let cycle = folder.write("cycle.conf", "");
+    folder.write("cycle.conf", format!("include {}", cycle.display()));
+    check(&format!("ringhold|{}", cycle.display()), &["cycle of"]);
+    check(
+        &format!("ringhold|{}", folder.write("typo.conf", "requirepas secret").display()),
+        &["unknown", "!secret"],
+    );
+    check(
+        &format!(
+            "ringhold|serve|--config|{}",
+            folder.write("own.toml", "maxmemory-policy = \"noeviction\"").display()
+        ),
+        &["--config", "!error"],
+    );
+}

@@ -1,0 +1,145 @@
+//! Ringhold as the copy of a source: which keys belong to the copy, and which of them can expire.
+
+use anyhow::bail;
+use ringhold_wire::rdb::file::Entry;
+
+use crate::transfer::connection::{Reply, encoded};
+use crate::transfer::importer::Importer;
+use crate::transfer::key_sets::{KeyFilter, KeySet};
+use crate::transfer::report::Skip;
+use crate::transfer::servers::Slots;
+use crate::transfer::{Job, Sink};
+
+pub(super) struct Mirror<'a> {
+    pub(super) importer: &'a mut Importer,
+    /// Whether an earlier copy may have left keys.
+    pub(super) is_used: bool,
+    /// The keys that Ringhold had before, and that the source has not touched. They are kept.
+    pub(super) foreign: KeySet,
+    /// The names of keys that have had a TTL, and of hashes whose fields have.
+    pub(super) expiring: KeyFilter,
+    pub(super) expiring_fields: KeyFilter,
+    /// Keys of the selected database that are about to be deleted.
+    deletions: Vec<Vec<u8>>,
+}
+
+impl<'a> Mirror<'a> {
+    pub(super) fn new(importer: &'a mut Importer) -> anyhow::Result<Self> {
+        let mut foreign = KeySet::default();
+        for (_, database) in importer.job.args.database_pairs() {
+            importer.select(database)?;
+            importer.target.scan(&importer.job.pacer, |_, keys| {
+                keys.into_iter().for_each(|key| _ = foreign.insert(database, key));
+                Ok(())
+            })?;
+        }
+        let (expiring, expiring_fields, deletions) = Default::default();
+        Ok(Self { importer, is_used: false, foreign, expiring, expiring_fields, deletions })
+    }
+
+    pub(super) fn finish(self) {
+        let what = "keys that Ringhold had before and the source lacks (--verify lists them)";
+        self.importer.job.report.warn(what, self.foreign.len());
+    }
+
+    /// Deletes the copies of the keys in `slots`, in one database of the source or in all.
+    pub(super) fn clear(&mut self, slots: &Slots, only: Option<u64>) -> anyhow::Result<()> {
+        self.flush()?;
+        let pairs = self.importer.job.args.database_pairs();
+        for (_, database) in pairs.into_iter().filter(|it| only.is_none_or(|only| only == it.0)) {
+            self.importer.select(database)?;
+            let Importer { target, job: Job { pacer, .. }, .. } = &mut *self.importer;
+            let is_all = slots.is_all() && self.foreign.len() == 0;
+            // The user may lack the permission.
+            if is_all && target.request(&[b"FLUSHDB"], pacer)?.bytes().is_some() {
+                continue;
+            }
+            target.scan(pacer, |target, mut keys| {
+                keys.retain(|key| slots.has_key(key) && !self.foreign.contains(database, key));
+                let commands = Vec::from_iter(keys.iter().map(|key| encoded(&[b"UNLINK", key])));
+                check_deleted(&target.run_idempotent(&commands, pacer)?)
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the copy of a key, now or with the next batch.
+    pub(super) fn delete(&mut self, source_database: u64, key: &[u8]) -> anyhow::Result<()> {
+        let Some(database) = self.select(source_database)? else { return Ok(()) };
+        self.foreign.remove(database, key);
+        self.deletions.push(encoded(&[b"UNLINK", key]));
+        Ok(())
+    }
+
+    /// Makes a key equal to `entry`. A key that cannot be written is deleted, and the reason returned.
+    pub(super) fn overwrite(&mut self, entry: &Entry<'_>) -> anyhow::Result<Result<(), Skip>> {
+        let database = self.select(entry.database)?;
+        if entry.deadline_ms.is_some() {
+            self.expiring.insert(&entry.key);
+        }
+        if entry.value.has_field_ttls() {
+            self.expiring_fields.insert(&entry.key);
+        }
+        let outcome = self.importer.write(entry)?;
+        match database {
+            Some(database) if outcome.is_ok() => _ = self.foreign.remove(database, &entry.key),
+            _ => self.delete(entry.database, &entry.key)?,
+        }
+        if self.deletions.len() >= DELETIONS_MAX {
+            self.flush()?;
+        }
+        Ok(outcome)
+    }
+
+    pub(super) fn flush(&mut self) -> anyhow::Result<()> {
+        self.importer.flush()?;
+        let Importer { target, job, .. } = &mut *self.importer;
+        check_deleted(&target.run_idempotent(&std::mem::take(&mut self.deletions), &job.pacer)?)
+    }
+
+    /// Returns the database of Ringhold for one of the source, if there is one.
+    pub(super) fn database_for(&self, source_database: u64) -> Option<u64> {
+        let database = self.importer.job.args.target_database(source_database)?;
+        (database < ringhold_types::limits::DATABASES.into()).then_some(database)
+    }
+
+    fn select(&mut self, source_database: u64) -> anyhow::Result<Option<u64>> {
+        let Some(database) = self.database_for(source_database) else { return Ok(None) };
+        if database != self.importer.target.connection.database {
+            self.flush()?;
+            self.importer.select(database)?;
+        }
+        Ok(Some(database))
+    }
+}
+
+/// Deletions are sent once there are this many.
+const DELETIONS_MAX: usize = 512;
+
+fn check_deleted(replies: &[Reply]) -> anyhow::Result<()> {
+    match replies.iter().find(|reply| reply.has_code(&["NOPERM", "READONLY", "NOAUTH"])) {
+        Some(Reply::Error(text)) => bail!("Ringhold refused to delete a key: {text}"),
+        _ => Ok(()),
+    }
+}
+
+impl Sink for Mirror<'_> {
+    fn job(&mut self) -> &mut Job {
+        &mut self.importer.job
+    }
+
+    fn unix_ms(&self) -> i64 {
+        self.importer.unix_ms()
+    }
+
+    fn add(&mut self, entry: &Entry<'_>) -> anyhow::Result<()> {
+        if let Err(skip) = self.overwrite(entry)? {
+            self.importer.job.report.record(entry.database, &entry.key, Err(skip));
+        }
+        Ok(())
+    }
+
+    fn add_library(&mut self, code: &[u8]) -> anyhow::Result<()> {
+        self.importer.add_library(code)
+    }
+}

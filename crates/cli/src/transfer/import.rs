@@ -1,0 +1,93 @@
+//! `ringhold import`: copies, follows or verifies a source.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use anyhow::{Context as _, bail, ensure};
+
+use super::dialer::{Server, is_url};
+use super::file::DataFile;
+use super::flags::{CopyArgs, ImportArgs};
+use super::importer::Importer;
+use super::pacer::{Pacer, catch_signals};
+use super::servers::Servers;
+use super::target::Target;
+use super::verifier::Verifier;
+use super::{Job, Sink, follow, input, replay};
+use crate::Exit;
+
+enum Source {
+    Servers(Servers),
+    Files(Vec<DataFile>),
+}
+
+impl Source {
+    fn read(&self, sink: &mut dyn Sink) -> anyhow::Result<()> {
+        match self {
+            Self::Servers(servers) => servers.refreshed()?.read(sink),
+            Self::Files(files) => replay::read(files, sink),
+        }
+    }
+}
+
+pub(crate) fn run(args: &ImportArgs) -> anyhow::Result<Exit> {
+    args.copy.with_databases(None, None)?;
+    let seed = is_url(&args.source).then(|| Server::of_url(&args.source, &args.source_access()));
+    let seed = seed.transpose()?;
+    let (source, infos) = match &seed {
+        Some(seed) => {
+            let servers = Servers::discover(seed)?;
+            let infos = servers.check()?;
+            (Source::Servers(servers), infos)
+        }
+        None if args.follow => bail!("--follow needs a running server: give its URL as the source"),
+        None => {
+            let name = super::connection::shown(
+                args.source.rsplit('@').next().unwrap_or_default().as_bytes(),
+            );
+            let files = input::open(&args.source);
+            (
+                Source::Files(files.with_context(|| format!("nothing was imported from {name}"))?),
+                Vec::new(),
+            )
+        }
+    };
+    let ringhold = Server::of_ringhold(&args.ringhold)?;
+    let mut copy = args.copy.with_databases(seed.and_then(|it| it.database), ringhold.database)?;
+    let target = Target::connect(&ringhold)?;
+    ensure!(
+        !infos.iter().any(|info| target.is_described_by(info)),
+        "the source is the node of --endpoint, or a node of its cluster"
+    );
+    let is_signaled = catch_signals()?;
+    if args.verify && !args.follow {
+        return verify(&source, target, &copy, Pacer::new(&copy, is_signaled));
+    }
+    copy.replace |= args.follow;
+    // A signal asks a follower to catch up and end, so it interrupts nothing.
+    let pacer =
+        Pacer::new(&copy, if args.follow { Arc::default() } else { Arc::clone(&is_signaled) });
+    let mut importer = Importer::new(Job::new(copy.clone(), pacer, "imported"), target);
+    let result = match &source {
+        Source::Servers(servers) if args.follow => {
+            follow::run(servers, &mut importer, &is_signaled)
+        }
+        Source::Servers(_) | Source::Files(_) => source.read(&mut importer),
+    };
+    let result = result.and_then(|()| importer.finish());
+    let result = result.context("the import is incomplete (another run starts over)");
+    let exit = importer.job.conclude(result, &mut std::io::stdout())?;
+    if !args.verify {
+        return Ok(exit);
+    }
+    is_signaled.store(false, Ordering::Relaxed);
+    let pacer = Pacer::new(&copy, is_signaled);
+    let verified = verify(&source, importer.target, &copy, pacer)?;
+    Ok(if exit == Exit::Done { verified } else { exit })
+}
+
+fn verify(source: &Source, target: Target, copy: &CopyArgs, pacer: Pacer) -> anyhow::Result<Exit> {
+    let mut verifier = Verifier::new(Job::new(copy.clone(), pacer, "verified"), target);
+    let result = source.read(&mut verifier).and_then(|()| verifier.finish());
+    verifier.job.conclude(result.context("the comparison is incomplete"), &mut std::io::stdout())
+}

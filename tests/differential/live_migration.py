@@ -1,0 +1,271 @@
+#!/usr/bin/env python3
+"""Moves a Valkey that is being written into three nodes with `ringhold import --follow`, through
+failures on both sides, and back again. It starts all servers itself, on loopback."""
+
+import argparse
+import contextlib
+import json
+import random
+import signal
+import socket
+import subprocess
+import threading
+import time
+
+from grammar import FAMILIES, Generator
+from migration import HOST, Migration, free_port, port_of, url_of
+from migration_data import call, fill_small, run_all, state_of
+from run import Client, wait_for
+
+LIBRARY = "#!lua name=l{0}\nredis.register_function('f{0}', function() return {0} end)"
+DATABASES = range(3)
+
+
+def connect(client):
+    return Client(socket.AF_INET, (HOST, port_of(client)))
+
+
+def replicated(state):
+    """Removes the parts of a stream that Valkey does not always send to a replica."""
+    for name, value in list(state.items()):
+        if name.endswith(("entries-read", "recorded-first-entry-id", " consumers")):
+            del state[name]
+        elif name.endswith(" pending"):
+            state[name] = [it[:2] for it in value]
+    return state
+
+
+def contents(*clients):
+    """Returns every key of the servers with its value and its deadline, and the libraries."""
+    found = {}
+    for client in map(connect, clients):
+        for database in DATABASES:
+            if call(client, "SELECT", database) != "OK":
+                continue
+            for key in call(client, "KEYS", "*"):
+                state = replicated(state_of(client, key))
+                found[database, key] = state, call(client, "PEXPIRETIME", key)
+        libraries = call(client, "FUNCTION", "LIST", "WITHCODE")
+        found["libraries"] = sorted(it[-1] for it in libraries)
+    return found
+
+
+def check_same(expected, client):
+    actual = contents(client)
+    for key in expected.keys() | actual.keys():
+        one, other = expected.get(key), actual.get(key)
+        assert one == other, f"{key}:\n{one!r:.1500}\n{other!r:.1500}"
+    assert len(expected) > 20
+
+
+def mixed_commands(rng, families):
+    """Returns random commands on a few keys, and some whose keys live only if they are in time."""
+    number = rng.randrange(8)
+    generator = Generator(rng.choice(families), rng)
+    generator.words["key"] = [f"{it}{number}" for it in generator.words["key"]]
+    generator.id_count = int(time.monotonic() * 200)
+    # Valkey does not log the key that a failed BITFIELD creates.
+    commands = [it for it in (generator.command() for _ in range(30)) if "FAIL" not in it]
+    session = f"session:{rng.randrange(2**32)}"
+    script = f"""HSET {session} a 1; PEXPIRE {session} 20; HINCRBY {session} b 2; PERSIST {session};
+        MULTI; INCR total; RPUSH log:{number} {session}; LTRIM log:{number} -50 -1; EXEC;
+        DEL {session if rng.random() < 0.9 else "none"}"""
+    commands += map(str.split, script.split(";"))
+    return [["SELECT", str(rng.choice(DATABASES))], *commands]
+
+
+@contextlib.contextmanager
+def writing(sources, families):
+    def write():
+        rng, clients = random.Random(1), list(map(connect, sources))
+        while not stop.wait(0.01):
+            commands = mixed_commands(rng, families)
+            for client in clients:
+                client.pipeline(commands)
+
+    stop = threading.Event()
+    thread = threading.Thread(target=write)
+    thread.start()
+    try:
+        yield
+        assert thread.is_alive()
+    finally:
+        stop.set()
+        thread.join()
+
+
+class LiveMigration(Migration):
+    def start_cluster(self, program):
+        self.program = program
+        self.entry, peer = self.ringhold(program, "n0")
+        self.target = [self.ringhold(program, f"n{it}", "--join", peer)[0] for it in (1, 2)][0]
+        wait_for(lambda: "degraded_slots:0" in call(self.target, "INFO", "cluster"))
+
+    def cli(self, *args, code=0):
+        command = [self.program, *map(str, args), "--endpoint", url_of(self.target)]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert done.returncode == code, done
+        return done.stdout + done.stderr
+
+    def follow(self, url, endpoint):
+        command = [self.program, "import", "--follow", "--json", url, "--endpoint", url_of(endpoint)]
+        self.log = self.spawn("follower", command)
+        self.await_line("lag ")
+
+    def await_line(self, text):
+        start = len(self.log.read_text()) if text == "lag " else 0
+        follower = self.processes["follower"]
+        wait_for(lambda: text in self.log.read_text()[start:] or follower.poll() is not None)
+        assert text in self.log.read_text(), self.log.read_text()
+
+    def end_follow(self):
+        self.processes["follower"].send_signal(signal.SIGINT)
+        assert self.processes["follower"].wait(120) == 0, self.log.read_text()
+        return json.loads(self.log.read_text().splitlines()[-1])
+
+    def empty(self):
+        run_all(self.target, [["FLUSHALL"], ["FUNCTION", "FLUSH"]])
+
+    def valkey_source(self, *flags):
+        flags += "--repl-diskless-sync-delay", 0, "--enable-debug-command", "yes"
+        return self.source(self.valkey_program, *flags)
+
+    def check_through_failures_and_back(self):
+        source = self.valkey_source()
+        run_all(source, [["FUNCTION", "LOAD", LIBRARY.format(1)], ["SET", "deleted", 1]])
+        with writing([source], [it for it in FAMILIES if it != "databases"]):
+            self.follow(url_of(source), self.entry)
+            # With the follower stopped, the source forgets the stream and the keys that it deletes.
+            self.processes["follower"].send_signal(signal.SIGSTOP)
+            script = "CLIENT KILL TYPE replica; DEL deleted; DEBUG CHANGE-REPL-ID"
+            run_all(source, map(str.split, script.split(";")))
+            self.processes["follower"].send_signal(signal.SIGCONT)
+            self.await_line("copying it again")
+            script = "SWAPDB 1 2; SELECT 2; FLUSHDB; SELECT 0"
+            run_all(source, [*map(str.split, script.split(";")), ["FUNCTION", "LOAD", LIBRARY.format(2)]])
+            fill_small(source)
+            self.await_line("lag ")
+            self.processes["n0"].kill()
+            assert call(source, "CLIENT", "KILL", "TYPE", "replica") == "1"
+            wait_for(lambda: "sync_partial_ok:1" in call(source, "INFO", "stats"))
+            time.sleep(2)
+        run_all(source, [["SELECT", 3], ["FLUSHDB"], ["SELECT", 0]])
+        report = self.end_follow()
+        assert report["repeated_copies"] == 1 and report["followed_writes"] > 500, report
+        expected = contents(source)
+        check_same(expected, self.target)
+        self.check_verify(source)
+        self.check_ways_back(expected)
+
+    def check_verify(self, source):
+        assert "found" not in self.cli("import", "--verify", url_of(source))
+        script = "DEL string:1; SET string:2 other; SET new 1; PERSIST list:plain; LPOP list:packed"
+        run_all(self.target, map(str.split, script.split(";")))
+        report = json.loads(self.cli("import", "--verify", "--json", url_of(source), code=1))
+        found = {it["reason"]: {key["key"] for key in it["examples"]} for it in report["skipped"]}
+        assert found == {
+            "missing from Ringhold": {"string:1"},
+            "another value in Ringhold": {"string:2", "list:packed"},
+            "another TTL in Ringhold": {"list:plain"},
+            "only in Ringhold": {"new"},
+        }, found
+        call(self.target, "DEL", "new")
+        self.cli("import", "--replace", url_of(source))
+
+    def check_ways_back(self, expected):
+        server = self.valkey_source()
+        self.cli("export", url_of(server))
+        check_same(expected, server)
+        exported, synced = self.folder / "exported.rdb", self.folder / "synced.rdb"
+        assert "Valkey 9" in self.cli("export", exported)
+        client = self.valkey_program.replace("-server", "-cli")
+        subprocess.run([client, "-u", url_of(self.target), "--rdb", synced], check=True, capture_output=True)
+        for path in exported, synced:
+            loaded = self.valkey_source()
+            path.rename(self.folder / f"{port_of(loaded)}.rdb")
+            run_all(loaded, [["FUNCTION", "FLUSH"], ["DEBUG", "RELOAD", "NOSAVE"]])
+            check_same(expected, loaded)
+        assert "lost their TTLs" in self.cli("export", exported, "--format", "redis-7.0", code=1)
+
+    def check_notifications(self):
+        source = self.valkey_source()
+        run_all(source, [["ACL", "SETUSER", "u", "on", ">p@ss", "~*", "&*", "+@all", "-psync"]])
+        url = f"valkey://u:p%40ss@{HOST}:{port_of(source)}"
+        assert "notify-keyspace-events EA" in self.cli("import", "--follow", url, code=1)
+        run_all(source, [["CONFIG", "SET", "notify-keyspace-events", "EA"]])
+        with writing([source], ["strings", "hashes", "sets", "lists", "sorted-sets"]):
+            self.follow(url, self.target)
+            run_all(source, [["FLUSHDB"]])
+            self.await_line("copying it again")
+            time.sleep(1)
+        self.end_follow()
+        check_same(contents(source), self.target)
+
+    def check_resharded_cluster(self):
+        buses = [free_port() for _ in range(2)]
+        nodes = [self.valkey_source("--cluster-enabled", "yes", "--cluster-port", it) for it in buses]
+        for node, first in zip(nodes, (0, 8192), strict=True):
+            run_all(node, [["CLUSTER", "ADDSLOTSRANGE", first, first + 8191]])
+        run_all(nodes[0], [["CLUSTER", "MEET", HOST, port_of(nodes[1]), buses[1]]])
+        wait_for(lambda: all("state:ok" in call(it, "CLUSTER", "INFO") for it in nodes))
+        with writing(nodes, ["strings", "hashes", "lists"]):
+            self.follow(url_of(nodes[0]), self.target)
+            client = self.valkey_program.replace("-server", "-cli")
+            one, other = (call(it, "CLUSTER", "MYID") for it in nodes)
+            flags = f"--cluster-from {one} --cluster-to {other} --cluster-slots 20 --cluster-yes"
+            reshard = [client, "--cluster", "reshard", f"{HOST}:{port_of(nodes[0])}", *flags.split()]
+            subprocess.run(reshard, check=True, capture_output=True)
+            self.await_line("copying it again")
+        self.end_follow()
+        check_same(contents(*nodes), self.target)
+
+    def check_restarted_source_is_not_copied(self):
+        source = self.valkey_source()
+        run_all(source, [["SET", "k", "v"]])
+        self.follow(url_of(source), self.target)
+        port = port_of(source)
+        self.processes[str(port)].kill()
+        self.processes[str(port)].wait()
+        flags = f"--port {port} --bind {HOST} --dir {self.folder} --repl-diskless-sync-delay 0"
+        self.spawn("restarted", [self.valkey_program, *flags.split()])
+        assert self.processes["follower"].wait(60) == 1
+        assert "has restarted" in self.log.read_text() and call(self.target, "GET", "k") == "v"
+
+    def check_append_only_files(self):
+        source = self.valkey_source("--appendonly", "yes", "--appendfsync", "always")
+        fill_small(source)
+        script = "SET kept v PX 500; HSETEX hash PX 500 FIELDS 2 a 1 b 2; SET gone v PX 500; BGREWRITEAOF"
+        run_all(source, [["FUNCTION", "LOAD", LIBRARY.format(3)], *map(str.split, script.split(";"))])
+        run_all(source, [["PERSIST", "kept"], ["HPERSIST", "hash", "FIELDS", 1, "a"]])
+        with writing([source], [it for it in FAMILIES if it not in ("databases", "hyperloglog")]):
+            wait_for(lambda: "aof_rewrite_in_progress:0" in call(source, "INFO", "persistence"))
+            time.sleep(1)
+        run_all(source, [["SELECT", 3], ["DEL", "other"], ["SELECT", 0]])
+        self.cli("import", self.folder / "appendonlydir")
+        check_same(contents(source), self.target)
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("ringhold", help="path of the ringhold binary")
+    parser.add_argument("--valkey", default="valkey-server")
+    parser.add_argument("--only", default="", help="run the checks whose names have this text")
+    args = parser.parse_args()
+    with LiveMigration() as test:
+        test.valkey_program = args.valkey
+        test.start_cluster(args.ringhold)
+        for check in (
+            test.check_append_only_files,
+            test.check_notifications,
+            test.check_resharded_cluster,
+            test.check_restarted_source_is_not_copied,
+            test.check_through_failures_and_back,
+        ):
+            if args.only in check.__name__:
+                test.empty()
+                check()
+                print(f"{check.__name__} passed", flush=True)
+
+
+if __name__ == "__main__":
+    main()
