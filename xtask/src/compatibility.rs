@@ -38,6 +38,11 @@ A client that sends a request too slowly gets an error, and its connection is th
   [limits and a few differences](guide/collections.md#limits).
 - `RESTORE` accepts the payloads of both Redis and Valkey, and ignores `IDLETIME` and `FREQ`.
   [Migrating from Redis](guide/migrating-from-redis.md) has its limits and those of `DUMP`.
+- Geospatial searches have no `BYPOLYGON`. Without `ASC`, `DESC` or `COUNT`, their order differs from
+  that of Redis.
+- `SWAPDB` copies both databases in one [transaction](guide/transactions.md), so it is refused if
+  together they exceed 256 MiB or half of `--memory`, and all writes wait for it.
+- `WAITAOF` replies as a Redis without an append-only file does. `SYNC` serves only `redis-cli --rdb`.
 - `INCRBYFLOAT` uses 80-bit floats on every platform, as Redis does on x86.
 - `LCS` fails if the product of the two lengths exceeds about 160 million.
 - `MSET` becomes visible to other clients atomically. `MGET`, `DEL` and `EXISTS` process one key at
@@ -101,20 +106,21 @@ A cluster can return these errors:
 - `CLIENT PAUSE` does not block `CLIENT`, `QUIT` or `RESET`, and does not affect HTTP clients. On
   `--resp-cluster` it pauses only the clients of one node.
   In a cluster, some commands [concern one node](guide/redis.md#the-cluster-as-one-server).
-- `CLIENT LIST` and `CLIENT INFO` report every Redis field. A connection holds buffers only while a
+- `CLIENT LIST` and `CLIENT INFO` report every field of Redis and Valkey, and
+  `LIST` and `KILL` have Valkey's filters, also with `NOT-`. A connection holds buffers only while a
   command is incomplete, a transaction is open or a reply is unread. At other times `qbuf`,
   `multi-mem` and `omem` are 0. `rbs` and `rbp` are always 0. `obl` counts all bytes waiting to be
   sent, and `omem` counts those that are not values in the store.
 - The times of constant-time commands in `INFO` and `LATENCY` are
   [sampled](guide/monitoring.md#how-time-is-measured). `INFO` has no allocator statistics.
-- [`SLOWLOG`](guide/monitoring.md#slow-log) ids are timestamps.
+- [`SLOWLOG`](guide/monitoring.md#slow-log) and `COMMANDLOG` ids are timestamps.
   [`MONITOR`](guide/monitoring.md#watching-requests) shows commands when they are queued.
 - `ACL` has [further rules, and is stricter](guide/users.md#differences-from-redis) in a few cases.
-- In `INFO keyspace`, `avg_ttl` is an estimate in a cluster, as it is in Redis.
+- In `INFO keyspace`, `avg_ttl` and `subexpiry` are estimates in a cluster. The latter is left out if 0.
   `expired_stale_perc` is always 0, because entries that have expired but have not been removed yet
   are not counted.
 - `CONFIG SET` changes `maxclients`, `maxmemory`, `maxmemory-policy`, `timeout`,
-  `slowlog-log-slower-than`, `slowlog-max-len` and `latency-monitor-threshold`. It also stores
+  the `slowlog-` and `commandlog-` settings and `latency-monitor-threshold`. It also stores
   `maxmemory-samples` and `maxmemory-eviction-tenacity`, which have no effect because eviction does
   not sample.
 - Those, `notify-keyspace-events`, `script-timeout` and `failover-timeout` are

@@ -49,8 +49,11 @@ fn translate_in(
     };
     let second = words.get(1).map(|it| it.to_string_lossy().into_owned()).unwrap_or_default();
     // The official image also takes the arguments without the program's name.
-    let is_bare =
-        second.ends_with(".conf") || second.strip_prefix("--").is_some_and(table::is_known);
+    let is_bare = second.ends_with(".conf")
+        || second
+            .strip_prefix("--")
+            .and_then(|it| it.split([' ', '=']).next())
+            .is_some_and(table::is_known);
     let is_stand_in = words.iter().take(2).any(is_program) || is_bare;
     if is_stand_in {
         let count = usize::from(words.get(1).is_some_and(is_program));

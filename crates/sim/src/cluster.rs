@@ -473,7 +473,10 @@ impl Cluster {
         // another.
         let replaces_nodes =
             self.design.as_ref().is_some_and(|design| design.successor == Successor::NewNode);
-        let voters_min = if replaces_nodes { REPLACEMENT_VOTERS_MIN } else { 1 };
+        // A scenario that checks for lost replies must not kill the only voter.
+        let needs_quorum =
+            replaces_nodes || self.variant == Variant::Once && hosts >= REPLACEMENT_VOTERS_MIN;
+        let voters_min = if needs_quorum { REPLACEMENT_VOTERS_MIN } else { 1 };
         let are_voters_alive = log.is_some_and(|log| {
             let voters = &log.membership().voters;
             voters.len() >= voters_min && voters.iter().all(is_alive)

@@ -362,7 +362,7 @@ fn client_info_reflects_connection_settings() {
     let text = String::from_utf8_lossy(&world.batch.output().bytes).into_owned();
     for field in [
         "id=1 addr=a:1 laddr=b:2 ",
-        " name=me age=0 idle=0 flags=eT db=2 ",
+        " name=me age=0 idle=0 flags=eT capa= db=2 ",
         " multi=-1 watch=0 ",
         " cmd=client|info user=default ",
         " resp=2 lib-name=lib lib-ver=1.2\n",
@@ -404,7 +404,7 @@ fn server_commands_match_redis() {
         ("COMMAND GETKEYSANDFLAGS PING", "-ERR The command has no key arguments"),
         ("COMMAND GETKEYSANDFLAGS NOSUCH a", "-ERR Invalid command specified"),
         ("COMMAND GETKEYSANDFLAGS GET", "-ERR Invalid number of arguments specified for command"),
-        ("COMMAND COUNT", ":236"),
+        ("COMMAND COUNT", ":251"),
         (
             "COMMAND INFO role",
             "*1 *10 $4 role :1 *4 +noscript +loading +stale +fast :0 :0 :0 \
