@@ -176,6 +176,9 @@ class LiveMigration(Migration):
         server = self.valkey_source()
         self.cli("export", url_of(server))
         check_same(expected, server)
+        assert "keep their old values" in self.cli("export", url_of(server), code=1)
+        call(server, "SET", "deleted in Ringhold", 1)
+        assert "only the server has" in self.cli("export", url_of(server), "--replace")
         exported, synced = self.folder / "exported.rdb", self.folder / "synced.rdb"
         assert "Valkey 9" in self.cli("export", exported)
         client = self.valkey_program.replace("-server", "-cli")
@@ -221,15 +224,42 @@ class LiveMigration(Migration):
 
     def check_restarted_source_is_not_copied(self):
         source = self.valkey_source()
+        run_all(source, [["SET", "k", "old"], ["SAVE"]])
         run_all(source, [["SET", "k", "v"]])
         self.follow(url_of(source), self.target)
         port = port_of(source)
         self.processes[str(port)].kill()
         self.processes[str(port)].wait()
         flags = f"--port {port} --bind {HOST} --dir {self.folder} --repl-diskless-sync-delay 0"
-        self.spawn("restarted", [self.valkey_program, *flags.split()])
+        self.spawn("restarted", [self.valkey_program, *flags.split(), "--dbfilename", f"{port}.rdb"])
         assert self.processes["follower"].wait(60) == 1
         assert "has restarted" in self.log.read_text() and call(self.target, "GET", "k") == "v"
+
+    def check_writes_after_the_cut_over_are_kept(self):
+        source = self.valkey_source()
+        run_all(source, [["SET", "session", "old", "EX", 1000]])
+        self.follow(url_of(source), self.entry)
+        run_all(source, [["PEXPIRE", "session", 3000]])
+        wait_for(lambda: int(call(self.target, "PTTL", "session")) <= 3000)
+        assert "clients write" not in self.log.read_text()
+        run_all(self.target, [["MULTI"], ["SET", "session", "new"], ["EXEC"]])
+        self.await_line("clients write to Ringhold")
+        wait_for(lambda: call(source, "EXISTS", "session") == "0")
+        run_all(source, [["SET", "last", 1]])
+        wait_for(lambda: call(self.target, "GET", "last") == "1")
+        run_all(source, [["FLUSHALL"]])
+        assert self.processes["follower"].wait(60) == 1
+        assert call(self.target, "GET", "session") == "new", self.log.read_text()
+
+    def check_detached_replica_fails(self):
+        primary = self.valkey_source()
+        replica = self.valkey_source("--replicaof", HOST, port_of(primary))
+        wait_for(lambda: "master_link_status:up" in call(replica, "INFO", "replication"))
+        self.follow(url_of(replica), self.target)
+        self.processes[str(port_of(primary))].kill()
+        self.await_line("lost its primary")
+        self.processes["follower"].send_signal(signal.SIGINT)
+        assert self.processes["follower"].wait(60) == 1
 
     def check_append_only_files(self):
         source = self.valkey_source("--appendonly", "yes", "--appendfsync", "always")
@@ -256,9 +286,11 @@ def main():
         test.start_cluster(args.ringhold)
         for check in (
             test.check_append_only_files,
+            test.check_detached_replica_fails,
             test.check_notifications,
             test.check_resharded_cluster,
             test.check_restarted_source_is_not_copied,
+            test.check_writes_after_the_cut_over_are_kept,
             test.check_through_failures_and_back,
         ):
             if args.only in check.__name__:

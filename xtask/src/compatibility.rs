@@ -41,7 +41,8 @@ A client that sends a request too slowly gets an error, and its connection is th
 - Geospatial searches have no `BYPOLYGON`. Without `ASC`, `DESC` or `COUNT`, their order differs from
   that of Redis.
 - `SWAPDB` copies both databases in one [transaction](guide/transactions.md), so it is refused if
-  together they exceed 256 MiB or half of `--memory`, and all writes wait for it.
+  together they exceed 256 MiB or half of `--memory`, or in a cluster if one has over 1,000 keys.
+  All writes wait for it.
 - `WAITAOF` replies as a Redis without an append-only file does. `SYNC` serves only `redis-cli --rdb`.
 - `INCRBYFLOAT` uses 80-bit floats on every platform, as Redis does on x86.
 - `LCS` fails if the product of the two lengths exceeds about 160 million.

@@ -58,6 +58,9 @@ fn translate_in(
     if is_stand_in {
         let count = usize::from(words.get(1).is_some_and(is_program));
         words.splice(1..1 + count, ["serve".into()]);
+        if matches!(&words[2..], [only] if only == "-v" || only == "--version") {
+            words.splice(1.., ["--version".into()]);
+        }
     }
     let is_server = |name: &&OsString| *name == "serve" || *name == "config";
     let Some(subcommand) =

@@ -153,6 +153,8 @@ pub struct RequestBatch {
     is_awaiting_users: bool,
     /// Whether the requests of clients wait for a restore.
     is_restoring: bool,
+    /// Whether `INFO writers` has recently asked for a count of write requests.
+    counts_writes: bool,
     sampler: Sampler,
     latency: LatencySamples,
     hot_keys: HotKeyCache,
@@ -335,6 +337,7 @@ impl RequestBatch {
             users_generation: 0,
             is_awaiting_users: false,
             is_restoring: false,
+            counts_writes: false,
             latency: LatencySamples::default(),
             hot_keys: HotKeyCache::default(),
             undelivered: Undelivered::default(),

@@ -237,6 +237,10 @@ pub struct Process {
     pub random_count: AtomicU64,
     /// Number of clients' requests to change the map. It identifies the next one.
     pub change_count: AtomicU64,
+    /// The Unix second until which `client_writes` counts. `INFO writers` sets it.
+    pub counts_writes_until: AtomicU64,
+    /// Number of write requests from clients of this node other than imports.
+    pub client_writes: AtomicU64,
 }
 
 /// A set of disabled commands.

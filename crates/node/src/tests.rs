@@ -12,6 +12,7 @@ mod held_requests;
 mod layouts;
 mod long_reads;
 mod memcache;
+mod migration;
 mod multi_step;
 mod patches;
 #[cfg(feature = "scripts")]

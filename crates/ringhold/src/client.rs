@@ -249,8 +249,9 @@ impl Client {
     ///
     /// Each address is a node's HTTP address ([`Node::http`](crate::Node::http)), as `HOST:PORT` or
     /// `http://HOST:PORT`, or with `https://` for TLS. `redis://`, `rediss://` and `valkey://` name
-    /// a RESP port and select [`Transport::Resp`]. `unix:///PATH` names a socket of either protocol.
-    /// A URL may have credentials and a database, as in `redis://user:password@HOST:PORT/3`.
+    /// a RESP port and select [`Transport::Resp`]. `unix:///PATH` names a socket of either
+    /// protocol. A URL may have credentials and a database, as in
+    /// `redis://user:password@HOST:PORT/3`.
     ///
     /// If a node is still starting, this waits for it for a few seconds.
     ///

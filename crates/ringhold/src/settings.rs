@@ -432,7 +432,8 @@ impl Settings {
                     setting,
                     format!(
                         "{exposed} is reachable from other machines and no password is set: add \
-                         --password-file FILE or --acl-file FILE, or --insecure on a trusted network"
+                         --password-file FILE or --acl-file FILE, or --insecure on a trusted network (as \
+                         redis-server: --requirepass or REDIS_PASSWORD, or --protected-mode no)"
                     ),
                 ));
             }

@@ -91,28 +91,12 @@ const RULES: &[(&str, Rule)] = &[
 ];
 
 /// The ignored settings. A name that ends with a hyphen stands for all that start with it.
-const IGNORED: &str = "acl-pubsub-default acllog-max-len active- activedefrag activerehashing \
-    always-show-logo aof- appenddirname appendfilename appendfsync auto-aof-rewrite- bgsave- \
-    bind-source-addr bio- busy-reply-threshold client- cluster- commandlog- crash- databases \
-    dbfilename debug- disable-thp dual-channel- dynamic-hz enable- events-per-io-thread \
-    extended-redis-compatibility hash- hide-user-data-from-log hll-sparse-max-bytes hz \
-    ignore-warnings import-mode io-threads- jemalloc-bg-thread key-load-delay latency- lazyexpire- \
-    lazyfree- lfu- list- loading-process-events-interval-bytes locale-collate log-timestamp-format \
-    logfile lua- masterauth masteruser max-new- maxmemory- min-io-threads- min-replicas-max-lag \
-    min-slaves-max-lag min-string-size- mptcp no-appendfsync-on-rewrite oom-score-adj \
-    oom-score-adj-values pidfile prefetch-batch-max-size primaryauth primaryuser proc-title-template \
-    propagation-error-behavior rdb- rdbchecksum rdbcompression rdma- repl- replica- \
-    sanitize-dump-payload server-cpulist set- shutdown- slave- slot-migration- slowlog- \
-    socket-mark-id stop-writes-on-bgsave-error stream- supervised syslog- tcp- tls-auth-clients-user \
-    tls-auto-reload-interval tls-ciphers tls-ciphersuites tls-client-cert-file tls-client-key-file \
-    tls-client-key-file-pass tls-cluster tls-dh-params-file tls-prefer-server-ciphers tls-protocols \
-    tls-replication tls-session- tracking-table-max-keys unixsocketgroup unixsocketperm \
-    use-exit-on-panic watchdog-period zset-";
+const IGNORED: &str = include_str!("ignored.txt");
 
 pub(super) fn rule_of(name: &str) -> Option<Rule> {
     let matches = |known: &str| name == known || known.ends_with('-') && name.starts_with(known);
     let rule = RULES.iter().find(|(known, _)| *known == name).map(|(_, rule)| *rule);
-    rule.or_else(|| IGNORED.split(' ').any(matches).then_some(Rule::Ignored))
+    rule.or_else(|| IGNORED.lines().any(matches).then_some(Rule::Ignored))
 }
 
 pub(super) fn is_known(name: &str) -> bool {

@@ -1,11 +1,14 @@
+//! Tests of the translation of Redis's settings.
+
 use clap::CommandFactory as _;
 use ringhold_testkit::Folder;
 
 use super::translate_in;
 use crate::args::Cli;
 
-/// Checks that the translated line and its warnings, or the error, have each of `expected`, and none
-/// of those that start with `!`. Words are separated by `|`, and those before `ringhold` are variables.
+/// Checks that the translated line and its warnings, or the error, have each of `expected`, and
+/// none of those that start with `!`. Words are separated by `|`, and those before `ringhold` are
+/// variables.
 #[track_caller]
 fn check(line: &str, expected: &[&str]) {
     let (variables, words) = line.split_once("ringhold").unwrap();

@@ -72,6 +72,11 @@ impl Translation {
     }
 }
 
+/// Compose files often pass the quotes of `save ""` on.
+fn is_empty_quote(word: &str) -> bool {
+    matches!(word, "\"\"" | "''")
+}
+
 impl Directive {
     /// Returns the values, also those that share a quoted argument.
     fn words(&self) -> Vec<String> {
@@ -129,7 +134,7 @@ impl<'a> Translator<'a> {
                 .ok_or_else(|| directive.error("it is unknown: check its spelling"))?
             {
                 Rule::Flag(flag, value) => {
-                    self.flags.extend(converted(directive, value)?.map(|it| (flag, it)))
+                    self.flags.extend(converted(directive, value)?.map(|it| (flag, it)));
                 }
                 Rule::Refused { unless, why } => {
                     let value = directive.words().join(" ").to_ascii_lowercase();
@@ -241,8 +246,12 @@ impl<'a> Translator<'a> {
     fn persistence(&mut self) -> anyhow::Result<()> {
         let mut intervals: Option<Vec<u64>> = None;
         for directive in self.all("save") {
-            let numbers: Result<Vec<u64>, _> =
-                directive.words().iter().map(|it| it.parse()).collect();
+            let numbers: Result<Vec<u64>, _> = directive
+                .words()
+                .iter()
+                .filter(|it| !is_empty_quote(it))
+                .map(|it| it.parse())
+                .collect();
             let numbers = numbers.ok().filter(|all| all.len() % 2 == 0);
             let numbers = numbers
                 .ok_or_else(|| directive.error("it takes pairs of seconds and changes, or \"\""))?;

@@ -22,12 +22,16 @@ pub(super) fn comparable(deadline_ms: i64, now_ms: i64) -> i64 {
 }
 
 impl Digest {
-    /// Leaves out expired fields, and the times, counters and idle consumers of a stream, in which even
-    /// the replicas of a source differ.
+    /// Leaves out expired fields, and the times, counters and idle consumers of a stream, in which
+    /// even the replicas of a source differ.
     pub(super) fn of(value: Encoded<'_>, now_ms: i64) -> Result<Self, RdbError> {
         let (mut digest, mut group) = (Self { kind: value.kind()?, sum: 0, count: 0 }, 0);
         value.decode::<RdbError>(&mut |part| {
             let hash = match part {
+                // A read of a HyperLogLog caches its count in these bytes of the header.
+                Part::String(bytes) if bytes.starts_with(b"HYLL") && bytes.len() >= 16 => {
+                    hash_of((&bytes[..8], &bytes[16..]))
+                }
                 Part::String(bytes) => hash_of(bytes),
                 Part::Element(it) if it.deadline_ms.is_some_and(|ms| ms <= now_ms) => return Ok(()),
                 Part::Element(it) => {

@@ -50,9 +50,28 @@ pub(crate) fn run(args: &ExportArgs) -> anyhow::Result<Exit> {
         field(&target.info, "role") != Some("slave"),
         "the target is a replica: use its primary"
     );
-    let mut importer = Importer::new(job, target);
+    let (mut origin, mut importer) = (Target::connect(&ringhold)?, Importer::new(job, target));
     let result = source.read(&mut importer).and_then(|()| importer.finish());
+    let result = result.and_then(|()| report_differences(&mut origin, &mut importer));
     importer.job.conclude(result.context(INCOMPLETE), &mut std::io::stdout())
+}
+
+/// Reports why the server may differ from Ringhold, which matters when it is the way back.
+fn report_differences(origin: &mut Target, importer: &mut Importer) -> anyhow::Result<()> {
+    let Importer { target, job: Job { args, pacer, report, .. }, .. } = importer;
+    let what = "keys that keep their old values on the server (use --replace)";
+    report.lose(what, report.existing_count());
+    let info = target.run(&[b"INFO", b"keyspace"], pacer)?.text();
+    let count_in = |(_, database)| {
+        let counts = field(&info, &format!("db{database}"))?.strip_prefix("keys=")?;
+        counts.split(',').next()?.parse::<u64>().ok()
+    };
+    let count: u64 = args.database_pairs().into_iter().filter_map(count_in).sum();
+    let what = "keys that only the server has, such as those deleted in Ringhold (flush it first)";
+    report.warn(what, count.saturating_sub(report.done_count() + report.existing_count()));
+    let what = "writes that changed Ringhold meanwhile, so keys may be stale (stop the writers)";
+    report.warn(what, origin.other_writes(pacer)?.unwrap_or(0));
+    Ok(())
 }
 
 /// Writes a temporary file first, so that a failure leaves no partial file.

@@ -14,7 +14,8 @@ use crate::access::AccessArgs;
 #[derive(Args, Debug)]
 pub(crate) struct ImportArgs {
     /// The redis(s), valkey(s) or unix URL of a server or of any node of its cluster; an RDB or
-    /// append-only file, which may be compressed with gzip; an appendonlydir; or - for standard input
+    /// append-only file, which may be compressed with gzip; an appendonlydir; or - for standard
+    /// input
     pub(super) source: String,
     /// After the copy, keep applying the server's writes until Ctrl-C or SIGTERM. Implies --replace
     #[arg(long)]
@@ -33,9 +34,11 @@ pub(crate) struct ImportArgs {
 /// Flags of `ringhold export`.
 #[derive(Args, Debug)]
 pub(crate) struct ExportArgs {
-    /// An RDB file to write, - for standard output, or the redis(s), valkey(s) or unix URL of a server
+    /// An RDB file to write, - for standard output, or the redis(s), valkey(s) or unix URL of a
+    /// server
     pub(super) target: String,
-    /// The servers that must load the file [default: redis-7.0, or valkey-9 if a hash field has a TTL]
+    /// The servers that must load the file [default: redis-7.0, or valkey-9 if a hash field has a
+    /// TTL]
     #[arg(long, value_name = "NAME")]
     pub(super) format: Option<FileFormat>,
     #[command(flatten)]

@@ -4,14 +4,17 @@
 //! replication stream on a thread of its own, so that a slow target does not fill the source's
 //! buffers. This thread loads the snapshots and applies the commands.
 //!
-//! A command can go wrong: Ringhold lacks or refuses it, its outcome is lost with a node, or its key
-//! has expired on Ringhold's clock before the command arrived. One mechanism repairs all of these.
-//! The [`ledger`] marks the command's keys as stale, and they are read from the source again,
-//! together with the offset of the stream at that moment. Commands on such a key are skipped up to
-//! that offset, and pass the mark on to their other keys.
+//! A command can go wrong: Ringhold lacks or refuses it, its outcome is lost with a node, or its
+//! key has expired on Ringhold's clock before the command arrived. One mechanism repairs all of
+//! these. The [`ledger`] marks the command's keys as stale, and they are read from the source
+//! again, together with the offset of the stream at that moment. Commands on such a key are skipped
+//! up to that offset, and pass the mark on to their other keys.
 //!
 //! A source that refuses replication is followed by keyspace notifications, each of which marks its
 //! key as stale.
+//!
+//! Once other clients write to Ringhold, the cut-over has begun. The source's expiry is then
+//! ignored, and anything that would clear a database ends the import instead.
 
 mod batch;
 mod effect;
@@ -19,6 +22,7 @@ mod follower;
 mod ledger;
 mod link;
 mod mirror;
+mod notification;
 mod repair;
 mod spool;
 mod status;
@@ -51,6 +55,12 @@ pub(super) fn run(
 ) -> anyhow::Result<()> {
     importer.job.args.check_distinct_targets()?;
     let (mut mirror, mut status) = (Mirror::new(importer)?, Status::new());
+    if !mirror.poll_writers()? {
+        status.note(
+            "warning: Ringhold cannot report other writers (upgrade it, or allow CLIENT \
+             IMPORT-SOURCE), so end the import before any client writes to Ringhold",
+        );
+    }
     let mut servers = servers.clone();
     while !follow(&mut servers, &mut mirror, &mut status, is_signaled)? {
         servers = settled(&servers, &mirror, &status)?;
@@ -89,7 +99,7 @@ fn follow(
                 return Ok(false);
             }
             followers.iter_mut().try_for_each(|it| it.poll(ending_since, is_busy))?;
-            check_target(mirror)?;
+            check_target(mirror, status)?;
             status.show(followers.iter().map(Follower::lag), &mirror.importer.job.report);
             poll_at = now() + POLL_PERIOD;
         }
@@ -109,7 +119,14 @@ fn follow(
 }
 
 /// Fails as soon as Ringhold has dropped keys, so that nobody cuts over to an incomplete copy.
-fn check_target(mirror: &mut Mirror<'_>) -> anyhow::Result<()> {
+fn check_target(mirror: &mut Mirror<'_>, status: &mut Status) -> anyhow::Result<()> {
+    mirror.poll_writers()?;
+    if mirror.other_writes > 0 && !std::mem::replace(&mut status.has_named_writers, true) {
+        status.note(
+            "warning: clients write to Ringhold, and writes on the source still overwrite theirs: \
+             end the import once the source has no writers",
+        );
+    }
     let (Importer { target, job, .. }, mut losses) = (&mut *mirror.importer, Report::new(""));
     target.report_losses(&job.pacer, &mut losses)?;
     if losses.has_failures() {

@@ -1,5 +1,6 @@
 //! Opens what a user names as a file to import: one file, a pipe, or the files of an append-only
-//! directory. Pipes and gzip files are copied to a temporary file, because they are read repeatedly.
+//! directory. Pipes and gzip files are copied to a temporary file, because they are read
+//! repeatedly.
 
 use std::fs::File;
 use std::io::{self, Read, Seek as _};

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
-/// The number of bits of a [`KeyFilter`], which takes 16 MiB. With 10 million keys, 2% of the others
-/// appear to be in it.
+/// The number of bits of a [`KeyFilter`], which takes 16 MiB. With 10 million keys, 2% of the
+/// others appear to be in it.
 const FILTER_BITS: u64 = 1 << 27;
 
 pub(super) fn hash_of(value: impl Hash) -> u64 {

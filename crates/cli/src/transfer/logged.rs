@@ -1,5 +1,5 @@
-//! The commands that a server logs, in an append-only file or to a replica: which keys they use, and
-//! how they differ from what a client may send.
+//! The commands that a server logs, in an append-only file or to a replica: which keys they use,
+//! and how they differ from what a client may send.
 
 use ringhold_wire::rdb::aof::Command;
 use ringhold_wire::rdb::file::Entry;

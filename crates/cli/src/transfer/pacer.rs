@@ -75,7 +75,8 @@ impl Pacer {
         Ok(())
     }
 
-    /// Waits before the retry of a request that was first sent at `start`, or gives up with `error`.
+    /// Waits before the retry of a request that was first sent at `start`, or gives up with
+    /// `error`.
     pub(super) fn back_off(&self, start: Instant, error: &str) -> anyhow::Result<()> {
         ensure!(
             now() < start + RETRY_TIMEOUT,

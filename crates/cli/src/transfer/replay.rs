@@ -1,8 +1,8 @@
 //! Turns a snapshot and the logs that follow it into keys.
 //!
-//! The commands run on a private node in this process, which also gets the keys of the snapshot that
-//! they use. Ringhold thus receives only final values, under the same rules as from any source, and
-//! a log that cannot be replayed has no effect.
+//! The commands run on a private node in this process, which also gets the keys of the snapshot
+//! that they use. Ringhold thus receives only final values, under the same rules as from any
+//! source, and a log that cannot be replayed has no effect.
 
 use anyhow::{Context as _, bail, ensure};
 use indicatif::ProgressBar;

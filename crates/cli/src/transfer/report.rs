@@ -112,6 +112,11 @@ impl Report {
         self.skipped.clear();
     }
 
+    /// Returns the number of keys that were skipped because the target has them.
+    pub(super) fn existing_count(&self) -> u64 {
+        self.skipped.get(&Skip::Exists).map_or(0, |it| it.count)
+    }
+
     /// Returns the description of a key that has failed, if there is one.
     pub(super) fn first_failure(&self) -> Option<String> {
         let (skip, skipped) = self.skipped.iter().find(|it| matches!(it.0, Skip::Failed(_)))?;

@@ -1,4 +1,5 @@
-//! A server that keys are copied to or from: its limits and clock, and reconnection through a failover.
+//! A server that keys are copied to or from: its limits and clock, and reconnection through a
+//! failover.
 
 use std::time::Instant;
 
@@ -53,6 +54,8 @@ pub(super) struct Target {
     nodes: Vec<Server>,
     /// The evictions of each node at the start.
     evictions: String,
+    /// The writes of other clients on each node at the start. Only Ringhold reports them.
+    writers: String,
 }
 
 impl Target {
@@ -70,7 +73,22 @@ impl Target {
         }
         let (evictions, value_len_max) =
             (evictions(&mut connection)?, value_len_max.unwrap_or(default));
-        Ok(Self { connection, clock, value_len_max, info, nodes, evictions })
+        let writers = match field(&info, "ringhold_version") {
+            Some(_) if mark_as_import(&mut connection)? => {
+                connection.call(&[b"INFO", b"writers"])?.text()
+            }
+            _ => String::new(),
+        };
+        Ok(Self { connection, clock, value_len_max, info, nodes, evictions, writers })
+    }
+
+    /// Returns how many writes other clients have sent since the start, if the server can tell.
+    pub(super) fn other_writes(&mut self, pacer: &Pacer) -> anyhow::Result<Option<u64>> {
+        if self.writers.is_empty() {
+            return Ok(None);
+        }
+        let later = self.run(&[b"INFO", b"writers"], pacer)?.text();
+        Ok(Some(increase("client_writes", &self.writers, &later)))
     }
 
     pub(super) fn is_ringhold(&self) -> bool {
@@ -102,17 +120,12 @@ impl Target {
         report: &mut Report,
     ) -> anyhow::Result<()> {
         self.report_reset_slots(pacer, report)?;
-        let parse = |count: &str| count.parse().unwrap_or(0_u64);
-        let now = evictions(&mut self.connection)?;
-        let counts = now.lines().filter(|it| it.starts_with("evicted_keys"));
-        let counts = counts.filter_map(|it| it.split_once(':')).map(|(name, it)| {
-            parse(it).saturating_sub(field(&self.evictions, name).map_or(0, parse))
-        });
+        let count = increase("evicted_keys", &self.evictions, &evictions(&mut self.connection)?);
         let what = match self.is_ringhold() {
             true => "keys that the nodes evicted meanwhile (raise --memory)",
             false => "keys that the server evicted meanwhile (raise maxmemory)",
         };
-        report.lose(what, counts.sum());
+        report.lose(what, count);
         Ok(())
     }
 
@@ -214,7 +227,10 @@ impl Target {
                 "{} has restarted or failed over, so keys may be missing",
                 connection.name
             );
-            if self.is_described_by(&info) && connection.select(self.connection.database).is_ok() {
+            if self.is_described_by(&info)
+                && connection.select(self.connection.database).is_ok()
+                && (self.writers.is_empty() || mark_as_import(&mut connection).is_ok())
+            {
                 self.connection = connection;
                 return Ok(());
             }
@@ -222,8 +238,8 @@ impl Target {
     }
 }
 
-/// Returns whether two replies to `INFO` come from one process, or from one Ringhold cluster that has
-/// outlived the loss of a node.
+/// Returns whether two replies to `INFO` come from one process, or from one Ringhold cluster that
+/// has outlived the loss of a node.
 pub(super) fn is_same_data(first: &str, later: &str) -> bool {
     let agree = |name| field(first, name).is_some() && field(first, name) == field(later, name);
     let is_cluster = number(first, "ringhold_cluster_nodes_alive").is_some_and(|it: u64| it > 1);
@@ -234,4 +250,19 @@ pub(super) fn is_same_data(first: &str, later: &str) -> bool {
 fn evictions(connection: &mut Connection) -> anyhow::Result<String> {
     let all = connection.call(&[b"INFO", b"evictions"])?.text();
     Ok(if all.is_empty() { connection.call(&[b"INFO", b"stats"])?.text() } else { all })
+}
+
+/// Returns false if the node is too old for this, or the user lacks the permission.
+fn mark_as_import(connection: &mut Connection) -> anyhow::Result<bool> {
+    Ok(connection.request(&[b"CLIENT", b"IMPORT-SOURCE", b"ON"])?.bytes().is_some())
+}
+
+/// Sums the growth of the counters that start with `prefix`, between two replies to `INFO`.
+fn increase(prefix: &str, before: &str, after: &str) -> u64 {
+    let counts =
+        after.lines().filter(|it| it.starts_with(prefix)).filter_map(|it| it.split_once(':'));
+    let growth = |(name, count): (&str, &str)| {
+        count.parse().unwrap_or(0_u64).saturating_sub(number(before, name).unwrap_or(0))
+    };
+    counts.map(growth).sum()
 }

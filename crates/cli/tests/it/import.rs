@@ -1,4 +1,5 @@
-//! Tests of `ringhold import` and `export` with files and another node. `.ci/migration` uses real servers.
+//! Tests of `ringhold import` and `export` with files and another node. `.ci/migration` uses real
+//! servers.
 
 use ringhold_testkit::Folder;
 use ringhold_wire::rdb::encode::Payload;

@@ -74,7 +74,8 @@ enum Phase {
     /// Checking the fences, in order to commit this many programs.
     Unfencing(usize),
     Querying,
-    /// Resolving the slots that a key leaves, so that its notification precedes that of its arrival.
+    /// Resolving the slots that a key leaves, so that its notification precedes that of its
+    /// arrival.
     ResolvingSources,
     Resolving,
     /// After a conflict, the next attempt starts by waiting for the contended lock.

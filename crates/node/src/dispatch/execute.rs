@@ -179,6 +179,8 @@ impl RequestBatch {
             || self.is_restoring
             || node.broker.active_events().needs_general_path();
         self.users_generation = node.users.generation();
+        let until = node.process.counts_writes_until.load(Ordering::Relaxed);
+        self.counts_writes = now.unix_micros < until.saturating_mul(1_000_000);
     }
 
     /// Executes the requests of one connection. Returns the offset of its first unconsumed byte.

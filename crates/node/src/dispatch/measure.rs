@@ -1,6 +1,7 @@
 //! Samples the cost of a batch's requests. See [`crate::load`].
 
 use std::ops::Range;
+use std::sync::atomic::Ordering::Relaxed;
 
 use ringhold_cluster::map::view::View;
 use ringhold_request::args::Args;
@@ -12,6 +13,7 @@ use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::commands::{BatchContext, http};
 use crate::load::{KEY_LEN_MAX, MEASURES, Measure, SampledKeys};
 use crate::memcache;
+use crate::session::resp::RespSession;
 use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;
 use crate::stats::Counter;
@@ -82,10 +84,35 @@ impl RequestBatch {
         ctx: Option<RouteContext<'_>>,
     ) {
         session.add_totals(0, requests.len());
+        if self.counts_writes {
+            self.count_writes(requests.clone(), session, batch.node);
+        }
         if self.sampler.left() == 0 {
             self.end_sample(requests.start, read, session, batch, ctx);
         } else {
             self.sampler.skip_requests(requests.len());
+        }
+    }
+
+    /// Counts the writes among `requests` for `INFO writers`, on the node that the client uses.
+    #[cold]
+    fn count_writes(&self, requests: Range<usize>, session: &Session, node: &NodeState) {
+        let is_exempt = |it: &RespSession| {
+            it.is_import_source || it.record.is_internal() || !it.is_authenticated
+        };
+        if session.forwarded.is_some()
+            || matches!(&session.protocol, ProtocolState::Resp(resp) if is_exempt(resp))
+        {
+            return;
+        }
+        // A command that is queued in a transaction has no scope.
+        let is_write = |idx: &usize| {
+            matches!(self.requests[*idx].kind, RequestKind::Resp { command: Some(id), .. } if id.command().is_write())
+                || self.scope_of(*idx, session, node).1
+        };
+        let count = requests.filter(is_write).count() as u64;
+        if count > 0 {
+            node.process.client_writes.fetch_add(count, Relaxed);
         }
     }
 

@@ -69,9 +69,7 @@ pub(super) fn report(exchange: Exchange<'_>, call: &mut Call<'_, '_>) -> Command
         // Exporters ask for these lists of slab classes, of which there are none.
         b"items" | b"slabs" | b"sizes" => Stats::new(),
         _ => {
-            return Err(Failure::text(
-                "ERR unsupported group of statistics: use `stats`, `stats settings` or /metrics",
-            ));
+            return Err(Failure::text("ERR unsupported group: use `stats` or `stats settings`"));
         }
     };
     exchange.stats(&stats, &mut call.out.bytes);

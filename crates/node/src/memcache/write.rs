@@ -90,7 +90,8 @@ impl Editor<'_> {
         Ok(())
     }
 
-    /// Deletes an entry of any type, or makes a string stale or empty. Each ends the key's fill lease.
+    /// Deletes an entry of any type, or makes a string stale or empty. Each ends the key's fill
+    /// lease.
     pub(super) fn delete(&mut self, delete: &Delete) -> CommandResult {
         let entry = self.peek();
         let lease = || delete.cas.and_then(|_| self.lease_cas());

@@ -71,6 +71,8 @@ pub(crate) fn requests(
         return None;
     } else if id == CommandId::Info && args.is(1, "evictions") && queue.is_none() {
         (encode_args(&[b"INFO", b"server", b"stats"]), Subject::Settings)
+    } else if id == CommandId::Info && args.is(1, "writers") && queue.is_none() {
+        (encode_args(&[b"INFO", b"own-writers"]), Subject::Settings)
     } else if (is_pause || is_query) && queue.is_none() {
         (encode_command(args), Subject::Settings)
     } else if is_config_set && queue.is_none() {

@@ -50,6 +50,8 @@ pub struct RespSession {
     pub reply_mode: ReplyMode,
     /// Whether `CLIENT NO-TOUCH` is on, so that reads do not count as accesses to a key.
     pub is_no_touch: bool,
+    /// Whether `CLIENT IMPORT-SOURCE` is on, so that `INFO writers` leaves the connection out.
+    pub(crate) is_import_source: bool,
     /// Whether the connection uses the Redis Cluster protocol, in which requests for keys on other
     /// nodes are redirected.
     pub is_cluster_view: bool,
@@ -166,6 +168,7 @@ impl RespSession {
             login: Login::trusted(None),
             reply_mode: ReplyMode::On,
             is_no_touch: false,
+            is_import_source: false,
             is_cluster_view: false,
             is_read_only: false,
             wants_only_snapshot: false,
@@ -208,7 +211,7 @@ impl RespSession {
         self.namespace = NamespaceId::DEFAULT;
         self.login = Login::default();
         self.reply_mode = ReplyMode::On;
-        self.is_no_touch = false;
+        (self.is_no_touch, self.is_import_source) = (false, false);
         self.is_read_only = false;
         self.queue = None;
         self.monitor = None;

@@ -194,7 +194,7 @@ pub(super) fn store_idx(id: CommandId, args: Args<'_>) -> Option<usize> {
 }
 
 fn float(args: Args<'_>, idx: usize, error: &'static str) -> Result<f64, Failure> {
-    score::parse(args.get(idx)).ok_or(Failure::text(error))
+    score::parse(args.get(idx)).ok_or_else(|| Failure::text(error))
 }
 
 /// Parses the longitude in argument `idx` and the latitude after it.

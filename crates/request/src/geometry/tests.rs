@@ -1,3 +1,5 @@
+//! Tests of geohashes and distances.
+
 use ringhold_types::prng::Prng;
 
 use super::{Area, LATITUDE_MAX, Position, Shape};

@@ -341,8 +341,8 @@ impl ClientBuilder {
         self.client(seeds, routes)
     }
 
-    /// Applies the scheme, credentials and database of one address to all nodes, so that none gets a
-    /// password in plain text.
+    /// Applies the scheme, credentials and database of one address to all nodes, so that none gets
+    /// a password in plain text.
     fn with_settings_of(mut self, node: &str) -> Self {
         let Ok(url) = Url::parse(node) else { return self };
         url.apply_login(&mut self.options.user, &mut self.options.password);

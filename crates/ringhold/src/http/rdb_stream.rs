@@ -1,7 +1,7 @@
 //! The reply to `SYNC`: the databases and function libraries of the cluster as an RDB file.
 //!
-//! The keys are read with `SCAN` and `DUMP` while the file is sent, so it takes little memory and is
-//! not a snapshot of one moment. A failure closes the connection before the end mark, which the
+//! The keys are read with `SCAN` and `DUMP` while the file is sent, so it takes little memory and
+//! is not a snapshot of one moment. A failure closes the connection before the end mark, which the
 //! client reports as an error.
 
 use std::sync::Arc;
@@ -58,6 +58,12 @@ async fn send(connection: HandedOver, local: &Arc<LocalDispatcher>) -> Result<()
     // No format has the TTLs of fields for both Redis and Valkey. This is the one of `DUMP`.
     let has_field_ttls = String::from_utf8_lossy(info).contains("subexpiry=");
     let format = if has_field_ttls { Format::Valkey9 } else { Format::Redis70 };
+    if has_field_ttls {
+        tracing::warn!(
+            "SYNC sends a file that only Valkey 9 loads, because hash fields have TTLs: for Redis, \
+             use `ringhold export --format redis-7.4`"
+        );
+    }
     let mut out = format!("$EOF:{mark}\r\n").into_bytes();
     let mut writer = Writer::new(format, &mut out);
     for code in rdb::libraries::decode(libraries, rdb::Limits::NONE)? {

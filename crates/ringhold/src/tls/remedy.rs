@@ -12,6 +12,8 @@ const UNSUPPORTED: [(&[u8], &str); 5] = [
 /// The encoded identifiers of P-256 and P-384.
 const CURVES: [&[u8]; 2] =
     [b"\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07", b"\x06\x05\x2b\x81\x04\x00\x22"];
+/// The encoded identifier that starts the explicit parameters of a curve.
+const PRIME_FIELD: &[u8] = b"\x06\x07\x2a\x86\x48\xce\x3d\x01\x01";
 
 pub(super) const VERSION_1: &str = "the certificate has X.509 version 1, and version 3 is \
     required: sign it again with an extension, as in `echo subjectAltName=DNS:HOST | openssl x509 \
@@ -28,7 +30,13 @@ fn contains(bytes: &[u8], part: &[u8]) -> bool {
 pub(super) fn for_key(der: &[u8]) -> String {
     let unsupported = UNSUPPORTED.iter().find(|(id, _)| contains(der, id));
     if unsupported.is_none() && CURVES.iter().any(|id| contains(der, id)) {
-        return "the EC key lacks its public part: add it with `openssl ec -in KEY -out new.key`"
+        return "the EC key lacks an uncompressed public part: add it with `openssl ec -conv_form \
+                uncompressed -in KEY -out new.key`"
+            .to_owned();
+    }
+    if unsupported.is_none() && contains(der, PRIME_FIELD) {
+        return "the EC key has explicit curve parameters: convert it with `openssl ec -param_enc \
+                named_curve -in KEY -out new.key`, and issue its certificate again"
             .to_owned();
     }
     let cause = unsupported.map_or("an unsupported algorithm or size", |(_, name)| name);
@@ -39,8 +47,8 @@ pub(super) fn for_key(der: &[u8]) -> String {
     )
 }
 
-/// Explains a file in which the expected PEM section is missing. `tool` is the `openssl` command for
-/// such a section.
+/// Explains a file in which the expected PEM section is missing. `tool` is the `openssl` command
+/// for such a section.
 pub(super) fn for_file(bytes: &[u8], tool: &str) -> Option<String> {
     Some(match bytes {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
@@ -52,6 +60,10 @@ pub(super) fn for_file(bytes: &[u8], tool: &str) -> Option<String> {
         ),
         _ if contains(bytes, b"ENCRYPTED") && tool == "pkey" => {
             "it is encrypted: decrypt it with `openssl pkey -in FILE -out new.key`".to_owned()
+        }
+        _ if contains(bytes, b"BEGIN TRUSTED CERTIFICATE") && tool == "x509" => {
+            "it has OpenSSL's trust settings: drop them with `openssl x509 -in FILE -out new.pem`"
+                .to_owned()
         }
         _ => return None,
     })

@@ -174,8 +174,9 @@ impl Files<PemFile> {
     }
 }
 
-/// Returns the cryptography with the server's order of cipher suites. TLS 1.2 cannot renew its keys,
-/// so rustls closes a connection with AES-GCM after 2²⁴ records. `ChaCha20` has no such limit.
+/// Returns the cryptography with the server's order of cipher suites. TLS 1.2 cannot renew its
+/// keys, so rustls closes a connection with AES-GCM after 2²⁴ records. `ChaCha20` has no such
+/// limit.
 fn provider() -> Arc<CryptoProvider> {
     let mut provider = Arc::unwrap_or_clone(super::provider());
     provider.cipher_suites.sort_by_key(|suite| match suite {

@@ -177,8 +177,8 @@ impl Shard {
         due
     }
 
-    /// Returns the number of hashes with field deadlines in the slots that `is_counted`. Above a few
-    /// hundred, it is extrapolated from those that expire first.
+    /// Returns the number of hashes with field deadlines in the slots that `is_counted`. Above a
+    /// few hundred, it is extrapolated from those that expire first.
     pub fn expiring_hashes(&self, ns: NamespaceId, is_counted: impl Fn(Slot) -> bool) -> u64 {
         let Some(store) = self.stores.iter().find(|it| it.ns == ns) else { return 0 };
         let total = store.field_deadlines.len();

@@ -289,7 +289,7 @@ impl<'a> Exchange<'a> {
             match (flag, operation) {
                 ([b'c', ..], Operation::Store(_)) => number(b" c", cas, out),
                 ([b's', ..], Operation::Store(_)) if code == b"HD" => {
-                    number(b" s", len as u64, out)
+                    number(b" s", len as u64, out);
                 }
                 _ => self.echo(flag, out),
             }

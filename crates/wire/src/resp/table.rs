@@ -323,8 +323,8 @@ impl CommandId {
         (count_min..=count_max).contains(&arg_count)
     }
 
-    /// Returns whether the option `STORE` can name a key to write, at a position that depends on the
-    /// other options.
+    /// Returns whether the option `STORE` can name a key to write, at a position that depends on
+    /// the other options.
     #[inline]
     #[must_use]
     pub const fn has_store_option(self) -> bool {

@@ -30,12 +30,16 @@ pub(super) fn effect_of(command: Command<'_>, id: Id) -> Effect {
         (first..command.arg_count()).any(|idx| names.iter().any(|name| command.is(idx, name)))
     };
     match id {
+        // Redis before 7.0 sends relative TTLs, which the lag would extend.
+        Id::Set | Id::GetEx if has_option(2 + usize::from(id == Id::Set), &["ex", "px"]) => {
+            Effect::Opaque
+        }
+        Id::SetEx | Id::PSetEx | Id::Expire | Id::PExpire => Effect::Opaque,
+        Id::Restore if !command.is(2, "0") && !has_option(4, &["absttl"]) => Effect::Opaque,
         Id::Set if has_option(3, &["xx", "keepttl", "ifeq", "ifne", "ifdeq", "ifdne"]) => {
             Effect::Update
         }
-        Id::Set | Id::SetNx | Id::SetEx | Id::PSetEx | Id::MSet | Id::Del | Id::Unlink => {
-            Effect::Overwrite
-        }
+        Id::Set | Id::SetNx | Id::MSet | Id::Del | Id::Unlink => Effect::Overwrite,
         Id::Restore | Id::RestoreAsking => Effect::Overwrite,
         Id::HIncrBy | Id::HIncrByFloat | Id::HGetEx => Effect::UpdateField,
         Id::HSetEx if has_option(2, &["fxx", "keepttl"]) => Effect::UpdateField,

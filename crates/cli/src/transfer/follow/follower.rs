@@ -15,10 +15,11 @@ use super::batch::{Batch, Change};
 use super::ledger::Ledger;
 use super::link::{self, Shared, Start};
 use super::mirror::Mirror;
+use super::notification::{has_silent_change, notification};
 use super::repair::Control;
 use super::status::{Lag, Status};
 use crate::transfer::Sink as _;
-use crate::transfer::connection::{ENCODED_LEN_MAX, Reply, encoded, field};
+use crate::transfer::connection::{ENCODED_LEN_MAX, Reply, encoded};
 use crate::transfer::file::DataFile;
 use crate::transfer::logged::{is_irrelevant, row_of};
 use crate::transfer::pacer::now;
@@ -35,22 +36,12 @@ const STALE_COUNT_MAX: usize = 100_000;
 const LEDGER_LEN_MAX: usize = 256 << 20;
 /// The shortest and the longest duration of a round of repairs, and of the pause after it.
 const REPAIR_TIME: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
-/// A source that has had no writes for this long may have been retired by the cut-over.
-const QUIET_TIME: Duration = Duration::from_secs(30);
+/// After this long without other writes, a deletion on the source is taken for an expiry.
+const QUIET_TIME: Duration = Duration::from_secs(1);
 /// How long the source may stay unreachable after the signal to end.
 const ENDING_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of positions that are kept to tell the age of the lag.
 const SAMPLES_MAX: usize = 100_000;
-/// The commands that change keys or libraries without a notification.
-const SILENT_COMMANDS: [&str; 7] = [
-    "flushall",
-    "flushdb",
-    "swapdb",
-    "function|load",
-    "function|delete",
-    "function|flush",
-    "function|restore",
-];
 
 /// How the changes arrive.
 enum Feed {
@@ -176,7 +167,7 @@ impl Follower {
     ) -> anyhow::Result<()> {
         if self.has_copy {
             ensure!(
-                !start.is_new_history || !start.is_empty && now() < self.written_at + QUIET_TIME,
+                !start.has_lost_data,
                 "the source has restarted or was replaced, and copying it again would delete the \
                  keys in Ringhold: run the import again only if the source still has the valid data"
             );
@@ -256,6 +247,9 @@ impl Follower {
         let (mut input, mut decoder) =
             (std::mem::take(&mut self.input), std::mem::take(&mut self.decoder));
         let (mut used_len, mut batch, mut count) = (0, Batch::default(), 0);
+        if self.is_quiet() && mirror.other_writes == 0 {
+            mirror.poll_writers()?;
+        }
         while !matches!(self.feed, Feed::Pending) {
             let unit = match decoder.decode(&input[used_len..]) {
                 Err(RdbError::Truncated) => break,
@@ -279,6 +273,22 @@ impl Follower {
         batch.flush(&mut self.ledger, mirror.importer)
     }
 
+    fn is_quiet(&self) -> bool {
+        now() >= self.written_at + QUIET_TIME
+    }
+
+    /// Returns whether a deletion may be the expiry of a key that a client has renewed in Ringhold.
+    /// A key that was not renewed expires there anyway.
+    fn is_retired_expiry(&self, command: Command<'_>, id: CommandId, mirror: &Mirror<'_>) -> bool {
+        let (key, has_one_key) =
+            (command.arg(1), id == CommandId::HDel || command.arg_count() == 2);
+        let may_expire = || {
+            id != CommandId::HDel && mirror.expiring.may_contain(key)
+                || mirror.expiring_fields.may_contain(key)
+        };
+        mirror.other_writes > 0 && self.is_quiet() && has_one_key && may_expire()
+    }
+
     /// Handles a message of the subscription. Returns whether it is a change.
     fn notice(&mut self, message: Command<'_>, mirror: &Mirror<'_>) -> bool {
         if message.is(0, "pong") {
@@ -288,6 +298,9 @@ impl Follower {
         let Some((database, key, event)) = notification(message) else { return false };
         if let Feed::Notifications { has_event, .. } = &mut self.feed {
             *has_event = true;
+        }
+        if mirror.other_writes > 0 && matches!(event, b"expired" | b"evicted" | b"hexpired") {
+            return false;
         }
         if !matches!(event, b"del" | b"expired" | b"evicted" | b"hexpired") {
             self.written_at = now();
@@ -317,6 +330,13 @@ impl Follower {
                 return Ok(false);
             }
             CommandId::Script => return Ok(false),
+            CommandId::Del | CommandId::Unlink | CommandId::HDel
+                if self.is_retired_expiry(command, row.id, mirror) =>
+            {
+                let what = "deletions of expiring keys that were skipped after the cut-over";
+                mirror.job().report.warn(what, 1);
+                return Ok(false);
+            }
             CommandId::FlushAll | CommandId::FlushDb | CommandId::SwapDb | CommandId::Function => {
                 batch.flush(&mut self.ledger, mirror.importer)?;
                 self.apply_global(command, row.id, mirror)?;
@@ -354,7 +374,7 @@ impl Follower {
         mirror: &mut Mirror<'_>,
     ) -> anyhow::Result<()> {
         if id == CommandId::Function {
-            return apply_function(command, mirror);
+            return mirror.apply_function(command);
         }
         // A copy that was read in the same transaction already reflects this command.
         let before = self.applied - 1;
@@ -362,6 +382,7 @@ impl Follower {
             self.ledger.distrust(before, None);
             return mirror.clear(&self.slots, (id == CommandId::FlushDb).then_some(self.database));
         }
+        mirror.check_no_writers()?;
         let pair = [1, 2].map(|idx| command.number(idx).unwrap_or(0));
         self.ledger.distrust(before, Some(pair));
         match pair.map(|it| mirror.database_for(it).map(|it| it.to_string())) {
@@ -387,8 +408,9 @@ impl Follower {
     ) -> anyhow::Result<()> {
         let position = match self.feed {
             Feed::Pending => None,
-            Feed::Replication => self
-                .with_control(|it, _| it.info("replication").and_then(|info| it.offset_in(&info))),
+            Feed::Replication => self.with_control(|it, _| {
+                it.status("replication").and_then(|info| it.offset_in(&info))
+            }),
             Feed::Notifications { .. } => self.poll_notifications(),
         };
         self.samples.retain(|(position, _)| *position > self.applied);
@@ -409,14 +431,8 @@ impl Follower {
     }
 
     fn poll_notifications(&mut self) -> Option<u64> {
-        self.info = self.with_control(|it, _| it.info("all"))?;
-        let calls = |info: &str| {
-            let count = |name| {
-                field(info, &format!("cmdstat_{name}"))?.split(',').next().map(str::to_owned)
-            };
-            SILENT_COMMANDS.map(count)
-        };
-        if matches!(&self.feed, Feed::Notifications { info, .. } if calls(info) != calls(&self.info))
+        self.info = self.with_control(|it, _| it.status("all"))?;
+        if matches!(&self.feed, Feed::Notifications { info, .. } if has_silent_change(info, &self.info))
         {
             self.request_start();
             return None;
@@ -451,35 +467,4 @@ impl Follower {
         let what = "bytes that the source logged after the signal, which were not imported";
         report.warn(what, self.lag().len.saturating_sub(encoded(&[b"PING"]).len() as u64));
     }
-}
-
-/// Returns the database, the key and the event of a keyspace notification.
-fn notification(message: Command<'_>) -> Option<(u64, &[u8], &[u8])> {
-    let (kind, rest) = message.arg(2).split_at_checked("__keyevent@".len())?;
-    let (number, rest) = rest.split_at(memchr::memmem::find(rest, b"__:")?);
-    let (database, name) = (str::from_utf8(number).ok()?.parse().ok()?, &rest["__:".len()..]);
-    match kind {
-        b"__keyevent@" => Some((database, message.arg(3), name)),
-        b"__keyspace@" => Some((database, name, message.arg(3))),
-        _ => None,
-    }
-}
-
-/// Applies a `FUNCTION` command. Each primary of a cluster sends the same one, so it may be repeated.
-fn apply_function(command: Command<'_>, mirror: &mut Mirror<'_>) -> anyhow::Result<()> {
-    if command.is(1, "load") {
-        return mirror.add_library(command.arg(command.arg_count() - 1));
-    }
-    let mut args = Vec::from_iter(command.args());
-    if command.is(1, "restore") && !command.is(3, "flush") {
-        args.splice(3.min(args.len()).., [&b"REPLACE"[..]]);
-    }
-    let reply = mirror.importer.target.request(&args, &mirror.importer.job.pacer)?;
-    let has_failed =
-        matches!(reply, Reply::Error(_)) && !reply.has_code(&["ERR Library not found"]);
-    mirror
-        .job()
-        .report
-        .lose("changes of function libraries that Ringhold refused", has_failed.into());
-    Ok(())
 }

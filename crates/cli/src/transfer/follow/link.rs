@@ -12,7 +12,7 @@ use ringhold_wire::rdb::RdbError;
 use ringhold_wire::rdb::sync::{Decoder, Piece};
 
 use super::spool::Spool;
-use crate::transfer::connection::{Connection, Reply, encoded, field, shown};
+use crate::transfer::connection::{Connection, Reply, encoded, field, number, shown};
 use crate::transfer::dialer::Server;
 use crate::transfer::input::temporary_file;
 use crate::transfer::pacer::now;
@@ -30,9 +30,8 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(300);
 pub(super) struct Start {
     /// The snapshot and its offset. Without one, the server is scanned.
     pub(super) snapshot: Option<(File, u64)>,
-    /// Whether the server has another history than at the previous start.
-    pub(super) is_new_history: bool,
-    pub(super) is_empty: bool,
+    /// Whether the server may lack data that it had at the previous start.
+    pub(super) has_lost_data: bool,
 }
 
 /// What the link and its follower exchange.
@@ -77,6 +76,8 @@ struct Link {
     received: Option<(String, u64)>,
     uses_notifications: bool,
     heard_at: Instant,
+    /// The `run_id` of the server whose stream was last relayed, and the end of that stream.
+    relayed: Option<(String, Instant)>,
 }
 
 /// Starts a link, which ends once the result is dropped.
@@ -90,6 +91,7 @@ pub(super) fn start(servers: &Servers, slots: &Slots) -> anyhow::Result<Arc<Mute
         received: None,
         uses_notifications: false,
         heard_at: now(),
+        relayed: None,
     };
     std::thread::Builder::new().name("link".to_owned()).spawn(move || link.run())?;
     Ok(shared)
@@ -123,13 +125,13 @@ impl Link {
         let server = self.servers.primary(&self.slots).context("slots of the source have moved")?;
         let (mut connection, info) = server.connect()?;
         ensure!(field(&info, "loading") != Some("1"), "the source is loading its data");
-        let is_empty = info.contains("# Keyspace") && !info.contains(":keys=");
+        let has_lost_data = self.has_lost_data(&info);
         let start = if self.uses_notifications {
             self.subscribe(&mut connection)?;
             let id = field(&info, "run_id").unwrap_or_default();
-            Some(self.begin(id, None, is_empty))
+            Some(self.begin(id, None, has_lost_data))
         } else {
-            match self.synchronize(&mut connection, is_empty)? {
+            match self.synchronize(&mut connection, has_lost_data)? {
                 _ if self.uses_notifications => return Ok(()),
                 start => start,
             }
@@ -137,7 +139,7 @@ impl Link {
         let id = self.received.as_ref().map(|it| it.0.clone()).unwrap_or_default();
         self.update(|shared| {
             if let Some(mut start) = start {
-                start.is_new_history |= shared.start.as_ref().is_some_and(|it| it.is_new_history);
+                start.has_lost_data |= shared.start.as_ref().is_some_and(|it| it.has_lost_data);
                 (shared.start, shared.spool) = (Some(start), Spool::default());
                 shared.wants_start = false;
                 shared.position *= u64::from(self.uses_notifications);
@@ -145,20 +147,37 @@ impl Link {
             (shared.origin, shared.outage) = (Some((server, id)), None);
             shared.connection_count += 1;
         })?;
-        self.relay(&mut connection)
+        let result = self.relay(&mut connection);
+        self.relayed = Some((field(&info, "run_id").unwrap_or_default().to_owned(), self.heard_at));
+        result
     }
 
-    fn begin(&mut self, id: &str, snapshot: Option<(File, u64)>, is_empty: bool) -> Start {
+    /// Returns whether the server is neither the previous one nor a replica that took over from it.
+    fn has_lost_data(&self, info: &str) -> bool {
+        let Some((run_id, ended_at)) = &self.relayed else { return false };
+        if field(info, "run_id").unwrap_or_default() == run_id {
+            return false;
+        }
+        let uptime = number(info, "uptime_in_seconds").unwrap_or(0_u64);
+        let history = self.received.as_ref().map(|it| &*it.0);
+        let is_related =
+            ["master_replid", "master_replid2"].iter().any(|it| field(info, it) == history);
+        let is_empty = info.contains("# Keyspace") && !info.contains(":keys=");
+        let has_restarted = uptime <= (now() - *ended_at).as_secs() + 1;
+        has_restarted || if self.uses_notifications { is_empty } else { !is_related }
+    }
+
+    fn begin(&mut self, id: &str, snapshot: Option<(File, u64)>, has_lost_data: bool) -> Start {
         let offset = snapshot.as_ref().map_or(0, |it| it.1);
-        let earlier = self.received.replace((id.to_owned(), offset));
-        Start { snapshot, is_new_history: earlier.is_some_and(|it| it.0 != id), is_empty }
+        self.received = Some((id.to_owned(), offset));
+        Start { snapshot, has_lost_data }
     }
 
     /// Becomes a replica. Returns `None` if the stream continues, or if replication is forbidden.
     fn synchronize(
         &mut self,
         connection: &mut Connection,
-        is_empty: bool,
+        has_lost_data: bool,
     ) -> anyhow::Result<Option<Start>> {
         connection.request(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"])?;
         // Valkey 9 sends the TTLs of hash fields only to a replica that claims its version.
@@ -202,7 +221,7 @@ impl Link {
                 (Piece::End, Some(_)) => {
                     connection.consume(len);
                     let begin = |(id, file, offset): (String, _, _)| {
-                        self.begin(&id, Some((file, offset)), is_empty)
+                        self.begin(&id, Some((file, offset)), has_lost_data)
                     };
                     return Ok(snapshot.map(begin));
                 }

@@ -1,6 +1,7 @@
 //! Ringhold as the copy of a source: which keys belong to the copy, and which of them can expire.
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
+use ringhold_wire::rdb::aof::Command;
 use ringhold_wire::rdb::file::Entry;
 
 use crate::transfer::connection::{Reply, encoded};
@@ -14,6 +15,8 @@ pub(super) struct Mirror<'a> {
     pub(super) importer: &'a mut Importer,
     /// Whether an earlier copy may have left keys.
     pub(super) is_used: bool,
+    /// The writes that other clients have sent to Ringhold, which mean that the cut-over has begun.
+    pub(super) other_writes: u64,
     /// The keys that Ringhold had before, and that the source has not touched. They are kept.
     pub(super) foreign: KeySet,
     /// The names of keys that have had a TTL, and of hashes whose fields have.
@@ -34,7 +37,15 @@ impl<'a> Mirror<'a> {
             })?;
         }
         let (expiring, expiring_fields, deletions) = Default::default();
-        Ok(Self { importer, is_used: false, foreign, expiring, expiring_fields, deletions })
+        Ok(Self {
+            importer,
+            is_used: false,
+            other_writes: 0,
+            foreign,
+            expiring,
+            expiring_fields,
+            deletions,
+        })
     }
 
     pub(super) fn finish(self) {
@@ -42,9 +53,28 @@ impl<'a> Mirror<'a> {
         self.importer.job.report.warn(what, self.foreign.len());
     }
 
+    /// Updates `other_writes`. Returns false if Ringhold cannot tell.
+    pub(super) fn poll_writers(&mut self) -> anyhow::Result<bool> {
+        let count = self.importer.target.other_writes(&self.importer.job.pacer)?;
+        self.other_writes = self.other_writes.max(count.unwrap_or(0));
+        Ok(count.is_some())
+    }
+
+    /// Fails if replacing whole databases could delete what clients have written to Ringhold.
+    pub(super) fn check_no_writers(&mut self) -> anyhow::Result<()> {
+        self.poll_writers()?;
+        ensure!(
+            self.other_writes == 0,
+            "the source was flushed or must be copied again, but clients already write to Ringhold, \
+             which is left as it is: before a cut-over, stop them and run the import again"
+        );
+        Ok(())
+    }
+
     /// Deletes the copies of the keys in `slots`, in one database of the source or in all.
     pub(super) fn clear(&mut self, slots: &Slots, only: Option<u64>) -> anyhow::Result<()> {
         self.flush()?;
+        self.check_no_writers()?;
         let pairs = self.importer.job.args.database_pairs();
         for (_, database) in pairs.into_iter().filter(|it| only.is_none_or(|only| only == it.0)) {
             self.importer.select(database)?;
@@ -71,7 +101,8 @@ impl<'a> Mirror<'a> {
         Ok(())
     }
 
-    /// Makes a key equal to `entry`. A key that cannot be written is deleted, and the reason returned.
+    /// Makes a key equal to `entry`. A key that cannot be written is deleted, and the reason
+    /// returned.
     pub(super) fn overwrite(&mut self, entry: &Entry<'_>) -> anyhow::Result<Result<(), Skip>> {
         let database = self.select(entry.database)?;
         if entry.deadline_ms.is_some() {
@@ -89,6 +120,25 @@ impl<'a> Mirror<'a> {
             self.flush()?;
         }
         Ok(outcome)
+    }
+
+    /// Applies a `FUNCTION` command. Each primary of a cluster sends the same one, so it may be
+    /// repeated.
+    pub(super) fn apply_function(&mut self, command: Command<'_>) -> anyhow::Result<()> {
+        if command.is(1, "load") {
+            return self.add_library(command.arg(command.arg_count() - 1));
+        }
+        let mut args = Vec::from_iter(command.args());
+        if command.is(1, "restore") && !command.is(3, "flush") {
+            args.splice(3.min(args.len()).., [&b"REPLACE"[..]]);
+        }
+        let reply = self.importer.target.request(&args, &self.importer.job.pacer)?;
+        let has_failed =
+            matches!(reply, Reply::Error(_)) && !reply.has_code(&["ERR Library not found"]);
+        self.job()
+            .report
+            .lose("changes of function libraries that Ringhold refused", has_failed.into());
+        Ok(())
     }
 
     pub(super) fn flush(&mut self) -> anyhow::Result<()> {

@@ -57,6 +57,16 @@ impl Control {
         Ok(self.connection.call(&[b"INFO", section.as_bytes()])?.text())
     }
 
+    /// Like [`Self::info`], but fails on a replica that misses the writes of its primary.
+    pub(super) fn status(&mut self, section: &str) -> anyhow::Result<String> {
+        let info = self.info(section)?;
+        ensure!(
+            field(&info, "master_link_status") != Some("down"),
+            "the source is a replica that has lost its primary"
+        );
+        Ok(info)
+    }
+
     /// Returns the offset in a reply to `INFO`.
     pub(super) fn offset_in(&self, info: &str) -> anyhow::Result<u64> {
         ensure!(

@@ -26,12 +26,14 @@ pub(super) struct Lag {
 pub(super) struct Status {
     line: ProgressBar,
     last: Option<(String, Instant)>,
+    /// Whether the warning about other writers has been shown.
+    pub(super) has_named_writers: bool,
 }
 
 impl Status {
     pub(super) fn new() -> Self {
         let line = ProgressBar::new_spinner().with_finish(indicatif::ProgressFinish::AndClear);
-        Self { line, last: None }
+        Self { line, last: None, has_named_writers: false }
     }
 
     pub(super) fn note(&self, text: &str) {

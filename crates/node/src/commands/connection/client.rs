@@ -64,6 +64,10 @@ pub(crate) fn client(call: &mut Call<'_, '_>) -> CommandResult {
             call.session.is_no_touch = on_or_off(call, 2)?;
             call.reply().ok();
         }
+        b"import-source" => {
+            call.session.is_import_source = on_or_off(call, 2)?;
+            call.reply().ok();
+        }
         b"unblock" => unblock(call)?,
         b"tracking" => tracking::tracking(call)?,
         b"caching" => tracking::caching(call)?,

@@ -28,7 +28,7 @@ pub(crate) fn swapdb(call: &mut Call<'_, '_>) -> CommandResult {
     for (idx, error) in [(1, "ERR invalid first DB index"), (2, "ERR invalid second DB index")] {
         parse_i64(call.args.get(idx))
             .and_then(|it| i32::try_from(it).ok())
-            .ok_or(Failure::text(error))?;
+            .ok_or_else(|| Failure::text(error))?;
     }
     let pair = [parse_database(call.args.get(1))?, parse_database(call.args.get(2))?];
     if call.session.role.is_none() && !call.access.is_standalone() {
@@ -74,6 +74,9 @@ fn export(
     let (list, mut entries) = (run(CommandId::Keys, &[b"KEYS", b"*"], call)?, Vec::new());
     let keys = elements(&list);
     if let Some(Role::Replay(replay)) = call.session.role.as_deref_mut() {
+        if keys.len() > CLUSTER_KEYS_MAX {
+            return Err(TOO_MANY);
+        }
         replay.allow_guesses(2 * keys.len());
     }
     for key in keys.into_iter().filter_map(bulk) {
@@ -89,6 +92,12 @@ fn export(
     Ok(entries)
 }
 
+/// In a cluster, all writes wait while the keys move one by one.
+const CLUSTER_KEYS_MAX: usize = 1000;
+const TOO_MANY: Failure = Failure::limit_text(
+    "ERR SWAPDB in a cluster takes at most 1000 keys per database, because it blocks all writes: let \
+     the clients select the other database instead",
+);
 const TOO_LARGE: Failure = Failure::limit_text(
     "ERR SWAPDB copies both databases, and they exceed 256 MiB or half of --memory: let the clients \
      select the other database instead",
@@ -98,7 +107,8 @@ fn bulk(reply: &[u8]) -> Option<&[u8]> {
     if let Item::Bulk(bytes) = head(reply)? { Some(bytes) } else { None }
 }
 
-/// Runs one step and returns its reply. Any error counts as a limit, which undoes the earlier steps.
+/// Runs one step and returns its reply. Any error counts as a limit, which undoes the earlier
+/// steps.
 fn run(id: CommandId, argv: &[&[u8]], call: &mut Call<'_, '_>) -> Result<Vec<u8>, Failure> {
     let (command, mut out, mut reply) = (Queue::of(id, argv), Output::default(), Vec::new());
     let (_, args) = command.iter().next().expect("the queue has the command");

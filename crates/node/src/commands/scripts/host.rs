@@ -228,7 +228,7 @@ fn show_to_monitors(id: CommandId, call: &mut Call<'_, '_>) {
         let (wall, args) = (call.node.clock.wall(call.now), redacted(id, call.args));
         match call.session.role.as_deref_mut() {
             Some(Role::Replay(replay)) => {
-                replay.monitored.push((namespace, args.map(Vec::from).collect()))
+                replay.monitored.push((namespace, args.map(Vec::from).collect()));
             }
             _ => feed.publish(wall, namespace, "lua", args),
         }

@@ -58,6 +58,9 @@ pub(crate) fn info(call: &mut Call<'_, '_>) -> CommandResult {
     let mut text = String::new();
     if call.args.len() == 2 && call.args.is(1, "evictions") {
         text = evictions(call);
+    } else if call.args.len() == 2 && (call.args.is(1, "writers") || call.args.is(1, "own-writers"))
+    {
+        text = writers(call);
     }
     for (name, heading, is_default, section) in sections {
         if is_requested(call.args, name, is_default) {
@@ -81,15 +84,34 @@ fn evictions(call: &Call<'_, '_>) -> String {
     let (mut own, mut lines) = (Lines::default(), Lines("# Evictions\r\n".to_owned()));
     server(call, &mut own);
     stats(call, &mut own);
-    let others = call.session.broadcast.iter().flat_map(|it| it.replies()).filter_map(|reply| {
-        let Item::Bulk(text) = head(reply)? else { return None };
-        str::from_utf8(text).ok()
-    });
-    for text in others.chain([own.0.as_str()]) {
+    for text in texts_of_others(call).chain([own.0.as_str()]) {
         let field = |name| text.lines().find_map(|it| it.strip_prefix(name)).unwrap_or_default();
         lines.add(&format!("evicted_keys_{}", field("run_id:")), field("evicted_keys:"));
     }
     lines.0
+}
+
+/// Lists the write requests that each node has received from clients other than imports. Counting
+/// has a cost, so it lasts only for ten minutes after each call.
+fn writers(call: &Call<'_, '_>) -> String {
+    let (mut own, mut lines) = (Lines::default(), Lines("# Writers\r\n".to_owned()));
+    let process = &call.node.process;
+    process.counts_writes_until.store(call.now.unix_micros / 1_000_000 + 600, Relaxed);
+    server(call, &mut own);
+    let id = own.0.lines().find_map(|it| it.strip_prefix("run_id:")).unwrap_or_default();
+    lines.add(&format!("client_writes_{id}"), process.client_writes.load(Relaxed));
+    for text in texts_of_others(call) {
+        lines.0.push_str(text.strip_prefix("# Writers\r\n").unwrap_or_default());
+    }
+    lines.0
+}
+
+/// Returns the replies of the other nodes to a broadcast `INFO`.
+fn texts_of_others<'a>(call: &'a Call<'_, '_>) -> impl Iterator<Item = &'a str> {
+    call.session.broadcast.iter().flat_map(|it| it.replies()).filter_map(|reply| {
+        let Item::Bulk(text) = head(reply)? else { return None };
+        str::from_utf8(text).ok()
+    })
 }
 
 /// Returns whether the arguments of `INFO` select the section `name`.

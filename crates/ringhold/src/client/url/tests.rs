@@ -1,3 +1,5 @@
+//! Tests of client URLs.
+
 use super::Url;
 
 /// Returns the address, user, password and database, or the error.

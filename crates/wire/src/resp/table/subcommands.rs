@@ -48,6 +48,11 @@ pub(super) const CLIENT: &[Command] = subcommands! {
         summary: "Returns the connection's ID.",
     }
     {
+        name: "client|import-source", arity: 3, since: "8.1.0", flags: SERVER,
+        syntax: "<ON|OFF>",
+        summary: "Marks the connection as an import, whose writes `INFO writers` does not count.",
+    }
+    {
         name: "client|info", arity: 2, since: "6.2.0", flags: SERVER, tips: VOLATILE,
         summary: "Describes the connection.",
     }
