@@ -9,10 +9,56 @@ app.kubernetes.io/name: ringhold
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end -}}
 
+{{/* The namespace and labels of an object. Takes the `root` context and optional further `labels`. */}}
 {{- define "ringhold.metadata" -}}
-namespace: {{ .Release.Namespace | quote }}
+{{- $own := include "ringhold.selector" .root | fromYaml -}}
+{{- $_ := set $own "app.kubernetes.io/version" .root.Chart.AppVersion -}}
+{{- $_ = set $own "app.kubernetes.io/managed-by" .root.Release.Service -}}
+namespace: {{ .root.Release.Namespace | quote }}
 labels:
-  {{- include "ringhold.selector" . | nindent 2 }}
-  app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
-  app.kubernetes.io/managed-by: {{ .Release.Service }}
+  {{- merge $own (.labels | default dict) (.root.Values.commonLabels | default dict) | toYaml | nindent 2 }}
+{{- end -}}
+
+{{/*
+`helm upgrade --reuse-values` replaces values.yaml with the values of the installed chart. So the
+templates read newer values as `(.Values.a).b`, which accepts a missing `a`, and repeat their defaults.
+*/}}
+
+{{- define "ringhold.peers" -}}
+{{ include "ringhold.name" . }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end -}}
+
+{{- define "ringhold.replicaReads" -}}
+{{- if or (.Values.replicaReads).enabled (eq (toString (get (.Values.settings | default dict) "replica-reads")) "true") }}true{{ end -}}
+{{- end -}}
+
+{{/* The ports of a list of listen addresses that other pods can reach, as JSON. */}}
+{{- define "ringhold.portsOf" -}}
+{{- $ports := list -}}
+{{- range splitList "," (nospace (toString .)) -}}
+{{- if and (regexMatch ":[1-9][0-9]*$" .) (not (regexMatch "^(unix:|localhost:|127\\.|\\[::1\\])" .)) -}}
+{{- $ports = append $ports (regexFind "[0-9]+$" .) -}}
+{{- end -}}
+{{- end -}}
+{{- toJson (uniq $ports) -}}
+{{- end -}}
+
+{{/* The name and number of each port for clients, as a YAML list. */}}
+{{- define "ringhold.clientPorts" -}}
+- { name: resp, port: 7379 }
+- { name: http, port: 7380 }
+- { name: resp-cluster, port: 7389 }
+{{- if include "ringhold.replicaReads" . }}
+{{- $ports := get (.Values.settings | default dict) "resp-cluster" | default ":7390" | include "ringhold.portsOf" | fromJsonArray }}
+{{- with without $ports "7389" }}
+- { name: resp-replica, port: {{ first . }} }
+{{- end }}
+{{- end }}
+{{- if (.Values.sentinel).enabled }}
+- { name: sentinel, port: 26379 }
+{{- end }}
+{{- $memcached := (.Values.settings).memcached | default (ternary "" ":11211" (not (.Values.memcached).enabled)) }}
+{{- with include "ringhold.portsOf" $memcached | fromJsonArray }}
+- { name: memcached, port: {{ first . }} }
+{{- end }}
 {{- end -}}

@@ -3,6 +3,6 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ include "ringhold.name" . }}
-  {{- include "ringhold.metadata" . | nindent 2 }}
+  {{- include "ringhold.metadata" (dict "root" .) | nindent 2 }}
 data:
   RINGHOLD_BOOTSTRAP_EXPECT: {{ div .Values.nodes 2 | add1 | quote }}

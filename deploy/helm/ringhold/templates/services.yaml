@@ -1,21 +1,36 @@
+{{- $service := .Values.service | default dict }}
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "ringhold.name" . }}
-  {{- include "ringhold.metadata" . | nindent 2 }}
+  {{- include "ringhold.metadata" (dict "root" . "labels" $service.labels) | nindent 2 }}
+  {{- with $service.annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
+  type: {{ $service.type | default "ClusterIP" }}
+  {{- range $field := list "externalTrafficPolicy" "loadBalancerClass" "loadBalancerSourceRanges" }}
+  {{- with get $service $field }}
+  {{ $field }}: {{ toJson . }}
+  {{- end }}
+  {{- end }}
   selector:
     {{- include "ringhold.selector" . | nindent 4 }}
   ports:
-    - { name: resp, port: 7379, targetPort: resp }
-    - { name: http, port: 7380, targetPort: http }
-    - { name: resp-cluster, port: 7389, targetPort: resp-cluster }
+    {{- range include "ringhold.clientPorts" . | fromYamlArray }}
+    - name: {{ .name }}
+      port: {{ .port }}
+      targetPort: {{ .name }}
+      {{- with get ($service.nodePorts | default dict) .name }}
+      nodePort: {{ . }}
+      {{- end }}
+    {{- end }}
 ---
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "ringhold.name" . }}-peers
-  {{- include "ringhold.metadata" . | nindent 2 }}
+  {{- include "ringhold.metadata" (dict "root" . "labels" (dict "ringhold/service" "peers")) | nindent 2 }}
 spec:
   clusterIP: None
   # Nodes must find each other before they are ready.
@@ -24,3 +39,6 @@ spec:
     {{- include "ringhold.selector" . | nindent 4 }}
   ports:
     - { name: peer, port: 7381, targetPort: peer }
+    {{- if (.Values.serviceMonitor).enabled }}
+    - { name: http, port: 7380, targetPort: http }
+    {{- end }}

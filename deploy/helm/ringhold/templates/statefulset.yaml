@@ -1,19 +1,21 @@
 {{- $name := include "ringhold.name" . }}
-{{- $peers := printf "%s-peers.%s.svc.%s" $name .Release.Namespace .Values.clusterDomain }}
-{{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.tls.secretName) }}
-{{- if hasKey .Values.settings "tls-client-ca-file" }}
-{{- fail "remove settings.tls-client-ca-file: the probes cannot present a client certificate" }}
-{{- end }}
+{{- $peers := include "ringhold.peers" . }}
+{{- $backups := ternary dict .Values.backups (not (.Values.backups).enabled) }}
+{{- $ports := include "ringhold.clientPorts" . | fromYamlArray }}
+{{- include "ringhold.check" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
-  {{- include "ringhold.metadata" . | nindent 2 }}
+  {{- include "ringhold.metadata" (dict "root" .) | nindent 2 }}
 spec:
   replicas: {{ .Values.nodes }}
   serviceName: {{ $name }}-peers
   # With OrderedReady, the first pod would wait for a quorum that never starts.
   podManagementPolicy: Parallel
+  {{- with .Values.minReadySeconds }}
+  minReadySeconds: {{ int . }}
+  {{- end }}
   selector:
     matchLabels:
       {{- include "ringhold.selector" . | nindent 6 }}
@@ -21,6 +23,9 @@ spec:
     metadata:
       labels:
         {{- include "ringhold.selector" . | nindent 8 }}
+        {{- with merge (dict) (.Values.podLabels | default dict) (.Values.commonLabels | default dict) }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       automountServiceAccountToken: false
@@ -29,20 +34,29 @@ spec:
       imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
       nodeSelector: {{ toJson .Values.nodeSelector }}
       tolerations: {{ toJson .Values.tolerations }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        seccompProfile: { type: RuntimeDefault }
+      {{- range $field := list "priorityClassName" "runtimeClassName" "serviceAccountName" "initContainers" }}
+      {{- with get $.Values $field }}
+      {{ $field }}: {{ toJson . }}
+      {{- end }}
+      {{- end }}
+      securityContext: {{ .Values.podSecurityContext | default (include "ringhold.podSecurityContext" . | fromYaml) | toJson }}
       topologySpreadConstraints:
+        {{- range .Values.topologySpreadConstraints }}
+        {{- $selector := dict "matchLabels" (include "ringhold.selector" $ | fromYaml) }}
+        - {{ set (deepCopy .) "labelSelector" (.labelSelector | default $selector) | toJson }}
+        {{- else }}
         - topologyKey: {{ .Values.zones.label | quote }}
           maxSkew: 1
           whenUnsatisfiable: {{ .Values.zones.whenUnsatisfiable }}
           labelSelector:
             matchLabels:
               {{- include "ringhold.selector" . | nindent 14 }}
+        {{- end }}
       affinity:
+        {{- with .Values.affinity }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+        {{- if not (hasKey (.Values.affinity | default dict) "podAntiAffinity") }}
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
@@ -51,10 +65,12 @@ spec:
                 labelSelector:
                   matchLabels:
                     {{- include "ringhold.selector" . | nindent 20 }}
+        {{- end }}
       containers:
         - name: ringhold
           {{- $repository := required "set image.repository to an image built from deploy/Dockerfile" .Values.image.repository }}
-          image: {{ printf "%s:%s" $repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+          {{- $digest := ternary "" (print "@" .Values.image.digest) (empty .Values.image.digest) }}
+          image: {{ printf "%s:%s%s" $repository (.Values.image.tag | default .Chart.AppVersion) $digest | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           # Flags override the variables below.
           args:
@@ -64,71 +80,52 @@ spec:
             {{- end }}
           envFrom:
             - configMapRef: { name: {{ $name }} }
-          env:
-            - name: RINGHOLD_NODE
-              valueFrom:
-                fieldRef: { fieldPath: metadata.name }
-            - name: RINGHOLD_ZONE
-              valueFrom:
-                fieldRef: { fieldPath: "metadata.labels['{{ .Values.zones.label }}']" }
-            - { name: RINGHOLD_JOIN, value: "{{ $peers }}:7381" }
-            - { name: RINGHOLD_ANNOUNCE_HTTP, value: "$(RINGHOLD_NODE).{{ $peers }}:7380" }
-            - { name: RINGHOLD_ANNOUNCE_RESP, value: "$(RINGHOLD_NODE).{{ $peers }}:7379" }
-            - { name: RINGHOLD_ANNOUNCE_RESP_CLUSTER, value: "$(RINGHOLD_NODE).{{ $peers }}:7389" }
-            - { name: RINGHOLD_SECRET_FILE, value: /etc/ringhold/auth/secret }
-            - { name: RINGHOLD_PASSWORD_FILE, value: /etc/ringhold/auth/passwords }
-            - { name: RINGHOLD_DATA_DIR, value: /var/lib/ringhold }
-            {{- if .Values.snapshots.enabled }}
-            - { name: RINGHOLD_SNAPSHOT_DIR, value: /var/lib/ringhold }
+            {{- range .Values.extraEnvFrom }}
+            - {{ toJson . }}
             {{- end }}
-            {{- if .Values.tls.secretName }}
-            - { name: RINGHOLD_TLS_CERT_FILE, value: /etc/ringhold/tls/tls.crt }
-            - { name: RINGHOLD_TLS_KEY_FILE, value: /etc/ringhold/tls/tls.key }
-            - { name: RINGHOLD_TLS_SERVER_NAME, value: "$(RINGHOLD_NODE).{{ $peers }}" }
+          env:
+            {{- $env := include "ringhold.env" . }}
+            {{- $env | nindent 12 }}
+            {{- range $extra := .Values.extraEnv }}
+            {{- range fromYamlArray $env }}
+            {{- if eq .name $extra.name }}
+            {{- fail (printf "remove %s from extraEnv: the chart sets it, and its flag in settings overrides it" .name) }}
+            {{- end }}
+            {{- end }}
+            - {{ toJson $extra }}
             {{- end }}
           ports:
-            - { name: resp, containerPort: 7379 }
-            - { name: http, containerPort: 7380 }
+            {{- range $ports }}
+            - { name: {{ .name }}, containerPort: {{ .port }} }
+            {{- if eq .name "http" }}
             - { name: peer, containerPort: 7381 }
-            - { name: resp-cluster, containerPort: 7389 }
-          # An update does not wait for a pod of a lower number that is down. The wait leaves most of
-          # a short grace period to the stop itself.
+            {{- end }}
+            {{- end }}
+          {{- with include "ringhold.preStop" . }}
           lifecycle:
             preStop:
-              exec:
-                command:
-                  - ringhold
-                  - node
-                  - safe-to-stop
-                  - --wait={{ min (int .Values.safeToStopWaitSeconds) (div .Values.terminationGracePeriodSeconds 3) }}
-                  {{- if .Values.tls.secretName }}
-                  - --endpoint=https://127.0.0.1:7380
-                  - --tls-ca-file=/etc/ringhold/tls/ca.crt
-                  {{- end }}
-          startupProbe:
-            httpGet: { path: /livez, port: http, scheme: {{ $scheme }} }
-            periodSeconds: 2
-            failureThreshold: 300
-          livenessProbe:
-            httpGet: { path: /livez, port: http, scheme: {{ $scheme }} }
-            timeoutSeconds: 5
-            # A long request delays the reply, and a node counts as busy for up to five minutes.
-            failureThreshold: 33
-          readinessProbe:
-            httpGet: { path: /readyz, port: http, scheme: {{ $scheme }} }
-            periodSeconds: 2
-            timeoutSeconds: 2
+              {{- . | nindent 14 }}
+          {{- end }}
+          {{- range $probe, $defaults := include "ringhold.probes" . | fromYaml }}
+          {{ $probe }}: {{ mergeOverwrite $defaults (get $.Values $probe | default dict) | toJson }}
+          {{- end }}
           resources: {{ toJson .Values.resources }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
+          securityContext: {{ .Values.securityContext | default (include "ringhold.securityContext" . | fromYaml) | toJson }}
           volumeMounts:
             - { name: data, mountPath: /var/lib/ringhold }
             - { name: auth, mountPath: /etc/ringhold/auth, readOnly: true }
             {{- if .Values.tls.secretName }}
             - { name: tls, mountPath: /etc/ringhold/tls, readOnly: true }
             {{- end }}
+            {{- if $backups.existingClaim }}
+            - { name: backups, mountPath: /var/backups/ringhold }
+            {{- end }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
+        {{- range .Values.extraContainers }}
+        - {{ toJson . }}
+        {{- end }}
       volumes:
         - name: auth
           secret:
@@ -140,6 +137,14 @@ spec:
             secretName: {{ quote . }}
             defaultMode: 0440
         {{- end }}
+        {{- with $backups.existingClaim }}
+        - name: backups
+          persistentVolumeClaim: { claimName: {{ quote . }} }
+        {{- end }}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
+  # Kubernetes refuses any change here, so no newer value may add a claim or a label to it.
   volumeClaimTemplates:
     - metadata:
         name: data

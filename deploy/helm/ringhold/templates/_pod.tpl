@@ -1,0 +1,126 @@
+{{/* Parts of the pod template. */}}
+
+{{- define "ringhold.env" -}}
+{{- $peers := include "ringhold.peers" . -}}
+- name: RINGHOLD_NODE
+  valueFrom:
+    fieldRef: { fieldPath: metadata.name }
+- name: RINGHOLD_ZONE
+  valueFrom:
+    fieldRef: { fieldPath: "metadata.labels['{{ .Values.zones.label }}']" }
+- { name: RINGHOLD_JOIN, value: "{{ $peers }}:7381" }
+- { name: RINGHOLD_ANNOUNCE_HTTP, value: "$(RINGHOLD_NODE).{{ $peers }}:7380" }
+- { name: RINGHOLD_ANNOUNCE_RESP, value: "$(RINGHOLD_NODE).{{ $peers }}:7379" }
+- name: RINGHOLD_ANNOUNCE_RESP_CLUSTER
+  value: "$(RINGHOLD_NODE).{{ $peers }}:7389
+    {{- range include "ringhold.clientPorts" . | fromYamlArray }}
+    {{- if eq .name "resp-replica" }},$(RINGHOLD_NODE).{{ $peers }}:{{ .port }}{{ end }}
+    {{- end }}"
+- { name: RINGHOLD_SECRET_FILE, value: /etc/ringhold/auth/secret }
+- { name: RINGHOLD_PASSWORD_FILE, value: /etc/ringhold/auth/passwords }
+- { name: RINGHOLD_DATA_DIR, value: /var/lib/ringhold }
+{{- if .Values.snapshots.enabled }}
+- { name: RINGHOLD_SNAPSHOT_DIR, value: /var/lib/ringhold }
+{{- end }}
+{{- if .Values.tls.secretName }}
+- { name: RINGHOLD_TLS_CERT_FILE, value: /etc/ringhold/tls/tls.crt }
+- { name: RINGHOLD_TLS_KEY_FILE, value: /etc/ringhold/tls/tls.key }
+- { name: RINGHOLD_TLS_SERVER_NAME, value: "$(RINGHOLD_NODE).{{ $peers }}" }
+{{- end }}
+{{- if include "ringhold.replicaReads" . }}
+- { name: RINGHOLD_REPLICA_READS, value: "true" }
+- { name: RINGHOLD_RESP_CLUSTER, value: "0.0.0.0:7389,0.0.0.0:7390" }
+{{- end }}
+{{- if (.Values.sentinel).enabled }}
+- { name: RINGHOLD_RESP, value: "0.0.0.0:7379,0.0.0.0:26379" }
+{{- end }}
+{{- if (.Values.memcached).enabled }}
+- { name: RINGHOLD_MEMCACHED, value: "0.0.0.0:11211" }
+{{- end }}
+{{- if (.Values.backups).enabled }}
+{{- $backups := .Values.backups }}
+- { name: RINGHOLD_BACKUP_DIR, value: {{ ternary "/var/lib/ringhold/backups" "/var/backups/ringhold" (empty $backups.existingClaim) }} }
+- { name: RINGHOLD_BACKUP_INTERVAL, value: {{ dig "interval" "1h" $backups | toJson | trimAll "\"" | quote }} }
+- { name: RINGHOLD_BACKUP_KEEP, value: {{ $backups.keep | default 3 | int | quote }} }
+- { name: RINGHOLD_RESTORE_BACKUP, value: {{ $backups.restore | default false | quote }} }
+{{- end }}
+{{- end -}}
+
+{{- define "ringhold.probes" -}}
+{{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.tls.secretName) -}}
+startupProbe:
+  httpGet: { path: /livez, port: http, scheme: {{ $scheme }} }
+  periodSeconds: 2
+  failureThreshold: 300
+livenessProbe:
+  httpGet: { path: /livez, port: http, scheme: {{ $scheme }} }
+  timeoutSeconds: 5
+  # A long request delays the reply, and a node counts as busy for up to five minutes.
+  failureThreshold: 33
+readinessProbe:
+  httpGet: { path: /readyz, port: http, scheme: {{ $scheme }} }
+  periodSeconds: 2
+  timeoutSeconds: 2
+{{- end -}}
+
+{{/* The seconds of the grace period that remain after both waits of --drain-timeout. */}}
+{{- define "ringhold.spareSeconds" -}}
+{{- $units := dict "" 1 "ms" 0.001 "s" 1 "m" 60 "h" 3600 "d" 86400 "w" 604800 -}}
+{{- $drain := 0 -}}
+{{- range regexFindAll "[0-9.]+[a-z]*" (dig "drain-timeout" 30 (.Values.settings | default dict) | toString) -1 -}}
+{{- $drain = addf $drain (mulf (regexFind "[0-9.]+" .) (get $units (regexFind "[a-z]+" .))) -}}
+{{- end -}}
+{{- sub .Values.terminationGracePeriodSeconds (mulf 2 $drain | ceil) | max 0 -}}
+{{- end -}}
+
+{{/*
+The longest time for the preStop hook, in seconds. The hook counts against the grace period, whose
+end kills the node and aborts its snapshot, so the snapshot gets at least as long as the hook.
+*/}}
+{{- define "ringhold.preStopSecondsMax" -}}
+{{- min (div .Values.terminationGracePeriodSeconds 3) (div (include "ringhold.spareSeconds" .) 2) -}}
+{{- end -}}
+
+{{/*
+The image has no shell, and a hook has one action, so it cannot both sleep and wait for a safe stop.
+The wait is the default because an update does not wait for a pod of a lower number that is down.
+*/}}
+{{- define "ringhold.preStop" -}}
+{{- $action := (.Values.preStop).action | default "safeToStop" -}}
+{{- $secondsMax := include "ringhold.preStopSecondsMax" . | int -}}
+{{- if eq $action "sleep" -}}
+{{- $seconds := .Values.preStop.sleepSeconds | default 5 | int -}}
+{{- if semverCompare "<1.30.0-0" .Capabilities.KubeVersion.Version -}}
+{{- fail (printf "preStop.action=sleep needs Kubernetes 1.30 or later, not %s: use safeToStop" .Capabilities.KubeVersion.Version) -}}
+{{- end -}}
+{{- if gt $seconds $secondsMax -}}
+{{- fail (printf "preStop.sleepSeconds leaves too little time for the stop: lower it to %d or raise terminationGracePeriodSeconds" $secondsMax) -}}
+{{- end -}}
+sleep: { seconds: {{ $seconds }} }
+{{- else if eq $action "safeToStop" -}}
+exec:
+  command:
+    - ringhold
+    - node
+    - safe-to-stop
+    - --wait={{ min (dig "safeToStopWaitSeconds" 120 .Values.AsMap) $secondsMax }}
+    {{- if .Values.tls.secretName }}
+    - --endpoint=https://127.0.0.1:7380
+    - --tls-ca-file=/etc/ringhold/tls/ca.crt
+    {{- end }}
+{{- end -}}
+{{- end -}}
+
+{{- define "ringhold.podSecurityContext" -}}
+runAsNonRoot: true
+runAsUser: 65532
+runAsGroup: 65532
+fsGroup: 65532
+seccompProfile: { type: RuntimeDefault }
+{{- end -}}
+
+{{- define "ringhold.securityContext" -}}
+allowPrivilegeEscalation: false
+readOnlyRootFilesystem: true
+capabilities: { drop: [ALL] }
+{{- end -}}

@@ -1,0 +1,519 @@
+#!/usr/bin/env python3
+"""Checks the Helm chart: its objects, its upgrades on an API server, and its pods as containers.
+
+    deploy/tests/helm.py BINARY [templates] [api] [pods]
+
+All parts need helm and PyYAML. `api` also needs etcd, kube-apiserver and kubectl, and `pods` needs
+Docker. A part that is not named is skipped if its tools are missing.
+"""
+
+import base64
+import contextlib
+import http.client
+import json
+import os
+import secrets
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import yaml
+from compose import DEPLOY, PROJECT, build_image, read_reply, run, succeeds, until
+
+CHART = DEPLOY / "helm/ringhold"
+# The commit of the first released chart.
+RELEASED = "1ef4c1d1"
+REQUIRED = [
+    "--namespace=apps",
+    f"--set=image.repository={PROJECT},image.tag=latest,auth.secretName=auth",
+]
+PEERS = "ringhold-peers.apps.svc.cluster.local"
+PODS = [f"ringhold-{number}" for number in range(3)]
+SELECTOR = {"app.kubernetes.io/name": "ringhold", "app.kubernetes.io/instance": "ringhold"}
+PORTS = {"resp": 7379, "http": 7380, "resp-cluster": 7389}
+ALL_PORTS = {**PORTS, "resp-replica": 7390, "sentinel": 26379, "memcached": 11211}
+LISTENERS = "memcached.enabled=true,sentinel.enabled=true,replicaReads.enabled=true"
+BACKUPS = "backups.enabled=true,backups.existingClaim=shared"
+FULL = DEPLOY / "tests/helm-values.yaml"
+
+# Values, and a part of the error that they must cause.
+REJECTED = [
+    ("service.typo=1", "typo"),
+    ("service.type=ExternalName", "LoadBalancer"),
+    ("service.loadBalancerClass=a", "needs service.type=LoadBalancer"),
+    ("service.nodePorts.resp=30000", "needs service.type=NodePort"),
+    ("service.type=NodePort,service.nodePorts.memcached=30000", "is not an enabled port"),
+    ("service.type=NodePort,networkPolicy.enabled=true", "would block the clients"),
+    ("networkPolicy.clients[0].app=web", "clients"),
+    ("networkPolicy.extraEgress[0].ports[0].port=1", "needs networkPolicy.restrictEgress"),
+    ("serviceMonitor.enabled=true", "set serviceMonitor.secretName"),
+    ("backups.enabled=true", "needs either"),
+    (f"{BACKUPS},backups.useDataVolume=true", "needs either"),
+    (f"{BACKUPS},settings.backup-dir=/a", "remove settings.backup-dir"),
+    (f"{BACKUPS},backups.interval=daily", "interval"),
+    (f"{BACKUPS},backups.keep=0", "keep"),
+    ("backups.restore=true", "needs backups.enabled"),
+    ("sentinel.enabled=true,settings.resp=[::]:7379", "port 26379"),
+    ("replicaReads.enabled=true,settings.resp-cluster=[::]:7389", "needs a second port"),
+    ("replicaReads.enabled=true,settings.replica-reads=false", "contradicts"),
+    ("podLabels.app\\.kubernetes\\.io/name=a", "selects its pods"),
+    ("podLabels.tier=1", "podLabels"),
+    ("podSecurityContext.runAsUser=0", "contradicts runAsNonRoot"),
+    ("securityContext.runAsUser=0", "contradicts runAsNonRoot"),
+    ("extraVolumes[0].name=data", "reserves"),
+    ("extraEnv[0].name=RINGHOLD_JOIN", "the chart sets it"),
+    ("preStop.action=sleep,terminationGracePeriodSeconds=65", "lower it to 2"),
+    ("image.digest=latest", "digest"),
+    ("settings.tls-client-ca-file=ca", "probes cannot"),
+]
+
+
+def template(values, *flags, chart=CHART):
+    return ["helm", "template", "ringhold", chart, *REQUIRED, f"--set={values}", *flags]
+
+
+def render(values="nodes=3", *flags, chart=CHART):
+    """Returns the objects by kind. The headless service has the kind `Peers`."""
+    objects = filter(None, yaml.safe_load_all(run(*template(values, *flags, chart=chart))))
+    return {"Peers" if "clusterIP" in it.get("spec", {}) else it["kind"]: it for it in objects}
+
+
+def pod_of(objects):
+    return objects["StatefulSet"]["spec"]["template"]["spec"]
+
+
+def node_of(objects):
+    return pod_of(objects)["containers"][0]
+
+
+def env_of(objects, pod):
+    """Returns the variables of the image, overridden by those that Kubernetes would set."""
+    env = {
+        f"RINGHOLD_{name.upper().replace('-', '_')}": f"0.0.0.0:{it}" for name, it in PORTS.items()
+    }
+    env |= objects["ConfigMap"]["data"] | {"RINGHOLD_NODE": pod, "RINGHOLD_ZONE": f"z{pod[-1]}"}
+    values = [it for it in node_of(objects)["env"] if "value" in it]
+    return env | {it["name"]: it["value"].replace("$(RINGHOLD_NODE)", pod) for it in values}
+
+
+def released_chart(work):
+    if not (work / "released").exists():
+        (work / "released").mkdir()
+        archive = work / "released.tar"
+        run("git", "archive", "-o", archive, RELEASED, "deploy/helm", cwd=DEPLOY.parent)
+        run("tar", "-xf", archive, "-C", work / "released")
+    return work / "released/deploy/helm/ringhold"
+
+
+def bad_values_are_rejected(_work, _binary):
+    cases = [(template(values), error) for values, error in REJECTED]
+    cases.append((template("preStop.action=sleep", "--kube-version=1.29.9"), "1.30 or later"))
+    for command, error in cases:
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert done.returncode and error in done.stderr, (command, done.stderr)
+
+
+def schema_covers_every_value(_work, _binary):
+    run("helm", "lint", "--strict", CHART, *REQUIRED, "-f", FULL)
+    schema = json.loads((CHART / "values.schema.json").read_text())["properties"]
+    values = yaml.safe_load((CHART / "values.yaml").read_text())
+    assert schema.keys() - values.keys() == {"global"}
+    for name, value in values.items():
+        assert (
+            "properties" not in schema[name]
+            or not value
+            or schema[name]["properties"].keys() == value.keys()
+        )
+
+
+def reused_values_of_the_release_get_the_new_defaults(work, _binary):
+    # This is how `helm upgrade --reuse-values` renders.
+    reused = shutil.copytree(CHART, work / "reused")
+    shutil.copy(released_chart(work) / "values.yaml", reused)
+    grace = "terminationGracePeriodSeconds=420"
+    monitor = "serviceMonitor.enabled=true,serviceMonitor.secretName=m,networkPolicy.enabled=true"
+    for values in grace, f"{grace},{LISTENERS},{BACKUPS},{monitor},preStop.action=sleep":
+        assert render(values, chart=reused) == render(values)
+    assert node_of(render("settings=null"))["args"] == ["serve"]
+
+
+def pre_stop_leaves_time_for_the_snapshot(_work, _binary):
+    for values, seconds in [
+        ("nodes=3", 120),
+        ("safeToStopWaitSeconds=0", 0),
+        ("terminationGracePeriodSeconds=120", 30),
+        ("terminationGracePeriodSeconds=30", 0),
+        ("settings.drain-timeout=180", 30),
+        ("settings.drain-timeout=2m30s", 60),
+        ("settings.drain-timeout=500ms,terminationGracePeriodSeconds=30", 10),
+    ]:
+        assert (
+            f"--wait={seconds}"
+            in node_of(render(values))["lifecycle"]["preStop"]["exec"]["command"]
+        ), values
+    sleeping = render("preStop.action=sleep", "--kube-version=1.30.0-eks-1")
+    assert node_of(sleeping)["lifecycle"] == {"preStop": {"sleep": {"seconds": 5}}}
+    assert "lifecycle" not in node_of(render("preStop.action=none"))
+
+
+def ports_match_the_listeners_of_the_node(work, binary):
+    (work / "password").write_text(secrets.token_hex(16))
+    files = [f"--secret-file={work}/password", f"--password-file={work}/password"]
+    for values, expected in [
+        ("nodes=3", PORTS),
+        (LISTENERS, ALL_PORTS),
+        ("settings.memcached=[::]:11311", {**PORTS, "memcached": 11311}),
+        ("settings.memcached=127.0.0.1:11211", PORTS),
+        ("settings.replica-reads=true", {**PORTS, "resp-replica": 7390}),
+        (
+            "replicaReads.enabled=true,settings.resp-cluster=[::]:7389\\,[::]:7400",
+            {**PORTS, "resp-replica": 7400},
+        ),
+    ]:
+        objects = render(f"{values},networkPolicy.enabled=true")
+        node = node_of(objects)
+        assert {it["name"]: it["containerPort"] for it in node["ports"]} == {
+            **expected,
+            "peer": 7381,
+        }
+        assert {
+            it["targetPort"]: it["port"] for it in objects["Service"]["spec"]["ports"]
+        } == expected
+        clients = objects["NetworkPolicy"]["spec"]["ingress"][1]
+        assert clients["from"] == [{"podSelector": {}}]
+        assert [it["port"] for it in clients["ports"]] == list(expected.values())
+        config = json.loads(
+            run(binary, "config", "--json", *files, *node["args"][1:], env=env_of(objects, PODS[0]))
+        )
+        addresses = [it for flag in [*PORTS, "memcached"] for it in config[flag]["value"]]
+        listening = {int(it.rsplit(":")[-1]) for it in addresses if not it.startswith("127.")}
+        assert listening == set(expected.values()), (values, addresses)
+
+
+def values_reach_their_objects(_work, _binary):
+    objects, values = render("nodes=3", "-f", FULL), yaml.safe_load(FULL.read_text())
+    pod, node = pod_of(objects), node_of(objects)
+    for field in "priorityClassName", "serviceAccountName", "tolerations", "initContainers":
+        assert pod[field] == values[field]
+    assert all(it["metadata"]["labels"]["team"] == "platform" for it in objects.values())
+    labels = objects["StatefulSet"]["spec"]["template"]["metadata"]["labels"]
+    assert labels == {**SELECTOR, "team": "platform", "tier": "cache"}
+    assert pod["affinity"].keys() == {"nodeAffinity", "podAntiAffinity"}
+    assert pod["topologySpreadConstraints"][0]["labelSelector"] == {"matchLabels": SELECTOR}
+    assert pod["securityContext"]["runAsUser"] == 1000 and pod["securityContext"]["runAsNonRoot"]
+    assert pod["imagePullSecrets"] == [{"name": "registry"}]
+    assert values["extraVolumes"][0] in pod["volumes"] and values["extraEnv"][0] in node["env"]
+    assert values["extraVolumeMounts"][0] in node["volumeMounts"]
+    assert pod["containers"][1:] == values["extraContainers"]
+    assert (node["startupProbe"]["failureThreshold"], node["startupProbe"]["periodSeconds"]) == (
+        900,
+        2,
+    )
+    assert objects["Service"]["metadata"]["annotations"] == values["service"]["annotations"]
+    assert objects["Service"]["spec"]["ports"][0]["nodePort"] == 30379
+
+    monitor = objects["ServiceMonitor"]["spec"]
+    wanted = monitor["selector"]["matchLabels"].items()
+    assert [
+        it for it in ("Service", "Peers") if wanted <= objects[it]["metadata"]["labels"].items()
+    ] == ["Peers"]
+    [endpoint] = monitor["endpoints"]
+    assert endpoint["port"] in [it["name"] for it in objects["Peers"]["spec"]["ports"]]
+    assert (endpoint["scheme"], endpoint["tlsConfig"]["serverName"]) == (
+        "https",
+        f"{PODS[0]}.{PEERS}",
+    )
+
+    policy, nodes = objects["NetworkPolicy"]["spec"], [{"podSelector": {"matchLabels": SELECTOR}}]
+    sources = [it["from"] for it in policy["ingress"]]
+    assert sources == [
+        nodes,
+        values["networkPolicy"]["clients"],
+        values["networkPolicy"]["monitoring"],
+    ]
+    assert policy["policyTypes"] == ["Ingress", "Egress"] and policy["egress"][0] == {"to": nodes}
+
+    assert "PodDisruptionBudget" not in render("podDisruptionBudget.enabled=false")
+    # OpenShift assigns the ids itself.
+    unset = ",".join(
+        f"podSecurityContext.{it}=null" for it in ("runAsUser", "runAsGroup", "fsGroup")
+    )
+    assert pod_of(render(unset))["securityContext"].keys() == {"runAsNonRoot", "seccompProfile"}
+    local = env_of(
+        render("backups.enabled=true,backups.useDataVolume=true,backups.interval=0"), PODS[0]
+    )
+    assert (local["RINGHOLD_BACKUP_DIR"], local["RINGHOLD_BACKUP_INTERVAL"]) == (
+        "/var/lib/ringhold/backups",
+        "0",
+    )
+
+
+def free_port():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return listener.getsockname()[1]
+
+
+@contextlib.contextmanager
+def api_server(work):
+    """Runs etcd and kube-apiserver on loopback, and yields the path of a kubeconfig file."""
+    etcd, peer, port = (
+        f"http://127.0.0.1:{free_port()}",
+        f"http://127.0.0.1:{free_port()}",
+        free_port(),
+    )
+    token, key, config = secrets.token_hex(16), work / "accounts.key", work / "kubeconfig"
+    (work / "tokens").write_text(f"{token},admin,1,system:masters\n")
+    run("openssl", "genrsa", "-out", key, "2048")
+    cluster = {
+        "server": f"https://127.0.0.1:{port}",
+        "certificate-authority": f"{work}/certs/apiserver.crt",
+    }
+    config.touch(0o600)
+    config.write_text(
+        json.dumps(
+            {
+                "clusters": [{"name": "test", "cluster": cluster}],
+                "users": [{"name": "test", "user": {"token": token}}],
+                "contexts": [
+                    {
+                        "name": "test",
+                        "context": {"cluster": "test", "user": "test", "namespace": "apps"},
+                    }
+                ],
+                "current-context": "test",
+            }
+        )
+    )
+    commands = [
+        (
+            f"etcd --data-dir={work}/etcd --listen-client-urls={etcd} --advertise-client-urls={etcd} "
+            f"--listen-peer-urls={peer} --initial-advertise-peer-urls={peer} --initial-cluster=default={peer}"
+        ),
+        (
+            f"kube-apiserver --etcd-servers={etcd} --bind-address=127.0.0.1 --advertise-address=127.0.0.1 "
+            f"--secure-port={port} --endpoint-reconciler-type=none --cert-dir={work}/certs "
+            f"--token-auth-file={work}/tokens --service-account-issuer=test --service-account-key-file={key} "
+            f"--service-account-signing-key-file={key} --service-cluster-ip-range=10.96.0.0/24"
+        ),
+    ]
+    with contextlib.ExitStack() as stack:
+        log = stack.enter_context((work / "api.log").open("w"))
+        for command in commands:
+            process = stack.enter_context(subprocess.Popen(command.split(), stdout=log, stderr=log))
+            stack.callback(process.kill)
+
+        def is_ready():
+            assert process.poll() is None, (work / "api.log").read_text()[-2000:]
+            return succeeds("kubectl", f"--kubeconfig={config}", "get", "--raw=/readyz")
+
+        until("the API server is ready", is_ready)
+        yield config
+
+
+def release_upgrades_on_an_api_server(work, _binary):
+    with api_server(work) as config:
+        env = {**os.environ, "KUBECONFIG": str(config), "KUBECACHEDIR": str(work / "cache")}
+
+        def upgrade(chart, *flags):
+            run("helm", "upgrade", "--install", "ringhold", chart, *REQUIRED, *flags, env=env)
+            return json.loads(run("kubectl", "get", "statefulset/ringhold", "-o=json", env=env))
+
+        run("kubectl", "create", "namespace", "apps", env=env)
+        run(
+            "kubectl",
+            "label",
+            "namespace",
+            "apps",
+            "pod-security.kubernetes.io/enforce=restricted",
+            env=env,
+        )
+        first = upgrade(released_chart(work), "--set=snapshots.enabled=true,storage.className=ssd")
+        upgrade(CHART, "--reuse-values")
+        # The server lacks the operator's resource type.
+        full = upgrade(
+            CHART, "-f", FULL, "--set=storage.className=ssd,serviceMonitor.enabled=false"
+        )
+        assert full["metadata"]["uid"] == first["metadata"]["uid"]
+        kinds = run("kubectl", "get", "networkpolicy,poddisruptionbudget", "-o=name", env=env)
+        assert len(kinds.split()) == 2, kinds
+
+        # Only a pod is checked in full, such as against its volumes and the restricted standard.
+        run("kubectl", "create", "serviceaccount", "cache", env=env)
+        run("kubectl", "create", "priorityclass", "high", "--value=1000", env=env)
+        spec = full["spec"]["template"]["spec"]
+        spec["volumes"].append({"name": "data", "persistentVolumeClaim": {"claimName": "data"}})
+        pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": spec}
+        run("kubectl", "create", "--dry-run=server", "-f-", input=json.dumps(pod), env=env)
+
+        last = upgrade(CHART, "--reset-values", "--set=storage.className=ssd")
+        assert "exec" in last["spec"]["template"]["spec"]["containers"][0]["lifecycle"]["preStop"]
+        run("helm", "rollback", "ringhold", "1", env=env)
+
+
+class Pods:
+    """Containers with the user, variables, volumes and DNS names that Kubernetes would give them."""
+
+    def __init__(self, work, stack):
+        self.work, self.password = work, secrets.token_hex(16)
+        self.user, self.group = os.getuid() or 1000, os.getgid() or 2000
+        self.objects = render(
+            f"{LISTENERS},{BACKUPS},backups.restore=true,snapshots.enabled=true,safeToStopWaitSeconds=3,"
+            f"podSecurityContext.runAsUser={self.user},podSecurityContext.fsGroup={self.group},"
+            "settings.memory=32MiB,settings.threads=1"
+        )
+        for name, text in ("secret", secrets.token_hex(16)), ("passwords", self.password):
+            (self.volume("auth") / name).write_text(text)
+            (self.volume("auth") / name).chmod(0o440)
+        run("docker", "network", "create", "--internal", PROJECT)
+        stack.callback(run, "docker", "network", "rm", PROJECT)
+        for pod in PODS:
+            self.create(pod)
+            stack.callback(run, "docker", "rm", "--force", f"{PROJECT}-{pod}")
+            stack.callback(subprocess.call, ["docker", "logs", "--tail=40", f"{PROJECT}-{pod}"])
+
+    def volume(self, name):
+        path = self.work / name
+        path.mkdir(exist_ok=True)
+        os.chown(path, -1, self.group)
+        path.chmod(0o2770)
+        return path
+
+    def create(self, pod):
+        node, user = node_of(self.objects), pod_of(self.objects)["securityContext"]
+        args = [f"--name={PROJECT}-{pod}", "--read-only", "--cap-drop=ALL", "--no-healthcheck"]
+        args += [
+            f"--user={user['runAsUser']}:{user['runAsGroup']}",
+            f"--group-add={user['fsGroup']}",
+        ]
+        args += [
+            f"--network={PROJECT}",
+            f"--network-alias={PEERS}",
+            f"--network-alias={pod}.{PEERS}",
+        ]
+        args += [f"--env={name}={value}" for name, value in env_of(self.objects, pod).items()]
+        for mount in node["volumeMounts"]:
+            source = self.volume(pod if mount["name"] == "data" else mount["name"])
+            args.append(f"--volume={source}:{mount['mountPath']}")
+        run("docker", "create", *args, node["image"], *node["args"])
+
+    def start(self):
+        run("docker", "start", *(f"{PROJECT}-{pod}" for pod in PODS))
+        for pod in PODS:
+            ready = ["docker", "exec", f"{PROJECT}-{pod}", "ringhold", "node", "ready"]
+            until(f"{pod} is ready", lambda ready=ready: succeeds(*ready))
+        address = "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}"
+        self.host = run("docker", "inspect", "-f", address, f"{PROJECT}-{PODS[0]}")
+
+    def delete(self, pod):
+        """Runs the hook and then sends SIGTERM, which a kubelet does even if the hook fails."""
+        hook = node_of(self.objects)["lifecycle"]["preStop"]["exec"]["command"]
+        succeeds("docker", "exec", f"{PROJECT}-{pod}", *hook)
+        run("docker", "stop", "-t", "120", f"{PROJECT}-{pod}")
+        assert run("docker", "wait", f"{PROJECT}-{pod}") == "0"
+
+    def redis(self, port, *commands):
+        with socket.create_connection((self.host, ALL_PORTS[port]), timeout=60) as connection:
+            stream, replies = connection.makefile("rb"), []
+            for command in [f"AUTH {self.password}", *commands]:
+                connection.sendall(f"{command}\r\n".encode())
+                replies.append(read_reply(stream))
+            return replies[1:]
+
+
+def check_listeners(pods):
+    [[host, port]] = pods.redis("sentinel", "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster")
+    assert host.endswith(PEERS) and port == "7379", (host, port)
+    [slots] = pods.redis("resp-replica", "CLUSTER SLOTS")
+    assert {tuple(it[3][:2]) for it in slots} == {(f"{pod}.{PEERS}", 7390) for pod in PODS}
+    with socket.create_connection((pods.host, ALL_PORTS["memcached"]), timeout=10) as connection:
+        login, stream = f"default {pods.password}", connection.makefile("rb")
+        connection.sendall(f"set auth 0 0 {len(login)}\r\n{login}\r\nset m 0 0 1\r\nv\r\n".encode())
+        assert [stream.readline(), stream.readline()] == [b"STORED\r\n"] * 2
+    assert pods.redis("resp", "GET m", "ACL SETUSER prometheus on >scrape role=metrics") == [
+        "v",
+        "+OK",
+    ]
+    with contextlib.closing(
+        http.client.HTTPConnection(pods.host, PORTS["http"], timeout=10)
+    ) as connection:
+        login = base64.b64encode(b"prometheus:scrape").decode()
+        connection.request("GET", "/metrics", headers={"Authorization": f"Basic {login}"})
+        assert b"ringhold_build_info" in connection.getresponse().read()
+
+
+def pods_serve_every_port_and_keep_their_entries(work, binary):
+    with contextlib.ExitStack() as stack:
+        build_image(binary, work)
+        stack.callback(run, "docker", "rmi", PROJECT)
+        pods = Pods(work, stack)
+        pods.start()
+        check_listeners(pods)
+
+        # These are more bytes than one node can hold, so a handover alone would lose some.
+        entries = {f"k{number}": f"{number:016}" * 1000 for number in range(2150)}
+        assert set(
+            pods.redis("resp", *(f"SET {key} {value}" for key, value in entries.items()))
+        ) == {"+OK"}
+
+        def check_entries(when):
+            values = pods.redis("resp", *(f"GET {key}" for key in entries))
+            lost = sum(found != value for found, value in zip(values, entries.values()))
+            assert not lost, f"{lost} entries are lost {when}"
+
+        check_entries("before any stop")
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(pods.delete, PODS))
+        pods.start()
+        check_entries("after all pods stopped together")
+        for pod in PODS:
+            pods.delete(pod)
+        pods.start()
+        check_entries("after the pods stopped one by one")
+
+        assert pods.redis("resp", "SAVE") == ["+OK"]
+        run("docker", "kill", *(f"{PROJECT}-{pod}" for pod in PODS))
+        for pod in PODS:
+            shutil.rmtree(pods.volume(pod))
+            pods.volume(pod)
+        pods.start()
+        until("the backup is restored", lambda: pods.redis("resp", "GET m") == ["v"])
+        check_entries("after the loss of all data volumes")
+
+
+# The tools and the steps of each part.
+PARTS = {
+    "templates": (
+        ["helm"],
+        [
+            bad_values_are_rejected,
+            schema_covers_every_value,
+            reused_values_of_the_release_get_the_new_defaults,
+            pre_stop_leaves_time_for_the_snapshot,
+            ports_match_the_listeners_of_the_node,
+            values_reach_their_objects,
+        ],
+    ),
+    "api": (["helm", "etcd", "kube-apiserver", "kubectl"], [release_upgrades_on_an_api_server]),
+    "pods": (["helm", "docker"], [pods_serve_every_port_and_keep_their_entries]),
+}
+
+
+def main(binary, *names):
+    with tempfile.TemporaryDirectory() as work:
+        for name in names or PARTS:
+            tools, steps = PARTS[name]
+            if missing := [it for it in tools if not shutil.which(it)]:
+                assert not names, f"{name} needs {missing}"
+                print(f"skip {name}: needs {', '.join(missing)}")
+                continue
+            for step in steps:
+                step(Path(work), Path(binary).resolve())
+                print(f"ok   {step.__name__}", flush=True)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
