@@ -12,6 +12,7 @@ import json
 import os
 import re
 import shutil
+import socket
 import subprocess
 import sys
 import tempfile
@@ -22,6 +23,9 @@ from pathlib import Path
 DEPLOY = Path(__file__).resolve().parent.parent
 PROJECT = f"ringhold-test-{os.getpid()}"
 PORTS = {"cache-1": 7380, "cache-2": 7480, "cache-3": 7580}
+ALL_PORTS = {**PORTS, "cache-4": 7680}
+# A node's published RESP ports, relative to its HTTP port.
+RESP, RESP_CLUSTER = -1, 9
 KEYS = [f"k{number}" for number in range(500)]
 MIB = 1 << 20
 
@@ -46,7 +50,7 @@ def until(what, condition, seconds=90):
 
 
 def request(node, method, path, body=None):
-    connection = http.client.HTTPConnection("127.0.0.1", PORTS[node], timeout=10)
+    connection = http.client.HTTPConnection("127.0.0.1", ALL_PORTS[node], timeout=10)
     try:
         connection.request(method, path, body)
         response = connection.getresponse()
@@ -86,10 +90,40 @@ def metric(node, name):
     return int(re.search(f"^{re.escape(name)} ([0-9]+)$", text, re.MULTILINE)[1])
 
 
+def published(node, offset):
+    return "127.0.0.1", ALL_PORTS[node] + offset
+
+
+def read_reply(stream):
+    line = stream.readline().decode().rstrip()
+    if line[0] == "*":
+        return [read_reply(stream) for _ in range(int(line[1:]))]
+    if line[0] == "$":
+        return None if line == "$-1" else stream.read(int(line[1:]) + 2)[:-2].decode()
+    return int(line[1:]) if line[0] == ":" else line
+
+
+def redis(address, command):
+    assert address in [published(it, offset) for it in ALL_PORTS for offset in (RESP, RESP_CLUSTER)]
+    with socket.create_connection(address, timeout=10) as connection:
+        connection.sendall(f"{command}\r\n".encode())
+        return read_reply(connection.makefile("rb"))
+
+
+def primaries(node):
+    """Returns the addresses that a Redis Cluster client learns from a node."""
+    return {tuple(it[2][:2]) for it in redis(published(node, RESP_CLUSTER), "CLUSTER SLOTS")}
+
+
+def sentinel_master(node):
+    reply = redis(published(node, RESP), "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster")
+    return (reply[0], int(reply[1])) if isinstance(reply, list) and reply else None
+
+
 class Deployment:
     def __init__(self, work, command):
         override = work / "compose.yaml"
-        override.write_text(json.dumps({"services": {it: {"image": PROJECT} for it in PORTS}}))
+        override.write_text(json.dumps({"services": {it: {"image": PROJECT} for it in ALL_PORTS}}))
         self.command = [*command, "-p", PROJECT, "-f", DEPLOY / "compose.yaml", "-f", override]
 
     def compose(self, *words):
@@ -119,6 +153,62 @@ def comes_up_with_one_command(deployment):
     deployment.await_healthy(*PORTS)
     assert len({cluster(node)["id"] for node in PORTS}) == 1
     write_keys("cache-1", b"first")
+
+
+def cluster_client_on_the_host_reaches_every_node(_deployment):
+    expected = {published(node, RESP_CLUSTER) for node in PORTS}
+    until("every node is a primary", lambda: primaries("cache-1") == expected)
+    reached = set()
+
+    def get(key):
+        address = published("cache-1", RESP_CLUSTER)
+        reply = redis(address, f"GET {key}")
+        if reply.startswith("-MOVED"):
+            host, port = reply.split()[2].split(":")
+            address = host, int(port)
+            reply = redis(address, f"GET {key}")
+        reached.add(address)
+        return reply
+
+    for key in KEYS[:50]:
+        until(f"{key} is read", lambda key=key: get(key) == "first")
+    assert reached == expected
+
+
+def sentinel_client_on_the_host_follows_a_failover(deployment):
+    nodes = {published(node, RESP): node for node in PORTS}
+    first = until("a node is named", lambda: sentinel_master("cache-1"))
+    assert redis(first, "GET k0") == "first"
+    victim = nodes.pop(first)
+    run("docker", "kill", deployment.container(victim))
+    sentinel = next(iter(nodes.values()))
+    second = until("another node is named", lambda: (it := sentinel_master(sentinel)) != first and it)
+    until("that node serves", lambda: redis(second, "GET k0") == "first")
+    run("docker", "start", deployment.container(victim))
+    deployment.await_healthy(victim)
+
+
+def fourth_node_joins_and_leaves(deployment):
+    assert not deployment.container("cache-4"), "a plain `up` starts three nodes"
+    deployment.compose("--profile=cache-4", "up", "-d", "--no-build")
+    deployment.await_healthy("cache-4")
+    until("cache-4 has slots", lambda: published("cache-4", RESP_CLUSTER) in primaries("cache-1"))
+    check_keys("cache-4", b"first")
+    deployment.compose("exec", "-T", "cache-1", "ringhold", "node", "remove", "cache-4-7380")
+    # Docker is restarting the removed node, which can miss SIGTERM then. It holds no entries.
+    deployment.compose("stop", "--timeout=1", "cache-4")
+    deployment.compose("rm", "--force", "cache-4")
+    assert primaries("cache-1") == {published(node, RESP_CLUSTER) for node in PORTS}
+    check_keys("cache-1", b"first")
+
+
+def network_file_announces_container_names(deployment):
+    deployment.compose("down")
+    deployment.compose("-f", DEPLOY / "compose.network.yaml", "up", "-d", "--no-build")
+    deployment.await_healthy(*PORTS)
+    until("names are announced", lambda: primaries("cache-1") == {(it, 7389) for it in PORTS})
+    assert until("a node is named", lambda: sentinel_master("cache-1")) in [(it, 7379) for it in PORTS]
+    check_keys("cache-1", b"second")
 
 
 def kill_loses_nothing(deployment):
@@ -181,10 +271,14 @@ def full_cache_stays_within_a_256_mib_limit(deployment):
 
 STEPS = [
     comes_up_with_one_command,
+    cluster_client_on_the_host_reaches_every_node,
+    sentinel_client_on_the_host_follows_a_failover,
+    fourth_node_joins_and_leaves,
     kill_loses_nothing,
     rolling_restart_loses_nothing,
     node_that_was_cut_off_serves_no_stale_value,
     down_and_up_at_new_addresses_keeps_the_entries,
+    network_file_announces_container_names,
     full_cache_stays_within_a_256_mib_limit,
 ]
 
@@ -215,7 +309,7 @@ def main(binary):
             print(deployment.compose("logs", "--no-color", "--tail=40"))
             raise
         finally:
-            deployment.compose("down", "--volumes", "--timeout=0")
+            deployment.compose("--profile=cache-4", "down", "--volumes", "--timeout=0")
             run("docker", "rmi", PROJECT)
 
 
