@@ -306,11 +306,11 @@ def api_server(work):
             process = stack.enter_context(subprocess.Popen(command.split(), stdout=log, stderr=log))
             stack.callback(process.kill)
 
-        def is_ready():
+        def is_serving():
             assert process.poll() is None, (work / "api.log").read_text()[-2000:]
             return succeeds("kubectl", f"--kubeconfig={config}", "get", "--raw=/readyz")
 
-        until("the API server is ready", is_ready)
+        until("the API server is ready", is_serving)
         yield config
 
 
@@ -354,6 +354,14 @@ def release_upgrades_on_an_api_server(work, _binary):
         run("helm", "rollback", "ringhold", "1", env=env)
 
 
+def is_ready(host):
+    connection = http.client.HTTPConnection(host, PORTS["http"], timeout=2)
+    with contextlib.closing(connection), contextlib.suppress(OSError, http.client.HTTPException):
+        connection.request("GET", "/readyz")
+        return connection.getresponse().status == 200
+    return False
+
+
 class Pods:
     """Containers with the user, variables, volumes and DNS names that Kubernetes would give them."""
 
@@ -363,7 +371,7 @@ class Pods:
         self.objects = render(
             f"{LISTENERS},{BACKUPS},backups.restore=true,snapshots.enabled=true,safeToStopWaitSeconds=3,"
             f"podSecurityContext.runAsUser={self.user},podSecurityContext.fsGroup={self.group},"
-            "settings.memory=32MiB,settings.threads=1"
+            "settings.memory=16MiB,settings.threads=1"
         )
         for name, text in ("secret", secrets.token_hex(16)), ("passwords", self.password):
             (self.volume("auth") / name).write_text(text)
@@ -402,11 +410,10 @@ class Pods:
 
     def start(self):
         run("docker", "start", *(f"{PROJECT}-{pod}" for pod in PODS))
-        for pod in PODS:
-            ready = ["docker", "exec", f"{PROJECT}-{pod}", "ringhold", "node", "ready"]
-            until(f"{pod} is ready", lambda ready=ready: succeeds(*ready))
         address = "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}"
-        self.host = run("docker", "inspect", "-f", address, f"{PROJECT}-{PODS[0]}")
+        hosts = [run("docker", "inspect", "-f", address, f"{PROJECT}-{pod}") for pod in PODS]
+        until("all pods are ready", lambda: all(map(is_ready, hosts)))
+        self.host = hosts[0]
 
     def delete(self, pod):
         """Runs the hook and then sends SIGTERM, which a kubelet does even if the hook fails."""
@@ -418,9 +425,11 @@ class Pods:
     def redis(self, port, *commands):
         with socket.create_connection((self.host, ALL_PORTS[port]), timeout=60) as connection:
             stream, replies = connection.makefile("rb"), []
-            for command in [f"AUTH {self.password}", *commands]:
-                connection.sendall(f"{command}\r\n".encode())
-                replies.append(read_reply(stream))
+            lines = [f"{it}\r\n".encode() for it in [f"AUTH {self.password}", *commands]]
+            for start in range(0, len(lines), 100):
+                batch = lines[start : start + 100]
+                connection.sendall(b"".join(batch))
+                replies += [read_reply(stream) for _ in batch]
             return replies[1:]
 
 
@@ -454,7 +463,7 @@ def pods_serve_every_port_and_keep_their_entries(work, binary):
         check_listeners(pods)
 
         # These are more bytes than one node can hold, so a handover alone would lose some.
-        entries = {f"k{number}": f"{number:016}" * 1000 for number in range(2150)}
+        entries = {f"k{number}": f"{number:016}" * 1000 for number in range(1075)}
         assert set(
             pods.redis("resp", *(f"SET {key} {value}" for key, value in entries.items()))
         ) == {"+OK"}
