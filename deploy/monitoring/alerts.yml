@@ -113,7 +113,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: More than 1% of writes wait over 25 ms for their backups.
+          summary: More than 1% of writes wait over 25 ms for their replicas.
       - alert: RingholdConnectionsNearLimit
         expr: >-
           ringhold_connections / ringhold_connections_limit > 0.9
@@ -135,3 +135,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The last good scheduled backup is more than two intervals old.
+      - alert: RingholdCertificateExpiring
+        expr: ringhold_certificate_expiry_timestamp_seconds - time() < 7 * 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A certificate expires within a week.

@@ -235,3 +235,13 @@ tests:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 30m
         exp_samples: [{labels: '{alertname="RingholdRestoreFailed",job="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - series: 'ringhold_certificate_expiry_timestamp_seconds{job="good"}'
+        values: '700000+0x40'
+      - series: 'ringhold_certificate_expiry_timestamp_seconds{job="bad"}'
+        values: '600000+0x40'
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="RingholdCertificateExpiring",job="bad"}', value: 1}]

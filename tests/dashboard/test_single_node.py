@@ -66,6 +66,7 @@ def test_key_browser_shows_every_type_as_text(ui, start):
         (["ZADD", "k:zset", 42, "ada"], "k:zset", "zset", "ada42"),
         (["SET", binary, binary], r"k:\xff\x00", "string", r"no expiryk:\xff\x00"),
         (["RPUSH", "k:list", *range(70)], "k:list", "list", "Showing 50 of 70"),
+        (["XADD", "k:stream", "7-1", "a", MARKUP, "b", 2], "k:stream", "stream", f"7-1a{MARKUP}7-1b2"),
         (["SET", "k:long", "€" * 5000], "k:long", "string", "€€…"),
         (["SET", f"k:{MARKUP}", MARKUP, "EX", 864000], f"k:{MARKUP}", "string", f"10 d{MARKUP}"),
     ]
@@ -74,7 +75,7 @@ def test_key_browser_shows_every_type_as_text(ui, start):
     node.command("MSET", *(arg for idx in range(150) for arg in (f"other:{idx}", idx)))
     ui.open(node, "keys")
     ui.button("Find more").click()
-    expect(ui.panel("Keys")).to_contain_text("157 keys found.")
+    expect(ui.panel("Keys")).to_contain_text("158 keys found.")
     ui.page.get_by_label("Prefix or key").fill("k:")
     ui.page.keyboard.press("Enter")
     expect(ui.panel("Keys").locator("li")).to_have_count(len(cases))

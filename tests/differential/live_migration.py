@@ -98,7 +98,7 @@ class LiveMigration(Migration):
     def start_cluster(self, program):
         self.program = program
         self.entry, peer = self.ringhold(program, "n0")
-        self.target = [self.ringhold(program, f"n{it}", "--join", peer)[0] for it in (1, 2)][0]
+        self.target, _ = (self.ringhold(program, f"n{it}", "--join", peer)[0] for it in (1, 2))
         wait_for(lambda: "degraded_slots:0" in call(self.target, "INFO", "cluster"))
 
     def cli(self, *args, code=0):

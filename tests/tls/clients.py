@@ -139,6 +139,7 @@ def check_command_line(node):
     expect(f"{CURL} -i --tls-max 1.2 --http1.1 {node.url}/livez", "HTTP/1.1 200")
     expect(f"ringhold get k --endpoint {node.url}", "not signed by a trusted authority")
     expect(f"ringhold get k --endpoint 127.0.0.1:{node.http}", "this port requires TLS")
+    assert run(f"ringhold node ready --endpoint 127.0.0.1:{node.http}") == "ready"
     expect(f"ringhold get k --endpoint rediss://:{PASSWORD}@127.0.0.1:{node.resp}", "not signed by")
     expect(f"redis-cli -p {node.resp} ping", "this port requires TLS")
 

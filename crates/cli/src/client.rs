@@ -106,6 +106,10 @@ impl Response {
     /// Describes an error response.
     fn error_text(&self) -> String {
         let problem = self.problem();
+        if self.status == 401 {
+            return "Unauthorized: missing or wrong password: set --password-file, and --user for a \
+                    named user".to_owned();
+        }
         let hint = match problem["code"] == "no-such-route" {
             true => OLDER_RELEASE,
             false => "",
@@ -186,6 +190,22 @@ impl Client {
             timeout: TIMEOUT,
             connection: RefCell::new(None),
         })
+    }
+
+    /// Switches to TLS if a node on this machine asks for it, so that a health check needs no
+    /// settings of its own. The certificate is not verified, so no credentials are sent.
+    pub(crate) fn for_local_probe(self) -> anyhow::Result<Self> {
+        let is_local = self.authority.starts_with("localhost:")
+            || self.authority.parse().is_ok_and(|it: std::net::SocketAddr| it.ip().is_loopback());
+        let needs_tls = |it: Response| it.problem()["code"] == "tls-required";
+        if self.tls.is_some()
+            || !is_local
+            || !self.exchange("GET", "/readyz", &[], &[]).is_ok_and(needs_tls)
+        {
+            return Ok(self);
+        }
+        let tls = Connector::new(&TlsOptions::default().unverified())?;
+        Ok(Self { tls: Some(tls), login: None, connection: RefCell::new(None), ..self })
     }
 
     /// Creates a client for the HTTP listener at `authority` (`HOST:PORT`).

@@ -222,6 +222,7 @@ impl Dev {
         }
         let [first, last] = [self.nodes.first(), self.nodes.last()];
         if let (Some(first), Some(last)) = (first, last) {
+            print_stderr(&format!("dashboard: http://127.0.0.1:{}/", first.ports[1]));
             print_stderr(&format!(
                 "try: curl -X PUT --data hello http://127.0.0.1:{}/v1/keys/greeting && curl http://127.0.0.1:{}/v1/keys/greeting",
                 first.ports[1], last.ports[1]

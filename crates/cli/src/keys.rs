@@ -246,7 +246,9 @@ pub(crate) fn ttl(args: &TtlArgs) -> anyhow::Result<Exit> {
     let status = response.field("cache-status");
     let seconds = status
         .and_then(|status| status.split("ttl=").nth(1))
-        .and_then(|rest| rest.split(';').next()?.parse::<i64>().ok());
+        .and_then(|rest| rest.split(';').next()?.parse::<i64>().ok())
+        // A collection is not cacheable, so it has only this field.
+        .or_else(|| Some(response.field("ringhold-ttl-ms")?.parse::<i64>().ok()? / 1000));
     if args.client.json {
         let (name, key) = bytes_json("key", args.key.as_ref());
         return print_json(&json!({ name: key, "ttl_s": seconds }));

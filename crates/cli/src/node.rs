@@ -166,7 +166,9 @@ fn may_become_safe(client: &Client) -> bool {
 }
 
 fn check_ready(args: &ClientArgs) -> anyhow::Result<Exit> {
-    if let Err(exit) = Client::new(args)?.send(Effect::Read, "GET", "/readyz", &[], &[])? {
+    if let Err(exit) =
+        Client::new(args)?.for_local_probe()?.send(Effect::Read, "GET", "/readyz", &[], &[])?
+    {
         return Ok(exit);
     }
     let text = if args.json { r#"{"ready":true}"# } else { "ready" };

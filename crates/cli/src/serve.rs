@@ -2,6 +2,7 @@
 
 mod banner;
 mod flags;
+mod headings;
 mod memory;
 mod stop;
 mod supervision;

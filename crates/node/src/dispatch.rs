@@ -111,6 +111,7 @@ pub trait Sessions {
 
 /// The requests and replies of one event loop iteration.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts about the node")]
 pub struct RequestBatch {
     input: Vec<u8>,
     /// Number of bytes of `input` in use.

@@ -220,6 +220,8 @@ pub struct Process {
     pub machine_bytes: AtomicU64,
     /// CPU capacity available to the workers, in thousandths of a CPU.
     pub capacity: AtomicU32,
+    /// Number of workers that have set up `io_uring`.
+    pub io_uring_threads: AtomicUsize,
     /// The process id.
     pub id: AtomicU64,
     /// Whether the node will stop soon. Each HTTP connection then closes after its next response,

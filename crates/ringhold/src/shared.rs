@@ -9,6 +9,7 @@ use ringhold_node::stats::Counter;
 use ringhold_shard::messaging::client_id;
 
 use crate::cluster::MemberStatus;
+use crate::peer::security::PeerSecurity;
 use crate::settings::{Drain, IoUring, NodeConfig};
 use crate::shards::Shards;
 use crate::tls::server::Acceptor;
@@ -90,6 +91,8 @@ pub(crate) struct Shared {
     pub(crate) refused_connections: AtomicUsize,
     /// The certificate for clients, if they must use TLS.
     pub(crate) tls: Option<Arc<Acceptor>>,
+    /// The credentials for other nodes.
+    pub(crate) peer_security: Arc<PeerSecurity>,
     /// The id of the next client connection.
     pub(crate) client_id_next: AtomicU64,
     /// Number of standalone RESP connections that were closed by a shutdown.

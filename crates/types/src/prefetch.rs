@@ -37,8 +37,8 @@ impl PrefetchHint {
     /// Prefetches the cache line `offset` bytes past this address. Affects only timing.
     #[inline]
     #[cfg_attr(
-        target_arch = "x86_64",
-        expect(unsafe_code, reason = "the prefetch intrinsic reads nothing and cannot fault")
+        any(target_arch = "x86_64", all(target_arch = "aarch64", not(miri))),
+        expect(unsafe_code, reason = "the prefetch instruction reads nothing and cannot fault")
     )]
     pub fn fetch(self, offset: usize) {
         let at = self.0.get().wrapping_add(offset);
@@ -48,6 +48,12 @@ impl PrefetchHint {
             // SAFETY: Prefetching is defined for any address and has no observable effect on the
             // program.
             unsafe { _mm_prefetch::<_MM_HINT_T0>(core::ptr::without_provenance(at)) };
+        }
+        // The intrinsic for this instruction is not stable.
+        #[cfg(all(target_arch = "aarch64", not(miri)))]
+        // SAFETY: `prfm` is a hint. It does not fault on any address, and changes no register.
+        unsafe {
+            core::arch::asm!("prfm pldl1keep, [{}]", in(reg) at, options(nostack, readonly, preserves_flags));
         }
         #[cfg(not(target_arch = "x86_64"))]
         let _unused: usize = at;

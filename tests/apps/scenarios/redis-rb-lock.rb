@@ -1,4 +1,4 @@
-# A lock with redis-rb, as in docs/guide/locks.md: it excludes, and is free after its block.
+# A lock with redis-rb, as in docs/guide/caching.md: it excludes, and is free after its block.
 require "redis"
 require "securerandom"
 

@@ -61,6 +61,7 @@ pub(super) fn announce(node: &Node, settings: &NodeConfig) {
     }
     if let Some(ListenAddress::Tcp(address)) = node.http().first() {
         let scheme = if settings.tls_cert_file.is_some() { "https" } else { "http" };
+        print_stderr(&format!("dashboard: {scheme}://{address}/"));
         print_stderr(&format!(
             "try: curl -X PUT --data hello {scheme}://{address}/v1/keys/greeting"
         ));

@@ -18,6 +18,7 @@ use crate::log::LogArgs;
 /// The flags of `serve`. A setting can also come from a `RINGHOLD_…` environment variable or from
 /// the `--config` file. Flags override the environment, which overrides the file.
 #[derive(Args, Clone, Debug, Default)]
+#[command(mut_args = super::headings::with_heading)]
 pub(crate) struct ServeArgs {
     /// HTTP listen addresses, comma-separated: ADDRESS:PORT or unix:PATH [default: 127.0.0.1:7380]
     #[arg(long, env = "RINGHOLD_HTTP", value_delimiter = ',', value_name = "ADDRESS")]

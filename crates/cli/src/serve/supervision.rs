@@ -1,11 +1,12 @@
 //! Cooperates with the process that started the node: systemd or `ringhold dev`.
 
+use std::ffi::OsStr;
 use std::io;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::thread::{Builder, park_timeout};
 use std::time::Duration;
 
 use ringhold::Membership;
-use sd_notify::NotifyState;
 use tracing::warn;
 
 const POLL_PERIOD: Duration = Duration::from_millis(100);
@@ -27,25 +28,37 @@ pub(super) fn notify_when_ready(membership: Membership) -> io::Result<()> {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return Ok(());
     }
-    notify(&[NotifyState::Status("waiting for slots and replicas")]);
+    notify("STATUS=waiting for slots and replicas\n");
     let wait = move || {
         while !membership.has_been_ready() {
             park_timeout(POLL_PERIOD);
         }
-        notify(&[NotifyState::Ready, NotifyState::Status("serving")]);
+        notify("READY=1\nSTATUS=serving\n");
     };
     Builder::new().name("readiness".to_owned()).spawn(wait).map(drop)
 }
 
 /// Notifies systemd that a graceful stop has begun.
 pub(super) fn notify_stopping() {
-    notify(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
+    notify("STOPPING=1\nSTATUS=stopping\n");
 }
 
-fn notify(states: &[NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(states) {
-        warn!("cannot notify systemd: {error}; NOTIFY_SOCKET must be the path of its socket");
+/// Sends one datagram. The `sd-notify` crate cannot reach a socket in the abstract namespace.
+fn notify(message: &str) {
+    let Some(name) = std::env::var_os("NOTIFY_SOCKET") else { return };
+    let send = |address| UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address);
+    if let Err(error) = socket_address(&name).and_then(send) {
+        warn!("cannot notify systemd: {error}; NOTIFY_SOCKET must name its socket");
     }
+}
+
+fn socket_address(name: &OsStr) -> io::Result<SocketAddr> {
+    #[cfg(target_os = "linux")]
+    if let Some(name) = name.as_encoded_bytes().strip_prefix(b"@") {
+        use std::os::linux::net::SocketAddrExt as _;
+        return SocketAddr::from_abstract_name(name);
+    }
+    SocketAddr::from_pathname(name)
 }
 
 /// Arranges for this process to receive `SIGTERM` when its parent exits.

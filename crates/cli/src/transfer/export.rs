@@ -58,7 +58,7 @@ pub(crate) fn run(args: &ExportArgs) -> anyhow::Result<Exit> {
 
 /// Reports why the server may differ from Ringhold, which matters when it is the way back.
 fn report_differences(origin: &mut Target, importer: &mut Importer) -> anyhow::Result<()> {
-    let Importer { target, job: Job { args, pacer, report, .. }, .. } = importer;
+    let Importer { target, job: Job { args, pacer, report }, .. } = importer;
     let what = "keys that keep their old values on the server (use --replace)";
     report.lose(what, report.existing_count());
     let info = target.run(&[b"INFO", b"keyspace"], pacer)?.text();

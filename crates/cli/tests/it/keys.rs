@@ -44,6 +44,12 @@ fn keys_are_read_and_written_from_the_command_line() {
     node.check(&["incr", "n", "--by", "-5"], 0, "-4\n");
     node.check(&["incr", "k"], 1, "");
     node.check(&["ttl", "n"], 0, "none\n");
+    node.command("HSET hash field 1");
+    node.check(&["ttl", "hash"], 0, "none\n");
+    node.command("EXPIRE hash 3600");
+    let ttl = String::from_utf8_lossy(&node.run(&["ttl", "hash"]).stdout).trim().parse().unwrap();
+    assert!(secs_left(3600, since).contains(&ttl), "{ttl}");
+    node.command("DEL hash");
     node.check(&["set", "a/b c%", "odd"], 0, "");
     node.check(&["get", "a/b c%"], 0, "odd");
     node.check(&["keys", "--prefix", "a"], 0, "a/b c%\n");

@@ -12,19 +12,32 @@ use crate::server::EXE;
 fn node_reports_that_it_is_ready_and_then_stopping() {
     let folder = Folder::default();
     let path = folder.join("notify");
-    let socket = UnixDatagram::bind(&path).unwrap();
-    socket.set_read_timeout(Some(DEADLINE)).unwrap();
+    check_notifications(&UnixDatagram::bind(&path).unwrap(), path.as_os_str());
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn socket_may_be_in_the_abstract_namespace() {
+    use std::os::linux::net::SocketAddrExt as _;
+
+    let name = format!("ringhold-test-{}", std::process::id());
+    let address = std::os::unix::net::SocketAddr::from_abstract_name(&name).unwrap();
+    check_notifications(&UnixDatagram::bind_addr(&address).unwrap(), format!("@{name}").as_ref());
+}
+
+fn check_notifications(socket: &UnixDatagram, name: &std::ffi::OsStr) {
+    socket.set_read_timeout(Some(DEADLINE)).expect("the socket works");
     let listeners = ["http", "resp", "resp-cluster", "peer"];
     let mut node = Process::spawn(
         Command::new(EXE)
             .args(["serve", "--ends-with-parent", "--memory", "16MiB"])
             .args(listeners.map(|name| format!("--{name}={}", any_port())))
             .env_clear()
-            .env("NOTIFY_SOCKET", &path),
+            .env("NOTIFY_SOCKET", name),
     );
     let next = || {
         let mut message = [0; 256];
-        let len = socket.recv(&mut message).unwrap();
+        let len = socket.recv(&mut message).expect("the socket works");
         String::from_utf8_lossy(&message[..len]).into_owned()
     };
     assert_eq!(next(), "STATUS=waiting for slots and replicas\n");

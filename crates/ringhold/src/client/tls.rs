@@ -21,7 +21,7 @@ pub struct TlsOptions {
 }
 
 impl TlsOptions {
-    /// Accepts any certificate, for the source of an import.
+    /// Accepts any certificate, for the source of an import and for a local health check.
     #[doc(hidden)]
     pub const fn unverified(mut self) -> Self {
         self.is_unverified = true;

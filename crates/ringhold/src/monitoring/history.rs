@@ -2,7 +2,7 @@
 //!
 //! Steps end at multiples of [`STEP_MS`] in wall time, so that those of different nodes line up.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::interval::{Interval, Reading};
 
@@ -54,6 +54,19 @@ impl History {
     }
 }
 
+/// Sums the steps of all nodes. A time is left out if a node that ran then has no step for it,
+/// because a node takes its history with it when it stops.
+pub(crate) fn totals<'a>(steps: impl Iterator<Item = &'a Step>) -> BTreeMap<u64, Interval> {
+    let mut totals = BTreeMap::<u64, (usize, Interval)>::new();
+    for (time_ms, step) in steps {
+        let (count, total) = totals.entry(*time_ms).or_default();
+        total.add(step);
+        (*count, total.node_count) = (*count + 1, total.node_count.max(step.node_count));
+    }
+    let complete = totals.into_iter().filter(|(_, (count, total))| *count >= total.node_count);
+    complete.map(|(time_ms, (_, total))| (time_ms, total)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use ringhold_types::time::{Instant, Now};
@@ -72,6 +85,7 @@ mod tests {
             counts: [total, 0, total / 4 * 3, total / 4, 0, 0, 0, 0],
             latency: [(bucket_of(latency_us), total)].into(),
             memory_used_bytes: 7,
+            node_count: 2,
         }
     }
 
@@ -85,6 +99,16 @@ mod tests {
         assert!(steps.is_sorted_by(|a, b| a.0 < b.0) && steps.len() == 360);
         assert!(steps.iter().all(|(_, step)| (step.requests - 100.0).abs() < 0.01));
         assert_eq!(history.recent().hit_ratio(), Some(0.75));
+    }
+
+    #[test]
+    fn total_is_unknown_where_a_node_has_lost_its_history() {
+        let (mut survivor, mut restarted) = (History::default(), History::default());
+        (0..=20).for_each(|second| survivor.record(reading(second, second, 100, 64.0)));
+        (0..=10).for_each(|second| restarted.record(reading(second, second + 10, 40, 64.0)));
+        let totals = totals(survivor.since(0).into_iter().chain(restarted.since(0)));
+        assert_eq!(Vec::from_iter(totals.keys().copied()), [15_000, 20_000]);
+        assert!(totals.values().all(|it| (it.requests - 140.0).abs() < 0.01));
     }
 
     #[test]

@@ -24,6 +24,8 @@ pub(super) struct Reading {
     /// Requests by latency bucket.
     pub(super) latency: BTreeMap<u8, u64>,
     pub(super) memory_used_bytes: u64,
+    /// The live nodes other than witnesses.
+    pub(super) node_count: usize,
 }
 
 /// Rates per second, and the memory in use at the end.
@@ -42,6 +44,8 @@ pub(crate) struct Interval {
     /// The rate of each occupied latency bucket, shortest first.
     pub(super) latency: Vec<(u8, f64)>,
     pub(crate) memory_used_bytes: u64,
+    /// The number of nodes that had figures for this time.
+    pub(crate) node_count: usize,
 }
 
 impl Reading {
@@ -65,7 +69,10 @@ impl Reading {
             sum(Counter::TransactionRounds),
             sum(Counter::LockWaits),
         ];
-        Self { now, counts, latency, memory_used_bytes: node.budget.used() }
+        let node_count = shared.status.view().map_or(0, |view| {
+            view.map.nodes().filter(|(_, it)| it.is_alive && !it.announced.is_witness).count()
+        });
+        Self { now, counts, latency, memory_used_bytes: node.budget.used(), node_count }
     }
 
     pub(super) fn since(&self, earlier: &Self) -> Interval {
@@ -88,6 +95,7 @@ impl Reading {
             lock_waits,
             latency,
             memory_used_bytes,
+            node_count: self.node_count.min(earlier.node_count),
         }
     }
 }

@@ -127,6 +127,7 @@ impl Instance {
         let state = state(settings, users.clone(), geometry, port_of(&bound[1].1), entry.hash_seed);
         let mut shared = shared(settings, state.map_err(StartError::System)?);
         shared.unix_listeners = std::array::from_fn(|idx| unix_of(&bound[idx].1));
+        shared.peer_security = Arc::clone(context.security);
         let shared = Arc::new(shared);
         crate::access::install(&shared, settings)?;
         let shards = entry.shards(&shared, settings);
@@ -355,6 +356,7 @@ pub(super) fn shared(settings: &NodeConfig, node: NodeState) -> Shared {
         admin_connections: Default::default(),
         refused_connections: Default::default(),
         tls: settings.tls.clone(),
+        peer_security: Arc::default(),
         client_id_next: AtomicU64::new(1),
         standalone_closed_count: AtomicU64::new(0),
     }

@@ -89,6 +89,11 @@ impl PeerSecurity {
         Ok(security)
     }
 
+    /// Returns when the certificate in use expires.
+    pub(crate) fn expiry(&self) -> Option<rustls::pki_types::UnixTime> {
+        self.credentials.load().certified.as_ref()?.expiry
+    }
+
     pub(super) fn credentials(&self) -> Arc<Credentials> {
         self.credentials.load_full()
     }

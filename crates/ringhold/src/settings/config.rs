@@ -317,7 +317,12 @@ impl NodeConfig {
     pub(crate) fn host_names(&self) -> Vec<String> {
         let announced =
             self.announce_http.as_deref().and_then(name_of).map(str::to_ascii_lowercase);
-        self.server_names.iter().cloned().chain(announced).collect()
+        // People also give a name with its port, or as a URL.
+        let bare = |text: &String| {
+            let rest = text.split_once("://").map_or(text.as_str(), |(_, rest)| rest);
+            rest.split([':', '/']).next().unwrap_or_default().to_owned()
+        };
+        self.server_names.iter().map(bare).chain(announced).collect()
     }
 
     pub(crate) fn layout_preset(&self) -> Preset {

@@ -175,3 +175,11 @@ fn announced_address_needs_its_listener() {
     let error = config.check().expect_err("nothing listens").to_string();
     assert!(error.starts_with("announce-resp-cluster: `resp-cluster` has no address"), "{error}");
 }
+
+#[test]
+fn server_names_may_have_a_port_or_a_scheme() {
+    let mut config = super::NodeConfig::from(settings());
+    config.server_names =
+        ["a.example", "b.example:7380", "https://c.example/"].map(Into::into).into();
+    assert_eq!(config.host_names(), ["a.example", "b.example", "c.example"]);
+}

@@ -77,6 +77,7 @@ struct Configs {
     http: Arc<ServerConfig>,
     http1: Arc<ServerConfig>,
     resp: Arc<ServerConfig>,
+    expiry: Option<UnixTime>,
 }
 
 impl Acceptor {
@@ -112,6 +113,11 @@ impl Acceptor {
             tracing::info!("reloaded the TLS certificate from {}", self.paths.chain.display());
         }
         Ok(())
+    }
+
+    /// Returns when the certificate in use expires.
+    pub(crate) fn expiry(&self) -> Option<UnixTime> {
+        self.configs.load().expiry
     }
 
     /// Creates the server's end of a new connection.
@@ -154,6 +160,7 @@ impl Files<PemFile> {
         };
         let chain = self.chain.certificates()?;
         check_validity(&chain[0]).map_err(|error| self.chain.error(&describe(&error)))?;
+        let expiry = expiry_of(&chain);
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(io::Error::other)?
@@ -170,6 +177,7 @@ impl Files<PemFile> {
             http: offering(&["h2", "http/1.1", "http/1.0"]),
             http1: offering(&["http/1.1", "http/1.0"]),
             resp: offering(&[]),
+            expiry,
         })
     }
 }
@@ -200,6 +208,22 @@ fn check_validity(certificate: &CertificateDer<'_>) -> Result<(), Error> {
         ) => Err(error),
         Ok(()) | Err(_) => Ok(()),
     }
+}
+
+/// Returns when the first certificate of `chain` to expire does so. `webpki` reveals the date only
+/// in the error for a later time.
+pub(crate) fn expiry_of(chain: &[CertificateDer<'_>]) -> Option<UnixTime> {
+    let end_of_time = UnixTime::since_unix_epoch(Duration::from_secs(1 << 40));
+    let not_after = |certificate| {
+        let parsed = ParsedCertificate::try_from(certificate).ok()?;
+        match verify(&parsed, &RootCertStore::empty(), &[], end_of_time, &[]) {
+            Err(Error::InvalidCertificate(CertificateError::ExpiredContext {
+                not_after, ..
+            })) => Some(not_after),
+            Ok(()) | Err(_) => None,
+        }
+    };
+    chain.iter().filter_map(not_after).min()
 }
 
 fn watch(acceptor: &Weak<Acceptor>) {

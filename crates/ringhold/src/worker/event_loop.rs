@@ -236,6 +236,8 @@ impl Worker {
         self.mailbox.attach();
         if self.shared.io_uring == IoUring::Used {
             self.uring = UringBatch::open();
+            let threads = &self.shared.node.process.io_uring_threads;
+            threads.fetch_add(self.uring.is_open().into(), std::sync::atomic::Ordering::Relaxed);
         }
         if self.shared.tls.is_some() {
             self.uring.enable_tls();

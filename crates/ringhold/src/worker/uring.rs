@@ -60,6 +60,10 @@ impl UringBatch {
         Self { ring, buffers: vec![0; len], ..Self::default() }
     }
 
+    pub(super) const fn is_open(&self) -> bool {
+        self.ring.is_some()
+    }
+
     /// Makes batched sends encrypt the replies.
     pub(super) fn enable_tls(&mut self) {
         self.sealed = Some(Vec::new());

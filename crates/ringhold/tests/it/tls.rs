@@ -182,6 +182,29 @@ fn bad_certificate_prevents_a_start_and_is_not_reloaded() {
 }
 
 #[test]
+fn metrics_show_when_the_certificates_in_use_expire() {
+    let files = Certificates::new();
+    let mut config = files.config();
+    config.peer_tls_cert_file = Some(files.0.join("client.pem"));
+    config.peer_tls_key_file = Some(files.0.join("client.key"));
+    config.peer_tls_ca_file = Some(files.0.join("ca.pem"));
+    let node = Node::start_with(&config).unwrap();
+    let has_expiry = |purpose: &str, seconds: u64| {
+        let (mut stream, mut text) = (files.connect(&node.http()[0]), String::new());
+        let request = "GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+        stream.write_all(request.as_bytes()).unwrap();
+        drop(stream.read_to_string(&mut text));
+        text.contains(&format!("expiry_timestamp_seconds{{use=\"{purpose}\"}} {seconds}\n"))
+    };
+    let (year_2999, year_2100) = (32_472_144_000, 4_102_444_800);
+    assert!(has_expiry("client", year_2999) && has_expiry("peer", year_2999));
+    let authority = Authority::new(&files.0.join("ca.pem"));
+    authority.issue(&files.0.join("node.pem"), &[&loopback().to_string()], 2100);
+    node.reload_tls().unwrap();
+    assert!(has_expiry("client", year_2100) && has_expiry("peer", year_2999));
+}
+
+#[test]
 fn stalled_handshakes_do_not_lock_out_clients() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();

@@ -73,7 +73,14 @@ pub(super) fn read(
         let detail = "an element of this page exceeds the size limit of a reply";
         return response.simple_problem(413, "reply-too-large", detail);
     };
+    let ttl_ms = match reader.run(CommandId::PTtl, &[]).and_then(|mut it| it.next()) {
+        Some(Item::Integer(ttl_ms)) => u64::try_from(ttl_ms).ok(),
+        _ => None,
+    };
     let mut head = response.head(200);
+    if let Some(ttl_ms) = ttl_ms {
+        head.number("ringhold-ttl-ms", ttl_ms);
+    }
     head.field(COLLECTION_HEADER, kind_name(kind as u8).as_bytes());
     head.field("content-type", b"application/json");
     head.number("content-length", to_u64(json.len())).end();

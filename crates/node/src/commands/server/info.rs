@@ -157,6 +157,7 @@ fn server(call: &Call<'_, '_>, lines: &mut Lines) {
     lines.add("uptime_in_days", uptime / 86_400);
     lines.add("hz", 10);
     lines.add("configured_hz", 10);
+    lines.add("ringhold_io_uring_threads", node.process.io_uring_threads.load(Relaxed));
     lines.add("io_threads_active", u8::from(node.workers > 1));
 }
 

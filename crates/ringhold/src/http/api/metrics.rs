@@ -65,6 +65,7 @@ pub(crate) fn reply(shared: &Shared, now: Now, headers: &HeaderMap) -> Reply {
     messaging(&shared.node, &mut out);
     storage(shared, &mut out);
     process(&shared.node, now, &mut out);
+    certificates(shared, &mut out);
     replication(shared, &mut out);
     membership(shared, now, &mut out);
     if let Some(view) = shared.status.view() {
@@ -225,10 +226,23 @@ fn backups(map: &Map, out: &mut Families) {
         .set(map.running_job().is_some());
 }
 
+fn certificates(shared: &Shared, out: &mut Families) {
+    let help = "When the certificate in use, or another of its chain, expires.";
+    let family = out.gauge("certificate_expiry_timestamp_seconds", help);
+    let client = shared.tls.as_ref().and_then(|it| it.expiry());
+    for (purpose, expiry) in [("client", client), ("peer", shared.peer_security.expiry())] {
+        if let Some(expiry) = expiry {
+            family.with(&[("use", purpose)], expiry.as_secs());
+        }
+    }
+}
+
 fn process(node: &NodeState, now: Now, out: &mut Families) {
     let seconds = |micros: &AtomicU64| Duration::from_micros(micros.load(Relaxed)).as_secs_f64();
     out.gauge("build_info", "Always 1. The labels identify the node and its release.")
         .with(&[("node", &node.name), ("version", env!("CARGO_PKG_VERSION"))], true);
+    out.gauge("io_uring_threads", "Threads that batch their socket calls with io_uring.")
+        .set(node.process.io_uring_threads.load(Relaxed));
     out.gauge("connections", "Open connections.").set(node.connections());
     out.gauge("connections_limit", "Maximum number of connections.")
         .set(node.tunables.connections_max.load(Relaxed));

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::http::query::Query;
 use crate::http::routes::{Reply, State, json_reply};
 use crate::monitoring::diagnosis::Health;
-use crate::monitoring::history::{SPAN_MS, STEP_MS, Step};
+use crate::monitoring::history::{SPAN_MS, STEP_MS, Step, totals};
 use crate::monitoring::interval::Interval;
 use crate::monitoring::{Figures, drift};
 
@@ -107,11 +107,9 @@ impl State {
         let end_ms = self.wall_ms().saturating_sub(STEP_DELAY_MS);
         let start_ms = since_ms.unwrap_or(0).clamp(end_ms.saturating_sub(SPAN_MS), end_ms + 1);
         let (nodes, unreported) = self.collect::<Vec<Step>>("history", start_ms).await;
-        let mut total = BTreeMap::<u64, Interval>::new();
-        for (time_ms, step) in nodes.values().flatten() {
-            total.entry(*time_ms).or_default().add(step);
-        }
-        let first_ms = total.range(start_ms..).next().map_or(u64::MAX, |(time_ms, _)| *time_ms);
+        let total = totals(nodes.values().flatten());
+        let known = nodes.values().flatten().map(|(time_ms, _)| *time_ms);
+        let first_ms = known.filter(|it| *it >= start_ms).min().unwrap_or(u64::MAX);
         let times: Vec<_> =
             (first_ms / STEP_MS..=end_ms / STEP_MS).map(|it| it * STEP_MS).collect();
         let series = |steps: BTreeMap<u64, Interval>| {

@@ -30,6 +30,11 @@ const TYPES = {
     columns: ["Member", "Score"],
   },
   list: { measure: "LLEN", read: ["LRANGE", 0, ELEMENTS_MAX - 1], columns: ["Element"] },
+  stream: {
+    measure: "XLEN",
+    read: ["XREVRANGE", "+", "-", "COUNT", ELEMENTS_MAX],
+    columns: ["ID", "Field", "Value"],
+  },
 };
 
 // Each search and inspection writes to an object of its own, so a late reply changes nothing.
@@ -186,7 +191,17 @@ function entryView(entry) {
   ];
 }
 
-function elementsView({ value, columns, length }) {
+/**
+ * Returns the cells of a stream's entries, with a row for each field.
+ * @param {[unknown, unknown[]][]} entries
+ * @returns {unknown[]}
+ */
+const streamCells = (entries) =>
+  entries.flatMap(([id, fields]) => fields.flatMap((it, idx) => (idx % 2 ? [it] : [id, it])));
+
+function elementsView({ type, value: reply, columns, length }) {
+  const value = type === "stream" ? streamCells(reply) : reply;
+  const shownCount = type === "stream" ? reply.length : value.length / columns.length;
   const offsets = [...value.keys()].filter((idx) => idx % columns.length === 0);
   const cell = (idx) => (offset) => h("code", {}, excerpt(value[offset + idx], ELEMENT_LEN_MAX));
   return [
@@ -194,6 +209,6 @@ function elementsView({ value, columns, length }) {
       offsets,
       columns.map((title, idx) => [title, cell(idx), "text"]),
     ),
-    offsets.length < length && note(`Showing ${offsets.length} of ${format.count(length)}.`),
+    shownCount < length && note(`Showing ${shownCount} of ${format.count(length)}.`),
   ];
 }

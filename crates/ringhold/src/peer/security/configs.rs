@@ -28,6 +28,7 @@ use rustls::{
 use super::{CA_SETTING, CERT_SETTING, KEY_SETTING, Pems, invalid};
 use crate::peer::rejection::certificate_problem;
 use crate::settings::SettingsError;
+use crate::tls::server::expiry_of;
 
 /// The PKCS #8 encoding of an Ed25519 private key, up to its seed (RFC 8410, section 7).
 const ED25519_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
@@ -44,6 +45,8 @@ pub(crate) fn derive(secret: &Secret, salt: Option<&[u8]>, purpose: &str) -> [u8
 pub(crate) struct Configs {
     pub(crate) client: Arc<ClientConfig>,
     pub(crate) server: Arc<ServerConfig>,
+    /// When the certificate expires, if there is one.
+    pub(super) expiry: Option<UnixTime>,
 }
 
 impl fmt::Debug for Configs {
@@ -87,7 +90,7 @@ impl Configs {
             invalid(KEY_SETTING, problem)
         })?;
         let resolver = || Arc::new(SingleCertAndKey::from(key.clone()));
-        Ok(Self::new(trust, resolver(), resolver()))
+        Ok(Self { expiry: expiry_of(&key.cert), ..Self::new(trust, resolver(), resolver()) })
     }
 
     fn new(
@@ -111,7 +114,7 @@ impl Configs {
         client.resumption = Resumption::disabled();
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
-        Self { client: Arc::new(client), server: Arc::new(server) }
+        Self { client: Arc::new(client), server: Arc::new(server), expiry: None }
     }
 }
 

@@ -1,0 +1,43 @@
+//! Groups the flags of `serve` in `--help`.
+
+use clap::Arg;
+
+/// Each heading with the beginnings of its flags' names. The first match counts.
+const HEADINGS: [(&str, &str); 7] = [
+    (
+        "Security",
+        "acl- admin allow-plain audit- disable- insecure password- peer-tls secret- server-name tls-",
+    ),
+    ("Snapshots and backups", "backup- restore- snapshot-"),
+    ("Listeners", "announce- http memcached peer resp"),
+    ("Memory and data", "maxmemory- max-value memory notify- replica-reads single-"),
+    (
+        "Cluster",
+        "bootstrap data-dir force- join min-insync node rebuild- rejoin- replicas standby weight witness zone",
+    ),
+    ("Limits and timeouts", "drain- fast-drain idle- io-uring max- script- threads"),
+    ("Logging and configuration", "config log-"),
+];
+
+pub(super) fn with_heading(arg: Arg) -> Arg {
+    let name = arg.get_long().unwrap_or_default();
+    match HEADINGS.iter().find(|(_, all)| all.split(' ').any(|it| name.starts_with(it))) {
+        Some((heading, _)) => arg.help_heading(heading),
+        None => arg,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args as _, Command};
+
+    use crate::serve::ServeArgs;
+
+    #[test]
+    fn every_visible_flag_has_a_heading() {
+        let command = ServeArgs::augment_args(Command::new("serve"));
+        for arg in command.get_arguments().filter(|it| !it.is_hide_set()) {
+            assert!(arg.get_help_heading().is_some(), "{arg:?}");
+        }
+    }
+}
