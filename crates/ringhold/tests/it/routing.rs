@@ -418,7 +418,8 @@ fn asking_is_accepted_but_does_not_prevent_redirects() {
     let [own, remote] = local_and_remote_keys(&mut client);
     client.check(&format!("ASKING\r\nSET {own} v\r\n"), "+OK\r\n+OK\r\n");
     client.check(&format!("ASKING\r\nSET {remote} v\r\n"), "+OK\r\n-MOVED ");
-    for command in ["ASKING", "READWRITE", "CLUSTER MYSHARDID"] {
+    resp(&nodes[0]).check("READWRITE\r\n", "+OK\r\n");
+    for command in ["ASKING", "CLUSTER MYSHARDID"] {
         let refused = "-ERR This instance has cluster support disabled\r\n";
         resp(&nodes[0]).check(&format!("{command}\r\n"), refused);
     }
