@@ -365,7 +365,7 @@ fn client_info_reflects_connection_settings() {
         " name=me age=0 idle=0 flags=eT capa= db=2 ",
         " multi=-1 watch=0 ",
         " cmd=client|info user=default ",
-        " resp=2 lib-name=lib lib-ver=1.2\n",
+        " resp=2 lib-name=lib lib-ver=1.2 tot-net-in=",
     ] {
         assert!(text.contains(field), "{field} is not in {text}");
     }

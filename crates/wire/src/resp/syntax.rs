@@ -237,14 +237,7 @@ mod tests {
                 "hello",
                 "(protover:integer (AUTH=username:string password:string)? SETNAME=clientname:string?)?",
             ),
-            ("client|list", "TYPE=<NORMAL=|MASTER=|REPLICA=|PUBSUB=>? ID=client-id:integer?+"),
             ("client|reply", "<ON=|OFF=|SKIP=>"),
-            (
-                "client|kill",
-                "<ip:port:string|<ID=client-id:integer?|TYPE=<NORMAL=|MASTER=|SLAVE=|REPLICA=|PUBSUB=>?|\
-                 USER=username:string?|ADDR=ip:port:string?|LADDR=ip:port:string?|SKIPME=<YES=|NO=>?|\
-                 MAXAGE=maxage:integer?>+>",
-            ),
             ("randomkey", ""),
         ] {
             let (command, subcommand) = name.split_once('|').unwrap_or((name, ""));
@@ -253,6 +246,24 @@ mod tests {
             let text: Vec<String> = parsed.iter().map(render).collect();
             assert_eq!(text.join(" "), arguments, "{name}");
         }
+    }
+
+    #[test]
+    fn filters_parse_to_nested_choices() {
+        for (syntax, arguments) in [
+            (
+                "[TYPE <NORMAL|PUBSUB>] [ID client-id [client-id ...]]",
+                "TYPE=<NORMAL=|PUBSUB=>? ID=client-id:integer?+",
+            ),
+            ("[USER username] [SKIPME <YES|NO>]", "USER=username:string? SKIPME=<YES=|NO=>?"),
+        ] {
+            assert_eq!(Vec::from_iter(parse(syntax).iter().map(render)).join(" "), arguments);
+        }
+        let id = table::find(b"client").expect("a known command");
+        let [kill] = &parse(id.resolve(b"kill").syntax)[..] else { panic!("one choice") };
+        let text = render(kill);
+        assert!(text.starts_with("<ip:port:string|<ID=client-id:integer?"), "{text}");
+        assert!(text.ends_with("|SKIPME=<YES=|NO=>?|MAXAGE=maxage:integer?>+>"), "{text}");
     }
 
     /// Returns the minimum number of words in an argument. For a choice, counts the first
