@@ -50,6 +50,13 @@ impl Facts<'_> {
         }
     }
 
+    /// Returns whether this is a step of `SWAPDB`, which has no events.
+    pub(super) fn is_silent(&self) -> bool {
+        self.id == CommandId::Cluster
+            && self.args.is(1, "key-import")
+            && internal::importing_command(self.args.get(4)) == Some(CommandId::SwapDb)
+    }
+
     /// Returns whether a key that the command overwrites counts as new.
     pub(super) fn recreates_key(&self) -> bool {
         let is_import = self.id == CommandId::Cluster;

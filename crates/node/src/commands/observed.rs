@@ -159,6 +159,9 @@ fn announce(
     key: Key<'_>,
     shard: &mut ShardState,
 ) {
+    if facts.is_silent() {
+        return;
+    }
     if matches!(outcome, KeyOutcome::Written { .. }) && (was_missing || facts.recreates_key()) {
         shard.announce((b'n', "new"), key);
     }

@@ -64,7 +64,7 @@ impl Header {
     }
 }
 
-/// The version in the header of an import for a rename. No entry has this or the next three.
+/// The version in the header of an import for a rename. No entry has this or the next four.
 const RENAMED: Version = Version(0);
 /// The version in the header of a computed value, which gets its namespace's default TTL.
 const COMPUTED: Version = Version(1);
@@ -73,6 +73,8 @@ const COMPUTED: Version = Version(1);
 const MOVED: Version = Version(2);
 /// The version in the header of the result of `PFMERGE` for an existing key.
 const MERGED: Version = Version(3);
+/// The version in the header of an import for `SWAPDB`, which has no keyspace notifications.
+const SWAPPED: Version = Version(4);
 /// The expected header of an unconditional import. It is too short to be a real one.
 pub(crate) const ANY_HEADER: &[u8] = b"*";
 
@@ -96,6 +98,7 @@ pub(crate) fn header_for_import(exported: &[u8], id: CommandId) -> Option<Vec<u8
         CommandId::Rename | CommandId::RenameNx => RENAMED,
         CommandId::Move => MOVED,
         CommandId::PfMerge => MERGED,
+        CommandId::SwapDb => SWAPPED,
         _ => return Some(exported.to_vec()),
     };
     Header::from_bytes(exported).ok().map(|header| Header { version, ..header }.to_bytes())
@@ -108,6 +111,7 @@ pub(crate) fn importing_command(header: &[u8]) -> Option<CommandId> {
         RENAMED => Some(CommandId::Rename),
         MOVED => Some(CommandId::Move),
         MERGED => Some(CommandId::PfMerge),
+        SWAPPED => Some(CommandId::SwapDb),
         COMPUTED => ringhold_wire::resp::table::find(&header.content_type)
             .filter(|id| *id != CommandId::Cluster),
         _ => Some(CommandId::Copy),
@@ -171,7 +175,8 @@ fn import(call: &mut Call<'_, '_>) -> CommandResult {
         header.ok_or(Failure::SYNTAX)?;
     let contents =
         Kind::of(kind).map(|it| Delta::parse(it, value).ok_or(Failure::SYNTAX)).transpose()?;
-    let source = if matches!(version, RENAMED | MOVED) { Source::Removed } else { Source::Kept };
+    let is_moved = matches!(version, RENAMED | MOVED | SWAPPED);
+    let source = if is_moved { Source::Removed } else { Source::Kept };
     let deadlines = if version == COMPUTED {
         call.with_editor(target.key, |editor| editor.default_deadlines())
     } else {

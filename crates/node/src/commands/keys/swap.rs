@@ -84,7 +84,8 @@ fn export(
         *len += size_of::<Exported>() + key.len() + reply.len();
         call.limits().admit_across_slots(*len).map_err(|_| TOO_LARGE)?;
         if let [header, value] = elements(&reply)[..]
-            && let Some(header) = bulk(header).and_then(|it| header_for_import(it, CommandId::Move))
+            && let Some(header) =
+                bulk(header).and_then(|it| header_for_import(it, CommandId::SwapDb))
         {
             entries.push([key.to_vec(), header, bulk(value).unwrap_or_default().to_vec()]);
         }
