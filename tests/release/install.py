@@ -65,7 +65,7 @@ def unpack_crates(folder: Path) -> str:
     public = sorted(it["name"] for it in crates if it["publish"] != [])
     needed = needed_by("ringhold-cli", {it["name"]: it for it in crates})
     assert public == sorted(needed), f"published: {public}, needed: {sorted(needed)}"
-    version: str = crates[0]["version"]
+    version: str = next(it["version"] for it in crates if it["name"] == "ringhold-cli")
     # Installing them is the verification.
     cargo(clone, "package", "--locked", "--no-verify", *(f"--package={it}" for it in public))
     shutil.rmtree(clone)
