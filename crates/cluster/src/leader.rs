@@ -27,7 +27,7 @@ use ringhold_types::time::{Duration, Instant};
 use crate::balancer::Balancer;
 use crate::balancer::report::LoadReport;
 use crate::failover::arbiter::{Arbiter, Decision, FRESH};
-use crate::failover::dead_nodes::DeadNodeDetector;
+use crate::failover::dead_nodes::{DeadNodeDetector, Evidence};
 use crate::failover::{FailureReport, Suspicions};
 use crate::map::Map;
 use crate::map::command::{Batch, Command};
@@ -108,14 +108,14 @@ pub struct Leader {
 
 impl Leader {
     /// Creates the state of member `own`, elected leader at `now` in Raft term `term`. A rebuild
-    /// that would evict entries waits up to `rebuild_delay` for a lost node to return.
+    /// or a reset that would lose entries waits up to `rebuild_delay` for a lost node to return.
     #[must_use]
     pub fn new(now: Instant, own: Member, term: u64, rebuild_delay: Duration) -> Self {
         Self {
             own,
             term,
             arbiter: Arbiter::new(own, now),
-            deaths: DeadNodeDetector::new(now),
+            deaths: DeadNodeDetector::new(now, rebuild_delay),
             migrations: MigrationPlan::default(),
             rebuild: RebuildDelay::new(rebuild_delay),
             snapshot_wait: SnapshotWait::new(rebuild_delay),
@@ -274,7 +274,8 @@ impl Leader {
         }
         self.polled_at = Some(now);
         let heard = |member| self.arbiter.heard_at(member);
-        self.deaths.declare(now, map, self.term, heard, &mut out.commands);
+        let evidence = Evidence { heard, exited: &self.exited };
+        out.probes.extend(self.deaths.declare(now, map, self.term, evidence, &mut out.commands));
         self.migrate(now, map, out);
         self.declare_exited_dead(now, map, &mut out.commands);
         self.balancer.poll(now, map, &mut out.commands, &mut out.report_requests);

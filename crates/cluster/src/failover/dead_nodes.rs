@@ -1,7 +1,7 @@
 //! Declares members dead after a long period without heartbeats (docs/design/replication.md,
 //! section 8.3).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ringhold_types::id::Member;
 use ringhold_types::time::{Duration, Instant};
@@ -20,6 +20,17 @@ const TICK_DELAY_MAX: Duration = META_DEAD.checked_div(4).expect("the divisor is
 /// retries much more often than this.
 const CLAIM_TTL: Duration = Duration::from_secs(1);
 
+/// Interval between probes of a member that is spared because it has the last replica of a slot.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What the leader knows about the members' processes.
+pub(crate) struct Evidence<'a, F> {
+    /// Returns the time of a member's last heartbeat.
+    pub(crate) heard: F,
+    /// The members that have refused a connection.
+    pub(crate) exited: &'a BTreeSet<Member>,
+}
+
 /// Tracks how long each member has been unresponsive.
 #[derive(Debug)]
 pub(crate) struct DeadNodeDetector {
@@ -32,19 +43,24 @@ pub(crate) struct DeadNodeDetector {
     mass_failure_at: Option<Instant>,
     /// When another process last tried to register under each member's name.
     claimed_at: BTreeMap<Member, Instant>,
+    /// How long a member may be unresponsive if its death would lose entries.
+    last_replica_timeout: Duration,
+    probed_at: Option<Instant>,
     /// Members that have been unresponsive for [`META_DEAD`] but that only an operator may declare
     /// dead.
     pub(crate) undeclared: Vec<Member>,
 }
 
 impl DeadNodeDetector {
-    pub(crate) fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant, last_replica_timeout: Duration) -> Self {
         Self {
             from: now,
             ticked_at: now,
             known: BTreeMap::new(),
             mass_failure_at: None,
             claimed_at: BTreeMap::new(),
+            last_replica_timeout,
+            probed_at: None,
             undeclared: Vec::new(),
         }
     }
@@ -70,14 +86,17 @@ impl DeadNodeDetector {
 
     /// Appends `DeclareDead` for each member that has been unresponsive for [`META_DEAD`], unless
     /// too many members are unresponsive at once or the member may serve without a metadata lease.
+    ///
+    /// A member that may only be stalled gets longer if it has the last replica of a slot. Returns
+    /// those of them to probe, because one that has exited has nothing to bring back.
     pub(crate) fn declare(
         &mut self,
         now: Instant,
         map: &Map,
         term: u64,
-        heard: impl Fn(Member) -> Option<Instant>,
+        Evidence { heard, exited }: Evidence<'_, impl Fn(Member) -> Option<Instant>>,
         commands: &mut Vec<Command>,
-    ) {
+    ) -> Vec<Member> {
         let since = |member: Member| {
             let known = self.known.get(&member).copied().unwrap_or(now);
             heard(member).unwrap_or_default().max(self.from).max(known)
@@ -110,6 +129,14 @@ impl DeadNodeDetector {
                 dead.push(member);
             }
         }
+        let is_responsive = |member| now.since(since(member)) <= FRESH;
+        let is_spared = |&mut member: &mut Member| {
+            now.since(since(member)) <= self.last_replica_timeout
+                && !exited.contains(&member)
+                && !self.claimed_at.contains_key(&member)
+                && has_last_replica(map, member, is_responsive)
+        };
+        let spared: Vec<Member> = dead.extract_if(.., is_spared).collect();
         self.undeclared = undeclared;
         if is_stuck {
             mark("death.too-many");
@@ -123,5 +150,20 @@ impl DeadNodeDetector {
             });
             commands.extend(declared);
         }
+        if spared.is_empty() || self.probed_at.is_some_and(|at| now.since(at) < PROBE_INTERVAL) {
+            return Vec::new();
+        }
+        self.probed_at = Some(now);
+        spared
     }
+}
+
+/// Returns whether `member` is in sync for a slot that has no responsive in-sync member. A cluster
+/// with one replica per slot has chosen to lose the entries of a failed node.
+fn has_last_replica(map: &Map, member: Member, is_responsive: impl Fn(Member) -> bool) -> bool {
+    let can_serve = |other: &Member| map.is_alive(*other) && is_responsive(*other);
+    map.settings.replicas > 1
+        && map
+            .configs()
+            .any(|(config, _)| config.isr.contains(&member) && !config.isr.iter().any(can_serve))
 }

@@ -176,6 +176,39 @@ fn unresponsive_member_is_declared_dead_only_after_timeout() {
     assert!(out.commands.contains(&expected) && fixture.leader.undeclared().is_empty());
 }
 
+/// Returns a cluster in which failovers have left some slots with node 3 as their only replica, and
+/// in which that node has just exceeded the ordinary timeout.
+fn with_stalled_last_replica() -> Fixture {
+    let mut fixture = Fixture::of(3);
+    fixture.leader = Leader::new(fixture.now, FIRST_MEMBER, TERM, 4 * META_DEAD);
+    fixture.settle(&[FIRST_MEMBER, member(2), member(3)]);
+    let batch = Batch { slots: SlotSet::all(), as_of: fixture.map.idx };
+    let (by, victim) = (member(3), member(2));
+    fixture.apply(Command::RemoveReplica { batch, by, victim, is_planned: false });
+    assert!(fixture.map.configs().any(|(config, _)| config.isr[..] == [member(3)]));
+    let out = fixture.advance(META_DEAD + Duration::from_secs(1), &[FIRST_MEMBER, member(2)]);
+    assert!(!declares_any_dead(&out) && out.probes.contains(&member(3)));
+    fixture
+}
+
+#[test]
+fn stalled_member_with_a_last_replica_has_the_rebuild_delay_to_return() {
+    let (mut fixture, heard) = (with_stalled_last_replica(), [FIRST_MEMBER, member(2)]);
+    assert!(!declares_any_dead(&fixture.advance(3 * META_DEAD - Duration::from_secs(2), &heard)));
+    assert!(declares_any_dead(&fixture.advance(Duration::from_secs(2), &heard)));
+}
+
+#[test]
+fn last_replica_is_not_awaited_once_its_process_is_gone() {
+    let heard = [FIRST_MEMBER, member(2)];
+    let mut exited = with_stalled_last_replica();
+    exited.leader.on_connection_refused(member(3), &mut LeaderOutput::default());
+    assert!(declares_any_dead(&exited.advance(Duration::from_millis(100), &heard)));
+    let mut restarted = with_stalled_last_replica();
+    restarted.leader.note_claim(restarted.now, member(3));
+    assert!(declares_any_dead(&restarted.advance(Duration::from_millis(100), &heard)));
+}
+
 #[test]
 fn mass_failure_is_left_to_an_operator() {
     let mut fixture = Fixture::of(3);
