@@ -76,8 +76,16 @@ impl GracefulLeave {
         Self { hand_over, proposed_at: None, idle_since: None, alone_since: None }
     }
 
-    /// Returns the next step, given the newest map that `me` has applied.
-    pub fn poll(&mut self, now: Instant, map: &Map, me: Member, is_voter: bool) -> LeaveStep {
+    /// Returns the next step, given the newest map that `me` has applied and the peers that it
+    /// suspects.
+    pub fn poll(
+        &mut self,
+        now: Instant,
+        map: &Map,
+        me: Member,
+        is_voter: bool,
+        suspects: &[Member],
+    ) -> LeaveStep {
         self.alone_since = (!has_successor(map, me)).then(|| self.alone_since.unwrap_or(now));
         // When a whole cluster stops, the others would otherwise keep handing over to this node.
         let has_notice = is_expected_back(map, me) && map.members().any(|member| member != me);
@@ -98,7 +106,9 @@ impl GracefulLeave {
             if !is_voter && !self.holds_slots(map, me) {
                 return LeaveStep::HandedOver;
             }
-            let is_idle = !is_voter && is_idle_spare(map, me);
+            // If the other replica of a slot has failed, this node must take the slot over.
+            let is_needed = !map.is_stopped(me.node) && stranded_slot_count(map, me, suspects) > 0;
+            let is_idle = !is_voter && !is_needed && is_idle_spare(map, me);
             self.idle_since = is_idle.then(|| self.idle_since.unwrap_or(now));
             let is_postponed = self.idle_since.is_some_and(|at| now.since(at) >= POSTPONED_AFTER);
             return if is_postponed { LeaveStep::RebuildPostponed } else { LeaveStep::Wait };
@@ -211,28 +221,36 @@ mod tests {
     fn draining_is_proposed_until_the_map_shows_it() {
         let (mut map, start) = (two_nodes(), Instant(1));
         let mut leave = GracefulLeave::new(HandOver::Replicas);
-        let LeaveStep::Propose(command) = leave.poll(start, &map, SECOND, false) else {
+        let LeaveStep::Propose(command) = leave.poll(start, &map, SECOND, false, &[]) else {
             panic!("an active node proposes to drain");
         };
-        assert_eq!(leave.poll(start, &map, SECOND, false), LeaveStep::Wait);
+        assert_eq!(leave.poll(start, &map, SECOND, false, &[]), LeaveStep::Wait);
         let later = start.after(PROPOSAL_PERIOD);
-        assert_eq!(leave.poll(later, &map, SECOND, false), LeaveStep::Propose(command.clone()));
+        assert_eq!(
+            leave.poll(later, &map, SECOND, false, &[]),
+            LeaveStep::Propose(command.clone())
+        );
         apply(&mut map, command);
-        assert_eq!(leave.poll(later, &map, SECOND, true), LeaveStep::Wait, "its vote is needed");
-        assert_eq!(leave.poll(later, &map, SECOND, false), LeaveStep::HandedOver);
-        assert_eq!(leave.poll(later, &map, FIRST_MEMBER, false), LeaveStep::NoSuccessor);
+        assert_eq!(
+            leave.poll(later, &map, SECOND, true, &[]),
+            LeaveStep::Wait,
+            "its vote is needed"
+        );
+        assert_eq!(leave.poll(later, &map, SECOND, false, &[]), LeaveStep::HandedOver);
+        assert_eq!(leave.poll(later, &map, FIRST_MEMBER, false, &[]), LeaveStep::NoSuccessor);
     }
 
     #[test]
     fn draining_node_waits_while_it_holds_slots() {
         for hand_over in [HandOver::Replicas, HandOver::Primaries] {
             let (mut map, mut leave) = (two_nodes(), GracefulLeave::new(hand_over));
-            let LeaveStep::Propose(command) = leave.poll(Instant(1), &map, FIRST_MEMBER, false)
+            let LeaveStep::Propose(command) =
+                leave.poll(Instant(1), &map, FIRST_MEMBER, false, &[])
             else {
                 panic!("an active node proposes to drain");
             };
             apply(&mut map, command);
-            assert_eq!(leave.poll(Instant(2), &map, FIRST_MEMBER, false), LeaveStep::Wait);
+            assert_eq!(leave.poll(Instant(2), &map, FIRST_MEMBER, false, &[]), LeaveStep::Wait);
         }
     }
 
@@ -265,8 +283,8 @@ mod tests {
 
     fn step_after_waiting(map: &Map, is_voter: bool) -> LeaveStep {
         let mut leave = GracefulLeave::new(HandOver::Replicas);
-        assert_eq!(leave.poll(Instant(1), map, SECOND, is_voter), LeaveStep::Wait);
-        leave.poll(Instant(1).after(POSTPONED_AFTER), map, SECOND, is_voter)
+        assert_eq!(leave.poll(Instant(1), map, SECOND, is_voter, &[]), LeaveStep::Wait);
+        leave.poll(Instant(1).after(POSTPONED_AFTER), map, SECOND, is_voter, &[])
     }
 
     #[test]
@@ -283,6 +301,16 @@ mod tests {
         let settings = Settings { insync_min: 2, ..Settings::DEFAULT };
         apply(&mut strict, Command::SetCluster { settings });
         assert_eq!(step_after_waiting(&strict, false), LeaveStep::Wait, "writes need its replicas");
+    }
+
+    #[test]
+    fn node_stays_while_it_suspects_the_other_replica() {
+        let (map, mut leave) = (draining_backup(), GracefulLeave::new(HandOver::Replicas));
+        let at = |periods: u32| Instant(1).after(periods * POSTPONED_AFTER);
+        assert_eq!(leave.poll(at(0), &map, SECOND, false, &[]), LeaveStep::Wait);
+        assert_eq!(leave.poll(at(1), &map, SECOND, false, &[FIRST_MEMBER]), LeaveStep::Wait);
+        assert_eq!(leave.poll(at(2), &map, SECOND, false, &[]), LeaveStep::Wait);
+        assert_eq!(leave.poll(at(3), &map, SECOND, false, &[]), LeaveStep::RebuildPostponed);
     }
 
     #[test]

@@ -26,8 +26,9 @@ pub(crate) fn hand_over(shared: &Shared, timeout: Duration) -> bool {
     loop {
         let Some(view) = shared.status.view() else { return true };
         let now = clock.now().instant;
-        let is_voter = shared.status.voter_status().vote != Vote::NotNeeded;
-        match leave.poll(now, &view.map, view.me, is_voter) {
+        let status = shared.status.voter_status();
+        let is_voter = status.vote != Vote::NotNeeded;
+        match leave.poll(now, &view.map, view.me, is_voter, &status.suspects) {
             LeaveStep::HandedOver | LeaveStep::NoSuccessor => return true,
             LeaveStep::RebuildPostponed => {
                 tracing::info!(

@@ -224,7 +224,8 @@ impl Node {
             Leaving::Departing { .. } => return self.exit(out),
         };
         let map = Arc::clone(self.controller().map());
-        let step = leave.poll(now.instant, &map, me, self.controller().is_voter());
+        let suspects = self.controller().suspects(now.instant);
+        let step = leave.poll(now.instant, &map, me, self.controller().is_voter(), &suspects);
         self.leaving = Some(Leaving::HandingOver { leave, deadline });
         if step == LeaveStep::NoSuccessor && self.snapshots.is_some() {
             return self.exit(out);
