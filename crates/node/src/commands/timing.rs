@@ -1,9 +1,12 @@
 //! Measures the execution time and the size of commands. See [`crate::telemetry`].
 
+use std::sync::Arc;
+
 use ringhold_request::error::Failure;
 use ringhold_request::output::OutputPosition;
+use ringhold_shard::client_registry::ClientRecord;
 use ringhold_store::large::LargeWriter;
-use ringhold_types::time::Duration;
+use ringhold_types::time::{Duration, UnixTime};
 use ringhold_wire::resp::table::{CommandId, Flags, ReturnsValue, Traits};
 
 use super::{Call, CommandResult, observed, run};
@@ -64,10 +67,20 @@ fn log_sizes(
                 call.node.clock.wall(call.now),
                 len,
                 redacted(id, call.args),
-                &call.session.record,
+                &client_of(call),
             );
         }
     }
+}
+
+/// Returns the client to log. For a forwarded request, that is the client's node, as `peer:NAME`.
+#[cold]
+fn client_of(call: &Call<'_, '_>) -> Arc<ClientRecord> {
+    let view = call.node.latest_view.get();
+    let forwarder = call.session.forwarder.zip(view.as_ref()).and_then(|(id, it)| it.map.node(id));
+    let Some(node) = forwarder else { return Arc::clone(&call.session.record) };
+    let address: Box<str> = format!("peer:{}", node.name).into();
+    Arc::new(ClientRecord::new(0, address.clone(), address, UnixTime(0)))
 }
 
 fn takes_constant_time(id: CommandId, args_count: usize) -> bool {
@@ -96,7 +109,7 @@ fn record(id: CommandId, duration: Duration, weight: u64, call: &mut Call<'_, '_
     let is_logged = !(command.flags.has(Flags::SKIP_SLOWLOG) || is_broadcast || call.is_replayed());
     if is_logged && telemetry.slow_log.is_slow(duration) {
         let args = redacted(id, call.args);
-        telemetry.slow_log.add(wall(), duration, args, Some(&call.session.record));
+        telemetry.slow_log.add(wall(), duration, args, Some(&client_of(call)));
     }
     if telemetry.spikes.is_spike(duration) {
         let event = if command.flags.has(Flags::FAST) { "fast-command" } else { "command" };

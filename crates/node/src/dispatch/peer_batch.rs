@@ -58,7 +58,7 @@ impl SharedSessions {
             self.by_protocol[protocol as usize].take().unwrap_or_else(|| self.create(protocol));
         session.forwarded = Some(arrival.origin);
         if let ProtocolState::Resp(resp) = &mut session.protocol {
-            resp.namespace = arrival.namespace;
+            (resp.namespace, resp.forwarder) = (arrival.namespace, Some(arrival.origin.from.node));
         }
         session
     }

@@ -8,7 +8,7 @@ use ringhold_request::limits::COMMAND_LEN_MAX;
 use ringhold_shard::client_registry::{ClientRecord, ClientState};
 use ringhold_shard::watch::Token;
 use ringhold_store::hash::KeyHash;
-use ringhold_types::id::NamespaceId;
+use ringhold_types::id::{NamespaceId, NodeId};
 use ringhold_types::limits::VALUE_LEN_CEILING;
 use ringhold_types::time::{Instant, Now};
 use ringhold_wire::resp::Protocol;
@@ -43,6 +43,8 @@ pub struct RespSession {
     pub protocol: Protocol,
     /// The database chosen with `SELECT`.
     pub namespace: NamespaceId,
+    /// The node that has forwarded the current request, if any.
+    pub(crate) forwarder: Option<NodeId>,
     /// Whether the client may execute commands.
     pub is_authenticated: bool,
     pub(crate) login: Login,
@@ -164,6 +166,7 @@ impl RespSession {
             record,
             protocol: Protocol::Two,
             namespace: NamespaceId::DEFAULT,
+            forwarder: None,
             is_authenticated: true,
             login: Login::trusted(None),
             reply_mode: ReplyMode::On,

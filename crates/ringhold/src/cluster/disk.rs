@@ -12,11 +12,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use mio::Waker;
 use parking_lot::Mutex;
 use ringhold_cluster::meta::disk::{self, DiskError, Expected, Recovered};
 use ringhold_membership::Write;
+
+use crate::clock::boot_time;
 
 const LOG: &str = "meta";
 /// The name to which a discarded log is renamed.
@@ -30,6 +33,8 @@ pub(super) const JOINED: &str = "joined";
 const FILE_MODE: u32 = 0o600;
 /// Capacity of the write queue. The log requests one write at a time.
 const WAITING_MAX: usize = 4;
+/// A write that takes longer is logged. It is twice the longest election timeout.
+const SLOW_WRITE: Duration = Duration::from_secs(1);
 
 /// The reason why a data directory cannot be used.
 #[derive(Debug)]
@@ -241,8 +246,17 @@ fn run(
 ) {
     let mut file = None;
     for write in writes {
-        done.lock().push(folder.write(&mut file, write));
+        let started = boot_time();
+        let result = folder.write(&mut file, write);
+        done.lock().push(result);
         drop(waker.wake());
+        let took = boot_time().since(started);
+        if took > SLOW_WRITE {
+            tracing::warn!(
+                "writing the metadata log took {took:.1?}, which delays failovers and can cost the \
+                 quorum: put --data-dir on a disk that is less busy"
+            );
+        }
     }
 }
 

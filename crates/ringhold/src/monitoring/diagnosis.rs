@@ -127,7 +127,7 @@ const RULES: [Rule; 16] = [
         code: "unresponsive",
         status: Status::Warning,
         detect: |it| nodes_are(&it.unresponsive, "not responding"),
-        remedy: "Check the process and the network. Backups take over if there is a quorum.",
+        remedy: "Check the process and the network. Other replicas take over if there is a quorum.",
     },
     Rule {
         code: "data-lost",
@@ -267,7 +267,7 @@ impl Facts {
         };
         let moving = if self.slots.moving > 0 { "; slots are moving" } else { "" };
         match self.replicas {
-            0 | 1 => format!("{nodes}, without backups{moving}."),
+            0 | 1 => format!("{nodes}, without replication{moving}."),
             count => format!("{nodes} and every key has {count} replicas{moving}."),
         }
     }

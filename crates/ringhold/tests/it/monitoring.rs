@@ -58,6 +58,7 @@ fn slow_log_has_the_requests_of_all_nodes() {
         let fields = |idx: usize| json!([it["entries"][idx]["node"], it["entries"][idx]["args"]]);
         fields(0) == json!(["c", ["GET", format!("/v1/keys/{of_c}")]])
             && fields(1) == json!(["b", ["SET", of_b, "\\xff<b>"]])
+            && it["entries"][1]["client"] == "peer:a"
     });
     check(client, "SLOWLOG GET 1", "*1; *6");
     assert_eq!([(); 6].map(|()| client.line())[5], "GET");

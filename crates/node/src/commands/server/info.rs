@@ -17,6 +17,7 @@ use ringhold_types::limits::DATABASES;
 use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::CommandId;
 
+use crate::auth::{Permission, Target};
 use crate::commands::{Call, CommandResult, KeyCounts};
 use crate::routing::merge::head;
 use crate::session::Session;
@@ -415,7 +416,12 @@ fn cluster(call: &Call<'_, '_>, lines: &mut Lines) {
 /// and otherwise those of the slots that this node serves.
 fn keyspace(call: &Call<'_, '_>, lines: &mut Lines) {
     let totals = call.session.broadcast.as_deref();
-    for database in 0..DATABASES {
+    let is_visible = |&database: &u16| {
+        let (info, target) =
+            (Permission::of(CommandId::Info, b""), Target::Namespace(NamespaceId(database)));
+        call.session.login.user().is_none_or(|user| user.check(info, target).is_ok())
+    };
+    for database in (0..DATABASES).filter(is_visible) {
         let counts = match totals {
             Some(totals) => totals.databases.get(&database).copied().unwrap_or_default(),
             None => local_counts(call, NamespaceId(database)),

@@ -308,7 +308,7 @@ fn responses() -> Map<String, Value> {
                 "eviction": { "type": "boolean" }, "ack": text, "layout": text, "cross_slot_transactions": text,
                 "entries": { "type": "integer", "description": "keys in the whole cluster" },
                 "entries_partial": { "type": "boolean", "description": "present if a node did not respond, so that entries counts only the keys of this node" },
-                "used_bytes": { "type": "integer", "description": "memory used on this node, including backups" },
+                "used_bytes": { "type": "integer", "description": "memory used on this node, including all replicas" },
             },
         },
         "BatchResults": list_of("results", "BatchResult"),
