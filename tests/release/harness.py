@@ -82,6 +82,9 @@ class Node:
     def connect(self) -> HTTPConnection:
         return HTTPConnection(HOST, self.ports["http"], TIMEOUT_SECONDS)
 
+    def connect_resp(self) -> socket.socket:
+        return socket.create_connection((HOST, self.ports["resp"]), TIMEOUT_SECONDS)
+
     def request(self, method: str, path: str, body: str | None = None) -> tuple[int, str]:
         with contextlib.closing(self.connect()) as http:
             http.request(method, path, body)
@@ -95,6 +98,6 @@ class Node:
 
     def resp(self, *commands: str) -> list[str]:
         """Sends inline commands on a new connection, and returns the lines of their replies."""
-        with socket.create_connection((HOST, self.ports["resp"]), TIMEOUT_SECONDS) as connection:
+        with self.connect_resp() as connection:
             connection.sendall("\r\n".join([*commands, "QUIT", ""]).encode())
             return connection.makefile().read().splitlines()[:-1]

@@ -97,6 +97,8 @@ fn security_rows(config: &NodeConfig, file: &ConfigFile) -> Vec<SettingRow> {
     rows.push(("admin", admin, file.admin.is_some()));
     let memcached = config.memcached.iter().map(ToString::to_string).collect();
     rows.push(("memcached", memcached, file.memcached.is_some()));
+    let optional = config.allow_without.iter().map(ToString::to_string).collect();
+    rows.push(("allow-without", optional, file.allow_without.is_some()));
     rows.push((
         "allow-plain-peers",
         config.allow_plain_peers.into(),

@@ -21,6 +21,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use sha2::{Digest, Sha256};
@@ -28,6 +29,8 @@ use subtle::ConstantTimeEq;
 
 /// Minimum length of a secret, in bytes. A random secret of this length cannot be guessed.
 pub(crate) const SECRET_LEN_MIN: usize = 16;
+/// A secret with fewer distinct bytes is not random. 32 random hexadecimal digits have about 14.
+const SYMBOLS_MIN: usize = 8;
 /// The listener's first bytes, which identify the peer protocol.
 const GREETING: &[u8; 4] = b"RHP1";
 const NONCE_LEN: usize = 32;
@@ -53,6 +56,7 @@ pub struct Secret {
     key: Vec<u8>,
     /// Digest of the whole file, including comments, which older releases use as the key.
     legacy_key: Vec<u8>,
+    is_weak: bool,
 }
 
 impl fmt::Debug for Secret {
@@ -98,7 +102,14 @@ impl Secret {
         }
         // Hash the secret so that the HMAC key fits into one block.
         let digest = |text: &str| Sha256::digest(text).to_vec();
-        Ok(Self { key: digest(&secret), legacy_key: digest(text.trim()) })
+        let is_weak = BTreeSet::from_iter(secret.bytes()).len() < SYMBOLS_MIN;
+        Ok(Self { key: digest(&secret), legacy_key: digest(text.trim()), is_weak })
+    }
+
+    /// Returns whether the secret is evidently not random.
+    #[must_use]
+    pub fn is_weak(&self) -> bool {
+        self.is_weak
     }
 
     /// Returns the material from which to derive keys. It is empty if there is no secret.
@@ -156,13 +167,34 @@ pub struct Terms {
     pub offered: Protection,
     /// The weakest protection that this side accepts.
     pub required: Protection,
+    /// Whether a peer that offers no protection is accepted too, and is taken to have no secret.
+    pub accepts_unsecured: bool,
+}
+
+impl Terms {
+    /// Returns whether `agreement` is with a peer without credentials, which these terms accept.
+    #[must_use]
+    pub fn excuses(&self, agreement: &Agreement) -> bool {
+        self.accepts_unsecured
+            && agreement.protection == Protection::Plain
+            && agreement.secret.key.is_empty()
+    }
+
+    /// Drops all credentials and requirements if the peer with the nonce `other` is unsecured and
+    /// acceptable.
+    fn adapt_to(&mut self, other: &Nonce) {
+        if self.accepts_unsecured && Protection::offered_in(other) == Protection::Plain {
+            (self.secrets, self.required) = (Default::default(), Protection::Plain);
+        }
+    }
 }
 
 /// The terms of a node that does not encrypt.
 impl From<Secret> for Terms {
     fn from(secret: Secret) -> Self {
         let secrets = [secret.clone(), secret];
-        Self { secrets, offered: Protection::Plain, required: Protection::Plain }
+        let (offered, required) = (Protection::Plain, Protection::Plain);
+        Self { secrets, offered, required, accepts_unsecured: false }
     }
 }
 
@@ -221,7 +253,7 @@ impl fmt::Display for HandshakeError {
             }
             Self::WrongSecret => {
                 "the cluster secret does not match: start all nodes of a cluster with the same \
-                 --secret-file"
+                 --secret-file, and add --allow-without secret while some have none"
             }
             Self::Unencrypted => {
                 "the peer runs a release that cannot encrypt peer traffic: upgrade it, or start \
@@ -309,6 +341,7 @@ impl Handshake {
         }
         let Some(nonce) = take(input, GREETING.len()) else { return Ok(Step::Wait) };
         self.other = Some(nonce);
+        self.terms.adapt_to(&nonce);
         let secrets = self.terms.secrets.iter().take(self.proof_count(&nonce));
         let proofs =
             secrets.flat_map(|it| proof_of(it.key_for(&nonce), Side::Dialer, &nonce, &self.own));
@@ -317,6 +350,7 @@ impl Handshake {
 
     fn check_dialer(&mut self, input: &mut Vec<u8>) -> Result<Step, HandshakeError> {
         let Some(&nonce) = input.first_chunk::<NONCE_LEN>() else { return Ok(Step::Wait) };
+        self.terms.adapt_to(&nonce);
         let len = NONCE_LEN + self.proof_count(&nonce) * PROOF_LEN;
         let Some(proofs) = input.get(NONCE_LEN..len) else { return Ok(Step::Wait) };
         let mut keys =

@@ -14,7 +14,7 @@ use ringhold_node::state::NodeState;
 use crate::StartError;
 use crate::clock::boot_time;
 use crate::random::random_bytes;
-use crate::settings::{NodeConfig, SettingsError};
+use crate::settings::{NodeConfig, Safeguard, SettingsError};
 use crate::shared::Shared;
 
 #[derive(Debug)]
@@ -49,6 +49,7 @@ pub(crate) fn read_local_users(config: &NodeConfig) -> Result<LocalUsers, StartE
             .transpose()?
             .or_else(|| config.password.clone()),
         file: config.acl_file.as_deref().map(read_acl_file).transpose()?,
+        is_login_optional: config.allow_without.contains(&Safeguard::Password),
     })
 }
 

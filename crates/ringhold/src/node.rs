@@ -165,6 +165,12 @@ impl Node {
         settings.data_dir = settings.data_dir.clone().or_else(|| settings.snapshot_dir.clone());
         settings.check().map_err(StartError::Settings)?;
         let _span = tracing::error_span!("node", name = %settings.node).entered();
+        for safeguard in &settings.allow_without {
+            tracing::warn!(
+                "`{safeguard}` is optional and protects nothing yet: remove it from \
+                 --allow-without once all nodes and clients use it"
+            );
+        }
         settings.tls = Acceptor::start(&settings).map_err(StartError::Tls)?;
         let settings = &settings;
         let users = access::read_local_users(settings)?;

@@ -10,6 +10,7 @@ mod bytes;
 mod config;
 mod file;
 mod machine;
+mod safeguard;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -26,6 +27,7 @@ use ringhold_request::buffer_budget::BUFFER_LEN_MAX_DEFAULT;
 use ringhold_types::limits::{REPLICAS_MAX, VALUE_LEN_CEILING, VALUE_LEN_DEFAULT, ZONE_LEN_MAX};
 use ringhold_types::node::Weight;
 use ringhold_types::size::ByteSize;
+pub use safeguard::Safeguard;
 
 /// Minimum memory limit of a node, in bytes. With less, a shard would have too few segments.
 pub const MEMORY_MIN: u64 = 8 * 1024 * 1024;

@@ -144,7 +144,7 @@ pub(crate) struct ServeArgs {
     /// Keyspace notifications to publish, as Redis class letters such as KEA [default: none]
     #[arg(long, env = "RINGHOLD_NOTIFY_KEYSPACE_EVENTS", value_name = "CLASSES")]
     notify_keyspace_events: Option<String>,
-    /// Let READONLY cluster clients read from backups, which can be up to 275 ms out of date when
+    /// Let READONLY cluster clients read from replicas, which can be up to 275 ms out of date when
     /// a slot's replicas change. Requires a second --resp-cluster port [default: false]
     #[arg(long, env = "RINGHOLD_REPLICA_READS", value_name = "true|false", num_args = 0..=1)]
     #[arg(require_equals = true, default_missing_value = "true", value_parser = parse_bool)]
@@ -195,6 +195,10 @@ pub(crate) struct ServeArgs {
     #[arg(long, env = "RINGHOLD_ALLOW_PLAIN_PEERS", value_name = "true|false", num_args = 0..=1)]
     #[arg(require_equals = true, default_missing_value = "true", value_parser = parse_bool)]
     allow_plain_peers: Option<bool>,
+    /// While a running cluster is being secured, also accept peers without a `secret`, or clients
+    /// without `tls` or a `password`
+    #[arg(long, env = "RINGHOLD_ALLOW_WITHOUT", value_name = "NAMES", value_delimiter = ',')]
+    allow_without: Option<Vec<String>>,
     /// Allow listening on non-local addresses without --password-file or --secret-file
     #[arg(long, env = "RINGHOLD_INSECURE", value_name = "true|false", num_args = 0..=1)]
     #[arg(require_equals = true, default_missing_value = "true", value_parser = parse_bool)]
@@ -361,6 +365,10 @@ pub(crate) fn settings(args: ServeArgs) -> anyhow::Result<NodeConfig> {
     config.peer_tls_key_file = args.peer_tls_key_file.or(file.peer_tls_key_file);
     config.peer_tls_ca_file = args.peer_tls_ca_file.or(file.peer_tls_ca_file);
     config.allow_plain_peers = args.allow_plain_peers.or(file.allow_plain_peers);
+    config.allow_without = match args.allow_without {
+        None => file.allow_without.unwrap_or_default(),
+        names => items(names).iter().map(|name| name.parse()).collect::<Result<_, _>>()?,
+    };
     config.announce_http = args.announce_http.or(file.announce_http);
     config.announce_resp = args.announce_resp.or(file.announce_resp);
     config.announce_resp_cluster = args.announce_resp_cluster.or(file.announce_resp_cluster);

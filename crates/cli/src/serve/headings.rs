@@ -6,7 +6,7 @@ use clap::Arg;
 const HEADINGS: [(&str, &str); 7] = [
     (
         "Security",
-        "acl- admin allow-plain audit- disable- insecure password- peer-tls secret- server-name tls-",
+        "acl- admin allow- audit- disable- insecure password- peer-tls secret- server-name tls-",
     ),
     ("Snapshots and backups", "backup- restore- snapshot-"),
     ("Listeners", "announce- http memcached peer resp"),

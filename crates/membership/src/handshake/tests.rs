@@ -94,7 +94,7 @@ fn older_release_with_the_same_file_connects_in_both_directions() {
 
 fn terms(secrets: [&str; 2], offered: Protection, required: Protection) -> Terms {
     let secrets = secrets.map(|it| Secret::parse(&it.repeat(16)).expect("valid"));
-    Terms { secrets, offered, required }
+    Terms { secrets, offered, required, accepts_unsecured: false }
 }
 
 /// Runs a handshake in which `alter` may change each message, given its number. Returns the
@@ -174,4 +174,25 @@ fn encrypting_node_exchanges_the_released_messages_with_an_older_one() {
     let reply = dialer.step(&mut [b"RHP1", &old[..]].concat());
     assert_eq!(reply, Ok(Step::Send([own, proof(b"dialled")].concat())));
     assert_eq!(dialer.step(&mut proof(b"listens").to_vec()), Ok(Step::Done(Vec::new())));
+}
+
+#[test]
+fn optional_secret_admits_peers_with_that_secret_or_none() {
+    let strict = |secret| terms([secret; 2], Protection::Secret, Protection::Secret);
+    let optional = Terms { accepts_unsecured: true, ..strict("a") };
+    for (other, expected) in [
+        (Secret::default().into(), Some(Protection::Plain)),
+        (optional.clone(), Some(Protection::Secret)),
+        (strict("a"), Some(Protection::Secret)),
+        (strict("b"), None),
+    ] {
+        assert_eq!(negotiate(&optional, &other, |_, _| ()), [expected; 2]);
+        assert_eq!(negotiate(&other, &optional, |_, _| ()), [expected; 2]);
+    }
+}
+
+#[test]
+fn repetitive_secret_is_weak() {
+    let is_weak = |text| Secret::parse(text).expect("the secret is long enough").is_weak();
+    assert!(is_weak("secretsecretsecret") && !is_weak("7b1e55c09a3fd284"));
 }

@@ -162,6 +162,7 @@ impl HttpLogin {
                 Verified { authorization: field.into(), generation, user }
             }
         };
+        node.users.count_requests(&verified.user, 1);
         Ok(&self.last.insert(verified).user)
     }
 }
@@ -278,7 +279,7 @@ fn credentials(field: &[u8], node: &NodeState) -> Option<(Vec<u8>, Vec<u8>)> {
     // A password of the default user may itself contain a colon.
     let is_password = || node.users.verify(default, token).is_some_and(|it| it.passwords.is_some());
     // The token of a deleted user must not pass as any password of an open default user.
-    let is_name = |name: &[u8]| node.users.get(name).is_some() || !node.users.is_login_required();
+    let is_name = |name: &[u8]| node.users.get(name).is_some() || node.users.is_default_open();
     let named = split_at(token, b':').filter(|(name, _)| is_name(name) && !is_password());
     let (name, password) = named.unwrap_or((default, token));
     scheme.eq_ignore_ascii_case(b"bearer").then(|| (name.into(), password.into()))

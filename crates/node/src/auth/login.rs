@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_types::id::NamespaceId;
-use ringhold_wire::resp::table::CommandId;
+use ringhold_wire::resp::table::{CommandId, Flags};
 
 use super::{Denial, KeyAccess, Permission, Target, User, audit};
 use crate::commands::server::proposal::Proposal;
@@ -129,7 +129,7 @@ impl RespSession {
             return false;
         }
         let is_checked = node.users.has_admin_listener
-            || login.user().is_some_and(|it| it.restrictions.is_some());
+            || login.user().is_some_and(|it| it.restrictions.is_some() || it.is_anonymous());
         login.generation = generation;
         login.unchecked_until = if is_checked { 0 } else { generation };
         true
@@ -192,6 +192,9 @@ impl RespSession {
                     Failure::owned(format!("NOPERM {}", denial.message(user, node)))
                 }
             });
+        }
+        if !id.command().flags.has(Flags::NO_AUTH) {
+            node.users.count_requests(user, 1);
         }
         let is_confined = node.users.has_admin_listener && !self.login.is_on_admin_listener;
         if is_confined && audit::is_administrative(id.resolve(args.get(1))) {

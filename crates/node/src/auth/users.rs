@@ -20,6 +20,10 @@ use crate::namespaces::Namespaces;
 use crate::state::NodeState;
 use crate::telemetry::lock;
 
+/// The user of clients that do not log in while that is optional. No other user can have this name,
+/// because of its colon.
+const ANONYMOUS_USER: &str = "default:anonymous";
+
 /// The contents of a node's own files. They take precedence over the cluster map, so they protect
 /// the node before it has joined, and let an operator back in.
 #[derive(Clone, Debug, Default)]
@@ -28,6 +32,8 @@ pub struct LocalUsers {
     pub passwords: Option<Passwords>,
     /// Whole users.
     pub file: Option<AclFile>,
+    /// Whether a client that does not log in keeps the permissions that it has without the files.
+    pub is_login_optional: bool,
 }
 
 /// The reason why a login failed.
@@ -49,6 +55,7 @@ pub struct Users {
     is_login_required: AtomicBool,
     is_enforced: AtomicBool,
     is_awaiting_map: AtomicBool,
+    anonymous_request_count: AtomicU64,
     throttle: Mutex<Throttle>,
     /// Whether administration is confined to a listener of its own.
     pub has_admin_listener: bool,
@@ -86,6 +93,7 @@ impl Users {
             is_login_required: AtomicBool::new(true),
             is_enforced: AtomicBool::new(true),
             is_awaiting_map: AtomicBool::new(false),
+            anonymous_request_count: AtomicU64::new(0),
             throttle: Mutex::default(),
             has_admin_listener: false,
             denials: Denials::default(),
@@ -145,16 +153,19 @@ impl Users {
     fn rebuild(&self, Sources { local, parsed, .. }: &Sources, namespaces: &Namespaces) {
         let (before, generation) = (self.table(), self.generation() + 1);
         let default = local.default_user(parsed.get(DEFAULT_USER));
+        let anonymous =
+            local.anonymous_user(parsed.get(DEFAULT_USER)).filter(|_| !default.is_open());
+        let is_login_required = !default.is_open() && anonymous.is_none();
         let in_file = local.file.iter().flat_map(|file| file.0.values());
         let mut table = Table::new();
-        for user in parsed.values().chain(in_file).chain([&default]) {
+        for user in parsed.values().chain(in_file).chain([&default]).chain(&anonymous) {
             let earlier = before.get(&user.name).filter(|it| it.is_enabled && user.is_enabled);
             let user = User { since: earlier.map_or(generation, |it| it.since), ..user.clone() };
             table.insert(Arc::clone(&user.name), Arc::new(user.resolve(namespaces)));
         }
         let is_restricted = table.len() > 1 || table[DEFAULT_USER].restrictions.is_some();
         *lock(&self.table) = Arc::new(table);
-        self.is_login_required.store(!default.is_open(), Relaxed);
+        self.is_login_required.store(is_login_required, Relaxed);
         self.is_enforced.store(!default.is_open() || is_restricted, Relaxed);
         self.generation.store(generation, Release);
     }
@@ -182,7 +193,31 @@ impl Users {
 
     /// Returns the user of a client that has not logged in, if there is one.
     pub(crate) fn anonymous(&self) -> Option<Arc<User>> {
-        self.get(DEFAULT_USER.as_bytes()).filter(|user| user.is_open())
+        let table = lock(&self.table);
+        table
+            .get(DEFAULT_USER)
+            .filter(|it| it.is_open())
+            .or_else(|| table.get(ANONYMOUS_USER))
+            .cloned()
+    }
+
+    /// Returns whether the default user needs no password.
+    pub(crate) fn is_default_open(&self) -> bool {
+        self.get(DEFAULT_USER.as_bytes()).is_some_and(|user| user.is_open())
+    }
+
+    /// Counts `count` requests of `user` if they will be refused once logging in is required.
+    #[inline]
+    pub(crate) fn count_requests(&self, user: &User, count: usize) {
+        if user.is_anonymous() {
+            self.anonymous_request_count.fetch_add(count as u64, Relaxed);
+        }
+    }
+
+    /// Returns the number of requests that were served only because logging in is optional.
+    #[must_use]
+    pub fn anonymous_request_count(&self) -> u64 {
+        self.anonymous_request_count.load(Relaxed)
     }
 
     /// Returns whether clients must authenticate.
@@ -249,6 +284,13 @@ impl LocalUsers {
         User::from_stored(DEFAULT_USER, &format!("{login} role=admin"))
     }
 
+    /// Returns the default user as it is without the files, if that admits anyone.
+    fn anonymous_user(&self, stored: Option<&User>) -> Option<User> {
+        let user = stored.cloned().unwrap_or_else(|| Self::default().initial_default_user());
+        (self.is_login_optional && user.is_open())
+            .then(|| User { name: ANONYMOUS_USER.into(), ..user })
+    }
+
     fn default_user(&self, stored: Option<&User>) -> User {
         let in_file = self.file.as_ref().and_then(|file| file.0.get(DEFAULT_USER));
         let mut user = in_file.or(stored).cloned().unwrap_or_else(|| self.initial_default_user());
@@ -263,6 +305,12 @@ impl LocalUsers {
 }
 
 impl User {
+    /// Returns whether this is the user of clients that do not log in while that is optional.
+    #[inline]
+    pub(crate) fn is_anonymous(&self) -> bool {
+        &*self.name == ANONYMOUS_USER
+    }
+
     fn is_open(&self) -> bool {
         self.is_enabled && self.passwords.is_none()
     }

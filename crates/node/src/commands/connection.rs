@@ -86,7 +86,7 @@ pub(super) fn auth(call: &mut Call<'_, '_>) -> CommandResult {
         3 => (call.args.get(1), call.args.get(2)),
         _ => return Err(Failure::SYNTAX),
     };
-    if call.args.len() == 2 && !call.node.users.is_login_required() {
+    if call.args.len() == 2 && call.node.users.is_default_open() {
         return Err(Failure::text(
             "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?",
         ));

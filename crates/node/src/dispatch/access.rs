@@ -51,7 +51,9 @@ impl RequestBatch {
                 next == id && args.len() == arg_count && user.check(permission, key).is_ok()
             })
         };
-        start + requests.take_while(is_permitted).count()
+        let count = requests.take_while(is_permitted).count();
+        node.users.count_requests(user, count);
+        start + count
     }
 
     /// Authorizes request `idx`, and then executes it, forwards it or puts it on hold.

@@ -6,7 +6,7 @@ use ringhold_wire::memcache::encode::{Exchange, Status};
 use ringhold_wire::memcache::{Format, Get, Mode, Operation, Request, Store};
 use ringhold_wire::resp::table::CommandId;
 
-use crate::auth::{Denial, KeyAccess, LoginError, Permission, Target};
+use crate::auth::{Denial, KeyAccess, LoginError, Permission, Target, User};
 use crate::commands::CommandResult;
 use crate::layout::Gate;
 use crate::session::resp::RespSession;
@@ -64,13 +64,28 @@ pub(crate) fn equivalents(operation: &Operation) -> &'static [(CommandId, KeyAcc
 }
 
 /// Returns whether a request carries credentials. The text protocol has no command for that, and
-/// uses the first `set` instead.
+/// uses the first `set` instead. While logging in is optional, only valid credentials can be told
+/// from a value.
 #[inline]
-pub(crate) fn is_login(request: &Request, session: &RespSession) -> bool {
-    matches!(request.operation, Operation::Authenticate)
-        || !session.is_authenticated
-            && matches!(request.format, Format::Line | Format::Silent)
-            && matches!(request.operation, Operation::Store(Store { mode: Mode::Set, .. }))
+pub(crate) fn is_login(exchange: Exchange<'_>, session: &RespSession, node: &NodeState) -> bool {
+    let Request { operation, format, .. } = exchange.request;
+    let has_credentials = || {
+        let user = split_at(b' ', exchange.value()).and_then(|(name, password)| {
+            node.users
+                .verify(if name.is_empty() { DEFAULT_USER.as_bytes() } else { name }, password)
+        });
+        user.is_some_and(|it| it.passwords.is_some())
+    };
+    matches!(operation, Operation::Authenticate)
+        || matches!(format, Format::Line | Format::Silent)
+            && matches!(operation, Operation::Store(Store { mode: Mode::Set, .. }))
+            && (!session.is_authenticated || is_anonymous(session) && has_credentials())
+}
+
+/// Returns whether the client is served only because logging in is optional.
+#[inline]
+pub(crate) fn is_anonymous(session: &RespSession) -> bool {
+    session.login.user().is_some_and(User::is_anonymous)
 }
 
 /// Checks a client's request before it is routed. The session's user must be up to date.
@@ -79,7 +94,7 @@ pub(crate) fn admit(
     session: &RespSession,
     node: &NodeState,
 ) -> CommandResult {
-    let is_login = is_login(exchange.request, session);
+    let is_login = is_login(exchange, session, node);
     let operation = if is_login { &Operation::Authenticate } else { &exchange.request.operation };
     let commands = equivalents(operation);
     if !(session.is_authenticated || is_login || commands.is_empty()) {
@@ -97,6 +112,9 @@ pub(crate) fn admit(
     if let (Err(denial), Some(user)) = (check(operation, &key, session), session.login.user()) {
         denial.record(user, "memcached", &session.record.address, node);
         return Err(Failure::owned(format!("NOPERM {}", denial.message(user, node))));
+    }
+    if let Some(user) = session.login.user().filter(|_| !commands.is_empty()) {
+        node.users.count_requests(user, 1);
     }
     if operation.is_keyed() && node.layouts().is_gate(Gate::Closed) {
         return Err(UPGRADE_NEEDED);

@@ -15,7 +15,10 @@ use crate::session::Disposition;
 use crate::telemetry::Telemetry;
 
 pub(super) fn users_of(text: &str) -> Users {
-    Users::new(LocalUsers { passwords: None, file: Some(AclFile::parse(text).expect(text)) })
+    Users::new(LocalUsers {
+        file: Some(AclFile::parse(text).expect(text)),
+        ..LocalUsers::default()
+    })
 }
 
 /// Makes `u` the only user.
@@ -229,4 +232,13 @@ fn pipeline_ends_at_a_change_of_its_connection_that_times_out_before_the_first_m
         world.check("", &format!("-CLUSTERDOWN The cluster is down\r\n{rest}"));
         assert_eq!(world.one.0.disposition(), disposition, "{first}");
     }
+}
+
+#[test]
+fn info_counts_only_the_databases_of_the_user() {
+    let mut world = logged_in("role=admin");
+    run(&mut world, "SELECT 1; SET a 1; SELECT 2; SET b 2");
+    set_rules(&world, "role=read-only db=2");
+    let info = run(&mut world, "INFO keyspace");
+    assert!(info.contains("db2:keys=1") && !info.contains("db1"), "{info}");
 }

@@ -19,7 +19,7 @@ use ringhold_membership::handshake::{Protection, Secret, Terms};
 
 use crate::cluster::ClusterError;
 use crate::node::StartError;
-use crate::settings::{NodeConfig, SettingsError};
+use crate::settings::{NodeConfig, Safeguard, SettingsError};
 
 /// Interval between two reads of the files. A change applies once two reads agree, so that a file
 /// that is being written is not used.
@@ -44,6 +44,8 @@ pub(super) struct Credentials {
 pub(crate) struct PeerSecurity {
     credentials: ArcSwap<Credentials>,
     allow_plain_peers: Option<bool>,
+    /// Whether nodes without a secret or a certificate are accepted too.
+    accepts_unsecured: bool,
     /// Whether the cluster is known to have no node that needs plain text.
     can_all_encrypt: AtomicBool,
     /// Dropping the sender stops the reloading thread.
@@ -63,6 +65,12 @@ impl PeerSecurity {
             Some(path) => read_secrets(path).map_err(StartError::Cluster)?,
             None => [(); 2].map(|()| given.clone().unwrap_or_default()),
         };
+        if secrets.iter().any(Secret::is_weak) {
+            tracing::warn!(
+                "the cluster secret can be guessed from recorded traffic: rotate it to the output \
+                 of `openssl rand -hex 32`"
+            );
+        }
         let files = CertificateFiles::of(config).map_err(StartError::Settings)?;
         let pems = files.as_ref().map(CertificateFiles::read).transpose();
         let pems = pems.map_err(StartError::Settings)?;
@@ -77,6 +85,7 @@ impl PeerSecurity {
         let security = Arc::new(Self {
             credentials: ArcSwap::from_pointee(Credentials { secrets, certified }),
             allow_plain_peers: config.allow_plain_peers,
+            accepts_unsecured: config.allow_without.contains(&Safeguard::Secret),
             can_all_encrypt: AtomicBool::new(false),
             _stop: Some(stop),
         });
@@ -111,12 +120,15 @@ impl PeerSecurity {
         // Without a secret, nothing would authenticate a peer that has no certificate.
         let is_lenient = has_secret && self.allow_plain_peers.unwrap_or(is_upgrading);
         let required = if is_lenient { Protection::Plain } else { offered };
-        Terms { secrets: credentials.secrets.clone(), offered, required }
+        let (secrets, accepts_unsecured) = (credentials.secrets.clone(), self.accepts_unsecured);
+        Terms { secrets, offered, required, accepts_unsecured }
     }
 
     /// Returns whether plain text depends on the releases of the members.
     pub(crate) fn follows_map(&self) -> bool {
-        self.allow_plain_peers.is_none() && !self.credentials.load().secrets[0].key().is_empty()
+        self.allow_plain_peers.is_none()
+            && !self.accepts_unsecured
+            && !self.credentials.load().secrets[0].key().is_empty()
     }
 
     /// Records whether every node of the cluster can encrypt.

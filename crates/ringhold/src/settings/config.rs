@@ -15,6 +15,7 @@ use ringhold_wire::http::decode::database;
 
 use super::announced::{check_announced, name_of};
 use super::{Alone, Duty, ListenAddress, Protection, Settings, SettingsError};
+use crate::settings::Safeguard;
 use crate::tls::server::Acceptor;
 
 /// The complete configuration of a node: its [`Settings`], which it dereferences to, and further
@@ -41,8 +42,8 @@ pub struct NodeConfig {
     /// Default: 30 s; `ringhold serve` has no limit by default. A rejoin never has one.
     pub join_timeout: Option<Duration>,
     /// How long the cluster waits for a lost node to return before it rebuilds that node's replicas
-    /// at the cost of evicting entries. Replicas that fit are rebuilt at once. The value of the
-    /// metadata leader applies.
+    /// at the cost of evicting entries, or resets a slot whose last replica that node has. Replicas
+    /// that fit are rebuilt at once. The value of the metadata leader applies.
     pub rebuild_delay: Duration,
     /// Limit on the commands, in bytes, that the node reads ahead from all RESP clients that are
     /// not reading their replies yet. This is the longest pipeline that such a client can send.
@@ -57,7 +58,7 @@ pub struct NodeConfig {
     /// The keyspace notifications to publish until `CONFIG SET` changes them, as Redis class
     /// letters such as `KEA`. Default: none. Give all nodes the same value.
     pub notify_keyspace_events: Option<String>,
-    /// Whether Redis Cluster clients may read from backups after `READONLY`. A backup that has just
+    /// Whether Redis Cluster clients may read from replicas after `READONLY`. One that has just
     /// been removed can return data that is up to 275 ms out of date. Requires a second port in
     /// `resp_cluster`. Default: false. Give all nodes the same value.
     pub has_replica_reads: bool,
@@ -106,6 +107,9 @@ pub struct NodeConfig {
     /// Accept and dial nodes of a release that cannot encrypt peer traffic. `None` allows
     /// them until all members of the cluster can.
     pub allow_plain_peers: Option<bool>,
+    /// The protections that the node offers but does not require yet, so that a running cluster can
+    /// be secured one node at a time. Default: none.
+    pub allow_without: Vec<Safeguard>,
     /// The cluster secret given to the builder, which replaces [`Settings::secret_file`].
     pub(crate) secret: Option<Result<Secret, TooShort>>,
     /// The password that replaces [`Settings::password_file`].
@@ -141,6 +145,7 @@ impl From<Settings> for NodeConfig {
             peer_tls_key_file: None,
             peer_tls_ca_file: None,
             allow_plain_peers: None,
+            allow_without: Vec::new(),
             secret: None,
             password: None,
             announce_http: None,
@@ -189,12 +194,12 @@ impl NodeConfig {
             return Err(SettingsError::new("secret", error.to_string()));
         }
         self.check_values()?;
-        self.check_exposure(Protection {
-            has_secret: self.secret.is_some()
-                || self.secret_file.is_some()
-                || self.peer_tls_cert_file.is_some(),
-            has_passwords: self.has_passwords(),
-        })?;
+        self.check_allow_without()?;
+        let protection = Protection {
+            has_secret: self.enforces(Safeguard::Secret),
+            has_passwords: self.enforces(Safeguard::Password),
+        };
+        self.check_exposure(protection).map_err(|error| self.explain_exposure(error))?;
         for (setting, address, listeners) in [
             ("announce-http", &self.announce_http, &self.http),
             ("announce-resp", &self.announce_resp, &self.resp),

@@ -9,7 +9,7 @@ use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
 use toml::Value;
 
-use super::{ByteCount, ListenAddress, machine_memory};
+use super::{ByteCount, ListenAddress, Safeguard, machine_memory};
 
 /// Defines a struct with the keys of [`Settings`](super::Settings), followed by the given ones.
 /// Flattening one struct into another would lose the line numbers in error messages.
@@ -221,6 +221,9 @@ file_with_settings! {
         /// `allow-plain-peers`: see [`super::NodeConfig::allow_plain_peers`].
         #[serde(default, deserialize_with = "switch")]
         pub allow_plain_peers: Option<bool>,
+        /// `allow-without`: see [`super::NodeConfig::allow_without`].
+        #[serde(default, deserialize_with = "safeguards")]
+        pub allow_without: Option<Vec<Safeguard>>,
         /// `log-level`: the least severe level to log.
         #[serde(default, deserialize_with = "log_level")]
         pub log_level: Option<String>,
@@ -315,6 +318,12 @@ fn texts<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<String>>, D::E
             false => list.split(',').map(|item| item.trim().to_owned()).collect(),
         }),
     })
+}
+
+fn safeguards<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<Safeguard>>, D::Error> {
+    let names = texts(from)?.into_iter().flatten().filter(|name| !name.is_empty());
+    let parse = |name: String| name.parse().map_err(|error: super::SettingsError| error.reason);
+    names.map(parse).collect::<Result<_, _>>().map(Some).map_err(serde::de::Error::custom)
 }
 
 /// Deserializes a boolean.

@@ -7,6 +7,9 @@
 //!
 //! In addition to the incomplete record in rustls, a channel buffers at most one read of
 //! [`READ_LEN`] and one write of [`SEALED_LEN_MAX`]. Empty buffers are freed.
+//!
+//! On a port where TLS is optional, the client's first byte decides. A channel that finds plain text
+//! passes all bytes through unchanged.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -32,6 +35,17 @@ thread_local! {
     static CIPHERTEXT: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_LEN]);
 }
 
+/// What a server does with a client that does not use TLS.
+#[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only a node is a server"))]
+pub(super) enum PlainText {
+    /// Sends this reply and fails.
+    Refuse(&'static str),
+    /// Serves the client, and reports the length of each read.
+    Accept(Observer),
+}
+
+type Observer = Box<dyn Fn(usize) + Send + Sync>;
+
 /// One end of a TLS connection.
 pub(crate) struct Channel {
     connection: Connection,
@@ -43,8 +57,10 @@ pub(crate) struct Channel {
     is_byte_withheld: bool,
     /// By how many bytes the ciphertext of the current read exceeds its plain text.
     received_len: usize,
-    /// A server's reply to a client that does not use TLS. `None` once input has arrived.
-    plain_text_reply: Option<&'static str>,
+    /// `None` on a client, and once input has arrived.
+    on_plain_text: Option<PlainText>,
+    /// Set once the client has been accepted without TLS.
+    plain: Option<Observer>,
 }
 
 impl fmt::Debug for Channel {
@@ -55,7 +71,7 @@ impl fmt::Debug for Channel {
 }
 
 impl Channel {
-    pub(super) fn new(mut connection: Connection, plain_text_reply: Option<&'static str>) -> Self {
+    pub(super) fn new(mut connection: Connection, on_plain_text: Option<PlainText>) -> Self {
         connection.set_buffer_limit(Some(SEALED_LEN_MAX));
         let (unread, unsent) = Default::default();
         Self {
@@ -64,12 +80,19 @@ impl Channel {
             unsent,
             is_byte_withheld: false,
             received_len: 0,
-            plain_text_reply,
+            on_plain_text,
+            plain: None,
         }
     }
 
     pub(crate) fn is_handshaking(&self) -> bool {
-        self.connection.is_handshaking()
+        self.plain.is_none() && self.connection.is_handshaking()
+    }
+
+    /// Returns whether the client may stay silent, as one without TLS may.
+    #[cfg(feature = "node")]
+    pub(crate) fn may_idle(&self) -> bool {
+        !self.is_handshaking() || matches!(self.on_plain_text, Some(PlainText::Accept(_)))
     }
 
     /// Returns whether output is waiting for the socket.
@@ -176,9 +199,18 @@ impl Channel {
         mut ciphertext: &[u8],
     ) -> io::Result<()> {
         let Some(&first) = ciphertext.first() else { return Ok(()) };
-        if let Some(reply) = self.plain_text_reply.take().filter(|_| first != HANDSHAKE_RECORD) {
-            drop(socket.write(reply.as_bytes()));
-            return Err(invalid("the client sent plain text to a TLS port"));
+        match self.on_plain_text.take().filter(|_| first != HANDSHAKE_RECORD) {
+            Some(PlainText::Refuse(reply)) => {
+                drop(socket.write(reply.as_bytes()));
+                return Err(invalid("the client sent plain text to a TLS port"));
+            }
+            Some(PlainText::Accept(observe)) => self.plain = Some(observe),
+            None => {}
+        }
+        if let Some(observe) = &self.plain {
+            observe(ciphertext.len());
+            self.unread.extend(ciphertext);
+            return Ok(());
         }
         while !ciphertext.is_empty() {
             // rustls accepts no input while it holds a record's worth of plain text.
@@ -227,6 +259,9 @@ impl Channel {
         if std::mem::take(&mut self.is_byte_withheld) {
             return Ok(1);
         }
+        if self.plain.is_some() {
+            return socket.write_vectored(slices);
+        }
         match self.connection.writer().write_vectored(slices)? {
             0 => Err(ErrorKind::WriteZero.into()),
             len => self.finish_write(socket, &[], len),
@@ -239,6 +274,10 @@ impl Channel {
     pub(crate) fn seal(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Option<usize> {
         if self.is_blocked() || self.is_handshaking() {
             return None;
+        }
+        if self.plain.is_some() {
+            out.extend_from_slice(bytes);
+            return Some(bytes.len());
         }
         let len = self.connection.writer().write(bytes).ok().filter(|len| *len > 0)?;
         while self.connection.wants_write() {
@@ -277,7 +316,7 @@ impl Channel {
 
     /// Sends `close_notify`, at most once.
     pub(crate) fn close(&mut self, socket: &mut impl Write) -> io::Result<()> {
-        if !self.is_handshaking() {
+        if !self.connection.is_handshaking() {
             self.connection.send_close_notify();
         }
         self.flush(socket)

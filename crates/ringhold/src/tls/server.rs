@@ -22,14 +22,16 @@ use rustls::{
     CertificateError, Error, RootCertStore, ServerConfig, ServerConnection, SupportedCipherSuite,
 };
 
-use super::Channel;
+use super::channel::{Channel, PlainText};
 use super::error::describe;
 use super::pem::PemFile;
 use super::verifier::Pinning;
-use crate::settings::NodeConfig;
+use crate::settings::{NodeConfig, Safeguard};
 
 /// Interval between checks of the files.
 const WATCH_PERIOD: Duration = Duration::from_secs(1);
+/// One client without TLS is logged per period, so that an operator can find the last ones.
+const PLAIN_TEXT_LOG_PERIOD: Duration = Duration::from_secs(10);
 
 const RESP_NEEDS_TLS: &str = "-ERR this port requires TLS: use rediss:// or --tls\r\n";
 const HTTP_NEEDS_TLS: &str = "HTTP/1.1 400 Bad Request\r\n\
@@ -54,6 +56,28 @@ pub(crate) struct Acceptor {
     configs: ArcSwap<Configs>,
     /// False if a file is a pipe, which would block when it is opened again.
     is_reloadable: bool,
+    /// Present if TLS is optional.
+    plain_text: Option<Arc<PlainTextUse>>,
+}
+
+/// The traffic of the clients that do not use TLS yet.
+#[derive(Default)]
+struct PlainTextUse {
+    received_len: AtomicU64,
+    /// The number of the [`PLAIN_TEXT_LOG_PERIOD`] in which a client was last logged.
+    logged_period: AtomicU64,
+}
+
+impl PlainTextUse {
+    fn record(&self, len: usize, client: Option<SocketAddr>) {
+        self.received_len.fetch_add(len as u64, Relaxed);
+        let period = UnixTime::now().as_secs() / PLAIN_TEXT_LOG_PERIOD.as_secs();
+        if let Some(client) = client
+            && self.logged_period.swap(period, Relaxed) != period
+        {
+            tracing::info!(%client, "a client does not use TLS");
+        }
+    }
 }
 
 // A reload replaces whole values, so a panic cannot leave a partial change behind.
@@ -92,8 +116,9 @@ impl Acceptor {
             [&paths.chain, &paths.key].into_iter().chain(&paths.client_ca).all(|it| it.is_file());
         let contents = paths.read()?;
         let configs = ArcSwap::from_pointee(contents.configs()?);
-        let acceptor =
-            Arc::new(Self { paths, contents: Mutex::new(contents), configs, is_reloadable });
+        let plain_text = config.allow_without.contains(&Safeguard::Tls).then(Arc::default);
+        let contents = Mutex::new(contents);
+        let acceptor = Arc::new(Self { paths, contents, configs, is_reloadable, plain_text });
         let (watched, span) = (Arc::downgrade(&acceptor), tracing::Span::current());
         let thread = std::thread::Builder::new().name("certificates".to_owned());
         thread.spawn(move || span.in_scope(|| watch(&watched)))?;
@@ -120,8 +145,17 @@ impl Acceptor {
         self.configs.load().expiry
     }
 
-    /// Creates the server's end of a new connection.
-    pub(crate) fn accept(&self, application: Application) -> Box<Channel> {
+    /// Returns the number of bytes that clients have sent without TLS.
+    pub(crate) fn plain_text_len(&self) -> u64 {
+        self.plain_text.as_ref().map_or(0, |it| it.received_len.load(Relaxed))
+    }
+
+    /// Creates the server's end of a new connection. `client` returns the address for the log.
+    pub(crate) fn accept(
+        &self,
+        application: Application,
+        client: impl FnOnce() -> Option<SocketAddr>,
+    ) -> Box<Channel> {
         let configs = self.configs.load();
         let (config, reply) = match application {
             Application::Http => (&configs.http, HTTP_NEEDS_TLS),
@@ -130,7 +164,11 @@ impl Acceptor {
         };
         let connection =
             ServerConnection::new(Arc::clone(config)).expect("the default fragment size is valid");
-        Box::new(Channel::new(connection.into(), Some(reply)))
+        let on_plain_text = self.plain_text.clone().map_or(PlainText::Refuse(reply), |usage| {
+            let client = client();
+            PlainText::Accept(Box::new(move |len| usage.record(len, client)))
+        });
+        Box::new(Channel::new(connection.into(), Some(on_plain_text)))
     }
 }
 

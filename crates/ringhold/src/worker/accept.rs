@@ -135,7 +135,10 @@ impl Worker {
         super::socket::tune(&socket);
         let application = if protocol.is_http() { Application::Http } else { Application::Resp };
         match &self.shared.tls {
-            Some(tls) => Stream::Tls(socket, tls.accept(application)),
+            Some(tls) => {
+                let channel = tls.accept(application, || socket.peer_addr().ok());
+                Stream::Tls(socket, channel)
+            }
             None => Stream::Tcp(socket),
         }
     }

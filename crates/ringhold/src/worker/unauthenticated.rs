@@ -85,6 +85,6 @@ impl Worker {
 }
 
 fn is_authenticated(connection: &Connection, shared: &Shared) -> bool {
-    !matches!(&connection.stream, Stream::Tls(_, tls) if tls.is_handshaking())
+    !matches!(&connection.stream, Stream::Tls(_, tls) if !tls.may_idle())
         && connection.session.is_authenticated(&shared.node)
 }

@@ -33,6 +33,7 @@ mod multi_step;
 mod near_cache;
 mod one_server;
 mod operations;
+mod optional_security;
 mod peer_versions;
 mod permissions;
 mod replica_reads;

@@ -6,7 +6,7 @@ use std::os::fd::AsRawFd as _;
 
 use ringhold::Node;
 use ringhold::client::{ClientBuilder, TlsOptions};
-use ringhold::settings::{IoUring, ListenAddress, NodeConfig};
+use ringhold::settings::{IoUring, ListenAddress, NodeConfig, Safeguard};
 use ringhold::tls::{Connector, Transport};
 use ringhold_testkit::{Client, DEADLINE, Folder, eventually, free_address, loopback, send};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -94,6 +94,27 @@ fn long_replies_reach_clients_that_read_late() {
             check(stream, "QUIT\r\n", &(bulk.repeat(count) + "+OK\r\n"));
             assert_eq!(stream.read(&mut [0]).unwrap(), 0);
         }
+    }
+}
+
+#[test]
+fn optional_tls_serves_both_kinds_of_client_on_each_port() {
+    let files = Certificates::new();
+    for io_uring in [IoUring::Used, IoUring::Unused] {
+        let mut config = files.config();
+        (config.io_uring, config.allow_without) = (io_uring, vec![Safeguard::Tls]);
+        let node = Node::start_with(&config).unwrap();
+        let bulk = format!("$300000\r\n{}\r\n", "0123456789".repeat(30_000));
+        let mut plain = Client::connect(&node.resp()[0]);
+        plain.check(&format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n{bulk}"), "+OK\r\n");
+        check(&mut files.connect(&node.resp()[0]), "GET k\r\n", &bulk);
+        plain.send("GET k\r\nPING\r\n".repeat(40) + "QUIT\r\n");
+        assert!(plain.rest() == format!("{bulk}+PONG\r\n").repeat(40) + "+OK\r\n");
+        check(&mut files.connect(&node.http()[0]), LIVEZ, "HTTP/1.1 200");
+        let mut http = Client::connect(&node.http()[0]);
+        assert_eq!(send(&mut http, "GET /v1/keys/k", "", "").2.len(), 300_000);
+        let metrics = send(&mut http, "GET /metrics", "", "").2;
+        assert!(metrics.contains("ringhold_plain_text_received_bytes_total 30"), "{metrics}");
     }
 }
 

@@ -80,7 +80,7 @@ impl RequestBatch {
                 _ if namespace != session.namespace || out.bytes.len() > *out_len_max => break,
                 (Some(at), operation, format) if read::is_plain(operation) => {
                     let key = Key { namespace, bytes: exchange.key(), at };
-                    if is_checked && access::check(operation, key.bytes, session).is_err() {
+                    if is_checked && !may_skip_admission(operation, key.bytes, session) {
                         break;
                     }
                     let (request, counts) =
@@ -139,7 +139,7 @@ impl RequestBatch {
                 || from.bytes > *out_len_max
                 || node.clients.pause_at(now) != Pause::Off
                 || resp.login.needs_checks(self.users_generation)
-                    && access::check(operation, key.bytes, resp).is_err()
+                    && !may_skip_admission(operation, key.bytes, resp)
             {
                 return idx;
             }
@@ -175,4 +175,10 @@ impl RequestBatch {
         }
         requests.end
     }
+}
+
+/// Returns whether a checked session's request may take a fast path. That of an anonymous client
+/// must be counted, and may be a login.
+fn may_skip_admission(operation: &Operation, key: &[u8], session: &RespSession) -> bool {
+    !access::is_anonymous(session) && access::check(operation, key, session).is_ok()
 }

@@ -89,8 +89,10 @@ impl<'a> WaitingRoom<'a> {
                 while self.clients.len() < 2 * CLIENTS_MAX
                     && let Ok(socket) = accept(listener)
                 {
-                    let stream =
-                        Transport { socket, channel: tls.map(|tls| tls.accept(application)) };
+                    let stream = Transport {
+                        socket,
+                        channel: tls.map(|tls| tls.accept(application, || None)),
+                    };
                     let deadline = now.after(REQUEST_TIMEOUT);
                     self.clients.push(Client { stream, protocol, request: Vec::new(), deadline });
                 }

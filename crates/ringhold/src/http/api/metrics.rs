@@ -38,7 +38,7 @@ const COUNTERS: [(Counter, &str, &str); 17] = [
     (Counter::LeasedReads, "hot_key_lease_reads",
         "Reads of other nodes' hot keys served locally under a lease."),
     (Counter::LeasedReads, "borrowed_reads", "Deprecated alias of ringhold_hot_key_lease_reads."),
-    (Counter::ReplicaReads, "replica_reads", "READONLY reads that this node served as a backup."),
+    (Counter::ReplicaReads, "replica_reads", "READONLY reads that this node served as a replica."),
     (Counter::CrossSlotTransactions, "cross_slot_transactions",
         "Transactions in a cluster whose keys were in several slots."),
     (Counter::AtomicTransactions, "atomic_transactions",
@@ -153,6 +153,8 @@ fn requests(node: &NodeState, out: &mut Families) {
     for (reason, count) in node.users.denial_counts() {
         denials.with(&[("reason", reason)], count);
     }
+    out.counter("anonymous_requests", "Requests that --allow-without password admitted.")
+        .set(node.users.anonymous_request_count());
     out.counter("slow_requests", "Requests that were added to the slow log.")
         .set(node.telemetry.slow_log.total());
     let latency = out.histogram(
@@ -204,7 +206,9 @@ fn storage(shared: &Shared, out: &mut Families) {
             }
         }
     };
-    add("namespace_entries", "Entries of a namespace, including backups.", |it| Some(it.entries));
+    add("namespace_entries", "Entries of a namespace, including all replicas.", |it| {
+        Some(it.entries)
+    });
     add("namespace_memory_used_bytes", "Memory used by a namespace.", |it| Some(it.used_bytes));
     add("namespace_quota_bytes", "Quota of a namespace on this node.", |it| it.quota_bytes);
 }
@@ -235,6 +239,11 @@ fn certificates(shared: &Shared, out: &mut Families) {
             family.with(&[("use", purpose)], expiry.as_secs());
         }
     }
+    out.counter(
+        "plain_text_received_bytes",
+        "Input without TLS that --allow-without tls admitted.",
+    )
+    .set(shared.tls.as_ref().map_or(0, |it| it.plain_text_len()));
 }
 
 fn process(node: &NodeState, now: Now, out: &mut Families) {
@@ -263,9 +272,12 @@ fn replication(shared: &Shared, out: &mut Families) {
         }
     });
     let waits = shared.node.telemetry.histograms(|it| (it == Series::Replication).then_some(()));
-    out.histogram("replication_lag_seconds", "Time until the backups confirm a write. Sampled.")
-        .set(waits.into_values().next().unwrap_or_default());
-    out.gauge("replication_lag_operations", "Writes that a backup has not confirmed yet.")
+    out.histogram(
+        "replication_lag_seconds",
+        "Time until the other replicas confirm a write. Sampled.",
+    )
+    .set(waits.into_values().next().unwrap_or_default());
+    out.gauge("replication_lag_operations", "Writes that a replica has not confirmed yet.")
         .set(uncommitted);
     out.gauge("replication_log_bytes", "Memory used by the replication logs.").set(logs_len);
     let invalidated = shared.status.invalidated_replicas();
@@ -321,7 +333,7 @@ fn cluster(shared: &Shared, map: &Map, out: &mut Families) {
     out.gauge("cluster_moving_slots", "Slots that are being copied to a node.").set(slots.moving);
     out.counter("cluster_slot_resets", "Slots that lost all replicas and were reset to empty.")
         .set(slots.resets);
-    out.counter("cluster_slot_failovers", "Slots that a backup took over from a failed primary.")
+    out.counter("cluster_slot_failovers", "Slots that a replica took over from a failed primary.")
         .set(changes.failovers);
     out.counter("cluster_slot_handovers", "Slots that changed their primary as planned.")
         .set(changes.handovers);

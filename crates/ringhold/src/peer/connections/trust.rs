@@ -78,7 +78,8 @@ impl Authenticated {
         };
         // The connection's reader notices if it is broken.
         drop(writer.flush());
-        let is_trusted = shares_secret && self.agreement.protection >= terms.required;
+        let is_trusted = shares_secret && self.agreement.protection >= terms.required
+            || terms.excuses(&self.agreement);
         self.distrusted_since = (!is_trusted).then(|| self.distrusted_since.unwrap_or(now));
         let rejection = match failure {
             Some(error) => Rejection::Tls(error),
