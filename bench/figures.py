@@ -21,6 +21,7 @@ PLOTS = ROOT / "docs/plots"
 SINGLE_NODE = ("get-1", "set-1", "get-16", "set-16", "get-16-memcached")
 BENCHMARKS = {
     "node": "shapes --layout node",
+    "container": "shapes --layout node --io-uring false",
     "cluster": "shapes --layout sharded",
     **{case: f"peers --case {case} --rounds 5 --secs 1" for case in SINGLE_NODE},
     "proxy": "cluster --part forward --rounds 3",

@@ -239,8 +239,8 @@ pub(crate) struct ServeArgs {
     #[arg(long, env = "RINGHOLD_FAST_DRAIN", value_name = "true|false", num_args = 0..=1)]
     #[arg(require_equals = true, default_missing_value = "true", value_parser = parse_bool)]
     fast_drain: Option<bool>,
-    /// Seconds to wait for a lost node to return before evicting entries to rebuild its replicas
-    /// [default: 60]
+    /// Seconds to wait for a lost node to return before evicting entries to rebuild its replicas,
+    /// or giving up slots that only it has [default: 60]
     #[arg(long, env = "RINGHOLD_REBUILD_DELAY", value_name = "DURATION")]
     #[arg(value_parser = seconds)]
     rebuild_delay: Option<u64>,
