@@ -8,6 +8,10 @@ from playwright.sync_api import expect, sync_playwright
 from harness import TIMEOUT_SECONDS, Dashboard, Node
 
 
+def pytest_addoption(parser):
+    parser.addoption("--keys", type=int, default=17_500, help="the size of test_many_keys.py")
+
+
 @pytest.fixture(scope="session")
 def browser():
     expect.set_options(timeout=TIMEOUT_SECONDS * 1000)

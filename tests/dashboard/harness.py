@@ -1,9 +1,12 @@
 """Real nodes on loopback, and the dashboard as a user addresses it."""
 
+import base64
 import contextlib
+import itertools
 import json
 import os
 import re
+import socket
 import subprocess
 import time
 from http.client import HTTPConnection
@@ -23,10 +26,17 @@ def wait_until(is_done):
         time.sleep(0.1)
 
 
+def binary(data):
+    """Returns bytes in the form that /v1/commands uses for binary strings."""
+    return {"b64": base64.b64encode(data).decode()}
+
+
 class Node:
     def __init__(self, log, flags):
         self.log = log
-        args = [os.environ["RINGHOLD_EXE"], "serve", "--node", log.stem, "--memory", "64MiB"]
+        args = [os.environ["RINGHOLD_EXE"], "serve", "--node", log.stem]
+        if "--memory" not in flags:
+            args += ["--memory", "64MiB"]
         for listener in ("--resp", "--http", "--resp-cluster", "--peer"):
             if listener not in flags:
                 args += [listener, f"{HOST}:0"]
@@ -58,6 +68,23 @@ class Node:
     def command(self, *args):
         return self.api("POST", "commands", {"command": args})["result"]
 
+    def connect(self, label="RESP"):
+        host, port = self.address(label).split(":")
+        return socket.create_connection((host, int(port)), TIMEOUT_SECONDS)
+
+    def load(self, commands):
+        """Pipelines inline commands, each of which has a reply of one line."""
+        with self.connect() as connection, connection.makefile("rb") as replies:
+            commands = iter(commands)
+            while batch := [f"{it}\r\n" for it in itertools.islice(commands, 1000)]:
+                connection.sendall("".join(batch).encode())
+                errors = [it for it in (replies.readline() for _ in batch) if it[:1] not in b"+:"]
+                assert not errors
+
+    def cli(self, *args):
+        command = [os.environ["RINGHOLD_EXE"], *args, "--endpoint", f"http://{self.address()}"]
+        return subprocess.run(command, capture_output=True, text=True, check=False)
+
     def member(self, name):
         nodes = self.api("GET", "cluster?slots=false")["nodes"]
         return next(node for node in nodes if node["name"] == name)
@@ -83,6 +110,7 @@ class Dashboard:
         self.page = page
         self.dialog = page.get_by_role("dialog")
         self.health = page.get_by_role("status", name="Health")
+        self.details = self.panel("Details")
         self.errors = []
         # Chromium logs every failed request. A test lists those that it provokes.
         self.expected_errors = []
@@ -98,6 +126,23 @@ class Dashboard:
 
     def open(self, node, page_name="overview"):
         self.page.goto(f"http://{node.address()}/#{page_name}")
+
+    def search(self, text):
+        self.page.get_by_label("Prefix or pattern", exact=True).fill(text)
+        self.button("Search").click()
+
+    def select_key(self, text):
+        self.page.get_by_label("Prefix or pattern", exact=True).fill(text)
+        self.button("Explain").click()
+        expect(self.details.locator(".key-name")).to_have_text(text)
+
+    def fill(self, **fields):
+        for label, text in fields.items():
+            self.dialog.get_by_label(label.replace("_", " "), exact=True).fill(text)
+
+    def refused(self, verb, message):
+        self.dialog.get_by_role("button", name=verb, exact=True).click()
+        expect(self.dialog).to_contain_text(message)
 
     def visit(self, page_name):
         self.page.get_by_role("link", name=page_name, exact=True).click()

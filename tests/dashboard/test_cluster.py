@@ -106,6 +106,9 @@ def test_killed_node_is_shown_and_can_be_removed(ui, nodes):
     delays = {it: round(ms - killed_ms) for it, ms in ui.page.evaluate("shownAt").items()}
     print(f"\nmilliseconds from kill to display: {delays}")
     expect(ui.panel("Ring")).to_contain_text("2/3")
+    chart = ui.page.get_by_role("img", name="Connections")
+    expect(chart.locator(".marker").first).to_be_visible()
+    expect(ui.panel("Performance").locator(".legend")).to_have_text("failover")
 
     ui.button("Remove c").click()
     expect(ui.dialog).to_contain_text("stops waiting")

@@ -16,6 +16,9 @@ LEVELS = {
     "p99_us": 300,
     "memory_used_bytes": 2**30,
     "evictions_per_s": 50,
+    "errors_per_s": 2,
+    "connections": 100,
+    "cpu": 0.5,
 }
 
 
@@ -75,7 +78,7 @@ def test_64_nodes_stay_usable(ui, start):
     expect(rows).to_have_count(64)
     expect(rows.first).to_contain_text("cache-42")
     expect(ui.panel("Ring")).to_contain_text("63/64")
-    expect(lines).to_have_count(6)
+    expect(lines).to_have_count(9)
 
     elapsed_ms = ui.button("Per node").evaluate("""async (button) => {
         const start = performance.now();
@@ -83,7 +86,7 @@ def test_64_nodes_stay_usable(ui, start):
         await new Promise((done) => requestAnimationFrame(() => setTimeout(done)));
         return performance.now() - start;
     }""")
-    expect(lines).to_have_count(6 * 64)
+    expect(lines).to_have_count(9 * 64)
     print(f"\ndrawing an hour of 64 nodes: {elapsed_ms:.0f} ms")
     assert ui.page.locator("*").count() < 5000
 
@@ -92,7 +95,7 @@ def test_64_nodes_stay_usable(ui, start):
     ui.page.get_by_label("Filter nodes").fill("<img")
     expect(rows).to_have_count(1)
     ui.button(MARKUP).click()
-    expect(lines).to_have_count(6)
+    expect(lines).to_have_count(9)
     ui.button("By slot").click()
     expect(ui.panel("Ring")).to_contain_text("8,192")
     expect(ui.page.locator("main img")).to_have_count(0)
@@ -107,5 +110,5 @@ def test_transactions_across_slots_get_their_own_charts(ui, start, monkeypatch):
     assert LEVELS.keys() <= node.api("GET", "cluster/overview")["total"].keys()
     inject(ui.page, node)
     ui.open(node)
-    expect(ui.page.locator(".line")).to_have_count(9)
+    expect(ui.page.locator(".line")).to_have_count(12)
     expect(ui.page.get_by_label("Lock waits per second: 70")).to_be_visible()

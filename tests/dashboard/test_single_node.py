@@ -1,11 +1,11 @@
-"""The page, the key browser, the workload panels and the login, on one node."""
+"""The page, the workload panels and the login, on one node."""
 
 import base64
 
 import pytest
 from playwright.sync_api import Error, expect
 
-from harness import MARKUP, fact, wait_until
+from harness import MARKUP, wait_until
 
 
 def test_page_is_small_self_contained_and_survives_a_restart(ui, start):
@@ -50,50 +50,20 @@ def test_keyboard_themes_and_phone_width(ui, start):
         ui.button(f"Theme: {theme}").press("Enter")
         expect(ui.page.locator("body")).to_have_css("background-color", color)
 
-    pages = {"Overview": "1/1", "Workload": "Quota", "Keys": "longlong", "Activity": "decision"}
+    expect(ui.node_row("a").get_by_text("16,384").first).to_be_visible()
+    pages = {
+        "Overview": "1/1",
+        "Workload": "Quota",
+        "Keys": "longlong",
+        "Memory": "longlong",
+        "Console": "redis-cli",
+        "Clients": "No Redis client",
+        "Activity": "decision",
+    }
     for name, text in pages.items():
-        ui.page.get_by_role("link", name=name).press("Enter")
+        ui.page.get_by_role("link", name=name, exact=True).press("Enter")
         expect(ui.page.locator("main")).to_contain_text(text)
         assert ui.page.evaluate("document.documentElement.scrollWidth") <= 360, name
-
-
-def test_key_browser_shows_every_type_as_text(ui, start):
-    node = start("a")
-    binary = {"b64": base64.b64encode(b"k:\xff\x00").decode()}
-    cases = [
-        (["HSET", "k:a/b?c#%", MARKUP, "Zoë"], "k:a/b?c#%", "hash", f"{MARKUP}Zoë"),
-        (["SADD", "k:set", "red"], "k:set", "set", "red"),
-        (["ZADD", "k:zset", 42, "ada"], "k:zset", "zset", "ada42"),
-        (["SET", binary, binary], r"k:\xff\x00", "string", r"no expiryk:\xff\x00"),
-        (["RPUSH", "k:list", *range(70)], "k:list", "list", "Showing 50 of 70"),
-        (["XADD", "k:stream", "7-1", "a", MARKUP, "b", 2], "k:stream", "stream", f"7-1a{MARKUP}7-1b2"),
-        (["SET", "k:long", "€" * 5000], "k:long", "string", "€€…"),
-        (["SET", f"k:{MARKUP}", MARKUP, "EX", 864000], f"k:{MARKUP}", "string", f"10 d{MARKUP}"),
-    ]
-    for command, *_ in cases:
-        node.command(*command)
-    node.command("MSET", *(arg for idx in range(150) for arg in (f"other:{idx}", idx)))
-    ui.open(node, "keys")
-    ui.button("Find more").click()
-    expect(ui.panel("Keys")).to_contain_text("158 keys found.")
-    ui.page.get_by_label("Prefix or key").fill("k:")
-    ui.page.keyboard.press("Enter")
-    expect(ui.panel("Keys").locator("li")).to_have_count(len(cases))
-
-    details = ui.panel("Details")
-    for _, name, kind, preview in cases:
-        ui.button(name).click()
-        expect(details).to_contain_text(preview)
-        expect(fact(details, "Type")).to_have_text(kind)
-        expect(fact(details, "Primary")).to_have_text("a")
-        expect(details.locator(".callout")).to_have_count(0)
-    expect(ui.page.locator("main img")).to_have_count(0)
-
-    node.command("DEL", "k:long")
-    for key, reason in ("k:long", "deleted"), ("never", "not seen"):
-        ui.page.get_by_label("Prefix or key").fill(key)
-        ui.button("Explain").click()
-        expect(details.locator(".callout .badge")).to_have_text(reason)
 
 
 def test_workload_shows_quotas_hot_keys_and_the_slow_log(ui, start):
@@ -121,13 +91,13 @@ def test_login_guards_the_data(ui, start, tmp_path):
     node = start("guarded", *files)
     for header, status in ({"Host": "other.example"}, 200), ({"Origin": "http://a.example"}, 403):
         assert node.send("GET", "/", headers=header)[0] == status
-    ui.expected_errors += ["status of 401", "status of 403"]
+    ui.expected_errors += ["status of 401"]
     ui.open(node)
 
     def sign_in(user, password):
         ui.page.get_by_label("User name").fill(user)
         ui.page.get_by_label("Password").fill(password)
-        with ui.page.expect_request("**/v1/node") as request:
+        with ui.page.expect_request("**/v1/permissions") as request:
             ui.page.keyboard.press("Enter")
         return request.value.headers["authorization"]
 

@@ -73,11 +73,12 @@ An entry's version is the same as its HTTP `ETag`. It increases with every write
 of one. Clients cannot choose a version, and `VER 0` is compared like any other version. The options
 `ABS`, `FLAGS`, `MIN` and `MAX` are not supported.
 
-Ringhold adds three options:
+Ringhold adds four options:
 
 - `STALEFOR milliseconds` keeps the value readable for this long after its TTL ends.
 - `WITHTTL` adds a third element to the reply: the milliseconds until the value expires or becomes
   stale. It is below 1 if the value is already stale, and null if the value never expires.
+- `KEEPMETA` makes `EXSET` keep the TTL, the HTTP content type and encoding, and the memcached flags.
 - `KEEPTTL` can be combined with an expiry time in `EXINCRBY`. The time then applies only if the
   command creates the counter.
 

@@ -6,12 +6,14 @@ use crate::backup::BackupArgs;
 use crate::backup::restore::RestoreArgs;
 use crate::balancer::BalancerArgs;
 use crate::bench::settings::BenchArgs;
+use crate::clients::ClientsArgs;
 use crate::cluster::ClusterArgs;
 use crate::config::ConfigArgs;
 use crate::dev::DevArgs;
 use crate::hotkeys::HotKeysArgs;
 use crate::keys::{DelArgs, GetArgs, IncrArgs, KeysArgs, SetArgs, TtlArgs};
 use crate::manual::ManualArgs;
+use crate::memory::MemoryArgs;
 use crate::misses::{ExplainArgs, SizingArgs};
 use crate::namespaces::NamespacesArgs;
 use crate::node::NodeArgs;
@@ -86,6 +88,10 @@ pub(crate) enum Command {
     Explain(ExplainArgs),
     /// Estimate each namespace's hit ratio with half, twice and four times its memory
     Sizing(SizingArgs),
+    /// Show a namespace's memory by prefix and by type, and its largest keys
+    Memory(MemoryArgs),
+    /// List the RESP connections of all nodes
+    Clients(ClientsArgs),
     /// Benchmark a server: verify its replies and report throughput, latency and CPU time
     Bench(Box<BenchArgs>),
     /// Print the effective settings for serve and the source of each

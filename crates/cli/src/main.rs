@@ -9,6 +9,7 @@ mod backup;
 mod balancer;
 mod bench;
 mod client;
+mod clients;
 mod cluster;
 mod config;
 mod dev;
@@ -20,6 +21,7 @@ mod key;
 mod keys;
 mod log;
 mod manual;
+mod memory;
 mod misses;
 mod namespaces;
 mod node;
@@ -116,6 +118,8 @@ fn run(command: Command, matches: &ArgMatches, warnings: &[String]) -> anyhow::R
         Command::Slowlog(args) => slowlog::run(&args),
         Command::Explain(args) => misses::explain(&args),
         Command::Sizing(args) => misses::sizing(&args),
+        Command::Memory(args) => memory::run(&args),
+        Command::Clients(args) => clients::run(&args),
         Command::Backup(args) => backup::run(&args),
         Command::Restore(args) => backup::restore::run(&args),
         Command::Ns(args) => namespaces::run(&args),

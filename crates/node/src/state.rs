@@ -273,7 +273,7 @@ impl DisabledCommands {
     /// Returns whether the command is in the set.
     #[inline]
     #[must_use]
-    pub(crate) fn has(&self, id: CommandId) -> bool {
+    pub fn has(&self, id: CommandId) -> bool {
         let idx = id as usize;
         self.0[idx / 64] >> (idx % 64) & 1 == 1
     }

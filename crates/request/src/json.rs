@@ -5,12 +5,18 @@
 
 use ringhold_wire::resp::reply::Item;
 
+/// Returns a byte string as text, or `None` if it counts as binary.
+#[must_use]
+pub fn as_text(bytes: &[u8]) -> Option<&str> {
+    let is_binary = bytes.iter().any(|byte| *byte < b' ' && !b"\t\n\r".contains(byte));
+    str::from_utf8(bytes).ok().filter(|_| !is_binary)
+}
+
 /// Appends a byte string.
 pub fn write_bytes(bytes: &[u8], out: &mut String) {
-    let is_binary = bytes.iter().any(|byte| *byte < b' ' && !b"\t\n\r".contains(byte));
-    match str::from_utf8(bytes) {
-        Ok(text) if !is_binary => write_text(text, out),
-        Ok(_) | Err(_) => {
+    match as_text(bytes) {
+        Some(text) => write_text(text, out),
+        None => {
             out.push_str("{\"b64\":\"");
             write_base64(bytes, out);
             out.push_str("\"}");
@@ -19,10 +25,15 @@ pub fn write_bytes(bytes: &[u8], out: &mut String) {
 }
 
 /// Appends the next value of a decoded reply, with its elements. An error is `{"error":"…"}`. The
-/// decoder bounds the depth of the recursion.
-pub fn write_reply<'a>(items: &mut impl Iterator<Item = Item<'a>>, out: &mut String) {
+/// decoder bounds the depth of the recursion. `write_string` appends a string, as [`write_bytes`]
+/// does.
+pub fn write_reply<'a>(
+    items: &mut impl Iterator<Item = Item<'a>>,
+    write_string: &impl Fn(&[u8], &mut String),
+    out: &mut String,
+) {
     match items.next() {
-        Some(Item::Simple(bytes) | Item::Bulk(bytes)) => write_bytes(bytes, out),
+        Some(Item::Simple(bytes) | Item::Bulk(bytes)) => write_string(bytes, out),
         Some(Item::Integer(number)) => out.push_str(itoa::Buffer::new().format(number)),
         Some(Item::Error(text)) => {
             out.push_str("{\"error\":");
@@ -33,7 +44,7 @@ pub fn write_reply<'a>(items: &mut impl Iterator<Item = Item<'a>>, out: &mut Str
             out.push('[');
             for idx in 0..count {
                 out.push_str(if idx > 0 { "," } else { "" });
-                write_reply(items, out);
+                write_reply(items, write_string, out);
             }
             out.push(']');
         }

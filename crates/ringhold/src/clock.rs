@@ -186,6 +186,12 @@ fn boot_nanos() -> u64 {
     nanos(Boottime)
 }
 
+/// Returns the CPU time that all threads of the process have used.
+#[cfg(feature = "node")]
+pub(crate) fn cpu_time() -> Duration {
+    Duration::from_nanos(nanos(ClockId::ProcessCPUTime))
+}
+
 fn wall_nanos() -> u64 {
     nanos(ClockId::Realtime)
 }

@@ -45,6 +45,9 @@
 
 #[cfg(feature = "node")]
 mod access;
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub mod bodies;
 mod cache;
 #[cfg(feature = "client")]
 pub mod client;

@@ -2,12 +2,14 @@
 //!
 //! Each node records only its own history. The node that a client asks collects the reports of the
 //! others with `CLUSTER EACH-NODE CLUSTER REPORT`, so monitoring costs no peer traffic while nobody
-//! is watching.
+//! is watching. The kind of a report that has parameters is its name, a space and their JSON.
 
+pub(crate) mod clients;
 pub(crate) mod diagnosis;
 pub(crate) mod drift;
 pub(crate) mod history;
 pub(crate) mod interval;
+pub(crate) mod key_memory;
 pub(crate) mod usage;
 
 use std::sync::{Arc, Weak};
@@ -84,7 +86,18 @@ impl Recorder {
 impl Reporter for Recorder {
     fn report(&self, kind: &[u8], number: u64) -> Option<Vec<u8>> {
         let shared = self.shared.upgrade()?;
-        let text = match kind {
+        let mut parts = kind.splitn(2, |byte| *byte == b' ');
+        let (name, parameters) = (parts.next()?, parts.next().unwrap_or_default());
+        let now = || Clock::of(&shared.node.clock).now();
+        let text = match name {
+            b"clients" => {
+                let request = serde_json::from_slice(parameters).ok()?;
+                serde_json::to_vec(&clients::list(&shared.node, &request, now()))
+            }
+            b"key-memory" => {
+                let request = serde_json::from_slice(parameters).ok()?;
+                serde_json::to_vec(&key_memory::measure(&shared, &request, now()))
+            }
             b"figures" => serde_json::to_vec(&self.figures(&shared)),
             b"history" => serde_json::to_vec(&self.history.lock().since(number)),
             b"settings" => serde_json::to_vec(&drift::settings_of(&shared)),

@@ -394,6 +394,18 @@ impl ClientRecord {
         now.unix().as_millis().saturating_sub(self.last_active_ms.load(Ordering::Relaxed)) / 1000
     }
 
+    /// Returns the numbers of bytes received, of requests executed and of bytes sent.
+    pub fn totals(&self) -> [u64; 3] {
+        self.totals.each_ref().map(|it| it.load(Ordering::Relaxed))
+    }
+
+    /// Returns the name of the last command, such as `client|list`, or `None` before the first.
+    pub fn last_command(&self) -> Option<&'static str> {
+        let command = COMMANDS.get(usize::from(self.command.load(Ordering::Relaxed)))?;
+        let sub_idx = usize::from(self.subcommand.load(Ordering::Relaxed));
+        Some(command.subcommands.get(sub_idx).unwrap_or(command).name)
+    }
+
     /// Returns the letters of the client's flags.
     pub fn flags(&self) -> String {
         let mut flags = String::new();
@@ -414,13 +426,9 @@ impl ClientRecord {
         let (names, queued) = (self.names(), self.queued.load(Ordering::Relaxed));
         let MessagingFlags { subscriptions: [sub, psub, ssub], tracking } = *lock(&self.messaging);
         let (redirect, capa) = (redirect_id(tracking), if names.can_redirect { "r" } else { "" });
-        let [received, executed, sent] =
-            self.totals.each_ref().map(|it| it.load(Ordering::Relaxed));
+        let [received, executed, sent] = self.totals();
         let held = |part: &AtomicUsize| part.load(Ordering::Relaxed);
         let (output, chunks) = (held(&self.buffers.output), held(&self.buffers.output_chunks));
-        let command = COMMANDS.get(usize::from(self.command.load(Ordering::Relaxed)));
-        let sub_idx = usize::from(self.subcommand.load(Ordering::Relaxed));
-        let command = command.map(|command| command.subcommands.get(sub_idx).unwrap_or(command));
         let written = write!(
             line,
             "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} capa={capa} db={} sub={sub} psub={psub} ssub={ssub} multi={queued} watch={} qbuf={} qbuf-free={} argv-mem={} multi-mem={} rbs=0 rbp=0 obl={} oll={} omem={} tot-mem={} events={} cmd={} user={} redir={redirect} resp={} lib-name={} lib-ver={} tot-net-in={received} tot-net-out={sent} tot-cmds={executed}",
@@ -443,7 +451,7 @@ impl ClientRecord {
             output + self.inbox.backlog().1,
             self.memory_len(session_len),
             if chunks > 0 { "rw" } else { "r" },
-            command.map_or("NULL", |command| command.name),
+            self.last_command().unwrap_or("NULL"),
             names.user(),
             self.protocol.load(Ordering::Relaxed),
             names.library,

@@ -1,15 +1,16 @@
 //! Decides whether a user may do something.
 
-use ringhold_request::args::{Args, sort};
+use ringhold_request::args::{Args, ranges_of, sort};
 use ringhold_request::glob::Pattern;
 use ringhold_shard::messaging::CHANNEL_LEN_MAX;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::{DATABASES, KEY_LEN_MAX};
-use ringhold_wire::resp::table::{Command, CommandId, Flags, KeySpec};
+use ringhold_wire::resp::table::{Command, CommandId, Flags, KeySpec, Traits};
 
 use super::command_set::Permission;
 use super::rules::{Selector, User};
 use crate::commands::{copy_options, parse_database};
+use crate::stats::CallId;
 
 /// What a request does with a key, or what a key pattern allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,6 +106,34 @@ impl User {
     /// The reason for refusing it.
     pub fn check<'a>(&self, permission: Permission, target: Target<'a>) -> Verdict<'a> {
         self.any_selector(permission, |selector| self.check_target(selector, target))
+    }
+
+    /// Returns whether the user has access to any keys of a namespace.
+    #[must_use]
+    pub fn may_use(&self, namespace: NamespaceId) -> bool {
+        let mut selectors = self.selectors.iter().filter(|it| !it.keys.is_empty());
+        selectors.any(|it| self.check_target(it, Target::Namespace(namespace)).is_ok())
+    }
+
+    /// Returns the commands and subcommands that the user may run in `namespace`. If `key` is
+    /// given, those that take a key must be allowed on it.
+    pub fn allowed_commands(
+        &self,
+        namespace: NamespaceId,
+        key: Option<&[u8]>,
+    ) -> impl Iterator<Item = &'static Command> {
+        let is_allowed = move |(call, row): &(CallId, &Command)| {
+            let has_keys = !row.keys.is_empty();
+            let names = row.name.split('|').map(str::as_bytes);
+            let words = Vec::from_iter(names.chain(key.filter(|_| has_keys)));
+            let (input, ranges) = (words.concat(), Vec::from_iter(ranges_of(&words)));
+            let target = if has_keys { Target::Namespace(namespace) } else { Target::Nothing };
+            let args = Args { input: &input, ranges: &ranges };
+            self.check(Permission::Command(*call), target).is_ok()
+                && self.check_command(row.id, args, namespace).is_ok()
+        };
+        let public = CallId::rows().filter(|(_, row)| !row.traits.has(Traits::INTERNAL));
+        public.filter(is_allowed).map(|(_, row)| row)
     }
 
     /// Returns whether one selector allows `permission` on all of `targets`.

@@ -65,7 +65,8 @@ fn count_present(call: &mut Call<'_, '_>, usage: Usage) -> CommandResult {
 const KINDS: [&str; 6] = ["string", "hash", "set", "zset", "list", "stream"];
 
 /// Returns the name of a value type, as `TYPE` reports it.
-pub(super) fn kind_name(kind: u8) -> &'static str {
+#[must_use]
+pub fn kind_name(kind: u8) -> &'static str {
     KINDS.get(usize::from(kind)).copied().unwrap_or("unknown")
 }
 

@@ -125,6 +125,40 @@ pub(super) fn put(
     })
 }
 
+/// Like [`put`], but keeps the [`ValueFormat`] of the current entry. Takes no fill lease and no
+/// stale period.
+///
+/// # Errors
+///
+/// [`EntryError`]: the value does not fit, or the key holds another type.
+pub(super) fn put_in_format(
+    access: &mut Access<'_>,
+    target: Target<'_>,
+    new: NewValue<'_>,
+    mut condition: impl FnMut(Option<&EntryRef<'_>>) -> bool,
+) -> Result<Result<Stored, NotStored>, EntryError> {
+    if let Some(error) = new.large.as_ref().and_then(|large| large.error) {
+        return Err(error.into());
+    }
+    let (mut before, mut state) = (None, (new, ValueFormat::NONE));
+    let outcome = access.write(target.key.at.slot, |shard, shards| {
+        entry::edit_locked(shard, shards, target, &mut state, |(new, format), old, clock| {
+            before = old.as_ref().map(EntryRef::version);
+            if !condition(old.as_ref()) {
+                return Decision::Keep;
+            }
+            *format = old.as_ref().map_or(ValueFormat::NONE, ValueFormat::of);
+            let pages = new.large.as_mut().map(|large| &mut large.writer);
+            let value = pages.map_or(Value::Bytes(new.bytes), Value::Large);
+            format.put(value, new.ttl_options.deadlines(old.as_ref(), clock))
+        })
+    })?;
+    Ok(match outcome {
+        Outcome::Put { version, created } => Ok(Stored { version, is_created: created }),
+        Outcome::Kept | Outcome::Touched | Outcome::Deleted => Err(NotStored::Condition(before)),
+    })
+}
+
 /// The result of a conditional delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct DeleteResult {

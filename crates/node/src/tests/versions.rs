@@ -36,6 +36,20 @@ fn exset_and_excad_require_a_matching_version() {
 }
 
 #[test]
+fn keepmeta_keeps_the_ttl_and_takes_no_other() {
+    check(&[
+        ("EXSET a v EX 100", OK),
+        ("EXSET a w VER 0 KEEPMETA", STALE),
+        ("EXSET a w VER 1800000000000000 KEEPMETA", OK),
+        ("TTL a", ":100"),
+        ("EXSET a x KEEPMETA EX 5", "-ERR syntax error"),
+        ("EXINCRBY n 1 KEEPMETA", "-ERR syntax error"),
+        ("EXSET b x XX KEEPMETA", NIL),
+        ("GET a", "$1 w"),
+    ]);
+}
+
+#[test]
 fn version_checks_see_earlier_writes_in_a_transaction() {
     check(&[
         ("EXSET a v", OK),

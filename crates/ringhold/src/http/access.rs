@@ -14,7 +14,7 @@ use ringhold_node::auth::http::{
 };
 use ringhold_node::auth::{KeyAccess, Permission, Target};
 use ringhold_node::state::NodeState;
-use ringhold_wire::http::routes::{Report, Resource};
+use ringhold_wire::http::routes::{Report, Resource, resource};
 use ringhold_wire::resp::table::CommandId;
 use serde_json::Value;
 
@@ -71,7 +71,9 @@ fn permission_for(resource: Resource<'_>, method: &Method) -> Option<Permission>
     let is_read = matches!(*method, Method::GET | Method::HEAD);
     let command = |id| Permission::of(id, b"");
     Some(match resource {
-        Resource::Live | Resource::Ready | Resource::LandingPage => return None,
+        Resource::Live | Resource::Ready | Resource::LandingPage | Resource::Permissions => {
+            return None;
+        }
         // Each operation is checked when it is executed.
         Resource::Key { .. }
         | Resource::Batch
@@ -82,6 +84,9 @@ fn permission_for(resource: Resource<'_>, method: &Method) -> Option<Permission>
         Resource::Report(Report::SlowLog) => {
             Permission::of(CommandId::SlowLog, if is_read { b"get" } else { b"reset" })
         }
+        Resource::Report(Report::Clients) => Permission::of(CommandId::Client, b"list"),
+        // It also needs `scan`.
+        Resource::Memory(_) => Permission::of(CommandId::Memory, b"usage"),
         Resource::Backup(_) if is_read => Permission::Backup,
         Resource::Backup(_) => Permission::Restore,
         // Each part of it needs a further permission.
@@ -123,6 +128,15 @@ impl State {
             reply.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         reply
+    }
+
+    /// Returns whether a listing may show the sender the name and figures of a namespace: if the
+    /// sender has access to its keys, or has the route's permission on it.
+    pub(super) fn shows_namespace(&self, name: &str, parts: &Parts) -> bool {
+        let id = self.shared.node.namespaces.id_of(name).unwrap_or(UNKNOWN_NAMESPACE);
+        let user = &principal(parts).user;
+        let needed = || permission_for(resource(long_uri::path(parts))?, &parts.method);
+        user.may_use(id) || needed().is_some_and(|it| user.check(it, Target::Namespace(id)).is_ok())
     }
 
     /// Removes the prefix from an operation on a namespace that the sender may not list or clear.
@@ -196,6 +210,7 @@ impl State {
                     if parts.method.is_safe() { KeyAccess::Read } else { KeyAccess::Write };
                 Target::AllKeys(id_of(Some(name)), access)
             }
+            Resource::Memory(name) => Target::AllKeys(id_of(Some(name)), KeyAccess::Inspect),
             Resource::Namespace(name) => Target::Namespace(id_of(Some(name))),
             Resource::Locate(encoded) | Resource::Explain(encoded) => {
                 key = percent_decode_str(encoded).collect();

@@ -268,12 +268,12 @@ impl State {
             Resource::Metrics if is_read => {
                 metrics::reply(&self.shared, self.now(), &parts.headers)
             }
-            Resource::Report(report) => self.report(report, &parts.method, query).await,
+            Resource::Report(report) => self.report(report, parts, query).await,
             Resource::OpenApi if is_read => text_reply("application/json", openapi::text()),
             Resource::Node if is_read => json_reply(&self.node()),
             Resource::Invalidations if is_read => self.poll_invalidations(query),
             Resource::Keys { namespace } => self.keys_of(namespace, parts, query).await,
-            Resource::Namespaces if is_read => self.namespaces(),
+            Resource::Namespaces if is_read => self.namespaces(parts),
             Resource::Namespace(name) if is_read => self.namespace(&decode_name(name)).await,
             Resource::Namespace(name) if parts.method == Method::PUT => {
                 self.put_namespace(&decode_name(name), parts, body).await
@@ -292,13 +292,15 @@ impl State {
             Resource::Events if is_read => self.events(parts),
             Resource::Rebalance if is_post => self.rebalance(query).await,
             Resource::Balancer(part) => self.balancer(part, parts, query, body).await,
-            Resource::Load { is_by_key } if is_read => self.load(is_by_key, query).await,
+            Resource::Load { is_by_key } if is_read => self.load(is_by_key, parts, query).await,
             Resource::Locate(key) if is_read => self.locate(key, query),
             Resource::Explain(key) if is_read => self.explain(key, query).await,
-            Resource::Sizing if is_read => self.sizing().await,
+            Resource::Sizing if is_read => self.sizing(parts).await,
+            Resource::Memory(name) => self.memory(name, parts, query).await,
+            Resource::Permissions => self.permissions(parts, query),
             Resource::Backup(name) => self.backup(name, parts, query, body).await,
             Resource::Batch if is_post => self.batch(parts, body).await,
-            Resource::Commands { namespace } => self.run_command(namespace, parts, body).await,
+            Resource::Commands { namespace: ns } => self.run_command(ns, parts, query, body).await,
             Resource::Channel(name) => self.channel(name, parts, query, body).await,
             Resource::Operations if is_read => self.all_operations(parts).await,
             Resource::Operation(id) if is_read || parts.method == Method::DELETE => {

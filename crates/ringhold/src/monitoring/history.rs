@@ -85,6 +85,8 @@ mod tests {
             counts: [total, 0, total / 4 * 3, total / 4, 0, 0, 0, 0],
             latency: [(bucket_of(latency_us), total)].into(),
             memory_used_bytes: 7,
+            connections: 3,
+            cpu_time: std::time::Duration::from_millis(uptime_s * 250),
             node_count: 2,
         }
     }
@@ -109,6 +111,7 @@ mod tests {
         let totals = totals(survivor.since(0).into_iter().chain(restarted.since(0)));
         assert_eq!(Vec::from_iter(totals.keys().copied()), [15_000, 20_000]);
         assert!(totals.values().all(|it| (it.requests - 140.0).abs() < 0.01));
+        assert!(totals.values().all(|it| (it.connections, it.cpu) == (Some(6), Some(0.5))));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! of several nodes can be added.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use ringhold_node::stats::Counter;
 use ringhold_node::telemetry::Series;
@@ -9,6 +10,7 @@ use ringhold_types::time::Now;
 use serde::{Deserialize, Serialize};
 
 use super::usage;
+use crate::clock::cpu_time;
 use crate::shared::Shared;
 
 /// Latency buckets per doubling. A percentile is off by at most 9%.
@@ -24,11 +26,13 @@ pub(super) struct Reading {
     /// Requests by latency bucket.
     pub(super) latency: BTreeMap<u8, u64>,
     pub(super) memory_used_bytes: u64,
+    pub(super) connections: u64,
+    pub(super) cpu_time: Duration,
     /// The live nodes other than witnesses.
     pub(super) node_count: usize,
 }
 
-/// Rates per second, and the memory in use at the end.
+/// Rates per second, and the memory and connections in use at the end.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Interval {
@@ -44,6 +48,10 @@ pub(crate) struct Interval {
     /// The rate of each occupied latency bucket, shortest first.
     pub(super) latency: Vec<(u8, f64)>,
     pub(crate) memory_used_bytes: u64,
+    /// `None` from an older release, like `cpu`.
+    pub(crate) connections: Option<u64>,
+    /// The CPU time of the process, in cores.
+    pub(crate) cpu: Option<f64>,
     /// The number of nodes that had figures for this time.
     pub(crate) node_count: usize,
 }
@@ -72,7 +80,15 @@ impl Reading {
         let node_count = shared.status.view().map_or(0, |view| {
             view.map.nodes().filter(|(_, it)| it.is_alive && !it.announced.is_witness).count()
         });
-        Self { now, counts, latency, memory_used_bytes: node.budget.used(), node_count }
+        Self {
+            now,
+            counts,
+            latency,
+            memory_used_bytes: node.budget.used(),
+            connections: node.connections() as u64,
+            cpu_time: cpu_time(),
+            node_count,
+        }
     }
 
     pub(super) fn since(&self, earlier: &Self) -> Interval {
@@ -84,6 +100,7 @@ impl Reading {
         let latency = self.latency.iter().map(|(&it, &total)| (it, rate(total, before(it))));
         let latency = latency.filter(|(_, rate)| *rate > 0.0).collect();
         let memory_used_bytes = self.memory_used_bytes;
+        let cpu = self.cpu_time.saturating_sub(earlier.cpu_time).as_secs_f64() / seconds;
         Interval {
             requests,
             errors,
@@ -95,6 +112,8 @@ impl Reading {
             lock_waits,
             latency,
             memory_used_bytes,
+            connections: Some(self.connections),
+            cpu: Some(rounded_cores(cpu)),
             node_count: self.node_count.min(earlier.node_count),
         }
     }
@@ -113,6 +132,9 @@ impl Interval {
         self.rounds = rounded(self.rounds + other.rounds);
         self.lock_waits = rounded(self.lock_waits + other.lock_waits);
         self.memory_used_bytes = self.memory_used_bytes.saturating_add(other.memory_used_bytes);
+        let connections = self.connections.into_iter().chain(other.connections);
+        self.connections = connections.reduce(u64::saturating_add);
+        self.cpu = self.cpu.into_iter().chain(other.cpu).reduce(|a, b| rounded_cores(a + b));
         for &(bucket, rate) in &other.latency {
             match self.latency.binary_search_by_key(&bucket, |(bucket, _)| *bucket) {
                 Ok(idx) => self.latency[idx].1 += rate,
@@ -150,4 +172,9 @@ pub(super) fn bucket_of(micros: f64) -> u8 {
 /// Rounds to two decimal places, which keeps reports short.
 fn rounded(value: f64) -> f64 {
     (value * 100.0).round() / 100.0
+}
+
+/// Rounds to a thousandth of a core, which shows an idle node's share.
+fn rounded_cores(cores: f64) -> f64 {
+    (cores * 1000.0).round() / 1000.0
 }

@@ -36,6 +36,10 @@ pub enum Resource<'p> {
         /// The namespace name, or `None` for `default`.
         namespace: Option<&'p str>,
     },
+    /// The memory of the named namespace, by prefix and by key.
+    Memory(&'p str),
+    /// The permissions of the request's sender.
+    Permissions,
     /// A batch of operations.
     Batch,
     /// All namespaces.
@@ -111,6 +115,7 @@ pub fn resource(path: &str) -> Option<Resource<'_>> {
             None => (!rest.is_empty()).then_some(Resource::Namespace(rest)),
             Some((name, "keys")) => Some(Resource::Keys { namespace: Some(name) }),
             Some((name, "backup")) => Some(Resource::Backup(name)),
+            Some((name, "memory")) => Some(Resource::Memory(name)),
             Some((name, "commands")) => Some(Resource::Commands { namespace: Some(name) }),
             Some((name, rest)) => {
                 let key = rest.strip_prefix("keys/")?;
@@ -137,6 +142,7 @@ pub fn resource(path: &str) -> Option<Resource<'_>> {
         "/v1/keys" => Some(Resource::Keys { namespace: None }),
         "/v1/commands" => Some(Resource::Commands { namespace: None }),
         "/v1/batch" => Some(Resource::Batch),
+        "/v1/permissions" => Some(Resource::Permissions),
         "/v1/ns" => Some(Resource::Namespaces),
         "/v1/cluster" => Some(Resource::Cluster),
         "/v1/cluster/force-takeover" => Some(Resource::ForceTakeover),
@@ -483,12 +489,18 @@ const fn read(
     }
 }
 
+const TRUNCATE: Parameter = query(
+    "truncate",
+    Kind::Integer,
+    "replace each string of the reply that has more bytes than this with a TruncatedString",
+);
+
 const COMMANDS: Route = Route {
     path: "/v1/commands",
     method: "post",
     id: "runCommand",
     description: "Executes a Redis command, or a transaction of several.",
-    parameters: &[IDEMPOTENCY],
+    parameters: &[TRUNCATE, IDEMPOTENCY],
     request_body: Body::Json("CommandRequest"),
     responses: &[(200, "the reply", Body::Json("CommandResult"))],
     problems: &[404, 409, 412, 413, 415, 422, 500, 503, 504, 507],
@@ -499,7 +511,7 @@ const OTHER_ROUTES: [Route; 14] = [
     Route {
         path: "/v1/ns/{ns}/commands",
         id: "runCommandOf",
-        parameters: &[NAMESPACE, IDEMPOTENCY],
+        parameters: &[NAMESPACE, TRUNCATE, IDEMPOTENCY],
         ..COMMANDS
     },
     Route {
@@ -515,8 +527,8 @@ const OTHER_ROUTES: [Route; 14] = [
     read(
         "/v1/ns",
         "listNamespaces",
-        "Lists the namespaces.",
-        &[(200, "all namespaces", Body::Json("Namespaces"))],
+        "Lists the namespaces that the user may use.",
+        &[(200, "the namespaces", Body::Json("Namespaces"))],
     ),
     Route {
         parameters: &[NAMESPACE],

@@ -27,7 +27,7 @@ use crate::commands::keys::kind_name;
 use crate::commands::{Call, CommandResult};
 
 /// Number of cursor bits that hold the hash fragment.
-const FRAGMENT_BITS: u32 = 26;
+pub const FRAGMENT_BITS: u32 = 26;
 /// Default number of keys that one `SCAN` examines, as in Redis.
 const COUNT_DEFAULT: usize = 10;
 /// Maximum number of keys that one `SCAN` examines, regardless of `COUNT`.

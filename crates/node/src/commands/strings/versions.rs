@@ -3,7 +3,7 @@
 //!
 //! The store assigns the versions, which are the same as the HTTP `ETag`. They increase with every
 //! write, but not necessarily by one, and clients cannot set them (`ABS`, `EXSETVER`). `WITHTTL`,
-//! `STALEFOR`, and `KEEPTTL` combined with a TTL in `EXINCRBY` are Ringhold extensions.
+//! `STALEFOR`, `KEEPMETA`, and `KEEPTTL` combined with a TTL in `EXINCRBY` are Ringhold extensions.
 
 use ringhold_request::error::Failure;
 use ringhold_shard::content_types::ABSENT;
@@ -90,12 +90,22 @@ impl Condition {
     }
 }
 
+/// The parts of an existing entry that a write keeps.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Kept {
+    #[default]
+    Nothing,
+    Ttl,
+    /// The TTL, the content type and the memcached flags.
+    Metadata,
+}
+
 /// The options that follow the second argument of a write.
 #[derive(Clone, Copy, Debug, Default)]
 struct Options {
     condition: Condition,
     time: Option<ExpiryOption>,
-    is_ttl_kept: bool,
+    kept: Kept,
     stale_for: Option<Duration>,
     initial: Option<i64>,
     is_version_wanted: bool,
@@ -111,7 +121,8 @@ impl Options {
             match call.args.get(idx).to_ascii_lowercase().as_slice() {
                 b"nx" if *exists != Some(true) => *exists = Some(false),
                 b"xx" if *exists != Some(false) => *exists = Some(true),
-                b"keepttl" => options.is_ttl_kept = true,
+                b"keepttl" => options.kept = options.kept.max(Kept::Ttl),
+                b"keepmeta" => options.kept = Kept::Metadata,
                 b"withversion" => options.is_version_wanted = true,
                 b"ver" if version.is_none() && has_next => {
                     idx += 1;
@@ -151,14 +162,15 @@ impl Options {
     }
 }
 
-/// `EXSET key value [NX | XX] [VER version] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] [STALEFOR
-/// ms] [WITHVERSION]`
+/// `EXSET key value [NX | XX] [VER version] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL |
+/// KEEPMETA] [STALEFOR ms] [WITHVERSION]`
 ///
 /// Replies null if `NX` or `XX` fails. `VER` is ignored for a missing key; add `XX` to avoid
-/// creating it.
+/// creating it. `KEEPMETA` keeps the content type and the memcached flags as well as the TTL.
 pub(crate) fn exset(call: &mut Call<'_, '_>) -> CommandResult {
     let options = Options::parse(call, "exset")?;
-    let Options { condition, is_ttl_kept, stale_for, .. } = options;
+    let Options { condition, kept, stale_for, .. } = options;
+    let is_ttl_kept = kept != Kept::Nothing;
     if options.initial.is_some() || is_ttl_kept && (options.time.is_some() || stale_for.is_some()) {
         return Err(Failure::SYNTAX);
     }
@@ -172,7 +184,11 @@ pub(crate) fn exset(call: &mut Call<'_, '_>) -> CommandResult {
         ttl_options,
         lease: None,
     };
-    match ops::put(call.access, target, new, |old| condition.holds(old))? {
+    let outcome = match kept {
+        Kept::Metadata => ops::put_in_format(call.access, target, new, |old| condition.holds(old)),
+        Kept::Nothing | Kept::Ttl => ops::put(call.access, target, new, |old| condition.holds(old)),
+    };
+    match outcome? {
         Ok(stored) if options.is_version_wanted => call.reply().integer(signed(stored.version.0)),
         Ok(_) => call.reply().ok(),
         Err(NotStored::Condition(before)) => return condition.refuse(before, call),
@@ -202,8 +218,9 @@ pub(crate) fn excad(call: &mut Call<'_, '_>) -> CommandResult {
 pub(crate) fn exincrby(call: &mut Call<'_, '_>) -> CommandResult {
     let by = call.integer(2)?;
     let options = Options::parse(call, "exincrby")?;
-    let Options { condition, is_ttl_kept, .. } = options;
-    if options.stale_for.is_some() {
+    let Options { condition, kept, .. } = options;
+    let is_ttl_kept = kept == Kept::Ttl;
+    if options.stale_for.is_some() || kept == Kept::Metadata {
         return Err(Failure::SYNTAX);
     }
     let ttl_options = options.ttl_options(call, Expiry::Default, "exincrby")?;

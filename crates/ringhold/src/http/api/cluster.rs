@@ -71,7 +71,7 @@ impl State {
                     json["packed"] = packed(&view.map);
                 }
                 json["feature_version"] = view.map.feature_version().into();
-                json["home_slots"] = self.home_slots(&view.map);
+                json["home_slots"] = self.home_slots(&view.map, parts);
                 json_reply(&json)
             }
         };
@@ -81,11 +81,12 @@ impl State {
         reply
     }
 
-    /// Returns the slot of each `single` namespace, by name.
-    fn home_slots(&self, map: &Map) -> Value {
+    /// Returns the slot of each `single` namespace that the sender may see, by name.
+    fn home_slots(&self, map: &Map, parts: &Parts) -> Value {
         let home =
             |(id, _)| Some((self.shared.node.namespaces.name_of(id), map.home(id)?.number()));
-        map.layouts().filter_map(home).collect()
+        let homes = map.layouts().filter_map(home);
+        homes.filter(|(name, _)| self.shows_namespace(name, parts)).collect()
     }
 
     /// Proposes `command` repeatedly until this node's map satisfies `is_done`. Returns false after

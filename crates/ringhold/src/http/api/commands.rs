@@ -15,7 +15,7 @@ use ringhold_request::client_policy::command::{
 };
 use ringhold_request::client_request::{HEADER, RequestTag, UNSUPPORTED};
 use ringhold_request::error::class::{SCRIPT_ERROR, classify_command, classify_script};
-use ringhold_request::json::write_reply;
+use ringhold_request::json::{write_bytes, write_reply};
 use ringhold_types::size::ByteSize;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
@@ -23,11 +23,13 @@ use ringhold_wire::resp::reply::{Decoder, Item, Limits};
 use ringhold_wire::resp::table::CommandId;
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
-use serde_json::Value;
+use serde_json::{Value, json};
 
+use crate::bodies::{ByteString, TruncatedString};
 use crate::http::access::principal;
 use crate::http::idempotency::mark_ignored;
 use crate::http::local_dispatch::RequestOutput;
+use crate::http::query::Query;
 use crate::http::request_body::parse_json;
 use crate::http::routes::{Reply, State, text_reply};
 use crate::http::server::upload::Upload;
@@ -60,6 +62,8 @@ struct Encoded {
     is_transaction: bool,
     /// Whether the result is that of a script.
     is_script: bool,
+    /// The length in bytes above which a string of the result is truncated.
+    string_len_max: Option<usize>,
 }
 
 struct Command(Encoded);
@@ -72,6 +76,7 @@ impl State {
         &self,
         namespace: Option<&str>,
         parts: &Parts,
+        query: &Query,
         body: Upload,
     ) -> Reply {
         let len_max = LEN_MAX.max(2 * self.shared.node.geometry.value_len_max);
@@ -82,8 +87,11 @@ impl State {
         let Some((namespace, _)) = self.resolve_namespace(namespace) else {
             return self.no_such_namespace();
         };
+        let Ok(string_len_max) = query.parsed("truncate") else {
+            return self.problem(400, "bad-parameter", "truncate must be a number of bytes");
+        };
         let request = match parse(&body.bytes) {
-            Ok(request) => request,
+            Ok(request) => Encoded { string_len_max, ..request },
             Err(why) => return self.problem(400, "bad-body", &format!("{why}; {EXAMPLE}")),
         };
         if request.needs_connection {
@@ -165,7 +173,9 @@ impl State {
             }
             if replies.is_empty() {
                 let mut json = "{\"result\":".to_owned();
-                write_reply(&mut reply.items(), &mut json);
+                let len_max = request.string_len_max.unwrap_or(usize::MAX);
+                let write = |bytes: &[u8], out: &mut String| write_truncated(bytes, len_max, out);
+                write_reply(&mut reply.items(), &write, &mut json);
                 return text_reply("application/json", json + "}\n");
             }
         }
@@ -189,6 +199,15 @@ impl State {
         json["outcome"] = "unknown".into();
         self.problem(status, code, "").map(|_| json.to_string().into())
     }
+}
+
+/// Appends a string of a reply, or its first `len_max` bytes if it is longer.
+fn write_truncated(bytes: &[u8], len_max: usize, out: &mut String) {
+    if bytes.len() <= len_max {
+        return write_bytes(bytes, out);
+    }
+    let head = ByteString(bytes[..len_max].to_vec());
+    out.push_str(&json!(TruncatedString { head, length: bytes.len() }).to_string());
 }
 
 /// Returns whether the request was refused, without any effect, because it cannot have an id.
@@ -278,6 +297,7 @@ impl<'de> Visitor<'de> for CommandVisitor {
             is_write: rules.is_write(),
             is_transaction: false,
             is_script,
+            string_len_max: None,
         })
     }
 }

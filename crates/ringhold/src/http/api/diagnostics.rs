@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use hyper::http::request::Parts;
 use ringhold_cluster::codec::Decode;
 use ringhold_shard::diagnostics::{Cause, Explanation, Finding, Removal, SizingReport};
 use ringhold_store::sizing::{SIZE_PERCENTS, SizingCounts};
@@ -57,14 +58,15 @@ impl State {
     }
 
     /// Estimates the hit ratios of all namespaces that have had entries.
-    pub(crate) async fn sizing(&self) -> Reply {
+    pub(crate) async fn sizing(&self, parts: &Parts) -> Reply {
         let replies = self.query_each_node(&[b"CLUSTER", b"SIZING"]).await;
         let reports = replies.nodes.values().flatten();
         let mut sums = BTreeMap::<_, SizingCounts>::new();
         for report in reports.filter_map(|bytes| SizingReport::from_bytes(bytes).ok()) {
             sums.entry(report.namespace).or_default().merge(&report.counts);
         }
-        let namespaces = self.shared.node.namespaces.all();
+        let mut namespaces = self.shared.node.namespaces.all();
+        namespaces.retain(|it| self.shows_namespace(&it.name, parts));
         let rows =
             namespaces.iter().filter_map(|it| Some(sizing_json(&it.name, sums.get(&it.id)?)));
         json_reply(

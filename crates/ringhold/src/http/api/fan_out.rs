@@ -87,7 +87,8 @@ impl State {
     /// Lists the operations of all nodes, or only this node's if any node fails to reply.
     pub(crate) async fn all_operations(&self, parts: &Parts) -> Reply {
         let all = self.collect_operations("").await;
-        let all = all.unwrap_or_else(|| self.operations.json(self.now()));
+        let mut all = all.unwrap_or_else(|| self.operations.json(self.now()));
+        all.retain(|it| it["namespace"].as_str().is_none_or(|it| self.shows_namespace(it, parts)));
         let all = Vec::from_iter(all.into_iter().map(|it| self.redact_operation(it, parts)));
         json_reply(&json!({ "operations": all }))
     }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use hyper::http::request::Parts;
 use ringhold_node::commands::load_text;
 use ringhold_node::load::{Amounts, HotKey, MEASURES, Measure, WINDOWS};
 use ringhold_shard::access::Access;
@@ -74,9 +75,9 @@ fn rates_json(rates: &Amounts) -> Value {
 
 impl State {
     /// Returns the load of all nodes, by slot or by key.
-    pub(crate) async fn load(&self, is_by_key: bool, query: &Query) -> Reply {
+    pub(crate) async fn load(&self, is_by_key: bool, parts: &Parts, query: &Query) -> Reply {
         if is_by_key {
-            return self.hot_keys(query).await;
+            return self.hot_keys(parts, query).await;
         }
         let param = CountParam { name: "slots", default: SLOTS_DEFAULT, max: usize::from(SLOTS) };
         let Some(count) = parse_count(query, param) else {
@@ -99,7 +100,7 @@ impl State {
     }
 
     /// Returns the hottest keys of the whole cluster.
-    async fn hot_keys(&self, query: &Query) -> Reply {
+    async fn hot_keys(&self, parts: &Parts, query: &Query) -> Reply {
         let param = CountParam { name: "limit", default: KEYS_DEFAULT, max: KEYS_MAX };
         let Some(count) = parse_count(query, param) else {
             return self.problem(
@@ -115,6 +116,7 @@ impl State {
         let keys = report.map_or_else(|| self.own_hot_keys(), |report| merge_hot_keys(&report));
         let [by_requests, by_bytes] = keys.map(|keys| {
             let mut keys: Vec<(QualifiedKey, [f64; 2])> = keys.into_iter().collect();
+            keys.retain(|(name, _)| self.shows_namespace(&name.namespace, parts));
             keys.sort_by(|(_, [one, _]), (_, [other, _])| other.total_cmp(one));
             let first = keys.iter().take(count);
             first.map(|(name, rates)| self.key_json(name, *rates)).collect::<Vec<_>>()

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
+use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use ringhold_types::id::NamespaceId;
 use ringhold_wire::http::routes::Report;
@@ -26,7 +27,7 @@ const STEP_DELAY_MS: u64 = 500;
 type Column = (&'static str, fn(&Interval) -> Value);
 
 /// The figures that have a history.
-const COLUMNS: [Column; 10] = [
+const COLUMNS: [Column; 12] = [
     ("requests_per_s", |it| it.requests.into()),
     ("errors_per_s", |it| it.errors.into()),
     ("evictions_per_s", |it| it.evictions.into()),
@@ -37,15 +38,18 @@ const COLUMNS: [Column; 10] = [
     ("p50_us", |it| it.latency_us(0.5).into()),
     ("p99_us", |it| it.latency_us(0.99).into()),
     ("memory_used_bytes", |it| it.memory_used_bytes.into()),
+    ("connections", |it| it.connections.into()),
+    ("cpu", |it| it.cpu.into()),
 ];
 
 impl State {
-    pub(crate) async fn report(&self, report: Report, method: &Method, query: &Query) -> Reply {
+    pub(crate) async fn report(&self, report: Report, parts: &Parts, query: &Query) -> Reply {
         match report {
             Report::Health => json_reply(&json!(self.cluster_health().await)),
-            Report::Overview => self.overview().await,
+            Report::Overview => self.overview(parts).await,
+            Report::Clients => self.clients(parts, query).await,
             Report::History => self.history(query).await,
-            Report::SlowLog if method == Method::DELETE => self.clear_slow_log().await,
+            Report::SlowLog if parts.method == Method::DELETE => self.clear_slow_log().await,
             Report::SlowLog => self.slow_log(query).await,
         }
     }
@@ -85,8 +89,11 @@ impl State {
         (reports, replies.unreported)
     }
 
-    async fn overview(&self) -> Reply {
-        let (nodes, unreported) = self.collect::<Figures>("figures", 0).await;
+    async fn overview(&self, parts: &Parts) -> Reply {
+        let (mut nodes, unreported) = self.collect::<Figures>("figures", 0).await;
+        for figures in nodes.values_mut() {
+            figures.namespaces.retain(|it| self.shows_namespace(&it.name, parts));
+        }
         let total = nodes.values().fold(Figures::default(), sum);
         let nodes: Vec<_> = nodes.iter().map(|(name, it)| named(name, figures_json(it))).collect();
         json_reply(&json!({
@@ -177,6 +184,7 @@ fn figures_json(figures: &Figures) -> Value {
     let gauges = [
         ("memory_limit_bytes", figures.memory_limit_bytes.into()),
         ("entries", entries.into()),
+        // Replaces the column, which an older release leaves empty.
         ("connections", figures.connections.into()),
     ];
     let rates = COLUMNS.map(|(name, value_of)| (name, value_of(&figures.recent)));
@@ -198,7 +206,7 @@ pub(super) fn schemas() -> [(String, Value); 4] {
         let names = COLUMNS.iter().map(|(name, _)| name).chain(names);
         object(names.map(|name| (*name, schema.clone())).chain([("name", text.clone())]).collect())
     };
-    let figures = fields(&["memory_limit_bytes", "entries", "connections"], figure.clone());
+    let figures = fields(&["memory_limit_bytes", "entries"], figure.clone());
     let series = fields(&[], list(&figure));
     let status = json!({ "enum": ["ok", "warning", "critical"] });
     let problem = json!({ "code": text, "status": status, "summary": text, "remedy": text });

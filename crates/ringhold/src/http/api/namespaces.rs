@@ -81,9 +81,10 @@ impl From<AckMode> for Ack {
 }
 
 impl State {
-    /// Lists all namespaces.
-    pub(crate) fn namespaces(&self) -> Reply {
-        let rows = self.shared.node.namespaces.all();
+    /// Lists the namespaces that the sender may see.
+    pub(crate) fn namespaces(&self, parts: &Parts) -> Reply {
+        let mut rows = self.shared.node.namespaces.all();
+        rows.retain(|it| self.shows_namespace(&it.name, parts));
         let rows: Vec<Value> = rows.iter().map(settings_json).collect();
         json_reply(&json!({ "namespaces": rows }))
     }

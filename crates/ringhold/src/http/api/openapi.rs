@@ -15,6 +15,7 @@ pub(crate) fn text() -> String {
         .into_iter()
         .chain(super::monitoring::schemas())
         .chain(super::diagnostics::schemas())
+        .chain(crate::bodies::schemas())
         .chain(operations())
         .chain(cluster())
         .chain(load())
@@ -213,9 +214,7 @@ fn requests() -> Map<String, Value> {
 fn commands() -> Map<String, Value> {
     let of = |name: &str| json!({ "$ref": format!("#/components/schemas/{name}") });
     let only = |name: &str, schema: Value| json!({ "type": "object", "required": [name], "additionalProperties": false, "properties": { name: schema } });
-    let base64 = json!({ "type": "string", "contentEncoding": "base64" });
     let schemas = json!({
-        "ByteString": { "anyOf": [{ "type": "string" }, only("b64", base64)] },
         "Command": {
             "type": "array", "minItems": 1, "examples": [["HSET", "user:1", "visits", 1]],
             "items": { "anyOf": [of("ByteString"), { "type": "number" }] },
@@ -258,6 +257,7 @@ fn commands() -> Map<String, Value> {
         "CommandResult": only("result", of("CommandReply")),
         "CommandReply": { "anyOf": [
             of("ByteString"),
+            of("TruncatedString"),
             { "type": ["integer", "null"] },
             { "type": "array", "items": of("CommandReply") },
             only("error", json!({ "type": "string" })),

@@ -3,10 +3,11 @@
 
 import { request } from "./api.js";
 import { conditionOf, hasFailed, membersOf } from "./cluster.js";
-import { h, render } from "./dom.js";
+import { openDialog } from "./dialog.js";
+import { h } from "./dom.js";
 import * as format from "./format.js";
-import { balancer, map, operations } from "./store.js";
-import { button, empty, facts, failure, nodeName, note, table } from "./widgets.js";
+import { balancer, map, operations, update } from "./store.js";
+import { button, empty, facts, failure, nodeName, table } from "./widgets.js";
 
 /** @typedef {import("./cluster.js").ClusterNode} ClusterNode */
 /**
@@ -19,17 +20,12 @@ import { button, empty, facts, failure, nodeName, note, table } from "./widgets.
  * @property {(plan: any) => Promise<unknown>} run
  */
 
-const dialog = document.querySelector("dialog");
-/** The action in the dialog. A late reply for an earlier action must not replace it. */
-let current = null;
-
 /** Lists the nodes that can be added, and explains how to start one. */
 export function chooseStandby() {
   const members = membersOf(map.data);
   const standbys = members.filter((node) => conditionOf(node) === "standby");
   const peer = members.find((node) => !hasFailed(node))?.peer[0] ?? "HOST:7381";
-  current = null;
-  show("Add a node", [
+  const body = () => [
     h(
       "p",
       {},
@@ -42,8 +38,8 @@ export function chooseStandby() {
       {},
       standbys.map((node) => button(`Add ${node.name}`, () => add(node))),
     ),
-  ]);
-  open();
+  ];
+  openDialog({ title: "Add a node", body });
 }
 
 /** @param {ClusterNode} node */
@@ -120,54 +116,33 @@ const planned = (path, options) => ({
 });
 
 /** @param {Action} action */
-export async function confirmAction(action) {
-  current = action;
-  showStep(action, empty("Computing what will move…"));
-  open();
-  try {
-    const plan = await action.preview?.();
-    showStep(action, plan && planView(plan), () => execute(action, plan));
-  } catch (error) {
-    showStep(action, failure(error));
-  }
-}
-
-async function execute(action, plan) {
-  showStep(action, empty("Applying the change…"));
-  try {
-    await action.run(plan);
-    if (current === action) dialog.close();
-  } catch (error) {
-    const outcome = error.isInDoubt ? "The change may still take effect." : "Nothing has changed.";
-    showStep(action, [failure(error), note(outcome)]);
-    if (current === action) open();
-  }
-  for (const resource of [map, operations, balancer]) resource.invalidate();
-}
-
-function showStep(action, details, proceed) {
-  if (current !== action) return;
-  const props = { class: action.isDestructive ? "strong danger" : "strong", disabled: !proceed };
-  const body = [h("p", {}, action.effect), details];
-  show(`${action.verb} ${action.subject}?`, body, button(action.verb, proceed, props));
-}
-
-function show(title, body, submit) {
-  render(dialog, [
-    h("h2", { id: "dialog-title" }, title),
-    h("div.stack", { "aria-live": "polite" }, body),
-    h(
-      "footer.row",
-      {},
-      button("Close", () => dialog.close()),
-      submit,
-    ),
-  ]);
-}
-
-function open() {
-  if (!dialog.open) dialog.showModal();
-  dialog.querySelector("footer button").focus();
+export function confirmAction({ verb, subject, effect, isDestructive, preview, run }) {
+  // A plan is valid for one attempt.
+  const state = { isReady: !preview, plan: null, error: null };
+  preview?.().then(
+    (plan) => update(state, { plan, isReady: true }),
+    (error) => update(state, { error }),
+  );
+  const details = () => {
+    if (state.error) return failure(state.error);
+    return state.plan ? planView(state.plan) : empty("Computing what will move…");
+  };
+  openDialog({
+    title: `${verb} ${subject}?`,
+    body: () => [
+      h("p", {}, effect),
+      preview && h("div.stack", { "aria-live": "polite" }, details()),
+    ],
+    verb,
+    isDestructive,
+    isReady: () => state.isReady,
+    run() {
+      state.isReady = false;
+      return run(state.plan).finally(() => {
+        for (const resource of [map, operations, balancer]) resource.invalidate();
+      });
+    },
+  });
 }
 
 function planView(plan) {

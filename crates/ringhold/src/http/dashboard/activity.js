@@ -4,7 +4,7 @@ import { cancel, toggleBalancer } from "./actions.js";
 import { h } from "./dom.js";
 import { timeline } from "./events.js";
 import * as format from "./format.js";
-import { balancer, health, operations, polled } from "./store.js";
+import { balancer, health, mayManage, operations, polled } from "./store.js";
 import { badge, button, empty, failure, loaded, note, panel, withCode } from "./widgets.js";
 
 const decisions = polled("cluster/balancer/log", 3000);
@@ -20,7 +20,7 @@ const NODE_CHANGES = {
 };
 
 /** @type {(entry: import("./events.js").Entry) => [tone: string, text: string]} */
-function describe({ kind, data }) {
+export function describe({ kind, data }) {
   const [slots, replicas] = ["slot", "replica"].map((noun) => format.plural(data.slots, noun));
   const [from, to] = [data.from, data.to].map((set) => format.names([...(set ?? [])].sort()));
   switch (kind) {
@@ -89,6 +89,7 @@ export function runningPanel() {
 
 function operation(it) {
   const isRunning = it.state === "running";
+  const mayStop = isRunning && !it.cannot_cancel && mayManage();
   const title = `${format.capitalized(it.kind)} ${it.node ?? it.namespace ?? ""}`;
   const details = [
     format.time(it.started_ms),
@@ -106,7 +107,7 @@ function operation(it) {
       {},
       h("b", {}, title),
       badge(it.phase?.replace("_", " ") ?? it.state, { running: "busy", done: "ok" }[it.state]),
-      isRunning && !it.cannot_cancel && button("Stop", () => cancel(it), { class: "quiet" }),
+      mayStop && button("Stop", () => cancel(it), { class: "quiet" }),
     ),
     isRunning &&
       h("progress", { max: it.slots_total || 1, value: it.slots_done, "aria-label": title }),
@@ -119,7 +120,7 @@ export function balancerPanel() {
   const settings = balancer.read();
   const tools = settings && [
     settings.enabled ? badge("running", "ok") : badge("paused", "warning"),
-    button(settings.enabled ? "Pause" : "Resume", () => toggleBalancer(settings)),
+    mayManage() && button(settings.enabled ? "Pause" : "Resume", () => toggleBalancer(settings)),
   ];
   // The plan needs a load report from every node.
   const hasPlan = settings?.enabled && health.data?.status === "ok";

@@ -5,6 +5,9 @@ import { fromText } from "./bytes.js";
 const CREDENTIALS = "ringhold-authorization";
 /** Longer than the ten seconds for which a node waits for a change to commit. */
 const TIMEOUT_MS = 15_000;
+/** The attempts of a repeatable request and the pause between them, which outlast a failover. */
+const ATTEMPTS_MAX = 8;
+const RETRY_MS = 1000;
 
 /** Dispatches `unauthorized` when the node rejects the stored credentials. */
 export const session = new EventTarget();
@@ -12,14 +15,19 @@ export const session = new EventTarget();
 export class ApiError extends Error {
   /**
    * @param {number} status The HTTP status, or 0 if there was no response.
-   * @param {{detail?: string, outcome?: string}} problem
+   * @param {{code?: string, detail?: string, outcome?: string}} problem
    */
   constructor(status, problem) {
     super(problem.detail ?? `The node responded with status ${status}.`);
     this.status = status;
+    this.code = problem.code;
     this.isInDoubt = problem.outcome !== "not_applied";
   }
 }
+
+/** @type {(detail: string, status?: number) => ApiError} An error after which nothing changed. */
+export const refusal = (detail, status = 400) =>
+  new ApiError(status, { detail, outcome: "not_applied" });
 
 export const hasCredentials = () => sessionStorage.getItem(CREDENTIALS) !== null;
 
@@ -32,12 +40,7 @@ export async function signIn(user, password) {
   const authorization = user
     ? `Basic ${btoa(fromText(`${user}:${password}`))}`
     : `Bearer ${fromText(password)}`;
-  try {
-    await request("node", { headers: { authorization } });
-  } catch (error) {
-    // A user who may not read this route is still authenticated.
-    if (error.status !== 403) throw error;
-  }
+  await request("permissions", { headers: { authorization } });
   sessionStorage.setItem(CREDENTIALS, authorization);
 }
 
@@ -50,15 +53,18 @@ export function signOut() {
 /**
  * Sends a request to a path below `/v1/`.
  * @param {string} path
- * @param {RequestInit & {json?: object}} options
+ * @param {RequestInit & {json?: object, timeoutMs?: number}} options A `timeoutMs` of 0 is none.
  * @returns {Promise<Response>}
  * @throws {ApiError} Unless the status is 2xx.
  */
-export async function send(path, { json, headers, ...options } = {}) {
+export async function send(
+  path,
+  { json, headers, signal, timeoutMs = TIMEOUT_MS, ...options } = {},
+) {
   const authorization = sessionStorage.getItem(CREDENTIALS);
   const response = await fetch(`v1/${path}`, {
     cache: "no-store",
-    signal: AbortSignal.timeout(TIMEOUT_MS),
+    signal: AbortSignal.any([signal, timeoutMs && AbortSignal.timeout(timeoutMs)].filter(Boolean)),
     body: json && JSON.stringify(json),
     headers: {
       ...(authorization && { authorization }),
@@ -78,6 +84,29 @@ export async function send(path, { json, headers, ...options } = {}) {
 /** @type {(...args: Parameters<typeof send>) => Promise<any>} Returns the response's JSON. */
 export const request = async (...args) => (await send(...args)).json().catch(noResponse);
 
-function noResponse() {
+/** @type {(ms: number) => Promise<void>} */
+export const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+
+/**
+ * Repeats a request while the cluster is briefly unavailable.
+ * @template T
+ * @param {() => Promise<T>} attempt Must be safe to repeat.
+ * @param {AbortSignal} signal
+ * @returns {Promise<T>}
+ */
+export async function withRetries(attempt, signal) {
+  for (let count = 1; ; count++) {
+    signal.throwIfAborted();
+    try {
+      return await attempt();
+    } catch (error) {
+      const isBrief = [0, 502, 503, 504].includes(error.status);
+      if (!isBrief || signal.aborted || count === ATTEMPTS_MAX) throw error;
+    }
+    await pause(RETRY_MS);
+  }
+}
+
+export function noResponse() {
   throw new ApiError(0, { detail: "The node did not respond." });
 }

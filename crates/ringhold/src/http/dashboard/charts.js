@@ -1,8 +1,10 @@
 // The overview's charts, with a shared time range and cursor.
 
+import { describe } from "./activity.js";
 import { plot, positionOf } from "./chart.js";
 import { colorOf, membersOf, selectedName, toggleSelection } from "./cluster.js";
 import { h, memoize } from "./dom.js";
+import { failovers } from "./events.js";
 import * as format from "./format.js";
 import { history } from "./history.js";
 import { map, overview, update } from "./store.js";
@@ -15,6 +17,9 @@ const METRICS = [
   { field: "hit_ratio", title: "Hit ratio", format: format.percent, max: 1 },
   { field: "memory_used_bytes", title: "Memory", format: format.bytes, isBinary: true },
   { field: "evictions_per_s", title: "Evictions per second", format: format.compact },
+  { field: "errors_per_s", title: "Errors per second", format: format.compact },
+  { field: "connections", title: "Connections", format: format.compact },
+  { field: "cpu", title: "CPU, in percent of a core", format: format.percent },
 ];
 /** Shown only if the time range has a transaction across slots. */
 const TRANSACTION_METRICS = [
@@ -26,6 +31,8 @@ const RANGES_MS = { "5 min": 300_000, "15 min": 900_000, "1 hour": 3_600_000 };
 /** The axis of a young cluster starts at this length and grows to the chosen range. */
 const RANGE_MIN_MS = 60_000;
 const TOOLTIP_ROWS_MAX = 6;
+/** The tooltip describes the failovers within this share of the axis, or within one step. */
+const INCIDENT_REACH = 0.02;
 const state = { scope: "Total", range: "1 hour", cursorMs: null, cursorField: null };
 
 export function chartsPanel() {
@@ -43,14 +50,24 @@ export function chartsPanel() {
     if (data.samples.length === 0) return empty("The first sample arrives within seconds.");
     // The colors come from the map, so the plots also depend on its nodes.
     const model = modelOf(data, state.range, state.scope, name, membersOf(map.data).length);
-    return h(
-      "div.charts",
-      {},
-      model.metrics.map((metric, idx) => chart(metric, model.plots[idx], model)),
-    );
+    const incidents = incidentsOn(model.axis);
+    return [
+      h(
+        "div.charts",
+        {},
+        model.metrics.map((metric, idx) => chart(metric, model.plots[idx], model, incidents)),
+      ),
+      incidents.length > 0 && h("ul.legend", {}, h("li.key-marker", {}, "failover")),
+    ];
   };
   return panel("Performance", tools, loaded(history, charts));
 }
+
+/** Returns the failovers on an axis. One after the last sample is drawn at the end. */
+const incidentsOn = (axis) =>
+  failovers()
+    .filter((entry) => entry.timeMs >= axis.startMs)
+    .map((entry) => ({ entry, position: Math.min(positionOf(axis, entry.timeMs), 1) }));
 
 const modelOf = memoize((data, range, scope, selected) => {
   const endMs = data.samples.at(-1).timeMs;
@@ -75,7 +92,7 @@ const modelOf = memoize((data, range, scope, selected) => {
 /** @type {(sample: import("./history.js").Sample, name?: string) => object | undefined} */
 const figuresOf = (sample, name) => (name ? sample.nodes.get(name) : sample.total);
 
-function chart(metric, drawing, { samples, axis }) {
+function chart(metric, drawing, { samples, axis }, incidents) {
   const name = selectedName();
   const current = name
     ? overview.read()?.nodes.find((it) => it.name === name)
@@ -102,7 +119,8 @@ function chart(metric, drawing, { samples, axis }) {
         ...cursorHandlers(metric, axis),
       },
       drawing,
-      sample && cursor(metric, sample, positionOf(axis, sample.timeMs)),
+      sample && cursor(metric, sample, axis, incidents),
+      incidents.map((it) => h("div.marker", { style: { left: format.percent(it.position) } })),
     ),
   );
 }
@@ -128,7 +146,13 @@ function cursorHandlers(metric, axis) {
   };
 }
 
-function cursor(metric, sample, position) {
+function cursor(metric, sample, axis, incidents) {
+  const position = positionOf(axis, sample.timeMs);
+  const reach = Math.max(INCIDENT_REACH, axis.stepMs / (axis.endMs - axis.startMs));
+  const notes = incidents
+    .filter((it) => Math.abs(it.position - position) <= reach)
+    .slice(0, TOOLTIP_ROWS_MAX)
+    .map(({ entry }) => h("p.incident", {}, `${format.clock(entry.timeMs)} ${describe(entry)[1]}`));
   const rows = [...sample.nodes]
     .sort(([, a], [, b]) => b[metric.field] - a[metric.field])
     .slice(0, TOOLTIP_ROWS_MAX)
@@ -137,6 +161,6 @@ function cursor(metric, sample, position) {
     "div.cursor",
     { style: { left: format.percent(position) } },
     state.cursorField === metric.field &&
-      h("div.tooltip", { class: position > 0.5 && "flipped" }, rows),
+      h("div.tooltip", { class: position > 0.5 && "flipped" }, rows, notes),
   );
 }

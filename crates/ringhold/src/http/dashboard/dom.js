@@ -12,7 +12,7 @@ const rendered = new WeakMap();
  * Describes an element.
  * @param {string} selector A tag with optional classes, such as `p.muted`.
  * @param {Record<string, any>} props Attributes, `on…` handlers, and `style` as an object. An
- *   element whose `id` changes is replaced instead of updated.
+ *   element whose `id` or `key` changes is replaced instead of updated.
  * @param {Content[]} children
  * @returns {View}
  */
@@ -67,19 +67,25 @@ function updateText(node, value) {
 function updateElement(parent, node, view) {
   const previous = rendered.get(node);
   if (previous === view) return node;
-  const isReused = previous?.tag === view.tag && previous.props.id === view.props.id;
+  const isReused =
+    previous?.tag === view.tag &&
+    previous.props.id === view.props.id &&
+    previous.props.key === view.props.key;
   const namespace = view.tag === "svg" ? SVG : parent.namespaceURI;
   const element = isReused ? node : document.createElementNS(namespace, view.tag);
   const before = isReused ? previous.props : {};
   render(element, view.children);
   for (const name of Object.keys({ ...before, ...view.props })) {
-    if (before[name] !== view.props[name]) setProp(element, name, view.props[name], before[name]);
+    // Typing changes a value without a render.
+    const current = name === "value" ? element.value : before[name];
+    if (current !== view.props[name]) setProp(element, name, view.props[name], before[name]);
   }
   rendered.set(element, view);
   return element;
 }
 
 function setProp(element, name, value, before) {
+  if (name === "key") return;
   if (name === "style") {
     for (const property of Object.keys({ ...before, ...value })) {
       element.style.setProperty(property, value?.[property] ?? "");

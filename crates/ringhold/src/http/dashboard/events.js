@@ -1,8 +1,8 @@
 // Follows the cluster's event stream, starting with the events that the node has retained.
 // It uses `fetch`, because `EventSource` cannot send credentials in a header.
 
-import { send } from "./api.js";
-import { health, map, redraw } from "./store.js";
+import { pause, send } from "./api.js";
+import { demand, health, map, redraw } from "./store.js";
 
 /**
  * @typedef {object} Entry
@@ -39,13 +39,19 @@ export function recentMoves() {
   return [...moves.values()];
 }
 
+/** @type {() => Entry[]} Returns the failovers and resets in the timeline. */
+export const failovers = () =>
+  timeline.entries.filter(({ kind }) => kind === "failover" || kind === "reset");
+
 /** Opens the stream, unless it is open or has just failed. */
 export async function followEvents() {
   if (connection) return;
   connection = new AbortController();
   const { signal } = connection;
   try {
-    const response = await send("cluster/events", { signal, headers: { "last-event-id": lastId } });
+    demand("info");
+    const headers = { "last-event-id": lastId };
+    const response = await send("cluster/events", { signal, timeoutMs: 0, headers });
     clockOffsetMs = Date.parse(response.headers.get("date")) - Date.now() || 0;
     timeline.error = null;
     await consume(response.body.pipeThrough(new TextDecoderStream()).getReader());
@@ -53,7 +59,7 @@ export async function followEvents() {
     // The health banner reports a lost connection.
     timeline.error = error.status ? error : null;
   }
-  await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
+  await pause(RETRY_MS);
   connection = null;
 }
 

@@ -39,7 +39,8 @@ export const time = optional((ms) =>
 );
 
 /** @type {(number: number, noun: string) => string} */
-export const plural = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
+export const plural = (number, noun) =>
+  `${count(number)} ${number === 1 ? noun : `${noun.replace(/(?<=[^aeiou])y$/, "ie")}s`}`;
 
 /** @type {(text: string) => string} */
 export const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);

@@ -3,16 +3,18 @@
 import { hasFailed, membersOf } from "./cluster.js";
 import { h } from "./dom.js";
 import { plural } from "./format.js";
-import { health, localNode, map } from "./store.js";
+import { health, localNode, map, may, permissions } from "./store.js";
 import { withCode } from "./widgets.js";
 
 const SYMBOLS = { ok: "✓", warning: "!", critical: "✕", idle: "…" };
 const LINKS_MAX = 5;
 
 /** Returns whether the node that served the page is unreachable. */
-export const isDisconnected = () => [0, 502, 504].includes(health.error?.status);
+export const isDisconnected = () =>
+  [0, 502, 504].includes((permissions.data && may("info") ? health : permissions).error?.status);
 
 export function healthBanner() {
+  if (permissions.data && !may("info") && !isDisconnected()) return null;
   const { status, summary, remedy, problems = [] } = report();
   const others = problems.filter((problem) => problem.summary !== summary);
   return h(
@@ -31,7 +33,7 @@ export function healthBanner() {
 }
 
 function report() {
-  const data = health.read();
+  const data = permissions.data && health.read();
   if (isDisconnected()) {
     return {
       status: "critical",
@@ -39,10 +41,8 @@ function report() {
       remedy: "The figures below are out of date. This page reconnects automatically.",
     };
   }
-  if (health.error?.status === 403) {
-    return { status: "idle", summary: "You do not have permission to see the cluster's health." };
-  }
-  if (health.error) return { status: "warning", summary: health.error.message };
+  const { error } = permissions.data ? health : permissions;
+  if (error) return { status: "warning", summary: error.message };
   return data ?? { status: "idle", summary: "Connecting…" };
 }
 

@@ -15,9 +15,12 @@ const HOUR_MS = 3_600_000;
 const OVERLAP_MS = 15_000;
 
 /** The data is `{samples: Sample[], stepMs: number, unreported: string[]}`, oldest sample first. */
-export const history = new Resource(5000, async (previous) => {
+export const history = new Resource(5000, load, "info");
+
+async function load(previous) {
   const known = previous?.samples ?? [];
-  const query = known.length && !previous.hasGaps ? `?since=${known.at(-1).timeMs - OVERLAP_MS}` : "";
+  const query =
+    known.length && !previous.hasGaps ? `?since=${known.at(-1).timeMs - OVERLAP_MS}` : "";
   const reply = await request(`cluster/history${query}`);
   const byTime = new Map(known.map((sample) => [sample.timeMs, sample]));
   for (const [idx, timeMs] of reply.time_ms.entries()) {
@@ -32,7 +35,7 @@ export const history = new Resource(5000, async (previous) => {
   // A node that responds again has samples that are older than the overlap.
   const hasGaps = previous?.unreported.some((name) => !reply.unreported.includes(name)) ?? false;
   return { samples, stepMs: reply.step_ms, unreported: reply.unreported, hasGaps };
-});
+}
 
 function rowOf(series, idx) {
   const row = {};

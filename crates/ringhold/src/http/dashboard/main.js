@@ -2,20 +2,26 @@
 //
 // Data flows one way. `api`, `store`, `history` and `events` load state. Each panel is a function
 // from that state to a view, and `dom` applies the views to the document. Rendering also starts the
-// requests that are due, so a hidden tab or panel puts no load on the cluster.
+// requests that are due, so a hidden tab or panel puts no load on the cluster. The modules in
+// `data` work on keys, mostly through `POST /v1/commands`.
 
 import { balancerPanel, eventsPanel, operationsPanel, runningPanel } from "./activity.js";
 import { hasCredentials, session, signOut } from "./api.js";
 import { chartsPanel } from "./charts.js";
+import { clientsPanel } from "./clients.js";
+import { consolePanel } from "./data/console.js";
+import { detailsPanel } from "./data/details.js";
+import { keysPanel } from "./data/keys.js";
+import { memoryPanels } from "./data/memory.js";
+import { closeDialog, drawDialog } from "./dialog.js";
 import { h, render } from "./dom.js";
 import { closeEvents, followEvents } from "./events.js";
 import { capitalized } from "./format.js";
 import { healthBanner, isDisconnected } from "./health.js";
-import { inspectionPanel, searchPanel } from "./keys.js";
 import { loginPage } from "./login.js";
 import { nodesPanel } from "./nodes.js";
 import { ringPanel } from "./ring.js";
-import { changes, localNode, map, redraw, update } from "./store.js";
+import { changes, localNode, map, may, permissions, redraw, update } from "./store.js";
 import { button } from "./widgets.js";
 import { hotKeysPanel, namespacesPanel, sizingPanel, slowLogPanel } from "./workload.js";
 
@@ -39,8 +45,21 @@ const PAGES = {
     columns(hotKeysPanel(), stack(namespacesPanel(), sizingPanel())),
     slowLogPanel(),
   ],
-  keys: () => columns(searchPanel(), inspectionPanel()),
+  keys: () => columns(keysPanel(), detailsPanel()),
+  memory: memoryPanels,
+  console: consolePanel,
+  clients: clientsPanel,
   activity: () => columns(eventsPanel(), stack(operationsPanel(), balancerPanel())),
+};
+
+/** The conditions under which pages are offered. The console always is. */
+const REQUIREMENTS = {
+  overview: () => may("info"),
+  workload: () => may("info"),
+  keys: () => permissions.data.namespace !== null,
+  memory: () => permissions.data.may_measure_memory,
+  clients: () => may("client|list"),
+  activity: () => may("info"),
 };
 
 const state = { needsLogin: false, theme: localStorage.getItem(THEME) ?? "auto" };
@@ -49,28 +68,33 @@ let isFrameRequested = false;
 function app() {
   if (state.needsLogin) return loginPage();
   // The first request finds out whether a login is needed.
-  if (!localNode.read() && !localNode.error) return null;
+  if (!permissions.read()) return permissions.error && h("main", {}, healthBanner());
   followEvents();
   map.read();
-  const page = Object.keys(PAGES).find((name) => location.hash === `#${name}`) ?? "overview";
+  const pages = Object.keys(PAGES).filter((name) => REQUIREMENTS[name]?.() ?? true);
+  const page = pages.find((name) => location.hash === `#${name}`) ?? pages[0];
   const props = { id: `page-${page}`, class: isDisconnected() && "stale" };
-  return [topBar(page), h("main.stack", {}, healthBanner(), h("div.stack", props, PAGES[page]()))];
+  return [
+    topBar(pages, page),
+    h("main.stack", {}, healthBanner(), h("div.stack", props, PAGES[page]())),
+  ];
 }
 
-function topBar(page) {
+function topBar(pages, page) {
   const link = (name) =>
     h("a", { href: `#${name}`, "aria-current": name === page && "page" }, capitalized(name));
-  const node = localNode.data;
+  const node = localNode.read();
   return h(
     "header.top",
     {},
     h("h1", {}, h("img", { src: "dashboard/icon.svg", alt: "" }), "Ringhold"),
-    h("nav", {}, Object.keys(PAGES).map(link)),
+    h("nav", {}, pages.map(link)),
     h(
       "div.row",
       {},
       node && h("small.wide", {}, `Connected to ${node.node} · v${node.version}`),
       button(`Theme: ${state.theme}`, switchTheme, { class: "quiet" }),
+      hasCredentials() && h("small.wide", {}, permissions.data.user),
       hasCredentials() && button("Sign out", signOut, { class: "quiet" }),
     ),
   );
@@ -85,6 +109,7 @@ function draw() {
   isFrameRequested = false;
   document.documentElement.dataset.theme = state.theme;
   render(document.getElementById("app"), app());
+  drawDialog();
 }
 
 changes.addEventListener("change", () => {
@@ -93,7 +118,7 @@ changes.addEventListener("change", () => {
 });
 session.addEventListener("unauthorized", () => {
   closeEvents();
-  document.querySelector("dialog").close();
+  closeDialog();
   update(state, { needsLogin: true });
 });
 // Browsers open only six connections to a host, which the streams of hidden tabs would use up.

@@ -4,8 +4,8 @@ import * as actions from "./actions.js";
 import { conditionOf, hasFailed, membersOf, selectedName, toggleSelection } from "./cluster.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
-import { map, overview, update } from "./store.js";
-import { badge, button, gauge, loaded, nodeName, panel, table } from "./widgets.js";
+import { map, mayManage, overview, permissions, update } from "./store.js";
+import { badge, button, gauge, loaded, nodeName, note, panel, select, table } from "./widgets.js";
 
 const TONES = { active: "ok", draining: "busy", dead: "critical", unresponsive: "critical" };
 /** Larger clusters can be filtered and sorted, and their failed nodes are listed first. */
@@ -28,23 +28,24 @@ export function nodesPanel() {
     value: state.filter,
     oninput: (event) => update(state, { filter: event.target.value }),
   });
-  const order = h(
-    "select",
-    {
-      "aria-label": "Sort nodes",
-      onchange: (event) => update(state, { order: event.target.value }),
-    },
-    Object.keys(ORDERS).map((name) => h("option", { selected: name === state.order }, name)),
-  );
+  const sort = (order) => update(state, { order });
   const tools = [
     isLarge && filter,
-    isLarge && order,
-    button("Rebalance", actions.rebalance),
-    button("Add node", actions.chooseStandby, { class: "strong" }),
+    isLarge && select("Sort nodes", Object.keys(ORDERS), state.order, sort),
+    mayManage() && button("Rebalance", actions.rebalance),
+    mayManage() && button("Add node", actions.chooseStandby, { class: "strong" }),
   ];
   const view = (cluster) =>
     nodeTable(isLarge ? filtered(rowsOf(cluster)) : rowsOf(cluster), cluster);
-  return panel("Nodes", tools, loaded(map, view));
+  const { may_manage, needs_admin_listener } = permissions.data;
+  return panel(
+    "Nodes",
+    tools,
+    h("div.cards", {}, loaded(map, view)),
+    may_manage &&
+      needs_admin_listener &&
+      note("To change the cluster, open the dashboard on this node's --admin address."),
+  );
 }
 
 function filtered(rows) {
@@ -69,12 +70,12 @@ function nodeTable(rows, cluster) {
   return table(rows, [
     ["Node", (node) => identity(node, cluster.metadata.leader)],
     ["State", (node) => badge(conditionOf(node), TONES[conditionOf(node)])],
-    ["Primaries", (node) => format.count(node.primaries), "number wide"],
-    ["Replicas", (node) => format.count(node.copies), "number wide"],
-    ["Req/s", (node) => format.compact(node.requests_per_s), "number wide"],
-    ["p99", (node) => format.micros(node.p99_us), "number wide"],
-    ["Memory", memory, "number wide"],
-    ["Actions", buttons, "number"],
+    ["Primaries", (node) => format.count(node.primaries), "number figure"],
+    ["Replicas", (node) => format.count(node.copies), "number figure"],
+    ["Req/s", (node) => format.compact(node.requests_per_s), "number figure"],
+    ["p99", (node) => format.micros(node.p99_us), "number figure"],
+    ["Memory", memory, "number figure"],
+    ...(mayManage() ? [["Actions", buttons, "number actions"]] : []),
   ]);
 }
 

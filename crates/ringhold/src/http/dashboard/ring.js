@@ -1,5 +1,5 @@
-// Draws the ring. From the outside in: zones, node names, primaries, one band for each backup, and
-// arrows for slots that are moving. Positions are in turns, clockwise from the top.
+// Draws the ring. From the outside in: zones, node names, primaries, one band for each other
+// replica, and arrows for slots that are moving. Positions are in turns, clockwise from the top.
 
 import {
   colorOf,
@@ -19,17 +19,18 @@ import { choice, loaded, panel } from "./widgets.js";
 /** @typedef {{start: number, end: number}} Span */
 /** @typedef {{slots: number, owners: (number | null)[], syncing: number[]}} Group */
 
-const RADIUS = { zoneName: 199, zone: 187, primary: 163, backups: 143, arrow: 116, center: 76 };
+const RADIUS = { zoneName: 199, zone: 187, primary: 163, replicas: 143, arrow: 116, center: 76 };
 const PRIMARY_WIDTH = 34;
-const BACKUPS_WIDTH_MAX = 22;
+const REPLICAS_WIDTH_MAX = 22;
 const CHARACTER_WIDTH = 8;
 const ARROW_STEPS = 32;
-const ARROWS_MAX = 24;
+/** More arrows than this cannot be told apart. */
+const ARROWS_MAX = 6;
 const state = { order: "By node" };
 
 export function ringPanel() {
   const orders = ["By node", "By slot"];
-  const legend = ["primary", "backup", "missing", "moving", "failover"];
+  const legend = ["primary", "replica", "missing", "moving", "failover"];
   return panel(
     "Ring",
     choice("Order", orders, state.order, (order) => update(state, { order })),
@@ -45,7 +46,7 @@ export function ringPanel() {
 function ring(cluster) {
   const { bands, sectors, transfers } = layoutOf(cluster, state.order);
   const label = `${cluster.served} of ${SLOT_COUNT} slots served, ${cluster.moving} moving`;
-  const moves = [...recentMoves(), ...transfers].slice(0, ARROWS_MAX);
+  const moves = mainMoves([...recentMoves(), ...transfers]);
   return h(
     "svg.ring",
     { viewBox: "-210 -210 420 420", role: "img", "aria-label": label },
@@ -61,6 +62,14 @@ function ring(cluster) {
   );
 }
 
+/** Picks the failovers if there are any, and otherwise the largest move between each two nodes. */
+function mainMoves(all) {
+  const failovers = all.filter((move) => move.kind === "failover");
+  const moves = (failovers.length ? failovers : all).toSorted((a, b) => b.slots - a.slots);
+  const byPair = Map.groupBy(moves, ({ from, to }) => JSON.stringify([from, to].sort()));
+  return [...byPair.values()].map(([largest]) => largest).slice(0, ARROWS_MAX);
+}
+
 const layoutOf = memoize((cluster, order) => {
   const nodes = new Map(membersOf(cluster).map((node) => [node.id, node]));
   const ranges = cluster.slots.map((range) => ({
@@ -72,7 +81,7 @@ const layoutOf = memoize((cluster, order) => {
   }));
   const { groups, sectors } =
     order === "By node" ? arrangeByNode(ranges, nodes) : { groups: ranges, sectors: [] };
-  // A single node is not expected to have backups.
+  // A single node is not expected to have further replicas.
   const depth = nodes.size > 1 ? cluster.settings.replicas : 1;
   return { sectors, bands: bandsOf(groups, nodes, depth), transfers: transfersOf(ranges, nodes) };
 });
@@ -121,9 +130,9 @@ function bandsOf(groups, nodes, depth) {
       else spans.push({ start, end });
     }
   }
-  const pitch = BACKUPS_WIDTH_MAX / Math.max(2, depthMax - 1);
+  const pitch = REPLICAS_WIDTH_MAX / Math.max(2, depthMax - 1);
   return [...bands.values()].map(({ spans, ...band }) => {
-    const radius = band.level ? RADIUS.backups - (band.level - 0.5) * pitch : RADIUS.primary;
+    const radius = band.level ? RADIUS.replicas - (band.level - 0.5) * pitch : RADIUS.primary;
     const width = band.level ? pitch * 0.85 : PRIMARY_WIDTH;
     return { ...band, width, d: spans.map((span) => arc(radius, span)).join("") };
   });
@@ -131,10 +140,12 @@ function bandsOf(groups, nodes, depth) {
 
 function transfersOf(ranges, nodes) {
   const transfers = new Map();
-  for (const { owners, syncing } of ranges) {
+  for (const { owners, syncing, slots } of ranges) {
     for (const target of syncing) {
       const [from, to] = [owners[0], target].map((id) => nodes.get(id)?.name);
-      transfers.set(`${owners[0]} ${target}`, { kind: "sync", from, to });
+      const key = `${owners[0]} ${target}`;
+      const total = slots + (transfers.get(key)?.slots ?? 0);
+      transfers.set(key, { kind: "sync", from, to, slots: total });
     }
   }
   return [...transfers.values()];
@@ -143,9 +154,9 @@ function transfersOf(ranges, nodes) {
 function band({ node, level, isSyncing, width, d }) {
   const shape = { d, "stroke-width": width };
   if (!node || hasFailed(node)) {
-    return h("path.missing", shape, h("title", {}, level ? "Missing backup" : "No live primary"));
+    return h("path.missing", shape, h("title", {}, level ? "Missing replica" : "No live primary"));
   }
-  const role = isSyncing ? "syncing" : level ? "backup" : "primary";
+  const role = isSyncing ? "syncing" : level ? "replica" : "primary";
   const isDimmed = selectedName() && selectedName() !== node.name;
   return h(
     `path.band.${role}`,
@@ -217,7 +228,7 @@ function curvedLabel(id, text, radius, { start, end }) {
 function arrow({ kind, from, to }, sectors) {
   const [source, target] = [from, to].map((name) => sectors.find(({ node }) => node.name === name));
   if (!source || !target) return null;
-  // Arrows leave and arrive off center, so that those in opposite directions do not coincide.
+  // Arrows leave and arrive off center, so that a head does not cover the tail of another.
   const start = source.start * 0.55 + source.end * 0.45;
   const end = target.start * 0.45 + target.end * 0.55;
   // An arrow takes the shorter way around the text in the center, with a lane for each direction.

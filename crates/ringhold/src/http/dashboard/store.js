@@ -1,6 +1,6 @@
 // State that several panels share. A resource is polled only while a rendered panel reads it.
 
-import { request } from "./api.js";
+import { refusal, request } from "./api.js";
 
 const HEALTH_TIMEOUT_MS = 4000;
 /** Minimum pause between two loads of a resource, however often it is invalidated. */
@@ -35,10 +35,12 @@ export class Resource {
   /**
    * @param {number} periodMs
    * @param {(previous: any) => Promise<any>} load
+   * @param {string} [command] The command whose permission the request needs.
    */
-  constructor(periodMs, load) {
+  constructor(periodMs, load, command) {
     this.periodMs = periodMs;
     this.load = load;
+    this.command = command;
   }
 
   /** Returns the current data, and starts a refresh if one is due. */
@@ -58,6 +60,7 @@ export class Resource {
     this.#isLoading = true;
     this.#isStale = false;
     try {
+      if (this.command) demand(this.command);
       this.data = await this.load(this.data);
       this.error = null;
     } catch (error) {
@@ -70,15 +73,53 @@ export class Resource {
   }
 }
 
-/** @type {(path: string, periodMs: number) => Resource} */
-export const polled = (path, periodMs) => new Resource(periodMs, () => request(path));
+/** @type {(path: string, periodMs: number, command?: string) => Resource} */
+export const polled = (path, periodMs, command = "info") =>
+  new Resource(periodMs, () => request(path), command);
+
+/** The namespace that the user has chosen. By default the node picks one that the user may use. */
+const choice = { namespace: null };
+
+/** The user's permissions in the current namespace, which is `permissions.data.namespace`. */
+export const permissions = new Resource(10_000, async () => {
+  const { namespace } = choice;
+  if (namespace === null) return request("permissions");
+  return request(`permissions?ns=${encodeURIComponent(namespace)}`).catch((error) => {
+    if (error.status !== 404) throw error;
+    if (choice.namespace === namespace) choice.namespace = null;
+    return request("permissions");
+  });
+});
+
+/** Returns the chosen namespace, or `null` if the user has access to none. */
+export const chosenNamespace = () => choice.namespace ?? permissions.data.namespace;
+
+/** @param {string} namespace */
+export function chooseNamespace(namespace) {
+  choice.namespace = namespace;
+  permissions.invalidate();
+}
+
+/** @type {(...commands: string[]) => boolean} Takes names such as `client|list`. */
+export const may = (...commands) => commands.every((it) => permissions.data.commands.includes(it));
+
+/** Returns whether the user may change the cluster through this listener. */
+export const mayManage = () =>
+  permissions.data.may_manage && !permissions.data.needs_admin_listener;
+
+/** Fails as the node would, but without an entry in its log of refusals. */
+export function demand(command) {
+  if (!may(command)) throw refusal(`This needs the permission for ${command}.`, 403);
+}
 
 export const localNode = polled("node", 10_000);
-export const map = polled("cluster", 5000);
+export const map = new Resource(5000, () => request("cluster"));
 export const overview = polled("cluster/overview", 2000);
 export const operations = polled("cluster/operations", 1500);
 export const balancer = polled("cluster/balancer", 3000);
 export const namespaces = polled("ns", 5000);
-export const health = new Resource(450, () =>
-  request("cluster/health", { signal: AbortSignal.timeout(HEALTH_TIMEOUT_MS) }),
+export const health = new Resource(
+  450,
+  () => request("cluster/health", { timeoutMs: HEALTH_TIMEOUT_MS }),
+  "info",
 );

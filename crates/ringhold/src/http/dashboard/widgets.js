@@ -3,6 +3,7 @@
 import { colorOf } from "./cluster.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
+import { update } from "./store.js";
 
 /** @typedef {import("./dom.js").Content} Content */
 
@@ -23,9 +24,9 @@ export const note = (...text) => h("p.note", {}, text);
 
 /** @type {(error: import("./api.js").ApiError) => Content} */
 export const failure = (error) =>
-  error.status === 403
-    ? empty("You do not have permission for this.")
-    : h("p.callout.warning", {}, error.message);
+  error.status === 403 ? forbidden() : h("p.callout.warning", {}, error.message);
+
+export const forbidden = () => empty("You do not have permission for this.");
 
 /**
  * Shows a resource, or the reason why it is missing, stale or incomplete.
@@ -56,6 +57,73 @@ export const choice = (label, all, chosen, choose) =>
     ),
   );
 
+/** @type {(label: string, all: string[], chosen: string, choose: Function) => Content} */
+export const select = (label, all, chosen, choose) =>
+  h(
+    "select",
+    { "aria-label": label, value: chosen, onchange: (event) => choose(event.target.value) },
+    all.map((option) => h("option", {}, option)),
+  );
+
+/** @type {(label: string, value: string, change: Function, props?: object) => Content} */
+export const textInput = (label, value, change, props) =>
+  h("input", {
+    "aria-label": label,
+    placeholder: label,
+    autocapitalize: "off",
+    autocomplete: "off",
+    spellcheck: "false",
+    value,
+    oninput: (event) => change(event.target.value),
+    ...props,
+  });
+
+/** @type {(submit: () => void, ...controls: Content[]) => Content} */
+export function formRow(submit, ...controls) {
+  const onsubmit = (event) => {
+    event.preventDefault();
+    submit();
+  };
+  return h("form.row", { onsubmit }, controls);
+}
+
+/**
+ * Shows a position in a list, and buttons for the adjacent pages. A missing handler disables its
+ * button.
+ * @type {(position: Content, previous?: Function, next?: Function) => Content}
+ */
+export const pageButtons = (position, previous, next) =>
+  h(
+    "div.row.pages",
+    {},
+    note(position),
+    (previous || next) && [
+      button("Previous", previous || null, { disabled: !previous }),
+      button("Next", next || null, { disabled: !next }),
+    ],
+  );
+
+/**
+ * Shows one page of rows that are in memory.
+ * @template Row
+ * @param {Row[]} rows
+ * @param {{page: number, rowsMax: number}} paging
+ * @param {(rows: Row[]) => Content} view
+ */
+export function paged(rows, paging, view) {
+  const lastPage = Math.max(0, Math.ceil(rows.length / paging.rowsMax) - 1);
+  const page = Math.min(paging.page, lastPage);
+  const [start, end] = [page, page + 1].map((it) => Math.min(it * paging.rowsMax, rows.length));
+  const turn = (step) => () => update(paging, { page: page + step });
+  const [first, last, total] = [start + 1, end, rows.length].map((it) => format.count(it));
+  const position = `${first}–${last} of ${total}`;
+  return [
+    // A new page starts scrolled to its top.
+    h("div", { key: page }, view(rows.slice(start, end))),
+    lastPage > 0 && pageButtons(position, page > 0 && turn(-1), page < lastPage && turn(1)),
+  ];
+}
+
 /** @type {(text: string, tone?: "ok" | "warning" | "critical" | "busy") => Content} */
 export const badge = (text, tone) => h("span.badge", { class: tone }, text);
 
@@ -83,7 +151,8 @@ export const facts = (pairs) =>
  */
 export function table(rows, columns) {
   const headings = columns.map(([title, , kind]) => h("th", { scope: "col", class: kind }, title));
-  const cells = (row) => columns.map(([, cell, kind]) => h("td", { class: kind }, cell(row)));
+  const cells = (row) =>
+    columns.map(([title, cell, kind]) => h("td", { class: kind, "data-title": title }, cell(row)));
   const body = rows.map((row) => h("tr", {}, cells(row)));
   return h(
     "div.scroll",

@@ -2,34 +2,34 @@
 
 import { confirmAction } from "./actions.js";
 import { send } from "./api.js";
-import { excerpt, keyOf } from "./bytes.js";
+import { excerpt, fromText, keyOf } from "./bytes.js";
+import { keyButton } from "./data/inspection.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
-import { keyButton } from "./keys.js";
-import { namespaces, overview, polled, update } from "./store.js";
+import { may, namespaces, overview, permissions, polled, update } from "./store.js";
 import { button, choice, empty, gauge, loaded, nodeName, note, panel, table } from "./widgets.js";
 
 const ARGUMENT_LEN_MAX = 160;
-const hotKeys = polled("hotkeys", 2000);
-const slowLog = polled("slowlog?limit=100", 3000);
+const hotKeys = polled("hotkeys", 2000, "hotkeys|get");
+const slowLog = polled("slowlog?limit=100", 3000, "slowlog|get");
 const sizing = polled("cluster/sizing", 5000);
 const state = { ranking: "Requests" };
 
 export function namespacesPanel() {
   const settings = new Map(namespaces.read()?.namespaces.map((it) => [it.name, it]));
-  const quota = ({ used_bytes: used, quota_bytes: limit }) =>
-    limit
-      ? gauge(`${format.percent(used / limit)} of ${format.bytes(limit)}`, used / limit)
-      : "none";
+  const quota = ({ name, used_bytes: used, quota_bytes: total }) => {
+    const limit = format.bytes(settings.get(name)?.quota);
+    return total ? gauge(`${format.percent(used / total)} of ${limit}`, used / total) : "none";
+  };
   const view = (data) => [
     table(data.namespaces, [
       ["Name", (row) => h("b", {}, row.name)],
       ["Default TTL", (row) => settings.get(row.name)?.default_ttl ?? "–", "number wide"],
       ["Keys", (row) => format.compact(row.entries), "number"],
       ["Memory", (row) => format.bytes(row.used_bytes), "number"],
-      ["Quota", quota, "number"],
+      ["Quota per node", quota, "number"],
     ]),
-    note("Memory and quotas are totals of all nodes, including backups."),
+    note("Memory includes all replicas. The share of a quota is the average of the nodes."),
   ];
   return panel("Namespaces", null, loaded(overview, view));
 }
@@ -74,7 +74,8 @@ export function hotKeysPanel() {
 }
 
 export function slowLogPanel() {
-  const command = (row) => row.args.map((arg) => excerpt(arg, ARGUMENT_LEN_MAX)).join(" ");
+  const command = (row) =>
+    row.args.map((arg) => excerpt(fromText(arg), ARGUMENT_LEN_MAX)).join(" ");
   const client = (row) => [row.protocol.toUpperCase(), row.client, row.client_name].join(" ");
   const view = ({ entries, threshold_us: threshold }) => {
     if (entries.length === 0) {
@@ -91,7 +92,8 @@ export function slowLogPanel() {
       ["Duration", (row) => format.micros(row.duration_us), "number"],
     ]);
   };
-  const tools = slowLog.data?.entries.length > 0 && button("Clear", clearSlowLog);
+  const mayClear = may("slowlog|reset") && !permissions.data.needs_admin_listener;
+  const tools = mayClear && slowLog.data?.entries.length > 0 && button("Clear", clearSlowLog);
   return panel("Slow log", tools, loaded(slowLog, view));
 }
 

@@ -13,6 +13,8 @@ pub enum Report {
     History,
     /// The recent slow requests.
     SlowLog,
+    /// The connections of Redis clients.
+    Clients,
 }
 
 impl Report {
@@ -22,12 +24,13 @@ impl Report {
             "/v1/cluster/overview" => Some(Self::Overview),
             "/v1/cluster/history" => Some(Self::History),
             "/v1/slowlog" => Some(Self::SlowLog),
+            "/v1/clients" => Some(Self::Clients),
             _ => None,
         }
     }
 }
 
-pub(super) const ROUTES: [Route; 5] = [
+pub(super) const ROUTES: [Route; 6] = [
     read(
         "/v1/cluster/health",
         "getHealth",
@@ -66,6 +69,23 @@ pub(super) const ROUTES: [Route; 5] = [
             "clearSlowLog",
             "Clears the slow log of every node.",
             &[(204, "the logs are empty", Body::None)],
+        )
+    },
+    Route {
+        parameters: &[
+            query("filter", Kind::Text, "text in the node, address, name, user or library"),
+            query(
+                "sort",
+                Kind::Enum(&["commands", "memory", "idle", "age"]),
+                "the figure that orders the list, highest first (default commands)",
+            ),
+            query("limit", Kind::Integer, "number of clients, 1 to 1000 (default 100)"),
+        ],
+        ..read(
+            "/v1/clients",
+            "getClients",
+            "Lists the RESP connections of all nodes.",
+            &[(200, "the clients of the nodes that responded", Body::Json("Clients"))],
         )
     },
 ];

@@ -114,7 +114,7 @@ macro_rules! command_rows { ($consumer:ident) => { $crate::with_messaging_rows! 
     ExSet => versions::exset {
         name: "exset", arity: -3, group: Group::String, since: "5.0.0", flags: WM, keys: CHANGE,
         streamed: Streamed::Value(2),
-        syntax: "key value [NX|XX] [VER version] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL] [STALEFOR milliseconds] [WITHVERSION]",
+        syntax: "key value [NX|XX] [VER version] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL|KEEPMETA] [STALEFOR milliseconds] [WITHVERSION]",
         summary: "Stores a string, optionally only if its version matches.",
     }
     ExCad => versions::excad {

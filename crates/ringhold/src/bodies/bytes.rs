@@ -1,0 +1,53 @@
+//! Arbitrary bytes in JSON.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use ringhold_request::json::as_text;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Bytes: a string if they are text, and otherwise an object with their base64.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(into = "Encoded", try_from = "Encoded")]
+pub struct ByteString(pub Vec<u8>);
+
+/// The start of a string that is longer than the request's `truncate` parameter.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TruncatedString {
+    /// The first bytes.
+    pub head: ByteString,
+    /// The length of the whole string, in bytes.
+    pub length: usize,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(untagged, deny_unknown_fields)]
+#[schemars(inline)]
+enum Encoded {
+    Text(String),
+    Binary {
+        #[schemars(extend("contentEncoding" = "base64"))]
+        b64: String,
+    },
+}
+
+impl From<ByteString> for Encoded {
+    fn from(ByteString(bytes): ByteString) -> Self {
+        match as_text(&bytes) {
+            Some(text) => Self::Text(text.to_owned()),
+            None => Self::Binary { b64: STANDARD.encode(bytes) },
+        }
+    }
+}
+
+impl TryFrom<Encoded> for ByteString {
+    type Error = base64::DecodeError;
+
+    fn try_from(encoded: Encoded) -> Result<Self, Self::Error> {
+        match encoded {
+            Encoded::Text(text) => Ok(Self(text.into())),
+            Encoded::Binary { b64 } => STANDARD.decode(b64).map(Self),
+        }
+    }
+}
