@@ -3,6 +3,8 @@ ARG RUST_IMAGE=rust:1.95-bookworm
 FROM ${RUST_IMAGE} AS build
 WORKDIR /src
 COPY . .
+# For `ringhold version`: --build-arg BUILD_COMMIT=$(git rev-parse HEAD)
+ARG BUILD_COMMIT
 RUN CARGO_PROFILE_DIST_DEBUG=0 cargo build --profile dist --locked -p ringhold-cli \
     && deploy/rootfs.sh target/dist/ringhold /out
 

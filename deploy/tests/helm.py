@@ -142,19 +142,17 @@ def reused_values_of_the_release_get_the_new_defaults(work, _binary):
 
 
 def pre_stop_leaves_time_for_the_snapshot(_work, _binary):
-    for values, seconds in [
-        ("nodes=3", 120),
-        ("safeToStopWaitSeconds=0", 0),
-        ("terminationGracePeriodSeconds=120", 30),
-        ("terminationGracePeriodSeconds=30", 0),
-        ("settings.drain-timeout=180", 30),
-        ("settings.drain-timeout=2m30s", 60),
-        ("settings.drain-timeout=500ms,terminationGracePeriodSeconds=30", 10),
+    for values, wait, delay in [
+        ("nodes=3", 120, 5),
+        ("safeToStopWaitSeconds=0,preStop.sleepSeconds=15", 0, 15),
+        ("terminationGracePeriodSeconds=120", 25, 5),
+        ("terminationGracePeriodSeconds=30", 0, 0),
+        ("settings.drain-timeout=180", 25, 5),
+        ("settings.drain-timeout=2m30s", 55, 5),
+        ("settings.drain-timeout=500ms,terminationGracePeriodSeconds=30", 5, 5),
     ]:
-        assert (
-            f"--wait={seconds}"
-            in node_of(render(values))["lifecycle"]["preStop"]["exec"]["command"]
-        ), values
+        command = node_of(render(values))["lifecycle"]["preStop"]["exec"]["command"]
+        assert command[3:] == [f"--wait={wait}", f"--delay={delay}"], (values, command)
     sleeping = render("preStop.action=sleep", "--kube-version=1.30.0-eks-1")
     assert node_of(sleeping)["lifecycle"] == {"preStop": {"sleep": {"seconds": 5}}}
     assert "lifecycle" not in node_of(render("preStop.action=none"))
@@ -166,6 +164,8 @@ def ports_match_the_listeners_of_the_node(work, binary):
     for values, expected in [
         ("nodes=3", PORTS),
         (LISTENERS, ALL_PORTS),
+        ("ipv6=true", PORTS),
+        (f"{LISTENERS},ipv6=true", ALL_PORTS),
         ("settings.memcached=[::]:11311", {**PORTS, "memcached": 11311}),
         ("settings.memcached=127.0.0.1:11211", PORTS),
         ("settings.replica-reads=true", {**PORTS, "resp-replica": 7390}),
@@ -192,6 +192,42 @@ def ports_match_the_listeners_of_the_node(work, binary):
         addresses = [it for flag in [*PORTS, "memcached"] for it in config[flag]["value"]]
         listening = {int(it.rsplit(":")[-1]) for it in addresses if not it.startswith("127.")}
         assert listening == set(expected.values()), (values, addresses)
+        if "ipv6" in values:
+            assert all(it.startswith("[::]:") for it in [*addresses, config["peer"]["value"]])
+            assert all(objects[it]["spec"]["ipFamilies"] == ["IPv6"] for it in ("Service", "Peers"))
+
+
+def names_are_announced_only_for_tls_or_on_request(_work, _binary):
+    name = f"{PODS[0]}.{PEERS}:7389"
+    for values, expected in (
+        ("nodes=3", None),
+        ("tls.secretName=t", name),
+        ("announceNames=true", name),
+    ):
+        assert env_of(render(values), PODS[0]).get("RINGHOLD_ANNOUNCE_RESP_CLUSTER") == expected
+
+
+def services_declare_their_protocols(_work, _binary):
+    for values, protocol in ("nodes=3", "http"), ("tls.secretName=t", "https"):
+        objects = render(values)
+        ports = objects["Service"]["spec"]["ports"] + objects["Peers"]["spec"]["ports"]
+        assert [it["appProtocol"] for it in ports] == ["tcp", protocol, "tcp", "tcp"]
+
+
+def volume_too_small_for_a_snapshot_is_reported(_work, _binary):
+    for values, size in [
+        ("nodes=3", None),
+        ("resources.limits.memory=16Gi", "8192Mi"),
+        ("resources.limits.memory=16Gi,snapshots.enabled=false", None),
+        ("resources.limits.memory=16Gi,storage.size=10G", None),
+        ("resources.limits.memory=16Gi,settings.memory=512MiB", None),
+        ("settings.memory=1.5GiB", "1536Mi"),
+        ("settings.memory=2147483648", "2048Mi"),
+        ("resources=null", None),
+    ]:
+        flags = ["--dry-run=client", *REQUIRED, f"--set=snapshots.enabled=true,{values}"]
+        notes = run("helm", "install", "ringhold", CHART, *flags).split("NOTES:")[1]
+        assert f"takes up to {size}" in notes if size else "WARNING" not in notes, (values, notes)
 
 
 def values_reach_their_objects(_work, _binary):
@@ -371,7 +407,7 @@ class Pods:
         self.objects = render(
             f"{LISTENERS},{BACKUPS},backups.restore=true,snapshots.enabled=true,safeToStopWaitSeconds=3,"
             f"podSecurityContext.runAsUser={self.user},podSecurityContext.fsGroup={self.group},"
-            "settings.memory=16MiB,settings.threads=1"
+            "settings.memory=16MiB,settings.threads=1,announceNames=true,preStop.sleepSeconds=1"
         )
         for name, text in ("secret", secrets.token_hex(16)), ("passwords", self.password):
             (self.volume("auth") / name).write_text(text)
@@ -503,6 +539,9 @@ PARTS = {
             reused_values_of_the_release_get_the_new_defaults,
             pre_stop_leaves_time_for_the_snapshot,
             ports_match_the_listeners_of_the_node,
+            names_are_announced_only_for_tls_or_on_request,
+            services_declare_their_protocols,
+            volume_too_small_for_a_snapshot_is_reported,
             values_reach_their_objects,
         ],
     ),

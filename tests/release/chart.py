@@ -14,7 +14,7 @@ from typing import Any
 
 import yaml
 
-from harness import ROOT, run, succeeds, wait_until
+from harness import ROOT, build_image, run, succeeds, wait_until
 
 CHART = ROOT / "deploy/helm/ringhold"
 NAME = f"ringhold-chart-{os.getpid()}"
@@ -50,14 +50,6 @@ def check_templates(folder: Path, version: str) -> None:
         args = [*TEMPLATE, *REQUIRED, "--set", value]
         done = subprocess.run(args, capture_output=True, text=True, check=False)
         assert done.returncode and value.split("=")[0] in done.stderr, (value, done.stderr)
-
-
-def build_image(folder: Path, exe: Path, tag: str) -> None:
-    """Builds the last stage of the Dockerfile around a binary."""
-    run(ROOT / "deploy/rootfs.sh", exe, folder / "image/out")
-    _, stage = (ROOT / "deploy/Dockerfile").read_text().split("FROM scratch")
-    (folder / "image/Dockerfile").write_text("FROM scratch" + stage.replace("--from=build ", ""))
-    run("docker", "build", "--tag", tag, folder / "image")
 
 
 def write_secrets(folder: Path) -> None:

@@ -35,6 +35,14 @@ def wait_until(what: str, is_done: Callable[[], object]) -> None:
         time.sleep(0.1)
 
 
+def build_image(folder: Path, exe: Path, tag: str) -> None:
+    """Builds the last stage of the Dockerfile around a binary."""
+    run(ROOT / "deploy/rootfs.sh", exe, folder / "image/out")
+    _, stage = (ROOT / "deploy/Dockerfile").read_text().split("FROM scratch")
+    (folder / "image/Dockerfile").write_text("FROM scratch" + stage.replace("--from=build ", ""))
+    run("docker", "build", "--tag", tag, folder / "image")
+
+
 def free_ports(first: int) -> Iterator[int]:
     """Yields ports below the ephemeral range, which stay free while their node restarts."""
     for port in range(first, first + 1000):

@@ -13,6 +13,12 @@ use ringhold::tls::{Connector, Transport};
 /// Flags for authentication and TLS.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct AccessArgs {
+    /// Take the endpoint, user and TLS settings from this table of --profiles-file
+    #[arg(long, env = "RINGHOLD_PROFILE", value_name = "NAME")]
+    pub(crate) profile: Option<String>,
+    /// TOML file with profiles [default: ~/.config/ringhold/profiles.toml]
+    #[arg(long, env = "RINGHOLD_PROFILES_FILE", value_name = "FILE")]
+    pub(crate) profiles_file: Option<PathBuf>,
     /// User name [default: the default user]
     #[arg(long, env = "RINGHOLD_USER", value_name = "NAME")]
     pub(crate) user: Option<String>,

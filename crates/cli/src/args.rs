@@ -21,10 +21,11 @@ use crate::rebalance::RebalanceArgs;
 use crate::ring::RingArgs;
 use crate::serve::ServeArgs;
 use crate::slowlog::SlowLogArgs;
-use crate::status::{CompletionsArgs, StatusArgs, VersionArgs};
+use crate::status::{CompletionsArgs, StatusArgs};
 use crate::top::TopArgs;
 use crate::transfer::flags::{ExportArgs, ImportArgs};
 use crate::users::UsersArgs;
+use crate::version::VersionArgs;
 
 /// A distributed in-memory cache.
 #[derive(Debug, Parser)]
@@ -64,7 +65,7 @@ pub(crate) enum Command {
     Backup(BackupArgs),
     /// Load a backup into a serving cluster of any size
     Restore(RestoreArgs),
-    /// List, create, change and delete namespaces
+    /// List, create, change, empty and delete namespaces
     Ns(NamespacesArgs),
     /// List, create, change and delete users
     User(UsersArgs),
@@ -74,7 +75,7 @@ pub(crate) enum Command {
     Rebalance(RebalanceArgs),
     /// Inspect, pause or tune the load balancer
     Balancer(BalancerArgs),
-    /// Change cluster-wide settings, or recover from quorum loss
+    /// Show or change cluster-wide settings, stop the cluster, or recover from quorum loss
     Cluster(ClusterArgs),
     /// Show how slots are distributed, or locate a key
     Ring(RingArgs),
@@ -96,7 +97,7 @@ pub(crate) enum Command {
     Bench(Box<BenchArgs>),
     /// Print the effective settings for serve and the source of each
     Config(Box<ConfigArgs>),
-    /// Print the version
+    /// Print the version and the commit
     Version(VersionArgs),
     /// Print a shell completion script
     Completions(CompletionsArgs),

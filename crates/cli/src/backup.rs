@@ -18,7 +18,7 @@ use ringhold_types::size::ByteSize;
 use serde_json::{Value, json};
 
 use crate::bench::clock;
-use crate::client::{Client, ClientArgs, encoded};
+use crate::client::{Client, ClientArgs, encoded, offer_namespace};
 use crate::{Exit, STDOUT, print_stderr};
 
 /// The value of `--namespace` that selects all namespaces.
@@ -43,7 +43,12 @@ pub(crate) struct BackupArgs {
 }
 
 fn all_by_default(namespace: Arg) -> Arg {
-    namespace.default_value(ALL).help("Namespace to include, or * for all")
+    offer_namespace(namespace).help("Namespace to include [default: that of the URL, or else all]")
+}
+
+/// Returns the one namespace to include, or `None` for all.
+fn only_namespace(args: &ClientArgs) -> anyhow::Result<Option<String>> {
+    Ok(args.given_namespace()?.filter(|name| name != ALL))
 }
 
 /// Writes a backup.
@@ -80,9 +85,9 @@ fn write(args: &BackupArgs, out: &mut dyn Write) -> anyhow::Result<(u64, u64)> {
     let client = connect(&args.client)?;
     let cluster: &dyn Transport = &client;
     let mut manifest: Manifest = cluster.json(&Request::Manifest { has_users: args.users })?;
-    manifest
-        .namespaces
-        .retain(|it| args.client.namespace == ALL || it["name"] == *args.client.namespace);
+    if let Some(name) = only_namespace(&args.client)? {
+        manifest.namespaces.retain(|it| it["name"] == name);
+    }
     ensure!(!manifest.namespaces.is_empty(), "no such namespace: see `ringhold ns list`");
     let total = manifest.namespaces.iter().filter_map(|it| entry_count(&client, it)).sum();
     let mut progress = Progress::start("backing up", total)?;

@@ -1,18 +1,19 @@
 //! The HTTP client shared by all subcommands that talk to a running node: connection flags,
 //! requests and error reporting.
 
+mod receive;
+
 use std::cell::RefCell;
-use std::io::{ErrorKind, Read, Write};
+use std::io::{ErrorKind, Write};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use clap::Args;
+use clap::{Arg, Args};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use ringhold::client::{TlsOptions, Url};
 use ringhold::tls::{Connector, Transport};
-use ringhold_types::size::ByteSize;
 use ringhold_wire::http::encode;
-use ringhold_wire::http::response::{Body, Decoder, Framing, Head, RequestMethod};
+use ringhold_wire::http::response::{Decoder, RequestMethod};
 use serde_json::Value;
 
 use crate::access::{AccessArgs, Login, parse_endpoint, secure};
@@ -20,20 +21,19 @@ use crate::dial::{Socket, UNIX};
 use crate::format::text;
 use crate::key::Key;
 use crate::{Exit, print_stderr};
+use receive::receive;
 
 /// Timeout for connecting and for each read or write.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The same while one of several endpoints is chosen.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum response body length in bytes: the largest value, 512 MiB, plus 1 MiB of overhead.
-const BODY_LEN_MAX: usize = 513 * 1024 * 1024;
 /// The status for a forwarded request that timed out. The request may have been applied.
 const GATEWAY_TIMEOUT: u16 = 504;
 /// How long a request that is safe to repeat is retried, and the pause between attempts.
 const RETRY_TIME: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Size of each socket read, in bytes.
-const READ_LEN: usize = 64 * 1024;
+/// The response header that names the namespace of a bound user.
+const BOUND_NAMESPACE: &str = "ringhold-bound-namespace";
 
 /// The end of the error for a route that the node lacks.
 pub(crate) const OLDER_RELEASE: &str = " (the node may run an older release)";
@@ -48,28 +48,38 @@ pub(crate) struct ClientArgs {
     pub(crate) endpoint: String,
     #[command(flatten)]
     pub(crate) access: AccessArgs,
-    /// Namespace to use
-    #[arg(long, short, default_value = "default", value_name = "NAME")]
-    pub(crate) namespace: String,
+    /// Namespace to use [default: that of the URL or of a bound user, or else default]
+    // Every subcommand accepts the flag. Those that use it show it with `offer_namespace`.
+    #[arg(long, short, value_name = "NAME", hide = true)]
+    pub(crate) namespace: Option<String>,
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,
 }
 
+/// Shows `--namespace` in the help of a subcommand.
+pub(crate) fn offer_namespace(namespace: Arg) -> Arg {
+    namespace.hide(false)
+}
+
 impl ClientArgs {
-    /// Returns the namespace of `--namespace`, or of the database in the URLs.
-    pub(crate) fn selected_namespace(&self) -> anyhow::Result<String> {
-        let mut selected = self.namespace.clone();
+    /// Returns the namespace of `--namespace` or of the database in the URLs, if there is one.
+    pub(crate) fn given_namespace(&self) -> anyhow::Result<Option<String>> {
+        let mut given = self.namespace.clone();
         for endpoint in self.endpoint.split(',') {
             let name = parse_endpoint(endpoint)?.namespace().map_err(|error| anyhow!(error.why))?;
             let Some(name) = name.filter(|name| name != "default") else { continue };
-            ensure!(
-                selected == "default" || selected == name,
-                "--endpoint selects {name}, and --namespace is {selected}: keep one of them"
-            );
-            selected = name;
+            if let Some(other) = given.filter(|it| it != "default" && *it != name) {
+                bail!("--endpoint selects {name}, and --namespace is {other}: keep one of them");
+            }
+            given = Some(name);
         }
-        Ok(selected)
+        Ok(given)
+    }
+
+    /// Returns the namespace that a subcommand on keys uses.
+    pub(crate) fn selected_namespace(&self) -> anyhow::Result<String> {
+        Ok(Client::for_keys(self)?.namespace)
     }
 }
 
@@ -155,9 +165,8 @@ impl Client {
         let mut unready = None;
         for url in urls.iter().filter(|_| urls.len() > 1) {
             let Ok(client) = Self::at(url, args) else { continue };
-            let probe = Self { timeout: PROBE_TIMEOUT, ..client };
+            let probe = client.with_timeout(PROBE_TIMEOUT);
             let status = probe.exchange("GET", "/readyz", &[], &[]).map(|it| it.status);
-            let client = Self { timeout: TIMEOUT, connection: RefCell::new(None), ..probe };
             match status {
                 Ok(200) => return Ok(client),
                 Ok(_) => unready = unready.or(Some(client)),
@@ -167,7 +176,24 @@ impl Client {
         unready.map_or_else(|| Self::at(&urls[0], args), Ok)
     }
 
-    fn at(url: &Url, args: &ClientArgs) -> anyhow::Result<Self> {
+    /// Like [`Client::new`], and selects the namespace of a bound user unless one is given.
+    pub(crate) fn for_keys(args: &ClientArgs) -> anyhow::Result<Self> {
+        let mut client = Self::new(args)?;
+        let is_named = client.login.as_ref().is_some_and(|login| login.user.is_some());
+        if is_named && args.given_namespace()?.is_none() {
+            // Any user may send this request, and its status does not matter.
+            let response = client.send_unchecked(Effect::Read, "GET", "/readyz", &[], &[])?.ok();
+            if let Some(name) = response.as_ref().and_then(|it| it.field(BOUND_NAMESPACE)) {
+                name.clone_into(&mut client.namespace);
+            }
+            // The node may close an idle connection while `set` waits for its input.
+            client.connection.take();
+        }
+        Ok(client)
+    }
+
+    /// Creates a client for one endpoint.
+    pub(crate) fn at(url: &Url, args: &ClientArgs) -> anyhow::Result<Self> {
         let (login, tls) = (args.access.login(url, None)?, args.access.tls(url));
         let address = if url.is_resp {
             &http_address(url, login.as_ref(), tls.as_ref())?
@@ -184,7 +210,7 @@ impl Client {
         Ok(Self {
             authority,
             prefix: prefix.to_owned(),
-            namespace: args.selected_namespace()?,
+            namespace: args.given_namespace()?.unwrap_or_else(|| "default".to_owned()),
             login,
             tls: tls.as_ref().map(Connector::new).transpose()?,
             timeout: TIMEOUT,
@@ -219,6 +245,45 @@ impl Client {
             timeout: TIMEOUT,
             connection: RefCell::new(None),
         }
+    }
+
+    /// Returns a client with the same settings and a connection of its own.
+    pub(crate) fn duplicate(&self) -> Self {
+        Self {
+            authority: self.authority.clone(),
+            prefix: self.prefix.clone(),
+            namespace: self.namespace.clone(),
+            login: self.login.clone(),
+            tls: self.tls.clone(),
+            timeout: self.timeout,
+            connection: RefCell::new(None),
+        }
+    }
+
+    /// Returns a client with the same credentials for the HTTP listener at `authority`.
+    pub(crate) fn redirected(&self, authority: &str) -> Self {
+        Self { authority: authority.to_owned(), prefix: String::new(), ..self.duplicate() }
+    }
+
+    /// Returns a client that waits at most `timeout` to connect, and for each read or write.
+    pub(crate) fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { timeout, ..self.duplicate() }
+    }
+
+    /// Returns the node's address, as `HOST:PORT` or `unix:PATH`.
+    pub(crate) fn authority(&self) -> &str {
+        &self.authority
+    }
+
+    /// Returns whether the node responds to `GET path` with 404. Prints nothing.
+    pub(crate) fn lacks(&self, path: &str) -> bool {
+        self.exchange("GET", path, &[], &[]).is_ok_and(|response| response.status == 404)
+    }
+
+    /// Sends `POST path` and returns the JSON body, or `None` on any error.
+    pub(crate) fn post_json(&self, path: &str, body: &Value) -> Option<Value> {
+        let response = self.exchange("POST", path, &[], body.to_string().as_bytes()).ok()?;
+        serde_json::from_slice(&response.body).ok().filter(|_| response.status < 400)
     }
 
     /// Sends `GET path` and returns the JSON body, or `None` on any error.
@@ -282,6 +347,24 @@ impl Client {
             Ok(answer) if answer.problem()["code"] == "no-such-key" => Ok(false),
             Ok(answer) => Err(report_error(&answer)),
             Err(exit) => Err(exit),
+        })
+    }
+
+    /// Like [`Client::send`] for a request without a body. If `missing_code` is set, a missing key
+    /// yields that exit code and no message.
+    pub(crate) fn send_for_key(
+        &self,
+        effect: Effect,
+        method: &str,
+        path: &str,
+        missing_code: Option<u8>,
+    ) -> anyhow::Result<Outcome> {
+        Ok(match self.send_unchecked(effect, method, path, &[], &[])? {
+            Ok(answer) if answer.status >= 400 => {
+                let code = missing_code.filter(|_| answer.problem()["code"] == "no-such-key");
+                Err(code.map_or_else(|| report_error(&answer), Exit::Missing))
+            }
+            outcome => outcome,
         })
     }
 
@@ -403,84 +486,6 @@ fn http_address(
     }
     let found = url.http_address(&client).map_err(anyhow::Error::msg);
     found.with_context(|| format!("request to {} failed", url.address))
-}
-
-/// Reads a response. Also returns whether the connection can be reused.
-fn receive(stream: &mut impl Read) -> anyhow::Result<(Response, bool)> {
-    let (mut decoder, mut bytes) = (Decoder::new(), Vec::new());
-    loop {
-        // Skip interim responses (RFC 9110, 15.2).
-        while let Some(head) = decoder.decode(&bytes, RequestMethod::Other)? {
-            let len = head.bytes.len();
-            if head.status >= 200 {
-                let Head { status, framing, is_keep_alive, .. } = head;
-                let rest = bytes.split_off(len);
-                let (body, is_complete) = receive_body(stream, framing, rest)?;
-                return Ok((Response { status, body, head: bytes }, is_keep_alive && is_complete));
-            }
-            bytes.drain(..len);
-        }
-        let read = read(stream, &mut bytes)?;
-        ensure!(read > 0, "connection closed before a response arrived");
-    }
-}
-
-/// Reads a body whose first bytes are in `rest`. Also returns whether the body ended with no extra
-/// bytes on an open connection.
-fn receive_body(
-    stream: &mut impl Read,
-    framing: Framing,
-    mut rest: Vec<u8>,
-) -> anyhow::Result<(Vec<u8>, bool)> {
-    let (mut decoder, mut body) = (Body::new(framing), Vec::new());
-    if let Framing::Length(len) = framing {
-        ensure!(
-            len <= BODY_LEN_MAX,
-            "response body of {} exceeds the limit of {}",
-            ByteSize::from(len),
-            ByteSize::from(BODY_LEN_MAX)
-        );
-        body.reserve_exact(len);
-    }
-    loop {
-        let mut at = 0;
-        loop {
-            let piece = decoder.decode(&rest[at..])?;
-            ensure!(body.len() + piece.content.len() <= BODY_LEN_MAX, "response body is too large");
-            body.extend_from_slice(piece.content);
-            at += piece.used;
-            if piece.is_last {
-                return Ok((body, at == rest.len()));
-            }
-            if piece.used == 0 {
-                break;
-            }
-        }
-        rest.drain(..at);
-        if read(stream, &mut rest)? == 0 {
-            ensure!(decoder.may_close(), "connection closed in the middle of the response");
-            return Ok((body, false));
-        }
-    }
-}
-
-/// Appends the next bytes from `stream` to `bytes`. Returns their number, or 0 at end of stream.
-fn read(stream: &mut impl Read, bytes: &mut Vec<u8>) -> anyhow::Result<usize> {
-    let before = bytes.len();
-    bytes.resize(before + READ_LEN, 0);
-    loop {
-        match stream.read(&mut bytes[before..]) {
-            Ok(len) => {
-                bytes.truncate(before + len);
-                return Ok(len);
-            }
-            Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
-                bail!("timed out after {} s", TIMEOUT.as_secs());
-            }
-            Err(error) => return Err(error.into()),
-        }
-    }
 }
 
 /// Sends a request and prints the response: verbatim with `--json`, otherwise formatted by `text`.

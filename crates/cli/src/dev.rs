@@ -73,6 +73,7 @@ struct Dev {
 pub(crate) fn run(args: &DevArgs) -> anyhow::Result<Exit> {
     let mut signals =
         Signals::new([SIGTERM, SIGINT, SIGCHLD]).context("cannot install signal handlers")?;
+    crate::startup::end();
     let memory = args.memory.map_or_else(
         || ringhold::settings::machine_memory() / 2 / u64::from(args.nodes),
         |ByteCount(all)| all,

@@ -1,9 +1,12 @@
 //! Formats the fields of JSON responses for a terminal. A missing number is shown as a dash.
 
+use std::time::Duration;
+
 use ringhold_types::size::ByteSize;
 use serde_json::Value;
 
-const MISSING: &str = "-";
+/// The text for a missing value.
+pub(crate) const MISSING: &str = "-";
 
 /// Escapes the characters that a terminal would interpret or hide.
 pub(crate) fn escaped(text: &str) -> String {
@@ -46,6 +49,19 @@ pub(crate) fn micros(value: &Value) -> String {
         Some(number) => scaled(number / 1e3, &[" ms", " s"]),
         None => MISSING.into(),
     }
+}
+
+/// Formats a duration in whole milliseconds as the flags accept it, such as `1h30m`.
+pub(crate) fn duration(duration: Duration) -> String {
+    let units = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
+    let (mut text, mut rest_ms) = (String::new(), duration.as_millis());
+    for (unit, unit_ms) in units {
+        if rest_ms >= unit_ms {
+            text.extend([&(rest_ms / unit_ms).to_string(), unit]);
+            rest_ms %= unit_ms;
+        }
+    }
+    if text.is_empty() { "0s".to_owned() } else { text }
 }
 
 /// Formats a ratio from 0 to 1.
@@ -100,6 +116,13 @@ mod tests {
         let counts = [0.0, 0.02, 9999.4, 9999.6, 99_960.0, 999_600.0].map(|it| count(&it.into()));
         assert_eq!(counts, ["0", "0.1", "9999", "10.0k", "100k", "1.0M"]);
         assert_eq!([7, 1000, 2_500_000].map(|it| micros(&it.into())), ["7 µs", "1.0 ms", "2.5 s"]);
+    }
+
+    #[test]
+    fn durations_are_exact_and_can_be_parsed_again() {
+        for text in ["0s", "250ms", "1s500ms", "5m", "1h30m", "3650d", "1d1s"] {
+            assert_eq!(duration(ringhold_types::quantity::parse_duration(text).unwrap()), text);
+        }
     }
 
     #[test]

@@ -9,20 +9,25 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use crate::Exit;
-use crate::client::{Client, ClientArgs, Effect, Outcome, Response, encoded};
+use crate::client::{Client, ClientArgs, Effect, Response, encoded, offer_namespace};
 use crate::key::{Key, line, line_of_base64};
 
 /// The flags of `get`.
 #[derive(Args, Clone, Debug)]
+#[command(mut_arg("namespace", offer_namespace))]
 pub(crate) struct GetArgs {
     /// Key to read, literal or as base64:…
     key: Key,
+    /// Exit with this code and no message if the key is missing [default: 1, as for any failure]
+    #[arg(long, value_name = "CODE")]
+    missing_exit_code: Option<u8>,
     #[command(flatten)]
     client: ClientArgs,
 }
 
 /// The flags of `set`.
 #[derive(Args, Clone, Debug)]
+#[command(mut_arg("namespace", offer_namespace))]
 pub(crate) struct SetArgs {
     /// Key to write, literal or as base64:…
     key: Key,
@@ -52,6 +57,7 @@ pub(crate) struct SetArgs {
 
 /// The flags of `del`.
 #[derive(Args, Clone, Debug)]
+#[command(mut_arg("namespace", offer_namespace))]
 pub(crate) struct DelArgs {
     /// Keys to delete, literal or as base64:…
     #[arg(required = true)]
@@ -62,6 +68,7 @@ pub(crate) struct DelArgs {
 
 /// The flags of `incr`.
 #[derive(Args, Clone, Debug)]
+#[command(mut_arg("namespace", offer_namespace))]
 pub(crate) struct IncrArgs {
     /// Key of the counter, literal or as base64:…
     key: Key,
@@ -80,18 +87,23 @@ pub(crate) struct IncrArgs {
 
 /// The flags of `ttl`.
 #[derive(Args, Clone, Debug)]
+#[command(mut_arg("namespace", offer_namespace))]
 pub(crate) struct TtlArgs {
     /// Key, literal or as base64:…
     key: Key,
     /// Set the time to live instead of printing it
     #[arg(long, value_name = "DURATION")]
     set: Option<String>,
+    /// Exit with this code and no message if the key is missing [default: 1, as for any failure]
+    #[arg(long, value_name = "CODE")]
+    missing_exit_code: Option<u8>,
     #[command(flatten)]
     client: ClientArgs,
 }
 
 /// The flags of `keys`.
 #[derive(Args, Clone, Debug)]
+#[command(mut_arg("namespace", offer_namespace))]
 pub(crate) struct KeysArgs {
     /// List only keys with this prefix, literal or as base64:…
     #[arg(long, default_value = "")]
@@ -134,9 +146,9 @@ fn bytes_json(name: &str, bytes: &[u8]) -> (String, Value) {
 
 /// Runs `ringhold get`, which prints the raw value without a trailing newline.
 pub(crate) fn get(args: &GetArgs) -> anyhow::Result<Exit> {
-    let client = Client::new(&args.client)?;
+    let client = Client::for_keys(&args.client)?;
     let path = client.key_path(&args.key, "");
-    let response = match client.send(Effect::Read, "GET", &path, &[], &[])? {
+    let response = match client.send_for_key(Effect::Read, "GET", &path, args.missing_exit_code)? {
         Ok(response) => response,
         Err(exit) => return Ok(exit),
     };
@@ -150,7 +162,7 @@ pub(crate) fn get(args: &GetArgs) -> anyhow::Result<Exit> {
 
 /// Runs `ringhold set`.
 pub(crate) fn set(args: &SetArgs) -> anyhow::Result<Exit> {
-    let client = Client::new(&args.client)?;
+    let client = Client::for_keys(&args.client)?;
     let value = match (&args.value, &args.file) {
         (Some(value), _) => value.clone().into_encoded_bytes(),
         (None, Some(path)) => {
@@ -197,7 +209,7 @@ pub(crate) fn set(args: &SetArgs) -> anyhow::Result<Exit> {
 
 /// Runs `ringhold del`. Deleting a missing key counts as success.
 pub(crate) fn del(args: &DelArgs) -> anyhow::Result<Exit> {
-    let client = Client::new(&args.client)?;
+    let client = Client::for_keys(&args.client)?;
     let mut deleted = 0;
     for key in &args.keys {
         match client.delete(key)? {
@@ -210,7 +222,7 @@ pub(crate) fn del(args: &DelArgs) -> anyhow::Result<Exit> {
 
 /// Runs `ringhold incr`, which prints the new value.
 pub(crate) fn incr(args: &IncrArgs) -> anyhow::Result<Exit> {
-    let client = Client::new(&args.client)?;
+    let client = Client::for_keys(&args.client)?;
     let mut suffix = format!(":incr?by={}&initial={}", args.by, args.initial);
     if let Some(ttl) = &args.ttl {
         suffix.extend(["&ttl=", &encoded(ttl)]);
@@ -231,15 +243,15 @@ pub(crate) fn incr(args: &IncrArgs) -> anyhow::Result<Exit> {
 
 /// Runs `ringhold ttl`, which prints whole seconds or `none`.
 pub(crate) fn ttl(args: &TtlArgs) -> anyhow::Result<Exit> {
-    let client = Client::new(&args.client)?;
+    let client = Client::for_keys(&args.client)?;
     if let Some(ttl) = &args.set {
         let path = client.key_path(&args.key, &format!(":touch?ttl={}", encoded(ttl)));
-        let sent: Outcome = client.send(Effect::Write, "POST", &path, &[], &[])?;
+        let sent = client.send_for_key(Effect::Write, "POST", &path, args.missing_exit_code)?;
         return Ok(sent.map_or_else(|exit| exit, |_| Exit::Done));
     }
     let path = client.key_path(&args.key, "");
     // Use GET, because a response to HEAD has no body to describe an error.
-    let response = match client.send(Effect::Read, "GET", &path, &[], &[])? {
+    let response = match client.send_for_key(Effect::Read, "GET", &path, args.missing_exit_code)? {
         Ok(response) => response,
         Err(exit) => return Ok(exit),
     };
@@ -260,7 +272,7 @@ pub(crate) fn ttl(args: &TtlArgs) -> anyhow::Result<Exit> {
 /// Runs `ringhold keys`, which fetches all pages and prints one key per line in a form that other
 /// subcommands accept.
 pub(crate) fn keys(args: &KeysArgs) -> anyhow::Result<Exit> {
-    let client = Client::new(&args.client)?;
+    let client = Client::for_keys(&args.client)?;
     let mut cursor = "0".to_owned();
     let mut left = args.limit.unwrap_or(usize::MAX);
     while left > 0 {

@@ -12,6 +12,7 @@ mod client;
 mod clients;
 mod cluster;
 mod config;
+mod confirm;
 mod dev;
 mod dial;
 mod environment;
@@ -26,15 +27,18 @@ mod misses;
 mod namespaces;
 mod node;
 mod operation;
+mod profile;
 mod rebalance;
 mod redis_server;
 mod ring;
 mod serve;
 mod slowlog;
+mod startup;
 mod status;
 mod top;
 mod transfer;
 mod users;
+mod version;
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -58,6 +62,8 @@ pub(crate) enum Exit {
     Usage,
     /// No response arrived, so the command may or may not have taken effect.
     Unknown,
+    /// The key is missing, and the user has chosen this code for that.
+    Missing(u8),
 }
 
 impl From<Exit> for ExitCode {
@@ -67,21 +73,23 @@ impl From<Exit> for ExitCode {
             Exit::NotDone => Self::from(1),
             Exit::Usage => Self::from(2),
             Exit::Unknown => Self::from(3),
+            Exit::Missing(code) => Self::from(code),
         }
     }
 }
 
 fn main() -> ExitCode {
-    let command_line = environment::without_empty(Cli::command());
-    let (words, mut warnings) =
-        match redis_server::translate(std::env::args_os().collect(), &command_line) {
-            Ok(translated) => translated,
-            Err(error) => {
-                print_stderr(&format!("error: {error:#}"));
-                return Exit::Usage.into();
-            }
-        };
-    let matches = command_line.get_matches_from(words);
+    if std::process::id() == 1 {
+        // `serve` begins in any case, but only after the flags have been read.
+        startup::begin().unwrap_or_else(|error| print_stderr(&format!("warning: {error:#}")));
+    }
+    let (matches, mut warnings) = match parse() {
+        Ok(parsed) => parsed,
+        Err(error) => {
+            print_stderr(&format!("error: {error:#}"));
+            return Exit::Usage.into();
+        }
+    };
     let command = match Cli::from_arg_matches(&matches) {
         Ok(cli) => cli.command,
         Err(error) => error.exit(),
@@ -89,6 +97,9 @@ fn main() -> ExitCode {
     warnings.extend(environment::warnings(&Cli::command(), matches.subcommand_name()));
     if !matches!(command, Command::Serve(_)) {
         warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
+    }
+    if !matches!(command, Command::Serve(_) | Command::Dev(_)) {
+        startup::end();
     }
     match run(command, &matches, &warnings) {
         Ok(exit) => exit.into(),
@@ -98,6 +109,18 @@ fn main() -> ExitCode {
             Exit::NotDone.into()
         }
     }
+}
+
+/// Reads the command line, the environment and a profile. Also returns the warnings.
+fn parse() -> anyhow::Result<(ArgMatches, Vec<String>)> {
+    let command_line = || environment::without_empty(Cli::command());
+    let plain = command_line();
+    let (words, warnings) = redis_server::translate(std::env::args_os().collect(), &plain)?;
+    let matches = plain.get_matches_from(&words);
+    Ok(match profile::selected(&matches)? {
+        Some(profile) => (profile.apply(command_line()).get_matches_from(&words), warnings),
+        None => (matches, warnings),
+    })
 }
 
 fn run(command: Command, matches: &ArgMatches, warnings: &[String]) -> anyhow::Result<Exit> {
@@ -134,7 +157,7 @@ fn run(command: Command, matches: &ArgMatches, warnings: &[String]) -> anyhow::R
             None => Ok(Exit::Usage),
         },
         Command::Bench(args) => bench::run(&args),
-        Command::Version(args) => status::version(&args),
+        Command::Version(args) => version::run(&args),
         Command::Completions(args) => status::completions(&args),
         Command::Manual(args) => manual::run(&args),
     }

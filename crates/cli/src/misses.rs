@@ -5,12 +5,13 @@ use clap::Args;
 use serde_json::Value;
 
 use crate::Exit;
-use crate::client::{ClientArgs, Effect, encoded, send_and_print};
+use crate::client::{ClientArgs, Effect, encoded, offer_namespace, send_and_print};
 use crate::format::{bytes, count, list, percent, table, text, unreported};
 use crate::key::Key;
 
 /// The flags of `explain`.
 #[derive(Args, Clone, Debug)]
+#[command(mut_arg("namespace", offer_namespace))]
 pub(crate) struct ExplainArgs {
     /// Key, literal or as base64:…
     key: Key,

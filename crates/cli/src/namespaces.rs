@@ -1,11 +1,17 @@
 //! `ringhold ns`: manages namespaces.
 
+use anyhow::ensure;
 use clap::{Args, Subcommand};
+use ringhold_types::limits::DATABASES;
+use ringhold_types::quantity::parse_duration;
 use ringhold_types::size::ByteSize;
 use serde_json::Value;
 
 use crate::Exit;
 use crate::client::{Client, ClientArgs, Effect, encoded, send_and_print};
+use crate::confirm::{ConfirmArgs, Preview};
+use crate::format::duration;
+use crate::operation::change;
 
 /// The flags of `ns`.
 #[derive(Args, Clone, Debug)]
@@ -24,8 +30,10 @@ enum Action {
     Set(SetArgs),
     /// Change the given settings of a namespace and keep the others
     Update(SetArgs),
+    /// Delete all keys of a namespace and keep its settings
+    Flush(DeleteArgs),
     /// Delete a namespace and all its keys
-    Del(NameArgs),
+    Del(DeleteArgs),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -38,6 +46,16 @@ struct ListArgs {
 struct NameArgs {
     /// Namespace name
     name: String,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+#[derive(Args, Clone, Debug)]
+struct DeleteArgs {
+    /// Namespace name
+    name: String,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -94,11 +112,36 @@ pub(crate) fn run(args: &NamespacesArgs) -> anyhow::Result<Exit> {
                 Err(exit) => Ok(exit),
             }
         }
-        Action::Del(args) => {
-            let path = format!("/v1/ns/{}", encoded(&args.name));
-            send_and_print(&args.client, Effect::Write, "DELETE", &path, &[], |_| String::new())
-        }
+        Action::Flush(args) => flush(args),
+        Action::Del(args) => delete(args),
     }
+}
+
+fn flush(DeleteArgs { name, confirm, client }: &DeleteArgs) -> anyhow::Result<Exit> {
+    let path = &format!("/v1/ns/{}", encoded(name));
+    let describe = &|it: &Value| Ok(format!("would delete {} in the namespace {name}\n", keys(it)));
+    confirm.guard(client, &Preview { method: "GET", path, describe }, || {
+        change(client, "DELETE", &format!("{path}/keys?all=true"), &[])
+    })
+}
+
+fn delete(DeleteArgs { name, confirm, client }: &DeleteArgs) -> anyhow::Result<Exit> {
+    let path = &format!("/v1/ns/{}", encoded(name));
+    let describe = &|it: &Value| {
+        let is_database = name == "default" || (1..DATABASES).any(|it| *name == format!("db{it}"));
+        ensure!(!is_database, "a database cannot be deleted: empty it with `ringhold ns flush`");
+        Ok(format!("would delete the namespace {name} and {} in it\n", keys(it)))
+    };
+    confirm.guard(client, &Preview { method: "GET", path, describe }, || {
+        send_and_print(client, Effect::Write, "DELETE", path, &[], |_| String::new())
+    })
+}
+
+/// Formats the number of keys in a namespace.
+fn keys(namespace: &Value) -> String {
+    let bound = if namespace["entries_partial"] == true { "at least " } else { "" };
+    let plural = if namespace["entries"] == 1 { "" } else { "s" };
+    format!("{bound}{} key{plural}", namespace["entries"])
 }
 
 /// Replaces the namespace's settings with the given flags, taking the others from `current`.
@@ -144,6 +187,12 @@ fn size(value: &Value) -> String {
     value.as_u64().map_or_else(|| "none".to_owned(), |len| ByteSize(len).to_string())
 }
 
+/// Formats a time to live, or `none` for null.
+fn ttl(value: &Value) -> String {
+    let parsed = value.as_str().and_then(|text| parse_duration(text).ok());
+    parsed.map_or_else(|| plain_text(value, "none"), duration)
+}
+
 /// Formats a namespace as one line.
 fn line(row: &Value) -> String {
     let eviction = if row["eviction"].as_bool().unwrap_or(true) {
@@ -156,7 +205,7 @@ fn line(row: &Value) -> String {
         "{:<24} quota {:<14} ttl {:<14} {:<8} {eviction}{layout}\n",
         plain_text(&row["name"], ""),
         size(&row["quota"]),
-        plain_text(&row["default_ttl"], "none"),
+        ttl(&row["default_ttl"]),
         plain_text(&row["ack"], ""),
     )
 }
@@ -177,6 +226,7 @@ fn table(row: &Value) -> String {
     .iter()
     .map(|name| match *name {
         "quota" | "used_bytes" => format!("{name:<14}{}\n", size(&row[*name])),
+        "default_ttl" => format!("{name:<14}{}\n", ttl(&row[*name])),
         "layout" => format!("{name:<14}{}\n", plain_text(&row[*name], "sharded")),
         "cross_slot" => {
             format!("{name:<14}{}\n", plain_text(&row["cross_slot_transactions"], "allow"))

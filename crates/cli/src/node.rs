@@ -10,9 +10,11 @@ use serde_json::{Value, json};
 use crate::Exit;
 use crate::bench::clock;
 use crate::client::{Client, ClientArgs, Effect, encoded, send_and_print};
-use crate::format::list;
+use crate::confirm::{ConfirmArgs, Preview};
+use crate::format::{list, text};
 use crate::operation::change;
-use crate::status::table_of_nodes;
+use crate::rebalance::plan;
+use crate::status::{add_versions, table_of_nodes};
 
 /// Interval between the checks of `safe-to-stop --wait`.
 const POLL_PERIOD: Duration = Duration::from_millis(200);
@@ -26,7 +28,7 @@ pub(crate) struct NodeArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Action {
-    /// List the nodes and their slot counts
+    /// List the nodes with their slot counts, zones and versions
     List(ListArgs),
     /// Add a running standby node (serve --standby --join …) and move its share of the slots to it
     Add(AddArgs),
@@ -54,6 +56,9 @@ struct SafeToStopArgs {
     /// Seconds to wait for that
     #[arg(long, value_name = "SECONDS", default_value_t = 0)]
     wait: u32,
+    /// Seconds to pause afterward, whatever the result, so that load balancers can drop the node
+    #[arg(long, value_name = "SECONDS", default_value_t = 0)]
+    delay: u32,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -99,6 +104,8 @@ struct RemoveArgs {
     #[arg(long, requires = "dead")]
     force: bool,
     #[command(flatten)]
+    confirm: ConfirmArgs,
+    #[command(flatten)]
     client: ClientArgs,
 }
 
@@ -116,24 +123,17 @@ struct DrainArgs {
 /// Runs `ringhold node`.
 pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<Exit> {
     match &args.action {
-        Action::List(args) => {
-            let path = "/v1/cluster?slots=false";
-            send_and_print(&args.client, Effect::Read, "GET", path, &[], table_of_nodes)
-        }
+        Action::List(args) => list_nodes(&args.client),
         Action::Ready(args) => check_ready(&args.client),
         Action::SafeToStop(args) => {
-            let (client, path) = (Client::new(&args.client)?, "/v1/node/safe-to-stop");
-            let deadline = clock::now() + Duration::from_secs(args.wait.into());
-            while clock::now() < deadline
-                && client.get_json(path).is_none()
-                && may_become_safe(&client)
-            {
-                std::thread::park_timeout(POLL_PERIOD);
+            let outcome = await_safe_stop(args);
+            // The pause comes last. Nodes that are stopped together then all make their checks
+            // while the others still run, and none waits for a node that will not return.
+            let end = clock::now() + Duration::from_secs(args.delay.into());
+            while clock::now() < end {
+                std::thread::park_timeout(end.saturating_duration_since(clock::now()));
             }
-            let text = |check: &Value| {
-                format!("node {} is safe to stop\n", check["node"].as_str().unwrap_or_default())
-            };
-            send_and_print(&args.client, Effect::Read, "GET", path, &[], text)
+            outcome
         }
         Action::Add(args) => {
             let mut body = placement_body(args.weight, args.zone.as_deref());
@@ -145,18 +145,53 @@ pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<Exit> {
             let body = placement_body(args.weight, args.zone.as_deref()).to_string();
             change(&args.client, "PATCH", &path, body.as_bytes())
         }
-        Action::Remove(args) => {
-            let mode = if args.dead { "dead" } else { "drain" };
-            let node = encoded(&args.node);
-            let path = format!("/v1/cluster/nodes/{node}?mode={mode}&force={}", args.force);
-            change(&args.client, "DELETE", &path, &[])
-        }
+        Action::Remove(args) => remove(args),
         Action::Drain(args) => {
             let path = format!("/v1/cluster/nodes/{}", encoded(&args.node));
             let body = json!({ "drain": !args.undo }).to_string();
             change(&args.client, "PATCH", &path, body.as_bytes())
         }
     }
+}
+
+fn list_nodes(args: &ClientArgs) -> anyhow::Result<Exit> {
+    let client = Client::new(args)?;
+    let response = match client.send(Effect::Read, "GET", "/v1/cluster?slots=false", &[], &[])? {
+        Ok(response) => response,
+        Err(exit) => return Ok(exit),
+    };
+    let mut cluster = serde_json::from_slice(&response.body).context("invalid JSON response")?;
+    add_versions(&mut cluster, &client.get_json("/v1/cluster/overview").unwrap_or_default());
+    let text = if args.json { format!("{cluster}\n") } else { table_of_nodes(&cluster) };
+    std::io::stdout().write_all(text.as_bytes()).context(crate::STDOUT)?;
+    Ok(Exit::Done)
+}
+
+fn remove(args: &RemoveArgs) -> anyhow::Result<Exit> {
+    let mode = if args.dead { "dead" } else { "drain" };
+    let path =
+        format!("/v1/cluster/nodes/{}?mode={mode}&force={}", encoded(&args.node), args.force);
+    let describe = &|plan: &Value| Ok(describe_removal(&args.node, plan));
+    let preview = Preview { method: "DELETE", path: &format!("{path}&dry_run=true"), describe };
+    args.confirm.guard(&args.client, &preview, || change(&args.client, "DELETE", &path, &[]))
+}
+
+fn describe_removal(node: &str, removal: &Value) -> String {
+    let lost = removal["slots_lost"].as_u64().filter(|count| *count > 0);
+    let lost = lost.map(|count| format!("{count} slots would lose their only replica"));
+    let warnings = list(&removal["warnings"]).iter().map(text).chain(lost);
+    let lines = [format!("would remove the node {node}\n"), plan(removal)].into_iter();
+    lines.chain(warnings.map(|warning| format!("warning: {warning}\n"))).collect()
+}
+
+fn await_safe_stop(args: &SafeToStopArgs) -> anyhow::Result<Exit> {
+    let (client, path) = (Client::new(&args.client)?, "/v1/node/safe-to-stop");
+    let deadline = clock::now() + Duration::from_secs(args.wait.into());
+    while clock::now() < deadline && client.get_json(path).is_none() && may_become_safe(&client) {
+        std::thread::park_timeout(POLL_PERIOD);
+    }
+    let text = |check: &Value| format!("node {} is safe to stop\n", text(&check["node"]));
+    send_and_print(&args.client, Effect::Read, "GET", path, &[], text)
 }
 
 /// Returns whether the cluster has three nodes, even if some are down. With fewer, one is the only

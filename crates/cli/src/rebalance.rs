@@ -28,7 +28,7 @@ pub(crate) fn run(args: &RebalanceArgs) -> anyhow::Result<Exit> {
 }
 
 /// Formats a plan as one line per move, followed by a summary.
-fn plan(plan: &Value) -> String {
+pub(crate) fn plan(plan: &Value) -> String {
     let name = |value: &Value| value.as_str().unwrap_or("(new replicas)").to_owned();
     let size = |value: &Value| ByteSize(value.as_u64().unwrap_or(0));
     let moves = plan["moves"].as_array().map_or(&[][..], Vec::as_slice);

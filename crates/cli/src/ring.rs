@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use serde_json::Value;
 
 use crate::Exit;
-use crate::client::{ClientArgs, Effect, encoded, send_and_print};
+use crate::client::{ClientArgs, Effect, encoded, offer_namespace, send_and_print};
 use crate::key::Key;
 
 /// Number of slots in a cluster.
@@ -36,6 +36,7 @@ struct ShowArgs {
 }
 
 #[derive(Args, Clone, Debug)]
+#[command(mut_arg("namespace", offer_namespace))]
 struct LocateArgs {
     /// Key, literal or as base64:…
     key: Key,
@@ -86,7 +87,7 @@ pub(crate) fn bar(share: f64) -> String {
     (0..BAR_LEN).take_while(|&idx| (idx as f64) < share * BAR_LEN as f64).map(|_| '█').collect()
 }
 
-/// Formats a key's slot, primary and backups.
+/// Formats a key's slot, primary and replicas.
 fn location(location: &Value) -> String {
     let node = |node: &Value| {
         let text = |value: &Value| value.as_str().unwrap_or("none").to_owned();

@@ -9,7 +9,6 @@ mod supervision;
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
@@ -19,8 +18,8 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use tracing::{error, info, warn};
 
-use crate::Exit;
 use crate::log::Log;
+use crate::{Exit, startup};
 use banner::{announce, log_start};
 pub(crate) use flags::{ServeArgs, check, settings};
 use stop::leave;
@@ -34,6 +33,7 @@ const SIGNALS: [i32; 3] = [SIGTERM, SIGINT, SIGHUP];
 ///
 /// Fails if the settings are invalid or the node cannot start. The message names the fix.
 pub(crate) fn run(mut args: ServeArgs, warnings: &[String]) -> anyhow::Result<Exit> {
+    startup::begin()?;
     // A file that cannot be read is reported below, in the log format that the flags select.
     args.log = args.log.or_file(&args.read_file().unwrap_or_default());
     let is_json = args.log.is_json();
@@ -61,20 +61,8 @@ fn serve(args: ServeArgs, log: &Log) -> anyhow::Result<Exit> {
     crate::redis_server::leftovers(&settings).iter().for_each(|warning| warn!("{warning}"));
     let mut signals = Signals::new(SIGNALS).context("cannot install signal handlers")?;
     raise_open_file_limit(&settings);
-    // During startup a signal terminates the process at once: there is nothing to drain yet, and
-    // joining can take a long time. The default action would not do, because it does not apply to
-    // the first process of a container.
-    let is_starting = Arc::new(AtomicBool::new(true));
-    for signal in [SIGTERM, SIGINT] {
-        signal_hook::flag::register_conditional_shutdown(
-            signal,
-            128 + signal,
-            Arc::clone(&is_starting),
-        )
-        .context("cannot install signal handlers")?;
-    }
     let node = Node::start_with(&settings)?;
-    is_starting.store(false, Ordering::Relaxed);
+    startup::end();
     if is_json {
         log_start(&node, &settings);
     } else {

@@ -1,4 +1,4 @@
-//! `ringhold status`, `ringhold version` and `ringhold completions`.
+//! `ringhold status` and `ringhold completions`.
 
 use std::io::Write;
 use std::time::Duration;
@@ -7,12 +7,14 @@ use anyhow::Context;
 use clap::{Args, CommandFactory};
 use clap_complete::Shell;
 use ringhold_types::size::ByteSize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::Exit;
 use crate::args::Cli;
 use crate::client::{Client, ClientArgs, Effect};
-use crate::format::{bytes, count, list, micros, percent, table, text, unreported};
+use crate::format::{
+    MISSING, bytes, count, duration, list, micros, percent, table, text, unreported,
+};
 use crate::operation::bytes_moved;
 use crate::ring::bar;
 
@@ -27,14 +29,6 @@ pub(crate) struct StatusArgs {
     /// Show the load on each node and on the busiest slots
     #[arg(long)]
     load: bool,
-}
-
-/// The flags of `version`.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct VersionArgs {
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 /// The flags of `completions`.
@@ -64,6 +58,7 @@ pub(crate) fn status(args: &StatusArgs) -> anyhow::Result<Exit> {
         serde_json::from_slice(&response.body).context("invalid JSON response")?;
     // An older node does not have this route.
     let overview = client.get_json("/v1/cluster/overview");
+    add_versions(&mut cluster, overview.as_ref().unwrap_or(&Value::Null));
     let running = running_operations(&client);
     let mut out = std::io::stdout().lock();
     if args.client.json {
@@ -84,7 +79,7 @@ pub(crate) fn status(args: &StatusArgs) -> anyhow::Result<Exit> {
         ("version", node["version"].as_str().unwrap_or_default().to_owned()),
         ("state", node["state"].as_str().unwrap_or_default().to_owned()),
         ("quorum", quorum_text(&node).to_owned()),
-        ("uptime", format!("{} s", number(&node["uptime_s"]))),
+        ("uptime", duration(Duration::from_secs(number(&node["uptime_s"])))),
         ("connections", number(&node["connections"]).to_string()),
         ("entries", number(&node["entries"]).to_string()),
         ("memory", format!("{} of {}", size(&memory["used_bytes"]), size(&memory["limit_bytes"]))),
@@ -245,10 +240,21 @@ fn progress(operation: &Value) -> String {
     format!("{name:<16} {bar} {done} of {total} slots{}{left}\n", bytes_moved(operation))
 }
 
+/// Copies each node's version from the overview. It is null for a node that did not report one.
+pub(crate) fn add_versions(cluster: &mut Value, overview: &Value) {
+    for node in cluster.get_mut("nodes").and_then(Value::as_array_mut).into_iter().flatten() {
+        let report = list(&overview["nodes"]).iter().find(|it| it["name"] == node["name"]);
+        node["version"] = report.map(|it| it["version"].clone()).into();
+    }
+}
+
 /// Formats the cluster's nodes as an aligned table, omitting those that have left.
 pub(crate) fn table_of_nodes(cluster: &Value) -> String {
     let nodes = list(&cluster["nodes"]).iter().filter(|node| !has_left(node));
-    table(["NODE", "STATE", "PRIMARIES", "REPLICAS", "HTTP", "PEER"], nodes.map(row))
+    table(
+        ["NODE", "STATE", "PRIMARIES", "REPLICAS", "HTTP", "PEER", "ZONE", "VERSION"],
+        nodes.map(row),
+    )
 }
 
 /// Returns whether a node was removed, or has stopped after handing over its slots.
@@ -258,10 +264,13 @@ pub(crate) fn has_left(node: &Value) -> bool {
 }
 
 /// Returns the table cells for one node.
-fn row(node: &Value) -> [String; 6] {
+fn row(node: &Value) -> [String; 8] {
     let state = if node["alive"] == true { text(&node["state"]) } else { "dead".to_owned() };
     let slots = |name: &str| node[name].as_u64().unwrap_or(0).to_string();
     let address = |name: &str| text(&node[name][0]);
+    let optional = |name: &str| {
+        Some(text(&node[name])).filter(|it| !it.is_empty()).unwrap_or_else(|| MISSING.into())
+    };
     [
         text(&node["name"]),
         state,
@@ -269,21 +278,9 @@ fn row(node: &Value) -> [String; 6] {
         slots("copies"),
         address("http"),
         address("peer"),
+        optional("zone"),
+        optional("version"),
     ]
-}
-
-/// Runs `ringhold version`.
-pub(crate) fn version(args: &VersionArgs) -> anyhow::Result<Exit> {
-    let version = env!("CARGO_PKG_VERSION");
-    let target = format!("{}-{}", std::env::consts::ARCH, std::env::consts::OS);
-    let mut out = std::io::stdout().lock();
-    if args.json {
-        writeln!(out, "{}", json!({ "version": version, "target": target }))
-    } else {
-        writeln!(out, "ringhold {version} ({target})")
-    }
-    .context(crate::STDOUT)?;
-    Ok(Exit::Done)
 }
 
 /// Runs `ringhold completions`.
@@ -297,6 +294,8 @@ pub(crate) fn completions(args: &CompletionsArgs) -> anyhow::Result<Exit> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

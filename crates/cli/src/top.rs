@@ -1,14 +1,12 @@
 //! `ringhold top`: a live view of the cluster in the terminal.
-//!
-//! Each resource is polled by its own thread, so a slow response delays neither the others nor the
-//! keyboard.
 
+mod polling;
 mod screen;
 
 use std::io::{IsTerminal, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::mpsc::{Receiver, sync_channel};
+use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -16,22 +14,15 @@ use clap::Args;
 use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
 use ringhold_types::quantity::parse_duration;
-use serde_json::{Value, json};
+use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGQUIT, SIGTERM};
 
 use crate::Exit;
 use crate::bench::clock;
 use crate::client::{Client, ClientArgs};
+use polling::{OVERVIEW, RESOURCES, Update};
 use screen::Screen;
 
-/// The name of each polled resource in the screen's data, and its path.
-const RESOURCES: [(&str, &str); 4] = [
-    OVERVIEW,
-    ("cluster", "/v1/cluster?slots=false"),
-    ("hotkeys", "/v1/hotkeys?limit=20"),
-    ("operations", "/v1/cluster/operations"),
-];
-const OVERVIEW: (&str, &str) = ("overview", "/v1/cluster/overview");
 /// The longest wait for a key press before checking for responses and signals.
 const INPUT_WAIT: Duration = Duration::from_millis(100);
 /// The figures are marked as stale when an overview is overdue by this much.
@@ -50,9 +41,6 @@ pub(crate) struct TopArgs {
     client: ClientArgs,
 }
 
-/// The name of a resource and the result of polling it.
-type Update = (&'static str, anyhow::Result<Value>);
-
 /// Runs `ringhold top`.
 pub(crate) fn run(args: &TopArgs) -> anyhow::Result<Exit> {
     let client = Client::new(&args.client)?;
@@ -66,8 +54,7 @@ pub(crate) fn run(args: &TopArgs) -> anyhow::Result<Exit> {
         std::io::stdout().lock().write_all(text.as_bytes()).context(crate::STDOUT)?;
         return Ok(Exit::Done);
     }
-    drop(client);
-    let updates = start_polling(args)?;
+    let updates = polling::start(client, args.client.clone(), args.interval)?;
     let is_stopped = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGQUIT, SIGTERM] {
         signal_hook::flag::register(signal, Arc::clone(&is_stopped))?;
@@ -85,22 +72,6 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
     let interval = parse_duration(text).map_err(|error| error.to_string())?;
     let is_valid = (INPUT_WAIT..=Duration::from_secs(3600)).contains(&interval);
     if is_valid { Ok(interval) } else { Err("expected 100ms to 1h".to_owned()) }
-}
-
-fn start_polling(args: &TopArgs) -> anyhow::Result<Receiver<Update>> {
-    let (sender, updates) = sync_channel(RESOURCES.len());
-    for (name, path) in RESOURCES {
-        let (client, sender, interval) =
-            (Client::new(&args.client)?, sender.clone(), args.interval);
-        std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-            // The second attempt replaces a connection that the server closed while it was idle.
-            let poll = || client.try_get_json(path).or_else(|_| client.try_get_json(path));
-            while sender.send((name, poll())).is_ok() {
-                std::thread::park_timeout(interval);
-            }
-        })?;
-    }
-    Ok(updates)
 }
 
 /// Redraws the screen whenever it changes, until the user quits.

@@ -6,7 +6,7 @@ use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use crate::client::{ClientArgs, Effect, send_and_print};
+use crate::client::{Client, ClientArgs, Effect, encoded, send_and_print};
 use crate::{Exit, format, print_stderr};
 
 /// The flags of `user`.
@@ -65,13 +65,40 @@ pub(crate) fn run(args: &UsersArgs) -> anyhow::Result<Exit> {
             let login = new_password_file.as_deref().map(login_rules).transpose()?;
             let rules = rules.iter().chain(login.iter().flatten()).map(String::as_str);
             let args: Vec<_> = ["SETUSER", name].into_iter().chain(rules).collect();
-            acl(client, &args, |_| String::new())
+            let exit = acl(client, &args, |_| String::new())?;
+            if exit == Exit::Done {
+                let warnings = obstacles(&Client::new(client)?, name);
+                warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
+            }
+            Ok(exit)
         }
         Action::Del { name, client } => acl(client, &["DELUSER", name], |count| {
             if count == 0 { "there is no such user\n" } else { "" }.to_owned()
         }),
         Action::Load { file, client } => load(file, client),
     }
+}
+
+/// Returns the reasons why a user cannot work yet, as far as the caller may read them.
+fn obstacles(client: &Client, name: &str) -> Vec<String> {
+    let users = client.post_json("/v1/commands", &json!({ "command": ["ACL", "LIST"] }));
+    let (users, start) = (users.unwrap_or_default(), format!("user {name} "));
+    let mut lines = format::list(&users["result"]).iter().filter_map(Value::as_str);
+    let Some(rules) = lines.find_map(|line| line.strip_prefix(&start)) else { return Vec::new() };
+    let rules = Vec::from_iter(rules.split(' '));
+    let has_login = rules.iter().any(|rule| *rule == "nopass" || rule.starts_with('#'));
+    let login = match (rules.contains(&"off"), has_login) {
+        (true, true) => Some("is disabled: the rule `on` enables it"),
+        (true, false) => Some("is disabled: --new-password-file enables it"),
+        (false, false) => Some("has no password and cannot log in: pass --new-password-file"),
+        (false, true) => None,
+    };
+    let bound = rules.iter().find_map(|rule| rule.strip_prefix("bind="));
+    let missing = bound.filter(|it| client.lacks(&format!("/v1/ns/{}", encoded(it)))).map(|it| {
+        format!("is bound to the namespace {it}, which does not exist: run `ringhold ns set {it}`")
+    });
+    let reasons = login.into_iter().chain(missing.as_deref());
+    reasons.map(|reason| format::escaped(&format!("the user {name} {reason}"))).collect()
 }
 
 fn login_rules(path: &Path) -> anyhow::Result<Vec<String>> {

@@ -33,6 +33,8 @@ use crate::shared::Shared;
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Figures {
+    /// The node's release. Release 0.1.0 does not report it.
+    pub(crate) version: Option<String>,
     /// The last few seconds.
     pub(crate) recent: Interval,
     pub(crate) memory_limit_bytes: u64,
@@ -75,6 +77,7 @@ impl Recorder {
         }
         let memory_used_bytes = shared.node.budget.used();
         Figures {
+            version: Some(env!("CARGO_PKG_VERSION").to_owned()),
             recent: Interval { memory_used_bytes, ..self.history.lock().recent() },
             memory_limit_bytes: shared.node.budget.limit(),
             connections: shared.node.connections() as u64,

@@ -59,9 +59,15 @@ memcached:
 # Port 26379. Port 7379 serves Sentinel clients in any case.
 sentinel:
   enabled: false
-# Lets Redis Cluster clients read from backups, through port 7390.
+# Lets Redis Cluster clients read from replicas, through port 7390.
 replicaReads:
   enabled: false
+
+# Redirects Redis Cluster and Sentinel clients to the pods' DNS names instead of their IP addresses.
+# TLS always does.
+announceNames: false
+# Uses IPv6 instead of IPv4. Kubernetes cannot change this for an installed release.
+ipv6: false
 
 # The service for clients.
 service:
@@ -110,10 +116,11 @@ zones:
 preStop:
   # One of safeToStop, sleep (Kubernetes 1.30 or later) and none.
   action: safeToStop
+  # The pause in which services stop sending new connections. safeToStop pauses after its wait.
   sleepSeconds: 5
 # How long a pod waits before its stop until that would lose neither entries nor the quorum.
 safeToStopWaitSeconds: 120
-# That wait, twice --drain-timeout, and time to write a snapshot.
+# That wait, the pause, twice --drain-timeout, and time to write a snapshot.
 terminationGracePeriodSeconds: 420
 clusterDomain: cluster.local
 # A rolling update waits this long after each pod is ready.

@@ -13,7 +13,7 @@ use ringhold::persistence::FileReader;
 use ringhold::persistence::backup::{Contents, Restore, Restored};
 use serde_json::json;
 
-use super::{ALL, Progress, STREAM, all_by_default, connect, report};
+use super::{Progress, STREAM, all_by_default, connect, only_namespace, report};
 use crate::client::ClientArgs;
 use crate::{Exit, print_stderr};
 
@@ -89,7 +89,7 @@ fn verify(args: &RestoreArgs) -> anyhow::Result<(File, Contents)> {
     let mut progress = Progress::start("checking", file.metadata()?.len())?;
     let mut contents = Contents::of(&file, &mut |done| progress.set(done))?;
     ensure!(
-        args.client.namespace == ALL || contents.select(&args.client.namespace),
+        only_namespace(&args.client)?.is_none_or(|name| contents.select(&name)),
         "it has no such namespace: omit --namespace to restore all"
     );
     ensure!(

@@ -146,8 +146,8 @@ impl Dialer {
 /// Requests the node's RESP port over HTTP.
 fn resp_address(endpoint: &str, args: &EndpointArgs) -> anyhow::Result<String> {
     let url = parse_endpoint(endpoint)?;
-    let (endpoint, access, namespace) = (endpoint.into(), args.access.clone(), "default".into());
-    let client = Client::new(&ClientArgs { endpoint, access, namespace, json: false })?;
+    let (endpoint, access) = (endpoint.into(), args.access.clone());
+    let client = Client::new(&ClientArgs { endpoint, access, namespace: None, json: false })?;
     let node = client.try_get_json("/v1/node")?;
     let port = node["listeners"]["resp"][0].as_str().and_then(|address| host_and_port(address).1);
     let port = port.context("the node announces no RESP port: use --endpoint redis://HOST:PORT")?;

@@ -132,6 +132,7 @@ macro_rules! server_args {
                     cert_file: self.server_cert.clone(),
                     key_file: self.server_key.clone(),
                     tls_server_name: self.server_name.clone(),
+                    ..AccessArgs::default()
                 };
                 let flag_prefix = concat!("--", $side, "-");
                 ServerAccess { access, is_unverified: self.server_insecure, flag_prefix }

@@ -325,6 +325,9 @@ fn version_is_printed_as_text_and_json() {
     let json: serde_json::Value =
         serde_json::from_slice(&ringhold(&["version", "--json"]).stdout).unwrap();
     assert!(text.contains(json["version"].as_str().unwrap()), "{text} {json}");
+    let commit = json["commit"].as_str().unwrap_or("unknown");
+    assert!(text.ends_with(&format!(", commit {commit:.12}\n")), "{text} {json}");
+    assert_eq!(json["commit"].as_str().unwrap_or_default(), env!("BUILD_COMMIT"));
 }
 
 #[test]

@@ -18,6 +18,9 @@ mod loss;
 mod manual;
 mod memory;
 mod misses;
+mod namespaces;
+mod nodes;
+mod profiles;
 mod recovery;
 mod released;
 mod restart;
@@ -27,6 +30,7 @@ mod settings;
 mod snapshots;
 mod stops;
 mod systemd;
+mod users;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};

@@ -283,7 +283,7 @@ const TTL: Parameter = query("ttl", Kind::Duration, "the time to live");
 const CONSISTENCY: Parameter = query(
     "consistency",
     Kind::Enum(CONSISTENCIES),
-    "linearizable (default), or eventual: a node that holds a backup of the key responds from it, \
+    "linearizable (default), or eventual: a node that holds a replica of the key responds from it, \
      without asking the primary",
 );
 const IF_MATCH: Parameter = field(

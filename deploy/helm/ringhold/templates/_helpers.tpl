@@ -62,3 +62,24 @@ templates read newer values as `(.Values.a).b`, which accepts a missing `a`, and
 - { name: memcached, port: {{ first . }} }
 {{- end }}
 {{- end -}}
+
+{{- define "ringhold.httpProtocol" -}}
+{{ ternary "http" "https" (empty .Values.tls.secretName) }}
+{{- end -}}
+
+{{/* The bytes of a Kubernetes quantity or of a size in settings, or 0 for any other text. */}}
+{{- define "ringhold.bytes" -}}
+{{- $text := ternary . (toJson .) (kindIs "string" .) | nospace | lower -}}
+{{- $unit := regexFind "[a-z%]*$" $text | trimSuffix "b" -}}
+{{- $units := dict "" 1 "k" 1e3 "m" 1e6 "g" 1e9 "t" 1e12 "ki" 1024 "mi" 1048576 "gi" 1073741824 "ti" 1099511627776 -}}
+{{- mulf (regexFind "^[0-9.]+" $text | default 0) (get $units $unit | default 0) | int64 -}}
+{{- end -}}
+
+{{/* The MiB that a full node's snapshot needs, if its volume is smaller. */}}
+{{- define "ringhold.snapshotMiBIfTooLarge" -}}
+{{- $memory := div (include "ringhold.bytes" ((.Values.resources).limits).memory) 2 -}}
+{{- with (.Values.settings).memory }}{{ $memory = include "ringhold.bytes" . | int64 }}{{ end -}}
+{{- if and .Values.snapshots.enabled (gt $memory (include "ringhold.bytes" .Values.storage.size | int64)) -}}
+{{- div $memory 1048576 -}}
+{{- end -}}
+{{- end -}}

@@ -2,6 +2,7 @@
 
 {{- define "ringhold.env" -}}
 {{- $peers := include "ringhold.peers" . -}}
+{{- $any := ternary "[::]" "0.0.0.0" (not (empty .Values.ipv6)) -}}
 - name: RINGHOLD_NODE
   valueFrom:
     fieldRef: { fieldPath: metadata.name }
@@ -9,6 +10,8 @@
   valueFrom:
     fieldRef: { fieldPath: "metadata.labels['{{ .Values.zones.label }}']" }
 - { name: RINGHOLD_JOIN, value: "{{ $peers }}:7381" }
+{{- /* A resolver can return a pod's old address, so nodes announce names only for a certificate. */}}
+{{- if or .Values.tls.secretName .Values.announceNames }}
 - { name: RINGHOLD_ANNOUNCE_HTTP, value: "$(RINGHOLD_NODE).{{ $peers }}:7380" }
 - { name: RINGHOLD_ANNOUNCE_RESP, value: "$(RINGHOLD_NODE).{{ $peers }}:7379" }
 - name: RINGHOLD_ANNOUNCE_RESP_CLUSTER
@@ -16,6 +19,7 @@
     {{- range include "ringhold.clientPorts" . | fromYamlArray }}
     {{- if eq .name "resp-replica" }},$(RINGHOLD_NODE).{{ $peers }}:{{ .port }}{{ end }}
     {{- end }}"
+{{- end }}
 - { name: RINGHOLD_SECRET_FILE, value: /etc/ringhold/auth/secret }
 - { name: RINGHOLD_PASSWORD_FILE, value: /etc/ringhold/auth/passwords }
 - { name: RINGHOLD_DATA_DIR, value: /var/lib/ringhold }
@@ -27,15 +31,23 @@
 - { name: RINGHOLD_TLS_KEY_FILE, value: /etc/ringhold/tls/tls.key }
 - { name: RINGHOLD_TLS_SERVER_NAME, value: "$(RINGHOLD_NODE).{{ $peers }}" }
 {{- end }}
+{{- if .Values.ipv6 }}
+- { name: RINGHOLD_PEER, value: "[::]:7381" }
+- { name: RINGHOLD_HTTP, value: "[::]:7380" }
+{{- end }}
 {{- if include "ringhold.replicaReads" . }}
 - { name: RINGHOLD_REPLICA_READS, value: "true" }
-- { name: RINGHOLD_RESP_CLUSTER, value: "0.0.0.0:7389,0.0.0.0:7390" }
+- { name: RINGHOLD_RESP_CLUSTER, value: "{{ $any }}:7389,{{ $any }}:7390" }
+{{- else if .Values.ipv6 }}
+- { name: RINGHOLD_RESP_CLUSTER, value: "[::]:7389" }
 {{- end }}
 {{- if (.Values.sentinel).enabled }}
-- { name: RINGHOLD_RESP, value: "0.0.0.0:7379,0.0.0.0:26379" }
+- { name: RINGHOLD_RESP, value: "{{ $any }}:7379,{{ $any }}:26379" }
+{{- else if .Values.ipv6 }}
+- { name: RINGHOLD_RESP, value: "[::]:7379" }
 {{- end }}
 {{- if (.Values.memcached).enabled }}
-- { name: RINGHOLD_MEMCACHED, value: "0.0.0.0:11211" }
+- { name: RINGHOLD_MEMCACHED, value: "{{ $any }}:11211" }
 {{- end }}
 {{- if (.Values.backups).enabled }}
 {{- $backups := .Values.backups }}
@@ -82,14 +94,14 @@ end kills the node and aborts its snapshot, so the snapshot gets at least as lon
 {{- end -}}
 
 {{/*
-The image has no shell, and a hook has one action, so it cannot both sleep and wait for a safe stop.
-The wait is the default because an update does not wait for a pod of a lower number that is down.
+An update does not wait for a pod of a lower number that is down, so the hook waits for a safe stop.
+Its pause follows the wait. When all pods are deleted, each thus finds the others still running.
 */}}
 {{- define "ringhold.preStop" -}}
 {{- $action := (.Values.preStop).action | default "safeToStop" -}}
 {{- $secondsMax := include "ringhold.preStopSecondsMax" . | int -}}
+{{- $seconds := (.Values.preStop).sleepSeconds | default 5 | int -}}
 {{- if eq $action "sleep" -}}
-{{- $seconds := .Values.preStop.sleepSeconds | default 5 | int -}}
 {{- if semverCompare "<1.30.0-0" .Capabilities.KubeVersion.Version -}}
 {{- fail (printf "preStop.action=sleep needs Kubernetes 1.30 or later, not %s: use safeToStop" .Capabilities.KubeVersion.Version) -}}
 {{- end -}}
@@ -98,15 +110,19 @@ The wait is the default because an update does not wait for a pod of a lower num
 {{- end -}}
 sleep: { seconds: {{ $seconds }} }
 {{- else if eq $action "safeToStop" -}}
+{{- $seconds = min $seconds $secondsMax -}}
 exec:
   command:
     - ringhold
     - node
     - safe-to-stop
-    - --wait={{ min (dig "safeToStopWaitSeconds" 120 .Values.AsMap) $secondsMax }}
+    - --wait={{ min (dig "safeToStopWaitSeconds" 120 .Values.AsMap) (sub $secondsMax $seconds) }}
+    - --delay={{ $seconds }}
     {{- if .Values.tls.secretName }}
-    - --endpoint=https://127.0.0.1:7380
+    - --endpoint=https://{{ ternary "127.0.0.1" "[::1]" (empty .Values.ipv6) }}:7380
     - --tls-ca-file=/etc/ringhold/tls/ca.crt
+    {{- else if .Values.ipv6 }}
+    - --endpoint=http://[::1]:7380
     {{- end }}
 {{- end -}}
 {{- end -}}

@@ -9,6 +9,9 @@ metadata:
   {{- end }}
 spec:
   type: {{ $service.type | default "ClusterIP" }}
+  {{- if .Values.ipv6 }}
+  ipFamilies: [IPv6]
+  {{- end }}
   {{- range $field := list "externalTrafficPolicy" "loadBalancerClass" "loadBalancerSourceRanges" }}
   {{- with get $service $field }}
   {{ $field }}: {{ toJson . }}
@@ -21,6 +24,7 @@ spec:
     - name: {{ .name }}
       port: {{ .port }}
       targetPort: {{ .name }}
+      appProtocol: {{ ternary (include "ringhold.httpProtocol" $) "tcp" (eq .name "http") }}
       {{- with get ($service.nodePorts | default dict) .name }}
       nodePort: {{ . }}
       {{- end }}
@@ -33,12 +37,16 @@ metadata:
   {{- include "ringhold.metadata" (dict "root" . "labels" (dict "ringhold/service" "peers")) | nindent 2 }}
 spec:
   clusterIP: None
+  {{- if .Values.ipv6 }}
+  ipFamilies: [IPv6]
+  {{- end }}
   # Nodes must find each other before they are ready.
   publishNotReadyAddresses: true
   selector:
     {{- include "ringhold.selector" . | nindent 4 }}
   ports:
-    - { name: peer, port: 7381, targetPort: peer }
+    # The listener speaks first, so a service mesh must not wait to detect the protocol.
+    - { name: peer, port: 7381, targetPort: peer, appProtocol: tcp }
     {{- if (.Values.serviceMonitor).enabled }}
-    - { name: http, port: 7380, targetPort: http }
+    - { name: http, port: 7380, targetPort: http, appProtocol: {{ include "ringhold.httpProtocol" . }} }
     {{- end }}

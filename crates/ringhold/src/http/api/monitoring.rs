@@ -95,7 +95,7 @@ impl State {
             figures.namespaces.retain(|it| self.shows_namespace(&it.name, parts));
         }
         let total = nodes.values().fold(Figures::default(), sum);
-        let nodes: Vec<_> = nodes.iter().map(|(name, it)| named(name, figures_json(it))).collect();
+        let nodes: Vec<_> = nodes.iter().map(|(name, it)| named(name, node_json(it))).collect();
         json_reply(&json!({
             "node": self.shared.node.name,
             "time_ms": self.wall_ms(),
@@ -191,6 +191,12 @@ fn figures_json(figures: &Figures) -> Value {
     rates.into_iter().chain(gauges).collect()
 }
 
+fn node_json(figures: &Figures) -> Value {
+    let mut json = figures_json(figures);
+    json["version"] = figures.version.as_deref().into();
+    json
+}
+
 fn named(name: &str, mut object: Value) -> Value {
     object["name"] = name.into();
     object
@@ -207,6 +213,8 @@ pub(super) fn schemas() -> [(String, Value); 4] {
         object(names.map(|name| (*name, schema.clone())).chain([("name", text.clone())]).collect())
     };
     let figures = fields(&["memory_limit_bytes", "entries"], figure.clone());
+    let mut node = figures.clone();
+    node["properties"]["version"] = json!({ "type": ["string", "null"] });
     let series = fields(&[], list(&figure));
     let status = json!({ "enum": ["ok", "warning", "critical"] });
     let problem = json!({ "code": text, "status": status, "summary": text, "remedy": text });
@@ -218,7 +226,7 @@ pub(super) fn schemas() -> [(String, Value); 4] {
         json!({ "name": text, "entries": count, "used_bytes": count, "quota_bytes": figure });
     let overview = json!({
         "node": text, "time_ms": count, "health": { "$ref": "#/components/schemas/Health" },
-        "total": figures, "nodes": list(&figures), "namespaces": list(&object(usage)),
+        "total": figures, "nodes": list(&node), "namespaces": list(&object(usage)),
         "unreported": names,
     });
     let history = json!({

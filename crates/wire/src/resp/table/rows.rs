@@ -355,7 +355,7 @@ macro_rules! command_rows { ($consumer:ident) => { $crate::with_messaging_rows! 
         name: "wait", arity: 3, group: Group::Connection, since: "3.0.0", flags: Flags::NOSCRIPT,
         tips: ALL_SHARDS_MIN,
         syntax: "numreplicas timeout",
-        summary: "Returns how many backups hold the connection's writes.",
+        summary: "Returns how many other replicas hold the connection's writes.",
     }
     Multi => transactions::multi {
         name: "multi", arity: 1, group: Group::Transactions, since: "1.2.0", flags: ALWAYS,
@@ -540,7 +540,7 @@ macro_rules! command_rows { ($consumer:ident) => { $crate::with_messaging_rows! 
     ReadOnly => cluster::set_read_only {
         name: "readonly", arity: 1, group: Group::Cluster, since: "3.0.0",
         flags: LSC.and(Flags::FAST),
-        summary: "Lets other nodes serve hot keys and, with --replica-reads, backups serve reads.",
+        summary: "Lets other nodes serve hot keys and, with --replica-reads, replicas serve reads.",
     }
     ReadWrite => cluster::set_read_only {
         name: "readwrite", arity: 1, group: Group::Cluster, since: "3.0.0",

@@ -1,0 +1,99 @@
+//! The selection of a namespace on the command line, and the commands that destroy one.
+
+use ringhold_testkit::{Client, Folder, eventually, free_address};
+use serde_json::Value;
+
+use crate::server::{Server, ringhold, ringhold_at};
+
+/// Runs a command line that must succeed, and returns its output.
+#[track_caller]
+fn output(node: &Server, line: &str) -> String {
+    let (code, text) = ringhold(node, &Vec::from_iter(line.split(' ')));
+    assert_eq!(code, Some(0), "{line}: {text}");
+    text
+}
+
+#[test]
+fn namespace_flag_is_offered_where_it_has_an_effect_and_accepted_everywhere() {
+    let node = Server::start("a", &[]);
+    let is_offered = |it: &str| output(&node, &format!("{it} --help")).contains("--namespace");
+    for command in "get,set,del,incr,ttl,keys,explain,ring locate,hotkeys,backup,restore".split(',')
+    {
+        assert!(is_offered(command), "{command}");
+    }
+    for command in ["status", "node list", "ns list", "user list", "cluster get", "ring show"] {
+        assert!(!is_offered(command), "{command}");
+        output(&node, &format!("{command} -n db5"));
+    }
+}
+
+#[test]
+fn hot_keys_are_those_of_the_selected_namespace() {
+    let node = Server::start("a", &[]);
+    let mut client = Client::connect(&node.resp);
+    eventually("both keys are hot", || {
+        for (database, key, count) in [(0, "first", 600), (5, "second", 200)] {
+            client.request(&format!("SELECT {database}"));
+            (0..count).for_each(|_| drop(client.request(&format!("GET {key}"))));
+        }
+        let all = output(&node, "hotkeys");
+        let one = output(&node, "hotkeys -n db5 --limit 1");
+        assert!(!one.contains("first"), "{one}");
+        all.contains("first") && all.contains("second") && one.contains("second in db5")
+    });
+    assert!(!output(&node, "hotkeys -n default --json").contains("second"));
+    let (code, text) = ringhold(&node, &["hotkeys", "-n", "typo"]);
+    assert!(code == Some(1) && text.contains("ns list"), "{text}");
+}
+
+#[test]
+fn database_of_a_url_selects_its_namespace() {
+    let (node, folder) = (Server::start("a", &[]), Folder::default());
+    let url = format!("--endpoint=redis://{}/3", node.resp);
+    output(&node, "set other value");
+    output(&node, &format!("set k three {url}"));
+    assert_eq!(output(&node, "get k -n db3"), "three");
+    let backup = output(&node, &format!("backup {} {url}", folder.arg("file")));
+    assert!(backup.starts_with("wrote 1 entries"), "{backup}");
+    let (code, text) = ringhold(&node, &["get", "k", &url, "-n", "db4"]);
+    assert!(code == Some(1) && text.contains("keep one of them"), "{text}");
+}
+
+#[test]
+fn flush_keeps_the_settings_and_a_dry_run_keeps_everything() {
+    let node = Server::start("a", &[]);
+    for line in
+        ["ns set pages --default-ttl 90m", "set a 1 -n pages", "set b 2 -n pages", "set c 3"]
+    {
+        output(&node, line);
+    }
+    let flush = output(&node, "ns flush pages --dry-run");
+    assert_eq!(flush, "would delete 2 keys in the namespace pages\n");
+    let del = output(&node, "ns del pages --dry-run --yes");
+    assert_eq!(del, "would delete the namespace pages and 2 keys in it\n");
+    let json: Value = output(&node, "ns flush pages --dry-run --json").parse().unwrap();
+    assert_eq!(json["entries"], 2);
+
+    assert_eq!(output(&node, "ns flush pages"), "done: 2 keys deleted\n");
+    assert_eq!((output(&node, "keys -n pages"), output(&node, "keys")), ("".into(), "c\n".into()));
+    assert!(output(&node, "ns get pages").contains("default_ttl   1h30m\n"));
+    assert!(output(&node, "ns list").contains("ttl 1h30m "));
+    output(&node, "ns del pages");
+    for line in ["ns flush pages", "ns del pages --dry-run", "ns del db3 --dry-run"] {
+        assert_eq!(ringhold(&node, &Vec::from_iter(line.split(' '))).0, Some(1), "{line}");
+    }
+}
+
+#[test]
+fn only_a_missing_key_gets_the_chosen_exit_code() {
+    let node = Server::start("a", &[]);
+    let flag = "--missing-exit-code=4";
+    for args in [&["get", "k", flag][..], &["ttl", "k", flag], &["ttl", "k", "--set=1h", flag]] {
+        assert_eq!(ringhold(&node, args), (Some(4), String::new()));
+        assert_eq!(ringhold(&node, &args[..args.len() - 1]).0, Some(1));
+        assert_eq!(ringhold(&node, &[args, &["-n", "typo"]].concat()).0, Some(1));
+        assert_eq!(ringhold_at(&free_address(), args).0, Some(1));
+    }
+    node.put("k", "value");
+    assert_eq!(output(&node, &format!("get k {flag}")), "value");
+}

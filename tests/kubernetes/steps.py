@@ -1,0 +1,213 @@
+"""Operates the chart as docs/guide/kubernetes.md says, and reads every key after each step.
+
+Usage, inside the container of run.py: steps.py [STEP...]
+"""
+
+import contextlib
+import json
+import os
+import signal
+import socket
+import sys
+import threading
+import time
+from collections.abc import Callable
+
+from harness import run
+
+import cluster
+from cluster import await_deletion, await_rollout, helm_upgrade, in_pod, pods, wait_until
+from ledger import Connection, Ledger, under_load
+
+PODS = ["ringhold-0", "ringhold-1", "ringhold-2"]
+# About 40% of the memory, so that two nodes can hold all replicas.
+KEY_COUNT = 4000
+# The defaults of the preStop hook.
+PAUSE_SECONDS = 5
+WAIT_SECONDS = 120
+
+
+def resolves(name: str) -> bool:
+    with contextlib.suppress(socket.gaierror):
+        return bool(socket.gethostbyname(name))
+    return False
+
+
+def pod_ids() -> set[str]:
+    return {it["metadata"]["uid"] for it in pods().values()}
+
+
+def await_healthy(ledger: Ledger, node_count: int) -> None:
+    """Waits until that many nodes share the slots, and the health report has no problem."""
+    await_rollout()
+    tls = ["--endpoint=https://127.0.0.1:7380", "--tls-ca-file=/etc/ringhold/tls/ca.crt"]
+
+    def is_healthy() -> bool:
+        text = in_pod(PODS[0], "status", "--json", *(tls if ledger.is_tls else []))
+        (cluster.LOGS / "status.json").write_text(text)
+        status = json.loads(text)
+        primaries = [it["primaries"] for it in status["cluster"]["nodes"] if it["primaries"]]
+        if not ledger.is_tls:
+            announced = {it["resp"][0] for it in status["cluster"]["nodes"] if it["primaries"]}
+            if announced != {f"{it['status'].get('podIP')}:7379" for it in pods().values()}:
+                return False
+        is_settled = len(primaries) == node_count and not status["cluster"]["moving"]
+        return is_settled and status["overview"]["health"]["status"] == "ok"
+
+    wait_until("the cluster is healthy", is_healthy)
+
+
+def install(ledger: Ledger) -> None:
+    helm_upgrade()
+    await_healthy(ledger, 3)
+    wait_until("the service has a name", lambda: resolves(cluster.SERVICE))
+    ledger.add(KEY_COUNT)
+
+
+def other_ports(ledger: Ledger) -> None:
+    key = next(iter(ledger.values))
+    with contextlib.closing(Connection(port=26379)) as sentinel:
+        [[host, port]] = sentinel.send("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster")
+    assert host in [it["status"]["podIP"] for it in pods().values()], host
+    with contextlib.closing(Connection(host, int(port))) as primary:
+        assert not ledger.wrong(primary, [key])
+    with socket.create_connection((cluster.SERVICE, 11211), 30) as memcached:
+        login = f"default {cluster.PASSWORD}"
+        memcached.sendall(f"set auth 0 0 {len(login)}\r\n{login}\r\nget {key}\r\nquit\r\n".encode())
+        stored, _, value, end = memcached.makefile().read().splitlines()
+    assert (stored, {value}, end) == ("STORED", ledger.values[key], "END")
+
+
+def upgrade(ledger: Ledger) -> None:
+    before = pod_ids()
+    with under_load(ledger) as load:
+        helm_upgrade("podAnnotations.step=upgrade")
+        await_healthy(ledger, 3)
+    assert not before & pod_ids(), "a pod was not replaced"
+    assert "ConnectionRefusedError" not in load.errors, "the service used a pod that had stopped"
+
+
+def upgrade_with_a_pod_down(ledger: Ledger) -> None:
+    """An update begins with the last pod, even if the first one is down."""
+    first, last = cluster.process_id(PODS[0]), cluster.process_id(PODS[2])
+    with under_load(ledger):
+        os.kill(first, signal.SIGSTOP)
+        run("kubectl", "wait", "--for=condition=Ready=false", "pod", PODS[0], "--timeout=120s")
+        helm_upgrade("podAnnotations.step=down")
+        wait_until("the update begins", lambda: "deletionTimestamp" in pods()[PODS[2]]["metadata"])
+        time.sleep(3 * PAUSE_SECONDS)
+        assert cluster.process_id(PODS[2]) == last
+        assert in_pod(PODS[2], "node", "ready") == "ready", "the hook did not hold the pod back"
+        os.kill(first, signal.SIGKILL)
+        await_healthy(ledger, 3)
+
+
+def scale_to_five_and_back(ledger: Ledger) -> None:
+    before = pod_ids()
+    with under_load(ledger):
+        helm_upgrade("nodes=5")
+        await_healthy(ledger, 5)
+        for count in 4, 3:
+            helm_upgrade(f"nodes={count}")
+            await_deletion(f"ringhold-{count}")
+            in_pod(PODS[0], "node", "remove", f"ringhold-{count}", "--dead")
+            run("kubectl", "delete", "persistentvolumeclaim", f"data-ringhold-{count}")
+            await_healthy(ledger, count)
+    assert pod_ids() == before, "scaling restarted a pod"
+
+
+def turn_on_tls(ledger: Ledger) -> None:
+    with under_load(ledger) as load:
+        load.tries_both = True
+        helm_upgrade("tls.secretName=tls")
+        await_rollout()
+    ledger.is_tls = True
+    await_healthy(ledger, 3)
+    with contextlib.closing(Connection(port=26379, is_tls=True)) as sentinel:
+        [[host, port]] = sentinel.send("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster")
+    assert host.endswith(cluster.PEERS), host
+    wait_until("the pod has a name", lambda: resolves(host))
+    with contextlib.closing(Connection(host, int(port), is_tls=True)) as primary:
+        assert not ledger.wrong(primary, list(ledger.values)[:1])
+
+
+def eviction(ledger: Ledger) -> None:
+    """Evicts two pods as fast as the disruption budget allows."""
+    before = pod_ids()
+    with under_load(ledger) as load:
+        wait_until("the first pod is evicted", lambda: cluster.evict(PODS[0]).returncode == 0)
+        assert "disruption budget" in cluster.evict(PODS[1]).stderr
+        wait_until("the second pod is evicted", lambda: cluster.evict(PODS[1]).returncode == 0)
+        wait_until("both are gone", lambda: len(before & pod_ids()) == 1)
+        await_healthy(ledger, 3)
+    assert "ConnectionRefusedError" not in load.errors, "the service used a pod that had stopped"
+
+
+def scheduled_backup(ledger: Ledger) -> None:
+    before = set(cluster.BACKUPS.glob("*.backup"))
+    wait_until("a backup is written", lambda: set(cluster.BACKUPS.glob("*.backup")) - before)
+    newest = max(set(cluster.BACKUPS.glob("*.backup")) - before)
+    report = in_pod(PODS[1], "restore", "--check", "--json", f"/var/backups/ringhold/{newest.name}")
+    assert json.loads(report)["entries"] == len(ledger.values), report
+
+
+def stop_all(*command: str) -> None:
+    started = time.monotonic()
+    run(*command)
+    await_deletion(*PODS)
+    seconds = time.monotonic() - started
+    print(f"     all pods stopped in {seconds:.0f} s")
+    assert seconds < WAIT_SECONDS, "a hook waited for pods that were stopping too"
+
+
+def scale_a_full_cache_to_zero(ledger: Ledger) -> None:
+    ledger.add(3 * KEY_COUNT)
+    evicted = ledger.all_wrong()
+    assert evicted, "the cache is not full"
+    for key in evicted:
+        del ledger.values[key]
+    ledger.verify()
+    stop_all("kubectl", "scale", "statefulset/ringhold", "--replicas=0")
+    run("kubectl", "scale", "statefulset/ringhold", "--replicas=3")
+    await_healthy(ledger, 3)
+
+
+def uninstall() -> None:
+    stop_all("helm", "uninstall", "ringhold")
+    failed = cluster.get("events", "--field-selector=reason=FailedPreStopHook")["items"]
+    assert not failed, failed
+
+
+STEPS: list[Callable[[Ledger], None]] = [
+    other_ports,
+    upgrade,
+    upgrade_with_a_pod_down,
+    scale_to_five_and_back,
+    turn_on_tls,
+    eviction,
+    scheduled_backup,
+    scale_a_full_cache_to_zero,
+]
+
+
+def main(*names: str) -> None:
+    known = [it.__name__ for it in STEPS]
+    assert set(names) <= set(known), f"the steps are {', '.join(known)}"
+    cluster.prepare()
+    threading.Thread(target=cluster.keep_pod_logs, daemon=True).start()
+    ledger = Ledger()
+    try:
+        for step in [install, *(it for it in STEPS if not names or it.__name__ in names)]:
+            started = time.monotonic()
+            print(f"{time.strftime('%X')} {step.__name__}")
+            step(ledger)
+            ledger.verify()
+            print(f"ok   {len(ledger.values)} keys after {time.monotonic() - started:.0f} s")
+        print(f"{time.strftime('%X')} uninstall")
+        uninstall()
+    finally:
+        cluster.save_state()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
