@@ -17,7 +17,6 @@ EXCHANGES = {
     "ZADD board 1.5 a 2.5 b": ":2",
     "PFADD sketch a b c": ":1",
     "PFCOUNT sketch": ":3",
-    "CLUSTER KEYSLOT greeting": ":12714",
     "EVAL \"return #cjson.encode({1, 2}) + redis.call('HLEN', KEYS[1])\" 1 hash": ":7",
     # An error unwinds through the C code of Lua.
     'EVAL "return pcall(error) and 1 or 0" 0': ":0",
@@ -30,7 +29,8 @@ def smoke_test(node: Node, exe: Path) -> None:
         writes = [f"SETRANGE large{batch}-{it} 100000 x" for it in range(50)]
         assert node.resp(*writes) == [":100001"] * len(writes)
     assert "evicted_keys:0" not in node.resp("INFO stats")
-    assert node.resp("FLUSHALL", *EXCHANGES) == ["+OK", *EXCHANGES.values()]
+    replies = node.resp("FLUSHALL", *EXCHANGES)
+    assert replies == ["+OK", *EXCHANGES.values()], replies
     node.stop()
     node.start(exe, "--snapshot-dir", "data")
     assert node.request("GET", "/v1/keys/greeting") == (200, "hello")

@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use crate::access::{AccessArgs, Login, parse_endpoint, secure};
 use crate::dial::{Socket, UNIX};
-use crate::format::text;
+use crate::format::{list, text};
 use crate::key::Key;
 use crate::{Exit, print_stderr};
 use receive::receive;
@@ -32,8 +32,6 @@ const GATEWAY_TIMEOUT: u16 = 504;
 /// How long a request that is safe to repeat is retried, and the pause between attempts.
 const RETRY_TIME: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// The response header that names the namespace of a bound user.
-const BOUND_NAMESPACE: &str = "ringhold-bound-namespace";
 
 /// The end of the error for a route that the node lacks.
 pub(crate) const OLDER_RELEASE: &str = " (the node may run an older release)";
@@ -176,15 +174,15 @@ impl Client {
         unready.map_or_else(|| Self::at(&urls[0], args), Ok)
     }
 
-    /// Like [`Client::new`], and selects the namespace of a bound user unless one is given.
+    /// Like [`Client::new`], and selects the user's only namespace unless one is given.
     pub(crate) fn for_keys(args: &ClientArgs) -> anyhow::Result<Self> {
         let mut client = Self::new(args)?;
         let is_named = client.login.as_ref().is_some_and(|login| login.user.is_some());
         if is_named && args.given_namespace()?.is_none() {
-            // Any user may send this request, and its status does not matter.
-            let response = client.send_unchecked(Effect::Read, "GET", "/readyz", &[], &[])?.ok();
-            if let Some(name) = response.as_ref().and_then(|it| it.field(BOUND_NAMESPACE)) {
-                name.clone_into(&mut client.namespace);
+            // An older release lacks the route. The request itself reports any other failure.
+            let permissions = client.get_json("/v1/permissions").unwrap_or_default();
+            if let [only] = list(&permissions["namespaces"]) {
+                client.namespace = text(only);
             }
             // The node may close an idle connection while `set` waits for its input.
             client.connection.take();

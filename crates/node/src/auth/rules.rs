@@ -135,12 +135,6 @@ impl User {
         &self.name
     }
 
-    /// Returns the name of the namespace that the user is bound to, which need not exist.
-    #[must_use]
-    pub fn bound_namespace(&self) -> Option<&str> {
-        self.bound.as_ref().map(|bound| bound.name.as_str())
-    }
-
     /// Applies rules in order. A selector may be one rule or be spread over several.
     pub(crate) fn with<'a>(
         mut self,

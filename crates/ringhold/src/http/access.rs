@@ -66,15 +66,6 @@ pub(super) fn principal(parts: &Parts) -> &Principal {
     parts.extensions.get().expect("only public routes run without a principal")
 }
 
-/// Adds the namespace that the sender is bound to, so that a client can select it.
-pub(super) fn with_bound_namespace(mut reply: Reply, parts: &Parts) -> Reply {
-    let name = parts.extensions.get::<Principal>().and_then(|it| it.user.bound_namespace());
-    if let Some(name) = name.and_then(|name| HeaderValue::from_str(name).ok()) {
-        reply.headers_mut().insert("ringhold-bound-namespace", name);
-    }
-    reply
-}
-
 /// Returns the permission for a route, or `None` if every user may use it.
 fn permission_for(resource: Resource<'_>, method: &Method) -> Option<Permission> {
     let is_read = matches!(*method, Method::GET | Method::HEAD);

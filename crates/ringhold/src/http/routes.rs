@@ -19,7 +19,7 @@ use ringhold_wire::http::encode::{ProblemDetails, problem};
 use ringhold_wire::http::routes::{self, Body, Resource, decode_name};
 use serde_json::Value;
 
-use super::access::{Audit, AuditedBody, Caller, with_bound_namespace};
+use super::access::{Audit, AuditedBody, Caller};
 use super::api::health::is_verbose;
 use super::api::operations::Operations;
 use super::api::{metrics, openapi};
@@ -263,7 +263,7 @@ impl State {
         let is_post = parts.method == Method::POST;
         match resource {
             Resource::Live if is_read => text_reply("text/plain", "ok\n".to_owned()),
-            Resource::Ready if is_read => with_bound_namespace(self.ready(parts), parts),
+            Resource::Ready if is_read => self.ready(parts),
             Resource::SafeToStop if is_read => self.safe_to_stop(),
             Resource::Metrics if is_read => {
                 metrics::reply(&self.shared, self.now(), &parts.headers)
