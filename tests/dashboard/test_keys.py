@@ -126,11 +126,13 @@ def test_large_values_are_loaded_in_parts_and_not_edited(ui, node):
 
 
 def test_element_edits_keep_ttls_and_detect_conflicts(ui, node):
-    node.load(["HSET h f old", "HEXPIRE h 3600 FIELDS 1 f", "RPUSH l a b a", "SADD s only"])
+    node.command("HSETEX", "h", "EX", 3600, "FIELDS", 1, "f", "old")
+    node.load(["RPUSH l a b a", "SADD s only"])
     node.load(["ZADD z 0.1 m", *(f"EXPIRE {key} 7200" for key in "hlsz")])
     ui.open(node, "keys")
+    write_field = ["HSETEX", "h", "KEEPTTL", "FIELDS", 1, "f", "theirs"]
     cases = [
-        ("h", "f", {"Value": "new"}, ["HSET", "h", "f", "theirs"], ["HGET", "h", "f"], "new"),
+        ("h", "f", {"Value": "new"}, write_field, ["HGET", "h", "f"], "new"),
         ("l", "1", {"Element": "new"}, ["LPUSH", "l", "x"], ["LINDEX", "l", 1], "new"),
         ("z", "m", {"Score": "2.5"}, ["ZADD", "z", 0.3, "m"], ["ZSCORE", "z", "m"], "2.5"),
     ]
