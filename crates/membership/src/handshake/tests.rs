@@ -82,7 +82,7 @@ fn secret_files_match_however_they_were_saved() {
 #[test]
 fn older_release_with_the_same_file_connects_in_both_directions() {
     let (secret, whole) = (Secret::parse(SAVED).expect("valid"), Sha256::digest(SAVED.trim()));
-    let old_dialer = Secret { key: whole.to_vec(), legacy_key: whole.to_vec() };
+    let old_dialer = Secret { key: whole.to_vec(), legacy_key: whole.to_vec(), is_weak: false };
     assert_eq!(run_handshake(&secret, &old_dialer, 100), [Ok(()), Ok(())]);
     let mut old_greeting = [&GREETING[..], &[1; 32]].concat();
     let expected = [[2; 32], proof_of(&whole, Side::Dialer, &[1; 32], &[2; 32])].concat();

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// The actions that the sender of a request may take on this node.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[expect(clippy::struct_excessive_bools, reason = "independent JSON fields")]
 pub struct Permissions {
     /// The user's name.
     pub user: String,

@@ -260,14 +260,12 @@ impl State {
         body: Upload,
     ) -> Reply {
         let is_read = matches!(parts.method, Method::GET | Method::HEAD);
-        let is_post = parts.method == Method::POST;
+        let (is_post, headers) = (parts.method == Method::POST, &parts.headers);
         match resource {
             Resource::Live if is_read => text_reply("text/plain", "ok\n".to_owned()),
             Resource::Ready if is_read => self.ready(parts),
             Resource::SafeToStop if is_read => self.safe_to_stop(),
-            Resource::Metrics if is_read => {
-                metrics::reply(&self.shared, self.now(), &parts.headers)
-            }
+            Resource::Metrics if is_read => metrics::reply(&self.shared, self.now(), headers),
             Resource::Report(report) => self.report(report, parts, query).await,
             Resource::OpenApi if is_read => text_reply("application/json", openapi::text()),
             Resource::Node if is_read => json_reply(&self.node()),

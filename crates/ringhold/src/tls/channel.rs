@@ -8,8 +8,8 @@
 //! In addition to the incomplete record in rustls, a channel buffers at most one read of
 //! [`READ_LEN`] and one write of [`SEALED_LEN_MAX`]. Empty buffers are freed.
 //!
-//! On a port where TLS is optional, the client's first byte decides. A channel that finds plain text
-//! passes all bytes through unchanged.
+//! On a port where TLS is optional, the client's first byte decides. A channel that finds plain
+//! text passes all bytes through unchanged.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
