@@ -119,7 +119,7 @@ pub(crate) fn execute(exchange: Exchange<'_>, call: &mut Call<'_, '_>) -> Dispos
 
 fn run(exchange: Exchange<'_>, call: &mut Call<'_, '_>) -> CommandResult {
     let (request, out) = (exchange.request, &mut call.out.bytes);
-    if access::is_login(exchange, call.session, call.node) {
+    if access::is_login(request, call.session) {
         return access::log_in(exchange, call.session, call.node, out);
     }
     count(&request.operation, 1, call.session, call.counts);

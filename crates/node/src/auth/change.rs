@@ -86,6 +86,13 @@ fn changed_user(args: Args<'_>, map: &Map, local: &LocalUsers) -> Result<User, F
                 "ERR the limit of {USERS_MAX} users is reached: delete one"
             )));
         }
+        // The stored user would require a password, which would end anonymous access by surprise.
+        None if name == DEFAULT_USER && local.is_login_optional && !is_any("off") => {
+            return Err(Failure::text(
+                "ERR changing the default user would lock out the clients that do not log in: \
+                 remove `password` from --allow-without first",
+            ));
+        }
         None if name == DEFAULT_USER => local.initial_default_user(),
         None => User::new(name),
     };

@@ -95,7 +95,8 @@ impl RespSession {
         Ok(())
     }
 
-    fn set_user(&mut self, user: Option<Arc<User>>) {
+    /// Changes the user. With `None`, the client must log in.
+    pub(crate) fn set_user(&mut self, user: Option<Arc<User>>) {
         let was_bound = self.login.bound().is_some();
         self.is_authenticated = user.is_some();
         self.record.rename(|names| names.user = user.as_ref().map(|it| Arc::clone(&it.name)));

@@ -201,7 +201,11 @@ impl RequestBatch {
             return Some(RouteOutcome::Done);
         }
         let request = &self.memcache_at(self.requests[idx].start).request;
-        if let Err(failure) = access::admit(Exchange { request, input: &self.input }, resp, node) {
+        let exchange = Exchange { request, input: &self.input };
+        if access::is_optional_login(exchange, resp, node) {
+            resp.set_user(None);
+        }
+        if let Err(failure) = access::admit(exchange, resp, node) {
             errors::write(&failure, &mut self.counts, &mut self.output);
             return Some(RouteOutcome::Done);
         }

@@ -64,22 +64,33 @@ pub(crate) fn equivalents(operation: &Operation) -> &'static [(CommandId, KeyAcc
 }
 
 /// Returns whether a request carries credentials. The text protocol has no command for that, and
-/// uses the first `set` instead. While logging in is optional, only valid credentials can be told
-/// from a value.
+/// uses the first `set` instead.
 #[inline]
-pub(crate) fn is_login(exchange: Exchange<'_>, session: &RespSession, node: &NodeState) -> bool {
-    let Request { operation, format, .. } = exchange.request;
-    let has_credentials = || {
-        let user = split_at(b' ', exchange.value()).and_then(|(name, password)| {
-            node.users
-                .verify(if name.is_empty() { DEFAULT_USER.as_bytes() } else { name }, password)
-        });
-        user.is_some_and(|it| it.passwords.is_some())
+pub(crate) fn is_login(request: &Request, session: &RespSession) -> bool {
+    matches!(request.operation, Operation::Authenticate)
+        || !session.is_authenticated && is_text_set(request)
+}
+
+#[inline]
+fn is_text_set(request: &Request) -> bool {
+    matches!(request.format, Format::Line | Format::Silent)
+        && matches!(request.operation, Operation::Store(Store { mode: Mode::Set, .. }))
+}
+
+/// Returns whether an anonymous client begins with a `set` of a user's name and one more word. It
+/// must then be routed and checked as a login, or its password would be stored as a value.
+pub(crate) fn is_optional_login(
+    exchange: Exchange<'_>,
+    session: &RespSession,
+    node: &NodeState,
+) -> bool {
+    let names_user = |(name, password): (&[u8], &[u8])| {
+        !password.contains(&b' ') && node.users.get(name).is_some()
     };
-    matches!(operation, Operation::Authenticate)
-        || matches!(format, Format::Line | Format::Silent)
-            && matches!(operation, Operation::Store(Store { mode: Mode::Set, .. }))
-            && (!session.is_authenticated || is_anonymous(session) && has_credentials())
+    is_anonymous(session)
+        && session.command == u16::MAX
+        && is_text_set(exchange.request)
+        && split_at(b' ', exchange.value()).is_some_and(names_user)
 }
 
 /// Returns whether the client is served only because logging in is optional.
@@ -94,7 +105,7 @@ pub(crate) fn admit(
     session: &RespSession,
     node: &NodeState,
 ) -> CommandResult {
-    let is_login = is_login(exchange, session, node);
+    let is_login = is_login(exchange.request, session);
     let operation = if is_login { &Operation::Authenticate } else { &exchange.request.operation };
     let commands = equivalents(operation);
     if !(session.is_authenticated || is_login || commands.is_empty()) {

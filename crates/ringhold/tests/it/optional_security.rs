@@ -42,8 +42,10 @@ fn optional_password_is_checked_if_sent_and_counted_if_not() {
 #[test]
 fn memcached_login_is_not_stored_while_the_password_is_optional() {
     let node = with_optional_password();
-    let mut client = Client::connect(&node.memcached()[0]);
-    client.check("set a 0 0 3\r\nx y\r\n", "STORED\r\n");
+    let connect = || Client::connect(&node.memcached()[0]);
+    connect().check("set a 0 0 3\r\nx y\r\n", "STORED\r\n");
+    connect().check("set auth 0 0 13\r\ndefault wrong\r\n", "CLIENT_ERROR");
+    let mut client = connect();
     client.check("set auth 0 0 14\r\ndefault hidden\r\n", "STORED\r\n");
     client.check("get auth a\r\n", "VALUE a 0 3\r\nx y\r\nEND\r\n");
     assert_eq!(anonymous_request_count(&node), 1);
@@ -54,6 +56,8 @@ fn optional_password_does_not_reopen_a_disabled_default_user() {
     let node = with_optional_password();
     let mut admin = Client::connect(&node.resp()[0]);
     admin.check("ACL SETUSER ops on >other role=admin\r\nAUTH ops other\r\n", "+OK\r\n+OK\r\n");
+    assert!(is_error(&admin.request("ACL SETUSER default -flushall"), "ERR"));
+    Client::connect(&node.resp()[0]).check("GET k\r\n", "$-1\r\n");
     admin.check("ACL SETUSER default off\r\n", "+OK\r\n");
     assert!(is_error(&Client::connect(&node.resp()[0]).request("GET k"), "NOAUTH"));
 }
