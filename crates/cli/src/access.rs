@@ -1,14 +1,28 @@
 //! The credentials and TLS flags of all subcommands that connect to a node.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{Read, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use clap::Args;
+use parking_lot::Mutex;
 use ringhold::client::{TlsOptions, Url};
 use ringhold::tls::{Connector, Transport};
+
+/// Reads a password file. A command may create several clients, and a pipe can be read only once.
+fn read_once(path: &Path) -> anyhow::Result<String> {
+    static TEXTS: Mutex<BTreeMap<PathBuf, String>> = Mutex::new(BTreeMap::new());
+    let mut texts = TEXTS.lock();
+    if !texts.contains_key(path) {
+        let text = std::fs::read_to_string(path)
+            .with_context(|| format!("cannot read the password file {}", path.display()))?;
+        texts.insert(path.to_owned(), text);
+    }
+    Ok(texts[path].clone())
+}
 
 /// Flags for authentication and TLS.
 #[derive(Args, Clone, Debug, Default)]
@@ -70,8 +84,7 @@ impl AccessArgs {
         let mut password = match (password, &self.password_file) {
             (Some(password), _) => Some(password.to_owned()),
             (None, Some(path)) => {
-                let text = std::fs::read_to_string(path)
-                    .with_context(|| format!("cannot read the password file {}", path.display()))?;
+                let text = read_once(path)?;
                 let mut lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
                 let line = lines.find(|line| !line.is_empty() && !line.starts_with('#'));
                 Some(line.unwrap_or_default().to_owned())

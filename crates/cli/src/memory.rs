@@ -15,13 +15,14 @@ use ringhold::bodies::{ByteString, KeyMemory, MemoryPage, MemoryReport, Usage};
 use ringhold_types::size::ByteSize;
 use serde_json::json;
 
-use crate::client::{Client, ClientArgs, Effect, encoded};
+use crate::client::{Client, ClientArgs, Effect, encoded, offer_namespace};
 use crate::format::{escaped, percent, table};
 use crate::key::{Key, line, line_of_base64};
 use crate::{Exit, STDOUT};
 
 /// The flags of `memory`.
 #[derive(Args, Clone, Debug)]
+#[command(mut_arg("namespace", offer_namespace))]
 pub(crate) struct MemoryArgs {
     /// Measure only keys with this prefix, literal or as base64:…, and group them by what follows
     #[arg(long)]

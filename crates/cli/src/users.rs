@@ -66,8 +66,10 @@ pub(crate) fn run(args: &UsersArgs) -> anyhow::Result<Exit> {
             let rules = rules.iter().chain(login.iter().flatten()).map(String::as_str);
             let args: Vec<_> = ["SETUSER", name].into_iter().chain(rules).collect();
             let exit = acl(client, &args, |_| String::new())?;
-            if exit == Exit::Done {
-                let warnings = obstacles(&Client::new(client)?, name);
+            if exit == Exit::Done
+                && let Ok(client) = Client::new(client)
+            {
+                let warnings = obstacles(&client, name);
                 warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
             }
             Ok(exit)

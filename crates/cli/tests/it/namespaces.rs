@@ -17,7 +17,8 @@ fn output(node: &Server, line: &str) -> String {
 fn namespace_flag_is_offered_where_it_has_an_effect_and_accepted_everywhere() {
     let node = Server::start("a", &[]);
     let is_offered = |it: &str| output(&node, &format!("{it} --help")).contains("--namespace");
-    for command in "get,set,del,incr,ttl,keys,explain,ring locate,hotkeys,backup,restore".split(',')
+    for command in
+        "get,set,del,incr,ttl,keys,explain,ring locate,hotkeys,memory,backup,restore".split(',')
     {
         assert!(is_offered(command), "{command}");
     }

@@ -1,8 +1,10 @@
 //! The warnings of `ringhold user set`, and the commands of a bound user.
 
+use std::io::Write as _;
+
 use ringhold_testkit::Folder;
 
-use crate::server::{Server, ringhold};
+use crate::server::{Server, ringhold, subcommand};
 
 #[test]
 fn user_that_cannot_work_yet_is_reported() {
@@ -24,6 +26,19 @@ fn user_that_cannot_work_yet_is_reported() {
 }
 
 #[test]
+fn password_from_a_pipe_serves_every_request_of_a_command() {
+    let folder = Folder::default();
+    std::fs::write(folder.arg("password"), "hidden").unwrap();
+    let node = Server::start("a", &["--password-file", &folder.arg("password")]);
+    let (input, mut password) = std::io::pipe().unwrap();
+    password.write_all(b"hidden").unwrap();
+    drop(password);
+    let args = ["explain", "k", "--password-file", "/dev/stdin"];
+    let output = subcommand(&node.http).args(args).stdin(input).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
 fn bound_user_needs_no_namespace_flag() {
     let (node, folder) = (Server::start("a", &[]), Folder::default());
     let file = folder.arg("password");
@@ -39,5 +54,5 @@ fn bound_user_needs_no_namespace_flag() {
     assert_eq!(as_bob(&["explain", "k"]).0, Some(0));
     assert_eq!(ringhold(&node, &["get", "k", "-n", "shop"]), (Some(0), "value".into()));
     let (code, text) = as_bob(&["get", "k", "-n", "default"]);
-    assert!(code == Some(1) && text.contains("no permissions"), "{text}");
+    assert!(code == Some(1) && text.contains("Forbidden"), "{text}");
 }

@@ -119,6 +119,9 @@ fn permission_of(route: &Route) -> Option<&'static str> {
         ("get", "/backup") => "manage|backup",
         ("post", "/backup") => "manage|restore",
         ("get", "/cluster/settings") => "config|get",
+        ("get", "/memory") => "memory|usage",
+        ("get", "/clients") => "client|list",
+        ("get", "/permissions") => return None,
         ("get", _) => "info",
         _ => "manage",
     })
@@ -149,15 +152,18 @@ fn every_route_needs_its_permission() {
     let (node, keys) = (&cluster.nodes[0], cluster.nodes.each_ref().map(keys_of::<1>));
     for route in routes::all() {
         let permission = permission_of(route);
+        let is_memory = route.path.ends_with("/memory");
+        let further = if is_memory { "scan" } else { "get" };
         cluster.set_users(&format!(
-            "user without on >pw ~* &* +@all -{0}\nuser with on >pw ~* &* +get +{0}\n\
+            "user without on >pw ~* &* +@all -{0}\nuser with on >pw ~* &* +{further} +{0}\n\
              user disabled >pw\n\
              user other-key on >pw +@all ~x &*\nuser other-ns on >pw +@all ~* &* db=2",
             permission.unwrap_or("ping")
         ));
         let refused_if = |is_refused| if is_refused && permission.is_some() { 403 } else { 200 };
         let is_public = matches!(route.path, "/" | "/livez" | "/readyz");
-        let has_all_keys = permission == Some("flushdb") || route.path.ends_with("/backup");
+        let has_all_keys =
+            permission == Some("flushdb") || route.path.ends_with("/backup") || is_memory;
         let has_key = route.path.contains("{key}") || has_all_keys;
         let has_namespace = has_key || route.path.contains("{ns}") || permission == Some("scan");
         for (user, status) in [
