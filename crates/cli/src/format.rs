@@ -95,8 +95,15 @@ pub(crate) fn table<const N: usize>(
 
 /// Returns a line that names the nodes missing from a cluster-wide response, if there are any.
 pub(crate) fn unreported(response: &Value) -> String {
-    let names: Vec<_> = list(&response["unreported"]).iter().map(text).collect();
-    if names.is_empty() { String::new() } else { format!("no report from {}\n", names.join(", ")) }
+    no_report_from(&Vec::from_iter(list(&response["unreported"]).iter().map(text)))
+}
+
+/// Returns a line that names these nodes, if there are any.
+pub(crate) fn no_report_from(names: &[String]) -> String {
+    match names {
+        [] => String::new(),
+        _ => format!("no report from {}\n", escaped(&names.join(", "))),
+    }
 }
 
 /// Formats `number` in the first of `units`, each 1000 times the last, in which it is below 1000.

@@ -14,7 +14,7 @@ use crate::confirm::{ConfirmArgs, Preview};
 use crate::format::{list, text};
 use crate::operation::change;
 use crate::rebalance::plan;
-use crate::status::{add_versions, table_of_nodes};
+use crate::status::{add_versions, parse_overview, table_of_nodes};
 
 /// Interval between the checks of `safe-to-stop --wait`.
 const POLL_PERIOD: Duration = Duration::from_millis(200);
@@ -161,7 +161,8 @@ fn list_nodes(args: &ClientArgs) -> anyhow::Result<Exit> {
         Err(exit) => return Ok(exit),
     };
     let mut cluster = serde_json::from_slice(&response.body).context("invalid JSON response")?;
-    add_versions(&mut cluster, &client.get_json("/v1/cluster/overview").unwrap_or_default());
+    let overview = client.get_json("/v1/cluster/overview").and_then(parse_overview);
+    add_versions(&mut cluster, overview.as_ref());
     let text = if args.json { format!("{cluster}\n") } else { table_of_nodes(&cluster) };
     std::io::stdout().write_all(text.as_bytes()).context(crate::STDOUT)?;
     Ok(Exit::Done)

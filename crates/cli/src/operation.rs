@@ -63,8 +63,9 @@ fn report_result(operation: &Value, is_json: bool) -> anyhow::Result<Exit> {
     if is_json {
         writeln!(out, "{operation}").context(crate::STDOUT)?;
     } else if is_done && operation["kind"] == "clear" {
-        writeln!(out, "done: {} keys deleted", count(operation, "deleted"))
-            .context(crate::STDOUT)?;
+        let deleted = count(operation, "deleted");
+        let plural = if deleted == 1 { "" } else { "s" };
+        writeln!(out, "done: {deleted} key{plural} deleted").context(crate::STDOUT)?;
     } else if is_done {
         let (slots, millis) = (count(operation, "slots_total"), count(operation, "elapsed_ms"));
         let seconds = Duration::from_millis(millis).as_secs_f64();

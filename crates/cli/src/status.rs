@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::{Args, CommandFactory};
 use clap_complete::Shell;
+use ringhold::bodies::{Current, Overview};
 use ringhold_types::size::ByteSize;
 use serde_json::Value;
 
@@ -13,7 +14,7 @@ use crate::Exit;
 use crate::args::Cli;
 use crate::client::{Client, ClientArgs, Effect};
 use crate::format::{
-    MISSING, bytes, count, duration, list, micros, percent, table, text, unreported,
+    MISSING, bytes, count, duration, escaped, list, micros, no_report_from, percent, table, text,
 };
 use crate::operation::bytes_moved;
 use crate::ring::bar;
@@ -58,7 +59,8 @@ pub(crate) fn status(args: &StatusArgs) -> anyhow::Result<Exit> {
         serde_json::from_slice(&response.body).context("invalid JSON response")?;
     // An older node does not have this route.
     let overview = client.get_json("/v1/cluster/overview");
-    add_versions(&mut cluster, overview.as_ref().unwrap_or(&Value::Null));
+    let parsed = overview.clone().and_then(parse_overview);
+    add_versions(&mut cluster, parsed.as_ref());
     let running = running_operations(&client);
     let mut out = std::io::stdout().lock();
     if args.client.json {
@@ -68,7 +70,7 @@ pub(crate) fn status(args: &StatusArgs) -> anyhow::Result<Exit> {
         writeln!(out, "{node}").context(crate::STDOUT)?;
         return Ok(Exit::Done);
     }
-    if let Some(overview) = &overview {
+    if let Some(overview) = &parsed {
         writeln!(out, "{}", health_and_totals(overview)).context(crate::STDOUT)?;
     }
     let number = |value: &Value| value.as_u64().unwrap_or(0);
@@ -100,48 +102,50 @@ pub(crate) fn status(args: &StatusArgs) -> anyhow::Result<Exit> {
     Ok(Exit::Done)
 }
 
+/// Returns the overview in a response, unless it is something else.
+pub(crate) fn parse_overview(response: Value) -> Option<Overview> {
+    serde_json::from_value(response).ok()
+}
+
 /// Formats the lines about the whole cluster.
-fn health_and_totals(overview: &Value) -> String {
-    let (health, total) = (&overview["health"], &overview["total"]);
-    let others = list(&health["problems"]).iter().filter(|it| it["summary"] != health["summary"]);
-    let problems = std::iter::once(health).chain(others).flat_map(|it| {
-        [
-            ("health", format!("{}: {}", text(&it["status"]), text(&it["summary"]))),
-            ("remedy", text(&it["remedy"])),
-        ]
+fn health_and_totals(Overview { health, total, unreported, .. }: &Overview) -> String {
+    let worst = (health.status, &health.summary, health.remedy.as_deref().unwrap_or_default());
+    let others = health.problems.iter().skip(1).map(|it| (it.status, &it.summary, &*it.remedy));
+    let problems = std::iter::once(worst).chain(others).flat_map(|(status, summary, remedy)| {
+        [("health", escaped(&format!("{}: {summary}", status.name()))), ("remedy", escaped(remedy))]
     });
     let totals = [
         ("requests", request_totals(total)),
         ("stored", memory_totals(total)),
-        ("incomplete", unreported(overview)),
+        ("incomplete", no_report_from(unreported)),
     ];
     let lines = problems.chain(totals).filter(|(_, value)| !value.is_empty());
     lines.map(|(name, value)| format!("{name:<12}{}\n", value.trim_end())).collect()
 }
 
 /// Formats the cluster's request rate, hit ratio and latency. Omits figures that have no data.
-pub(crate) fn request_totals(total: &Value) -> String {
-    let figure = |label: &str, name: &str, format: fn(&Value) -> String| {
-        total[name].is_number().then(|| format!("{label} {}", format(&total[name])))
+pub(crate) fn request_totals(Current { figures, .. }: &Current) -> String {
+    let figure = |label: &str, value: Option<f64>, format: fn(&Value) -> String| {
+        value.map(|it| format!("{label} {}", format(&it.into())))
     };
     let parts = [
-        Some(format!("{}/s", count(&total["requests_per_s"]))),
-        figure("hits", "hit_ratio", percent),
-        figure("p50", "p50_us", micros),
-        figure("p99", "p99_us", micros),
-        Some(format!("{} errors/s", count(&total["errors_per_s"]))),
+        Some(format!("{}/s", count(&figures.requests_per_s.into()))),
+        figure("hits", figures.hit_ratio, percent),
+        figure("p50", figures.p50_us, micros),
+        figure("p99", figures.p99_us, micros),
+        Some(format!("{} errors/s", count(&figures.errors_per_s.into()))),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
 /// Formats the cluster's memory usage.
-pub(crate) fn memory_totals(total: &Value) -> String {
+pub(crate) fn memory_totals(total: &Current) -> String {
     format!(
         "{} of {}, {} entries, {} evictions/s",
-        bytes(&total["memory_used_bytes"]),
-        bytes(&total["memory_limit_bytes"]),
-        count(&total["entries"]),
-        count(&total["evictions_per_s"])
+        bytes(&total.figures.memory_used_bytes.into()),
+        ByteSize(total.memory_limit_bytes),
+        count(&total.entries.into()),
+        count(&total.figures.evictions_per_s.into())
     )
 }
 
@@ -241,10 +245,10 @@ fn progress(operation: &Value) -> String {
 }
 
 /// Copies each node's version from the overview. It is null for a node that did not report one.
-pub(crate) fn add_versions(cluster: &mut Value, overview: &Value) {
+pub(crate) fn add_versions(cluster: &mut Value, overview: Option<&Overview>) {
     for node in cluster.get_mut("nodes").and_then(Value::as_array_mut).into_iter().flatten() {
-        let report = list(&overview["nodes"]).iter().find(|it| it["name"] == node["name"]);
-        node["version"] = report.map(|it| it["version"].clone()).into();
+        let report = overview.zip(node["name"].as_str()).and_then(|(it, name)| it.node(name));
+        node["version"] = report.and_then(|it| it.version.as_deref()).into();
     }
 }
 

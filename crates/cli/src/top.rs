@@ -13,8 +13,9 @@ use anyhow::Context;
 use clap::Args;
 use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
+use ringhold::bodies::Overview;
 use ringhold_types::quantity::parse_duration;
-use serde_json::json;
+use serde_json::{Value, json};
 use signal_hook::consts::{SIGINT, SIGQUIT, SIGTERM};
 
 use crate::Exit;
@@ -45,12 +46,16 @@ pub(crate) struct TopArgs {
 pub(crate) fn run(args: &TopArgs) -> anyhow::Result<Exit> {
     let client = Client::new(&args.client)?;
     let mut data = json!({ OVERVIEW.0: client.try_get_json(OVERVIEW.1)? });
+    let overview = parse(data[OVERVIEW.0].clone())?;
     if args.once || args.client.json || !std::io::stdout().is_terminal() {
         for (name, path) in &RESOURCES[1..] {
             data[name] = client.get_json(path).unwrap_or_default();
         }
-        let text =
-            if args.client.json { format!("{data}\n") } else { Screen::new(data).snapshot() };
+        let text = if args.client.json {
+            format!("{data}\n")
+        } else {
+            Screen::new(overview, data).snapshot()
+        };
         std::io::stdout().lock().write_all(text.as_bytes()).context(crate::STDOUT)?;
         return Ok(Exit::Done);
     }
@@ -61,11 +66,15 @@ pub(crate) fn run(args: &TopArgs) -> anyhow::Result<Exit> {
     }
     // This also installs a panic hook that restores the terminal.
     let result = ratatui::try_init().and_then(|terminal| {
-        show(terminal, Screen::new(data), &updates, args.interval, &is_stopped)
+        show(terminal, Screen::new(overview, data), &updates, args.interval, &is_stopped)
     });
     let restored = ratatui::try_restore();
     result.and(restored).context("cannot use the terminal")?;
     Ok(Exit::Done)
+}
+
+fn parse(response: Value) -> anyhow::Result<Overview> {
+    serde_json::from_value(response).context("the node's overview is invalid")
 }
 
 fn parse_interval(text: &str) -> Result<Duration, String> {
@@ -86,12 +95,13 @@ fn show(
     while !is_stopped.load(Relaxed) {
         for (name, result) in updates.try_iter() {
             is_changed = true;
-            match result {
-                Ok(value) if name == OVERVIEW.0 => {
-                    (screen.data[name], screen.error, updated_at) = (value, None, clock::now());
-                }
-                Err(error) if name == OVERVIEW.0 => screen.error = Some(format!("{error:#}")),
-                result => screen.data[name] = result.unwrap_or_default(),
+            if name != OVERVIEW.0 {
+                screen.data[name] = result.unwrap_or_default();
+                continue;
+            }
+            match result.and_then(parse) {
+                Ok(it) => (screen.overview, screen.error, updated_at) = (it, None, clock::now()),
+                Err(error) => screen.error = Some(format!("{error:#}")),
             }
         }
         if screen.error.is_none() && clock::now() > updated_at + interval + OVERDUE_MAX {

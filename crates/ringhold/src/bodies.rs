@@ -5,12 +5,16 @@
 
 mod bytes;
 mod clients;
+mod health;
 mod memory;
+mod overview;
 mod permissions;
 
 pub use bytes::{ByteString, TruncatedString};
 pub use clients::{ClientOrder, Clients, ConnectedClient};
+pub use health::{Health, HealthProblem, HealthStatus};
 pub use memory::{KeyMemory, MemoryPage, MemoryReport, PrefixMemory, Usage};
+pub use overview::{Current, Figures, History, NamespaceUsage, NodeOverview, Overview, Series};
 pub use permissions::Permissions;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value};
@@ -21,7 +25,9 @@ pub(crate) fn schemas() -> Map<String, Value> {
     settings.definitions_path = "/components/schemas".into();
     let mut generator = settings.into_generator();
     generator.subschema_for::<Clients>();
+    generator.subschema_for::<History>();
     generator.subschema_for::<MemoryPage>();
+    generator.subschema_for::<Overview>();
     generator.subschema_for::<Permissions>();
     generator.subschema_for::<TruncatedString>();
     generator.take_definitions(true)

@@ -23,8 +23,8 @@ use ringhold_node::telemetry::{Reporter, micros};
 use ringhold_shard::access::Access;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use usage::NamespaceUsage;
 
+use crate::bodies::NamespaceUsage;
 use crate::clock::Clock;
 use crate::persistence::SnapshotDir;
 use crate::shared::Shared;
@@ -32,7 +32,7 @@ use crate::shared::Shared;
 /// The current figures of one node.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Figures {
+pub(crate) struct NodeFigures {
     /// The node's release. Release 0.1.0 does not report it.
     pub(crate) version: Option<String>,
     /// The last few seconds.
@@ -69,14 +69,14 @@ impl Recorder {
         }
     }
 
-    fn figures(&self, shared: &Shared) -> Figures {
+    fn figures(&self, shared: &Shared) -> NodeFigures {
         let mut namespaces = usage::namespaces(shared);
         for (id, namespace) in namespaces.iter_mut().filter(|(_, it)| it.entries > 0) {
             namespace.entries = 0;
             Access::each(&shared.shards).read_each(|shard| namespace.entries += shard.entries(*id));
         }
         let memory_used_bytes = shared.node.budget.used();
-        Figures {
+        NodeFigures {
             version: Some(env!("CARGO_PKG_VERSION").to_owned()),
             recent: Interval { memory_used_bytes, ..self.history.lock().recent() },
             memory_limit_bytes: shared.node.budget.limit(),

@@ -9,6 +9,7 @@ use ratatui::layout::Rect;
 use ratatui::style::{Color, Stylize};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::Widget;
+use ringhold::bodies::{Figures, Overview};
 use serde_json::Value;
 
 use crate::format::{bytes, count, escaped, list, micros, percent, text};
@@ -21,11 +22,11 @@ const WIDTH: usize = 80;
 /// The width of a node's name at that width.
 const NAME_WIDTH: usize = 14;
 /// The sort orders of the nodes: a label, and the figure to sort by, highest first.
-const ORDERS: [(&str, Option<&str>); 4] = [
-    ("name", None),
-    ("requests", Some("requests_per_s")),
-    ("p99", Some("p99_us")),
-    ("memory", Some("memory_used_bytes")),
+const ORDERS: [(&str, SortKey); 4] = [
+    ("name", |_| None),
+    ("requests", |it| it.requests_per_s),
+    ("p99", |it| it.p99_us),
+    ("memory", |it| it.memory_used_bytes.map(|bytes| bytes as f64)),
 ];
 /// The most operations shown.
 const MOVES_MAX: usize = 3;
@@ -34,10 +35,14 @@ const HOT_LINES_MIN: usize = 5;
 /// The width of a progress bar.
 const BAR_WIDTH: u64 = 10;
 
+type NodeFigures = Figures<Option<f64>, Option<u64>>;
+type SortKey = fn(&NodeFigures) -> Option<f64>;
+
 /// The latest responses, and the part of them that the user has chosen to see.
 #[derive(Debug)]
 pub(super) struct Screen {
-    /// The response of each resource, by name. Null if it is unavailable.
+    pub(super) overview: Overview,
+    /// The response of each other resource, by name. Null if it is unavailable.
     pub(super) data: Value,
     /// The reason why the data is stale, if it is.
     pub(super) error: Option<String>,
@@ -48,17 +53,17 @@ pub(super) struct Screen {
 }
 
 /// One row of the table of nodes.
-struct Node<'a> {
+struct Node {
     name: String,
     state: String,
     is_failing: bool,
-    primaries: &'a Value,
-    figures: &'a Value,
+    primaries: Option<u64>,
+    figures: NodeFigures,
 }
 
 impl Screen {
-    pub(super) fn new(data: Value) -> Self {
-        Self { data, error: None, order_idx: 0, first_node: 0, page_len: 1 }
+    pub(super) fn new(overview: Overview, data: Value) -> Self {
+        Self { overview, data, error: None, order_idx: 0, first_node: 0, page_len: 1 }
     }
 
     /// Scrolls or sorts the nodes.
@@ -110,15 +115,15 @@ impl Screen {
     }
 
     fn header(&self, width: usize) -> Vec<Line<'static>> {
-        let (health, total) = (&self.data["overview"]["health"], &self.data["overview"]["total"]);
+        let Overview { health, total, .. } = &self.overview;
         let (status, message) = match &self.error {
-            Some(error) => ("stale".to_owned(), format!("Retrying: {}", escaped(error))),
-            None => (
-                text(&health["status"]),
-                format!("{} {}", text(&health["summary"]), text(&health["remedy"])),
-            ),
+            Some(error) => ("stale", format!("Retrying: {}", escaped(error))),
+            None => {
+                let remedy = health.remedy.as_deref().unwrap_or_default();
+                (health.status.name(), escaped(&format!("{} {remedy}", health.summary)))
+            }
         };
-        let color = match status.as_str() {
+        let color = match status {
             "ok" => Color::Green,
             "warning" => Color::Yellow,
             _ => Color::Red,
@@ -138,33 +143,35 @@ impl Screen {
     }
 
     /// Returns the nodes in display order. Failing ones come first, so that they are never hidden.
-    fn nodes(&self) -> Vec<Node<'_>> {
-        let overview = &self.data["overview"];
-        let (reports, members) = (list(&overview["nodes"]), list(&self.data["cluster"]["nodes"]));
-        let members = if members.is_empty() { reports } else { members };
-        let mut nodes = Vec::new();
-        for member in members.iter().filter(|member| !has_left(member)) {
-            let is_in = |names| list(names).contains(&member["name"]);
+    fn nodes(&self) -> Vec<Node> {
+        let (overview, members) = (&self.overview, list(&self.data["cluster"]["nodes"]));
+        let node = |name: &str, member: &Value| {
+            let is_in = |names: &[String]| names.iter().any(|it| it == name);
             let failures = [
                 (member["alive"] == false, "dead"),
-                (is_in(&overview["health"]["unresponsive"]), "no reply"),
-                (is_in(&overview["unreported"]), "no data"),
+                (is_in(&overview.health.unresponsive), "no reply"),
+                (is_in(&overview.unreported), "no data"),
             ];
             let failure = failures.into_iter().find_map(|(holds, state)| holds.then_some(state));
-            nodes.push(Node {
-                name: text(&member["name"]),
+            Node {
+                name: escaped(name),
                 state: failure.map_or_else(|| text(&member["state"]), str::to_owned),
                 is_failing: failure.is_some(),
-                primaries: &member["primaries"],
-                figures: reports
-                    .iter()
-                    .find(|it| it["name"] == member["name"])
-                    .unwrap_or(&Value::Null),
-            });
-        }
-        let (_, field) = ORDERS[self.order_idx];
-        let figure =
-            |node: &Node<'_>| field.and_then(|it| node.figures[it].as_f64()).unwrap_or(0.0);
+                primaries: member["primaries"].as_u64(),
+                figures: overview
+                    .node(name)
+                    .map(|it| it.current.figures.clone())
+                    .unwrap_or_default(),
+            }
+        };
+        let mut nodes: Vec<_> = if members.is_empty() {
+            let names = overview.nodes.iter().filter_map(|it| it.current.figures.name.as_deref());
+            names.map(|name| node(name, &Value::Null)).collect()
+        } else {
+            let present = members.iter().filter(|member| !has_left(member));
+            present.map(|it| node(it["name"].as_str().unwrap_or_default(), it)).collect()
+        };
+        let figure = |node: &Node| ORDERS[self.order_idx].1(&node.figures).unwrap_or(0.0);
         nodes.sort_by(|a, b| {
             let by_name = natural_order(&a.name).cmp(&natural_order(&b.name));
             b.is_failing.cmp(&a.is_failing).then(figure(b).total_cmp(&figure(a))).then(by_name)
@@ -187,13 +194,13 @@ impl Screen {
             let row = line([
                 name,
                 state,
-                &primaries.as_u64().map(|it| it.to_string()).unwrap_or_default(),
-                &count(&figures["requests_per_s"]),
-                &percent(&figures["hit_ratio"]),
-                &micros(&figures["p50_us"]),
-                &micros(&figures["p99_us"]),
-                &bytes(&figures["memory_used_bytes"]),
-                &count(&figures["evictions_per_s"]),
+                &primaries.map(|it| it.to_string()).unwrap_or_default(),
+                &count(&figures.requests_per_s.into()),
+                &percent(&figures.hit_ratio.into()),
+                &micros(&figures.p50_us.into()),
+                &micros(&figures.p99_us.into()),
+                &bytes(&figures.memory_used_bytes.into()),
+                &count(&figures.evictions_per_s.into()),
             ]);
             if *is_failing { row.red() } else { row }
         });
@@ -248,7 +255,7 @@ impl Screen {
             true => format!("↑↓ nodes {first}-{last} of {node_count}   "),
             false => String::new(),
         };
-        let (order, via) = (ORDERS[self.order_idx].0, text(&self.data["overview"]["node"]));
+        let (order, via) = (ORDERS[self.order_idx].0, escaped(&self.overview.node));
         Line::from(format!("q quit   s sort: {order}   {scroll}via {via}")).dim()
     }
 }

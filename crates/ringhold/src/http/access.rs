@@ -139,6 +139,11 @@ impl State {
         user.may_use(id) || needed().is_some_and(|it| user.check(it, Target::Namespace(id)).is_ok())
     }
 
+    /// Returns whether an operation is on no namespace, or on one that the sender may be shown.
+    pub(super) fn shows_operation(&self, operation: &Value, parts: &Parts) -> bool {
+        operation["namespace"].as_str().is_none_or(|it| self.shows_namespace(it, parts))
+    }
+
     /// Removes the prefix from an operation on a namespace that the sender may not list or clear.
     pub(super) fn redact_operation(&self, mut operation: Value, parts: &Parts) -> Value {
         let namespace = self.resolve_namespace(operation["namespace"].as_str());

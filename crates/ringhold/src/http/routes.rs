@@ -21,8 +21,8 @@ use serde_json::Value;
 
 use super::access::{Audit, AuditedBody, Caller};
 use super::api::health::is_verbose;
-use super::api::operations::Operations;
-use super::api::{metrics, openapi};
+use super::api::openapi;
+use super::api::operations::{Operation, Operations};
 use super::backup_pace::Pacer;
 use super::dashboard;
 use super::idempotency::mark_ignored;
@@ -260,12 +260,12 @@ impl State {
         body: Upload,
     ) -> Reply {
         let is_read = matches!(parts.method, Method::GET | Method::HEAD);
-        let (is_post, headers) = (parts.method == Method::POST, &parts.headers);
+        let is_post = parts.method == Method::POST;
         match resource {
             Resource::Live if is_read => text_reply("text/plain", "ok\n".to_owned()),
             Resource::Ready if is_read => self.ready(parts),
             Resource::SafeToStop if is_read => self.safe_to_stop(),
-            Resource::Metrics if is_read => metrics::reply(&self.shared, self.now(), headers),
+            Resource::Metrics if is_read => self.metrics(parts),
             Resource::Report(report) => self.report(report, parts, query).await,
             Resource::OpenApi if is_read => text_reply("application/json", openapi::text()),
             Resource::Node if is_read => json_reply(&self.node()),
@@ -349,7 +349,8 @@ impl State {
             return response;
         }
         let is_cancel = parts.method == Method::DELETE;
-        let Some(operation) = self.operations.get(id) else {
+        let is_shown = |it: &Arc<Operation>| self.shows_operation(&it.json(self.now()), parts);
+        let Some(operation) = self.operations.get(id).filter(is_shown) else {
             return self.problem(
                 404,
                 "no-such-operation",

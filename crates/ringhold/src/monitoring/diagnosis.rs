@@ -7,8 +7,8 @@ use ringhold_cluster::map::view::View;
 use ringhold_node::state::NodeState;
 use ringhold_types::slot::SLOTS;
 use ringhold_types::time::Now;
-use serde::Serialize;
 
+use crate::bodies::{Health, HealthProblem, HealthStatus as Status};
 use crate::cluster::MemberStatus;
 
 /// How long a loss of data is reported.
@@ -18,36 +18,6 @@ const RESET_REPORT_TIME: Duration = Duration::from_secs(600);
 const BACKUP_GRACE: Duration = Duration::from_secs(600);
 /// A sentence names at most this many nodes.
 const NAMES_MAX: usize = 3;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-enum Status {
-    Ok,
-    /// The cluster serves, but has less redundancy than it should, or has lost entries.
-    Warning,
-    /// Requests fail, or will at the next failure.
-    Critical,
-}
-
-#[derive(Debug, Serialize)]
-struct Problem {
-    code: &'static str,
-    status: Status,
-    summary: String,
-    remedy: &'static str,
-}
-
-/// The health of the cluster as one node sees it. The top-level fields repeat the worst problem.
-#[derive(Debug, Serialize)]
-pub(crate) struct Health {
-    status: Status,
-    summary: String,
-    remedy: Option<&'static str>,
-    /// Worst first.
-    problems: Vec<Problem>,
-    /// The nodes that this node suspects, but that have not been declared dead.
-    unresponsive: Vec<String>,
-}
 
 /// The observations that a diagnosis is based on. The default is a node that is not a member.
 #[derive(Debug, Default)]
@@ -247,14 +217,15 @@ impl Facts {
 
     fn diagnose(self) -> Health {
         let problem = |Rule { code, status, detect, remedy }| {
-            Some(Problem { code, status, summary: detect(&self)?, remedy })
+            let summary = detect(&self)?;
+            Some(HealthProblem { code: code.into(), status, summary, remedy: remedy.into() })
         };
         let problems: Vec<_> = RULES.into_iter().filter_map(problem).collect();
         let worst = problems.first();
         Health {
             status: worst.map_or(Status::Ok, |it| it.status),
             summary: worst.map_or_else(|| self.healthy_summary(), |it| it.summary.clone()),
-            remedy: worst.map(|it| it.remedy),
+            remedy: worst.map(|it| it.remedy.clone()),
             problems,
             unresponsive: self.unresponsive,
         }

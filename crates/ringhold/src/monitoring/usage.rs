@@ -6,18 +6,10 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
 use serde::{Deserialize, Serialize};
 
+use crate::bodies::NamespaceUsage;
 use crate::shared::Shared;
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct NamespaceUsage {
-    pub(crate) name: String,
-    pub(crate) entries: u64,
-    pub(crate) used_bytes: u64,
-    pub(crate) quota_bytes: Option<u64>,
-}
-
-/// Returns the usage of each namespace, including backups. Leaves out unused numbered databases.
+/// Returns the usage of each namespace, with all replicas. Leaves out unused numbered databases.
 pub(crate) fn namespaces(shared: &Shared) -> Vec<(NamespaceId, NamespaceUsage)> {
     let all = shared.node.namespaces.all().into_iter().map(|namespace| {
         let (name, quota_bytes) = (namespace.name, namespace.policy.quota);

@@ -184,9 +184,15 @@ fn listings_hide_the_keys_of_other_namespaces() {
         let user = &mut resp(&node);
         check(user, "AUTH u pw", "+OK");
         assert_eq!(call(user, &["PUBSUB", "CHANNELS"]).contains("secret"), is_shown, "{rule}");
-        for line in ["GET /v1/cluster/operations", "GET /v1/cluster/operations/test-7380-1"] {
-            let (status, text) = request(&mut http(&node), "u", line, "");
-            assert_eq!((status, text.contains("secret")), (200, is_shown), "{rule}: {text}");
+        for (path, word) in [
+            ("/v1/cluster/operations", "secret"),
+            ("/v1/cluster/operations/test-7380-1", "\"default\""),
+            ("/v1/cluster/manifest", "\"default\""),
+            ("/metrics", "ns=\"default\""),
+        ] {
+            let (status, text) = request(&mut http(&node), "u", &format!("GET {path}"), "");
+            let expected = if !is_shown && path.ends_with("-1") { 404 } else { 200 };
+            assert_eq!((status, text.contains(word)), (expected, is_shown), "{rule}: {text}");
         }
     }
 }

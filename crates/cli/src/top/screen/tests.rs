@@ -1,5 +1,6 @@
 //! Tests of the layout with a large cluster. `.ci/top` tests the command in a real terminal.
 
+use ringhold::bodies::HealthStatus;
 use serde_json::json;
 
 use super::*;
@@ -11,21 +12,26 @@ fn large_cluster() -> Screen {
             "name": format!("ringhold-production-{number}"), "state": "active",
             "alive": number != 40, "primaries": 256, "requests_per_s": number * 1000,
             "hit_ratio": 1.0, "p50_us": 999, "p99_us": 12_300, "evictions_per_s": 45_600,
-            "memory_used_bytes": 1023 << 20,
+            "memory_used_bytes": 1023 << 20, "memory_limit_bytes": 1 << 30, "entries": 1,
         })
     };
     let nodes: Vec<_> = (1..=64).map(node).collect();
-    let health = json!({ "status": "warning", "summary": "One node is down." });
+    let reports = serde_json::from_value(nodes.clone().into()).unwrap();
+    let mut overview = Overview { nodes: reports, ..Overview::default() };
+    overview.health.status = HealthStatus::Warning;
+    overview.health.summary = "One node is down.".into();
     let key = json!({ "key": "a\x1b[2J\n", "namespace": "web", "node": "n1", "per_s": 5 });
     let drain = json!({
         "state": "running", "kind": "drain", "node": "n2", "slots_done": 3, "slots_total": 10,
     });
-    Screen::new(json!({
-        "overview": { "health": health, "nodes": nodes },
-        "cluster": { "nodes": nodes, "moving": 7 },
-        "hotkeys": { "requests": vec![key; 20] },
-        "operations": { "operations": [drain] },
-    }))
+    Screen::new(
+        overview,
+        json!({
+            "cluster": { "nodes": nodes, "moving": 7 },
+            "hotkeys": { "requests": vec![key; 20] },
+            "operations": { "operations": [drain] },
+        }),
+    )
 }
 
 fn draw(screen: &mut Screen, width: u16, height: u16) -> Vec<String> {
@@ -67,7 +73,7 @@ fn keys_scroll_and_sort_the_nodes() {
 
 #[test]
 fn any_size_shows_how_to_quit() {
-    for mut screen in [large_cluster(), Screen::new(Value::Null)] {
+    for mut screen in [large_cluster(), Screen::new(Overview::default(), Value::Null)] {
         assert!(draw(&mut screen, 0, 0).is_empty());
         for (width, height) in [(1, 1), (1, 50), (20, 5), (300, 2), (300, 200)] {
             assert!(draw(&mut screen, width, height).pop().unwrap().starts_with('q'));

@@ -88,7 +88,7 @@ impl State {
     pub(crate) async fn all_operations(&self, parts: &Parts) -> Reply {
         let all = self.collect_operations("").await;
         let mut all = all.unwrap_or_else(|| self.operations.json(self.now()));
-        all.retain(|it| it["namespace"].as_str().is_none_or(|it| self.shows_namespace(it, parts)));
+        all.retain(|it| self.shows_operation(it, parts));
         let all = Vec::from_iter(all.into_iter().map(|it| self.redact_operation(it, parts)));
         json_reply(&json!({ "operations": all }))
     }
@@ -100,7 +100,8 @@ impl State {
         let view = self.shared.status.view()?;
         view.map.nodes().find(|(_, record)| record.name.as_str() == name)?;
         let find = |all: Vec<Value>| {
-            let found = all.into_iter().find(|operation| operation["id"] == id);
+            let found =
+                all.into_iter().find(|it| it["id"] == id && self.shows_operation(it, parts));
             found.map(|operation| self.redact_operation(operation, parts))
         };
         let Some(all) = self.collect_operations("").await else {

@@ -48,6 +48,11 @@ impl State {
             if ![Permission::Backup, dump, restore].into_iter().any(is_allowed) {
                 manifest.libraries = None;
             }
+            // A backup must fail at a namespace that it cannot read, rather than leave it out.
+            if !is_allowed(Permission::Backup) {
+                let shows = |name: &str| self.shows_namespace(name, parts);
+                manifest.namespaces.retain(|it| it["name"].as_str().is_some_and(shows));
+            }
             return Ok(json_reply(&json!(manifest)));
         }
         let body = self.read_buffered(body, BODY_LEN_MAX).await.map_err(|error| {

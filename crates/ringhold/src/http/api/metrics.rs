@@ -9,6 +9,7 @@ use std::time::Duration;
 use families::Families;
 use hyper::HeaderMap;
 use hyper::header::ACCEPT;
+use hyper::http::request::Parts;
 use prometheus_client::encoding::{prometheus_text, text};
 use prometheus_client::registry::Registry;
 use ringhold_cluster::map::Map;
@@ -20,7 +21,8 @@ use ringhold_shard::access::Access;
 use ringhold_types::slot::SLOTS;
 use ringhold_types::time::Now;
 
-use crate::http::routes::{Reply, text_reply};
+use crate::bodies::NamespaceUsage;
+use crate::http::routes::{Reply, State, text_reply};
 use crate::monitoring::usage;
 use crate::shared::Shared;
 
@@ -58,12 +60,20 @@ const COUNTERS: [(Counter, &str, &str); 17] = [
         "Connections rejected because of the connection limit."),
 ];
 
-/// Responds with all metrics, in the format that the request prefers.
-pub(crate) fn reply(shared: &Shared, now: Now, headers: &HeaderMap) -> Reply {
+impl State {
+    /// Responds with the metrics that the sender may see, in the format that it prefers.
+    pub(crate) fn metrics(&self, parts: &Parts) -> Reply {
+        let shows = |name: &str| self.shows_namespace(name, parts);
+        reply(&self.shared, self.now(), &parts.headers, &shows)
+    }
+}
+
+fn reply(shared: &Shared, now: Now, headers: &HeaderMap, shows: &dyn Fn(&str) -> bool) -> Reply {
     let mut out = Families::default();
     requests(&shared.node, &mut out);
     messaging(&shared.node, &mut out);
     storage(shared, &mut out);
+    namespaces(shared, shows, &mut out);
     process(&shared.node, now, &mut out);
     certificates(shared, &mut out);
     replication(shared, &mut out);
@@ -197,8 +207,12 @@ fn storage(shared: &Shared, out: &mut Families) {
     out.gauge("loading", "Whether the cluster is loading a snapshot or a backup.")
         .set(node.loading.is_active());
     out.gauge("shards", "Shards of the storage engine.").set(shared.shards.count());
-    let namespaces = usage::namespaces(shared);
-    let mut add = |name, help, value_of: fn(&usage::NamespaceUsage) -> Option<u64>| {
+}
+
+fn namespaces(shared: &Shared, shows: &dyn Fn(&str) -> bool, out: &mut Families) {
+    let mut namespaces = usage::namespaces(shared);
+    namespaces.retain(|(_, it)| shows(&it.name));
+    let mut add = |name, help, value_of: fn(&NamespaceUsage) -> Option<u64>| {
         let family = out.gauge(name, help);
         for (_, namespace) in &namespaces {
             if let Some(value) = value_of(namespace) {

@@ -11,36 +11,18 @@ use ringhold_wire::http::routes::Report;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use crate::bodies::{Current, Figures, Health, History, NodeOverview, Overview, Series};
 use crate::http::query::Query;
 use crate::http::routes::{Reply, State, json_reply};
-use crate::monitoring::diagnosis::Health;
 use crate::monitoring::history::{SPAN_MS, STEP_MS, Step, totals};
 use crate::monitoring::interval::Interval;
-use crate::monitoring::{Figures, drift};
+use crate::monitoring::{NodeFigures, drift};
 
 /// The default and the largest `limit` of a slow log request.
 const SLOW_LOG_LIMIT: u16 = 128;
 const SLOW_LOG_LIMIT_MAX: u16 = 500;
 /// A step is served this long after its end, by when every node has recorded it.
 const STEP_DELAY_MS: u64 = 500;
-
-type Column = (&'static str, fn(&Interval) -> Value);
-
-/// The figures that have a history.
-const COLUMNS: [Column; 12] = [
-    ("requests_per_s", |it| it.requests.into()),
-    ("errors_per_s", |it| it.errors.into()),
-    ("evictions_per_s", |it| it.evictions.into()),
-    ("cross_slot_transactions_per_s", |it| it.transactions.into()),
-    ("transaction_rounds_per_s", |it| it.rounds.into()),
-    ("lock_waits_per_s", |it| it.lock_waits.into()),
-    ("hit_ratio", |it| it.hit_ratio().into()),
-    ("p50_us", |it| it.latency_us(0.5).into()),
-    ("p99_us", |it| it.latency_us(0.99).into()),
-    ("memory_used_bytes", |it| it.memory_used_bytes.into()),
-    ("connections", |it| it.connections.into()),
-    ("cpu", |it| it.cpu.into()),
-];
 
 impl State {
     pub(crate) async fn report(&self, report: Report, parts: &Parts, query: &Query) -> Reply {
@@ -90,20 +72,23 @@ impl State {
     }
 
     async fn overview(&self, parts: &Parts) -> Reply {
-        let (mut nodes, unreported) = self.collect::<Figures>("figures", 0).await;
+        let (mut nodes, unreported) = self.collect::<NodeFigures>("figures", 0).await;
         for figures in nodes.values_mut() {
             figures.namespaces.retain(|it| self.shows_namespace(&it.name, parts));
         }
-        let total = nodes.values().fold(Figures::default(), sum);
-        let nodes: Vec<_> = nodes.iter().map(|(name, it)| named(name, node_json(it))).collect();
-        json_reply(&json!({
-            "node": self.shared.node.name,
-            "time_ms": self.wall_ms(),
-            "health": self.cluster_health().await,
-            "total": figures_json(&total),
-            "nodes": nodes,
-            "namespaces": total.namespaces,
-            "unreported": unreported,
+        let total = nodes.values().fold(NodeFigures::default(), sum);
+        let nodes = nodes.into_iter().map(|(name, it)| NodeOverview {
+            current: current(Some(name), &it),
+            version: it.version,
+        });
+        json_reply(&json!(Overview {
+            node: self.shared.node.name.to_string(),
+            time_ms: self.wall_ms(),
+            health: self.cluster_health().await,
+            total: current(None, &total),
+            nodes: nodes.collect(),
+            namespaces: total.namespaces,
+            unreported,
         }))
     }
 
@@ -119,18 +104,14 @@ impl State {
         let first_ms = known.filter(|it| *it >= start_ms).min().unwrap_or(u64::MAX);
         let times: Vec<_> =
             (first_ms / STEP_MS..=end_ms / STEP_MS).map(|it| it * STEP_MS).collect();
-        let series = |steps: BTreeMap<u64, Interval>| {
-            let column = |(name, value_of): Column| {
-                let values = times.iter().map(|time_ms| steps.get(time_ms).map(value_of));
-                (name, values.collect::<Value>())
-            };
-            COLUMNS.into_iter().map(column).collect::<Value>()
-        };
-        let nodes =
-            nodes.into_iter().map(|(name, it)| named(&name, series(it.into_iter().collect())));
-        let mut body = json!({ "step_ms": STEP_MS, "time_ms": times, "unreported": unreported });
-        (body["nodes"], body["total"]) = (nodes.collect(), series(total));
-        json_reply(&body)
+        let of_node = |(name, steps)| series(Some(name), &times, &BTreeMap::from_iter(steps));
+        json_reply(&json!(History {
+            step_ms: STEP_MS,
+            total: series(None, &times, &total),
+            nodes: nodes.into_iter().map(of_node).collect(),
+            time_ms: times,
+            unreported,
+        }))
     }
 
     async fn slow_log(&self, query: &Query) -> Reply {
@@ -163,7 +144,7 @@ impl State {
     }
 }
 
-fn sum(mut total: Figures, node: &Figures) -> Figures {
+fn sum(mut total: NodeFigures, node: &NodeFigures) -> NodeFigures {
     total.recent.add(&node.recent);
     total.memory_limit_bytes = total.memory_limit_bytes.saturating_add(node.memory_limit_bytes);
     total.connections = total.connections.saturating_add(node.connections);
@@ -179,66 +160,58 @@ fn sum(mut total: Figures, node: &Figures) -> Figures {
     total
 }
 
-fn figures_json(figures: &Figures) -> Value {
-    let entries = figures.namespaces.iter().map(|it| it.entries).fold(0, u64::saturating_add);
-    let gauges = [
-        ("memory_limit_bytes", figures.memory_limit_bytes.into()),
-        ("entries", entries.into()),
-        // Replaces the column, which an older release leaves empty.
-        ("connections", figures.connections.into()),
-    ];
-    let rates = COLUMNS.map(|(name, value_of)| (name, value_of(&figures.recent)));
-    rates.into_iter().chain(gauges).collect()
+/// Builds the figures with functions that are told how to get each one from an interval.
+fn figures<Real, Whole>(
+    name: Option<String>,
+    real: impl Fn(fn(&Interval) -> Option<f64>) -> Real,
+    whole: impl Fn(fn(&Interval) -> Option<u64>) -> Whole,
+) -> Figures<Real, Whole> {
+    Figures {
+        name,
+        requests_per_s: real(|it| Some(it.requests)),
+        errors_per_s: real(|it| Some(it.errors)),
+        evictions_per_s: real(|it| Some(it.evictions)),
+        cross_slot_transactions_per_s: real(|it| Some(it.transactions)),
+        transaction_rounds_per_s: real(|it| Some(it.rounds)),
+        lock_waits_per_s: real(|it| Some(it.lock_waits)),
+        hit_ratio: real(Interval::hit_ratio),
+        p50_us: real(|it| it.latency_us(0.5)),
+        p99_us: real(|it| it.latency_us(0.99)),
+        memory_used_bytes: whole(|it| Some(it.memory_used_bytes)),
+        connections: whole(|it| it.connections),
+        cpu: real(|it| it.cpu),
+    }
 }
 
-fn node_json(figures: &Figures) -> Value {
-    let mut json = figures_json(figures);
-    json["version"] = figures.version.as_deref().into();
-    json
+fn current(name: Option<String>, node: &NodeFigures) -> Current {
+    let recent = figures(name, |get| get(&node.recent), |get| get(&node.recent));
+    Current {
+        // The intervals of an older release have no connections.
+        figures: Figures { connections: Some(node.connections), ..recent },
+        memory_limit_bytes: node.memory_limit_bytes,
+        entries: node.namespaces.iter().map(|it| it.entries).fold(0, u64::saturating_add),
+    }
 }
 
-fn named(name: &str, mut object: Value) -> Value {
-    object["name"] = name.into();
-    object
+fn series(name: Option<String>, times_ms: &[u64], steps: &BTreeMap<u64, Interval>) -> Series {
+    let steps = || times_ms.iter().map(|time_ms| steps.get(time_ms));
+    figures(
+        name,
+        |get| steps().map(|it| it.and_then(get)).collect(),
+        |get| steps().map(|it| it.and_then(get)).collect(),
+    )
 }
 
-/// Returns the `OpenAPI` schemas of the reports.
-pub(super) fn schemas() -> [(String, Value); 4] {
+/// Returns the `OpenAPI` schema of the slow log.
+pub(super) fn schemas() -> [(String, Value); 1] {
     let object = |properties: Value| json!({ "type": "object", "properties": properties });
     let list = |items: &Value| json!({ "type": "array", "items": items });
     let (text, count) = (json!({ "type": "string" }), json!({ "type": "integer" }));
-    let (figure, names) = (json!({ "type": ["number", "null"] }), list(&text));
-    let fields = |names: &[&str], schema: Value| {
-        let names = COLUMNS.iter().map(|(name, _)| name).chain(names);
-        object(names.map(|name| (*name, schema.clone())).chain([("name", text.clone())]).collect())
-    };
-    let figures = fields(&["memory_limit_bytes", "entries"], figure.clone());
-    let mut node = figures.clone();
-    node["properties"]["version"] = json!({ "type": ["string", "null"] });
-    let series = fields(&[], list(&figure));
-    let status = json!({ "enum": ["ok", "warning", "critical"] });
-    let problem = json!({ "code": text, "status": status, "summary": text, "remedy": text });
-    let health = json!({
-        "status": status, "summary": text, "remedy": { "type": ["string", "null"] },
-        "problems": list(&object(problem)), "unresponsive": names,
-    });
-    let usage =
-        json!({ "name": text, "entries": count, "used_bytes": count, "quota_bytes": figure });
-    let overview = json!({
-        "node": text, "time_ms": count, "health": { "$ref": "#/components/schemas/Health" },
-        "total": figures, "nodes": list(&node), "namespaces": list(&object(usage)),
-        "unreported": names,
-    });
-    let history = json!({
-        "step_ms": count, "time_ms": list(&count), "total": series, "nodes": list(&series),
-        "unreported": names,
-    });
-    let entry = json!({
+    let entry = object(json!({
         "id": count, "node": text, "time_ms": count, "duration_us": count, "protocol": text,
-        "args": names, "client": text, "client_name": text,
-    });
-    let slow_log =
-        json!({ "threshold_us": count, "entries": list(&object(entry)), "unreported": names });
-    [("Health", health), ("Overview", overview), ("History", history), ("SlowLog", slow_log)]
-        .map(|(name, properties)| (name.to_owned(), object(properties)))
+        "args": list(&text), "client": text, "client_name": text,
+    }));
+    let fields =
+        json!({ "threshold_us": count, "entries": list(&entry), "unreported": list(&text) });
+    [("SlowLog".to_owned(), object(fields))]
 }
