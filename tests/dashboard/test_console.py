@@ -56,3 +56,34 @@ def test_console_behaves_like_redis_cli(ui, start):
     field.press("Tab")
     expect(field).to_have_value("HRANDFIELD ")
     expect(ui.page.locator(".hint")).to_contain_text("HRANDFIELD key [count [WITHVALUES]]")
+
+
+def test_command_runs_whole_and_only_where_it_was_entered(ui, start):
+    node = start("a")
+    node.command("SET", "kept", 1)
+    node.api("PUT", "ns/shop", {"eviction": True})
+    ui.expected_errors += ["status of 404"]
+    ui.open(node, "console")
+    field, picker = ui.page.get_by_label("Command"), ui.page.get_by_label("Namespace")
+
+    def enter(line, output):
+        field.fill(line)
+        field.press("Enter")
+        exchange = ui.page.locator(".exchange").last
+        expect(exchange.locator("b")).to_contain_text(line[:20])
+        expect(exchange.locator("pre")).to_contain_text(output)
+
+    enter(f"SET kept {'x' * 70_000}", "longer than 65,536")
+    enter("SELECT 3", "OK")
+    enter("MULTI", "OK")
+    enter("SET kept 2", "QUEUED")
+    picker.select_option("default")
+    enter("EXEC", "OK")
+    assert node.api("GET", "ns/db3")["entries"] == 1
+
+    enter("SELECT shop", "OK")
+    assert node.send("DELETE", "/v1/ns/shop")[0] < 300
+    expect(picker).to_have_value("default")
+    enter("DEL kept", "This namespace is gone")
+    enter("SELECT 0", "OK")
+    enter("GET kept", '"1"')

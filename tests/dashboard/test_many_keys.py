@@ -107,13 +107,14 @@ def check_deletion(ui, node, count):
     """Both searches find more keys than they list. The node itself can delete only by prefix."""
     node.load(f"SET tmp:{idx}:x 1" for idx in range(10_001))
     ui.visit("Keys")
-    for pattern, matches, operations in ("tmp:*:x", 10_001, 0), ("user:", count // 5 * 4, 1):
+    for pattern, matches, operations in ("tmp:*:x", 10_001, 0), ("user:*", count // 5 * 4, 1):
         ui.search(pattern)
         expect(ui.panel("Keys").locator(".sweep")).to_have_text(f"{matches:,} keys found")
         ui.button("Delete all found").click()
         with timed(f"deletion of {pattern}"):
             ui.confirm("Delete")
-            expect(ui.panel("Keys").locator(".callout")).to_have_text(f"{matches:,} keys deleted")
+            report = ui.panel("Keys").locator(".callout")
+            expect(report).to_have_text(f"{pattern} in default: {matches:,} keys deleted")
         assert len(node.api("GET", "cluster/operations")["operations"]) == operations
     assert node.command("DBSIZE") == count // 5 + 2
 

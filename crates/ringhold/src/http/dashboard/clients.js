@@ -43,7 +43,8 @@ export function clientsPanel() {
   const tools = [
     textInput("Filter clients", state.filter, change("filter"), {
       type: "search",
-      placeholder: "Node, address, name or user",
+      placeholder: "Filter",
+      title: "A node, address, name or user",
       maxlength: 64,
     }),
     select("Sort clients", Object.keys(ORDERS), state.order, change("order")),

@@ -78,7 +78,7 @@ export const polled = (path, periodMs, command = "info") =>
   new Resource(periodMs, () => request(path), command);
 
 /** The namespace that the user has chosen. By default the node picks one that the user may use. */
-const choice = { namespace: null };
+const choice = { namespace: null, lost: null };
 
 /** The user's permissions in the current namespace, which is `permissions.data.namespace`. */
 export const permissions = new Resource(10_000, async () => {
@@ -86,7 +86,7 @@ export const permissions = new Resource(10_000, async () => {
   if (namespace === null) return request("permissions");
   return request(`permissions?ns=${encodeURIComponent(namespace)}`).catch((error) => {
     if (error.status !== 404) throw error;
-    if (choice.namespace === namespace) choice.namespace = null;
+    if (choice.namespace === namespace) Object.assign(choice, { namespace: null, lost: namespace });
     return request("permissions");
   });
 });
@@ -96,9 +96,12 @@ export const chosenNamespace = () => choice.namespace ?? permissions.data.namesp
 
 /** @param {string} namespace */
 export function chooseNamespace(namespace) {
-  choice.namespace = namespace;
+  Object.assign(choice, { namespace, lost: null });
   permissions.invalidate();
 }
+
+/** Returns the namespace that was chosen until it was deleted or became inaccessible, if any. */
+export const lostNamespace = () => choice.lost;
 
 /** @type {(...commands: string[]) => boolean} Takes names such as `client|list`. */
 export const may = (...commands) => commands.every((it) => permissions.data.commands.includes(it));

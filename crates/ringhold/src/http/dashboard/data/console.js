@@ -6,7 +6,15 @@
 
 import { openDialog } from "../dialog.js";
 import { h } from "../dom.js";
-import { chooseNamespace, chosenNamespace, may, permissions, redraw, update } from "../store.js";
+import {
+  chooseNamespace,
+  chosenNamespace,
+  lostNamespace,
+  may,
+  permissions,
+  redraw,
+  update,
+} from "../store.js";
 import { button, formRow, note, panel, textInput } from "../widgets.js";
 import { fieldsOf, run, transact } from "./commands.js";
 import { parseLine, replyText, syntaxText } from "./console-text.js";
@@ -34,7 +42,7 @@ const state = {
   history: [],
   /** The position in the history, counted from its end, or 0 for a new line. */
   recalled: 0,
-  /** @type {import("./commands.js").Command[] | null} */
+  /** @type {{namespace: string, commands: import("./commands.js").Command[]} | null} */
   queue: null,
   /** @type {AbortController | null} Set while a command runs. */
   abort: null,
@@ -49,7 +57,6 @@ export function consolePanel() {
     "earlier lines.";
   const input = textInput("Command", state.text, (text) => update(state, { text, recalled: 0 }), {
     class: "grow command",
-    maxlength: LINE_LEN_MAX,
     placeholder: state.queue ? "The next command, EXEC or DISCARD" : "GET greeting",
     onkeydown,
   });
@@ -78,18 +85,23 @@ const entryView = ({ prompt, line, output, isError }) =>
     h("pre", { class: isError && "critical" }, output ?? "…"),
   );
 
-const namespace = () => chosenNamespace() ?? "default";
+/** A transaction stays in its namespace, whatever is chosen meanwhile. */
+const namespace = () => state.queue?.namespace ?? lostNamespace() ?? chosenNamespace() ?? "default";
 
 function submit() {
   const line = state.text.trim();
   if (!line || state.abort) return;
-  const entry = { prompt: `${namespace()}${state.queue ? "(TX)" : ""}>`, line };
+  const target = namespace();
+  const shown = line.length > LINE_LEN_MAX ? `${line.slice(0, 80)}…` : line;
+  const entry = { prompt: `${target}${state.queue ? "(TX)" : ""}>`, line: shown };
   const start = () => {
     state.entries = [...state.entries, entry].slice(-ENTRIES_MAX);
-    state.history = [...state.history.filter((it) => it !== line), line].slice(-ENTRIES_MAX);
+    if (shown === line) {
+      state.history = [...state.history.filter((it) => it !== line), line].slice(-ENTRIES_MAX);
+    }
     update(state, { text: "", recalled: 0 });
     document.querySelector(".transcript")?.scrollTo(0, 0);
-    execute(line).then(
+    execute(line, target).then(
       (output) => update(entry, { output }),
       (error) => update(entry, { output: `(error) ${error.message}`, isError: true }),
     );
@@ -97,7 +109,7 @@ function submit() {
   const name = line.match(/^["']?(\w+)/)?.[1].toLowerCase();
   if (!Object.hasOwn(DANGEROUS, name) || !may(name)) return start();
   openDialog({
-    title: `Run ${name.toUpperCase()} in ${namespace()}?`,
+    title: `Run ${name.toUpperCase()} in ${target}?`,
     body: () => h("p", {}, DANGEROUS[name]),
     verb: "Run",
     isDestructive: true,
@@ -105,27 +117,31 @@ function submit() {
   });
 }
 
-/** Returns the output for a line. */
-async function execute(line) {
+/** Returns the output for a line that was entered in the namespace `target`. */
+async function execute(line, target) {
+  if (line.length > LINE_LEN_MAX) {
+    throw new Error("The line is longer than 65,536 characters. Use redis-cli or the HTTP API.");
+  }
   const command = parseLine(line);
   const [name, { queue }] = [command[0].toLowerCase(), state];
   if (name === "exec" || name === "discard") {
     if (!queue) throw new Error(`ERR ${name.toUpperCase()} without MULTI`);
     state.queue = null;
-    return name === "exec" ? send(transact, queue) : "OK";
+    return name === "exec" ? send(transact, target, queue.commands) : "OK";
   }
   if (name === "multi") {
     if (queue) throw new Error("ERR MULTI calls can not be nested");
-    state.queue = [];
+    state.queue = { namespace: target, commands: [] };
     return "OK";
   }
   if (queue) {
-    if (queue.length === QUEUED_MAX)
+    if (queue.commands.length === QUEUED_MAX)
       throw new Error("The transaction is full: EXEC or DISCARD it.");
-    queue.push(command);
+    queue.commands.push(command);
     return "QUEUED";
   }
-  return name === "select" && command.length === 2 ? select(command[1]) : send(run, command);
+  if (name === "select" && command.length === 2) return select(command[1]);
+  return send(run, target, command);
 }
 
 /** Takes the number of a database, or the name of a namespace. */
@@ -138,13 +154,16 @@ function select(target) {
   return "OK";
 }
 
-async function send(method, payload) {
+async function send(method, target, payload) {
+  if (target === lostNamespace()) {
+    throw new Error("This namespace is gone, or you have lost access to it. SELECT another one.");
+  }
   state.abort = new AbortController();
   const { signal } = state.abort;
   try {
     // A blocking command may wait for as long as the user does.
     const options = { truncate: STRING_LEN_MAX, signal, timeoutMs: 0 };
-    const reply = await method(namespace(), payload, options);
+    const reply = await method(target, payload, options);
     return reply === "OK" ? reply : replyText(reply);
   } catch (error) {
     throw signal.aborted ? new Error(CANCELED) : error;
@@ -203,7 +222,7 @@ function hint() {
 function docsOf(name) {
   if (!docs.has(name) && may("command|docs")) {
     docs.set(name, null);
-    run(namespace(), ["COMMAND", "DOCS", name]).then(
+    run(chosenNamespace() ?? "default", ["COMMAND", "DOCS", name]).then(
       ([, reply = []]) => {
         const { summary, arguments: args = [] } = fieldsOf(reply);
         docs.set(name, { summary, syntax: syntaxText(args) });

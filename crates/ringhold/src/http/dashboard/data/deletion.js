@@ -55,25 +55,35 @@ export function previewDeletion(search, onStart) {
 class Deletion extends Sweep {
   deletedCount = 0;
   deniedCount = 0;
+  isCanceled = false;
 
+  /** @param {import("./search.js").Search} search */
+  constructor({ query, scanner }) {
+    super();
+    this.namespace = query.namespace;
+    this.glob = scanner.glob;
+  }
+
+  /** Names the pattern and the namespace, because the user may have chosen others since. */
   summary() {
+    const scope = `${keyName(this.glob)} in ${this.namespace}${this.isCanceled ? ", canceled" : ""}`;
     const denied = `, ${format.count(this.deniedCount)} kept for lack of permission`;
-    return `${format.plural(this.deletedCount, "key")} deleted${this.deniedCount ? denied : ""}`;
+    const deleted = `${format.plural(this.deletedCount, "key")} deleted`;
+    return `${scope}: ${deleted}${this.deniedCount ? denied : ""}`;
   }
 }
 
 /** Sends the keys in batches: those of the search if it has kept all, or else of a new scan. */
 class BrowserDeletion extends Deletion {
-  #namespace;
   #scanner;
   /** The keys to delete before `#next` becomes the position. */
   #pending = [];
   #next;
   #listedCount;
 
-  constructor({ query, keys, isListed }) {
-    super();
-    this.#namespace = query.namespace;
+  constructor(search) {
+    super(search);
+    const { query, keys, isListed } = search;
     if (!isListed) {
       this.#scanner = new Scanner(query);
       return;
@@ -104,7 +114,7 @@ class BrowserDeletion extends Deletion {
 
   /** Unlike one `DEL`, a batch goes on after a key that the user may not delete. */
   async #delete(keys) {
-    const ns = this.#namespace;
+    const ns = this.namespace;
     const operations = keys
       .filter((key) => key !== "")
       .map((key) => ({ op: "delete", ns, key_b64: btoa(key), strict: true }));
@@ -130,11 +140,12 @@ const deleteEmptyKey = (namespace) =>
 class NodeDeletion extends Deletion {
   #path;
 
-  static async start({ query, scanner: { prefix } }) {
+  static async start(search) {
+    const [{ query }, { prefix }] = [search, search.scanner];
     const path = pathIn(query.namespace, `keys?${prefix ? `prefix=${toUrl(prefix)}` : "all=true"}`);
     const headers = { prefer: "respond-async" };
     const { id } = await request(path, { method: "DELETE", headers });
-    const deletion = new NodeDeletion();
+    const deletion = new NodeDeletion(search);
     deletion.#path = `cluster/operations/${encodeURIComponent(id)}`;
     return deletion;
   }
@@ -148,6 +159,7 @@ class NodeDeletion extends Deletion {
     const { state, deleted, slots_done, slots_total } = await request(this.#path, { signal });
     this.deletedCount = deleted;
     this.progress = slots_done / slots_total;
+    this.isCanceled = state === "cancelled";
     if (state !== "running") this.cursor = null;
   }
 

@@ -111,8 +111,10 @@ function results(search) {
   const isEmpty = query.namespace === "default" && !query.text && !query.type && isDone && !count;
   const example = `curl -X PUT --data hello ${new URL("v1/keys/greeting", location.href)}`;
   const limit = `${format.count(keys.length)} of them are listed. Narrow the search to see others.`;
+  // Explain and typing change the field, but not the results.
+  const scope = query.text === state.text ? "" : ` for ${query.text || "*"}`;
   return [
-    search.status("Search", `${format.plural(count, "key")} found`),
+    search.status("Search", `${format.plural(count, "key")} found${scope}`),
     !isListed && note(limit),
     isEmpty && h("pre", {}, `# Store a first key\n${example}`),
     count > 0 && paged(keys, paging, (page) => keyTable(search, page)),
