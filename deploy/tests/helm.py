@@ -67,6 +67,7 @@ REJECTED = [
     ("extraVolumes[0].name=data", "reserves"),
     ("extraEnv[0].name=RINGHOLD_JOIN", "the chart sets it"),
     ("preStop.action=sleep,terminationGracePeriodSeconds=65", "lower it to 2"),
+    ("preStop.sleepSeconds=200", "lower it to 140"),
     ("image.digest=latest", "digest"),
     ("settings.tls-client-ca-file=ca", "probes cannot"),
 ]
@@ -136,7 +137,8 @@ def reused_values_of_the_release_get_the_new_defaults(work, _binary):
     shutil.copy(released_chart(work) / "values.yaml", reused)
     grace = "terminationGracePeriodSeconds=420"
     monitor = "serviceMonitor.enabled=true,serviceMonitor.secretName=m,networkPolicy.enabled=true"
-    for values in grace, f"{grace},{LISTENERS},{BACKUPS},{monitor},preStop.action=sleep":
+    user = "podSecurityContext.runAsUser=1000,securityContext.readOnlyRootFilesystem=false"
+    for values in grace, f"{grace},{LISTENERS},{BACKUPS},{monitor},{user},preStop.action=sleep":
         assert render(values, chart=reused) == render(values)
     assert node_of(render("settings=null"))["args"] == ["serve"]
 
@@ -193,6 +195,7 @@ def ports_match_the_listeners_of_the_node(work, binary):
         listening = {int(it.rsplit(":")[-1]) for it in addresses if not it.startswith("127.")}
         assert listening == set(expected.values()), (values, addresses)
         if "ipv6" in values:
+            assert env_of(objects, PODS[0])["RINGHOLD_ENDPOINT"] == "http://[::1]:7380"
             assert all(it.startswith("[::]:") for it in [*addresses, config["peer"]["value"]])
             assert all(objects[it]["spec"]["ipFamilies"] == ["IPv6"] for it in ("Service", "Peers"))
 
@@ -223,6 +226,7 @@ def volume_too_small_for_a_snapshot_is_reported(_work, _binary):
         ("resources.limits.memory=16Gi,settings.memory=512MiB", None),
         ("settings.memory=1.5GiB", "1536Mi"),
         ("settings.memory=2147483648", "2048Mi"),
+        ("resources.limits.memory=8Gi,settings.memory=75%", "6144Mi"),
         ("resources=null", None),
     ]:
         flags = ["--dry-run=client", *REQUIRED, f"--set=snapshots.enabled=true,{values}"]

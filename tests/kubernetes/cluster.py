@@ -15,7 +15,7 @@ from harness import ROOT, run, succeeds
 
 LOGS = Path("/var/log")
 BACKUPS = Path("/volumes/backups")
-CERTIFICATE = Path("/run/tls.crt")
+AUTHORITY = Path("/run/ca.crt")
 SERVICE = "ringhold.default.svc.cluster.local"
 PEERS = "ringhold-peers.default.svc.cluster.local"
 PASSWORD = secrets.token_hex(16)
@@ -49,13 +49,16 @@ def create_volume(name: str, mode: str) -> None:
 
 
 def create_tls_secret() -> None:
-    request = (
-        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=ringhold "
-        f"-keyout /run/tls.key -out {CERTIFICATE} -addext basicConstraints=CA:FALSE "
+    """Like `kubectl create secret tls`, this leaves out the authority."""
+    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
+    run(*f"{request} -subj /CN=authority -keyout /run/ca.key -out {AUTHORITY}".split())
+    issued = (
+        f"{request} -subj /CN=ringhold -keyout /run/tls.key -out /run/tls.crt -CA {AUTHORITY} "
+        "-CAkey /run/ca.key -addext basicConstraints=CA:FALSE "
         f"-addext subjectAltName=DNS:{SERVICE},DNS:*.{PEERS}"
     )
-    run(*request.split())
-    files = {"tls.key": Path("/run/tls.key"), "tls.crt": CERTIFICATE, "ca.crt": CERTIFICATE}
+    run(*issued.split())
+    files = {name: Path("/run", name) for name in ("tls.key", "tls.crt")}
     data = {name: base64.b64encode(path.read_bytes()).decode() for name, path in files.items()}
     create("Secret", "tls", data=data)
 

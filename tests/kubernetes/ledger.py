@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from cluster import CERTIFICATE, PASSWORD, SERVICE
+from cluster import AUTHORITY, PASSWORD, SERVICE
 
 VALUE_LEN = 2000
 BATCH_COUNT = 50
@@ -28,7 +28,7 @@ class Connection:
     def __init__(self, host: str = SERVICE, port: int = 7379, *, is_tls: bool = False) -> None:
         self.socket = socket.create_connection((host, port), REPLY_SECONDS)
         if is_tls:
-            context = ssl.create_default_context(cafile=CERTIFICATE)
+            context = ssl.create_default_context(cafile=AUTHORITY)
             self.socket = context.wrap_socket(self.socket, server_hostname=host)
         self.replies = self.socket.makefile("rb")
         self.send(f"AUTH {PASSWORD}")

@@ -40,10 +40,9 @@ def pod_ids() -> set[str]:
 def await_healthy(ledger: Ledger, node_count: int) -> None:
     """Waits until that many nodes share the slots, and the health report has no problem."""
     await_rollout()
-    tls = ["--endpoint=https://127.0.0.1:7380", "--tls-ca-file=/etc/ringhold/tls/ca.crt"]
 
     def is_healthy() -> bool:
-        text = in_pod(PODS[0], "status", "--json", *(tls if ledger.is_tls else []))
+        text = in_pod(PODS[0], "status", "--json")
         (cluster.LOGS / "status.json").write_text(text)
         status = json.loads(text)
         primaries = [it["primaries"] for it in status["cluster"]["nodes"] if it["primaries"]]

@@ -62,7 +62,6 @@ def write_secrets(folder: Path) -> None:
         f"-addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:*.{PEERS}"
     )
     run(*request.split(), cwd=folder / "tls")
-    run("cp", "tls.crt", "ca.crt", cwd=folder / "tls")
     run("chmod", "-R", "a+rX", folder / "auth", folder / "tls")
 
 
@@ -84,8 +83,7 @@ def start_pod(folder: Path, objects: dict[str, Any], pod: str) -> None:
 
 
 def client(pod: str, *words: str) -> list[str]:
-    tls = [f"--endpoint=https://{pod}.{PEERS}:7380", "--tls-ca-file=/etc/ringhold/tls/tls.crt"]
-    return ["docker", "exec", f"{NAME}-{pod}", "ringhold", *words, *tls]
+    return ["docker", "exec", f"{NAME}-{pod}", "ringhold", *words]
 
 
 def await_pods() -> None:

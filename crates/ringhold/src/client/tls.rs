@@ -28,7 +28,7 @@ impl TlsOptions {
         self
     }
 
-    /// Trusts only the authorities and the self-signed certificates in this PEM file.
+    /// Trusts only the authorities and the servers' certificates in this PEM file.
     pub fn ca_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.ca_file = Some(path.into());
         self

@@ -3,6 +3,9 @@
 //! `webpki` never accepts an authority's certificate as that of a server or client. OpenSSL does if
 //! the certificate itself is trusted, and `openssl req -x509` marks every certificate as an
 //! authority. So a certificate that is in the CA file passes if that mark is its only fault.
+//!
+//! A server's certificate in the CA file also needs no known issuer. That lets a command on the
+//! server's machine trust the server's own certificate file.
 
 use std::sync::Arc;
 
@@ -45,8 +48,12 @@ impl ServerCertVerifier for Pinning<WebPkiServerVerifier> {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        let lacks_only_issuer = |error: &Error| {
+            matches!(error, Error::InvalidCertificate(CertificateError::UnknownIssuer))
+                && self.pinned.contains(certificate)
+        };
         let result = match self.verifier.verify_server_cert(certificate, chain, name, ocsp, now) {
-            Err(error) if self.excuses(&error, certificate) => {
+            Err(error) if self.excuses(&error, certificate) || lacks_only_issuer(&error) => {
                 verify_server_name(&ParsedCertificate::try_from(certificate)?, name)
             }
             result => result.map(drop),
@@ -162,5 +169,34 @@ impl ServerCertVerifier for Unverified {
         // `rsa_pss_pss_sha256`, for RSA-PSS keys.
         schemes.push(SignatureScheme::Unknown(0x0809));
         schemes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use rcgen::{CertificateParams, DnType, Issuer, KeyPair, date_time_ymd};
+
+    use super::*;
+
+    #[test]
+    fn pinned_certificate_of_an_unknown_issuer_still_expires() {
+        let issuer = Issuer::new(CertificateParams::default(), KeyPair::generate().unwrap());
+        let mut params = CertificateParams::new(["cache.test".to_owned()]).unwrap();
+        params.distinguished_name.push(DnType::CommonName, "node");
+        params.not_after = date_time_ymd(2000, 1, 1);
+        let leaf = params.signed_by(&KeyPair::generate().unwrap(), &issuer).unwrap().der().clone();
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add(leaf.clone()).unwrap();
+        let webpki =
+            WebPkiServerVerifier::builder_with_provider(roots.into(), crate::tls::provider());
+        let pinning = Pinning { pinned: vec![leaf.clone()], verifier: webpki.build().unwrap() };
+        let is_valid_in = |year: u64| {
+            let now = UnixTime::since_unix_epoch(Duration::from_hours((year - 1970) * 8766));
+            let name = "cache.test".try_into().unwrap();
+            pinning.verify_server_cert(&leaf, &[], &name, &[], now).is_ok()
+        };
+        assert_eq!([1999, 2001].map(is_valid_in), [true, false]);
     }
 }

@@ -168,10 +168,14 @@ fn failed_handshake_names_its_cause() {
             .options()
             .identity(files.0.join(format!("{name}.pem")), files.0.join(format!("{name}.key")))
     };
+    let pinning = |name: &str| with("client").ca_file(files.0.join(name));
     for (url, options, cause) in [
         (&https, with("client").server_name("cache.test"), "connected"),
         (&https, with("client").server_name("other.test"), "for another host"),
         (&https, with("client").ca_file(files.0.join("other-ca.pem")), "trusted authority"),
+        (&https, pinning("node.pem"), "connected"),
+        (&https, pinning("node.pem").server_name("other.test"), "for another host"),
+        (&https, pinning("renewed.pem"), "trusted authority"),
         (&https, with("expired"), "has expired"),
         (&https, with("stranger"), "does not trust"),
         (&https, with("missing"), "cannot read"),

@@ -77,8 +77,12 @@ templates read newer values as `(.Values.a).b`, which accepts a missing `a`, and
 
 {{/* The MiB that a full node's snapshot needs, if its volume is smaller. */}}
 {{- define "ringhold.snapshotMiBIfTooLarge" -}}
-{{- $memory := div (include "ringhold.bytes" ((.Values.resources).limits).memory) 2 -}}
-{{- with (.Values.settings).memory }}{{ $memory = include "ringhold.bytes" . | int64 }}{{ end -}}
+{{- $setting := (.Values.settings).memory | default "50%" -}}
+{{- $memory := include "ringhold.bytes" $setting | int64 -}}
+{{- if hasSuffix "%" (toString $setting) -}}
+{{- $limit := include "ringhold.bytes" ((.Values.resources).limits).memory -}}
+{{- $memory = mulf $limit (trimSuffix "%" $setting | trim) 0.01 | int64 -}}
+{{- end -}}
 {{- if and .Values.snapshots.enabled (gt $memory (include "ringhold.bytes" .Values.storage.size | int64)) -}}
 {{- div $memory 1048576 -}}
 {{- end -}}

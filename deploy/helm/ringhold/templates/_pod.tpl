@@ -31,6 +31,14 @@
 - { name: RINGHOLD_TLS_KEY_FILE, value: /etc/ringhold/tls/tls.key }
 - { name: RINGHOLD_TLS_SERVER_NAME, value: "$(RINGHOLD_NODE).{{ $peers }}" }
 {{- end }}
+{{- /* For the hook and for `kubectl exec`. Not every secret has the issuer's certificate. */}}
+{{- $host := ternary "127.0.0.1" "[::1]" (empty .Values.ipv6) }}
+{{- if .Values.tls.secretName }}
+- { name: RINGHOLD_ENDPOINT, value: "https://{{ $host }}:7380" }
+- { name: RINGHOLD_TLS_CA_FILE, value: /etc/ringhold/tls/tls.crt }
+{{- else if .Values.ipv6 }}
+- { name: RINGHOLD_ENDPOINT, value: "http://{{ $host }}:7380" }
+{{- end }}
 {{- if .Values.ipv6 }}
 - { name: RINGHOLD_PEER, value: "[::]:7381" }
 - { name: RINGHOLD_HTTP, value: "[::]:7380" }
@@ -101,12 +109,13 @@ Its pause follows the wait. When all pods are deleted, each thus finds the other
 {{- $action := (.Values.preStop).action | default "safeToStop" -}}
 {{- $secondsMax := include "ringhold.preStopSecondsMax" . | int -}}
 {{- $seconds := (.Values.preStop).sleepSeconds | default 5 | int -}}
+{{- /* The default pause shrinks instead, so that a short grace period stays valid. */ -}}
+{{- if and (gt $seconds $secondsMax) (or (eq $action "sleep") (and (eq $action "safeToStop") (gt $seconds 5))) -}}
+{{- fail (printf "preStop.sleepSeconds leaves too little time for the stop: lower it to %d or raise terminationGracePeriodSeconds" $secondsMax) -}}
+{{- end -}}
 {{- if eq $action "sleep" -}}
 {{- if semverCompare "<1.30.0-0" .Capabilities.KubeVersion.Version -}}
 {{- fail (printf "preStop.action=sleep needs Kubernetes 1.30 or later, not %s: use safeToStop" .Capabilities.KubeVersion.Version) -}}
-{{- end -}}
-{{- if gt $seconds $secondsMax -}}
-{{- fail (printf "preStop.sleepSeconds leaves too little time for the stop: lower it to %d or raise terminationGracePeriodSeconds" $secondsMax) -}}
 {{- end -}}
 sleep: { seconds: {{ $seconds }} }
 {{- else if eq $action "safeToStop" -}}
@@ -118,12 +127,21 @@ exec:
     - safe-to-stop
     - --wait={{ min (dig "safeToStopWaitSeconds" 120 .Values.AsMap) (sub $secondsMax $seconds) }}
     - --delay={{ $seconds }}
-    {{- if .Values.tls.secretName }}
-    - --endpoint=https://{{ ternary "127.0.0.1" "[::1]" (empty .Values.ipv6) }}:7380
-    - --tls-ca-file=/etc/ringhold/tls/ca.crt
-    {{- else if .Values.ipv6 }}
-    - --endpoint=http://[::1]:7380
-    {{- end }}
+{{- end -}}
+{{- end -}}
+
+{{/*
+Takes the root and the name of a security context. `helm upgrade --reuse-values` from a chart without
+that value passes only the user's fields, so the defaults are added. Otherwise a null removes a field.
+*/}}
+{{- define "ringhold.context" -}}
+{{- $given := get .root.Values .name | default dict -}}
+{{- if and $given (hasKey .root.Values "runtimeClassName") (hasKey .root.Values "extraEnvFrom") -}}
+{{- toJson $given -}}
+{{- else -}}
+{{- $merged := include (print "ringhold." .name) .root | fromYaml -}}
+{{- range $field, $value := $given }}{{ $_ := set $merged $field $value }}{{ end -}}
+{{- toJson $merged -}}
 {{- end -}}
 {{- end -}}
 

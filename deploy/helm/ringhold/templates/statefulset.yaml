@@ -39,7 +39,7 @@ spec:
       {{ $field }}: {{ toJson . }}
       {{- end }}
       {{- end }}
-      securityContext: {{ .Values.podSecurityContext | default (include "ringhold.podSecurityContext" . | fromYaml) | toJson }}
+      securityContext: {{ include "ringhold.context" (dict "root" . "name" "podSecurityContext") }}
       topologySpreadConstraints:
         {{- range .Values.topologySpreadConstraints }}
         {{- $selector := dict "matchLabels" (include "ringhold.selector" $ | fromYaml) }}
@@ -110,7 +110,7 @@ spec:
           {{ $probe }}: {{ mergeOverwrite $defaults (get $.Values $probe | default dict) | toJson }}
           {{- end }}
           resources: {{ toJson .Values.resources }}
-          securityContext: {{ .Values.securityContext | default (include "ringhold.securityContext" . | fromYaml) | toJson }}
+          securityContext: {{ include "ringhold.context" (dict "root" . "name" "securityContext") }}
           volumeMounts:
             - { name: data, mountPath: /var/lib/ringhold }
             - { name: auth, mountPath: /etc/ringhold/auth, readOnly: true }
