@@ -1,6 +1,6 @@
 """Runs Celery, Sidekiq and RQ while servers are killed, and accounts for every acknowledged job.
 
-Start it with `.ci/apps queues`. docs/performance.md describes the method.
+Start it with `.ci/apps queues`. README.md describes the method.
 """
 
 import argparse

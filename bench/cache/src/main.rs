@@ -8,7 +8,6 @@
 //!
 //! It measures the cost of a request ([`speed`]), the hit ratio at an equal limit ([`hits`]), and
 //! resident memory relative to the limit ([`memory`]). Tables are printed to standard output.
-//! Current results are in docs/performance.md.
 //!
 //! Every cache runs with the default hasher, policy, shard count, allocator and release profile.
 //! `--features blocks` selects the allocator that Ringhold's documentation recommends. This package
