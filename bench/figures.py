@@ -18,6 +18,7 @@ ROOT = Path(__file__).resolve().parents[1]
 REPORTS = ROOT / "target/bench"
 FIGURES = REPORTS / "figures"
 PLOTS = ROOT / "docs/plots"
+BENCH = ("cargo", "run", "--quiet", "--profile=dist", "--package=ringhold-bench", "--")
 SINGLE_NODE = ("get-1", "set-1", "get-16", "set-16", "get-16-memcached")
 BENCHMARKS = {
     "node": "shapes --layout node",
@@ -39,7 +40,7 @@ OURS, OTHERS = "#0b6bcb", "#8c96a3"
 
 def measure(name: str, traces: Path) -> None:
     words = [str(traces) if it == "TRACES" else it for it in BENCHMARKS[name].split()]
-    subprocess.run(["cargo", "xtask", "bench", *words], cwd=ROOT, check=True)
+    subprocess.run([*BENCH, *words], cwd=ROOT, check=True)
     newest = max(REPORTS.glob("*.json"), key=lambda it: it.stat().st_mtime)
     for suffix in ".json", ".md":
         shutil.move(newest.with_suffix(suffix), FIGURES / f"{name}{suffix}")
