@@ -46,11 +46,11 @@ impl State {
                     Some(Resource::Key { .. } | Resource::Commands { .. })
                 ));
         };
+        let is_post = parts.method == Method::POST;
         let is_supported = match resource(path) {
-            Some(Resource::Key { .. }) => {
-                parts.method != Method::POST || !path.ends_with(":fill-lease")
-            }
-            other => matches!(other, Some(Resource::Batch | Resource::Commands { .. })),
+            Some(Resource::Key { .. }) if is_post => !path.ends_with(":fill-lease"),
+            Some(Resource::Key { .. }) => matches!(parts.method, Method::PUT | Method::DELETE),
+            other => is_post && matches!(other, Some(Resource::Batch | Resource::Commands { .. })),
         };
         let is_enabled = !self.shared.shards.is_routed()
             || self.shared.status.view().is_none_or(|it| it.map.has_records());
