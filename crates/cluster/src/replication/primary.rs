@@ -110,7 +110,7 @@ impl Replicas {
             self.replica_mut(slot).clear_log();
             self.replica_mut(slot).generation = config.generation;
             if !store.is_loaded(slot, config.generation) {
-                store.clear(slot);
+                store.reset(slot, config.generation);
             }
         } else if self.replica(slot).role != Role::Backup {
             // A5: the map lists this member as in sync, but it does not hold the data.

@@ -25,6 +25,11 @@ use crate::shard::content_types::ContentTypes;
 use crate::shard::effect::{self, Base, CollectionEffect, Effect, PlainPut, Record, VERSION_MAX};
 use crate::shard::{OrderingMode, ShardLog};
 
+/// The versions that a reset skips at least. A lost primary is unlikely to have used as many.
+const RESET_GAP: u64 = 1 << 24;
+/// This many consecutive generations skip different amounts.
+const RESET_GAP_COUNT: u64 = 64;
+
 /// How much of its slot a replica holds.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Holding {
@@ -389,6 +394,18 @@ impl SlotStore for ReplicaStore<'_, '_> {
         self.log.intents.clear(slot, self.shard);
         self.log.client_records.clear(slot);
         self.clocks.release(slot);
+    }
+
+    fn reset(&mut self, slot: Slot, generation: Generation) {
+        self.clear(slot);
+        // While a slot's version is ahead of the clock, it counts up by one. The lost primary may
+        // have counted from the same version, and so may that of an earlier generation.
+        let clock_us = self.log.now.unix_micros;
+        let last = self.version(slot);
+        if last.0 >= clock_us {
+            let gap = RESET_GAP * (1 + generation.0 % RESET_GAP_COUNT);
+            *last = Version(last.0 + gap).min(VERSION_MAX).max(*last);
+        }
     }
 
     fn set_role(&mut self, slot: Slot, kept: StoreRole) {

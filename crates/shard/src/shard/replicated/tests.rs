@@ -13,6 +13,7 @@ use ringhold_store::entry::{
     Decision, Eviction, Lookup, Outcome, Put, Role, UpdateError, Value, ValueRef,
 };
 use ringhold_types::entry::{ContentType, Deadlines};
+use ringhold_types::id::Generation;
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::SLOTS;
 use ringhold_types::time::Duration;
@@ -605,6 +606,28 @@ fn versions_keep_increasing_after_a_slot_is_reset() {
     let mut old = bare_shard();
     let last = (0..10).map(|ms| write(&mut old, ms)).max();
     assert!(Some(write(&mut bare_shard(), 10)) > last);
+}
+
+#[test]
+fn reset_repeats_no_version_although_the_clock_is_behind() {
+    let slot = Slot::of_key(b"k");
+    let versions_in = |generation: Option<u64>| {
+        let (mut shard, _) = shard();
+        shard.with_replication(START, |_, store, _| {
+            store.observe(slot, Stamp { clock_us: 0, version: START.unix_micros + 1_000_000 });
+            if let Some(generation) = generation {
+                store.reset(slot, Generation(generation));
+            }
+        });
+        let mut write = || {
+            let decision = put(b"v", Deadlines::NEVER, ContentType::NONE);
+            shard.update(key(0, b"k"), START, |_| decision).expect("enough memory is free");
+            value_of(shard.peek(key(0, b"k"), START)).expect("the entry exists").1
+        };
+        [write(), write(), write()]
+    };
+    let all = [None, Some(2), Some(3)].map(versions_in).concat();
+    assert!(all.is_sorted_by(|a, b| a < b), "{all:?}");
 }
 
 #[test]
