@@ -89,7 +89,7 @@ spec:
             {{- range $extra := .Values.extraEnv }}
             {{- range fromYamlArray $env }}
             {{- if eq .name $extra.name }}
-            {{- fail (printf "remove %s from extraEnv: the chart sets it, and its flag in settings overrides it" .name) }}
+            {{- fail (printf "remove %s from extraEnv: the chart sets it. Pass its flag to the command instead, or for serve in settings" .name) }}
             {{- end }}
             {{- end }}
             - {{ toJson $extra }}
