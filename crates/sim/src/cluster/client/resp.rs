@@ -140,7 +140,13 @@ pub(super) fn parse_reply(
 ) -> Option<ParsedReply> {
     let mut text = core::str::from_utf8(stream).expect("replies in a simulation are UTF-8");
     if needs_select(operation) {
-        assert_eq!(parse_value(&mut text)?, RespValue::Simple("OK".to_owned()), "SELECT failed");
+        let selected = parse_value(&mut text)?;
+        if matches!(&selected, RespValue::Error(error) if error.starts_with("CLUSTERDOWN")) {
+            // A node without a map refuses `SELECT` and closes the connection.
+            assert!(text.is_empty(), "a request ran after its SELECT had failed");
+            return None;
+        }
+        assert_eq!(selected, RespValue::Simple("OK".to_owned()), "SELECT failed");
     }
     let count = match (form, operation) {
         (
