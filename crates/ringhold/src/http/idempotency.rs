@@ -48,7 +48,9 @@ impl State {
         };
         let is_post = parts.method == Method::POST;
         let is_supported = match resource(path) {
-            Some(Resource::Key { .. }) if is_post => !path.ends_with(":fill-lease"),
+            Some(Resource::Key { .. }) if is_post => {
+                path.contains(':') && !path.ends_with(":fill-lease")
+            }
             Some(Resource::Key { .. }) => matches!(parts.method, Method::PUT | Method::DELETE),
             other => is_post && matches!(other, Some(Resource::Batch | Resource::Commands { .. })),
         };
