@@ -7,7 +7,7 @@ mod layouts;
 mod lifecycle;
 mod snapshots;
 pub(crate) mod stall;
-mod stragglers;
+pub(super) mod stragglers;
 mod surveyor;
 
 use std::collections::BTreeSet;
