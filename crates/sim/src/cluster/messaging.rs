@@ -162,6 +162,10 @@ pub(super) fn add_clients(world: &mut World, mix: &Mix, conditions: &Rc<Conditio
 }
 
 impl Cluster {
+    pub(super) fn has_messaging(&self) -> bool {
+        self.conditions.ledger.borrow().tick > 0
+    }
+
     /// Adds the delays that the system injects even while it is calm to [`DELIVERY_TIME`].
     fn delivery_time(&self) -> Duration {
         let conditions = &self.conditions;
