@@ -55,8 +55,8 @@ pub(super) struct Observations {
     pub(super) refusing: Option<NamespaceId>,
     /// The answered requests, in the order of their replies.
     operations: Vec<(Moment, Operation)>,
-    /// The fences, intents and decisions that the healed cluster has not finished.
-    leftovers: Vec<String>,
+    /// Set if the healed cluster has never been free of intents and decisions.
+    leftover: Option<String>,
     wrong_reply: Option<(Moment, String)>,
 }
 
@@ -72,38 +72,31 @@ pub(super) fn add_clients(world: &mut World, mix: &Mix, conditions: &Rc<Conditio
     }
 }
 
-/// Describes each fence, intent and decision that a node holds.
-fn leftovers(world: &World) -> Vec<String> {
-    let mut all = Vec::new();
-    for node in nodes(world) {
-        let me = node.controller().me();
-        let fences = node.shards().read_each().filter_map(|it| it.fenced_by());
-        all.extend(fences.map(|id| format!("{me:?} is fenced by {id:?}")));
-        let mut attempts = Vec::new();
-        for shard in node.shards().read_each() {
-            attempts.extend(shard.open_attempts().map(|(id, slot, _)| (id, slot)));
+/// Describes a fence, an intent or a decision that some node holds.
+fn leftover(world: &World) -> Option<String> {
+    nodes(world).find_map(|node| {
+        if let Some(id) = node.shards().read_each().find_map(|it| it.fenced_by()) {
+            return Some(format!("{:?} is fenced by {id:?}", node.controller().me()));
         }
-        for (id, slot) in attempts {
-            all.push(format!("{me:?}, as {:?} of {slot:?}, holds {id:?}", node.role(slot)));
-        }
-    }
-    all
+        let (id, slot, _) = node.shards().read_each().find_map(|it| it.open_attempts().next())?;
+        Some(format!(
+            "{:?}, as {:?} of {slot:?}, holds {id:?}",
+            node.controller().me(),
+            node.role(slot)
+        ))
+    })
 }
 
 impl Cluster {
     /// Stops the clients of a healed cluster, and returns whether a transaction is unfinished.
     pub(super) fn drain_transactions(&self, world: &World) -> bool {
         let seen = &mut *self.conditions.cross_slot.borrow_mut();
-        let earlier = std::mem::replace(&mut seen.leftovers, leftovers(world));
-        // The messaging clients go on, and their pops on several slots begin new transactions.
-        if self.has_messaging() && !earlier.is_empty() {
-            seen.leftovers.retain(|it| earlier.contains(it));
-        }
-        std::mem::take(&mut seen.is_running) || !seen.leftovers.is_empty()
+        seen.leftover = leftover(world);
+        std::mem::take(&mut seen.is_running) || seen.leftover.is_some()
     }
 
     pub(super) fn check_cross_slot(&self, world: &World) -> Result<(), Anomaly> {
-        if let Some(text) = self.conditions.cross_slot.borrow_mut().leftovers.pop() {
+        if let Some(text) = self.conditions.cross_slot.borrow_mut().leftover.take() {
             return Err(Anomaly { kind: "lock-leak", text });
         } else if self.may_lose_writes(world) {
             return Ok(());

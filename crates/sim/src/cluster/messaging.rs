@@ -20,7 +20,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::time::{Duration, UnixTime};
 
 use super::conditions::Conditions;
-use super::node::{HASH_SEED, stragglers};
+use super::node::HASH_SEED;
 use super::{Cluster, Variant, newest_map, nodes, tag_of};
 use crate::check::Anomaly;
 use crate::history;
@@ -37,10 +37,6 @@ const KEYS: u32 = 4;
 const SETTLE_TIME: Duration = Duration::from_millis(2500);
 /// Time within which a calm cluster must deliver a wake-up or an invalidation.
 const DELIVERY_TIME: Duration = Duration::from_millis(500);
-/// The round trips that a pop on several slots may take while it contends with others.
-const POP_ROUND_TRIPS_MAX: u32 = 40;
-/// The late frames that one request may meet. A push waits for the client's earlier replies.
-const STRAGGLERS_MAX: u32 = 2;
 
 /// A position in the order of all observations.
 type Tick = u64;
@@ -121,7 +117,7 @@ impl Ledger {
         self.beliefs.entry(connection.to_owned()).or_default().insert(object, belief);
     }
 
-    fn check_beliefs(&mut self, world: &World, allowed: Duration) -> Result<(), Anomaly> {
+    fn check_beliefs(&mut self, world: &World) -> Result<(), Anomaly> {
         for (connection, beliefs) in &mut self.beliefs {
             for (object, belief) in beliefs {
                 if !self.is_calm || object.contents(world) == belief.contents {
@@ -130,7 +126,7 @@ impl Ledger {
                 }
                 let since = *belief.wrong_since.get_or_insert_with(|| world.now());
                 // A client may not have noticed that its connection is gone.
-                if world.now().since(since) > allowed
+                if world.now().since(since) > DELIVERY_TIME
                     && nodes(world).any(|it| it.has_client(connection))
                 {
                     let kind = if let Object::Counter(_) = object {
@@ -162,20 +158,6 @@ pub(super) fn add_clients(world: &mut World, mix: &Mix, conditions: &Rc<Conditio
 }
 
 impl Cluster {
-    pub(super) fn has_messaging(&self) -> bool {
-        self.conditions.ledger.borrow().tick > 0
-    }
-
-    /// Adds the delays that the system injects even while it is calm to [`DELIVERY_TIME`].
-    fn delivery_time(&self) -> Duration {
-        let conditions = &self.conditions;
-        let late_count = STRAGGLERS_MAX * u32::from(conditions.has_stragglers.get());
-        let trip_count = POP_ROUND_TRIPS_MAX * u32::from(conditions.is_far.get());
-        DELIVERY_TIME
-            + stragglers::DELAY_MAX * late_count
-            + conditions.pipelines.borrow().round_trip * trip_count
-    }
-
     pub(super) fn sample_messaging(
         &self,
         world: &mut World,
@@ -199,16 +181,16 @@ impl Cluster {
             }
             (_, false, _) => {}
         }
-        ledger.check_beliefs(world, self.delivery_time())
+        ledger.check_beliefs(world)
     }
 
     /// Returns whether the run must go on until liveness has been checked.
     pub(super) fn awaits_messaging_checks(&self, world: &World) -> bool {
         let ledger = self.conditions.ledger.borrow();
         ledger.tick > 0
-            && ledger.healthy_since.is_none_or(|it| {
-                world.now().since(it) < SETTLE_TIME + 5 * DELIVERY_TIME + self.delivery_time()
-            })
+            && ledger
+                .healthy_since
+                .is_none_or(|it| world.now().since(it) < SETTLE_TIME + 6 * DELIVERY_TIME)
     }
 
     pub(super) fn check_message_order(&self) -> Result<(), Anomaly> {

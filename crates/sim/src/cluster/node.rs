@@ -7,7 +7,7 @@ mod layouts;
 mod lifecycle;
 mod snapshots;
 pub(crate) mod stall;
-pub(super) mod stragglers;
+mod stragglers;
 mod surveyor;
 
 use std::collections::BTreeSet;

@@ -13,7 +13,6 @@ use super::Node;
 const FRAMES_PER_FAULT: u64 = 40;
 /// A delay is below one of these, in milliseconds. The longest outlasts the move of a slot.
 const DELAYS_MS: [u64; 3] = [10, 300, 3000];
-pub(in crate::cluster) const DELAY_MAX: Duration = Duration::from_millis(DELAYS_MS[2]);
 
 #[derive(Debug)]
 pub(super) struct Stragglers {
