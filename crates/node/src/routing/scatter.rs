@@ -96,7 +96,7 @@ pub(crate) struct Scatter {
     has_progressed: bool,
     /// When the wait for reply memory began, and when memory was last checked.
     memory_wait: Option<(Instant, Instant)>,
-    /// The start of a [broadcast], whose parts fail sooner than usual.
+    /// The start of a broadcast, whose parts fail sooner than usual.
     pub(crate) broadcast_at: Option<Instant>,
     /// For `EVALSHA`, the script to supply if the primary lacks it.
     pub(crate) script: Option<Arc<Script>>,
