@@ -28,7 +28,7 @@ const TERMS_SKIPPED: u64 = 1 << 20;
 /// Time that a two-node cluster adds to its failure detection. A node often stalls before it
 /// crashes, and the survivor must discard its replicas after any silence that was long enough for
 /// the voter to continue alone.
-const PAIR_SLACK: Duration = Duration::from_millis(2500);
+pub(super) const PAIR_SLACK: Duration = Duration::from_millis(2500);
 /// The part of [`PAIR_SLACK`] that the survivor relies on. The rest covers clock drift.
 const PAIR_SLACK_TRUSTED: Duration = Duration::from_millis(2250);
 

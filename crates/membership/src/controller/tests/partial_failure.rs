@@ -21,6 +21,7 @@ use ringhold_types::id::{Generation, Member};
 use ringhold_types::prng::Prng;
 use ringhold_types::time::{Duration, Instant};
 
+use super::super::takeover::PAIR_SLACK;
 use super::super::{Controller, Destination, Identity, Input, Output, ProbeOutcome, Sender};
 use super::name;
 
@@ -555,7 +556,9 @@ fn follower_stops_receiving_then_dies(seed: u64) {
     let healthy_ms = 500 + world.prng.below(500);
     world.run(healthy_ms);
     world.cut.insert((0, 1));
-    let deaf_for = world.prng.below(2500);
+    // Two nodes take longer than others to suspect each other.
+    let slack_ms = u64::try_from(PAIR_SLACK.as_millis()).expect("the slack is short");
+    let deaf_for = world.prng.below(slack_ms + 2500);
     world.run(deaf_for);
     world.kill_and_check(1);
 }
