@@ -49,8 +49,9 @@ use replicas::ReplicaAssignment;
 /// Owners for one slot that the balancer or an operator chose.
 ///
 /// These owners do not count toward their nodes' shares, so placement does not move other slots to
-/// undo a deliberate move. They are kept even if they violate the zone rule. If a slot has several
-/// overrides, the last one applies.
+/// undo a deliberate move. They do count in the choice of nodes for replicas that must move anyway.
+/// They are kept even if they violate the zone rule. If a slot has several overrides, the last one
+/// applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Override<'a> {
     pub slot: Slot,
@@ -302,7 +303,7 @@ impl<'a> Task<'a> {
         let (candidates, slots) = (self.candidates, self.slots());
         let mut held = alloc::vec![0; candidates.len()];
         let mut zone_max = alloc::vec![slots * candidates.per_zone as u64; candidates.zone_count];
-        let (mut pinned, mut arriving) = (0, 0);
+        let (mut pinned, mut arriving) = (alloc::vec![0; candidates.len()], 0);
         for (before, pins) in self.before.iter().zip(&self.pins) {
             // In a slot with pinned owners, only the first unpinned ones stay. In other slots, the
             // nodes' loads decide later which owners are dropped.
@@ -315,18 +316,19 @@ impl<'a> Task<'a> {
                 let left = &mut zone_max[candidates.zones[pin.index()]];
                 *left = u64::saturating_sub(*left, 1);
                 arriving += u64::from(!before.contains(pin));
+                pinned[pin.index()] += 1;
             }
-            pinned += pins.len() as u64;
         }
-        let total = slots * candidates.replicas as u64 - pinned;
+        let pinned_count: u64 = pinned.iter().sum();
+        let total = slots * candidates.replicas as u64 - pinned_count;
         let (shares, is_full) = quota::replica_shares(candidates, slots);
-        let least = |(&max, &is_full)| if is_full && pinned == 0 { max } else { 0 };
+        let least = |(&max, &is_full)| if is_full && pinned_count == 0 { max } else { 0 };
         let zone_min: Vec<u64> = zone_max.iter().zip(&is_full).map(least).collect();
         let rounding = Rounding {
             shares: &shares,
             held: &held,
             total,
-            pinned,
+            pinned: &pinned,
             zones: &candidates.zones,
             zone_max: &zone_max,
             zone_min: &zone_min,
@@ -341,11 +343,11 @@ impl<'a> Task<'a> {
         let (candidates, slots) = (self.candidates, self.slots());
         let shares = quota::primary_shares(candidates, slots);
         let mut held = alloc::vec![0; candidates.len()];
-        let (mut pinned, mut lost, mut new) = (0, 0, 0);
+        let (mut pinned, mut lost, mut new) = (alloc::vec![0; candidates.len()], 0, 0);
         for (slot, pins) in self.pins.iter().enumerate() {
             let current_primary = self.current_primaries[slot];
             if let Some(pin) = pins.primary() {
-                pinned += 1;
+                pinned[pin.index()] += 1;
                 lost += u64::from(current_primary != Some(pin) && !present[slot].is_empty());
             } else if let Some(current_primary) = current_primary {
                 held[current_primary.index()] += 1;
@@ -359,8 +361,8 @@ impl<'a> Task<'a> {
         let rounding = Rounding {
             shares: &shares,
             held: &held,
-            total: slots - pinned,
-            pinned,
+            total: slots - pinned.iter().sum::<u64>(),
+            pinned: &pinned,
             zones: &zones,
             zone_max: &[slots],
             zone_min: &[0],

@@ -12,10 +12,14 @@
 //! allows the primary shares: a fractional solution exists, in which each replica is primary for
 //! part of its slot, so an integer solution exists by the integrality of flows.
 
+use alloc::collections::BinaryHeap;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use crate::node::Candidates;
+
+/// Fixed-point precision of the ratio of a node's items to its share.
+const FILL_BITS: u32 = 32;
 
 /// A fractional share, rounded down and up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -144,9 +148,9 @@ pub(crate) struct Rounding<'a> {
     pub(crate) held: &'a [u64],
     /// The total to distribute, excluding pinned items.
     pub(crate) total: u64,
-    /// Number of pinned items. The targets may fall short of the shares by this much in total, on
-    /// nodes that are already short.
-    pub(crate) pinned: u64,
+    /// Each node's pinned items. The targets may fall short of the shares by their sum, on nodes
+    /// that are already short.
+    pub(crate) pinned: &'a [u64],
     /// Zone of each node.
     pub(crate) zones: &'a [usize],
     /// Maximum count for each zone.
@@ -162,6 +166,7 @@ impl Rounding<'_> {
     pub(crate) fn targets(&self) -> Vec<u64> {
         let clamp = |(share, &held): (&Share, &u64)| held.clamp(share.floor, share.ceil);
         let mut targets: Vec<u64> = self.shares.iter().zip(self.held).map(clamp).collect();
+        self.lower_for_pins(&mut targets);
         let mut zone_sums = alloc::vec![0; self.zone_max.len()];
         for (&target, &zone) in targets.iter().zip(self.zones) {
             zone_sums[zone] += target;
@@ -177,6 +182,10 @@ impl Rounding<'_> {
         targets
     }
 
+    fn pinned_count(&self) -> u64 {
+        self.pinned.iter().sum()
+    }
+
     /// Returns a lower bound on the number of new assignments, for any rounding. It is the larger
     /// of the deficit below the rounded-down shares, less the pinned items, and the part of `total`
     /// that current holdings cannot cover within the rounded-up shares.
@@ -184,7 +193,7 @@ impl Rounding<'_> {
         let pairs = || self.shares.iter().zip(self.held);
         let deficit: u64 = pairs().map(|(share, &held)| share.floor.saturating_sub(held)).sum();
         let usable: u64 = pairs().map(|(share, &held)| held.min(share.ceil)).sum();
-        deficit.saturating_sub(self.pinned).max(self.total.saturating_sub(usable))
+        deficit.saturating_sub(self.pinned_count()).max(self.total.saturating_sub(usable))
     }
 
     /// Rounds targets down in zones that would exceed their maximum.
@@ -198,16 +207,26 @@ impl Rounding<'_> {
         }
     }
 
-    /// Lowers the targets by `excess` in total: first where pinned items cover a deficit, then
-    /// where shares were rounded up, and then evenly.
-    fn lower(&self, targets: &mut [u64], zone_sums: &mut [u64], mut excess: u64) {
-        let mut spare = self.pinned;
-        for (target, &held) in targets.iter_mut().zip(self.held) {
-            let part = target.saturating_sub(held).min(spare).min(excess);
-            *target -= part;
-            spare -= part;
-            excess -= part;
+    /// Lowers the targets that are not reached by up to one for each pinned item. The node that
+    /// would be fullest, with its pinned items, goes first. Otherwise a node with many of them
+    /// would get its whole share in addition, while another one stays empty.
+    fn lower_for_pins(&self, targets: &mut [u64]) {
+        let entry = |rank: usize, target: u64| {
+            let fill = ((target + self.pinned[rank]) << FILL_BITS) / self.shares[rank].ceil.max(1);
+            (target > self.held[rank]).then_some((fill, rank))
+        };
+        let mut fullest: BinaryHeap<(u64, usize)> =
+            targets.iter().enumerate().filter_map(|(rank, &target)| entry(rank, target)).collect();
+        for _ in 0..self.pinned_count() {
+            let Some((_, rank)) = fullest.pop() else { return };
+            targets[rank] -= 1;
+            fullest.extend(entry(rank, targets[rank]));
         }
+    }
+
+    /// Lowers the targets by `excess` in total: first where shares were rounded up, and then
+    /// evenly.
+    fn lower(&self, targets: &mut [u64], zone_sums: &mut [u64], mut excess: u64) {
         for (rank, target) in targets.iter_mut().enumerate() {
             let zone = self.zones[rank];
             let spare = zone_sums[zone].saturating_sub(self.zone_min[zone]);
@@ -225,7 +244,8 @@ impl Rounding<'_> {
         }
     }
 
-    /// Raises the targets by up to `deficit` in total, in zones that are below `zone_max`.
+    /// Raises the targets by up to `deficit` in total, in zones that are below `zone_max`. Nodes
+    /// that pinned items have taken past their share come last.
     fn raise(
         &self,
         targets: &mut [u64],
@@ -233,8 +253,11 @@ impl Rounding<'_> {
         mut deficit: u64,
         zone_max: &[u64],
     ) {
-        for (rank, target) in targets.iter_mut().enumerate() {
-            let zone = self.zones[rank];
+        let mut ranks: Vec<usize> = (0..targets.len()).collect();
+        ranks
+            .sort_by_key(|&rank| (targets[rank] + self.pinned[rank]).cmp(&self.shares[rank].floor));
+        for rank in ranks {
+            let (target, zone) = (&mut targets[rank], self.zones[rank]);
             let headroom = zone_max[zone].saturating_sub(zone_sums[zone]);
             let part = self.shares[rank].ceil.saturating_sub(*target).min(deficit).min(headroom);
             *target += part;

@@ -110,12 +110,15 @@ fn replica_count(owners: &[TargetOwners], member: Member) -> u64 {
     owners.iter().filter(|owners| owners.contains(&member)).count() as u64
 }
 
-/// Returns whether `owners` give `member` its share by weight, to within a quarter.
+/// Returns whether `owners` give `member` its share by weight, to within a quarter. The replicas that
+/// overrides give it may come on top.
 fn is_near_share(map: &Map, eligible: &[Member], owners: &[TargetOwners], member: Member) -> bool {
     let weight_of = |member: &Member| {
         map.node(member.node).map_or(0, |record| u64::from(record.announced.weight.hundredths()))
     };
     let total = owners.iter().map(|owners| owners.len() as u64).sum::<u64>();
     let share = total * weight_of(&member) / eligible.iter().map(weight_of).sum::<u64>().max(1);
-    replica_count(owners, member).abs_diff(share) <= share / 4
+    let overrides = map.balancing.overrides.iter().filter(|it| it.owners.contains(&member.node));
+    let pinned: u64 = overrides.map(|it| it.slots.len() as u64).sum();
+    (share - share / 4..=share + share / 4 + pinned).contains(&replica_count(owners, member))
 }

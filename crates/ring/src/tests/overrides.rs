@@ -1,10 +1,11 @@
 //! Tests of placement overrides.
 
+use alloc::format;
 use alloc::vec::Vec;
 
 use ringhold_types::slot::Slot;
 
-use super::cluster::{Cluster, slot};
+use super::cluster::{Cluster, member, slot};
 use super::small::case;
 use crate::owners::{NodeIdx, Owners};
 use crate::placement::Override;
@@ -96,4 +97,21 @@ fn overrides_beat_zones_and_slots_stay_fully_replicated() {
     assert!(placed.owners.iter().all(|owners| owners.len() == 3 && !owners.contains(&NodeIdx(0))));
     // Without the overrides, the full contract holds again.
     after.settle();
+}
+
+#[test]
+fn no_node_is_filled_above_its_share_after_overrides() {
+    for (heavy, emptied) in [(5, 0), (0, 5), (2, 3), (3, 2)] {
+        let mut cluster = Cluster::new(256, 2);
+        cluster.members = (0..6).map(|idx| member(&format!("n{idx}"), 100, "")).collect();
+        cluster.settle();
+        // Pin half of one node's replicas where they are, and then empty another node.
+        let held = (0..256).filter(|it| cluster.owners[usize::from(*it)].contains(&NodeIdx(heavy)));
+        let pins: Vec<_> = held.take(40).map(|number| pin(slot(number), &[heavy])).collect();
+        for owners in &mut cluster.owners {
+            owners.remove(NodeIdx(emptied));
+        }
+        let [replicas, _] = cluster.loads(&cluster.place(&pins).owners);
+        assert!(replicas.iter().all(|count| (85..=86).contains(count)), "{replicas:?}");
+    }
 }

@@ -134,6 +134,23 @@ fn returning_node_gets_its_own_slots_back() {
 }
 
 #[test]
+fn returning_node_gets_back_the_slots_that_overrides_gave_it() {
+    let mut fixture = Fixture::with_delay();
+    let others = fixture.map.slots_where(|config| !config.isr.contains(&member(3)));
+    let pinned: SlotSet = others.iter().take(30).collect();
+    Arc::make_mut(&mut fixture.map.balancing).set_override(&pinned, &[NodeId(1), NodeId(3)]);
+    fixture.leader = Leader::new(fixture.now, FIRST_MEMBER, TERM, DELAY);
+    fixture.settle(&ALL);
+    assert_eq!(ALL.map(|member| fixture.replica_count(member)), [80, 50, 110]);
+    let before = ALL.map(|member| fixture.slots_of(member));
+    fixture.kill(member(3));
+    fixture.restart_third();
+    fixture.run_filled(Duration::from_millis(500), &SURVIVORS, 95);
+    let all = [FIRST_MEMBER, member(2), RETURNED];
+    assert_eq!(all.map(|member| fixture.slots_of(member)), before);
+}
+
+#[test]
 fn new_leader_moves_no_replica_before_it_knows_which_nodes_are_lost() {
     let mut fixture = Fixture::with_delay();
     let before = ALL.map(|member| fixture.slots_of(member));
