@@ -116,10 +116,8 @@ pub trait SlotStore {
     /// Removes all data of a slot.
     fn clear(&mut self, slot: Slot);
 
-    /// Starts `generation` of a slot that has lost all of its replicas.
-    fn reset(&mut self, slot: Slot, _generation: Generation) {
-        self.clear(slot);
-    }
+    /// Keeps the primary of `epoch` from repeating the versions of writes that have been lost.
+    fn skip_versions(&mut self, _slot: Slot, _epoch: Epoch) {}
 
     /// Sets the role in which the store holds a slot's data.
     fn set_role(&mut self, slot: Slot, role: StoreRole);

@@ -110,12 +110,16 @@ impl Replicas {
             self.replica_mut(slot).clear_log();
             self.replica_mut(slot).generation = config.generation;
             if !store.is_loaded(slot, config.generation) {
-                store.reset(slot, config.generation);
+                store.clear(slot);
+                store.skip_versions(slot, config.epoch);
             }
         } else if self.replica(slot).role != Role::Backup {
             // A5: the map lists this member as in sync, but it does not hold the data.
             self.promise(slot, config.epoch);
             return self.invalidate(slot, "A5", store, out);
+        } else if !self.view.map.is_strict() {
+            // Even a clean hand-over may follow a failover that this member has not seen.
+            store.skip_versions(slot, config.epoch);
         }
         let replica = self.replica_mut(slot);
         replica.promised = config.epoch;

@@ -12,7 +12,7 @@ use ringhold_store::entry::{Decision, Lookup, Outcome, Put, Role, Value};
 use ringhold_store::hash::KeyHash;
 use ringhold_store::shard::{Probe, Shard, Target};
 use ringhold_types::entry::Version;
-use ringhold_types::id::{Generation, NamespaceId};
+use ringhold_types::id::{Epoch, Generation, NamespaceId};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 use smallvec::SmallVec;
@@ -25,10 +25,11 @@ use crate::shard::content_types::ContentTypes;
 use crate::shard::effect::{self, Base, CollectionEffect, Effect, PlainPut, Record, VERSION_MAX};
 use crate::shard::{OrderingMode, ShardLog};
 
-/// The versions that a reset skips at least. A lost primary is unlikely to have used as many.
-const RESET_GAP: u64 = 1 << 24;
-/// This many consecutive generations skip different amounts.
-const RESET_GAP_COUNT: u64 = 64;
+/// The least number of versions that are skipped. A lost primary is unlikely to have used as many.
+const VERSION_GAP: u64 = 1 << 24;
+/// This many consecutive epochs skip different amounts. It is odd, because the takeover of a
+/// metadata log advances the epochs by a power of two.
+const VERSION_GAP_COUNT: u64 = 61;
 
 /// How much of its slot a replica holds.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -396,14 +397,13 @@ impl SlotStore for ReplicaStore<'_, '_> {
         self.clocks.release(slot);
     }
 
-    fn reset(&mut self, slot: Slot, generation: Generation) {
-        self.clear(slot);
+    fn skip_versions(&mut self, slot: Slot, epoch: Epoch) {
         // While a slot's version is ahead of the clock, it counts up by one. The lost primary may
-        // have counted from the same version, and so may that of an earlier generation.
+        // have counted from the same version, and so may that of an earlier epoch.
         let clock_us = self.log.now.unix_micros;
         let last = self.version(slot);
         if last.0 >= clock_us {
-            let gap = RESET_GAP * (1 + generation.0 % RESET_GAP_COUNT);
+            let gap = VERSION_GAP * (1 + epoch.0 % VERSION_GAP_COUNT);
             *last = Version(last.0 + gap).min(VERSION_MAX).max(*last);
         }
     }

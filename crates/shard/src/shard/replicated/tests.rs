@@ -4,8 +4,9 @@ mod collections;
 mod patches;
 mod removals;
 
-use ringhold_cluster::map::FIRST_MEMBER;
+use ringhold_cluster::map::command::{Batch, Command};
 use ringhold_cluster::map::slot_set::SlotSet;
+use ringhold_cluster::map::{FIRST_MEMBER, Map};
 use ringhold_cluster::replication::{Admission, ApplyError, SlotStore as _, StoreRole};
 use ringhold_request::invalidation::Invalidations;
 use ringhold_store::budget::{Budget, EngineConfig, Geometry};
@@ -13,7 +14,7 @@ use ringhold_store::entry::{
     Decision, Eviction, Lookup, Outcome, Put, Role, UpdateError, Value, ValueRef,
 };
 use ringhold_types::entry::{ContentType, Deadlines};
-use ringhold_types::id::Generation;
+use ringhold_types::id::{Epoch, MapIdx};
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::SLOTS;
 use ringhold_types::time::Duration;
@@ -611,12 +612,12 @@ fn versions_keep_increasing_after_a_slot_is_reset() {
 #[test]
 fn reset_repeats_no_version_although_the_clock_is_behind() {
     let slot = Slot::of_key(b"k");
-    let versions_in = |generation: Option<u64>| {
+    let versions_in = |epoch: Option<u64>| {
         let (mut shard, _) = shard();
         shard.with_replication(START, |_, store, _| {
             store.observe(slot, Stamp { clock_us: 0, version: START.unix_micros + 1_000_000 });
-            if let Some(generation) = generation {
-                store.reset(slot, Generation(generation));
+            if let Some(epoch) = epoch {
+                store.skip_versions(slot, Epoch(epoch));
             }
         });
         let mut write = || {
@@ -628,6 +629,28 @@ fn reset_repeats_no_version_although_the_clock_is_behind() {
     };
     let all = [None, Some(2), Some(3)].map(versions_in).concat();
     assert!(all.is_sorted_by(|a, b| a < b), "{all:?}");
+}
+
+#[test]
+fn failover_repeats_no_version_of_a_lost_relaxed_write() {
+    let (mut primary, mut backup, member) = pair();
+    let (key, now) = (key(16, b"k"), later(Duration::from_secs(2)));
+    let ahead = Stamp { clock_us: 0, version: now.unix_micros + 60_000_000 };
+    for shard in [&mut primary, &mut backup] {
+        shard.with_replication(now, |_, store, _| store.observe(key.at.slot, ahead));
+    }
+    let decision = put(b"v", Deadlines::NEVER, ContentType::NONE);
+    primary.update(key, now, |_| decision).expect("enough memory is free");
+    let lost = value_of(primary.peek(key, now)).expect("the entry exists").1;
+
+    let mut map = Map::unknown();
+    backup.with_replication(now, |replicas, _, _| map.clone_from(&replicas.view().map));
+    let batch = Batch { slots: SlotSet::all(), as_of: map.idx };
+    map.apply(MapIdx(map.idx.0 + 1), 1, &[Command::TakeOver { batch, by: member }]);
+    backup.set_view(now, view_of(&map, member));
+    let mut last = Stamp::default();
+    backup.with_replication(now, |_, store, _| last = store.stamp(key.at.slot));
+    assert!(last.version >= lost.0, "{last:?} precedes {lost:?}");
 }
 
 #[test]
