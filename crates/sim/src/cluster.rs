@@ -416,7 +416,7 @@ impl Cluster {
     }
 
     /// Randomly selects the planned faults of this seed.
-    fn plan(&mut self, prng: &mut Prng) {
+    fn plan(&mut self, mix: &Mix, prng: &mut Prng) {
         if self.variant == Variant::Takeover {
             self.planned.push((Moment(prng.below(nanos(LATE_MAX))), Fault::MajorityGone));
         }
@@ -430,6 +430,10 @@ impl Cluster {
                 let due_ms = due_ms.start + prng.below(due_ms.end - due_ms.start);
                 self.planned.push((Moment(due_ms * MILLISECOND), fault));
             }
+        }
+        // Completion records answer the retries of a shorter fault, which leaves receipts untested.
+        if self.variant.has_all_faults() && mix.values == Values::Messaging && mix.seed % 4 < 2 {
+            self.planned.push((Moment(prng.below(nanos(mix.duration) / 4)), Fault::Isolated));
         }
     }
 
@@ -663,7 +667,7 @@ impl System for Cluster {
             mix,
             Weights { has_leases: has_specific_faults, hot_percent, ..WEIGHTS },
         );
-        self.plan(&mut prng);
+        self.plan(mix, &mut prng);
     }
 
     fn after_step(&mut self, world: &World, host: HostId) -> Result<(), Anomaly> {

@@ -6,6 +6,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::fmt;
 
 use ringhold_cluster::map::Settings;
 use ringhold_cluster::replication::message::{Body, Message};
@@ -28,7 +29,7 @@ pub(crate) const RATE: u32 = 530;
 const DEFICIT_MAX: u64 = 800;
 
 /// The shared state of one run.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct Conditions {
     /// Number of operations by which the run is behind [`RATE`].
     deficit: Cell<u64>,
@@ -62,6 +63,8 @@ pub struct Conditions {
     pub(super) snapshot_files: RefCell<BTreeMap<Member, Vec<u8>>>,
     /// The observations of the messaging clients, if the run has them.
     pub(super) ledger: RefCell<Ledger>,
+    /// Whether the consumers among them send no further pops for now.
+    pub(super) holds_consumers: Cell<bool>,
     /// The observations of the replica read clients, if the run has them.
     pub(super) read_log: RefCell<ReadLog>,
     /// Whether the run has the clients of [`super::transactions`], and their observations.
@@ -75,6 +78,13 @@ pub struct Conditions {
     pub(super) cross_slot: RefCell<super::cross_slot::Observations>,
     /// For each slot, the member that received a corrupted message. Its replica may be invalidated.
     corrupted: RefCell<BTreeMap<Slot, Member>>,
+}
+
+/// Leaves out the observations, which would fill the trace of a fault.
+impl fmt::Debug for Conditions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Conditions").finish_non_exhaustive()
+    }
 }
 
 impl Conditions {

@@ -91,6 +91,7 @@ impl Cluster {
     /// Stops the clients of a healed cluster, and returns whether a transaction is unfinished.
     pub(super) fn drain_transactions(&self, world: &World) -> bool {
         let seen = &mut *self.conditions.cross_slot.borrow_mut();
+        self.stop_pops_across_slots();
         seen.leftover = leftover(world);
         std::mem::take(&mut seen.is_running) || seen.leftover.is_some()
     }

@@ -31,6 +31,10 @@ const OUTAGE_MS: [u64; 2] = [12_000, 20_000];
 /// Time that two nodes stay partitioned after the fault's first phase, in ms. They suspect each
 /// other after 600 ms, and the leader breaks a tie after another 500 ms.
 const CUT_MS: u64 = 2500;
+/// The two phases of [`Fault::Isolated`]. A node without a leader gives up on a forwarded request
+/// after 5 s.
+const BACKLOG_TIME: Duration = Duration::from_millis(2500);
+const ISOLATION: Duration = Duration::from_secs(6);
 /// Range of time from a node's partition to its crash, in ms, chosen so that its failure reports
 /// are sent but not yet decided. The node suspects its peers after 600 ms, and the leader holds the
 /// report for 250 ms.
@@ -54,6 +58,9 @@ const SETTLING: Duration = Duration::from_millis(500);
 pub(crate) enum Fault {
     /// A node receives nothing from other nodes, then crashes.
     Deaf,
+    /// The consumers of the messaging workload let their queues fill. When they go on, a node
+    /// receives nothing from other nodes until its pops are in doubt.
+    Isolated,
     /// A node loses contact with every node except the metadata leader, then crashes.
     CutOff,
     /// The metadata leader loses contact with some nodes, then crashes.
@@ -114,6 +121,7 @@ impl Fault {
     fn event(self) -> &'static str {
         match self {
             Self::Deaf => "own.deaf-then-dead",
+            Self::Isolated => "own.isolated",
             Self::CutOff => "own.cut-off-then-dead",
             Self::FaultyLeader => "own.faulty-leader-then-dead",
             Self::PausedLeader => "own.paused-leader",
@@ -164,6 +172,7 @@ pub(super) enum Action {
     Replace(HostId, NodeConfig),
     /// Ends memory pressure.
     RestoreMemory(Rc<Conditions>),
+    ReleaseConsumers(Rc<Conditions>),
 }
 
 /// The phases that follow a fault's first phase, each with its initial actions and its duration.
@@ -249,6 +258,8 @@ impl Faults {
         });
         if matches!(fault, Fault::Squeeze) {
             self.first_length = Some(SQUEEZE);
+        } else if matches!(fault, Fault::Isolated) {
+            self.first_length = Some(BACKLOG_TIME);
         }
         Some(self.count)
     }
@@ -291,6 +302,7 @@ fn inject(
             let cuts: Vec<_> = without(victim).map(|other| (other, victim)).collect();
             cut_then_crash(world, victim, &cuts, prng)
         }
+        Fault::Isolated => Some(isolate(context, victim)),
         Fault::CutOff => {
             let leader = leader.filter(|&leader| leader != victim)?;
             let lost = without(victim).filter(|&other| other != leader);
@@ -324,10 +336,7 @@ fn inject(
         Fault::Distant => slow_link(world, without((*leader)?).collect(), prng),
         Fault::MassFailure => pause_many(world, context),
         Fault::MuteSqueeze => Some(mute_squeeze(world, context, victim)),
-        Fault::Loss => {
-            world.lose_segments(1 + prng.below(LOST_PER_MILLE_MAX));
-            at_end(vec![Action::EndLoss])
-        }
+        Fault::Loss => Some(lose_segments(world, prng)),
         Fault::LongGone => {
             let is_another_gone = !context.is_one_at_a_time && prng.chance(1, 2);
             let other = without(victim).next().filter(|_| is_another_gone);
@@ -389,6 +398,20 @@ fn vanish_for_long(world: &mut World, gone: Vec<HostId>, prng: &mut Prng) -> Pha
     let length = Duration::from_millis(OUTAGE_MS[0] + prng.below(OUTAGE_MS[1] - OUTAGE_MS[0]));
     let returns = gone.into_iter().map(Action::Start).collect();
     Phases::from([(Vec::new(), length), (returns, Duration::ZERO)])
+}
+
+fn lose_segments(world: &mut World, prng: &mut Prng) -> Phases {
+    world.lose_segments(1 + prng.below(LOST_PER_MILLE_MAX));
+    Phases::from([(vec![Action::EndLoss], Duration::ZERO)])
+}
+
+fn isolate(context: &FaultContext, victim: HostId) -> Phases {
+    let conditions = &context.design.conditions;
+    conditions.holds_consumers.set(true);
+    let others = context.nodes.iter().filter(|&&other| other != victim);
+    let cuts = others.map(|&other| Action::Cut(other, victim));
+    let start = cuts.chain([Action::ReleaseConsumers(Rc::clone(conditions))]).collect();
+    Phases::from([(start, ISOLATION), (vec![Action::Reconnect], Duration::ZERO)])
 }
 
 fn slow_link(world: &mut World, mut among: Vec<HostId>, prng: &mut Prng) -> Option<Phases> {
@@ -518,6 +541,7 @@ fn perform(world: &mut World, action: Action, takeover: &mut Takeover) {
         Action::RestoreMemory(conditions) => {
             conditions.is_tight.set(false);
         }
+        Action::ReleaseConsumers(conditions) => conditions.holds_consumers.set(false),
         Action::EndCorruption(conditions) => conditions.is_corrupting.set(false),
     }
 }

@@ -5,6 +5,10 @@
 //!
 //! - No consumer stays blocked while its queue has an element.
 //! - No tracking client keeps a value that has changed.
+//!
+//! `cluster-stragglers` and `cluster-far` inject delays that outlast the deadline, even in a calm
+//! cluster. The time that a client may be waiting for one of them does not count. Every run ends
+//! with a period in which that cannot happen.
 
 mod client;
 mod messages;
@@ -20,7 +24,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::time::{Duration, UnixTime};
 
 use super::conditions::Conditions;
-use super::node::HASH_SEED;
+use super::node::{HASH_SEED, Node};
 use super::{Cluster, Variant, newest_map, nodes, tag_of};
 use crate::check::Anomaly;
 use crate::history;
@@ -37,6 +41,8 @@ const KEYS: u32 = 4;
 const SETTLE_TIME: Duration = Duration::from_millis(2500);
 /// Time within which a calm cluster must deliver a wake-up or an invalidation.
 const DELIVERY_TIME: Duration = Duration::from_millis(500);
+/// Time for which liveness is checked at the end of a run.
+const FINAL_CHECK_TIME: Duration = DELIVERY_TIME.saturating_mul(6);
 
 /// A position in the order of all observations.
 type Tick = u64;
@@ -57,6 +63,15 @@ impl Object {
 
     fn name(self) -> String {
         format!("{{{}}}{self:?}", tag_of(self.group_key()).0)
+    }
+
+    /// Returns whether a transaction is under way in the object's slot.
+    fn is_in_transaction(self, world: &World) -> bool {
+        let slot = world.history().layout.slot_of(self.group_key());
+        nodes(world).any(|node| {
+            let shard = node.shards().read(node.shards().shard_of(slot));
+            shard.open_attempts().any(|it| it.1 == slot)
+        })
     }
 
     /// Returns the elements or the value on the object's primary.
@@ -87,7 +102,8 @@ impl Object {
 #[derive(Debug)]
 struct Belief {
     contents: Vec<String>,
-    wrong_since: Option<Moment>,
+    /// Since when it has been wrong, and how much of that time was spent on injected delays.
+    wrong_since: Option<(Moment, Duration)>,
 }
 
 /// The observations of all messaging clients.
@@ -104,6 +120,11 @@ pub(super) struct Ledger {
     is_calm: bool,
     /// The last tick at which no key could have been evicted.
     intact_until: Tick,
+    sampled_at: Moment,
+    /// The last time that an injected delay may have held up a client.
+    delayed_at: Moment,
+    /// Whether consumers have stopped popping from several slots, so that all locks must go.
+    is_draining: bool,
 }
 
 impl Ledger {
@@ -117,16 +138,29 @@ impl Ledger {
         self.beliefs.entry(connection.to_owned()).or_default().insert(object, belief);
     }
 
-    fn check_beliefs(&mut self, world: &World) -> Result<(), Anomaly> {
+    fn check_beliefs(&mut self, world: &World, is_far: bool) -> Result<(), Anomaly> {
+        let elapsed = world.now().since(std::mem::replace(&mut self.sampled_at, world.now()));
+        let has_straggler = nodes(world).any(Node::has_straggler);
         for (connection, beliefs) in &mut self.beliefs {
+            // On slow links, a transaction holds the locks of a pop for most of the deadline.
+            let is_locked =
+                |it: &Object| !matches!(it, Object::Counter(_)) && it.is_in_transaction(world);
+            let is_delayed = has_straggler || is_far && beliefs.keys().any(is_locked);
+            if is_delayed {
+                self.delayed_at = world.now();
+            }
             for (object, belief) in beliefs {
                 if !self.is_calm || object.contents(world) == belief.contents {
                     belief.wrong_since = None;
                     continue;
                 }
-                let since = *belief.wrong_since.get_or_insert_with(|| world.now());
+                if let Some((_, delay)) = belief.wrong_since.as_mut().filter(|_| is_delayed) {
+                    *delay += elapsed;
+                }
+                let (since, delay) =
+                    *belief.wrong_since.get_or_insert_with(|| (world.now(), Duration::ZERO));
                 // A client may not have noticed that its connection is gone.
-                if world.now().since(since) > DELIVERY_TIME
+                if world.now().since(since) > DELIVERY_TIME + delay
                     && nodes(world).any(|it| it.has_client(connection))
                 {
                     let kind = if let Object::Counter(_) = object {
@@ -181,16 +215,28 @@ impl Cluster {
             }
             (_, false, _) => {}
         }
-        ledger.check_beliefs(world)
+        ledger.check_beliefs(world, self.conditions.is_far.get())
     }
 
-    /// Returns whether the run must go on until liveness has been checked.
+    /// Returns whether the run must go on until liveness has been checked: first with the whole
+    /// workload, and then without the sources of injected delays.
     pub(super) fn awaits_messaging_checks(&self, world: &World) -> bool {
-        let ledger = self.conditions.ledger.borrow();
-        ledger.tick > 0
-            && ledger
-                .healthy_since
-                .is_none_or(|it| world.now().since(it) < SETTLE_TIME + 6 * DELIVERY_TIME)
+        let mut ledger = self.conditions.ledger.borrow_mut();
+        if ledger.tick == 0 {
+            return false;
+        }
+        let elapsed = |since: Moment| world.now().since(since);
+        let is_early = |since| elapsed(since) < SETTLE_TIME + FINAL_CHECK_TIME;
+        if !ledger.is_draining && ledger.healthy_since.is_none_or(is_early) {
+            return true;
+        }
+        ledger.is_draining = true;
+        self.conditions.has_stragglers.set(false);
+        elapsed(ledger.delayed_at) < FINAL_CHECK_TIME
+    }
+
+    pub(super) fn stop_pops_across_slots(&self) {
+        self.conditions.ledger.borrow_mut().is_draining = true;
     }
 
     pub(super) fn check_message_order(&self) -> Result<(), Anomaly> {

@@ -100,6 +100,7 @@ impl Machine for Client {
             }
             _ if now < self.due => true,
             _ if connection.name.is_empty() || !connection.requests.is_empty() => false,
+            _ if matches!(self.role, Role::Consumer(_)) && conditions.holds_consumers.get() => true,
             _ => {
                 self.due = now.after(TIMEOUT);
                 self.act(&mut connection, ledger, out)
@@ -206,7 +207,8 @@ impl Client {
                 (Request::Move, format!("BLMOVE {from} {to} LEFT RIGHT {timeout}"))
             }
             Role::Consumer(own) => {
-                let queues = Vec::from_iter((own..=own + self.below(2)).map(|it| it % KEYS));
+                let last = if ledger.is_draining { own } else { own + self.below(2) };
+                let queues = Vec::from_iter((own..=last).map(|it| it % KEYS));
                 queues.iter().for_each(|it| {
                     ledger.believe(&connection.name, Object::Queue(*it), Vec::new());
                 });

@@ -36,6 +36,11 @@ impl Stragglers {
 }
 
 impl Node {
+    /// Returns whether a request or a reply of this node is being withheld.
+    pub(in crate::cluster) fn has_straggler(&self) -> bool {
+        self.stragglers.broken.is_some() || !self.stragglers.late.is_empty()
+    }
+
     fn is_straggler_due(&mut self) -> bool {
         self.conditions.has_stragglers.get()
             && self.controller().map().has_records()
