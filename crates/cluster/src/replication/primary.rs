@@ -106,19 +106,20 @@ impl Replicas {
     ) {
         self.step_down(slot, out);
         let is_reset = self.replica(slot).generation != config.generation;
+        let is_emptied = is_reset && !store.is_loaded(slot, config.generation);
         if is_reset {
             self.replica_mut(slot).clear_log();
             self.replica_mut(slot).generation = config.generation;
-            if !store.is_loaded(slot, config.generation) {
-                store.clear(slot);
-                store.skip_versions(slot, config.epoch);
-            }
         } else if self.replica(slot).role != Role::Backup {
             // A5: the map lists this member as in sync, but it does not hold the data.
             self.promise(slot, config.epoch);
             return self.invalidate(slot, "A5", store, out);
-        } else if !self.view.map.is_strict() {
-            // Even a clean hand-over may follow a failover that this member has not seen.
+        }
+        if is_emptied {
+            store.clear(slot);
+        }
+        // Even a clean hand-over may follow a failover that has lost relaxed writes.
+        if is_emptied || !self.view.map.is_strict() {
             store.skip_versions(slot, config.epoch);
         }
         let replica = self.replica_mut(slot);
