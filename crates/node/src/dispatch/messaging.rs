@@ -9,6 +9,7 @@ use ringhold_request::forward_frame::ticket;
 use ringhold_request::output::OutputPosition;
 use ringhold_script::Script;
 use ringhold_shard::access::Access;
+use ringhold_shard::messaging::Message;
 use ringhold_shard::observer::HeldMessages;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::{CommandId, Flags};
@@ -166,6 +167,35 @@ impl RequestBatch {
         if messages.is_empty() {
             return false;
         }
+        self.await_delivery(connection, from, (messages, slots), access, ctx);
+        true
+    }
+
+    /// Makes the recorded reply to request `idx` wait for the commit and for the messages of its
+    /// execution, which may still be on their way. Returns false if it cannot have published any.
+    pub(super) fn hold_recorded_reply(
+        &mut self,
+        (idx, connection, session): (usize, usize, &Session),
+        from: OutputPosition,
+        slot: Slot,
+        access: &mut Access<'_>,
+        ctx: RouteContext<'_>,
+    ) -> bool {
+        let is_held = self.runs_any(idx, session, ctx.node, may_publish);
+        if is_held {
+            self.await_delivery(connection, from, (Vec::new(), &[slot]), access, ctx);
+        }
+        is_held
+    }
+
+    fn await_delivery(
+        &mut self,
+        connection: usize,
+        from: OutputPosition,
+        (messages, slots): (Vec<Message>, &[Slot]),
+        access: &mut Access<'_>,
+        ctx: RouteContext<'_>,
+    ) {
         let remaining = u32::try_from(slots.len() + 1).expect("there are 16384 slots");
         let first = self.take_tickets(remaining);
         let nth_ticket = |number| ticket(self.worker, connection, first.wrapping_add(number));
@@ -180,7 +210,6 @@ impl RequestBatch {
         }
         held.release(&ctx.node.broker, ctx.now);
         self.wait(from, first, Dependency::Commits { remaining, is_write: true });
-        true
     }
 }
 

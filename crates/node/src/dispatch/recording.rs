@@ -143,6 +143,9 @@ impl RequestBatch {
             }
         }
         session.mark_conclusive();
+        if self.hold_recorded_reply((idx, connection, session), from, slot, access, ctx) {
+            return Ok(Recorded::Answered);
+        }
         let gate = access.read(slot, |shard| shard.gate(slot, None, &[]));
         let gates = gate.filter(|_| !without(Rule::RecordGate)).map(|gate| (slot, gate));
         let gated = Gated { gates: gates.into_iter().collect(), is_write: true };

@@ -167,6 +167,7 @@ impl Fixture {
 
     fn acknowledge(&mut self) {
         exchange(now(), &mut self.shards.write(0), &mut self.backup.0, self.backup.1);
+        self.shards.write(0).flush(now());
         self.run();
     }
 
@@ -222,6 +223,25 @@ fn each_phase_of_a_transaction_waits_for_the_commit_of_the_last() {
 #[test]
 fn primary_sends_a_delegated_reply_only_after_a_new_view() {
     (0..2).for_each(delegate_reply);
+}
+
+#[test]
+fn resent_script_gets_no_reply_before_its_messages_are_delivered() {
+    let script = b"redis.call('PUBLISH', 'c', 'm') return redis.call('INCR', KEYS[1])";
+    let (mut fixture, request) = (Fixture::new(), encode_args(&[b"EVAL", script, b"1", b"n"]));
+    let view = view_of(&fixture.map, FIRST_MEMBER);
+    fixture.world.node.broker.follow(&view, now().instant);
+    fixture.shards.write(0).set_broker(&fixture.world.node.broker);
+    for _ in 0..2 {
+        fixture.request(1, &request);
+        fixture.acknowledge();
+        assert_eq!(fixture.progress(), (1, 0));
+    }
+    // The other broker never answers, so its link times out.
+    let broker = &fixture.world.node.broker;
+    (1..30).for_each(|it| broker.tick(0, now().instant.after(Duration::from_millis(100) * it)));
+    let released = broker.flush(|outputs| outputs.released);
+    assert_eq!(released.len(), 2, "one for each send");
 }
 
 /// Returns a primary whose quota has space for two of the returned value.

@@ -98,6 +98,7 @@ pub struct HeldMessages {
 }
 
 impl HeldMessages {
+    /// Without `messages`, the reply waits for all that have been published by then.
     pub fn new(messages: Vec<Message>, reply: Option<Ticket>) -> Arc<Self> {
         Arc::new(Self { messages, reply, is_in_doubt: AtomicBool::new(false) })
     }
@@ -105,7 +106,7 @@ impl HeldMessages {
     /// Gives up one reference. The last one publishes the messages.
     pub fn release(self: Arc<Self>, broker: &Broker, now: Now) {
         let Some(Self { messages, reply, is_in_doubt }) = Arc::into_inner(self) else { return };
-        let mut awaited = Awaited::new();
+        let mut awaited = if messages.is_empty() { broker.peers() } else { Awaited::new() };
         if !is_in_doubt.into_inner() {
             for message in messages {
                 broker.publish(message, &mut awaited, now.instant);
