@@ -710,7 +710,11 @@ impl System for Cluster {
     }
 
     fn needs_more_time(&self, world: &World) -> bool {
-        self.awaits_messaging_checks(world) || self.drain_transactions(world)
+        if self.awaits_messaging_checks(world) {
+            return true;
+        }
+        let has_transactions = self.drain_transactions(world);
+        self.awaits_strict_deadlines(world) || has_transactions
     }
 
     fn preferred_victim(&self, world: &World) -> Option<HostId> {

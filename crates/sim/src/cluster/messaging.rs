@@ -6,9 +6,8 @@
 //! - No consumer stays blocked while its queue has an element.
 //! - No tracking client keeps a value that has changed.
 //!
-//! `cluster-stragglers` and `cluster-far` inject delays that outlast the deadline, even in a calm
-//! cluster. The time that a client may be waiting for one of them does not count. Every run ends
-//! with a period in which that cannot happen.
+//! `cluster-stragglers` and `cluster-far` delay frames even in a calm cluster, and extend the
+//! deadline for that (docs/design/messaging.md). Every run ends with a period without extensions.
 
 mod client;
 mod messages;
@@ -18,10 +17,11 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use client::{Client, Role};
+use ringhold_shard::intents::{Contention, Locks, Mode};
 use ringhold_store::entry::{Lookup, ValueRef};
 use ringhold_store::hash::{HashSeed, KeyHash};
 use ringhold_types::id::NamespaceId;
-use ringhold_types::time::{Duration, UnixTime};
+use ringhold_types::time::{Duration, Instant, UnixTime};
 
 use super::conditions::Conditions;
 use super::node::{HASH_SEED, Node};
@@ -37,10 +37,13 @@ use crate::world::World;
 
 /// Number of queues and of counters. Each number has its own slot, unless the layout is `single`.
 const KEYS: u32 = 4;
+const CONSUMERS: u32 = 2 * KEYS;
 /// Time without a fault after which every link must work.
 const SETTLE_TIME: Duration = Duration::from_millis(2500);
 /// Time within which a calm cluster must deliver a wake-up or an invalidation.
 const DELIVERY_TIME: Duration = Duration::from_millis(500);
+/// Round trips of a pop across slots: its first key, and a transaction that replicates each phase.
+const POP_ROUND_TRIPS: u32 = 8;
 /// Time for which liveness is checked at the end of a run.
 const FINAL_CHECK_TIME: Duration = DELIVERY_TIME.saturating_mul(6);
 
@@ -65,24 +68,28 @@ impl Object {
         format!("{{{}}}{self:?}", tag_of(self.group_key()).0)
     }
 
-    /// Returns whether a transaction is under way in the object's slot.
-    fn is_in_transaction(self, world: &World) -> bool {
+    fn locate(self, world: &World) -> KeyHash {
         let slot = world.history().layout.slot_of(self.group_key());
+        KeyHash { slot, hash: HashSeed::new(HASH_SEED).hash(self.name().as_bytes()) }
+    }
+
+    /// Returns whether a transaction holds the object's lock on some replica.
+    fn is_locked(self, world: &World) -> bool {
+        let (KeyHash { slot, hash }, mut locks) = (self.locate(world), Locks::default());
+        locks.add(Some(hash), Mode::Write);
         nodes(world).any(|node| {
             let shard = node.shards().read(node.shards().shard_of(slot));
-            shard.open_attempts().any(|it| it.1 == slot)
+            shard.contention(slot, &locks, None, Instant(0)) != Contention::Free
         })
     }
 
     /// Returns the elements or the value on the object's primary.
     fn contents(self, world: &World) -> Vec<String> {
-        let (name, slot) = (self.name(), world.history().layout.slot_of(self.group_key()));
+        let (name, at @ KeyHash { slot, .. }) = (self.name(), self.locate(world));
         let primary = newest_map(world).and_then(|map| map.slot(slot).primary);
         let Some(node) = nodes(world).find(|it| it.controller().me() == primary) else {
             return Vec::new();
         };
-        let at = KeyHash { slot, hash: HashSeed::new(HASH_SEED).hash(name.as_bytes()) };
-
         let shard = node.shards().read(node.shards().shard_of(slot));
         let Lookup::Hit(entry) =
             shard.store().peek(NamespaceId::DEFAULT, name.as_bytes(), at, UnixTime(0))
@@ -102,7 +109,7 @@ impl Object {
 #[derive(Debug)]
 struct Belief {
     contents: Vec<String>,
-    /// Since when it has been wrong, and how much of that time was spent on injected delays.
+    /// Since when it has been wrong, and the extension of its deadline.
     wrong_since: Option<(Moment, Duration)>,
 }
 
@@ -121,7 +128,7 @@ pub(super) struct Ledger {
     /// The last tick at which no key could have been evicted.
     intact_until: Tick,
     sampled_at: Moment,
-    /// The last time that an injected delay may have held up a client.
+    /// The last time that the deadline of a client was being extended.
     delayed_at: Moment,
     /// Whether consumers have stopped popping from several slots, so that all locks must go.
     is_draining: bool,
@@ -138,14 +145,24 @@ impl Ledger {
         self.beliefs.entry(connection.to_owned()).or_default().insert(object, belief);
     }
 
-    fn check_beliefs(&mut self, world: &World, is_far: bool) -> Result<(), Anomaly> {
+    /// Takes the `round_trip` between the nodes if their links are slowed.
+    fn check_beliefs(
+        &mut self,
+        world: &World,
+        round_trip: Option<Duration>,
+    ) -> Result<(), Anomaly> {
         let elapsed = world.now().since(std::mem::replace(&mut self.sampled_at, world.now()));
-        let has_straggler = nodes(world).any(Node::has_straggler);
+        let stalled = Vec::from_iter(nodes(world).filter(|it| it.has_straggler()));
+        let is_transaction_stalled = stalled.iter().any(|it| is_coordinating(world, it));
+        // Each consumer goes first at most once, because the older transaction wins a conflict.
+        let delay_max = round_trip.map_or(Duration::MAX, |it| it * POP_ROUND_TRIPS * CONSUMERS);
         for (connection, beliefs) in &mut self.beliefs {
-            // On slow links, a transaction holds the locks of a pop for most of the deadline.
-            let is_locked =
-                |it: &Object| !matches!(it, Object::Counter(_)) && it.is_in_transaction(world);
-            let is_delayed = has_straggler || is_far && beliefs.keys().any(is_locked);
+            let is_held_up = |it: &Object| {
+                !matches!(it, Object::Counter(_))
+                    && (is_transaction_stalled || round_trip.is_some() && it.is_locked(world))
+            };
+            let is_delayed = stalled.iter().any(|it| it.has_client(connection))
+                || beliefs.keys().any(is_held_up);
             if is_delayed {
                 self.delayed_at = world.now();
             }
@@ -155,7 +172,7 @@ impl Ledger {
                     continue;
                 }
                 if let Some((_, delay)) = belief.wrong_since.as_mut().filter(|_| is_delayed) {
-                    *delay += elapsed;
+                    *delay = delay_max.min(*delay + elapsed);
                 }
                 let (since, delay) =
                     *belief.wrong_since.get_or_insert_with(|| (world.now(), Duration::ZERO));
@@ -176,6 +193,13 @@ impl Ledger {
         }
         Ok(())
     }
+}
+
+/// Returns whether any node has an intent or a decision of a transaction that `node` coordinates.
+fn is_coordinating(world: &World, node: &Node) -> bool {
+    let me = node.controller().me();
+    let mut shards = nodes(world).flat_map(|it| it.shards().read_each());
+    shards.any(|shard| shard.open_attempts().any(|it| Some(it.0.coordinator.member) == me))
 }
 
 pub(super) fn add_clients(world: &mut World, mix: &Mix, conditions: &Rc<Conditions>) {
@@ -215,24 +239,25 @@ impl Cluster {
             }
             (_, false, _) => {}
         }
-        ledger.check_beliefs(world, self.conditions.is_far.get())
+        let round_trip = self.conditions.pipelines.borrow().round_trip;
+        ledger.check_beliefs(world, self.conditions.is_far.get().then_some(round_trip))
     }
 
-    /// Returns whether the run must go on until liveness has been checked: first with the whole
-    /// workload, and then without the sources of injected delays.
+    /// Returns whether the run must go on until liveness has been checked with the whole workload.
     pub(super) fn awaits_messaging_checks(&self, world: &World) -> bool {
-        let mut ledger = self.conditions.ledger.borrow_mut();
+        let ledger = self.conditions.ledger.borrow();
+        let is_early = |since| world.now().since(since) < SETTLE_TIME + FINAL_CHECK_TIME;
+        ledger.tick > 0 && !ledger.is_draining && ledger.healthy_since.is_none_or(is_early)
+    }
+
+    /// Ends the stragglers, and returns whether liveness has yet to be checked without extensions.
+    pub(super) fn awaits_strict_deadlines(&self, world: &World) -> bool {
+        let ledger = self.conditions.ledger.borrow();
         if ledger.tick == 0 {
             return false;
         }
-        let elapsed = |since: Moment| world.now().since(since);
-        let is_early = |since| elapsed(since) < SETTLE_TIME + FINAL_CHECK_TIME;
-        if !ledger.is_draining && ledger.healthy_since.is_none_or(is_early) {
-            return true;
-        }
-        ledger.is_draining = true;
         self.conditions.has_stragglers.set(false);
-        elapsed(ledger.delayed_at) < FINAL_CHECK_TIME
+        world.now().since(ledger.delayed_at) < FINAL_CHECK_TIME
     }
 
     pub(super) fn stop_pops_across_slots(&self) {

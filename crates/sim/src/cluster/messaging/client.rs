@@ -324,7 +324,8 @@ impl Connection {
                 "messaging.invalidated-all"
             });
             let cache = ledger.beliefs.entry(self.name.clone()).or_default();
-            return cache.retain(|object, _| items.get(1).is_some_and(|key| *key != object.name()));
+            let keys = &items[1..];
+            return cache.retain(|object, _| !keys.is_empty() && !keys.contains(&object.name()));
         }
         out.cover("messaging.received");
         let numbers = Vec::from_iter(items[items.len() - 1].split(' ').map(number));

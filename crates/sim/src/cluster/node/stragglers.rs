@@ -36,9 +36,9 @@ impl Stragglers {
 }
 
 impl Node {
-    /// Returns whether a request or a reply of this node is being withheld.
+    /// Returns whether this node is waiting for a reply that has been dropped.
     pub(in crate::cluster) fn has_straggler(&self) -> bool {
-        self.stragglers.broken.is_some() || !self.stragglers.late.is_empty()
+        self.stragglers.broken.is_some()
     }
 
     fn is_straggler_due(&mut self) -> bool {
