@@ -128,8 +128,8 @@ pub(super) struct Ledger {
     /// The last tick at which no key could have been evicted.
     intact_until: Tick,
     sampled_at: Moment,
-    /// The last time that the deadline of a client was being extended.
-    delayed_at: Moment,
+    /// Since when the cluster has been calm and no deadline extended. `None` until one is.
+    strict_since: Option<Moment>,
     /// Whether consumers have stopped popping from several slots, so that all locks must go.
     is_draining: bool,
 }
@@ -152,19 +152,22 @@ impl Ledger {
         round_trip: Option<Duration>,
     ) -> Result<(), Anomaly> {
         let elapsed = world.now().since(std::mem::replace(&mut self.sampled_at, world.now()));
-        let stalled = Vec::from_iter(nodes(world).filter(|it| it.has_straggler()));
-        let is_transaction_stalled = stalled.iter().any(|it| is_coordinating(world, it));
+        let stalled = Vec::from_iter(nodes(world).filter(|it| it.has_stalled_transaction()));
+        let is_queue_stalled = stalled.iter().any(|it| has_intent_at_queue(world, it));
         // Each consumer goes first at most once, because the older transaction wins a conflict.
         let delay_max = round_trip.map_or(Duration::MAX, |it| it * POP_ROUND_TRIPS * CONSUMERS);
         for (connection, beliefs) in &mut self.beliefs {
+            // Pops wait for each other, both at the locks and on their coordinator.
+            let is_pop_stalled =
+                is_queue_stalled || stalled.iter().any(|it| it.has_client(connection));
             let is_held_up = |it: &Object| {
-                !matches!(it, Object::Counter(_))
-                    && (is_transaction_stalled || round_trip.is_some() && it.is_locked(world))
+                matches!(it, Object::Queue(_) | Object::Staging(_))
+                    && (is_pop_stalled || round_trip.is_some() && it.is_locked(world))
             };
-            let is_delayed = stalled.iter().any(|it| it.has_client(connection))
+            let is_delayed = nodes(world).any(|it| it.has_stalled_client(connection))
                 || beliefs.keys().any(is_held_up);
             if is_delayed {
-                self.delayed_at = world.now();
+                self.strict_since = Some(world.now());
             }
             for (object, belief) in beliefs {
                 if !self.is_calm || object.contents(world) == belief.contents {
@@ -195,11 +198,14 @@ impl Ledger {
     }
 }
 
-/// Returns whether any node has an intent or a decision of a transaction that `node` coordinates.
-fn is_coordinating(world: &World, node: &Node) -> bool {
+/// Returns whether a transaction that `node` coordinates has state in the slot of a queue.
+fn has_intent_at_queue(world: &World, node: &Node) -> bool {
     let me = node.controller().me();
-    let mut shards = nodes(world).flat_map(|it| it.shards().read_each());
-    shards.any(|shard| shard.open_attempts().any(|it| Some(it.0.coordinator.member) == me))
+    let slots = Vec::from_iter((0..KEYS).map(|it| Object::Queue(it).locate(world).slot));
+    nodes(world).flat_map(|it| it.shards().read_each()).any(|shard| {
+        let mut open = shard.open_attempts();
+        open.any(|(id, slot, _)| Some(id.coordinator.member) == me && slots.contains(&slot))
+    })
 }
 
 pub(super) fn add_clients(world: &mut World, mix: &Mix, conditions: &Rc<Conditions>) {
@@ -239,6 +245,7 @@ impl Cluster {
             }
             (_, false, _) => {}
         }
+        ledger.strict_since = ledger.strict_since.map(|since| if is_calm { since } else { now });
         let round_trip = self.conditions.pipelines.borrow().round_trip;
         ledger.check_beliefs(world, self.conditions.is_far.get().then_some(round_trip))
     }
@@ -257,7 +264,7 @@ impl Cluster {
             return false;
         }
         self.conditions.has_stragglers.set(false);
-        world.now().since(ledger.delayed_at) < FINAL_CHECK_TIME
+        ledger.strict_since.is_some_and(|since| world.now().since(since) < FINAL_CHECK_TIME)
     }
 
     pub(super) fn stop_pops_across_slots(&self) {
