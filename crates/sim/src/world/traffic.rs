@@ -2,11 +2,14 @@
 
 use ringhold_types::time::Duration;
 
-use crate::host::Delivery;
+use crate::host::{Delivery, HostKind};
 use crate::machine::{Address, ConnId, Framing, HostId};
 use crate::network::{ConnHandle, Item, Phase, RETRANSMIT_MAX, Side};
 use crate::time::{Moment, nanos};
 use crate::world::{Event, World};
+
+/// The times after a silent reset at which a client sends TCP keepalive probes, in seconds.
+const KEEPALIVE_SECONDS: [u64; 3] = [10, 15, 20];
 
 impl World {
     /// Cuts the link from one host to another. Nothing arrives until every cut of the link is
@@ -34,7 +37,7 @@ impl World {
     /// Resets the connections between two hosts.
     ///
     /// Each end is notified at a different time. For one connection in four only one end is
-    /// notified, as can happen with a middlebox.
+    /// notified, as can happen with a middlebox. A client then finds out by its keepalive probes.
     pub(crate) fn reset_between(&mut self, one: HostId, other: HostId) {
         self.note(|| format!("reset {one} and {other}"));
         for handle in self.network.between(one, other) {
@@ -45,6 +48,11 @@ impl World {
             };
             if resets_dialer {
                 self.reset_end(handle, Side::Dialer);
+            } else if [one, other].iter().any(|it| self.host(*it).kind() == HostKind::Client) {
+                for seconds in KEEPALIVE_SECONDS {
+                    let at = self.now.after(Duration::from_secs(seconds));
+                    self.queue.push(at, Event::Reset { handle, to: Side::Dialer });
+                }
             }
             if resets_acceptor {
                 self.reset_end(handle, Side::Acceptor);
