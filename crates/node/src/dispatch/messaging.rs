@@ -181,13 +181,15 @@ impl RequestBatch {
         access: &mut Access<'_>,
         ctx: RouteContext<'_>,
     ) -> bool {
-        let is_held = self.runs_any(idx, session, ctx.node, may_publish);
+        let is_held =
+            self.runs_any(idx, session, ctx.node, |id, _, _| id.publishes() || id.runs_script());
         if is_held {
             self.await_delivery(connection, from, (Vec::new(), &[slot]), access, ctx);
         }
         is_held
     }
 
+    /// Publishes `messages` after the commit in all `slots`, and holds the reply until they arrive.
     fn await_delivery(
         &mut self,
         connection: usize,

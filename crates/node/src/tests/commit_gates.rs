@@ -227,8 +227,9 @@ fn primary_sends_a_delegated_reply_only_after_a_new_view() {
 
 #[test]
 fn resent_script_gets_no_reply_before_its_messages_are_delivered() {
-    let script = b"redis.call('PUBLISH', 'c', 'm') return redis.call('INCR', KEYS[1])";
-    let (mut fixture, request) = (Fixture::new(), encode_args(&[b"EVAL", script, b"1", b"n"]));
+    let script = b"redis.call(ARGV[1], 'c', 'm') return redis.call('INCR', KEYS[1])";
+    let (mut fixture, request) =
+        (Fixture::new(), encode_args(&[b"EVAL", script, b"1", b"n", b"PUBLISH"]));
     let view = view_of(&fixture.map, FIRST_MEMBER);
     fixture.world.node.broker.follow(&view, now().instant);
     fixture.shards.write(0).set_broker(&fixture.world.node.broker);

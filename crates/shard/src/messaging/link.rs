@@ -87,6 +87,8 @@ pub(super) struct Link {
     /// The number and bytes of the leading chunks that are in flight.
     sent_count: usize,
     sent_len: usize,
+    /// The number of the chunk after the last one with a published message.
+    messages_end: u64,
     /// The number of the next chunk from the peer.
     expected: u64,
     /// The creation time of the newest acknowledged chunk.
@@ -148,6 +150,14 @@ impl Link {
         record.encode(records);
         self.queued_len += records.len() - before;
         self.wants_ack |= !self.knows_interest(now);
+        if let Record::Publish { .. } = record {
+            self.messages_end = self.end();
+        }
+    }
+
+    /// Returns whether the peer has yet to acknowledge a published message.
+    pub(super) fn has_messages(&self) -> bool {
+        self.first < self.messages_end
     }
 
     /// Sends a ping if the link has been idle for a while.

@@ -106,7 +106,8 @@ impl HeldMessages {
     /// Gives up one reference. The last one publishes the messages.
     pub fn release(self: Arc<Self>, broker: &Broker, now: Now) {
         let Some(Self { messages, reply, is_in_doubt }) = Arc::into_inner(self) else { return };
-        let mut awaited = if messages.is_empty() { broker.peers() } else { Awaited::new() };
+        let mut awaited =
+            if messages.is_empty() { broker.pending_receivers() } else { Awaited::new() };
         if !is_in_doubt.into_inner() {
             for message in messages {
                 broker.publish(message, &mut awaited, now.instant);

@@ -125,6 +125,11 @@ impl Broker {
         self.lock().links.keys().copied().collect()
     }
 
+    /// Returns the members that have yet to acknowledge a published message.
+    pub fn pending_receivers(&self) -> Awaited {
+        self.lock().links.iter().filter(|(_, link)| link.has_messages()).map(|it| *it.0).collect()
+    }
+
     /// Returns whether publishers must wait for a member to catch up.
     pub fn is_congested(&self) -> bool {
         self.lock().links.values().any(Link::is_congested)
