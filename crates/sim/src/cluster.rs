@@ -710,11 +710,7 @@ impl System for Cluster {
     }
 
     fn needs_more_time(&self, world: &World) -> bool {
-        if self.awaits_messaging_checks(world) {
-            return true;
-        }
-        let has_transactions = self.drain_transactions(world);
-        self.awaits_strict_deadlines(world) || has_transactions
+        self.awaits_messaging_checks(world) || self.drain_transactions(world)
     }
 
     fn preferred_victim(&self, world: &World) -> Option<HostId> {

@@ -110,8 +110,8 @@ fn replica_count(owners: &[TargetOwners], member: Member) -> u64 {
     owners.iter().filter(|owners| owners.contains(&member)).count() as u64
 }
 
-/// Returns whether `owners` give `member` its share by weight, to within a quarter. The replicas
-/// that overrides give it may come on top.
+/// Returns whether `owners` give `member` its share by weight, to within a quarter. The upper
+/// limit grows by the replicas that overrides assign to it.
 fn is_near_share(map: &Map, eligible: &[Member], owners: &[TargetOwners], member: Member) -> bool {
     let weight_of = |member: &Member| {
         map.node(member.node).map_or(0, |record| u64::from(record.announced.weight.hundredths()))

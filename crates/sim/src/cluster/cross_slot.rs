@@ -57,8 +57,6 @@ pub(super) struct Observations {
     operations: Vec<(Moment, Operation)>,
     /// Set if the healed cluster has never been free of intents and decisions.
     leftover: Option<String>,
-    /// Whether it has been free of them. The other clients' `MSET`s go on after that.
-    is_drained: bool,
     wrong_reply: Option<(Moment, String)>,
 }
 
@@ -94,11 +92,8 @@ impl Cluster {
     pub(super) fn drain_transactions(&self, world: &World) -> bool {
         let seen = &mut *self.conditions.cross_slot.borrow_mut();
         self.stop_pops_across_slots();
-        if !seen.is_drained {
-            seen.leftover = leftover(world);
-            seen.is_drained = !std::mem::take(&mut seen.is_running) && seen.leftover.is_none();
-        }
-        !seen.is_drained
+        seen.leftover = leftover(world);
+        std::mem::take(&mut seen.is_running) || seen.leftover.is_some()
     }
 
     pub(super) fn check_cross_slot(&self, world: &World) -> Result<(), Anomaly> {

@@ -5,9 +5,6 @@
 //!
 //! - No consumer stays blocked while its queue has an element.
 //! - No tracking client keeps a value that has changed.
-//!
-//! `cluster-stragglers` and `cluster-far` delay frames even in a calm cluster, and extend the
-//! deadline for that (docs/design/messaging.md). Every run ends with a period without extensions.
 
 mod client;
 mod messages;
@@ -17,14 +14,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use client::{Client, Role};
-use ringhold_shard::intents::{Contention, Locks, Mode};
 use ringhold_store::entry::{Lookup, ValueRef};
 use ringhold_store::hash::{HashSeed, KeyHash};
 use ringhold_types::id::NamespaceId;
-use ringhold_types::time::{Duration, Instant, UnixTime};
+use ringhold_types::time::{Duration, UnixTime};
 
 use super::conditions::Conditions;
-use super::node::{HASH_SEED, Node};
+use super::node::HASH_SEED;
 use super::{Cluster, Variant, newest_map, nodes, tag_of};
 use crate::check::Anomaly;
 use crate::history;
@@ -37,15 +33,10 @@ use crate::world::World;
 
 /// Number of queues and of counters. Each number has its own slot, unless the layout is `single`.
 const KEYS: u32 = 4;
-const CONSUMERS: u32 = 2 * KEYS;
 /// Time without a fault after which every link must work.
 const SETTLE_TIME: Duration = Duration::from_millis(2500);
 /// Time within which a calm cluster must deliver a wake-up or an invalidation.
 const DELIVERY_TIME: Duration = Duration::from_millis(500);
-/// Round trips of a pop across slots: its first key, and a transaction that replicates each phase.
-const POP_ROUND_TRIPS: u32 = 8;
-/// Time for which liveness is checked at the end of a run.
-const FINAL_CHECK_TIME: Duration = DELIVERY_TIME.saturating_mul(6);
 
 /// A position in the order of all observations.
 type Tick = u64;
@@ -68,28 +59,15 @@ impl Object {
         format!("{{{}}}{self:?}", tag_of(self.group_key()).0)
     }
 
-    fn locate(self, world: &World) -> KeyHash {
-        let slot = world.history().layout.slot_of(self.group_key());
-        KeyHash { slot, hash: HashSeed::new(HASH_SEED).hash(self.name().as_bytes()) }
-    }
-
-    /// Returns whether a transaction holds the object's lock on some replica.
-    fn is_locked(self, world: &World) -> bool {
-        let (KeyHash { slot, hash }, mut locks) = (self.locate(world), Locks::default());
-        locks.add(Some(hash), Mode::Write);
-        nodes(world).any(|node| {
-            let shard = node.shards().read(node.shards().shard_of(slot));
-            shard.contention(slot, &locks, None, Instant(0)) != Contention::Free
-        })
-    }
-
     /// Returns the elements or the value on the object's primary.
     fn contents(self, world: &World) -> Vec<String> {
-        let (name, at @ KeyHash { slot, .. }) = (self.name(), self.locate(world));
+        let (name, slot) = (self.name(), world.history().layout.slot_of(self.group_key()));
         let primary = newest_map(world).and_then(|map| map.slot(slot).primary);
         let Some(node) = nodes(world).find(|it| it.controller().me() == primary) else {
             return Vec::new();
         };
+        let at = KeyHash { slot, hash: HashSeed::new(HASH_SEED).hash(name.as_bytes()) };
+
         let shard = node.shards().read(node.shards().shard_of(slot));
         let Lookup::Hit(entry) =
             shard.store().peek(NamespaceId::DEFAULT, name.as_bytes(), at, UnixTime(0))
@@ -109,8 +87,7 @@ impl Object {
 #[derive(Debug)]
 struct Belief {
     contents: Vec<String>,
-    /// Since when it has been wrong, and the extension of its deadline.
-    wrong_since: Option<(Moment, Duration)>,
+    wrong_since: Option<Moment>,
 }
 
 /// The observations of all messaging clients.
@@ -127,9 +104,6 @@ pub(super) struct Ledger {
     is_calm: bool,
     /// The last tick at which no key could have been evicted.
     intact_until: Tick,
-    sampled_at: Moment,
-    /// Since when the cluster has been calm and no deadline extended. `None` until one is.
-    strict_since: Option<Moment>,
     /// Whether consumers have stopped popping from several slots, so that all locks must go.
     is_draining: bool,
 }
@@ -145,42 +119,16 @@ impl Ledger {
         self.beliefs.entry(connection.to_owned()).or_default().insert(object, belief);
     }
 
-    /// Takes the `round_trip` between the nodes if their links are slowed.
-    fn check_beliefs(
-        &mut self,
-        world: &World,
-        round_trip: Option<Duration>,
-    ) -> Result<(), Anomaly> {
-        let elapsed = world.now().since(std::mem::replace(&mut self.sampled_at, world.now()));
-        let stalled = Vec::from_iter(nodes(world).filter(|it| it.has_stalled_transaction()));
-        let is_queue_stalled = stalled.iter().any(|it| has_intent_at_queue(world, it));
-        // Each consumer goes first at most once, because the older transaction wins a conflict.
-        let delay_max = round_trip.map_or(Duration::MAX, |it| it * POP_ROUND_TRIPS * CONSUMERS);
+    fn check_beliefs(&mut self, world: &World) -> Result<(), Anomaly> {
         for (connection, beliefs) in &mut self.beliefs {
-            // Pops wait for each other, both at the locks and on their coordinator.
-            let is_pop_stalled =
-                is_queue_stalled || stalled.iter().any(|it| it.has_client(connection));
-            let is_held_up = |it: &Object| {
-                matches!(it, Object::Queue(_) | Object::Staging(_))
-                    && (is_pop_stalled || round_trip.is_some() && it.is_locked(world))
-            };
-            let is_delayed = nodes(world).any(|it| it.has_stalled_client(connection))
-                || beliefs.keys().any(is_held_up);
-            if is_delayed {
-                self.strict_since = Some(world.now());
-            }
             for (object, belief) in beliefs {
                 if !self.is_calm || object.contents(world) == belief.contents {
                     belief.wrong_since = None;
                     continue;
                 }
-                if let Some((_, delay)) = belief.wrong_since.as_mut().filter(|_| is_delayed) {
-                    *delay = delay_max.min(*delay + elapsed);
-                }
-                let (since, delay) =
-                    *belief.wrong_since.get_or_insert_with(|| (world.now(), Duration::ZERO));
+                let since = *belief.wrong_since.get_or_insert_with(|| world.now());
                 // A client may not have noticed that its connection is gone.
-                if world.now().since(since) > DELIVERY_TIME + delay
+                if world.now().since(since) > DELIVERY_TIME
                     && nodes(world).any(|it| it.has_client(connection))
                 {
                     let kind = if let Object::Counter(_) = object {
@@ -196,16 +144,6 @@ impl Ledger {
         }
         Ok(())
     }
-}
-
-/// Returns whether a transaction that `node` coordinates has state in the slot of a queue.
-fn has_intent_at_queue(world: &World, node: &Node) -> bool {
-    let me = node.controller().me();
-    let slots = Vec::from_iter((0..KEYS).map(|it| Object::Queue(it).locate(world).slot));
-    nodes(world).flat_map(|it| it.shards().read_each()).any(|shard| {
-        let mut open = shard.open_attempts();
-        open.any(|(id, slot, _)| Some(id.coordinator.member) == me && slots.contains(&slot))
-    })
 }
 
 pub(super) fn add_clients(world: &mut World, mix: &Mix, conditions: &Rc<Conditions>) {
@@ -245,26 +183,17 @@ impl Cluster {
             }
             (_, false, _) => {}
         }
-        ledger.strict_since = ledger.strict_since.map(|since| if is_calm { since } else { now });
-        let round_trip = self.conditions.pipelines.borrow().round_trip;
-        ledger.check_beliefs(world, self.conditions.is_far.get().then_some(round_trip))
+        ledger.check_beliefs(world)
     }
 
-    /// Returns whether the run must go on until liveness has been checked with the whole workload.
+    /// Returns whether the run must go on until liveness has been checked.
     pub(super) fn awaits_messaging_checks(&self, world: &World) -> bool {
         let ledger = self.conditions.ledger.borrow();
-        let is_early = |since| world.now().since(since) < SETTLE_TIME + FINAL_CHECK_TIME;
-        ledger.tick > 0 && !ledger.is_draining && ledger.healthy_since.is_none_or(is_early)
-    }
-
-    /// Ends the stragglers, and returns whether liveness has yet to be checked without extensions.
-    pub(super) fn awaits_strict_deadlines(&self, world: &World) -> bool {
-        let ledger = self.conditions.ledger.borrow();
-        if ledger.tick == 0 {
-            return false;
-        }
-        self.conditions.has_stragglers.set(false);
-        ledger.strict_since.is_some_and(|since| world.now().since(since) < FINAL_CHECK_TIME)
+        ledger.tick > 0
+            && !ledger.is_draining
+            && ledger
+                .healthy_since
+                .is_none_or(|it| world.now().since(it) < SETTLE_TIME + 6 * DELIVERY_TIME)
     }
 
     pub(super) fn stop_pops_across_slots(&self) {

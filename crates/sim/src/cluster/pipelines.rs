@@ -96,7 +96,7 @@ pub(super) struct Observations {
     unhealthy_at: BTreeMap<HostId, Moment>,
     /// The shortest time that each shape has taken on each node.
     durations: BTreeMap<(Shape, HostId), Duration>,
-    pub(super) round_trip: Duration,
+    round_trip: Duration,
 }
 
 pub(super) fn add_clients(world: &mut World, mix: &Mix, conditions: &Rc<Conditions>) {

@@ -143,13 +143,9 @@ impl Worker {
     }
 
     pub(crate) fn has_client(&self, name: &str) -> bool {
-        (0..self.connections.slab.len()).any(|idx| self.is_named(idx, name))
-    }
-
-    /// Returns whether connection `idx` is open and has this client name.
-    pub(crate) fn is_named(&self, idx: usize, name: &str) -> bool {
-        let record = self.connections.slab.get(idx).and_then(|it| it.as_ref()?.session.record());
-        record.is_some_and(|record| *record.names().name == *name)
+        let mut records =
+            self.connections.slab.iter().flatten().filter_map(|it| it.session.record());
+        records.any(|record| *record.names().name == *name)
     }
 
     /// Buffers bytes from a client. Returns false if `conn` is not a client connection.

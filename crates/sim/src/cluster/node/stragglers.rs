@@ -2,9 +2,7 @@
 //!
 //! The simulated network produces these too rarely to test every rule of exactly-once requests.
 
-use ringhold_request::forward_frame::{
-    ForwardedRequest, Frame, PEER_SESSION_FIRST, RequestMode, connection_and_number_of,
-};
+use ringhold_request::forward_frame::{ForwardedRequest, Frame, RequestMode};
 use ringhold_types::id::Member;
 use ringhold_types::prng::Prng;
 use ringhold_types::time::{Duration, Instant};
@@ -21,15 +19,13 @@ pub(super) struct Stragglers {
     prng: Prng,
     /// When the worker learns that its connection to this member has broken.
     broken: Option<(Instant, Member)>,
-    /// The worker's index of the connection whose reply has been dropped, until that time.
-    waiting: Option<usize>,
     /// The requests that are still on their way, with the times at which they go on.
     late: Vec<(Instant, (Member, Vec<u8>))>,
 }
 
 impl Stragglers {
     pub(super) fn new(seed: u64) -> Self {
-        Self { prng: Prng::new(seed), broken: None, waiting: None, late: Vec::new() }
+        Self { prng: Prng::new(seed), broken: None, late: Vec::new() }
     }
 
     fn delay(&mut self) -> Duration {
@@ -40,16 +36,6 @@ impl Stragglers {
 }
 
 impl Node {
-    /// Returns whether the connection with this client name is waiting for a dropped reply.
-    pub(in crate::cluster) fn has_stalled_client(&self, name: &str) -> bool {
-        self.stragglers.waiting.is_some_and(|idx| self.worker.is_named(idx, name))
-    }
-
-    /// Returns whether a transaction that this node coordinates is waiting for a dropped reply.
-    pub(in crate::cluster) fn has_stalled_transaction(&self) -> bool {
-        self.stragglers.waiting.is_some_and(|idx| idx >= PEER_SESSION_FIRST)
-    }
-
     fn is_straggler_due(&mut self) -> bool {
         self.conditions.has_stragglers.get()
             && self.controller().map().has_records()
@@ -77,19 +63,16 @@ impl Node {
 
     /// Returns whether an incoming frame is lost.
     pub(super) fn drops_reply(&mut self, now: Instant, from: Member, frame: &[u8]) -> bool {
-        if self.is_straggler_due()
-            && let Ok(Frame::Reply { ticket, .. }) = Frame::from_bytes(frame)
-        {
+        let is_lost =
+            self.is_straggler_due() && matches!(Frame::from_bytes(frame), Ok(Frame::Reply { .. }));
+        if is_lost {
             self.stragglers.broken = Some((now.after(self.stragglers.delay()), from));
-            self.stragglers.waiting = Some(connection_and_number_of(ticket).0);
-            return true;
         }
-        false
+        is_lost
     }
 
     pub(super) fn tick_stragglers(&mut self, now: Instant) {
         if let Some((_, member)) = self.stragglers.broken.take_if(|it| it.0 <= now) {
-            self.stragglers.waiting = None;
             self.worker.lost(member, &self.shards);
         }
         for (_, request) in self.stragglers.late.extract_if(.., |it| it.0 <= now) {
