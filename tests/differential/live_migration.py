@@ -157,6 +157,16 @@ class LiveMigration(Migration):
         self.check_verify(source)
         self.check_ways_back(expected)
 
+    def check_name_ranges_with_unequal_scores(self):
+        source, rng = self.valkey_source(), random.Random(1)
+        self.follow(url_of(source), self.target)
+        for key in range(30):
+            members = [it for name in "abcdefgh" for it in (rng.random(), name)]
+            run_all(source, [["ZADD", key, *members], ["ZREMRANGEBYLEX", key, "[c", "[e"]])
+            run_all(source, [["ZRANGESTORE", f"range:{key}", key, "[b", "[g", "BYLEX"]])
+        self.end_follow()
+        check_same(contents(source), self.target)
+
     def check_verify(self, source):
         assert "found" not in self.cli("import", "--verify", url_of(source))
         script = "DEL string:1; SET string:2 other; SET new 1; PERSIST list:plain; LPOP list:packed"
@@ -287,6 +297,7 @@ def main():
         for check in (
             test.check_append_only_files,
             test.check_detached_replica_fails,
+            test.check_name_ranges_with_unequal_scores,
             test.check_notifications,
             test.check_resharded_cluster,
             test.check_restarted_source_is_not_copied,

@@ -45,6 +45,9 @@ pub(super) fn effect_of(command: Command<'_>, id: Id) -> Effect {
         Id::HSetEx if has_option(2, &["fxx", "keepttl"]) => Effect::UpdateField,
         Id::PfAdd | Id::PfMerge | Id::PfCount | Id::Sort => Effect::Opaque,
         Id::GeoRadius | Id::GeoRadiusByMember | Id::GeoSearchStore => Effect::Opaque,
+        // With unequal scores, a range of names depends on how the server stores the set.
+        Id::ZRemRangeByLex => Effect::Opaque,
+        Id::ZRangeStore if has_option(5, &["bylex"]) => Effect::Opaque,
         Id::Eval | Id::EvalSha | Id::Move => Effect::Opaque,
         Id::Copy if has_option(3, &["db"]) => Effect::Opaque,
         _ => Effect::Update,
