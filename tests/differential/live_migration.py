@@ -74,6 +74,22 @@ def mixed_commands(rng, families):
     return [["SELECT", str(rng.choice(DATABASES))], *commands]
 
 
+def change_by_name_ranges(source, key_count):
+    """Stores and removes ranges of names in sorted sets with unequal scores."""
+    rng = random.Random(1)
+    for key in (f"unequal:{it}" for it in range(key_count)):
+        members = [it for name in "abcdefgh" for it in (rng.random(), name)]
+        low, high = rng.choice(["-", "[b", "(c"]), rng.choice(["+", "[e", "(h"])
+        limit = ["LIMIT", rng.randrange(3), rng.choice([-1, 2])]
+        commands = [
+            ["ZADD", key, *members],
+            ["ZRANGESTORE", f"{key}:up", key, low, high, "BYLEX", *limit],
+            ["ZRANGESTORE", f"{key}:down", key, high, low, "BYLEX", "REV", *limit],
+            ["ZREMRANGEBYLEX", key, low, high],
+        ]
+        run_all(source, commands)
+
+
 @contextlib.contextmanager
 def writing(sources, families):
     def write():
@@ -158,12 +174,9 @@ class LiveMigration(Migration):
         self.check_ways_back(expected)
 
     def check_name_ranges_with_unequal_scores(self):
-        source, rng = self.valkey_source(), random.Random(1)
+        source = self.valkey_source()
         self.follow(url_of(source), self.target)
-        for key in range(30):
-            members = [it for name in "abcdefgh" for it in (rng.random(), name)]
-            run_all(source, [["ZADD", key, *members], ["ZREMRANGEBYLEX", key, "[c", "[e"]])
-            run_all(source, [["ZRANGESTORE", f"range:{key}", key, "[b", "[g", "BYLEX"]])
+        change_by_name_ranges(source, 30)
         self.end_follow()
         check_same(contents(source), self.target)
 
@@ -281,6 +294,7 @@ class LiveMigration(Migration):
             wait_for(lambda: "aof_rewrite_in_progress:0" in call(source, "INFO", "persistence"))
             time.sleep(1)
         run_all(source, [["SELECT", 3], ["DEL", "other"], ["SELECT", 0]])
+        change_by_name_ranges(source, 300)
         self.cli("import", self.folder / "appendonlydir")
         check_same(contents(source), self.target)
 

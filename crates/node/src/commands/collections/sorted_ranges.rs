@@ -11,6 +11,10 @@ use ringhold_store::collection::{Kind, Stored, View};
 use crate::commands::collections::Shape;
 use crate::commands::{Call, CommandResult};
 
+/// Redis scans a sorted set of up to this many members for a range of names. In a larger one with
+/// unequal scores, its result is random.
+const SCANNED_LEN_MAX: usize = 128;
+
 /// What the bounds of a range refer to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum By {
@@ -77,8 +81,16 @@ impl<'a> Cut<'a> {
             Self::Edge(End::Front) => 0,
             Self::Edge(End::Back) => set.len(),
             Self::Score(score, end) => set.count_up_to(score, |_| end == End::Back),
-            Self::Name(name, End::Front) => set.count_leading(|member| member.name < name),
-            Self::Name(name, End::Back) => set.count_leading(|member| member.name <= name),
+            Self::Name(..) => set.count_leading(|member| self.is_after(member.name)),
+        }
+    }
+
+    /// Returns whether the cut follows `member` in the order of names.
+    fn is_after(self, member: &[u8]) -> bool {
+        match self {
+            Self::Edge(end) | Self::Score(_, end) => end == End::Back,
+            Self::Name(name, End::Front) => member < name,
+            Self::Name(name, End::Back) => member <= name,
         }
     }
 }
@@ -99,8 +111,14 @@ impl<'a> Bounds<'a> {
         Ok(Self::Cuts(Cut::parse(by, min, End::Front)?, Cut::parse(by, max, End::Back)?))
     }
 
-    fn ranks(self, set: View<'_>) -> Range<usize> {
-        match self {
+    /// Returns the ranks of the members in the bounds, without the first `offset` at end `from`.
+    fn ranks(self, set: View<'_>, from: End, offset: usize) -> Range<usize> {
+        let all = match self {
+            Self::Cuts(min @ Cut::Name(..), max) | Self::Cuts(min, max @ Cut::Name(..))
+                if set.len() <= SCANNED_LEN_MAX && has_unequal_scores(set) =>
+            {
+                return scan_names(set, [min, max], from, offset);
+            }
             Self::Indices(start, stop, from) => {
                 from.ranks(0..set.len(), index_range(start, stop, set.len()))
             }
@@ -108,8 +126,34 @@ impl<'a> Bounds<'a> {
                 let start = min.rank(set);
                 start..max.rank(set).max(start)
             }
-        }
+        };
+        from.ranks(all, offset..usize::MAX)
     }
+}
+
+fn has_unequal_scores(set: View<'_>) -> bool {
+    let mut scores = set.iter().map(|member| member.score);
+    scores.next().zip(scores.next_back()).is_some_and(|(lowest, highest)| lowest < highest)
+}
+
+/// Selects a range of names from members that are not in that order: the run that begins at the
+/// first member within the near bound. A log that Redis has written thus has the same effect here.
+fn scan_names(set: View<'_>, [min, max]: [Cut<'_>; 2], from: End, offset: usize) -> Range<usize> {
+    let is_within = |end, member: &Stored<'_>| match end {
+        End::Front => !min.is_after(&member.name),
+        End::Back => max.is_after(&member.name),
+    };
+    let (all, to) = (0..set.len(), if from == End::Front { End::Back } else { End::Front });
+    let is_possible = set.iter().next().is_some_and(|it| is_within(End::Back, &it))
+        && set.iter().next_back().is_some_and(|it| is_within(End::Front, &it));
+    let mut members = from.iter(set, all.clone()).enumerate();
+    let first = members.find(|(_, it)| is_within(from, it));
+    let Some((first, _)) = first.filter(|(_, it)| is_possible && is_within(to, it)) else {
+        return 0..0;
+    };
+    let start = first.saturating_add(offset);
+    let run = from.iter(set, all.clone()).skip(start).take_while(|it| is_within(to, it));
+    from.ranks(all, start..start + run.count())
 }
 
 /// The options that a command accepts.
@@ -128,8 +172,9 @@ pub(crate) enum Form {
 pub(crate) struct Query<'a> {
     bounds: Bounds<'a>,
     from: End,
-    /// The positions that `LIMIT` selects.
-    window: Range<usize>,
+    /// The numbers of members that `LIMIT` skips and selects.
+    offset: usize,
+    count: usize,
     shape: Shape,
 }
 
@@ -169,8 +214,8 @@ impl<'a> Query<'a> {
         }
         // A negative offset selects nothing, and a negative count everything.
         let [offset, count] = [offset, count].map(|it| usize::try_from(it).unwrap_or(usize::MAX));
-        let window = if by == By::Rank { 0..count } else { offset..offset.saturating_add(count) };
-        Ok(Self { bounds: Bounds::parse(args, by, from)?, from, window, shape })
+        let offset = if by == By::Rank { 0 } else { offset };
+        Ok(Self { bounds: Bounds::parse(args, by, from)?, from, offset, count, shape })
     }
 
     /// Returns the selected members.
@@ -179,7 +224,7 @@ impl<'a> Query<'a> {
     }
 
     fn ranks(&self, set: View<'_>) -> Range<usize> {
-        self.from.ranks(self.bounds.ranks(set), self.window.clone())
+        self.from.ranks(self.bounds.ranks(set, self.from, self.offset), 0..self.count)
     }
 }
 
@@ -197,7 +242,7 @@ fn count(call: &mut Call<'_, '_>, by: By) -> CommandResult {
     let bounds = Bounds::parse(call.args.from(2), by, End::Front)?;
     call.view_collection(1, Kind::SortedSet, &mut |set, task| {
         task.search(2)?;
-        task.count(bounds.ranks(set).len())
+        task.count(bounds.ranks(set, End::Front, 0).len())
     })
 }
 
@@ -205,7 +250,7 @@ fn count(call: &mut Call<'_, '_>, by: By) -> CommandResult {
 fn remove(call: &mut Call<'_, '_>, by: By) -> CommandResult {
     let bounds = Bounds::parse(call.args.from(2), by, End::Front)?;
     let lengths = call.edit_collection(1, Kind::SortedSet, &mut |set, task| {
-        task.remove_ranks(set, bounds.ranks(set))
+        task.remove_ranks(set, bounds.ranks(set, End::Front, 0))
     })?;
     call.reply_count(lengths.before - lengths.after)
 }
