@@ -4,6 +4,7 @@
 //! keys then run as a group, with one set of rounds and one decision.
 
 mod attempt;
+mod priority_locks;
 mod round;
 mod submission;
 
@@ -21,11 +22,13 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 pub(crate) use submission::Submission;
 
+use crate::dispatch::probes::SendId;
 use crate::routing::cross_slot::message::YIELD;
 use crate::routing::patience::RETRY_INTERVAL;
 use crate::state::NodeState;
 use crate::stats::Counts;
 use attempt::Attempt;
+use priority_locks::PriorityLocks;
 pub(crate) use round::CONNECTION;
 use round::{Requests, Round};
 
@@ -78,6 +81,7 @@ pub(crate) struct Coordinator {
     due: BTreeSet<u64>,
     retry_at: Instant,
     recover_at: Instant,
+    pub(crate) priority_locks: PriorityLocks,
 }
 
 impl Coordinator {
@@ -133,15 +137,23 @@ impl Coordinator {
 
     /// Returns the numbers of the requests that may yet be sent, or sent again.
     pub(crate) fn open_numbers(&self) -> impl Iterator<Item = Range<u64>> {
-        self.attempts.iter().map(|(&first, (_, it))| {
+        let rounds = self.attempts.iter().map(|(&first, (_, it))| {
             first + it.parts.finished_count()..first + u64::from(it.parts.tickets())
-        })
+        });
+        rounds.chain(self.priority_locks.open_numbers())
+    }
+
+    /// Returns the programs that have yet to be answered.
+    pub(crate) fn sends(&self) -> impl Iterator<Item = SendId> {
+        let running =
+            self.attempts.values().flat_map(|(it, _)| it.group.iter().chain(&it.postponed));
+        running.chain(&self.waiting).map(Submission::send_id)
     }
 
     /// Returns when [`Self::poll`] has work to do, apart from recovery.
     #[inline]
     pub(crate) fn poll_at(&self) -> Option<Instant> {
-        if self.has_changed || !self.due.is_empty() {
+        if self.has_changed || !self.due.is_empty() || self.priority_locks.has_released() {
             return Some(Instant(0));
         }
         (!self.attempts.is_empty()).then_some(self.retry_at)
@@ -157,6 +169,9 @@ impl Coordinator {
         if ctx.now.instant >= self.retry_at {
             self.retry_at = ctx.now.instant.after(RETRY_INTERVAL);
             self.due.extend(self.attempts.keys());
+        }
+        while let Some((id, slot)) = self.priority_locks.pop_released() {
+            self.begin_round(Attempt::unlock(id, slot), ctx);
         }
         loop {
             if let Some(first) = self.due.pop_first() {

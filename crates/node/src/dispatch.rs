@@ -40,6 +40,7 @@ mod multi_step;
 mod peer_backpressure;
 mod peer_batch;
 mod pending;
+pub(crate) mod probes;
 mod recording;
 mod route;
 mod settlement;

@@ -11,6 +11,7 @@
 //!          | 6 ticket map namespace protocol bytes sequence   request that may be sent again
 //!          | 2 ticket map outcome                             reply
 //!          | 7 ticket map bytes                               the worker's settled requests
+//!          | 9 ticket map                                     probe for a late reply
 //! ticket   = 8 bytes, little-endian: identifies the reply's position in the client's reply order
 //! map      = 8 bytes, little-endian: for a request on all slots of a member, the index of the
 //!            map that defines those slots; with a sequence, the number of earlier sends;
@@ -48,6 +49,7 @@ const REQUEST_SEQUENCED: u8 = 6;
 const SETTLED: u8 = 7;
 /// The first byte of a frame of replication messages on the request lane.
 pub const REPLICATION_TAG: u8 = 8;
+const PROBE: u8 = 9;
 
 /// Maximum length of an encoded [`Sequence`], in bytes.
 pub const SEQUENCE_LEN_MAX: usize = 8 + 8 + 10 + 1;
@@ -189,8 +191,8 @@ pub enum Outcome<'a> {
     /// Nothing was modified and there is currently no memory for the reply. The sender should
     /// retry.
     RetryLater,
-    /// The primary was deposed before a sequenced request committed. Its successor can tell
-    /// whether the request took effect.
+    /// The primary was deposed before a sequenced request committed, or has no reply left to send
+    /// for a [probe](Frame::Probe). Another send can tell whether the request took effect.
     Unknown,
 }
 
@@ -214,6 +216,14 @@ pub enum Frame<'a> {
         ticket: Ticket,
         /// An encoded [`Settled`](crate::settled::Settled).
         bytes: &'a [u8],
+    },
+    /// Asks for [`Outcome::Unknown`] unless a request is still in progress. It needs feature
+    /// version 3.
+    Probe {
+        /// Ticket of the request.
+        ticket: Ticket,
+        /// What its reply would echo.
+        map: MapIdx,
     },
 }
 
@@ -267,6 +277,11 @@ impl<'a> Frame<'a> {
                 out.extend_from_slice(&ticket.0.to_le_bytes());
                 out.extend_from_slice(&0u64.to_le_bytes());
                 encode_bytes(bytes, out);
+            }
+            Self::Probe { ticket, map } => {
+                out.push(PROBE);
+                out.extend_from_slice(&ticket.0.to_le_bytes());
+                out.extend_from_slice(&map.0.to_le_bytes());
             }
             Self::Reply { ticket, map, outcome } => {
                 out.push(REPLY);
@@ -336,6 +351,7 @@ impl<'a> Frame<'a> {
                 Self::Reply { ticket, map, outcome }
             }
             SETTLED => Self::Settled { ticket, bytes: reader.bytes()? },
+            PROBE => Self::Probe { ticket, map },
             tag => return Err(Malformed::Unknown { field: "request", tag }),
         };
         match reader.len() {
@@ -433,7 +449,7 @@ pub fn worker_for(from: Member, frame: &[u8], workers: usize) -> Option<usize> {
     let (&tag, rest) = frame.split_first()?;
     let requester = worker_of(Ticket(u64::from_le_bytes(*rest.first_chunk()?)));
     match tag {
-        REQUEST | REQUEST_WITH_LEASE | REQUEST_CHAINED | REQUEST_SEQUENCED | SETTLED => {
+        REQUEST | REQUEST_WITH_LEASE | REQUEST_CHAINED | REQUEST_SEQUENCED | SETTLED | PROBE => {
             (requester + from.node.0 as usize).checked_rem(workers)
         }
         REPLY => (requester <= workers).then_some(requester),
@@ -468,6 +484,7 @@ mod tests {
                 }),
                 ..request
             }),
+            Frame::Probe { ticket: request.ticket, map: MapIdx(2) },
             Frame::Settled { ticket: request.ticket, bytes: b"\x01\x00" },
             Frame::Reply { ticket: request.ticket, map: MapIdx(2), outcome: Outcome::Unknown },
             Frame::Reply {

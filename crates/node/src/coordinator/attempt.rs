@@ -134,6 +134,13 @@ impl Attempt {
         (attempt, requests)
     }
 
+    /// Starts to release the priority lock `id` in `slot`.
+    pub(super) fn unlock(id: AttemptId, slot: Slot) -> (Self, Requests) {
+        let mut attempt = Self::new(id);
+        let requests = attempt.resolve(Phase::Aborting(None), [(slot, 0)].into());
+        (attempt, requests)
+    }
+
     fn new(id: AttemptId) -> Self {
         let (group, postponed, replay, prepared) = Default::default();
         Self {
@@ -157,7 +164,8 @@ impl Attempt {
 
     fn of(group: Vec<Submission>, replay: Replay, ctx: &mut Context<'_>) -> Self {
         let anchor = group[0].program.anchor;
-        let id = AttemptId { anchor, coordinator: ctx.origin, number: ctx.take_numbers(1) };
+        let number = ctx.take_numbers(1);
+        let id = AttemptId { anchor, coordinator: ctx.origin, number, pop_epoch: None };
         if !group[0].is_optimistic {
             ctx.shard_of(anchor).begin_attempt(id);
         }

@@ -6,6 +6,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
 
 use super::Context;
+use crate::dispatch::probes;
 use crate::routing::client_context::ClientContext;
 use crate::routing::cross_slot::survey::NO_SLOTS;
 use crate::routing::merge::Merge;
@@ -80,6 +81,7 @@ impl Round {
             let send = &mut |to, frame: &[u8]| ctx.send(to, frame);
             self.parts.send_window(&mut self.since, &mut order, &sending, send);
         }
+        probes::send(self.parts.take_probe(now), view, ctx.shards);
         self.parts.is_finished() || view.busy().has_passed(patience.sent, self.since, now)
     }
 

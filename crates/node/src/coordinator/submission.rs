@@ -17,6 +17,7 @@ use ringhold_wire::resp::reply::Item;
 
 use super::Context;
 use crate::commands::{Call, DOES_NOT_FIT, Limits, cross_slot};
+use crate::dispatch::probes::SendId;
 use crate::routing::cross_slot::Role;
 use crate::routing::cross_slot::message::Listener;
 use crate::routing::cross_slot::program::Program;
@@ -154,6 +155,10 @@ impl Submission {
             return Err(DOES_NOT_FIT);
         }
         Ok(())
+    }
+
+    pub(crate) fn send_id(&self) -> SendId {
+        (self.id.origin.member, self.echo.0, self.echo.1)
     }
 
     /// Returns whether both are sends of one request.

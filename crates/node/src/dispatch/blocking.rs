@@ -10,20 +10,23 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringhold_request::args::blocking::Request;
 use ringhold_request::error::Fault;
-use ringhold_shard::Key;
 use ringhold_shard::access::Access;
 use ringhold_shard::client_registry::Unblocked;
 use ringhold_shard::messaging::caller::{Attempt, AttemptId, Caller};
-use ringhold_shard::messaging::{KeyId, Sleeper};
+use ringhold_shard::messaging::waiters::Line;
+use ringhold_shard::messaging::{Party, Sleeper};
+use ringhold_shard::records::RequestId;
+use ringhold_shard::{Key, intents};
 use ringhold_store::collection;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Now};
 use ringhold_wire::resp::encode::Encoder;
-use ringhold_wire::resp::table::CommandId;
+use ringhold_wire::resp::table::{CommandId, Flags};
 
 use super::cross_slot::program_request;
 use super::route::{RouteContext, RouteOutcome};
 use super::{RequestBatch, RequestKind};
+use crate::commands::collections::blocking;
 use crate::commands::server::cluster;
 use crate::commands::{
     BatchContext, {self},
@@ -33,6 +36,7 @@ use crate::layout::locator::Locator;
 use crate::routing::client_context::ClientContext;
 use crate::routing::merge::Merge;
 use crate::routing::multi_step::error;
+use crate::routing::patience::HOLD_TIMEOUT;
 use crate::routing::split::{self, Kind, Scope, encode_command};
 use crate::session::blocked::{Blocked, Next, Plan};
 use crate::session::queue::Queue;
@@ -73,8 +77,46 @@ impl RequestBatch {
             return false;
         };
         resp.queue.is_none()
-            && node.broker.awaits_pop(key_id(resp, args.get(key_idx), node), kind as u8)
+            && node.broker.awaits_pop(key_of(resp, args.get(key_idx), node).id(), kind as u8)
             && now.instant.since(*session.held_since.get_or_insert(now.instant)) < DEFERENCE_MAX
+    }
+
+    /// Returns the attempt that request `idx` makes, with its command and its keys.
+    pub(super) fn attempt_of<'a>(
+        &'a self,
+        idx: usize,
+        session: &Session,
+        node: &NodeState,
+    ) -> Option<(Attempt, Request<'a>, Vec<Key<'a>>)> {
+        let ProtocolState::Resp(resp) = &session.protocol else { return None };
+        let (attempt, (id, args)) = (resp.caller()?.attempt?, self.command_of(idx)?);
+        let request =
+            id.command().flags.has(Flags::BLOCKING).then(|| Request::parse(id, args))??;
+        let keys = request.keys.clone().map(|idx| key_of(resp, args.get(idx), node)).collect();
+        Some((attempt, request, keys))
+    }
+
+    /// Returns whether request `idx` is the first attempt under a priority lock, and older waiters
+    /// are about to take all elements of its key. It can then neither pop nor lock.
+    #[inline(never)]
+    pub(super) fn awaits_older_waiter(
+        &self,
+        idx: usize,
+        session: &Session,
+        access: &Access<'_>,
+        RouteContext { node, now, .. }: RouteContext<'_>,
+    ) -> bool {
+        let Some((attempt, request, keys)) = self.attempt_of(idx, session, node) else {
+            return false;
+        };
+        let (&[key], Some(lock)) = (&keys[..], attempt.lock) else { return false };
+        let len = access.read(key.at.slot, |shard| blocking::len_of(key, shard, now));
+        let party = Party { member: session.forwarded.map(|it| it.from), id: attempt.id.waiter };
+        let line = Line::Pop(request.kind() as u8);
+        lock.anchor != key.at.slot
+            && len > 0
+            && session.held_since.is_none_or(|since| now.instant.since(since) < HOLD_TIMEOUT / 2)
+            && node.broker.is_claimed(party, attempt.since_us, line, key.id(), len)
     }
 
     /// Starts or continues request `idx` of a client. Returns `None` if it does not block.
@@ -100,7 +142,14 @@ impl RequestBatch {
         }
         let mut next = if let Some(reply) = resp.interception.take().and_then(|it| it.into_reply())
         {
-            blocked_of(resp).on_reply(reply, batch.now.instant)
+            let (first_slot, blocked) =
+                (locator.key(args.get(request.keys.start)).slot, blocked_of(resp));
+            let locked_slot = (blocked.key == Some(1)).then_some(first_slot);
+            let next = blocked.on_reply(reply, batch.now.instant);
+            if let Some(id) = blocked.take_unused_lock(&next) {
+                self.coordinator.priority_locks.end(id, locked_slot);
+            }
+            next
         } else if is_clustered && is_refused(&request, resp, locator) {
             return None;
         } else if resp.blocked().is_some() {
@@ -207,6 +256,9 @@ impl RequestBatch {
         ctx: RouteContext<'_>,
     ) -> Result<(), Vec<u8>> {
         let ProtocolState::Resp(resp) = &mut session.protocol else { return Ok(()) };
+        if blocked_of(resp).lacks_lock() {
+            blocked_of(resp).attempt.lock = Some(self.begin_priority_lock(idx, resp, ctx));
+        }
         let (command, slot) = self.prepare_attempt(idx, resp, ctx.node);
         let is_redirected =
             resp.is_cluster_view && ctx.view.map.slot(slot).primary != Some(ctx.view.me);
@@ -237,10 +289,28 @@ impl RequestBatch {
         self.send_intercepted(Scatter::new(vec![part], Merge::One), connection, session);
         Ok(())
     }
+
+    /// Creates the priority lock for a round of request `idx`, which has two keys.
+    fn begin_priority_lock(
+        &mut self,
+        idx: usize,
+        resp: &RespSession,
+        RouteContext { node, view, now, .. }: RouteContext<'_>,
+    ) -> intents::AttemptId {
+        let (id, args) = self.command_of(idx).expect("the request is a command");
+        let second = Request::parse(id, args).expect("the command blocks").keys.start + 1;
+        let anchor = Locator::of(node, resp).key(args.get(second)).slot;
+        let RequestId { origin: coordinator, number } = self.next_id(view.me);
+        self.take_tickets(1);
+        let pop_epoch = Some(view.map.slot(anchor).epoch);
+        let lock = intents::AttemptId { anchor, coordinator, number, pop_epoch };
+        self.coordinator.priority_locks.begin(lock, now.instant);
+        lock
+    }
 }
 
-fn key_id(resp: &RespSession, bytes: &[u8], node: &NodeState) -> KeyId {
-    Key { namespace: resp.namespace, bytes, at: node.locate(resp.namespace, bytes) }.id()
+fn key_of<'a>(resp: &RespSession, bytes: &'a [u8], node: &NodeState) -> Key<'a> {
+    Key { namespace: resp.namespace, bytes, at: node.locate(resp.namespace, bytes) }
 }
 
 fn plan_of(request: &Request<'_>, locator: Locator<'_>) -> Plan {
@@ -249,6 +319,7 @@ fn plan_of(request: &Request<'_>, locator: Locator<'_>) -> Plan {
         true if request.is_move() || request.is_stream_read() || !locator.is_atomic() => {
             Plan::EachKey
         }
+        true if request.keys.len() == 2 => Plan::Coupled,
         true => Plan::FirstThenAll,
     }
 }

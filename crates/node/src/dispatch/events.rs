@@ -91,6 +91,10 @@ impl<S: Sessions> Events<'_, S> {
                 }
                 Received::Nothing
             }
+            Frame::Probe { ticket, map } => {
+                self.on_probe((from, ticket, map), now.instant);
+                Received::Nothing
+            }
             Frame::Reply { ticket, map, outcome } => {
                 self.batch.cache_leased_reply(ticket, outcome);
                 self.on_reply(ticket, map, outcome).map_or(Received::Nothing, Received::Wake)

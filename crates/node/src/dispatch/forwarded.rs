@@ -14,9 +14,11 @@ use ringhold_request::forward_frame::{
 use ringhold_request::output::{Output, copy_inserts};
 use ringhold_shard::locks::Shards;
 use ringhold_types::id::{MapIdx, Member};
+use ringhold_types::time::Instant;
 use smallvec::SmallVec;
 
 use super::Sessions;
+use super::probes::SendId;
 use crate::coordinator::Submission;
 use crate::dispatch::{ConnectionOutput, RequestBatch};
 use crate::session::Session;
@@ -35,6 +37,12 @@ pub(super) struct Requester {
     pub(super) protocol: ClientProtocol,
     /// Whether the request may be sent several times.
     pub(super) is_sequenced: bool,
+}
+
+impl Requester {
+    pub(super) fn send_id(&self) -> SendId {
+        (self.member, self.ticket, self.map)
+    }
 }
 
 #[derive(Debug)]
@@ -56,6 +64,8 @@ pub struct PeerSessions {
     frame: Vec<u8>,
     /// The programs that the coordinator has yet to take over.
     pub(super) submissions: Vec<Submission>,
+    /// The time up to which [probes](super::probes) have used their share of the worker.
+    pub(super) probed_until: Instant,
 }
 
 impl Sessions for PeerSessions {
@@ -91,6 +101,12 @@ impl PeerSessions {
         let client = |it: &Requester| (it.member, it.ticket.0 >> u32::BITS);
         let mut readers = self.yielding.iter().flat_map(|idx| &self.slab[idx - PEER_SESSION_FIRST]);
         readers.any(|(reader, _)| client(reader) == client(&requester))
+    }
+
+    /// Returns the requests that wait here, and `None` for each unused place.
+    pub(super) fn sends(&self) -> impl Iterator<Item = Option<SendId>> {
+        let waiting = self.slab.iter().map(|it| it.as_ref().map(|(to, _)| to.send_id()));
+        waiting.chain(self.submissions.iter().map(|it| Some(it.send_id())))
     }
 
     fn remove(&mut self, idx: usize) -> (Requester, Waiting) {

@@ -5,17 +5,33 @@ use ringhold_cluster::replication::Admission;
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_shard::access::Access;
-use ringhold_shard::intents::{Contention, Locks, Mode};
+use ringhold_shard::intents::{AttemptId, Contention, Locks, Mode};
 use ringhold_wire::resp::table::{Command, CommandId};
 
 use super::RequestBatch;
 use super::route::{Footprint, RouteContext};
+use crate::commands::collections::blocking::locks::locks_for_pop;
 use crate::routing::cross_slot::message::{self, Header};
 use crate::routing::cross_slot::program::add_locks;
 use crate::routing::cross_slot::survey::Step;
 use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;
 use crate::stats::Counter;
+
+/// The locks that a request needs in each of its slots.
+struct LockRequest {
+    locks: Locks,
+    /// The age and the id of its attempt. A plain request has none.
+    rank: Option<(u64, AttemptId)>,
+    /// Whether it holds no lock, so that it may wait for an older attempt.
+    may_wait: bool,
+}
+
+impl LockRequest {
+    fn plain(locks: Locks) -> Self {
+        Self { locks, rank: None, may_wait: true }
+    }
+}
 
 /// Returns the locks for the watched keys of an open transaction, and for some of its commands.
 pub(super) fn queue_locks(
@@ -88,30 +104,10 @@ impl RequestBatch {
         access: &mut Access<'_>,
         ctx: RouteContext<'_>,
     ) -> Result<(), Admission> {
-        let (locks, rank, may_wait) = match self
-            .command_of(idx)
-            .filter(|_| self.is_transaction_message(idx))
-        {
-            Some((_, args)) => match Header::of(args) {
-                Some(Header::Prepare { id, since_us, locks, is_alone }) => {
-                    (locks, Some((since_us, id)), is_alone)
-                }
-                Some(Header::Read { locks }) if !without(Rule::ReadOnlyWaits) => {
-                    (locks, None, true)
-                }
-                // It probably needs no other slot, and must not get the limits of those that do.
-                Some(Header::Begin { is_confined: true, .. }) => (Locks::exclusive(), None, true),
-                _ => return Ok(()),
-            },
-            None if without(if footprint.is_write {
-                Rule::WritesWait
-            } else {
-                Rule::ReadsWait
-            }) =>
-            {
-                return Ok(());
-            }
-            None => (self.locks_of(idx, footprint, session, ctx.node), None, true),
+        let Some(LockRequest { locks, rank, may_wait }) =
+            self.lock_request((idx, footprint), session, access, ctx)
+        else {
+            return Ok(());
         };
         let (mut must_wait, now) = (false, ctx.now.instant);
         for &slot in footprint.scope.slots() {
@@ -134,6 +130,59 @@ impl RequestBatch {
             self.counts.add(Counter::LockWaits, 1);
         }
         if must_wait { Err(Admission::Held) } else { Ok(()) }
+    }
+
+    /// Returns `None` if request `idx` never waits.
+    fn lock_request(
+        &self,
+        (idx, footprint): (usize, Footprint<'_>),
+        session: &Session,
+        access: &Access<'_>,
+        ctx: RouteContext<'_>,
+    ) -> Option<LockRequest> {
+        if self.is_transaction_message(idx) {
+            return match self.header_of(idx)? {
+                Header::Prepare { id, since_us, locks, is_alone } => {
+                    Some(LockRequest { locks, rank: Some((since_us, id)), may_wait: is_alone })
+                }
+                Header::Read { locks } if !without(Rule::ReadOnlyWaits) => {
+                    Some(LockRequest::plain(locks))
+                }
+                // It probably needs no other slot, and must not get the limits of those that do.
+                Header::Begin { is_confined: true, .. } => {
+                    Some(LockRequest::plain(Locks::exclusive()))
+                }
+                Header::Begin { .. }
+                | Header::Read { .. }
+                | Header::Query { .. }
+                | Header::Resolve { .. } => None,
+            };
+        }
+        if without(if footprint.is_write { Rule::WritesWait } else { Rule::ReadsWait }) {
+            return None;
+        }
+        self.lock_request_of_pop(idx, session, access, ctx)
+            .or_else(|| Some(LockRequest::plain(self.locks_of(idx, footprint, session, ctx.node))))
+    }
+
+    /// Returns `None` unless request `idx` is a blocking pop that differs from a plain write.
+    fn lock_request_of_pop(
+        &self,
+        idx: usize,
+        session: &Session,
+        access: &Access<'_>,
+        ctx: RouteContext<'_>,
+    ) -> Option<LockRequest> {
+        let (attempt, request, keys) = self.attempt_of(idx, session, ctx.node)?;
+        let slot = keys.first().filter(|_| !request.is_stream_read())?.at.slot;
+        let is_second = attempt.lock.is_some_and(|id| id.anchor == slot);
+        let (locks, mode) = access.read(slot, |shard| locks_for_pop(&keys, shard, ctx.now));
+        let rank = attempt.lock.map(|id| (attempt.since_us, id));
+        (mode == Mode::Read || is_second).then_some(LockRequest {
+            locks,
+            rank,
+            may_wait: !is_second,
+        })
     }
 
     fn locks_of(

@@ -100,6 +100,9 @@ impl RequestBatch {
         if slots.iter().any(|&slot| access.read(slot, |shard| shard.has_locks(slot))) {
             self.admit_to_keys((idx, footprint), session, &mut access, ctx)?;
         }
+        if session.uses_messaging() && self.awaits_older_waiter(idx, session, &access, ctx) {
+            return Err(Admission::Held);
+        }
         // Capture this first, because the command may change the namespace or protocol.
         let is_resendable = session.forwarded.is_none() && session.incoming.is_none();
         let client = (is_resendable && slots.len() == 1).then(|| ClientContext::of(session));

@@ -19,6 +19,7 @@ use smallvec::SmallVec;
 
 use super::execute::Executed;
 use super::forwarded::{PeerSessions, Requester, Waiting};
+use super::probes::SendId;
 use super::route::RouteContext;
 use super::{ConnectionInput, ConnectionOutput, RequestBatch};
 use crate::commands::BatchContext;
@@ -31,6 +32,12 @@ use crate::state::NodeState;
 pub(super) struct PeerBatch {
     arrivals: Vec<Arrival>,
     sessions: SharedSessions,
+}
+
+impl PeerBatch {
+    pub(super) fn sends(&self) -> impl Iterator<Item = SendId> {
+        self.arrivals.iter().map(|it| it.requester.send_id())
+    }
 }
 
 #[derive(Debug)]

@@ -13,6 +13,7 @@ use ringhold_types::time::{Instant, Now};
 use smallvec::SmallVec;
 
 use super::direct::REQUEST_LEN_MAX;
+use super::probes;
 use super::route::RouteContext;
 use super::{ConnectionInput, RequestBatch};
 use crate::routing::patience::Patience;
@@ -217,7 +218,7 @@ impl RequestBatch {
             queue.resume(target, ctx.now.instant, ctx.view, || {
                 session.may_buffer_next_reply(&ctx.node.buffer_budget)
             });
-            let is_client = session.is_client();
+            let (is_client, uses_messaging) = (session.is_client(), session.uses_messaging());
             let queue = session.reply_queue.insert(queue);
             let (now, view, number_next) = (ctx.now.instant, ctx.view, self.number_next);
             let patience = Patience::of(ctx.node, view, now);
@@ -232,6 +233,9 @@ impl RequestBatch {
                     (false, false) => outbox.send_request(to, frame.to_vec()),
                 }
             });
+            if uses_messaging && view.map.has_records() {
+                probes::send(queue.take_probe(now), view, ctx.shards);
+            }
             let Some(step) = queue.take_finished_step() else { return };
             self.end_step(*step, session, ctx);
             self.queue_output(session, ctx.now.instant);

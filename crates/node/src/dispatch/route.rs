@@ -121,7 +121,7 @@ impl RequestBatch {
             }
             return self.route_by_scope(idx, read, session, footprint, ctx);
         }
-        if self.is_transaction_message(idx) || session.is_woken_attempt() {
+        if self.is_transaction_message(idx) || session.is_awaited_attempt() {
             // The requests on hold may be waiting for this one: for its locks, or for its pop.
             return self.route_by_scope(idx, read, session, footprint, ctx);
         }

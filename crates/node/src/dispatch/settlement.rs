@@ -101,6 +101,7 @@ impl RequestBatch {
         }
         let state = &mut self.settlement;
         state.check_at = now.after(INTERVAL_MIN);
+        self.coordinator.priority_locks.expire(now);
         let settled = state.collect(sessions, &self.coordinator, self.number_next);
         let interval = match state.repetition {
             _ if settled != state.last => INTERVAL_MIN,

@@ -17,10 +17,13 @@ use std::time::Duration;
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_request::args::blocking::Request;
 use ringhold_request::error::Fault;
+use ringhold_shard::intents;
 use ringhold_shard::messaging::caller::{Attempt, BLOCKED, RECEIPT_LOST};
 use ringhold_shard::receipts::RECEIPT_TTL;
 use ringhold_types::time::Instant;
 use ringhold_wire::resp::table::CommandId;
+
+use crate::routing::cross_slot::message::YIELD;
 
 /// A round reads no further stream once it has this many bytes.
 const RESULTS_LEN_MAX: usize = 8 << 20;
@@ -59,6 +62,8 @@ pub(crate) enum Plan {
     /// One for all keys, which share a slot.
     Together,
     EachKey,
+    /// One for each of two keys, with a [priority lock](Attempt::lock) on the first.
+    Coupled,
     /// One for the first key, which needs no locks, and then a transaction on all keys.
     FirstThenAll,
 }
@@ -100,6 +105,16 @@ impl Blocked {
             (false, plan, (plan != Plan::Together).then_some(0));
     }
 
+    /// Returns whether the current attempt needs a new priority lock.
+    pub(crate) fn lacks_lock(&self) -> bool {
+        self.plan == Plan::Coupled && self.attempt.lock.is_none()
+    }
+
+    /// Takes the priority lock, unless the `next` step needs it.
+    pub(crate) fn take_unused_lock(&mut self, next: &Next) -> Option<intents::AttemptId> {
+        self.attempt.lock.take_if(|_| *next != Next::Attempt || self.plan != Plan::Coupled)
+    }
+
     pub(crate) fn on_reply(&mut self, reply: Vec<u8>, now: Instant) -> Next {
         let next = match (self.after_attempt(reply, now), self.key) {
             (Next::Reply(reply), Some(key)) if self.reads_all && !reply.starts_with(b"-") => {
@@ -139,6 +154,10 @@ impl Blocked {
         {
             // A key that gets another type must not end the wait.
             self.begin_round(Plan::EachKey);
+            return Next::Attempt;
+        }
+        if self.plan == Plan::Coupled && reply == YIELD {
+            (self.plan, self.key, self.may_be_registered) = (Plan::FirstThenAll, None, true);
             return Next::Attempt;
         }
         if !reply.starts_with(BLOCKED.as_bytes()) {

@@ -217,7 +217,10 @@ impl Session {
     pub(crate) fn schedule_poll(&mut self, now: Now) {
         let held = self.held_since.map(|_| now.instant.after(RETRY_INTERVAL));
         let queue = self.reply_queue.as_ref().and_then(|queue| queue.next_poll_at(now.instant));
-        self.poll_at = [held, queue].into_iter().flatten().min();
+        let probe = self.reply_queue.as_ref().filter(|_| self.uses_messaging());
+        // Before feature version 3 no probe is sent, so its time stays in the past.
+        let probe = probe.and_then(|queue| queue.probe_at()).filter(|at| *at > now.instant);
+        self.poll_at = [held, queue, probe].into_iter().flatten().min();
     }
 
     /// Returns when the session must be polled next, or `None` if it only needs polling after an

@@ -77,10 +77,11 @@ impl Session {
         resp.blocked().is_some_and(|it| it.attempt.has_slept || it.failing_since.is_some())
     }
 
-    /// Returns whether the session runs an attempt of a command that has slept.
-    pub(crate) fn is_woken_attempt(&self) -> bool {
+    /// Returns whether the session runs an attempt that other requests may be waiting for, because
+    /// its command was woken or has a priority lock.
+    pub(crate) fn is_awaited_attempt(&self) -> bool {
         let ProtocolState::Resp(resp) = &self.protocol else { return false };
-        resp.caller().and_then(|it| it.attempt).is_some_and(|it| it.has_slept)
+        resp.caller().and_then(|it| it.attempt).is_some_and(|it| it.has_slept || it.lock.is_some())
     }
 
     /// Returns whether a blocked command needs no batch until the broker wakes it or until

@@ -1,6 +1,8 @@
 //! Runs a primary whose backup acknowledges only when the test lets it, to check what waits for a
 //! commit. The faults of the simulator rarely fall into these intervals.
 
+mod pops;
+
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;

@@ -196,7 +196,12 @@ fn pending_write_finds_its_key_although_that_expired_before_the_save_or_the_load
     for (saved_after_s, loaded_after_s) in [(200, 200), (0, 200), (0, -3600)] {
         let (mut old, mut new) = (World::with_every_type(1, 1), World::resp());
         let (at, start) = (old.node.locate(NAMESPACE, b"{t}s"), old.now);
-        let id = AttemptId { anchor: at.slot, coordinator: Origin::default(), number: 1 };
+        let id = AttemptId {
+            anchor: at.slot,
+            coordinator: Origin::default(),
+            number: 1,
+            pop_epoch: None,
+        };
         let time = FixedTime { clock_us: start.unix_micros, wall_ms: 0 };
         let prepare = Transition::Prepare { id, intent: Intent { time, ..Intent::default() } };
         old.shards.write(old.shards.shard_of(at.slot)).transition(at.slot, prepare, start);

@@ -30,6 +30,7 @@ const CASES: &[&str] = &[
     "MSET a1 1 a2 2 b 3; EVAL \"return redis.call('del', unpack(redis.call('keys', 'a*')))\" 0; KEYS *",
     "RPUSH a 1 2 3; MSET w1 9 w2 8; HSET h2 f x; SORT a BY w* GET h*->f GET h*; SORT a BY w* LIMIT 0 2 STORE b; LRANGE b 0 9",
     "RPUSH c 1; ZADD e 1 m; BLPOP a b c 1; BZPOPMIN a e 1; BLMPOP 0.01 2 a b LEFT; SET b 1; BLPOP a b 1",
+    "RPUSH b 1 2 3; BLPOP a b 1; RPUSH a 4; BLMPOP 1 2 a b LEFT COUNT 2; BRPOP a b 1; SET c 1; BLPOP a c 1; BLPOP b c 1; BLPOP a b 0.01; RPUSH a 5",
     "EVAL \"redis.call('set', 'a', 1) redis.call('set', 'b', redis.call('exget', 'a')[2])\" 0; EVAL \"return redis.call('excad', 'a', redis.call('get', 'b'))\" 0",
 ];
 

@@ -12,6 +12,7 @@ mod locks;
 #[cfg(test)]
 mod tests;
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -30,7 +31,7 @@ use ringhold_types::id::{Epoch, NamespaceId};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 
-use super::records::Origin;
+use super::records::{Origin, RequestId};
 use super::{Key, OrderingMode, ShardState};
 
 /// Intents may take the node's memory divided by this.
@@ -48,8 +49,11 @@ pub struct AttemptId {
     pub anchor: Slot,
     pub coordinator: Origin,
     pub number: u64,
+    /// Set for a *priority lock*, which only keeps a key absent until an ordinary request has
+    /// popped from the anchor. That request must run in this epoch of the anchor.
+    pub pop_epoch: Option<Epoch>,
 }
-encoded_struct!(AttemptId { anchor, coordinator, number });
+encoded_struct!(AttemptId { anchor, coordinator, number, pop_epoch });
 
 /// The time at which the calls of an attempt run in one slot, however often they run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -358,9 +362,12 @@ impl ShardState {
         &mut self.log.versions[slot.index() >> self.log.shards_log2].0
     }
 
-    /// Returns what a snapshot must keep of the transactions in `slot`.
+    /// Returns what a snapshot must keep of the transactions in `slot`. No pop can use a priority
+    /// lock after a restart.
     pub fn saved_transitions(&self, slot: Slot) -> impl Iterator<Item = Transition> {
-        self.log.intents.state_of(slot)
+        let transitions = self.log.intents.state_of(slot);
+        transitions
+            .filter(|it| !matches!(it, Transition::Prepare { id, .. } if id.pop_epoch.is_some()))
     }
 
     /// Returns `now`, or the earlier time at which a pending write to `slot` will look at its key.
@@ -392,6 +399,9 @@ impl ShardState {
     /// Returns the status of `id`. It is final once the anchor's log has committed up to here.
     #[must_use]
     pub fn status_of(&self, id: AttemptId) -> Status {
+        if let Some(epoch) = id.pop_epoch {
+            return self.status_of_priority_lock(id, epoch);
+        }
         let Intents { decisions, running, .. } = &self.log.intents;
         let is_current = |epoch: &Epoch| {
             self.replicas().is_some_and(|it| it.epoch(id.anchor) == *epoch)
@@ -402,6 +412,18 @@ impl ShardState {
             None if running.get(&id).is_some_and(is_current) => Status::Running,
             None => Status::Over,
         }
+    }
+
+    /// A priority lock ends with the request that has its number. Another primary may not know that
+    /// the request is settled, so the lock also ends with the `epoch`.
+    fn status_of_priority_lock(&self, id: AttemptId, epoch: Epoch) -> Status {
+        let request = RequestId { origin: id.coordinator, number: id.number };
+        let is_running = self.replicas().is_some_and(|it| match it.epoch(id.anchor).cmp(&epoch) {
+            Ordering::Less => true,
+            Ordering::Equal => self.log.records.is_open(request, &it.view().map),
+            Ordering::Greater => false,
+        });
+        if is_running { Status::Running } else { Status::Over }
     }
 
     /// Returns each intent and decision with its slot and the time of its last change.

@@ -226,6 +226,12 @@ impl Records {
         }
     }
 
+    /// Returns whether the origin of a request is alive and has not reported it as settled.
+    pub(super) fn is_open(&self, RequestId { origin, number }: RequestId, map: &Map) -> bool {
+        !is_dead(map, origin.member)
+            && self.settlements.of(origin).is_none_or(|settled| !settled.contains(number))
+    }
+
     pub(super) fn count_view(&self) {
         self.settlements.view_count.fetch_add(1, Relaxed);
     }

@@ -213,6 +213,7 @@ impl Cluster {
             return Ok(());
         }
         ledger.queues.check_delivered_once()?;
+        ledger.queues.check_priority()?;
         let slot_of = |number| world.history().layout.slot_of(number * GROUP_LEN);
         let was_never_reset = |it: &u32| {
             newest_map(world).is_some_and(|map| map.slot(slot_of(*it)).generation.0 <= 1)

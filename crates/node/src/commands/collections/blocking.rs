@@ -4,6 +4,8 @@
 //! happens inside a transaction or a script. Otherwise the client's node runs the command as a
 //! series of [attempts](crate::session::blocked).
 
+pub(crate) mod locks;
+
 use std::collections::BTreeSet;
 
 use ringhold_cluster::testing::coverage::mark;
@@ -12,12 +14,13 @@ use ringhold_request::args::blocking::{Request, timeout};
 use ringhold_request::args::collection::End;
 use ringhold_request::args::stream_read::ReadRequest;
 use ringhold_request::error::{Failure, Fault};
-use ringhold_shard::Key;
 use ringhold_shard::messaging::caller::{Attempt, BLOCKED, RECEIPT_LOST};
 use ringhold_shard::messaging::waiters::Line;
 use ringhold_shard::receipts::ReceiptId;
+use ringhold_shard::{Key, ShardState};
 use ringhold_store::collection::{Kind, View};
 use ringhold_store::entry::Lookup;
+use ringhold_types::time::Now;
 use ringhold_wire::resp::table::CommandId;
 
 use super::streams::read::last_id;
@@ -97,11 +100,18 @@ pub(crate) fn run_attempt(
     call: &mut Call<'_, '_>,
 ) -> CommandResult {
     let request = Request::parse(id, call.args).ok_or(Failure::SYNTAX)?;
-    let (slot, start) = (call.key(request.keys.start).at.slot, call.out.bytes.len());
+    let (key, start) = (call.key(request.keys.start), call.out.bytes.len());
+    let slot = key.at.slot;
+    let run = |call: &mut Call<'_, '_>| match attempt.lock {
+        Some(id) => {
+            locks::run((key, id), attempt, call, |it| pop_or_register(&request, attempt, it))
+        }
+        None => pop_or_register(&request, attempt, call),
+    };
     let member = call.session.messaging().caller_member;
     let Some(member) = member.filter(|_| id.command().is_write() && !without(Rule::Receipts))
     else {
-        return pop_or_register(&request, attempt, call).map(drop);
+        return run(call).map(drop);
     };
     let receipt = ReceiptId { member, client, attempt: attempt.id };
     if let Some(reply) = call.access.held(slot).and_then(|shard| shard.receipt(slot, receipt)) {
@@ -114,7 +124,7 @@ pub(crate) fn run_attempt(
         return Ok(());
     }
     // The receipt of an empty repetition keeps the original from popping if it arrives late.
-    if pop_or_register(&request, attempt, call)? || attempt.is_repeated {
+    if run(call)? || attempt.is_repeated {
         let (reply, now) = (&call.out.bytes[start..], call.now);
         call.access.write(slot, |shard, _| shard.add_receipt(slot, receipt, reply, now));
     }
@@ -145,7 +155,8 @@ fn pop_or_register(
         && keys.iter().any(|key| is_other(call, *key))
         && keys.iter().all(|key| call.kind_of(*key) != Some(kind));
     if line == Line::Pop(kind) && !keys.iter().any(|key| is_other(call, *key)) {
-        let lens = Vec::from_iter(keys.iter().map(|key| (key.id(), call.len_of(*key))));
+        let len = |key: Key<'_>| call.access.read(key.at.slot, |it| len_of(key, it, call.now));
+        let lens = Vec::from_iter(keys.iter().map(|key| (key.id(), len(*key))));
         if call.node.broker.queue_behind(party, attempt.since_us, line, &lens) {
             call.out.bytes.extend([BLOCKED, "\r\n"].concat().as_bytes());
             return Ok(false);
@@ -185,17 +196,17 @@ fn pop_or_register(
     Ok(false)
 }
 
-impl Call<'_, '_> {
-    /// Returns the number of elements of the collection at `key`.
-    fn len_of(&self, key: Key<'_>) -> usize {
-        self.access.read(key.at.slot, |shard| match shard.peek(key, self.now) {
-            Lookup::Hit(entry) => {
-                entry.collection(shard.clock(key.at.slot, self.now)).map_or(0, |it| it.len())
-            }
-            Lookup::Miss | Lookup::Expired => 0,
-        })
+/// Returns the number of elements of the collection at `key`.
+pub(crate) fn len_of(key: Key<'_>, shard: &ShardState, now: Now) -> usize {
+    match shard.peek(key, now) {
+        Lookup::Hit(entry) => {
+            entry.collection(shard.clock(key.at.slot, now)).map_or(0, |it| it.len())
+        }
+        Lookup::Miss | Lookup::Expired => 0,
     }
+}
 
+impl Call<'_, '_> {
     /// Returns the kind of the value at `key`, or `None` if there is none.
     pub(crate) fn kind_of(&self, key: Key<'_>) -> Option<u8> {
         self.access.read(key.at.slot, |shard| match shard.peek(key, self.now) {

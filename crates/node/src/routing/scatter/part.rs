@@ -18,7 +18,7 @@ use ringhold_cluster::map::view::View;
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_request::error::Fault;
 use ringhold_request::forward_frame::{
-    Sequence, add_sequence, connection_and_number_of, set_map, ticket_of,
+    Frame, Sequence, add_sequence, connection_and_number_of, set_map, ticket_of,
 };
 use ringhold_request::output::Output;
 use ringhold_types::id::{MapIdx, Member};
@@ -33,6 +33,9 @@ use crate::session::reply_queue::ReplyFormatter;
 /// Time after which a request to a member whose slot has failed over is considered lost. A failure
 /// to send the request would have been reported by then.
 pub(crate) const FAILOVER_GRACE: Duration = Duration::from_millis(100);
+
+/// Time from a send to its first probe. Each probe doubles the time since the send.
+const PROBE_DELAY_MIN: Duration = Duration::from_millis(50);
 
 /// The destination of a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,6 +115,8 @@ pub(crate) struct Part {
     /// Whether other parts have taken its place.
     pub(super) is_replaced: bool,
     send_count: u64,
+    /// When its recipient was last asked about it.
+    probed_at: Instant,
     pub(super) state: State,
 }
 
@@ -143,6 +148,7 @@ impl Part {
             may_be_applied: false,
             is_replaced: false,
             send_count: 0,
+            probed_at: Instant(0),
             state: State::Unsent(MapIdx(0), Instant(0)),
         }
     }
@@ -214,6 +220,22 @@ impl Part {
         // A handover may have followed the failover.
         let has_failed = !config.is_clean || !config.isr.contains(to) && !view.map.is_alive(*to);
         config.primary != Some(*to) && has_failed
+    }
+
+    /// Returns when to ask whether the reply is still to come, if the part can be sent again.
+    pub(super) fn probe_at(&self) -> Option<Instant> {
+        let (&State::Sent(.., at), Route::Slot(_)) = (&self.state, self.to) else { return None };
+        let delay = (2 * self.probed_at.since(at)).max(PROBE_DELAY_MIN);
+        (self.is_recorded() || self.is_repeatable()).then(|| at.after(delay))
+    }
+
+    /// Returns the part's [probe](crate::dispatch::probes) and its recipient, if that is due.
+    pub(super) fn take_probe(&mut self, now: Instant) -> Option<(Member, Vec<u8>)> {
+        let State::Sent(to, map, _) = self.state else { return None };
+        let ticket =
+            self.probe_at().filter(|at| *at <= now).and_then(|_| ticket_of(&self.frame))?;
+        self.probed_at = now;
+        Some((to, Frame::Probe { ticket, map }.to_bytes()))
     }
 
     /// Schedules a part that was not executed to be resent once map `idx` is known.

@@ -46,6 +46,16 @@ impl Scatter {
         })
     }
 
+    /// Returns when [`Self::take_probe`] has a probe.
+    pub(crate) fn probe_at(&self) -> Option<Instant> {
+        self.window().next()?.probe_at()
+    }
+
+    /// Returns the probe for the first unfinished part and its recipient, if that is due.
+    pub(crate) fn take_probe(&mut self, now: Instant) -> Option<(Member, Vec<u8>)> {
+        self.parts.get_mut(self.finished_count)?.take_probe(now)
+    }
+
     /// Brings the parts up to date with the newest map, before the pass. `since` is the start of
     /// the wait. Returns whether any part has to be sent.
     pub(crate) fn prepare(

@@ -93,6 +93,17 @@ impl ReplyQueue {
         self.gathers_until(now).or_else(|| is_waiting().then(|| now.after(FAILOVER_GRACE)))
     }
 
+    /// Returns when [`Self::take_probe`] has a probe.
+    pub(crate) fn probe_at(&self) -> Option<Instant> {
+        self.replies.iter().find(|reply| !reply.is_finished())?.scatter()?.probe_at()
+    }
+
+    /// Returns the probe for the oldest request and its recipient, if that is due.
+    pub(crate) fn take_probe(&mut self, now: Instant) -> Option<(Member, Vec<u8>)> {
+        let mut pending = self.replies.iter_mut().filter(|reply| !reply.is_finished());
+        pending.next()?.pending_reply.dependency.scatter_mut()?.take_probe(now)
+    }
+
     /// Returns the numbers of the requests that may yet be sent, or sent again.
     pub(crate) fn open_numbers(&self, next: u64) -> impl Iterator<Item = Range<u64>> {
         let open = self.replies.iter().filter(|reply| match &reply.pending_reply.dependency {

@@ -94,6 +94,21 @@ impl Broker {
         must_wait
     }
 
+    /// Returns whether waiters that are older than `party` have claimed all `len` elements of `key`.
+    pub fn is_claimed(
+        &self,
+        party: Party,
+        since_us: u64,
+        line: Line,
+        key: KeyId,
+        len: usize,
+    ) -> bool {
+        self.may_have_waiter(key) && {
+            let state = self.lock();
+            state.waiters.is_claimed(key, line, len, Some((since_us, state.resolve(party))))
+        }
+    }
+
     /// Returns whether a waiter that pops from `key` was woken and has not answered.
     pub fn awaits_pop(&self, key: KeyId, kind: u8) -> bool {
         self.may_have_waiter(key) && self.lock().waiters.is_claimed(key, Line::Pop(kind), 1, None)

@@ -105,6 +105,11 @@ impl ShardState {
         self.log.intents.lower_fence_if(now, |it| it == id);
     }
 
+    /// Removes the fence, for a write of an older attempt.
+    pub fn break_fence(&mut self, now: Instant) {
+        self.log.intents.lower_fence_if(now, |_| true);
+    }
+
     /// Returns the rank of each attempt that has a fence or an intent in this member's slots.
     fn lock_holders(&self) -> impl Iterator<Item = (u64, AttemptId)> {
         let Intents { by_slot, fencing, .. } = &self.log.intents;

@@ -13,7 +13,7 @@ use crate::testing::{hash_seed, later, pair, view_of, with_newcomer};
 const SLOT: Slot = Slot::MIN;
 
 fn id(number: u64) -> AttemptId {
-    AttemptId { anchor: SLOT, coordinator: Origin::default(), number }
+    AttemptId { anchor: SLOT, coordinator: Origin::default(), number, pop_epoch: None }
 }
 
 fn locks(hash: Option<u64>, mode: Mode) -> Locks {

@@ -7,7 +7,7 @@ use ringhold_types::prng::Prng;
 use ringhold_types::time::{Duration, Instant, Now};
 
 use super::messages::{Sent, Subscription};
-use super::queues::Element;
+use super::queues::{Element, Skip};
 use super::{KEYS, Ledger, Object, Tick};
 use crate::cluster::conditions::Conditions;
 use crate::cluster::node::PORT_RESP;
@@ -207,7 +207,9 @@ impl Client {
                 (Request::Move, format!("BLMOVE {from} {to} LEFT RIGHT {timeout}"))
             }
             Role::Consumer(own) => {
-                let last = if ledger.is_draining { own } else { own + self.below(2) };
+                // A pop from three slots is a transaction, which can take a dozen round trips.
+                let count_max = if self.conditions.is_far.get() { 2 } else { 3 };
+                let last = if ledger.is_draining { own } else { own + self.below(count_max) };
                 let queues = Vec::from_iter((own..=last).map(|it| it % KEYS));
                 queues.iter().for_each(|it| {
                     ledger.believe(&connection.name, Object::Queue(*it), Vec::new());
@@ -289,18 +291,20 @@ impl Connection {
         match request {
             Request::Setup | Request::Move => {}
             Request::Push(value) => {
-                queues.elements.entry(value).or_default().is_acknowledged = true;
+                queues.elements.entry(value).or_default().acknowledged_at = Some(tick);
             }
             Request::Pop(sent) => {
-                queues.open_pops.remove(&sent);
+                let mut skipped = queues.open_pops.remove(&sent).unwrap_or_default();
                 if let [_, value] = &items[..] {
                     out.cover("messaging.popped");
-                    queues
-                        .elements
-                        .get_mut(&number(value))
-                        .expect("it was pushed")
-                        .deliveries
-                        .push(tick);
+                    let element = queues.elements.get_mut(&number(value)).expect("it was pushed");
+                    element.deliveries.push(tick);
+                    element.requested_at = Some(sent);
+                    skipped.truncate(skipped.iter().take_while(|it| **it != element.queue).count());
+                    if !skipped.is_empty() {
+                        let period = [sent.max(number(value)), tick];
+                        queues.skips.push(Skip { queues: skipped, period });
+                    }
                 }
             }
             Request::Publish(id) => {

@@ -1,7 +1,7 @@
 //! Checks that every acknowledged element is delivered once or is still stored.
 //!
 //! The only exception is a pop whose reply never reached its client, which may have taken one
-//! element. A move has no exception.
+//! element. A move has no exception. A pop from several queues must also prefer the earlier ones.
 
 use std::collections::BTreeMap;
 
@@ -14,13 +14,24 @@ pub(super) struct Log {
     pub(super) elements: BTreeMap<Tick, Element>,
     /// The queues of the pops without a definite reply, by the tick at which they were sent.
     pub(super) open_pops: BTreeMap<Tick, Vec<u32>>,
+    /// The pops that have passed over some queues.
+    pub(super) skips: Vec<Skip>,
+}
+
+#[derive(Debug)]
+pub(super) struct Skip {
+    pub(super) queues: Vec<u32>,
+    /// The pop took effect between these ticks.
+    pub(super) period: [Tick; 2],
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Element {
     pub(super) queue: u32,
     pub(super) is_staged: bool,
-    pub(super) is_acknowledged: bool,
+    pub(super) acknowledged_at: Option<Tick>,
+    /// When the pop was sent that has delivered it.
+    pub(super) requested_at: Option<Tick>,
     pub(super) deliveries: Vec<Tick>,
 }
 
@@ -30,6 +41,22 @@ impl Log {
             Some(twice) => Err(Anomaly { kind: "delivered-twice", text: format!("{twice:?}") }),
             None => Ok(()),
         }
+    }
+
+    /// Checks that no pop has passed over a queue that had an element throughout.
+    pub(super) fn check_priority(&self) -> Result<(), Anomaly> {
+        for skip @ Skip { queues, period: [start, end] } in &self.skips {
+            let was_present = |it: &Element| {
+                !it.is_staged
+                    && it.acknowledged_at.is_some_and(|at| at < *start)
+                    && it.requested_at.is_some_and(|at| at > *end)
+                    && queues.contains(&it.queue)
+            };
+            if let Some(element) = self.elements.range(..*start).find(|it| was_present(it.1)) {
+                return Err(Anomaly { kind: "priority", text: format!("{skip:?} {element:?}") });
+            }
+        }
+        Ok(())
     }
 
     /// Checks the elements that left `queue` up to tick `until`.
@@ -49,7 +76,7 @@ impl Log {
                     kind: "delivered-twice",
                     text: format!("{value} is still stored: {element:?}"),
                 });
-            } else if count == 0 && element.is_acknowledged {
+            } else if count == 0 && element.acknowledged_at.is_some() {
                 // It had left the queue by the time that a later element was delivered.
                 let later = self.elements.range(value..).map(|(_, it)| it);
                 let later =
