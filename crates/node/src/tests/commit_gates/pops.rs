@@ -36,9 +36,11 @@ impl Fixture {
 
     /// Commits everything, and returns the reply to request `number` if there is one by then.
     fn reply(&mut self, number: u32) -> Option<String> {
-        // A new view keeps the reply from being delegated.
-        self.publish();
-        (0..3).for_each(|_| self.acknowledge());
+        for _ in 0..3 {
+            // A new view keeps the reply from being delegated.
+            self.publish();
+            self.acknowledge();
+        }
         self.frames.borrow().to_backup.iter().find_map(|frame| match Frame::from_bytes(frame) {
             Ok(Frame::Reply { ticket: it, outcome: Outcome::Done(reply), .. })
                 if it == ticket(0, 0, number) =>
