@@ -1,6 +1,6 @@
 //! `CLUSTER TRANSACTION`, and the execution of a [program](crate::routing::cross_slot).
 
-pub(super) mod participant;
+mod participant;
 pub(super) mod survey;
 
 use ringhold_cluster::codec::Encode;

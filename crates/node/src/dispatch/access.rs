@@ -76,7 +76,7 @@ impl RequestBatch {
             outcome = self.check_tag(idx, session, batch, ctx);
         }
         if is_messaging && outcome.is_none() {
-            outcome = self.before_messaging(idx, read.connection, session, batch, ctx);
+            outcome = self.before_messaging(idx, read, session, batch, ctx);
         }
         if let RequestKind::Resp { command: Some(id), args, .. } = &self.requests[idx].kind
             && args.len() > 3

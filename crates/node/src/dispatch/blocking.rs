@@ -12,7 +12,7 @@ use ringhold_request::args::blocking::Request;
 use ringhold_request::error::Fault;
 use ringhold_shard::access::Access;
 use ringhold_shard::client_registry::Unblocked;
-use ringhold_shard::messaging::caller::{Attempt, AttemptId, Caller};
+use ringhold_shard::messaging::caller::{Attempt, AttemptId, Caller, PriorityLock};
 use ringhold_shard::messaging::waiters::Line;
 use ringhold_shard::messaging::{Party, Sleeper};
 use ringhold_shard::records::RequestId;
@@ -25,7 +25,7 @@ use ringhold_wire::resp::table::{CommandId, Flags};
 
 use super::cross_slot::program_request;
 use super::route::{RouteContext, RouteOutcome};
-use super::{RequestBatch, RequestKind};
+use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::commands::collections::blocking;
 use crate::commands::server::cluster;
 use crate::commands::{
@@ -113,7 +113,7 @@ impl RequestBatch {
         let len = access.read(key.at.slot, |shard| blocking::len_of(key, shard, now));
         let party = Party { member: session.forwarded.map(|it| it.from), id: attempt.id.waiter };
         let line = Line::Pop(request.kind() as u8);
-        lock.anchor != key.at.slot
+        lock.id.anchor != key.at.slot
             && len > 0
             && session.held_since.is_none_or(|since| now.instant.since(since) < HOLD_TIMEOUT / 2)
             && node.broker.is_claimed(party, attempt.since_us, line, key.id(), len)
@@ -123,7 +123,7 @@ impl RequestBatch {
     pub(super) fn execute_blocking(
         &mut self,
         idx: usize,
-        connection: usize,
+        read: &ConnectionInput,
         session: &mut Session,
         batch: BatchContext<'_>,
         ctx: Option<RouteContext<'_>>,
@@ -135,7 +135,12 @@ impl RequestBatch {
         }
         let ProtocolState::Resp(resp) = &mut session.protocol else { return None };
         let locator = Locator::of(batch.node, resp);
-        let plan = if is_clustered { plan_of(&request, locator) } else { Plan::Together };
+        let plan = match plan_of(&request, locator) {
+            _ if !is_clustered => Plan::Together,
+            // Until the client has read the earlier replies, the second attempt may not be sent.
+            Plan::Coupled if idx > read.requests.start => Plan::FirstThenAll,
+            plan @ (Plan::Together | Plan::EachKey | Plan::Coupled | Plan::FirstThenAll) => plan,
+        };
         let is_early = |it: &RouteContext<'_>| !it.view.map.has_records() && locator.is_atomic();
         if let Some(ctx) = ctx.filter(|it| plan != Plan::Together && is_early(it)) {
             return Some(self.hold_for_map(idx, session, ctx));
@@ -146,8 +151,8 @@ impl RequestBatch {
                 (locator.key(args.get(request.keys.start)).slot, blocked_of(resp));
             let locked_slot = (blocked.key == Some(1)).then_some(first_slot);
             let next = blocked.on_reply(reply, batch.now.instant);
-            if let Some(id) = blocked.take_unused_lock(&next) {
-                self.coordinator.priority_locks.end(id, locked_slot);
+            if let Some(lock) = blocked.take_unused_lock(&next) {
+                self.coordinator.priority_locks.end(lock.id, locked_slot);
             }
             next
         } else if is_clustered && is_refused(&request, resp, locator) {
@@ -165,7 +170,7 @@ impl RequestBatch {
             next = match (next, ctx) {
                 (Next::Attempt, None) => self.attempt_here(idx, resp, batch),
                 (Next::Attempt, Some(ctx)) => {
-                    match self.send_attempt(idx, connection, session, ctx) {
+                    match self.send_attempt(idx, read.connection, session, ctx) {
                         Ok(()) => return Some(RouteOutcome::Held),
                         Err(redirect) => Next::Reply(redirect),
                     }
@@ -257,7 +262,7 @@ impl RequestBatch {
     ) -> Result<(), Vec<u8>> {
         let ProtocolState::Resp(resp) = &mut session.protocol else { return Ok(()) };
         if blocked_of(resp).lacks_lock() {
-            blocked_of(resp).attempt.lock = Some(self.begin_priority_lock(idx, resp, ctx));
+            self.begin_priority_lock(idx, resp, ctx);
         }
         let (command, slot) = self.prepare_attempt(idx, resp, ctx.node);
         let is_redirected =
@@ -294,18 +299,19 @@ impl RequestBatch {
     fn begin_priority_lock(
         &mut self,
         idx: usize,
-        resp: &RespSession,
+        resp: &mut RespSession,
         RouteContext { node, view, now, .. }: RouteContext<'_>,
-    ) -> intents::AttemptId {
+    ) {
         let (id, args) = self.command_of(idx).expect("the request is a command");
         let second = Request::parse(id, args).expect("the command blocks").keys.start + 1;
         let anchor = Locator::of(node, resp).key(args.get(second)).slot;
         let RequestId { origin: coordinator, number } = self.next_id(view.me);
         self.take_tickets(1);
         let pop_epoch = Some(view.map.slot(anchor).epoch);
-        let lock = intents::AttemptId { anchor, coordinator, number, pop_epoch };
-        self.coordinator.priority_locks.begin(lock, now.instant);
-        lock
+        let id = intents::AttemptId { anchor, coordinator, number, pop_epoch };
+        let blocked = blocked_of(resp);
+        self.coordinator.priority_locks.begin(id, &blocked.lock_owner, now.instant);
+        blocked.attempt.lock = Some(PriorityLock { id, since_us: now.unix_micros });
     }
 }
 

@@ -6,6 +6,7 @@ use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_shard::access::Access;
 use ringhold_shard::intents::{AttemptId, Contention, Locks, Mode};
+use ringhold_shard::messaging::caller::PriorityLock;
 use ringhold_wire::resp::table::{Command, CommandId};
 
 use super::RequestBatch;
@@ -175,9 +176,9 @@ impl RequestBatch {
     ) -> Option<LockRequest> {
         let (attempt, request, keys) = self.attempt_of(idx, session, ctx.node)?;
         let slot = keys.first().filter(|_| !request.is_stream_read())?.at.slot;
-        let is_second = attempt.lock.is_some_and(|id| id.anchor == slot);
+        let is_second = attempt.lock.is_some_and(|lock| lock.id.anchor == slot);
         let (locks, mode) = access.read(slot, |shard| locks_for_pop(&keys, shard, ctx.now));
-        let rank = attempt.lock.map(|id| (attempt.since_us, id));
+        let rank = attempt.lock.map(PriorityLock::rank);
         (mode == Mode::Read || is_second).then_some(LockRequest {
             locks,
             rank,

@@ -68,7 +68,7 @@ impl RequestBatch {
     pub(super) fn before_messaging(
         &mut self,
         idx: usize,
-        connection: usize,
+        read: &ConnectionInput,
         session: &mut Session,
         batch: BatchContext<'_>,
         ctx: Option<RouteContext<'_>>,
@@ -80,7 +80,7 @@ impl RequestBatch {
         if session.forwarded.is_some() {
             // A forwarded script publishes over the links of this node.
             let ctx = ctx.filter(|_| self.runs_any(idx, session, batch.node, may_publish))?;
-            let is_queued = self.held_requests.iter().any(|(_, held)| *held == connection);
+            let is_queued = self.held_requests.iter().any(|(_, held)| *held == read.connection);
             return (!is_queued && ctx.node.broker.is_congested())
                 .then(|| self.hold_for_map(idx, session, ctx));
         }
@@ -101,8 +101,7 @@ impl RequestBatch {
             // change.
             let is_same_round = resp.interception.is_some() || session.is_asleep();
             let may_attempt = is_over || is_same_round || !self.is_frozen(idx, session, batch.node);
-            return may_attempt
-                .then(|| self.execute_blocking(idx, connection, session, batch, ctx))?;
+            return may_attempt.then(|| self.execute_blocking(idx, read, session, batch, ctx))?;
         }
         let is_after_publish = resp.command == id as u16
             && id.publishes()

@@ -12,13 +12,13 @@
 //! ```
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_request::args::blocking::Request;
 use ringhold_request::error::Fault;
-use ringhold_shard::intents;
-use ringhold_shard::messaging::caller::{Attempt, BLOCKED, RECEIPT_LOST};
+use ringhold_shard::messaging::caller::{Attempt, BLOCKED, PriorityLock, RECEIPT_LOST};
 use ringhold_shard::receipts::RECEIPT_TTL;
 use ringhold_types::time::Instant;
 use ringhold_wire::resp::table::CommandId;
@@ -54,6 +54,8 @@ pub(crate) struct Blocked {
     pub(crate) reads_all: bool,
     /// The replies that such a round has got so far.
     results: Vec<Vec<u8>>,
+    /// Its priority locks end when this is dropped.
+    pub(crate) lock_owner: Arc<()>,
 }
 
 /// The attempts of a round.
@@ -93,6 +95,7 @@ impl Blocked {
             last_ids,
             reads_all,
             results,
+            lock_owner: Arc::default(),
         }
     }
 
@@ -111,7 +114,7 @@ impl Blocked {
     }
 
     /// Takes the priority lock, unless the `next` step needs it.
-    pub(crate) fn take_unused_lock(&mut self, next: &Next) -> Option<intents::AttemptId> {
+    pub(crate) fn take_unused_lock(&mut self, next: &Next) -> Option<PriorityLock> {
         self.attempt.lock.take_if(|_| *next != Next::Attempt || self.plan != Plan::Coupled)
     }
 

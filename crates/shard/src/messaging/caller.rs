@@ -33,7 +33,26 @@ pub struct Attempt {
     pub has_slept: bool,
     /// The priority lock that the attempt takes if its key is absent or, in the lock's anchor,
     /// relies on. It needs feature version 3.
-    pub lock: Option<intents::AttemptId>,
+    pub lock: Option<PriorityLock>,
+}
+
+/// Keeps the first key of a pop absent for one round of attempts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PriorityLock {
+    pub id: intents::AttemptId,
+    /// When the round began. With the age of its command, every pop that has slept would go before
+    /// a waiting transaction.
+    pub since_us: u64,
+}
+
+encoded_struct!(PriorityLock { id, since_us });
+
+impl PriorityLock {
+    /// Returns the lock's rank in a conflict.
+    #[must_use]
+    pub fn rank(self) -> (u64, intents::AttemptId) {
+        (self.since_us, self.id)
+    }
 }
 
 // An attempt ends its caller, so one without a lock keeps the encoding of release 0.1.0.

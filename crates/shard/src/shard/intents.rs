@@ -190,7 +190,7 @@ impl Intents {
 
     #[inline]
     pub(super) fn may_expire(&self, slot: Slot) -> bool {
-        !self.has(slot) || self.is_key_free
+        !self.has(slot) || self.is_key_free || self.of_programs(slot).next().is_none()
     }
 
     #[inline]
@@ -200,6 +200,11 @@ impl Intents {
 
     fn of(&self, slot: Slot) -> impl Iterator<Item = (AttemptId, &Intent)> {
         self.by_slot.get(&slot).into_iter().flatten().map(|(id, it)| (*id, &it.value))
+    }
+
+    /// Leaves out the priority locks, which cover no entry.
+    fn of_programs(&self, slot: Slot) -> impl Iterator<Item = &Intent> {
+        self.of(slot).filter(|(id, _)| id.pop_epoch.is_none()).map(|(_, intent)| intent)
     }
 
     pub(super) fn apply(&mut self, slot: Slot, transition: Transition, store: &Shard, at: Instant) {
@@ -261,7 +266,7 @@ impl Intents {
 
     /// Returns the earliest time at which a pending write to `slot` will look at its key.
     pub(super) fn clock_us_min(&self, slot: Slot) -> u64 {
-        self.of(slot).map(|(_, it)| it.time.clock_us).min().unwrap_or(u64::MAX)
+        self.of_programs(slot).map(|it| it.time.clock_us).min().unwrap_or(u64::MAX)
     }
 }
 

@@ -103,9 +103,7 @@ pub(crate) fn run_attempt(
     let (key, start) = (call.key(request.keys.start), call.out.bytes.len());
     let slot = key.at.slot;
     let run = |call: &mut Call<'_, '_>| match attempt.lock {
-        Some(id) => {
-            locks::run((key, id), attempt, call, |it| pop_or_register(&request, attempt, it))
-        }
+        Some(lock) => locks::run(key, lock, call, |it| pop_or_register(&request, attempt, it)),
         None => pop_or_register(&request, attempt, call),
     };
     let member = call.session.messaging().caller_member;

@@ -82,7 +82,7 @@ pub(super) fn prepare(
     Ok(())
 }
 
-pub(in crate::commands) fn current_time(slot: Slot, call: &Call<'_, '_>) -> FixedTime {
+fn current_time(slot: Slot, call: &Call<'_, '_>) -> FixedTime {
     let clock = call.access.read(slot, |shard| shard.clock(slot, call.now));
     let wall_ms = call.wall_time().to_unix(clock.0.cast_signed(), clock).cast_unsigned();
     FixedTime { clock_us: clock.0 * 1000 + call.now.unix_micros % 1000, wall_ms }

@@ -2,8 +2,8 @@
 
 use ringhold_cluster::codec::Encode;
 use ringhold_request::settled::Settled;
-use ringhold_shard::intents::{AttemptId, Status};
-use ringhold_shard::messaging::caller::{self, Attempt, Caller};
+use ringhold_shard::intents::{AttemptId, Locks, Mode, Status};
+use ringhold_shard::messaging::caller::{self, Attempt, Caller, PriorityLock};
 use ringhold_shard::records::Origin;
 use ringhold_types::id::Epoch;
 
@@ -53,7 +53,9 @@ impl Fixture {
 
     fn attempt(&mut self, number: u32, key: &str, lock: AttemptId) -> Option<String> {
         let id = caller::AttemptId { waiter: lock.number, number: number.into() };
-        let attempt = Attempt { id, since_us: u64::MAX, lock: Some(lock), ..Attempt::default() };
+        // The command is older than any transaction, and its round is younger.
+        let lock = Some(PriorityLock { id: lock, since_us: u64::MAX });
+        let attempt = Attempt { id, since_us: 0, lock, ..Attempt::default() };
         let caller = Caller { attempt: Some(attempt), ..Caller::default() }.to_bytes();
         let prefix = encode_args(&[b"CLUSTER", b"AS-CLIENT", &caller]);
         self.reply_to(number, &[prefix, encode(&format!("BLPOP {key} 0"))].concat())
@@ -112,13 +114,22 @@ fn pop_yields_to_an_older_transaction_and_shares_an_absent_key_with_other_pops()
         let lock = AttemptId { number: number.into(), ..lock };
         assert_eq!(fixture.attempt(number + 1, "high", lock).unwrap(), "+BLOCKED\r\n");
     }
-    let mut locks = ringhold_shard::intents::Locks::default();
-    locks.add(None, ringhold_shard::intents::Mode::Write);
+    let mut locks = Locks::default();
+    locks.add(None, Mode::Write);
     let id = AttemptId { number: 7, pop_epoch: None, ..lock };
     fixture.shards.write(0).begin_attempt(id);
-    let prepare = Header::Prepare { id, since_us: 0, locks, is_alone: false };
+    let prepare = Header::Prepare { id, since_us: 1, locks, is_alone: false };
     assert!(fixture.reply_to(8, &prepare.request(lock.anchor, &[0])).unwrap().starts_with('$'));
     assert_eq!(fixture.attempt(9, "low", lock).unwrap(), "+YIELD\r\n");
+}
+
+#[test]
+fn waiting_transaction_goes_before_the_next_round_of_an_older_pop() {
+    let (mut fixture, lock) = Fixture::for_pop();
+    assert_eq!(fixture.attempt(3, "high", lock).unwrap(), "+BLOCKED\r\n");
+    fixture.transaction(4, "SET job 1; RPUSH high y");
+    assert_eq!(fixture.reply(4), None);
+    assert_eq!(fixture.attempt(6, "high", AttemptId { number: 5, ..lock }), None);
 }
 
 #[test]

@@ -106,6 +106,16 @@ fn observed_expiry_is_final_unless_an_intent_writes_the_key() {
 }
 
 #[test]
+fn priority_lock_does_not_stop_expiry_in_its_slot() {
+    let (mut shard, id) = (pair().0, AttemptId { pop_epoch: Some(Epoch(1)), ..id(1) });
+    let intent = Intent { locks: locks(Some(1), Mode::Read), ..Intent::default() };
+    apply(&mut shard, Transition::Prepare { id, intent });
+    assert!(shard.log.intents.may_expire(SLOT));
+    assert_eq!(shard.before_intents(SLOT, later(Duration::ZERO)), later(Duration::ZERO));
+    assert!(!holding(locks(Some(1), Mode::Read)).log.intents.may_expire(SLOT));
+}
+
+#[test]
 fn reserved_memory_refuses_other_writes_but_not_a_resolution() {
     let (mut shard, now) = (pair().0, later(Duration::from_secs(2)));
     shard.configure(NamespaceId::DEFAULT, None, Eviction::Off, now).unwrap();

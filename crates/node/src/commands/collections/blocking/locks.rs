@@ -7,14 +7,13 @@
 
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
-use ringhold_shard::intents::{AttemptId, Contention, Intent, Locks, Mode, Status, Transition};
-use ringhold_shard::messaging::caller::Attempt;
+use ringhold_shard::intents::{Contention, Intent, Locks, Mode, Status, Transition};
+use ringhold_shard::messaging::caller::PriorityLock;
 use ringhold_shard::{Key, ShardState};
 use ringhold_store::entry::Lookup;
 use ringhold_types::time::Now;
 
 use crate::commands::Call;
-use crate::commands::cross_slot::participant::current_time;
 use crate::routing::cross_slot::message::YIELD;
 
 /// Returns the locks for a pop from `keys`, and their mode. It only reads if all are absent.
@@ -26,19 +25,19 @@ pub(crate) fn locks_for_pop(keys: &[Key<'_>], shard: &ShardState, now: Now) -> (
     (locks, mode)
 }
 
-/// Runs `pop`, an attempt on `key` that has the priority lock `id`. Returns whether it was served.
+/// Runs `pop`, an attempt on `key` that has a priority `lock`. Returns whether it was served.
 pub(super) fn run<E>(
-    (key, id): (Key<'_>, AttemptId),
-    attempt: Attempt,
+    key: Key<'_>,
+    lock: PriorityLock,
     call: &mut Call<'_, '_>,
     pop: impl FnOnce(&mut Call<'_, '_>) -> Result<bool, E>,
 ) -> Result<bool, E> {
-    let (start, is_second) = (call.out.bytes.len(), key.at.slot == id.anchor);
-    let may_pop = !is_second || may_pop_second(key, (attempt.since_us, id), call);
+    let (start, is_second) = (call.out.bytes.len(), key.at.slot == lock.id.anchor);
+    let may_pop = !is_second || may_pop_second(key, lock, call);
     if may_pop && pop(call)? {
         return Ok(true);
     }
-    if !may_pop || !is_second && !lock_first(key, (attempt.since_us, id), call) {
+    if !may_pop || !is_second && !lock_first(key, lock, call) {
         mark("blocking.yielded");
         call.out.bytes.truncate(start);
         call.out.bytes.extend_from_slice(YIELD);
@@ -47,16 +46,15 @@ pub(super) fn run<E>(
 }
 
 /// Returns false if the key is present, or if there is no memory for the lock.
-fn lock_first(key: Key<'_>, (since_us, id): (u64, AttemptId), call: &mut Call<'_, '_>) -> bool {
-    let (slot, now) = (key.at.slot, call.now);
-    let time = current_time(slot, call);
+fn lock_first(key: Key<'_>, lock: PriorityLock, call: &mut Call<'_, '_>) -> bool {
+    let (PriorityLock { id, since_us }, slot, now) = (lock, key.at.slot, call.now);
     call.access.write(slot, |shard, _| {
         let (locks, mode) = locks_for_pop(&[key], shard, now);
         if mode == Mode::Write || !shard.admits_intent(since_us) {
             return false;
         }
         if !without(Rule::PriorityLock) {
-            let intent = Intent { since_us, time, locks, ..Intent::default() };
+            let intent = Intent { since_us, locks, ..Intent::default() };
             shard.transition(slot, Transition::Prepare { id, intent }, now);
         }
         true
@@ -65,12 +63,12 @@ fn lock_first(key: Key<'_>, (since_us, id): (u64, AttemptId), call: &mut Call<'_
 
 /// Returns false if the lock may have been released, or if an older transaction has the key. That
 /// transaction may be waiting for the lock.
-fn may_pop_second(key: Key<'_>, rank @ (_, id): (u64, AttemptId), call: &mut Call<'_, '_>) -> bool {
+fn may_pop_second(key: Key<'_>, lock: PriorityLock, call: &mut Call<'_, '_>) -> bool {
     let (slot, now) = (key.at.slot, call.now);
     call.access.write(slot, |shard, _| {
         let (locks, mode) = locks_for_pop(&[key], shard, now);
-        let may_pop = shard.status_of(id) == Status::Running
-            && shard.contention(slot, &locks, Some(rank), now.instant) == Contention::Free;
+        let may_pop = shard.status_of(lock.id) == Status::Running
+            && shard.contention(slot, &locks, Some(lock.rank()), now.instant) == Contention::Free;
         if may_pop && mode == Mode::Write {
             mark("blocking.popped-second");
             shard.break_fence(now.instant);
