@@ -22,9 +22,9 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 pub(crate) use submission::Submission;
 
-use crate::dispatch::probes::SendId;
 use crate::routing::cross_slot::message::YIELD;
 use crate::routing::patience::RETRY_INTERVAL;
+use crate::routing::probes::SendId;
 use crate::state::NodeState;
 use crate::stats::Counts;
 use attempt::Attempt;

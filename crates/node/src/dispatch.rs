@@ -40,7 +40,7 @@ mod multi_step;
 mod peer_backpressure;
 mod peer_batch;
 mod pending;
-pub(crate) mod probes;
+mod probes;
 mod recording;
 mod route;
 mod settlement;

@@ -7,6 +7,7 @@ pub(crate) mod local_commands;
 pub(crate) mod merge;
 pub(crate) mod multi_step;
 pub(crate) mod patience;
+pub(crate) mod probes;
 pub(crate) mod scatter;
 pub(crate) mod scripts;
 mod slot_map;

@@ -6,11 +6,11 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
 
 use super::Context;
-use crate::dispatch::probes;
 use crate::routing::client_context::ClientContext;
 use crate::routing::cross_slot::survey::NO_SLOTS;
 use crate::routing::merge::Merge;
 use crate::routing::patience::Patience;
+use crate::routing::probes;
 use crate::routing::scatter::{Part, Route, Scatter, SendContext, Subject};
 use crate::routing::slot_order::SlotOrder;
 use crate::routing::split::Kind;

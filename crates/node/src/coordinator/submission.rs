@@ -17,7 +17,6 @@ use ringhold_wire::resp::reply::Item;
 
 use super::Context;
 use crate::commands::{Call, DOES_NOT_FIT, Limits, cross_slot};
-use crate::dispatch::probes::SendId;
 use crate::routing::cross_slot::Role;
 use crate::routing::cross_slot::message::Listener;
 use crate::routing::cross_slot::program::Program;
@@ -25,6 +24,7 @@ use crate::routing::cross_slot::replay::Replay;
 use crate::routing::merge::head;
 use crate::routing::multi_step::error;
 use crate::routing::patience::Patience;
+use crate::routing::probes::SendId;
 use crate::session::resp::RespSession;
 use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;

@@ -18,9 +18,9 @@ use ringhold_types::time::Instant;
 use smallvec::SmallVec;
 
 use super::Sessions;
-use super::probes::SendId;
 use crate::coordinator::Submission;
 use crate::dispatch::{ConnectionOutput, RequestBatch};
+use crate::routing::probes::SendId;
 use crate::session::Session;
 use crate::session::pending::SessionFormatter;
 use crate::session::reply_queue::ReplyFormatter as _;

@@ -19,10 +19,10 @@ use smallvec::SmallVec;
 
 use super::execute::Executed;
 use super::forwarded::{PeerSessions, Requester, Waiting};
-use super::probes::SendId;
 use super::route::RouteContext;
 use super::{ConnectionInput, ConnectionOutput, RequestBatch};
 use crate::commands::BatchContext;
+use crate::routing::probes::SendId;
 use crate::session::reply_queue::Dependency;
 use crate::session::{Disposition, ForwardedOrigin, ProtocolState, Session};
 use crate::state::NodeState;

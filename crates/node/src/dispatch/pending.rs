@@ -13,10 +13,10 @@ use ringhold_types::time::{Instant, Now};
 use smallvec::SmallVec;
 
 use super::direct::REQUEST_LEN_MAX;
-use super::probes;
 use super::route::RouteContext;
 use super::{ConnectionInput, RequestBatch};
 use crate::routing::patience::Patience;
+use crate::routing::probes;
 use crate::routing::scatter::SendContext;
 use crate::session::Session;
 use crate::session::pending::SessionFormatter;

@@ -1,35 +1,16 @@
-//! Finds a lost reply before its connection is known to be broken (docs/design/exactly-once.md).
-//!
-//! A probe follows its request on the same lane, and its answer follows the reply. So an answer
-//! that finds its request still waiting proves that the request or the reply is lost. Resending on
-//! a timer instead would discard the replies that are merely slow.
+//! Answers [probes](crate::routing::probes).
 
-use ringhold_cluster::map::view::View;
-use ringhold_cluster::replication::Ticket;
 use ringhold_request::forward_frame::{Frame, Outcome};
-use ringhold_shard::locks::Shards;
-use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::{Duration, Instant};
 
 use super::Sessions;
 use super::events::Events;
+use crate::routing::probes::{SendId, send};
 
 /// Each request that a probe is compared with uses up this much time, about 50 times its real
 /// cost. A worker ignores probes while it is [`BURST`] ahead, so they cannot add to an overload.
 const COST_PER_REQUEST: Duration = Duration::from_nanos(250);
 const BURST: Duration = Duration::from_millis(5);
-
-/// One send of a forwarded request: its sender, its ticket, and what its reply echoes.
-pub(crate) type SendId = (Member, Ticket, MapIdx);
-
-/// Sends `probe` to its member, if there is one.
-pub(crate) fn send(probe: Option<(Member, Vec<u8>)>, view: &View, shards: &Shards) {
-    match probe {
-        Some((to, frame)) if to == view.me => shards.outbox.send_copy_to_self(to, &frame),
-        Some((to, frame)) => shards.outbox.send_copy(to, &frame),
-        None => {}
-    }
-}
 
 impl<S: Sessions> Events<'_, S> {
     /// Answers a probe, unless this worker has yet to reply to its request.

@@ -229,7 +229,7 @@ impl Part {
         (self.is_recorded() || self.is_repeatable()).then(|| at.after(delay))
     }
 
-    /// Returns the part's [probe](crate::dispatch::probes) and its recipient, if that is due.
+    /// Returns the part's [probe](crate::routing::probes) and its recipient, if that is due.
     pub(super) fn take_probe(&mut self, now: Instant) -> Option<(Member, Vec<u8>)> {
         let State::Sent(to, map, _) = self.state else { return None };
         let ticket =

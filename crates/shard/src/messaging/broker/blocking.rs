@@ -94,7 +94,7 @@ impl Broker {
         must_wait
     }
 
-    /// Returns whether waiters that are older than `party` have claimed all `len` elements of `key`.
+    /// Returns whether waiters older than `party` have claimed all `len` elements of `key`.
     pub fn is_claimed(
         &self,
         party: Party,
