@@ -17,13 +17,13 @@ use std::sync::{Arc, LazyLock};
 use ringhold_types::id::{MapIdx, NodeId};
 use ringhold_types::slot::Slot;
 
-use super::Map;
 use super::assignments::Assignment;
 use super::backups::Backups;
 use super::config::Config;
 use super::libraries::LibraryTable;
 use super::node::NodeRecord;
 use super::stops::Stops;
+use super::{FIRST_MEMBER, Map};
 use crate::codec::encoded_struct;
 
 /// The highest feature version of this release.
@@ -54,6 +54,15 @@ impl Map {
     #[must_use]
     pub fn node_below(&self, version: u16) -> Option<&NodeRecord> {
         self.nodes.values().find(|node| node.is_alive && node.announced.versions.max < version)
+    }
+
+    /// Returns whether a second node has joined, and no member can have been of an older release.
+    #[must_use]
+    pub fn is_new_cluster(&self) -> bool {
+        let is_first_and_current = |node: &NodeRecord| {
+            node.incarnation == FIRST_MEMBER.incarnation && node.announced.versions.max >= VERSION
+        };
+        self.nodes.len() > 1 && self.nodes.values().all(is_first_and_current)
     }
 
     /// Returns whether all members keep completion records, so that a write can be sent again.

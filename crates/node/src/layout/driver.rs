@@ -234,8 +234,8 @@ impl LayoutDriver {
             false if map.outdated_nodes().next().is_some() => Gate::Closed,
             false => Gate::Ready,
         };
-        let has_transactions =
-            map.has_records() || self.is_new_cluster && map.node_below(3).is_none();
+        let has_transactions = map.has_records()
+            || (self.is_new_cluster || map.is_new_cluster()) && map.node_below(3).is_none();
         Rules { namespaces, gate, has_transactions }
     }
 }

@@ -16,7 +16,8 @@ const RESEND_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(super) struct FeatureLevel {
-    /// Whether this process began as the only member, and has seen no member of an older release.
+    /// Whether this process began as the only member or in a new cluster, and has seen no member of
+    /// an older release.
     pub(super) is_new_cluster: bool,
     /// When the command is next proposed. `None` while it cannot be.
     due_at: Option<Instant>,
@@ -32,7 +33,7 @@ impl FeatureLevel {
             return None;
         }
         let has_older_member = map.node_below(VERSION).is_some();
-        self.is_new_cluster &= !has_older_member;
+        self.is_new_cluster = (self.is_new_cluster || map.is_new_cluster()) && !has_older_member;
         // A lone node needs no records, and may yet be joined by an older one.
         if has_older_member || map.members().nth(1).is_none() {
             self.due_at = None;
@@ -66,13 +67,14 @@ mod tests {
     fn new_cluster_enables_the_version_at_once_and_an_upgraded_one_after_an_hour() {
         let (mut map, start) = (with_newcomer().1, Instant(1));
         assert_eq!(FeatureLevel::new(true).poll(&map, start), Some(Command::EnableVersion3));
-        assert_eq!(FeatureLevel::new(false).poll(&map, start), None);
+        assert_eq!(FeatureLevel::new(false).poll(&map, start), Some(Command::EnableVersion3));
 
         let (mut level, upgraded) = (FeatureLevel::new(true), start.after(2 * ROLLBACK_TIME));
         register(&mut map, 0, VERSION - 1);
         assert_eq!((level.poll(&map, start), level.poll(&map, upgraded)), (None, None));
         register(&mut map, 1, VERSION);
         assert_eq!(level.poll(&map, upgraded), None);
+        assert_eq!(FeatureLevel::new(false).poll(&map, start), None);
         assert_eq!(level.poll(&map, upgraded.after(ROLLBACK_TIME)), Some(Command::EnableVersion3));
     }
 }

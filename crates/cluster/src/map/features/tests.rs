@@ -44,7 +44,7 @@ fn pair() -> (Map, Member, Member) {
     };
     let mut map =
         Map::bootstrap(params, NodeName::new("a").unwrap(), Announcement::of(1, 1, "a:1"));
-    let (a, b) = (crate::map::FIRST_MEMBER, start_with(&mut map, "b", |_| {}));
+    let (a, b) = (FIRST_MEMBER, start_with(&mut map, "b", |_| {}));
     sync(&mut map, a, b);
     (map, a, b)
 }

@@ -91,6 +91,16 @@ impl Member {
 }
 
 #[test]
+fn member_of_a_new_cluster_splits_no_transaction_before_version_3_is_enabled() {
+    for (versions, is_atomic) in [(&[3][..], true), (&[2], false), (&[2, 3], false)] {
+        let mut member = Member::new();
+        versions.iter().for_each(|&version| member.join(version));
+        assert!(!member.map.has_records());
+        assert_eq!(member.world.node.layouts().is_atomic(DB1), is_atomic, "{versions:?}");
+    }
+}
+
+#[test]
 fn write_during_a_vote_waits_and_uses_the_new_layout() {
     let mut member = Member::new();
     member.begin_change();
