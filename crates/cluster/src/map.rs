@@ -217,6 +217,7 @@ pub struct Map {
     pub(crate) saving_nodes: Arc<BTreeSet<NodeId>>,
     /// `None` until [feature version](features) 3 is enabled.
     version_3: Option<Arc<features::Version3>>,
+    has_version_4: bool,
     table: Table,
 }
 
@@ -274,6 +275,7 @@ impl Map {
             users: Arc::default(),
             saving_nodes: Arc::default(),
             version_3: None,
+            has_version_4: false,
             table: Table::with_first(params.slots, config),
         }
     }
@@ -300,6 +302,7 @@ impl Map {
             users: Arc::default(),
             saving_nodes: Arc::default(),
             version_3: None,
+            has_version_4: false,
             table: Table::uniform(SlotConfig::default()),
         }
     }

@@ -187,6 +187,8 @@ pub enum Command {
     Backup { by: Member, change: BackupChange },
     /// Stores or deletes Lua libraries.
     SetLibraries { change: Box<LibraryChange> },
+    /// Enables [feature version](super::features) 4.
+    EnableVersion4,
 }
 
 encoded_enum!(Command, "command" {
@@ -220,6 +222,7 @@ encoded_enum!(Command, "command" {
     28 => SetOwnMemory { by, memory },
     29 => Backup { by, change },
     30 => SetLibraries { change },
+    31 => EnableVersion4,
 });
 
 impl Command {
@@ -228,6 +231,7 @@ impl Command {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the first release has all other commands")]
     pub fn feature_version(&self) -> u16 {
         match self {
+            Self::EnableVersion4 => 4,
             Self::EnableVersion3
             | Self::Stop { .. }
             | Self::Configure { .. }
@@ -262,6 +266,7 @@ impl Command {
             Self::Register { .. }
             | Self::Upgrade
             | Self::EnableVersion3
+            | Self::EnableVersion4
             | Self::Configure { .. }
             | Self::SetUsers { .. }
             | Self::SetLibraries { .. }
@@ -480,6 +485,7 @@ impl Map {
             Command::EnableVersion3 => {
                 self.enable_version_3();
             }
+            Command::EnableVersion4 => self.enable_version_4(),
             Command::Stop { by, scope } => self.stop(*by, *scope),
             Command::Configure { as_of, values } => self.configure(*as_of, values),
             Command::SetOwnMemory { by, memory } => self.set_own_memory(*by, *memory),

@@ -82,6 +82,9 @@ impl Encode for Map {
         if let Some(state) = &self.version_3 {
             state.encode(out);
         }
+        if self.has_version_4 {
+            self.has_version_4.encode(out);
+        }
     }
 }
 
@@ -142,6 +145,10 @@ impl Decode for Map {
         if !reader.is_empty() {
             map.version_3 = Some(Arc::new(Decode::decode(reader)?));
             is_non_default = true;
+        }
+        if !reader.is_empty() {
+            map.has_version_4 = bool::decode(reader)?;
+            is_non_default = map.has_version_4;
         }
         if is_non_default {
             Ok(map)

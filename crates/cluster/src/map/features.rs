@@ -4,6 +4,7 @@
 //! |--:|---|
 //! | 2 | [Layouts](super::layout), collections, scripts, users and snapshots |
 //! | 3 | [Planned stops](super::stops), stored settings, scheduled backups, completion records and libraries |
+//! | 4 | Resync by delta, and reports of slow members |
 //!
 //! The first command of a version enables it, if every live member supports it. An older process
 //! can then no longer register.
@@ -27,7 +28,7 @@ use super::{FIRST_MEMBER, Map};
 use crate::codec::encoded_struct;
 
 /// The highest feature version of this release.
-pub const VERSION: u16 = 3;
+pub const VERSION: u16 = 4;
 
 /// The state that version 3 adds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,7 +47,8 @@ impl Map {
     /// Returns the highest feature version that is enabled.
     #[must_use]
     pub fn feature_version(&self) -> u16 {
-        1 + u16::from(self.is_upgraded()) + u16::from(self.version_3.is_some())
+        let enabled = [self.is_upgraded(), self.version_3.is_some(), self.has_version_4];
+        1 + enabled.into_iter().map(u16::from).sum::<u16>()
     }
 
     /// Returns a live node that lacks feature `version`. While there is one, no command of that
@@ -100,5 +102,13 @@ impl Map {
             self.version_3.get_or_insert_default();
         }
         self.version_3_mut()
+    }
+
+    /// Enables version 4 and all earlier ones, if every member supports it.
+    pub(super) fn enable_version_4(&mut self) {
+        if self.node_below(4).is_none() {
+            self.enable_version_3();
+            self.has_version_4 = true;
+        }
     }
 }

@@ -43,7 +43,7 @@ impl FeatureLevel {
         let due_at = self.due_at.get_or_insert_with(|| now.after(delay));
         (now >= *due_at).then(|| {
             *due_at = now.after(RESEND_INTERVAL);
-            Command::EnableVersion3
+            Command::EnableVersion4
         })
     }
 }
@@ -66,8 +66,8 @@ mod tests {
     #[test]
     fn new_cluster_enables_the_version_at_once_and_an_upgraded_one_after_an_hour() {
         let (mut map, start) = (with_newcomer().1, Instant(1));
-        assert_eq!(FeatureLevel::new(true).poll(&map, start), Some(Command::EnableVersion3));
-        assert_eq!(FeatureLevel::new(false).poll(&map, start), Some(Command::EnableVersion3));
+        assert_eq!(FeatureLevel::new(true).poll(&map, start), Some(Command::EnableVersion4));
+        assert_eq!(FeatureLevel::new(false).poll(&map, start), Some(Command::EnableVersion4));
 
         let (mut level, upgraded) = (FeatureLevel::new(true), start.after(2 * ROLLBACK_TIME));
         register(&mut map, 0, VERSION - 1);
@@ -75,6 +75,6 @@ mod tests {
         register(&mut map, 1, VERSION);
         assert_eq!(level.poll(&map, upgraded), None);
         assert_eq!(FeatureLevel::new(false).poll(&map, start), None);
-        assert_eq!(level.poll(&map, upgraded.after(ROLLBACK_TIME)), Some(Command::EnableVersion3));
+        assert_eq!(level.poll(&map, upgraded.after(ROLLBACK_TIME)), Some(Command::EnableVersion4));
     }
 }

@@ -1,4 +1,4 @@
-//! The commands of feature version 3.
+//! The commands of feature versions 3 and 4.
 
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::node::Weight;
@@ -68,6 +68,17 @@ fn version_needs_every_member_and_then_excludes_older_ones() {
     let upgraded = start_with(&mut map, "b", |_| {});
     apply(&mut map, Command::EnableVersion3);
     assert_eq!(start_with(&mut map, "b", |it| it.versions.max = 2), upgraded);
+}
+
+#[test]
+fn version_4_needs_every_member_and_includes_version_3() {
+    let (mut map, ..) = pair();
+    start_with(&mut map, "b", |it| it.versions.max = 3);
+    assert!(!map.is_changed_by(1, &Command::EnableVersion4));
+    let upgraded = start_with(&mut map, "b", |_| {});
+    apply(&mut map, Command::EnableVersion4);
+    assert!(map.feature_version() == 4 && map.has_records());
+    assert_eq!(start_with(&mut map, "b", |it| it.versions.max = 3), upgraded);
 }
 
 #[test]

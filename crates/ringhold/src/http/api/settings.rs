@@ -89,9 +89,11 @@ impl State {
             commands.extend(self.allow_eviction(&view.map));
         }
         self.store_config(&values).await?;
-        if change.feature_version.is_some() {
-            self.upgrade_needed(&view.map).map_or(Ok(()), Err)?;
-            if !self.propose(&Command::EnableVersion3, Map::has_records).await {
+        if let Some(version) = change.feature_version {
+            self.upgrade_needed_for(&view.map, version).map_or(Ok(()), Err)?;
+            let enable =
+                if version == 3 { Command::EnableVersion3 } else { Command::EnableVersion4 };
+            if !self.propose(&enable, |map| map.feature_version() >= version).await {
                 return Err(self.commit_timed_out());
             }
         }
@@ -130,7 +132,11 @@ impl State {
 
     /// Returns the refusal of a request that needs feature version 3, if a member lacks that.
     pub(super) fn upgrade_needed(&self, map: &Map) -> Option<Reply> {
-        let name = &map.node_below(3)?.name;
+        self.upgrade_needed_for(map, 3)
+    }
+
+    fn upgrade_needed_for(&self, map: &Map, version: u16) -> Option<Reply> {
+        let name = &map.node_below(version)?.name;
         let detail = format!("node {name} runs an older release: upgrade or remove it first");
         Some(self.problem(409, "upgrade-needed", &detail))
     }
@@ -150,8 +156,10 @@ impl ClusterChange {
                 "memory must be at least 8 MiB, or 0 for a fraction of each machine's memory",
             );
         }
-        if self.feature_version.is_some_and(|version| version != features::VERSION) {
-            return Err("feature_version can only be raised to 3, the newest of this release");
+        if self.feature_version.is_some_and(|version| !(3..=features::VERSION).contains(&version)) {
+            return Err(
+                "feature_version can only be raised to 3 or to 4, the newest of this release",
+            );
         }
         if !settings.is_valid() {
             return Err("replicas must be 1 to 8, min_insync 1 to replicas, voters 1, 3, 5 or 0 \
