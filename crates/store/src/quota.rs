@@ -118,11 +118,12 @@ pub(crate) struct Report {
 /// The cause of a usage above the quota.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Excess {
-    /// The quota has been set or lowered.
+    /// The quota has been set or lowered. Ticks evict the excess.
     Configured,
-    /// The node has become the primary of more slots.
-    Promoted,
-    /// There is or has been a [refill](crate::budget::Refill). Only writes evict the excess.
+    /// Writes have borrowed or overdrawn it. Ticks evict the excess.
+    Written,
+    /// The node has become the primary of more slots, or there has been a
+    /// [refill](crate::budget::Refill). The entries have fitted a quota before, so only writes evict.
     Tolerated,
 }
 
@@ -193,10 +194,14 @@ impl Quota {
 
     /// Sets the ceiling to the reported usage.
     pub(crate) fn reset_ceiling(&self, cause: Excess) {
-        if matches!(cause, Excess::Configured) || !self.is_tolerant() {
-            self.account.excess.store(cause as u8, Relaxed);
-        }
+        self.account.excess.store(cause as u8, Relaxed);
         self.account.inherited.store(self.account.used.load(Relaxed), Relaxed);
+    }
+
+    /// Tolerates the usage after a change of roles, unless a lowered quota is still being enforced.
+    pub(crate) fn tolerate_usage(&self) {
+        let is_lowered = self.has_excess(Excess::Configured);
+        self.reset_ceiling(if is_lowered { Excess::Configured } else { Excess::Tolerated });
     }
 
     /// Returns whether the ceiling is above the limit because of `cause`.
@@ -214,8 +219,8 @@ impl Quota {
         let Account { excess, used, .. } = &*self.account;
         if is_refilling && !self.has_excess(Excess::Configured) {
             excess.store(Excess::Tolerated as u8, Relaxed);
-        } else if self.is_tolerant() && used.load(Relaxed) <= self.limit {
-            excess.store(Excess::Promoted as u8, Relaxed);
+        } else if used.load(Relaxed) <= self.limit {
+            excess.store(Excess::Written as u8, Relaxed);
         }
     }
 

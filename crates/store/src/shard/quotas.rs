@@ -196,13 +196,9 @@ impl Shard {
             }
             let is_last =
                 context.evacuations_left() <= FORCED_EVACUATIONS || !context.may_apply_policy();
-            let (mode, before) =
-                (if is_last { EvacuationMode::Force } else { mode }, context.work.evicted);
+            let mode = if is_last { EvacuationMode::Force } else { mode };
             if !store.evict_segment(context, log, now, mode) {
                 return true;
-            }
-            if store.quota.as_ref().is_some_and(|quota| quota.has_excess(Excess::Promoted)) {
-                context.budget.count_displaced(context.work.evicted - before);
             }
             has_evicted = true;
             while context.trim_pool() {}

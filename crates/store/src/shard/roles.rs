@@ -10,10 +10,9 @@ use core::mem;
 use ringhold_types::slot::Slot;
 
 use super::Shard;
-use crate::budget::Refill;
 use crate::entry::{Eviction, Role};
 use crate::namespace::{NamespaceStore, ShardContext};
-use crate::quota::Excess;
+use crate::quota::Quota;
 use crate::segment::Queue;
 
 /// The counters that attribute a namespace's memory in one shard to the roles.
@@ -159,8 +158,6 @@ impl NamespaceStore {
         }
         self.by_role = RoleUsage { backup_large_bytes, misplaced_bytes: Some(0), is_stale: false };
         self.recount_quota(context);
-        let is_refill = context.budget.is_refilling(Refill::Peer);
-        let cause = if is_refill { Excess::Tolerated } else { Excess::Promoted };
-        self.quota.iter().for_each(|quota| quota.reset_ceiling(cause));
+        self.quota.iter().for_each(Quota::tolerate_usage);
     }
 }

@@ -116,15 +116,19 @@ fn quota_follows_a_change_of_role_at_once() {
 }
 
 #[test]
-fn promotion_past_the_quota_is_evicted_without_refusing_writes() {
+fn promotion_past_the_quota_evicts_only_for_writes() {
     for len in [1000, 20_000] {
         let engine = &mut MultiShard::with_quota(Eviction::All);
         engine.set_roles(Role::Backup);
         engine.write("old", len, 4 * QUOTA);
         engine.set_roles(Role::Primary);
+        let count = |it: &MultiShard| it.shards.iter().map(|it| it.stats().entries).sum::<u64>();
+        let before = count(engine);
+        engine.settle();
+        assert_eq!(count(engine), before, "{len}");
         assert_eq!(engine.write("new", 1000, 500_000), 500_000);
         engine.settle();
-        engine.assert_filled(QUOTA);
+        assert!((before * 9 / 10..before).contains(&(count(engine) - 500)), "{len}");
         assert!((0..500).all(|number| engine.has(&format!("new{number}"))), "{len}");
     }
 }
