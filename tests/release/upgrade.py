@@ -54,7 +54,8 @@ SHARED_COLLECTIONS = (
 class Cluster:
     def __init__(self, folder: Path, variant: str, old: Path) -> None:
         self.variant = variant
-        self.has_collections = run(old, "--version").split()[1] != "0.0.0"
+        self.old_version = run(old, "--version").split()[1]
+        self.has_collections = self.old_version != "0.0.0"
         self.nodes = [Node(name, folder) for name in "abc"]
         (folder / "secret").write_text(secrets.token_hex(32) + "\n")
 
@@ -180,10 +181,12 @@ def upgrade(cluster: Cluster, old: Path, new: Path, stack: contextlib.ExitStack)
     for node, (command, reply) in zip(itertools.cycle(cluster.nodes), NEW_FEATURES.items()):
         assert node.resp(command) == [reply], command
     a.json("/v1/ns/db2", "PUT", {"layout": "single"})
-    assert a.json("/v1/cluster/settings")["feature_version"] == 2
-    a.json("/v1/cluster", "PATCH", {"feature_version": 3})
-    restart(b, new)
-    assert b.json("/v1/cluster/settings")["feature_version"] == 3
+    enabled = 3 if cluster.old_version == "0.2.0" else 2
+    assert a.json("/v1/cluster/settings")["feature_version"] == enabled
+    for version in range(enabled + 1, 5):
+        a.json("/v1/cluster", "PATCH", {"feature_version": version})
+        restart(b, new)
+        assert b.json("/v1/cluster/settings")["feature_version"] == version
     load.stop()
     assert not load.failures, load.failures
     values = b.resp(*(f"GET {key}" for key in load.counters))[1::2]
