@@ -119,7 +119,10 @@ impl ClockSync {
         let reading = match beat {
             HeartbeatMessage::Clock { reading } => Some(reading),
             OFFER => None,
-            HeartbeatMessage::Request { .. } | HeartbeatMessage::Reply { .. } => return false,
+            HeartbeatMessage::Request { .. }
+            | HeartbeatMessage::Reply { .. }
+            | HeartbeatMessage::ExtendedReply { .. }
+            | HeartbeatMessage::Doubt => return false,
         };
         let Some(peer) = self.peers.get_mut(&from) else { return true };
         if !peer.accepts_readings {

@@ -9,6 +9,7 @@ use crate::balancer::report::LoadReport;
 use crate::codec::{Decode, Encode, Malformed, Reader, encoded_enum};
 use crate::failover::Suspicions;
 use crate::failover::detector::HeartbeatMessage;
+use crate::failover::links::LinkReport;
 use crate::map::Map;
 use crate::map::command::{Batch, Command};
 use crate::meta::message::MetaMessage;
@@ -84,6 +85,8 @@ pub enum Control {
         /// Whether the sender is about to bootstrap a cluster.
         is_candidate: bool,
     },
+    /// Reports the sender's faulty links to the metadata leader. Needs feature version 4.
+    Links { report: LinkReport },
 }
 
 encoded_enum!(Control, "message" {
@@ -101,6 +104,7 @@ encoded_enum!(Control, "message" {
     12 => NameTaken,
     13 => Starting { rank, is_candidate },
     14 => Load { report },
+    15 => Links { report },
 });
 
 impl Encode for Arc<Map> {

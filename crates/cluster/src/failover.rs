@@ -1,13 +1,16 @@
 //! Failure detection and failover.
 
 pub(crate) mod arbiter;
+pub mod backoff;
 pub mod busy;
 pub(crate) mod dead_nodes;
 pub mod detector;
+pub mod links;
 pub mod monitoring;
 pub mod neighbors;
 pub mod overload;
 pub mod proposer;
+pub(crate) mod slow_members;
 
 use ringhold_types::id::Member;
 

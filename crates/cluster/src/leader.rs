@@ -13,6 +13,7 @@ mod pacing;
 mod priority;
 mod rebuild;
 mod restore;
+mod returns;
 mod snapshot_wait;
 pub mod target;
 
@@ -28,6 +29,8 @@ use crate::balancer::Balancer;
 use crate::balancer::report::LoadReport;
 use crate::failover::arbiter::{Arbiter, Decision, FRESH};
 use crate::failover::dead_nodes::{DeadNodeDetector, Evidence};
+use crate::failover::links::LinkReport;
+use crate::failover::slow_members::SlowMembers;
 use crate::failover::{FailureReport, Suspicions};
 use crate::map::Map;
 use crate::map::command::{Batch, Command};
@@ -39,6 +42,7 @@ use crate::timing::HEARTBEAT_PERIOD;
 use migration::MigrationPlan;
 use pacing::JoinBatch;
 use rebuild::RebuildDelay;
+use returns::Returns;
 use snapshot_wait::SnapshotWait;
 
 /// Time after which a granted metadata lease has expired on every node's clock (section 13).
@@ -92,6 +96,8 @@ pub struct Leader {
     deaths: DeadNodeDetector,
     migrations: MigrationPlan,
     rebuild: RebuildDelay,
+    returns: Returns,
+    slow: SlowMembers,
     snapshot_wait: SnapshotWait,
     balancer: Balancer,
     /// Members whose process has exited but which the map still lists as alive.
@@ -118,6 +124,8 @@ impl Leader {
             deaths: DeadNodeDetector::new(now, rebuild_delay),
             migrations: MigrationPlan::default(),
             rebuild: RebuildDelay::new(rebuild_delay),
+            returns: Returns::new(rebuild_delay),
+            slow: SlowMembers::new(own),
             snapshot_wait: SnapshotWait::new(rebuild_delay),
             balancer: Balancer::new(now),
             exited: BTreeSet::new(),
@@ -191,11 +199,16 @@ impl Leader {
     }
 
     /// Returns the members that have been unresponsive for [`META_DEAD`](crate::timing::META_DEAD)
-    /// but that only an operator can declare dead, because too many failed at once or because they
-    /// may be serving without a metadata lease.
+    /// but that only an operator can declare dead, because too many failed at once, they may be
+    /// serving without a metadata lease, or entries that may not be evicted would be lost.
     #[must_use]
     pub fn undeclared(&self) -> &[Member] {
         &self.deaths.undeclared
+    }
+
+    /// Records which links of `member` are late or stalled.
+    pub fn on_link_report(&mut self, now: Instant, member: Member, report: LinkReport) {
+        self.slow.record(now, member, report);
     }
 
     /// Records a member's load report.
@@ -276,6 +289,7 @@ impl Leader {
         let heard = |member| self.arbiter.heard_at(member);
         let evidence = Evidence { heard, exited: &self.exited };
         out.probes.extend(self.deaths.declare(now, map, self.term, evidence, &mut out.commands));
+        self.slow.poll(now, map, |member| self.arbiter.is_fresh(now, member), &mut out.commands);
         self.migrate(now, map, out);
         self.declare_exited_dead(now, map, &mut out.commands);
         self.balancer.poll(now, map, &mut out.commands, &mut out.report_requests);
@@ -290,8 +304,9 @@ impl Leader {
                 || now.since(heard_at) < ABSENT_AFTER + self.slack && !self.exited.contains(&member)
         };
         let data_nodes = map.nodes().filter(|(_, record)| record.is_live_data_node());
-        let eligible =
-            data_nodes.map(|(id, record)| record.member(id)).filter(|it| is_present(*it));
+        let eligible = data_nodes
+            .map(|(id, record)| record.member(id))
+            .filter(|it| is_present(*it) && !map.is_slow(*it));
         let eligible: Vec<Member> = eligible.collect();
         let planned = self.migrations.eligible();
         let is_lost = |it: &Member| eligible.binary_search(it).is_err();
@@ -314,7 +329,10 @@ impl Leader {
             self.rebuild.note_unheard(now);
         }
         let deferred = self.rebuild.poll(now, map, &self.migrations, &mut out.report_requests);
-        self.migrations.poll(map, deferred);
+        let awaited =
+            self.returns.awaited_slots(now, map, self.migrations.eligible(), &self.exited);
+        self.migrations.poll(map, deferred, awaited);
+        out.commands.extend(returns::releases(map, &self.migrations));
         self.migrations.emit(now, self.term, out);
         self.snapshot_wait.postpone_resets(now, map, &mut out.commands);
     }
@@ -334,16 +352,17 @@ impl Leader {
         }
     }
 
-    /// Returns the voter that should take over leadership, if this leader may not vote or at
-    /// least two members suspect it.
+    /// Returns the voter that should take over leadership, if this leader may not vote, is slow,
+    /// or is suspected by at least two members.
     fn successor(
         &mut self,
         now: Instant,
         map: &Map,
         voters: impl FnOnce() -> BTreeSet<Member>,
     ) -> Option<Member> {
-        if !map.may_vote(self.own.node) {
-            let mut others = voters().into_iter().filter(|member| map.may_vote(member.node));
+        if !map.may_vote(self.own.node) || map.is_slow(self.own) {
+            let mut others =
+                voters().into_iter().filter(|it| map.may_vote(it.node) && !map.is_slow(*it));
             return others.find(|&member| self.arbiter.is_fresh(now, member));
         }
         let is_settled = now.since(self.arbiter.elected_at()) >= TENURE_MIN;

@@ -20,7 +20,9 @@ pub mod health;
 pub mod history;
 pub mod layout;
 pub mod libraries;
+mod marks;
 pub mod node;
+pub mod retention;
 mod slot_owners;
 pub mod slot_set;
 pub mod snapshots;
@@ -217,7 +219,8 @@ pub struct Map {
     pub(crate) saving_nodes: Arc<BTreeSet<NodeId>>,
     /// `None` until [feature version](features) 3 is enabled.
     version_3: Option<Arc<features::Version3>>,
-    has_version_4: bool,
+    /// `None` until feature version 4 is enabled.
+    version_4: Option<Arc<features::Version4>>,
     table: Table,
 }
 
@@ -275,7 +278,7 @@ impl Map {
             users: Arc::default(),
             saving_nodes: Arc::default(),
             version_3: None,
-            has_version_4: false,
+            version_4: None,
             table: Table::with_first(params.slots, config),
         }
     }
@@ -302,7 +305,7 @@ impl Map {
             users: Arc::default(),
             saving_nodes: Arc::default(),
             version_3: None,
-            has_version_4: false,
+            version_4: None,
             table: Table::uniform(SlotConfig::default()),
         }
     }

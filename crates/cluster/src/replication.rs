@@ -23,6 +23,7 @@
 
 mod admission;
 mod backup;
+mod dispatch;
 pub mod effect_buffer;
 mod eviction;
 pub(crate) mod hot_key_leases;
@@ -35,8 +36,11 @@ mod queue;
 mod received;
 mod replica;
 mod required;
+mod resync;
+mod retained;
 mod scheduler;
 pub(crate) mod slow_backups;
+mod store;
 mod transfer;
 
 #[cfg(test)]
@@ -46,7 +50,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrayvec::ArrayVec;
-use ringhold_types::id::{Epoch, Generation, MapIdx, Member, Seq};
+use ringhold_types::id::{Epoch, MapIdx, Member, Seq};
 use ringhold_types::prefetch::{prefetch, prefetch_lines};
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::{Duration, Instant};
@@ -55,17 +59,17 @@ use crate::map::slot_set::SlotSet;
 use crate::map::view::View;
 use crate::map::{ISR_MAX, Map, TRANSFER_TARGETS_MAX};
 use crate::replication::effect_buffer::{EffectBuffer, EffectBytes};
-use crate::replication::message::{Body, Message, Position, Stamp};
+use crate::replication::message::{Message, Position, Stamp};
 use crate::testing::mutants::{Rule, without};
 use hot_key_leases::HotKeyLeases;
 pub use log::GatedReply;
 use log::Spares;
 pub use log_excess::LogExcess;
-use received::{Fetched, PartHeader, Replicate, Session, SessionHeader, TransferDone};
 use replica::Replica;
 pub use replica::{Phase, Role};
 use scheduler::{NextCheck, Scheduler, SlotBitset};
 use slow_backups::AckLatencies;
+pub use store::{ApplyError, Digest, SlotStore, StoreRole};
 
 /// Minimum timeout after which unacknowledged operations are sent again.
 pub(crate) const RESEND_AFTER: Duration = Duration::from_millis(60);
@@ -88,76 +92,6 @@ pub(crate) const LAG_LEN_MAX: usize = 1 << 20;
 
 /// The members whose acknowledgments and read leases a primary needs.
 pub(crate) type Required = ArrayVec<Member, { ISR_MAX + TRANSFER_TARGETS_MAX }>;
-
-/// The storage that holds the slots' data.
-pub trait SlotStore {
-    /// Applies an operation's effect atomically.
-    ///
-    /// # Errors
-    ///
-    /// [`ApplyError`] if memory is insufficient or the effect is malformed. Nothing was applied.
-    fn apply(&mut self, slot: Slot, effect: &[u8]) -> Result<(), ApplyError>;
-
-    /// Like [`SlotStore::apply`], during a transfer. The effect may edit an entry that the scan has
-    /// not sent yet.
-    ///
-    /// # Errors
-    ///
-    /// The same as [`SlotStore::apply`].
-    fn apply_part(&mut self, slot: Slot, effect: &[u8]) -> Result<(), ApplyError> {
-        self.apply(slot, effect)
-    }
-
-    /// Returns whether the store has loaded all of this generation of `slot` from a snapshot.
-    fn is_loaded(&self, _slot: Slot, _generation: Generation) -> bool {
-        false
-    }
-
-    /// Removes all data of a slot.
-    fn clear(&mut self, slot: Slot);
-
-    /// Keeps the primary of `epoch` from repeating the versions of writes that have been lost.
-    fn skip_versions(&mut self, _slot: Slot, _epoch: Epoch) {}
-
-    /// Sets the role in which the store holds a slot's data.
-    fn set_role(&mut self, slot: Slot, role: StoreRole);
-
-    /// Emits a bounded number of a slot's entries, starting at `cursor`, as effects that recreate
-    /// them. Returns the next cursor, or `None` at the end. Every entry that exists for the whole
-    /// scan is emitted.
-    fn scan(
-        &mut self,
-        slot: Slot,
-        cursor: Option<u64>,
-        emit: &mut dyn FnMut(EffectBytes),
-    ) -> Option<u64>;
-
-    /// Returns the slot's clock and highest version.
-    fn stamp(&self, slot: Slot) -> Stamp;
-
-    /// Advances the slot's clock and highest version to at least `stamp`.
-    fn observe(&mut self, slot: Slot, stamp: Stamp);
-}
-
-/// The role in which a store holds a slot's data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StoreRole {
-    /// This node serves the slot, and expires and evicts its entries.
-    Primary,
-    /// Only the primary's operations change the slot.
-    Backup,
-    /// This node holds no replica of the slot.
-    Nothing,
-}
-
-/// The reason why a store did not apply an operation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ApplyError {
-    /// There is not enough memory.
-    OutOfMemory,
-    /// The bytes are not a valid effect.
-    Malformed,
-}
 
 /// An operation that the primary has executed and applied to its store.
 #[derive(Clone, Debug)]
@@ -314,6 +248,8 @@ pub struct Replicas {
     transferring: SlotBitset,
     /// Round-robin cursor into `transferring`.
     transferring_next: usize,
+    /// Slots with a resync that may be waiting for digests, or sending what they have revealed.
+    comparing: Vec<Slot>,
     /// Acknowledgment latency of each backup.
     ack_latencies: AckLatencies,
     hot_key_leases: HotKeyLeases,
@@ -352,6 +288,7 @@ impl Replicas {
             unsent: Vec::new(),
             transferring: SlotBitset::new(slots),
             transferring_next: 0,
+            comparing: Vec::new(),
             ack_latencies: AckLatencies::default(),
             hot_key_leases: HotKeyLeases::default(),
             log_sizes: LogSizes::default(),
@@ -586,62 +523,7 @@ impl Replicas {
             self.configure(now, slot, old.map.slot(slot), store, out);
             self.update_log_sizes(slot, log_size, out);
         }
-    }
-
-    /// Handles a replication message from another member.
-    pub fn receive(
-        &mut self,
-        now: Instant,
-        from: Member,
-        message: &Message,
-        store: &mut impl SlotStore,
-        out: &mut Outbox,
-    ) {
-        let slot = message.slot;
-        // An invalid replica can recover only through a new state transfer.
-        let is_new = matches!(message.body, Body::TransferStart { .. });
-        if !self.has(slot) || self.replica(slot).is_invalid && !is_new {
-            return;
-        }
-        let header = |epoch, sid| SessionHeader { slot, from, epoch, sid };
-        let log_size = self.log_size_of(slot);
-        match &message.body {
-            &Body::Sync { epoch, generation, sid, ver } => {
-                let session = Session { slot, from, epoch, generation, sid, ver };
-                self.on_sync(session, store, out);
-            }
-            &Body::SyncAck { epoch, sid, last } => {
-                self.on_sync_ack(now, header(epoch, sid), last, store, out);
-            }
-            &Body::Fetch { epoch, sid, from: first } => {
-                self.on_fetch(header(epoch, sid), first, store, out);
-            }
-            &Body::Fetched { epoch, sid, from: first, ref operations } => {
-                self.on_fetched(now, header(epoch, sid), Fetched { first, operations }, store, out);
-            }
-            &Body::Replicate { epoch, sid, prev, ref operations, commit, stamp } => {
-                let replicate = Replicate { prev, operations, commit, stamp };
-                self.on_replicate(now, header(epoch, sid), replicate, store, out);
-            }
-            &Body::Ack { epoch, sid, seq } => self.on_ack(now, header(epoch, sid), seq, store, out),
-            &Body::Gap { epoch, sid, last } => self.on_gap(now, header(epoch, sid), last, out),
-            &Body::Stale { promised } => self.on_stale(slot, promised, store, out),
-            &Body::TransferStart { epoch, generation, sid, ver, transfer_id } => {
-                let session = Session { slot, from, epoch, generation, sid, ver };
-                self.on_transfer_start(session, transfer_id, store, out);
-            }
-            &Body::TransferPart { sid, number, ref effect } => {
-                self.on_transfer_part(PartHeader { slot, from, sid, number }, effect, store, out);
-            }
-            &Body::TransferDone { sid, number, base, ref tail, stamp } => {
-                let done = TransferDone { base, tail, stamp };
-                self.on_transfer_done(PartHeader { slot, from, sid, number }, done, store, out);
-            }
-            &Body::GaveUp { sid } => self.on_gave_up(now, slot, from, sid),
-            // The caller handles this message, because evictions are executed like any other write.
-            Body::Evict { .. } => {}
-        }
-        self.update_log_sizes(slot, log_size, out);
+        self.discard_released(&old.map, store);
     }
 
     /// Runs timed work: ends fences, retransmits operations and starts transfers. Call this every
@@ -649,6 +531,7 @@ impl Replicas {
     pub fn tick(&mut self, now: Instant, store: &mut impl SlotStore, out: &mut Outbox) {
         self.ack_latencies.excuse_busy(now, &self.view);
         self.ack_latencies.classify(now);
+        self.ack_latencies.report_progress(&self.view.leases);
         self.hot_key_leases.tick(now);
         for idx in self.scheduler.due(now) {
             let slot = self.slot_at(idx);
@@ -735,6 +618,9 @@ impl Replicas {
                 "the log starts at or before the commit"
             );
             assert!(replica.commit <= replica.log.last().seq, "the commit does not exceed the log");
+            let may_retain =
+                replica.role == Role::Idle && self.view.map.retains(self.view.me.node, slot);
+            assert!(replica.retained.is_none() || may_retain, "the map lists retained entries");
             let is_primary = matches!(replica.role, Role::Primary(_));
             assert_eq!(replica.primary.is_some(), is_primary, "only a primary has primary state");
             let is_noted = replica.primary.iter().all(|it| it.is_changing || !it.has_change());

@@ -20,6 +20,7 @@ mod leader_tracker;
 mod load;
 mod map_exchange;
 mod pace;
+mod progress;
 mod recall;
 mod removals;
 mod surveys;
@@ -57,6 +58,7 @@ use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::meta::observers::History;
 use ringhold_cluster::meta::output::Persist;
 use ringhold_cluster::meta::{Durability, MetaLog};
+use ringhold_cluster::replication::message::Message;
 use ringhold_cluster::replication::{Proposal, Proposals};
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_types::id::{Incarnation, MapIdx, Member, NodeId};
@@ -182,6 +184,8 @@ pub enum Input {
 pub enum Output {
     /// Send a control message.
     Send { to: Destination, control: Control },
+    /// Send a message along the path of replicated operations.
+    SendData { to: Member, message: Message },
     /// Apply this view to every shard, then report [`Input::Applied`].
     Publish { view: Arc<View> },
     /// Pass a migration order from the metadata leader to this node's shards.
@@ -230,6 +234,7 @@ pub struct Controller {
     heartbeats: Heartbeats,
     monitoring: Monitoring,
     overload: Overload,
+    progress: progress::Progress,
     workers: Workers,
     pace: Pace,
     started_at: Instant,
@@ -344,6 +349,7 @@ impl Controller {
             heartbeats: Heartbeats::new(now),
             monitoring: Monitoring::default(),
             overload: Overload::default(),
+            progress: progress::Progress::default(),
             workers: Workers::default(),
             pace: Pace::default(),
             started_at: now,
@@ -475,7 +481,7 @@ impl Controller {
             Some(me) if self.workers.is_stuck() => self.tick_stuck(now, me, out),
             Some(me) => {
                 self.send_meta_heartbeat(now, me, out);
-                let suspects: Vec<Member> = self.heartbeats.suspects(now).collect();
+                let suspects = self.failed_peers(now);
                 let right_until = self.meta_acked_at.after(REPORT_WINDOW + self.slack());
                 let map = Arc::clone(&self.view.map);
                 let failure_reports =
@@ -565,12 +571,14 @@ impl Controller {
                     });
                 }
             }
+            (Control::Raft { .. }, Sender::Voter(id)) if self.shuns_voter(now, id) => {}
             (Control::Raft { message }, Sender::Voter(id)) => {
                 self.on_raft(now, id, *message, out);
             }
             (Control::Load { report }, Sender::Member(member)) => {
                 self.on_load(now, member, *report);
             }
+            (Control::Links { report }, Sender::Member(by)) => self.on_link_report(now, by, report),
             (Control::NameTaken, _) => {
                 if self.me.is_none() {
                     out.push(Output::NameTaken);
@@ -585,6 +593,7 @@ impl Controller {
                 | Control::MetaBeatReply { .. }
                 | Control::MigrationOrder { .. }
                 | Control::Load { .. }
+                | Control::Links { .. }
                 | Control::Raft { .. },
                 _,
             ) => out.push(Output::ProtocolViolation { from }),

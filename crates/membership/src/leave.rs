@@ -118,7 +118,9 @@ impl GracefulLeave {
         }
         self.proposed_at = Some(now);
         if is_saving {
-            return LeaveStep::Propose(Command::Stop { by: me, scope: StopScope::Member });
+            let is_restart = self.hand_over == HandOver::Primaries && map.feature_version() >= 4;
+            let scope = if is_restart { StopScope::Restart } else { StopScope::Member };
+            return LeaveStep::Propose(Command::Stop { by: me, scope });
         }
         let weight = record.map(|record| record.announced.weight).unwrap_or_default();
         LeaveStep::Propose(Command::SetNode { node: me.node, state: NodeState::Draining, weight })

@@ -462,6 +462,11 @@ impl MemberMachine {
                         &mut peer,
                     );
                 }
+                CoreOutput::SendData { to, message } => {
+                    let mut frames = Frames::default();
+                    frames.push(to, &message);
+                    self.peers.send_data(now.instant, frames, self.controller.map(), &mut peer);
+                }
                 CoreOutput::Publish { view } => {
                     self.peers.set_map(Some(view.me), &view.map, &mut peer);
                     let contacts = self.controller.peers();
@@ -556,7 +561,7 @@ impl MemberMachine {
                 }
                 PeerOutput::Request { from, frame } => out.push(Output::Request { from, frame }),
                 PeerOutput::Unsent { to, frames } => out.push(Output::Unsent { to, frames }),
-                PeerOutput::Lost { to } => out.push(Output::Lost { to }),
+                PeerOutput::Lost { to } => self.on_requests_lost(now, to, out),
                 PeerOutput::ChannelOpen { to, lane, connection } => {
                     out.push(Output::ChannelOpen { to, lane, connection });
                 }
@@ -593,6 +598,11 @@ impl MemberMachine {
         }
         drop(outputs);
         self.recycle(all);
+    }
+
+    fn on_requests_lost(&mut self, now: Now, to: Member, out: &mut Vec<Output>) {
+        self.controller.probe_links(now.instant);
+        out.push(Output::Lost { to });
     }
 
     /// Keeps an empty output buffer for reuse, unless it has grown too large.
@@ -642,6 +652,9 @@ impl MemberMachine {
                 true => self.proposal_pace.batch_additions(now.instant, map),
                 false => self.proposal_pace.add_now(now.instant),
             });
+        let by = self.controller.view().me;
+        let is_unmarked = map.feature_version() >= 4 && !map.has_protected_entries(by);
+        let mut needs_mark = false;
         (self.is_transferring, self.clock_offset) = (false, Duration::ZERO);
         for idx in 0..shards.count() {
             shards.try_step(now, idx, |shard| {
@@ -653,7 +666,12 @@ impl MemberMachine {
                     shard.propose(now, additions, &mut proposals);
                 }
                 self.is_transferring |= shard.is_transferring();
+                needs_mark |= is_unmarked && shard.store().has_protected_entries();
             });
+        }
+        if needs_mark {
+            let command = Command::MarkProtected { by };
+            self.step_controller(now, CoreInput::Operate { command }, shards, out);
         }
         if additions.is_some() {
             self.proposal_pace.note(now.instant, as_of, &proposals);

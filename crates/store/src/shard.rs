@@ -14,6 +14,7 @@ mod probe;
 mod quotas;
 mod roles;
 mod sampling;
+mod scan;
 mod stats;
 #[cfg(test)]
 mod tests;
@@ -27,7 +28,6 @@ pub use backup_memory::UsageByRole;
 pub use collections::DueHash;
 pub use ops::Target;
 pub use patches::PatchLog;
-use probe::prefetch_item;
 pub use probe::{Probe, Search};
 pub use quotas::QuotaShortage;
 use ringhold_types::id::NamespaceId;
@@ -40,7 +40,7 @@ pub use stats::Stats;
 
 use crate::budget::{Budget, BudgetClass, Geometry};
 use crate::collection::Garbage;
-use crate::entry::{EntryRef, Eviction, Log, Lookup, Role, UpdateError};
+use crate::entry::{Eviction, Log, Lookup, Role, UpdateError};
 use crate::evict::EvacuationMode;
 use crate::expiry::TickBudget;
 use crate::hash::{HashSeed, KeyHash};
@@ -55,8 +55,6 @@ use crate::table::{Table, TableEntry};
 /// Maximum number of segments that one call evacuates. A call that writes a large value may
 /// evacuate three more for every two that the value fills.
 pub(crate) const EVACUATIONS_MAX: u64 = 4;
-/// Prefetch distance of a scan, in entries.
-const SCAN_PREFETCH_DISTANCE: usize = 16;
 /// A shard with fewer segments than this uses only three TTL classes.
 const COARSE_TTL_SEGMENTS: u64 = 512;
 /// Number of final evacuations of a small write that drop every evictable entry.
@@ -221,46 +219,6 @@ impl Shard {
         }
         hit(&store.tables[table_idx], idx, table_entry);
         Lookup::Hit(entry)
-    }
-
-    /// Visits the unexpired entries of a slot in fragment order, starting at `from_fragment`.
-    ///
-    /// Stops once the keys and values total `max_bytes`, but never between entries with the same
-    /// fragment. Returns the fragment to resume at, or `None` at the end of the slot.
-    #[expect(
-        clippy::too_many_arguments,
-        reason = "the scan position, its bound and the visitor are independent"
-    )]
-    pub fn scan(
-        &self,
-        ns: NamespaceId,
-        slot: Slot,
-        from_fragment: u32,
-        max_bytes: usize,
-        now: UnixTime,
-        mut visit: impl FnMut(EntryRef<'_>),
-    ) -> Option<u32> {
-        let store = self.store(ns)?;
-        let (mut bytes, mut last) = (0, None);
-        let mut table_entries = store.tables[self.normal.table_idx(slot)].iter(from_fragment);
-        let mut fetch =
-            || table_entries.next().inspect(|it| prefetch_item(store.item_hint(it.location())));
-        let mut ahead: [_; SCAN_PREFETCH_DISTANCE] = core::array::from_fn(|_| fetch());
-        loop {
-            for pending in &mut ahead {
-                let table_entry = (*pending)?;
-                *pending = fetch();
-                if bytes >= max_bytes && last.is_some_and(|last| last != table_entry.fragment()) {
-                    return Some(table_entry.fragment());
-                }
-                last = Some(table_entry.fragment());
-                let entry = store.entry(table_entry);
-                bytes = bytes.saturating_add(entry.key().len() + entry.stored_len());
-                if !entry.item.is_expired(now) {
-                    visit(entry);
-                }
-            }
-        }
     }
 
     /// Removes all entries of a slot atomically. Later ticks reclaim their memory.

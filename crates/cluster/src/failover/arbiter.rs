@@ -187,8 +187,12 @@ impl Arbiter {
         map: &Map,
     ) -> Decision {
         let FailureReport { by, suspect } = report;
-        if !map.is_alive(suspect) {
+        if !map.is_alive(suspect) || map.is_slow(suspect) && !map.is_slow(by) {
             return Decision::Grant(Box::new(command));
+        }
+        if map.is_slow(by) && self.is_fresh(now, suspect) {
+            // The fault is known to be on the reporter's side. It repeats a report that still applies.
+            return Decision::Hold;
         }
         if let Some(hold) = self.holds.get_mut(&report) {
             hold.keep(command);

@@ -87,8 +87,9 @@ impl DeadNodeDetector {
     /// Appends `DeclareDead` for each member that has been unresponsive for [`META_DEAD`], unless
     /// too many members are unresponsive at once or the member may serve without a metadata lease.
     ///
-    /// A member that may only be stalled gets longer if it has the last replica of a slot. Returns
-    /// those of them to probe, because one that has exited has nothing to bring back.
+    /// A member that may only be stalled gets longer if the cluster needs its replicas, and no limit
+    /// if its death would lose entries that may not be evicted. Returns the members to probe,
+    /// because one that has exited has nothing to bring back.
     pub(crate) fn declare(
         &mut self,
         now: Instant,
@@ -130,11 +131,22 @@ impl DeadNodeDetector {
             }
         }
         let is_responsive = |member| now.since(since(member)) <= FRESH;
+        // Neither silence nor a refused connection proves that the entries are gone.
+        let is_irreplaceable = |&mut member: &mut Member| {
+            map.has_protected_entries(member)
+                && !map.is_stopped(member.node)
+                && !self.claimed_at.contains_key(&member)
+                && has_last_replica(map, member, is_responsive)
+        };
+        undeclared.extend(dead.extract_if(.., is_irreplaceable));
+        // A cluster with one replica per slot has chosen to lose the evictable entries of a node.
         let is_spared = |&mut member: &mut Member| {
             now.since(since(member)) <= self.last_replica_timeout
                 && !exited.contains(&member)
                 && !self.claimed_at.contains_key(&member)
-                && has_last_replica(map, member, is_responsive)
+                && map.settings.replicas > 1
+                && (has_last_replica(map, member, is_responsive)
+                    || retains_missing_replica(map, member))
         };
         let spared: Vec<Member> = dead.extract_if(.., is_spared).collect();
         self.undeclared = undeclared;
@@ -158,12 +170,15 @@ impl DeadNodeDetector {
     }
 }
 
-/// Returns whether `member` is in sync for a slot that has no responsive in-sync member. A cluster
-/// with one replica per slot has chosen to lose the entries of a failed node.
+/// Returns whether `member` is in sync for a slot that has no responsive in-sync member.
 fn has_last_replica(map: &Map, member: Member, is_responsive: impl Fn(Member) -> bool) -> bool {
     let can_serve = |other: &Member| map.is_alive(*other) && is_responsive(*other);
-    map.settings.replicas > 1
-        && map
-            .configs()
-            .any(|(config, _)| config.isr.contains(&member) && !config.isr.iter().any(can_serve))
+    map.configs()
+        .any(|(config, _)| config.isr.contains(&member) && !config.isr.iter().any(can_serve))
+}
+
+/// Returns whether `member` retains a replica that has not been rebuilt elsewhere.
+fn retains_missing_replica(map: &Map, member: Member) -> bool {
+    let is_degraded = |slot| map.slot(slot).isr.len() < map.settings.replicas.into();
+    map.retentions().get(&member.node).is_some_and(|it| it.slots.iter().any(is_degraded))
 }

@@ -7,6 +7,9 @@
 //! its own map has reached that index. It has therefore seen every change of primary that the
 //! grantor had seen.
 //!
+//! On a slow link, a lease would end before its reply arrives. The grantor then extends both times by
+//! the round trip that it has measured.
+//!
 //! Invariant: `GRANT ≥ LEASE × (1 + 2ρ)`, where ρ bounds the drift between two clocks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -24,6 +27,10 @@ pub const LEASE: Duration = Duration::from_millis(250);
 pub(crate) const GRANT: Duration = Duration::from_millis(275);
 /// A peer from which nothing arrives for this long is suspected.
 pub const DETECT: Duration = Duration::from_millis(500);
+/// With longer round trips than this, a read lease would lapse between two replies.
+const ROUND_TRIP_PROMPT_MAX: Duration = Duration::from_millis(150);
+/// The grantor adds an extension divided by this for the drift between the clocks.
+const DRIFT_MARGIN_DIVISOR: u32 = 10;
 /// Number of recent heartbeats whose send time is kept. Replies to older ones are ignored.
 const SENT_MAX: usize = 64;
 /// A longer gap between ticks means that this node stalled. It then suspects no peer of a timeout
@@ -32,6 +39,7 @@ const TICK_DELAY_MAX: Duration = Duration::from_millis(125);
 
 const _: () =
     assert!(GRANT.as_micros() * 1000 >= LEASE.as_micros() * (1000 + 2 * DRIFT_THOUSANDTHS));
+const _: () = assert!(1000 / DRIFT_MARGIN_DIVISOR as u128 >= 2 * DRIFT_THOUSANDTHS);
 
 /// A heartbeat request or reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,12 +62,19 @@ pub enum HeartbeatMessage {
     },
     /// The sender's clocks, for the clock agreement (`clock::ClockSync`).
     Clock { reading: ClockReading },
+    /// A `Reply` that grants a longer lease. Needs feature version 4.
+    ExtendedReply { id: u64, idx: MapIdx, extension_ms: u16 },
+    /// Reports that the sender's probes get no reply, so that the receiver tests its own
+    /// [links](super::links). Needs feature version 4.
+    Doubt,
 }
 
 crate::codec::encoded_enum!(HeartbeatMessage, "heartbeat" {
     0 => Request { id, idx, is_low_on_memory },
     1 => Reply { id, idx },
     2 => Clock { reading },
+    3 => ExtendedReply { id, idx, extension_ms },
+    4 => Doubt,
 });
 
 /// A member's clocks at one moment. All times are in Unix microseconds.
@@ -96,9 +111,10 @@ pub struct Heartbeats {
     sent: VecDeque<(u64, Instant)>,
     id: u64,
     sent_at: Option<Instant>,
-    /// Replies from peers with a newer map, which count once that map is applied. Each holds the
-    /// peer, the heartbeat's send time and the peer's map index.
-    parked: Vec<(Member, Instant, MapIdx)>,
+    /// Leases from peers with a newer map, which count once that map is applied.
+    parked: Vec<Granted>,
+    /// Whether all peers accept extended leases.
+    may_extend: bool,
     ticked_at: Instant,
     /// No peer is suspected of a timeout before this time.
     grace_until: Instant,
@@ -113,9 +129,57 @@ struct Peer {
     heard_at: Instant,
     /// The send time of the latest heartbeat to which the peer replied.
     replied_at: Instant,
-    has_replied: bool,
+    /// When the last reply arrived, and how long it took.
+    last_reply: Option<(Instant, Duration)>,
+    /// Since when no reply has been prompt.
+    slow_since: Option<Instant>,
     /// Whether the peer's process is gone: a connection was reset and the reconnect was refused.
     is_refused: bool,
+}
+
+impl Peer {
+    fn note_reply(&mut self, now: Instant, sent_at: Instant) {
+        let round_trip = now.since(sent_at);
+        self.replied_at = self.replied_at.max(sent_at);
+        self.last_reply = Some((now, round_trip));
+        self.slow_since =
+            (round_trip > ROUND_TRIP_PROMPT_MAX).then(|| self.slow_since.unwrap_or(now));
+    }
+
+    /// Returns the extension of the leases that this peer is granted. The late replies after a stall
+    /// arrive together, and cause none.
+    fn extension_ms(&self) -> Option<u16> {
+        let (arrived_at, round_trip) = self.last_reply?;
+        let is_lasting = arrived_at.since(self.slow_since?) >= LEASE;
+        is_lasting.then(|| u16::try_from(round_trip.as_millis()).ok())?
+    }
+}
+
+/// A read lease that a reply has granted to this node.
+#[derive(Clone, Copy, Debug)]
+struct Granted {
+    by: Member,
+    sent_at: Instant,
+    extension: Duration,
+    /// The grantor's map index.
+    idx: MapIdx,
+}
+
+impl Granted {
+    fn hold(self, leases: &Leases) {
+        leases.hold(self.by, self.sent_at.after(LEASE));
+        leases.hold_extended(self.by, self.sent_at.after(LEASE + self.extension));
+    }
+}
+
+/// How recently a peer has shown signs of life.
+#[derive(Clone, Copy, Debug)]
+pub struct Contact {
+    pub member: Member,
+    /// When any message last arrived from the peer.
+    pub heard_at: Instant,
+    /// The send time of the latest heartbeat to which the peer replied.
+    pub replied_at: Instant,
 }
 
 /// The state of this node that its heartbeats report.
@@ -137,6 +201,7 @@ impl Heartbeats {
             id: 0,
             sent_at: None,
             parked: Vec::new(),
+            may_extend: false,
             ticked_at: now,
             grace_until: now.after(DETECT),
             slack: Duration::ZERO,
@@ -151,12 +216,18 @@ impl Heartbeats {
         for &member in members {
             self.add_peer(since, member);
         }
-        self.parked.retain(|(member, ..)| members.contains(member));
+        self.parked.retain(|lease| members.contains(&lease.by));
     }
 
     pub(super) fn add_peer(&mut self, now: Instant, member: Member) {
-        let new =
-            Peer { member, heard_at: now, replied_at: now, has_replied: false, is_refused: false };
+        let new = Peer {
+            member,
+            heard_at: now,
+            replied_at: now,
+            last_reply: None,
+            slow_since: None,
+            is_refused: false,
+        };
         self.peers.entry(member.node).or_insert(new);
     }
 
@@ -173,7 +244,9 @@ impl Heartbeats {
     /// Returns whether `member` has replied to a recent heartbeat.
     pub(super) fn is_responsive(&self, now: Instant, member: Member) -> bool {
         self.peers.get(&member.node).is_some_and(|peer| {
-            peer.has_replied && !peer.is_refused && now.since(peer.replied_at) < LEASE + self.slack
+            peer.last_reply.is_some()
+                && !peer.is_refused
+                && now.since(peer.replied_at) < LEASE + self.slack
         })
     }
 
@@ -188,6 +261,26 @@ impl Heartbeats {
         self.slack = slack;
     }
 
+    /// Lets this node grant extended leases, which needs feature version 4.
+    pub fn enable_extensions(&mut self) {
+        self.may_extend = true;
+    }
+
+    /// Returns the state of the contact with each peer.
+    pub fn contacts(&self) -> impl Iterator<Item = Contact> {
+        self.peers.values().map(|&Peer { member, heard_at, replied_at, .. }| Contact {
+            member,
+            heard_at,
+            replied_at,
+        })
+    }
+
+    /// Returns when the last reply of `member` arrived.
+    #[must_use]
+    pub fn last_reply_at(&self, member: Member) -> Option<Instant> {
+        Some(self.peers.get(&member.node).filter(|peer| peer.member == member)?.last_reply?.0)
+    }
+
     /// Returns the members with which this node exchanges heartbeats.
     pub fn peers(&self) -> impl Iterator<Item = Member> + '_ {
         self.peers.values().map(|peer| peer.member)
@@ -199,7 +292,7 @@ impl Heartbeats {
         // With slack, ticks are further apart by design, and the timeouts cover a longer stall.
         if now.since(self.ticked_at) > TICK_DELAY_MAX + self.slack / 4 {
             // This node stalled, so messages from peers may still be unread in its sockets.
-            self.grace_until = self.grace_until.max(now.after(2 * HEARTBEAT_PERIOD));
+            self.grace_until = self.grace_until.max(now.after(2 * HEARTBEAT_PERIOD + self.slack));
         }
         self.ticked_at = now;
         if self.sent_at.is_some_and(|sent_at| now.since(sent_at) < HEARTBEAT_PERIOD) {
@@ -249,48 +342,70 @@ impl Heartbeats {
         applied: impl Fn() -> MapIdx,
     ) -> Reaction {
         self.heard(now, from);
-        if let HeartbeatMessage::Request { idx, .. } | HeartbeatMessage::Reply { idx, .. } =
-            heartbeat
+        if let HeartbeatMessage::Request { idx, .. }
+        | HeartbeatMessage::Reply { idx, .. }
+        | HeartbeatMessage::ExtendedReply { idx, .. } = heartbeat
         {
             leases.note_applied(from, idx);
         }
-        match heartbeat {
-            HeartbeatMessage::Clock { .. } => Reaction::None,
+        let (id, idx, extension_ms) = match heartbeat {
+            HeartbeatMessage::Clock { .. } | HeartbeatMessage::Doubt => return Reaction::None,
             HeartbeatMessage::Request { id, idx, is_low_on_memory } => {
                 leases.set_low_on_memory(from, is_low_on_memory);
-                // Extend the grant before reading the index. A map applied in between then either
-                // includes this grant in its fence or is reported to the sender.
-                if !leases.grant(from, now.after(GRANT)) {
-                    return if idx > applied() { Reaction::RequestMap } else { Reaction::None };
-                }
-                Reaction::Reply(HeartbeatMessage::Reply { id, idx: applied() })
+                return match self.grant(now, from, id, leases, &applied) {
+                    Some(reply) => Reaction::Reply(reply),
+                    None if idx > applied() => Reaction::RequestMap,
+                    None => Reaction::None,
+                };
             }
-            HeartbeatMessage::Reply { id, idx } => {
-                let Some(sent_at) = self.sent_at(id) else { return Reaction::None };
-                let peer = self.peers.get_mut(&from.node).filter(|peer| peer.member == from);
-                let Some(peer) = peer else { return Reaction::None };
-                peer.replied_at = peer.replied_at.max(sent_at);
-                peer.has_replied = true;
-                if idx <= applied() || without(Rule::LeaseIdx) {
-                    leases.hold(from, sent_at.after(LEASE));
-                    return Reaction::None;
-                }
-                self.parked.retain(|(member, ..)| *member != from);
-                self.parked.push((from, sent_at, idx));
-                Reaction::RequestMap
-            }
+            HeartbeatMessage::Reply { id, idx } => (id, idx, 0),
+            HeartbeatMessage::ExtendedReply { id, idx, extension_ms } => (id, idx, extension_ms),
+        };
+        let Some(sent_at) = self.sent_at(id) else { return Reaction::None };
+        let peer = self.peers.get_mut(&from.node).filter(|peer| peer.member == from);
+        let Some(peer) = peer else { return Reaction::None };
+        peer.note_reply(now, sent_at);
+        let extension = Duration::from_millis(extension_ms.into());
+        let lease = Granted { by: from, sent_at, extension, idx };
+        if idx <= applied() || without(Rule::LeaseIdx) {
+            lease.hold(leases);
+            return Reaction::None;
         }
+        self.parked.retain(|other| other.by != from);
+        self.parked.push(lease);
+        Reaction::RequestMap
+    }
+
+    /// Grants `to` a lease, and returns the reply to its heartbeat `id`. Returns `None` if the map
+    /// does not list it.
+    fn grant(
+        &self,
+        now: Instant,
+        to: Member,
+        id: u64,
+        leases: &Leases,
+        applied: impl Fn() -> MapIdx,
+    ) -> Option<HeartbeatMessage> {
+        // A longer lease would only delay the failover of a suspect.
+        let peer =
+            self.peers.get(&to.node).filter(|it| self.may_extend && !self.has_failed(now, it));
+        let extension_ms = peer.and_then(Peer::extension_ms);
+        let extension = Duration::from_millis(extension_ms.unwrap_or(0).into());
+        // Extend the grant before reading the index. A map applied in between then either includes
+        // this grant in its fence or is reported to the sender.
+        let until = now.after(GRANT + extension + extension / DRIFT_MARGIN_DIVISOR);
+        leases.grant(to, until).then(|| match extension_ms {
+            None => HeartbeatMessage::Reply { id, idx: applied() },
+            Some(extension_ms) => {
+                HeartbeatMessage::ExtendedReply { id, idx: applied(), extension_ms }
+            }
+        })
     }
 
     /// Activates the leases of parked replies, now that every shard has applied the map up to
     /// `idx`.
     pub fn applied(&mut self, idx: MapIdx, leases: &Leases) {
-        self.parked.retain(|&(member, sent_at, theirs)| {
-            if theirs <= idx {
-                leases.hold(member, sent_at.after(LEASE));
-            }
-            theirs > idx
-        });
+        self.parked.extract_if(.., |lease| lease.idx <= idx).for_each(|lease| lease.hold(leases));
     }
 
     /// Returns whether `member` is suspected to be dead.

@@ -45,8 +45,8 @@ struct Suspect {
 
 impl FailoverProposer {
     /// Returns the commands that `me` should propose now, each paired with the member that it
-    /// reports. Members in `suspects` are reported only before `may_report_until`. Members that the
-    /// map shows as dead are reported at any time.
+    /// reports. Members in `suspects` are reported only before `may_report_until`, unless they are
+    /// marked as slow. Members that the map shows as dead are reported at any time.
     pub fn report_failures(
         &mut self,
         now: Instant,
@@ -71,7 +71,10 @@ impl FailoverProposer {
             }
             if !map.is_alive(member) {
                 mark("report.of-dead");
-            } else if now >= may_report_until && !without(Rule::ReportNeedsLeader) {
+            } else if now >= may_report_until
+                && !map.is_slow(member)
+                && !without(Rule::ReportNeedsLeader)
+            {
                 mark("report.without-leader");
                 continue;
             }

@@ -18,10 +18,11 @@ use ringhold_types::time::{Duration, Instant};
 
 use super::pacing::Streams;
 use super::priority::{DrainStage, Priorities};
-use super::restore::{restored_owners, returning_owners};
+use super::restore::{owners_before_failover, restored_owners, returning_owners};
 use super::{Groups, LeaderOutput, MigrationOrder};
 use crate::map::command::{Batch, Command};
 use crate::map::node::NodeRecord;
+use crate::map::slot_set::SlotSet;
 use crate::map::{Map, SlotConfig, TRANSFER_TARGETS_MAX};
 use crate::replication::MigrationStep;
 
@@ -46,6 +47,7 @@ pub(super) struct MigrationPlan {
     /// The priorities that the steps were computed with.
     stage: DrainStage,
     deferred: BTreeSet<Member>,
+    awaited: SlotSet,
     /// The next step of each slot, and the slots grouped by step. Empty after a new placement.
     steps: Vec<Option<Step>>,
     groups: Groups<Step>,
@@ -68,6 +70,7 @@ impl Default for MigrationPlan {
             targets: Vec::new(),
             stage: DrainStage::Rest,
             deferred: BTreeSet::new(),
+            awaited: SlotSet::default(),
             steps: Vec::new(),
             groups: Groups::default(),
             commands: Vec::new(),
@@ -83,6 +86,11 @@ impl MigrationPlan {
     /// Returns the members that may own slots in this plan.
     pub(super) fn eligible(&self) -> &[Member] {
         &self.eligible
+    }
+
+    /// Returns the target owners of `slot`.
+    pub(super) fn owners(&self, slot: Slot) -> &[Member] {
+        self.targets.get(slot.index()).map_or(&[], |owners| owners)
     }
 
     /// Returns each slot with its target owners.
@@ -123,8 +131,8 @@ impl MigrationPlan {
     }
 
     /// Updates the steps that move slots toward their target owners. The members in
-    /// `deferred` get only the new replicas that cannot wait.
-    pub(super) fn poll(&mut self, map: &Map, deferred: &BTreeSet<Member>) {
+    /// `deferred` and the slots in `awaited` get only the new replicas that cannot wait.
+    pub(super) fn poll(&mut self, map: &Map, deferred: &BTreeSet<Member>, awaited: SlotSet) {
         if self.eligible.is_empty() {
             return;
         }
@@ -144,9 +152,11 @@ impl MigrationPlan {
         let is_new = self.steps.is_empty()
             || stage != self.stage
             || *deferred != self.deferred
+            || awaited != self.awaited
             || map.idx != older.idx && map.claims() != older.claims();
         if is_new {
             (self.stage, self.deferred) = (stage, deferred.clone());
+            self.awaited = awaited;
             self.groups.clear();
             self.steps = vec![None; self.targets.len()];
             Slot::all().take(self.targets.len()).for_each(|slot| self.update_step(map, slot));
@@ -201,6 +211,7 @@ impl MigrationPlan {
             eligible: &self.eligible,
             stage: self.stage,
             deferred: &self.deferred,
+            awaited: &self.awaited,
         };
         let next = priorities.step(slot, target_owners);
         if *before == next {
@@ -334,6 +345,9 @@ pub(super) fn target_owners(map: &Map, eligible: &[Member]) -> Vec<TargetOwners>
     let present: Vec<Owners> = map
         .slots()
         .map(|slot| {
+            if let Some(owners) = owners_before_failover(map, slot, eligible) {
+                return owners.into_iter().filter_map(index).collect();
+            }
             let config = map.slot(slot);
             let primary = config.primary.filter(|primary| config.isr.contains(primary));
             let transfer_targets =

@@ -14,6 +14,7 @@ use ringhold_types::slot::Slot;
 use super::is_leaving;
 use super::migration::{Step, step};
 use crate::map::node::NodeState;
+use crate::map::slot_set::SlotSet;
 use crate::map::{Map, SlotConfig};
 use crate::replication::MigrationStep;
 
@@ -55,12 +56,14 @@ pub(super) struct Priorities<'a> {
     pub(super) stage: DrainStage,
     /// The members for which new replicas wait, unless they are urgent.
     pub(super) deferred: &'a BTreeSet<Member>,
+    /// The slots that wait for the [return](super::returns) of a node.
+    pub(super) awaited: &'a SlotSet,
 }
 
 impl Priorities<'_> {
     /// Returns the next step of a slot toward `target_owners`, or `None` if it has to wait.
     pub(super) fn step(&self, slot: Slot, target_owners: &[Member]) -> Option<Step> {
-        let Self { map, eligible, stage, deferred } = *self;
+        let Self { map, eligible, stage, deferred, awaited } = *self;
         let config = map.slot(slot);
         if let Some((primary, backup)) = backup_to_promote(map, config, eligible) {
             let to = target_owners.iter().copied().find(|owner| config.isr.contains(owner));
@@ -75,6 +78,7 @@ impl Priorities<'_> {
         let is_running = |member: &Member| config.transfer_id_of(*member).is_some();
         let running_count = target_owners.iter().filter(|member| is_running(member)).count();
         let mut urgent_left = urgent_count(map, config, eligible).saturating_sub(running_count);
+        let is_awaited = awaited.contains(slot) && urgent_left == 0 && !is_permanent;
         // The last replica must still be copied from a draining node that saves nothing.
         let is_kept = |it: &Member| eligible.contains(it) || map.is_stopped(it.node);
         // A claimant that has restarted is not eligible until the leader has heard from it.
@@ -83,9 +87,13 @@ impl Priorities<'_> {
             urgent_left = 0;
         }
         step(map, config, target_owners, |member| {
-            if is_running(member)
-                || map.claims().get(&member.node).is_some_and(|it| it.contains(slot))
-            {
+            let can_resync =
+                map.retains(member.node, slot) && map.retention_to_load(*member).is_none();
+            if is_running(member) || can_resync {
+                true
+            } else if is_awaited {
+                false
+            } else if map.claims().get(&member.node).is_some_and(|it| it.contains(slot)) {
                 true
             } else if is_draining && stage == DrainStage::Primaries {
                 false

@@ -29,6 +29,29 @@ pub(super) fn returning_owners(map: &Map, slot: Slot) -> TargetOwners {
     owners
 }
 
+/// Returns the owners that `slot` had before it lost replicas that `eligible` members retain, with
+/// its primary first. Returns `None` if there are no such replicas.
+pub(super) fn owners_before_failover(
+    map: &Map,
+    slot: Slot,
+    eligible: &[Member],
+) -> Option<TargetOwners> {
+    let (config, replicas) = (map.slot(slot), usize::from(map.settings.replicas));
+    let retainers =
+        map.retainers(slot).filter_map(|node| eligible.iter().find(|it| it.node == node));
+    let retainers: TargetOwners =
+        retainers.filter(|it| !config.isr.contains(it)).copied().take(replicas - 1).collect();
+    if retainers.is_empty() || map.is_lost(config) {
+        return None;
+    }
+    // Replicas that have been rebuilt meanwhile come last in the in-sync set.
+    let staying = config.isr.iter().copied().filter(|it| eligible.contains(it));
+    let mut owners: TargetOwners =
+        staying.take(replicas - retainers.len()).chain(retainers).collect();
+    owners.sort_by_key(|owner| config.primary != Some(*owner));
+    Some(owners)
+}
+
 /// Returns target owners that only add the missing replicas: on their [`returning_owners`], or else
 /// on the one eligible member that holds and claims none. Returns `None` if the `placed` owners
 /// should be used, because the members would not have their shares or a zone does not suit.

@@ -3,6 +3,7 @@
 mod large;
 mod load;
 mod restart;
+mod returns;
 
 use std::collections::BTreeSet;
 

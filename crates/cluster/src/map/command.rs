@@ -189,6 +189,14 @@ pub enum Command {
     SetLibraries { change: Box<LibraryChange> },
     /// Enables [feature version](super::features) 4.
     EnableVersion4,
+    /// Lets a node discard the replicas of `slots` that it [retains](super::retention).
+    ReleaseRetained { node: NodeId, slots: SlotSet },
+    /// Reports that a member has loaded all that it can of the replicas that its node retains.
+    AdoptRetained { by: Member },
+    /// Marks a member as slow, or ends the mark.
+    SetSlow { member: Member, is_slow: bool },
+    /// Reports that a member holds entries that may not be evicted.
+    MarkProtected { by: Member },
 }
 
 encoded_enum!(Command, "command" {
@@ -223,6 +231,10 @@ encoded_enum!(Command, "command" {
     29 => Backup { by, change },
     30 => SetLibraries { change },
     31 => EnableVersion4,
+    32 => ReleaseRetained { node, slots },
+    33 => AdoptRetained { by },
+    34 => SetSlow { member, is_slow },
+    35 => MarkProtected { by },
 });
 
 impl Command {
@@ -231,7 +243,12 @@ impl Command {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the first release has all other commands")]
     pub fn feature_version(&self) -> u16 {
         match self {
-            Self::EnableVersion4 => 4,
+            Self::EnableVersion4
+            | Self::ReleaseRetained { .. }
+            | Self::AdoptRetained { .. }
+            | Self::SetSlow { .. }
+            | Self::MarkProtected { .. }
+            | Self::Stop { scope: StopScope::Restart, .. } => 4,
             Self::EnableVersion3
             | Self::Stop { .. }
             | Self::Configure { .. }
@@ -261,12 +278,16 @@ impl Command {
             | Self::Stop { by, .. }
             | Self::SetOwnMemory { by, .. }
             | Self::Backup { by, .. }
+            | Self::AdoptRetained { by }
+            | Self::MarkProtected { by }
             | Self::Leased { by, .. } => Some(*by),
             Self::Layout { change, .. } => change.by(),
             Self::Register { .. }
             | Self::Upgrade
             | Self::EnableVersion3
             | Self::EnableVersion4
+            | Self::ReleaseRetained { .. }
+            | Self::SetSlow { .. }
             | Self::Configure { .. }
             | Self::SetUsers { .. }
             | Self::SetLibraries { .. }
@@ -302,6 +323,8 @@ impl Map {
             self.apply_one(term, command);
         }
         self.settle_claims();
+        self.settle_retentions();
+        self.settle_marks();
         self.settle_restore();
     }
 
@@ -334,8 +357,11 @@ impl Map {
                     self.resume_waits(member.node);
                 }
             }
-            Command::RemoveReplica { batch, by, victim, is_planned: _ } => {
+            Command::RemoveReplica { batch, by, victim, is_planned } => {
                 if self.may_request(*by) && victim != by {
+                    if !is_planned {
+                        self.retain_batch(batch, |it| (it.primary == Some(*by)).then_some(*victim));
+                    }
                     self.change_batch(batch, |config, _| {
                         config.primary == Some(*by) && remove_from_isr(config, *victim)
                     });
@@ -343,6 +369,9 @@ impl Map {
             }
             Command::TakeOver { batch, by } => {
                 if self.may_request(*by) {
+                    self.retain_batch(batch, |it| {
+                        it.primary.filter(|old| old != by && it.isr.contains(by))
+                    });
                     self.change_batch(batch, |config, _| {
                         let is_applicable = config.isr.contains(by) && config.primary != Some(*by);
                         if is_applicable {
@@ -369,6 +398,7 @@ impl Map {
                         }
                         is_applicable
                     });
+                    self.release_synced(*target, &batch.slots);
                 }
             }
             Command::HandOver { batch, by, to } => {
@@ -486,6 +516,14 @@ impl Map {
                 self.enable_version_3();
             }
             Command::EnableVersion4 => self.enable_version_4(),
+            Command::ReleaseRetained { node, slots } => self.release(*node, slots),
+            Command::AdoptRetained { by } => self.adopt_retention(*by),
+            Command::SetSlow { member, is_slow } => {
+                if self.is_slow(*member) != *is_slow {
+                    self.toggle_slow(*member);
+                }
+            }
+            Command::MarkProtected { by } => self.mark_protected(*by),
             Command::Stop { by, scope } => self.stop(*by, *scope),
             Command::Configure { as_of, values } => self.configure(*as_of, values),
             Command::SetOwnMemory { by, memory } => self.set_own_memory(*by, *memory),

@@ -82,8 +82,8 @@ impl Encode for Map {
         if let Some(state) = &self.version_3 {
             state.encode(out);
         }
-        if self.has_version_4 {
-            self.has_version_4.encode(out);
+        if let Some(state) = &self.version_4 {
+            state.encode(out);
         }
     }
 }
@@ -147,8 +147,8 @@ impl Decode for Map {
             is_non_default = true;
         }
         if !reader.is_empty() {
-            map.has_version_4 = bool::decode(reader)?;
-            is_non_default = map.has_version_4;
+            map.version_4 = Some(Arc::new(Decode::decode(reader)?));
+            is_non_default = true;
         }
         if is_non_default {
             Ok(map)

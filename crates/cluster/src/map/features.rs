@@ -4,7 +4,7 @@
 //! |--:|---|
 //! | 2 | [Layouts](super::layout), collections, scripts, users and snapshots |
 //! | 3 | [Planned stops](super::stops), stored settings, scheduled backups, completion records and libraries |
-//! | 4 | Resync by delta, and reports of slow members |
+//! | 4 | [Retained replicas](super::retention), probes of links, and [marks on members](super::marks) |
 //!
 //! The first command of a version enables it, if every live member supports it. An older process
 //! can then no longer register.
@@ -22,7 +22,9 @@ use super::assignments::Assignment;
 use super::backups::Backups;
 use super::config::Config;
 use super::libraries::LibraryTable;
+use super::marks::Marks;
 use super::node::NodeRecord;
+use super::retention::Retention;
 use super::stops::Stops;
 use super::{FIRST_MEMBER, Map};
 use crate::codec::encoded_struct;
@@ -43,11 +45,19 @@ pub(super) struct Version3 {
 }
 encoded_struct!(Version3 { stops, config, assignments, backups, records_lost_at, libraries });
 
+/// The state that version 4 adds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Version4 {
+    pub(super) retentions: BTreeMap<NodeId, Retention>,
+    pub(super) marks: Marks,
+}
+encoded_struct!(Version4 { retentions, marks });
+
 impl Map {
     /// Returns the highest feature version that is enabled.
     #[must_use]
     pub fn feature_version(&self) -> u16 {
-        let enabled = [self.is_upgraded(), self.version_3.is_some(), self.has_version_4];
+        let enabled = [self.is_upgraded(), self.version_3.is_some(), self.version_4.is_some()];
         1 + enabled.into_iter().map(u16::from).sum::<u16>()
     }
 
@@ -104,11 +114,21 @@ impl Map {
         self.version_3_mut()
     }
 
+    pub(super) fn version_4(&self) -> &Version4 {
+        static DISABLED: LazyLock<Version4> = LazyLock::new(Version4::default);
+        self.version_4.as_deref().unwrap_or(&DISABLED)
+    }
+
+    /// Returns the state to change, or `None` if the version is not enabled.
+    pub(super) fn version_4_mut(&mut self) -> Option<&mut Version4> {
+        self.version_4.as_mut().map(Arc::make_mut)
+    }
+
     /// Enables version 4 and all earlier ones, if every member supports it.
     pub(super) fn enable_version_4(&mut self) {
         if self.node_below(4).is_none() {
             self.enable_version_3();
-            self.has_version_4 = true;
+            self.version_4.get_or_insert_default();
         }
     }
 }

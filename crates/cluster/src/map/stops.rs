@@ -22,8 +22,10 @@ pub enum StopScope {
     Member,
     /// All members.
     Cluster,
+    /// Like `Member`, if the other nodes are not to rebuild its replicas. Needs feature version 4.
+    Restart,
 }
-encoded_enum!(StopScope, "stop scope" { 0 => Member, 1 => Cluster });
+encoded_enum!(StopScope, "stop scope" { 0 => Member, 1 => Cluster, 2 => Restart });
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Stops {
@@ -112,6 +114,11 @@ impl Map {
         state.stops.is_stopping = true;
         if scope == StopScope::Cluster {
             state.stops.ordered.clone_from(&members);
+        }
+        if scope == StopScope::Restart
+            && let Some(record) = self.retain(by, &self.slots_where(|it| it.isr.contains(&by)))
+        {
+            record.is_restarting = true;
         }
         for Member { node, .. } in members {
             // This includes the slots that the node has yet to load.

@@ -100,6 +100,14 @@ pub struct Leases {
     busy: Arc<BusyPeriods>,
 }
 
+/// The times of an operation that a peer has acknowledged.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Ack {
+    /// A lower bound on when the operation was sent.
+    pub(crate) sent_at: Instant,
+    pub(crate) received_at: Instant,
+}
+
 /// A deadline that only moves forward, unless it is cleared.
 #[derive(Clone, Debug, Default)]
 struct Deadline(Arc<AtomicU64>);
@@ -123,6 +131,8 @@ struct Peer {
     /// The incarnation that granted the lease in `held_until`.
     member: Member,
     held_until: Deadline,
+    /// The end of that lease without the extension for a slow link.
+    unextended_until: Deadline,
     /// Whether this node has depended on the peer since [`Leases::take_wanted`].
     is_wanted: Arc<AtomicBool>,
     /// End of the last lease granted to any incarnation of the node. An older incarnation may still
@@ -134,6 +144,11 @@ struct Peer {
     applied: Arc<AtomicU64>,
     /// Microseconds that replication messages currently wait in the send queue to the peer.
     send_delay_us: Arc<AtomicU64>,
+    /// The fields of the peer's latest [`Ack`].
+    ack_sent_at: Deadline,
+    ack_received_at: Deadline,
+    /// The send time of the latest probe that the peer has acknowledged.
+    probe_acked: Deadline,
 }
 
 impl Leases {
@@ -148,6 +163,7 @@ impl Leases {
                 Some(peer) => {
                     peer.member = member;
                     (peer.held_until, peer.applied, peer.send_delay_us) = Default::default();
+                    peer.unextended_until = Deadline::default();
                 }
                 None => {
                     peers.insert(member.node, Peer { member, ..Peer::default() });
@@ -168,8 +184,47 @@ impl Leases {
     #[inline]
     #[must_use]
     pub fn held_until(&self, member: Member) -> Instant {
-        let peer = self.peers.get(&member.node).filter(|peer| peer.member == member);
+        let peer = self.peer(member);
         peer.inspect(|peer| self.mark_wanted(peer)).map_or(Instant(0), |peer| peer.held_until.get())
+    }
+
+    /// Like [`Self::held_until`], but leaves out any extension for a slow link.
+    #[must_use]
+    pub(crate) fn unextended_until(&self, member: Member) -> Instant {
+        let peer = self.peer(member).inspect(|peer| self.mark_wanted(peer));
+        peer.map_or(Instant(0), |peer| peer.unextended_until.get())
+    }
+
+    /// Records that `member` has acknowledged an operation.
+    pub(crate) fn note_ack(&self, member: Member, ack: Ack) {
+        if let Some(peer) = self.peer(member) {
+            peer.ack_sent_at.extend(ack.sent_at);
+            peer.ack_received_at.extend(ack.received_at);
+        }
+    }
+
+    /// Returns the latest times that [`Self::note_ack`] has recorded for `member`.
+    pub(crate) fn last_ack(&self, member: Member) -> Ack {
+        let ack = |it: &Peer| Ack {
+            sent_at: it.ack_sent_at.get(),
+            received_at: it.ack_received_at.get(),
+        };
+        self.peer(member).map(ack).unwrap_or_default()
+    }
+
+    /// Records that `member` has acknowledged the probe that was sent at `sent_at`.
+    pub(crate) fn note_probe(&self, member: Member, sent_at: Instant) {
+        self.peer(member).into_iter().for_each(|peer| peer.probe_acked.extend(sent_at));
+    }
+
+    /// Returns the send time of the latest probe that `member` has acknowledged.
+    pub(crate) fn probe_acked(&self, member: Member) -> Instant {
+        self.peer(member).map_or(Instant(0), |peer| peer.probe_acked.get())
+    }
+
+    #[inline]
+    fn peer(&self, member: Member) -> Option<&Peer> {
+        self.peers.get(&member.node).filter(|peer| peer.member == member)
     }
 
     /// Requests heartbeats to `member`, which a large cluster sends only on demand.
@@ -219,13 +274,13 @@ impl Leases {
     /// Returns whether `member` has reported that it is nearly out of memory for replicas.
     #[must_use]
     pub(crate) fn is_low_on_memory(&self, member: Member) -> bool {
-        let peer = self.peers.get(&member.node).filter(|peer| peer.member == member);
+        let peer = self.peer(member);
         peer.is_some_and(|peer| peer.is_low_on_memory.load(Ordering::Relaxed))
     }
 
     /// Records whether `member` is nearly out of memory for replicas.
     pub fn set_low_on_memory(&self, member: Member, is_low_on_memory: bool) {
-        if let Some(peer) = self.peers.get(&member.node).filter(|peer| peer.member == member) {
+        if let Some(peer) = self.peer(member) {
             peer.is_low_on_memory.store(is_low_on_memory, Ordering::Relaxed);
         }
     }
@@ -233,13 +288,13 @@ impl Leases {
     /// Returns how long replication messages currently wait in the send queue to `member`.
     #[must_use]
     pub(crate) fn send_delay(&self, member: Member) -> Duration {
-        let peer = self.peers.get(&member.node).filter(|peer| peer.member == member);
+        let peer = self.peer(member);
         Duration::from_micros(peer.map_or(0, |peer| peer.send_delay_us.load(Ordering::Relaxed)))
     }
 
     /// Records how long replication messages currently wait in the send queue to `member`.
     pub fn set_send_delay(&self, member: Member, delay: Duration) {
-        if let Some(peer) = self.peers.get(&member.node).filter(|peer| peer.member == member) {
+        if let Some(peer) = self.peer(member) {
             let micros = u64::try_from(delay.as_micros()).unwrap_or(u64::MAX);
             peer.send_delay_us.store(micros, Ordering::Relaxed);
         }
@@ -249,7 +304,7 @@ impl Leases {
     /// requests a heartbeat to find out.
     #[must_use]
     pub fn has_applied(&self, member: Member, MapIdx(idx): MapIdx) -> bool {
-        let peer = self.peers.get(&member.node).filter(|peer| peer.member == member);
+        let peer = self.peer(member);
         let has_applied = peer.is_some_and(|peer| peer.applied.load(Ordering::Relaxed) >= idx);
         if !has_applied {
             self.want(member);
@@ -259,14 +314,14 @@ impl Leases {
 
     /// Records that `member` has applied this map index.
     pub(crate) fn note_applied(&self, member: Member, MapIdx(idx): MapIdx) {
-        if let Some(peer) = self.peers.get(&member.node).filter(|peer| peer.member == member) {
+        if let Some(peer) = self.peer(member) {
             peer.applied.fetch_max(idx, Ordering::Relaxed);
         }
     }
 
     /// Makes [`Self::has_applied`] false for `member` until its next heartbeat.
     pub fn forget_applied(&self, member: Member) {
-        if let Some(peer) = self.peers.get(&member.node).filter(|peer| peer.member == member) {
+        if let Some(peer) = self.peer(member) {
             peer.applied.store(0, Ordering::Relaxed);
         }
     }
@@ -280,9 +335,15 @@ impl Leases {
 
     /// Extends the read lease held from `member` to `until`.
     pub fn hold(&self, member: Member, until: Instant) {
-        if let Some(peer) = self.peers.get(&member.node).filter(|peer| peer.member == member) {
+        if let Some(peer) = self.peer(member) {
             self.acquire(&peer.held_until, until);
+            self.acquire(&peer.unextended_until, until);
         }
+    }
+
+    /// Like [`Self::hold`], for the extension that `member` has granted on a slow link.
+    pub(crate) fn hold_extended(&self, member: Member, until: Instant) {
+        self.peer(member).into_iter().for_each(|peer| self.acquire(&peer.held_until, until));
     }
 
     /// Extends `lease` unless the clock is distrusted. A concurrent `distrust` sets the flag before
@@ -298,7 +359,7 @@ impl Leases {
     /// if the member is not in the map.
     #[must_use]
     pub(crate) fn grant(&self, member: Member, until: Instant) -> bool {
-        let peer = self.peers.get(&member.node).filter(|peer| peer.member == member);
+        let peer = self.peer(member);
         peer.inspect(|peer| peer.granted_until.extend(until)).is_some()
     }
 
@@ -313,7 +374,10 @@ impl Leases {
         self.is_distrusted.store(true, Ordering::SeqCst);
         self.clock_faults.fetch_add(1, Ordering::SeqCst);
         self.meta_until.end();
-        self.peers.values().for_each(|peer| peer.held_until.end());
+        for peer in self.peers.values() {
+            peer.held_until.end();
+            peer.unextended_until.end();
+        }
     }
 
     /// Returns the number of calls to [`Leases::distrust`]. Time measured before the latest call is

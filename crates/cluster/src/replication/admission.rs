@@ -114,7 +114,7 @@ impl Replicas {
         // A transfer target can join and take over before any in-sync member sees a newer map.
         let targets = config.transfer_targets.iter().map(|target| target.member);
         let mut others = config.isr.iter().copied().chain(targets).filter(|it| *it != view.me);
-        let is_leased = others.all(|member| now < view.leases.held_until(member));
+        let is_leased = others.all(|member| now < view.leases.unextended_until(member));
         mark(if is_leased { "replica-read.admitted" } else { "replica-read.no-lease" });
         is_leased || without(Rule::BackupReadLease)
     }

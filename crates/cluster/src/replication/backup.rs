@@ -11,7 +11,7 @@ use super::replica::Role;
 use super::{ApplyError, OUT_OF_MEMORY_TIMEOUT, Outbox, Replicas, SlotStore, StoreRole};
 use crate::map::SlotConfig;
 use crate::replication::effect_buffer::EffectBytes;
-use crate::replication::message::{Body, Message};
+use crate::replication::message::{Body, Message, ScanRange};
 use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
 
@@ -51,7 +51,7 @@ impl Replicas {
             .is_some_and(|current| current == transfer_id || without(Rule::TransferIds));
         if !is_in_sync && !is_transfer_target {
             if replica.role != Role::Idle {
-                self.become_idle(slot, store);
+                self.leave(slot, store);
             }
         } else if is_in_sync
             && replica.generation == config.generation
@@ -269,6 +269,19 @@ impl Replicas {
         store: &mut impl SlotStore,
         out: &mut Outbox,
     ) {
+        if self.accept_transfer(session, transfer_id, out) {
+            store.clear(session.slot);
+            store.set_role(session.slot, StoreRole::Backup);
+        }
+    }
+
+    /// Takes the role `Syncing` in `session`, and returns whether it did. Leaves the store as it is.
+    pub(super) fn accept_transfer(
+        &mut self,
+        session: Session,
+        transfer_id: MapIdx,
+        out: &mut Outbox,
+    ) -> bool {
         let Session { slot, from, .. } = session;
         let config = self.view.map.slot(slot);
         // The transfer has finished or been canceled. No later map would discard its data.
@@ -277,14 +290,17 @@ impl Replicas {
                 || config.transfer_id_of(self.view.me).is_none());
         let replica = self.replica(slot);
         if session.epoch < replica.promised {
-            return self.send_stale(slot, from, out);
+            self.send_stale(slot, from, out);
+            return false;
         }
         let is_old = session.epoch == replica.promised
             && replica.follows == Some(from)
             && session.sid <= replica.sid;
-        if is_old || is_over || replica.primary.is_some() {
-            return;
+        if is_old || is_over || replica.primary.is_some() && session.epoch == replica.promised {
+            return false;
         }
+        // After a stall, the message may be read before the map that has deposed this member.
+        self.step_down(slot, out);
         let replica = self.replica_mut(slot);
         replica.clear_log();
         replica.is_invalid = false;
@@ -295,9 +311,9 @@ impl Replicas {
         replica.follows = Some(from);
         replica.sid = session.sid;
         replica.parts = 0;
+        replica.compared = ScanRange::ALL.end;
         replica.role = Role::Syncing;
-        store.clear(slot);
-        store.set_role(slot, StoreRole::Backup);
+        true
     }
 
     /// Handles `TransferPart`: applies the next part of the slot's data.
@@ -309,7 +325,8 @@ impl Replicas {
         out: &mut Outbox,
     ) {
         let PartHeader { slot, from, sid, .. } = header;
-        if self.is_next_part(header, store) && store.apply_part(slot, effect).is_err() {
+        let compared = self.replica(slot).compared;
+        if self.is_next_part(header, store) && store.apply_part(slot, effect, compared).is_err() {
             // Abandon the transfer when memory runs out. The primary restarts it later.
             mark("memory.transfer-refused");
             let body = Body::GaveUp { sid };
@@ -345,7 +362,7 @@ impl Replicas {
 
     /// Returns whether this is the next part of the current transfer. A gap in the part numbers
     /// aborts the transfer.
-    fn is_next_part(&mut self, header: PartHeader, store: &mut impl SlotStore) -> bool {
+    pub(super) fn is_next_part(&mut self, header: PartHeader, store: &mut impl SlotStore) -> bool {
         let PartHeader { slot, from, sid, number } = header;
         let replica = self.replica_mut(slot);
         if (replica.role, replica.follows, replica.sid) != (Role::Syncing, Some(from), sid) {
@@ -353,7 +370,7 @@ impl Replicas {
         }
         replica.parts += 1;
         if number != replica.parts && !without(Rule::TransferHole) {
-            self.become_idle(slot, store);
+            self.leave(slot, store);
             return false;
         }
         true

@@ -3,6 +3,8 @@
 //! Each message concerns one slot and travels between two members. State transfer messages
 //! ([`Body::is_transfer`]) use one ordered stream, and all other messages use another.
 
+use std::sync::Arc;
+
 use ringhold_types::entry::Version;
 use ringhold_types::id::{Epoch, Generation, MapIdx, NamespaceId, Seq};
 use ringhold_types::slot::Slot;
@@ -80,6 +82,44 @@ pub struct EntryVersion {
 }
 
 encoded_struct!(EntryVersion { namespace, hash, version });
+
+/// A range of the order in which every member scans a slot's entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ScanRange {
+    /// The first cursor of the range.
+    pub start: u64,
+    /// The first cursor after the range.
+    pub end: u64,
+}
+
+encoded_struct!(ScanRange { start, end });
+
+impl ScanRange {
+    /// The range of a whole slot.
+    pub const ALL: Self = Self { start: 0, end: u64::MAX };
+}
+
+/// The digest of a [`ScanRange`] that starts where the previous one ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RangeDigest {
+    /// The distance from the start of the range to its end.
+    pub width: u64,
+    /// A hash of all that the entries of the range consist of.
+    pub hash: u64,
+}
+
+encoded_struct!(RangeDigest { width, hash });
+
+/// Identifies the state of a slot. Replicas of one generation with equal marks have equal entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StateMark {
+    /// The last operation.
+    pub last: Position,
+    /// The slot's highest version. A log that starts again, as after a restore, repeats positions.
+    pub version: u64,
+}
+
+encoded_struct!(StateMark { last, version });
 
 /// A replication message about one slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -305,6 +345,60 @@ pub enum Body {
         /// The candidates for eviction.
         entries: Vec<EntryVersion>,
     },
+    /// Starts a state transfer to a member that retains an outdated replica, and keeps its entries.
+    ResyncStart {
+        /// The primary's epoch.
+        epoch: Epoch,
+        /// The generation of the primary's data.
+        generation: Generation,
+        /// The session id.
+        sid: u64,
+        /// The version of the slot configuration that the primary has applied.
+        ver: MapIdx,
+        /// The id under which the map lists the receiver as a transfer target.
+        transfer_id: MapIdx,
+        /// The primary's state before the first part.
+        state: StateMark,
+    },
+    /// Requests the digests of the next entries that a resync has not compared.
+    DigestRequest {
+        /// The session id.
+        sid: u64,
+    },
+    /// The reply to `DigestRequest`.
+    Digests {
+        /// The session id.
+        sid: u64,
+        /// The cursor up to which the sender's entries need no comparison.
+        start: u64,
+        /// Consecutive ranges from `start` on.
+        ranges: Vec<RangeDigest>,
+    },
+    /// A part of a resync that reports the result of a comparison.
+    Compared {
+        /// The session id.
+        sid: u64,
+        /// The part number.
+        number: u64,
+        /// The cursor up to which the entries have been compared.
+        end: u64,
+        /// The ranges whose entries the receiver must remove. Later parts bring the current ones.
+        outdated: Vec<ScanRange>,
+    },
+    /// Tests whether data gets through to a member and is processed. The slot has no meaning.
+    Probe {
+        /// The sender's time in nanoseconds.
+        sent_at: u64,
+        /// Bytes that make the probe fill a packet.
+        padding: Arc<[u8]>,
+    },
+    /// The reply to `Probe`.
+    ProbeAck {
+        /// The time in the probe.
+        sent_at: u64,
+        /// The padding of the probe, which tests the way back.
+        padding: Arc<[u8]>,
+    },
 }
 
 impl Body {
@@ -314,7 +408,13 @@ impl Body {
     pub const fn is_transfer(&self) -> bool {
         matches!(
             self,
-            Self::TransferStart { .. } | Self::TransferPart { .. } | Self::TransferDone { .. }
+            Self::TransferStart { .. }
+                | Self::TransferPart { .. }
+                | Self::TransferDone { .. }
+                | Self::ResyncStart { .. }
+                | Self::DigestRequest { .. }
+                | Self::Digests { .. }
+                | Self::Compared { .. }
         )
     }
 
@@ -356,6 +456,12 @@ encoded_enum!(Body, "message" {
     11 => TransferDone { sid, number, base, tail, stamp },
     12 => GaveUp { sid },
     13 => Evict { entries },
+    14 => ResyncStart { epoch, generation, sid, ver, transfer_id, state },
+    15 => DigestRequest { sid },
+    16 => Digests { sid, start, ranges },
+    17 => Compared { sid, number, end, outdated },
+    18 => Probe { sent_at, padding },
+    19 => ProbeAck { sent_at, padding },
 });
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use super::{
     SlotStore, StoreRole, Ticket,
 };
 use crate::map::SlotConfig;
+use crate::map::view::Ack;
 use crate::replication::message::{Body, Message, Operation, Operations, Position};
 use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
@@ -267,8 +268,8 @@ impl Replicas {
         out.messages.push((member, Message { slot, body }));
     }
 
-    /// Returns whether this primary has a backup or a transfer target for `slot`. Without either,
-    /// executed operations need not be appended.
+    /// Returns whether this primary has a backup or a transfer target for `slot`, or another node
+    /// retains it and will compare positions. Otherwise executed operations need not be appended.
     #[must_use]
     pub fn has_followers(&self, slot: Slot) -> bool {
         let replica = self.replica(slot);
@@ -276,6 +277,7 @@ impl Replicas {
         !primary.followers.is_empty()
             || !primary.transfers.is_empty()
             || replica.required_set != RequiredSet::Empty
+            || self.view.map.retainers(slot).next().is_some()
     }
 
     /// Appends an operation that the primary has executed and applied to the store. The next
@@ -535,6 +537,7 @@ impl Replicas {
             follower.matched = follower.matched.max(seq.min(last));
         }
         follower.replied_at = now;
+        let ack = Ack { sent_at: follower.unacked_since, received_at: now };
         let mut took = None;
         if let Some((_, at)) = follower.latency_sample.filter(|(seq, _)| *seq <= follower.matched) {
             took = Some(now.since(at));
@@ -547,7 +550,7 @@ impl Replicas {
             follower.sent_at = now;
         }
         if let Some(took) = took {
-            self.ack_latencies.record(now, from, took);
+            self.ack_latencies.record_ack(ack, from, took);
         }
         if is_first {
             self.send_operations(now, slot, out);
@@ -656,7 +659,7 @@ impl Replicas {
         if let (Role::Primary(Phase::Serving | Phase::Quiesce(_)), true) =
             (self.replica(slot).role, is_transferring)
         {
-            self.begin_transfers(now, slot, out);
+            self.begin_transfers(now, slot, store, out);
         }
     }
 
@@ -757,7 +760,7 @@ impl Replicas {
             || !primary.followers.iter().all(is_up_to_date)
             || replica.log.has_waiting()
             || primary.is_changing
-                && (primary.transfers.iter().any(|transfer| transfer.is_refused())
+                && (primary.transfers.iter().any(|transfer| transfer.has_timer())
                     || !primary.gave_up.is_empty()
                     || primary.migration_step.is_some()
                     || self.next_transfer_target(slot).is_some())

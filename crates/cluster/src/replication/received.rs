@@ -42,7 +42,15 @@ pub(super) struct Fetched<'m> {
     pub(super) operations: &'m Operations,
 }
 
-/// The slot, sender, session and part number of a `TransferPart` or `TransferDone` message.
+/// The slot, sender and session of a `DigestRequest` or `Digests` message.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct TransferHeader {
+    pub(super) slot: Slot,
+    pub(super) from: Member,
+    pub(super) sid: u64,
+}
+
+/// The slot, sender, session and part number of a numbered message of a transfer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PartHeader {
     pub(super) slot: Slot,

@@ -2,13 +2,15 @@
 
 use arrayvec::ArrayVec;
 use ringhold_types::id::{Epoch, Generation, MapIdx, Member, Seq};
+use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
 use smallvec::SmallVec;
 
 use super::log::{SlotLog, Spares};
 use super::{LOG_COUNT_MAX, LOG_LEN_MAX, MigrationStep};
 use crate::map::TRANSFER_TARGETS_MAX;
-use crate::replication::message::Position;
+use crate::replication::effect_buffer::EffectBytes;
+use crate::replication::message::{Body, Message, Position, ScanRange};
 use crate::testing::mutants::{Rule, without};
 
 const _: () =
@@ -25,7 +27,7 @@ const _: () = assert!(
 /// A member's role for a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
-    /// The member holds no data for the slot.
+    /// The member holds no data for the slot, or only outdated entries that it never serves.
     #[default]
     Idle,
     /// The member is receiving the slot's data in a state transfer.
@@ -82,6 +84,21 @@ pub(super) struct Replica {
     pub(super) parts: u64,
     /// When the leases granted to earlier primaries expire.
     pub(super) fence_until: Instant,
+    /// In a transfer, the cursor from which the entries await their comparison with the primary's.
+    pub(super) compared: u64,
+    /// The outdated entries that an idle replica holds.
+    pub(super) retained: Option<Retained>,
+}
+
+/// The origin of the entries that an idle replica retains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Retained {
+    /// A whole replica, as of the last position of its log.
+    Whole,
+    /// An unfinished transfer.
+    Partial,
+    /// A snapshot, which may still be loading.
+    Saved,
 }
 
 /// The state that only a primary has. The fields that every write needs come first.
@@ -153,8 +170,12 @@ pub(super) struct Transfer {
     pub(super) member: Member,
     pub(super) transfer_id: MapIdx,
     pub(super) sid: u64,
-    /// Where the scan resumes, or `None` before the first step.
-    pub(super) cursor: Option<u64>,
+    /// The ranges that the target lacks, with the next to send at the end.
+    pub(super) unsent: SmallVec<[ScanRange; 1]>,
+    /// The cursor from which the target's entries await their comparison.
+    pub(super) compared: u64,
+    /// When digests were requested that have not arrived yet.
+    pub(super) requested_at: Option<Instant>,
     /// Number of parts sent.
     pub(super) parts: u64,
     /// Bytes sent in the last step of the scan.
@@ -166,6 +187,18 @@ pub(super) struct Transfer {
 impl Transfer {
     pub(super) fn is_refused(&self) -> bool {
         self.refused_at.is_some()
+    }
+
+    /// Returns whether a timeout may restart the transfer.
+    pub(super) fn has_timer(&self) -> bool {
+        self.is_refused() || self.requested_at.is_some()
+    }
+
+    /// Returns the next part, which carries `effect`.
+    pub(super) fn part(&mut self, slot: Slot, effect: EffectBytes) -> (Member, Message) {
+        self.parts += 1;
+        let body = Body::TransferPart { sid: self.sid, number: self.parts, effect };
+        (self.member, Message { slot, body })
     }
 }
 
@@ -188,6 +221,7 @@ impl Replica {
         self.log.reset(Position::default());
         self.commit = Seq(0);
         self.full_since = None;
+        self.retained = None;
     }
 
     /// Returns the follower `member` if its current session is `sid`.

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use ringhold_types::id::Member;
 use ringhold_types::time::{Duration, Instant};
 
-use crate::map::view::View;
+use crate::map::view::{Ack, Leases, View};
 
 /// An acknowledgment that takes longer than this is late.
 pub(crate) const LATE: Duration = Duration::from_millis(200);
@@ -34,20 +34,41 @@ struct AckLatency {
     late_since: Option<Instant>,
     /// When an acknowledgment last arrived on time.
     on_time_at: Option<Instant>,
+    /// The last acknowledgment, unless it has been reported.
+    ack: Option<Ack>,
     /// When the backup was last classified as slow. Slots propose its removal for [`LATE_MAX`]
     /// after that.
     slow_at: Option<Instant>,
+}
+
+impl AckLatency {
+    fn record(&mut self, now: Instant, took: Duration) {
+        if took > LATE {
+            self.late_since.get_or_insert(now);
+        } else {
+            (self.late_since, self.on_time_at) = (None, Some(now));
+        }
+    }
 }
 
 impl AckLatencies {
     /// Records that `member` took `took` to acknowledge an operation, or that an acknowledgment has
     /// been outstanding for that long.
     pub(super) fn record(&mut self, now: Instant, member: Member, took: Duration) {
+        self.members.entry(member).or_default().record(now, took);
+    }
+
+    /// Like [`Self::record`], for an acknowledgment that has arrived.
+    pub(super) fn record_ack(&mut self, ack: Ack, member: Member, took: Duration) {
         let latency = self.members.entry(member).or_default();
-        if took > LATE {
-            latency.late_since.get_or_insert(now);
-        } else {
-            (latency.late_since, latency.on_time_at) = (None, Some(now));
+        latency.record(ack.received_at, took);
+        latency.ack = Some(ack);
+    }
+
+    /// Tells the failure detector which members have acknowledged operations since the last call.
+    pub(super) fn report_progress(&mut self, leases: &Leases) {
+        for (member, latency) in &mut self.members {
+            latency.ack.take().into_iter().for_each(|ack| leases.note_ack(*member, ack));
         }
     }
 

@@ -3,7 +3,7 @@
 //! The primary scans the store in bounded steps between client operations. It reads and sends an
 //! entry in one step, and it sends an operation on the same stream in the step that applies it. The
 //! later of two messages about a key therefore always has the newer state, and the scan order does
-//! not matter.
+//! not matter. A [resync](super::resync) scans only the ranges in which its target differs.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use super::slow_backups::LATE;
 use super::{Outbox, Replicas, SlotStore, TRANSFER_RETRY_DELAY};
 use crate::map::{TRANSFER_TARGETS_MAX, TransferTarget};
 use crate::replication::effect_buffer::EffectBytes;
-use crate::replication::message::{Body, Message};
+use crate::replication::message::{Body, Message, ScanRange};
 use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
 
@@ -28,6 +28,13 @@ const STEPS_MAX: usize = 64;
 /// Assumed throughput of the slowest connection between nodes, in bytes per microsecond.
 const SLOW_RATE: usize = 5;
 
+impl Transfer {
+    /// Returns how long the last step may delay the next message. A large value extends its timeout.
+    pub(super) fn transmit_time(&self) -> Duration {
+        Duration::from_micros((self.step_len / SLOW_RATE) as u64)
+    }
+}
+
 impl Primary {
     /// Sends an executed operation to every active transfer target.
     pub(super) fn send_to_transfer_targets(
@@ -37,10 +44,7 @@ impl Primary {
         out: &mut Outbox,
     ) {
         for transfer in self.transfers.iter_mut().filter(|transfer| !transfer.is_refused()) {
-            transfer.parts += 1;
-            let (sid, number) = (transfer.sid, transfer.parts);
-            let body = Body::TransferPart { sid, number, effect: effect.clone() };
-            out.messages.push((transfer.member, Message { slot, body }));
+            out.messages.push(transfer.part(slot, effect.clone()));
         }
     }
 }
@@ -69,6 +73,7 @@ impl Replicas {
         store: &mut impl SlotStore,
         out: &mut Outbox,
     ) {
+        self.review_comparing();
         let mut transferring = SmallVec::<[usize; 32]>::new();
         self.transferring.list(&mut transferring);
         // Resume where the last call stopped. Transfers to an unresponsive target keep restarting
@@ -97,13 +102,19 @@ impl Replicas {
     }
 
     /// Drops stalled transfers and starts those that the map calls for.
-    pub(super) fn begin_transfers(&mut self, now: Instant, slot: Slot, out: &mut Outbox) {
+    pub(super) fn begin_transfers(
+        &mut self,
+        now: Instant,
+        slot: Slot,
+        store: &impl SlotStore,
+        out: &mut Outbox,
+    ) {
         self.drop_stalled(now, slot);
         // Operations retained for a dropped follower may be filling the log and blocking writes.
         self.try_commit(slot, out);
         for _ in 0..TRANSFER_TARGETS_MAX {
             let Some(target) = self.next_transfer_target(slot) else { return };
-            self.start_transfer(slot, target, out);
+            self.start_transfer(slot, target, store, out);
         }
     }
 
@@ -131,7 +142,13 @@ impl Replicas {
         let is_late = |since: Instant| now.since(since) >= TRANSFER_RETRY_DELAY;
         // Other transfers have no timeout. A dead target is detected when it fails to acknowledge
         // `TransferDone`.
-        primary.transfers.retain(|transfer| !transfer.refused_at.is_some_and(is_late));
+        primary.transfers.retain(|transfer| {
+            let pair = [view.me, transfer.member];
+            let is_unanswered =
+                |at| view.busy().has_passed_for(pair, TRANSFER_RETRY_DELAY, at, now);
+            !transfer.refused_at.is_some_and(is_late)
+                && !transfer.requested_at.is_some_and(is_unanswered)
+        });
         primary.followers.retain(|follower| {
             let is_behind = !follower.is_synced || follower.matched < last;
             // The log retains operations just for this follower. If the log is full, writes wait
@@ -144,10 +161,18 @@ impl Replicas {
         });
     }
 
-    fn start_transfer(&mut self, slot: Slot, target: TransferTarget, out: &mut Outbox) {
+    fn start_transfer(
+        &mut self,
+        slot: Slot,
+        target: TransferTarget,
+        store: &impl SlotStore,
+        out: &mut Outbox,
+    ) {
         let TransferTarget { member, transfer_id } = target;
         let sid = self.next_sid();
         let ver = self.view.map.slot(slot).ver;
+        let is_resync = self.view.map.retains(member.node, slot);
+        let state = self.state_mark(slot, store);
         let replica = self.replica_mut(slot);
         let (epoch, generation) = (replica.promised, replica.generation);
         let Some(primary) = &mut replica.primary else { return };
@@ -155,7 +180,9 @@ impl Replicas {
             member,
             transfer_id,
             sid,
-            cursor: None,
+            unsent: (!is_resync).then_some(ScanRange::ALL).into_iter().collect(),
+            compared: if is_resync { ScanRange::ALL.start } else { ScanRange::ALL.end },
+            requested_at: None,
             parts: 0,
             step_len: 0,
             refused_at: None,
@@ -165,7 +192,11 @@ impl Replicas {
         }
         primary.transfers.push(transfer);
         self.transferring.insert(self.index(slot));
-        let body = Body::TransferStart { epoch, generation, sid, ver, transfer_id };
+        let body = if is_resync {
+            Body::ResyncStart { epoch, generation, sid, ver, transfer_id, state }
+        } else {
+            Body::TransferStart { epoch, generation, sid, ver, transfer_id }
+        };
         out.messages.push((member, Message { slot, body }));
     }
 
@@ -179,33 +210,38 @@ impl Replicas {
         out: &mut Outbox,
     ) {
         let TransferRef { slot, idx } = transfer;
-        if now < self.view.busy().until(self.replica(slot).transfers()[idx].member) {
-            // The target would have to queue the parts.
+        let transfer = &self.replica(slot).transfers()[idx];
+        // A busy target would have to queue the parts.
+        if self.awaits_digests(transfer) || now < self.view.busy().until(transfer.member) {
             return;
         }
         let Some(primary) = &mut self.replica_mut(slot).primary else { return };
         let transfer = &mut primary.transfers[idx];
-        let (member, sid) = (transfer.member, transfer.sid);
         if transfer.is_refused() {
             return;
         }
         for _ in 0..STEPS_MAX {
-            if *len_left <= 0 {
-                return;
-            }
             let left = *len_left;
-            let next = store.scan(slot, transfer.cursor, &mut |effect| {
+            let Some(range) = (left > 0).then(|| transfer.unsent.pop()).flatten() else { break };
+            let next = store.scan(slot, range, &mut |effect| {
                 *len_left -= isize::try_from(effect.len()).unwrap_or(isize::MAX);
-                transfer.parts += 1;
-                let body = Body::TransferPart { sid, number: transfer.parts, effect };
-                out.messages.push((member, Message { slot, body }));
+                out.messages.push(transfer.part(slot, effect));
             });
-            transfer.cursor = next;
+            transfer.unsent.extend(next.map(|start| ScanRange { start, ..range }));
             transfer.step_len = left.abs_diff(*len_left);
-            if next.is_none() {
-                return self.finish_transfer(now, slot, idx, store, out);
-            }
         }
+        if !transfer.unsent.is_empty() {
+            return;
+        }
+        if transfer.compared < ScanRange::ALL.end {
+            return self.request_digests(now, slot, idx, out);
+        }
+        store.scan_records(slot, &mut |effect| {
+            *len_left -= isize::try_from(effect.len()).unwrap_or(isize::MAX);
+            transfer.step_len += effect.len();
+            out.messages.push(transfer.part(slot, effect));
+        });
+        self.finish_transfer(now, slot, idx, store, out);
     }
 
     /// Ends a transfer and makes its target a follower, starting from the commit position.
@@ -225,10 +261,8 @@ impl Replicas {
         let Some(base) = replica.log.at(commit) else { return };
         let tail = replica.log.after(commit, usize::MAX);
         let Some(primary) = &mut replica.primary else { return };
-        let Transfer { member, transfer_id, sid, parts, step_len, .. } =
-            primary.transfers.remove(idx);
-        // A large value delays `TransferDone`, so extend the timeout by its transmission time.
-        let transmit_time = Duration::from_micros((step_len / SLOW_RATE) as u64);
+        let transmit_time = primary.transfers[idx].transmit_time();
+        let Transfer { member, transfer_id, sid, parts, .. } = primary.transfers.remove(idx);
         primary.followers.push(Follower {
             member,
             sid,

@@ -62,6 +62,16 @@ rules! {
     DeltaVersion,
     /// A syncing replica applies the deltas for a collection of which it holds a part.
     DeltaInTransfer,
+    /// A resync compares digests unless the slot has the same position and version on both sides.
+    ResyncState,
+    /// A resync removes the entries of a range that differs.
+    ResyncDeletions,
+    /// The digest of an entry includes its deadlines.
+    ResyncDeadlines,
+    /// A member whose links are late or stalled loses its slots.
+    SlowMembers,
+    /// Stalls that have ended extend the timeouts of failure detection.
+    FailoverBackoff,
     /// An acknowledgment is valid only in its own session.
     SessionIds,
     /// A transfer completes only under the transfer id that it started with.

@@ -47,7 +47,8 @@ impl Controller {
         status: LocalStatus,
         out: &mut Vec<Output>,
     ) {
-        self.heartbeats.set_slack(self.slack().max(self.pair.slack(now)));
+        self.tick_progress(now, out);
+        self.heartbeats.set_slack(self.failover_backoff(now).max(self.pair.slack(now)));
         for (peer, beat) in
             self.monitoring.tick(now, status, &self.view.leases, &mut self.heartbeats)
         {
@@ -64,6 +65,9 @@ impl Controller {
     ) {
         if beat == busy::KILL_SCRIPTS {
             return out.push(Output::KillScripts);
+        }
+        if beat == HeartbeatMessage::Doubt {
+            return self.probe_links(now);
         }
         if let Some(elapsed) = busy::parse_notice(beat) {
             if self.map.is_alive(from) {
@@ -88,10 +92,13 @@ impl Controller {
             // it finds out.
             self.send_map(Destination::Member(from), idx, out);
         }
-        if let HeartbeatMessage::Reply { id, .. } = beat
+        if let HeartbeatMessage::Reply { id, .. } | HeartbeatMessage::ExtendedReply { id, .. } =
+            beat
             && let Some(sent_at) = self.heartbeats.sent_at(id)
         {
             self.overload.note_reply(now, from, self.monitoring.watched_since(from).max(sent_at));
+            let silent_since = self.heartbeats.last_reply_at(from).unwrap_or(now);
+            self.progress.backoff.note_silence(now, now.since(silent_since));
         }
         // Some shards may have computed their fences for a postponed view, so its index must limit
         // the leases that this node grants.

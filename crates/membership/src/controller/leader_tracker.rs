@@ -111,8 +111,11 @@ impl Controller {
         self.learn_leader(term, from);
         self.is_voter = is_voter;
         self.meta_acked_at = self.meta_acked_at.max(sent_at);
-        self.exits.note_leader_reply(self.meta_acked_at);
-        self.pair.note_leader_reply(now, self.meta_acked_at, &self.map);
+        // A slow member loses its replicas although it is in contact.
+        if !self.map.is_slow(self.view.me) {
+            self.exits.note_leader_reply(self.meta_acked_at);
+            self.pair.note_leader_reply(now, self.meta_acked_at, &self.map);
+        }
         self.view.leases.hold_meta(sent_at.after(META_LEASE));
     }
 

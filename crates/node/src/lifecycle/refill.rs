@@ -48,6 +48,7 @@ impl RefillTracker {
         self.peer.holds = !map.claims().is_empty();
         // A sender needs memory too, and its first eviction would revoke the whole allowance.
         self.own.holds = map.loading_nodes().any(|it| it == me.node)
+            || map.retention_to_load(*me).is_some()
             || is_receiving && map.claims().contains_key(&me.node)
             || is_sending && node.budget.allowance() > 0;
         // A receiver that lacks memory also makes the primaries of its backup slots evict.

@@ -56,6 +56,11 @@ impl<'a> Import<'a> {
         Self { node, now, clock, page_clock_ms, tally: Tally::default() }
     }
 
+    /// Prepares to write entries with exactly the deadlines that their other replicas have.
+    pub(super) fn verbatim(node: &'a NodeState, now: Now) -> Self {
+        Self { node, now, clock: UnixTime(0), page_clock_ms: 0, tally: Tally::default() }
+    }
+
     /// Makes the import write as it would have at the `earlier` time, so that it keeps what has
     /// expired since.
     pub(super) fn at_time(self, earlier: Now) -> Self {

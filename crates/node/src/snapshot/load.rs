@@ -1,4 +1,4 @@
-//! Loads lost slots from the snapshot of a node's earlier process.
+//! Loads slots from the snapshot of a node's earlier process.
 //!
 //! Nothing that is loaded is served until the whole file has been verified and the map has restored
 //! the slot. The node is a member meanwhile, so a load locks a shard for one page at a time.
@@ -29,6 +29,16 @@ const HINT_INTERVAL: usize = 32;
 pub struct LoadRequest {
     pub saved: Member,
     pub slots: SlotSet,
+    pub purpose: Purpose,
+}
+
+/// The use of the entries that are loaded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// The slots are lost, and will be served from these entries.
+    Restore,
+    /// Other members serve the slots, and will send what differs. Any part of the entries is of use.
+    Resync,
 }
 
 /// The reason why a load failed.
@@ -55,6 +65,7 @@ impl From<ReadError> for LoadError {
 #[derive(Debug)]
 pub struct Load<R> {
     file: FileReader<R>,
+    purpose: Purpose,
     slots: SlotSet,
     pub counts: LoadCounts,
     /// See [`super::file::Origin::needs_single`].
@@ -96,10 +107,19 @@ impl<R: Read> Load<R> {
         let begin = |it: &SavedSlot| {
             request.slots.contains(it.slot)
                 && map.slot(it.slot).generation == it.generation
-                && shards.write(shards.shard_of(it.slot)).begin_load(*it, request.saved)
+                && match (request.purpose, shards.write(shards.shard_of(it.slot))) {
+                    (Purpose::Restore, mut shard) => shard.begin_load(*it, request.saved),
+                    (Purpose::Resync, mut shard) => shard.begin_retained_load(*it),
+                }
         };
         let slots = origin.slots.into_iter().filter(begin).map(|it| it.slot).collect();
-        Ok(Self { file, slots, counts: LoadCounts::default(), needs_single: origin.needs_single })
+        Ok(Self {
+            file,
+            purpose: request.purpose,
+            slots,
+            counts: LoadCounts::default(),
+            needs_single: origin.needs_single,
+        })
     }
 
     /// Returns the number of bytes that have been read.
@@ -132,9 +152,11 @@ impl<R: Read> Load<R> {
                 return Ok(Some(self.slots.iter().filter(complete).collect()));
             }
             Some(Block::Page(page)) if self.slots.contains(page.header.slot) => {
-                load_page(&page, shards, node, now, &mut self.counts)?;
+                load_page(&page, self.purpose, shards, node, now, &mut self.counts)?;
             }
-            Some(Block::Transition(it)) if self.slots.contains(it.slot) => {
+            Some(Block::Transition(it))
+                if self.purpose == Purpose::Restore && self.slots.contains(it.slot) =>
+            {
                 load_transition(it, shards, node, now);
             }
             Some(
@@ -162,6 +184,7 @@ fn load_transition(saved: SavedTransition, shards: &Shards, node: &NodeState, no
 
 fn load_page(
     page: &Page<'_>,
+    purpose: Purpose,
     shards: &Shards,
     node: &NodeState,
     now: Now,
@@ -172,8 +195,11 @@ fn load_page(
         return Ok(());
     }
     let (mut shard, mut settings) = (shards.write(shards.shard_of(slot)), None);
-    let mut import =
-        Import::new(&page.header, now.unix(), node, now).at_time(shard.before_intents(slot, now));
+    let mut import = match purpose {
+        Purpose::Restore => Import::new(&page.header, now.unix(), node, now)
+            .at_time(shard.before_intents(slot, now)),
+        Purpose::Resync => Import::verbatim(node, now),
+    };
     let mut is_loading = shard.is_loading(slot);
     for (idx, record) in page.records().enumerate() {
         let record = record.map_err(ReadError::Invalid)?;
@@ -200,9 +226,10 @@ fn load_page(
         });
         if let Err(cause) = written {
             let all = settings.get_or_insert_with(|| node.namespaces.all());
-            if all
-                .iter()
-                .any(|it| it.id == namespace && !it.eviction().applies_to(record.deadlines.hard))
+            if purpose == Purpose::Resync
+                || all.iter().any(|it| {
+                    it.id == namespace && !it.eviction().applies_to(record.deadlines.hard)
+                })
             {
                 return Err(LoadError::NoMemory {
                     namespace: node.namespaces.name_of(namespace),

@@ -3,15 +3,17 @@
 //! ```text
 //! lost slot ──this node's turn──▶ Load ──loaded──▶ Restore
 //!                                   └───failed───▶ Forfeit ──▶ another node's turn, or a reset
+//! retained slot ──no lost slot waits──▶ Load ──loaded or failed──▶ AdoptRetained ──▶ resync
 //! ```
 
+use ringhold_cluster::map::Map;
 use ringhold_cluster::map::command::{Batch, Command};
 use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::map::snapshots::SnapshotChange;
 use ringhold_cluster::map::view::View;
 use ringhold_types::id::Member;
 
-use super::load::LoadRequest;
+use super::load::{LoadRequest, Purpose};
 
 /// The next action for the caller of [`WarmRestart::poll`].
 #[derive(Debug)]
@@ -32,13 +34,19 @@ pub struct WarmRestart {
     is_saving: bool,
     tried: SlotSet,
     loaded: SlotSet,
+    has_tried_retained: bool,
 }
 
 impl WarmRestart {
     /// Starts for a process that does or does not have a directory for snapshots.
     #[must_use]
     pub fn new(is_saving: bool) -> Self {
-        Self { is_saving, tried: SlotSet::default(), loaded: SlotSet::default() }
+        Self {
+            is_saving,
+            tried: SlotSet::default(),
+            loaded: SlotSet::default(),
+            has_tried_retained: false,
+        }
     }
 
     /// Records the result of a load.
@@ -61,7 +69,7 @@ impl WarmRestart {
         let Some(saved) = configs().filter_map(|it| map.next_snapshot_of(it)).find(is_predecessor)
         else {
             let is_listed = configs().any(|config| config.isr.iter().any(is_predecessor));
-            return if is_listed { RestartStep::Wait } else { RestartStep::Done };
+            return if is_listed { RestartStep::Wait } else { self.poll_retained(map, *me) };
         };
         let due = map.slots_where(|config| map.next_snapshot_of(config) == Some(saved));
         let loaded: SlotSet = due.iter().filter(|slot| self.loaded.contains(*slot)).collect();
@@ -79,6 +87,15 @@ impl WarmRestart {
             });
         }
         self.tried.extend(&slots);
-        RestartStep::Load(Box::new(LoadRequest { saved, slots }))
+        RestartStep::Load(Box::new(LoadRequest { saved, slots, purpose: Purpose::Restore }))
+    }
+
+    fn poll_retained(&mut self, map: &Map, me: Member) -> RestartStep {
+        let Some(retention) = map.retention_to_load(me) else { return RestartStep::Done };
+        if std::mem::replace(&mut self.has_tried_retained, true) {
+            return RestartStep::Propose(Command::AdoptRetained { by: me });
+        }
+        let (saved, slots) = (retention.holder, retention.slots.clone());
+        RestartStep::Load(Box::new(LoadRequest { saved, slots, purpose: Purpose::Resync }))
     }
 }

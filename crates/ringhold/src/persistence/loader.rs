@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use ringhold_cluster::map::Map;
 use ringhold_node::snapshot::file::ReadError;
-use ringhold_node::snapshot::load::{Load, LoadCounts, LoadError, LoadRequest};
+use ringhold_node::snapshot::load::{Load, LoadCounts, LoadError, LoadRequest, Purpose};
 use ringhold_node::snapshot::restart::{RestartStep, WarmRestart};
 use ringhold_types::id::NamespaceId;
 use tracing::{error, info, warn};
@@ -25,8 +25,6 @@ use crate::shared::Shared;
 const POLL_PERIOD: Duration = Duration::from_millis(20);
 /// How long a start waits for the cluster to enable snapshots, so that a prompt stop is warm too.
 const ENABLE_TIMEOUT: Duration = Duration::from_secs(2);
-
-const GIVEN_UP: &str = "its slots restart empty unless another node has saved them";
 
 /// The error that ends a node, so that its snapshot stays valid for another attempt.
 #[derive(Debug)]
@@ -111,7 +109,7 @@ impl Task {
                 (RestartStep::Load(request), Some(dir)) => {
                     let path = dir.path_of(&view.map, request.saved);
                     let loaded = self.load(&path, &request, &view.map);
-                    match loaded.or_else(|error| self.handle_error(path, error)) {
+                    match loaded.or_else(|error| self.handle_error(path, request.purpose, error)) {
                         Ok(()) => continue,
                         Err(why) => {
                             return self.shared.status.end(Arc::new(MembershipEnd::Disk(why)));
@@ -153,6 +151,14 @@ impl Task {
                 None => progress.report(load.position()),
             }
         };
+        if request.purpose == Purpose::Resync {
+            let (entries, took) = (load.counts.tally.written, progress.elapsed());
+            info!(
+                entries,
+                "loaded {entries} entries from the snapshot in {took:.2?}; the other nodes send what has changed"
+            );
+            return Ok(());
+        }
         self.restart.loaded(&slots);
         self.needs_single.append(&mut load.needs_single);
         let LoadCounts { tally, dropped, relocated, .. } = load.counts;
@@ -178,15 +184,27 @@ impl Task {
     }
 
     /// Logs why a snapshot is given up. Fails instead if the operator can still get it loaded.
-    fn handle_error(&mut self, path: PathBuf, error: LoadError) -> io::Result<()> {
+    fn handle_error(
+        &mut self,
+        path: PathBuf,
+        purpose: Purpose,
+        error: LoadError,
+    ) -> io::Result<()> {
         let name = path.display();
+        let consequence = match purpose {
+            Purpose::Restore => "its slots restart empty unless another node has saved them",
+            Purpose::Resync => "the other nodes send the missing entries",
+        };
         let (why, is_fixable) = match error {
             LoadError::File(ReadError::Io(error)) if error.kind() == io::ErrorKind::NotFound => {
-                warn!("there is no snapshot {name}, as after a crash: {GIVEN_UP}");
+                warn!("there is no snapshot {name}, as after a crash: {consequence}");
                 return Ok(());
             }
             LoadError::File(ReadError::Io(error)) => (format!("{error}: make it readable"), true),
             LoadError::File(error @ ReadError::UnknownVersion(_)) => (error.to_string(), true),
+            LoadError::NoMemory { cause, .. } if purpose == Purpose::Resync => {
+                (cause.to_string(), true)
+            }
             LoadError::NoMemory { namespace, cause } => {
                 let why = format!(
                     "an entry of namespace {namespace}, which may not be evicted, does not fit \
@@ -199,6 +217,10 @@ impl Task {
                 ("it is from another process, or from before a takeover".to_owned(), false)
             }
         };
+        if purpose == Purpose::Resync {
+            warn!("cannot load all of the snapshot {name} ({why}): {consequence}");
+            return Ok(());
+        }
         // Ending the node would lose the slots that it has already restored.
         let is_needed =
             self.shared.status.view().is_some_and(|view| {
@@ -207,7 +229,7 @@ impl Task {
         if is_fixable && !is_needed {
             return Err(io::Error::other(LoadFailure { path, why }));
         }
-        error!("cannot load the snapshot {name} ({why}): {GIVEN_UP}");
+        error!("cannot load the snapshot {name} ({why}): {consequence}");
         self.incomplete.push(path);
         Ok(())
     }

@@ -11,6 +11,7 @@ mod clocks;
 mod memory;
 mod packed;
 mod patches;
+mod ranges;
 mod replica_read;
 mod scan;
 mod slot_store;
@@ -377,7 +378,7 @@ impl ShardState {
         }
     }
 
-    fn replication_mut(&mut self) -> Option<&mut Replication> {
+    pub(super) fn replication_mut(&mut self) -> Option<&mut Replication> {
         if let OrderingMode::Replicated(replication) = &mut self.log.mode {
             Some(replication)
         } else {

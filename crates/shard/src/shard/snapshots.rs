@@ -65,6 +65,18 @@ impl ShardState {
         is_awaited
     }
 
+    /// Starts to load outdated entries, which only shorten the slot's next transfer. Returns false
+    /// if the map does not list the slot as retained, or the transfer has begun.
+    pub fn begin_retained_load(&mut self, SavedSlot { slot, generation, .. }: SavedSlot) -> bool {
+        let is_due = self
+            .replication_mut()
+            .is_some_and(|it| it.replicas.begin_retained_load(slot, generation));
+        if is_due {
+            self.store.set_role(slot, Role::Backup);
+        }
+        is_due
+    }
+
     /// Makes the later versions of a slot that is being loaded exceed `version`.
     pub fn raise_version(&mut self, slot: Slot, version: Version) {
         let last = &mut self.log.versions[slot.index() >> self.log.shards_log2];
@@ -74,6 +86,7 @@ impl ShardState {
     /// Returns whether a load of `slot` may continue.
     pub fn is_loading(&self, slot: Slot) -> bool {
         self.log.loading.contains_key(&slot)
+            || self.replicas().is_some_and(|it| it.is_loading_retained(slot))
     }
 
     /// Records that `slot` has all its entries. Returns false if its load has been canceled.

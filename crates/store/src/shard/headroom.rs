@@ -95,6 +95,16 @@ impl Shard {
         found.map_or(Eviction::All, |(_, eviction)| *eviction)
     }
 
+    /// Returns whether this shard holds an entry that may not be evicted.
+    #[must_use]
+    pub fn has_protected_entries(&self) -> bool {
+        self.stores.iter().any(|store| match store.eviction {
+            Eviction::All => false,
+            Eviction::Volatile => store.entries > store.expiring.count,
+            Eviction::Off => store.entries > 0,
+        })
+    }
+
     /// Reports this shard's protected entries to the budget after a write. The report of a tick
     /// would come too late, because large values can fill memory between two ticks.
     #[inline]

@@ -65,7 +65,7 @@ fn repair_skips_the_pause_between_orders_but_a_join_does_not() {
     let mut emits_for = |count| {
         let mut out = LeaderOutput::default();
         assert!(plan.update_targets(&map, members(count)));
-        plan.poll(&map, &BTreeSet::new());
+        plan.poll(&map, &BTreeSet::new(), SlotSet::default());
         plan.emit(now, TERM, &mut out);
         !out.commands.is_empty()
     };

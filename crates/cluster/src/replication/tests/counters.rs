@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use ringhold_types::slot::Slot;
 
-use super::super::{ApplyError, SlotStore, StoreRole};
+use super::super::{ApplyError, Digest, SlotStore, StoreRole};
 use crate::replication::effect_buffer::EffectBytes;
-use crate::replication::message::Stamp;
+use crate::replication::message::{ScanRange, Stamp};
 
 /// Number of counters per slot.
 pub(super) const KEYS: u64 = 3;
@@ -38,13 +38,21 @@ impl SlotStore for Counters {
         self.role.insert(slot, role);
     }
 
+    fn remove_range(&mut self, _slot: Slot, _range: ScanRange) {
+        unreachable!("the map has no feature version 4")
+    }
+
+    fn digest(&self, _slot: Slot, _range: ScanRange, _len_max: usize) -> Digest {
+        unreachable!("the map has no feature version 4")
+    }
+
     fn scan(
         &mut self,
         slot: Slot,
-        cursor: Option<u64>,
+        range: ScanRange,
         emit: &mut dyn FnMut(EffectBytes),
     ) -> Option<u64> {
-        let key = cursor.unwrap_or(0);
+        let key = range.start;
         if let Some(&value) = self.values.get(&(slot, key)) {
             emit(effect(key, value));
         }

@@ -10,8 +10,8 @@ use ringhold_types::time::{Duration, Instant};
 use smallvec::smallvec;
 
 use super::super::{
-    Additions, ApplyError, Executed, OUT_OF_MEMORY_TIMEOUT, Outbox, Phase, Proposal, Proposals,
-    Replicas, Role, SlotStore, StoreRole, TRANSFER_RETRY_DELAY, Ticket,
+    Additions, ApplyError, Digest, Executed, OUT_OF_MEMORY_TIMEOUT, Outbox, Phase, Proposal,
+    Proposals, Replicas, Role, SlotStore, StoreRole, TRANSFER_RETRY_DELAY, Ticket,
 };
 use crate::map::command::{Batch, Command};
 use crate::map::node::{Announcement, NodeName};
@@ -20,7 +20,7 @@ use crate::map::view::{Leases, View};
 use crate::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Settings};
 use crate::replication::GatedReply;
 use crate::replication::effect_buffer::EffectBytes;
-use crate::replication::message::{Body, Message, Operation, Position, Stamp};
+use crate::replication::message::{Body, Message, Operation, Position, ScanRange, Stamp};
 
 const SHARDS: usize = 4096;
 
@@ -38,10 +38,18 @@ impl SlotStore for Sink {
 
     fn set_role(&mut self, _slot: Slot, _role: StoreRole) {}
 
+    fn remove_range(&mut self, _slot: Slot, _range: ScanRange) {
+        unreachable!("the map has no feature version 4")
+    }
+
+    fn digest(&self, _slot: Slot, _range: ScanRange, _len_max: usize) -> Digest {
+        unreachable!("the map has no feature version 4")
+    }
+
     fn scan(
         &mut self,
         _slot: Slot,
-        _cursor: Option<u64>,
+        _range: ScanRange,
         _emit: &mut dyn FnMut(EffectBytes),
     ) -> Option<u64> {
         None

@@ -260,6 +260,7 @@ impl World {
             Output::Persist { .. }
             | Output::NameTaken
             | Output::KillScripts
+            | Output::SendData { .. }
             | Output::ProtocolViolation { .. }
             | Output::VoterMoved { .. }
             | Output::OtherCluster { .. }

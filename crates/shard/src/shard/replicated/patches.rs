@@ -69,7 +69,7 @@ impl ReplicaStore<'_, '_> {
         if !self.has_version(target, previous, holding)? {
             return Ok(());
         }
-        if holding == Holding::Part {
+        if holding != Holding::Everything {
             mark("string.patched-in-transfer");
         }
         let spans = &effect.decode_spans().map_err(|_| ApplyError::Malformed)?;

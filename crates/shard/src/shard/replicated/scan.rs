@@ -3,8 +3,11 @@
 //! Entries are sent in hash order. A large collection is sent empty, and the scan then stays at its
 //! hash fragment until the elements have followed in chunks.
 
+use std::ops::Range;
+
 use ringhold_cluster::codec::Encode;
 use ringhold_cluster::replication::effect_buffer::EffectBytes;
+use ringhold_cluster::replication::message::ScanRange;
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_store::collection::{Chunk, DeltaWriter, Kind};
@@ -36,6 +39,8 @@ struct ScanStep {
     slot: Slot,
     namespace: NamespaceId,
     fragment: u32,
+    /// The first fragment after the range that is scanned.
+    fragment_end: u32,
     clock: UnixTime,
 }
 
@@ -55,7 +60,8 @@ impl Chunked {
     }
 }
 
-fn position_of(namespace: NamespaceId, fragment: u32) -> u64 {
+/// Returns the cursor of a fragment.
+pub(super) fn position_of(namespace: NamespaceId, fragment: u32) -> u64 {
     (u64::from(namespace.0) << FRAGMENT_BITS) + u64::from(fragment)
 }
 
@@ -64,36 +70,51 @@ impl ReplicaStore<'_, '_> {
     pub(super) fn scan_step(
         &mut self,
         slot: Slot,
-        cursor: u64,
+        ScanRange { start: cursor, end }: ScanRange,
         emit: &mut dyn FnMut(EffectBytes),
     ) -> Option<u64> {
-        // A pending write needs its key even if that has expired since.
-        let clock_us = self.clocks.of(slot, self.log.now).min(self.log.intents.clock_us_min(slot));
-        let clock = UnixTime(clock_us / 1000);
-        let (id, position) = ((cursor >> POSITION_BITS) as u32, cursor % (1 << POSITION_BITS));
-        let next = self.step_at(slot, position, clock).map(|step| {
-            if id == 0 {
-                self.emit_entries(step, emit)
-            } else if self.emit_chunks(step, id, emit) {
-                cursor
-            } else {
-                position + 1
-            }
-        });
-        let next = next.filter(|it| self.step_at(slot, it % (1 << POSITION_BITS), clock).is_some());
-        if next.is_none() {
-            self.emit_leases(slot, clock, emit);
-            for (id, reply) in self.log.receipts.of_slot(slot) {
-                let mut writer = Writer::new(clock);
-                writer.receipt(id, reply);
-                emit(writer.finish());
-            }
-            self.emit_records(slot, clock, emit);
-        }
-        next
+        let rest_from = |cursor: u64| ScanRange { start: cursor % (1 << POSITION_BITS), end };
+        let (id, rest) = ((cursor >> POSITION_BITS) as u32, rest_from(cursor));
+        let (namespace, Range { start: fragment, end: fragment_end }) =
+            self.first_fragments(rest)?;
+        let step =
+            ScanStep { slot, namespace, fragment, fragment_end, clock: self.scan_clock(slot) };
+        let next = if id == 0 {
+            self.emit_entries(step, emit)
+        } else if self.emit_chunks(step, id, emit) {
+            cursor
+        } else {
+            rest.start + 1
+        };
+        self.first_fragments(rest_from(next)).map(|_| next)
     }
 
-    fn emit_records(&self, slot: Slot, clock: UnixTime, emit: &mut dyn FnMut(EffectBytes)) {
+    /// Returns the first namespace that overlaps `range`, and its fragments within the range.
+    pub(super) fn first_fragments(&self, range: ScanRange) -> Option<(NamespaceId, Range<u32>)> {
+        let is_left = |it: &NamespaceId| u64::from(it.0) >= range.start >> FRAGMENT_BITS;
+        let namespace = self.shard.namespaces().filter(is_left).min()?;
+        let [start, end] = [range.start, range.end].map(|cursor| {
+            let offset = cursor.saturating_sub(position_of(namespace, 0));
+            u32::try_from(offset).unwrap_or(u32::MAX).min(1 << FRAGMENT_BITS)
+        });
+        (start < end).then_some((namespace, start..end))
+    }
+
+    /// Returns the time at which a scan sees the slot. A pending write needs its key even if that has
+    /// expired since.
+    fn scan_clock(&self, slot: Slot) -> UnixTime {
+        UnixTime(self.clocks.of(slot, self.log.now).min(self.log.intents.clock_us_min(slot)) / 1000)
+    }
+
+    /// Emits all data of a slot other than its entries.
+    pub(super) fn emit_records(&self, slot: Slot, emit: &mut dyn FnMut(EffectBytes)) {
+        let clock = self.scan_clock(slot);
+        self.emit_leases(slot, clock, emit);
+        for (id, reply) in self.log.receipts.of_slot(slot) {
+            let mut writer = Writer::new(clock);
+            writer.receipt(id, reply);
+            emit(writer.finish());
+        }
         let mut part = None;
         for (id, reply) in
             self.log.records.of_slot(slot).filter(|_| !without(Rule::TransferRecords))
@@ -121,22 +142,18 @@ impl ReplicaStore<'_, '_> {
         part.into_iter().for_each(|it| emit(it.finish()));
     }
 
-    /// Returns the first step at or after `position`.
-    fn step_at(&self, slot: Slot, position: u64, clock: UnixTime) -> Option<ScanStep> {
-        let is_left = |it: &NamespaceId| u64::from(it.0) >= position >> FRAGMENT_BITS;
-        let namespace = self.shard.namespaces().filter(is_left).min()?;
-        let fragment = u32::try_from(position.saturating_sub(position_of(namespace, 0))).ok()?;
-        Some(ScanStep { slot, namespace, fragment, clock })
-    }
-
     /// Emits the entries of a step and returns the next cursor.
     fn emit_entries(&mut self, step: ScanStep, emit: &mut dyn FnMut(EffectBytes)) -> u64 {
-        let ScanStep { slot, namespace, fragment, clock } = step;
+        let ScanStep { slot, namespace, fragment, fragment_end, clock } = step;
         // Batch the entries because there can be millions, but keep the parts small because the
         // receiver needs memory for a whole part at once.
         let entries = self.shard.slot_stats(namespace, slot).entries;
         let (mut part, mut chunked, mut last) = (None, Vec::new(), 0);
-        let next = self.shard.scan(namespace, slot, fragment, SCAN_STEP_LEN, clock, |entry| {
+        let fragments = fragment..fragment_end;
+        let next = self.shard.scan_range(namespace, slot, fragments, SCAN_STEP_LEN, |entry| {
+            if entry.deadlines().is_expired(clock) {
+                return;
+            }
             // Such an entry ends the step, so all of them have the same fragment.
             if entry.trees().is_some() && entry.stored_len() >= SCAN_STEP_LEN {
                 last = entry.fragment();
@@ -154,7 +171,7 @@ impl ReplicaStore<'_, '_> {
             emit(writer.finish());
         }
         if chunked.is_empty() {
-            return position_of(namespace, next.unwrap_or(1 << FRAGMENT_BITS));
+            return position_of(namespace, next.unwrap_or(fragment_end));
         }
         let id = self.log.last_transfer_id % TRANSFER_ID_MAX + 1;
         self.log.last_transfer_id = id;

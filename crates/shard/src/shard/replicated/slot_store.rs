@@ -3,12 +3,12 @@
 
 use ringhold_cluster::codec::Decode;
 use ringhold_cluster::replication::effect_buffer::EffectBytes;
-use ringhold_cluster::replication::message::Stamp;
-use ringhold_cluster::replication::{ApplyError, SlotStore, StoreRole};
+use ringhold_cluster::replication::message::{ScanRange, Stamp};
+use ringhold_cluster::replication::{ApplyError, Digest, SlotStore, StoreRole};
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_store::collection::{Built, Collection, DeltaWriter, Kind, imported, is_valid_packed};
-use ringhold_store::entry::{Decision, Lookup, Outcome, Put, Role, Value};
+use ringhold_store::entry::{Change, Decision, Log, Lookup, Outcome, Put, Role, Value};
 use ringhold_store::hash::KeyHash;
 use ringhold_store::shard::{Probe, Shard, Target};
 use ringhold_types::entry::Version;
@@ -35,8 +35,10 @@ const VERSION_GAP_COUNT: u64 = 61;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Holding {
     Everything,
-    /// Only what a transfer has sent so far.
-    Part,
+    /// Only what a transfer has sent so far, and outdated entries from the cursor `compared` on.
+    Part {
+        compared: u64,
+    },
 }
 
 /// The [`SlotStore`] through which replication reads and modifies a shard's data.
@@ -119,6 +121,12 @@ impl ReplicaStore<'_, '_> {
         // An operation must not stop halfway, even if other shards have taken the memory since.
         self.shard.set_overdraft(true);
         let applied = changes.iter().enumerate().try_for_each(|(number, change)| {
+            if let Holding::Part { compared } = holding
+                && compared < ScanRange::ALL.end
+                && self.skip_uncompared(slot, change, compared)?
+            {
+                return Ok(());
+            }
             // A partly applied operation invalidates the replica.
             let changed = self.change(slot, clock, change, holding);
             changed.map_err(|error| if number == 0 { error } else { ApplyError::Malformed })
@@ -169,7 +177,7 @@ impl ReplicaStore<'_, '_> {
                 Ok(true)
             }
             // The scan has yet to reach the key.
-            Lookup::Miss if holding == Holding::Part => Ok(false),
+            Lookup::Miss if holding != Holding::Everything => Ok(false),
             Lookup::Hit(_) | Lookup::Miss | Lookup::Expired => Err(ApplyError::Malformed),
         }
     }
@@ -203,7 +211,7 @@ impl ReplicaStore<'_, '_> {
             return Ok(());
         }
         let (nothing, mut delta) = (DeltaWriter::new(delta.kind()), delta);
-        if holding == Holding::Part && version != previous {
+        if holding != Holding::Everything && version != previous {
             mark("collection.edited-in-transfer");
             if without(Rule::DeltaInTransfer) {
                 delta = nothing.delta();
@@ -241,6 +249,10 @@ impl ReplicaStore<'_, '_> {
 
     fn clear_namespace(&mut self, namespace: NamespaceId, slot: Slot) {
         self.shard.clear(namespace, slot, self.log);
+        self.clear_namespace_records(namespace, slot);
+    }
+
+    pub(super) fn clear_namespace_records(&mut self, namespace: NamespaceId, slot: Slot) {
         self.log.with_removals(|removals, now| removals.note_clear(namespace, slot, now));
         self.log.leases.end_slot(namespace, slot);
         self.log.intents.erase(namespace, slot, self.shard, self.log.now.instant);
@@ -375,9 +387,9 @@ impl SlotStore for ReplicaStore<'_, '_> {
         }
     }
 
-    fn apply_part(&mut self, slot: Slot, effect: &[u8]) -> Result<(), ApplyError> {
+    fn apply_part(&mut self, slot: Slot, effect: &[u8], compared: u64) -> Result<(), ApplyError> {
         self.log.with_removals(|removals, now| removals.note_sync(slot, now));
-        self.apply_changes(slot, effect, Holding::Part)
+        self.apply_changes(slot, effect, Holding::Part { compared })
     }
 
     fn is_loaded(&self, slot: Slot, generation: Generation) -> bool {
@@ -385,9 +397,17 @@ impl SlotStore for ReplicaStore<'_, '_> {
     }
 
     fn clear(&mut self, slot: Slot) {
-        self.log.loading.remove(&slot);
         let namespaces: Vec<NamespaceId> = self.shard.namespaces().collect();
         namespaces.into_iter().for_each(|namespace| self.shard.clear(namespace, slot, self.log));
+        self.clear_records(slot);
+    }
+
+    fn clear_records(&mut self, slot: Slot) {
+        self.log.loading.remove(&slot);
+        // Watches must end, because this member will not see the next changes.
+        for namespace in self.shard.namespaces() {
+            self.log.append(namespace, slot, Change::Clear);
+        }
         self.log.with_removals(|removals, now| removals.note_sync(slot, now));
         self.log.leases.invalidate_slot(slot);
         self.log.receipts.clear(slot, self.shard);
@@ -424,13 +444,25 @@ impl SlotStore for ReplicaStore<'_, '_> {
         self.shard.set_role(slot, role);
     }
 
+    fn remove_range(&mut self, slot: Slot, range: ScanRange) {
+        self.remove_entries(slot, range);
+    }
+
+    fn digest(&self, slot: Slot, range: ScanRange, len_max: usize) -> Digest {
+        self.digest_range(slot, range, len_max)
+    }
+
     fn scan(
         &mut self,
         slot: Slot,
-        cursor: Option<u64>,
+        range: ScanRange,
         emit: &mut dyn FnMut(EffectBytes),
     ) -> Option<u64> {
-        self.scan_step(slot, cursor.unwrap_or(0), emit)
+        self.scan_step(slot, range, emit)
+    }
+
+    fn scan_records(&self, slot: Slot, emit: &mut dyn FnMut(EffectBytes)) {
+        self.emit_records(slot, emit);
     }
 
     fn stamp(&self, slot: Slot) -> Stamp {

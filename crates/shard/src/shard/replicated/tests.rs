@@ -3,10 +3,12 @@
 mod collections;
 mod patches;
 mod removals;
+mod resync;
 
 use ringhold_cluster::map::command::{Batch, Command};
 use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::map::{FIRST_MEMBER, Map};
+use ringhold_cluster::replication::message::ScanRange;
 use ringhold_cluster::replication::{Admission, ApplyError, SlotStore as _, StoreRole};
 use ringhold_request::invalidation::Invalidations;
 use ringhold_store::budget::{Budget, EngineConfig, Geometry};
@@ -28,6 +30,10 @@ use crate::shard::receipts::{RECEIPT_TTL, ReceiptId};
 use crate::shard::testing::{
     SEED, START, bare_shard, exchange, later, pair, shard, view_of, with_newcomer,
 };
+
+fn from_cursor(cursor: Option<u64>) -> ScanRange {
+    ScanRange { start: cursor.unwrap_or(0), ..ScanRange::ALL }
+}
 
 fn key(namespace: u16, bytes: &[u8]) -> Key<'_> {
     Key { namespace: NamespaceId(namespace), bytes, at: HashSeed::new(SEED).key(bytes) }
@@ -87,7 +93,7 @@ fn scan_produces_an_identical_replica() {
     loop {
         let mut effects = Vec::new();
         from.with_replication(START, |_, store, _| {
-            cursor = store.scan(slot, cursor, &mut |effect| effects.push(effect));
+            cursor = store.scan(slot, from_cursor(cursor), &mut |effect| effects.push(effect));
         });
         let len: usize = effects.iter().map(|effect| effect.len()).sum();
         assert!(len < SCAN_STEP_LEN + 60_000, "a scan step is bounded");

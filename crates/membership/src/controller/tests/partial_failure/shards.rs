@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::effect_buffer::EffectBytes;
-use ringhold_cluster::replication::message::Stamp;
+use ringhold_cluster::replication::message::{ScanRange, Stamp};
 use ringhold_cluster::replication::{
-    Additions, ApplyError, Event, Executed, GatedReply, Outbox, Proposals, Release, Replicas,
-    SlotStore, StoreRole, Ticket,
+    Additions, ApplyError, Digest, Event, Executed, GatedReply, Outbox, Proposals, Release,
+    Replicas, SlotStore, StoreRole, Ticket,
 };
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
@@ -44,10 +44,18 @@ impl SlotStore for Numbers {
 
     fn set_role(&mut self, _slot: Slot, _kept: StoreRole) {}
 
+    fn remove_range(&mut self, _slot: Slot, _range: ScanRange) {
+        unreachable!("the map has no feature version 4")
+    }
+
+    fn digest(&self, _slot: Slot, _range: ScanRange, _len_max: usize) -> Digest {
+        unreachable!("the map has no feature version 4")
+    }
+
     fn scan(
         &mut self,
         slot: Slot,
-        _cursor: Option<u64>,
+        _range: ScanRange,
         emit: &mut dyn FnMut(EffectBytes),
     ) -> Option<u64> {
         emit(self.effect(slot));

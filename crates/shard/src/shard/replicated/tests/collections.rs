@@ -85,11 +85,13 @@ fn collections_are_transferred_in_chunks_while_they_are_edited() {
             parts.push(edit_effect(key, previous, state_of(&source, key).unwrap().0, &delta));
         }
         source.with_replication(NOW, |_, store, _| {
-            cursor = store.scan(slot, cursor, &mut |part| parts.push(part.to_vec()));
+            cursor = store.scan(slot, from_cursor(cursor), &mut |part| parts.push(part.to_vec()));
         });
         for part in parts {
             assert!(part.len() < 2 * PART_LEN);
-            target.with_replication(NOW, |_, store, _| store.apply_part(slot, &part).unwrap());
+            target.with_replication(NOW, |_, store, _| {
+                store.apply_part(slot, &part, u64::MAX).unwrap();
+            });
         }
     }
     assert!(keys.iter().all(|key| state_of(&source, *key) == state_of(&target, *key)));

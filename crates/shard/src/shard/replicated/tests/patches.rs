@@ -69,7 +69,7 @@ fn backup_applies_only_a_patch_that_fits_its_version() {
     let early = patch_effect(Version(1), patch);
     assert_eq!(apply(&mut backup, slot, &early), Err(ApplyError::Malformed));
     // A transfer has yet to reach the key.
-    backup.with_replication(NOW, |_, store, _| store.apply_part(slot, &early).unwrap());
+    backup.with_replication(NOW, |_, store, _| store.apply_part(slot, &early, u64::MAX).unwrap());
     assert_eq!(value_of(backup.peek(key, NOW)), None);
     store(&mut backup, key, b"a");
     let version = value_of(backup.peek(key, NOW)).unwrap().1;
