@@ -20,6 +20,7 @@ pub mod memory;
 mod messaging;
 pub mod node;
 pub(crate) mod operator;
+mod partial;
 mod pipelines;
 mod replica_reads;
 pub(crate) mod replicas;
@@ -211,7 +212,7 @@ pub struct Cluster {
 }
 
 /// The cluster systems that `--system` can select.
-pub const ENTRIES: [SystemEntry; 16] = [
+pub const ENTRIES: [SystemEntry; 17] = [
     SystemEntry {
         name: "cluster",
         description: "the Ringhold cluster under all faults that it must tolerate",
@@ -278,6 +279,7 @@ pub const ENTRIES: [SystemEntry; 16] = [
     pipelines::STRAGGLERS,
     pipelines::FAR,
     rolling::ENTRY,
+    partial::ENTRY,
 ];
 
 const WEIGHTS: Weights = Weights {
@@ -752,7 +754,7 @@ impl System for Cluster {
         let Some(map) = newest_map(world) else {
             return Ok(());
         };
-        replicas::compare(&nodes(world).collect::<Vec<_>>(), map, world.history().layout)?;
+        replicas::compare(&nodes(world).collect::<Vec<_>>(), map)?;
         self.votes_until.map_or(Ok(()), |until| votes::check_progress(world, until))?;
         balance::check(&map.balancing)?;
         self.check_messaging(world)?;

@@ -172,6 +172,8 @@ impl Connection {
 struct Link {
     cuts: u32,
     slowed_by: Duration,
+    /// The length above which a frame is lost, with all that follows on its connection.
+    frame_len_max: Option<usize>,
 }
 
 /// All links and connections.
@@ -231,6 +233,16 @@ impl Network {
 
     pub(crate) fn slow(&mut self, from: HostId, to: HostId, by: Duration) {
         self.link(from, to).slowed_by = by;
+    }
+
+    pub(crate) fn limit_frames(&mut self, from: HostId, to: HostId, len_max: Option<usize>) {
+        self.link(from, to).frame_len_max = len_max;
+    }
+
+    /// Returns whether the link from one host to another loses `item` because of its length.
+    pub(crate) fn is_too_long(&self, from: HostId, to: HostId, item: &Item) -> bool {
+        let len_max = self.links[from.idx() * self.hosts + to.idx()].frame_len_max;
+        matches!((item, len_max), (Item::Bytes(bytes), Some(len_max)) if bytes.len() > len_max)
     }
 
     /// Returns a random delay for the next frame on a link, in nanoseconds.

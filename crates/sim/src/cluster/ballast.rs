@@ -27,12 +27,12 @@ const CONN: ConnId = ConnId(1);
 /// The progress of writing the keys, which are numbered from 0.
 #[derive(Debug, Default)]
 pub(super) struct Ballast {
-    count: u32,
+    pub(super) count: u32,
     is_started: Cell<bool>,
     replied: Cell<u32>,
 }
 
-fn name_of(key: u32) -> String {
+pub(super) fn name_of(key: u32) -> String {
     static TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
         let mut tags = vec![None; usize::from(SLOTS_FEW)];
         for tag in (0..).take(1 << 18) {

@@ -97,6 +97,10 @@ pub(super) struct Observations {
     /// The shortest time that each shape has taken on each node.
     durations: BTreeMap<(Shape, HostId), Duration>,
     round_trip: Duration,
+    /// Time that the clients add to their pauses, to make a run cheaper.
+    pub(super) extra_pause: Duration,
+    /// The longest time that a pipeline has taken on each node, and its start.
+    pub(super) slowest: BTreeMap<HostId, (Duration, Moment)>,
 }
 
 pub(super) fn add_clients(world: &mut World, mix: &Mix, conditions: &Rc<Conditions>) {

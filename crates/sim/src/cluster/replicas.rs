@@ -1,48 +1,51 @@
 //! Checks that the replicas of each slot are equal (S6 in docs/design/replication.md, section 16).
 //!
-//! In-sync members at the same log position must hold the same entries, apart from entries with an
-//! expiry.
+//! In-sync members at the same log position must hold the same entries, apart from entries that may
+//! have expired.
+
+use std::collections::BTreeSet;
 
 use ringhold_cluster::map::Map;
-use ringhold_store::entry::{Lookup, ValueRef};
-use ringhold_store::hash::HashSeed;
-use ringhold_types::entry::Deadlines;
+use ringhold_store::entry::ValueRef;
 use ringhold_types::id::{NamespaceId, Seq};
 use ringhold_types::slot::Slot;
-use ringhold_types::time::UnixTime;
+use ringhold_types::time::{Duration, UnixTime};
 
 use crate::check::Anomaly;
-use crate::cluster::node::{HASH_SEED, Node};
-use crate::cluster::{KEYS_MAX, name_of};
-use crate::history::Layout;
+use crate::cluster::node::Node;
+
+/// No run lasts this long, whatever its clocks do.
+pub(super) const TTL_BEYOND_RUN: Duration = Duration::from_secs(10 * 365 * 86_400);
 
 /// One entry of a replica.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Entry {
-    key: u32,
+    key: String,
     version: u64,
+    deadline: Option<UnixTime>,
     value: Vec<u8>,
 }
 
-/// Compares the in-sync replicas of every slot that holds keys.
+/// Compares the in-sync replicas of every slot.
 ///
 /// # Errors
 ///
 /// Returns `copies-differ` if two replicas at the same position differ.
-pub(crate) fn compare(nodes: &[&Node], map: &Map, layout: Layout) -> Result<(), Anomaly> {
-    for (_, slot) in layout.groups() {
+pub(crate) fn compare(nodes: &[&Node], map: &Map) -> Result<(), Anomaly> {
+    for slot in map.slots() {
         let is_in_sync = |node: &&&Node| {
             node.controller().me().is_some_and(|me| map.slot(slot).isr.contains(&me))
                 && node.controller().map().slot(slot).ver == map.slot(slot).ver
         };
-        let mut replicas: Vec<(Seq, Vec<Entry>)> = Vec::new();
+        let mut replicas: Vec<(Seq, BTreeSet<Entry>)> = Vec::new();
         for node in nodes.iter().filter(is_in_sync) {
-            let Some(replica) = replica_of(node, slot, layout) else { continue };
+            let Some(replica) = replica_of(node, slot) else { continue };
             let other = replicas.iter().find(|other| other.0 == replica.0);
             if let Some(other) = other.filter(|other| other.1 != replica.1) {
-                let difference = |of: &[Entry], others: &[Entry]| {
-                    let difference = of.iter().filter(|entry| !others.contains(entry));
-                    difference.map(|entry| (entry.key, entry.version)).collect::<Vec<_>>()
+                let difference = |of: &BTreeSet<Entry>, others| {
+                    Vec::from_iter(
+                        of.difference(others).map(|it| (it.key.clone(), it.version, it.deadline)),
+                    )
                 };
                 let text = format!(
                     "{slot:?} at {:?}: only one replica has {:?}, only the other has {:?}",
@@ -60,28 +63,29 @@ pub(crate) fn compare(nodes: &[&Node], map: &Map, layout: Layout) -> Result<(), 
 
 /// Returns the last sequence number and the entries of a node's replica. Returns `None` if the node
 /// has always been the only member.
-fn replica_of(node: &Node, slot: Slot, layout: Layout) -> Option<(Seq, Vec<Entry>)> {
+fn replica_of(node: &Node, slot: Slot) -> Option<(Seq, BTreeSet<Entry>)> {
     let shard = node.shards().read(node.shards().shard_of(slot));
     let last = shard.replicas()?.last(slot);
-    let seed = HashSeed::new(HASH_SEED);
-    let entry = |key: u32| {
-        let name = name_of(key);
-        let (bytes, mut at) = (name.as_bytes(), seed.key(name.as_bytes()));
-        at.slot = slot;
-        let found = shard.store().peek(NamespaceId::DEFAULT, bytes, at, UnixTime(0));
-        let Lookup::Hit(entry) = found else { return None };
-        if entry.deadlines() != Deadlines::NEVER {
+    let mut entries = BTreeSet::new();
+    shard.store().scan(NamespaceId::DEFAULT, slot, 0, usize::MAX, UnixTime(0), |entry| {
+        let (version, deadline) = (entry.version().0, entry.deadlines().hard);
+        // A version is about the time of the write, in microseconds.
+        if deadline.is_some_and(|it| it < UnixTime(version / 1000).after(TTL_BEYOND_RUN / 2)) {
             // A replica synced after the deadline does not receive the entry, although the primary
             // may still hold it.
-            return None;
+            return;
         }
         let value = match (entry.collection(UnixTime(0)), entry.value()) {
             (Some(view), _) => view.contents().delta().bytes().to_vec(),
             (None, ValueRef::Bytes(bytes)) => bytes.to_vec(),
             (None, ValueRef::Large(large)) => large.chunks().collect::<Vec<_>>().concat(),
         };
-        Some(Entry { key, version: entry.version().0, value })
-    };
-    let keys = (0..KEYS_MAX).filter(|&key| layout.slot_of(key) == slot);
-    Some((last, keys.filter_map(entry).collect()))
+        entries.insert(Entry {
+            key: entry.key().escape_ascii().to_string(),
+            version,
+            deadline,
+            value,
+        });
+    });
+    Some((last, entries))
 }

@@ -464,7 +464,7 @@ impl System for Restarts {
             return Err(Anomaly { kind: "lost-in-planned-stop", text: format!("{config:?}") });
         }
         self.full.iter().try_for_each(|it| it.check(world))?;
-        replicas::compare(&nodes(world).collect::<Vec<_>>(), map, world.history().layout)
+        replicas::compare(&nodes(world).collect::<Vec<_>>(), map)
     }
 
     fn minimums(&self) -> &'static [Minimum] {

@@ -103,7 +103,7 @@ struct Rolling {
     evicted: Vec<u64>,
 }
 
-fn pick<T: Copy>(prng: &mut Prng, choices: &[T]) -> T {
+pub(super) fn pick<T: Copy>(prng: &mut Prng, choices: &[T]) -> T {
     choices[usize::try_from(prng.below(choices.len() as u64)).expect("an index fits")]
 }
 

@@ -27,6 +27,9 @@ pub fn changes(old: &Map, new: &Map) -> String {
     for &member in before.iter().filter(|member| !after.contains(member)) {
         write(format!(", - {}", name(member)));
     }
+    if old.slow_members() != new.slow_members() {
+        write(format!(", slow {:?}", Vec::from_iter(new.slow_members().iter().copied().map(name))));
+    }
     let mut by_change: BTreeMap<String, (Slot, usize, Vec<u32>)> = BTreeMap::new();
     for slot in new.changed_since(old) {
         let change =

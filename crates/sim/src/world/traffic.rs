@@ -34,6 +34,15 @@ impl World {
         self.network.slow(from, to, by);
     }
 
+    /// Makes the link from one host to another lose large packets, or ends that.
+    pub(crate) fn limit_frames(&mut self, from: HostId, to: HostId, len_max: Option<usize>) {
+        self.note(|| format!("limit frames from {from} to {to} to {len_max:?}"));
+        self.network.limit_frames(from, to, len_max);
+        for handle in self.network.between(from, to) {
+            self.schedule_retransmit(handle);
+        }
+    }
+
     /// Resets the connections between two hosts.
     ///
     /// Each end is notified at a different time. For one connection in four only one end is
@@ -204,7 +213,7 @@ impl World {
         }
         let has_waiting = !lane.waiting.is_empty();
         let is_passable = !self.network.is_cut(sender, receiver) && self.host(receiver).is_up;
-        if has_waiting || !is_passable {
+        if has_waiting || !is_passable || self.network.is_too_long(sender, receiver, &item) {
             self.start_ack_timeout(handle, from);
             if let Some(connection) = self.network.get(handle) {
                 connection.lane_from(from).waiting.push_back(item);
@@ -363,6 +372,12 @@ impl World {
             }
             let Some(connection) = self.network.get(handle) else { return };
             let Some(item) = connection.lane_from(from).waiting.pop_front() else { return };
+            if self.network.is_too_long(sender, receiver, &item) {
+                let connection =
+                    self.network.get(handle).expect("the connection was looked up above");
+                connection.lane_from(from).waiting.push_front(item);
+                return self.start_ack_timeout(handle, from);
+            }
             self.receive(handle, from.other(), item);
         }
     }

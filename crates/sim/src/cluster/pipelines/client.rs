@@ -151,12 +151,14 @@ impl Client {
             self.close(now, out);
         } else if sent.received.len() == sent.pipeline.replies.len() {
             out.cover("pipeline.completed");
+            let took = now.since(sent.sent_at.0);
+            let slowest = seen.slowest.entry(self.host).or_default();
+            *slowest = (took, sent.sent_at.1).max(*slowest);
             if let Some(shape) = sent.shape {
-                let took = now.since(sent.sent_at.0);
                 let shortest = seen.durations.entry((shape, self.host)).or_insert(took);
                 *shortest = took.min(*shortest);
             }
-            self.pause(State::Idle, now, out);
+            self.pause(State::Idle, now.after(seen.extra_pause), out);
         }
     }
 }
