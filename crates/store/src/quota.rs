@@ -123,7 +123,8 @@ pub(crate) enum Excess {
     /// Writes have borrowed or overdrawn it. Ticks evict the excess.
     Written,
     /// The node has become the primary of more slots, or there has been a
-    /// [refill](crate::budget::Refill). The entries have fitted a quota before, so only writes evict.
+    /// [refill](crate::budget::Refill). The entries have fitted a quota before, so only writes
+    /// evict.
     Tolerated,
 }
 

@@ -191,7 +191,8 @@ impl Arbiter {
             return Decision::Grant(Box::new(command));
         }
         if map.is_slow(by) && self.is_fresh(now, suspect) {
-            // The fault is known to be on the reporter's side. It repeats a report that still applies.
+            // The fault is known to be on the reporter's side. It repeats a report that still
+            // applies.
             return Decision::Hold;
         }
         if let Some(hold) = self.holds.get_mut(&report) {

@@ -87,8 +87,8 @@ impl DeadNodeDetector {
     /// Appends `DeclareDead` for each member that has been unresponsive for [`META_DEAD`], unless
     /// too many members are unresponsive at once or the member may serve without a metadata lease.
     ///
-    /// A member that may only be stalled gets longer if the cluster needs its replicas, and no limit
-    /// if its death would lose entries that may not be evicted. Returns the members to probe,
+    /// A member that may only be stalled gets longer if the cluster needs its replicas, and no
+    /// limit if its death would lose entries that may not be evicted. Returns the members to probe,
     /// because one that has exited has nothing to bring back.
     pub(crate) fn declare(
         &mut self,

@@ -7,8 +7,8 @@
 //! its own map has reached that index. It has therefore seen every change of primary that the
 //! grantor had seen.
 //!
-//! On a slow link, a lease would end before its reply arrives. The grantor then extends both times by
-//! the round trip that it has measured.
+//! On a slow link, a lease would end before its reply arrives. The grantor then extends both times
+//! by the round trip that it has measured.
 //!
 //! Invariant: `GRANT ≥ LEASE × (1 + 2ρ)`, where ρ bounds the drift between two clocks.
 
@@ -146,8 +146,8 @@ impl Peer {
             (round_trip > ROUND_TRIP_PROMPT_MAX).then(|| self.slow_since.unwrap_or(now));
     }
 
-    /// Returns the extension of the leases that this peer is granted. The late replies after a stall
-    /// arrive together, and cause none.
+    /// Returns the extension of the leases that this peer is granted. The late replies after a
+    /// stall arrive together, and cause none.
     fn extension_ms(&self) -> Option<u16> {
         let (arrived_at, round_trip) = self.last_reply?;
         let is_lasting = arrived_at.since(self.slow_since?) >= LEASE;

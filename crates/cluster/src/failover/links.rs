@@ -1,9 +1,10 @@
 //! Judges the links to peers that send heartbeats (docs/design/partial-failures.md).
 //!
 //! A link is *late* if its round trips are long, and *stalled* if data makes no progress on it.
-//! Heartbeats cannot show a stall, because they are small and have a connection and a thread of their
-//! own. While a node serves requests, it therefore sends probes that fill a packet, along the path of
-//! its operations. The leader decides which end of a link is [at fault](super::slow_members).
+//! Heartbeats cannot show a stall, because they are small and have a connection and a thread of
+//! their own. While a node serves requests, it therefore sends probes that fill a packet, along the
+//! path of its operations. The leader decides which end of a link is [at
+//! fault](super::slow_members).
 
 use std::collections::BTreeMap;
 
@@ -72,7 +73,8 @@ struct Link {
     stalled_at: Option<Instant>,
     /// Since when every round trip has been too long.
     late_since: Option<Instant>,
-    /// Whether the peer is silent or a probe is overdue. `None` for a witness, which gets no probes.
+    /// Whether the peer is silent or a probe is overdue. `None` for a witness, which gets no
+    /// probes.
     is_failing: Option<bool>,
 }
 

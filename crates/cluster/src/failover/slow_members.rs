@@ -1,8 +1,9 @@
 //! Decides on the leader which members are slow (docs/design/partial-failures.md).
 //!
 //! A faulty [link](super::links) counts against both of its ends. The member that has more of them
-//! than each of its peers is marked as slow in the map. Its peers then take its slots, and placement
-//! gives it none until its links have recovered. If all links are alike, no member is marked.
+//! than each of its peers is marked as slow in the map. Its peers then take its slots, and
+//! placement gives it none until its links have recovered. If all links are alike, no member is
+//! marked.
 
 #[cfg(test)]
 mod tests;

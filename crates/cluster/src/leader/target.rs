@@ -26,8 +26,8 @@ const QUIET_MIN: Duration = Duration::from_secs(10);
 pub struct TargetPlacement(Vec<TargetOwners>);
 
 impl TargetPlacement {
-    /// Computes the target for `map`, assuming that every data node is reachable unless it is marked
-    /// as slow. This runs placement for all slots.
+    /// Computes the target for `map`, assuming that every data node is reachable unless it is
+    /// marked as slow. This runs placement for all slots.
     #[must_use]
     pub fn of(map: &Map) -> Self {
         let data_nodes = map.nodes().filter(|(_, record)| record.is_live_data_node());

@@ -37,7 +37,8 @@ impl Map {
         let first = u64::from(cluster_incarnation) << LOG_LEN_LOG2_MAX;
         let idx = MapIdx(first.max(self.idx.0.saturating_add(1)));
         let mut map = Self { idx, cluster_incarnation, ..self.clone() };
-        // The lost log may have ended a retention, after which its primaries stopped counting writes.
+        // The lost log may have ended a retention, after which its primaries stopped counting
+        // writes.
         map.version_4_mut().into_iter().for_each(|state| state.retentions.clear());
         let skipped = EPOCHS_SKIPPED * u64::from(cluster_incarnation - self.cluster_incarnation);
         map.change_slots(&self.slots().collect(), self.idx, |config, _| {

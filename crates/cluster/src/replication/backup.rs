@@ -275,7 +275,8 @@ impl Replicas {
         }
     }
 
-    /// Takes the role `Syncing` in `session`, and returns whether it did. Leaves the store as it is.
+    /// Takes the role `Syncing` in `session`, and returns whether it did. Leaves the store as it
+    /// is.
     pub(super) fn accept_transfer(
         &mut self,
         session: Session,

@@ -27,8 +27,8 @@ use super::{Outbox, Replicas, SlotStore, StoreRole};
 use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
 
-/// Bytes of entries per digest. A digest takes about 13 bytes, and a change resends its whole range,
-/// so this is the cheapest length if 1% of entries of 100 bytes change.
+/// Bytes of entries per digest. A digest takes about 13 bytes, and a change resends its whole
+/// range, so this is the cheapest length if 1% of entries of 100 bytes change.
 const RANGE_LEN: usize = 384;
 /// The primary stops hashing a range at this many bytes, since the target cannot have as many. The
 /// margin is for entries that the two store in different forms.

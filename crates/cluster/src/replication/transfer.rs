@@ -29,7 +29,8 @@ const STEPS_MAX: usize = 64;
 const SLOW_RATE: usize = 5;
 
 impl Transfer {
-    /// Returns how long the last step may delay the next message. A large value extends its timeout.
+    /// Returns how long the last step may delay the next message. A large value extends its
+    /// timeout.
     pub(super) fn transmit_time(&self) -> Duration {
         Duration::from_micros((self.step_len / SLOW_RATE) as u64)
     }

@@ -14,8 +14,8 @@ use ringhold_types::time::{Duration, Instant};
 
 use super::{Controller, Destination, Output, member_of, send};
 
-/// How long a node without a working link holds back its failure reports. If it took its peers' slots,
-/// their entries could not leave it again.
+/// How long a node without a working link holds back its failure reports. If it took its peers'
+/// slots, their entries could not leave it again.
 const ISOLATION_WAIT: Duration = Duration::from_secs(5);
 
 /// What a node knows about the progress of its peers.
@@ -101,7 +101,8 @@ impl Controller {
     /// Returns whether this follower ignores the Raft messages of voter `id`, because its link to
     /// that member is faulty and the other voters can form a quorum.
     ///
-    /// Raft's heartbeats are small, so they would keep a leader in office that gets no report through.
+    /// Raft's heartbeats are small, so they would keep a leader in office that gets no report
+    /// through.
     pub(super) fn shuns_voter(&self, now: Instant, id: RaftId) -> bool {
         let Some(log) = self.log.as_ref().filter(|log| !log.is_leader()) else { return false };
         let is_faulty =

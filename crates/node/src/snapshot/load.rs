@@ -37,7 +37,8 @@ pub struct LoadRequest {
 pub enum Purpose {
     /// The slots are lost, and will be served from these entries.
     Restore,
-    /// Other members serve the slots, and will send what differs. Any part of the entries is of use.
+    /// Other members serve the slots, and will send what differs. Any part of the entries is of
+    /// use.
     Resync,
 }
 

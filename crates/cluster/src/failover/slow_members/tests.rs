@@ -1,3 +1,5 @@
+//! Which member the reports of faulty links point to.
+
 use ringhold_types::id::{Incarnation, MapIdx, NodeId};
 
 use super::*;

@@ -100,8 +100,8 @@ impl ReplicaStore<'_, '_> {
         (start < end).then_some((namespace, start..end))
     }
 
-    /// Returns the time at which a scan sees the slot. A pending write needs its key even if that has
-    /// expired since.
+    /// Returns the time at which a scan sees the slot. A pending write needs its key even if that
+    /// has expired since.
     fn scan_clock(&self, slot: Slot) -> UnixTime {
         UnixTime(self.clocks.of(slot, self.log.now).min(self.log.intents.clock_us_min(slot)) / 1000)
     }

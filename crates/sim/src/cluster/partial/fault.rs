@@ -24,7 +24,7 @@ pub(super) enum Kind {
     /// One node stops running for a few seconds.
     Stall,
     /// One node is cut off from the others for a few seconds.
-    Partition,
+    Isolation,
     /// One node saves a snapshot, and restarts.
     Restart,
     /// Every node stalls again and again, for 0.6 to 0.9 s.
@@ -37,7 +37,7 @@ impl Kind {
             0 | 1 => Self::Delay,
             2 | 3 => Self::LargePackets,
             4 => Self::Stall,
-            5 => Self::Partition,
+            5 => Self::Isolation,
             6 => Self::Restart,
             _ => Self::Starvation,
         }
@@ -82,7 +82,7 @@ impl Fault {
                 links.iter().for_each(|&(from, to)| world.limit_frames(from, to, Some(len_max)));
             }
             Kind::Stall => world.pause(victim, PauseKind::Between),
-            Kind::Partition => links.iter().for_each(|&(from, to)| world.cut(from, to)),
+            Kind::Isolation => links.iter().for_each(|&(from, to)| world.cut(from, to)),
             Kind::Restart => {
                 let node = world.machine_mut::<Node>(victim).expect("the node is running");
                 node.stop(HandOver::Primaries, None);
@@ -94,7 +94,7 @@ impl Fault {
         }
         let length = match kind {
             Kind::Delay | Kind::LargePackets | Kind::Starvation => LASTING,
-            Kind::Stall | Kind::Partition | Kind::Restart => between(&mut prng, 700, 5000),
+            Kind::Stall | Kind::Isolation | Kind::Restart => between(&mut prng, 700, 5000),
         };
         Self { kind, victim, links, until: now.after(length), turns, prng }
     }
@@ -122,7 +122,7 @@ impl Fault {
             Kind::Delay => links.for_each(|(from, to)| world.slow(from, to, Duration::ZERO)),
             Kind::LargePackets => links.for_each(|(from, to)| world.limit_frames(from, to, None)),
             Kind::Stall => world.resume(self.victim),
-            Kind::Partition => links.for_each(|(from, to)| world.heal(from, to)),
+            Kind::Isolation => links.for_each(|(from, to)| world.heal(from, to)),
             Kind::Restart if !world.host(self.victim).has_process() => world.start(self.victim),
             Kind::Restart | Kind::Starvation => {}
         }
