@@ -20,6 +20,7 @@ mod format;
 mod hotkeys;
 mod key;
 mod keys;
+mod listeners;
 mod log;
 mod manual;
 mod memory;

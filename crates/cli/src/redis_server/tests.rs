@@ -80,6 +80,28 @@ fn image_serves_redis_port_with_its_password_and_keeps_the_peer_port_private() {
 }
 
 #[test]
+fn bind_and_port_0_govern_every_listener() {
+    let image = "RINGHOLD_HTTP=0.0.0.0:1|RINGHOLD_RESP_CLUSTER=:2|RINGHOLD_MEMCACHED=[::]:3|\
+        RINGHOLD_ADMIN=192.0.2.9:4|RINGHOLD_PEER=0.0.0.0:5|ringhold";
+    let local =
+        ["http=127.0.0.1:1 ", "cluster=127.0.0.1:2 ", "memcached=[::1]:3 ", "admin=127.0.0.1:4 "];
+    for (line, expected) in [
+        ("redis-server|--bind|127.0.0.1", &local[..]),
+        ("serve|--port|0|--unixsocket|/s", &local),
+        (
+            "serve|--bind|127.0.0.1|192.0.2.1",
+            &["http=192.0.2.1:1,127.0.0.1:1 ", "peer=192.0.2.1:5 "],
+        ),
+        ("redis-server|--bind|*", &["http=0.0.0.0:1 ", "admin=192.0.2.9:4 ", "peer=127.0.0.1:5 "]),
+        ("redis-server|--port|0|--unixsocket|/s", &["http=none", "cluster=none", "admin=none"]),
+        ("redis-server|--bind|127.0.0.1|--http|0.0.0.0:9", &["!--http="]),
+    ] {
+        check(&format!("{image}|{line}"), expected);
+    }
+    check("ringhold|redis-server|--bind|*", &["!--http"]);
+}
+
+#[test]
 fn setting_that_cannot_be_kept_is_refused_with_its_remedy() {
     for (flags, remedy) in [
         ("--appendonly|yes", "--snapshot-dir"),

@@ -10,6 +10,7 @@ use super::directives::Directive;
 use super::table::{Rule, Value, rule_of};
 use super::{PASSWORD_VARIABLES, Variables};
 use crate::format::escaped;
+use crate::listeners::{NO_LISTENER, confined};
 
 const REDIS_PORT: u16 = 6379;
 const RINGHOLD_PORT: u16 = 7379;
@@ -234,13 +235,33 @@ impl<'a> Translator<'a> {
             "the Redis settings leave nothing to listen on: set port, tls-port or unixsocket"
         );
         self.set("resp", addresses.join(","));
-        if self.surroundings.is_stand_in && port != REDIS_PORT {
+        self.other_listeners(port);
+        Ok(())
+    }
+
+    /// Keeps the listeners that Redis lacks from reaching further than its own `port`.
+    fn other_listeners(&mut self, port: u16) {
+        let (surroundings, bound) = (self.surroundings, self.last("bind").map(bound_hosts));
+        for flag in ["http", "resp-cluster", "memcached", "admin", "peer"] {
+            let is_closed = port == 0 && flag != "peer";
+            let hosts = if is_closed { Some(&[][..]) } else { bound.as_deref() };
+            let preset = surroundings.variable(flag).map(|it| it.to_string_lossy().into_owned());
+            if is_closed && surroundings.is_stand_in {
+                let all = preset.iter().flat_map(|it| it.split(','));
+                let paths = Vec::from_iter(all.filter(|it| it.starts_with("unix:"))).join(",");
+                self.set(flag, if paths.is_empty() { NO_LISTENER } else { &paths });
+            } else if let Some((preset, hosts)) = preset.zip(hosts) {
+                let mut addresses = confined(&preset, hosts);
+                addresses.truncate(if flag == "peer" { 1 } else { usize::MAX });
+                self.set(flag, addresses.join(","));
+            }
+        }
+        if surroundings.is_stand_in && port != REDIS_PORT {
             // Several servers on one machine differ only in this port.
             ["http", "resp-cluster", "peer"]
                 .into_iter()
                 .for_each(|flag| self.set_default(flag, "127.0.0.1:0"));
         }
-        Ok(())
     }
 
     fn persistence(&mut self) -> anyhow::Result<()> {

@@ -13,6 +13,7 @@ use ringhold::settings::{
 use ringhold_types::quantity::{QuantityError, Size, parse_duration};
 
 use super::memory::{BufferLimits, entries_default};
+use crate::listeners::NO_LISTENER;
 use crate::log::LogArgs;
 
 /// The flags of `serve`. A setting can also come from a `RINGHOLD_…` environment variable or from
@@ -321,7 +322,8 @@ pub(crate) fn settings(args: ServeArgs) -> anyhow::Result<NodeConfig> {
         (&args.memcached, &mut file.memcached),
     ] {
         if let Some(texts) = flag {
-            *addresses = Some(ListenAddress::parse_list(texts).map_err(anyhow::Error::msg)?);
+            let texts = Vec::from_iter(texts.iter().filter(|it| *it != NO_LISTENER).cloned());
+            *addresses = Some(ListenAddress::parse_list(&texts).map_err(anyhow::Error::msg)?);
         }
     }
     let mut config = NodeConfig::from(basic_settings(args.clone(), file.clone()));
@@ -383,7 +385,10 @@ pub(crate) fn settings(args: ServeArgs) -> anyhow::Result<NodeConfig> {
 
 /// Validates a listen address. The text is kept, because a name may stand for several addresses.
 fn listen_address(text: &str) -> Result<String, String> {
-    text.parse::<ListenAddress>().map(|_| text.to_owned())
+    if text != NO_LISTENER {
+        text.parse::<ListenAddress>()?;
+    }
+    Ok(text.to_owned())
 }
 
 /// Merges the settings other than those of [`NodeConfig`]. The client listeners come from `file`.
