@@ -33,6 +33,9 @@ pub use topics::{Reach, Subscriber};
 
 /// Maximum length of a channel, in bytes. It allows the keyspace channel of any key.
 pub const CHANNEL_LEN_MAX: usize = KEY_LEN_MAX + 32;
+/// The channel on which a node tells its Sentinel clients where to connect. They send their
+/// passwords to that address, so no client may publish on it.
+pub const SWITCH_CHANNEL: &[u8] = b"+switch-master";
 /// Maximum length of a published message, in bytes.
 pub const MESSAGE_LEN_MAX: usize = 16 << 20;
 const _: () = assert!(MESSAGE_LEN_MAX < inbox::INBOX_LEN_MAX, "an inbox can hold any message");

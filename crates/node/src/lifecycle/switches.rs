@@ -1,15 +1,13 @@
 //! Tells this node's Sentinel clients when a service names another node.
 
 use ringhold_cluster::map::Map;
-use ringhold_shard::messaging::{Reach, TopicKind};
+use ringhold_shard::messaging::{Reach, SWITCH_CHANNEL, TopicKind};
 
 use crate::commands::server::sentinel::targets;
 use crate::state::NodeState;
 
-const CHANNEL: &[u8] = b"+switch-master";
-
 pub(super) fn announce(before: &Map, map: &Map, node: &NodeState) {
-    if node.broker.subscriber_count(TopicKind::Channel, CHANNEL, Reach::Node) == 0 {
+    if node.broker.subscriber_count(TopicKind::Channel, SWITCH_CHANNEL, Reach::Node) == 0 {
         return;
     }
     let before = targets(before, node);
@@ -17,7 +15,7 @@ pub(super) fn announce(before: &Map, map: &Map, node: &NodeState) {
         if let Some(old) = before.get(&name).filter(|it| (it.host, it.port) != (new.host, new.port))
         {
             let text = format!("{name} {} {} {} {}", old.host, old.port, new.host, new.port);
-            node.broker.notify_local(CHANNEL, text.as_bytes());
+            node.broker.notify_local(SWITCH_CHANNEL, text.as_bytes());
         }
     }
 }

@@ -66,6 +66,7 @@ fn rules_allow_and_refuse_commands() {
         ("~a role=read-only", "GET a; CLIENT ID", "GET b; DEL a; EVAL return 0; CLIENT PAUSE 1"),
         ("%R~* role=read-write -geoadd -config|rewrite", "GET k", "SET k v"),
         ("+@all ~* &a*", "PUBLISH a m", "PUBLISH b m; SPUBLISH b m; SUBSCRIBE b; PSUBSCRIBE *"),
+        ("role=admin", "PUBLISH switch-master m", "PUBLISH +switch-master m"),
         ("+@all ~*", "GET k", "PUBLISH a m; SSUBSCRIBE a"),
         ("&a role=read-write", "PUBLISH a m; GET k", "PUBLISH b m"),
         ("~* +get +@json -@search +json.get -ft._list +xdelex", "GET k", "SET k v"),

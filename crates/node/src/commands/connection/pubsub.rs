@@ -7,7 +7,7 @@ use ringhold_request::glob::Pattern;
 use ringhold_request::limits::REPLY_LEN_MAX;
 use ringhold_shard::messaging::events::KEYSPACE_PREFIX;
 use ringhold_shard::messaging::{
-    CHANNEL_LEN_MAX, MESSAGE_LEN_MAX, Message, MessageKind, TopicKind,
+    CHANNEL_LEN_MAX, MESSAGE_LEN_MAX, Message, MessageKind, SWITCH_CHANNEL, TopicKind,
 };
 use ringhold_shard::transaction::Notice;
 use ringhold_wire::resp::table::CommandId;
@@ -126,6 +126,11 @@ pub(crate) fn spublish(call: &mut Call<'_, '_>) -> CommandResult {
 fn send(call: &mut Call<'_, '_>, kind: MessageKind) -> CommandResult {
     let (channel, payload, broker) = (call.args.get(1), call.args.get(2), &call.node.broker);
     check_name(TopicKind::Channel, channel)?;
+    if channel == SWITCH_CHANNEL {
+        return Err(Failure::text(
+            "NOPERM only nodes may publish on +switch-master: use another channel",
+        ));
+    }
     if payload.len() > MESSAGE_LEN_MAX {
         return Err(Failure::limit_text(
             "ERR the message exceeds 16 MiB: store it under a key and publish the key",

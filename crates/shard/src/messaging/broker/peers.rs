@@ -26,7 +26,7 @@ use crate::messaging::events::EventClasses;
 use crate::messaging::inbox::{Disconnect, Push};
 use crate::messaging::link::{self, Link};
 use crate::messaging::record::Record;
-use crate::messaging::{Awaited, Party, Reach, TopicKind};
+use crate::messaging::{Awaited, Party, Reach, SWITCH_CHANNEL, TopicKind};
 
 /// Interval at which waiters register again. This drops those whose cancellation went to another
 /// primary or overtook their last attempt.
@@ -211,6 +211,8 @@ impl State {
         match record {
             Record::Ping => {}
             Record::Interest { topic, count } => self.topics.set_remote(&topic, from, count),
+            // An older release lets its clients publish there.
+            Record::Publish { message } if *message.channel == *SWITCH_CHANNEL => {}
             Record::Publish { message } => {
                 self.deliver(&message, Reach::Cluster, &mut Awaited::new());
             }
