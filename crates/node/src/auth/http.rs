@@ -28,6 +28,8 @@ pub enum AccessError {
     Throttled,
     /// The user may not use the key in this way.
     Forbidden,
+    /// The command that does the same is disabled.
+    Disabled,
 }
 
 /// The request headers that access control checks.
@@ -105,6 +107,11 @@ impl AccessError {
                  as Authorization: Basic",
             ),
             Self::Throttled => (429, "too-many-logins", "too many failed logins: retry later"),
+            Self::Disabled => (
+                403,
+                "command-disabled",
+                "the Redis command that does the same is disabled: remove it from --disable-command",
+            ),
             Self::Forbidden => {
                 (403, "forbidden", "the user may not do this with this key: ACL LOG shows why")
             }
@@ -130,7 +137,7 @@ impl HttpLogin {
     ///
     /// # Errors
     ///
-    /// Any [`AccessError`] but `Forbidden`.
+    /// Any [`AccessError`] but `Forbidden` and `Disabled`.
     pub fn authenticate(
         &mut self,
         fields: AccessFields<'_>,
@@ -188,6 +195,13 @@ impl HttpAccess {
         request: &Request<'_>,
         node: &NodeState,
     ) -> Result<(), AccessError> {
+        self.check_sender(request, node)?;
+        let is_refused = is_disabled(request.method, node) && !matches!(self, Self::Trusted);
+        if is_refused { Err(AccessError::Disabled) } else { Ok(()) }
+    }
+
+    #[inline]
+    fn check_sender(&mut self, request: &Request<'_>, node: &NodeState) -> Result<(), AccessError> {
         let Request { host, origin, authorization, .. } = *request;
         let fields = AccessFields { host, origin, authorization };
         match self {
@@ -243,20 +257,33 @@ impl User {
             return Ok(());
         }
         let namespace = namespace_of(request, node).unwrap_or(UNKNOWN_NAMESPACE);
-        let check = |id, access| {
+        equivalents(request.method).iter().try_for_each(|&(id, access)| {
             self.check(Permission::of(id, b""), Target::Key(namespace, &request.key, access))
-        };
-        match request.method {
-            Method::Get | Method::Head => check(CommandId::Get, KeyAccess::Read),
-            Method::Put => check(CommandId::Set, KeyAccess::Write),
-            Method::Delete => check(CommandId::Del, KeyAccess::Write),
-            Method::Incr => check(CommandId::IncrBy, KeyAccess::ReadWrite),
-            Method::Touch => check(CommandId::Expire, KeyAccess::Write),
-            Method::Append | Method::Prepend => check(CommandId::Append, KeyAccess::Write),
-            Method::FillLease => check(CommandId::Get, KeyAccess::Read)
-                .and_then(|()| check(CommandId::Set, KeyAccess::Write)),
+        })
+    }
+}
+
+/// Returns the commands that do the same as a key request.
+#[inline]
+fn equivalents(method: Method) -> &'static [(CommandId, KeyAccess)] {
+    match method {
+        Method::Get | Method::Head => &[(CommandId::Get, KeyAccess::Read)],
+        Method::Put => &[(CommandId::Set, KeyAccess::Write)],
+        Method::Delete => &[(CommandId::Del, KeyAccess::Write)],
+        Method::Incr => &[(CommandId::IncrBy, KeyAccess::ReadWrite)],
+        Method::Touch => &[(CommandId::Expire, KeyAccess::Write)],
+        Method::Append | Method::Prepend => &[(CommandId::Append, KeyAccess::Write)],
+        Method::FillLease => {
+            &[(CommandId::Get, KeyAccess::Read), (CommandId::Set, KeyAccess::Write)]
         }
     }
+}
+
+/// Returns whether `--disable-command` covers a key request.
+#[inline]
+#[must_use]
+pub fn is_disabled(method: Method, node: &NodeState) -> bool {
+    equivalents(method).iter().any(|(id, _)| node.disabled_commands.has(*id))
 }
 
 /// Stands for a namespace that does not exist, but may by the time that the request executes.

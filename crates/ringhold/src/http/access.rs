@@ -120,6 +120,21 @@ fn permission_for(resource: Resource<'_>, method: &Method) -> Option<Permission>
     })
 }
 
+/// Returns the commands that a route stands for, each of which disables it. Routes that only borrow
+/// a command's permission, as `/metrics` does that of `INFO`, have none.
+#[expect(clippy::wildcard_enum_match_arm, reason = "most routes have no equivalent")]
+fn equivalents(resource: Resource<'_>, method: &Method) -> &'static [CommandId] {
+    match resource {
+        Resource::Keys { .. } if method.is_safe() => &[CommandId::Scan],
+        Resource::Keys { .. } => &[CommandId::FlushDb],
+        Resource::Report(Report::SlowLog) => &[CommandId::SlowLog],
+        Resource::Report(Report::Clients) => &[CommandId::Client],
+        Resource::Memory(_) => &[CommandId::Memory, CommandId::Scan],
+        Resource::Load { is_by_key: true } => &[CommandId::HotKeys],
+        _ => &[],
+    }
+}
+
 impl State {
     pub(super) fn access_problem(&self, error: AccessError) -> Reply {
         let refusal = error.refusal();
@@ -225,6 +240,9 @@ impl State {
         };
         if let Some(refusal) = self.refuse_unless_permitted(permission, target, parts) {
             return Some(refusal);
+        }
+        if equivalents(resource, &parts.method).iter().any(|id| node.disabled_commands.has(*id)) {
+            return Some(self.access_problem(AccessError::Disabled));
         }
         let is_administrative =
             !parts.method.is_safe() && !matches!(resource, Resource::Keys { .. });

@@ -36,6 +36,27 @@ fn commands_over_http_get_results_or_problems() {
 }
 
 #[test]
+fn disabled_command_disables_its_routes() {
+    let mut settings = crate::cluster::named("a", &[]);
+    settings.disabled_commands = ["flushdb", "del", "scan", "info"].map(str::to_owned).into();
+    let node = ringhold::Node::start_with(&settings.into()).expect("the node starts");
+    for (line, body, status, expected) in [
+        ("PUT /v1/keys/k", "kept", 201, ""),
+        ("DELETE /v1/keys?all=true", "", 403, "command-disabled"),
+        ("DELETE /v1/keys?prefix=k", "", 403, "command-disabled"),
+        ("DELETE /v1/keys/k", "", 403, "command-disabled"),
+        ("POST /v1/batch", r#"{"operations":[{"op":"delete","key":"k"}]}"#, 200, "-disabled"),
+        ("GET /v1/keys", "", 403, "command-disabled"),
+        ("GET /metrics", "", 200, ""),
+        ("GET /v1/keys/k", "", 200, "kept"),
+    ] {
+        let (found, _, text) = send(&mut crate::routing::http(&node), line, "", body);
+        assert!(found == status && text.contains(expected), "{line}: {found} {text}");
+    }
+    node.stop();
+}
+
+#[test]
 fn collections_are_read_in_pages() {
     let node = start();
     let http = &mut ringhold_testkit::Client::connect(&node.http()[0]);

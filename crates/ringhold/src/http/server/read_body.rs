@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
+use ringhold_node::auth::http::is_disabled;
 use ringhold_node::commands::http::{namespace_of, overloaded};
 use ringhold_node::session::large_value::{Body, STREAMED_LEN_MIN, is_streamed_locally};
 use ringhold_shard::Key;
@@ -107,6 +108,7 @@ impl State {
         let is_permitted = |it| principal(parts).user.check_request(it, &self.shared.node).is_ok();
         let with_value =
             request.as_ref().filter(|request| request.method.has_value() && is_permitted(*request));
+        let with_value = with_value.filter(|it| !is_disabled(it.method, &self.shared.node));
         let key = with_value.and_then(|request| {
             let namespace = namespace_of(request, &self.shared.node)?;
             let at = self.shared.node.locate(namespace, &request.key);
