@@ -20,6 +20,7 @@ mod batch;
 mod effect;
 mod follower;
 mod ledger;
+mod libraries;
 mod link;
 mod mirror;
 mod notification;

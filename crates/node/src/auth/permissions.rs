@@ -136,6 +136,17 @@ impl User {
         public.filter(is_allowed).map(|(_, row)| row)
     }
 
+    /// Checks that the user may run `FUNCTION RESTORE … REPLACE`.
+    ///
+    /// # Errors
+    ///
+    /// The reason for refusing it.
+    pub fn check_library_restore(&self) -> Verdict<'static> {
+        let args =
+            Args { input: b"function restore replace", ranges: &[0..8, 9..16, 16..16, 17..24] };
+        self.check_command(CommandId::Function, args, NamespaceId::DEFAULT)
+    }
+
     /// Returns whether one selector allows `permission` on all of `targets`.
     pub(crate) fn allows_all(&self, permission: Permission, targets: &[Target<'_>]) -> bool {
         let check = |it: &Selector| targets.iter().try_for_each(|to| self.check_target(it, *to));
@@ -153,7 +164,8 @@ impl User {
             return Ok(());
         }
         self.any_selector(Permission::of(id, args.get(1)), |selector| {
-            each_target(id, args, namespace, |target| self.check_target(selector, target))
+            each_target(id, args, namespace, |target| self.check_target(selector, target))?;
+            if id == CommandId::Function { selector.check_library_change(args) } else { Ok(()) }
         })
     }
 
@@ -207,6 +219,18 @@ impl User {
 }
 
 impl Selector {
+    /// Keeps a user who may not flush the libraries from doing so by other means. With access to
+    /// only some keys, such a user also must not replace code that runs on the others.
+    fn check_library_change(&self, args: Args<'_>) -> Verdict<'static> {
+        let flush = Permission::of(CommandId::Function, b"flush");
+        let restores = |policy| args.is(1, "restore") && args.is(3, policy);
+        let replaces =
+            args.is(1, "delete") || args.is(1, "load") && args.len() > 3 || restores("replace");
+        let is_confined = !self.keys.is_empty() && !self.has_all_keys(KeyAccess::ReadWrite);
+        let needs_flush = restores("flush") || replaces && is_confined;
+        if needs_flush && !self.commands.has(flush) { Err(Denial::Command(flush)) } else { Ok(()) }
+    }
+
     fn check_channel<'a>(&self, name: &'a [u8], allows: impl Fn(&[u8]) -> bool) -> Verdict<'a> {
         let is_allowed = self.channels.iter().any(|rule| rule == "*" || allows(rule.as_bytes()));
         if is_allowed { Ok(()) } else { Err(Denial::Channel(name)) }

@@ -12,7 +12,7 @@ use ringhold_node::auth::audit::Event;
 use ringhold_node::auth::http::{
     AccessError, AccessFields, HttpLogin, Principal, UNKNOWN_NAMESPACE,
 };
-use ringhold_node::auth::{KeyAccess, Permission, Target};
+use ringhold_node::auth::{Denial, KeyAccess, Permission, Target};
 use ringhold_node::state::NodeState;
 use ringhold_wire::http::routes::{Report, Resource, resource};
 use ringhold_wire::resp::table::CommandId;
@@ -181,10 +181,14 @@ impl State {
         target: Target<'_>,
         parts: &Parts,
     ) -> Option<Reply> {
+        principal(parts).user.check(permission, target).err().map(|it| self.deny(it, parts))
+    }
+
+    /// Records a denial, and returns its response.
+    pub(super) fn deny(&self, denial: Denial<'_>, parts: &Parts) -> Reply {
         let (Principal { user, address, .. }, node) = (principal(parts), &self.shared.node);
-        let denial = user.check(permission, target).err()?;
         denial.record(user, "http", address, node);
-        Some(self.problem(403, "forbidden", &denial.message(user, node)))
+        self.problem(403, "forbidden", &denial.message(user, node))
     }
 
     /// Returns whether a request changes the cluster, deletes many keys, or reads all keys or

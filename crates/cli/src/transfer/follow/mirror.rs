@@ -1,9 +1,10 @@
 //! Ringhold as the copy of a source: which keys belong to the copy, and which of them can expire.
 
-use anyhow::{bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use ringhold_wire::rdb::aof::Command;
 use ringhold_wire::rdb::file::Entry;
 
+use super::libraries::Libraries;
 use crate::transfer::connection::{Reply, encoded};
 use crate::transfer::importer::Importer;
 use crate::transfer::key_sets::{KeyFilter, KeySet};
@@ -24,6 +25,7 @@ pub(super) struct Mirror<'a> {
     pub(super) expiring_fields: KeyFilter,
     /// Keys of the selected database that are about to be deleted.
     deletions: Vec<Vec<u8>>,
+    libraries: Libraries,
 }
 
 impl<'a> Mirror<'a> {
@@ -45,6 +47,7 @@ impl<'a> Mirror<'a> {
             expiring,
             expiring_fields,
             deletions,
+            libraries: Libraries::default(),
         })
     }
 
@@ -128,11 +131,18 @@ impl<'a> Mirror<'a> {
         if command.is(1, "load") {
             return self.add_library(command.arg(command.arg_count() - 1));
         }
-        let mut args = Vec::from_iter(command.args());
-        if command.is(1, "restore") && !command.is(3, "flush") {
-            args.splice(3.min(args.len()).., [&b"REPLACE"[..]]);
+        let removed = self.libraries.follow(&Vec::from_iter(command.args()));
+        for name in removed.context("cannot read the libraries that the source has restored")? {
+            self.change_libraries(&[b"FUNCTION", b"DELETE", &name])?;
         }
-        let reply = self.importer.target.request(&args, &self.importer.job.pacer)?;
+        if command.is(1, "restore") {
+            self.change_libraries(&[b"FUNCTION", b"RESTORE", command.arg(2), b"REPLACE"])?;
+        }
+        Ok(())
+    }
+
+    fn change_libraries(&mut self, args: &[&[u8]]) -> anyhow::Result<()> {
+        let reply = self.importer.target.request(args, &self.importer.job.pacer)?;
         let has_failed =
             matches!(reply, Reply::Error(_)) && !reply.has_code(&["ERR Library not found"]);
         self.job()
@@ -190,6 +200,7 @@ impl Sink for Mirror<'_> {
     }
 
     fn add_library(&mut self, code: &[u8]) -> anyhow::Result<()> {
+        self.libraries.add(code);
         self.importer.add_library(code)
     }
 }

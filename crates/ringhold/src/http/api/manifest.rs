@@ -11,7 +11,6 @@ use ringhold_cluster::map::libraries::LIBRARIES_LEN_MAX;
 use ringhold_cluster::map::users::{RULES_LEN_MAX, USERS_MAX, UserChange};
 use ringhold_node::auth::{Permission, Target, check_stored};
 use ringhold_types::id::NamespaceId;
-use ringhold_types::limits::DATABASES;
 use ringhold_wire::resp::table::CommandId;
 use serde_json::{Value, json};
 
@@ -63,10 +62,8 @@ impl State {
         if manifest.settings.is_some() || manifest.users.is_some() {
             self.refuse_without(Permission::Manage, parts).map_or(Ok(()), Err)?;
         }
-        for id in (0..DATABASES).filter(|_| manifest.libraries.is_some()).map(NamespaceId) {
-            let permission = Permission::of(CommandId::Function, b"restore");
-            let refusal = self.refuse_unless_permitted(permission, Target::Namespace(id), parts);
-            refusal.map_or(Ok(()), Err)?;
+        if manifest.libraries.is_some() {
+            principal(parts).user.check_library_restore().map_err(|it| self.deny(it, parts))?;
         }
         manifest.users.as_ref().and_then(|_| check_acl(b"setuser")).map_or(Ok(()), Err)?;
         self.apply_manifest(manifest).await
