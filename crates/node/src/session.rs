@@ -106,6 +106,8 @@ pub struct Session {
     pub(crate) has_pipelined_write: bool,
     /// Whether input was left unexecuted behind the pending replies.
     pub(crate) has_held_input: bool,
+    /// Whether the client has closed its side of the connection.
+    pub(crate) is_input_closed: bool,
 }
 
 /// The origin and status of a forwarded request.
@@ -235,6 +237,7 @@ impl Session {
             is_request_shown: false,
             has_pipelined_write: false,
             has_held_input: false,
+            is_input_closed: false,
         }
     }
 

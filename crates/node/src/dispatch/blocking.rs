@@ -145,8 +145,7 @@ impl RequestBatch {
         if let Some(ctx) = ctx.filter(|it| plan != Plan::Together && is_early(it)) {
             return Some(self.hold_for_map(idx, session, ctx));
         }
-        let mut next = if let Some(reply) = resp.interception.take().and_then(|it| it.into_reply())
-        {
+        let next = if let Some(reply) = resp.interception.take().and_then(|it| it.into_reply()) {
             let (first_slot, blocked) =
                 (locator.key(args.get(request.keys.start)).slot, blocked_of(resp));
             let locked_slot = (blocked.key == Some(1)).then_some(first_slot);
@@ -165,18 +164,34 @@ impl RequestBatch {
             begin(&request, resp, batch).begin_round(plan);
             Next::Attempt
         };
+        self.drive((idx, read.connection), (next, plan), session, batch, ctx)
+    }
+
+    /// Continues the blocked request `idx` from step `next`, until it ends or has to wait.
+    fn drive(
+        &mut self,
+        (idx, connection): (usize, usize),
+        (mut next, plan): (Next, Plan),
+        session: &mut Session,
+        batch: BatchContext<'_>,
+        ctx: Option<RouteContext<'_>>,
+    ) -> Option<RouteOutcome> {
         loop {
             let ProtocolState::Resp(resp) = &mut session.protocol else { return None };
+            if let Some(blocked) = resp.blocked().filter(|_| session.is_input_closed) {
+                next = blocked.without_client(next);
+            }
             next = match (next, ctx) {
                 (Next::Attempt, None) => self.attempt_here(idx, resp, batch),
                 (Next::Attempt, Some(ctx)) => {
-                    match self.send_attempt(idx, read.connection, session, ctx) {
+                    match self.send_attempt(idx, connection, session, ctx) {
                         Ok(()) => return Some(RouteOutcome::Held),
                         Err(redirect) => Next::Reply(redirect),
                     }
                 }
                 // Clients reconnect after a close, whereas few expect a timeout that is early.
-                (Next::Sleep, _) if batch.node.process.is_draining.load(Relaxed) => {
+                (Next::Sleep, _) if batch.node.process.is_draining.load(Relaxed) => Next::Close,
+                (Next::Close, _) => {
                     session.disposition = Disposition::Close;
                     return Some(RouteOutcome::Done);
                 }

@@ -88,6 +88,8 @@ pub(crate) struct Scatter {
     pub(crate) is_barrier: bool,
     /// Whether a part may need several slots on one member, which a failover can end for good.
     pub(crate) is_spanning: bool,
+    /// Whether the parts that wait to be sent fail instead.
+    pub(crate) is_abandoned: bool,
     /// Total bytes of the retained replies.
     pub(crate) replies_len: usize,
     /// Number of leading parts that are known to be finished.
@@ -116,6 +118,7 @@ impl Scatter {
             running: None,
             is_barrier,
             is_spanning: false,
+            is_abandoned: false,
             replies_len: 0,
             finished_count: 0,
             has_progressed: false,

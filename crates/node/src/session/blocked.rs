@@ -77,6 +77,8 @@ pub(crate) enum Next {
     Sleep,
     Reply(Vec<u8>),
     Fail(Fault),
+    /// Closes the connection without a reply.
+    Close,
 }
 
 impl Blocked {
@@ -106,6 +108,18 @@ impl Blocked {
     pub(crate) fn begin_round(&mut self, plan: Plan) {
         (self.is_asleep, self.plan, self.key) =
             (false, plan, (plan != Plan::Together).then_some(0));
+    }
+
+    /// Returns the step that takes the place of `next` once the client has closed its side. A later
+    /// attempt could take an element that was pushed after the client had gone.
+    pub(crate) fn without_client(&self, next: Next) -> Next {
+        let is_due = self.attempt.id.number == 0 || self.reads_all && self.key > Some(0);
+        match next {
+            Next::Attempt if self.attempt.is_repeated => Next::Fail(Fault::InDoubt),
+            Next::Attempt if is_due && self.failing_since.is_none() => next,
+            Next::Attempt | Next::Sleep => Next::Close,
+            Next::Reply(_) | Next::Fail(_) | Next::Close => next,
+        }
     }
 
     /// Returns whether the current attempt needs a new priority lock.

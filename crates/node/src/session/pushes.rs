@@ -77,6 +77,17 @@ impl Session {
         resp.blocked().is_some_and(|it| it.attempt.has_slept || it.failing_since.is_some())
     }
 
+    /// Notes that the client has closed its side. It may still read, so a blocking command gets the
+    /// reply to its current attempt, but makes no further one.
+    pub fn on_input_closed(&mut self) {
+        self.is_input_closed = true;
+        if let (ProtocolState::Resp(resp), Some(queue)) = (&self.protocol, &mut self.reply_queue)
+            && resp.blocked().is_some()
+        {
+            queue.stop_resending();
+        }
+    }
+
     /// Returns whether the session runs an attempt that other requests may be waiting for, because
     /// its command was woken or has a priority lock.
     pub(crate) fn is_awaited_attempt(&self) -> bool {

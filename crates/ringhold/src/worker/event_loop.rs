@@ -436,9 +436,12 @@ impl Worker {
             return self.settle(idx, now);
         }
         let is_paused = connection.session.is_paused();
-        if connection.is_eof_pending && connection.session.has_blocked() {
-            // An element that it popped now would be lost.
-            return self.close(idx);
+        if connection.is_eof_pending {
+            connection.session.on_input_closed();
+            if connection.session.has_blocked() {
+                // An element that it popped now would be lost.
+                return self.close(idx);
+            }
         }
         // Replies and pushes that have arrived are sent even while a later command is blocked.
         let is_silent = is_paused && !awaits_replies && !connection.session.has_pushes();

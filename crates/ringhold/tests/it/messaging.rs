@@ -59,6 +59,28 @@ fn waiters_are_served_in_order_and_a_closed_one_takes_nothing() {
 }
 
 #[test]
+fn client_that_closes_during_its_first_attempt_takes_no_later_element() {
+    let mut settings = named("a", &[]);
+    // Two workers could handle the connections in either order.
+    settings.threads = 1;
+    let a = Node::start_with(&settings.into()).expect("the node starts");
+    let b = start("b", &[&a]);
+    await_all(&[&a, &b], "two replicas", |cluster| replicated(cluster, 2));
+    for idx in 0..60 {
+        let mut waiter = resp(&a);
+        call(&mut waiter, "PING", "+PONG");
+        waiter.send(format!("BLPOP {} q{idx} 0\r\n", ["", "x"][idx % 2]));
+        drop(waiter);
+        call(&mut resp(&a), &format!("RPUSH q{idx} job"), ":1");
+    }
+    let client = &mut resp(&a);
+    client.await_info("blocked_clients:0");
+    (0..60).for_each(|idx| call(client, &format!("LLEN q{idx}"), ":1"));
+    b.abandon();
+    a.abandon();
+}
+
+#[test]
 fn slow_subscriber_is_disconnected_and_others_get_every_message() {
     let node = crate::start();
     let [mut slow, mut fast, mut publisher] = [(); 3].map(|()| resp(&node));

@@ -93,6 +93,13 @@ impl ReplyQueue {
         self.gathers_until(now).or_else(|| is_waiting().then(|| now.after(FAILOVER_GRACE)))
     }
 
+    /// Makes the forwarded requests fail where they would be sent again.
+    pub(crate) fn stop_resending(&mut self) {
+        let all =
+            self.replies.iter_mut().filter_map(|it| it.pending_reply.dependency.scatter_mut());
+        all.for_each(|parts| parts.is_abandoned = true);
+    }
+
     /// Returns when [`Self::take_probe`] has a probe.
     pub(crate) fn probe_at(&self) -> Option<Instant> {
         self.replies.iter().find(|reply| !reply.is_finished())?.scatter()?.probe_at()
