@@ -7,6 +7,21 @@ use ringhold_testkit::Client;
 use crate::server::{EXE, three_nodes};
 
 #[test]
+fn commands_on_all_keys_do_not_wait_for_a_frozen_node() {
+    let nodes = three_nodes(&[]);
+    nodes[0].command("MSET a 1 b 1 c 1");
+    let mut clients = [(); 3].map(|()| Client::connect(&nodes[0].resp));
+    let requests = [
+        ("DBSIZE", ":3"),
+        ("SELECT 1\r\nFLUSHDB", "+OK\r\n+OK"),
+        (r#"EVAL "return #redis.call('KEYS', '*')" 0"#, ":3"),
+    ];
+    nodes[2].freeze();
+    clients.iter_mut().zip(requests).for_each(|(client, it)| client.send(format!("{}\r\n", it.0)));
+    clients.iter_mut().zip(requests).for_each(|(client, it)| client.expect(it.1));
+}
+
+#[test]
 fn pipelines_on_a_surviving_node_run_exactly_once_through_a_kill() {
     let mut nodes = three_nodes(&[]);
     let mut client = Client::connect(&nodes[0].resp);

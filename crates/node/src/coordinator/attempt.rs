@@ -202,6 +202,10 @@ impl Attempt {
             }
             Phase::Reading | Phase::Validating => self.on_readings(replies, ctx),
             Phase::Preparing => Some(self.on_drafts(replies, ctx)),
+            // The fences of the others would hold back writes while one primary does not respond.
+            Phase::Awaiting if replies.bytes.iter().any(|it| Fault::from_reply(it).is_some()) => {
+                Some(self.abort(None, ctx))
+            }
             Phase::Awaiting => Some(self.survey(ctx)),
             Phase::Surveying | Phase::Unfencing(_) => Some(self.on_findings(&replies.bytes, ctx)),
             Phase::Querying => self.on_status(decode_reply(replies.bytes.first()?), ctx),

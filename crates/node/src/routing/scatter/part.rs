@@ -25,7 +25,7 @@ use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 
-use crate::routing::patience::{Patience, RETRY_INTERVAL};
+use crate::routing::patience::{HOLD_TIMEOUT, Patience, RETRY_INTERVAL};
 use crate::routing::slot_order::{Link, SlotOrder};
 use crate::routing::split::Kind;
 use crate::session::reply_queue::ReplyFormatter;
@@ -219,7 +219,22 @@ impl Part {
         let config = view.map.slot(slot);
         // A handover may have followed the failover.
         let has_failed = !config.is_clean || !config.isr.contains(to) && !view.map.is_alive(*to);
-        config.primary != Some(*to) && has_failed
+        // A member that was only slow stays alive, so the map may keep no trace of its failure.
+        let is_overdue = now.since(*at) >= HOLD_TIMEOUT
+            && (self.is_repeatable() || self.is_recorded() && self.other_slots.is_empty());
+        config.primary != Some(*to) && (has_failed || is_overdue)
+    }
+
+    /// Returns whether the part is in flight to a member that has since lost the slots for which it
+    /// was to answer. That member may be alive and connected, and still never reply.
+    pub(super) fn is_superseded(&self, view: &View) -> bool {
+        let (&State::Sent(to, sent_under, _), Route::Member(_, subject)) = (&self.state, self.to)
+        else {
+            return false;
+        };
+        sent_under < view.map.idx
+            && (subject.known_reply(to, view).is_some()
+                || matches!(subject, Subject::Slots(_)) && !view.map.is_alive(to))
     }
 
     /// Returns when to ask whether the reply is still to come, if the part can be sent again.

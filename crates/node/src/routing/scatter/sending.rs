@@ -71,6 +71,8 @@ impl Scatter {
             // Parts that were waiting for earlier ones get the whole timeout for themselves.
             *since = now;
         }
+        let window = self.parts[self.finished_count..].iter_mut().take(WINDOW);
+        window.filter(|it| it.is_superseded(view)).for_each(|it| it.repeat(view.map.idx));
         let is_to_be_sent = |part: &Part| {
             let is_known = matches!(part.state, State::Unsent(idx, _) if idx <= view.map.idx);
             matches!(part.to, Route::Member(..)) && is_known
