@@ -165,7 +165,11 @@ impl Call<'_, '_> {
     /// Returns the limits of the request.
     #[inline]
     pub(super) fn limits(&self) -> Limits {
-        Limits::of(self.node)
+        if self.context().is_some_and(|it| it.is_committed) {
+            Limits::COMMITTED
+        } else {
+            Limits::of(self.node)
+        }
     }
 
     /// Returns the delta that builds a copy of the collection at `key`, if there is one.

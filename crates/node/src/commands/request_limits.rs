@@ -5,6 +5,7 @@
 
 use ringhold_request::error::Failure;
 use ringhold_request::limits::MESSAGE_LEN_CEILING;
+use ringhold_types::limits::VALUE_LEN_CEILING;
 use ringhold_types::size::ByteSize;
 
 use super::CommandResult;
@@ -34,9 +35,20 @@ pub(crate) struct Limits {
     pub(crate) reply_len_max: usize,
     /// Maximum bytes that a request replicates for one slot, or one command writes to one key.
     pub(crate) operation_len_max: usize,
+    /// Maximum bytes of a string or an element.
+    pub(crate) value_len_max: usize,
 }
 
 impl Limits {
+    /// The limits for a write of a committed transaction. Another node may have drafted it, so they
+    /// are the highest that any node can have.
+    pub(crate) const COMMITTED: Self = Self {
+        memory_len: usize::MAX,
+        reply_len_max: MESSAGE_LEN_CEILING,
+        operation_len_max: OPERATION_LEN_CEILING,
+        value_len_max: VALUE_LEN_CEILING,
+    };
+
     #[inline]
     pub(crate) fn of(node: &NodeState) -> Self {
         let memory_len = usize::try_from(node.budget.limit()).unwrap_or(usize::MAX);
@@ -45,6 +57,7 @@ impl Limits {
             memory_len,
             reply_len_max: node.buffer_budget.reply_len_max(),
             operation_len_max: half.max(2 * node.geometry.value_len_max).min(OPERATION_LEN_CEILING),
+            value_len_max: node.geometry.value_len_max,
         }
     }
 

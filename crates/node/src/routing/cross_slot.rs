@@ -43,4 +43,6 @@ pub(crate) struct CallContext {
     pub(crate) number: u64,
     /// The command of the program, which names the keyspace event.
     pub(crate) id: CommandId,
+    /// Whether the transaction has committed, so that no limit of this node may refuse the call.
+    pub(crate) is_committed: bool,
 }

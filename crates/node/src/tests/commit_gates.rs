@@ -268,6 +268,25 @@ fn transactions_in_flight_share_a_quota() {
 }
 
 #[test]
+fn committed_transaction_is_applied_although_the_limits_have_shrunk() {
+    let set = format!("SET a {}", "x".repeat(900_000));
+    for write in [&set, "SETRANGE a 900000 x", "SETBIT a 7200000 1"] {
+        let mut fixture = Fixture::new();
+        fixture.transaction(1, &format!("{write}; INCR b"));
+        fixture.acknowledge();
+        assert_eq!(fixture.progress(), (0, 0));
+        fixture.world.node.geometry.value_len_max = 1000;
+        fixture
+            .shards
+            .write(0)
+            .configure(NamespaceId::DEFAULT, Some(1 << 20), Eviction::Off, now())
+            .unwrap();
+        (0..10).for_each(|_| fixture.acknowledge());
+        assert_eq!((fixture.progress(), fixture.commit_count()), ((2, 1), 1), "{write:.20}");
+    }
+}
+
+#[test]
 fn transaction_is_not_refused_for_the_writes_of_its_group() {
     let (mut fixture, value) = with_quota();
     // The others queue behind the first, and the last ones get to the quota first.

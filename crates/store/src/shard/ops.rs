@@ -205,9 +205,12 @@ impl Shard {
     /// Returns the maximum value length for the namespace at `store_idx`.
     ///
     /// A value must fit in the quota that remains after the directory and a few segments, and
-    /// within the limit on incoming values.
+    /// within the limit on incoming values. An overdraft lifts both limits.
     pub(super) fn value_len_max(&self, store_idx: Option<usize>) -> usize {
         let context = &self.normal;
+        if context.may_overdraw {
+            return ringhold_types::limits::VALUE_LEN_CEILING;
+        }
         let own =
             NamespaceStore::fixed_charge(&context.geometry) + EVACUATIONS_MAX * context.seg_bytes();
         let quota = store_idx.and_then(|idx| self.stores[idx].quota.as_ref());

@@ -139,7 +139,8 @@ fn draft(
                 && it.command.starts_with(&made.command)
         };
         let kept = earlier.first().filter(is_same).map(|it| it.version);
-        let context = CallContext { slot, time: intent.time, number, id: parsed.id };
+        let context =
+            CallContext { slot, time: intent.time, number, id: parsed.id, is_committed: false };
         let (versions, reply) =
             with_versions(slot, kept, call, |call| execute(&parsed, context, call));
         let reply = reply.and_then(|reply| {
@@ -302,7 +303,7 @@ fn repeat(
     call: &mut Call<'_, '_>,
 ) -> CommandResult {
     let made = Parsed::of(&write.command)?;
-    let context = CallContext { slot, time, number: write.number, id: made.id };
+    let context = CallContext { slot, time, number: write.number, id: made.id, is_committed: true };
     let parsed = if made.rest().is_empty() { made } else { Parsed::of(made.rest())? };
     call.session.namespace = write.namespace;
     if !belongs_to(slot, &parsed, call) || call.node.namespaces.is_deleted(write.namespace) {

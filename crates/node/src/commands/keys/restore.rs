@@ -107,7 +107,7 @@ fn write(call: &mut Call<'_, '_>, options: &Options) -> CommandResult {
 /// Decodes the payload within the limits of the request. `clock` is the time of the key's slot.
 fn decode(call: &mut Call<'_, '_>, clock: UnixTime) -> Result<Contents, Failure> {
     let (payload, limits, wall) = (call.args.get(3), call.limits(), call.wall_time());
-    let (slot, value_len_max) = (call.key(1).at.slot, call.node.geometry.value_len_max);
+    let (slot, value_len_max) = (call.key(1).at.slot, limits.value_len_max);
     call.access.add_work(payload.len() as u64);
     let value = Encoded::from_payload(payload)?;
     let kind = collection_kind(value.kind()?);

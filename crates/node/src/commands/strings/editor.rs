@@ -101,7 +101,7 @@ impl Editor<'_> {
         if growth == 0 && changed.is_empty() {
             return Ok(0);
         }
-        if growth > 0 && len > self.node.geometry.value_len_max {
+        if growth > 0 && len > self.limits.value_len_max {
             return Err(TOO_LONG);
         }
         let spans: Vec<_> =

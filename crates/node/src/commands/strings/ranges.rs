@@ -97,7 +97,7 @@ pub(crate) fn setrange(call: &mut Call<'_, '_>) -> CommandResult {
         // Redis refuses this too, so the rest of a transaction still applies.
         return Err(Failure::owned(TOO_LONG.text.into_owned()));
     }
-    if offset.saturating_add(new.len()) > call.node.geometry.value_len_max {
+    if offset.saturating_add(new.len()) > call.limits().value_len_max {
         return Err(TOO_LONG);
     }
     if let Some(len) = patch(call, Some(offset), new)? {
