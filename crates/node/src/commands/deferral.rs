@@ -32,9 +32,10 @@ impl Call<'_, '_> {
     }
 
     /// Returns how many bytes of large values, starting at insert `first`, will be copied into the
-    /// reply. They are copied for a peer, but not for a client.
+    /// reply. They are copied for a peer and for the control plane, but not for a RESP client.
     pub(super) fn copied_len(&self, first: usize) -> usize {
-        let copied = self.out.inserts[first..].iter().filter(|_| self.session.record.is_internal());
+        let is_copied = self.session.record.is_internal() || self.session.is_buffered;
+        let copied = self.out.inserts[first..].iter().filter(|_| is_copied);
         copied.map(|insert| insert.len).sum()
     }
 

@@ -71,7 +71,7 @@ impl Session {
     #[must_use]
     pub fn on_behalf_of(mut self, client: &Principal) -> Self {
         match &mut self.protocol {
-            ProtocolState::Resp(resp) => resp.login = Login::of(client),
+            ProtocolState::Resp(resp) => (resp.login, resp.is_buffered) = (Login::of(client), true),
             ProtocolState::Http(http) => http.access = HttpAccess::Authenticated(client.clone()),
         }
         self

@@ -52,6 +52,8 @@ pub struct RespSession {
     pub reply_mode: ReplyMode,
     /// Whether `CLIENT NO-TOUCH` is on, so that reads do not count as accesses to a key.
     pub is_no_touch: bool,
+    /// Whether the control plane collects each reply in one buffer.
+    pub(crate) is_buffered: bool,
     /// Whether `CLIENT IMPORT-SOURCE` is on, so that `INFO writers` leaves the connection out.
     pub(crate) is_import_source: bool,
     /// Whether the connection uses the Redis Cluster protocol, in which requests for keys on other
@@ -171,6 +173,7 @@ impl RespSession {
             login: Login::trusted(None),
             reply_mode: ReplyMode::On,
             is_no_touch: false,
+            is_buffered: false,
             is_import_source: false,
             is_cluster_view: false,
             is_read_only: false,

@@ -24,6 +24,13 @@ fn commands_over_http_get_results_or_problems() {
         (r#"{"command":["CLUSTER","KEY-EXPORT","a"]}"#, 400, "bad-command"),
         (r#"{"command":["SETRANGE","c",6000000,"v"]}"#, 200, "6000001"),
         (r#"{"command":["MGET","c","c","c"]}"#, 413, "reply-too-large"),
+        (r#"{"transaction":[["MGET","c","c","c"],["GETDEL","a"]]}"#, 200, r#"}],"2.5"]"#),
+        (
+            &format!(r#"{{"transaction":[{}["DEL","c"]]}}"#, r#"["GET","c"],"#.repeat(99)),
+            400,
+            "the reply would exceed",
+        ),
+        (r#"{"command":["STRLEN","c"]}"#, 200, "6000001"),
         (r#"{"command":["GET",{"b64":"?"}]}"#, 400, "invalid base64"),
         (r#"{"command":["GET",null]}"#, 400, "command[1]"),
         (r#"{"command":[]}"#, 400, "bad-body"),

@@ -34,7 +34,8 @@ use crate::http::request_body::parse_json;
 use crate::http::routes::{Reply, State, text_reply};
 use crate::http::server::upload::Upload;
 
-/// Size limit in bytes for the body and for the reply, unless two values of `--max-value` are more.
+/// Size limit in bytes for the body and for the reply to a read, unless two values of `--max-value`
+/// are more.
 const LEN_MAX: usize = 16 * 1024 * 1024;
 /// Maximum number of commands in a transaction.
 const COMMANDS_MAX: usize = 1000;
@@ -126,6 +127,9 @@ impl State {
     }
 
     fn response_to(&self, request: &Encoded, output: RequestOutput, len_max: usize) -> Reply {
+        // A write may have removed what it returns. The node has rolled it back if the reply exceeds
+        // its own limit.
+        let len_max = if request.is_write { usize::MAX } else { len_max };
         let Some(replies) = output.into_bytes(len_max) else {
             let limit = ByteSize::from(len_max);
             let detail = format!("executed, but the reply exceeds {limit}: request less at a time");
