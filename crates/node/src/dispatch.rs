@@ -59,6 +59,7 @@ use peer_batch::PeerBatch;
 use pending::PendingOutput;
 use ringhold_cluster::replication::Ticket;
 use ringhold_cluster::timing::HOT_KEY_LEASE_MAX;
+use ringhold_request::client_request::RequestTag;
 use ringhold_request::forward_frame::Outcome;
 use ringhold_request::output::{Insert, Output, OutputPosition};
 use ringhold_shard::prefetch::{KeyLocation, ShardSet};
@@ -135,6 +136,8 @@ pub struct RequestBatch {
     inline: Vec<u8>,
     counts: Counts,
     value_len_max: usize,
+    /// The tag of the last routed request that had one, with its tenant.
+    tag: Option<RequestTag>,
     /// Index of the worker whose statistics receive `counts`.
     worker: usize,
     /// Replies of the current connection that cannot be sent with this batch.
@@ -327,6 +330,7 @@ impl RequestBatch {
             inline: Vec::new(),
             counts: Counts::default(),
             value_len_max: node.geometry.value_len_max,
+            tag: None,
             worker,
             waiting: Vec::new(),
             released_end: OutputPosition::default(),

@@ -4,7 +4,7 @@
 use std::fmt;
 
 use ringhold_cluster::codec::encoded_struct;
-use ringhold_types::id::MapIdx;
+use ringhold_types::id::{MapIdx, NamespaceId};
 use ringhold_types::time::Duration;
 
 /// The RESP command that gives an id to the command in its remaining arguments.
@@ -27,8 +27,19 @@ pub struct ClientRequestId {
     /// A counter, which releases the replies to the lower numbers of `name`, or a fingerprint of
     /// the only request of `name`.
     pub number: u64,
+    /// Set by the client's node. An id from before feature version 4 has none, and matches any.
+    pub tenant: Option<Tenant>,
 }
-encoded_struct!(ClientRequestId { name, number });
+encoded_struct!(ClientRequestId { name, number, tenant });
+
+/// The user and the namespace within which the name of an id is unique.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Tenant {
+    /// The hash of the user's name.
+    pub user: u64,
+    pub namespace: NamespaceId,
+}
+encoded_struct!(Tenant { user, namespace });
 
 /// A map that the client had before it first sent a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +60,7 @@ impl ClientRequestId {
     /// Creates the id for an idempotency key.
     #[must_use]
     pub const fn with_fingerprint(name: u128, fingerprint: u64) -> Self {
-        Self { name, number: fingerprint | FINGERPRINT }
+        Self { name, number: fingerprint | FINGERPRINT, tenant: None }
     }
 
     #[must_use]
@@ -64,11 +75,26 @@ impl RequestTag {
     pub fn parse(text: &[u8]) -> Option<Self> {
         let mut fields =
             str::from_utf8(text).ok()?.split('.').map(|it| u128::from_str_radix(it, 16).ok());
-        let id =
-            ClientRequestId { name: fields.next()??, number: fields.next()??.try_into().ok()? };
+        let id = ClientRequestId {
+            name: fields.next()??,
+            number: fields.next()??.try_into().ok()?,
+            tenant: None,
+        };
         let Some(cluster) = fields.next() else { return Some(Self { id, since: None }) };
         let since = KnownMap { cluster: cluster?, idx: MapIdx(fields.next()??.try_into().ok()?) };
         fields.next().is_none().then_some(Self { id, since: Some(since) })
+    }
+
+    /// Parses a tag from another member, which may end with `~user.namespace`.
+    #[must_use]
+    pub fn parse_forwarded(text: &[u8]) -> Option<Self> {
+        let Some((tag, tenant)) = str::from_utf8(text).ok()?.split_once('~') else {
+            return Self::parse(text);
+        };
+        let (mut tag, (user, namespace)) = (Self::parse(tag.as_bytes())?, tenant.split_once('.')?);
+        let namespace = NamespaceId(u16::from_str_radix(namespace, 16).ok()?);
+        tag.id.tenant = Some(Tenant { user: u64::from_str_radix(user, 16).ok()?, namespace });
+        Some(tag)
     }
 
     /// Adds the tag to the RESP command at offset `start`.
@@ -100,6 +126,7 @@ fn line_end(bytes: &[u8], start: usize) -> usize {
 impl fmt::Display for RequestTag {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:x}.{:x}", self.id.name, self.id.number)?;
-        self.since.map_or(Ok(()), |it| write!(f, ".{:x}.{:x}", it.cluster, it.idx.0))
+        self.since.map_or(Ok(()), |it| write!(f, ".{:x}.{:x}", it.cluster, it.idx.0))?;
+        self.id.tenant.map_or(Ok(()), |it| write!(f, "~{:x}.{:x}", it.user, it.namespace.0))
     }
 }

@@ -130,6 +130,28 @@ fn request_id_is_refused_without_effect_if_it_cannot_protect_the_write() {
     assert_eq!((once("a.2 INCR n"), node.command("GET n")), (":2".into(), "2".into()));
 }
 
+#[test]
+fn request_id_belongs_to_one_user_and_namespace_on_every_node() {
+    let nodes = three_nodes(&[]);
+    assert_eq!(nodes[0].command("ACL SETUSER other on >secret ~* +@all"), "+OK");
+    for node in &nodes {
+        eventually("the user arrives", || node.command("AUTH other secret") == "+OK");
+        let mut client = Client::connect(&node.resp);
+        for (setup, count) in [("SELECT 0", "1"), ("AUTH other secret", "2"), ("SELECT 1", "1")] {
+            client.request(setup);
+            client.send(command(&["ONCE", "a.1", "INCR", "n"]));
+            assert_eq!(&client.line()[1..], count, "{setup}");
+        }
+        client.send(command(&["ONCE", "a.1~1.0", "INCR", "n"]));
+        assert!(client.line().starts_with("-IDINVALID"));
+        for login in ["", "Authorization: Bearer other:secret\r\n"] {
+            let fields = format!("Ringhold-Request: b.1\r\n{login}");
+            send(&mut Client::connect(&node.http), "POST /v1/keys/m:incr", &fields, "");
+        }
+        assert_eq!(node.command("MGET n m"), json!(["2", "2"]));
+    }
+}
+
 /// Checks every reply of some counters while `fault` hits the primary of a third of them.
 fn count_through(fault: fn(&mut Server)) {
     let (mut nodes, is_over, count) = (three_nodes(&[]), AtomicBool::new(false), AtomicU64::new(0));

@@ -232,6 +232,16 @@ impl HttpAccess {
         self.sender().is_none_or(|(user, _)| user.check(get, all).is_ok())
     }
 
+    /// Returns the name of the user of an authorized request, if it has one.
+    pub(crate) fn user_name(&self, request: &Request<'_>, node: &NodeState) -> Option<Vec<u8>> {
+        match self {
+            Self::Trusted => None,
+            Self::Authenticated(client) => Some(client.user.name().into()),
+            // The last login may be that of a later request in the pipeline.
+            Self::Client(_) => Some(credentials(request.authorization?, node)?.0),
+        }
+    }
+
     /// Returns the user and address of the last authenticated request.
     fn sender(&self) -> Option<(&User, &str)> {
         match self {

@@ -3,12 +3,15 @@
 //! The id travels in the request's own bytes. The primary looks it up in place of the execution, so
 //! a repeated reply is ordered, recorded and gated like a new one.
 
+use std::borrow::Cow;
+
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::args::{Args, blocking};
 use ringhold_request::client_request::{KnownMap, RequestTag, UNSUPPORTED};
 use ringhold_request::error::Failure;
 use ringhold_request::error::class::classify;
+use ringhold_request::limits::DEFAULT_USER;
 use ringhold_request::output::{OutputPosition, copy_inserts};
 use ringhold_shard::access::Access;
 use ringhold_shard::client_records::Finding;
@@ -19,13 +22,14 @@ use ringhold_wire::resp::table::{CommandId, Flags};
 
 use super::route::{RouteContext, RouteOutcome};
 use super::{RequestBatch, RequestKind};
+use crate::auth::http::UNKNOWN_NAMESPACE;
 use crate::commands::BatchContext;
-use crate::commands::http::idempotency;
+use crate::commands::http::{idempotency, namespace_of};
 use crate::layout::locator::Locator;
 use crate::routing::cross_slot::Role;
 use crate::routing::local_commands::is_local;
 use crate::routing::scripts;
-use crate::routing::split::Scope;
+use crate::routing::split::{Scope, encode_command};
 use crate::session::resp::{ReplyMode, RespSession};
 use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;
@@ -42,13 +46,52 @@ const LOST: &str = "INDOUBT the slot has lost its request ids in a restart: read
     whether the write took effect";
 
 impl RequestBatch {
-    /// Returns the tag of request `idx`, if it has a valid one.
+    /// Returns the tag of request `idx`, which is being routed, if it has one.
     pub(super) fn tag_of(&self, idx: usize) -> Option<RequestTag> {
-        let request = Some(&self.requests[idx]).filter(|it| it.has_tag)?;
-        if let RequestKind::Resp { args, .. } = &request.kind {
-            return RequestTag::parse(&self.input[self.ranges[args.start - 1].clone()]);
+        self.requests[idx].has_tag.then_some(self.tag)?
+    }
+
+    /// Parses the tag of request `idx`. Only the client's node knows the user, and adds the tenant.
+    fn read_tag(
+        &self,
+        idx: usize,
+        session: &Session,
+        node: &NodeState,
+        ctx: Option<RouteContext<'_>>,
+    ) -> Option<RequestTag> {
+        let (text, user, namespace) = match (&self.requests[idx].kind, &session.protocol) {
+            (RequestKind::Resp { args, .. }, ProtocolState::Resp(resp)) => {
+                let user = resp.login.user().map(|it| Cow::from(it.name().as_bytes()));
+                (&self.input[self.ranges[args.start - 1].clone()], user, resp.namespace)
+            }
+            (kind, ProtocolState::Http(http)) => {
+                let request = http_request(kind, &self.input)?;
+                let namespace = namespace_of(&request, node).unwrap_or(UNKNOWN_NAMESPACE);
+                (request.tag?, http.access.user_name(&request, node).map(Cow::from), namespace)
+            }
+            _ => return None,
+        };
+        if session.forwarded.is_some() {
+            return RequestTag::parse_forwarded(text);
         }
-        RequestTag::parse(http_request(&request.kind, &self.input)?.tag?)
+        let (mut tag, user) =
+            (RequestTag::parse(text)?, user.as_deref().unwrap_or(DEFAULT_USER.as_bytes()));
+        let has_tenants = ctx.is_none_or(|it| it.view.map.feature_version() >= 4);
+        tag.id.tenant = has_tenants.then(|| idempotency::tenant_of(user, namespace, node));
+        Some(tag)
+    }
+
+    /// Returns the `bytes` of request `idx` with the tenant in its tag, if it has one.
+    pub(super) fn with_tenant(&self, idx: usize, bytes: &[u8]) -> Option<Vec<u8>> {
+        let tag = self.tag_of(idx)?;
+        if let Some((_, args)) = self.command_of(idx) {
+            let mut command = encode_command(args);
+            tag.wrap_command(&mut command, 0);
+            return Some(command);
+        }
+        let old = Decoder::new().decode(bytes).ok()??.tag?;
+        let start = old.as_ptr().addr() - bytes.as_ptr().addr();
+        Some([&bytes[..start], tag.to_string().as_bytes(), &bytes[start + old.len()..]].concat())
     }
 
     /// Refuses request `idx` if its tag cannot protect it. Returns `None` if it is to be routed.
@@ -60,7 +103,8 @@ impl RequestBatch {
         batch: BatchContext<'_>,
         ctx: Option<RouteContext<'_>>,
     ) -> Option<RouteOutcome> {
-        let error = match self.tag_of(idx) {
+        self.tag = self.read_tag(idx, session, batch.node, ctx);
+        let error = match self.tag {
             None => MALFORMED,
             Some(_) if !self.is_recordable(idx, session, batch.node, ctx) => UNSUPPORTED,
             Some(_) if ctx.is_some_and(|it| !it.view.map.has_records()) => NOT_ENABLED,
@@ -170,7 +214,7 @@ impl RequestBatch {
             Finding::Executed(reply) => Some(Ok(reply)).inspect(|_| mark("record.client-found")),
             Finding::Reused => Some(Err(REUSED)),
             Finding::Missing if since.is_some_and(may_be_lost) => Some(Err(LOST)),
-            Finding::Missing => (!shard.may_add_client_record()).then_some(Err(FULL)),
+            Finding::Missing => (!shard.may_add_client_record(id)).then_some(Err(FULL)),
         };
         if let Some(answer) = answer {
             return self.answer(idx, session, answer, node);

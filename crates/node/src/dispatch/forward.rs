@@ -1,5 +1,7 @@
 //! Forwards requests to other members, or redirects Redis Cluster clients to them.
 
+use std::borrow::Cow;
+
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::Ticket;
 use ringhold_request::args::Args;
@@ -245,7 +247,7 @@ impl RequestBatch {
         };
         if let (Scope::Slot(slot), None, false) = (scope, &resp.queue, *is_inline) {
             // Forward the client's bytes unchanged.
-            return whole(*slot, self.bytes_of(idx, read).to_vec(), Merge::One);
+            return whole(*slot, self.bytes_of(idx, read).into_owned(), Merge::One);
         }
         let map = &ctx.view.map;
         let nodes = map.nodes().filter(|(_, record)| record.is_alive);
@@ -281,9 +283,10 @@ impl RequestBatch {
         if is_kept { Disposition::Open } else { Disposition::Close }
     }
 
-    /// Returns the original bytes of request `idx`.
-    fn bytes_of(&self, idx: usize, read: &ConnectionInput) -> &[u8] {
-        &self.input[self.requests[idx].start..self.start_after(idx, read)]
+    /// Returns the client's bytes of request `idx`. Only a tag changes.
+    fn bytes_of(&self, idx: usize, read: &ConnectionInput) -> Cow<'_, [u8]> {
+        let bytes = &self.input[self.requests[idx].start..self.start_after(idx, read)];
+        self.with_tenant(idx, bytes).map_or(Cow::Borrowed(bytes), Cow::Owned)
     }
 
     /// Returns HTTP or memcached request `idx` in the form in which it is forwarded.
@@ -295,7 +298,7 @@ impl RequestBatch {
     ) -> (ClientContext, Vec<u8>) {
         let bytes = self.bytes_of(idx, read);
         let RequestKind::Memcache { number, .. } = self.requests[idx].kind else {
-            return (client, with_escaped_key(bytes));
+            return (client, with_escaped_key(&bytes));
         };
         let exchange = self.exchange(number);
         let bytes =
@@ -322,11 +325,15 @@ impl RequestBatch {
             RequestKind::Resp { is_inline: true, .. } => {
                 client.frame_for(session, &split::encode_command(self.command_of(idx)?.1), false)
             }
-            RequestKind::Resp { .. } if !client.is_no_touch && prefix_of(session).is_empty() => {
+            RequestKind::Resp { .. }
+                if !client.is_no_touch
+                    && !self.requests[idx].has_tag
+                    && prefix_of(session).is_empty() =>
+            {
                 let bytes = self.requests[idx].start..self.start_after(idx, read);
                 return Some(Resend::Input(client.namespace, client.protocol, bytes));
             }
-            RequestKind::Resp { .. } => client.frame_for(session, self.bytes_of(idx, read), false),
+            RequestKind::Resp { .. } => client.frame_for(session, &self.bytes_of(idx, read), false),
             RequestKind::Http { .. } | RequestKind::Memcache { .. } => {
                 let (client, bytes) = self.forwarded_form(idx, read, client);
                 client.frame(&bytes, false)

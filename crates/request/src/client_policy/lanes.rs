@@ -32,7 +32,8 @@ impl Lanes {
         random: impl FnOnce() -> Option<u128>,
     ) -> Option<ClientRequestId> {
         let idle = self.pool(slot).pop();
-        let last = idle.or_else(|| Some(ClientRequestId { name: random()?, number: 0 }))?;
+        let last =
+            idle.or_else(|| Some(ClientRequestId { name: random()?, number: 0, tenant: None }))?;
         Some(ClientRequestId { number: last.number + 1, ..last })
     }
 

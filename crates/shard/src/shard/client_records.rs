@@ -3,31 +3,32 @@
 //! Like a [completion record](super::records), such a reply is part of its write's operation. A
 //! client is not a member whose death the map shows, so each replica drops the reply by its age.
 
+mod usage;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
 
+use ringhold_cluster::map::Map;
 use ringhold_cluster::replication::message::Stamp;
-use ringhold_request::client_request::{ClientRequestId, RETENTION};
+use ringhold_request::client_request::{ClientRequestId, RETENTION, Tenant};
 use ringhold_store::shard::Shard;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Instant, Now};
+pub(super) use usage::Usage;
+use usage::User;
 
 use super::{OrderingMode, ShardState};
 
-/// New ids are refused while these records take more than the node's memory divided by this.
-const MEMORY_DIVISOR: u64 = 16;
 /// Memory of a record apart from its reply, in bytes.
 const OVERHEAD_LEN: u64 = 192;
 /// Bytes by which a shard's records may grow before it updates their charge.
 const UNCHARGED_LEN_MAX: u64 = 4096;
 
 /// The name of an id, with its slot unless the name is used for one request after another.
-type Name = (Option<Slot>, u128);
+type Name = (Option<Slot>, u128, Option<Tenant>);
 
 fn name_of(slot: Slot, id: ClientRequestId) -> Name {
-    (id.has_fingerprint().then_some(slot), id.name)
+    (id.has_fingerprint().then_some(slot), id.name, id.tenant)
 }
 
 #[derive(Debug)]
@@ -39,6 +40,10 @@ struct Record {
 }
 
 impl Record {
+    fn id(&self, (_, name, tenant): Name) -> ClientRequestId {
+        ClientRequestId { name, number: self.number, tenant }
+    }
+
     fn len(&self) -> u64 {
         OVERHEAD_LEN + self.reply.len() as u64
     }
@@ -63,8 +68,9 @@ pub(super) struct ClientRecords {
     /// Bytes of the records, and how many of them are charged to the store.
     len: u64,
     charged_len: u64,
-    /// The sum of `charged_len` over all shards.
-    pub(super) node_len: Arc<AtomicU64>,
+    /// The difference between the two, by user.
+    uncharged: BTreeMap<User, i64>,
+    pub(super) usage: Arc<Usage>,
 }
 
 impl ClientRecords {
@@ -80,11 +86,11 @@ impl ClientRecords {
         match self.by_name.get(&name) {
             // The operations of different slots arrive in any order.
             Some(old) if !id.has_fingerprint() && old.number > id.number => return,
-            Some(old) => self.len -= old.len(),
+            Some(_) => self.remove(name),
             None => self.checks.push_back((now.instant, name)),
         }
         let record = Record { number: id.number, slot, at: now.instant, reply: reply.into() };
-        self.len += record.len();
+        self.count(name, record.len().cast_signed());
         self.by_name.insert(name, record);
         if self.len > self.charged_len + UNCHARGED_LEN_MAX {
             self.charge(store);
@@ -92,23 +98,40 @@ impl ClientRecords {
     }
 
     fn remove(&mut self, name: Name) {
-        self.len -= self.by_name.remove(&name).map_or(0, |it| it.len());
-    }
-
-    fn charge(&mut self, store: &Shard) {
-        let charged_len = std::mem::replace(&mut self.charged_len, self.len);
-        if charged_len != self.len {
-            self.node_len.fetch_add(self.len.wrapping_sub(charged_len), Relaxed);
-            store.update_charge(charged_len, self.len);
+        if let Some(record) = self.by_name.remove(&name) {
+            self.count(name, -record.len().cast_signed());
         }
     }
 
+    fn count(&mut self, (.., tenant): Name, change: i64) {
+        self.len = self.len.saturating_add_signed(change);
+        *self.uncharged.entry(tenant.map(|it| it.user)).or_default() += change;
+    }
+
+    fn charge(&mut self, store: &Shard) {
+        if !self.uncharged.is_empty() {
+            self.usage.add(std::mem::take(&mut self.uncharged));
+            store.update_charge(std::mem::replace(&mut self.charged_len, self.len), self.len);
+        }
+    }
+
+    /// Returns the latest record under the name of `id`. A request may be repeated while a cluster
+    /// enables tenants, so a missing tenant matches any.
+    fn get(&self, slot: Slot, id: ClientRequestId) -> Option<&Record> {
+        let (slot, name, tenant) = name_of(slot, id);
+        let named = self
+            .by_name
+            .range((slot, name, None)..)
+            .take_while(|(it, _)| (it.0, it.1) == (slot, name));
+        let own = named.filter(|(it, _)| it.2.zip(tenant).is_none_or(|(one, other)| one == other));
+        own.map(|(_, record)| record).max_by_key(|record| record.number)
+    }
+
     pub(super) fn of_slot(&self, slot: Slot) -> impl Iterator<Item = (ClientRequestId, &[u8])> {
-        let candidates = [None, Some(slot)]
-            .into_iter()
-            .flat_map(|it| self.by_name.range((it, 0)..=(it, u128::MAX)));
-        let own = candidates.filter(move |(_, it)| it.slot == slot);
-        own.map(|(&(_, name), it)| (ClientRequestId { name, number: it.number }, &*it.reply))
+        let under =
+            |first| self.by_name.range((first, 0, None)..).take_while(move |(it, _)| it.0 == first);
+        let own = under(None).chain(under(Some(slot))).filter(move |(_, it)| it.slot == slot);
+        own.map(|(name, it)| (it.id(*name), &*it.reply))
     }
 
     pub(super) fn clear(&mut self, slot: Slot) {
@@ -116,8 +139,22 @@ impl ClientRecords {
         names.into_iter().for_each(|name| self.remove(name));
     }
 
-    pub(super) fn clear_all(&mut self) {
-        (self.by_name, self.checks, self.len) = Default::default();
+    /// Removes what an older member of `map` could not decode. A lone node may have made it.
+    pub(super) fn downgrade(&mut self, map: &Map, store: &Shard, now: Now) {
+        let is_missing =
+            |version| map.feature_version() < version && map.node_below(version).is_some();
+        if !is_missing(4) {
+            return;
+        }
+        let has_records = !is_missing(3);
+        let is_newer = |name: &Name, _: &mut Record| !has_records || name.2.is_some();
+        for (name, record) in Vec::from_iter(self.by_name.extract_if(.., is_newer)) {
+            self.count(name, -record.len().cast_signed());
+            if has_records {
+                let id = ClientRequestId { tenant: None, ..record.id(name) };
+                self.insert(record.slot, id, &record.reply, store, now);
+            }
+        }
     }
 
     /// Drops old records. A repeated request waits for busy members, so its record waits too.
@@ -143,17 +180,17 @@ impl ShardState {
     /// Looks up a client's write to `slot`, which this member must be serving.
     #[must_use]
     pub fn find_client_record(&self, slot: Slot, id: ClientRequestId) -> Finding<'_> {
-        match self.log.client_records.by_name.get(&name_of(slot, id)) {
+        match self.log.client_records.get(slot, id) {
             Some(it) if (it.number, it.slot) == (id.number, slot) => Finding::Executed(&it.reply),
             Some(it) if id.has_fingerprint() || it.number >= id.number => Finding::Reused,
             Some(_) | None => Finding::Missing,
         }
     }
 
-    /// Returns whether there is memory for the record of another client's write.
+    /// Returns whether there is memory for a record under `id`.
     #[must_use]
-    pub fn may_add_client_record(&self) -> bool {
-        self.log.client_records.node_len.load(Relaxed) <= self.store.limit() / MEMORY_DIVISOR
+    pub fn may_add_client_record(&self, id: ClientRequestId) -> bool {
+        self.log.client_records.usage.admits(id.tenant.map(|it| it.user), self.store.limit())
     }
 
     /// Records the reply to a client's write. In a cluster, `slot` must have an open step.

@@ -30,6 +30,7 @@
 //!         | 15 0 member worker number reply connection
 //!                                               like 13, and the origin takes the reply from it
 //!         | 16 0 bytes                          a transition of a transaction across slots
+//!         | 17 0 name number tenant reply       like 14, for one user and namespace
 //! ```
 //!
 //! Change 7 is the most common one and has fixed-width little-endian fields: namespace (2 bytes),
@@ -82,6 +83,7 @@ const RECORD: u8 = 13;
 const CLIENT_RECORD: u8 = 14;
 const DELEGATED_RECORD: u8 = 15;
 const TRANSITION: u8 = 16;
+const TENANT_RECORD: u8 = 17;
 
 /// Capacity to reserve for further changes once an operation turns out to have more than two.
 const PART_CHANGES_TYPICAL: usize = 62;
@@ -210,8 +212,10 @@ impl Writer {
 
     /// Appends the reply to a request with a client's id.
     pub fn client_record(&mut self, id: ClientRequestId, reply: &[u8]) {
-        self.begin(CLIENT_RECORD, NamespaceId::DEFAULT);
-        id.encode(&mut self.buffer.bytes);
+        self.begin(id.tenant.map_or(CLIENT_RECORD, |_| TENANT_RECORD), NamespaceId::DEFAULT);
+        id.name.encode(&mut self.buffer.bytes);
+        id.number.encode(&mut self.buffer.bytes);
+        id.tenant.inspect(|it| it.encode(&mut self.buffer.bytes));
         encode_bytes(reply, &mut self.buffer.bytes);
     }
 
@@ -608,8 +612,13 @@ fn effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, Malformed> {
         REMOVE => Effect::Remove { namespace, key: bytes(reader, "key", KEY_LEN_MAX)? },
         RESERVE => Effect::Reserve { namespace, entries: u64::decode(reader)? },
         CLEAR => Effect::Clear { namespace },
-        CLIENT_RECORD => {
-            Effect::ClientRecord { id: Decode::decode(reader)?, reply: reader.bytes()? }
+        CLIENT_RECORD | TENANT_RECORD => {
+            let (name, number) = (Decode::decode(reader)?, Decode::decode(reader)?);
+            let tenant = (tag == TENANT_RECORD).then(|| Decode::decode(reader)).transpose()?;
+            Effect::ClientRecord {
+                id: ClientRequestId { name, number, tenant },
+                reply: reader.bytes()?,
+            }
         }
         TRANSITION => Effect::Transition(reader.bytes()?),
         RECEIPT => Effect::Receipt { id: ReceiptId::decode(reader)?, reply: reader.bytes()? },

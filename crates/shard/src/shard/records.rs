@@ -77,7 +77,7 @@ pub struct Settlements {
     /// Bytes of the records in all shards.
     records_len: AtomicU64,
     /// The same for the [records of clients](super::client_records).
-    client_records_len: Arc<AtomicU64>,
+    client_records: Arc<super::client_records::Usage>,
     /// The same for the [intents and decisions](super::intents).
     intents: Arc<super::intents::NodeUsage>,
     view_count: AtomicU64,
@@ -106,7 +106,7 @@ impl Settlements {
     /// Returns the memory that the replies to clients' request ids take, in bytes.
     #[must_use]
     pub fn client_records_len(&self) -> u64 {
-        self.client_records_len.load(Relaxed)
+        self.client_records.len()
     }
 
     /// Returns the memory that unfinished transactions across slots take, in bytes.
@@ -301,7 +301,7 @@ fn refuse_successor() -> Verdict<'static> {
 impl ShardState {
     /// Makes this shard follow the reports in `settlements`.
     pub fn follow_settlements(&mut self, settlements: Arc<Settlements>) {
-        self.log.client_records.node_len = Arc::clone(&settlements.client_records_len);
+        self.log.client_records.usage = Arc::clone(&settlements.client_records);
         self.log.intents.node = Arc::clone(&settlements.intents);
         self.log.records.settlements = settlements;
     }

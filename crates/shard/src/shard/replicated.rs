@@ -445,10 +445,7 @@ impl ShardState {
         self.log.records.count_view();
         let is_new_map = old.as_ref().is_none_or(|it| it.idx != new.map.idx);
         self.log.intents.lower_fence_if(now.instant, |_| is_new_map);
-        if !new.map.has_records() && new.map.node_below(3).is_some() {
-            // A lone node may have made some, and an older release could not decode them.
-            self.log.client_records.clear_all();
-        }
+        self.log.client_records.downgrade(&new.map, &self.store, now);
         self.with_replication(now, |replicas, store, out| {
             replicas.set_view(now.instant, view, store, out);
         });

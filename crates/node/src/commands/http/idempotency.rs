@@ -1,10 +1,11 @@
 //! The ids of idempotency keys, and the form in which a response is recorded: its status digits,
 //! then all that follows the fields of the node and the connection.
 
-use ringhold_request::client_request::{ClientRequestId, RequestTag};
+use ringhold_request::client_request::{ClientRequestId, RequestTag, Tenant};
 use ringhold_request::error::class::classify;
 use ringhold_request::output::Output;
 use ringhold_store::hash::KeyHash;
+use ringhold_types::id::NamespaceId;
 use ringhold_wire::http::decode::Request;
 use sha2::{Digest, Sha256};
 
@@ -25,6 +26,12 @@ pub fn tag_of(scope: &[&[u8]], request: &[&[u8]], node: &NodeState) -> RequestTa
     let name = u128::from_le_bytes(*digest(scope).first_chunk().expect("a digest has 32 bytes"));
     let print = u64::from_le_bytes(*digest(request).first_chunk().expect("a digest has 32 bytes"));
     RequestTag { id: ClientRequestId::with_fingerprint(name, print), since: None }
+}
+
+/// Returns the tenant of the ids that `user` sends in `namespace`.
+#[must_use]
+pub fn tenant_of(user: &[u8], namespace: NamespaceId, node: &NodeState) -> Tenant {
+    Tenant { user: node.hash_seed.hash(user), namespace }
 }
 
 /// Returns the record of a response, or `None` for a server error, which has had no effect.

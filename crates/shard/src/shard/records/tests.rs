@@ -1,6 +1,6 @@
 //! Tests of the verdicts that a shard's records give.
 
-use ringhold_request::client_request::{ClientRequestId, RETENTION};
+use ringhold_request::client_request::{ClientRequestId, RETENTION, Tenant};
 
 use super::*;
 use crate::shard::client_records::Finding;
@@ -36,7 +36,7 @@ fn request_runs_once_and_in_order_and_is_refused_once_it_is_settled() {
 #[test]
 fn client_record_lasts_a_minute_from_its_own_write() {
     let (mut shard, slot) = (pair().0, Slot::MIN);
-    let [first, second] = [1, 2].map(|number| ClientRequestId { name: 7, number });
+    let [first, second] = [1, 2].map(|number| ClientRequestId { name: 7, number, tenant: None });
     for (id, halves) in [(first, 0), (second, 1), (first, 1)] {
         let now = later(RETENTION / 2 * halves);
         shard.log.client_records.insert(slot, id, b"+", &shard.store, now);
@@ -45,5 +45,29 @@ fn client_record_lasts_a_minute_from_its_own_write() {
         shard.log.client_records.tick(&shard.store, &shard.log.mode, later(RETENTION / 2 * halves));
         assert_eq!(shard.find_client_record(slot, second), finding);
     }
-    assert_eq!(shard.log.client_records.node_len.load(Relaxed), 0);
+    assert_eq!(shard.log.client_records.usage.len(), 0);
+}
+
+#[test]
+fn each_user_gets_a_share_of_the_records_up_to_a_hard_limit() {
+    let mut shard = pair().0;
+    let counts = Vec::from_iter((0..40).map(|user| {
+        let tenant = Some(Tenant { user, namespace: Default::default() });
+        let ids = (0..).map(|name| ClientRequestId { name, number: 1, tenant });
+        let add = |id: &ClientRequestId| {
+            assert_eq!(shard.find_client_record(Slot::MIN, *id), Finding::Missing);
+            shard.may_add_client_record(*id) && {
+                shard.log.client_records.insert(
+                    Slot::MIN,
+                    *id,
+                    &[0; 8000],
+                    &shard.store,
+                    later(RETENTION),
+                );
+                true
+            }
+        };
+        ids.take_while(add).count()
+    }));
+    assert_eq!((&counts[..3], counts.iter().sum()), (&[65, 32, 22][..], 257));
 }
