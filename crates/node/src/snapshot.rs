@@ -15,6 +15,7 @@ pub mod fuzzing;
 pub mod import;
 pub mod load;
 pub mod page;
+pub mod records;
 pub mod restart;
 pub mod save;
 pub mod schedule;

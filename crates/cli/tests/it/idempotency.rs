@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use ringhold::client::Transport;
-use ringhold_testkit::{Client, DEADLINE, SetOnDrop, command, eventually, send};
+use ringhold_testkit::{Client, DEADLINE, Folder, SetOnDrop, command, eventually, send};
 use serde_json::json;
 
 use crate::server::{Server, three_nodes};
@@ -61,6 +61,29 @@ fn repeated_request_gets_its_first_response_through_moves_and_a_kill() {
 }
 
 #[test]
+fn lone_node_runs_a_write_across_slots_once_through_a_planned_restart() {
+    let folder = Folder::default();
+    let dir = folder.join("data").display().to_string();
+    let mut node = Server::start("a", &["--data-dir", &dir, "--snapshot-dir", &dir]);
+    let run = |node: &Server| {
+        node.await_ready();
+        let responses = [
+            ("1", r#"{"transaction":[["INCR","p"],["INCR","q"]]}"#),
+            ("2", r#"{"command":["EVAL","return redis.call('incr', KEYS[2])",2,"p","q"]}"#),
+            ("3", r#"{"command":["EVAL","return redis.call('incr', 'q')",0]}"#),
+        ]
+        .map(|(key, body)| keyed(node, key, "POST /v1/commands", body));
+        assert_eq!(node.command("MGET p q"), json!(["1", "3"]));
+        (responses, increment(node, &["k".to_owned()]))
+    };
+    let first = run(&node);
+    assert_eq!(run(&node), first);
+    node.stop();
+    node.restart();
+    assert_eq!(run(&node), first);
+}
+
+#[test]
 fn key_belongs_to_one_request_of_one_user() {
     let node = Server::start("a", &[]);
     let long = "x".repeat(300_000);
@@ -86,7 +109,6 @@ fn key_belongs_to_one_request_of_one_user() {
 fn response_says_if_a_key_was_ignored_and_a_changed_batch_repeats_nothing() {
     let node = Server::start("a", &[]);
     for (line, body) in [
-        ("POST /v1/commands", r#"{"transaction":[["INCR","p"],["INCR","q"]]}"#),
         ("POST /v1/commands", r#"{"command":["PUBLISH","news",1]}"#),
         ("POST /v1/keys/k:fill-lease", ""),
     ] {
@@ -100,7 +122,7 @@ fn response_says_if_a_key_was_ignored_and_a_changed_batch_repeats_nothing() {
     };
     batch(&["p", "q", "q"]);
     assert!(batch(&["q"]).contains("idempotency-key-reused"));
-    assert_eq!(node.command("MGET p q"), json!(["2", "3"]));
+    assert_eq!(node.command("MGET p q"), json!(["1", "2"]));
 }
 
 #[test]

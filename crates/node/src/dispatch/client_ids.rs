@@ -26,7 +26,7 @@ use crate::auth::http::UNKNOWN_NAMESPACE;
 use crate::commands::BatchContext;
 use crate::commands::http::{idempotency, namespace_of};
 use crate::layout::locator::Locator;
-use crate::routing::cross_slot::Role;
+use crate::routing::cross_slot::{Role, program};
 use crate::routing::local_commands::is_local;
 use crate::routing::scripts;
 use crate::routing::split::{Scope, encode_command};
@@ -106,7 +106,7 @@ impl RequestBatch {
         self.tag = self.read_tag(idx, session, batch.node, ctx);
         let error = match self.tag {
             None => MALFORMED,
-            Some(_) if !self.is_recordable(idx, session, batch.node, ctx) => UNSUPPORTED,
+            Some(_) if !self.is_recordable(idx, session, batch.node) => UNSUPPORTED,
             Some(_) if ctx.is_some_and(|it| !it.view.map.has_records()) => NOT_ENABLED,
             Some(_) => return None,
         };
@@ -134,13 +134,7 @@ impl RequestBatch {
     }
 
     /// Returns whether all effects of request `idx`, if it has any, are decided by one operation.
-    fn is_recordable(
-        &self,
-        idx: usize,
-        session: &Session,
-        node: &NodeState,
-        ctx: Option<RouteContext<'_>>,
-    ) -> bool {
+    fn is_recordable(&self, idx: usize, session: &Session, node: &NodeState) -> bool {
         let (Some((id, args)), ProtocolState::Resp(resp)) =
             (self.command_of(idx), &session.protocol)
         else {
@@ -152,8 +146,7 @@ impl RequestBatch {
         let is_read =
             |(id, args): (CommandId, Args<'_>)| id.resolve(args.get(1)).flags.has(Flags::READONLY);
         let (scope, is_write) = self.scope_of(idx, session, node);
-        // A lone node runs no programs, and records only in the slot of the keys.
-        let is_program = ctx.is_some() && self.is_program(idx, session, &scope, node);
+        let is_program = self.is_program(idx, session, &scope, node);
         let is_one_write = is_write && (matches!(scope, Scope::Slot(_)) || is_program);
         match &resp.queue {
             _ if is_invalid || is_read((id, args)) => true,
@@ -181,9 +174,14 @@ impl RequestBatch {
         session: &mut Session,
         BatchContext { shards, node, now }: BatchContext<'_>,
     ) {
-        let (Scope::Slot(slot), true) = self.scope_of(idx, session, node) else {
+        let (scope, is_write) = self.scope_of(idx, session, node);
+        if !is_write
+            || !matches!(scope, Scope::Slot(_)) && !self.is_program(idx, session, &scope, node)
+        {
             return self.execute_one(idx, session, &mut Access::each(shards), node, now);
-        };
+        }
+        // A cluster that this node grows into looks for the record in the same slot.
+        let slot = program::anchor_with_id(&scope);
         // Here a script or a pattern may reach any key.
         let locked = match self.command_of(idx).is_none() || self.is_self_contained(idx, node) {
             true => vec![shards.shard_of(slot)],

@@ -4,7 +4,6 @@
 use ringhold_request::args::Args;
 use ringhold_request::client_request::RequestTag;
 use ringhold_shard::access::Access;
-use ringhold_types::slot::Slot;
 use ringhold_types::time::{Instant, Now};
 use ringhold_wire::resp::table::CommandId;
 
@@ -30,9 +29,8 @@ pub(super) fn program_request(
     ctx: RouteContext<'_>,
 ) -> Scatter {
     let ProtocolState::Resp(resp) = &session.protocol else { unreachable!("a program is in RESP") };
-    // Every node must send a request with a client's id to the same anchor, which has its record.
     let anchor = match tag {
-        Some(_) => scope.slots().first().copied().unwrap_or(Slot::MIN),
+        Some(_) => program::anchor_with_id(scope),
         None => program::anchor_of(scope, ctx.view),
     };
     let mut request = program::request(anchor, scope, args, resp);

@@ -18,6 +18,7 @@ use ringhold_types::slot::Slot;
 use twox_hash::XxHash3_64;
 
 use super::page::Page;
+use super::records::SavedRecord;
 
 /// The first bytes. A transfer in text mode changes the line breaks.
 const MAGIC: [u8; 12] = *b"RINGHOLD\r\n\x1a\n";
@@ -80,6 +81,7 @@ pub enum Block<'a> {
     Namespace(SavedNamespace),
     Page(Page<'a>),
     Transition(SavedTransition),
+    Record(SavedRecord),
 }
 
 /// The reason why a file cannot be read.
@@ -250,7 +252,10 @@ impl<R: Read> FileReader<R> {
         match kind {
             ORIGIN => Ok(Some(Block::Origin(Origin::from_bytes(&self.buffer)?))),
             NAMESPACE => Ok(Some(Block::Namespace(SavedNamespace::from_bytes(&self.buffer)?))),
-            MANIFEST => Ok(Some(Block::Manifest(&self.buffer))),
+            MANIFEST => {
+                let record = SavedRecord::from_manifest(&self.buffer)?;
+                Ok(Some(record.map_or(Block::Manifest(&self.buffer), Block::Record)))
+            }
             TRANSITION => Ok(Some(Block::Transition(SavedTransition::from_bytes(&self.buffer)?))),
             PAGE => Ok(Some(Block::Page(Page::parse(&self.buffer)?))),
             END if self.fill(1)? == 0 => Ok(None),

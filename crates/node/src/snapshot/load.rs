@@ -160,8 +160,14 @@ impl<R: Read> Load<R> {
             {
                 load_transition(it, shards, node, now);
             }
+            Some(Block::Record(it))
+                if self.purpose == Purpose::Restore && self.slots.contains(it.slot) =>
+            {
+                it.load(shards, node, now);
+            }
             Some(
                 Block::Page(_)
+                | Block::Record(_)
                 | Block::Transition(_)
                 | Block::Namespace(_)
                 | Block::Origin(_)

@@ -14,6 +14,7 @@ use ringhold_types::time::Now;
 
 use super::export::Export;
 use super::file::{FileWriter, MANIFEST, Origin, SavedNamespace, SavedTransition, TRANSITION};
+use super::records::SavedRecord;
 use crate::state::NodeState;
 
 /// Maximum number of peer addresses in a snapshot.
@@ -24,6 +25,9 @@ pub struct FinalState<'a> {
     shards: Vec<WriteGuard<'a>>,
     node: &'a NodeState,
     origin: Origin,
+    /// Whether the node has feature version 3. Without it, the ids that the Rust client adds by
+    /// itself are left out, because they would keep release 0.1.0 from reading the file.
+    has_records: bool,
 }
 
 impl std::fmt::Debug for FinalState<'_> {
@@ -58,7 +62,7 @@ impl<'a> FinalState<'a> {
                 .filter(|id| node.layouts().needs_single(*id))
                 .collect(),
         };
-        Self { shards, node, origin }
+        Self { shards, node, origin, has_records: view.map.has_records() }
     }
 
     /// Returns the number of entries in the snapshot, including expired ones that it leaves out.
@@ -87,9 +91,16 @@ impl<'a> FinalState<'a> {
     ) -> io::Result<()> {
         let (mut file, mut page, mut done_count) = (FileWriter::new(out)?, Vec::new(), 0);
         file.origin(&self.origin)?;
+        let wall_ms = self.node.clock.wall(now).unix().0;
+        // The records precede the manifest, because the previous release uses the last one.
+        for (slot, id, reply) in self.shards.iter().flat_map(|it| it.client_records()) {
+            if self.has_records || id.has_fingerprint() {
+                let record = SavedRecord { slot, wall_ms, id, reply: reply.into() };
+                file.block(MANIFEST, &record.to_manifest())?;
+            }
+        }
         manifest.map_or(Ok(()), |json| file.block(MANIFEST, json))?;
         // The intents come first, because they keep the entries of their slots from expiring.
-        let wall_ms = self.node.clock.wall(now).unix().0;
         for &SavedSlot { slot, .. } in &self.origin.slots {
             let shard = &self.shards[slot.index() % self.shards.len()];
             for transition in shard.saved_transitions(slot) {

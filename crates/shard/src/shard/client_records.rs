@@ -193,6 +193,18 @@ impl ShardState {
         self.log.client_records.usage.admits(id.tenant.map(|it| it.user), self.store.limit())
     }
 
+    /// Returns the records of all slots, for a snapshot.
+    pub fn client_records(&self) -> impl Iterator<Item = (Slot, ClientRequestId, &[u8])> {
+        self.log.client_records.by_name.iter().map(|(name, it)| (it.slot, it.id(*name), &*it.reply))
+    }
+
+    /// Adds a record from a snapshot, unless the load of `slot` has been canceled.
+    pub fn load_client_record(&mut self, slot: Slot, id: ClientRequestId, reply: &[u8], now: Now) {
+        if self.is_loading(slot) {
+            self.log.client_records.insert(slot, id, reply, &self.store, now);
+        }
+    }
+
     /// Records the reply to a client's write. In a cluster, `slot` must have an open step.
     pub fn add_client_record(&mut self, slot: Slot, id: ClientRequestId, reply: &[u8], now: Now) {
         let version = self.log.versions[slot.index() >> self.log.shards_log2].0;

@@ -102,6 +102,7 @@ impl ShardState {
             let config = map.slot(slot);
             if config.primary != Some(*me) || config.generation != loading.generation {
                 self.log.intents.clear(slot, &self.store);
+                self.log.client_records.clear(slot);
                 self.with_version(Version::default(), |Self { store, log, .. }| {
                     store
                         .namespaces()

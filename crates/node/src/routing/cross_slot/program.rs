@@ -102,6 +102,12 @@ pub(crate) fn anchor_of(scope: &Scope, view: &View) -> Slot {
     Slot::all().find(|&it| view.map.slot(it).primary == Some(view.me)).unwrap_or(Slot::MIN)
 }
 
+/// Like [`anchor_of`], for a program with a client's id. Every node must choose the same slot,
+/// which has its record.
+pub(crate) fn anchor_with_id(scope: &Scope) -> Slot {
+    scope.slots().first().copied().unwrap_or(Slot::MIN)
+}
+
 /// Encodes the request that runs the session's transaction, or else the command `args`.
 pub(crate) fn request(
     anchor: Slot,

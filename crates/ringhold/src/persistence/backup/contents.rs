@@ -73,7 +73,7 @@ impl Contents {
         read_blocks(file, progress, |block| {
             let Self { manifest, namespaces } = &mut contents;
             match block {
-                Block::Origin(_) | Block::Transition(_) => {}
+                Block::Origin(_) | Block::Transition(_) | Block::Record(_) => {}
                 Block::Manifest(json) => {
                     *manifest = serde_json::from_slice(json).map_err(|_| invalid("manifest"))?;
                     manifest.library_sources()?;
