@@ -16,6 +16,16 @@ pub const RETENTION: Duration = Duration::from_secs(60);
 /// The error for a command that no id can protect.
 pub const UNSUPPORTED: &str = "IDREFUSED a request id needs a write to the keys of one slot that \
     does not block: send the request without one";
+/// The error for a new id while the user's records fill their share of the memory.
+pub const FULL: &str = "IDREFUSED the user's replies of the last minute fill their share of the \
+    memory: retry, or raise --memory";
+/// The error for an id whose name has a record of another request.
+pub const REUSED: &str = "IDREUSED the idempotency key or request id belongs to another request: \
+    use a new one for each";
+/// The record of a request that has claimed its id and has no response yet.
+pub const CLAIMED: &[u8] = b"claimed";
+/// The record of a request that has given up its claim without any effect.
+pub const RELEASED: &[u8] = b"released";
 /// The bit that marks the number of an id as a fingerprint.
 const FINGERPRINT: u64 = 1 << 63;
 

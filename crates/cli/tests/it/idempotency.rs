@@ -106,16 +106,60 @@ fn key_belongs_to_one_request_of_one_user() {
 }
 
 #[test]
-fn response_says_if_a_key_was_ignored_and_a_changed_batch_repeats_nothing() {
-    let node = Server::start("a", &[]);
-    for (line, body) in [
-        ("POST /v1/commands", r#"{"command":["PUBLISH","news",1]}"#),
-        ("POST /v1/keys/k:fill-lease", ""),
-    ] {
-        let (status, head, _) =
-            send(&mut Client::connect(&node.http), line, "Idempotency-Key: 1\r\n", body);
-        assert!(status < 300 && head.contains("ringhold-idempotency: ignored"), "{line}: {head}");
+fn write_without_a_single_slot_runs_once_on_any_node() {
+    let (lone, [a, b, _c]) = (Server::start("lone", &[]), three_nodes(&[]));
+    for (first, second) in [(&lone, &lone), (&a, &b)] {
+        let mut subscriber = Client::connect(&first.resp);
+        subscriber.request("SUBSCRIBE news");
+        first.command("RPUSH jobs 1");
+        let writes = [
+            ("POST /v1/commands", r#"{"command":["BLPOP","jobs",0]}"#),
+            ("POST /v1/commands", r#"{"command":["MSET","p",1,"q",1]}"#),
+            ("POST /v1/commands", r#"{"command":["FLUSHDB"]}"#),
+            ("POST /v1/commands", r#"{"command":["PUBLISH","news",1]}"#),
+            ("POST /v1/channels/news", "2"),
+            ("DELETE /v1/keys?prefix=p", ""),
+            ("POST /v1/keys/k:fill-lease", ""),
+            ("PUT /v1/ns/shop", "{}"),
+            ("DELETE /v1/ns/shop", ""),
+        ];
+        let run = |node| {
+            Vec::from_iter(
+                writes
+                    .iter()
+                    .zip('a'..)
+                    .map(|((line, body), key)| keyed(node, &key.to_string(), line, body)),
+            )
+        };
+        let responses = run(first);
+        assert!(responses.iter().all(|it| it.0 < 300), "{responses:?}");
+        first.command("MSET p 2 q 2");
+        first.command("RPUSH jobs 2");
+        assert_eq!(run(second), responses);
+        assert_eq!(keyed(second, "e", "POST /v1/channels/news", "other").0, 422);
+        assert_eq!(first.command("MGET p q"), json!(["2", "2"]));
+        first.command("PUBLISH news 3");
+        (1..=3).for_each(|it| subscriber.expect(command(&["message", "news", &it.to_string()])));
     }
+}
+
+#[test]
+fn blocking_pop_holds_its_key_only_while_its_client_waits() {
+    let (node, body) = (Server::start("a", &[]), r#"{"command":["BLPOP","jobs",0]}"#);
+    let mut gone = Client::connect(&node.http);
+    let head = "POST /v1/commands HTTP/1.1\r\nHost: localhost\r\nIdempotency-Key: 1";
+    gone.send(format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()));
+    eventually("the pop waits", || node.metric("ringhold_blocked_clients") == 1);
+    assert_eq!(keyed(&node, "1", "POST /v1/commands", body).0, 409);
+    drop(gone);
+    eventually("the pop ends", || node.metric("ringhold_blocked_clients") == 0);
+    node.command("RPUSH jobs first second");
+    assert!(keyed(&node, "1", "POST /v1/commands", body).1.contains("first"));
+}
+
+#[test]
+fn changed_batch_repeats_nothing() {
+    let node = Server::start("a", &[]);
     let batch = |keys: &[&str]| {
         let all = Vec::from_iter(keys.iter().map(|key| json!({ "op": "incr", "key": key })));
         keyed(&node, "2", "POST /v1/batch", &json!({ "operations": all }).to_string()).1

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::args::{Args, blocking};
-use ringhold_request::client_request::{KnownMap, RequestTag, UNSUPPORTED};
+use ringhold_request::client_request::{FULL, KnownMap, REUSED, RequestTag, UNSUPPORTED};
 use ringhold_request::error::Failure;
 use ringhold_request::error::class::classify;
 use ringhold_request::limits::DEFAULT_USER;
@@ -37,10 +37,6 @@ use crate::state::NodeState;
 const MALFORMED: &str = "IDINVALID a request id is NAME.NUMBER, both in hexadecimal";
 const NOT_ENABLED: &str = "IDREFUSED request ids need feature version 3: finish the upgrade with \
     `ringhold cluster set feature_version=3`";
-const FULL: &str = "IDREFUSED the replies of the last minute fill a sixteenth of the memory: retry, \
-    or raise --memory";
-const REUSED: &str = "IDREUSED the idempotency key or request id belongs to another request: use a \
-    new one for each";
 const TOO_LONG: &str = "INDOUBT the write was executed, but its reply was too long to keep";
 const LOST: &str = "INDOUBT the slot has lost its request ids in a restart: read the key to check \
     whether the write took effect";

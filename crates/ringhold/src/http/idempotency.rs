@@ -1,6 +1,8 @@
 //! Turns an `Idempotency-Key` into a [request id](ringhold_request::client_request). That happens
 //! on the client's node, because only it knows the user.
 
+mod claim;
+
 use hyper::Method;
 use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
@@ -9,6 +11,7 @@ use ringhold_node::commands::http::namespace_of;
 use ringhold_request::client_request::{HEADER, RequestTag};
 use ringhold_wire::http::decode::Decoder;
 use ringhold_wire::http::routes::{Resource, resource};
+use tokio::sync::watch;
 
 use super::access::principal;
 use super::routes::{Reply, State};
@@ -19,6 +22,36 @@ const KEY: &str = "idempotency-key";
 /// The idempotency key of a request that it protects, kept in the request's extensions.
 #[derive(Clone, Debug)]
 pub(super) struct IdempotencyKey(Vec<u8>);
+
+/// Shows a request that runs in a task of its own whether its client still waits.
+#[derive(Clone, Debug)]
+pub(super) struct Presence(pub(super) watch::Receiver<()>);
+
+/// Completes when the client of a request with a [`Presence`] is gone.
+pub(super) async fn client_gone(parts: &Parts) {
+    match parts.extensions.get().cloned() {
+        Some(Presence(mut receiver)) => while receiver.changed().await.is_ok() {},
+        None => std::future::pending().await,
+    }
+}
+
+/// Returns whether a request has an idempotency key that it must [claim] before it runs. The other
+/// routes record their responses together with their writes, if they can.
+pub(super) fn needs_claim(parts: &Parts) -> bool {
+    parts.extensions.get::<IdempotencyKey>().is_some()
+        && (is_fill_lease(parts)
+            || !matches!(
+                resource(long_uri::path(parts)),
+                Some(Resource::Key { .. } | Resource::Batch | Resource::Commands { .. })
+            ))
+}
+
+fn is_fill_lease(parts: &Parts) -> bool {
+    let path = long_uri::path(parts);
+    parts.method == Method::POST
+        && path.ends_with(":fill-lease")
+        && matches!(resource(path), Some(Resource::Key { .. }))
+}
 
 /// Tells the client that its idempotency key or request id has not protected the request.
 pub(super) fn mark_ignored(mut reply: Reply) -> Reply {
@@ -46,17 +79,9 @@ impl State {
                     Some(Resource::Key { .. } | Resource::Commands { .. })
                 ));
         };
-        let is_post = parts.method == Method::POST;
-        let is_supported = match resource(path) {
-            Some(Resource::Key { .. }) if is_post => {
-                path.contains(':') && !path.ends_with(":fill-lease")
-            }
-            Some(Resource::Key { .. }) => matches!(parts.method, Method::PUT | Method::DELETE),
-            other => is_post && matches!(other, Some(Resource::Batch | Resource::Commands { .. })),
-        };
-        let is_enabled = !self.shared.shards.is_routed()
-            || self.shared.status.view().is_none_or(|it| it.map.has_records());
-        if !is_supported || !is_enabled {
+        // These act when no slot may be able to record a key, and repeating them changes nothing.
+        let is_exempt = matches!(resource(path), Some(Resource::Stop | Resource::ForceTakeover));
+        if is_exempt || !self.has_feature_version(3) {
             return Ok(true);
         }
         let key = if let [b'"', inner @ .., b'"'] = value { inner } else { value };
@@ -65,6 +90,12 @@ impl State {
         }
         parts.extensions.insert(IdempotencyKey(key.to_vec()));
         Ok(false)
+    }
+
+    /// Returns whether the node is alone, or its cluster has enabled feature `version`.
+    fn has_feature_version(&self, version: u16) -> bool {
+        !self.shared.shards.is_routed()
+            || self.shared.status.view().is_none_or(|it| it.map.feature_version() >= version)
     }
 
     /// Returns the tag for the idempotency key of a `request`. A key is unique within its `scope`.
@@ -86,7 +117,7 @@ impl State {
         head: &[u8],
         body: &[u8],
     ) -> Option<RequestTag> {
-        parts.extensions.get::<IdempotencyKey>()?;
+        parts.extensions.get::<IdempotencyKey>().filter(|_| !is_fill_lease(parts))?;
         let request = Decoder::new().decode(head).ok()??;
         let namespace = namespace_of(&request, &self.shared.node)?.0.to_le_bytes();
         // A retry may go to another node.

@@ -381,6 +381,23 @@ impl RequestHandle {
         self.take()
     }
 
+    /// Like [`Self::response`], but a blocking command makes no attempt once the client is `gone`.
+    pub(super) async fn response_unless(self, gone: impl Future<Output = ()>) -> RequestOutput {
+        {
+            let (mut gone, mut done) = (pin!(gone), pin!(async { while self.advance().await {} }));
+            poll_fn(|context| match gone.as_mut().poll(context) {
+                Poll::Ready(()) => Poll::Ready(()),
+                Poll::Pending => done.as_mut().poll(context),
+            })
+            .await;
+        }
+        if let Some(entry) = self.local.worker.lock().requests.entry(self.idx) {
+            entry.session.on_input_closed();
+            entry.wake();
+        }
+        self.response().await
+    }
+
     /// Waits until the session can make progress, and runs it. Returns false if it has finished.
     pub(super) async fn advance(&self) -> bool {
         let is_running = self.wait().await;

@@ -25,7 +25,7 @@ use super::api::openapi;
 use super::api::operations::{Operation, Operations};
 use super::backup_pace::Pacer;
 use super::dashboard;
-use super::idempotency::mark_ignored;
+use super::idempotency::{IdempotencyKey, Presence, mark_ignored, needs_claim};
 use super::local_dispatch::LocalDispatcher;
 use super::query::Query;
 use super::server::body::ResponseBody;
@@ -196,12 +196,26 @@ impl State {
             Ok(is_ignored) => is_ignored,
             Err(detail) => return self.problem(400, "bad-request-id", detail),
         };
+        if parts.extensions.get::<IdempotencyKey>().is_some() {
+            return self.route_detached(parts.clone(), body).await;
+        }
         let reply = self.route(parts, body).await;
         if is_ignored { mark_ignored(reply) } else { reply }
     }
 
+    /// Routes a request in a task that outlives its connection, so that a retry finds its response.
+    async fn route_detached(self: &Arc<Self>, mut parts: Parts, body: Upload) -> Reply {
+        let (state, (_waiting, receiver)) = (Arc::clone(self), tokio::sync::watch::channel(()));
+        parts.extensions.insert(Presence(receiver));
+        let task = tokio::spawn(async move { state.route(&parts, body).await });
+        task.await.unwrap_or_else(|_| self.problem(504, "in-doubt", "the node is shutting down"))
+    }
+
     async fn route(self: &Arc<Self>, parts: &Parts, mut body: Upload) -> Reply {
         let resource = match routes::resource(long_uri::path(parts)) {
+            Some(Resource::Key { .. }) if needs_claim(parts) => {
+                return self.handle_once(parts, body, |body| self.key(parts, body)).await;
+            }
             Some(Resource::Key { .. }) => return self.key(parts, body).await,
             Some(resource) => resource,
             None => return self.problem(404, "no-such-route", "no route matches this path"),
@@ -215,6 +229,10 @@ impl State {
             .then(|| Audit::begin(parts, &self.shared.node));
         let reply = match self.check_permission(resource, parts, &query) {
             Some(refusal) => refusal,
+            None if needs_claim(parts) => {
+                let handler = |body| self.dispatch(resource, parts, &query, body);
+                self.handle_once(parts, body, handler).await
+            }
             None => self.dispatch(resource, parts, &query, body).await,
         };
         if let Some(mut audit) = audit {

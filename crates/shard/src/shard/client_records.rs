@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use ringhold_cluster::map::Map;
 use ringhold_cluster::replication::message::Stamp;
-use ringhold_request::client_request::{ClientRequestId, RETENTION, Tenant};
+use ringhold_request::client_request::{ClientRequestId, RELEASED, RETENTION, Tenant};
 use ringhold_store::shard::Shard;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Instant, Now};
@@ -180,7 +180,7 @@ impl ShardState {
     /// Looks up a client's write to `slot`, which this member must be serving.
     #[must_use]
     pub fn find_client_record(&self, slot: Slot, id: ClientRequestId) -> Finding<'_> {
-        match self.log.client_records.get(slot, id) {
+        match self.log.client_records.get(slot, id).filter(|it| *it.reply != *RELEASED) {
             Some(it) if (it.number, it.slot) == (id.number, slot) => Finding::Executed(&it.reply),
             Some(it) if id.has_fingerprint() || it.number >= id.number => Finding::Reused,
             Some(_) | None => Finding::Missing,

@@ -1,16 +1,25 @@
 //! The ids of idempotency keys, and the form in which a response is recorded: its status digits,
 //! then all that follows the fields of the node and the connection.
 
-use ringhold_request::client_request::{ClientRequestId, RequestTag, Tenant};
+use ringhold_request::client_request::{
+    CLAIMED, ClientRequestId, FULL, REUSED, RequestTag, Tenant,
+};
+use ringhold_request::error::Failure;
 use ringhold_request::error::class::classify;
 use ringhold_request::output::Output;
+use ringhold_shard::client_records::Finding;
 use ringhold_store::hash::KeyHash;
 use ringhold_types::id::NamespaceId;
 use ringhold_wire::http::decode::Request;
+use ringhold_wire::resp::encode::Encoder;
 use sha2::{Digest, Sha256};
 
 use super::response::ResponseWriter;
+use crate::commands::{Call, CommandResult};
 use crate::state::NodeState;
+
+/// A claim always has space for a response of this many bytes.
+const STATE_LEN_FREE: usize = 1024;
 
 /// Returns the tag for an idempotency key. `scope` holds the key and its user.
 #[must_use]
@@ -32,6 +41,36 @@ pub fn tag_of(scope: &[&[u8]], request: &[&[u8]], node: &NodeState) -> RequestTa
 #[must_use]
 pub fn tenant_of(user: &[u8], namespace: NamespaceId, node: &NodeState) -> Tenant {
     Tenant { user: node.hash_seed.hash(user), namespace }
+}
+
+/// `CLUSTER KEY-CLAIM key tag [state]`: returns the record of `tag` in the slot of `key`, or claims
+/// the tag and returns null. The holder of the claim replaces the record with `state`.
+pub(crate) fn claim(call: &mut Call<'_, '_>) -> CommandResult {
+    let (slot, args, now) = (call.key(2).at.slot, call.args, call.now);
+    let id = RequestTag::parse_forwarded(args.get(3)).ok_or(Failure::SYNTAX)?.id;
+    let mut reply = Encoder::new(&mut call.out.bytes, call.session.protocol);
+    call.access.write(slot, |shard, _| {
+        let state = match shard.find_client_record(slot, id) {
+            Finding::Reused => return Err(Failure::text(REUSED)),
+            // An empty record stands for a response that there is no memory for.
+            _ if args.get(4).len() > STATE_LEN_FREE
+                && (args.get(4).len() > shard.record_len_max()
+                    || !shard.may_add_client_record(id)) =>
+            {
+                &[]
+            }
+            _ if args.len() > 4 => args.get(4),
+            Finding::Executed(state) => {
+                reply.bulk(state);
+                return Ok(());
+            }
+            Finding::Missing if shard.may_add_client_record(id) => CLAIMED,
+            Finding::Missing => return Err(Failure::text(FULL)),
+        };
+        shard.add_client_record(slot, id, state, now);
+        reply.null();
+        Ok(())
+    })
 }
 
 /// Returns the record of a response, or `None` for a server error, which has had no effect.

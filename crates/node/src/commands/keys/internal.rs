@@ -131,6 +131,7 @@ pub(crate) fn run(call: &mut Call<'_, '_>) -> CommandResult {
         b"key-import" => call.atomically(LockScope::Slot(call.key(2).at.slot), import)?,
         b"key-backup" => crate::commands::server::backup::read(call)?,
         b"key-restore" => crate::commands::server::backup::write(call)?,
+        b"key-claim" => crate::commands::http::idempotency::claim(call)?,
         b"key-delete" => delete(call)?,
         b"key-explain" => crate::commands::server::diagnostics::explain(call),
         b"key-watch" => watch(call),

@@ -27,7 +27,7 @@ use serde_json::{Value, json};
 
 use crate::bodies::{ByteString, TruncatedString};
 use crate::http::access::principal;
-use crate::http::idempotency::mark_ignored;
+use crate::http::idempotency::client_gone;
 use crate::http::local_dispatch::RequestOutput;
 use crate::http::query::Query;
 use crate::http::request_body::parse_json;
@@ -111,7 +111,8 @@ impl State {
             &[&request.bytes],
         );
         let run = |bytes: &[u8]| {
-            self.local.serve_commands(namespace, bytes, Some(principal(parts))).response()
+            let session = self.local.serve_commands(namespace, bytes, Some(principal(parts)));
+            session.response_unless(client_gone(parts))
         };
         let id = tag.or_else(|| RequestTag::parse(parts.headers.get(HEADER)?.as_bytes()));
         if let Some(id) = id {
@@ -122,13 +123,16 @@ impl State {
                 return self.response_to(&request, output, len_max);
             }
         }
-        let reply = self.response_to(&request, run(&request.bytes).await, len_max);
-        if tag.is_some() { mark_ignored(reply) } else { reply }
+        let untagged = async { self.response_to(&request, run(&request.bytes).await, len_max) };
+        match tag {
+            Some(_) => self.run_once(self.claim_tag(parts, &request.bytes), parts, untagged).await,
+            None => untagged.await,
+        }
     }
 
     fn response_to(&self, request: &Encoded, output: RequestOutput, len_max: usize) -> Reply {
-        // A write may have removed what it returns. The node has rolled it back if the reply exceeds
-        // its own limit.
+        // A write may have removed what it returns. The node has rolled it back if the reply
+        // exceeds its own limit.
         let len_max = if request.is_write { usize::MAX } else { len_max };
         let Some(replies) = output.into_bytes(len_max) else {
             let limit = ByteSize::from(len_max);
@@ -197,7 +201,8 @@ impl State {
         }
     }
 
-    fn problem_after_writes(&self, status: u16, code: &str, detail: &str) -> Reply {
+    /// Builds the error for a request that may have had effects.
+    pub(crate) fn problem_after_writes(&self, status: u16, code: &str, detail: &str) -> Reply {
         let text = self.problem_text(status, code, detail);
         let mut json: Value = serde_json::from_str(&text).unwrap_or_default();
         json["outcome"] = "unknown".into();

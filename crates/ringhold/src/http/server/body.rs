@@ -53,6 +53,15 @@ impl ResponseBody {
         }
     }
 
+    /// Returns the bytes of a body that is empty or was built with one [`Self::push`].
+    pub(crate) fn as_bytes(&self) -> Option<&[u8]> {
+        match (self.parts.front(), self.parts.len(), &self.stream) {
+            (None, _, None) => Some(&[]),
+            (Some(Chunk::Bytes(bytes)), 1, None) => Some(bytes),
+            _ => None,
+        }
+    }
+
     /// Takes the bytes of a body that was built with one [`Self::push`].
     pub(crate) fn into_bytes(mut self) -> Vec<u8> {
         let Some(Chunk::Bytes(bytes)) = self.parts.pop_front() else { return Vec::new() };

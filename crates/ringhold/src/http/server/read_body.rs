@@ -46,6 +46,13 @@ pub(crate) struct BufferedBody<'s> {
     _reservation: Reservation<'s>,
 }
 
+impl BufferedBody<'_> {
+    /// Releases the reservation, so that a handler can read the body under its own limit.
+    pub(crate) fn into_upload(self) -> Upload {
+        Upload::buffered(self.bytes)
+    }
+}
+
 /// The reason why a body could not be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BodyError {

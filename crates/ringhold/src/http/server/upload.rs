@@ -1,7 +1,7 @@
 //! Incoming request bodies, and draining the body of a request that is rejected early.
 
 use http_body_util::BodyExt as _;
-use hyper::body::{Body as _, Frame, Incoming, SizeHint};
+use hyper::body::{Body as _, Bytes, Frame, Incoming, SizeHint};
 use hyper::{Request, Version};
 
 use super::idle_timeout::LINGER_TIME;
@@ -17,8 +17,9 @@ const DISCARDED_LEN_MAX: usize = 4 * 1024 * 1024;
 /// therefore read and discarded for a while, as a worker does with a connection that it closes.
 #[derive(Debug)]
 pub(crate) struct Upload {
-    /// Always `Some` until the value is dropped.
+    /// `None` if the body has been read in advance.
     body: Option<Incoming>,
+    buffered: Bytes,
     is_http2: bool,
 }
 
@@ -27,16 +28,25 @@ impl Upload {
     pub(crate) fn from_request(request: Request<Incoming>) -> (hyper::http::request::Parts, Self) {
         let (parts, body) = request.into_parts();
         let is_http2 = parts.version >= Version::HTTP_2;
-        (parts, Self { body: Some(body), is_http2 })
+        (parts, Self { body: Some(body), buffered: Bytes::new(), is_http2 })
+    }
+
+    /// Presents a body that has been read in advance.
+    pub(crate) fn buffered(bytes: Vec<u8>) -> Self {
+        Self { body: None, buffered: bytes.into(), is_http2: false }
     }
 
     /// Returns the known bounds of the body's length.
     pub(crate) fn size_hint(&self) -> SizeHint {
-        self.body.as_ref().map_or_else(SizeHint::default, Incoming::size_hint)
+        let buffered = || SizeHint::with_exact(self.buffered.len() as u64);
+        self.body.as_ref().map_or_else(buffered, Incoming::size_hint)
     }
 
     /// Returns the next frame, or `None` at the end of the body.
-    pub(crate) async fn frame(&mut self) -> Option<hyper::Result<Frame<hyper::body::Bytes>>> {
+    pub(crate) async fn frame(&mut self) -> Option<hyper::Result<Frame<Bytes>>> {
+        if !self.buffered.is_empty() {
+            return Some(Ok(Frame::data(std::mem::take(&mut self.buffered))));
+        }
         self.body.as_mut()?.frame().await
     }
 }
@@ -54,7 +64,7 @@ impl Drop for Upload {
 async fn discard_rest(mut body: Incoming) {
     let mut left = DISCARDED_LEN_MAX;
     while let Some(Ok(frame)) = body.frame().await {
-        let len = frame.data_ref().map_or(0, hyper::body::Bytes::len);
+        let len = frame.data_ref().map_or(0, Bytes::len);
         let Some(now_left) = left.checked_sub(len) else { return };
         left = now_left;
     }

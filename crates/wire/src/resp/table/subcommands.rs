@@ -297,6 +297,13 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
         syntax: "key cursor", summary: "Internal: returns some entries of a key's slot.",
     }
     {
+        name: "cluster|key-claim", arity: -4, since: "8.2.0", flags: ADMIN.and(W),
+        keys: CHANGE_SECOND,
+        traits: Traits::INTERNAL,
+        syntax: "key tag [state]",
+        summary: "Internal: claims an idempotency key, or stores its response.",
+    }
+    {
         name: "cluster|key-delete", arity: -4, since: "8.2.0", flags: ADMIN.and(W),
         keys: CHANGE_SECOND,
         traits: Traits::INTERNAL,

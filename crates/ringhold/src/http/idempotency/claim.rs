@@ -1,0 +1,171 @@
+//! Protects a write that no single operation decides, such as a publish, a blocking pop or a change
+//! of the cluster.
+//!
+//! The request *claims* its key in a replicated record before it runs, and then replaces the claim
+//! with its response. If its node dies in between, the claim stays, so it still runs at most once.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::StatusCode;
+use hyper::header::{HeaderName, HeaderValue};
+use hyper::http::request::Parts;
+use ringhold_cluster::codec::{Decode, Encode, encoded_struct};
+use ringhold_node::commands::http::idempotency::tenant_of;
+use ringhold_request::client_request::{CLAIMED, RELEASED, RETENTION, RequestTag};
+use ringhold_request::error::class::classify;
+use ringhold_types::id::NamespaceId;
+use tokio::time::{sleep, timeout};
+
+use super::{is_fill_lease, mark_ignored};
+use crate::http::access::principal;
+use crate::http::routes::{Reply, State};
+use crate::http::server::long_uri;
+use crate::http::server::upload::Upload;
+
+/// A repeated request polls this often for the response of the first, at intervals that double.
+const POLL_COUNT: u32 = 8;
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(8);
+/// No route takes a body that exceeds two values by more than this many bytes.
+const BODY_MARGIN_LEN: usize = 64 << 20;
+
+/// A response in a record.
+struct Stored {
+    status: u16,
+    fields: Vec<Field>,
+    body: Arc<[u8]>,
+}
+encoded_struct!(Stored { status, fields, body });
+
+struct Field {
+    name: Arc<str>,
+    value: Arc<[u8]>,
+}
+encoded_struct!(Field { name, value });
+
+impl State {
+    /// Reads the body and passes it to `handler`, unless the request has run before.
+    pub(in crate::http) async fn handle_once<F: Future<Output = Reply>>(
+        &self,
+        parts: &Parts,
+        body: Upload,
+        handler: impl FnOnce(Upload) -> F,
+    ) -> Reply {
+        let len_max = BODY_MARGIN_LEN + 2 * self.shared.node.geometry.value_len_max;
+        let body = match self.read_buffered(body, len_max).await {
+            Ok(body) => body,
+            Err(error) => return self.body_error(error, "body-too-large", "send less at a time"),
+        };
+        let tag = self.claim_tag(parts, &body.bytes);
+        self.run_once(tag, parts, Box::pin(async { handler(body.into_upload()).await })).await
+    }
+
+    /// Returns the tag that a request claims, or `None` if the cluster has no claims yet.
+    pub(in crate::http) fn claim_tag(&self, parts: &Parts, body: &[u8]) -> Option<RequestTag> {
+        let scope = [b"claim", long_uri::path(parts).as_bytes()];
+        let lease = parts.headers.get("ringhold-fill-lease").map_or(&[][..], HeaderValue::as_bytes);
+        let request =
+            [parts.method.as_str().as_bytes(), long_uri::target(parts).as_bytes(), lease, body];
+        let mut tag = self.idempotency_tag(parts, &scope, &request)?;
+        let user = principal(parts).user.name().as_bytes();
+        tag.id.tenant = Some(tenant_of(user, NamespaceId::DEFAULT, &self.shared.node));
+        self.has_feature_version(4).then_some(tag)
+    }
+
+    /// Awaits `write` if `tag` can be claimed, and otherwise returns the earlier response.
+    pub(in crate::http) async fn run_once(
+        &self,
+        tag: Option<RequestTag>,
+        parts: &Parts,
+        write: impl Future<Output = Reply>,
+    ) -> Reply {
+        let Some(tag) = tag else { return mark_ignored(write.await) };
+        if let Some(reply) = self.claim(tag).await {
+            return reply;
+        }
+        let mut write = pin!(write);
+        let reply = loop {
+            match timeout(RETENTION / 3, &mut write).await {
+                Ok(reply) => break reply,
+                Err(_) => drop(self.exchange(tag, Some(CLAIMED)).await),
+            }
+        };
+        let state = match has_no_effect(parts, reply.status()) {
+            true => RELEASED.to_vec(),
+            false => encode(&reply, self.shared.node.geometry.value_len_max).unwrap_or_default(),
+        };
+        // If this fails, the claim stays and a repeated request is refused.
+        self.exchange(tag, Some(&state)).await;
+        reply
+    }
+
+    /// Claims `tag`. Returns the response to send instead if the request must not run.
+    async fn claim(&self, tag: RequestTag) -> Option<Reply> {
+        for number in 0..POLL_COUNT {
+            let reply = self.exchange(tag, None).await;
+            let mut lines =
+                reply.strip_suffix(b"\r\n").unwrap_or_default().splitn(2, |it| *it == b'\n');
+            match (lines.next().unwrap_or_default(), lines.next()) {
+                (b"$-1", _) => return None,
+                (_, Some(CLAIMED)) => sleep(POLL_INTERVAL_MIN * (1 << number)).await,
+                (_, Some(state)) => {
+                    let detail = "the write was executed, but its response was too long to keep";
+                    return decode(state).or_else(|| Some(self.problem(504, "in-doubt", detail)));
+                }
+                (line, None) => return Some(self.claim_problem(line.get(1..).unwrap_or_default())),
+            }
+        }
+        let detail = "the first request with this key is still running, or its node has failed: \
+            retry, or check whether it took effect";
+        Some(self.problem_after_writes(409, "idempotency-key-in-use", detail))
+    }
+
+    fn claim_problem(&self, error: &[u8]) -> Reply {
+        if error.starts_with(b"ID") {
+            let class = classify(error);
+            return self.problem(class.status, class.code, &String::from_utf8_lossy(error));
+        }
+        let detail = "the slot that records the Idempotency-Key is unavailable: retry, or send the \
+            request without one";
+        self.problem(503, "not-served", detail)
+    }
+
+    async fn exchange(&self, tag: RequestTag, state: Option<&[u8]>) -> Vec<u8> {
+        let (key, tag) = (tag.id.name.to_string(), tag.to_string());
+        let mut args = vec![&b"CLUSTER"[..], b"KEY-CLAIM", key.as_bytes(), tag.as_bytes()];
+        args.extend(state);
+        self.command(NamespaceId::DEFAULT, &args).await
+    }
+}
+
+/// Returns whether a request with this response has changed nothing, and may run again.
+fn has_no_effect(parts: &Parts, status: StatusCode) -> bool {
+    match status.as_u16() {
+        401 | 403 | 429 | 503 | 507 => true,
+        200 | 202 => is_fill_lease(parts),
+        _ => false,
+    }
+}
+
+/// Returns the record of a response, unless it would exceed `len_max` bytes.
+fn encode(reply: &Reply, len_max: usize) -> Option<Vec<u8>> {
+    let body = reply.body().as_bytes().filter(|it| it.len() <= len_max)?.into();
+    let fields = reply
+        .headers()
+        .iter()
+        .map(|(name, value)| Field { name: name.as_str().into(), value: value.as_bytes().into() });
+    let stored = Stored { status: reply.status().as_u16(), fields: fields.collect(), body };
+    Some(stored.to_bytes()).filter(|it| it.len() <= len_max)
+}
+
+fn decode(state: &[u8]) -> Option<Reply> {
+    let (stored, mut reply) = (Stored::from_bytes(state).ok()?, Reply::default());
+    *reply.status_mut() = StatusCode::from_u16(stored.status).ok()?;
+    for Field { name, value } in stored.fields {
+        let name = HeaderName::from_bytes(name.as_bytes()).ok()?;
+        reply.headers_mut().append(name, HeaderValue::from_bytes(&value).ok()?);
+    }
+    reply.body_mut().push(stored.body.to_vec());
+    Some(reply)
+}
