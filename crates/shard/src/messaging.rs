@@ -26,7 +26,7 @@ pub(crate) use broker::KeyChange;
 pub use broker::{Broker, Census, Outputs, Redirect, Sleeper};
 pub use link::check_link_frame;
 use ringhold_cluster::codec::{encoded_enum, encoded_struct};
-use ringhold_types::id::{Member, NamespaceId, NodeId};
+use ringhold_types::id::{Generation, Member, NamespaceId, NodeId};
 use ringhold_types::limits::KEY_LEN_MAX;
 use smallvec::SmallVec;
 pub use topics::{Reach, Subscriber};
@@ -95,6 +95,17 @@ pub struct Message {
 }
 
 encoded_struct!(Message { kind, channel, payload });
+
+/// Orders the messages that the scripts and transactions of one slot have published.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Position {
+    pub(crate) generation: Generation,
+    pub(crate) version: u64,
+    /// The index among the messages of one operation.
+    pub(crate) idx: u64,
+}
+
+encoded_struct!(Position { generation, version, idx });
 
 /// Identifies a key in any layout. A collision only causes a spurious wake-up or invalidation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

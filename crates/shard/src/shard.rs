@@ -722,6 +722,7 @@ impl ShardState {
         self.log.receipts.tick(&self.store, &self.log.mode, now);
         self.trim_records();
         self.log.intents.tick(now.instant);
+        self.tick_publications(now);
         self.log.client_records.tick(&self.store, &self.log.mode, now);
         self.log.marks.take_if(|marks| marks.is_idle(now.instant));
         let mut tick = self.store.tick(now.unix(), &mut self.log, items_max);

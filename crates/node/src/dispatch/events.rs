@@ -75,7 +75,7 @@ impl<S: Sessions> Events<'_, S> {
         if is_link_frame(frame) {
             let broker = &self.node.broker;
             self.shards.routes().iter().for_each(|view| broker.follow(view, now.instant));
-            broker.receive(from, frame, &self.node.clients, now.instant);
+            broker.receive(from, frame, &self.node.clients, now);
             return Ok(Received::Nothing);
         }
         Ok(match Frame::from_bytes(frame)? {

@@ -21,6 +21,7 @@ use ringhold_wire::http::decode::Decoder;
 use ringhold_wire::resp::table::{CommandId, Traits};
 
 use super::hot_key_cache::LEASED_REPLY_LEN_MAX;
+use super::messaging::Outgoing;
 use super::pending::{Gated, Gates};
 use super::recording::Recorded;
 use super::route::{Footprint, RouteContext};
@@ -116,16 +117,23 @@ impl RequestBatch {
         }
         let is_unanswered = session.is_deferred || session.has_program();
         let is_recorded = !is_unanswered && self.record(executed, id, session, &mut access, ctx);
+        let outgoing = (!is_unanswered && session.uses_messaging())
+            .then(|| Outgoing::take_from(session, slots, &mut access, ctx));
         access.end_steps();
         if session.is_deferred || is_write || is_recorded || namespace.is_some() {
             // Even a read may have found an expired entry. In a relaxed namespace no gate shows it.
             slots.iter().for_each(|&slot| self.dirty.insert(ctx.shards.shard_of(slot)));
         }
-        let has_messages = |batch: &mut Self, session: &mut Session, access: &mut Access<'_>| {
-            let caller = (read.connection, session);
-            batch.hold_messages(caller, executed.from, slots, access, ctx)
-        };
-        if is_unanswered || session.uses_messaging() && has_messages(self, session, &mut access) {
+        if let Some(outgoing) = outgoing.flatten() {
+            self.await_delivery(
+                read.connection,
+                executed.from,
+                (outgoing, slots),
+                &mut access,
+                ctx,
+            );
+            return Ok(());
+        } else if is_unanswered {
             return Ok(());
         }
         if without(Rule::VoteGate) && self.is_prepare(idx) {

@@ -9,7 +9,7 @@ use ringhold_request::forward_frame::ticket;
 use ringhold_request::output::OutputPosition;
 use ringhold_script::Script;
 use ringhold_shard::access::Access;
-use ringhold_shard::messaging::Message;
+use ringhold_shard::messaging::{Awaited, Message};
 use ringhold_shard::observer::HeldMessages;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::{CommandId, Flags};
@@ -24,6 +24,38 @@ use crate::state::NodeState;
 
 /// Output bytes of a batch above which pushes are left to [`Session::continue_pushes`].
 const OUTPUT_LEN_MAX: usize = 4 << 20;
+
+/// The arguments of the [`HeldMessages`] that the reply to a script or a transaction waits for.
+#[derive(Debug, Default)]
+pub(super) struct Outgoing {
+    messages: Vec<Message>,
+    awaited: Option<Awaited>,
+}
+
+impl Outgoing {
+    /// Takes the messages of the request that has just run in the open steps of `slots`, and makes
+    /// them part of its operation if it has only one. Returns `None` if the reply waits for none.
+    #[inline(never)]
+    pub(super) fn take_from(
+        session: &mut Session,
+        slots: &[Slot],
+        access: &mut Access<'_>,
+        ctx: RouteContext<'_>,
+    ) -> Option<Self> {
+        let ProtocolState::Resp(resp) = &mut session.protocol else { return None };
+        let messages = std::mem::take(&mut resp.messaging().unpublished);
+        if messages.is_empty() {
+            return std::mem::take(&mut resp.messaging().awaits_earlier).then(Self::default);
+        }
+        let (&[slot], 4..) = (slots, ctx.view.map.feature_version()) else {
+            return Some(Self { messages, awaited: Some(Awaited::new()) });
+        };
+        let (broker, now) = (&ctx.node.broker, ctx.now);
+        let awaited =
+            access.write(slot, |shard, _| shard.add_publication(slot, messages, broker, now));
+        Some(Self { messages: Vec::new(), awaited: Some(awaited) })
+    }
+}
 
 impl RequestBatch {
     /// Writes the pushes that precede the requests of `read`. Returns whether those may execute.
@@ -150,26 +182,6 @@ impl RequestBatch {
         resp.messaging.take_if(|it| it.is_unused());
     }
 
-    /// Makes the messages of a script or a transaction wait for its commit in all `slots`, and its
-    /// reply, which starts at `from`, for their delivery. Returns false if there are no messages.
-    #[inline(never)]
-    pub(super) fn hold_messages(
-        &mut self,
-        (connection, session): (usize, &mut Session),
-        from: OutputPosition,
-        slots: &[Slot],
-        access: &mut Access<'_>,
-        ctx: RouteContext<'_>,
-    ) -> bool {
-        let ProtocolState::Resp(resp) = &mut session.protocol else { return false };
-        let messages = std::mem::take(&mut resp.messaging().unpublished);
-        if messages.is_empty() {
-            return false;
-        }
-        self.await_delivery(connection, from, (messages, slots), access, ctx);
-        true
-    }
-
     /// Makes the recorded reply to request `idx` wait for the commit and for the messages of its
     /// execution, which may still be on their way. Returns false if it cannot have published any.
     pub(super) fn hold_recorded_reply(
@@ -180,27 +192,29 @@ impl RequestBatch {
         access: &mut Access<'_>,
         ctx: RouteContext<'_>,
     ) -> bool {
-        let is_held =
-            self.runs_any(idx, session, ctx.node, |id, _, _| id.publishes() || id.runs_script());
+        let is_held = self
+            .runs_any(idx, session, ctx.node, |id, _, _| id.publishes() || id.runs_script())
+            || self.is_transaction_message(idx)
+                && access.read(slot, |it| it.has_publications(slot));
         if is_held {
-            self.await_delivery(connection, from, (Vec::new(), &[slot]), access, ctx);
+            self.await_delivery(connection, from, (Outgoing::default(), &[slot]), access, ctx);
         }
         is_held
     }
 
     /// Publishes `messages` after the commit in all `slots`, and holds the reply until they arrive.
-    fn await_delivery(
+    pub(super) fn await_delivery(
         &mut self,
         connection: usize,
         from: OutputPosition,
-        (messages, slots): (Vec<Message>, &[Slot]),
+        (Outgoing { messages, awaited }, slots): (Outgoing, &[Slot]),
         access: &mut Access<'_>,
         ctx: RouteContext<'_>,
     ) {
         let remaining = u32::try_from(slots.len() + 1).expect("there are 16384 slots");
         let first = self.take_tickets(remaining);
         let nth_ticket = |number| ticket(self.worker, connection, first.wrapping_add(number));
-        let held = HeldMessages::new(messages, Some(nth_ticket(0)));
+        let held = HeldMessages::new(messages, awaited, Some(nth_ticket(0)));
         for (number, &slot) in (1..).zip(slots) {
             self.dirty.insert(ctx.shards.shard_of(slot));
             access.write(slot, |shard, _| {

@@ -126,6 +126,13 @@ impl RequestBatch {
         let (from, shard) = (self.output.position(), access.held(slot).expect("the shard is held"));
         match shard.check_request(slot, origin, &sequence) {
             Verdict::Refused => return Err(Admission::Elsewhere(None)),
+            // A program's messages leave when it is resolved, and later ones must follow.
+            Verdict::Executed(_)
+                if matches!(self.header_of(idx), Some(Header::Begin { .. }))
+                    && shard.is_resolving(slot, session.held_since.unwrap_or(ctx.now.instant)) =>
+            {
+                return Err(Admission::Held);
+            }
             Verdict::Executed(UNRECORDED) => drop(self.reject(idx, session, Fault::InDoubt, ctx)),
             Verdict::Executed(reply) => self.output.bytes.extend_from_slice(reply),
             Verdict::New => {

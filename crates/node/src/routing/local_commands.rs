@@ -37,11 +37,12 @@ pub(crate) struct LocalCommands {
 
 /// Returns whether a command of a transaction on `scope` must run on the client's node.
 ///
-/// A transaction on one slot publishes on its primary, so that messages are in commit order.
+/// An atomic transaction publishes on a primary, so that its messages are in commit order and
+/// outlive the client's node.
 pub(crate) fn is_local(id: CommandId, args: Args<'_>, locator: Locator<'_>, scope: &Scope) -> bool {
     !(split::runs_on_any_node(id)
         || id.runs_script() && locator.is_atomic()
-        || id.publishes() && matches!(scope, Scope::Slot(_)))
+        || id.publishes() && (matches!(scope, Scope::Slot(_)) || locator.is_atomic()))
         && split::scope(id, args, locator) == Scope::Session
 }
 

@@ -34,6 +34,8 @@ pub(crate) struct Messaging {
     pub(crate) unpublished: Vec<Message>,
     pub(crate) unpublished_len: usize,
     pub(crate) awaited: Awaited,
+    /// Whether the reply waits for the messages of an earlier execution of the request.
+    pub(crate) awaits_earlier: bool,
     pub(super) feed: Feed,
     /// The generation of the users in which the subscriptions were last checked.
     checked_generation: u64,

@@ -5,6 +5,7 @@
 //! batches only read an atomic summary.
 
 mod blocking;
+mod committed;
 mod delivery;
 mod monitor;
 mod peers;
@@ -21,6 +22,7 @@ pub use blocking::Sleeper;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::Ticket;
 use ringhold_types::id::Member;
+use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
 pub use tracking::Redirect;
 
@@ -30,7 +32,7 @@ use super::link::Link;
 use super::readers::Readers;
 use super::topics::Topics;
 use super::waiters::{Line, Waiters};
-use super::{KeyId, Party, Reach, TopicKind};
+use super::{KeyId, Party, Position, Reach, TopicKind};
 
 /// The actions that the I/O layer performs for a broker.
 #[derive(Debug, Default)]
@@ -104,6 +106,8 @@ struct State {
     /// The number of links that each waiting reply depends on, by its ticket.
     barriers: BTreeMap<u64, usize>,
     topics: Topics,
+    /// The last message that has arrived from the transactions of each slot.
+    positions: BTreeMap<Slot, Position>,
     readers: Readers,
     waiters: Waiters,
     /// The blocked commands of this node's clients, by waiter ID.
@@ -137,6 +141,7 @@ impl Default for Broker {
             links: BTreeMap::new(),
             barriers: BTreeMap::new(),
             topics: Topics::default(),
+            positions: BTreeMap::new(),
             readers: Readers::new(filter.clone()),
             waiters: Waiters::new(filter.clone()),
             sleepers: BTreeMap::new(),

@@ -29,7 +29,8 @@ const WINDOW_LEN: usize = 2 << 20;
 const CONGESTED_LEN: usize = 8 << 20;
 /// Queued bytes, apart from a snapshot, at which the queue is dropped.
 const QUEUE_LEN_MAX: usize = 64 << 20;
-/// Time without an acknowledgment after which the link is down, so that no reply waits for it.
+/// Time without an acknowledgment after which the link is down, so that no new reply waits
+/// for it. It is also the longest wait of a reply.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the peer's subscriptions count as known after a chunk that it has acknowledged. The
 /// peer confirms a new subscription without this member only after [`TIMEOUT`].
@@ -94,8 +95,9 @@ pub(super) struct Link {
     /// The creation time of the newest acknowledged chunk.
     acked_at: Option<Instant>,
     interest_known_until: Option<Instant>,
-    /// The barriers that wait for this link, each with the `first` at which it is passed.
-    barriers: VecDeque<(u64, u64)>,
+    /// The barriers that wait for this link, each with the `first` and the time at which it is
+    /// passed.
+    barriers: VecDeque<(u64, u64, Instant)>,
     is_down: bool,
     /// Whether a frame must be sent even if there is no chunk to send.
     is_frame_due: bool,
@@ -150,7 +152,7 @@ impl Link {
         record.encode(records);
         self.queued_len += records.len() - before;
         self.wants_ack |= !self.knows_interest(now);
-        if let Record::Publish { .. } = record {
+        if let Record::Publish { .. } | Record::Committed { .. } = record {
             self.messages_end = self.end();
         }
     }
@@ -177,22 +179,34 @@ impl Link {
     }
 
     /// Makes `barrier` wait for the queued chunks. Returns false if there is nothing to wait for.
-    pub(super) fn add_barrier(&mut self, barrier: u64) -> bool {
+    pub(super) fn add_barrier(&mut self, barrier: u64, now: Instant) -> bool {
         if self.is_down || self.chunks.is_empty() {
             return false;
         }
-        self.barriers.push_back((barrier, self.end()));
+        self.barriers.push_back((barrier, self.end(), now.after(TIMEOUT)));
         (self.wants_ack, self.is_frame_due) = (true, true);
         true
     }
 
     /// Removes and returns a barrier that no longer waits for this link.
-    pub(super) fn pop_barrier(&mut self) -> Option<u64> {
-        let is_passed = |(_, end): &mut (u64, u64)| self.is_down || *end <= self.first;
-        self.barriers.pop_front_if(is_passed).map(|(barrier, _)| barrier)
+    pub(super) fn pop_barrier(&mut self, now: Instant) -> Option<u64> {
+        let is_passed =
+            |(_, end, until): &mut (u64, u64, Instant)| *end <= self.first || *until <= now;
+        self.barriers.pop_front_if(is_passed).map(|(barrier, ..)| barrier)
     }
 
-    pub(super) fn mark_down(&mut self) {
+    /// Returns the time of the oldest unacknowledged chunk, unless the link is down.
+    pub(super) fn pending_since(&self) -> Option<Instant> {
+        self.chunks.front().filter(|_| !self.is_down).map(|it| it.created_at)
+    }
+
+    /// Passes all barriers, because the peer is gone.
+    pub(super) fn close(&mut self) {
+        self.barriers.iter_mut().for_each(|(_, end, _)| *end = 0);
+        self.mark_down();
+    }
+
+    fn mark_down(&mut self) {
         (self.is_down, self.may_miss_invalidations) = (true, true);
     }
 

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use ringhold_cluster::codec::encoded_enum;
 use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::Slot;
 
-use super::{Message, Topic};
+use super::{Message, Position, Topic};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Record {
@@ -63,6 +64,16 @@ pub(super) enum Record {
         namespace: NamespaceId,
         args: Vec<Arc<[u8]>>,
     },
+    /// A message of a script or a transaction, which several primaries may send. Needs feature
+    /// version 4.
+    Committed {
+        slot: Slot,
+        position: Position,
+        /// The time on the cluster's clock from which later messages may have overtaken it, or
+        /// `None` if it only marks a gap.
+        deadline_us: Option<u64>,
+        message: Message,
+    },
 }
 
 encoded_enum!(Record, "record" {
@@ -77,5 +88,6 @@ encoded_enum!(Record, "record" {
     8 => InvalidateAll,
     9 => Redirect { source, target, key },
     10 => RedirectBroken { source, target },
-    11 => Monitored { namespace, args }
+    11 => Monitored { namespace, args },
+    12 => Committed { slot, position, deadline_us, message }
 });

@@ -9,6 +9,7 @@
 
 mod fence;
 mod locks;
+mod publications;
 #[cfg(test)]
 mod tests;
 
@@ -20,6 +21,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 pub use fence::FenceToken;
 pub use locks::{Contention, Locks, Mode};
+pub use publications::Publication;
 use ringhold_cluster::codec::Encode;
 use ringhold_cluster::replication::message::Stamp;
 use ringhold_cluster::testing::mutants::{Rule, without};
@@ -124,12 +126,22 @@ pub enum Transition {
     Forget {
         id: AttemptId,
     },
+    /// Stores the messages of the operation. It needs feature version 4.
+    Publish {
+        publication: Publication,
+    },
+    /// Drops the publications up to `version`.
+    Delivered {
+        version: u64,
+    },
 }
 encoded_enum!(Transition, "transition" {
     1 => Prepare { id, intent },
     2 => Resolve { id },
     3 => Decide { id, decision },
     4 => Forget { id },
+    5 => Publish { publication },
+    6 => Delivered { version },
 });
 
 /// What the primary of an anchor knows about an attempt.
@@ -166,6 +178,7 @@ pub(super) struct Intents {
     decisions: BTreeMap<AttemptId, Dated<Decision>>,
     /// The attempts that this member coordinates, each with the epoch in which it may be decided.
     running: BTreeMap<AttemptId, Epoch>,
+    publications: publications::Publications,
     waiters: locks::Waiters,
     fencing: fence::Fencing,
     /// Set while a key that no intent writes is checked for expiry.
@@ -180,6 +193,8 @@ pub(super) struct NodeUsage {
     pub(super) len: AtomicU64,
     /// The arrival time of the oldest attempt that has found their share exceeded.
     oldest_us: AtomicU64,
+    /// The bytes of the publications, which have a share of their own.
+    publications_len: AtomicU64,
 }
 
 impl Intents {
@@ -210,6 +225,12 @@ impl Intents {
     pub(super) fn apply(&mut self, slot: Slot, transition: Transition, store: &Shard, at: Instant) {
         let charge_of = |it: &Decision| (INTENT_OVERHEAD_LEN + ITEM_OVERHEAD_LEN * it.len()) as u64;
         let (added, removed) = match transition {
+            Transition::Publish { publication } => {
+                return self.add_publication(slot, publication, store);
+            }
+            Transition::Delivered { version } => {
+                return self.drop_publications(slot, version, store);
+            }
             Transition::Prepare { id, intent: value } => {
                 let intents = self.by_slot.entry(slot).or_default();
                 (
@@ -245,9 +266,14 @@ impl Intents {
         let decisions = self.decisions.iter().filter(move |(id, _)| id.anchor == slot);
         intents
             .chain(decisions.map(|(&id, it)| Transition::Decide { id, decision: it.value.clone() }))
+            .chain(
+                self.publications_of(slot)
+                    .map(|it| Transition::Publish { publication: it.clone() }),
+            )
     }
 
     pub(super) fn clear(&mut self, slot: Slot, store: &Shard) {
+        self.drop_publications(slot, u64::MAX, store);
         let decided = self.decisions.keys().filter(|id| id.anchor == slot);
         let ends = self.of(slot).map(|(id, _)| Transition::Resolve { id });
         for end in Vec::from_iter(ends.chain(decided.map(|&id| Transition::Forget { id }))) {
@@ -334,7 +360,7 @@ impl ShardState {
     /// exceed their share of the memory, only the oldest may, so that a large one can finish.
     #[must_use]
     pub fn admits_intent(&self, since_us: u64) -> bool {
-        let NodeUsage { len, oldest_us } = &*self.log.intents.node;
+        let NodeUsage { len, oldest_us, .. } = &*self.log.intents.node;
         if len.load(Relaxed) > self.store.limit() / MEMORY_DIVISOR {
             return since_us <= oldest_us.fetch_min(since_us, Relaxed);
         }
@@ -368,11 +394,12 @@ impl ShardState {
     }
 
     /// Returns what a snapshot must keep of the transactions in `slot`. No pop can use a priority
-    /// lock after a restart.
+    /// lock after a restart, and no subscriber is left.
     pub fn saved_transitions(&self, slot: Slot) -> impl Iterator<Item = Transition> {
         let transitions = self.log.intents.state_of(slot);
         transitions
             .filter(|it| !matches!(it, Transition::Prepare { id, .. } if id.pop_epoch.is_some()))
+            .filter(|it| !matches!(it, Transition::Publish { .. }))
     }
 
     /// Returns `now`, or the earlier time at which a pending write to `slot` will look at its key.
@@ -429,6 +456,12 @@ impl ShardState {
             Ordering::Greater => false,
         });
         if is_running { Status::Running } else { Status::Over }
+    }
+
+    /// Returns whether `anchor` has a decision from `time` or earlier that is yet to be resolved.
+    #[must_use]
+    pub fn is_resolving(&self, anchor: Slot, time: Instant) -> bool {
+        self.log.intents.decisions.iter().any(|(id, it)| id.anchor == anchor && it.at <= time)
     }
 
     /// Returns each intent and decision with its slot and the time of its last change.

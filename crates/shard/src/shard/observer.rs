@@ -8,7 +8,7 @@
 //! A change does not say which command made it. A RESP command therefore *captures* its changes and
 //! names their events itself. All other changes get the names of the string commands.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -32,16 +32,24 @@ const TICKET_BASE: u64 = !(u32::MAX as u64);
 
 #[derive(Debug, Default)]
 pub(super) struct Observer {
-    broker: Option<Arc<Broker>>,
+    pub(super) broker: Option<Arc<Broker>>,
     pub(super) capture: Option<Box<Capture>>,
     /// Events whose operations may not be in the log yet.
     staged: Vec<(Slot, Vec<Message>)>,
     /// Messages that wait for a commit, by ticket.
-    uncommitted: BTreeMap<u64, Arc<HeldMessages>>,
+    uncommitted: BTreeMap<u64, Uncommitted>,
     ticket_next: u32,
     pub(super) expiry_cursor: Option<super::expiry_scan::Cursor>,
     /// The namespace whose entries are only moving to other slots.
     muted: Option<NamespaceId>,
+}
+
+#[derive(Debug)]
+struct Uncommitted {
+    messages: Arc<HeldMessages>,
+    slot: Slot,
+    /// The version up to which the slot's publications leave at the commit, if any do.
+    version: Option<u64>,
 }
 
 /// The running command, and what it has done to each key of a shard.
@@ -92,22 +100,29 @@ pub struct KeyUpdate {
 #[derive(Debug)]
 pub struct HeldMessages {
     messages: Vec<Message>,
+    /// The members that the reply waits for besides their recipients. `None` stands for all that
+    /// have yet to acknowledge any message.
+    awaited: Option<Awaited>,
     /// The reply that waits for their delivery.
     reply: Option<Ticket>,
     is_in_doubt: AtomicBool,
 }
 
 impl HeldMessages {
-    /// Without `messages`, the reply waits for all that have been published by then.
-    pub fn new(messages: Vec<Message>, reply: Option<Ticket>) -> Arc<Self> {
-        Arc::new(Self { messages, reply, is_in_doubt: AtomicBool::new(false) })
+    pub fn new(
+        messages: Vec<Message>,
+        awaited: Option<Awaited>,
+        reply: Option<Ticket>,
+    ) -> Arc<Self> {
+        Arc::new(Self { messages, awaited, reply, is_in_doubt: AtomicBool::new(false) })
     }
 
     /// Gives up one reference. The last one publishes the messages.
     pub fn release(self: Arc<Self>, broker: &Broker, now: Now) {
-        let Some(Self { messages, reply, is_in_doubt }) = Arc::into_inner(self) else { return };
-        let mut awaited =
-            if messages.is_empty() { broker.pending_receivers() } else { Awaited::new() };
+        let Some(Self { messages, awaited, reply, is_in_doubt }) = Arc::into_inner(self) else {
+            return;
+        };
+        let mut awaited = awaited.unwrap_or_else(|| broker.pending_receivers());
         if !is_in_doubt.into_inner() {
             for message in messages {
                 broker.publish(message, &mut awaited, now.instant);
@@ -118,6 +133,11 @@ impl HeldMessages {
 }
 
 impl Observer {
+    /// Returns the slots whose publications wait for a commit.
+    pub(super) fn held_slots(&self) -> BTreeSet<Slot> {
+        self.uncommitted.values().filter(|it| it.version.is_some()).map(|it| it.slot).collect()
+    }
+
     #[inline]
     pub(super) fn active_broker(&self) -> Option<&Broker> {
         self.broker.as_deref().filter(|broker| broker.is_observing())
@@ -286,22 +306,29 @@ impl ShardState {
         }
     }
 
-    /// Holds `messages` until the operations of `slot` are committed. No step may be open.
+    /// Holds `messages` and the publications of `slot` until its operations are committed. No step
+    /// may be open.
     pub fn hold_messages(&mut self, slot: Slot, messages: Arc<HeldMessages>) {
         self.hold_staged();
+        let version = Some(*self.last_version_mut(slot));
+        self.hold(Uncommitted { messages, slot, version });
+    }
+
+    fn hold(&mut self, held @ Uncommitted { slot, .. }: Uncommitted) {
         let Some(replicas) = self.replicas() else { return };
         let gate =
             if without(Rule::MessageGate) { replicas.commit(slot) } else { replicas.last(slot) };
         let observer = &mut self.log.observer;
         observer.ticket_next = observer.ticket_next.wrapping_add(1);
         let ticket = TICKET_BASE | u64::from(observer.ticket_next);
-        observer.uncommitted.insert(ticket, messages);
+        observer.uncommitted.insert(ticket, held);
         self.wait(slot, gate, Ticket(ticket), true);
     }
 
     fn hold_staged(&mut self) {
         for (slot, messages) in std::mem::take(&mut self.log.observer.staged) {
-            self.hold_messages(slot, HeldMessages::new(messages, None));
+            let messages = HeldMessages::new(messages, Some(Awaited::new()), None);
+            self.hold(Uncommitted { messages, slot, version: None });
         }
     }
 
@@ -314,15 +341,16 @@ impl ShardState {
         let Some(outbox) = self.outbox() else { return };
         let is_own = |event: &mut replication::Event| matches!(event, replication::Event::Release { ticket, .. } if ticket.0 >= TICKET_BASE);
         let events = Vec::from_iter(outbox.events.extract_if(.., is_own));
-        let Observer { broker: Some(broker), uncommitted, .. } = &mut self.log.observer else {
-            return;
-        };
+        let Some(broker) = self.log.observer.broker.clone() else { return };
         for event in events {
             if let replication::Event::Release { ticket, release } = event
-                && let Some(held) = uncommitted.remove(&ticket.0)
+                && let Some(held) = self.log.observer.uncommitted.remove(&ticket.0)
             {
-                held.is_in_doubt.fetch_or(release != Release::Done, Relaxed);
-                held.release(broker, now);
+                if let (Some(version), Release::Done) = (held.version, release) {
+                    self.send_publications(held.slot, version, &broker, now);
+                }
+                held.messages.is_in_doubt.fetch_or(release != Release::Done, Relaxed);
+                held.messages.release(&broker, now);
             }
         }
     }

@@ -212,6 +212,9 @@ impl Cluster {
         if matches!(self.variant, Variant::Relaxed | Variant::Takeover) {
             return Ok(());
         }
+        if self.variant == Variant::Once && !self.may_lose_writes(world) {
+            ledger.messages.check_complete(&ledger.calm)?;
+        }
         ledger.queues.check_delivered_once()?;
         ledger.queues.check_priority()?;
         let slot_of = |number| world.history().layout.slot_of(number * GROUP_LEN);

@@ -292,6 +292,9 @@ pub(super) fn resolve(slot: Slot, id: AttemptId, count: u64, call: &mut Call<'_,
             shard.store_mut().set_overdraft(false);
             shard.transition(slot, Transition::Resolve { id }, call.now);
         });
+    } else if count > 0 && call.access.read(slot, |shard| shard.has_publications(slot)) {
+        // Another member has resolved the intent, and its messages may still be on their way.
+        call.session.messaging().awaits_earlier = true;
     }
     call.out.bytes.extend_from_slice(reply);
 }

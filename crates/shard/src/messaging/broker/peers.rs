@@ -18,7 +18,7 @@ use ringhold_cluster::replication::Ticket;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::slot::{SLOTS, Slot};
-use ringhold_types::time::Instant;
+use ringhold_types::time::{Instant, Now};
 
 use super::{Broker, State};
 use crate::client_registry::Clients;
@@ -65,6 +65,14 @@ impl Broker {
                 state.restart_link(member);
             }
         }
+        if is_new_member
+            || old
+                .as_ref()
+                .is_some_and(|it| it.map.cluster_incarnation != view.map.cluster_incarnation)
+        {
+            // A takeover can return a slot to an earlier state.
+            state.positions.clear();
+        }
         match old {
             Some(_) if is_new_member => state.on_records_lost(),
             Some(old) => state.on_new_map(&old.map, &view.map),
@@ -77,8 +85,8 @@ impl Broker {
 
     /// Handles a [link frame](ringhold_request::forward_frame::is_link_frame). One that is invalid,
     /// or whose sender is not in the map yet, counts as lost.
-    pub fn receive(&self, from: Member, frame: &[u8], clients: &Clients, now: Instant) {
-        let state = &mut *self.lock_at(now);
+    pub fn receive(&self, from: Member, frame: &[u8], clients: &Clients, now: Now) {
+        let state = &mut *self.lock_at(now.instant);
         let Some(link) = state.links.get_mut(&from) else { return };
         let Ok(received) = link.receive(frame, state.now) else { return };
         state.has_frames |= link.has_frame();
@@ -92,7 +100,7 @@ impl Broker {
         if received.has_gap || received.is_late_start {
             state.on_records_lost();
         }
-        received.records.into_iter().for_each(|record| state.apply(from, record, clients));
+        received.records.into_iter().for_each(|record| state.apply(from, record, clients, now));
     }
 
     /// Runs the timers. Call it every 100 ms, with the current generation of the users.
@@ -138,8 +146,9 @@ impl Broker {
     /// Releases `ticket` once each of `members` has received all records so far or has timed out.
     pub fn release_after(&self, members: &[Member], ticket: Ticket) {
         let state = &mut *self.lock();
-        let is_waiting =
-            |it: &&Member| state.links.get_mut(it).is_some_and(|it| it.add_barrier(ticket.0));
+        let is_waiting = |it: &&Member| {
+            state.links.get_mut(it).is_some_and(|it| it.add_barrier(ticket.0, state.now))
+        };
         match members.iter().filter(is_waiting).count() {
             0 => state.released.push(ticket),
             count => {
@@ -190,14 +199,15 @@ impl State {
     }
 
     fn remove_link(&mut self, member: Member) {
-        self.links.entry(member).and_modify(Link::mark_down);
+        self.links.entry(member).and_modify(Link::close);
         self.on_link_down(member);
         self.links.remove(&member);
         self.topics.forget(member);
     }
 
     fn release_barriers(&mut self, member: Member) {
-        while let Some(ticket) = self.links.get_mut(&member).and_then(Link::pop_barrier) {
+        while let Some(ticket) = self.links.get_mut(&member).and_then(|it| it.pop_barrier(self.now))
+        {
             let count = self.barriers.get_mut(&ticket).expect("a barrier counts its links");
             *count -= 1;
             if *count == 0 {
@@ -207,7 +217,7 @@ impl State {
         }
     }
 
-    fn apply(&mut self, from: Member, record: Record, clients: &Clients) {
+    fn apply(&mut self, from: Member, record: Record, clients: &Clients, now: Now) {
         match record {
             Record::Ping => {}
             Record::Interest { topic, count } => self.topics.set_remote(&topic, from, count),
@@ -215,6 +225,9 @@ impl State {
             Record::Publish { message } if *message.channel == *SWITCH_CHANNEL => {}
             Record::Publish { message } => {
                 self.deliver(&message, Reach::Cluster, &mut Awaited::new());
+            }
+            Record::Committed { slot, position, deadline_us, message } => {
+                self.on_committed((slot, position), deadline_us, &message, now);
             }
             Record::Events { version, classes } => {
                 self.events = self.events.max((version, EventClasses(classes)));
@@ -252,6 +265,8 @@ impl State {
             self.has_frames |= link.has_frame();
         }
         failed.into_iter().for_each(|member| self.on_link_down(member));
+        let down = self.links.iter().filter(|(_, link)| link.is_down()).map(|(member, _)| *member);
+        Vec::from_iter(down).into_iter().for_each(|member| self.release_barriers(member));
     }
 
     /// Reacts if this node may be missing a failover or the invalidations of a primary.

@@ -5,6 +5,7 @@
 //! - No message arrives twice.
 //! - The `PUBLISH` commands of one connection arrive in order and without gaps.
 //! - A script's message announces a write that was committed.
+//! - The message of an acknowledged script never follows a later one of its connection.
 //!
 //! While the cluster is calm, a message also precedes all that are published after its reply or
 //! later in its pipeline, on any node.
@@ -47,7 +48,7 @@ impl Log {
                 |(_, it): &(&Tick, &Sent)| it.channel == *channel && it.acknowledged_at.is_some();
             let last = received.iter().fold(since, |last, id| last.max(*id));
             let mut due = BTreeMap::from_iter(self.sent.range(since..=last).filter(is_due));
-            let mut seen = BTreeSet::new();
+            let (mut seen, mut latest) = (BTreeSet::new(), BTreeMap::new());
             for id in received {
                 if !seen.insert(id) {
                     return Err(Anomaly {
@@ -57,6 +58,12 @@ impl Log {
                 }
                 due.remove(id);
                 let this = &self.sent[id];
+                let last = latest.entry(&this.connection).or_insert(id);
+                *last = id.max(last);
+                if *last > id && this.counter.is_some() && this.acknowledged_at.is_some() {
+                    let text = format!("subscription {since} got {id} {this:?} after {last}");
+                    return Err(Anomaly { kind: "message-overtaken", text });
+                }
                 let must_precede = |(earlier_id, earlier): &(&&Tick, &&Sent)| {
                     let is_same = earlier.connection == this.connection;
                     let is_calm = calm.iter().any(|[from, to]| {
@@ -70,6 +77,31 @@ impl Log {
                         format!("subscription {since} got {id} {this:?} without {earlier:?}");
                     return Err(Anomaly { kind: "message-order", text });
                 }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a subscriber who has outlasted a fault has the message of every acknowledged
+    /// script. This holds with one fault at a time.
+    pub(super) fn check_complete(&self, calm: &[[Tick; 2]]) -> Result<(), Anomaly> {
+        for (&since, Subscription { channel, received }) in &self.subscriptions {
+            let received = BTreeSet::from_iter(received);
+            let mut starts = calm.iter().map(|[from, _]| from);
+            let Some(settled) = starts.rfind(|from| Some(from) <= received.last()) else {
+                continue;
+            };
+            let is_lost = |(id, it): &(&Tick, &Sent)| {
+                it.channel == *channel
+                    && it.counter.is_some()
+                    && it.acknowledged_at.is_some_and(|at| at < *settled)
+                    && !received.contains(id)
+            };
+            if let Some(lost) = self.sent.range(since..).find(is_lost) {
+                return Err(Anomaly {
+                    kind: "message-lost",
+                    text: format!("subscription {since} lacks {lost:?}"),
+                });
             }
         }
         Ok(())

@@ -1,0 +1,111 @@
+//! Both ends of the messages of scripts and transactions.
+//!
+//! A client's messages leave from the primaries of their slots, so only the wait of each reply
+//! keeps them in order. That wait ends after [`link::TIMEOUT`]. A message that has not arrived by
+//! then disconnects its subscribers instead.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use ringhold_cluster::testing::coverage::mark;
+use ringhold_types::id::Member;
+use ringhold_types::slot::Slot;
+use ringhold_types::time::{Instant, Now};
+
+use super::{Broker, State};
+use crate::intents::Publication;
+use crate::messaging::inbox::Disconnect;
+use crate::messaging::link::{self, Link};
+use crate::messaging::record::Record;
+use crate::messaging::{Awaited, Message, Position, Reach};
+
+/// The time that a message has to arrive. It leaves a margin for the difference of two clocks.
+const ARRIVAL_TIME_US: u64 = 900_000;
+const _: () =
+    assert!((ARRIVAL_TIME_US as u128) < link::TIMEOUT.as_micros(), "the reply still waits");
+
+impl Broker {
+    /// Counts `messages` as published. Returns the members that may have subscribers for them, and
+    /// those of the others that a reply must wait for.
+    pub(crate) fn recipients_of(
+        &self,
+        messages: &[Message],
+        now: Instant,
+    ) -> (Vec<Member>, Awaited) {
+        let state = &mut *self.lock_at(now);
+        let (me, mut members) = (state.view.as_ref().map(|it| it.me), BTreeSet::new());
+        for found in messages.iter().flat_map(|it| state.topics.matching(it)) {
+            members.extend(found.audience.remote.iter().map(|(member, _)| *member));
+            members.extend(me.filter(|_| !found.audience.local.is_empty()));
+        }
+        let mut awaited = Awaited::new();
+        for (member, link) in &state.links {
+            awaited.extend((members.contains(member) || !link.has_synced()).then_some(*member));
+            members.extend((!link.knows_interest(state.now)).then_some(*member));
+        }
+        state.published += messages.len() as u64;
+        (Vec::from_iter(members), awaited)
+    }
+
+    /// Sends the messages of `publication`, which start at `first`. Returns the time to compare
+    /// with [`Self::pending_since`].
+    pub(crate) fn send_publication(
+        &self,
+        slot: Slot,
+        first: Position,
+        publication: &Publication,
+        now: Now,
+    ) -> Instant {
+        let state = &mut *self.lock_at(now.instant);
+        // The caller may have read its clock before a long request.
+        let lag_us = u64::try_from(state.now.since(now.instant).as_micros()).unwrap_or(0);
+        let deadline_us =
+            Some(now.unix_micros + lag_us + ARRIVAL_TIME_US).filter(|_| publication.has_payloads);
+        for (idx, message) in (0..).zip(&publication.messages) {
+            let position = Position { idx, ..first };
+            for &member in &publication.recipients {
+                if state.view.as_ref().is_some_and(|it| it.me == member) {
+                    state.on_committed((slot, position), deadline_us, message, now);
+                    continue;
+                }
+                let (deadline_us, message) =
+                    match state.links.get(&member).is_some_and(Link::is_down) {
+                        true => (None, Message { payload: Arc::default(), ..message.clone() }),
+                        false => (deadline_us, message.clone()),
+                    };
+                state.send(member, &Record::Committed { slot, position, deadline_us, message });
+            }
+        }
+        state.now
+    }
+
+    /// Returns the time from which on a working link has unacknowledged records.
+    pub(crate) fn pending_since(&self) -> Option<Instant> {
+        self.lock().links.values().filter_map(Link::pending_since).min()
+    }
+}
+
+impl State {
+    pub(super) fn on_committed(
+        &mut self,
+        (slot, position): (Slot, Position),
+        deadline_us: Option<u64>,
+        message: &Message,
+        now: Now,
+    ) {
+        // A successor skips the messages that were given up, so a gap counts at any position.
+        let last = self.positions.get(&slot).copied();
+        if Some(position) <= last && deadline_us.is_some() {
+            return mark("messaging.repeated");
+        }
+        self.positions.insert(slot, last.map_or(position, |it| it.max(position)));
+        if deadline_us.is_some_and(|it| now.unix_micros < it) {
+            self.deliver(message, Reach::Cluster, &mut Awaited::new());
+            return;
+        }
+        for subscriber in self.topics.matching(message).flat_map(|it| &it.audience.local) {
+            mark("messaging.late");
+            self.delivery.disconnect(&subscriber.record, Disconnect::MessagesLost);
+        }
+    }
+}
