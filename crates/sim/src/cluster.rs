@@ -674,6 +674,7 @@ impl System for Cluster {
 
     fn after_step(&mut self, world: &World, host: HostId) -> Result<(), Anomaly> {
         let Some(node) = world.host(host).machine::<Node>() else {
+            self.conditions.pipelines.borrow_mut().after_step(world.now());
             return self.check_replica_read(world, host);
         };
         let map = node.controller().map();

@@ -38,6 +38,10 @@ const SETTLE_TIME: Duration = Duration::from_millis(2500);
 /// Time within which a calm cluster must deliver a wake-up or an invalidation.
 const DELIVERY_TIME: Duration = Duration::from_millis(500);
 
+/// Time within which a calm cluster must serve a pop from three slots. Each of its attempts is a
+/// transaction, and other consumers may take the element meanwhile.
+const CONTENDED_TIME: Duration = Duration::from_millis(1500);
+
 /// A position in the order of all observations.
 type Tick = u64;
 
@@ -88,6 +92,8 @@ impl Object {
 struct Belief {
     contents: Vec<String>,
     wrong_since: Option<Moment>,
+    /// The first element since then, and when it became the first.
+    head: Option<(String, Moment)>,
 }
 
 /// The observations of all messaging clients.
@@ -115,20 +121,26 @@ impl Ledger {
     }
 
     fn believe(&mut self, connection: &str, object: Object, contents: Vec<String>) {
-        let belief = Belief { contents, wrong_since: None };
+        let belief = Belief { contents, wrong_since: None, head: None };
         self.beliefs.entry(connection.to_owned()).or_default().insert(object, belief);
     }
 
     fn check_beliefs(&mut self, world: &World) -> Result<(), Anomaly> {
         for (connection, beliefs) in &mut self.beliefs {
+            let is_transaction =
+                beliefs.keys().filter(|it| matches!(it, Object::Queue(_))).count() > 2;
             for (object, belief) in beliefs {
-                if !self.is_calm || object.contents(world) == belief.contents {
-                    belief.wrong_since = None;
+                let contents = self.is_calm.then(|| object.contents(world));
+                let Some(contents) = contents.filter(|it| *it != belief.contents) else {
+                    (belief.wrong_since, belief.head) = (None, None);
                     continue;
-                }
-                let since = *belief.wrong_since.get_or_insert_with(|| world.now());
+                };
+                let (now, first) = (world.now(), contents.into_iter().next().unwrap_or_default());
+                let since = *belief.wrong_since.get_or_insert(now);
+                belief.head.take_if(|(head, _)| is_transaction && *head != first);
+                let (_, unchanged_since) = *belief.head.get_or_insert((first, now));
                 // A client may not have noticed that its connection is gone.
-                if world.now().since(since) > DELIVERY_TIME
+                if (now.since(unchanged_since) > DELIVERY_TIME || now.since(since) > CONTENDED_TIME)
                     && nodes(world).any(|it| it.has_client(connection))
                 {
                     let kind = if let Object::Counter(_) = object {

@@ -86,10 +86,12 @@ pub(super) fn fault_kinds() -> KindSet {
 /// What the clients have seen.
 #[derive(Debug, Default)]
 pub(super) struct Observations {
-    /// The simulated time, for the clients.
+    /// The time of the last sample, for the clients.
     pub(super) now: Moment,
     /// The first reply that was neither expected nor an error.
-    wrong_reply: Option<(Moment, String)>,
+    wrong_reply: Option<String>,
+    /// The time of its step. `now` lags, and may precede the eviction that explains the reply.
+    wrong_at: Option<Moment>,
     /// The errors since the last sample, each with its node and the start of its pipeline.
     pub(super) errors: Vec<(HostId, Moment, String)>,
     /// When each node was last paused, or was no live member.
@@ -101,6 +103,15 @@ pub(super) struct Observations {
     pub(super) extra_pause: Duration,
     /// The longest time that a pipeline has taken on each node, and its start.
     pub(super) slowest: BTreeMap<HostId, (Duration, Moment)>,
+}
+
+impl Observations {
+    /// Dates a wrong reply that a client has seen in the step that has just run.
+    pub(super) fn after_step(&mut self, now: Moment) {
+        if self.wrong_reply.is_some() {
+            self.wrong_at.get_or_insert(now);
+        }
+    }
 }
 
 pub(super) fn add_clients(world: &mut World, mix: &Mix, conditions: &Rc<Conditions>) {
@@ -156,7 +167,7 @@ impl Cluster {
     pub(super) fn check_pipelines(&self, world: &World) -> Result<(), Anomaly> {
         let seen = self.conditions.pipelines.borrow();
         let evictable_from = world.history().evictable_from(history::Key(0));
-        if let Some((at, text)) = &seen.wrong_reply
+        if let (Some(at), Some(text)) = (&seen.wrong_at, &seen.wrong_reply)
             && !self.may_lose_writes(world)
             && *at < evictable_from
         {

@@ -146,7 +146,7 @@ impl Client {
             if line.starts_with('-') {
                 seen.errors.push((self.host, sent.sent_at.1, text));
             } else {
-                seen.wrong_reply.get_or_insert((seen.now, text));
+                seen.wrong_reply.get_or_insert(text);
             }
             self.close(now, out);
         } else if sent.received.len() == sent.pipeline.replies.len() {
