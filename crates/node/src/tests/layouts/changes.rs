@@ -92,7 +92,7 @@ impl Member {
 
 #[test]
 fn member_of_a_new_cluster_splits_no_transaction_before_version_3_is_enabled() {
-    for (versions, is_atomic) in [(&[3][..], true), (&[2], false), (&[2, 3], false)] {
+    for (versions, is_atomic) in [(&[4][..], true), (&[2], false), (&[2, 4], false)] {
         let mut member = Member::new();
         versions.iter().for_each(|&version| member.join(version));
         assert!(!member.map.has_records());
