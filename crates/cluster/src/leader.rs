@@ -102,6 +102,7 @@ pub struct Leader {
     balancer: Balancer,
     /// Members whose process has exited but which the map still lists as alive.
     exited: BTreeSet<Member>,
+    proven_exits: BTreeSet<Member>,
     polled_at: Option<Instant>,
     joins: JoinBatch,
     /// Since when there has been no plan, or one that includes a failed member.
@@ -129,6 +130,7 @@ impl Leader {
             snapshot_wait: SnapshotWait::new(rebuild_delay),
             balancer: Balancer::new(now),
             exited: BTreeSet::new(),
+            proven_exits: BTreeSet::new(),
             polled_at: None,
             joins: JoinBatch::default(),
             failure_at: None,
@@ -269,6 +271,12 @@ impl Leader {
         self.arbiter.refused(suspect, &mut out.commands);
     }
 
+    /// Sets the members whose process has provably ended. A refusal alone is no proof, because a
+    /// firewall can cause it.
+    pub fn set_proven_exits(&mut self, members: BTreeSet<Member>) {
+        self.proven_exits = members;
+    }
+
     /// Runs the leader's periodic work. Call it every 10 ms. `voters` returns the current voters.
     pub fn tick(
         &mut self,
@@ -287,7 +295,7 @@ impl Leader {
         }
         self.polled_at = Some(now);
         let heard = |member| self.arbiter.heard_at(member);
-        let evidence = Evidence { heard, exited: &self.exited };
+        let evidence = Evidence { heard, exited: &self.proven_exits };
         out.probes.extend(self.deaths.declare(now, map, self.term, evidence, &mut out.commands));
         self.slow.poll(now, map, |member| self.arbiter.is_fresh(now, member), &mut out.commands);
         self.migrate(now, map, out);

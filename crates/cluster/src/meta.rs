@@ -15,7 +15,7 @@
 //! either queues incoming messages, up to a limit, or drops them, which Raft tolerates. Output that
 //! depends on the records (votes, acknowledgments and the resulting commits) is released by
 //! [`MetaLog::persisted`]. A leader sends its entries earlier, because its own disk is only one
-//! member of the quorum.
+//! member of the quorum. `stalled` has what the log can still do during a long or failed write.
 //!
 //! Invariants: the map's index is the last applied index, and every entry advances it by one, even
 //! an entry without commands. Peer input is decoded (`message`) and validated against the node's
@@ -38,6 +38,7 @@ pub mod observers;
 pub mod output;
 mod ready;
 mod requests;
+mod stalled;
 pub(crate) mod store;
 #[cfg(test)]
 mod tests;
@@ -55,13 +56,14 @@ use self::check::{Verdict, Violation};
 use self::disk::{Recovered, Saved};
 use self::entry::{LogEntry, SavedMap};
 use self::membership::{Membership, RaftId};
-use self::message::MetaMessage;
+use self::message::{Body, MetaMessage};
 use self::observers::{CatchUp, History};
 use self::output::MetaOut;
 use self::ready::Pending;
 use self::store::Store;
 use crate::codec::Encode;
 use crate::map::Map;
+use crate::testing::coverage::mark;
 
 /// Range of the election timeout, in ticks. A follower picks a new value in each term.
 pub(crate) const ELECTION_TICKS: std::ops::Range<usize> = 25..50;
@@ -201,7 +203,11 @@ impl MetaLog {
         }
         store.append(saved.entries.iter().cloned().map(LogEntry::into_raft).collect());
         store.hard = saved.hard.to_raft();
-        Self::new(recovered.header.raft_id, seed, Durability::Disk, store)
+        let persisted_hard = (saved.hard.term, saved.hard.vote.0, saved.hard.commit);
+        Self {
+            persisted_hard,
+            ..Self::new(recovered.header.raft_id, seed, Durability::Disk, store)
+        }
     }
 
     /// Replays a recovered log in isolation: applies all entries known to be committed, and elects
@@ -293,6 +299,12 @@ impl MetaLog {
         self.raw.raft.state == StateRole::Leader
     }
 
+    /// Returns whether this node has voted for itself and waits for the other votes.
+    #[must_use]
+    pub fn is_candidate(&self) -> bool {
+        self.raw.raft.state == StateRole::Candidate
+    }
+
     /// Returns whether this node is the leader and has committed an entry in its own term. Only
     /// then does it know all committed entries and confirm reads.
     #[must_use]
@@ -371,6 +383,8 @@ impl MetaLog {
     /// # Errors
     ///
     /// [`Violation`] if the message breaks a protocol rule. The node's state is unchanged.
+    /// [`Violation::CommitBeyondLog`] also results if this node has lost entries that it had
+    /// acknowledged; see [`MetaMessage::report_of_lost_entries`].
     ///
     /// # Panics
     ///
@@ -387,10 +401,28 @@ impl MetaLog {
             Verdict::Step => None,
             Verdict::StepMap(map) => Some(map),
         };
+        if matches!(message.body, Body::AppendRejected { hint: 0, .. })
+            && message.term == self.term()
+        {
+            self.forget_progress(from);
+        }
         // Messages that `raft` rejects, such as replies from former members, have no effect.
         drop(self.raw.step(message.into_raft()));
         self.ready(out);
         Ok(())
+    }
+
+    /// Makes a leader find out again which entries a follower has. `raft` assumes that acknowledged
+    /// entries are never lost, and ignores a rejection of them.
+    fn forget_progress(&mut self, id: RaftId) {
+        let next_idx = self.last_idx() + 1;
+        if self.matched(id) > Some(0)
+            && let Some(progress) = self.raw.raft.mut_prs().get_mut(id.0)
+        {
+            mark("log.progress-reset");
+            progress.become_probe();
+            (progress.matched, progress.next_idx) = (0, next_idx);
+        }
     }
 
     /// Advances time by [`TICK_MS`].

@@ -12,12 +12,14 @@
 //! is sent the committed entries. All three are members once registered.
 
 mod activity;
+mod caretaker;
 mod exits;
 mod heartbeats;
 mod joining;
 mod leader_duties;
 mod leader_tracker;
 mod load;
+mod log_driver;
 mod map_exchange;
 mod pace;
 mod progress;
@@ -27,6 +29,7 @@ mod surveys;
 mod takeover;
 #[cfg(test)]
 mod tests;
+mod voter_progress;
 mod voters;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -53,6 +56,7 @@ use ringhold_cluster::map::node::{Announcement, NodeName};
 use ringhold_cluster::map::takeover::Replicas;
 use ringhold_cluster::map::view::{Leases, View};
 use ringhold_cluster::map::{BootstrapParams, FIRST_MEMBER, Map};
+use ringhold_cluster::meta::check::Violation;
 use ringhold_cluster::meta::disk::Recovered;
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::meta::observers::History;
@@ -116,7 +120,7 @@ pub enum Destination {
 /// The outcome of probing a member's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProbeOutcome {
-    /// The connection was refused, so the process is gone.
+    /// The connection was refused.
     Refused,
     /// A process replied with its nonce.
     Replied { nonce: u128 },
@@ -136,7 +140,9 @@ pub enum Input {
     Received { from: Sender, control: Control },
     /// A member sent a replication message, which shows that it is alive.
     Heard { from: Member },
-    /// The connection to a member was reset and the reconnect was refused, so its process is gone.
+    /// A member has ended its control connection, open since `opened_at`, in order.
+    HungUp { member: Member, opened_at: Instant },
+    /// A connection to a member was refused: its process is gone, or a firewall rejects it.
     Refused { member: Member },
     /// The process at a member's address closed the connection immediately, so it may be a
     /// different process.
@@ -152,6 +158,8 @@ pub enum Input {
     ClockJumped,
     /// The last [`Output::Persist`] is durable.
     Persisted,
+    /// The last [`Output::Persist`] has failed.
+    WriteFailed,
     /// Every shard has applied the map with this index.
     Applied { idx: MapIdx },
     /// The shards cannot apply the last view yet. Newer views replace it until they can.
@@ -215,6 +223,8 @@ pub enum Output {
     KillScripts,
     /// A peer violated the protocol, and its connections must be closed.
     ProtocolViolation { from: Sender },
+    /// The metadata log has refused a message.
+    LogViolation { violation: Violation },
 }
 
 /// The control plane of one node.
@@ -239,6 +249,8 @@ pub struct Controller {
     pace: Pace,
     started_at: Instant,
     log_ticked_at: Instant,
+    log_timers: log_driver::LogTimers,
+    caretaker: caretaker::Caretaker,
     map_requested_at: Instant,
     failover: FailoverProposer,
     proposals: BTreeMap<Proposal, Instant>,
@@ -354,6 +366,8 @@ impl Controller {
             pace: Pace::default(),
             started_at: now,
             log_ticked_at: now,
+            log_timers: log_driver::LogTimers::default(),
+            caretaker: caretaker::Caretaker::default(),
             map_requested_at: Instant(0),
             failover: FailoverProposer::default(),
             proposals: BTreeMap::new(),
@@ -444,7 +458,9 @@ impl Controller {
             Input::Rejected { member } => self.on_rejected(now, member, out),
             Input::Probed { member, outcome } => self.on_probed(now, member, outcome, out),
             Input::ClockJumped => self.distrust_clock(),
-            Input::Persisted => self.with_log(now, out, MetaLog::persisted),
+            Input::Persisted => self.on_persisted(now, out),
+            Input::WriteFailed => self.log_timers.note_failure(now),
+            Input::HungUp { member, opened_at } => self.on_hang_up(now, member, opened_at),
             Input::Applied { idx } => self.shards_applied(now, idx, out),
             Input::Postponed => {
                 self.workers.is_view_postponed = true;
@@ -493,6 +509,7 @@ impl Controller {
             }
         }
         self.tick_leading(now, out);
+        self.tick_caretaker(now, out);
         self.recall_next(now, out);
         // Without continuous heartbeats, this node cannot rule out that a peer has reported it.
         let overdue = self.heartbeats.overdue(now, CONTACT_GAP_MAX);
@@ -612,6 +629,10 @@ impl Controller {
 
     fn refused(&mut self, now: Instant, member: Member, out: &mut Vec<Output>) {
         self.note_process_exit(now, member);
+        // A member that is heard through a relay is running behind a firewall.
+        if self.relayed.contains(&member) && !self.exits.is_proven(member) {
+            return;
+        }
         self.watch(now, member, Reason::Check);
         self.heartbeats.refused(member);
         // Redirects to this member now wait for its successor.

@@ -132,10 +132,14 @@ pub struct FoundCluster {
 }
 
 impl FoundCluster {
-    /// Returns whether a takeover has replaced the log whose map is `own`.
+    /// Returns whether the process must discard its log `own`: a takeover has replaced it, or it is
+    /// an outdated copy by which the process would lead alone and reuse committed indices.
     #[must_use]
-    pub fn supersedes(&self, own: &Map) -> bool {
-        self.map.cluster_incarnation > own.cluster_incarnation
+    pub fn supersedes(&self, own: &Recovered) -> bool {
+        LoggedCluster::of(own).is_some_and(|log| {
+            self.map.cluster_incarnation > log.map.cluster_incarnation
+                || log.is_sole_voter && self.map.idx.0 > own.last_idx()
+        })
     }
 }
 

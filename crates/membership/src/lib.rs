@@ -32,6 +32,7 @@ use ringhold_cluster::failover::monitoring::Reason;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::takeover::Replicas;
 use ringhold_cluster::map::{BootstrapParams, ClusterId, Map};
+use ringhold_cluster::meta::check::Violation;
 use ringhold_cluster::meta::disk::{self, Header, Recovered};
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::meta::output::Persist;
@@ -84,7 +85,7 @@ pub enum Input<'a> {
     },
     /// An outbound connection was established.
     Opened { connection: u64 },
-    /// An outbound connection was refused: nothing listens at the address.
+    /// An outbound connection was refused, by the host or by a firewall.
     Refused { connection: u64 },
     /// An inbound connection was accepted.
     Accepted {
@@ -93,6 +94,8 @@ pub enum Input<'a> {
     },
     /// A connection was closed, or the attempt to connect timed out.
     Closed { connection: u64 },
+    /// The peer has ended a connection in order, without a reset. [`Input::Closed`] follows.
+    HungUp { connection: u64 },
     /// A frame was received.
     Received { connection: u64, frame: &'a [u8] },
     /// A frame from [`Output::Send`] was rejected because the connection's send queue is full.
@@ -108,6 +111,8 @@ pub enum Input<'a> {
     HeardRequests { from: Member },
     /// The last [`Output::Write`] is durable.
     Persisted,
+    /// The last [`Output::Write`] has failed. The machine will repeat it.
+    WriteFailed,
     /// Outgoing replication messages from the shards.
     Messages { messages: Frames },
     /// An operator command for the metadata leader. It may be lost, so the caller must check the
@@ -191,6 +196,8 @@ pub enum Output {
     Rejoin { rejoin: Rejoin },
     /// A peer violated the protocol.
     ProtocolViolation { from: Sender },
+    /// The metadata log has refused a message, which the operator should know.
+    LogViolation { violation: Violation },
     /// Another live process has this node's name, so this process must exit. The machine ignores
     /// further inputs.
     NameTaken,
@@ -404,6 +411,8 @@ impl MemberMachine {
             }
             Input::HeardRequests { from } => self.peers.heard(now.instant, from),
             Input::Persisted => self.step_controller(now, CoreInput::Persisted, shards, out),
+            Input::WriteFailed => self.step_controller(now, CoreInput::WriteFailed, shards, out),
+            Input::HungUp { connection } => self.on_hang_up(now, connection, shards, out),
             Input::Operate { command } => {
                 self.step_controller(now, CoreInput::Operate { command }, shards, out);
             }
@@ -422,6 +431,18 @@ impl MemberMachine {
             }
         }
         self.handle_peer_outputs(now, peer, shards, out);
+    }
+
+    fn on_hang_up(
+        &mut self,
+        now: Now,
+        connection: u64,
+        shards: &mut impl MemberShards,
+        out: &mut Vec<Output>,
+    ) {
+        if let Some((member, opened_at)) = self.peers.control_sender(connection) {
+            self.step_controller(now, CoreInput::HungUp { member, opened_at }, shards, out);
+        }
     }
 
     /// Steps the controller and handles all resulting outputs.
@@ -494,6 +515,9 @@ impl MemberMachine {
                 CoreOutput::Rejoin { rejoin } => return self.end(Output::Rejoin { rejoin }, out),
                 CoreOutput::Persist { persist } => out.push(self.write(&persist)),
                 CoreOutput::Superseded => return self.end(Output::Superseded, out),
+                CoreOutput::LogViolation { violation } => {
+                    out.push(Output::LogViolation { violation });
+                }
                 CoreOutput::KillScripts => out.push(Output::KillScripts),
                 CoreOutput::NameTaken => return self.end(Output::NameTaken, out),
                 CoreOutput::ProtocolViolation { from } => {

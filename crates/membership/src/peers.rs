@@ -111,7 +111,7 @@ pub(crate) enum PeerOutput {
     /// From now on, this inbound connection carries only [`ringhold_request::forward_frame`]
     /// frames.
     RequestsOpen { connection: u64, from: Member },
-    /// A connection to a member was refused, so its process is gone.
+    /// A connection to a member was refused.
     Refused { member: Member },
     /// The process at a member's address closed the connection immediately, so it may be a
     /// different process.
@@ -168,6 +168,7 @@ pub(crate) struct Peers {
 struct Accepted {
     from: Sender,
     lane: Lane,
+    opened_at: Instant,
 }
 
 impl Peers {
@@ -537,7 +538,7 @@ impl Peers {
         map: &Map,
         out: &mut Vec<PeerOutput>,
     ) {
-        if let Some(Some(Accepted { from: Sender::Member(to), lane: Lane::Requests })) =
+        if let Some(Some(Accepted { from: Sender::Member(to), lane: Lane::Requests, .. })) =
             self.accepted.remove(&connection)
         {
             // The member's replies arrived on this connection.
@@ -556,8 +557,7 @@ impl Peers {
         let was_open = std::mem::take(&mut link.is_open);
         link.was_lost |= was_open;
         if was_open && now.since(link.opened_at) >= RECONNECT_DELAY {
-            // Reconnect immediately, once. A refusal distinguishes a dead process from a broken
-            // connection.
+            // Reconnect immediately, once. A refusal starts the failover without a timeout.
             self.dial(now, target, map, out);
         } else {
             link.retry_at = now.after(RECONNECT_DELAY);
@@ -594,9 +594,16 @@ impl Peers {
 
     /// Returns the member whose replication messages arrive on `connection`, if there is one.
     pub(crate) fn replication_sender(&self, connection: u64) -> Option<Member> {
-        let Accepted { from, lane } = (*self.accepted.get(&connection)?)?;
+        let Accepted { from, lane, .. } = (*self.accepted.get(&connection)?)?;
         let Sender::Member(member) = from else { return None };
         matches!(lane, Lane::Data | Lane::Transfers).then_some(member)
+    }
+
+    /// Returns the member whose control messages arrive on `connection`, and since when.
+    pub(crate) fn control_sender(&self, connection: u64) -> Option<(Member, Instant)> {
+        let Accepted { from, lane, opened_at } = (*self.accepted.get(&connection)?)?;
+        let Sender::Member(member) = from else { return None };
+        (lane == Lane::Control).then_some((member, opened_at))
     }
 
     /// Registers an inbound connection.
@@ -614,7 +621,7 @@ impl Peers {
     ) {
         let outcome = match self.accepted.get(&connection) {
             Some(&Some(accepted)) => self.on_inbound_frame(now, accepted, frame, out),
-            Some(None) => self.on_hello(connection, frame, out),
+            Some(None) => self.on_hello(now, connection, frame, out),
             None => match self.outbound.get(&connection) {
                 Some(&target) => self.on_outbound_frame(now, connection, target, frame, out),
                 // The frame was in flight when this node closed the connection.
@@ -697,7 +704,7 @@ fn announcement_of(id: RaftId, map: &Map) -> Option<&Announcement> {
 
 /// Decodes a frame according to its lane.
 fn on_frame(
-    Accepted { from, lane }: Accepted,
+    Accepted { from, lane, .. }: Accepted,
     frame: &[u8],
     buffer: &mut Arc<Vec<u8>>,
     out: &mut Vec<PeerOutput>,

@@ -190,7 +190,7 @@ pub struct Finding {
 pub enum Reply {
     /// The name has no address.
     Unresolved,
-    /// No process listens at the address.
+    /// No process listens at the address, or a firewall rejects the connection.
     Refused,
     /// There is no route to the address.
     Unreachable,

@@ -20,6 +20,7 @@ mod error;
 mod events;
 mod leave;
 mod load_reporter;
+pub(crate) mod log_writer;
 mod member_loop;
 mod notice;
 mod shards;

@@ -14,7 +14,7 @@ use std::time::Duration;
 pub use atomic_file::AtomicFile;
 pub(crate) use backup_dir::{BackupDir, BackupFile};
 pub(crate) use directory::{SnapshotDir, prepare_directory};
-pub(crate) use loader::{LoadFailure, Loader};
+pub(crate) use loader::Loader;
 use ringhold_cluster::map::node::NodeState;
 use ringhold_cluster::map::view::View;
 pub use ringhold_node::snapshot::file::{Block, FileReader, FileWriter, SavedNamespace};

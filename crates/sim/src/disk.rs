@@ -10,7 +10,8 @@
 //! - **Replace** is atomic: after a crash the file is either the old or the new one.
 //! - **Full disk**: an append is truncated and the file becomes *broken*. Every sync of that file
 //!   fails until it is replaced or the process restarts. The next process finds the partial append.
-//! - **Slow disk**: a sync takes 100 times as long.
+//! - **Slow disk**: a sync takes 100 times as long, or a fixed time longer.
+//! - **Restore**: a file gets earlier contents back, as from a volume snapshot.
 //! - **Unreadable disk**: reads fail.
 //!
 //! Bit rot in durable data is not modeled.
@@ -42,6 +43,8 @@ pub struct DiskFaults {
     pub is_slow: bool,
     /// Reads fail.
     pub is_unreadable: bool,
+    /// Time that is added to every sync.
+    pub delay: Duration,
 }
 
 /// Factor by which a slow disk lengthens a sync.
@@ -131,6 +134,11 @@ impl Disk {
         true
     }
 
+    /// Durably sets a file's contents while no process runs.
+    pub(crate) fn restore(&mut self, file: &'static str, bytes: Vec<u8>) {
+        self.files.insert(file, File { durable_len: bytes.len(), bytes, ..File::default() });
+    }
+
     /// Simulates a process crash, which keeps an arbitrary prefix of the unsynced bytes.
     pub(crate) fn process_died(&mut self, prng: &mut Prng) {
         for file in self.files.values_mut() {
@@ -161,7 +169,7 @@ impl Disk {
     /// Returns the duration of a sync that takes `base` on a healthy disk.
     #[must_use]
     pub(crate) fn sync_time(&self, base: Duration) -> Duration {
-        if self.faults.is_slow { base * SLOW_FACTOR } else { base }
+        self.faults.delay + if self.faults.is_slow { base * SLOW_FACTOR } else { base }
     }
 }
 

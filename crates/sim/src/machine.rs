@@ -98,7 +98,8 @@ pub enum Input<'a> {
     /// Data arrived on a connection.
     Received {
         conn: ConnId,
-        /// One frame, or any number of bytes on a [`Framing::Stream`] port.
+        /// One frame, or any number of bytes on a [`Framing::Stream`] port. See also
+        /// [`crate::world::World::report_hang_ups`].
         bytes: &'a [u8],
     },
     /// A sync or replacement completed. Everything appended before the request, or the new

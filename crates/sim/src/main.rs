@@ -138,6 +138,8 @@ fn entries() -> impl Iterator<Item = SystemEntry> {
             cluster::restarts::snapshots::ENTRY,
             cluster::restarts::stops::ENTRY,
             cluster::restarts::growth::ENTRY,
+            cluster::restarts::disks::ENTRY,
+            cluster::restarts::firewalls::ENTRY,
         ])
         .chain(selftest::ENTRIES)
 }

@@ -12,9 +12,12 @@
 //! stays half-open until it sends data and gets a reset in return. A one-way cut also blocks
 //! acknowledgments, so the side whose frames do arrive times out too.
 //!
+//! A *firewall* refuses the connections that one host opens to another. It discards what either end
+//! sends on an open one, and resets that end.
+//!
 //! A host can always reach itself.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use ringhold_types::prng::Prng;
 use ringhold_types::time::Duration;
@@ -185,6 +188,10 @@ pub struct Network {
     links: Vec<Link>,
     connections: Vec<Connection>,
     free: Vec<u32>,
+    /// The dialer and the target of the connections that a firewall rejects.
+    pub(crate) firewalls: BTreeSet<(HostId, HostId)>,
+    /// Whether a node can tell the orderly end of a peer's connection from a reset.
+    pub(crate) reports_hang_ups: bool,
     pub(crate) prng: Prng,
 }
 
@@ -196,6 +203,8 @@ impl Network {
             links: Vec::new(),
             connections: Vec::new(),
             free: Vec::new(),
+            firewalls: BTreeSet::new(),
+            reports_hang_ups: false,
             prng,
         }
     }

@@ -265,7 +265,7 @@ fn unreachable_node_warns_about_its_announced_address() {
 }
 
 #[test]
-fn full_disk_stops_one_node_while_the_others_keep_serving() {
+fn node_that_starts_on_a_full_disk_joins_and_serves() {
     let folder = Folder::default();
     let a = Server::start("a", &[]);
     let b = Server::start("b", &["--join", &a.peer]);
@@ -273,10 +273,9 @@ fn full_disk_stops_one_node_while_the_others_keep_serving() {
     std::os::unix::fs::symlink("/dev/full", folder.join("meta.new")).unwrap();
     a.put("greeting", "hello");
     let flags = ["--join", &a.peer, "--data-dir", folder.to_str().unwrap()];
-    match Server::try_start(Path::new(EXE), "c", &flags) {
-        Ok(c) => drop(c.await_line("free disk space in --data-dir")),
-        Err(lines) => assert!(lines.contains("free disk space in --data-dir"), "{lines}"),
-    }
+    let c = Server::start("c", &flags);
+    c.await_line("free space in --data-dir");
+    c.await_value("greeting", "hello");
     b.await_value("greeting", "hello");
     a.await_cluster(|cluster| cluster["degraded"] == 0);
 }

@@ -22,6 +22,11 @@ pub enum Replicas {
     Discarded,
 }
 
+/// Returns whether a takeover lies between the two indices, of which `idx` is the earlier.
+pub(crate) fn is_of_earlier_log(idx: MapIdx, than: MapIdx) -> bool {
+    idx.0 >> LOG_LEN_LOG2_MAX < than.0 >> LOG_LEN_LOG2_MAX
+}
+
 impl Map {
     /// Returns the initial map of a replacement log that node `by` starts after the old log's
     /// voters are permanently lost. Its index is beyond any that the old log can reach, so a node

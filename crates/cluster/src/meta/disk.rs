@@ -127,6 +127,14 @@ pub struct Recovered {
     pub len: usize,
 }
 
+impl Recovered {
+    /// Returns the index of the last entry, committed or not.
+    #[must_use]
+    pub fn last_idx(&self) -> u64 {
+        last_of(&self.saved)
+    }
+}
+
 /// The expected owner of a log file. A field that is `None` matches any value.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Expected {

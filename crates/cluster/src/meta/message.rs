@@ -7,11 +7,13 @@
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
+use ringhold_types::id::MapIdx;
 
 use super::SNAPSHOT_LEN_MAX;
 use super::entry::{Entries, LogEntry, SavedMap};
 use super::membership::RaftId;
 use crate::codec::{Decode, Encode, Malformed, Reader, encoded_enum, encoded_struct};
+use crate::map::takeover::is_of_earlier_log;
 
 /// Maximum size of a message, in bytes, which is enough for a snapshot. Longer input is rejected
 /// before decoding.
@@ -190,6 +192,35 @@ impl Decode for MetaMessage {
 }
 
 impl MetaMessage {
+    /// Returns the reply to this heartbeat from a follower whose log ends before its commit index.
+    #[must_use]
+    pub fn report_of_lost_entries(&self) -> Self {
+        let body = Body::AppendRejected { idx: 0, hint: 0, hint_term: 0, commit: 0 };
+        Self { to: self.from, from: self.to, term: self.term, body }
+    }
+
+    /// Returns whether the message must be ignored by a node that knows `committed` to be
+    /// committed, even if its own log has lost that entry: it is from a log that a takeover has
+    /// replaced, or from a candidate that lacks the entry.
+    #[must_use]
+    pub fn is_outdated(&self, committed: MapIdx) -> bool {
+        match &self.body {
+            Body::VoteRequest { idx, .. } => *idx < committed.0,
+            Body::Append { idx, .. }
+            | Body::Heartbeat { commit: idx, .. }
+            | Body::Snapshot { snapshot: SavedMap { idx, .. } } => {
+                *idx > 0 && is_of_earlier_log(MapIdx(*idx), committed)
+            }
+            Body::Appended { .. }
+            | Body::AppendRejected { .. }
+            | Body::VoteReply { .. }
+            | Body::HeartbeatReply { .. }
+            | Body::TimeoutNow
+            | Body::ReadRequest { .. }
+            | Body::ReadReply { .. } => false,
+        }
+    }
+
     /// Converts an outgoing `raft` message. Returns `None` for message types that are never sent to
     /// peers.
     pub(super) fn from_raft(mut message: Message) -> Option<Self> {

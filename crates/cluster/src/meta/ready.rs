@@ -80,6 +80,19 @@ impl MetaLog {
         self.ready(out);
     }
 
+    /// Repeats a write that failed. The file is replaced, because its contents are unknown after a
+    /// failed write or sync.
+    ///
+    /// # Panics
+    ///
+    /// If no write was pending.
+    pub fn persist_again(&mut self, out: &mut MetaOut) {
+        let pending = self.pending.take().expect("a write is pending");
+        self.is_rewrite_due = true;
+        out.persist = Some(self.persist(&pending.ready));
+        self.pending = Some(pending);
+    }
+
     /// Deliberate bug for mutation testing: commits entries that only the leader has, or commits an
     /// earlier term's entries by counting replicas.
     #[cold]

@@ -1,8 +1,6 @@
-//! Drives this node's replica of the metadata log and, on the leader, handles requests from other
-//! nodes.
+//! Handles the requests of other nodes on the metadata leader.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use ringhold_cluster::control_message::Control;
 use ringhold_cluster::failover::proposer::REPORT_WINDOW;
@@ -10,16 +8,14 @@ use ringhold_cluster::failover::{FailureReport, Suspicions};
 use ringhold_cluster::leader::{Leader, LeaderOutput};
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::meta::MetaLog;
-use ringhold_cluster::meta::check::Violation;
 use ringhold_cluster::meta::error::ProposeError;
 use ringhold_cluster::meta::membership::RaftId;
-use ringhold_cluster::meta::message::MetaMessage;
 use ringhold_cluster::meta::observers::Committed;
-use ringhold_cluster::meta::output::MetaOut;
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::{Duration, Instant};
 
 use super::removals::DelayedRemovals;
+use super::voter_progress::VoterProgress;
 use super::{Controller, Destination, Output, ProbeOutcome, Sender, member_of, reply_to, send};
 
 /// Maximum number of commands waiting to be proposed. Further commands are dropped, and their
@@ -62,6 +58,7 @@ pub(super) struct LeaderState {
     /// being probed.
     claims: BTreeMap<Member, NameClaim>,
     pub(super) voters_checked_at: Instant,
+    pub(super) progress: VoterProgress,
     removals: DelayedRemovals,
     proposed_at: Instant,
     /// When entries were last resent to each member, within [`CATCH_UP_INTERVAL`].
@@ -103,29 +100,6 @@ impl Controller {
         self.heartbeats.suspects(now).collect()
     }
 
-    /// Processes the log's initial outputs and starts an election.
-    pub(super) fn start_log(&mut self, now: Instant, out: &mut Vec<Output>) {
-        self.with_log(now, out, |log, meta| log.ready(meta));
-        if self.log.as_ref().is_some_and(|log| !log.is_persisting()) {
-            self.with_log(now, out, MetaLog::campaign);
-        }
-    }
-
-    /// Ticks the log. While a large cluster has a leader, ticks are skipped to extend Raft's
-    /// timeouts, because replacing a busy leader only repeats its work.
-    pub(super) fn tick_log(&mut self, now: Instant, out: &mut Vec<Output>) {
-        let Some(log) = self.log.as_ref().filter(|log| !log.is_persisting()) else { return };
-        let has_leader = log.leader().is_some() && self.leader.is_some();
-        if !has_leader || now.since(self.log_ticked_at) >= self.entry_interval() / 2 {
-            for _ in 0..self.log_tick_count(now) {
-                if self.log.as_ref().is_some_and(|log| !log.is_persisting()) {
-                    self.with_log(now, out, MetaLog::tick);
-                }
-            }
-            self.log_ticked_at = now;
-        }
-    }
-
     /// Returns the time for which the leader collects commands into one entry.
     pub(super) fn entry_interval(&self) -> Duration {
         if !self.map.is_large() {
@@ -135,39 +109,10 @@ impl Controller {
         (ENTRY_INTERVAL_PER_NODE * count + self.slack() / SLACK_DIVISOR).min(ENTRY_INTERVAL_MAX)
     }
 
-    /// Steps the metadata log and handles its outputs.
-    pub(super) fn with_log(
-        &mut self,
-        now: Instant,
-        out: &mut Vec<Output>,
-        step: impl FnOnce(&mut MetaLog, &mut MetaOut),
-    ) {
-        let Some(log) = &mut self.log else { return };
-        let mut meta = MetaOut::default();
-        step(log, &mut meta);
-        for (to, message) in meta.send {
-            let message = Box::new(message);
-            send(Destination::Voter(to), Control::Raft { message }, out);
-        }
-        out.extend(meta.persist.map(|persist| Output::Persist { persist }));
-        if let Some(log) = self.log.as_ref().filter(|log| log.map().idx > self.map.idx) {
-            self.map = Arc::clone(log.map());
-            self.history.clear();
-            let entries: Vec<Committed> =
-                meta.applied.into_iter().map(|applied| applied.committed).collect();
-            self.notify_observers(&entries, out);
-            self.publish(now, out);
-        }
-        self.follow_leadership(now, out);
-        for read in meta.reads {
-            self.acknowledge_round(now, read.context, out);
-        }
-    }
-
     /// On the leader, sends newly committed entries to the observers. A leader that has not
     /// re-registered yet sends nothing, because members would reject the message. They request the
     /// missing entries later.
-    fn notify_observers(&self, entries: &[Committed], out: &mut Vec<Output>) {
+    pub(super) fn notify_observers(&self, entries: &[Committed], out: &mut Vec<Output>) {
         let should_send = self.me.is_some() && !entries.is_empty();
         let Some(log) = self.log.as_ref().filter(|log| log.is_leader() && should_send) else {
             return;
@@ -183,11 +128,14 @@ impl Controller {
     }
 
     /// Creates or drops the leader state to match the log's leadership.
-    fn follow_leadership(&mut self, now: Instant, out: &mut Vec<Output>) {
+    pub(super) fn follow_leadership(&mut self, now: Instant, out: &mut Vec<Output>) {
         let Some(log) = &self.log else { return };
         let term = log.term();
         let leader = log.leader();
+        // A leader whose write is pending hears of its successor only from other members.
+        let is_deposed = log.is_persisting() && self.leader.is_some_and(|(known, _)| known > term);
         if log.is_established()
+            && !is_deposed
             && let Some(me) = self.me
         {
             if self.leading.as_ref().is_none_or(|leading| leading.lead.term() != term) {
@@ -197,6 +145,7 @@ impl Controller {
                     rounds: BTreeMap::new(),
                     claims: BTreeMap::new(),
                     voters_checked_at: now,
+                    progress: VoterProgress::default(),
                     removals: DelayedRemovals::default(),
                     proposed_at: Instant(0),
                     caught_up_at: BTreeMap::new(),
@@ -207,6 +156,7 @@ impl Controller {
                 }
             }
             self.leader = Some((term, me));
+            self.caretaker.led_term = Some(term);
             return;
         }
         self.leading = None;
@@ -217,44 +167,6 @@ impl Controller {
         }
     }
 
-    pub(super) fn on_raft(
-        &mut self,
-        now: Instant,
-        id: RaftId,
-        message: MetaMessage,
-        out: &mut Vec<Output>,
-    ) {
-        let from = Sender::Voter(id);
-        if self.log.is_none() {
-            self.begin_log();
-        }
-        let is_busy = self.log.as_ref().is_none_or(MetaLog::is_persisting);
-        if is_busy {
-            // Dropping the message is safe because Raft retransmits.
-            return;
-        }
-        let mut is_violated = false;
-        self.with_log(now, out, |log, meta| {
-            let refused = log.step(id, message, meta).err();
-            // A removed or newly added voter may send messages before both sides have learned of
-            // the change.
-            is_violated = refused.is_some_and(|rule| !matches!(rule, Violation::NotMember { .. }));
-        });
-        if is_violated {
-            out.push(Output::ProtocolViolation { from });
-        }
-    }
-
-    /// Creates an empty log, because the leader has added this node as a learner.
-    fn begin_log(&mut self) {
-        let mine = RaftId(self.identity.announced.raft_id);
-        if mine.0 == 0 || self.me.is_none() {
-            return;
-        }
-        self.log = Some(MetaLog::join(mine, self.identity.seed, self.identity.durability));
-        self.admit_known_voters();
-    }
-
     pub(super) fn on_meta_beat(
         &mut self,
         now: Instant,
@@ -262,6 +174,9 @@ impl Controller {
         MetaBeat { id, suspicions, map_idx }: MetaBeat,
         out: &mut Vec<Output>,
     ) {
+        if self.log_timers.is_stalled(now) && self.map.is_alive(member) {
+            self.caretaker.waiting.insert(member.node, (member, id));
+        }
         let slack = self.slack();
         let Some(leading) = &mut self.leading else {
             if self.leader() != Some(member) {
@@ -293,14 +208,14 @@ impl Controller {
 
     /// Acknowledges the heartbeats of `round`, after a quorum has confirmed that this node is still
     /// the leader.
-    fn acknowledge_round(&mut self, now: Instant, round: u64, out: &mut Vec<Output>) {
+    pub(super) fn acknowledge_round(&mut self, now: Instant, round: u64, out: &mut Vec<Output>) {
         let Some(leading) = &mut self.leading else { return };
         let term = leading.lead.term();
         let beats = leading.rounds.remove(&round).unwrap_or_default();
         let doubted =
             if self.map.is_large() { leading.lead.doubted(now, &self.map) } else { Vec::new() };
         let is_short_of_voters = self.is_short_of_voters(now);
-        for (member, id) in beats {
+        for (member, id) in self.without_doomed(beats) {
             let raft_id = self.raft_id_of(member);
             let is_voter = raft_id
                 .zip(self.log.as_ref())
@@ -403,26 +318,36 @@ impl Controller {
         let Some(leading) = &mut self.leading else { return };
         let mut lead_out = LeaderOutput::default();
         if outcome == ProbeOutcome::Refused {
+            self.exits.note_exit(now, member);
             leading.lead.on_connection_refused(member, &mut lead_out);
         }
         if let Some(claim) = leading.claims.remove(&member) {
             let registered = self.map.node(member.node).map(|record| record.announced.nonce);
             match outcome {
-                ProbeOutcome::Refused => self.enqueue_command(claim.command),
+                // Behind a firewall the holder may still serve its slots.
+                ProbeOutcome::Refused
+                    if self.exits.is_proven(member) || self.map.holds_no_slots(member) =>
+                {
+                    self.enqueue_command(claim.command);
+                }
                 ProbeOutcome::Replied { nonce } if nonce == claim.nonce => {
                     self.enqueue_command(claim.command);
                 }
                 ProbeOutcome::Replied { nonce } if Some(nonce) == registered => {
                     send(reply_to(claim.from), Control::NameTaken, out);
                 }
-                ProbeOutcome::Replied { .. } | ProbeOutcome::Unresponsive
+                ProbeOutcome::Refused
+                | ProbeOutcome::Replied { .. }
+                | ProbeOutcome::Unresponsive
                     if claim.has_directory =>
                 {
                     self.enqueue_command(claim.command);
                 }
                 // The holder may still be alive. Its name becomes free only when it is declared
                 // dead.
-                ProbeOutcome::Replied { .. } | ProbeOutcome::Unresponsive => {}
+                ProbeOutcome::Refused
+                | ProbeOutcome::Replied { .. }
+                | ProbeOutcome::Unresponsive => {}
             }
         }
         self.handle_lead_outputs(now, lead_out, out);
@@ -433,6 +358,7 @@ impl Controller {
         let slack = self.slack();
         let Some(leading) = &mut self.leading else { return };
         leading.lead.set_slack(slack);
+        leading.lead.set_proven_exits(self.exits.proven().collect());
         leading.caught_up_at.retain(|_, at| now.since(*at) < CATCH_UP_INTERVAL);
         let map = &self.map;
         let voters =

@@ -113,7 +113,7 @@ impl Controller {
         self.meta_acked_at = self.meta_acked_at.max(sent_at);
         // A slow member loses its replicas although it is in contact.
         if !self.map.is_slow(self.view.me) {
-            self.exits.note_leader_reply(self.meta_acked_at);
+            self.exits.note_leader_reply(now, self.meta_acked_at);
             self.pair.note_leader_reply(now, self.meta_acked_at, &self.map);
         }
         self.view.leases.hold_meta(sent_at.after(META_LEASE));

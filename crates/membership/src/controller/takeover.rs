@@ -6,9 +6,9 @@
 //!
 //! An operator can force a takeover. It is automatic when a survey proves that the voters have
 //! restarted without their logs ([`crate::recovery`]). A two-node cluster need not wait
-//! for that if the other node was in contact with the sole voter until it ended: the voter had no
-//! time to continue alone, so the other node has every acknowledged write. [`PAIR_SLACK`] makes
-//! that hold even if one of the two had stalled.
+//! for that if the other node was in contact with the sole voter until it provably ended
+//! ([`super::exits`]): the voter had no time to continue alone, so the other node has every
+//! acknowledged write. [`PAIR_SLACK`] makes that hold even if one of the two had stalled.
 
 use std::sync::Arc;
 
@@ -129,11 +129,21 @@ impl Controller {
     /// Records that `member`'s process appears to have ended.
     pub(super) fn note_process_exit(&mut self, now: Instant, member: Member) {
         self.exits.note_exit(now, member);
+        self.note_if_voter_is_lost(now, member);
+    }
+
+    /// Records the orderly end of `member`'s control connection.
+    pub(super) fn on_hang_up(&mut self, now: Instant, member: Member, opened_at: Instant) {
+        self.exits.note_hang_up(now, member, opened_at);
+        self.note_if_voter_is_lost(now, member);
+    }
+
+    fn note_if_voter_is_lost(&mut self, now: Instant, member: Member) {
         let map = Arc::clone(&self.map);
         let mut others = map.members().filter(|other| Some(*other) != self.me);
         let is_only_other = others.next() == Some(member) && others.next().is_none();
         let was_in_contact = Some(now) < self.pair.in_sync_until;
-        if self.log.is_none() && self.leader() == Some(member) && is_only_other && was_in_contact {
+        if self.log.is_none() && self.exits.is_proven(member) && is_only_other && was_in_contact {
             self.pair.lost_voter = Some(member.node);
         }
     }

@@ -18,7 +18,7 @@ use ringhold_types::node::Weight;
 use ringhold_types::slot::SLOTS;
 use ringhold_types::time::{Duration, Instant};
 
-use super::voters::{Candidate, Liveness, changes, is_short};
+use super::voters::{Candidate, Liveness, changes, configured_count, is_short};
 use super::{Controller, Identity, Input, Output, ProbeOutcome, Sender};
 use crate::peers::Recall;
 
@@ -286,6 +286,43 @@ fn member_reports_leased_after_its_shards_apply_the_setting() {
     apply_view(&mut controller);
     controller.step(Instant(200_000_000), Input::Tick { is_low_on_memory: false }, &mut Vec::new());
     assert!(controller.map().is_leased(FIRST_MEMBER));
+}
+
+#[test]
+fn three_replicas_get_five_voters_from_five_nodes_on() {
+    let count = |voters| configured_count(Settings { replicas: 3, voters, ..Settings::DEFAULT });
+    for (nodes, voters, expected) in
+        [("abcde", 0, vec![add_learner('d')]), ("abcd", 0, vec![]), ("abcde", 3, vec![])]
+    {
+        let (membership, candidates) = cluster_of("abc", "", nodes);
+        assert_eq!(changes(&membership, &candidates, count(voters)), expected, "{nodes}");
+    }
+}
+
+#[test]
+fn messages_of_a_replaced_log_and_of_outdated_candidates_are_ignored() {
+    let mut map = bootstrapped_map();
+    let announced = Box::new(Announcement::of(9, 9, "j"));
+    map.apply(
+        MapIdx(2),
+        1,
+        &[Command::Register { name: name("j"), after: Incarnation(0), announced }],
+    );
+    let map = map.for_replacement_log(FIRST_MEMBER.node);
+    let kind = ringhold_cluster::meta::message::Vote::Real;
+    let request = |idx| Body::VoteRequest { idx, log_term: 2, commit: 0, commit_term: 0, kind };
+    for (body, is_ignored) in [
+        (Body::Heartbeat { commit: 2, read: None }, true),
+        (Body::Heartbeat { commit: 0, read: None }, false),
+        (request(map.idx.0 - 1), true),
+        (request(map.idx.0), false),
+    ] {
+        let message = Box::new(MetaMessage { to: RaftId(9), from: RaftId(7), term: 3, body });
+        let (from, control, mut out) =
+            (Sender::Voter(RaftId(7)), Control::Raft { message }, Vec::new());
+        joining(&map).step(Instant(2), Input::Received { from, control }, &mut out);
+        assert_eq!(out.is_empty(), is_ignored, "{out:?}");
+    }
 }
 
 #[test]

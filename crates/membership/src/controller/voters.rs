@@ -6,6 +6,7 @@
 //! to three when two are lost. Voters are also spread across zones: if one zone has two more voters
 //! than another, one of them is replaced in the same way.
 
+use ringhold_cluster::map::Settings;
 use ringhold_cluster::map::node::NodeRecord;
 use ringhold_cluster::meta::MetaLog;
 use ringhold_cluster::meta::membership::{Change, Membership, RaftId};
@@ -13,7 +14,7 @@ use ringhold_cluster::readiness::Vote;
 use ringhold_types::id::NodeId;
 use ringhold_types::time::{Duration, Instant};
 
-use super::{Controller, Output};
+use super::{Controller, Output, member_of};
 
 /// Interval between checks of the voter set.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -34,6 +35,11 @@ impl Controller {
             return;
         }
         leading.voters_checked_at = now;
+        if let Some(log) = self.log.as_ref().filter(|log| !log.is_persisting()) {
+            let is_responsive =
+                |id| member_of(&self.map, id).is_some_and(|it| leading.lead.is_responsive(now, it));
+            leading.progress.observe(now, log, is_responsive);
+        }
         let Some(changes) = self.voter_changes(now).filter(|changes| !changes.is_empty()) else {
             return;
         };
@@ -49,7 +55,11 @@ impl Controller {
     /// Returns whether this leader has fewer responsive voters than it wants and has the nodes for.
     pub(super) fn is_short_of_voters(&self, now: Instant) -> bool {
         self.log.as_ref().is_some_and(|log| {
-            is_short(log.membership(), &self.candidates(now, log), self.map.settings.voters)
+            is_short(
+                log.membership(),
+                &self.candidates(now, log),
+                configured_count(self.map.settings),
+            )
         })
     }
 
@@ -82,6 +92,7 @@ impl Controller {
             let is_refused = leading.lead.has_refused_connection(member);
             let is_recent = record.is_alive
                 && !is_refused
+                && !leading.progress.is_stuck(id)
                 && now.since(unresponsive_since) < UNRESPONSIVE_TIMEOUT;
             let liveness = if is_mine || is_recent && leading.lead.is_responsive(now, member) {
                 Liveness::Responsive
@@ -113,7 +124,8 @@ impl Controller {
         let log = self.log.as_ref()?;
         let candidates = self.candidates(now, log);
         let mine = RaftId(self.identity.announced.raft_id);
-        let mut changes = changes(log.membership(), &candidates, self.map.settings.voters);
+        let mut changes =
+            changes(log.membership(), &candidates, configured_count(self.map.settings));
         if !candidates.iter().any(|candidate| candidate.id == mine) {
             // This node may not vote, and a leader cannot remove itself. Another voter must take
             // over the leadership and finish the change. If there is no such voter, add one.
@@ -130,6 +142,12 @@ impl Controller {
     }
 }
 
+/// Returns the number of voters that the settings call for, or 0 if the cluster's size decides.
+/// Three replicas are meant to survive two failures, which takes five voters.
+pub(super) fn configured_count(settings: Settings) -> u8 {
+    if settings.voters == 0 && settings.replicas >= 3 { 5 } else { settings.voters }
+}
+
 /// The leader's view of a node that is eligible to vote.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Candidate<'a> {
@@ -143,7 +161,7 @@ pub(super) struct Candidate<'a> {
 /// A node's liveness, as seen by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Liveness {
-    /// Declared dead, refusing connections, or unresponsive to this leader for
+    /// Declared dead, refusing connections, stuck, or unresponsive to this leader for
     /// [`UNRESPONSIVE_TIMEOUT`].
     Gone,
     /// Unresponsive, but not for long enough to lose its current role.

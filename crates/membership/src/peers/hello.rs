@@ -4,6 +4,7 @@ use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader};
 use ringhold_cluster::control_message::Control;
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_types::id::{MapIdx, Member};
+use ringhold_types::time::Instant;
 
 use super::{Accepted, PeerOutput, Peers, Recall};
 use crate::controller::Sender;
@@ -116,6 +117,7 @@ impl Peers {
     /// Handles the first frame of an inbound connection.
     pub(super) fn on_hello(
         &mut self,
+        now: Instant,
         connection: u64,
         frame: &[u8],
         out: &mut Vec<PeerOutput>,
@@ -161,7 +163,7 @@ impl Peers {
             (_, Some(member)) => Sender::Member(member),
             (_, None) => Sender::Unregistered(connection),
         };
-        let accepted = Accepted { from, lane: hello.lane };
+        let accepted = Accepted { from, lane: hello.lane, opened_at: now };
         if let (Lane::Requests, Some(to)) = (hello.lane, hello.from) {
             self.close_previous(accepted, to, out);
         }

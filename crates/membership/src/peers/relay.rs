@@ -623,6 +623,11 @@ impl Peers {
             return Ok(());
         }
         let rest = reader.take(reader.len())?;
-        on_frame(Accepted { from: Sender::Member(from), lane }, rest, &mut self.buffer, out)
+        on_frame(
+            Accepted { from: Sender::Member(from), lane, opened_at: now },
+            rest,
+            &mut self.buffer,
+            out,
+        )
     }
 }

@@ -60,8 +60,11 @@ impl<'a> Census<'a> {
     fn is_gone(&self, member: Member, record: &'a NodeRecord) -> bool {
         let address = record.announced.peer.0.first();
         let at_address = || self.findings.iter().filter(|it| Some(&it.target) == address);
+        // A firewall refuses too, and the member behind it serves until its lease ends.
+        let has_stopped = self.long_silent.contains(&member)
+            || self.fellows().any(|(_, state)| state.witnessed_exits.contains(&member));
         let is_vacated = |finding: &Finding| {
-            matches!(finding.reply, Reply::Refused)
+            matches!(finding.reply, Reply::Refused) && has_stopped
                 || finding.reply.status().is_some_and(|status| status.name == record.name)
         };
         let is_proven = |successor: &NodeStatus| {

@@ -181,6 +181,18 @@ fn member_that_may_still_run_prevents_a_takeover() {
 }
 
 #[test]
+fn member_that_refuses_may_serve_behind_a_firewall_until_its_lease_has_ended() {
+    let findings = |map: &Map| {
+        vec![at(2, restarted(map, 2)), at(3, restarted(map, 3)), finding(4, Reply::Refused)]
+    };
+    let mut case = Case::new(4, findings).own(|state| state.has_lease = false);
+    assert_eq!(case.verdict(), None);
+    case.long_silent = vec![member(4)];
+    let gone = [2, 3, 4].map(member).to_vec();
+    assert_eq!(case.verdict(), Some(Verdict::TakeOver { gone, replicas: Replicas::Discarded }));
+}
+
+#[test]
 fn only_the_first_survivor_takes_over() {
     let mut case = Case::new(4, |map| {
         let first =

@@ -1,5 +1,4 @@
-//! The data directory, which holds the node's metadata log in the file `meta`, and the thread that
-//! writes the log.
+//! The data directory, which holds the node's metadata log in the file `meta`.
 //!
 //! A process locks the directory for as long as it runs. [`ringhold_cluster::meta::disk`] defines
 //! the file format.
@@ -9,17 +8,9 @@ use std::fs::{DirBuilder, File, Permissions, TryLockError};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::thread::JoinHandle;
-use std::time::Duration;
 
-use mio::Waker;
-use parking_lot::Mutex;
 use ringhold_cluster::meta::disk::{self, DiskError, Expected, Recovered};
 use ringhold_membership::Write;
-
-use crate::clock::boot_time;
 
 const LOG: &str = "meta";
 /// The name to which a discarded log is renamed.
@@ -31,10 +22,9 @@ const LOG_NEW: &str = "meta.new";
 pub(super) const JOINED: &str = "joined";
 /// Only the owner may read the files, because the log holds password digests.
 const FILE_MODE: u32 = 0o600;
-/// Capacity of the write queue. The log requests one write at a time.
-const WAITING_MAX: usize = 4;
-/// A write that takes longer is logged. It is twice the longest election timeout.
-const SLOW_WRITE: Duration = Duration::from_secs(1);
+/// Minimum disk space in bytes that the log and its replacement each hold in advance. A log that
+/// outgrows it on a full disk is compacted into the replacement, and then frees its own.
+const RESERVE_LEN_MIN: u64 = 2 << 20;
 
 /// The reason why a data directory cannot be used.
 #[derive(Debug)]
@@ -122,7 +112,10 @@ impl DataDir {
             Err(TryLockError::Error(source)) => return Err(unusable(source)),
         }
         // Detect a read-only directory now rather than at the first vote.
-        create_private(&path.join(LOG_NEW)).map_err(unusable)?;
+        match open_spare(path, 0) {
+            Err(error) if !is_lack_of_space(&error) => return Err(unusable(error)),
+            Ok(_) | Err(_) => {}
+        }
         [LOG, LOG_NEW, LOG_ASIDE].iter().for_each(|name| make_private(&path.join(name)));
         let log = path.join(LOG);
         let found = match std::fs::read(&log) {
@@ -153,7 +146,15 @@ impl DataDir {
         done.map_err(|source| DataDirError::Unusable { path: self.path.clone(), source })
     }
 
-    fn write(&self, file: &mut Option<File>, write: Write) -> io::Result<()> {
+    /// Returns whether the file system has less free space than one reserve.
+    pub(super) fn is_full(&self) -> bool {
+        rustix::fs::fstatvfs(&self.folder).is_ok_and(|it| {
+            it.f_blocks > 0 && it.f_bavail.saturating_mul(it.f_frsize) < RESERVE_LEN_MIN
+        })
+    }
+
+    /// Makes `write` durable. `file` is the log, once this process has written it.
+    pub(super) fn write(&self, file: &mut Option<File>, write: Write) -> io::Result<()> {
         match write {
             Write::Append(bytes) => {
                 let file = file
@@ -164,26 +165,54 @@ impl DataDir {
             }
             Write::Replace(bytes) => {
                 let new = self.path.join(LOG_NEW);
-                let mut next = create_private(&new)?;
+                let mut next = open_spare(&self.path, bytes.len())?;
                 next.write_all(&bytes)?;
                 next.sync_all()?;
                 std::fs::rename(&new, self.path.join(LOG))?;
                 self.folder.sync_all()?;
                 *file = Some(next);
+                // Claim the old log's space before another program does.
+                drop(open_spare(&self.path, bytes.len()));
                 Ok(())
             }
         }
     }
 }
 
+fn is_lack_of_space(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// Opens the empty file that will replace the log, and tries to reserve space for a log that starts
+/// with `len` bytes.
+fn open_spare(folder: &Path, len: usize) -> io::Result<File> {
+    let file = create_private(&folder.join(LOG_NEW))?;
+    // Truncating releases the reserve, even that of an empty file.
+    if file.metadata()?.len() > 0 {
+        file.set_len(0)?;
+    }
+    reserve(&file, RESERVE_LEN_MIN.max(2 * len as u64));
+    Ok(file)
+}
+
+/// Allocates `len` bytes without changing the file's length, if the file system can.
+#[cfg(target_os = "linux")]
+fn reserve(file: &File, len: u64) {
+    let _is_reserved =
+        rustix::fs::fallocate(file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, len).is_ok();
+}
+
+#[cfg(not(target_os = "linux"))]
+fn reserve(_: &File, _: u64) {}
+
 fn create_private(path: &Path) -> io::Result<File> {
-    File::options().create(true).truncate(true).write(true).mode(FILE_MODE).open(path)
+    File::options().create(true).truncate(false).write(true).mode(FILE_MODE).open(path)
 }
 
 /// Restricts an existing file. A failure is not fatal, because some volumes have no modes.
 fn make_private(path: &Path) {
-    if let Err(error) = std::fs::set_permissions(path, Permissions::from_mode(FILE_MODE))
-        && error.kind() != io::ErrorKind::NotFound
+    if path.is_file()
+        && let Err(error) = std::fs::set_permissions(path, Permissions::from_mode(FILE_MODE))
     {
         let path = path.display();
         tracing::warn!(
@@ -193,70 +222,14 @@ fn make_private(path: &Path) {
 }
 
 /// Records in the data directory at `path` that its node has joined a cluster.
-pub(super) fn mark_joined(path: &Path) -> Result<(), DataDirError> {
-    let created = create_private(&path.join(JOINED)).and_then(|_| File::open(path)?.sync_all());
-    created.map_err(|source| DataDirError::Unusable { path: path.to_owned(), source })
-}
-
-/// A handle to the thread that writes the log.
-#[derive(Debug)]
-pub(super) struct Writer {
-    /// `None` only during drop.
-    sender: Option<SyncSender<Write>>,
-    thread: Option<JoinHandle<()>>,
-    done: Arc<Mutex<Vec<io::Result<()>>>>,
-}
-
-impl Writer {
-    /// Starts the thread. Dropping the writer stops it and unlocks the directory.
-    pub(super) fn start(folder: DataDir, waker: Arc<Waker>) -> io::Result<Self> {
-        let (sender, writes) = sync_channel(WAITING_MAX);
-        let done = Arc::<Mutex<Vec<io::Result<()>>>>::default();
-        let to = Arc::clone(&done);
-        let thread = std::thread::Builder::new().name("metadata-log".to_owned());
-        let thread = thread.spawn(move || run(&folder, &writes, &to, &waker))?;
-        Ok(Self { sender: Some(sender), thread: Some(thread), done })
-    }
-
-    /// Queues a write. [`Writer::done`] reports when it is durable.
-    pub(super) fn write(&self, write: Write) {
-        // The send cannot fail, because the thread outlives the sender.
-        drop(self.sender.as_ref().map(|sender| sender.send(write)));
-    }
-
-    /// Returns the results of the writes completed since the last call, in order.
-    pub(super) fn done(&self) -> Vec<io::Result<()>> {
-        std::mem::take(&mut *self.done.lock())
-    }
-}
-
-impl Drop for Writer {
-    /// Waits for the last write, after which the directory is unlocked.
-    fn drop(&mut self) {
-        self.sender = None;
-        drop(self.thread.take().map(JoinHandle::join));
-    }
-}
-
-fn run(
-    folder: &DataDir,
-    writes: &Receiver<Write>,
-    done: &Mutex<Vec<io::Result<()>>>,
-    waker: &Waker,
-) {
-    let mut file = None;
-    for write in writes {
-        let started = boot_time();
-        let result = folder.write(&mut file, write);
-        done.lock().push(result);
-        drop(waker.wake());
-        let took = boot_time().since(started);
-        if took > SLOW_WRITE {
-            tracing::warn!(
-                "writing the metadata log took {took:.1?}, which delays failovers and can cost the \
-                 quorum: put --data-dir on a disk that is less busy"
-            );
-        }
+pub(super) fn mark_joined(path: &Path) {
+    if let Err(error) =
+        create_private(&path.join(JOINED)).and_then(|_| File::open(path)?.sync_all())
+    {
+        tracing::warn!(
+            "cannot create the file `{JOINED}` in --data-dir ({error}), so this node may bootstrap \
+             a second cluster after a restart: free space or repair the disk"
+        );
     }
 }
 

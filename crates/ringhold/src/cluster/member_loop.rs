@@ -17,6 +17,7 @@ use mio::{Events, Poll, Waker};
 use ringhold_cluster::balancer::REPORT_INTERVAL;
 use ringhold_cluster::failover::busy::{Activity, BUSY_AFTER};
 use ringhold_cluster::map::takeover::Replicas;
+use ringhold_cluster::meta::check::Violation;
 use ringhold_membership::controller::Sender;
 use ringhold_membership::handshake::HandshakeError;
 use ringhold_membership::leave::is_released;
@@ -27,8 +28,9 @@ use ringhold_types::time::{Instant, Now};
 
 use super::applier::Task;
 use super::clock_log::ClockLog;
-use super::disk::{DataDir, Writer};
+use super::disk::DataDir;
 use super::load_reporter::LoadReporter;
+use super::log_writer::Writer;
 use super::notice::Notice;
 use super::shards::ShardDriver;
 use super::status::{MembershipEnd, OtherVersion, VoterStatus};
@@ -255,9 +257,8 @@ impl MemberLoop {
             drop(self.shared.watchdog.stall.lock());
         }
         self.read_frames();
-        for written in self.writer.as_ref().map(Writer::done).unwrap_or_default() {
-            written.map_err(|error| Exit::End(MembershipEnd::Disk(error)))?;
-            self.step(Input::Persisted);
+        if let Some(outcome) = self.writer.as_ref().and_then(Writer::take_outcome) {
+            self.step(outcome);
         }
         for (connection, addresses) in self.names.results(now.instant) {
             self.dial(now.instant, connection, &addresses);
@@ -358,6 +359,7 @@ impl MemberLoop {
                 Change::Opened => Input::Opened { connection },
                 Change::Refused => Input::Refused { connection },
                 Change::Accepted => Input::Accepted { connection },
+                Change::HungUp => Input::HungUp { connection },
                 Change::Closed => Input::Closed { connection },
             });
         }
@@ -436,6 +438,8 @@ impl MemberLoop {
             term: controller.log().map(|log| log.term()),
             vote: controller.vote(),
             suspects: controller.suspects(now),
+            stuck: controller.stuck_voters().iter().filter_map(name).collect(),
+            disk: self.writer.as_ref().and_then(Writer::problem),
             undeclared: controller.undeclared().iter().filter_map(name).collect(),
         };
         if has_lasted(
@@ -643,6 +647,7 @@ impl MemberLoop {
                 self.on_recall(now.instant, connection, recall)?;
             }
             Output::ProtocolViolation { from } => self.note_violation(now.instant, from),
+            Output::LogViolation { violation } => log_violation(violation),
             Output::VersionMismatch { connection, version } => {
                 if let Some(address) = self.connections.address_of(connection) {
                     let versions = OtherVersion { theirs: version };
@@ -735,6 +740,17 @@ fn step(
         machine.step(now, Input::ClockJumped, shards, outputs);
     }
     machine.step(now, input, shards, outputs);
+}
+
+fn log_violation(violation: Violation) {
+    if matches!(violation, Violation::CommitBeyondLog { .. }) {
+        tracing::warn!(
+            "the log in --data-dir has lost entries, so this node fetches them again: if this \
+             message repeats, stop the node, delete the file `meta` there, and start it"
+        );
+    } else {
+        tracing::warn!("the metadata log refused a message: {violation}");
+    }
 }
 
 fn log_takeover(replicas: Replicas) {

@@ -174,12 +174,14 @@ impl Startup {
             if is_other && !discards_log {
                 return Err(ClusterError::OtherCluster);
             }
-            is_log_obsolete |= is_other || found.supersedes(own);
+            is_log_obsolete |=
+                is_other || recovered.as_ref().is_some_and(|it| found.supersedes(it));
         }
         if is_log_obsolete {
             if found.is_none() {
                 return Err(ClusterError::NobodyToRejoin);
             }
+            tracing::warn!("the log in --data-dir is outdated or unusable: joining without it");
             recovered = None;
             data.iter().try_for_each(DataDir::set_aside).map_err(ClusterError::DataDir)?;
         }
@@ -281,7 +283,7 @@ impl Startup {
             match shared.status.await_admission(ADMISSION_POLL_PERIOD) {
                 Admission::Member => {
                     let path = settings.data_dir.as_deref().filter(|_| has_found_cluster);
-                    path.map(disk::mark_joined).transpose().map_err(ClusterError::DataDir)?;
+                    path.into_iter().for_each(disk::mark_joined);
                     return Ok(Entered::Member(cluster));
                 }
                 Admission::Again(rejoin) => return Ok(Entered::Again(rejoin)),

@@ -23,10 +23,10 @@ use tokio::sync::watch;
 use super::change_counts::ChangeCounts;
 use super::departures::Departures;
 use super::events::{EventChunk, Events};
+use super::log_writer::DiskProblem;
 use super::notice::Notice;
 use crate::clock::boot_time;
 use crate::node::LocalNode;
-use crate::persistence::LoadFailure;
 
 /// The reason why a node is no longer a member of its cluster. The node stops serving, and its data
 /// is invalid.
@@ -48,7 +48,7 @@ pub enum MembershipEnd {
         /// The name that is in use.
         name: String,
     },
-    /// The node could not write its metadata log, or load its snapshot.
+    /// The node could not load its snapshot.
     Disk(io::Error),
     /// A system call needed for peer connections failed.
     System(io::Error),
@@ -75,14 +75,7 @@ impl fmt::Display for MembershipEnd {
                 "another running node of the cluster is named {name}: choose a different name \
                  with --node"
             ),
-            Self::Disk(error) if error.get_ref().is_some_and(|it| it.is::<LoadFailure>()) => {
-                error.fmt(f)
-            }
-            Self::Disk(error) => write!(
-                f,
-                "cannot write the metadata log, and a node that cannot persist its votes must not \
-                 vote: {error}; free disk space in --data-dir and restart the node"
-            ),
+            Self::Disk(error) => error.fmt(f),
             Self::System(error) => {
                 write!(f, "system error on the peer connections: {error}")
             }
@@ -199,6 +192,10 @@ pub(crate) struct VoterStatus {
     pub(crate) undeclared: Vec<String>,
     /// Members that this node's failure detector suspects.
     pub(crate) suspects: Vec<Member>,
+    /// The names of running voters that acknowledge no entries. Only the leader fills this in.
+    pub(crate) stuck: Vec<String>,
+    /// The problem of the disk that holds this node's log.
+    pub(crate) disk: Option<DiskProblem>,
 }
 
 impl VoterStatus {

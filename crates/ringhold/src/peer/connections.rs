@@ -70,6 +70,8 @@ pub(crate) enum Change {
     Refused,
     /// An incoming connection was authenticated.
     Accepted,
+    /// The peer has ended an incoming connection in order. `Closed` follows.
+    HungUp,
     /// The connection was closed or could not be established.
     Closed,
 }
@@ -352,6 +354,7 @@ impl Connections {
                     break;
                 }
             }
+            let was_open = entry.stage == Stage::Open;
             let is_valid = if entry.stage == Stage::Authenticating {
                 self.authenticate(connection);
                 true
@@ -361,6 +364,10 @@ impl Connections {
             match status {
                 Ok(ReadStatus::More) if is_valid => drop(self.readable.insert(connection)),
                 Ok(ReadStatus::Drained) if is_valid => {}
+                Ok(ReadStatus::Eof) if is_valid && was_open && connection < DIALED_FROM => {
+                    self.changes.push((connection, Change::HungUp));
+                    self.lose(connection, Change::Closed);
+                }
                 Ok(_) | Err(_) => self.lose(connection, Change::Closed),
             }
         }

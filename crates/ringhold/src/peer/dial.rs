@@ -1,7 +1,7 @@
 //! Connects to all addresses of a peer at once and keeps the first connection that opens.
 //!
 //! The attempts are not staggered as in RFC 8305, because the failure detector allows only half a
-//! second. A refusal is proof that a process is gone, so it is reported only if every address
+//! second. A refusal starts a failover at once, so it is reported only if every address
 //! refuses.
 
 use std::io;
@@ -20,7 +20,7 @@ pub(super) enum Outcome {
     Waiting,
     /// The connection is established, and its socket is registered.
     Open(TcpStream),
-    /// Nothing listens at any of the addresses.
+    /// Every address has refused.
     Refused,
     /// No address accepted the connection, and at least one did not refuse it.
     Failed,

@@ -114,7 +114,18 @@ impl SnapshotDir {
 /// Creates a directory and checks that it is writable. When a file is due, that would be too late.
 pub(crate) fn prepare_directory(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path)?;
-    AtomicFile::create(&path.join("probe")).map(drop)
+    match AtomicFile::create(&path.join("probe")) {
+        // Space may be free again by the time that a file is due.
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+            ) =>
+        {
+            Ok(())
+        }
+        probe => probe.map(drop),
+    }
 }
 
 fn prefix(map: &Map, member: Member) -> String {

@@ -28,7 +28,7 @@ const ENABLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The error that ends a node, so that its snapshot stays valid for another attempt.
 #[derive(Debug)]
-pub(crate) struct LoadFailure {
+struct LoadFailure {
     path: PathBuf,
     why: String,
 }

@@ -73,7 +73,8 @@ const SEEDS_MAX: usize = 8;
 /// Cluster size at which each pair of hosts shares a zone. The initial voters then share a zone
 /// too, so one of them is replaced.
 const ZONED_HOSTS: u32 = 6;
-const LOG: &str = "meta";
+/// The file of the metadata log.
+pub(super) const LOG: &str = "meta";
 
 /// The state machine of one simulated node process.
 #[derive(Debug)]
@@ -347,6 +348,7 @@ impl Node {
                         "{from:?} violated the peer protocol, but no simulated node is malicious"
                     )
                 }
+                MemberOutput::LogViolation { violation } => out.note(|| violation.to_string()),
                 MemberOutput::VersionMismatch { .. } => {
                     unreachable!("all simulated nodes run the same version")
                 }
@@ -522,6 +524,7 @@ impl Machine for Node {
                 }
                 MemberInput::Closed { connection: number(id) }
             }
+            Input::Received { conn, bytes: [] } => MemberInput::HungUp { connection: number(conn) },
             Input::Received { conn, bytes } => {
                 if self.worker.received(conn, bytes) {
                     if !self.is_staggered {
@@ -539,11 +542,8 @@ impl Machine for Node {
                 MemberInput::Received { connection: number(conn), frame: bytes }
             }
             Input::Synced(_) => MemberInput::Persisted,
-            Input::DiskFailed(_) | Input::Contents { .. } => {
-                // A voter that cannot write to its disk cannot vote, so the process exits.
-                self.has_exited = true;
-                return out.push(Output::Exit);
-            }
+            Input::DiskFailed(_) => MemberInput::WriteFailed,
+            Input::Contents { .. } => unreachable!("a node reads its log only when it starts"),
         };
         self.step_machine(now, input, out);
     }

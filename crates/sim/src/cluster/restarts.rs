@@ -6,6 +6,8 @@
 //! apart from reported resets, so a takeover that keeps a stale replica fails the seed. Two
 //! clusters promise nothing about their keys, but they must merge.
 
+pub mod disks;
+pub mod firewalls;
 pub mod growth;
 pub mod snapshots;
 pub mod stops;
@@ -77,6 +79,18 @@ enum Action {
     /// Gives hosts new addresses.
     Move(Vec<(HostId, u32)>),
     RestoreDns,
+    Disk(HostId, disks::DiskAction),
+    /// Sets the connections that firewalls reject.
+    Reject(Vec<(HostId, HostId)>),
+}
+
+/// The kind of scenarios of a system without snapshots.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Theme {
+    #[default]
+    Restarts,
+    Disks,
+    Firewalls,
 }
 
 /// The actions of a scenario, each with its delay in ms.
@@ -92,6 +106,8 @@ impl Machine for Vacant {
 #[derive(Debug, Default)]
 struct Restarts {
     cluster: Cluster,
+    theme: Theme,
+    disks: disks::DiskScenarios,
     deployment: Option<Rc<Deployment>>,
     prng: Option<Prng>,
     actions: VecDeque<(Moment, Action)>,
@@ -181,6 +197,8 @@ impl Restarts {
                 world.heal(other, one);
             }
             Action::Move(moves) => self.deployment().moved.borrow_mut().extend(moves),
+            Action::Disk(host, action) => self.disks.perform(world, host, action),
+            Action::Reject(rejected) => world.set_firewalls(&rejected),
             Action::RestoreDns => self.deployment().is_dns_down.set(false),
         }
     }
@@ -193,6 +211,8 @@ impl Restarts {
         let (event, script) = match prng.below(6) {
             _ if let Some(full) = &self.full => (snapshots::PLANNED, full.scenario(&hosts, prng)),
             _ if self.has_snapshots() => snapshots::scenario(&hosts, prng),
+            _ if self.theme == Theme::Disks => disks::scenario(&hosts, &voters, prng),
+            _ if self.theme == Theme::Firewalls => firewalls::scenario(voters, others, prng),
             0 => ("restart.moved", moved(deployment, hosts, world.now(), prng)),
             1 => ("restart.staggered", staggered(&hosts, prng)),
             2 | 3 if deployment.style == JoinStyle::FirstNode => {
@@ -200,7 +220,11 @@ impl Restarts {
             }
             _ => ("restart.majority", majority(voters, others, prng)),
         };
-        self.may_have_lost |= event != snapshots::PLANNED;
+        self.may_have_lost |= ![snapshots::PLANNED]
+            .iter()
+            .chain(&disks::LOSSLESS)
+            .chain(&firewalls::LOSSLESS)
+            .any(|it| *it == event);
         world.cover(event);
         world.note(|| format!("{event}: {script:?}"));
         Some(script)
@@ -335,7 +359,13 @@ impl System for Restarts {
             // Each scenario has its own bound.
             heal_max: if self.full.is_some() { 8 } else { 4 } * HEAL_MAX,
             operations_per_second: self.cluster.profile().operations_per_second
-                / if self.full.is_some() { 16 } else { 1 },
+                / if self.full.is_some() {
+                    16
+                } else if self.theme == Theme::Restarts {
+                    1
+                } else {
+                    8
+                },
             ..self.cluster.profile()
         }
     }
@@ -350,8 +380,13 @@ impl System for Restarts {
             // A lone node serves again only once it has every slot.
             true if self.is_growing() => (JoinStyle::FirstNode, Disks::All, SLOTS),
             true => (styles[1], Disks::All, SLOTS_FEW),
+            false if self.theme == Theme::Disks => (styles[1], Disks::All, SLOTS_FEW),
+            false if self.theme == Theme::Firewalls => (styles[1], disks, SLOTS_FEW),
             false => (style, disks, SLOTS_FEW),
         };
+        if !self.has_snapshots() {
+            world.report_hang_ups();
+        }
         let deployment = Rc::new(Deployment::new(hosts, style, disks));
         let design = NodeConfig {
             hosts,
@@ -421,6 +456,7 @@ impl System for Restarts {
         self.full.iter_mut().for_each(|it| it.note_health(is_healthy, world.now()));
         self.cluster.conditions.measure(world);
         self.check_single_leadership(world)?;
+        self.disks.check(world)?;
         if self.clusters.len() > 1 {
             world.history_mut().unchecked_keys.extend((0..KEYS_MAX).map(Key));
         }
@@ -457,7 +493,7 @@ impl System for Restarts {
         nodes(world).for_each(Node::check_invariants);
         self.cluster.check_invalid_replicas(world)?;
         let map = newest_map(world).expect("the cluster is healthy");
-        if self.has_snapshots()
+        if (self.has_snapshots() || self.theme != Theme::Restarts)
             && !self.may_have_lost
             && let Some((config, _)) = map.configs().find(|it| it.0.generation.0 > 1)
         {
@@ -472,7 +508,11 @@ impl System for Restarts {
             true if self.is_growing() => growth::MINIMUMS,
             true if self.full.is_some() => stops::MINIMUMS,
             true => snapshots::MINIMUMS,
-            false => MINIMUMS,
+            false => match self.theme {
+                Theme::Restarts => MINIMUMS,
+                Theme::Disks => disks::MINIMUMS,
+                Theme::Firewalls => firewalls::MINIMUMS,
+            },
         }
     }
 }

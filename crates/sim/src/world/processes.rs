@@ -55,7 +55,8 @@ impl World {
         let conns = core::mem::take(&mut state.conns);
         self.process_ended(host);
         for (_, (handle, side)) in conns {
-            if self.network.prng.chance(1, 2) {
+            // The kernel resets only a socket with unread data, and a peer's dialer only writes.
+            if self.network.prng.chance(1, 2) || self.reports_hang_up(handle, side) {
                 self.enqueue(handle, side, Item::End);
             } else {
                 self.reset_end(handle, side.other());

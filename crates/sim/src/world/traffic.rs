@@ -43,6 +43,25 @@ impl World {
         }
     }
 
+    /// Makes firewalls reject exactly these connections, each given by its dialer and its target.
+    pub(crate) fn set_firewalls(&mut self, rejected: &[(HostId, HostId)]) {
+        self.note(|| format!("firewalls reject {rejected:?}"));
+        self.network.firewalls = rejected.iter().copied().collect();
+    }
+
+    /// Makes a node read zero bytes before a connection from another node ends in order.
+    pub(crate) fn report_hang_ups(&mut self) {
+        self.network.reports_hang_ups = true;
+    }
+
+    /// Returns whether the other end learns of it if `side` ends a connection in order.
+    pub(super) fn reports_hang_up(&mut self, handle: ConnHandle, side: Side) -> bool {
+        let dialer = self.network.get(handle).map(|it| it.end(Side::Dialer).host);
+        self.network.reports_hang_ups
+            && side == Side::Dialer
+            && dialer.is_some_and(|it| self.host(it).kind() == HostKind::Node)
+    }
+
     /// Resets the connections between two hosts.
     ///
     /// Each end is notified at a different time. For one connection in four only one end is
@@ -113,7 +132,8 @@ impl World {
         }
         let host = &mut self.hosts[to.idx()];
         let framing = host.machine.as_ref().and_then(|_| host.framing_of(port));
-        let Some(framing) = framing else {
+        let Some(framing) = framing.filter(|_| !self.network.firewalls.contains(&(from, to)))
+        else {
             self.enqueue(handle, Side::Acceptor, Item::Refused);
             self.network.close(handle, Side::Acceptor);
             return;
@@ -212,6 +232,11 @@ impl World {
             return;
         }
         let has_waiting = !lane.waiting.is_empty();
+        let dialed = connection.hosts_from(Side::Dialer);
+        if self.network.firewalls.contains(&dialed) && !matches!(item, Item::Refused) {
+            self.network.get(handle).into_iter().for_each(|it| it.lane_from(from).has_gap = true);
+            return self.reset_end(handle, from);
+        }
         let is_passable = !self.network.is_cut(sender, receiver) && self.host(receiver).is_up;
         if has_waiting || !is_passable || self.network.is_too_long(sender, receiver, &item) {
             self.start_ack_timeout(handle, from);
@@ -251,7 +276,15 @@ impl World {
             (Item::Bytes(bytes), Phase::Open) => {
                 self.deliver(end.host, Delivery::Received { conn: end.conn, bytes });
             }
-            (Item::End, Phase::Open) => self.end_closed(handle, to),
+            (Item::End, Phase::Open) => {
+                if self.reports_hang_up(handle, to.other()) {
+                    self.deliver(
+                        end.host,
+                        Delivery::Received { conn: end.conn, bytes: Vec::new() },
+                    );
+                }
+                self.end_closed(handle, to);
+            }
             // This end is not open, so its kernel responds with a reset.
             (Item::Accepted | Item::Refused | Item::Bytes(_) | Item::End, _) => {
                 self.reset_end(handle, to.other());

@@ -262,6 +262,7 @@ impl World {
             | Output::KillScripts
             | Output::SendData { .. }
             | Output::ProtocolViolation { .. }
+            | Output::LogViolation { .. }
             | Output::VoterMoved { .. }
             | Output::OtherCluster { .. }
             | Output::TookOver { .. }

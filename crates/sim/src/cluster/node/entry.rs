@@ -106,7 +106,9 @@ impl Node {
             starting.inbound.insert(conn);
         } else if let Input::Closed(conn) = input {
             starting.inbound.remove(conn);
-        } else if let (&Input::Received { conn, bytes }, false) = (input, is_handled) {
+        } else if let (&Input::Received { conn, bytes }, false) = (input, is_handled)
+            && !bytes.is_empty()
+        {
             match discovery.on_frame(now.instant, bytes) {
                 FrameAction::Wait => {}
                 FrameAction::Reply(frame) => out.send(conn, frame),
@@ -143,7 +145,7 @@ impl Node {
             {
                 panic!("a node would refuse to start next to another cluster")
             }
-            (Outcome::Found(found), _) if own.is_some_and(|own| found.supersedes(own)) => {
+            (Outcome::Found(found), Some(own)) if found.supersedes(own) => {
                 // The next process has no log and therefore a new Raft id.
                 out.cover("restart.log-superseded");
                 return self.exit_after_setting_log_aside(out);
