@@ -84,7 +84,8 @@ impl Namespace {
     }
 
     /// Returns which of the namespace's entries may be evicted.
-    pub(crate) fn eviction(&self) -> Eviction {
+    #[must_use]
+    pub fn eviction(&self) -> Eviction {
         match self.policy.is_evicted {
             true if self.eviction_name.starts_with("volatile-") => Eviction::Volatile,
             true => Eviction::All,

@@ -2,6 +2,7 @@
 
 mod builder;
 mod instance;
+mod merge;
 mod scripts;
 mod supervisor;
 #[cfg(test)]

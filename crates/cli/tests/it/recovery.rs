@@ -103,6 +103,7 @@ fn clusters_bootstrapped_apart_merge_and_report_the_loss() {
 fn first_node_that_accepted_writes_alone_returns_to_its_cluster() {
     let mut nodes = three_nodes();
     nodes[0].put("greeting", "hello");
+    nodes[0].put("own", "overwritten");
     let id = await_one_cluster(&nodes);
     nodes[1..].iter().for_each(|node| node.freeze());
     nodes[0].restart();
@@ -111,6 +112,7 @@ fn first_node_that_accepted_writes_alone_returns_to_its_cluster() {
     nodes[0].await_line("drops its 1 entries");
     assert_eq!(await_one_cluster(&nodes), id);
     nodes[0].await_value("greeting", "hello");
+    eventually("the overwritten value is gone", || get(&nodes[1], "own").is_none());
     assert_eq!(nodes[0].metric("ringhold_merge_lost_entries_total"), 1);
 }
 

@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use ringhold_membership::Rejoin;
 use ringhold_node::auth::LocalUsers;
 
-use super::StartError;
 use super::instance::Instance;
+use super::{StartError, merge};
 use crate::cluster::{ClusterError, MembershipEnd, PeerSecurity, StartContext};
 use crate::http::LocalDispatcher;
 use crate::settings::NodeConfig;
@@ -99,6 +99,18 @@ impl Supervisor {
                     self.local.is_final.store(true, Ordering::SeqCst);
                     return old.status.end(final_reason(error));
                 }
+            }
+            drop(slot);
+            if lost_count > 0
+                && let Err(error) =
+                    merge::invalidate(&old, &self.local.dispatcher.load_full(), &|| {
+                        self.local.is_final()
+                    })
+            {
+                tracing::error!(
+                    "the dropped keys may have older values again ({error}): flush the cache if \
+                     that matters"
+                );
             }
         }
     }
