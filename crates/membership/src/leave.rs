@@ -58,6 +58,18 @@ pub enum LeaveStep {
     NoSuccessor,
 }
 
+/// Returns the number of steps until `me` holds no slot. Each of its replicas has to be replaced,
+/// to give up the primary role, and to be removed.
+#[must_use]
+pub fn remaining_work(map: &Map, me: Member) -> usize {
+    let steps = |(config, count): (&SlotConfig, u16)| {
+        let is_replaced = config.isr.len() > usize::from(map.settings.replicas);
+        usize::from(count)
+            * (1 + usize::from(!is_replaced) + usize::from(config.primary == Some(me)))
+    };
+    map.configs().filter(|(config, _)| config.isr.contains(&me)).map(steps).sum()
+}
+
 /// The hand-over of one leaving node.
 #[derive(Clone, Copy, Debug)]
 pub struct GracefulLeave {

@@ -231,7 +231,7 @@ pub(crate) struct ServeArgs {
     #[arg(value_parser = seconds)]
     idle_timeout: Option<u64>,
     /// Seconds that a graceful stop waits for other nodes to take over, and then for requests in
-    /// flight [default: 30]
+    /// flight. Without this flag and --snapshot-dir, it waits longer while slots move [default: 30]
     #[arg(long, env = "RINGHOLD_DRAIN_TIMEOUT", value_name = "DURATION")]
     #[arg(value_parser = seconds)]
     drain_timeout: Option<u64>,
@@ -326,6 +326,7 @@ pub(crate) fn settings(args: ServeArgs) -> anyhow::Result<NodeConfig> {
             *addresses = Some(ListenAddress::parse_list(&texts).map_err(anyhow::Error::msg)?);
         }
     }
+    let has_drain_timeout = args.drain_timeout.or(file.drain_timeout).is_some();
     let mut config = NodeConfig::from(basic_settings(args.clone(), file.clone()));
     if let Some(password) = &args.requirepass {
         config.set_password(password.as_encoded_bytes());
@@ -357,6 +358,8 @@ pub(crate) fn settings(args: ServeArgs) -> anyhow::Result<NodeConfig> {
     config.memcached = file.memcached.unwrap_or_default();
     config.acl_file = args.acl_file.or(file.acl_file);
     config.snapshot_dir = args.snapshot_dir.or(file.snapshot_dir);
+    // A supervisor that loses patience would kill the node before it has saved its snapshot.
+    config.extends_hand_over = !has_drain_timeout && config.snapshot_dir.is_none();
     config.backup_dir = args.backup_dir.or(file.backup_dir);
     let interval = args.backup_interval.or(file.backup_interval);
     config.backup_interval = interval.map_or(config.backup_interval, Duration::from_secs);

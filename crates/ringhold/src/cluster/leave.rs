@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ringhold_cluster::readiness::Vote;
 use ringhold_membership::leave::{
-    DEPARTURE_TIMEOUT, GracefulLeave, HandOver, LeaveStep, departure,
+    DEPARTURE_TIMEOUT, GracefulLeave, HandOver, LeaveStep, departure, remaining_work,
 };
 
 use crate::clock::Clock;
@@ -15,14 +15,14 @@ use crate::shared::Shared;
 const POLL_PERIOD: Duration = Duration::from_millis(10);
 
 /// Waits up to `timeout` for other nodes to take over this node's slots. Returns whether they did,
-/// or `true` if no other node could.
+/// or `true` if no other node could. The wait may be configured to restart with any progress.
 pub(crate) fn hand_over(shared: &Shared, timeout: Duration) -> bool {
     let mut leave = GracefulLeave::new(match shared.drain {
         Drain::Copies => HandOver::Replicas,
         Drain::Primaries => HandOver::Primaries,
     });
     let mut clock = Clock::start();
-    let start = clock.now().instant;
+    let (mut start, mut work_min) = (clock.now().instant, usize::MAX);
     loop {
         let Some(view) = shared.status.view() else { return true };
         let now = clock.now().instant;
@@ -40,6 +40,10 @@ pub(crate) fn hand_over(shared: &Shared, timeout: Duration) -> bool {
             }
             LeaveStep::Propose(command) => shared.shards.outbox.send_command(command),
             LeaveStep::Wait => {}
+        }
+        let work = remaining_work(&view.map, view.me);
+        if shared.config.extends_hand_over && work < work_min {
+            (start, work_min) = (now, work);
         }
         if now.since(start) >= timeout {
             return false;

@@ -98,6 +98,9 @@ pub struct NodeConfig {
     /// Whether to restore the newest backup when the cluster has lost all entries, which brings
     /// back old values. Default: false. Give all nodes the same value.
     pub restores_backup: bool,
+    /// Whether the time limit of [`Node::hand_over`](crate::Node::hand_over) starts again whenever
+    /// slots have moved. Default: false.
+    pub extends_hand_over: bool,
     /// This node's PEM certificate chain, for mutual TLS between nodes.
     pub peer_tls_cert_file: Option<PathBuf>,
     /// The PEM private key of the peer certificate.
@@ -141,6 +144,7 @@ impl From<Settings> for NodeConfig {
             backup_interval: Duration::from_secs(3600),
             backup_keep: 3,
             restores_backup: false,
+            extends_hand_over: false,
             peer_tls_cert_file: None,
             peer_tls_key_file: None,
             peer_tls_ca_file: None,

@@ -325,6 +325,23 @@ fn throttle_transfers(node: &Node) {
     apply_change(&mut http(node), "PATCH /v1/cluster", r#"{"transfer_rate":10000}"#);
 }
 
+#[test]
+fn extended_hand_over_outlasts_its_timeout_while_slots_move() {
+    let mut config = ringhold::settings::NodeConfig::from(named("a", &[]));
+    (config.extends_hand_over, config.replicas) = (true, Some(1));
+    let a = Node::start_with(&config).expect("the node starts");
+    throttle_transfers(&a);
+    // At this rate the entries take over four seconds to move.
+    apply_change(&mut http(&a), "PATCH /v1/cluster", r#"{"transfer_rate":2000000}"#);
+    let b = start("b", &[&a]);
+    await_all(&[&a], "b has joined", |it| it.nodes.len() == 2);
+    let (began, timeout) = (ringhold_testkit::now(), std::time::Duration::from_secs(3));
+    assert!(a.hand_over(timeout));
+    assert!(ringhold_testkit::now() > began + timeout, "the hand-over was too quick for this test");
+    a.stop();
+    resp(&b).check("DBSIZE\r\n", ":300\r\n");
+}
+
 /// Starts a long-running change and returns the request line that cancels it.
 #[track_caller]
 fn begin_change(client: &mut Client, line: &str, body: &str) -> String {
