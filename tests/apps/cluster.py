@@ -72,8 +72,11 @@ class Node:
         return sum(map(int, re.findall(r"keys=(\d+)", self.send("INFO keyspace", "Redis Cluster"))))
 
     def status(self) -> Any:
+        return self.get("/v1/cluster?slots=false")
+
+    def get(self, path: str) -> Any:
         with contextlib.closing(HTTPConnection(HOST, self.port("HTTP"), TIMEOUT_SECONDS)) as http:
-            http.request("GET", "/v1/cluster?slots=false")
+            http.request("GET", path)
             return json.load(http.getresponse())
 
     def is_settled(self, node_count: int) -> bool:
