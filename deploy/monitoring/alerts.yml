@@ -141,3 +141,38 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A certificate expires within a week.
+      - alert: RingholdWritesLost
+        expr: increase(ringhold_transaction_writes_lost_total[15m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: The node could not apply a committed write of a transaction.
+      - alert: RingholdDiskFailing
+        expr: ringhold_disk_problem{problem="failing"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The node cannot write its metadata log, so it does not vote.
+      - alert: RingholdDiskFull
+        expr: ringhold_disk_problem{problem="full"} > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The disk of the data directory is full.
+      - alert: RingholdDiskSlow
+        expr: ringhold_disk_problem{problem="slow"} > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A write to the metadata log takes over a second.
+      - alert: RingholdVoterStuck
+        expr: max by (job) (ringhold_cluster_stuck_voters) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A running voter stores no entries of the metadata log.
+      - alert: RingholdProtectionOptional
+        expr: ringhold_protection_optional > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The node does not require its secret, TLS or passwords.

@@ -245,3 +245,63 @@ tests:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 30m
         exp_samples: [{labels: '{alertname="RingholdCertificateExpiring",job="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - series: 'ringhold_transaction_writes_lost_total{job="good"}'
+        values: '0+0x40'
+      - series: 'ringhold_transaction_writes_lost_total{job="bad"}'
+        values: '0+1x40'
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="RingholdWritesLost",job="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - series: 'ringhold_disk_problem{job="good",problem="failing"}'
+        values: '0+0x40'
+      - series: 'ringhold_disk_problem{job="bad",problem="failing"}'
+        values: '1+0x40'
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="RingholdDiskFailing",job="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - series: 'ringhold_disk_problem{job="good",problem="full"}'
+        values: '0+0x40'
+      - series: 'ringhold_disk_problem{job="bad",problem="full"}'
+        values: '1+0x40'
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="RingholdDiskFull",job="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - series: 'ringhold_disk_problem{job="good",problem="slow"}'
+        values: '0+0x40'
+      - series: 'ringhold_disk_problem{job="bad",problem="slow"}'
+        values: '1+0x40'
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="RingholdDiskSlow",job="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - series: 'ringhold_cluster_stuck_voters{job="good"}'
+        values: '0+0x40'
+      - series: 'ringhold_cluster_stuck_voters{job="bad"}'
+        values: '1+0x40'
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="RingholdVoterStuck",job="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - series: 'ringhold_protection_optional{job="good",protection="tls"}'
+        values: '0+0x40'
+      - series: 'ringhold_protection_optional{job="bad",protection="tls"}'
+        values: '1+0x40'
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="RingholdProtectionOptional",job="bad"}', value: 1}]

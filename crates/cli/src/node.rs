@@ -14,7 +14,7 @@ use crate::confirm::{ConfirmArgs, Preview};
 use crate::format::{list, text};
 use crate::operation::change;
 use crate::rebalance::plan;
-use crate::status::{add_versions, parse_overview, table_of_nodes};
+use crate::status::{add_versions, mark_unresponsive, parse_overview, table_of_nodes};
 
 /// Interval between the checks of `safe-to-stop --wait`.
 const POLL_PERIOD: Duration = Duration::from_millis(200);
@@ -65,8 +65,8 @@ struct SafeToStopArgs {
 
 #[derive(Args, Clone, Debug)]
 struct AddArgs {
-    /// The node's --peer address
-    #[arg(value_name = "HOST:PORT")]
+    /// The node's name or --peer address
+    #[arg(value_name = "NODE")]
     peer: String,
     /// Relative share of the data, 0.01 to 100 [default: the node's own --weight]
     #[arg(long, value_name = "NUMBER")]
@@ -163,6 +163,7 @@ fn list_nodes(args: &ClientArgs) -> anyhow::Result<Exit> {
     let mut cluster = serde_json::from_slice(&response.body).context("invalid JSON response")?;
     let overview = client.get_json("/v1/cluster/overview").and_then(parse_overview);
     add_versions(&mut cluster, overview.as_ref());
+    mark_unresponsive(&mut cluster, &client.get_json("/v1/node").unwrap_or_default());
     let text = if args.json { format!("{cluster}\n") } else { table_of_nodes(&cluster) };
     std::io::stdout().write_all(text.as_bytes()).context(crate::STDOUT)?;
     Ok(Exit::Done)

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::{Args, CommandFactory};
 use clap_complete::Shell;
-use ringhold::bodies::{Current, Overview};
+use ringhold::bodies::{Current, Health, HealthStatus, Overview};
 use ringhold_types::size::ByteSize;
 use serde_json::Value;
 
@@ -30,6 +30,9 @@ pub(crate) struct StatusArgs {
     /// Show the load on each node and on the busiest slots
     #[arg(long)]
     load: bool,
+    /// Print only the health of the cluster, and exit with 1 unless it is ok
+    #[arg(long, conflicts_with = "load")]
+    check: bool,
 }
 
 /// The flags of `completions`.
@@ -42,6 +45,9 @@ pub(crate) struct CompletionsArgs {
 /// Runs `ringhold status`.
 pub(crate) fn status(args: &StatusArgs) -> anyhow::Result<Exit> {
     let client = Client::new(&args.client)?;
+    if args.check {
+        return check(&client, args.client.json);
+    }
     if args.load {
         return load(&client, args.client.json);
     }
@@ -61,6 +67,7 @@ pub(crate) fn status(args: &StatusArgs) -> anyhow::Result<Exit> {
     let overview = client.get_json("/v1/cluster/overview");
     let parsed = overview.clone().and_then(parse_overview);
     add_versions(&mut cluster, parsed.as_ref());
+    mark_unresponsive(&mut cluster, &node);
     let running = running_operations(&client);
     let mut out = std::io::stdout().lock();
     if args.client.json {
@@ -88,7 +95,6 @@ pub(crate) fn status(args: &StatusArgs) -> anyhow::Result<Exit> {
     ] {
         writeln!(out, "{name:<12}{text}").context(crate::STDOUT)?;
     }
-    mark_unresponsive(&mut cluster, &node["health"]["unresponsive_nodes"]);
     if cluster["nodes"].as_array().is_some_and(|nodes| nodes.len() > 1) {
         write!(out, "\n{}", table_of_nodes(&cluster)).context(crate::STDOUT)?;
     }
@@ -109,17 +115,26 @@ pub(crate) fn parse_overview(response: Value) -> Option<Overview> {
 
 /// Formats the lines about the whole cluster.
 fn health_and_totals(Overview { health, total, unreported, .. }: &Overview) -> String {
-    let worst = (health.status, &health.summary, health.remedy.as_deref().unwrap_or_default());
-    let others = health.problems.iter().skip(1).map(|it| (it.status, &it.summary, &*it.remedy));
-    let problems = std::iter::once(worst).chain(others).flat_map(|(status, summary, remedy)| {
-        [("health", escaped(&format!("{}: {summary}", status.name()))), ("remedy", escaped(remedy))]
-    });
     let totals = [
         ("requests", request_totals(total)),
         ("stored", memory_totals(total)),
         ("incomplete", no_report_from(unreported)),
     ];
-    let lines = problems.chain(totals).filter(|(_, value)| !value.is_empty());
+    labeled(problems(health).chain(totals))
+}
+
+/// Returns the summary and the remedy of each problem, with their labels.
+fn problems(health: &Health) -> impl Iterator<Item = (&'static str, String)> {
+    let worst = (health.status, &health.summary, health.remedy.as_deref().unwrap_or_default());
+    let others = health.problems.iter().skip(1).map(|it| (it.status, &it.summary, &*it.remedy));
+    std::iter::once(worst).chain(others).flat_map(|(status, summary, remedy)| {
+        [("health", escaped(&format!("{}: {summary}", status.name()))), ("remedy", escaped(remedy))]
+    })
+}
+
+/// Formats one line for each value that is not empty.
+fn labeled(values: impl Iterator<Item = (&'static str, String)>) -> String {
+    let lines = values.filter(|(_, value)| !value.is_empty());
     lines.map(|(name, value)| format!("{name:<12}{}\n", value.trim_end())).collect()
 }
 
@@ -159,14 +174,29 @@ fn quorum_text(node: &Value) -> &'static str {
     }
 }
 
-/// Sets the state of the nodes in `names` to "unresponsive". Without a quorum the map cannot record
-/// their failure.
-fn mark_unresponsive(cluster: &mut Value, names: &Value) {
-    let names = names.as_array().map_or(&[][..], Vec::as_slice);
-    let nodes = cluster["nodes"].as_array_mut().into_iter().flatten();
-    for node in nodes.filter(|node| names.contains(&node["name"])) {
-        node["state"] = "unresponsive".into();
+/// Marks the nodes that the node with the status `local` gets no response from. Without a quorum
+/// the map cannot record their failure.
+pub(crate) fn mark_unresponsive(cluster: &mut Value, local: &Value) {
+    let names = list(&local["health"]["unresponsive_nodes"]);
+    for node in cluster.get_mut("nodes").and_then(Value::as_array_mut).into_iter().flatten() {
+        node["unresponsive"] = names.contains(&node["name"]).into();
     }
+}
+
+/// Runs `ringhold status --check`.
+fn check(client: &Client, is_json: bool) -> anyhow::Result<Exit> {
+    let response = match client.send(Effect::Read, "GET", "/v1/cluster/health", &[], &[])? {
+        Ok(response) => response,
+        Err(exit) => return Ok(exit),
+    };
+    let health: Health = serde_json::from_slice(&response.body).context("invalid JSON response")?;
+    let text = if is_json {
+        format!("{}\n", serde_json::json!(health))
+    } else {
+        labeled(problems(&health))
+    };
+    std::io::stdout().lock().write_all(text.as_bytes()).context(crate::STDOUT)?;
+    Ok(if health.status == HealthStatus::Ok { Exit::Done } else { Exit::NotDone })
 }
 
 /// Runs `ringhold status --load`.
@@ -269,7 +299,11 @@ pub(crate) fn has_left(node: &Value) -> bool {
 
 /// Returns the table cells for one node.
 fn row(node: &Value) -> [String; 8] {
-    let state = if node["alive"] == true { text(&node["state"]) } else { "dead".to_owned() };
+    let state = match (node["alive"] == true, node["unresponsive"] == true) {
+        (false, _) => "dead".to_owned(),
+        (true, true) => "unresponsive".to_owned(),
+        (true, false) => text(&node["state"]),
+    };
     let slots = |name: &str| node[name].as_u64().unwrap_or(0).to_string();
     let address = |name: &str| text(&node[name][0]);
     let optional = |name: &str| {

@@ -5,6 +5,7 @@
 //! is watching. The kind of a report that has parameters is its name, a space and their JSON.
 
 pub(crate) mod clients;
+pub(crate) mod condition;
 pub(crate) mod diagnosis;
 pub(crate) mod drift;
 pub(crate) mod history;
@@ -15,6 +16,7 @@ pub(crate) mod usage;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use condition::{Condition, Incidents, Totals};
 use history::History;
 use interval::{Interval, Reading};
 use parking_lot::Mutex;
@@ -49,19 +51,25 @@ pub(crate) struct Recorder {
     /// Weak, because the node's state owns the recorder.
     shared: Weak<Shared>,
     history: Mutex<History>,
+    incidents: Mutex<Incidents>,
 }
 
 impl Recorder {
     /// Installs a recorder, and returns the task that takes a reading at every full second.
     pub(crate) fn start(shared: Arc<Shared>) -> impl Future<Output = ()> {
-        let recorder =
-            Arc::new(Self { shared: Arc::downgrade(&shared), history: Mutex::default() });
+        let recorder = Arc::new(Self {
+            shared: Arc::downgrade(&shared),
+            history: Mutex::default(),
+            incidents: Mutex::default(),
+        });
         drop(shared.node.telemetry.reporter.set(Arc::<Self>::clone(&recorder)));
         let mut clock = Clock::of(&shared.node.clock);
         async move {
             loop {
                 let now = shared.node.clock.wall(clock.now());
                 let reading = Reading::take(&shared, now);
+                let totals = Totals::of(&shared.node, reading.latency.values().sum());
+                recorder.incidents.lock().record(now.instant, totals);
                 recorder.history.lock().record(reading);
                 let rest_us = 1_000_000 - now.unix_micros % 1_000_000;
                 tokio::time::sleep(Duration::from_micros(rest_us)).await;
@@ -100,6 +108,9 @@ impl Reporter for Recorder {
             b"key-memory" => {
                 let request = serde_json::from_slice(parameters).ok()?;
                 serde_json::to_vec(&key_memory::measure(&shared, &request, now()))
+            }
+            b"condition" => {
+                serde_json::to_vec(&Condition::of(&shared, &self.incidents.lock(), now().instant))
             }
             b"figures" => serde_json::to_vec(&self.figures(&shared)),
             b"history" => serde_json::to_vec(&self.history.lock().since(number)),

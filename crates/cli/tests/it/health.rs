@@ -46,6 +46,7 @@ fn stop_check_and_quorum_loss_are_reported() {
         ringhold(&a, &["node", "safe-to-stop"]),
         (Some(0), "node a is safe to stop\n".into())
     );
+    eventually("the cluster is healthy", || ringhold(&a, &["status", "--check"]).0 == Some(0));
 
     drop(c);
     let is_unsafe = |status, body: &str| status == 409 && body.contains("1 of 3 voters left");
@@ -63,6 +64,9 @@ fn stop_check_and_quorum_loss_are_reported() {
     });
     let (_, status) = ringhold(&a, &["status"]);
     assert!(status.contains("\nquorum      LOST"), "{status}");
+    assert!(ringhold(&a, &["node", "list"]).1.contains("\nb     unresponsive"));
+    let (code, text) = ringhold(&a, &["status", "--check"]);
+    assert!(code == Some(1) && text.starts_with("health      critical"), "{text}");
 }
 
 #[test]

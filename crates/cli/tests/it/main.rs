@@ -8,6 +8,7 @@ mod backups;
 mod balancer;
 mod cluster;
 mod dev;
+mod disks;
 mod drain;
 mod failover;
 mod health;

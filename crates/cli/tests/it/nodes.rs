@@ -31,6 +31,19 @@ fn list_has_zones_and_versions_and_a_dry_run_removes_nothing() {
 }
 
 #[test]
+fn plan_of_a_removal_counts_large_values_and_warns_of_evictions() {
+    let [a, _b, _c] = three_nodes(&["--memory", "16MiB"]);
+    let plan = || a.try_request("DELETE /v1/cluster/nodes/c?dry_run=true", "").unwrap().1;
+    assert!(!plan().contains("evict"));
+    (0..160).for_each(|key| a.put(&format!("k{key}"), &"v".repeat(100_000)));
+    let plan: Value = plan().parse().unwrap();
+    assert!((6_000_000..20_000_000).contains(&plan["bytes"].as_u64().unwrap()), "{plan}");
+    assert!(plan["warnings"].to_string().contains("evict"), "{plan}");
+    assert!(a.json("/v1/cluster/load")["nodes"][0]["bytes"].as_u64() > Some(2_000_000));
+    assert_eq!(ringhold(&a, &["node", "add", "c"]).0, Some(0), "a node can be added by name");
+}
+
+#[test]
 fn stop_check_pauses_even_if_it_fails() {
     let since = now();
     assert_eq!(ringhold_at(&free_address(), &["node", "safe-to-stop", "--delay=1"]).0, Some(1));

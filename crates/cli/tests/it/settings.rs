@@ -14,7 +14,7 @@ fn stored_settings_reach_nodes_that_restart_and_differences_are_reported() {
     );
     let policy = |node: &Server| node.command("CONFIG GET maxmemory-policy")[1].clone();
     second.await_ready();
-    first.await_problems(&["settings-differ"]);
+    first.await_problems(&["settings-differ", "no-data-dir"]);
     let (_, text) = ringhold(&first, &["cluster", "get"]);
     assert!(text.contains("a: allkeys-lfu, b: volatile-lru"), "{text}");
 
@@ -25,7 +25,7 @@ fn stored_settings_reach_nodes_that_restart_and_differences_are_reported() {
     );
     assert_eq!(policy(&first), "allkeys-lfu");
     assert_eq!(second.command("CONFIG SET maxmemory-policy noeviction"), "+OK");
-    first.await_problems(&[]);
+    first.await_problems(&["no-data-dir"]);
     assert_eq!(ringhold(&first, &["cluster", "set", "replicas=3", "slowlog-max-len=7"]).0, Some(0));
     second.restart();
     second.await_ready();

@@ -10,6 +10,7 @@ use mio::Waker;
 use parking_lot::Mutex;
 use ringhold_membership::{Input, Write};
 use ringhold_types::time::Instant;
+use serde::{Deserialize, Serialize};
 
 use super::disk::DataDir;
 use crate::clock::boot_time;
@@ -24,7 +25,7 @@ const SLOW_REPORT_TIME: Duration = Duration::from_secs(300);
 const SPACE_POLL_PERIOD: Duration = Duration::from_secs(2);
 
 /// The worst problem of the disk that holds the data directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum DiskProblem {
     /// The log cannot be written.
     Failing,

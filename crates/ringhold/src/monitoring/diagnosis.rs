@@ -1,5 +1,6 @@
 //! States the health of the cluster in one sentence, with a remedy for each problem.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ringhold_cluster::map::health::{NodeCounts, SlotCounts};
@@ -8,12 +9,13 @@ use ringhold_node::state::NodeState;
 use ringhold_types::slot::SLOTS;
 use ringhold_types::time::Now;
 
+use super::condition::{Condition, LOSS_REPORT_TIME};
 use crate::bodies::{Health, HealthProblem, HealthStatus as Status};
 use crate::cluster::MemberStatus;
+use crate::cluster::log_writer::DiskProblem;
 
-/// How long a loss of data is reported.
-const RESET_REPORT_TIME: Duration = Duration::from_secs(600);
-
+/// From this many nodes on, a survivor cannot prove that its replicas are current.
+const UNPROVABLE_NODES_MIN: usize = 17;
 /// A backup is overdue after two intervals and this time.
 const BACKUP_GRACE: Duration = Duration::from_secs(600);
 /// A sentence names at most this many nodes.
@@ -40,19 +42,34 @@ struct Facts {
     has_restore_failed: bool,
     has_backup_failed: bool,
     is_backup_overdue: bool,
+    /// The reports of the nodes, by name.
+    conditions: BTreeMap<String, Condition>,
 }
 
 /// One kind of problem.
 struct Rule {
     code: &'static str,
     status: Status,
-    /// Returns the summary if the cluster has the problem.
-    detect: fn(&Facts) -> Option<String>,
+    detect: fn(&Facts) -> Option<Finding>,
+    /// `NAME` stands for the node of the finding.
     remedy: &'static str,
 }
 
+/// A problem that the cluster has.
+struct Finding {
+    summary: String,
+    /// The affected node, if there is exactly one.
+    node: Option<String>,
+}
+
+impl<T: Into<String>> From<T> for Finding {
+    fn from(summary: T) -> Self {
+        Self { summary: summary.into(), node: None }
+    }
+}
+
 /// The kinds of problems, worst first.
-const RULES: [Rule; 16] = [
+const RULES: &[Rule] = &[
     Rule {
         code: "joining",
         status: Status::Critical,
@@ -94,6 +111,29 @@ const RULES: [Rule; 16] = [
         remedy: "Restart the failed nodes, or start a new one.",
     },
     Rule {
+        code: "writes-lost",
+        status: Status::Critical,
+        detect: |it| nodes_are(&it.nodes_with(|it| it.has_lost_writes), "missing committed writes"),
+        remedy: "A transaction of the last ten minutes was applied only in part. Check or delete \
+                 the data that it wrote, and please report a bug.",
+    },
+    Rule {
+        code: "disk-failing",
+        status: Status::Critical,
+        detect: |it| nodes_are(&it.disks(DiskProblem::Failing), "unable to write to disk"),
+        remedy: "Free space in --data-dir or repair the disk, and do not restart: entries are \
+                 kept. Failovers and changes wait while most voters cannot write.",
+    },
+    Rule {
+        code: "requests-failing",
+        status: Status::Critical,
+        detect: |it| {
+            nodes_are(&it.nodes_with(|it| it.is_failing_requests), "failing over 1% of requests")
+        },
+        remedy: "Solve the other problems first. Then check the network between the nodes and \
+                 their CPU use. ringhold_errors_total has the causes.",
+    },
+    Rule {
         code: "unresponsive",
         status: Status::Warning,
         detect: |it| nodes_are(&it.unresponsive, "not responding"),
@@ -133,17 +173,45 @@ const RULES: [Rule; 16] = [
         remedy: "Start another node, or a witness, to keep a quorum through the next failure.",
     },
     Rule {
+        code: "stuck-voters",
+        status: Status::Warning,
+        detect: |it| nodes_are(&it.all(|it| &it.stuck_voters), "not storing the metadata log"),
+        remedy: "Check the disk of --data-dir. If it works, stop the node, delete the file `meta` \
+                 there, and start it.",
+    },
+    Rule {
+        code: "disk-full",
+        status: Status::Warning,
+        detect: |it| nodes_are(&it.disks(DiskProblem::Full), "out of disk space"),
+        remedy: "Free space in --data-dir. The metadata log has only its reserve left.",
+    },
+    Rule {
+        code: "disk-slow",
+        status: Status::Warning,
+        detect: |it| nodes_are(&it.disks(DiskProblem::Slow), "slow to write to disk"),
+        remedy: "Put --data-dir on a disk that is less busy, because failovers wait for it.",
+    },
+    Rule {
         code: "cut-links",
         status: Status::Warning,
         detect: |it| some(it.cut_links, "node is", "nodes are", "reachable only through a relay"),
         remedy: "Check the network and firewall between the nodes.",
     },
     Rule {
+        code: "protection-optional",
+        status: Status::Warning,
+        detect: |it| {
+            let state = format!("open to anyone without: {}", it.all(|it| &it.optional).join(", "));
+            nodes_are(&it.nodes_with(|it| !it.optional.is_empty()), &state)
+        },
+        remedy: "Remove --allow-without once all nodes and clients use the protection.",
+    },
+    Rule {
         code: "settings-differ",
         status: Status::Warning,
         detect: |it| {
             let names = it.differences.join(", ");
-            (!names.is_empty()).then(|| format!("The nodes differ in {names}."))
+            (!names.is_empty()).then(|| format!("The nodes differ in {names}.").into())
         },
         remedy: "Compare them with `ringhold cluster get`, and give all nodes the same values.",
     },
@@ -166,19 +234,32 @@ const RULES: [Rule; 16] = [
         detect: |it| it.is_backup_overdue.then(|| "The last good backup is too old.".into()),
         remedy: "Check that a node with --backup-dir is running, or raise --backup-interval.",
     },
+    Rule {
+        code: "no-data-dir",
+        status: Status::Warning,
+        detect: |it| {
+            let is_pair = it.alive_count == 2 && it.dead.is_empty() && it.stopped.is_empty();
+            let state = "running without --data-dir, so a restart of voters can empty the cache";
+            nodes_are(&it.nodes_with(|it| it.lacks_data_dir), state)
+                .filter(|_| is_pair || it.alive_count >= UNPROVABLE_NODES_MIN)
+        },
+        remedy: "Restart one node at a time with --data-dir. Two nodes can add a witness instead.",
+    },
 ];
 
 impl Health {
-    /// Diagnoses the cluster from what this node knows, and the settings in which the nodes differ.
+    /// Diagnoses the cluster from what this node knows, the settings in which the nodes differ, and
+    /// their reports.
     pub(crate) fn of(
         status: &MemberStatus,
         node: &NodeState,
         differences: Vec<&'static str>,
+        conditions: BTreeMap<String, Condition>,
         now: Now,
     ) -> Self {
         let view = status.view().filter(|view| view.map.is_alive(view.me));
         let facts = view.map(|view| Facts::of(&view, status, node, now)).unwrap_or_default();
-        Facts { differences, ..facts }.diagnose()
+        Facts { differences, conditions, ..facts }.diagnose()
     }
 }
 
@@ -206,21 +287,37 @@ impl Facts {
             is_loading: node.loading.is_active(),
             stopped: stopped.map(|(_, it)| it.name.to_string()).collect(),
             differences: Vec::new(),
+            conditions: BTreeMap::new(),
             has_restore_failed: map.backups().has_restore_failed,
             has_backup_failed: map.backups().has_failed(),
             is_backup_overdue: map
                 .backup_interval()
                 .is_some_and(|it| backup_age > 2 * it + BACKUP_GRACE),
-            has_recent_reset: reset_at.is_some_and(|at| now.since(at) < RESET_REPORT_TIME),
+            has_recent_reset: reset_at.is_some_and(|at| now.since(at) < LOSS_REPORT_TIME),
         }
     }
 
+    fn nodes_with(&self, has_problem: impl Fn(&Condition) -> bool) -> Vec<String> {
+        self.conditions.iter().filter(|(_, it)| has_problem(it)).map(|it| it.0.clone()).collect()
+    }
+
+    fn disks(&self, problem: DiskProblem) -> Vec<String> {
+        self.nodes_with(|it| it.disk == Some(problem))
+    }
+
+    /// Returns the union of a list that each node reports.
+    fn all(&self, list: fn(&Condition) -> &Vec<String>) -> Vec<String> {
+        let union: BTreeSet<_> = self.conditions.values().flat_map(list).collect();
+        union.into_iter().cloned().collect()
+    }
+
     fn diagnose(self) -> Health {
-        let problem = |Rule { code, status, detect, remedy }| {
-            let summary = detect(&self)?;
-            Some(HealthProblem { code: code.into(), status, summary, remedy: remedy.into() })
+        let problem = |&Rule { code, status, detect, remedy }| {
+            let Finding { summary, node } = detect(&self)?;
+            let remedy = remedy.replace("NAME", node.as_deref().unwrap_or("NAME"));
+            Some(HealthProblem { code: code.into(), status, summary, remedy })
         };
-        let problems: Vec<_> = RULES.into_iter().filter_map(problem).collect();
+        let problems: Vec<_> = RULES.iter().filter_map(problem).collect();
         let worst = problems.first();
         Health {
             status: worst.map_or(Status::Ok, |it| it.status),
@@ -244,16 +341,18 @@ impl Facts {
     }
 }
 
-fn some(count: usize, singular: &str, plural: &str, rest: &str) -> Option<String> {
-    (count > 0).then(|| format!("{count} {} {rest}.", if count == 1 { singular } else { plural }))
+fn some(count: usize, singular: &str, plural: &str, rest: &str) -> Option<Finding> {
+    (count > 0)
+        .then(|| format!("{count} {} {rest}.", if count == 1 { singular } else { plural }).into())
 }
 
-fn nodes_are(names: &[String], state: &str) -> Option<String> {
-    Some(match names.split_last()? {
+fn nodes_are(names: &[String], state: &str) -> Option<Finding> {
+    let summary = match names.split_last()? {
         (only, []) => format!("Node {only} is {state}."),
         _ if names.len() > NAMES_MAX => format!("{} nodes are {state}.", names.len()),
         (last, others) => format!("Nodes {} and {last} are {state}.", others.join(", ")),
-    })
+    };
+    Some(Finding { summary, node: names.first().filter(|_| names.len() == 1).cloned() })
 }
 
 #[cfg(test)]
@@ -263,6 +362,49 @@ mod tests {
     fn healthy() -> Facts {
         let slots = SlotCounts { served: SLOTS.into(), ..SlotCounts::default() };
         Facts { alive_count: 3, has_quorum: true, replicas: 2, slots, ..Facts::default() }
+    }
+
+    #[test]
+    fn remedy_names_the_only_affected_node() {
+        let remedy = Facts { dead: vec!["n3".into()], ..healthy() }.diagnose().remedy.unwrap();
+        assert!(remedy.contains("`ringhold node remove n3 --dead`"), "{remedy}");
+    }
+
+    #[test]
+    fn problem_of_any_node_is_a_problem_of_the_cluster() {
+        let (fine, warning, critical) = (Condition::default, Status::Warning, Status::Critical);
+        let disk = |problem| Condition { disk: Some(problem), ..fine() };
+        let volatile = || Condition { lacks_data_dir: true, ..fine() };
+        for (alive_count, condition, expected) in [
+            (3, disk(DiskProblem::Failing), Some(("disk-failing", critical))),
+            (3, disk(DiskProblem::Full), Some(("disk-full", warning))),
+            (3, disk(DiskProblem::Slow), Some(("disk-slow", warning))),
+            (3, Condition { has_lost_writes: true, ..fine() }, Some(("writes-lost", critical))),
+            (
+                3,
+                Condition { is_failing_requests: true, ..fine() },
+                Some(("requests-failing", critical)),
+            ),
+            (
+                3,
+                Condition { stuck_voters: vec!["b".into()], ..fine() },
+                Some(("stuck-voters", warning)),
+            ),
+            (
+                3,
+                Condition { optional: vec!["tls".into()], ..fine() },
+                Some(("protection-optional", warning)),
+            ),
+            (1, volatile(), None),
+            (2, volatile(), Some(("no-data-dir", warning))),
+            (16, volatile(), None),
+            (17, volatile(), Some(("no-data-dir", warning))),
+        ] {
+            let conditions = [("a".into(), fine()), ("b".into(), condition)].into();
+            let health = Facts { alive_count, conditions, ..healthy() }.diagnose();
+            assert_eq!(health.problems.first().map(|it| (&*it.code, it.status)), expected);
+            assert_eq!(health.summary.starts_with("Node b is "), expected.is_some());
+        }
     }
 
     #[test]

@@ -53,6 +53,9 @@ fn rows(access: &Access<'_>, node: &NodeState, now: Now) -> BTreeMap<Option<Slot
                 row.bytes += stats.charged_bytes;
             }
         }
+        for (slot, len) in state.store().large_values() {
+            rows.entry(Some(slot)).and_modify(|row| row.bytes += len);
+        }
     });
     for load in node.load.slots(now.instant) {
         rows.entry(load.slot).or_default().load = Some(load);

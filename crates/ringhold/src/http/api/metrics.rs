@@ -22,8 +22,10 @@ use ringhold_types::slot::SLOTS;
 use ringhold_types::time::Now;
 
 use crate::bodies::NamespaceUsage;
+use crate::cluster::log_writer::DiskProblem;
 use crate::http::routes::{Reply, State, text_reply};
 use crate::monitoring::usage;
+use crate::settings::Safeguard;
 use crate::shared::Shared;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -78,6 +80,7 @@ fn reply(shared: &Shared, now: Now, headers: &HeaderMap, shows: &dyn Fn(&str) ->
     certificates(shared, &mut out);
     replication(shared, &mut out);
     membership(shared, now, &mut out);
+    conditions(shared, &mut out);
     if let Some(view) = shared.status.view() {
         cluster(shared, &view.map, &mut out);
         backups(&view.map, &mut out);
@@ -332,6 +335,24 @@ fn membership(shared: &Shared, now: Now, out: &mut Families) {
         .set(rejoins.lost_entries);
     out.counter("peer_violations", "Peer messages that violated the protocol.")
         .set(status.violations());
+}
+
+fn conditions(shared: &Shared, out: &mut Families) {
+    let voters = shared.status.voter_status();
+    out.gauge("disk_problem", "1 for the worst problem of the disk that holds --data-dir.")
+        .with(&[("problem", "failing")], voters.disk == Some(DiskProblem::Failing))
+        .with(&[("problem", "full")], voters.disk == Some(DiskProblem::Full))
+        .with(&[("problem", "slow")], voters.disk == Some(DiskProblem::Slow));
+    out.gauge(
+        "cluster_stuck_voters",
+        "Running voters that store no entries. Counted only by the leader.",
+    )
+    .set(voters.stuck.len());
+    let optional = out.gauge("protection_optional", "1 if --allow-without names the protection.");
+    for it in [Safeguard::Secret, Safeguard::Tls, Safeguard::Password] {
+        optional
+            .with(&[("protection", &it.to_string())], shared.config.allow_without.contains(&it));
+    }
 }
 
 fn cluster(shared: &Shared, map: &Map, out: &mut Families) {

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use crate::bodies::{Current, Figures, Health, History, NodeOverview, Overview, Series};
 use crate::http::query::Query;
 use crate::http::routes::{Reply, State, json_reply};
+use crate::monitoring::condition::Condition;
 use crate::monitoring::history::{SPAN_MS, STEP_MS, Step, totals};
 use crate::monitoring::interval::Interval;
 use crate::monitoring::{NodeFigures, drift};
@@ -40,11 +41,12 @@ impl State {
         let (status, node) = (&self.shared.status, &self.shared.node);
         // A report of a failure must not wait for the node that has failed.
         let voters = status.voter_status();
-        let nodes = match voters.has_quorum && voters.suspects.is_empty() {
-            true => self.collect("settings", 0).await.0,
-            false => BTreeMap::new(),
+        let (settings, mut conditions) = match voters.has_quorum && voters.suspects.is_empty() {
+            true => (self.collect("settings", 0).await.0, self.collect("condition", 0).await.0),
+            false => (BTreeMap::new(), BTreeMap::new()),
         };
-        Health::of(status, node, drift::differences(&nodes), self.now())
+        conditions.extend(Condition::own(node).map(|own| (node.name.to_string(), own)));
+        Health::of(status, node, drift::differences(&settings), conditions, self.now())
     }
 
     fn wall_ms(&self) -> u64 {

@@ -128,7 +128,7 @@ impl SlotLens {
 impl State {
     /// Measures the current size of each slot that this node holds.
     pub(crate) fn slot_lens(&self, map: &Map) -> SlotLens {
-        let mut own = vec![None; usize::from(SLOTS)];
+        let mut own: Vec<Option<u64>> = vec![None; usize::from(SLOTS)];
         let me = self.shared.status.view().map(|view| view.me);
         Access::each(&self.shared.shards).read_each(|shard| {
             let namespaces: Vec<_> = shard.store().namespaces().collect();
@@ -136,6 +136,9 @@ impl State {
             for slot in shard.slots().filter(is_mine) {
                 let held = |namespace| shard.store().slot_stats(namespace, slot).charged_bytes;
                 own[slot.index()] = Some(namespaces.iter().copied().map(held).sum());
+            }
+            for (slot, len) in shard.store().large_values() {
+                own[slot.index()] = own[slot.index()].map(|sum| sum + len);
             }
         });
         let (sum, count) = own

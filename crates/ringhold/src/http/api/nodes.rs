@@ -59,6 +59,7 @@ enum MigrationOutcome {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NewNode {
+    /// The node's name or peer address.
     peer: String,
     weight: Option<f64>,
     zone: Option<String>,
@@ -105,11 +106,12 @@ impl State {
         let is_match = |record: &NodeRecord| {
             record.is_alive
                 && !record.announced.is_witness
-                && record.announced.peer.0.iter().any(|peer| **peer == *new.peer)
+                && (record.name.as_str() == new.peer
+                    || record.announced.peer.0.iter().any(|peer| **peer == *new.peer))
         };
         let Some((node, record)) = view.map.nodes().find(|(_, record)| is_match(record)) else {
-            let detail = "no running node of this cluster has this peer address: start it with --standby \
-                 --join";
+            let detail = "no running node of this cluster has this name or peer address: start it \
+                 with --standby --join";
             return self.problem(404, "no-such-node", detail);
         };
         let weight = match new.weight.map(Weight::from_f64) {
@@ -218,9 +220,10 @@ impl State {
 
     /// Starts a change and responds with its operation: 200 if it finishes promptly, otherwise 202.
     pub(crate) async fn change(self: &Arc<Self>, change: Change) -> Reply {
+        let warnings = self.warnings(&change).await;
         let Some(view) = self.shared.status.view() else { return self.not_joined() };
         let undo = change.undo_commands(&view.map);
-        let (node, warnings) = (change.node.clone(), change.warnings(&view.map));
+        let node = change.node.clone();
         let subject = Subject::Slots { kind: change.kind, node, lost: change.lost, warnings };
         let Some(operation) = self.operations.begin(subject, self.now()) else {
             return self.too_many_operations();

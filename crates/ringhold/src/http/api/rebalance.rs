@@ -13,6 +13,10 @@ use super::cluster_change::Change;
 use super::move_progress::SlotLens;
 use crate::http::query::Query;
 use crate::http::routes::{Reply, State, json_reply};
+use crate::monitoring::NodeFigures;
+
+/// A node that receives slots may evict once this much of its memory is in use.
+const FILL_PERCENT_MAX: u64 = 90;
 
 impl State {
     /// Returns the plan for a dry run. Otherwise starts an operation that tracks the migration.
@@ -32,9 +36,65 @@ impl State {
         let mut plan = plan_json(&change.applied_to(&view.map), &self.slot_lens(&view.map));
         plan["index"] = view.map.idx.0.into();
         plan["slots_lost"] = change.lost.into();
-        plan["warnings"] = change.warnings(&view.map).into();
+        plan["warnings"] = self.warnings(&change).await.into();
         json_reply(&plan)
     }
+
+    /// Returns the warnings about `change`, including one if it may evict entries.
+    pub(super) async fn warnings(&self, change: &Change) -> Vec<String> {
+        let Some(view) = self.shared.status.view() else { return Vec::new() };
+        let mut warnings = change.warnings(&view.map);
+        let shares = shares(&change.applied_to(&view.map), &self.slot_lens(&view.map));
+        if shares.values().any(|[before, after]| after.slots > before.slots) {
+            let overfull = overfull_nodes(&shares, &self.collect("figures", 0).await.0).join(", ");
+            warnings.extend((!overfull.is_empty()).then(|| {
+                format!(
+                    "the entries may not fit into the memory of {overfull}, which would evict \
+                     some, or stall the move if none may be evicted: add a node or memory first"
+                )
+            }));
+        }
+        warnings
+    }
+}
+
+/// The replicas of one node.
+#[derive(Clone, Copy, Debug, Default)]
+struct Share {
+    slots: u64,
+    bytes: u64,
+}
+
+/// Returns each node's share before and after the planned moves, by name.
+fn shares(map: &Map, lens: &SlotLens) -> BTreeMap<String, [Share; 2]> {
+    let (goal, mut shares) = (TargetPlacement::of(map), BTreeMap::<_, [Share; 2]>::new());
+    for slot in Slot::all() {
+        for (idx, owners) in [&map.slot(slot).isr[..], goal.owners(slot)].into_iter().enumerate() {
+            for owner in owners.iter().filter(|it| map.is_alive(**it)) {
+                let share = &mut shares.entry(owner.node).or_default()[idx];
+                *share = Share { slots: share.slots + 1, bytes: share.bytes + lens.of(slot) };
+            }
+        }
+    }
+    shares.into_iter().filter_map(|(id, it)| Some((map.node(id)?.name.to_string(), it))).collect()
+}
+
+/// Returns the nodes that the moves would fill beyond [`FILL_PERCENT_MAX`].
+fn overfull_nodes(
+    shares: &BTreeMap<String, [Share; 2]>,
+    figures: &BTreeMap<String, NodeFigures>,
+) -> Vec<String> {
+    let nodes = || shares.iter().filter_map(|(name, it)| Some((name, it, figures.get(name)?)));
+    let used = nodes().map(|it| it.2.recent.memory_used_bytes).fold(0, u64::saturating_add);
+    let mean = used / nodes().map(|(_, [before, _], _)| before.slots).sum::<u64>().max(1);
+    let overfull = nodes().filter(|(_, [before, after], it)| {
+        // The measured sizes show skew, and the mean includes the engine's overhead.
+        let by_mean = mean.saturating_mul(after.slots.saturating_sub(before.slots));
+        let added = by_mean.max(after.bytes.saturating_sub(before.bytes));
+        let needed = it.recent.memory_used_bytes.saturating_add(added);
+        after.slots > before.slots && needed > it.memory_limit_bytes / 100 * FILL_PERCENT_MAX
+    });
+    overfull.map(|(name, ..)| name.clone()).collect()
 }
 
 /// Lists the planned moves by source and target node. The size of a slot that this node does not
