@@ -176,3 +176,21 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The node does not require its secret, TLS or passwords.
+      - alert: RingholdNodeSlow
+        expr: max by (job) (ringhold_cluster_slow_nodes) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A node gets no slots because its links are slow.
+      - alert: RingholdLinkSlow
+        expr: ringhold_cluster_slow_links > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: A link to a peer is late or loses data.
+      - alert: RingholdNodesStalling
+        expr: max by (job) (ringhold_failover_backoff_seconds) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Nodes keep stalling, so failovers wait longer.

@@ -305,3 +305,33 @@ tests:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 30m
         exp_samples: [{labels: '{alertname="RingholdProtectionOptional",job="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - series: 'ringhold_cluster_slow_nodes{job="good"}'
+        values: '0+0x40'
+      - series: 'ringhold_cluster_slow_nodes{job="bad"}'
+        values: '1+0x40'
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="RingholdNodeSlow",job="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - series: 'ringhold_cluster_slow_links{job="good"}'
+        values: '0+0x40'
+      - series: 'ringhold_cluster_slow_links{job="bad"}'
+        values: '1+0x40'
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="RingholdLinkSlow",job="bad"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - series: 'ringhold_failover_backoff_seconds{job="good"}'
+        values: '0+0x40'
+      - series: 'ringhold_failover_backoff_seconds{job="bad"}'
+        values: '1+0x40'
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="RingholdNodesStalling",job="bad"}', value: 1}]

@@ -14,7 +14,7 @@ use crate::confirm::{ConfirmArgs, Preview};
 use crate::format::{list, text};
 use crate::operation::change;
 use crate::rebalance::plan;
-use crate::status::{add_versions, mark_unresponsive, parse_overview, table_of_nodes};
+use crate::status::{add_overview, mark_unresponsive, parse_overview, table_of_nodes};
 
 /// Interval between the checks of `safe-to-stop --wait`.
 const POLL_PERIOD: Duration = Duration::from_millis(200);
@@ -162,7 +162,7 @@ fn list_nodes(args: &ClientArgs) -> anyhow::Result<Exit> {
     };
     let mut cluster = serde_json::from_slice(&response.body).context("invalid JSON response")?;
     let overview = client.get_json("/v1/cluster/overview").and_then(parse_overview);
-    add_versions(&mut cluster, overview.as_ref());
+    add_overview(&mut cluster, overview.as_ref());
     mark_unresponsive(&mut cluster, &client.get_json("/v1/node").unwrap_or_default());
     let text = if args.json { format!("{cluster}\n") } else { table_of_nodes(&cluster) };
     std::io::stdout().write_all(text.as_bytes()).context(crate::STDOUT)?;

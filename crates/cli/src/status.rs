@@ -66,7 +66,7 @@ pub(crate) fn status(args: &StatusArgs) -> anyhow::Result<Exit> {
     // An older node does not have this route.
     let overview = client.get_json("/v1/cluster/overview");
     let parsed = overview.clone().and_then(parse_overview);
-    add_versions(&mut cluster, parsed.as_ref());
+    add_overview(&mut cluster, parsed.as_ref());
     mark_unresponsive(&mut cluster, &node);
     let running = running_operations(&client);
     let mut out = std::io::stdout().lock();
@@ -274,10 +274,14 @@ fn progress(operation: &Value) -> String {
     format!("{name:<16} {bar} {done} of {total} slots{}{left}\n", bytes_moved(operation))
 }
 
-/// Copies each node's version from the overview. It is null for a node that did not report one.
-pub(crate) fn add_versions(cluster: &mut Value, overview: Option<&Overview>) {
+/// Copies from the overview whether each node is slow, and its version, which is null for a node
+/// that did not report one.
+pub(crate) fn add_overview(cluster: &mut Value, overview: Option<&Overview>) {
     for node in cluster.get_mut("nodes").and_then(Value::as_array_mut).into_iter().flatten() {
         let report = overview.zip(node["name"].as_str()).and_then(|(it, name)| it.node(name));
+        let is_slow =
+            overview.is_some_and(|it| it.health.slow.iter().any(|it| node["name"] == *it));
+        node["slow"] = is_slow.into();
         node["version"] = report.and_then(|it| it.version.as_deref()).into();
     }
 }
@@ -302,6 +306,7 @@ fn row(node: &Value) -> [String; 8] {
     let state = match (node["alive"] == true, node["unresponsive"] == true) {
         (false, _) => "dead".to_owned(),
         (true, true) => "unresponsive".to_owned(),
+        (true, false) if node["slow"] == true => "slow".to_owned(),
         (true, false) => text(&node["state"]),
     };
     let slots = |name: &str| node[name].as_u64().unwrap_or(0).to_string();

@@ -153,6 +153,8 @@ impl fmt::Display for StopRisk {
 pub enum NotReady {
     /// The member reaches no quorum of voters.
     NoQuorum,
+    /// The leader has marked the member as slow, so its clients are better served elsewhere.
+    Slow,
     /// The member is starting, and this many slots still lack a replica.
     Syncing { slots: usize },
     /// The member is starting, and a voter is still being added or replaced.
@@ -172,6 +174,10 @@ impl fmt::Display for NotReady {
                 f,
                 "the node is starting and {slots} slots are still syncing: wait, and watch \
                  `ringhold status`"
+            ),
+            Self::Slow => f.write_str(
+                "this node's links to the others are slow or lose data: use another node, and \
+                 check the network",
             ),
             Self::Loading => f.write_str("the cluster is loading its entries from disk: wait"),
             Self::VotersChanging => {
@@ -209,6 +215,9 @@ impl Readiness {
     pub fn check(&mut self, now: Instant, seen: &Observation<'_>) -> Result<(), NotReady> {
         if !seen.has_quorum {
             return Err(NotReady::NoQuorum);
+        }
+        if seen.map.is_slow(seen.me) {
+            return Err(NotReady::Slow);
         }
         if self.has_started {
             return Ok(());

@@ -15,6 +15,9 @@ pub struct Health {
     pub problems: Vec<HealthProblem>,
     /// The nodes that this node suspects, but that have not been declared dead.
     pub unresponsive: Vec<String>,
+    /// The nodes that get no slots because their links are slow.
+    #[serde(default)]
+    pub slow: Vec<String>,
 }
 
 /// With a warning, the cluster serves, but has less redundancy than it should or has lost entries.

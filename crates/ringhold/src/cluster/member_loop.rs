@@ -426,22 +426,8 @@ impl MemberLoop {
         let (controller, status) = (self.machine.controller(), &self.shared.status);
         let map = controller.map();
         let name = |member: &Member| Some(map.node(member.node)?.name.to_string());
-        let voters = VoterStatus {
-            leader: controller.leader(),
-            has_quorum: controller.has_leader(now),
-            voters: controller.log().map(|log| log.membership().voters.clone()),
-            outgoing: controller
-                .log()
-                .filter(|_| controller.is_voter())
-                .map(|log| log.membership().outgoing.clone())
-                .unwrap_or_default(),
-            term: controller.log().map(|log| log.term()),
-            vote: controller.vote(),
-            suspects: controller.suspects(now),
-            stuck: controller.stuck_voters().iter().filter_map(name).collect(),
-            disk: self.writer.as_ref().and_then(Writer::problem),
-            undeclared: controller.undeclared().iter().filter_map(name).collect(),
-        };
+        let voters =
+            VoterStatus::of(controller, self.writer.as_ref().and_then(Writer::problem), now);
         if has_lasted(
             &mut self.leaderless_since,
             now,

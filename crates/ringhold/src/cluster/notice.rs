@@ -71,7 +71,8 @@ pub enum Notice {
     },
     /// Some nodes have been unresponsive long enough to be declared dead, but only an operator may
     /// do so. Either too many became unresponsive at once, or `auto_reset` is off or was off when
-    /// they last responded. The metadata leader reports this at most once in ten seconds.
+    /// they last responded, or they have the last replica of entries that may not be evicted.
+    /// The metadata leader reports this at most once in ten seconds.
     #[doc(alias = "UnresponsiveNodes")]
     Undeclared {
         /// The names of the unresponsive nodes.
@@ -174,7 +175,8 @@ impl fmt::Display for Notice {
             Self::Undeclared { nodes } => write!(
                 f,
                 "no response from {}, and the cluster will not declare them dead automatically \
-                 (too many became unresponsive at once, or auto_reset was off), so slots that \
+                 (too many became unresponsive at once, auto_reset was off, or they have entries \
+                 that may not be evicted), so slots that \
                  only they hold are unavailable: fix the network, restart them, or discard their \
                  data with `ringhold node remove NAME --dead`",
                 nodes.join(", ")

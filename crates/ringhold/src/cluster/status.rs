@@ -14,6 +14,7 @@ use ringhold_cluster::map::view::View;
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::readiness::Vote;
 use ringhold_membership::Rejoin;
+use ringhold_membership::controller::Controller;
 use ringhold_membership::peers::PEER_VERSION;
 use ringhold_types::id::{Member, NodeId};
 use ringhold_types::slot::Slot;
@@ -172,6 +173,9 @@ impl WaitState {
     }
 }
 
+/// Number of recent stalls from which they are reported. A single one is no lasting problem.
+const REPEATED_STALLS_MIN: usize = 3;
+
 /// The metadata leader and voters, as known to this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct VoterStatus {
@@ -196,9 +200,46 @@ pub(crate) struct VoterStatus {
     pub(crate) stuck: Vec<String>,
     /// The problem of the disk that holds this node's log.
     pub(crate) disk: Option<DiskProblem>,
+    /// The names of the peers to which this node's link is late or stalled.
+    pub(crate) lagging: Vec<String>,
+    /// The time that failure detection adds, if nodes have stalled repeatedly, and otherwise zero.
+    pub(crate) backoff: Duration,
 }
 
 impl VoterStatus {
+    /// Reads the status from the controller.
+    pub(super) fn of(controller: &Controller, disk: Option<DiskProblem>, now: Instant) -> Self {
+        let name = |member: &Member| Some(controller.map().node(member.node)?.name.to_string());
+        let is_stalling = controller.recent_stall_count(now) >= REPEATED_STALLS_MIN;
+        Self {
+            leader: controller.leader(),
+            has_quorum: controller.has_leader(now),
+            voters: controller.log().map(|log| log.membership().voters.clone()),
+            outgoing: controller
+                .log()
+                .filter(|_| controller.is_voter())
+                .map(|log| log.membership().outgoing.clone())
+                .unwrap_or_default(),
+            term: controller.log().map(|log| log.term()),
+            vote: controller.vote(),
+            suspects: controller.suspects(now),
+            stuck: controller.stuck_voters().iter().filter_map(name).collect(),
+            disk,
+            lagging: controller.lagging_peers().iter().filter_map(name).collect(),
+            backoff: if is_stalling { controller.failover_backoff(now) } else { Duration::ZERO },
+            undeclared: controller.undeclared().iter().filter_map(name).collect(),
+        }
+    }
+
+    /// Returns the number of slots whose live in-sync replicas are all suspected.
+    pub(crate) fn silent_slot_count(&self, map: &Map) -> usize {
+        let silent = map.configs().filter(|(config, _)| {
+            let mut alive = config.isr.iter().filter(|it| map.is_alive(**it)).peekable();
+            alive.peek().is_some() && alive.all(|it| self.suspects.contains(it))
+        });
+        silent.map(|(_, count)| usize::from(count)).sum()
+    }
+
     /// Returns the live voters, or `None` if this node does not know the voters.
     pub(crate) fn live_voters(&self, map: &Map) -> Option<Vec<NodeId>> {
         let node_of = |id: &RaftId| {

@@ -29,8 +29,11 @@ const FAILURES_MIN: u64 = 5;
 pub(crate) struct Condition {
     pub(super) disk: Option<DiskProblem>,
     pub(super) lacks_data_dir: bool,
-    /// Only the leader knows these.
+    /// Only the leader knows these and the stuck voters.
+    pub(super) undeclared: Vec<String>,
     pub(super) stuck_voters: Vec<String>,
+    pub(super) lagging_peers: Vec<String>,
+    pub(super) is_backing_off: bool,
     /// The values of `--allow-without`.
     pub(super) optional: Vec<String>,
     pub(super) is_failing_requests: bool,
@@ -44,6 +47,9 @@ impl Condition {
             disk: voters.disk,
             lacks_data_dir: shared.config.data_dir.is_none(),
             stuck_voters: voters.stuck,
+            lagging_peers: voters.lagging,
+            is_backing_off: !voters.backoff.is_zero(),
+            undeclared: voters.undeclared,
             optional: shared.config.allow_without.iter().map(ToString::to_string).collect(),
             is_failing_requests: incidents.is_failing_requests(),
             has_lost_writes: incidents.has_lost_writes(now),

@@ -32,7 +32,9 @@ struct Facts {
     replicas: usize,
     dead: Vec<String>,
     unresponsive: Vec<String>,
-    undeclared: Vec<String>,
+    slow: Vec<String>,
+    /// The number of slots whose in-sync replicas are all suspected.
+    silent_slots: usize,
     missing_voters: usize,
     cut_links: usize,
     has_recent_reset: bool,
@@ -91,9 +93,13 @@ const RULES: &[Rule] = &[
         code: "undeclared",
         status: Status::Critical,
         detect: |it| {
-            nodes_are(&it.undeclared, "unresponsive and will not be replaced automatically")
+            nodes_are(
+                &it.all(|it| &it.undeclared),
+                "unresponsive and will not be replaced automatically",
+            )
         },
-        remedy: "Restore them, or run `ringhold node remove NAME --dead`.",
+        remedy: "Restore them: slots that only they hold wait with their entries. To give those \
+                 up, run `ringhold node remove NAME --dead --force`.",
     },
     Rule {
         code: "loading",
@@ -109,6 +115,13 @@ const RULES: &[Rule] = &[
             some(count, "slot has", "slots have", "no primary, so some keys are unavailable")
         },
         remedy: "Restart the failed nodes, or start a new one.",
+    },
+    Rule {
+        code: "last-replica-silent",
+        status: Status::Critical,
+        detect: |it| some(it.silent_slots, "slot has", "slots have", "no responsive replica"),
+        remedy: "Restore the unresponsive nodes. Entries that may not be evicted wait for them \
+                 until you run `ringhold node remove NAME --dead --force`.",
     },
     Rule {
         code: "writes-lost",
@@ -161,6 +174,13 @@ const RULES: &[Rule] = &[
         remedy: "Start each one again, or run `ringhold node remove NAME --dead`.",
     },
     Rule {
+        code: "slow-nodes",
+        status: Status::Warning,
+        detect: |it| nodes_are(&it.slow, "too slow to hold slots"),
+        remedy: "Check the network for delay, packet loss and a wrong MTU. Slots move back once \
+                 the links have recovered.",
+    },
+    Rule {
         code: "degraded",
         status: Status::Warning,
         detect: |it| some(it.slots.degraded, "slot has", "slots have", "too few replicas"),
@@ -190,6 +210,21 @@ const RULES: &[Rule] = &[
         status: Status::Warning,
         detect: |it| nodes_are(&it.disks(DiskProblem::Slow), "slow to write to disk"),
         remedy: "Put --data-dir on a disk that is less busy, because failovers wait for it.",
+    },
+    Rule {
+        code: "slow-links",
+        status: Status::Warning,
+        detect: |it| nodes_are(&it.all(|it| &it.lagging_peers), "at the end of a slow link"),
+        remedy: "Check the network for delay, packet loss and a wrong MTU.",
+    },
+    Rule {
+        code: "failover-backoff",
+        status: Status::Warning,
+        detect: |it| {
+            let summary = "Nodes keep stalling, so failovers wait longer.";
+            it.conditions.values().any(|it| it.is_backing_off).then(|| summary.into())
+        },
+        remedy: "Check the machines for CPU limits, overload and swapping.",
     },
     Rule {
         code: "cut-links",
@@ -273,6 +308,7 @@ impl Facts {
         let dead = map.nodes().filter(|(_, it)| !it.is_alive && !it.state.is_draining());
         let suspects =
             map.nodes().filter(|(id, it)| it.is_alive && voters.suspects.contains(&it.member(*id)));
+        let slow = map.nodes().filter(|(id, it)| it.is_alive && map.is_slow(it.member(*id)));
         let reset_at = status.change_counts().reset_at;
         Self {
             alive_count: NodeCounts::of(map).alive,
@@ -282,7 +318,8 @@ impl Facts {
             dead: dead.map(|(_, it)| it.name.to_string()).collect(),
             unresponsive: suspects.map(|(_, it)| it.name.to_string()).collect(),
             missing_voters: voters.missing_voters(map).unwrap_or(0),
-            undeclared: voters.undeclared,
+            slow: slow.map(|(_, it)| it.name.to_string()).collect(),
+            silent_slots: voters.silent_slot_count(map),
             cut_links: status.cut_links(),
             is_loading: node.loading.is_active(),
             stopped: stopped.map(|(_, it)| it.name.to_string()).collect(),
@@ -325,6 +362,7 @@ impl Facts {
             remedy: worst.map(|it| it.remedy.clone()),
             problems,
             unresponsive: self.unresponsive,
+            slow: self.slow,
         }
     }
 
@@ -395,6 +433,16 @@ mod tests {
                 Condition { optional: vec!["tls".into()], ..fine() },
                 Some(("protection-optional", warning)),
             ),
+            (
+                3,
+                Condition { lagging_peers: vec!["b".into()], ..fine() },
+                Some(("slow-links", warning)),
+            ),
+            (
+                3,
+                Condition { undeclared: vec!["b".into()], ..fine() },
+                Some(("undeclared", critical)),
+            ),
             (1, volatile(), None),
             (2, volatile(), Some(("no-data-dir", warning))),
             (16, volatile(), None),
@@ -413,6 +461,8 @@ mod tests {
         let degraded = SlotCounts { degraded: 1, ..healthy().slots };
         for (facts, status, start, count) in [
             (healthy(), Status::Ok, "All 3 nodes are up and every key has 2 replicas.", 0),
+            (Facts { slow: dead(), ..healthy() }, Status::Warning, "Nodes b and c are too slow", 1),
+            (Facts { silent_slots: 2, ..healthy() }, Status::Critical, "2 slots have no resp", 1),
             (Facts::default(), Status::Critical, "This node is not in a cluster", 1),
             (Facts { slots: degraded, ..healthy() }, Status::Warning, "1 slot has too few", 1),
             (

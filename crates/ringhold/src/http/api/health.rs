@@ -75,6 +75,7 @@ impl State {
         if let Err(reason) = self.check_readiness(&view) {
             let code = match reason {
                 NotReady::NoQuorum => "no-quorum",
+                NotReady::Slow => "slow",
                 NotReady::Loading => "loading",
                 NotReady::Syncing { .. } | NotReady::VotersChanging => "starting",
             };

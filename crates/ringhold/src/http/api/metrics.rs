@@ -348,6 +348,17 @@ fn conditions(shared: &Shared, out: &mut Families) {
         "Running voters that store no entries. Counted only by the leader.",
     )
     .set(voters.stuck.len());
+    out.gauge("cluster_slow_nodes", "Nodes that get no slots because their links are slow.")
+        .set_known(
+            shared
+                .status
+                .view()
+                .map(|view| view.map.members().filter(|it| view.map.is_slow(*it)).count()),
+        );
+    out.gauge("cluster_slow_links", "Peers to which this node's link is late or stalled.")
+        .set(voters.lagging.len());
+    out.gauge("failover_backoff_seconds", "Time added to failure detection after repeated stalls.")
+        .set(voters.backoff.as_secs_f64());
     let optional = out.gauge("protection_optional", "1 if --allow-without names the protection.");
     for it in [Safeguard::Secret, Safeguard::Tls, Safeguard::Password] {
         optional
