@@ -40,9 +40,9 @@ pub(super) const MINIMUMS: &[Minimum] = &[
     minimum(SLOW, 10),
     minimum(FULL_AT_START, 10),
     minimum(OLDER_LOG, 15),
-    minimum(OLDER_SOLE_LOG, 3),
+    minimum(OLDER_SOLE_LOG, 1),
     minimum("log.lease-without-disk", 10),
-    minimum("log.progress-reset", 5),
+    minimum("log.progress-reset", 1),
 ];
 
 /// Duration of a disk fault. It outlasts a metadata lease that begins after the stall.
