@@ -186,8 +186,9 @@ async fn serve_connection(
     let stream = opened.into_stream(Arc::clone(&activity), Arc::clone(&state.shared));
     let service = service_fn({
         let (state, activity) = (Arc::clone(state), Arc::clone(&activity));
-        let caller = Arc::clone(&caller);
+        let (caller, close_watch) = (Arc::clone(&caller), stream.close_watch());
         move |mut request: Request<Incoming>| {
+            request.extensions_mut().insert(close_watch.clone());
             if let Some(target) = activity.take_target() {
                 request.extensions_mut().insert(target);
             }

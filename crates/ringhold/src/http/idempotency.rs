@@ -15,6 +15,7 @@ use tokio::sync::watch;
 
 use super::access::principal;
 use super::routes::{Reply, State};
+use super::server::handover::CloseWatch;
 use super::server::long_uri;
 
 const KEY: &str = "idempotency-key";
@@ -27,12 +28,17 @@ pub(super) struct IdempotencyKey(Vec<u8>);
 #[derive(Clone, Debug)]
 pub(super) struct Presence(pub(super) watch::Receiver<()>);
 
-/// Completes when the client of a request with a [`Presence`] is gone.
+/// Completes when the client of a request has closed its connection or reset its stream.
 pub(super) async fn client_gone(parts: &Parts) {
-    match parts.extensions.get().cloned() {
-        Some(Presence(mut receiver)) => while receiver.changed().await.is_ok() {},
-        None => std::future::pending().await,
-    }
+    let reset = async {
+        match parts.extensions.get().cloned() {
+            Some(Presence(mut receiver)) => while receiver.changed().await.is_ok() {},
+            // Such a request is dropped with its stream.
+            None => std::future::pending().await,
+        }
+    };
+    let connection: &CloseWatch = parts.extensions.get().expect("a request has a connection");
+    super::until(std::pin::pin!(connection.closed()), reset).await;
 }
 
 /// Returns whether a request has an idempotency key that it must [claim] before it runs. The other

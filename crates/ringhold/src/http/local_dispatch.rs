@@ -383,19 +383,18 @@ impl RequestHandle {
 
     /// Like [`Self::response`], but a blocking command makes no attempt once the client is `gone`.
     pub(super) async fn response_unless(self, gone: impl Future<Output = ()>) -> RequestOutput {
-        {
-            let (mut gone, mut done) = (pin!(gone), pin!(async { while self.advance().await {} }));
-            poll_fn(|context| match gone.as_mut().poll(context) {
-                Poll::Ready(()) => Poll::Ready(()),
-                Poll::Pending => done.as_mut().poll(context),
-            })
-            .await;
+        if super::until(pin!(gone), async { while self.advance().await {} }).await.is_none() {
+            return self.take();
         }
         if let Some(entry) = self.local.worker.lock().requests.entry(self.idx) {
             entry.session.on_input_closed();
             entry.wake();
         }
-        self.response().await
+        let mut output = self.response().await;
+        if output.bytes.is_empty() {
+            output.bytes = b"-TRYAGAIN the client has closed its side: keep it open\r\n".to_vec();
+        }
+        output
     }
 
     /// Waits until the session can make progress, and runs it. Returns false if it has finished.

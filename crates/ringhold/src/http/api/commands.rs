@@ -20,7 +20,7 @@ use ringhold_types::size::ByteSize;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::reply::{Decoder, Item, Limits};
-use ringhold_wire::resp::table::CommandId;
+use ringhold_wire::resp::table::{CommandId, Flags, find};
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
@@ -61,6 +61,7 @@ struct Encoded {
     needs_connection: bool,
     is_write: bool,
     is_transaction: bool,
+    may_block: bool,
     /// Whether the result is that of a script.
     is_script: bool,
     /// The length in bytes above which a string of the result is truncated.
@@ -112,7 +113,13 @@ impl State {
         );
         let run = |bytes: &[u8]| {
             let session = self.local.serve_commands(namespace, bytes, Some(principal(parts)));
-            session.response_unless(client_gone(parts))
+            let may_block = request.may_block;
+            async move {
+                match may_block {
+                    true => session.response_unless(client_gone(parts)).await,
+                    false => session.response().await,
+                }
+            }
         };
         let id = tag.or_else(|| RequestTag::parse(parts.headers.get(HEADER)?.as_bytes()));
         if let Some(id) = id {
@@ -305,6 +312,7 @@ impl<'de> Visitor<'de> for CommandVisitor {
             needs_connection,
             is_write: rules.is_write(),
             is_transaction: false,
+            may_block: find(&name).is_some_and(|id| id.command().flags.has(Flags::BLOCKING)),
             is_script,
             string_len_max: None,
         })

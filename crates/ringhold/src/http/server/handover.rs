@@ -7,15 +7,17 @@
 //! with unread bytes resets the connection and the client could lose the response (RFC 9112, 9.6).
 
 use std::io;
+use std::os::fd::AsFd as _;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 
+use parking_lot::Mutex;
 use ringhold_node::commands::http;
 use ringhold_request::output::Output;
 use ringhold_wire::http::decode::Refusal;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 
 use super::framing::Framer;
 use super::idle_timeout::{Activity, FrameScanner};
@@ -55,7 +57,7 @@ pub(crate) struct HandedOver {
 /// A stream that replays the bytes already read, then reads from the socket.
 #[derive(Debug)]
 pub(crate) struct ReplayStream {
-    socket: Socket,
+    socket: Arc<Mutex<Socket>>,
     bytes: Vec<u8>,
     /// Number of bytes of `bytes` already returned to the reader.
     consumed: usize,
@@ -147,7 +149,7 @@ impl Opened {
         let frames = activity.frames();
         let framer = frames.is_none().then(Framer::new);
         ReplayStream {
-            socket,
+            socket: Arc::new(Mutex::new(socket)),
             bytes,
             consumed: 0,
             activity,
@@ -186,7 +188,34 @@ impl Socket {
     }
 }
 
+/// Lets a request wait for its client to close the connection, which hyper does not read meanwhile.
+#[derive(Clone, Debug)]
+pub(crate) struct CloseWatch(Weak<Mutex<Socket>>);
+
+impl CloseWatch {
+    /// Completes when the client has closed its side, or if no descriptor is left to watch it.
+    pub(crate) async fn closed(&self) {
+        let duplicate = self.0.upgrade().and_then(|socket| match &*socket.lock() {
+            Socket::Tcp(stream) => stream.socket.as_fd().try_clone_to_owned().ok(),
+            Socket::Unix(stream) => stream.as_fd().try_clone_to_owned().ok(),
+        });
+        // Only the readiness is used, which works the same for both kinds of socket.
+        let Some(Ok(socket)) = duplicate.map(|it| tokio::net::TcpStream::from_std(it.into()))
+        else {
+            return;
+        };
+        while socket.ready(Interest::READABLE).await.is_ok_and(|it| !it.is_read_closed()) {
+            // This clears the readiness, and leaves a pipelined request unread.
+            drop(socket.try_io::<()>(Interest::READABLE, || Err(io::ErrorKind::WouldBlock.into())));
+        }
+    }
+}
+
 impl ReplayStream {
+    pub(crate) fn close_watch(&self) -> CloseWatch {
+        CloseWatch(Arc::downgrade(&self.socket))
+    }
+
     /// Reads the buffered bytes first, then from the socket.
     fn poll_unframed(
         &mut self,
@@ -205,12 +234,12 @@ impl ReplayStream {
     }
 
     fn poll_socket(
-        &mut self,
+        &self,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
-        ready!(self.socket.poll_read(context, buffer))?;
+        ready!(self.socket.lock().poll_read(context, buffer))?;
         if buffer.filled().len() > before {
             self.activity.received_len.fetch_add(buffer.filled().len() - before, Relaxed);
             self.activity.received(self.activity.now_ms());
@@ -316,16 +345,16 @@ impl ReplayStream {
         }
         while rejection.sent < rejection.response.len() {
             let rest = &rejection.response[rejection.sent..];
-            rejection.sent += ready!(self.socket.poll_write(context, rest))?;
+            rejection.sent += ready!(self.socket.lock().poll_write(context, rest))?;
         }
         if !rejection.is_shut_down {
-            ready!(self.socket.poll_shutdown(context))?;
+            ready!(self.socket.lock().poll_shutdown(context))?;
             rejection.is_shut_down = true;
         }
         while rejection.discarded <= DISCARDED_LEN_MAX {
             let mut piece = [0; PIECE_LEN];
             let mut piece = ReadBuf::new(&mut piece);
-            ready!(self.socket.poll_read(context, &mut piece))?;
+            ready!(self.socket.lock().poll_read(context, &mut piece))?;
             if piece.filled().is_empty() {
                 break;
             }
@@ -363,7 +392,7 @@ impl AsyncWrite for ReplayStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let this = &mut *self;
-        let written = this.socket.poll_write(context, bytes);
+        let written = this.socket.lock().poll_write(context, bytes);
         match written {
             Poll::Ready(Ok(len)) => {
                 let is_response =
@@ -378,7 +407,7 @@ impl AsyncWrite for ReplayStream {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        ready!(match &mut this.socket {
+        ready!(match &mut *this.socket.lock() {
             Socket::Tcp(stream) => Pin::new(stream).poll_flush(context),
             Socket::Unix(stream) => Pin::new(stream).poll_flush(context),
         })?;
@@ -386,7 +415,7 @@ impl AsyncWrite for ReplayStream {
         Poll::Ready(Ok(()))
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.socket.poll_shutdown(context)
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.socket.lock().poll_shutdown(context)
     }
 }
