@@ -39,9 +39,16 @@ pub(super) fn announce(node: &Node, settings: &NodeConfig) {
         settings.threads,
         if settings.threads == 1 { "thread" } else { "threads" }
     ));
-    print_stderr(&format!("  HTTP  {}", join(node.http())));
+    if !node.http().is_empty() {
+        print_stderr(&format!("  HTTP  {}", join(node.http())));
+    }
     print_stderr(&format!("  RESP  {}", join(node.resp())));
-    print_stderr(&format!("        {} for clients of Redis Cluster", join(node.resp_cluster())));
+    if !node.resp_cluster().is_empty() {
+        print_stderr(&format!(
+            "        {} for clients of Redis Cluster",
+            join(node.resp_cluster())
+        ));
+    }
     if !node.memcached().is_empty() {
         print_stderr(&format!("        {} for memcached clients", join(node.memcached())));
     }
