@@ -104,16 +104,19 @@ fn first_node_that_accepted_writes_alone_returns_to_its_cluster() {
     let mut nodes = three_nodes();
     nodes[0].put("greeting", "hello");
     nodes[0].put("own", "overwritten");
+    nodes[0].command("RPUSH {own}jobs job");
     let id = await_one_cluster(&nodes);
     nodes[1..].iter().for_each(|node| node.freeze());
     nodes[0].restart();
     nodes[0].put("own", "mine");
+    nodes[0].command("SET {own}jobs string");
     nodes[1..].iter().for_each(|node| node.signal(Signal::CONT));
-    nodes[0].await_line("drops its 1 entries");
+    nodes[0].await_line("drops its 2 entries");
     assert_eq!(await_one_cluster(&nodes), id);
     nodes[0].await_value("greeting", "hello");
     eventually("the overwritten value is gone", || get(&nodes[1], "own").is_none());
-    assert_eq!(nodes[0].metric("ringhold_merge_lost_entries_total"), 1);
+    assert_eq!(nodes[1].command("LLEN {own}jobs"), 1);
+    assert_eq!(nodes[0].metric("ringhold_merge_lost_entries_total"), 2);
 }
 
 #[test]

@@ -305,6 +305,13 @@ impl LocalDispatcher {
         }
     }
 
+    /// Returns a session for the node's own commands, which may be internal ones.
+    pub(crate) fn own_session(&self, namespace: NamespaceId) -> Session {
+        let record =
+            ClientRecord::new(0, "control:0".into(), "control:0".into(), self.now().unix());
+        Session::internal(Arc::new(record), namespace)
+    }
+
     /// Starts the RESP `commands` of `sender`, or of the embedding program. Unlike the node's own
     /// commands, they are subject to `--disable-command` and cannot be internal ones.
     pub(crate) fn serve_commands(
@@ -544,9 +551,7 @@ impl State {
     }
 
     fn internal_session(&self, namespace: NamespaceId) -> Session {
-        let record =
-            ClientRecord::new(0, "control:0".into(), "control:0".into(), self.now().unix());
-        Session::internal(Arc::new(record), namespace)
+        self.local.own_session(namespace)
     }
 }
 

@@ -77,6 +77,8 @@ const MERGED: Version = Version(3);
 const SWAPPED: Version = Version(4);
 /// The expected header of an unconditional import. It is too short to be a real one.
 pub(crate) const ANY_HEADER: &[u8] = b"*";
+/// With a version after it, the expected header that matches every string with a lower version.
+const STRING_BEFORE: &[u8] = b"<";
 
 /// Returns the header with which to import the value that command `id` has computed. An empty one
 /// deletes the key. Such a value has no content type, so that field names the command for keyspace
@@ -214,7 +216,14 @@ fn delete(call: &mut Call<'_, '_>) -> CommandResult {
     let (target, expected, node) = (call.target(2, ValueType::Any), call.args.get(3), call.node);
     let mut is_same = false;
     entry::edit(call.access, target, |old, _| {
-        is_same = expected == ANY_HEADER || Header::bytes_of(old, node) == expected;
+        is_same = match expected.strip_prefix(STRING_BEFORE).map(Version::from_bytes) {
+            Some(Ok(limit)) => {
+                old.is_some_and(|it| Kind::of(it.kind()).is_none() && it.version() < limit)
+            }
+            Some(Err(_)) | None => {
+                expected == ANY_HEADER || Header::bytes_of(old, node) == expected
+            }
+        };
         if is_same { Decision::Delete } else { Decision::Keep }
     })?;
     call.reply().integer(i64::from(is_same));
