@@ -78,7 +78,7 @@ fn is_status_request(parts: &Parts) -> bool {
 
 /// The code of a problem response that the control plane has built.
 #[derive(Clone, Debug)]
-struct ProblemCode(String);
+pub(super) struct ProblemCode(pub(super) String);
 
 /// Returns whether a failure counts as an error of the cache. That of a management request does
 /// not, and that of a Redis command has been counted.

@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{is_fill_lease, mark_ignored};
 use crate::http::access::principal;
-use crate::http::routes::{Reply, State};
+use crate::http::routes::{ProblemCode, Reply, State};
 use crate::http::server::long_uri;
 use crate::http::server::upload::Upload;
 
@@ -91,7 +91,7 @@ impl State {
                 Err(_) => drop(self.exchange(tag, Some(CLAIMED)).await),
             }
         };
-        let state = match has_no_effect(parts, reply.status()) {
+        let state = match has_no_effect(parts, &reply) {
             true => RELEASED.to_vec(),
             false => encode(&reply, self.shared.node.geometry.value_len_max).unwrap_or_default(),
         };
@@ -140,9 +140,11 @@ impl State {
 }
 
 /// Returns whether a request with this response has changed nothing, and may run again.
-fn has_no_effect(parts: &Parts, status: StatusCode) -> bool {
-    match status.as_u16() {
-        401 | 403 | 429 | 503 | 507 => true,
+fn has_no_effect(parts: &Parts, reply: &Reply) -> bool {
+    match reply.status().as_u16() {
+        401 | 403 | 429 | 507 => true,
+        // A change of the metadata that has timed out may still commit.
+        503 => reply.extensions().get::<ProblemCode>().is_none_or(|it| it.0 != "undecided"),
         200 | 202 => is_fill_lease(parts),
         _ => false,
     }
