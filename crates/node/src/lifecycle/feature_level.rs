@@ -32,10 +32,15 @@ impl FeatureLevel {
         if map.feature_version() == VERSION {
             return None;
         }
-        let has_older_member = map.node_below(VERSION).is_some();
-        self.is_new_cluster = (self.is_new_cluster || map.is_new_cluster()) && !has_older_member;
+        // With a member of version 3, a new cluster must not wait for atomic transactions.
+        let (version, command) = match map.node_below(VERSION) {
+            None => (VERSION, Command::EnableVersion4),
+            Some(_) => (3, Command::EnableVersion3),
+        };
+        let is_blocked = map.node_below(version).is_some() || map.feature_version() >= version;
+        self.is_new_cluster = (self.is_new_cluster || map.is_new_cluster()) && !is_blocked;
         // A lone node needs no records, and may yet be joined by an older one.
-        if has_older_member || map.members().nth(1).is_none() {
+        if is_blocked || map.members().nth(1).is_none() {
             self.due_at = None;
             return None;
         }
@@ -43,7 +48,7 @@ impl FeatureLevel {
         let due_at = self.due_at.get_or_insert_with(|| now.after(delay));
         (now >= *due_at).then(|| {
             *due_at = now.after(RESEND_INTERVAL);
-            Command::EnableVersion4
+            command
         })
     }
 }
@@ -64,13 +69,24 @@ mod tests {
     }
 
     #[test]
+    fn new_cluster_with_a_member_of_version_3_enables_that_and_can_roll_back_to_it() {
+        let (mut map, mut level, now) = (with_newcomer().1, FeatureLevel::new(true), Instant(1));
+        register(&mut map, 0, 3);
+        assert_eq!(level.poll(&map, now), Some(Command::EnableVersion3));
+        map.apply(MapIdx(map.idx.0 + 1), 1, &[Command::EnableVersion3]);
+        assert_eq!(level.poll(&map, now), None);
+        register(&mut map, 1, VERSION);
+        assert_eq!(level.poll(&map, now.after(RESEND_INTERVAL)), None);
+    }
+
+    #[test]
     fn new_cluster_enables_the_version_at_once_and_an_upgraded_one_after_an_hour() {
         let (mut map, start) = (with_newcomer().1, Instant(1));
         assert_eq!(FeatureLevel::new(true).poll(&map, start), Some(Command::EnableVersion4));
         assert_eq!(FeatureLevel::new(false).poll(&map, start), Some(Command::EnableVersion4));
 
         let (mut level, upgraded) = (FeatureLevel::new(true), start.after(2 * ROLLBACK_TIME));
-        register(&mut map, 0, VERSION - 1);
+        register(&mut map, 0, 2);
         assert_eq!((level.poll(&map, start), level.poll(&map, upgraded)), (None, None));
         register(&mut map, 1, VERSION);
         assert_eq!(level.poll(&map, upgraded), None);
