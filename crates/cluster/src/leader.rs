@@ -338,7 +338,7 @@ impl Leader {
         }
         let deferred = self.rebuild.poll(now, map, &self.migrations, &mut out.report_requests);
         let awaited =
-            self.returns.awaited_slots(now, map, self.migrations.eligible(), &self.exited);
+            self.returns.awaited_slots(now, map, self.migrations.eligible(), &self.proven_exits);
         self.migrations.poll(map, deferred, awaited);
         out.commands.extend(returns::releases(map, &self.migrations));
         self.migrations.emit(now, self.term, out);
@@ -352,8 +352,12 @@ impl Leader {
             // Too soon after the election to tell which members are unresponsive.
             return;
         }
-        let is_over =
-            |member: &Member| !self.arbiter.is_fresh(now, *member) && map.holds_no_slots(*member);
+        let is_over = |member: &Member| {
+            // Behind a rejecting firewall, a member would lose the entries that it retains.
+            let may_return =
+                map.retentions().contains_key(&member.node) && !self.proven_exits.contains(member);
+            !self.arbiter.is_fresh(now, *member) && map.holds_no_slots(*member) && !may_return
+        };
         for &member in self.exited.iter().filter(|member| is_over(member)) {
             mark("death.of-refused");
             commands.push(Command::DeclareDead { member, term: Some(self.term) });

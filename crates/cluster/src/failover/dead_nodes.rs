@@ -131,14 +131,16 @@ impl DeadNodeDetector {
             }
         }
         let is_responsive = |member| now.since(since(member)) <= FRESH;
-        // Neither silence nor a refused connection proves that the entries are gone.
+        // Silence does not prove that the entries are gone.
         let is_irreplaceable = |&mut member: &mut Member| {
             map.has_protected_entries(member)
+                && !exited.contains(&member)
                 && !map.is_stopped(member.node)
                 && !self.claimed_at.contains_key(&member)
                 && has_last_replica(map, member, is_responsive)
         };
-        undeclared.extend(dead.extract_if(.., is_irreplaceable));
+        let mut spared: Vec<Member> = dead.extract_if(.., is_irreplaceable).collect();
+        undeclared.extend(&spared);
         // A cluster with one replica per slot has chosen to lose the evictable entries of a node.
         let is_spared = |&mut member: &mut Member| {
             now.since(since(member)) <= self.last_replica_timeout
@@ -148,7 +150,7 @@ impl DeadNodeDetector {
                 && (has_last_replica(map, member, is_responsive)
                     || retains_missing_replica(map, member))
         };
-        let spared: Vec<Member> = dead.extract_if(.., is_spared).collect();
+        spared.extend(dead.extract_if(.., is_spared));
         self.undeclared = undeclared;
         if is_stuck {
             mark("death.too-many");

@@ -91,7 +91,12 @@ impl SlowMembers {
             // A stall stops the round trips of both ends. A long queue delays only those of one.
             let is_confirmed = |peer: &&Member| {
                 let is_mutual = self.reports.get(peer).is_some_and(|it| it.1.stalled.contains(&by));
-                is_mutual || !is_heard(**peer) || map.is_slow(**peer) || map.is_slow(by)
+                // A slow member cannot prove its recovery to a peer that has gone silent.
+                if map.is_slow(by) {
+                    is_heard(**peer)
+                } else {
+                    is_mutual || !is_heard(**peer) || map.is_slow(**peer)
+                }
             };
             let stalled = report.stalled.iter().filter(is_confirmed).map(|peer| (*peer, true));
             let links = stalled.chain(report.late.iter().map(|peer| (*peer, false)));

@@ -20,7 +20,7 @@ const STALL_WAIT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(super) struct Returns {
     rebuild_delay: Duration,
-    /// Since when each holder of retained replicas has been awaited.
+    /// Since when each holder of retained replicas, or its successor, has been awaited.
     since: BTreeMap<Member, Instant>,
 }
 
@@ -30,7 +30,7 @@ impl Returns {
     }
 
     /// Returns the slots that get no new replica for now, unless they need one to accept writes.
-    /// The members in `exited` have refused a connection.
+    /// The members in `exited` have provably ended.
     pub(super) fn awaited_slots(
         &mut self,
         now: Instant,
@@ -41,12 +41,13 @@ impl Returns {
         let (before, mut slots) = (std::mem::take(&mut self.since), SlotSet::default());
         for record in map.retentions().values().filter(|it| !eligible.contains(&it.holder)) {
             let holder = record.holder;
-            let since = before.get(&holder).copied().unwrap_or(now);
-            self.since.insert(holder, since);
-            let wait = if eligible.iter().any(|it| it.node == holder.node) {
-                // Its successor is loading the snapshot, and ends the wait itself.
-                Duration::MAX
-            } else if record.is_restarting {
+            // A successor gets a wait of its own to load the snapshot, which may hang on a bad
+            // disk.
+            let successor = eligible.iter().copied().find(|it| it.node == holder.node);
+            let awaited = successor.unwrap_or(holder);
+            let since = before.get(&awaited).copied().unwrap_or(now);
+            self.since.insert(awaited, since);
+            let wait = if successor.is_some() || record.is_restarting {
                 self.rebuild_delay
             } else if map.is_alive(holder) && !exited.contains(&holder) {
                 STALL_WAIT.min(self.rebuild_delay)

@@ -23,6 +23,12 @@ impl Replicas {
         is_due
     }
 
+    /// Returns whether `slot` is idle, and may hold outdated entries.
+    #[must_use]
+    pub fn is_retained(&self, slot: Slot) -> bool {
+        self.replica(slot).retained.is_some()
+    }
+
     /// Returns whether the load of [`Replicas::begin_retained_load`] may continue.
     #[must_use]
     pub fn is_loading_retained(&self, slot: Slot) -> bool {

@@ -355,7 +355,7 @@ impl Controller {
 
     pub(super) fn tick_leading(&mut self, now: Instant, out: &mut Vec<Output>) {
         let Some(log) = self.log.as_ref().filter(|log| !log.is_persisting()) else { return };
-        let slack = self.slack();
+        let slack = self.failover_backoff(now);
         let Some(leading) = &mut self.leading else { return };
         leading.lead.set_slack(slack);
         leading.lead.set_proven_exits(self.exits.proven().collect());

@@ -199,6 +199,7 @@ impl LayoutDriver {
             let mut stored = 0;
             access.read_each(|shard| {
                 stored += shard.store().namespace_stats(namespace).entries;
+                stored -= shard.retained_entry_count(namespace);
                 stored += shard.pending_write_count(namespace) as u64;
             });
             let change = if now.since(since) >= VOTE_TIMEOUT || entries(&access, namespace) > 0 {

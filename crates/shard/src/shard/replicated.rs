@@ -344,6 +344,14 @@ impl ShardState {
         self.replication().map(|replication| &replication.replicas)
     }
 
+    /// Returns the number of outdated entries of `namespace` that idle slots retain for a resync.
+    #[must_use]
+    pub fn retained_entry_count(&self, namespace: NamespaceId) -> u64 {
+        let retained =
+            self.slots().filter(|slot| self.replicas().is_some_and(|it| it.is_retained(*slot)));
+        retained.map(|slot| self.store.slot_stats(namespace, slot).entries).sum()
+    }
+
     /// Prefetches the replication state of `slot` into the CPU cache. See
     /// [`Replicas::prefetch_for_read`].
     #[inline]

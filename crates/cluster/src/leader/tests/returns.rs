@@ -68,6 +68,16 @@ fn silence_never_erases_entries_that_may_not_be_evicted() {
     fixture.leader.on_connection_refused(member(3), &mut LeaderOutput::default());
     assert!(!declares_any_dead(&fixture.advance(5 * META_DEAD, &heard)));
     assert_eq!(fixture.leader.undeclared(), [member(3)]);
-    fixture.leader.note_claim(fixture.now, member(3));
+    fixture.leader.set_proven_exits([member(3)].into());
     assert!(declares_any_dead(&fixture.advance(Duration::from_millis(100), &heard)));
+}
+
+#[test]
+fn refusal_alone_does_not_cost_a_member_what_it_retains() {
+    let (mut fixture, others) = cluster(3);
+    fail_over(&mut fixture, &others);
+    fixture.leader.on_connection_refused(AWAY, &mut LeaderOutput::default());
+    assert!(!declares_any_dead(&fixture.advance(Duration::from_secs(5), &others)));
+    fixture.leader.set_proven_exits([AWAY].into());
+    assert!(declares_any_dead(&fixture.advance(Duration::from_millis(100), &others)));
 }

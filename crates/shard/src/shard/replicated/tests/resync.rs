@@ -167,6 +167,7 @@ fn resync_continues_with_the_retained_entries_after_lost_messages() {
 fn released_slot_is_discarded() {
     let mut pair = Pair::after_failover(0);
     assert_eq!(pair.backup.store().stats().entries, 2 * KEYS);
+    assert_eq!(pair.backup.retained_entry_count(NamespaceId::DEFAULT), KEYS);
     assert!(pair.backup.may_read(slot(), None, pair.now).is_err());
     let node = pair.member.node;
     pair.commit(|batch| Command::ReleaseRetained { node, slots: batch.slots });
