@@ -164,7 +164,7 @@ pub(crate) struct Peers {
 }
 
 /// An inbound connection that has sent its hello.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 struct Accepted {
     from: Sender,
     lane: Lane,

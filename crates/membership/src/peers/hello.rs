@@ -107,7 +107,9 @@ impl Peers {
     /// Closes a member's previous request connection after it has reconnected. The old connection
     /// is dead even if this side has not noticed, and replies on it may be lost.
     fn close_previous(&mut self, new: Accepted, to: Member, out: &mut Vec<PeerOutput>) {
-        let is_older = |_: &u64, it: &mut Option<Accepted>| *it == Some(new);
+        let is_older = |_: &u64, it: &mut Option<Accepted>| {
+            it.is_some_and(|old| (old.from, old.lane) == (new.from, new.lane))
+        };
         for (connection, _) in self.accepted.extract_if(.., is_older) {
             out.push(PeerOutput::Close { connection });
             out.push(PeerOutput::Lost { to });
