@@ -204,6 +204,8 @@ fn last_replica_is_not_awaited_once_its_process_is_gone() {
     let heard = [FIRST_MEMBER, member(2)];
     let mut exited = with_stalled_last_replica();
     exited.leader.on_connection_refused(member(3), &mut LeaderOutput::default());
+    assert!(!declares_any_dead(&exited.advance(Duration::from_millis(100), &heard)));
+    exited.leader.set_proven_exits([member(3)].into());
     assert!(declares_any_dead(&exited.advance(Duration::from_millis(100), &heard)));
     let mut restarted = with_stalled_last_replica();
     restarted.leader.note_claim(restarted.now, member(3));

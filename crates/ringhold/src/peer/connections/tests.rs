@@ -65,8 +65,10 @@ fn read(reader: &PeerReader) -> (Vec<u8>, ReadStatus) {
     (bytes, flow)
 }
 
+const ORDERLY: &[Change] = &[Change::HungUp, Change::Closed];
+
 /// Reads as the cluster thread until the connection ends. Returns the concatenated frames.
-fn read_to_end(poll: &mut Poll, connections: &mut Connections) -> Vec<u8> {
+fn read_to_end(poll: &mut Poll, connections: &mut Connections, ending: &[Change]) -> Vec<u8> {
     let mut bytes = Vec::new();
     while !connections.is_empty() {
         if !connections.has_more() {
@@ -75,7 +77,7 @@ fn read_to_end(poll: &mut Poll, connections: &mut Connections) -> Vec<u8> {
         connections.resume_released();
         connections.read(|_, buffer, range| bytes.extend_from_slice(&buffer[range]));
     }
-    assert_eq!(connections.changes(), [(ACCEPTED_FROM, Change::Closed)]);
+    assert_eq!(connections.changes(), Vec::from_iter(ending.iter().map(|it| (ACCEPTED_FROM, *it))));
     assert_eq!(connections.accepted, 0);
     bytes
 }
@@ -128,7 +130,7 @@ fn cluster_thread_resumes_mid_frame_after_the_worker_ends() {
     drop((reader, worker));
     peer.write_all(b"c\x01\0\0\0d").expect("the connection is open");
     peer.shutdown(std::net::Shutdown::Write).expect("the connection is open");
-    assert_eq!(read_to_end(&mut poll.0, &mut connections), b"bcd");
+    assert_eq!(read_to_end(&mut poll.0, &mut connections, ORDERLY), b"bcd");
 }
 
 #[test]
@@ -142,7 +144,8 @@ fn eof_or_oversized_frame_seen_by_the_worker_is_reported() {
         wait_for_events(&mut worker);
         assert_eq!(read(&reader), (vec![], ReadStatus::Eof));
         drop(reader);
-        assert_eq!(read_to_end(&mut poll.0, &mut connections), b"");
+        let ending = if is_garbage { &[Change::Closed] } else { ORDERLY };
+        assert_eq!(read_to_end(&mut poll.0, &mut connections, ending), b"");
     }
 }
 
