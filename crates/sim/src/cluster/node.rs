@@ -468,7 +468,9 @@ impl Node {
             self.step_machine(now, MemberInput::Transfer { len: self.transfer_len() }, out);
         }
         self.track_voter_changes(out);
-        if self.ticks.is_multiple_of(TICKS_PER_REPORT) || self.controller().is_load_requested() {
+        let is_report_due = self.ticks.is_multiple_of(TICKS_PER_REPORT)
+            && !self.conditions.holds_load_reports.get();
+        if is_report_due || self.controller().is_load_requested() {
             let report = self.worker.load(now, &self.shards);
             self.step_machine(now, MemberInput::Load { report }, out);
             self.tune(now, out);

@@ -317,6 +317,9 @@ impl System for Rolling {
         if let Some(stage) = self.advance(world) {
             self.stage = stage;
         }
+        // Moves that are planned before the ballast is written could fill a node without a restart.
+        let is_filling = matches!(self.stage, Stage::Forming | Stage::Filling);
+        self.cluster.conditions.holds_load_reports.set(is_filling);
         self.cluster.check_invalid_replicas(world)?;
         self.cluster.invariants.sample(world, matches!(self.stage, Stage::Done))
     }
