@@ -82,7 +82,7 @@ impl<'c> Call<'_, 'c> {
     fn commit(&mut self) {
         self.access.commit(self.now, &mut |message| {
             let awaited = &mut self.session.messaging().awaited;
-            self.node.broker.publish(message, awaited, self.now.instant);
+            self.node.broker.publish(message, awaited, self.now);
         });
     }
 

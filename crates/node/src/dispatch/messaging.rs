@@ -169,7 +169,7 @@ impl RequestBatch {
             messaging.caller_member = session.forwarded.map(|origin| origin.from);
         }
         for message in std::mem::take(&mut messaging.unpublished) {
-            node.broker.publish(message, &mut messaging.awaited, now.instant);
+            node.broker.publish(message, &mut messaging.awaited, now);
         }
         messaging.unpublished_len = 0;
         let awaited = std::mem::take(&mut messaging.awaited);

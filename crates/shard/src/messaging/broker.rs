@@ -108,6 +108,8 @@ struct State {
     topics: Topics,
     /// The last message that has arrived from the transactions of each slot.
     positions: BTreeMap<Slot, Position>,
+    /// The latest time at which one of those messages was sent, on the cluster's clock.
+    committed_sent_us: u64,
     readers: Readers,
     waiters: Waiters,
     /// The blocked commands of this node's clients, by waiter ID.
@@ -142,6 +144,7 @@ impl Default for Broker {
             barriers: BTreeMap::new(),
             topics: Topics::default(),
             positions: BTreeMap::new(),
+            committed_sent_us: 0,
             readers: Readers::new(filter.clone()),
             waiters: Waiters::new(filter.clone()),
             sleepers: BTreeMap::new(),

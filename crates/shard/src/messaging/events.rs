@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use ringhold_types::id::NamespaceId;
 
-use super::{Message, MessageKind};
+use super::{Message, MessageKind, Topic, TopicKind};
 
 /// The start of the channels whose names contain a key.
 pub const KEYSPACE_PREFIX: &[u8] = b"__keyspace@";
@@ -89,6 +89,18 @@ impl Message {
         let (_, digits) = self.event_namespace().filter(|(id, _)| *id != NamespaceId::DEFAULT)?;
         let channel = [&self.channel[..digits.start], b"0", &self.channel[digits.end..]].concat();
         Some(Self { channel: channel.into(), ..self.clone() })
+    }
+}
+
+impl Topic {
+    /// Returns whether the topic may match the channel of a keyspace notification.
+    pub(super) fn may_match_events(&self) -> bool {
+        let mut parts = self.name.split(|byte| br"*?[\".contains(byte));
+        let start = parts.next().unwrap_or_default();
+        let has_wildcard = self.kind == TopicKind::Pattern && parts.next().is_some();
+        [b"__keyspace@", b"__keyevent@"]
+            .iter()
+            .any(|prefix| start.starts_with(*prefix) || has_wildcard && prefix.starts_with(start))
     }
 }
 

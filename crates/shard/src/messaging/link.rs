@@ -152,7 +152,7 @@ impl Link {
         record.encode(records);
         self.queued_len += records.len() - before;
         self.wants_ack |= !self.knows_interest(now);
-        if let Record::Publish { .. } | Record::Committed { .. } = record {
+        if let Record::Publish { .. } | Record::Committed { .. } | Record::Dated { .. } = record {
             self.messages_end = self.end();
         }
     }

@@ -74,6 +74,12 @@ pub(super) enum Record {
         deadline_us: Option<u64>,
         message: Message,
     },
+    /// The message of a plain `PUBLISH`, from feature version 4 on.
+    Dated {
+        /// The time on the cluster's clock from which the publisher may have had its reply.
+        replied_us: u64,
+        message: Message,
+    },
 }
 
 encoded_enum!(Record, "record" {
@@ -89,5 +95,6 @@ encoded_enum!(Record, "record" {
     9 => Redirect { source, target, key },
     10 => RedirectBroken { source, target },
     11 => Monitored { namespace, args },
-    12 => Committed { slot, position, deadline_us, message }
+    12 => Committed { slot, position, deadline_us, message },
+    13 => Dated { replied_us, message }
 });

@@ -125,7 +125,7 @@ impl HeldMessages {
         let mut awaited = awaited.unwrap_or_else(|| broker.pending_receivers());
         if !is_in_doubt.into_inner() {
             for message in messages {
-                broker.publish(message, &mut awaited, now.instant);
+                broker.publish(message, &mut awaited, now);
             }
         }
         reply.into_iter().for_each(|ticket| broker.release_after(&awaited, ticket));
@@ -264,7 +264,7 @@ impl ShardLog {
         for message in broker.active_events().messages(event, namespace, key.bytes) {
             // A miss is no operation, so nothing would flush the shard.
             if matches!(self.mode, OrderingMode::Standalone) || event.0 == b'm' {
-                broker.publish(message, &mut Awaited::new(), self.now.instant);
+                broker.publish(message, &mut Awaited::new(), self.now);
             } else if let Some((_, messages)) = staged.last_mut().filter(|it| it.0 == slot) {
                 messages.push(message);
             } else {

@@ -154,7 +154,7 @@ fn send(call: &mut Call<'_, '_>, kind: MessageKind) -> CommandResult {
         transaction.defer(Notice::Published(message));
         count
     } else {
-        broker.publish(message, &mut messaging.awaited, call.now.instant)
+        broker.publish(message, &mut messaging.awaited, call.now)
     };
     call.access.transaction.iter_mut().for_each(|it| it.has_effects = true);
     call.access.record_copy(len);

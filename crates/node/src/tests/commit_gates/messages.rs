@@ -1,7 +1,9 @@
 //! Follows the message of a script to a subscriber on the backup's node.
 
 use ringhold_shard::client_registry::ClientRecord;
-use ringhold_shard::messaging::{Broker, Reach, Subscriber, Topic, TopicKind};
+use ringhold_shard::messaging::{
+    Awaited, Broker, Message, MessageKind, Reach, Subscriber, Topic, TopicKind,
+};
 
 use super::*;
 
@@ -97,4 +99,42 @@ fn subscriber_is_disconnected_if_a_message_is_late_or_was_too_long_to_replicate(
     late.exchange(Duration::from_secs(1));
     long.fail_over();
     assert_eq!((late.received(), long.received()), (None, None));
+}
+
+#[test]
+fn late_publish_disconnects_only_if_a_script_may_have_overtaken_it() {
+    for (is_overtaken, expected) in [(false, Some(2)), (true, None)] {
+        let mut scene = Scene::new(1);
+        if !is_overtaken {
+            scene.exchange(Duration::ZERO);
+        }
+        let (channel, payload) = (b"c"[..].into(), b"m"[..].into());
+        let message = Message { kind: MessageKind::Plain, channel, payload };
+        scene.fixture.world.node.broker.publish(message, &mut Awaited::new(), now());
+        // The successor sends the script's message again, a second later.
+        scene.fail_over();
+        scene.exchange(Duration::from_secs(5));
+        assert_eq!(scene.received(), expected);
+    }
+}
+
+#[test]
+fn failover_disconnects_those_who_may_have_missed_keyspace_events() {
+    for (classes, kind, name, is_disconnected) in [
+        ("KEA", TopicKind::Channel, "__keyevent@0__:del", true),
+        ("KEA", TopicKind::Pattern, "__key*", true),
+        ("KEA", TopicKind::Pattern, "*", true),
+        ("KEA", TopicKind::Pattern, "news.*", false),
+        ("KEA", TopicKind::Channel, "*", false),
+        ("", TopicKind::Pattern, "*", false),
+    ] {
+        let mut scene = Scene::new(1);
+        scene.broker.preset_events(classes.parse().unwrap());
+        let (topic, record) =
+            (Topic { kind, name: name.as_bytes().into() }, Arc::clone(&scene.subscriber));
+        scene.broker.subscribe(topic, Subscriber { record, reach: Reach::Cluster }, now().instant);
+        scene.fail_over();
+        scene.broker.follow(&view_of(&scene.fixture.map, scene.fixture.backup.1), now().instant);
+        assert_eq!(scene.received().is_none(), is_disconnected, "{classes} {name}");
+    }
 }

@@ -2,7 +2,8 @@
 //!
 //! A client's messages leave from the primaries of their slots, so only the wait of each reply
 //! keeps them in order. That wait ends after [`link::TIMEOUT`]. A message that has not arrived by
-//! then disconnects its subscribers instead.
+//! then disconnects its subscribers instead. A plain `PUBLISH` keeps its order on its link, so it
+//! does that only if the message of a script may have overtaken it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,12 +18,16 @@ use crate::intents::Publication;
 use crate::messaging::inbox::Disconnect;
 use crate::messaging::link::{self, Link};
 use crate::messaging::record::Record;
-use crate::messaging::{Awaited, Message, Position, Reach};
+use crate::messaging::{Awaited, Message, MessageKind, Position, Reach};
 
-/// The time that a message has to arrive. It leaves a margin for the difference of two clocks.
+/// The allowance for the difference of two clocks.
+const CLOCK_MARGIN_US: u64 = 100_000;
+/// The time that a message has to arrive.
 const ARRIVAL_TIME_US: u64 = 900_000;
-const _: () =
-    assert!((ARRIVAL_TIME_US as u128) < link::TIMEOUT.as_micros(), "the reply still waits");
+const _: () = assert!(
+    (ARRIVAL_TIME_US + CLOCK_MARGIN_US) as u128 <= link::TIMEOUT.as_micros(),
+    "the reply still waits"
+);
 
 impl Broker {
     /// Counts `messages` as published. Returns the members that may have subscribers for them, and
@@ -86,6 +91,26 @@ impl Broker {
 }
 
 impl State {
+    /// Sends a message that no slot stores.
+    pub(super) fn send_plain(&mut self, to: Member, message: Message, now: Now) {
+        let has_dates = self.view.as_ref().is_some_and(|it| it.map.feature_version() >= 4);
+        if !has_dates || message.kind == MessageKind::Event {
+            return self.send(to, &Record::Publish { message });
+        }
+        let replied_us = match self.links.get(&to).is_some_and(Link::is_down) {
+            true => now.unix_micros.saturating_sub(CLOCK_MARGIN_US),
+            false => now.unix_micros + ARRIVAL_TIME_US,
+        };
+        self.send(to, &Record::Dated { replied_us, message });
+    }
+
+    pub(super) fn on_dated(&mut self, replied_us: u64, message: &Message) {
+        if replied_us <= self.committed_sent_us {
+            return self.report_gap(message);
+        }
+        self.deliver(message, Reach::Cluster, &mut Awaited::new());
+    }
+
     pub(super) fn on_committed(
         &mut self,
         (slot, position): (Slot, Position),
@@ -99,10 +124,16 @@ impl State {
             return mark("messaging.repeated");
         }
         self.positions.insert(slot, last.map_or(position, |it| it.max(position)));
-        if deadline_us.is_some_and(|it| now.unix_micros < it) {
-            self.deliver(message, Reach::Cluster, &mut Awaited::new());
-            return;
-        }
+        let Some(deadline_us) = deadline_us.filter(|it| now.unix_micros < *it) else {
+            return self.report_gap(message);
+        };
+        let sent_us = deadline_us.saturating_sub(ARRIVAL_TIME_US);
+        self.committed_sent_us = self.committed_sent_us.max(sent_us);
+        self.deliver(message, Reach::Cluster, &mut Awaited::new());
+    }
+
+    /// Disconnects the subscribers of a message that they will not get.
+    fn report_gap(&mut self, message: &Message) {
         for subscriber in self.topics.matching(message).flat_map(|it| &it.audience.local) {
             mark("messaging.late");
             self.delivery.disconnect(&subscriber.record, Disconnect::MessagesLost);

@@ -3,6 +3,7 @@
 //! | Event | Subscribers | Tracking clients | Blocked commands |
 //! |---|---|---|---|
 //! | A slot gets another primary | | drop everything | of that slot try again |
+//! | That is no handover | of keyspace events are disconnected | | |
 //! | A link goes down or recovers | | drop everything | |
 //! | A peer has dropped records | are disconnected | drop everything | try again |
 //! | No quorum is reachable | | drop everything each second | try again |
@@ -229,6 +230,7 @@ impl State {
             Record::Committed { slot, position, deadline_us, message } => {
                 self.on_committed((slot, position), deadline_us, &message, now);
             }
+            Record::Dated { replied_us, message } => self.on_dated(replied_us, &message),
             Record::Events { version, classes } => {
                 self.events = self.events.max((version, EventClasses(classes)));
             }
@@ -300,8 +302,28 @@ impl State {
         self.wake_sleepers(|_| true);
     }
 
+    /// Disconnects the subscribers of keyspace events if a primary may have taken some with it.
+    fn report_lost_events(&mut self, old: &Map, new: &Map) {
+        if self.events.1.effective() == EventClasses::default() {
+            return;
+        }
+        let failed = BTreeSet::from_iter(Slot::all().filter_map(|slot| {
+            let [old, new] = [old, new].map(|map| map.slot(slot));
+            let is_handover = new.is_clean && new.epoch == old.epoch.next();
+            old.primary.filter(|_| new.epoch != old.epoch && !is_handover)
+        }));
+        let has_own = self.view.as_ref().is_some_and(|it| failed.contains(&it.me));
+        let topics = self.topics.local(&TopicKind::PUBSUB).filter(|(it, _)| it.may_match_events());
+        for subscriber in topics.flat_map(|(_, it)| it) {
+            if has_own || !failed.is_empty() && subscriber.reach == Reach::Cluster {
+                self.delivery.disconnect(&subscriber.record, Disconnect::MessagesLost);
+            }
+        }
+    }
+
     /// A new primary knows neither the readers nor the waiters of its slot.
     fn on_new_map(&mut self, old: &Map, new: &Map) {
+        self.report_lost_events(old, new);
         let has_moved = |slot| {
             let [old, new] = [old, new].map(|map| map.slot(slot));
             (old.epoch, old.generation) != (new.epoch, new.generation)

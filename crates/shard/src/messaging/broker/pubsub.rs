@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ringhold_types::time::Instant;
+use ringhold_types::time::{Instant, Now};
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 
@@ -33,8 +33,8 @@ impl Broker {
 
     /// Sends a message to its subscribers and returns their number. Adds their members to
     /// `awaited`.
-    pub fn publish(&self, message: Message, awaited: &mut Awaited, now: Instant) -> u64 {
-        let state = &mut *self.lock_at(now);
+    pub fn publish(&self, message: Message, awaited: &mut Awaited, now: Now) -> u64 {
+        let state = &mut *self.lock_at(now.instant);
         let mut targets = Awaited::new();
         let count = state.deliver(&message, Reach::Node, &mut targets);
         for (member, link) in &state.links {
@@ -46,8 +46,7 @@ impl Broker {
                 awaited.push(*member);
             }
         }
-        let record = Record::Publish { message };
-        targets.into_iter().for_each(|member| state.send(member, &record));
+        targets.into_iter().for_each(|member| state.send_plain(member, message.clone(), now));
         state.published += 1;
         count
     }
