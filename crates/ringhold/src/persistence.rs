@@ -6,6 +6,7 @@ mod atomic_file;
 pub mod backup;
 mod backup_dir;
 mod directory;
+mod discarded;
 mod loader;
 
 use std::io::{self, BufWriter};
@@ -14,6 +15,7 @@ use std::time::Duration;
 pub use atomic_file::AtomicFile;
 pub(crate) use backup_dir::{BackupDir, BackupFile};
 pub(crate) use directory::{SnapshotDir, prepare_directory};
+pub(crate) use discarded::save_discarded;
 pub(crate) use loader::Loader;
 use ringhold_cluster::map::node::NodeState;
 use ringhold_cluster::map::view::View;
@@ -44,11 +46,7 @@ pub(crate) fn save(shared: &Shared, dir: &SnapshotDir) -> io::Result<()> {
     let state = FinalState::capture(&shared.shards, node, &view);
     pause.route_by(View::of_non_member());
     drop(pause);
-    let saved = |it| SavedNamespace { json: settings_json(&it).to_string().into(), id: it.id };
-    let mut namespaces = node.namespaces.all();
-    // If memory runs out during the load, the evictable entries are the ones left out.
-    namespaces.sort_by_key(|namespace| namespace.policy.is_evicted);
-    let namespaces: Vec<_> = namespaces.into_iter().map(saved).collect();
+    let namespaces = saved_namespaces(shared);
     // A warm restart has the libraries in its map, but `ringhold restore` needs them in the file.
     let manifest = Some(view.map.libraries()).filter(|it| !it.libraries.is_empty()).map(|it| {
         Manifest { libraries: Some(Manifest::encode_libraries(it)), ..Manifest::default() }
@@ -84,6 +82,14 @@ pub(crate) fn save(shared: &Shared, dir: &SnapshotDir) -> io::Result<()> {
         );
     }
     Ok(())
+}
+
+fn saved_namespaces(shared: &Shared) -> Vec<SavedNamespace> {
+    let saved = |it| SavedNamespace { json: settings_json(&it).to_string().into(), id: it.id };
+    let mut namespaces = shared.node.namespaces.all();
+    // If memory runs out during the load, the evictable entries are the ones left out.
+    namespaces.sort_by_key(|namespace| namespace.policy.is_evicted);
+    namespaces.into_iter().map(saved).collect()
 }
 
 /// Logs the progress of a long save or load.

@@ -13,6 +13,7 @@ pub mod client_records;
 pub mod collections;
 pub mod content_types;
 mod delegation;
+pub mod deletions;
 pub mod effect;
 mod expiry_scan;
 pub mod fill_leases;
@@ -43,6 +44,7 @@ use replicated::Replication;
 use ringhold_cluster::replication::message::Stamp;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_store::budget::{Budget, Geometry};
+use ringhold_store::collection::Kind;
 use ringhold_store::entry::{
     Change, Decision, EntryRef, Eviction, Log, Lookup, Outcome, UpdateError,
 };
@@ -107,6 +109,7 @@ struct ShardLog {
     removed: Removed,
     /// The reasons for recent removals, or `None` if diagnostics are off.
     removals: Option<Box<Removals>>,
+    deletions: deletions::Deletions,
     seed: HashSeed,
     watches: Watches,
     leases: Leases,
@@ -290,6 +293,7 @@ impl ShardState {
                 shards_log2: geometry.shards.trailing_zeros(),
                 removed: Removed::default(),
                 removals: None,
+                deletions: deletions::Deletions::default(),
                 seed,
                 watches: Watches::default(),
                 leases: Leases::new(Arc::clone(budget)),
@@ -424,7 +428,7 @@ impl ShardState {
         if self.log.intents.has(key.at.slot) {
             self.expire_beside_intents(key, now);
         }
-        let (mut is_delete, mut is_rejected) = (false, false);
+        let (mut is_delete, mut is_rejected, mut is_collection) = (false, false, false);
         // An entry that cannot be evicted must also fit on the backups, so reject it while one of
         // them is short of memory.
         let eviction = self.store.eviction(key.namespace);
@@ -435,6 +439,7 @@ impl ShardState {
         let decide = |old: Option<EntryRef<'_>>| {
             let decision = decide(old);
             is_delete = matches!(decision, Decision::Delete);
+            is_collection = is_delete && old.is_some_and(|it| Kind::of(it.kind()).is_some());
             is_rejected = is_backup_full
                 && matches!(&decision, Decision::Put(put) if !eviction.applies_to(put.deadlines.hard));
             if is_rejected { Decision::Keep } else { decision }
@@ -449,6 +454,10 @@ impl ShardState {
             && let OrderingMode::Replicated(replication) = &mut self.log.mode
         {
             replication.note_memory_pressure();
+        }
+        // A collection also goes when its last element does, which says nothing about other ones.
+        if is_delete && !is_collection && !self.log.deletions.has_overflowed {
+            self.note_deletion(key, now);
         }
         // Deleting a missing key must also end its fill lease, on every replica. The lease holder
         // has loaded data that is now stale and may complete the fill on another node.

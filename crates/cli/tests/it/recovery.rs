@@ -104,19 +104,27 @@ fn first_node_that_accepted_writes_alone_returns_to_its_cluster() {
     let mut nodes = three_nodes();
     nodes[0].put("greeting", "hello");
     nodes[0].put("own", "overwritten");
-    nodes[0].command("RPUSH {own}jobs job");
+    for write in ["RPUSH {own}jobs job", "HSET {own}user name old", "SADD {own}session token"] {
+        nodes[0].command(write);
+    }
     let id = await_one_cluster(&nodes);
     nodes[1..].iter().for_each(|node| node.freeze());
     nodes[0].restart();
     nodes[0].put("own", "mine");
-    nodes[0].command("SET {own}jobs string");
+    for write in ["RPUSH {own}jobs a", "LPOP {own}jobs", "SET {own}jobs string"] {
+        nodes[0].command(write);
+    }
+    nodes[0].command("HSET {own}user name new");
+    nodes[0].command("DEL {own}session");
     nodes[1..].iter().for_each(|node| node.signal(Signal::CONT));
-    nodes[0].await_line("drops its 2 entries");
+    nodes[0].await_line("drops its 3 entries");
     assert_eq!(await_one_cluster(&nodes), id);
     nodes[0].await_value("greeting", "hello");
-    eventually("the overwritten value is gone", || get(&nodes[1], "own").is_none());
+    eventually("the old values are gone", || {
+        nodes[1].command("EXISTS own {own}user {own}session") == 0
+    });
     assert_eq!(nodes[1].command("LLEN {own}jobs"), 1);
-    assert_eq!(nodes[0].metric("ringhold_merge_lost_entries_total"), 2);
+    assert_eq!(nodes[0].metric("ringhold_merge_lost_entries_total"), 3);
 }
 
 #[test]
@@ -146,7 +154,10 @@ fn two_of_three_restart_without_data_directories() {
 
 #[test]
 fn survivor_that_missed_writes_does_not_bring_old_values_back() {
-    let mut nodes = spawn_three(None);
+    let (peers, folder) = ([(); 3].map(|()| free_address()), Folder::default());
+    let (join, dir) = (peers.join(","), folder.arg("backups"));
+    let flags = ["--join", &join, "--bootstrap-expect=3", "--backup-dir", &dir];
+    let mut nodes = [0, 1, 2].map(|idx| spawn(idx, &peers[idx], &flags));
     await_one_cluster(&nodes);
     keys().for_each(|key| nodes[0].put(&key, "old"));
     nodes[2].freeze();
@@ -156,6 +167,11 @@ fn survivor_that_missed_writes_does_not_bring_old_values_back() {
     nodes[..2].iter_mut().for_each(Server::respawn);
     await_one_cluster(&nodes);
     assert!(keys().all(|key| get(&nodes[2], &key).is_none()));
+
+    let line = nodes[2].await_line("the dropped entries are kept as");
+    let path = line.split([' ', ':']).find(|it| it.ends_with(".unused")).unwrap();
+    assert_eq!(ringhold(&nodes[0], &["restore", path]).0, Some(0));
+    assert!(keys().any(|key| get(&nodes[2], &key).is_some()));
 }
 
 /// The first node to restart fetches the map from the last one to die, and nobody can admit it.

@@ -1,4 +1,4 @@
-//! Facts about live members that decide how their failures are handled.
+//! Marks on live members, which change how the cluster handles their failures.
 //!
 //! They are in the map so that they outlast a leader. A mark ends with its member.
 

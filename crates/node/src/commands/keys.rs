@@ -4,7 +4,7 @@
 pub(crate) mod conversion;
 pub(super) mod dump;
 pub(super) mod expire;
-pub(super) mod internal;
+pub mod internal;
 pub mod keyspace;
 pub(super) mod object;
 pub(super) mod restore;

@@ -1,4 +1,4 @@
-//! Writes the snapshot of a node that stops.
+//! Writes the snapshot of a node that stops, or the slots that it is about to discard.
 
 use std::io::{
     Write, {self},
@@ -10,6 +10,7 @@ use ringhold_cluster::map::node::NodeState as MemberState;
 use ringhold_cluster::map::view::View;
 use ringhold_shard::SavedSlot;
 use ringhold_shard::locks::{Shards, WriteGuard};
+use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
 use super::export::Export;
@@ -113,20 +114,55 @@ impl<'a> FinalState<'a> {
             file.namespace(saved)?;
             for &SavedSlot { slot, .. } in &self.origin.slots {
                 let shard = &*self.shards[slot.index() % self.shards.len()];
-                let count = shard.store().slot_stats(namespace, slot).entries;
                 let export = Export { shard, node: self.node, namespace, slot, now };
-                let mut capture = Export { now: shard.before_intents(slot, now), ..export }.begin();
-                let mut has_more = count > 0;
-                while has_more {
-                    has_more = export.read_page(&mut capture, &mut page);
-                    if !page.is_empty() {
-                        file.page(&page)?;
-                    }
-                    progress(done_count);
-                }
-                done_count += count;
+                done_count += write_slot(&mut file, export, &mut page, || progress(done_count))?;
             }
         }
         file.finish().map(drop)
     }
+}
+
+/// Writes `slots` as a file that only a restore loads.
+///
+/// # Errors
+///
+/// The errors of `out`.
+pub fn write_slots(
+    out: impl Write,
+    shards: &Shards,
+    node: &NodeState,
+    namespaces: &[SavedNamespace],
+    slots: &[Slot],
+    now: Now,
+) -> io::Result<()> {
+    let (mut file, mut page) = (FileWriter::new(out)?, Vec::new());
+    for saved in namespaces {
+        file.namespace(saved)?;
+        for &slot in slots {
+            let shard = &*shards.read(shards.shard_of(slot));
+            let export = Export { shard, node, namespace: saved.id, slot, now };
+            write_slot(&mut file, export, &mut page, || ())?;
+        }
+    }
+    file.finish().map(drop)
+}
+
+/// Writes the pages of one slot through the buffer `page`, and returns its number of entries.
+fn write_slot(
+    file: &mut FileWriter<impl Write>,
+    export @ Export { shard, namespace, slot, now, .. }: Export<'_>,
+    page: &mut Vec<u8>,
+    mut after_page: impl FnMut(),
+) -> io::Result<u64> {
+    let count = shard.store().slot_stats(namespace, slot).entries;
+    let mut capture = Export { now: shard.before_intents(slot, now), ..export }.begin();
+    let mut has_more = count > 0;
+    while has_more {
+        has_more = export.read_page(&mut capture, page);
+        if !page.is_empty() {
+            file.page(page)?;
+        }
+        after_page();
+    }
+    Ok(count)
 }

@@ -16,11 +16,13 @@ use ringhold_shard::ShardState;
 use ringhold_shard::locks::{Pause, Shards};
 use ringhold_shard::member::MemberShards;
 use ringhold_types::id::Member;
+use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Now};
 
 use super::applier::{Applier, Task};
 use super::notice::Notice;
 use crate::peer::connection::LONG_FRAME_LEN;
+use crate::persistence;
 use crate::shards::write_within;
 use crate::shared::Shared;
 use crate::watchdog::Overdue;
@@ -37,6 +39,8 @@ pub(crate) struct ShardDriver {
     locking: TimedLocking,
     /// Whether a thread is in a long round.
     is_busy: bool,
+    /// The incarnation of the cluster in the last map. A takeover raises it.
+    incarnation: u32,
 }
 
 #[derive(Debug)]
@@ -61,6 +65,7 @@ impl ShardDriver {
             lifecycle: Lifecycle::new(start, preset, shared.memory, &shared.node, &shared.shards),
             locking: TimedLocking { shared, has_skipped: false, applier: None },
             is_busy: false,
+            incarnation: 0,
         }
     }
 
@@ -109,6 +114,18 @@ impl ShardDriver {
         self.drive(now, Lifecycle::stop_serving_if_empty)
     }
 
+    /// Saves the replicas if a takeover discards all of them. That blocks the thread, but the
+    /// cluster has no entry left to serve.
+    fn save_before_takeover(&mut self, map: &Map) {
+        let shared = &self.locking.shared;
+        if std::mem::replace(&mut self.incarnation, map.cluster_incarnation) != self.incarnation
+            && let Some(old) = shared.status.view()
+            && Slot::all().all(|it| old.map.slot(it).generation != map.slot(it).generation)
+        {
+            persistence::save_discarded(shared);
+        }
+    }
+
     /// Runs one step of the lifecycle and performs its outputs.
     fn drive<R>(
         &mut self,
@@ -134,6 +151,7 @@ impl MemberShards for ShardDriver {
     }
 
     fn try_publish(&mut self, now: Now, view: &Arc<View>) -> bool {
+        self.save_before_takeover(&view.map);
         self.drive(now, |lifecycle, ctx| lifecycle.try_publish(view, ctx))
     }
 

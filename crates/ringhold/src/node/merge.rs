@@ -1,14 +1,22 @@
-//! Turns the strings that a merge has dropped into misses in the cluster that remains.
+//! Turns the keys that a dropped cluster has written into misses in the cluster that remains,
+//! which may have older values for them.
 //!
-//! That cluster may have an older value under the same key. Only entries that it may evict are
-//! deleted. Collections stay, because one push to the wrong cluster must not cost a whole queue.
-//! So do strings that are written after the merge.
+//! | In the dropped cluster, the key is | The remaining one deletes |
+//! |---|---|
+//! | A string | A string |
+//! | A hash | A hash, if it may be evicted |
+//! | Deleted | Any entry |
+//!
+//! Other collections stay, because one push to the wrong cluster must not cost a whole queue. So
+//! does an entry that is newer than the merge or, if it may not be evicted, than the dropped write.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ringhold_cluster::codec::Encode;
+use ringhold_node::commands::keys::internal::{ENTRY_BEFORE, HASH_BEFORE, STRING_BEFORE};
+use ringhold_store::collection::Kind;
 use ringhold_store::entry::Eviction;
 use ringhold_types::entry::Version;
 use ringhold_types::id::NamespaceId;
@@ -25,11 +33,19 @@ const BATCH_KEYS: usize = 256;
 const ATTEMPT_TIME: Duration = Duration::from_secs(1);
 const ATTEMPTS_MAX: usize = 30;
 
-/// Deletes the strings of the stopped instance `old` through the instance that has replaced it.
+/// A write in the dropped cluster.
+struct Dropped {
+    key: Box<[u8]>,
+    /// The entries that it supersedes, such as [`STRING_BEFORE`].
+    class: u8,
+    version: Version,
+}
+
+/// Deletes the keys of the stopped instance `old` through the instance that has replaced it.
 ///
 /// # Errors
 ///
-/// Fails if the cluster does not serve the keys, or once `is_canceled`.
+/// Fails if the cluster does not serve the keys, if some are unknown, or once `is_canceled`.
 pub(super) fn invalidate(
     old: &Shared,
     new: &Arc<LocalDispatcher>,
@@ -39,44 +55,57 @@ pub(super) fn invalidate(
     // A version is the time of its write, in microseconds.
     let merged_at = Version(new.shared.node.clock.at(boot_time()).unix_micros);
     for source in old.node.namespaces.all() {
-        let target = new.shared.node.namespaces.get(&source.name);
-        let Some(target) = target.filter(|it| it.eviction() == Eviction::All) else { continue };
+        let Some(target) = new.shared.node.namespaces.get(&source.name) else { continue };
         for idx in 0..old.shards.count() {
-            for keys in string_keys(old, idx, source.id).chunks(BATCH_KEYS) {
+            let mut writes = dropped_writes(old, idx, source.id);
+            match target.eviction() == Eviction::All {
+                true => writes.iter_mut().for_each(|it| it.version = merged_at),
+                false => writes.retain(|it| it.class != HASH_BEFORE),
+            }
+            for batch in writes.chunks(BATCH_KEYS) {
                 let mut attempts = (0..ATTEMPTS_MAX).take_while(|_| !is_canceled());
-                if !attempts.any(|_| runtime.block_on(delete(new, target.id, keys, merged_at))) {
+                if !attempts.any(|_| runtime.block_on(delete(new, target.id, batch))) {
                     return Err(io::Error::other("the cluster did not confirm their deletion"));
                 }
             }
         }
     }
+    if old.shards.read_each().any(|it| it.deletions().has_overflowed) {
+        return Err(io::Error::other("clients deleted more keys here than the node has recorded"));
+    }
     Ok(())
 }
 
-/// Returns the keys of the strings in one shard, including expired ones that are still stored.
-fn string_keys(old: &Shared, idx: usize, namespace: NamespaceId) -> Vec<Vec<u8>> {
-    let (shard, mut keys) = (old.shards.read(idx), Vec::new());
+/// Returns the writes to one shard, including those of expired entries that are still stored.
+fn dropped_writes(old: &Shared, idx: usize, namespace: NamespaceId) -> Vec<Dropped> {
+    let shard = old.shards.read(idx);
+    let deletions = shard.deletions().keys.iter().filter(|((id, _), _)| *id == namespace);
+    let mut writes = Vec::from_iter(deletions.map(|((_, key), &version)| Dropped {
+        key: key.clone(),
+        class: ENTRY_BEFORE,
+        version,
+    }));
     for slot in shard.slots() {
         let mut cursor = Some(0);
         while let Some(from) = cursor {
             cursor = shard.store().scan(namespace, slot, from, usize::MAX, UnixTime(0), |entry| {
-                keys.extend(entry.collection(UnixTime(0)).is_none().then(|| entry.key().to_vec()));
+                let class = match Kind::of(entry.kind()) {
+                    None => STRING_BEFORE,
+                    Some(Kind::Hash) => HASH_BEFORE,
+                    Some(_) => return,
+                };
+                writes.push(Dropped { key: entry.key().into(), class, version: entry.version() });
             });
         }
     }
-    keys
+    writes
 }
 
-/// Deletes those of `keys` that are strings from `before`, and returns whether that succeeded. A
-/// failure takes [`ATTEMPT_TIME`].
-async fn delete(
-    node: &Arc<LocalDispatcher>,
-    namespace: NamespaceId,
-    keys: &[Vec<u8>],
-    before: Version,
-) -> bool {
-    let expected = [b"<", &before.to_bytes()[..]].concat();
-    let requests = Vec::from_iter(keys.iter().map(|key| {
+/// Deletes what `writes` supersede, and returns whether that succeeded. A failure takes
+/// [`ATTEMPT_TIME`].
+async fn delete(node: &Arc<LocalDispatcher>, namespace: NamespaceId, writes: &[Dropped]) -> bool {
+    let requests = Vec::from_iter(writes.iter().map(|Dropped { key, class, version }| {
+        let expected = [&[*class], &version.to_bytes()[..]].concat();
         let mut bytes = Vec::new();
         command(&mut bytes, &[&b"CLUSTER"[..], b"KEY-DELETE", key, &expected]);
         node.serve(node.own_session(namespace), [&bytes, &[]])

@@ -16,6 +16,7 @@ use super::instance::Instance;
 use super::{StartError, merge};
 use crate::cluster::{ClusterError, MembershipEnd, PeerSecurity, StartContext};
 use crate::http::LocalDispatcher;
+use crate::persistence;
 use crate::settings::NodeConfig;
 use crate::shared::Shared;
 
@@ -85,6 +86,9 @@ impl Supervisor {
             };
             instance.retire();
             let lost_count = log_rejoin(&rejoin, &old);
+            if lost_count > 0 {
+                persistence::save_discarded(&old);
+            }
             let started = self.restart(&rejoin, &old.node.users.local());
             let mut slot = self.instance.lock();
             match started {
@@ -101,7 +105,7 @@ impl Supervisor {
                 }
             }
             drop(slot);
-            if lost_count > 0
+            if matches!(rejoin, Rejoin::Merge { .. })
                 && let Err(error) =
                     merge::invalidate(&old, &self.local.dispatcher.load_full(), &|| {
                         self.local.is_final()

@@ -77,8 +77,11 @@ const MERGED: Version = Version(3);
 const SWAPPED: Version = Version(4);
 /// The expected header of an unconditional import. It is too short to be a real one.
 pub(crate) const ANY_HEADER: &[u8] = b"*";
-/// With a version after it, the expected header that matches every string with a lower version.
-const STRING_BEFORE: &[u8] = b"<";
+/// With a version after them, the expected headers that match every string, hash or entry with a
+/// lower version.
+pub const STRING_BEFORE: u8 = b'<';
+pub const HASH_BEFORE: u8 = b'#';
+pub const ENTRY_BEFORE: u8 = b'*';
 
 /// Returns the header with which to import the value that command `id` has computed. An empty one
 /// deletes the key. Such a value has no content type, so that field names the command for keyspace
@@ -216,13 +219,14 @@ fn delete(call: &mut Call<'_, '_>) -> CommandResult {
     let (target, expected, node) = (call.target(2, ValueType::Any), call.args.get(3), call.node);
     let mut is_same = false;
     entry::edit(call.access, target, |old, _| {
-        is_same = match expected.strip_prefix(STRING_BEFORE).map(Version::from_bytes) {
-            Some(Ok(limit)) => {
-                old.is_some_and(|it| Kind::of(it.kind()).is_none() && it.version() < limit)
-            }
-            Some(Err(_)) | None => {
-                expected == ANY_HEADER || Header::bytes_of(old, node) == expected
-            }
+        let bound = expected.split_first().map(|(class, rest)| (*class, Version::from_bytes(rest)));
+        is_same = match bound.zip(old.map(|it| (Kind::of(it.kind()), it.version()))) {
+            Some(
+                ((STRING_BEFORE, Ok(limit)), (None, version))
+                | ((HASH_BEFORE, Ok(limit)), (Some(Kind::Hash), version))
+                | ((ENTRY_BEFORE, Ok(limit)), (_, version)),
+            ) => version < limit,
+            Some(_) | None => expected == ANY_HEADER || Header::bytes_of(old, node) == expected,
         };
         if is_same { Decision::Delete } else { Decision::Keep }
     })?;
