@@ -154,10 +154,7 @@ fn two_of_three_restart_without_data_directories() {
 
 #[test]
 fn survivor_that_missed_writes_does_not_bring_old_values_back() {
-    let (peers, folder) = ([(); 3].map(|()| free_address()), Folder::default());
-    let (join, dir) = (peers.join(","), folder.arg("backups"));
-    let flags = ["--join", &join, "--bootstrap-expect=3", "--backup-dir", &dir];
-    let mut nodes = [0, 1, 2].map(|idx| spawn(idx, &peers[idx], &flags));
+    let mut nodes = spawn_three(None);
     await_one_cluster(&nodes);
     keys().for_each(|key| nodes[0].put(&key, "old"));
     nodes[2].freeze();
@@ -167,11 +164,26 @@ fn survivor_that_missed_writes_does_not_bring_old_values_back() {
     nodes[..2].iter_mut().for_each(Server::respawn);
     await_one_cluster(&nodes);
     assert!(keys().all(|key| get(&nodes[2], &key).is_none()));
+}
 
-    let line = nodes[2].await_line("the dropped entries are kept as");
+#[test]
+fn survivor_saves_the_entries_that_its_takeover_discards() {
+    let (peers, folder) = ([(); 2].map(|()| free_address()), Folder::default());
+    let mut older = spawn(0, &peers[0], &["--join", &peers[1], "--bootstrap"]);
+    older.await_ready();
+    let younger =
+        spawn(1, &peers[1], &["--join", &peers[0], "--backup-dir", &folder.arg("backups")]);
+    younger.await_cluster(|cluster| alive_count(cluster) == 2 && cluster["degraded"] == 0);
+    keys().for_each(|key| younger.put(&key, &key));
+    older.freeze();
+    younger.await_line("cannot reach");
+    older.kill();
+    older.respawn();
+    let line = younger.await_line("the dropped entries are kept as");
+    assert!(keys().all(|key| get(&younger, &key).is_none()));
     let path = line.split([' ', ':']).find(|it| it.ends_with(".unused")).unwrap();
-    assert_eq!(ringhold(&nodes[0], &["restore", path]).0, Some(0));
-    assert!(keys().any(|key| get(&nodes[2], &key).is_some()));
+    assert_eq!(ringhold(&younger, &["restore", path]).0, Some(0));
+    assert!(keys().all(|key| get(&younger, &key) == Some(key)));
 }
 
 /// The first node to restart fetches the map from the last one to die, and nobody can admit it.
