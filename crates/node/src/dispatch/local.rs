@@ -23,7 +23,7 @@ use ringhold_wire::resp::table::{CommandId, Traits};
 use super::hot_key_cache::LEASED_REPLY_LEN_MAX;
 use super::messaging::Outgoing;
 use super::pending::{Gated, Gates};
-use super::recording::Recorded;
+use super::recording::{Recorded, Resend};
 use super::route::{Footprint, RouteContext};
 use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::commands::http;
@@ -64,6 +64,8 @@ struct Executed<'a> {
     /// The options with which it can be sent to the next primary, if it is a client's request for
     /// one slot and all of it is in the input buffer.
     client: Option<ClientContext>,
+    /// For a transaction, the frame that repeats it there.
+    transaction: Option<&'a [u8]>,
 }
 
 impl RequestBatch {
@@ -107,8 +109,9 @@ impl RequestBatch {
         // Capture this first, because the command may change the namespace or protocol.
         let is_resendable = session.forwarded.is_none() && session.incoming.is_none();
         let client = (is_resendable && slots.len() == 1).then(|| ClientContext::of(session));
-        let executed =
-            Executed { idx, read, footprint, namespace, from: self.output.position(), client };
+        let frame = client.filter(|_| is_write).and_then(|_| self.transaction_frame(idx, session, slots[0]));
+        let (from, transaction) = (self.output.position(), frame.as_deref());
+        let executed = Executed { idx, read, footprint, namespace, from, client, transaction };
         access.begin_steps(slots.iter().copied());
         if let (&[slot], true) = (slots, is_write && self.requests[idx].has_tag) {
             self.execute_tagged((idx, slot), session, &mut access, ctx.node, ctx.now);
@@ -125,13 +128,7 @@ impl RequestBatch {
             slots.iter().for_each(|&slot| self.dirty.insert(ctx.shards.shard_of(slot)));
         }
         if let Some(outgoing) = outgoing.flatten() {
-            self.await_delivery(
-                read.connection,
-                executed.from,
-                (outgoing, slots),
-                &mut access,
-                ctx,
-            );
+            self.await_delivery(read.connection, from, (outgoing, slots), &mut access, ctx);
             return Ok(());
         } else if is_unanswered {
             return Ok(());
@@ -149,7 +146,7 @@ impl RequestBatch {
     /// Returns whether it did.
     fn record(
         &self,
-        Executed { idx, read, footprint, namespace, from, client }: Executed<'_>,
+        Executed { idx, read, footprint, namespace, from, client, transaction }: Executed<'_>,
         id: Option<RequestId>,
         session: &mut Session,
         access: &mut Access<'_>,
@@ -164,7 +161,8 @@ impl RequestBatch {
             let key = self.only_key(idx, session, ctx.node);
             client.is_some()
                 && ctx.view.map.has_records()
-                && !matches!(self.command_of(idx), Some((CommandId::Exec, _)))
+                && (transaction.is_some()
+                    || !matches!(self.command_of(idx), Some((CommandId::Exec, _))))
                 && access.read(slot, |shard| shard.will_wait(slot, namespace, key.as_slice()))
                 && (footprint.is_write || self.is_followed_by_write(idx, read, slot))
         };
@@ -185,7 +183,7 @@ impl RequestBatch {
     /// Holds back the reply until the state that it reveals, and its record, are committed.
     fn await_gates(
         &mut self,
-        Executed { idx, read, footprint, namespace, from, client }: Executed<'_>,
+        Executed { idx, read, footprint, namespace, from, client, transaction }: Executed<'_>,
         is_recorded: bool,
         session: &mut Session,
         access: &mut Access<'_>,
@@ -209,7 +207,9 @@ impl RequestBatch {
         let is_write = footprint.is_write;
         if let (&[(slot, gate)], Some(client)) = (&gates[..], client)
             && (is_recorded || !is_write)
-            && let Some(resend) = self.resend_of(idx, read, client, session)
+            && let Some(resend) = transaction
+                .map(|it| Resend::Frame(it.to_vec()))
+                .or_else(|| self.resend_of(idx, read, client, session))
         {
             let (primary, kind) = (ctx.view.me, self.ordering_kind(idx, session, is_write));
             let target = Target { primary, slot, kind, is_recorded, map: ctx.view.map.idx };

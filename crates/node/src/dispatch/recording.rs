@@ -3,6 +3,7 @@
 
 use std::ops::Range;
 
+use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::Admission;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::error::Fault;
@@ -18,18 +19,20 @@ use ringhold_shard::records::{Origin, RequestId, UNRECORDED, Verdict};
 use ringhold_types::id::{MapIdx, Member, NamespaceId, Seq};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
+use ringhold_wire::resp::table::Routing;
 
 use super::pending::Gated;
-use super::route::RouteContext;
+use super::route::{Footprint, RouteContext};
 use super::{ConnectionInput, RequestBatch, settlement};
 use crate::commands::BatchContext;
 use crate::routing::client_context::ClientContext;
 use crate::routing::cross_slot::message::Header;
+use crate::routing::cross_slot::program;
 use crate::routing::scripts;
-use crate::routing::split::{self, Kind};
-use crate::session::Session;
+use crate::routing::split::{self, Kind, Scope};
 use crate::session::reply_queue::Dependency;
 use crate::session::reply_queue::direct::Target;
+use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;
 
 /// Number of requests that are searched for a write behind a local read.
@@ -254,6 +257,46 @@ impl RequestBatch {
     #[inline]
     pub(super) fn next_id(&self, me: Member) -> RequestId {
         RequestId { origin: settlement::origin(me, self.worker), number: self.number_next }
+    }
+
+    /// Returns whether request `idx` is a client's batch of writes to several slots. Only as parts
+    /// does it get the records with which a deposed member can send it again.
+    #[inline]
+    pub(super) fn needs_records(
+        &self,
+        idx: usize,
+        session: &Session,
+        Footprint { scope, is_write }: Footprint<'_>,
+        View { map, .. }: &View,
+    ) -> bool {
+        is_write
+            && scope.slots().len() > 1
+            && session.forwarded.is_none()
+            && session.incoming.is_none()
+            && !session.is_cluster_view()
+            && map.has_records()
+            && self
+                .command_of(idx)
+                .is_some_and(|(id, _)| matches!(id.command().routing, Routing::PerSlot(_)))
+            && scope.slots().iter().any(|&slot| map.slot(slot).isr.len() > 1)
+    }
+
+    /// Returns the frame that runs the transaction which request `idx` ends on the next primary of
+    /// `slot`. Returns `None` if it needs anything else of this node.
+    pub(super) fn transaction_frame(
+        &self,
+        idx: usize,
+        session: &Session,
+        slot: Slot,
+    ) -> Option<Vec<u8>> {
+        let ProtocolState::Resp(resp) = &session.protocol else { return None };
+        let is_portable =
+            resp.queue.as_ref()?.iter().all(|(id, _)| id.is_keyed() && !id.runs_script())
+                && resp.watched.is_empty()
+                && !self.requests[idx].has_tag;
+        let (_, args) = self.command_of(idx).filter(|_| is_portable)?;
+        let request = program::request(slot, &Scope::Slot(slot), args, resp);
+        Some(ClientContext::of(session).frame_for(session, &request, false))
     }
 
     /// Returns whether a write to `slot` follows soon after request `idx`.

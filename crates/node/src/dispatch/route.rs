@@ -184,7 +184,9 @@ impl RequestBatch {
             return RouteOutcome::Held;
         }
         let sender_map = session.forwarded.map_or(MapIdx(0), |origin| origin.map);
-        let must_forward = is_behind || sender_map != MapIdx(0) && sender_map != ctx.view.map.idx;
+        let must_forward = is_behind
+            || self.needs_records(idx, session, footprint, ctx.view)
+            || sender_map != MapIdx(0) && sender_map != ctx.view.map.idx;
         let admission = match footprint.scope {
             Scope::Session => {
                 let access = &mut Access::each(ctx.shards);
