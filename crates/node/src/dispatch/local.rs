@@ -109,7 +109,9 @@ impl RequestBatch {
         // Capture this first, because the command may change the namespace or protocol.
         let is_resendable = session.forwarded.is_none() && session.incoming.is_none();
         let client = (is_resendable && slots.len() == 1).then(|| ClientContext::of(session));
-        let frame = client.filter(|_| is_write).and_then(|_| self.transaction_frame(idx, session, slots[0]));
+        let frame = client
+            .filter(|_| is_write)
+            .and_then(|_| self.transaction_frame(idx, session, slots[0]));
         let (from, transaction) = (self.output.position(), frame.as_deref());
         let executed = Executed { idx, read, footprint, namespace, from, client, transaction };
         access.begin_steps(slots.iter().copied());

@@ -73,6 +73,8 @@ pub(super) struct Received {
     /// Whether the peer has responded for the first time, and too late. It may have published
     /// messages before it knew of this member.
     pub(super) is_late_start: bool,
+    /// Whether the peer may have sent the records without knowing of a confirmed subscription.
+    pub(super) was_bypassed: bool,
     pub(super) records: Vec<Record>,
 }
 
@@ -90,6 +92,8 @@ pub(super) struct Link {
     sent_len: usize,
     /// The number of the chunk after the last one with a published message.
     messages_end: u64,
+    /// The same for any record that a reply may wait for.
+    awaited_end: u64,
     /// The number of the next chunk from the peer.
     expected: u64,
     /// The creation time of the newest acknowledged chunk.
@@ -99,6 +103,9 @@ pub(super) struct Link {
     /// passed.
     barriers: VecDeque<(u64, u64, Instant)>,
     is_down: bool,
+    /// The chunks that a reply has not waited for, until the peer has them and all its earlier
+    /// records have arrived.
+    bypassed_end: Option<u64>,
     /// Whether a frame must be sent even if there is no chunk to send.
     is_frame_due: bool,
     wants_ack: bool,
@@ -152,6 +159,9 @@ impl Link {
         record.encode(records);
         self.queued_len += records.len() - before;
         self.wants_ack |= !self.knows_interest(now);
+        if !matches!(record, Record::Omitted { .. }) {
+            self.awaited_end = self.end();
+        }
         if let Record::Publish { .. } | Record::Committed { .. } | Record::Dated { .. } = record {
             self.messages_end = self.end();
         }
@@ -175,12 +185,15 @@ impl Link {
         self.chunks = VecDeque::new();
         (self.queued_len, self.sent_count, self.sent_len) = (0, 0, 0);
         snapshot.for_each(|record| self.push(&record, now));
-        self.snapshot_len = self.queued_len;
+        (self.snapshot_len, self.bypassed_end) = (self.queued_len, Some(self.end()));
     }
 
     /// Makes `barrier` wait for the queued chunks. Returns false if there is nothing to wait for.
     pub(super) fn add_barrier(&mut self, barrier: u64, now: Instant) -> bool {
-        if self.is_down || self.chunks.is_empty() {
+        if self.is_down {
+            self.bypassed_end = Some(self.end());
+        }
+        if self.is_down || self.awaited_end <= self.first {
             return false;
         }
         self.barriers.push_back((barrier, self.end(), now.after(TIMEOUT)));
@@ -192,7 +205,9 @@ impl Link {
     pub(super) fn pop_barrier(&mut self, now: Instant) -> Option<u64> {
         let is_passed =
             |(_, end, until): &mut (u64, u64, Instant)| *end <= self.first || *until <= now;
-        self.barriers.pop_front_if(is_passed).map(|(barrier, ..)| barrier)
+        let (barrier, end, _) = self.barriers.pop_front_if(is_passed)?;
+        self.bypassed_end = self.bypassed_end.max((end > self.first).then_some(end));
+        Some(barrier)
     }
 
     /// Returns the time of the oldest unacknowledged chunk, unless the link is down.
@@ -276,6 +291,7 @@ impl Link {
         let mut received = Received {
             has_gap: self.expected < header.first,
             is_late_start: self.is_down && self.acked_at.is_none() && header.ack > self.first,
+            was_bypassed: self.bypassed_end.is_some(),
             records: Vec::new(),
         };
         let oldest = if without(Rule::LinkResend) { header.number } else { header.first };
@@ -296,6 +312,7 @@ impl Link {
         }
         if header.ack == self.first && header.end == self.expected {
             self.interest_known_until = self.acked_at.map(|at| at.after(INTEREST_LEASE));
+            self.bypassed_end.take_if(|end| *end <= self.first);
         }
         Ok(received)
     }

@@ -1,5 +1,6 @@
 //! The records that brokers exchange over their [links](super::link).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringhold_cluster::codec::encoded_enum;
@@ -80,6 +81,14 @@ pub(super) enum Record {
         replied_us: u64,
         message: Message,
     },
+    /// Stands for a message that has no subscriber at the recipient, as far as the sender knows. No
+    /// reply waits for it. Needs feature version 4.
+    Omitted {
+        /// The position in its slot, if it is the message of a transaction.
+        positions: BTreeMap<Slot, Position>,
+        /// Without the payload.
+        message: Message,
+    },
 }
 
 encoded_enum!(Record, "record" {
@@ -96,5 +105,6 @@ encoded_enum!(Record, "record" {
     10 => RedirectBroken { source, target },
     11 => Monitored { namespace, args },
     12 => Committed { slot, position, deadline_us, message },
-    13 => Dated { replied_us, message }
+    13 => Dated { replied_us, message },
+    14 => Omitted { positions, message }
 });

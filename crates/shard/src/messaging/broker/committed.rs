@@ -5,7 +5,7 @@
 //! then disconnects its subscribers instead. A plain `PUBLISH` keeps its order on its link, so it
 //! does that only if the message of a script may have overtaken it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ringhold_cluster::testing::coverage::mark;
@@ -45,8 +45,8 @@ impl Broker {
         }
         let mut awaited = Awaited::new();
         for (member, link) in &state.links {
-            awaited.extend((members.contains(member) || !link.has_synced()).then_some(*member));
             members.extend((!link.knows_interest(state.now)).then_some(*member));
+            awaited.extend((members.contains(member) || !link.has_synced()).then_some(*member));
         }
         state.published += messages.len() as u64;
         (Vec::from_iter(members), awaited)
@@ -73,6 +73,10 @@ impl Broker {
                     state.on_committed((slot, position), deadline_us, message, now);
                     continue;
                 }
+                if state.has_no_subscriber(member, message) {
+                    state.send_omitted(member, [(slot, position)].into(), message);
+                    continue;
+                }
                 let (deadline_us, message) =
                     match state.links.get(&member).is_some_and(Link::is_down) {
                         true => (None, Message { payload: Arc::default(), ..message.clone() }),
@@ -97,11 +101,30 @@ impl State {
         if !has_dates || message.kind == MessageKind::Event {
             return self.send(to, &Record::Publish { message });
         }
+        if self.has_no_subscriber(to, &message) {
+            return self.send_omitted(to, BTreeMap::new(), &message);
+        }
         let replied_us = match self.links.get(&to).is_some_and(Link::is_down) {
             true => now.unix_micros.saturating_sub(CLOCK_MARGIN_US),
             false => now.unix_micros + ARRIVAL_TIME_US,
         };
         self.send(to, &Record::Dated { replied_us, message });
+    }
+
+    /// Returns whether `member` had no subscriber for `message` when this node last heard from it.
+    fn has_no_subscriber(&self, member: Member, message: &Message) -> bool {
+        let mut known = self.topics.matching(message).flat_map(|it| &it.audience.remote);
+        self.links.get(&member).is_some_and(Link::has_synced) && known.all(|it| it.0 != member)
+    }
+
+    fn send_omitted(&mut self, to: Member, positions: BTreeMap<Slot, Position>, message: &Message) {
+        let message = Message { payload: Arc::default(), ..message.clone() };
+        self.send(to, &Record::Omitted { positions, message });
+    }
+
+    /// Makes the messages of `slot` up to `position` count as repeats.
+    pub(super) fn advance(&mut self, slot: Slot, position: Position) {
+        self.positions.entry(slot).and_modify(|it| *it = position.max(*it)).or_insert(position);
     }
 
     pub(super) fn on_dated(&mut self, replied_us: u64, message: &Message) {
@@ -123,7 +146,7 @@ impl State {
         if Some(position) <= last && deadline_us.is_some() {
             return mark("messaging.repeated");
         }
-        self.positions.insert(slot, last.map_or(position, |it| it.max(position)));
+        self.advance(slot, position);
         let Some(deadline_us) = deadline_us.filter(|it| now.unix_micros < *it) else {
             return self.report_gap(message);
         };
@@ -133,7 +156,7 @@ impl State {
     }
 
     /// Disconnects the subscribers of a message that they will not get.
-    fn report_gap(&mut self, message: &Message) {
+    pub(super) fn report_gap(&mut self, message: &Message) {
         for subscriber in self.topics.matching(message).flat_map(|it| &it.audience.local) {
             mark("messaging.late");
             self.delivery.disconnect(&subscriber.record, Disconnect::MessagesLost);

@@ -101,7 +101,12 @@ impl Broker {
         if received.has_gap || received.is_late_start {
             state.on_records_lost();
         }
-        received.records.into_iter().for_each(|record| state.apply(from, record, clients, now));
+        for record in received.records {
+            if let (Record::Omitted { message, .. }, true) = (&record, received.was_bypassed) {
+                state.report_gap(message);
+            }
+            state.apply(from, record, clients, now);
+        }
     }
 
     /// Runs the timers. Call it every 100 ms, with the current generation of the users.
@@ -229,6 +234,9 @@ impl State {
             }
             Record::Committed { slot, position, deadline_us, message } => {
                 self.on_committed((slot, position), deadline_us, &message, now);
+            }
+            Record::Omitted { positions, .. } => {
+                positions.into_iter().for_each(|(slot, position)| self.advance(slot, position));
             }
             Record::Dated { replied_us, message } => self.on_dated(replied_us, &message),
             Record::Events { version, classes } => {
