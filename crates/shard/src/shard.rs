@@ -293,7 +293,7 @@ impl ShardState {
                 shards_log2: geometry.shards.trailing_zeros(),
                 removed: Removed::default(),
                 removals: None,
-                deletions: deletions::Deletions::default(),
+                deletions: deletions::Deletions::new(geometry),
                 seed,
                 watches: Watches::default(),
                 leases: Leases::new(Arc::clone(budget)),
@@ -456,7 +456,7 @@ impl ShardState {
             replication.note_memory_pressure();
         }
         // A collection also goes when its last element does, which says nothing about other ones.
-        if is_delete && !is_collection && !self.log.deletions.has_overflowed {
+        if is_delete && !is_collection {
             self.note_deletion(key, now);
         }
         // Deleting a missing key must also end its fill lease, on every replica. The lease holder

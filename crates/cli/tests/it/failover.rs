@@ -3,6 +3,7 @@
 use ringhold_blackbox::clock::Clock;
 use ringhold_blackbox::cluster::Cluster;
 use ringhold_testkit::Client;
+use rustix::process::Signal;
 
 use crate::server::{EXE, three_nodes};
 
@@ -35,6 +36,18 @@ fn pipelines_on_a_surviving_node_run_exactly_once_through_a_kill() {
             assert_eq!((client.line(), client.bulk()), (format!(":{round}"), round.to_string()));
         }
     }
+}
+
+#[test]
+fn stalled_node_counts_no_error_for_the_requests_that_it_returns() {
+    let nodes = three_nodes(&[]);
+    let mut client = Client::connect(&nodes[0].resp);
+    let pipeline = String::from_iter((0..500).map(|idx| format!("SET k{idx} v\r\n")));
+    nodes[2].freeze();
+    client.check(&pipeline, &"+OK\r\n".repeat(500));
+    nodes[2].signal(Signal::CONT);
+    nodes[0].await_cluster(|cluster| cluster["degraded"] == 0);
+    assert!(!nodes[2].command("INFO errorstats").to_string().contains("INDOUBT"));
 }
 
 #[test]

@@ -104,6 +104,7 @@ fn first_node_that_accepted_writes_alone_returns_to_its_cluster() {
     let mut nodes = three_nodes();
     nodes[0].put("greeting", "hello");
     nodes[0].put("own", "overwritten");
+    nodes[0].command("MSET {own}a old {own}b old {own}c old {own}d old");
     for write in ["RPUSH {own}jobs job", "HSET {own}user name old", "SADD {own}session token"] {
         nodes[0].command(write);
     }
@@ -115,13 +116,25 @@ fn first_node_that_accepted_writes_alone_returns_to_its_cluster() {
         nodes[0].command(write);
     }
     nodes[0].command("HSET {own}user name new");
-    nodes[0].command("DEL {own}session");
+    for write in [
+        "SADD {own}session other",
+        "DEL {own}session",
+        "DEL {own}a",
+        "GETDEL {own}b",
+        "EXPIRE {own}c 0",
+        "SET {own}d new PX 1",
+    ] {
+        nodes[0].command(write);
+    }
+    eventually("the new value has expired", || {
+        nodes[0].command("GET {own}d").is_null() && nodes[0].command("DBSIZE") == 3
+    });
     nodes[1..].iter().for_each(|node| node.signal(Signal::CONT));
     nodes[0].await_line("drops its 3 entries");
     assert_eq!(await_one_cluster(&nodes), id);
     nodes[0].await_value("greeting", "hello");
     eventually("the old values are gone", || {
-        nodes[1].command("EXISTS own {own}user {own}session") == 0
+        nodes[1].command("EXISTS own {own}user {own}session {own}a {own}b {own}c {own}d") == 0
     });
     assert_eq!(nodes[1].command("LLEN {own}jobs"), 1);
     assert_eq!(nodes[0].metric("ringhold_merge_lost_entries_total"), 3);

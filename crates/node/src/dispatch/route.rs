@@ -200,14 +200,9 @@ impl RequestBatch {
             Scope::AllSlots if session.forwarded.is_some() => {
                 self.execute_keyless(idx, read, session, footprint.is_write, ctx)
             }
-            Scope::AllSlots if session.is_cluster_view() => {
-                // There is nowhere to redirect to. The next view leaves out a slot that has moved.
-                let admission = self.execute_keyless(idx, read, session, footprint.is_write, ctx);
-                admission.map_err(|it| match it {
-                    Admission::Elsewhere(_) | Admission::Held => Admission::Held,
-                    Admission::TooFewReplicas | Admission::Throttled => it,
-                })
-            }
+            Scope::AllSlots if session.is_cluster_view() => self
+                .execute_keyless(idx, read, session, footprint.is_write, ctx)
+                .map_err(without_redirect),
             Scope::AllSlots => Err(Admission::Elsewhere(None)),
             Scope::Slot(_) | Scope::Slots(_) => {
                 self.execute_locally(idx, read, session, footprint, ctx)
@@ -393,6 +388,15 @@ impl RequestBatch {
             | RequestKind::HandOver
             | RequestKind::HttpContinue => false,
         }
+    }
+}
+
+/// A command on all slots has nowhere to redirect to. The next view leaves out a slot that has
+/// moved.
+fn without_redirect(admission: Admission) -> Admission {
+    match admission {
+        Admission::Elsewhere(_) | Admission::Held => Admission::Held,
+        Admission::TooFewReplicas | Admission::Throttled => admission,
     }
 }
 

@@ -232,6 +232,7 @@ impl Session {
 }
 
 /// Formats faults in the protocol of one session.
+#[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
 pub(crate) struct SessionFormatter<'a> {
     /// The RESP version, or `None` for HTTP.
     protocol: Option<Protocol>,
@@ -239,6 +240,8 @@ pub(crate) struct SessionFormatter<'a> {
     has_leader: bool,
     /// Whether an unavailable slot is reported as loading. Nodes do not say that to each other.
     is_loading: bool,
+    /// Whether the request goes back to the member that sent it, so that no client sees a fault.
+    is_returned: bool,
     /// The number of later replies from which on an error may be followed by a write.
     followed_from: Option<usize>,
 }
@@ -256,6 +259,7 @@ impl<'a> SessionFormatter<'a> {
             node,
             has_leader,
             is_loading: session.is_client() && node.loading.is_active(),
+            is_returned: session.forwarded.is_some_and(|it| it.redirect_map.is_some()),
             followed_from: session.followed_from(),
         }
     }
@@ -267,6 +271,7 @@ impl<'a> SessionFormatter<'a> {
             node,
             has_leader: true,
             is_loading: false,
+            is_returned: false,
             followed_from: None,
         }
     }
@@ -298,7 +303,7 @@ impl ReplyFormatter for SessionFormatter<'_> {
 
     fn count(&self, fault: Fault) {
         // HTTP errors are counted when they are written.
-        if self.protocol.is_some() {
+        if self.protocol.is_some() && !self.is_returned {
             self.node.stats.add_error(self.text(fault));
         }
     }

@@ -6,6 +6,7 @@
 //! | A string | A string |
 //! | A hash | A hash, if it may be evicted |
 //! | Deleted | Any entry |
+//! | Expired or evicted | As for a string and a hash |
 //!
 //! Other collections stay, because one push to the wrong cluster must not cost a whole queue. So
 //! does an entry that is newer than the merge or, if it may not be evicted, than the dropped write.
@@ -16,6 +17,7 @@ use std::time::Duration;
 
 use ringhold_cluster::codec::Encode;
 use ringhold_node::commands::keys::internal::{ENTRY_BEFORE, HASH_BEFORE, STRING_BEFORE};
+use ringhold_shard::deletions::Reason;
 use ringhold_store::collection::Kind;
 use ringhold_store::entry::Eviction;
 use ringhold_types::entry::Version;
@@ -70,8 +72,8 @@ pub(super) fn invalidate(
             }
         }
     }
-    if old.shards.read_each().any(|it| it.deletions().has_overflowed) {
-        return Err(io::Error::other("clients deleted more keys here than the node has recorded"));
+    if old.shards.read_each().any(|it| it.deletions().has_overflowed()) {
+        return Err(io::Error::other("more keys were deleted here than the node has recorded"));
     }
     Ok(())
 }
@@ -79,12 +81,16 @@ pub(super) fn invalidate(
 /// Returns the writes to one shard, including those of expired entries that are still stored.
 fn dropped_writes(old: &Shared, idx: usize, namespace: NamespaceId) -> Vec<Dropped> {
     let shard = old.shards.read(idx);
-    let deletions = shard.deletions().keys.iter().filter(|((id, _), _)| *id == namespace);
-    let mut writes = Vec::from_iter(deletions.map(|((_, key), &version)| Dropped {
-        key: key.clone(),
-        class: ENTRY_BEFORE,
-        version,
-    }));
+    let mut writes = Vec::new();
+    for ((_, key, reason), &version) in
+        shard.deletions().keys.iter().filter(|it| it.0.0 == namespace)
+    {
+        let classes: &[u8] = match reason {
+            Reason::Requested => &[ENTRY_BEFORE],
+            Reason::Reclaimed => &[STRING_BEFORE, HASH_BEFORE],
+        };
+        writes.extend(classes.iter().map(|&class| Dropped { key: key.clone(), class, version }));
+    }
     for slot in shard.slots() {
         let mut cursor = Some(0);
         while let Some(from) = cursor {

@@ -10,6 +10,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use ringhold_cluster::map::Map;
+use ringhold_cluster::map::view::View;
 use ringhold_node::snapshot::file::ReadError;
 use ringhold_node::snapshot::load::{Load, LoadCounts, LoadError, LoadRequest, Purpose};
 use ringhold_node::snapshot::restart::{RestartStep, WarmRestart};
@@ -121,6 +122,7 @@ impl Task {
                     for id in self.needs_single.iter().filter(|_| !self.shared.shards.is_routed()) {
                         self.shared.node.layouts().note_needs_single(*id);
                     }
+                    let view = self.await_resync(view);
                     if let Err(error) = dir.remove_obsolete(&view, &self.incomplete) {
                         warn!("cannot remove an obsolete file from --snapshot-dir: {error}");
                     }
@@ -131,6 +133,16 @@ impl Task {
             }
             std::thread::park_timeout(POLL_PERIOD);
         }
+    }
+
+    /// Returns the view at the end of the node's resync. If a source fails before that, the
+    /// snapshot has the last copy of its slots.
+    fn await_resync(&self, mut view: Arc<View>) -> Arc<View> {
+        while view.map.retentions().contains_key(&view.me.node) && !self.is_canceled() {
+            std::thread::park_timeout(POLL_PERIOD);
+            view = self.shared.status.view().unwrap_or(view);
+        }
+        view
     }
 
     fn is_canceled(&self) -> bool {

@@ -67,6 +67,7 @@ impl Chunk {
 
 /// The new contents of a frame.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent findings")]
 pub(super) struct Received {
     /// Whether the peer has dropped records before these.
     pub(super) has_gap: bool,

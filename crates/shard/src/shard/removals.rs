@@ -14,6 +14,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::{Instant, Now, UnixTime};
 
+use super::deletions::Reason;
 use super::{Key, ShardLog, ShardState};
 use crate::diagnostics::{Cause, Finding, Removal};
 
@@ -126,6 +127,9 @@ impl ShardLog {
     pub(super) fn note_removal(&mut self, ns: NamespaceId, slot: Slot, key: &[u8], cause: Cause) {
         self.removed.expired += u64::from(cause == Cause::Expired);
         self.removed.evicted += u64::from(cause == Cause::Evicted);
+        if cause != Cause::Deleted {
+            self.deletions.note(ns, key, Reason::Reclaimed, self.now);
+        }
         let seed = &self.seed;
         if let Some(removals) = &mut self.removals {
             removals.note_key(ns, KeyHash { slot, hash: seed.hash(key) }, cause, self.now);

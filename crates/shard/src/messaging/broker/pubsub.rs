@@ -46,7 +46,8 @@ impl Broker {
                 awaited.push(*member);
             }
         }
-        targets.into_iter().for_each(|member| state.send_plain(member, message.clone(), now));
+        let copies = std::iter::repeat_n(message, targets.len());
+        targets.into_iter().zip(copies).for_each(|(to, copy)| state.send_plain(to, copy, now));
         state.published += 1;
         count
     }
