@@ -81,7 +81,7 @@ fn write_stream(args: &BackupArgs) -> anyhow::Result<(u64, u64)> {
     write(args, &mut File::from(out.as_fd().try_clone_to_owned()?))
 }
 
-fn write(args: &BackupArgs, out: &mut dyn Write) -> anyhow::Result<(u64, u64)> {
+fn write(args: &BackupArgs, out: &mut dyn backup::Destination) -> anyhow::Result<(u64, u64)> {
     let client = connect(&args.client)?;
     let cluster: &dyn Transport = &client;
     let mut manifest: Manifest = cluster.json(&Request::Manifest { has_users: args.users })?;
@@ -89,6 +89,11 @@ fn write(args: &BackupArgs, out: &mut dyn Write) -> anyhow::Result<(u64, u64)> {
         manifest.namespaces.retain(|it| it["name"] == name);
     }
     ensure!(!manifest.namespaces.is_empty(), "no such namespace: see `ringhold ns list`");
+    if !manifest.atomic {
+        print_stderr(
+            "warning: a node runs an older release, so the backup can hold part of a transaction",
+        );
+    }
     let total = manifest.namespaces.iter().filter_map(|it| entry_count(&client, it)).sum();
     let mut progress = Progress::start("backing up", total)?;
     Ok(backup::write(cluster, &manifest, out, &mut |done| progress.set(done))?)

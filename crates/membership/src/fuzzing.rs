@@ -76,6 +76,7 @@ pub fn effects(bytes: &[u8]) -> bool {
             Effect::Collection(effect) => writer.collection(&effect),
             Effect::Patch(effect) => writer.patch(&effect),
             Effect::ClientRecord { id, reply } => writer.client_record(id, reply),
+            Effect::Staging(bytes) => writer.staging(bytes),
             Effect::Transition(bytes) => writer.transition(bytes),
             Effect::Record(record) => writer.record(record),
             Effect::Reserve { namespace, entries } => writer.reserve(namespace, entries),

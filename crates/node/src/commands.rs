@@ -224,7 +224,7 @@ fn validate_and_run(
     }
     Ok(match id {
         CommandId::Quit => Disposition::Close,
-        CommandId::Sync => Disposition::HandOver,
+        CommandId::Sync | CommandId::DumpDb => Disposition::HandOver,
         _ => Disposition::Open,
     })
 }

@@ -13,6 +13,7 @@
 pub mod auth;
 pub mod commands;
 mod coordinator;
+pub mod cuts;
 pub mod dispatch;
 pub mod functions;
 pub mod layout;

@@ -496,6 +496,12 @@ impl Session {
         self.forwarded.is_none() && !self.record().is_some_and(|record| record.is_internal())
     }
 
+    /// Takes the request with which a RESP connection is handed over.
+    pub fn take_rdb_request(&mut self) -> Option<Box<resp::RdbRequest>> {
+        let ProtocolState::Resp(resp) = &mut self.protocol else { return None };
+        resp.rdb_request.take()
+    }
+
     /// Returns whether the client has authenticated, or need not.
     #[must_use]
     pub fn is_authenticated(&self, node: &NodeState) -> bool {

@@ -21,6 +21,7 @@ use ringhold_types::time::{Duration, Now};
 use ringhold_wire::resp::table::{COMMANDS, CommandId};
 
 use crate::auth::Users;
+use crate::cuts::Cuts;
 use crate::functions::Functions;
 use crate::layout::Layouts;
 use crate::load::Load;
@@ -96,6 +97,8 @@ pub struct NodeState {
     pub latest_view: LatestView,
     /// Whether entries are being loaded from a file.
     pub loading: Loading,
+    /// The backups that are being read.
+    pub cuts: Cuts,
 }
 
 /// The latest view of the cluster, for reporting. Whether a request is served depends on each
@@ -175,6 +178,8 @@ pub struct Tunables {
     pub idle_timeout_ms: AtomicU64,
     /// Time for which a request waits for a failover, in milliseconds.
     pub failover_timeout_ms: AtomicU64,
+    /// The index of the value of `rdb-format` among those that it accepts.
+    pub rdb_format: AtomicU64,
     /// Maximum number of concurrent connections.
     pub connections_max: AtomicUsize,
     /// The Redis settings `maxmemory-samples` and `maxmemory-eviction-tenacity`. They are stored so
@@ -190,6 +195,7 @@ impl Tunables {
     pub fn new(idle_timeout_ms: u64, connections_max: usize) -> Self {
         Self {
             idle_timeout_ms: AtomicU64::new(idle_timeout_ms),
+            rdb_format: AtomicU64::new(0),
             failover_timeout_ms: AtomicU64::new(FAILOVER_TIMEOUT_DEFAULT.as_secs() * 1000),
             connections_max: AtomicUsize::new(connections_max),
             eviction_hints: [AtomicU64::new(5), AtomicU64::new(10)],
@@ -333,6 +339,7 @@ impl NodeState {
             process: Process::default(),
             latest_view: LatestView::default(),
             loading: Loading::default(),
+            cuts: Cuts::default(),
         }
     }
 

@@ -168,8 +168,8 @@ async fn serve_connection(
     unauthenticated: &Unauthenticated,
     watcher: Watcher,
 ) {
-    if connection.wants_snapshot {
-        return rdb_stream::serve(connection, &state.local).await;
+    if let Some(request) = connection.rdb_request.clone() {
+        return rdb_stream::serve(connection, &request, state).await;
     }
     let HandedOver { admission, is_authenticated, .. } = connection;
     let caller =

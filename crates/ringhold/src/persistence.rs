@@ -20,7 +20,7 @@ pub(crate) use loader::Loader;
 use ringhold_cluster::map::node::NodeState;
 use ringhold_cluster::map::view::View;
 pub use ringhold_node::snapshot::file::{Block, FileReader, FileWriter, SavedNamespace};
-pub use ringhold_node::snapshot::page::{Page, Part};
+pub use ringhold_node::snapshot::page::{Page, Part, Parts};
 use ringhold_node::snapshot::save::FinalState;
 use ringhold_types::size::ByteSize;
 use ringhold_types::time::Instant;

@@ -184,6 +184,11 @@ impl ClientRecord {
         self.id == 0
     }
 
+    /// Returns whether the client has a socket of its own, unlike commands over HTTP or in process.
+    pub const fn has_socket(&self) -> bool {
+        self.descriptor >= 0
+    }
+
     /// Creates the record of a newly accepted connection.
     #[must_use]
     pub fn new(

@@ -16,5 +16,5 @@ mod shard;
 pub use shard::{
     Key, Removed, SavedSlot, ShardState, access, client_records, collections, content_types,
     deletions, effect, fill_leases, intents, invalidation, locks, member, observer, prefetch,
-    receipts, records, slot_walk, testing, transaction, watch,
+    receipts, records, slot_walk, staging, testing, transaction, watch,
 };

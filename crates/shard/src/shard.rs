@@ -30,6 +30,7 @@ mod removals;
 mod replicated;
 pub mod slot_walk;
 mod snapshots;
+pub mod staging;
 pub mod testing;
 pub mod transaction;
 pub mod watch;
@@ -119,6 +120,7 @@ struct ShardLog {
     delegated: delegation::DelegatedReplies,
     client_records: ClientRecords,
     intents: intents::Intents,
+    staging: staging::Staging,
     /// `Some` while the shard takes part in a transaction.
     participation: Option<transaction::Participation>,
     /// Recent changes for near cache invalidation, or `None` if no client is requesting them.
@@ -303,6 +305,7 @@ impl ShardState {
                 delegated: delegation::DelegatedReplies::default(),
                 client_records: ClientRecords::default(),
                 intents: intents::Intents::default(),
+                staging: staging::Staging::default(),
                 participation: None,
                 marks: None,
                 last_transfer_id: 0,
@@ -731,6 +734,7 @@ impl ShardState {
         self.log.receipts.tick(&self.store, &self.log.mode, now);
         self.trim_records();
         self.log.intents.tick(now.instant);
+        self.log.staging.tick(&self.store, now.instant);
         self.tick_publications(now);
         self.log.client_records.tick(&self.store, &self.log.mode, now);
         self.log.marks.take_if(|marks| marks.is_idle(now.instant));

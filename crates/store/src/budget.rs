@@ -256,7 +256,7 @@ pub struct Budget {
     pub(crate) weights: PerShard,
     pub(crate) quotas: Accounts,
     /// Bytes that [captures](crate::shard::capture) have copied. Not included in `used`.
-    pub(crate) captured: AtomicU64,
+    pub(crate) captured: CaptureTotals,
     /// Minimum and maximum limit that this geometry supports, in bytes.
     limits: (u64, u64),
     /// Fault injection: the nth charge from now fails even if memory is free. 0 disables it.
@@ -289,7 +289,7 @@ impl Budget {
             backup_bytes: PerShard::new(geometry.shards, 0),
             weights: PerShard::new(geometry.shards, geometry.slots_per_shard() as u64),
             quotas: Accounts::new(geometry.shards),
-            captured: AtomicU64::new(0),
+            captured: CaptureTotals::default(),
             limits: (min, Geometry::limit_max(shards, seg_len)),
             #[cfg(test)]
             fail_countdown: AtomicU64::new(0),
@@ -596,4 +596,15 @@ impl Budget {
         let raised = |used: u64| used.checked_add(bytes).filter(|&sum| sum <= ceiling);
         self.used.fetch_update(Relaxed, Relaxed, raised).is_ok()
     }
+}
+
+/// The sums over the [accounts](crate::shard::capture::Account) of a node. They have their own
+/// cache line, which every batch reads.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+pub(crate) struct CaptureTotals {
+    pub(crate) len: AtomicU64,
+    pub(crate) account_count: AtomicU64,
+    /// The monotonic time until which writes wait, in nanoseconds.
+    pub(crate) backlog_until: AtomicU64,
 }

@@ -92,6 +92,11 @@ impl Collection {
         collection
     }
 
+    /// Applies `more`, which must have the same type, to a collection that is not stored yet.
+    pub fn extend(&mut self, more: Delta<'_>) {
+        self.apply(more, &mut Garbage::default());
+    }
+
     /// Returns the type of the collection.
     #[must_use]
     pub fn kind(&self) -> Kind {

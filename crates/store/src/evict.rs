@@ -586,12 +586,7 @@ impl NamespaceStore {
         let entry = self.entry(table_entry);
         let (len, deadline) = (entry.item.len(), entry.item.hard());
         if !context.captures.is_empty() {
-            context.captures.preserve(
-                (self.ns, key_hash),
-                entry.key(),
-                Some(entry),
-                Intent::Replace,
-            );
+            context.captures.preserve(self.ns, key_hash.slot, entry, Intent::Replace);
         }
         log.append(self.ns, key_hash.slot, change(entry.key()));
         self.record_deadline(table_idx, deadline, None);

@@ -225,7 +225,7 @@ impl Shard {
     pub fn clear(&mut self, ns: NamespaceId, slot: Slot, log: &mut impl Log) {
         let table_idx = self.normal.table_idx(slot);
         log.append(ns, slot, crate::entry::Change::Clear);
-        self.normal.captures.cancel(|other_ns, other| (other_ns, other) == (ns, slot));
+        self.detach_captures(Some(ns), slot);
         let Some(store) = self.stores.iter_mut().find(|store| store.ns == ns) else { return };
         store.estimator.iter_mut().for_each(|estimator| estimator.drop_slot(slot));
         if store.tables[table_idx].len() == 0 {
@@ -455,7 +455,7 @@ impl Shard {
     /// Drops all data of a namespace without logging any change. Returns true if the namespace had
     /// storage in this shard.
     pub fn drop_namespace(&mut self, ns: NamespaceId) -> bool {
-        self.normal.captures.cancel(|other, _| other == ns);
+        self.normal.captures.cancel(ns);
         self.protected.retain(|(other, _)| *other != ns);
         let Some(at) = self.stores.iter().position(|store| store.ns == ns) else { return false };
         let store = self.stores.swap_remove(at);

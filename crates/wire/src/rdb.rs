@@ -16,6 +16,7 @@ pub mod encode;
 pub mod file;
 pub mod libraries;
 mod reader;
+pub mod split;
 mod stream;
 pub mod sync;
 mod template;

@@ -66,9 +66,9 @@ pub(crate) fn run(args: &RestoreArgs) -> anyhow::Result<Exit> {
     let restore = Restore { cluster: &connect(&args.client)?, file: &file, contents: &contents };
     prepare(restore, args).context("no entry was restored")?;
     let mut progress = Progress::start("restoring", file.metadata()?.len())?;
-    let restored = restore.entries(&mut |done| progress.set(done)).context(
-        "the restore is incomplete, as large values may be (repeat it with --overwrite)",
-    )?;
+    let restored = restore
+        .entries(&mut |done| progress.set(done))
+        .context("the restore is incomplete (repeat it with --overwrite)")?;
     drop(progress);
     report_restored(&restored, &args.client)?;
     if args.users {

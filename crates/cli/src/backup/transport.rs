@@ -1,5 +1,6 @@
 //! Sends the requests of a backup or a restore over HTTP.
 
+use ringhold::persistence::Parts;
 use ringhold::persistence::backup::{BackupError, NamespaceRequest, Request, Response, Transport};
 use serde_json::{Value, json};
 
@@ -34,6 +35,13 @@ fn send(client: &Client, request: &Request) -> anyhow::Result<Response> {
                 result => result,
             };
         }
+        Request::ReadCut { only, cursor } => {
+            let given = [("namespace", only), ("cursor", cursor)].into_iter();
+            let query = Vec::from_iter(
+                given.filter_map(|(name, it)| Some(format!("{name}={}", encoded(it.as_ref()?)))),
+            );
+            return send("GET", &format!("/v1/cluster/backup?{}", query.join("&")), &[]);
+        }
         Request::ApplyManifest(json) => return send("POST", MANIFEST, json),
         Request::Namespace(name, request) => (format!("/v1/ns/{}", encoded(name)), request),
     };
@@ -48,9 +56,14 @@ fn send(client: &Client, request: &Request) -> anyhow::Result<Response> {
         NamespaceRequest::Read(Some(cursor)) => {
             send("GET", &format!("{path}/backup?cursor={}", encoded(cursor)), &[])
         }
-        NamespaceRequest::Write { pages, is_refill } => {
-            let query = if *is_refill { "?refill=true" } else { "" };
-            send("POST", &format!("{path}/backup{query}"), pages)
+        NamespaceRequest::Write { pages, parts, is_refill } => {
+            let parts = parts.map(|Parts { first, is_last }| {
+                format!("part={}.{}&last={is_last}", first.value, first.number)
+            });
+            let query = Vec::from_iter(
+                is_refill.then_some("refill=true").into_iter().chain(parts.as_deref()),
+            );
+            send("POST", format!("{path}/backup?{}", query.join("&")).trim_end_matches('?'), pages)
         }
     }
 }

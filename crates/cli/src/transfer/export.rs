@@ -6,15 +6,19 @@ use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use ringhold_wire::rdb::file::Entry;
-use ringhold_wire::rdb::writer::{Format, Writer};
+use ringhold_wire::rdb::writer::{Format, Writer, crashes_older_servers};
 use tempfile::NamedTempFile;
 
-use super::connection::{field, number};
+use super::connection::{Connection, field, number};
 use super::dialer::{Server, is_url};
+use super::download::download;
+use super::file::DataFile;
 use super::flags::{ExportArgs, FileFormat};
 use super::importer::Importer;
 use super::key_sets::KeySet;
 use super::pacer::{Pacer, catch_signals, now};
+use super::report::Skip;
+use super::scan::Reader;
 use super::servers::Servers;
 use super::target::{Clock, Target};
 use super::{Job, Sink};
@@ -29,12 +33,13 @@ pub(crate) fn run(args: &ExportArgs) -> anyhow::Result<Exit> {
     let (server, ringhold) = (server.transpose()?, Server::of_ringhold(&args.ringhold)?);
     let copy =
         args.copy.with_databases(ringhold.database, server.as_ref().and_then(|it| it.database))?;
-    let (source, (_, info)) = (Servers::discover(&ringhold)?, ringhold.connect()?);
+    let (source, (mut connection, info)) = (Servers::discover(&ringhold)?, ringhold.connect()?);
     let pacer = Pacer::new(&copy, catch_signals()?);
     let mut job = Job::new(copy, pacer, "exported");
     let count = number(&info, "ringhold_named_namespaces").unwrap_or(0);
     job.report.warn("namespaces that are not databases, which only `ringhold backup` saves", count);
-    let Some(server) = server else { return to_file(args, &source, job, Clock::of(&info)) };
+    select_permitted(&mut connection, &mut job)?;
+    let Some(server) = server else { return to_file(args, &ringhold, job, Clock::of(&info)) };
     ensure!(args.format.is_none(), "--format applies to files: leave it out for a server");
     let target = Target::connect(&server)?;
     ensure!(
@@ -56,6 +61,53 @@ pub(crate) fn run(args: &ExportArgs) -> anyhow::Result<Exit> {
     importer.job.conclude(result.context(INCOMPLETE), &mut std::io::stdout())
 }
 
+/// Selects the databases that the user may read, unless the command line names some.
+fn select_permitted(connection: &mut Connection, job: &mut Job) -> anyhow::Result<()> {
+    if !job.args.databases.is_empty() {
+        return Ok(());
+    }
+    for pair @ (database, _) in job.args.database_pairs() {
+        let selected = connection.request(&[b"SELECT", database.to_string().as_bytes()])?;
+        let is_denied = database > 0 && selected.has_code(&["NOPERM", "ERR"])
+            || connection.request(&[b"SCAN", b"0", b"COUNT", b"1"])?.has_code(&["NOPERM"]);
+        job.args.databases.extend((!is_denied).then_some(pair));
+        job.report.warn("databases that the user may not read", is_denied.into());
+    }
+    ensure!(!job.args.databases.is_empty(), "the user may read no database: give it ~* +@read");
+    Ok(())
+}
+
+/// The contents of Ringhold for a file. They can be read more than once.
+struct Source<'a> {
+    ringhold: &'a Server,
+    /// It follows a failover, which a new connection to the first node would not.
+    reader: Reader,
+    /// The keys as of one moment, unless Ringhold could not send that.
+    state: Option<DataFile>,
+}
+
+impl Source<'_> {
+    fn read(&mut self, sink: &mut FileSink) -> anyhow::Result<()> {
+        match &self.state {
+            Some(state) => {
+                self.reader.read_libraries(sink).and_then(|()| state.read_snapshot(sink))
+            }
+            None => read_key_by_key(self.ringhold, sink),
+        }
+    }
+}
+
+/// Reads each key at its own moment, which gives one state only if no client writes meanwhile.
+fn read_key_by_key(ringhold: &Server, sink: &mut FileSink) -> anyhow::Result<()> {
+    let mut origin = Target::connect(ringhold)?;
+    Servers::discover(ringhold)?.read(sink)?;
+    let what = "writes during an export key by key (stop the writers, or upgrade the nodes and give \
+                the user ~* +dumpdb)";
+    let Job { pacer, report, .. } = &mut sink.job;
+    report.lose(what, origin.other_writes(pacer)?.unwrap_or(0));
+    Ok(())
+}
+
 /// Reports why the server may differ from Ringhold, which matters when it is the way back.
 fn report_differences(origin: &mut Target, importer: &mut Importer) -> anyhow::Result<()> {
     let Importer { target, job: Job { args, pacer, report }, .. } = importer;
@@ -74,8 +126,13 @@ fn report_differences(origin: &mut Target, importer: &mut Importer) -> anyhow::R
     Ok(())
 }
 
-/// Writes a temporary file first, so that a failure leaves no partial file.
-fn to_file(args: &ExportArgs, source: &Servers, job: Job, clock: Clock) -> anyhow::Result<Exit> {
+/// Writes a temporary file first, so that an incomplete export replaces nothing.
+fn to_file(
+    args: &ExportArgs,
+    ringhold: &Server,
+    mut job: Job,
+    clock: Clock,
+) -> anyhow::Result<Exit> {
     job.args.check_distinct_targets()?;
     let path = Path::new(&args.target);
     let is_stream = args.target == "-" || path.metadata().is_ok_and(|it| !it.is_file());
@@ -92,18 +149,31 @@ fn to_file(args: &ExportArgs, source: &Servers, job: Job, clock: Clock) -> anyho
         FileFormat::Redis74 => Format::Redis74,
         FileFormat::Valkey9 => Format::Valkey9,
     });
-    let mut sink = FileSink::new(job, clock, temporary.reopen()?, format);
+    let reader = Reader::connect(ringhold, clock.unix_ms())?;
+    let state =
+        download(ringhold, &mut job, tempfile::tempfile_in(&directory)?).context(INCOMPLETE)?;
+    let mut source = Source { ringhold, reader, state };
+    let new_sink = |job, format| {
+        anyhow::Ok(FileSink {
+            is_forced: args.force,
+            ..FileSink::new(job, clock, temporary.reopen()?, format)
+        })
+    };
+    let mut sink = new_sink(job, format)?;
     let mut result = source.read(&mut sink);
-    if sink.needs_field_ttls() {
-        sink = FileSink::new(sink.job, clock, temporary.reopen()?, Some(Format::Valkey9));
+    if let Some(why) = sink.valkey_reason {
+        sink = new_sink(sink.job, Some(Format::Valkey9))?;
         sink.job.report.restart();
-        sink.job
-            .report
-            .warn("files in the format of Valkey 9, since hash fields have TTLs (see --format)", 1);
+        sink.job.report.warn(why, 1);
         result = sink.file.set_len(0).map_err(Into::into).and_then(|()| source.read(&mut sink));
     }
     let (job, finished) = sink.finish();
     let result = result.and(finished).and_then(|mut file| {
+        ensure!(
+            args.force || !job.report.has_failures(),
+            "{} was not written (--force writes it all the same)",
+            path.display()
+        );
         file.rewind()?;
         match args.target.as_str() {
             "-" => std::io::copy(&mut file, &mut std::io::stdout()).map(drop),
@@ -122,8 +192,11 @@ struct FileSink {
     clock: Clock,
     file: File,
     writer: Writer,
-    /// Whether the user has left the choice of the format open.
-    is_automatic: bool,
+    /// `None` if the user has left the choice open.
+    format: Option<Format>,
+    /// Why the file must then be written again in the format of Valkey.
+    valkey_reason: Option<&'static str>,
+    is_forced: bool,
     buffer: Vec<u8>,
     /// `SCAN` may repeat a key, and a server refuses a file that does.
     written: KeySet,
@@ -134,13 +207,15 @@ impl FileSink {
         let mut buffer = Vec::new();
         let mut writer = Writer::new(format.unwrap_or_default(), &mut buffer);
         writer.property("ctime", (clock.unix_ms() / 1000).to_string().as_bytes(), &mut buffer);
-        let (is_automatic, written) = (format.is_none(), KeySet::default());
-        Self { job, clock, file, writer, is_automatic, buffer, written }
+        let (valkey_reason, is_forced, written) = Default::default();
+        Self { job, clock, file, writer, format, valkey_reason, is_forced, buffer, written }
     }
 
-    /// Returns whether the file must be written again in a format that has TTLs of fields.
-    fn needs_field_ttls(&self) -> bool {
-        self.is_automatic && self.writer.dropped_ttl_count() > 0
+    /// Ends the attempt if another may choose the format of Valkey.
+    fn prefer_valkey(&mut self, reason: &'static str) -> anyhow::Result<()> {
+        self.valkey_reason = self.format.is_none().then_some(reason);
+        ensure!(self.valkey_reason.is_none(), reason);
+        Ok(())
     }
 
     fn finish(mut self) -> (Job, anyhow::Result<File>) {
@@ -166,9 +241,22 @@ impl Sink for FileSink {
         if !self.written.insert(database, &entry.key) {
             return Ok(());
         }
-        let outcome = self.writer.entry(&Entry { database, ..entry.clone() }, &mut self.buffer);
-        self.job.report.record(entry.database, &entry.key, outcome.map_err(Into::into));
-        ensure!(!self.needs_field_ttls(), "the format lacks the TTLs of hash fields");
+        let dropped_count = self.writer.dropped_ttl_count();
+        let written = self.writer.entry(&Entry { database, ..entry.clone() }, &mut self.buffer);
+        let mut obstacle = crashes_older_servers(entry.value).then_some(
+            "the length of a stream value crashes Redis 7.0 and Valkey 9.0 (use --force for a later server)",
+        );
+        if self.writer.dropped_ttl_count() > dropped_count {
+            self.prefer_valkey(
+                "files in the format of Valkey 9, since hash fields have TTLs (see --format)",
+            )?;
+            obstacle = Some("the format lacks the TTLs of hash fields");
+        }
+        let outcome = match obstacle.filter(|_| !self.is_forced) {
+            Some(why) => Err(Skip::Failed(why.to_owned())),
+            None => written.map_err(Into::into),
+        };
+        self.job.report.record(entry.database, &entry.key, outcome);
         if self.buffer.len() >= BUFFER_LEN {
             self.file
                 .write_all(&std::mem::take(&mut self.buffer))
@@ -179,6 +267,12 @@ impl Sink for FileSink {
     }
 
     fn add_library(&mut self, code: &[u8]) -> anyhow::Result<()> {
+        if !self.format.unwrap_or_default().loads_library(code) && !self.is_forced {
+            self.prefer_valkey("files in the format of Valkey 9, since a library uses `server`")?;
+            let name = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
+            let why = "a library uses `server`, which Redis lacks (use `redis` in it)";
+            self.job.report.record(0, name, Err(Skip::Failed(why.to_owned())));
+        }
         self.writer.library(code, &mut self.buffer);
         self.job.report.count("function_libraries", 1);
         Ok(())

@@ -38,9 +38,12 @@ pub(crate) struct ExportArgs {
     /// server
     pub(super) target: String,
     /// The servers that must load the file [default: redis-7.0, or valkey-9 if a hash field has a
-    /// TTL]
+    /// TTL or a library uses `server`]
     #[arg(long, value_name = "NAME")]
     pub(super) format: Option<FileFormat>,
+    /// Write the file even if it is incomplete, or some servers of the format cannot load it
+    #[arg(long)]
+    pub(super) force: bool,
     #[command(flatten)]
     pub(super) copy: CopyArgs,
     #[command(flatten)]
@@ -70,7 +73,7 @@ pub(super) struct CopyArgs {
     pub(super) replace: bool,
     /// Copy only this database, optionally into another one; repeatable [default: all]
     #[arg(long = "db", value_name = "FROM[:TO]", value_parser = parse_databases)]
-    databases: Vec<(u64, u64)>,
+    pub(super) databases: Vec<(u64, u64)>,
     /// Maximum keys per second
     #[arg(long, value_name = "KEYS")]
     pub(super) rate: Option<NonZeroU64>,

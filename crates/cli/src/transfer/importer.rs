@@ -12,7 +12,7 @@ use super::connection::{Reply, encoded, field};
 use super::pacer::now;
 use super::report::Skip;
 use super::target::Target;
-use super::{Job, Sink, pieces};
+use super::{Job, Sink, parts, pieces};
 
 /// A batch is sent once it has this many keys or bytes.
 const BATCH_KEYS_MAX: usize = 512;
@@ -115,7 +115,7 @@ impl Importer {
             }
             Ok(Plan::Pieces(kind)) => {
                 self.flush()?;
-                let outcome = pieces::write(entry, kind, self)?;
+                let outcome = self.write_large(entry, kind)?;
                 self.job.report.record(entry.database, &entry.key, outcome);
             }
         }
@@ -127,6 +127,16 @@ impl Importer {
             self.flush()?;
         }
         due.map_or(Ok(()), |due| self.job.pacer.wait_until(due)).map(Ok)
+    }
+
+    fn write_large(&mut self, entry: &Entry<'_>, kind: Kind) -> anyhow::Result<Result<(), Skip>> {
+        if self.target.is_ringhold() {
+            if let Some(outcome) = parts::write(entry, self)? {
+                return Ok(outcome);
+            }
+            self.job.report.warn("keys that clients could see in part (upgrade the nodes)", 1);
+        }
+        pieces::write(entry, kind, self)
     }
 
     /// Selects a database of the target. The first time, this deletes its partial keys.

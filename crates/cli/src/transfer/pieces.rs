@@ -1,4 +1,5 @@
-//! Writes a collection that is too large for one `RESTORE` with ordinary commands.
+//! Writes a collection that is too large for one `RESTORE` with ordinary commands, to a server
+//! that takes no [parts](super::parts).
 //!
 //! The collection is built in place, because a cluster cannot rename one of that size. Meanwhile
 //! its name is in the set [`UNFINISHED`], so that a later import does not keep a partial copy.
@@ -21,12 +22,12 @@ const PIECE_LEN: usize = 64 * 1024;
 /// The bytes that each argument counts in addition to its own.
 const ARG_OVERHEAD_LEN: usize = 16;
 /// Maximum number of times that one collection is begun.
-const ATTEMPTS_MAX: usize = 5;
+pub(super) const ATTEMPTS_MAX: usize = 5;
 /// The error allowed for in the estimate of the node's time.
 const CLOCK_MARGIN_MS: i64 = 5000;
 
 /// The reason why an attempt ended early.
-enum Stop {
+pub(super) enum Stop {
     Skipped(Skip),
     /// The state of the key is unknown, so it must be written again from the start.
     InDoubt(String),

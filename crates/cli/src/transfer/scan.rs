@@ -123,7 +123,7 @@ impl Reader {
         server.report_reset_slots(&pacer, report)
     }
 
-    fn read_libraries(&mut self, sink: &mut dyn Sink) -> anyhow::Result<()> {
+    pub(super) fn read_libraries(&mut self, sink: &mut dyn Sink) -> anyhow::Result<()> {
         let count =
             super::connection::number(&self.server.info, "number_of_libraries").unwrap_or(0);
         if count == 0 {
@@ -131,7 +131,7 @@ impl Reader {
         }
         let list = self.server.request(&[b"FUNCTION", b"LIST", b"WITHCODE"], &sink.job().pacer)?;
         if let Reply::Error(_) = list {
-            sink.job().report.warn("function libraries not copied (allow FUNCTION LIST)", count);
+            sink.job().report.lose("function libraries not copied (allow FUNCTION LIST)", count);
         }
         let codes = list.elements().iter().filter_map(|it| it.property("library_code")?.bytes());
         codes.into_iter().try_for_each(|code| sink.add_library(code))

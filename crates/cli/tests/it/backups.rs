@@ -53,7 +53,7 @@ fn backup_role_only_reads_and_is_audited() {
     };
     let (code, text) = run(&["backup", &file]);
     assert_eq!(code, Some(0), "{text}");
-    assert!(node.await_line("audit: GET /v1/ns/default/backup").contains("cron"));
+    assert!(node.await_line("audit: GET /v1/cluster/backup").contains("cron"));
     let complete = fs::read(&file).unwrap();
     for args in [
         &["backup", &file, "--users"][..],

@@ -7,6 +7,7 @@ mod addresses;
 mod backups;
 mod balancer;
 mod cluster;
+mod copies;
 mod dev;
 mod disks;
 mod drain;

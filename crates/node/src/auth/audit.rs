@@ -54,6 +54,7 @@ pub(crate) fn may_be_audited(id: CommandId) -> bool {
             | CommandId::FlushDb
             | CommandId::SwapDb
             | CommandId::Sync
+            | CommandId::DumpDb
             | CommandId::Monitor
             | CommandId::Save
             | CommandId::BgSave
@@ -75,7 +76,7 @@ pub(crate) fn record_command(
         || command.name == "acl|log" && args.is(2, "reset");
     if !(is_administrative(command)
         || is_destructive
-        || matches!(id, CommandId::Monitor | CommandId::Sync))
+        || matches!(id, CommandId::Monitor | CommandId::Sync | CommandId::DumpDb))
     {
         return;
     }

@@ -300,6 +300,11 @@ fn each_target<'a>(
                 check(Target::AllKeys(id, KeyAccess::Write))
             })
         }
+        CommandId::DumpDb => {
+            let named = args.from(1).values().flat_map(parse_database);
+            let mut all = named.chain((args.len() == 1).then_some(namespace));
+            all.try_for_each(|id| check(Target::AllKeys(id, KeyAccess::Read)))
+        }
         CommandId::Sync => (0..DATABASES)
             .try_for_each(|id| check(Target::AllKeys(NamespaceId(id), KeyAccess::Read))),
         CommandId::Scan | CommandId::Keys | CommandId::RandomKey | CommandId::DbSize => {

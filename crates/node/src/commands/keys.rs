@@ -3,6 +3,7 @@
 
 pub(crate) mod conversion;
 pub(super) mod dump;
+pub mod dump_pages;
 pub(super) mod expire;
 pub mod internal;
 pub mod keyspace;

@@ -11,6 +11,7 @@ use ringhold_request::number;
 use ringhold_shard::messaging::events::EventClasses;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
+use ringhold_wire::rdb::writer::Format;
 
 use crate::namespaces::EVICTION_POLICIES;
 use crate::routing::patience::FAILOVER_TIMEOUT_SECONDS;
@@ -26,6 +27,14 @@ const SENTINEL_NAMES: &str = "sentinel-names";
 const INT_MAX: u64 = i32::MAX as u64;
 /// Maximum length of a value, in bytes.
 const TEXT_LEN_MAX: usize = 128;
+
+/// The values of `rdb-format`.
+const RDB_FORMATS: [(&str, Option<Format>); 4] = [
+    ("auto", None),
+    ("redis-7.0", Some(Format::Redis70)),
+    ("redis-7.4", Some(Format::Redis74)),
+    ("valkey-9", Some(Format::Valkey9)),
+];
 
 type Getter = fn(&NodeState) -> String;
 /// The error describes the accepted values.
@@ -53,6 +62,11 @@ const fn fixed(name: &'static str, get: Getter) -> Setting {
 
 const fn mutable(name: &'static str, get: Getter, parse: Parser, set: Setter) -> Setting {
     Setting { name, get, change: Some((parse, set)) }
+}
+
+/// Returns the name and the meaning of the format in which `SYNC` sends its file.
+pub(crate) fn rdb_format(node: &NodeState) -> (&'static str, Option<Format>) {
+    RDB_FORMATS[usize::try_from(node.tunables.rdb_format.load(Relaxed)).unwrap_or(0)]
 }
 
 /// Valkey's other names for settings. Only the second of each pair is stored.
@@ -149,6 +163,15 @@ pub(crate) const SETTINGS: &[Setting] = &[
     ),
     fixed("port", |node| node.resp_port.to_string()),
     fixed("proto-max-bulk-len", |node| node.geometry.value_len_max.to_string()),
+    mutable(
+        "rdb-format",
+        |node| rdb_format(node).0.to_owned(),
+        |text| {
+            let idx = RDB_FORMATS.iter().position(|it| it.0.eq_ignore_ascii_case(text));
+            Ok(idx.ok_or("argument must be auto, redis-7.0, redis-7.4 or valkey-9")? as u64)
+        },
+        |node, idx| node.tunables.rdb_format.store(idx, Relaxed),
+    ),
     fixed("replica-read-only", |_| "yes".to_owned()),
     fixed("save", save_points),
     mutable(

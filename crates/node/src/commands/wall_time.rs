@@ -19,6 +19,11 @@ pub(crate) struct WallTime {
 }
 
 impl WallTime {
+    /// Returns the relation for a clock that shows `now` at the Unix time `wall_ms`.
+    pub(super) fn at(now: UnixTime, wall_ms: u64) -> Self {
+        Self { now, offset_ms: wall_ms.wrapping_sub(now.0).cast_signed() }
+    }
+
     /// Returns the time on a slot's clock that corresponds to the Unix time `unix_ms`. `clock` is
     /// the slot's current time.
     pub(super) fn to_deadline(self, unix_ms: i64, clock: UnixTime) -> i64 {
@@ -44,8 +49,7 @@ impl WallTime {
 impl Call<'_, '_> {
     pub(super) fn wall_time(&self) -> WallTime {
         if let Some(Role::Participant(CallContext { time, .. })) = self.session.role.as_deref() {
-            let now = UnixTime(time.clock_us / 1000);
-            return WallTime { now, offset_ms: time.wall_ms.wrapping_sub(now.0).cast_signed() };
+            return WallTime::at(UnixTime(time.clock_us / 1000), time.wall_ms);
         }
         WallTime { now: self.now.unix(), offset_ms: self.node.clock.wall_offset_ms() }
     }

@@ -18,6 +18,7 @@ use crate::routing::merge::Merge;
 use crate::routing::scatter::{Part, Route, Scatter};
 use crate::routing::split::{Kind, Scope};
 use crate::session::{ProtocolState, Session};
+use crate::snapshot::cut::is_cut;
 use crate::state::NodeState;
 
 /// Returns the request that runs the session's transaction, or else its command, as a program.
@@ -59,6 +60,9 @@ impl RequestBatch {
         else {
             return false;
         };
+        if *scope == Scope::AllSlots && self.command_of(idx).is_some_and(|it| is_cut(it.0, it.1)) {
+            return session.forwarded.is_none();
+        }
         let is_multi = resp.queue.is_some();
         (is_multi
             || program::may_compute_keys(*id)

@@ -177,6 +177,7 @@ impl RequestBatch {
         self.counts.timings.is_tracing = node.telemetry.is_tracing()
             || self.is_awaiting_users
             || self.is_restoring
+            || node.budget.has_capture_backlog(now.instant)
             || node.broker.active_events().needs_general_path();
         self.users_generation = node.users.generation();
         let until = node.process.counts_writes_until.load(Ordering::Relaxed);

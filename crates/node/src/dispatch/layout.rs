@@ -63,6 +63,10 @@ impl RequestBatch {
         if self.defers_to_waiter(idx, session, node, now) {
             return RouteOutcome::Held;
         }
+        if node.budget.has_capture_backlog(now.instant) && self.scope_of(idx, session, node).1 {
+            session.held_since = Some(now.instant);
+            return RouteOutcome::Held;
+        }
         session.end_hold();
         if self.requests[idx].has_tag {
             self.execute_tagged_standalone(idx, session, BatchContext { shards, node, now });

@@ -26,6 +26,7 @@ use crate::routing::merge::Merge;
 use crate::routing::slot_map::SlotMap;
 use crate::session::queue::Queue;
 use crate::session::reply_queue::{Route, Subject};
+use crate::snapshot::cut;
 
 /// The data that a request touches.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -196,6 +197,12 @@ pub(crate) fn split(
 ) -> Result<(Vec<RoutedCommand>, Merge), Failure> {
     if let Scope::Slot(slot) = scope(id, args, locator) {
         return Ok((vec![(Route::Slot(slot), encode_command(args))], Merge::One));
+    }
+    if let Some(cursor) = cut::Cursor::of(id, args) {
+        let sources =
+            members.iter().filter(|member| cursor.sources.iter().any(|it| it.member == **member));
+        let part = |&member| (Route::Member(member, Subject::Settings), encode_command(args));
+        return Ok((sources.map(part).collect(), Merge::Concatenate));
     }
     let command = id.resolve(args.get(1));
     let (rule, subject) = match command.routing {

@@ -11,6 +11,7 @@ use ringhold_store::hash::KeyHash;
 use ringhold_types::id::{NamespaceId, NodeId};
 use ringhold_types::limits::VALUE_LEN_CEILING;
 use ringhold_types::time::{Instant, Now};
+use ringhold_wire::rdb::writer::Format;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::decode::{Decoder, LIMITS_UNAUTHENTICATED, Limits, PendingArg, limits};
 use ringhold_wire::resp::encode::Encoder;
@@ -64,6 +65,8 @@ pub struct RespSession {
     pub(crate) is_read_only: bool,
     /// Whether `REPLCONF rdb-only 1` has announced that `SYNC` needs no replication stream.
     pub(crate) wants_only_snapshot: bool,
+    /// The file that `SYNC` or `DUMPDB` has asked for.
+    pub(crate) rdb_request: Option<Box<RdbRequest>>,
     /// Whether the primaries must report the calls of the current request to this node's monitors.
     pub(crate) is_monitored: bool,
     /// The numbers of bytes received and of requests executed.
@@ -178,6 +181,7 @@ impl RespSession {
             is_cluster_view: false,
             is_read_only: false,
             wants_only_snapshot: false,
+            rdb_request: None,
             is_monitored: false,
             totals: [0; 2],
             queue: None,
@@ -303,4 +307,15 @@ impl RespSession {
             _ => len_max,
         }
     }
+}
+
+/// An RDB file that the control plane is to send.
+#[derive(Clone, Debug)]
+pub struct RdbRequest {
+    /// The number that each namespace has in the file.
+    pub databases: BTreeMap<NamespaceId, u16>,
+    /// `None` for the oldest format that holds the contents.
+    pub format: Option<Format>,
+    /// Whether a server is to load the file as it is. It then has the function libraries too.
+    pub is_final: bool,
 }

@@ -2,7 +2,7 @@
 
 use ringhold_cluster::codec::Encode;
 use ringhold_shard::ShardState;
-use ringhold_store::shard::capture::{Capture, Piece};
+use ringhold_store::shard::capture::{Capture, Piece, Stage};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
@@ -23,7 +23,10 @@ pub(crate) struct Export<'a> {
 impl Export<'_> {
     /// Starts to read the slot as it is now.
     pub(crate) fn begin(&self) -> Capture {
-        Capture::new(self.namespace, self.slot, self.shard.clock(self.slot, self.now))
+        Capture::new(
+            [self.namespace].into(),
+            [(self.slot, self.shard.moment(self.slot, self.now))].into(),
+        )
     }
 
     pub(crate) fn header(&self) -> PageHeader {
@@ -37,17 +40,25 @@ impl Export<'_> {
     /// more may follow.
     pub(crate) fn read_page(&self, capture: &mut Capture, page: &mut Vec<u8>) -> bool {
         page.clear();
-        capture.read(self.shard.store(), |piece @ Piece { key, offset, contents, .. }| {
+        capture.read(self.shard.store(), Stage::Scan, |piece| {
             if page.is_empty() {
                 self.header().encode(page);
             }
-            let (version, deadlines, client_flags, content_type) = piece.metadata();
-            let (part, content_type) = (
-                offset.map_or(Part::First, Part::After),
-                &self.node.content_types.text(content_type),
-            );
-            Record { key, part, version, deadlines, client_flags, content_type, contents }
-                .encode(page);
-        })
+            encode_piece(piece, self.node, page);
+        });
+        capture.has_more(Stage::Scan)
     }
+}
+
+/// Appends the record of `piece` to a page.
+#[inline]
+pub(super) fn encode_piece(
+    piece @ Piece { key, offset, contents, .. }: Piece<'_>,
+    node: &NodeState,
+    page: &mut Vec<u8>,
+) {
+    let (version, deadlines, client_flags, content_type) = piece.metadata();
+    let (part, content_type) =
+        (offset.map_or(Part::First, Part::After), &node.content_types.text(content_type));
+    Record { key, part, version, deadlines, client_flags, content_type, contents }.encode(page);
 }

@@ -167,6 +167,20 @@ impl<W: Write> FileWriter<W> {
         self.block(ORIGIN, &origin.to_bytes())
     }
 
+    /// Appends a manifest, which replaces the earlier ones.
+    pub fn manifest(&mut self, json: &[u8]) -> io::Result<()> {
+        self.block(MANIFEST, json)
+    }
+
+    pub fn out_mut(&mut self) -> &mut W {
+        &mut self.out
+    }
+
+    /// Abandons the file.
+    pub fn into_out(self) -> W {
+        self.out
+    }
+
     /// Appends a namespace.
     pub fn namespace(&mut self, namespace: &SavedNamespace) -> io::Result<()> {
         self.block(NAMESPACE, &namespace.to_bytes())

@@ -8,6 +8,7 @@ use std::ops::AddAssign;
 use ringhold_cluster::codec::encoded_struct;
 use ringhold_request::limits::DEADLINE_MAX_MILLIS;
 use ringhold_shard::collections::NewCollection;
+use ringhold_shard::staging::{Metadata, PartId};
 use ringhold_shard::{Key, ShardState};
 use ringhold_store::collection::{Built, Collection, Delta, DeltaWriter, Element, Kind, imported};
 use ringhold_store::entry::{Decision, Lookup, Put, UpdateError, Value};
@@ -71,7 +72,7 @@ impl<'a> Import<'a> {
     }
 
     /// Returns whether the entry of `record` has expired since it was saved.
-    pub(super) fn is_expired(&self, record: &Record<'_>) -> bool {
+    pub(crate) fn is_expired(&self, record: &Record<'_>) -> bool {
         record.deadlines.is_expired(UnixTime(self.page_clock_ms))
     }
 
@@ -91,15 +92,9 @@ impl<'a> Import<'a> {
             self.tally.expired += u64::from(record.part == Part::First);
             return Ok(());
         }
-        let shifted;
-        let contents = match record.contents {
-            Contents::Elements(delta) if delta.has_deadline() => {
-                shifted = self.shift_fields(delta);
-                Contents::Elements(shifted.delta())
-            }
-            contents @ (Contents::Elements(_) | Contents::Bytes(..)) => contents,
-        };
-        let record = &Record { contents, ..*record };
+        let mut shifted = None;
+        let record =
+            &Record { contents: self.shift_contents(record.contents, &mut shifted), ..*record };
         match record.part {
             Part::First => self.create(shard, key, record).inspect(|()| self.tally.written += 1),
             Part::After(offset) => {
@@ -109,6 +104,50 @@ impl<'a> Import<'a> {
             Part::Withdrawn | Part::Unstable => {
                 shard.update(key, self.now, |_| Decision::Delete).map(drop)
             }
+        }
+    }
+
+    /// Adds `record` to the staged value for `key`. Returns false if the earlier parts are gone.
+    ///
+    /// # Errors
+    ///
+    /// [`UpdateError`] if memory is exhausted. Nothing has changed.
+    pub(crate) fn stage(
+        &self,
+        shard: &mut ShardState,
+        key: Key<'_>,
+        record: &Record<'_>,
+        part: PartId,
+    ) -> Result<bool, UpdateError> {
+        let mut shifted = None;
+        let contents = self.shift_contents(record.contents, &mut shifted);
+        shard.stage(key, part, contents, self.shift(record.deadlines.hard), self.now)
+    }
+
+    /// Returns the metadata with which the staged value of `record` is installed.
+    pub(crate) fn metadata(&self, record: &Record<'_>) -> Metadata {
+        let [soft_ms, hard_ms] =
+            [record.deadlines.soft, record.deadlines.hard].map(|it| Some(self.shift(it)?.0));
+        Metadata {
+            soft_ms,
+            hard_ms,
+            client_flags: record.client_flags,
+            content_type: record.content_type.into(),
+        }
+    }
+
+    /// Converts the deadlines of hash fields, with `buffer` for the result.
+    #[inline]
+    fn shift_contents<'c>(
+        &self,
+        contents: Contents<'c>,
+        buffer: &'c mut Option<DeltaWriter>,
+    ) -> Contents<'c> {
+        match contents {
+            Contents::Elements(delta) if delta.has_deadline() => {
+                Contents::Elements(buffer.insert(self.shift_fields(delta)).delta())
+            }
+            Contents::Elements(_) | Contents::Bytes(..) => contents,
         }
     }
 

@@ -8,6 +8,7 @@ use std::iter;
 use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader, encode_bytes, encoded_struct};
 use ringhold_shard::content_types;
 use ringhold_shard::effect::VERSION_MAX;
+use ringhold_shard::staging::PartId;
 use ringhold_store::collection::{Delta, Kind, exported, is_valid_packed};
 use ringhold_store::entry::KIND_BYTES;
 pub(super) use ringhold_store::shard::capture::Contents;
@@ -53,11 +54,21 @@ pub struct Record<'a> {
     pub key: &'a [u8],
     pub part: Part,
     pub(super) version: Version,
-    pub(super) deadlines: Deadlines,
+    pub(crate) deadlines: Deadlines,
     pub(super) client_flags: u32,
     pub(super) content_type: &'a [u8],
-    pub(super) contents: Contents<'a>,
+    pub(crate) contents: Contents<'a>,
 }
+
+/// Says that the records of a page are consecutive parts of one value.
+#[derive(Clone, Copy, Debug)]
+pub struct Parts {
+    pub first: PartId,
+    /// Whether they complete it.
+    pub is_last: bool,
+}
+
+encoded_struct!(Parts { first, is_last });
 
 /// The meaning of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,7 +128,8 @@ impl<'a> Record<'a> {
     }
 
     /// Returns the kind of the entry and the encoded contents.
-    pub(super) fn value(&self) -> (u8, &'a [u8]) {
+    #[must_use]
+    pub fn value(&self) -> (u8, &'a [u8]) {
         match self.contents {
             Contents::Bytes(kind, bytes) => (kind, bytes),
             Contents::Elements(delta) => (delta.kind() as u8, delta.bytes()),

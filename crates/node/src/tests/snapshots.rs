@@ -1,5 +1,7 @@
 //! Saving, loading and exporting the entries of a standalone node.
 
+mod cuts;
+
 use std::sync::Arc;
 
 use ringhold_cluster::map::command::Command;
@@ -267,12 +269,20 @@ fn pages_can_be_repeated_from_any_earlier_point() {
 
 #[test]
 fn slot_is_read_as_of_one_moment_whatever_changes() {
+    check_random_changes(|world, between| world.export_with(between));
+}
+
+/// Checks that `export` returns the state at its start, although it calls its second argument.
+fn check_random_changes(export: impl Fn(&mut World, &mut dyn FnMut(&mut World)) -> Vec<Vec<u8>>) {
     // `@` is an element that may exist, and `#` is a number.
     const EDITS: &str = "HSET {t}h @ w; HDEL {t}h @; HEXPIRE {t}h 9 FIELDS 1 @; SADD {t}set @; \
         SREM {t}set @; SPOP {t}set 3; ZINCRBY {t}z # @; ZPOPMIN {t}z; LPUSH {t}l a b; RPUSH {t}l c; \
         LPOP {t}l 3; RPOP {t}l 2; LMOVE {t}l {t}l LEFT RIGHT; XADD {t}x * f v; SETBIT {t}bits #000 1; \
         XREADGROUP GROUP g d COUNT 3 STREAMS {t}x >; SET {t}k# @; DEL {t}k#; EXPIRE {t}k# 5; \
-        SETRANGE {t}k# 1 x; RENAME {t}k# {t}k1#; EXPIRE {t}l 5; PERSIST {t}s";
+        SETRANGE {t}k# 1 x; RENAME {t}k# {t}k1#; EXPIRE {t}l 5; PERSIST {t}s; \
+        EVAL \"for _,c in pairs{'LPUSH','LPOP','RPOP','LPUSH'} do redis.call(c,'{t}l',3) end \
+            redis.call('SET','{t}k#',1) redis.call('SPOP','{t}set') \
+            redis.call('SETBIT',KEYS[1],2e9,1)\" 1 {t}bits";
     const DRASTIC: &str = "LSET {t}l # x; LINSERT {t}l BEFORE @ x; LREM {t}l 0 @; LTRIM {t}l 9 #; \
         XTRIM {t}x MAXLEN #; DEL {t}z; SET {t}h v; RENAME {t}set {t}l; SET {t}bits 0; \
         EVAL \"redis.call('LPOP',KEYS[1],40) redis.call('SETBIT',KEYS[2],2e9,1)\" 2 {t}l {t}bits";
@@ -283,7 +293,7 @@ fn slot_is_read_as_of_one_moment_whatever_changes() {
             (World::with_every_type(300, 1000), World::resp(), Prng::new(seed));
         (0..300).for_each(|idx| drop(old.replies(&format!("SET {{t}}k{idx} {:01000}", idx + 1))));
         let expected = old.replies(&reads);
-        let pages = old.export_with(|world| {
+        let pages = export(&mut old, &mut |world| {
             for _ in 0..20 {
                 let edits = Vec::from_iter(
                     if prng.below(200) < seed { DRASTIC } else { EDITS }.split("; "),
@@ -307,7 +317,7 @@ fn slot_is_read_as_of_one_moment_whatever_changes() {
 
 #[test]
 fn slot_starts_over_without_its_capture_but_not_forever() {
-    let mut world = World::with_every_type(300, 1000);
+    let world = World::with_every_type(300, 1000);
     let is_withdrawn = |list: &[u8]| Page::list(list).next().unwrap().unwrap().is_withdrawal();
     let (first, _) = world.read_page(&[]).unwrap();
     let repeated = |cursor: &Vec<u8>| {
@@ -315,10 +325,14 @@ fn slot_starts_over_without_its_capture_but_not_forever() {
         world.read_page(cursor).inspect(|it| assert!(is_withdrawn(&it.1))).map(|it| it.0)
     };
     assert_eq!(std::iter::successors(Some(first), repeated).take(100).count(), 9);
+}
 
-    let (cursor, _) = world.read_page(&[]).unwrap();
-    world.replies("FLUSHDB");
-    assert!(is_withdrawn(&world.read_page(&cursor).unwrap().1));
+#[test]
+fn flushed_slot_is_read_as_it_was() {
+    let (mut old, mut new) = (World::with_every_type(100, 1000), World::resp());
+    let expected = old.replies(READS);
+    assert_eq!(new.import(&old.export("FLUSHDB; SET {t}later v")), 0);
+    assert!(new.replies(READS) == expected);
 }
 
 #[test]

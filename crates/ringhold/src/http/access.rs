@@ -87,6 +87,8 @@ fn permission_for(resource: Resource<'_>, method: &Method) -> Option<Permission>
         Resource::Report(Report::Clients) => Permission::of(CommandId::Client, b"list"),
         // It also needs `scan`.
         Resource::Memory(_) => Permission::of(CommandId::Memory, b"usage"),
+        // The route checks the namespaces.
+        Resource::ClusterBackup => Permission::Backup,
         Resource::Backup(_) if is_read => Permission::Backup,
         Resource::Backup(_) => Permission::Restore,
         // Each part of it needs a further permission.
@@ -197,7 +199,11 @@ impl State {
         if !parts.method.is_safe() {
             return permission_for(resource, &parts.method).is_some();
         }
-        let Resource::Backup(name) = resource else {
+        let name = if let Resource::Backup(name) = resource {
+            name
+        } else if resource == Resource::ClusterBackup {
+            query.text("namespace").unwrap_or_default()
+        } else {
             return resource == Resource::Manifest && query.flag("users") == Some(true);
         };
         // A client can make up a cursor, so the first request is not the only one that counts.

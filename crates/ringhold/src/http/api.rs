@@ -9,6 +9,7 @@ pub(crate) mod cluster;
 pub(crate) mod cluster_change;
 pub(crate) mod cluster_keys;
 mod commands;
+mod cut;
 mod diagnostics;
 pub(crate) mod events;
 pub(crate) mod fan_out;

@@ -304,6 +304,7 @@ impl State {
             Resource::ForceTakeover if is_post => self.force_takeover(query).await,
             Resource::Stop => self.stop_cluster(query).await,
             Resource::Settings => self.settings().await,
+            Resource::ClusterBackup => self.cluster_backup(parts, query).await,
             Resource::Manifest => self.manifest(parts, query, body).await.unwrap_or_else(|it| it),
             Resource::Events if is_read => self.events(parts),
             Resource::Rebalance if is_post => self.rebalance(query).await,

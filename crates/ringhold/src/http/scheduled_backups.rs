@@ -221,6 +221,12 @@ impl State {
                     serde_json::from_slice(&json).map_err(|it| self.bad_manifest(&it))?;
                 return self.apply_manifest(manifest).await;
             }
+            Request::ReadCut { only, cursor } => {
+                let namespaces = self
+                    .namespaces_of_cut(only.as_deref())
+                    .ok_or_else(|| self.no_such_namespace())?;
+                return self.read_cut(&namespaces, cursor.as_deref()).await;
+            }
             Request::Namespace(name, request) => (name, request),
         };
         let id = self.shared.node.namespaces.id_of(&name).ok_or_else(|| self.no_such_namespace());
@@ -235,11 +241,11 @@ impl State {
                     self.shared.status.view().ok_or_else(|| self.not_joined())?.map.cluster;
                 self.read_pages(id?, cluster.0, cursor.as_deref()).await
             }
-            NamespaceRequest::Write { pages, is_refill } => {
+            NamespaceRequest::Write { pages, parts, is_refill } => {
                 if is_refill {
                     self.announce_refill().await;
                 }
-                self.write_pages(id?, &pages).await
+                self.write_pages(id?, &pages, parts).await
             }
         }
     }

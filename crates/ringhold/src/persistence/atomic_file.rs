@@ -1,7 +1,7 @@
 //! A file that appears under its name only when it is complete and durable.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -36,6 +36,11 @@ impl AtomicFile {
         // Where locks are not supported, no attempt counts as abandoned.
         drop(file.try_lock());
         Ok(Self { file, partial, path })
+    }
+
+    /// Removes what has been written.
+    pub(super) fn clear(&mut self) -> io::Result<()> {
+        self.file.set_len(0).and_then(|()| self.file.rewind())
     }
 
     /// Makes the file durable under its name, and returns its length.

@@ -1,5 +1,6 @@
 //! Backs up a serving cluster and restores it, for the CLI and for scheduled backups.
 
+mod batches;
 mod contents;
 mod restore;
 mod write;
@@ -13,6 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 use ringhold_cluster::codec::Malformed;
 use ringhold_cluster::map::libraries::{LIBRARIES_LEN_MAX, LibraryTable};
 use ringhold_node::snapshot::file::ReadError;
+use ringhold_node::snapshot::page::Parts;
 use ringhold_script::library_name;
 use ringhold_types::size::ByteSize;
 use ringhold_wire::rdb;
@@ -21,8 +23,10 @@ use serde_json::Value;
 
 pub use self::contents::Contents;
 pub use self::restore::{Restore, Restored};
-pub use self::write::write;
+pub use self::write::{Destination, write};
 
+/// Starts a cursor that withdraws all earlier pages.
+pub(crate) const RESTART_PREFIX: char = '~';
 const BAD_LIBRARIES: Malformed = Malformed::OutOfRange { field: "libraries" };
 
 /// A request to a cluster. All are safe to repeat.
@@ -35,6 +39,13 @@ pub enum Request {
     },
     /// Applies the settings, users and libraries of a manifest, given as JSON.
     ApplyManifest(Vec<u8>),
+    /// Returns the next pages of one state of the cluster.
+    ReadCut {
+        /// The one namespace to read, or `None` for all.
+        only: Option<String>,
+        /// That of the previous response.
+        cursor: Option<String>,
+    },
     /// A request about the namespace with this name.
     Namespace(String, NamespaceRequest),
 }
@@ -52,6 +63,8 @@ pub enum NamespaceRequest {
     Write {
         /// A list of pages.
         pages: Vec<u8>,
+        /// Set if that is one page with parts of one value.
+        parts: Option<Parts>,
         /// Whether the backup is of a cluster with at most this one's memory.
         is_refill: bool,
     },
@@ -84,6 +97,9 @@ pub struct Manifest {
     pub capacity_bytes: u64,
     /// The longest value that the node accepts, in bytes, or 0 if that is unknown.
     pub value_bytes_max: u64,
+    /// Whether a backup is one state of the cluster, and a restore shows only whole values. Both
+    /// need a release after 0.2.0 on every node.
+    pub atomic: bool,
     /// How often a slot has lost all replicas.
     pub resets: u64,
     /// The entries that each process has evicted, by its run id.
@@ -112,6 +128,8 @@ pub enum BackupError {
     Read(ReadError),
     /// Slots lost all their replicas meanwhile.
     SlotsLost,
+    /// No attempt could read one state to its end.
+    Spoiled,
     /// A node of release 0.1.0 left out this key.
     Unstable(Vec<u8>),
     /// The namespace with this name has entries.
@@ -142,6 +160,10 @@ impl fmt::Display for BackupError {
             Self::SlotsLost => {
                 f.write_str("some slots lost all their replicas meanwhile: see `ringhold status`")
             }
+            Self::Spoiled => f.write_str(
+                "nodes kept failing, or the entries changed faster than they were read: see \
+                 `ringhold status`, or write to a faster disk",
+            ),
             Self::Unstable(key) => write!(
                 f,
                 "the key \"{}\" is over 32 MiB and kept changing on a node of release 0.1.0: \
@@ -170,8 +192,8 @@ impl fmt::Display for BackupError {
                  restore again with --overwrite"
             ),
             Self::Orphaned => f.write_str(
-                "some large values were evicted or changed before they were complete: add memory \
-                 or pause their writers, and restore again with --overwrite",
+                "some large values kept being interrupted before they were complete: see `ringhold \
+                 status`, and restore again with --overwrite",
             ),
         }
     }

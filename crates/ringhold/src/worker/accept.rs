@@ -164,7 +164,7 @@ impl Worker {
                 bytes: Vec::new(),
                 admission,
                 is_authenticated: false,
-                wants_snapshot: false,
+                rdb_request: None,
             },
             &self.shared,
         );

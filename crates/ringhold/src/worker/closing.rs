@@ -27,7 +27,7 @@ impl Worker {
         let Some(mut connection) = self.connections.remove(idx) else { return };
         let is_authenticated = connection.session.is_authenticated(&self.shared.node);
         let bytes = connection.session.take_leftover();
-        let wants_snapshot = connection.session.record().is_some();
+        let rdb_request = connection.session.take_rdb_request();
         release_resources(&mut connection, &self.shared);
         if connection.stream.deregister(self.poll.registry()).is_err() {
             self.shared.connection_closed();
@@ -35,7 +35,7 @@ impl Worker {
         }
         let (stream, admission) = (connection.stream, Admission::Client);
         self.control.hand_over(
-            HandedOver { stream, bytes, admission, is_authenticated, wants_snapshot },
+            HandedOver { stream, bytes, admission, is_authenticated, rdb_request },
             &self.shared,
         );
     }

@@ -1,4 +1,4 @@
-//! The first keys that have left this node, or that clients have deleted although they were missing.
+//! The first keys that have left this node, or that clients deleted although they were missing.
 //!
 //! If the node turns out to be in a cluster that was formed by accident, the other cluster may
 //! still have values under these keys. Such a cluster is young, so the record keeps its oldest

@@ -31,6 +31,7 @@
 //!                                               like 13, and the origin takes the reply from it
 //!         | 16 0 bytes                          a transition of a transaction across slots
 //!         | 17 0 name number tenant reply       like 14, for one user and namespace
+//!         | 18 0 bytes                          a change to a staged value
 //! ```
 //!
 //! Change 7 is the most common one and has fixed-width little-endian fields: namespace (2 bytes),
@@ -84,6 +85,7 @@ const CLIENT_RECORD: u8 = 14;
 const DELEGATED_RECORD: u8 = 15;
 const TRANSITION: u8 = 16;
 const TENANT_RECORD: u8 = 17;
+const STAGING: u8 = 18;
 
 /// Capacity to reserve for further changes once an operation turns out to have more than two.
 const PART_CHANGES_TYPICAL: usize = 62;
@@ -217,6 +219,12 @@ impl Writer {
         id.number.encode(&mut self.buffer.bytes);
         id.tenant.inspect(|it| it.encode(&mut self.buffer.bytes));
         encode_bytes(reply, &mut self.buffer.bytes);
+    }
+
+    /// Appends an encoded change to a [staged value](super::staging).
+    pub fn staging(&mut self, bytes: &[u8]) {
+        self.begin(STAGING, NamespaceId::DEFAULT);
+        encode_bytes(bytes, &mut self.buffer.bytes);
     }
 
     /// Appends an encoded [`Transition`](super::intents::Transition).
@@ -418,6 +426,8 @@ pub enum Effect<'a> {
     ClientRecord { id: ClientRequestId, reply: &'a [u8] },
     /// Applies an encoded [`Transition`](super::intents::Transition).
     Transition(&'a [u8]),
+    /// Applies an encoded change to a [staged value](super::staging).
+    Staging(&'a [u8]),
     /// Removes all entries of the slot in one namespace.
     Clear { namespace: NamespaceId },
     /// A size hint for the transfer that the following entries belong to. It only affects the size
@@ -446,6 +456,7 @@ impl Effect<'_> {
             | Self::Record { .. }
             | Self::ClientRecord { .. }
             | Self::Transition(_)
+            | Self::Staging(_)
             | Self::Reserve { .. } => None,
         }
     }
@@ -620,6 +631,7 @@ fn effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, Malformed> {
                 reply: reader.bytes()?,
             }
         }
+        STAGING => Effect::Staging(reader.bytes()?),
         TRANSITION => Effect::Transition(reader.bytes()?),
         RECEIPT => Effect::Receipt { id: ReceiptId::decode(reader)?, reply: reader.bytes()? },
         RECORD | DELEGATED_RECORD => Effect::Record(record(tag, reader)?),

@@ -15,6 +15,7 @@ mod ranges;
 mod replica_read;
 mod scan;
 mod slot_store;
+mod staged;
 mod step;
 #[cfg(test)]
 mod tests;

@@ -10,6 +10,7 @@ use ringhold_cluster::codec::encoded_struct;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::{Replicas, Role as ReplicaRole};
 use ringhold_store::entry::{Decision, Put, Role, UpdateError};
+use ringhold_store::shard::capture::Moment;
 use ringhold_types::entry::Version;
 use ringhold_types::id::{Generation, Member};
 use ringhold_types::slot::Slot;
@@ -81,6 +82,13 @@ impl ShardState {
     pub fn raise_version(&mut self, slot: Slot, version: Version) {
         let last = &mut self.log.versions[slot.index() >> self.log.shards_log2];
         *last = version.min(VERSION_MAX).max(*last);
+    }
+
+    /// Returns the present state of `slot`, which must have no pending write, for a capture.
+    #[must_use]
+    pub fn moment(&self, slot: Slot, now: Now) -> Moment {
+        let version = self.log.versions[slot.index() >> self.log.shards_log2];
+        Moment { clock: self.clock(slot, now), version }
     }
 
     /// Returns whether a load of `slot` may continue.

@@ -4,7 +4,9 @@
 //! few counters. A counter only grows, so its values give the order of its accesses, and the
 //! [graph] of all orders must have no cycle. Every transaction adds one to an even and to an odd
 //! counter, so equal sums also cover those whose reply was lost. At the end no lock may be left.
+//! Each [backup] counts as one more transaction that reads all counters.
 
+mod backup;
 mod client;
 mod graph;
 
@@ -32,6 +34,7 @@ const CLIENTS: u32 = 8;
 /// What the runs with these clients must cover.
 pub const MINIMUMS: &[Minimum] = &[
     minimum("transaction.decided", 100),
+    minimum("cut.checked", 100),
     minimum("transaction.grouped", 50),
     minimum("transaction.lock-wait", 50),
     minimum("transaction.yielded", 50),
@@ -70,6 +73,11 @@ pub(super) fn add_clients(world: &mut World, mix: &Mix, conditions: &Rc<Conditio
         };
         world.add_host(HostKind::Client, Box::new(factory));
     }
+    let (conditions, nodes) = (Rc::clone(conditions), mix.nodes);
+    let factory = move |birth: &StartContext<'_>| -> Box<dyn Machine> {
+        Box::new(backup::Reader::new(birth.seed, nodes, Rc::clone(&conditions)))
+    };
+    world.add_host(HostKind::Client, Box::new(factory));
 }
 
 /// Describes a fence, an intent or a decision that some node holds.

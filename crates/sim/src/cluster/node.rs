@@ -54,6 +54,8 @@ pub(crate) const PORT_OPERATOR: u16 = 4;
 pub(crate) const PORT_RESP_CLUSTER: u16 = 5;
 /// Port on which near caches request invalidations.
 pub(crate) const PORT_INVALIDATIONS: u16 = 6;
+/// The port for the internal commands that the control plane of a real node sends.
+pub(crate) const PORT_CONTROL: u16 = 7;
 /// Interval in ticks at which shards reclaim expired entries, and the maximum number of entries per
 /// pass.
 const TICKS_PER_RECLAIM: u64 = 10;
@@ -409,6 +411,7 @@ impl Node {
         out.push(Output::Listen { port: PORT_PEER, framing: Framing::Frames });
         out.push(Output::Listen { port: PORT_HTTP, framing: Framing::Stream });
         out.push(Output::Listen { port: PORT_RESP, framing: Framing::Stream });
+        out.push(Output::Listen { port: PORT_CONTROL, framing: Framing::Stream });
         out.push(Output::Listen { port: PORT_RESP_CLUSTER, framing: Framing::Stream });
         out.push(Output::Listen { port: PORT_OPERATOR, framing: Framing::Frames });
         out.push(Output::Listen { port: PORT_INVALIDATIONS, framing: Framing::Frames });
@@ -508,6 +511,9 @@ impl Machine for Node {
             }
             Input::Accepted { conn, port: PORT_RESP_CLUSTER, .. } => {
                 return self.worker.accept(now, conn, Protocol::View);
+            }
+            Input::Accepted { conn, port: PORT_CONTROL, .. } => {
+                return self.worker.accept_control(now, conn);
             }
             Input::Accepted { conn, port: PORT_OPERATOR, .. } => {
                 self.operators.insert(conn);

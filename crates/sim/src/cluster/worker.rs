@@ -21,6 +21,7 @@ use ringhold_shard::client_registry::ClientRecord;
 use ringhold_store::hash::HashSeed;
 use ringhold_types::clock::NodeClock;
 use ringhold_types::id::Member;
+use ringhold_types::id::NamespaceId;
 use ringhold_types::time::{Instant, Now};
 
 use crate::cluster::memory;
@@ -129,6 +130,16 @@ impl Worker {
             Protocol::Resp => Session::resp(record(), false),
             Protocol::View => Session::resp_cluster(record(), false),
         };
+        self.add_connection(conn, session);
+    }
+
+    /// Registers a connection that stands for the node's control plane.
+    pub(crate) fn accept_control(&mut self, now: Now, conn: ConnId) {
+        let record = ClientRecord::new(0, "control:0".into(), "control:0".into(), now.unix());
+        self.add_connection(conn, Session::internal(Arc::new(record), NamespaceId::DEFAULT));
+    }
+
+    fn add_connection(&mut self, conn: ConnId, session: Session) {
         let connection =
             Some(Connection { conn, session, inbox: VecDeque::new(), is_queued: false });
         let slab = &mut self.connections.slab;

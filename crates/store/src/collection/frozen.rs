@@ -5,8 +5,10 @@
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeSet, VecDeque};
+use alloc::vec::Vec;
 use core::ops::Range;
 
+use ringhold_types::entry::Version;
 use ringhold_types::time::UnixTime;
 
 use super::delta::Edit;
@@ -31,6 +33,9 @@ pub(crate) struct Frozen {
     /// The names that have been edited, and that a scan therefore skips.
     edited: BTreeSet<Box<[u8]>>,
     edited_len: usize,
+    /// For each edit of a list since the last read: the version before it, and the wrapping
+    /// distance by which it has moved the unread elements.
+    shifts: Vec<(Version, usize)>,
 }
 
 #[derive(Debug)]
@@ -74,13 +79,23 @@ impl Frozen {
             Kind::Stream => Rest::FromName(Box::default()),
             Kind::Hash | Kind::Set | Kind::SortedSet => Rest::FromHash(0),
         });
-        let (head, tail, edited, edited_len) = Default::default();
-        Self { clock, head, tail, rest, edited, edited_len }
+        let (head, tail, edited, edited_len, shifts) = Default::default();
+        Self { clock, head, tail, rest, edited, edited_len, shifts }
     }
 
     /// Returns the bytes of the copies.
     pub(crate) fn len(&self) -> usize {
-        self.head.len + self.tail.len + self.edited_len
+        self.head.len + self.tail.len + self.edited_len + size_of_val(&self.shifts[..])
+    }
+
+    /// Returns whether the collection is no longer needed.
+    pub(crate) fn is_detached(&self) -> bool {
+        self.rest.is_none()
+    }
+
+    /// Returns whether the last [`Self::next_part`] has left any elements.
+    pub(crate) fn has_more(&self) -> bool {
+        self.head.len + self.tail.len > 0
     }
 
     /// Returns the next elements, or `None` at the end. `stored` returns the collection, and is not
@@ -89,10 +104,27 @@ impl Frozen {
         &mut self,
         stored: impl Fn() -> &'a Collection,
     ) -> Option<DeltaWriter> {
-        while self.head.len == 0 && self.rest.is_some() {
-            self.copy_part(stored());
+        let fill = |this: &mut Self| {
+            while this.head.len == 0 && this.rest.is_some() {
+                this.copy_part(stored());
+            }
+        };
+        // No transaction is open during a read.
+        self.shifts = Vec::new();
+        fill(self);
+        let part = self.head.pop().or_else(|| self.tail.pop());
+        fill(self);
+        part
+    }
+
+    /// Follows a rollback of the collection to `version`. The copies stay valid.
+    pub(crate) fn rewind(&mut self, version: Version) {
+        let first = self.shifts.iter().rposition(|it| it.0 == version);
+        if let (Some(Rest::Ranks(ranks)), Some(first)) = (&mut self.rest, first) {
+            let start =
+                self.shifts.drain(first..).fold(ranks.start, |at, it| at.wrapping_sub(it.1));
+            *ranks = start..start + ranks.len();
         }
-        self.head.pop().or_else(|| self.tail.pop())
     }
 
     /// Copies all unread elements, because the collection is about to be removed.
@@ -102,12 +134,18 @@ impl Frozen {
         }
     }
 
-    /// Prepares for `delta` to be applied to `collection`.
-    pub(crate) fn before_edit(&mut self, collection: &Collection, delta: Delta<'_>) {
+    /// Prepares for `delta` to be applied to `collection`, which has `version`.
+    pub(crate) fn before_edit(
+        &mut self,
+        collection: &Collection,
+        version: Version,
+        delta: Delta<'_>,
+    ) {
         match &self.rest {
             None => return,
             Some(Rest::Ranks(ranks)) => {
-                return self.before_list_edit(ranks.clone(), collection, delta);
+                let shift = self.before_list_edit(ranks.clone(), collection, delta);
+                return self.shifts.push((version, shift));
             }
             Some(Rest::FromHash(_) | Rest::FromName(_)) => {}
         }
@@ -145,7 +183,13 @@ impl Frozen {
         self.edited_len += name.len() + NAME_OVERHEAD;
     }
 
-    fn before_list_edit(&mut self, unread: Range<usize>, list: &Collection, delta: Delta<'_>) {
+    /// Returns the wrapping distance by which the edit moves the elements that stay unread.
+    fn before_list_edit(
+        &mut self,
+        unread: Range<usize>,
+        list: &Collection,
+        delta: Delta<'_>,
+    ) -> usize {
         // `kept` has the ranks from before the delta, and `start` follows its edits.
         let (mut kept, mut start) = (unread.clone(), unread.start);
         for edit in delta.edits() {
@@ -170,6 +214,7 @@ impl Frozen {
         self.tail.len += after.len;
         after.all.into_iter().rev().for_each(|part| self.tail.all.push_front(part));
         self.rest = (!kept.is_empty()).then(|| Rest::Ranks(start..start + kept.len()));
+        start.wrapping_sub(kept.start)
     }
 
     /// Copies about one part of the elements that are still in the collection.

@@ -190,6 +190,34 @@ impl Shard {
         (count * total).checked_div(total.min(EXPIRING_SAMPLE_MAX)).unwrap_or(0) as u64
     }
 
+    /// Frees `growth` bytes for a value that is being built outside the store, and that would then
+    /// take `len` bytes at `target`. The caller [charges](Self::update_charge) them.
+    ///
+    /// # Errors
+    ///
+    /// [`UpdateError`] if the value could not be stored.
+    pub fn admit_staged(
+        &mut self,
+        target: Target<'_>,
+        deadline: Option<UnixTime>,
+        len: u64,
+        growth: u64,
+        log: &mut dyn Log,
+    ) -> Result<(), UpdateError> {
+        self.normal.begin_call();
+        self.admit_growth(target, deadline, len, 0)?;
+        match self.stores.iter().position(|it| it.ns == target.ns) {
+            Some(idx) => self.admit_size(idx, deadline, len)?,
+            None if self.eviction(target.ns).applies_to(deadline)
+                && len > spared_max(self.limit()) =>
+            {
+                return Err(UpdateError::Full { retry: false });
+            }
+            None => {}
+        }
+        self.reserve_outside_log(target, growth, log).inspect(|()| self.normal.release(growth))
+    }
+
     /// Refuses `bytes` more for an entry that may not be evicted, if they would take more than
     /// `allowance` bytes of the headroom.
     pub(super) fn admit_growth(

@@ -36,7 +36,7 @@ impl Shard {
         match (before, role) {
             (Role::Primary, Role::Backup) => {
                 self.normal.budget.add_backup();
-                self.normal.captures.cancel(|_, other| other == slot);
+                self.detach_captures(None, slot);
                 let estimators = self.stores.iter_mut().flat_map(|store| &mut store.estimator);
                 estimators.for_each(|estimator| estimator.drop_slot(slot));
             }

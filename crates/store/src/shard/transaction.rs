@@ -135,10 +135,19 @@ impl Shard {
         let (bytes, tables) =
             (mem::take(&mut journal.current.bytes), mem::take(&mut journal.current.tables));
         self.set_overdraft(true);
+        // The captures have saved all that the transaction changed. To them, a restored collection
+        // would look replaced, and they would copy all of it.
+        let mut captures = mem::take(&mut self.normal.captures);
         tables.into_iter().for_each(|((ns, slot), table)| self.restore_table(ns, slot, table));
         for idx in (0..self.normal.journal.current.keys.len()).rev() {
+            let saved = &self.normal.journal.current.keys[idx];
+            if saved.large.is_some() {
+                let version = Item::new(&bytes[saved.item.clone()]).version();
+                captures.rewind(saved.ns, saved.key_hash, &bytes[saved.key.clone()], version);
+            }
             self.restore_key(idx, &bytes, now);
         }
+        self.normal.captures = captures;
         self.set_overdraft(false);
         let journal = &mut self.normal.journal;
         journal.current = journal.earlier.pop().unwrap_or_default();

@@ -52,6 +52,8 @@ pub enum Resource<'p> {
     ForceTakeover,
     /// `/v1/cluster/stop`
     Stop,
+    /// `/v1/cluster/backup`
+    ClusterBackup,
     /// `/v1/cluster/manifest`
     Manifest,
     /// `/v1/cluster/settings`
@@ -147,6 +149,7 @@ pub fn resource(path: &str) -> Option<Resource<'_>> {
         "/v1/cluster" => Some(Resource::Cluster),
         "/v1/cluster/force-takeover" => Some(Resource::ForceTakeover),
         "/v1/cluster/stop" => Some(Resource::Stop),
+        "/v1/cluster/backup" => Some(Resource::ClusterBackup),
         "/v1/cluster/manifest" => Some(Resource::Manifest),
         "/v1/cluster/settings" => Some(Resource::Settings),
         "/v1/cluster/sizing" => Some(Resource::Sizing),

@@ -46,6 +46,13 @@ impl Payload {
         Self::start(value::VALKEY_HASH_WITH_TTLS, count)
     }
 
+    /// Corrects a payload that was started with a count of 0.
+    pub(super) fn with_count(self, count: usize) -> Self {
+        let mut payload = Self::start(self.code, count);
+        payload.append(self.bytes.get(2..).unwrap_or_default());
+        payload
+    }
+
     /// Returns the length so far, in bytes.
     #[must_use]
     pub fn encoded_len(&self) -> usize {

@@ -47,6 +47,12 @@ enum State {
 }
 
 impl Decoder {
+    /// Returns the decoder for a reply that is only a snapshot, like that to `SYNC`.
+    #[must_use]
+    pub const fn of_snapshot() -> Self {
+        Self(State::Framing)
+    }
+
     /// Decodes the piece at the start of `input`, and returns it with its length.
     ///
     /// # Errors

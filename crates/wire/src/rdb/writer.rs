@@ -19,6 +19,24 @@ pub enum Format {
 }
 
 impl Format {
+    /// Returns whether the servers of this format load the library with this `code`. Only Valkey
+    /// has the global variable `server`.
+    #[must_use]
+    pub fn loads_library(self, code: &[u8]) -> bool {
+        let is_name = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
+        let uses_server = |text: &[u8]| match text {
+            [before, b's', b'e', b'r', b'v', b'e', b'r', next, first] => {
+                !is_name(before)
+                    && !b".:'\"".contains(before)
+                    && (*next == b'[' || *next == b'.' && is_name(first))
+            }
+            _ => false,
+        };
+        self == Self::Valkey9
+            || !code.windows(9).any(uses_server)
+            || memchr::memmem::find(code, b"local server").is_some()
+    }
+
     fn header(self) -> &'static [u8; HEADER_LEN] {
         match self {
             Self::Redis70 => b"REDIS0010",
@@ -157,6 +175,24 @@ impl Writer {
         })?;
         Ok((code, body))
     }
+}
+
+/// Returns whether `value` is a stream that crashes some servers which load its format. They expect
+/// one byte more after a string of one of these lengths, and corrected servers do not.
+#[must_use]
+pub fn crashes_older_servers(value: Encoded<'_>) -> bool {
+    const LENS: [usize; 3] = [16_378, 2_097_146, 268_435_450];
+    let mut is_found = false;
+    value.kind() == Ok(Kind::Stream)
+        && value.encoded_len() > LENS[0]
+        && value
+            .decode::<RdbError>(&mut |part| {
+                is_found |= matches!(part, Part::Entry(..))
+                    && part.strings().any(|it| LENS.contains(&it.len()));
+                Ok(())
+            })
+            .is_ok()
+        && is_found
 }
 
 fn for_each_field(hash: Encoded<'_>, mut visit: impl FnMut(Element<'_>)) -> Result<(), RdbError> {

@@ -56,7 +56,11 @@ fn dump_string(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-fn of_collection(view: View<'_>, wall: WallTime, task: &mut Task<'_>) -> Result<Payload, Failure> {
+pub(super) fn of_collection(
+    view: View<'_>,
+    wall: WallTime,
+    task: &mut Task<'_>,
+) -> Result<Payload, Failure> {
     task.visit(view.stored_len())?;
     let mut payload = match view.kind() {
         Kind::Stream => return streams::dump(view, wall, task),

@@ -1,5 +1,5 @@
-//! The internal commands through which a backup reads a slot and a restore writes one. The key
-//! only selects the slot. The formats are in docs/protocol/snapshot.md.
+//! The internal commands through which a backup reads entries and a restore writes them. A key
+//! only selects a slot. The formats are in docs/protocol/snapshot.md.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -7,19 +7,27 @@ use ringhold_cluster::codec::{Decode, Encode, encode_bytes};
 use ringhold_cluster::encoded_struct;
 use ringhold_request::error::Failure;
 use ringhold_shard::access::with_eviction;
+use ringhold_shard::staging::PartId;
 use ringhold_shard::{Key, ShardState};
 use ringhold_store::budget::Refill;
 use ringhold_store::entry::{Decision, UpdateError};
+use ringhold_store::shard::capture::Account;
 use ringhold_types::time::Now;
+use ringhold_wire::resp::table::CommandId;
 
+use crate::commands::atomic::LockScope;
 use crate::commands::{Call, CommandResult};
+use crate::routing::cross_slot::Role;
 use crate::snapshot::export::Export;
-use crate::snapshot::import::Import;
-use crate::snapshot::page::{Page, Part, Record};
+use crate::snapshot::import::{Import, Tally};
+use crate::snapshot::page::{Page, Part, Parts, Record};
+use crate::snapshot::{cut, source};
 use crate::state::NodeState;
 
 /// Number of times that a slot starts over before its backup fails.
 const RESTARTS_MAX: u8 = 8;
+const TOO_MANY_CUTS: Failure =
+    Failure::limit_text("ERR too many backups and exports are running: try again in a minute");
 
 /// The position in a slot, whose capture the primary keeps.
 #[derive(Default)]
@@ -29,6 +37,45 @@ struct Cursor {
     restart_count: u8,
 }
 encoded_struct!(Cursor { id, restart_count });
+
+/// Runs a subcommand of `CLUSTER` if it is one of those here that take no key.
+pub(super) fn run_keyless(call: &mut Call<'_, '_>) -> Option<CommandResult> {
+    if cut::is_cut(CommandId::Cluster, call.args) {
+        return Some(begin_cut(call));
+    } else if call.args.is(1, "refill") {
+        refill(call);
+    } else {
+        read_cut(&cut::Cursor::of(CommandId::Cluster, call.args)?, call);
+    }
+    Some(Ok(()))
+}
+
+/// `CLUSTER CUT request`. In a cluster it is a query of a survey, so all primaries are fenced.
+fn begin_cut(call: &mut Call<'_, '_>) -> CommandResult {
+    let request = cut::CutRequest::from_bytes(call.args.get(2)).map_err(|_| Failure::SYNTAX)?;
+    let begin = |call: &mut Call<'_, '_>| source::begin(&request, call.access, call.node, call.now);
+    let source = match call.session.role.as_deref() {
+        Some(Role::Survey) => begin(call),
+        None if call.access.is_standalone() => call.atomically(LockScope::AllShards, begin),
+        Some(_) | None => return Err(Failure::SYNTAX),
+    };
+    let source = source.ok_or(TOO_MANY_CUTS)?;
+    let mut reply = call.reply();
+    reply.array(1);
+    reply.bulk(&source.to_bytes());
+    Ok(())
+}
+
+/// `CLUSTER CUT-READ cursor`
+fn read_cut(cursor: &cut::Cursor, call: &mut Call<'_, '_>) {
+    let start = call.out.bytes.len();
+    if source::read(cursor, call.access.shards(), call.node, call.now, &mut call.out.bytes)
+        .is_none()
+    {
+        call.reply().array(0);
+    }
+    call.access.record_copy(call.out.bytes.len() - start);
+}
 
 /// `CLUSTER KEY-BACKUP key cursor`
 pub(crate) fn read(call: &mut Call<'_, '_>) -> CommandResult {
@@ -54,7 +101,11 @@ pub(crate) fn read_page(
 ) -> Result<(Vec<u8>, Vec<u8>), Failure> {
     // The previous primary may run an older release, with another kind of cursor.
     let Cursor { id, mut restart_count } = Cursor::from_bytes(cursor).unwrap_or_default();
-    let kept = shard.store_mut().take_capture(id, namespace, at.slot);
+    // The captures of cuts have small ids, which a client could guess.
+    let kept = (id > u64::MAX.into())
+        .then(|| shard.store_mut().take_capture(id))
+        .flatten()
+        .filter(|it| it.covers(namespace, at.slot));
     let (export, mut pages, mut page) =
         (Export { shard, node, namespace, slot: at.slot, now }, Vec::new(), Vec::new());
     if kept.is_none() && !cursor.is_empty() {
@@ -77,13 +128,13 @@ pub(crate) fn read_page(
     }
     let number = node.process.random_count.fetch_add(1, Relaxed);
     let id = u128::from(node.hash_seed.hash(node.run_id.as_bytes()) | 1) << 64 | u128::from(number);
-    shard.store_mut().keep_capture(id, capture, now.unix());
+    shard.store_mut().keep_capture(id, capture, &Account::new(&node.budget), now.unix());
     Ok((Cursor { id, restart_count }.to_bytes(), pages))
 }
 
-/// `CLUSTER KEY-RESTORE key page`
+/// `CLUSTER KEY-RESTORE key page [parts]`
 pub(crate) fn write(call: &mut Call<'_, '_>) -> CommandResult {
-    let (slot, node, now) = (call.key(2).at.slot, call.node, call.now);
+    let slot = call.key(2).at.slot;
     let page = Page::parse(call.args.get(3)).map_err(|_| Failure::SYNTAX)?;
     let records: Result<Vec<(Key<'_>, Record<'_>)>, _> =
         page.records().map(|record| record.map(|it| (call.key_of(it.key), it))).collect();
@@ -91,9 +142,71 @@ pub(crate) fn write(call: &mut Call<'_, '_>) -> CommandResult {
     if records.iter().any(|(key, _)| key.at.slot != slot) {
         return Err(Failure::text("TRYAGAIN the layout of the namespace has changed"));
     }
-    let tally = call.access.write(slot, |shard, shards| {
+    let tally = match call.args.len() {
+        4 => write_records(&page, &records, call)?,
+        _ => write_parts(&page, &records, call)?,
+    };
+    call.access.record_copy(page.bytes.len());
+    call.reply().bulk(&tally.to_bytes());
+    Ok(())
+}
+
+/// Stages the parts of one value, and installs it after the last.
+fn write_parts(
+    page: &Page<'_>,
+    records: &[(Key<'_>, Record<'_>)],
+    call: &mut Call<'_, '_>,
+) -> Result<Tally, Failure> {
+    let Parts { first, is_last } =
+        Parts::from_bytes(call.args.get(4)).map_err(|_| Failure::SYNTAX)?;
+    let (node, now, len_max) = (call.node, call.now, call.limits().operation_len_max);
+    let &(key, last) = records.last().ok_or(Failure::SYNTAX)?;
+    if records.iter().any(|it| it.1.key != key.bytes) {
+        return Err(Failure::SYNTAX);
+    }
+    let outcome = call.access.write(key.at.slot, |shard, shards| {
+        let import = Import::new(&page.header, shard.clock(key.at.slot, now), node, now);
+        if import.is_expired(&last) {
+            shard.discard_staged(key, now);
+            return Ok(Tally { expired: is_last.into(), ..Tally::default() });
+        }
+        let mut is_whole = true;
+        for (idx, (_, record)) in (0..).zip(records) {
+            let part = PartId { number: first.number.saturating_add(idx), ..first };
+            is_whole &=
+                with_eviction(shards, shard, now, |it| import.stage(it, key, record, part))?;
+        }
+        if is_whole && is_last {
+            is_whole = shard.install_staged(
+                key,
+                &import.metadata(&last),
+                &node.content_types,
+                len_max,
+                now,
+            )?;
+        }
+        Ok(Tally {
+            written: (is_whole && is_last).into(),
+            expired: 0,
+            orphaned: (!is_whole).into(),
+        })
+    });
+    if let Err(UpdateError::Full { retry: false }) = outcome {
+        call.access.write(key.at.slot, |shard, _| shard.discard_staged(key, now));
+    }
+    Ok(outcome?)
+}
+
+/// Writes each record in place. Only clients of release 0.2.0 or earlier send parts this way.
+fn write_records(
+    page: &Page<'_>,
+    records: &[(Key<'_>, Record<'_>)],
+    call: &mut Call<'_, '_>,
+) -> Result<Tally, UpdateError> {
+    let (slot, node, now) = (call.key(2).at.slot, call.node, call.now);
+    call.access.write(slot, |shard, shards| {
         let mut import = Import::new(&page.header, shard.clock(slot, now), node, now);
-        for (key, record) in &records {
+        for (key, record) in records {
             let written = with_eviction(shards, shard, now, |it| import.apply(it, *key, record));
             let is_final = matches!(
                 written,
@@ -105,15 +218,12 @@ pub(crate) fn write(call: &mut Call<'_, '_>) -> CommandResult {
             }
             written?;
         }
-        Ok::<_, UpdateError>(import.tally)
-    })?;
-    call.access.record_copy(page.bytes.len());
-    call.reply().bulk(&tally.to_bytes());
-    Ok(())
+        Ok(import.tally)
+    })
 }
 
 /// `CLUSTER REFILL`
-pub(super) fn refill(call: &mut Call<'_, '_>) {
+fn refill(call: &mut Call<'_, '_>) {
     call.node.loading.extend_refill(call.now.instant);
     call.node.budget.set_refill(Refill::Restore);
     call.reply().ok();

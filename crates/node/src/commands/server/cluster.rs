@@ -40,15 +40,14 @@ pub(crate) fn cluster(call: &mut Call<'_, '_>) -> CommandResult {
     if let Some(step) = survey::Step::of(CommandId::Cluster, call.args) {
         return crate::commands::cross_slot::survey::run(step, call);
     }
+    if let Some(result) = super::backup::run_keyless(call) {
+        return result;
+    }
     if call.args.is(1, "as-client") {
         return crate::commands::observed::as_client(call);
     }
     if call.args.is(1, "as-user") {
         super::acl::as_user(call);
-        return Ok(());
-    }
-    if call.args.is(1, "refill") {
-        super::backup::refill(call);
         return Ok(());
     }
     if call.args.is(1, "sizing") {

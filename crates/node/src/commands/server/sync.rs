@@ -1,8 +1,13 @@
-//! `REPLCONF` and `SYNC`, as far as `redis-cli --rdb` uses them. The control plane sends the file.
+//! `REPLCONF` and `SYNC`, as far as `redis-cli --rdb` uses them, and `DUMPDB`. The control plane
+//! sends the file.
 
 use ringhold_request::error::Failure;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::limits::DATABASES;
+use ringhold_wire::rdb::writer::Format;
 
-use crate::commands::{Call, CommandResult};
+use crate::commands::{Call, CommandResult, parse_database, settings};
+use crate::session::resp::RdbRequest;
 
 /// `REPLCONF [option value …]`
 pub(crate) fn replconf(call: &mut Call<'_, '_>) -> CommandResult {
@@ -20,17 +25,46 @@ pub(crate) fn replconf(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// `SYNC`: has no reply of its own, and ends the session.
+/// `SYNC`
 pub(crate) fn sync(call: &mut Call<'_, '_>) -> CommandResult {
+    let databases = (0..DATABASES).map(|it| (NamespaceId(it), it)).collect();
+    accept(
+        RdbRequest { databases, format: settings::rdb_format(call.node).1, is_final: true },
+        call,
+    )
+}
+
+/// `DUMPDB [database …]`. Without an argument, the selected database is sent as database 0.
+pub(crate) fn dumpdb(call: &mut Call<'_, '_>) -> CommandResult {
+    let named = call.args.from(1).values().map(|it| parse_database(it).map(|id| (id, id.0)));
+    let selected = (call.args.len() == 1).then_some(Ok((call.session.namespace, 0)));
+    let databases = named.chain(selected).collect::<Result<_, _>>()?;
+    accept(RdbRequest { databases, format: Some(Format::Valkey9), is_final: false }, call)
+}
+
+/// Leaves `request` in the session, which ends without a reply of its own.
+fn accept(request: RdbRequest, call: &mut Call<'_, '_>) -> CommandResult {
     if let Some(queue) = &mut call.session.queue {
         queue.has_error = true;
         return Err(Failure::text("ERR Command not allowed inside a transaction"));
     }
-    if !call.session.wants_only_snapshot || call.session.is_cluster_view {
+    if !request.is_final && !call.session.record.has_socket() {
+        return Err(Failure::text(
+            "ERR this command needs a connection of its own: use `ringhold export`",
+        ));
+    }
+    if request.is_final && (!call.session.wants_only_snapshot || call.session.is_cluster_view) {
         return Err(Failure::text(
             "ERR Ringhold feeds no Redis replicas: use `ringhold export`, or `redis-cli --rdb` on \
              the --resp port",
         ));
     }
+    if call.node.latest_view.get().is_some_and(|it| it.map.node_below(4).is_some()) {
+        return Err(Failure::text(
+            "ERR a node runs an older release, so the file would not be one state of the cluster: \
+             finish the upgrade",
+        ));
+    }
+    call.session.rdb_request = Some(request.into());
     Ok(())
 }

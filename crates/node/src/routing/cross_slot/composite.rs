@@ -29,6 +29,7 @@ use crate::routing::multi_step::{MultiStepCommand, Next, Request};
 use crate::routing::scatter::Route;
 use crate::routing::split::{self, Scope, encode_args, encode_command};
 use crate::session::resp::RespSession;
+use crate::snapshot::cut::is_cut;
 
 /// Keys that all primaries together examine for a `SCAN`. Lua can `unpack` almost 8,000.
 const SCAN_COUNT_MIN: u64 = 4000;
@@ -56,6 +57,7 @@ impl Composite<'_> {
             (C::DbSize | C::Keys | C::RandomKey | C::Scan, Scope::AllSlots) => {
                 return self.read_all();
             }
+            (_, Scope::AllSlots) if is_cut(self.id, self.args) => return self.read_all(),
             (C::FlushDb | C::FlushAll, Scope::AllSlots) => return self.flush(),
             (C::Sort | C::SortRo, _) if may_stray(self.id, self.args, self.locator) => {}
             (_, Scope::AllSlots) => {

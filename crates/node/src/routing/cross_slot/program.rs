@@ -144,7 +144,7 @@ pub(crate) fn add_locks(id: CommandId, args: Args<'_>, seed: HashSeed, locks: &m
         locks.add(Some(seed.hash(args.get(1))), Mode::Write);
     } else if command.keys.is_empty()
         || may_compute_keys(id)
-        || command.name == "cluster|key-restore"
+        || matches!(command.name, "cluster|key-backup" | "cluster|key-restore")
     {
         locks.add(None, mode);
     } else {

@@ -2,6 +2,8 @@
 //!
 //! The client holds the cursor, and can repeat any request on any node. A slot that was read in
 //! part then starts over. Many slots are read in one round, so that the nodes work in parallel.
+//! Each slot has its own moment, so only older releases read this way instead of a
+//! [cut](super::cut).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -16,8 +18,9 @@ use ringhold_cluster::map::Map;
 use ringhold_cluster::map::command::Command;
 use ringhold_node::commands::keys::keyspace::ScanPosition;
 use ringhold_node::snapshot::import::Tally;
-use ringhold_node::snapshot::page::Page;
+use ringhold_node::snapshot::page::{self, Page};
 use ringhold_node::stats::Counter;
+use ringhold_shard::staging::PartId;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::Duration;
@@ -30,6 +33,7 @@ use crate::http::query::Query;
 use crate::http::routes::{Reply, State, json_reply, text_reply};
 use crate::http::server::upload::Upload;
 
+pub(super) const INVALID_CURSOR: &str = "invalid cursor: send the last Ringhold-Cursor";
 /// A response ends once it has taken this long.
 const RESPONSE_TIME: Duration = Duration::from_secs(1);
 /// The bytes by which a request may exceed two values: the name and value of a hash field.
@@ -129,16 +133,13 @@ impl State {
             Cursor { cluster, namespace, home, open: Vec::new(), next: Some(Slot::MIN), window: 0 };
         let parse = |text| Cursor::from_bytes(&URL_SAFE_NO_PAD.decode(text).ok()?).ok();
         let Some(mut cursor) = cursor.map_or(Some(start), parse) else {
-            return Err(self.problem(
-                400,
-                "bad-parameter",
-                "invalid cursor: send the last Ringhold-Cursor",
-            ));
+            return Err(self.problem(400, "bad-parameter", INVALID_CURSOR));
         };
         let is_current =
             (cursor.cluster, cursor.namespace, cursor.home) == (cluster, namespace, home);
         let (mut pages, deadline) = (Vec::new(), self.now().instant.after(RESPONSE_TIME));
-        let pace = self.backup_pace(home);
+        // Every write to a `single` namespace is copied until it is read.
+        let pace = if home.is_some() { Pace::Full } else { self.backup_pace() };
         while is_current
             && !cursor.is_done()
             && pages.len() < pace.response_len()
@@ -157,27 +158,16 @@ impl State {
             let detail = "the namespace was replaced or changed its layout: start the backup again";
             return Err(self.problem(409, "namespace-changed", detail));
         }
-        let mut reply = text_reply("application/octet-stream", String::new());
-        reply.body_mut().push(pages);
-        reply.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        if !cursor.is_done() {
-            let value = HeaderValue::try_from(URL_SAFE_NO_PAD.encode(cursor.to_bytes()));
-            reply
-                .headers_mut()
-                .insert("ringhold-cursor", value.expect("base64 is a valid header value"));
-        }
-        Ok(reply)
+        Ok(pages_reply(
+            pages,
+            (!cursor.is_done()).then(|| URL_SAFE_NO_PAD.encode(cursor.to_bytes())),
+        ))
     }
 
-    /// A `single` namespace does not yield, because every write to it is copied until it is read.
-    fn backup_pace(&self, home: Option<Slot>) -> Pace {
+    pub(super) fn backup_pace(&self) -> Pace {
         let stats = &self.shared.node.stats;
         let read_count = stats.total(Counter::Hits) + stats.total(Counter::Misses);
-        if home.is_some() {
-            Pace::Full
-        } else {
-            self.backup_pacer.lock().pace(self.now().instant, read_count)
-        }
+        self.backup_pacer.lock().pace(self.now().instant, read_count)
     }
 
     /// Appends the next page of some slots, and advances `cursor` for those that did not fail.
@@ -233,7 +223,15 @@ impl State {
         if query.flag("refill") == Some(true) {
             self.announce_refill().await;
         }
-        self.write_pages(namespace, &body.bytes).await
+        let parse = |text: &str| {
+            let (value, number) = text.split_once('.')?;
+            let first = PartId { value: value.parse().ok()?, number: number.parse().ok()? };
+            Some(page::Parts { first, is_last: query.flag("last") == Some(true) })
+        };
+        match query.text("part").map(parse) {
+            Some(None) => Err(self.problem(400, "bad-parameter", "part must be ID.NUMBER")),
+            parts => self.write_pages(namespace, &body.bytes, parts.flatten()).await,
+        }
     }
 
     /// Lets all nodes exceed their memory limit for a restore.
@@ -249,11 +247,18 @@ impl State {
         &self,
         namespace: NamespaceId,
         list: &[u8],
+        parts: Option<page::Parts>,
     ) -> Result<Reply, Reply> {
         let pages = self.split_by_slot(namespace, list).map_err(|why| {
             self.problem(400, "bad-body", &format!("invalid page ({why}): send pages of a backup"))
         })?;
         let mut tally = Tally::default();
+        if parts.is_some() {
+            self.require_version_4()?;
+            if pages.len() != 1 {
+                return Err(self.problem(400, "bad-body", "send the parts of a value in one page"));
+            }
+        }
         let mut unsent = &pages[..];
         while !unsent.is_empty() {
             // A page must not follow one of its slot that may yet fail.
@@ -262,7 +267,12 @@ impl State {
                 unsent.iter().take(*WINDOW.end()).take_while(|(slot, _)| slots.insert(*slot));
             let commands =
                 Vec::from_iter(round.map(|(slot, page)| step(b"KEY-RESTORE", *slot, page)));
-            let replies = self.commands(namespace, &commands).await;
+            let replies = match parts.map(|it| it.to_bytes()) {
+                Some(parts) => {
+                    self.command(namespace, &[&commands[0][..], &[&parts]].concat()).await
+                }
+                None => self.commands(namespace, &commands).await,
+            };
             let mut rest = &replies[..];
             for _ in &commands {
                 let (reply, items) = take_reply(&mut rest);
@@ -306,6 +316,17 @@ impl State {
             _ => self.not_served(),
         }
     }
+}
+
+pub(super) fn pages_reply(pages: Vec<u8>, cursor: Option<String>) -> Reply {
+    let mut reply = text_reply("application/octet-stream", String::new());
+    reply.body_mut().push(pages);
+    reply.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    if let Some(cursor) = cursor {
+        let value = HeaderValue::try_from(cursor).expect("base64 is a valid header value");
+        reply.headers_mut().insert("ringhold-cursor", value);
+    }
+    reply
 }
 
 /// Returns the internal command `name` for a slot.

@@ -86,6 +86,7 @@ impl State {
             capacity_bytes: limits.fold(0, u64::saturating_add)
                 / nodes.min(map.settings.replicas.into()).max(1),
             value_bytes_max: node.geometry.value_len_max as u64,
+            atomic: map.node_below(4).is_none(),
             resets: SlotCounts::of(map).resets,
             evictions: summaries.into_values().map(|it| (it.run_id, it.evicted)).collect(),
             unreported,

@@ -15,6 +15,7 @@ use std::task::{Context, Poll, ready};
 
 use parking_lot::Mutex;
 use ringhold_node::commands::http;
+use ringhold_node::session::resp::RdbRequest;
 use ringhold_request::output::Output;
 use ringhold_wire::http::decode::Refusal;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
@@ -50,8 +51,8 @@ pub(crate) struct HandedOver {
     pub(crate) admission: Admission,
     /// Whether the client has sent valid credentials to the worker, or needs none.
     pub(crate) is_authenticated: bool,
-    /// Whether this is a RESP connection whose `SYNC` was accepted.
-    pub(crate) wants_snapshot: bool,
+    /// Set for a RESP connection, which gets only this file.
+    pub(crate) rdb_request: Option<Box<RdbRequest>>,
 }
 
 /// A stream that replays the bytes already read, then reads from the socket.
@@ -98,7 +99,7 @@ impl HandedOver {
     /// Completes the TLS handshake and reads the first bytes, unless a worker has done so. An
     /// [`Admission::Refused`] connection gets its error reply and fails.
     pub(crate) async fn open(self) -> io::Result<Opened> {
-        let mut bytes = if self.wants_snapshot { b"SYNC".to_vec() } else { self.bytes };
+        let mut bytes = if self.rdb_request.is_some() { b"SYNC".to_vec() } else { self.bytes };
         let (stream, channel) = match self.stream {
             WorkerStream::Tcp(stream) => (stream, None),
             WorkerStream::Tls(stream, channel) => (stream, Some(channel)),

@@ -34,6 +34,8 @@ pub(super) struct Namespace {
     slot_entry_counts: BTreeMap<Slot, u64>,
     /// How often each slot started over. Only the pages after the last time count.
     pub(super) withdrawals: BTreeMap<Slot, u64>,
+    /// For each value in several records, the number of those after the first.
+    pub(super) continuations: BTreeMap<Slot, BTreeMap<Vec<u8>, u64>>,
 }
 
 impl Namespace {
@@ -43,6 +45,7 @@ impl Namespace {
         self.entry_count -= *count;
         if page.is_withdrawal() {
             *count = 0;
+            self.continuations.remove(&page.header.slot);
             *self.withdrawals.entry(page.header.slot).or_default() += 1;
         }
         for record in page.records() {
@@ -52,6 +55,10 @@ impl Namespace {
                 Part::First => *count += 1,
                 Part::After(_) => {}
                 Part::Withdrawn | Part::Unstable => *count = count.saturating_sub(1),
+            }
+            if record.part != Part::First {
+                let of_slot = self.continuations.entry(page.header.slot).or_default();
+                *of_slot.entry(record.key.into()).or_default() += 1;
             }
             if record.part == Part::Unstable {
                 self.unstable_key = Some(record.key.to_vec());

@@ -5,13 +5,15 @@ use std::fs::File;
 use std::time::Duration;
 
 use ringhold_node::snapshot::file::Block;
+use ringhold_node::snapshot::page::Parts;
 use serde_json::{Value, json};
 
+use super::batches::Batches;
 use super::contents::read_blocks;
 use super::{BackupError, Contents, Manifest, NamespaceRequest, Request, Transport, name_of};
 
-/// The bytes of pages after which a request is sent.
-const REQUEST_LEN: usize = 256 * 1024;
+/// Number of times that a large value is sent if failovers keep interrupting it.
+const PASSES_MAX: usize = 5;
 /// Time in which the ticks of all nodes evict what the last writes have overdrawn.
 const SETTLING: Duration = Duration::from_millis(250);
 /// Clusters whose memory differs by less than one in this many count as the same size. Machines of
@@ -173,14 +175,24 @@ impl Restore<'_> {
         let capacity = before.capacity_bytes.saturating_add(before.capacity_bytes / SIZE_TOLERANCE);
         let is_refill = (1..=capacity).contains(&self.contents.manifest.capacity_bytes);
         let mut restored = Restored::default();
-        self.for_each_request(progress, |namespace, pages| {
+        let mut send = |id, pages, parts: Option<Parts>| {
+            let namespace = &self.contents.namespaces[&id].settings;
             let counts: Value = self
                 .cluster
-                .json(&NamespaceRequest::Write { pages, is_refill }.about(namespace))?;
+                .json(&NamespaceRequest::Write { pages, parts, is_refill }.about(namespace))?;
             restored.expired += counts["expired"].as_u64().unwrap_or(0);
-            restored.orphaned += counts["orphaned"].as_u64().unwrap_or(0);
-            Ok(())
-        })?;
+            let orphaned = counts["orphaned"].as_u64().unwrap_or(0);
+            restored.orphaned += if parts.is_none() { orphaned } else { 0 };
+            Ok(orphaned == 0)
+        };
+        let mut batches = Batches::new(&mut send);
+        let mut lost_count = self.send_pages(&before, &mut batches, progress)?;
+        for _ in 1..PASSES_MAX {
+            if lost_count > 0 {
+                lost_count = self.send_pages(&before, &mut batches, progress)?;
+            }
+        }
+        restored.orphaned += lost_count;
         std::thread::park_timeout(SETTLING);
         let after = self.cluster.manifest()?;
         if (&after.cluster, after.resets) != (&before.cluster, before.resets) {
@@ -202,13 +214,15 @@ impl Restore<'_> {
         self.cluster.send(&Request::ApplyManifest(manifest.to_json())).map(drop)
     }
 
-    /// Calls `send` with lists of the pages that count.
-    fn for_each_request(
+    /// Makes one pass over the pages that count, for a cluster with the manifest `target`. Returns
+    /// the number of values that need another.
+    fn send_pages(
         &self,
+        target: &Manifest,
+        batches: &mut Batches<'_>,
         progress: &mut dyn FnMut(u64),
-        mut send: impl FnMut(&Value, Vec<u8>) -> Result<(), BackupError>,
-    ) -> Result<(), BackupError> {
-        let (mut open, mut withdrawals) = (None::<(&Value, Vec<u8>)>, BTreeMap::new());
+    ) -> Result<u64, BackupError> {
+        let mut withdrawals = BTreeMap::new();
         read_blocks(self.file, progress, |block| {
             let Block::Page(page) = block else { return Ok(()) };
             let Some(namespace) = self.contents.namespaces.get(&page.header.namespace) else {
@@ -221,15 +235,11 @@ impl Restore<'_> {
                 *left -= u64::from(page.is_withdrawal());
                 return Ok(());
             }
-            let settings = &namespace.settings;
-            if let Some((to, pages)) =
-                open.take_if(|it| it.0["name"] != settings["name"] || it.1.len() >= REQUEST_LEN)
-            {
-                send(to, pages)?;
-            }
-            page.append_to(&mut open.get_or_insert_with(|| (settings, Vec::new())).1);
-            Ok(())
+            batches.add(
+                &page,
+                namespace.continuations.get(&page.header.slot).filter(|_| target.atomic),
+            )
         })?;
-        open.map_or(Ok(()), |(to, pages)| send(to, pages))
+        batches.end_pass()
     }
 }

@@ -61,8 +61,9 @@ impl ShardState {
     /// [`Admission`], which gives the reason and how to proceed.
     #[inline]
     pub fn may_write(&self, slot: Slot, now: Now) -> Result<(), Admission> {
-        self.replication()
-            .map_or(Ok(()), |replication| replication.replicas.may_write(slot, now.instant))
+        let Some(replication) = self.replication() else { return Ok(()) };
+        replication.replicas.may_write(slot, now.instant)?;
+        if self.store.has_capture_backlog(now.instant) { Err(Admission::Throttled) } else { Ok(()) }
     }
 
     /// Checks whether a read-only request on `slot` can execute at `now`. `namespace` is the

@@ -71,6 +71,8 @@ impl ReplicaStore<'_, '_> {
                 // Each new item replaces one of about its length, so several are left to the
                 // overdraft, as in a long operation.
                 written += usize::from(written == 0 && self.edits_packed(slot, effect));
+            } else if let Effect::Staging(bytes) = change {
+                growth += bytes.len() as u64;
             } else if let Effect::Patch(effect) = change {
                 growth += self.patch_bytes_needed(slot, effect);
                 written = written.max(usize::from(effect.growth > 0));
@@ -285,6 +287,7 @@ impl ReplicaStore<'_, '_> {
             }
             Effect::Patch(ref effect) => return self.apply_patch(slot, clock, effect, holding),
             Effect::Reserve { .. } => return Ok(()),
+            Effect::Staging(bytes) => return self.change_staged(slot, clock, bytes),
             Effect::Transition(bytes) => return self.transition(slot, bytes),
             Effect::Receipt { .. } | Effect::Record { .. } | Effect::ClientRecord { .. } => {
                 self.keep_reply(slot, change);
@@ -327,6 +330,7 @@ impl ReplicaStore<'_, '_> {
             | Effect::Record { .. }
             | Effect::ClientRecord { .. }
             | Effect::Transition(_)
+            | Effect::Staging(_)
             | Effect::Collection(_)
             | Effect::Patch(_)
             | Effect::Reserve { .. } => return self.remove(target, change),
@@ -414,6 +418,7 @@ impl SlotStore for ReplicaStore<'_, '_> {
         self.log.records.clear(slot);
         self.log.intents.clear(slot, self.shard);
         self.log.client_records.clear(slot);
+        self.log.staging.clear(slot, self.shard);
         self.clocks.release(slot);
     }
 

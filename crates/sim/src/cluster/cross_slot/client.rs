@@ -20,7 +20,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(25);
 const PAUSE_MAX_MS: u64 = 30;
 /// What a plain write adds. The remainder of a counter is thus its number of transactions.
-const PLAIN_STEP: u64 = 1 << 20;
+pub(super) const PLAIN_STEP: u64 = 1 << 20;
 /// Chooses its odd counter by the value of its even one.
 const SCRIPT: &str = "local v = redis.call('incr', ARGV[1]) \
     return {v, redis.call('incr', ARGV[v % 3 + 3]), redis.call('incr', ARGV[2])}";

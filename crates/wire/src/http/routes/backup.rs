@@ -5,7 +5,7 @@ use super::{Body, Kind, NAMESPACE, Route, query, read};
 const MANIFEST: &str = "/v1/cluster/manifest";
 const PATH: &str = "/v1/ns/{ns}/backup";
 
-pub(super) const ROUTES: [Route; 6] = [
+pub(super) const ROUTES: [Route; 7] = [
     Route {
         path: "/v1/cluster/stop",
         method: "post",
@@ -47,6 +47,20 @@ pub(super) const ROUTES: [Route; 6] = [
     },
     Route {
         parameters: &[
+            query("namespace", Kind::Text, "read only this namespace"),
+            query("cursor", Kind::Text, "the Ringhold-Cursor header of the previous response"),
+        ],
+        problems: &[404, 409, 503],
+        ..read(
+            "/v1/cluster/backup",
+            "backUpCluster",
+            "Reads the next entries of one state of the cluster. The last response has no \
+             Ringhold-Cursor. A cursor that starts with ~ withdraws all earlier responses.",
+            &[(200, "pages in the snapshot format", Body::Value)],
+        )
+    },
+    Route {
+        parameters: &[
             NAMESPACE,
             query("cursor", Kind::Text, "the Ringhold-Cursor header of the previous response"),
         ],
@@ -70,6 +84,12 @@ pub(super) const ROUTES: [Route; 6] = [
                 Kind::Boolean,
                 "exceed the memory limit by up to a quarter before evicting",
             ),
+            query(
+                "part",
+                Kind::Text,
+                "ID.NUMBER, if the records are parts of one value from there on",
+            ),
+            query("last", Kind::Boolean, "the parts complete their value, which then appears"),
         ],
         request_body: Body::Value,
         responses: &[(200, "the numbers of entries by outcome", Body::Json("Restored"))],

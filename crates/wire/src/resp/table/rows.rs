@@ -575,6 +575,12 @@ macro_rules! command_rows { ($consumer:ident) => { $crate::with_messaging_rows! 
         traits: Traits::NOT_QUEUED, complexity: "O(N) where N is the size of all databases",
         summary: "Sends the databases as an RDB file, for redis-cli --rdb.",
     }
+    DumpDb => sync::dumpdb {
+        name: "dumpdb", arity: -1, group: Group::Generic, since: "8.2.0",
+        flags: R.and(Flags::NOSCRIPT), traits: Traits::NOT_QUEUED,
+        complexity: "O(N) where N is the size of the databases", syntax: "[database ...]",
+        summary: "Sends one state of some databases as an RDB file, for ringhold export.",
+    }
     Monitor => traces::monitor {
         name: "monitor", arity: 1, group: Group::Server, since: "1.0.0", flags: ADMIN,
         traits: Traits::NOT_QUEUED,

@@ -267,6 +267,16 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
         syntax: "slot", summary: "Counts the keys in a slot.",
     }
     {
+        name: "cluster|cut", arity: 3, since: "8.2.0", flags: ADMIN, traits: Traits::INTERNAL,
+        routing: Routing::AllSlots { combine: Combine::Concatenate, empty: NULL },
+        syntax: "request", summary: "Internal: fixes the moment of a backup on all primaries.",
+    }
+    {
+        name: "cluster|cut-read", arity: 3, since: "8.2.0", flags: ADMIN, traits: Traits::INTERNAL,
+        routing: Routing::AllNodes,
+        syntax: "cursor", summary: "Internal: returns the next entries of a backup.",
+    }
+    {
         name: "cluster|each-node", arity: -3, since: "8.2.0", flags: ADMIN,
         traits: Traits::INTERNAL,
         syntax: "command [argument [argument ...]]",
@@ -335,10 +345,10 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
         summary: "Internal: writes an entry with its metadata if the key has not changed.",
     }
     {
-        name: "cluster|key-restore", arity: 4, since: "8.2.0", flags: ADMIN.and(WM),
+        name: "cluster|key-restore", arity: -4, since: "8.2.0", flags: ADMIN.and(WM),
         keys: CHANGE_SECOND,
         traits: Traits::INTERNAL,
-        syntax: "key page", summary: "Internal: writes entries to a key's slot.",
+        syntax: "key page [part]", summary: "Internal: writes entries to a key's slot.",
     }
     {
         name: "cluster|key-watch", arity: 3, since: "8.2.0", flags: ADMIN, keys: INSPECT_SECOND,

@@ -92,6 +92,21 @@ impl StreamBuilder {
         Self { wall, stream, blocks: BlockWriter::default(), group: None }
     }
 
+    /// Makes the new entries follow those of `earlier`, if that is a stream.
+    pub(crate) fn resume(&mut self, earlier: View<'_>) -> CommandResult {
+        if earlier.kind() == Kind::Stream {
+            let Stream { len, last_id, groups_added: 0, .. } = Stream::of(earlier) else {
+                return Err(Failure::text("ERR only the last part of a stream may have groups"));
+            };
+            self.stream = Stream { len, last_id, ..self.stream };
+        }
+        Ok(())
+    }
+
+    pub(crate) fn may_append(&self, id: rdb::StreamId) -> bool {
+        self.stream.last_id < id.into()
+    }
+
     pub(crate) fn add_entry(
         &mut self,
         id: rdb::StreamId,
@@ -108,10 +123,10 @@ impl StreamBuilder {
         task: &mut Task<'_>,
     ) -> CommandResult {
         self.stream = Stream {
-            len: header.len,
-            last_id: header.last_id.into(),
+            len: self.stream.len + header.len,
+            last_id: self.stream.last_id.max(header.last_id.into()),
             deleted_id_max: header.deleted_id_max.into(),
-            added_count: header.added_count,
+            added_count: header.added_count.max(self.stream.len + header.len),
             ..self.stream
         };
         self.blocks.flush(task)?;
