@@ -139,7 +139,7 @@ def reused_values_of_the_release_get_the_new_defaults(work, _binary):
     monitor = "serviceMonitor.enabled=true,serviceMonitor.secretName=m,networkPolicy.enabled=true"
     user = "podSecurityContext.runAsUser=1000,securityContext.readOnlyRootFilesystem=false"
     for values in grace, f"{grace},{LISTENERS},{BACKUPS},{monitor},{user},preStop.action=sleep":
-        assert render(values, chart=reused) == render(values)
+        assert render(values, chart=reused) == render(f"{values},snapshots.enabled=false")
     assert node_of(render("settings=null"))["args"] == ["serve"]
 
 
@@ -228,10 +228,31 @@ def volume_too_small_for_a_snapshot_is_reported(_work, _binary):
         ("settings.memory=2147483648", "2048Mi"),
         ("resources.limits.memory=8Gi,settings.memory=75%", "6144Mi"),
         ("resources=null", None),
+        ("resources.limits.memory=16Gi,snapshots.enabled=auto", "8192Mi"),
+        ("backups.enabled=true,backups.useDataVolume=true", "3072Mi"),
+        ("backups.enabled=true,backups.useDataVolume=true,storage.size=3Gi", None),
     ]:
         flags = ["--dry-run=client", *REQUIRED, f"--set=snapshots.enabled=true,{values}"]
         notes = run("helm", "install", "ringhold", CHART, *flags).split("NOTES:")[1]
         assert f"takes up to {size}" in notes if size else "WARNING" not in notes, (values, notes)
+
+
+def snapshots_are_on_by_default_where_they_fit(_work: Path, _binary: Path) -> None:
+    for values, expected in [
+        ("nodes=3", True),
+        ("snapshots.enabled=false", False),
+        ("resources.limits.memory=16Gi", False),
+        ("resources.limits.memory=16Gi,storage.size=10Gi", True),
+        ("resources.limits.memory=16Gi,snapshots.enabled=true", True),
+    ]:
+        assert ("RINGHOLD_SNAPSHOT_DIR" in env_of(render(values), PODS[0])) == expected, values
+
+
+def pod_has_one_temporary_directory(_work: Path, _binary: Path) -> None:
+    own = "extraVolumes[0].name=t,extraVolumeMounts[0].name=t,extraVolumeMounts[0].mountPath=/tmp"
+    for objects in render(), render(own):
+        [mount] = [it for it in node_of(objects)["volumeMounts"] if it["mountPath"] == "/tmp"]
+        assert mount["name"] in [it["name"] for it in pod_of(objects)["volumes"]]
 
 
 def values_reach_their_objects(_work, _binary):
@@ -546,6 +567,8 @@ PARTS = {
             names_are_announced_only_for_tls_or_on_request,
             services_declare_their_protocols,
             volume_too_small_for_a_snapshot_is_reported,
+            snapshots_are_on_by_default_where_they_fit,
+            pod_has_one_temporary_directory,
             values_reach_their_objects,
         ],
     ),

@@ -21,8 +21,9 @@ tls:
   secretName: ""
 
 snapshots:
-  # Keeps the entries when all pods stop. Raise storage.size to hold them.
-  enabled: false
+  # Keeps the entries when all pods stop. One of true, false and auto, which is true unless
+  # storage.size is less than a node's memory for entries.
+  enabled: auto
 
 # Scheduled backups. Each file holds the whole cluster, and the pods take turns.
 backups:

@@ -75,15 +75,42 @@ templates read newer values as `(.Values.a).b`, which accepts a missing `a`, and
 {{- mulf (regexFind "^[0-9.]+" $text | default 0) (get $units $unit | default 0) | int64 -}}
 {{- end -}}
 
-{{/* The MiB that a full node's snapshot needs, if its volume is smaller. */}}
-{{- define "ringhold.snapshotMiBIfTooLarge" -}}
+{{/* The bytes of a node's memory for entries, or 0 if the values do not tell. */}}
+{{- define "ringhold.memoryBytes" -}}
 {{- $setting := (.Values.settings).memory | default "50%" -}}
 {{- $memory := include "ringhold.bytes" $setting | int64 -}}
 {{- if hasSuffix "%" (toString $setting) -}}
 {{- $limit := include "ringhold.bytes" ((.Values.resources).limits).memory -}}
 {{- $memory = mulf $limit (trimSuffix "%" $setting | trim) 0.01 | int64 -}}
 {{- end -}}
-{{- if and .Values.snapshots.enabled (gt $memory (include "ringhold.bytes" .Values.storage.size | int64)) -}}
+{{- $memory -}}
+{{- end -}}
+
+{{/* The MiB that a full node's snapshot needs, if its volume is smaller. */}}
+{{- define "ringhold.snapshotMiBIfTooLarge" -}}
+{{- $memory := include "ringhold.memoryBytes" . | int64 -}}
+{{- if gt $memory (include "ringhold.bytes" .Values.storage.size | int64) -}}
 {{- div $memory 1048576 -}}
+{{- end -}}
+{{- end -}}
+
+{{/* An upgrade cannot enlarge the volumes, so `auto` leaves snapshots off where they would not fit. */}}
+{{- define "ringhold.snapshots" -}}
+{{- if eq (toString .Values.snapshots.enabled) "auto" -}}
+{{- if not (include "ringhold.snapshotMiBIfTooLarge" .) }}true{{ end -}}
+{{- else if .Values.snapshots.enabled }}true{{ end -}}
+{{- end -}}
+
+{{/* The MiB that a full cluster's backups and a snapshot need on each volume, if that is smaller. */}}
+{{- define "ringhold.backupsMiBIfTooLarge" -}}
+{{- if and (.Values.backups).enabled .Values.backups.useDataVolume -}}
+{{- $memory := include "ringhold.memoryBytes" . | int64 -}}
+{{- $replicas := (.Values.settings).replicas | default 2 | int | min .Values.nodes | max 1 -}}
+{{- $backup := div (mul $memory .Values.nodes) $replicas -}}
+{{- /* The snapshot fits into the space for the backup in progress. */ -}}
+{{- $total := mul $backup (.Values.backups.keep | default 3 | add1) -}}
+{{- if gt $total (include "ringhold.bytes" .Values.storage.size | int64) -}}
+{{- div $total 1048576 -}}
+{{- end -}}
 {{- end -}}
 {{- end -}}

@@ -23,7 +23,7 @@
 - { name: RINGHOLD_SECRET_FILE, value: /etc/ringhold/auth/secret }
 - { name: RINGHOLD_PASSWORD_FILE, value: /etc/ringhold/auth/passwords }
 - { name: RINGHOLD_DATA_DIR, value: /var/lib/ringhold }
-{{- if .Values.snapshots.enabled }}
+{{- if include "ringhold.snapshots" . }}
 - { name: RINGHOLD_SNAPSHOT_DIR, value: /var/lib/ringhold }
 {{- end }}
 {{- if .Values.tls.secretName }}

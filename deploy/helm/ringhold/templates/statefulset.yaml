@@ -2,6 +2,10 @@
 {{- $peers := include "ringhold.peers" . }}
 {{- $backups := ternary dict .Values.backups (not (.Values.backups).enabled) }}
 {{- $ports := include "ringhold.clientPorts" . | fromYamlArray }}
+{{- $needsTmp := true }}
+{{- range .Values.extraVolumeMounts }}
+{{- if eq (clean (toString .mountPath)) "/tmp" }}{{ $needsTmp = false }}{{ end }}
+{{- end }}
 {{- include "ringhold.check" . }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -120,6 +124,9 @@ spec:
             {{- if $backups.existingClaim }}
             - { name: backups, mountPath: /var/backups/ringhold }
             {{- end }}
+            {{- if $needsTmp }}
+            - { name: ringhold-tmp, mountPath: /tmp }
+            {{- end }}
             {{- range .Values.extraVolumeMounts }}
             - {{ toJson . }}
             {{- end }}
@@ -140,6 +147,9 @@ spec:
         {{- with $backups.existingClaim }}
         - name: backups
           persistentVolumeClaim: { claimName: {{ quote . }} }
+        {{- end }}
+        {{- if $needsTmp }}
+        - { name: ringhold-tmp, emptyDir: {} }
         {{- end }}
         {{- range .Values.extraVolumes }}
         - {{ toJson . }}
