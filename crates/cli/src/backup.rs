@@ -1,6 +1,7 @@
 //! `ringhold backup`: writes the entries of a serving cluster to a file.
 
 pub(crate) mod restore;
+mod summary;
 mod transport;
 
 use std::fs::File;

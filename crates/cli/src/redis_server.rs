@@ -5,13 +5,14 @@
 //! to Ringhold's own flags. A setting is applied, named in a warning, or refused; never dropped.
 
 mod directives;
+pub(crate) mod dump;
 mod table;
 #[cfg(test)]
 mod tests;
 mod translation;
 
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use clap::Command;
 use ringhold::settings::NodeConfig;
@@ -75,7 +76,8 @@ fn translate_in(
 }
 
 /// Returns a warning for each thing that a Redis in this place would use and the node does not.
-pub(crate) fn leftovers(config: &NodeConfig) -> Vec<String> {
+/// `dump` is the file that the node does use.
+pub(crate) fn leftovers(config: &NodeConfig, dump: Option<&Path>) -> Vec<String> {
     let mut warnings = Vec::new();
     for name in PASSWORD_VARIABLES
         .into_iter()
@@ -94,13 +96,17 @@ pub(crate) fn leftovers(config: &NodeConfig) -> Vec<String> {
     directories.extend(std::env::current_dir());
     directories.sort();
     directories.dedup();
+    let dump = dump.and_then(|it| it.canonicalize().ok());
+    let is_left = |path: &&PathBuf| path.canonicalize().is_ok_and(|it| Some(it) != dump);
+    // A log has later writes than the keys that were loaded.
+    let flag = if dump.is_some() { " --replace" } else { "" };
     for directory in directories {
         let paths =
             ["appendonlydir", "appendonly.aof", "dump.rdb"].map(|name| directory.join(name));
-        warnings.extend(paths.iter().find(|path| path.exists()).map(|path| {
+        warnings.extend(paths.iter().find(is_left).map(|path| {
             let path = crate::format::escaped(&path.to_string_lossy());
             format!(
-                "{path} is not loaded: run `ringhold import {path}` once, and then move it away"
+                "{path} is not loaded: run `ringhold import{flag} {path}` once, and then move it away"
             )
         }));
     }

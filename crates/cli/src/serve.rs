@@ -19,6 +19,7 @@ use signal_hook::iterator::Signals;
 use tracing::{error, info, warn};
 
 use crate::log::Log;
+use crate::redis_server::{dump, leftovers};
 use crate::{Exit, startup};
 use banner::{announce, log_start};
 pub(crate) use flags::{ServeArgs, check, settings};
@@ -56,13 +57,15 @@ fn serve(args: ServeArgs, log: &Log) -> anyhow::Result<Exit> {
         supervision::end_with_parent().context("cannot watch the parent process")?;
     }
     let config = args.config().map(Path::to_owned);
-    let settings = settings(args)?;
+    let (rdb, saves_writes) = (args.load_rdb.clone(), args.save_writes == Some(true));
+    let mut settings = settings(args)?;
+    settings.saves_writes = saves_writes;
     check(&settings, config.as_deref())?;
-    crate::redis_server::leftovers(&settings).iter().for_each(|warning| warn!("{warning}"));
+    let rdb = rdb.as_deref().filter(|_| settings.join.is_empty());
+    leftovers(&settings, rdb).iter().for_each(|warning| warn!("{warning}"));
     let mut signals = Signals::new(SIGNALS).context("cannot install signal handlers")?;
     raise_open_file_limit(&settings);
-    let node = Node::start_with(&settings)?;
-    startup::end();
+    let node = start(&mut settings, rdb)?;
     if is_json {
         log_start(&node, &settings);
     } else {
@@ -90,6 +93,18 @@ fn serve(args: ServeArgs, log: &Log) -> anyhow::Result<Exit> {
     }
     let is_stopped = deadline.join().map_err(|_| anyhow!("the drain thread panicked"))?;
     Ok(if is_stopped { Exit::Done } else { Exit::NotDone })
+}
+
+/// Starts the node, and loads the file of Redis if that is due.
+fn start(settings: &mut NodeConfig, rdb: Option<&Path>) -> anyhow::Result<Node> {
+    let is_due = rdb.map_or(Ok(false), |path| dump::is_due(path, settings))?;
+    // Until the startup ends, a signal ends the process without a snapshot.
+    settings.holds_clients = is_due || settings.snapshot_dir.is_some();
+    let node = Node::start_with(settings)?;
+    rdb.filter(|_| is_due).map_or(Ok(()), |path| dump::load(path, &node))?;
+    startup::end();
+    node.admit_clients();
+    Ok(node)
 }
 
 /// Waits until the node must stop, and handles `SIGHUP` meanwhile.

@@ -21,6 +21,7 @@ mod logged;
 mod pacer;
 mod parts;
 mod pieces;
+pub(crate) mod preload;
 mod replay;
 mod report;
 mod scan;

@@ -23,6 +23,7 @@ pub struct Loading {
     is_self_loading: AtomicBool,
     is_restoring: AtomicBool,
     may_restore: AtomicBool,
+    is_held: AtomicBool,
     refill_until: AtomicU64,
 }
 
@@ -41,7 +42,24 @@ impl Loading {
     /// Returns whether all requests of clients must wait.
     #[must_use]
     pub fn is_blocking(&self) -> bool {
+        self.awaits_restore() || self.is_held()
+    }
+
+    /// Returns whether an automatic restore is running, or may yet turn out to be needed.
+    #[must_use]
+    pub fn awaits_restore(&self) -> bool {
         self.is_restoring.load(Acquire) || self.may_restore.load(Acquire)
+    }
+
+    /// Returns whether the program that has started the node does not admit clients yet.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.is_held.load(Acquire)
+    }
+
+    /// Sets the result of [`Self::is_held`].
+    pub fn set_held(&self, is_held: bool) {
+        self.is_held.store(is_held, Release);
     }
 
     /// Reports a load until the first map, for a node that starts with a snapshot.

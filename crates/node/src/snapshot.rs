@@ -9,6 +9,7 @@
 //! | [`save`], [`load`] | A whole node |
 //! | [`restart`] | Which slots a restarted node loads, and what it tells the cluster |
 //! | [`schedule`] | When a node writes a backup of the cluster, or restores one |
+//! | [`unsaved`] | The changes that need a backup ahead of the schedule |
 
 pub mod cut;
 pub(crate) mod export;
@@ -22,3 +23,4 @@ pub mod restart;
 pub mod save;
 pub mod schedule;
 pub(crate) mod source;
+pub mod unsaved;

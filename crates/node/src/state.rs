@@ -28,6 +28,7 @@ use crate::load::Load;
 use crate::loading::Loading;
 use crate::namespaces::Namespaces;
 use crate::routing::patience::FAILOVER_TIMEOUT_DEFAULT;
+use crate::snapshot::unsaved::Unsaved;
 use crate::stats::Stats;
 use crate::telemetry::Telemetry;
 use crate::unknown_commands::UnknownCommands;
@@ -239,6 +240,8 @@ pub struct Process {
     pub has_been_ready: AtomicBool,
     /// Whether the node has a backup directory, which the map may not show yet.
     pub writes_backups: AtomicBool,
+    /// The changes that need a backup at once.
+    pub unsaved: Unsaved,
     /// The unknown commands that clients have sent, for the log.
     pub unknown_commands: UnknownCommands,
     /// Number of commands that have picked random elements. It seeds the next one.

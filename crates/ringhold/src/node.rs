@@ -3,6 +3,7 @@
 mod builder;
 mod instance;
 mod merge;
+mod preload;
 mod scripts;
 mod supervisor;
 #[cfg(test)]

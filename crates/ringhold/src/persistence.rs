@@ -8,12 +8,13 @@ mod backup_dir;
 mod directory;
 mod discarded;
 mod loader;
+mod space;
 
 use std::io::{self, BufWriter};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 pub use atomic_file::AtomicFile;
-pub(crate) use backup_dir::{BackupDir, BackupFile};
+pub(crate) use backup_dir::{BackupDir, BackupFile, BackupPlan};
 pub(crate) use directory::{SnapshotDir, prepare_directory};
 pub(crate) use discarded::save_discarded;
 pub(crate) use loader::Loader;
@@ -26,8 +27,10 @@ use ringhold_types::size::ByteSize;
 use ringhold_types::time::Instant;
 
 use self::backup::Manifest;
+use self::space::SpaceWriter;
 use crate::clock::boot_time;
 use crate::http::api::namespaces::settings_json;
+use crate::settings::NodeConfig;
 use crate::shared::Shared;
 
 /// Size of the buffer between a snapshot and its file.
@@ -56,7 +59,8 @@ pub(crate) fn save(shared: &Shared, dir: &SnapshotDir) -> io::Result<()> {
     tracing::info!("saving the snapshot: ending the process now would discard it");
     let mut progress = Progress::start("saving", count);
     let written = AtomicFile::create(&path).and_then(|mut file| {
-        let out = BufWriter::with_capacity(BUFFER_LEN, &mut file);
+        let out = SpaceWriter { file: &mut file, space: dir.space(&shared.config), margin_len: 0 };
+        let out = BufWriter::with_capacity(BUFFER_LEN, out);
         state.write(out, manifest.as_deref(), &namespaces, node.clock.at(boot_time()), |done| {
             progress.report(done);
         })?;
@@ -82,6 +86,16 @@ pub(crate) fn save(shared: &Shared, dir: &SnapshotDir) -> io::Result<()> {
         );
     }
     Ok(())
+}
+
+/// Returns when the newest of the files that a start would load was written.
+#[must_use]
+pub fn last_saved(config: &NodeConfig) -> Option<SystemTime> {
+    let snapshots = config.snapshot_dir.iter().flat_map(|it| SnapshotDir(it.clone()).snapshots());
+    let backup =
+        BackupDir::of(config).filter(|_| config.restores_backup).and_then(|it| it.newest());
+    let paths = snapshots.chain(backup.map(|it| it.path));
+    paths.filter_map(|path| path.metadata().ok()?.modified().ok()).max()
 }
 
 fn saved_namespaces(shared: &Shared) -> Vec<SavedNamespace> {

@@ -10,10 +10,10 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use clap::Args;
 use ringhold::persistence::FileReader;
-use ringhold::persistence::backup::{Contents, Restore, Restored};
+use ringhold::persistence::backup::{Contents, Restore, Restored, Transport};
 use serde_json::json;
 
-use super::{Progress, STREAM, all_by_default, connect, only_namespace, report};
+use super::{Progress, STREAM, all_by_default, connect, only_namespace, report, summary};
 use crate::client::ClientArgs;
 use crate::{Exit, print_stderr};
 
@@ -30,20 +30,33 @@ pub(crate) struct RestoreArgs {
     /// Also restore into namespaces that have entries, and replace the keys that are in the file
     #[arg(long)]
     overwrite: bool,
+    /// Also restore into namespaces that have entries, but add only the missing keys and libraries
+    #[arg(long, conflicts_with = "overwrite")]
+    keep_existing: bool,
+    /// Restore only the slots that the cluster has lost since the backup; keys that were written
+    /// since then stay, unless --overwrite is given
+    #[arg(long)]
+    lost_slots: bool,
     /// Also restore the cluster settings
     #[arg(long)]
     settings: bool,
     /// Also restore the users of a backup that has them; other users stay
     #[arg(long)]
     users: bool,
-    /// Only check that the file is intact; needs no running node
-    #[arg(long, conflicts_with = "overwrite")]
+    /// Only check that the file is intact, and describe it; needs no running node
+    #[arg(long, conflicts_with_all = ["overwrite", "keep_existing", "lost_slots"])]
     check: bool,
     /// Directory that holds a stream while it is checked [default: that of the system]
     #[arg(long, value_name = "DIRECTORY")]
     temp_dir: Option<PathBuf>,
     #[command(flatten)]
     client: ClientArgs,
+}
+
+impl RestoreArgs {
+    fn keeps_existing(&self) -> bool {
+        self.keep_existing || self.lost_slots && !self.overwrite
+    }
 }
 
 /// Checks a backup and restores it.
@@ -53,24 +66,23 @@ pub(crate) fn run(args: &RestoreArgs) -> anyhow::Result<Exit> {
     } else {
         args.file.display().to_string()
     };
-    let (file, contents) = verify(args).with_context(|| format!("cannot use {name}"))?;
+    let (file, mut contents) = verify(args).with_context(|| format!("cannot use {name}"))?;
     if args.check {
-        let entries = contents.entry_count();
-        report(
-            &args.client,
-            &json!({ "entries": entries }),
-            &format!("{name} is intact and has {entries} entries"),
-        )?;
+        let (json, text) = summary::describe(&name, &contents);
+        report(&args.client, &json, &text)?;
         return Ok(Exit::Done);
     }
-    let restore = Restore { cluster: &connect(&args.client)?, file: &file, contents: &contents };
+    let cluster = &connect(&args.client)?;
+    let slot_count = narrow(&mut contents, cluster, args).context("no entry was restored")?;
+    let restore = Restore { cluster, file: &file, contents: &contents };
     prepare(restore, args).context("no entry was restored")?;
     let mut progress = Progress::start("restoring", file.metadata()?.len())?;
+    let flag = if args.keeps_existing() { "" } else { " with --overwrite" };
     let restored = restore
         .entries(&mut |done| progress.set(done))
-        .context("the restore is incomplete (repeat it with --overwrite)")?;
+        .with_context(|| format!("the restore is incomplete (repeat it{flag})"))?;
     drop(progress);
-    report_restored(&restored, &args.client)?;
+    report_restored(&restored, slot_count, &args.client)?;
     if args.users {
         restore.users().context("cannot restore the users")?;
     }
@@ -122,9 +134,22 @@ fn spool(input: &mut dyn Read, args: &RestoreArgs) -> anyhow::Result<File> {
         .with_context(|| format!("cannot copy it to {} (see --temp-dir)", dir.display()))
 }
 
+/// Leaves out what the cluster still has. Returns the number of lost slots if only those remain.
+fn narrow(
+    contents: &mut Contents,
+    cluster: &dyn Transport,
+    args: &RestoreArgs,
+) -> anyhow::Result<Option<usize>> {
+    let slot_count = args.lost_slots.then(|| contents.select_lost(cluster)).transpose()?;
+    if args.keeps_existing() {
+        contents.keep_existing(cluster)?;
+    }
+    Ok(slot_count)
+}
+
 fn prepare(restore: Restore<'_>, args: &RestoreArgs) -> anyhow::Result<()> {
     restore.check_values()?;
-    if !args.overwrite {
+    if !args.overwrite && !args.keeps_existing() {
         restore.check_empty()?;
     }
     if args.settings {
@@ -134,8 +159,12 @@ fn prepare(restore: Restore<'_>, args: &RestoreArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn report_restored(restored: &Restored, args: &ClientArgs) -> anyhow::Result<()> {
-    let Restored { entries, expired, orphaned, evicted, unreported } = restored;
+fn report_restored(
+    restored: &Restored,
+    slot_count: Option<usize>,
+    args: &ClientArgs,
+) -> anyhow::Result<()> {
+    let Restored { entries, kept, expired, orphaned, evicted, unreported } = restored;
     if !unreported.is_empty() {
         print_stderr(&format!(
             "warning: the evictions of these nodes are unknown: {}",
@@ -144,7 +173,10 @@ fn report_restored(restored: &Restored, args: &ClientArgs) -> anyhow::Result<()>
     }
     let json = json!({
         "entries": entries, "expired": expired, "orphaned_parts": orphaned, "evicted": evicted,
+        "kept": kept, "lost_slots": slot_count,
     });
     let verb = if restored.check().is_ok() { "restored" } else { "wrote" };
-    report(args, &json, &format!("{verb} {entries} entries; {expired} had expired"))
+    let slots = slot_count.map(|it| format!(" of {it} lost slots")).unwrap_or_default();
+    let kept = if *kept > 0 { &format!("; {kept} existing keys were kept") } else { "" };
+    report(args, &json, &format!("{verb} {entries} entries{slots}; {expired} had expired{kept}"))
 }

@@ -1,7 +1,9 @@
 //! Sends the requests of a backup or a restore over HTTP.
 
 use ringhold::persistence::Parts;
-use ringhold::persistence::backup::{BackupError, NamespaceRequest, Request, Response, Transport};
+use ringhold::persistence::backup::{
+    BackupError, Existing, NamespaceRequest, Request, Response, Transport,
+};
 use serde_json::{Value, json};
 
 use crate::client::{Client, OLDER_RELEASE, encoded};
@@ -56,13 +58,13 @@ fn send(client: &Client, request: &Request) -> anyhow::Result<Response> {
         NamespaceRequest::Read(Some(cursor)) => {
             send("GET", &format!("{path}/backup?cursor={}", encoded(cursor)), &[])
         }
-        NamespaceRequest::Write { pages, parts, is_refill } => {
+        NamespaceRequest::Write { pages, parts, is_refill, existing } => {
             let parts = parts.map(|Parts { first, is_last }| {
                 format!("part={}.{}&last={is_last}", first.value, first.number)
             });
-            let query = Vec::from_iter(
-                is_refill.then_some("refill=true").into_iter().chain(parts.as_deref()),
-            );
+            let keeping = (*existing == Existing::Keep).then_some("keep_existing=true");
+            let options = [is_refill.then_some("refill=true"), keeping, parts.as_deref()];
+            let query = Vec::from_iter(options.into_iter().flatten());
             send("POST", format!("{path}/backup?{}", query.join("&")).trim_end_matches('?'), pages)
         }
     }

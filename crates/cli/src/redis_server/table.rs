@@ -55,6 +55,7 @@ const RULES: &[(&str, Rule)] = &[
     ("requirepass", Rule::Flag("requirepass", Value::Same)),
     ("timeout", Rule::Flag("idle-timeout", Value::Same)),
     ("bind", Rule::Combined),
+    ("dbfilename", Rule::Combined),
     ("dir", Rule::Combined),
     ("include", Rule::Combined),
     ("port", Rule::Combined),

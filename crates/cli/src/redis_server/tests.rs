@@ -73,9 +73,9 @@ fn image_serves_redis_port_with_its_password_and_keeps_the_peer_port_private() {
     let image = "RINGHOLD_RESP=0.0.0.0:7379|RINGHOLD_PEER=0.0.0.0:7381|REDIS_PASSWORD=p|ringhold";
     check(
         &format!("{image}|redis-server"),
-        &["--resp=0.0.0.0:6379", "--requirepass=p", "--peer=127.0.0.1:7381", "not saved"],
+        &["--resp=0.0.0.0:6379", "--requirepass=p", "--peer=127.0.0.1:7381", "--snapshot-dir=."],
     );
-    check(&format!("{image}|redis-server|--join|a:1"), &["!--peer", "!--node"]);
+    check(&format!("{image}|redis-server|--join|a:1"), &["!--peer", "!--node", "not saved"]);
     check(&format!("{image}|serve"), &["!--requirepass", "!--resp"]);
 }
 

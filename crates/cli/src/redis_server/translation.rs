@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
+use std::fs::{File, TryLockError};
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -16,6 +17,8 @@ const REDIS_PORT: u16 = 6379;
 const RINGHOLD_PORT: u16 = 7379;
 /// The longest interval of the save points that Redis has by default, in seconds.
 const SAVE_INTERVAL_DEFAULT: u64 = 3600;
+/// The flags of a node that may be part of a cluster.
+const CLUSTER_FLAGS: [&str; 4] = ["join", "secret-file", "peer-tls-cert-file", "config"];
 
 /// What the node is given besides the settings of Redis.
 pub(super) struct Surroundings<'a> {
@@ -64,6 +67,7 @@ impl Translation {
         let has_tls = it.tls()?;
         it.listeners(has_tls)?;
         it.persistence()?;
+        it.dump()?;
         it.disabled_commands()?;
         it.defaults()?;
         let flags = it.flags.into_iter().filter(|(name, _)| !surroundings.has_flag(name));
@@ -281,23 +285,57 @@ impl<'a> Translator<'a> {
             all.extend(numbers.into_iter().step_by(2));
         }
         let directory = self.last("dir").map(Directive::value).transpose()?;
-        let interval = match intervals {
-            Some(intervals) => intervals.into_iter().min(),
-            None if directory.is_none()
-                && self.surroundings.is_stand_in
-                && !self.surroundings.has("snapshot-dir") =>
-            {
-                self.warnings.push("entries are not saved to disk: set --save or --dir to keep them through a restart".to_owned());
-                None
+        let interval = match &intervals {
+            Some(intervals) => intervals.iter().copied().min(),
+            None => {
+                (directory.is_some() || self.saves_by_default()).then_some(SAVE_INTERVAL_DEFAULT)
             }
-            None => directory.map(|_| SAVE_INTERVAL_DEFAULT),
         };
         let Some(seconds) = interval else { return Ok(()) };
         let directory = Path::new(directory.unwrap_or_else(|| ".".as_ref()));
+        if intervals.is_none() && !self.surroundings.has("backup-interval") {
+            self.set("save-writes", "true");
+        }
         self.set("backup-interval", seconds.max(1).to_string());
         self.set_default("snapshot-dir", directory);
         self.set_default("backup-dir", directory.join("backups"));
         self.set_default("restore-backup", "true");
+        Ok(())
+    }
+
+    /// Returns whether a node without `save` and `dir` saves to its working directory.
+    fn saves_by_default(&mut self) -> bool {
+        let surroundings = self.surroundings;
+        if !surroundings.is_stand_in || surroundings.has("snapshot-dir") {
+            return false;
+        }
+        let mut own = CLUSTER_FLAGS.into_iter().chain(["data-dir", "backup-dir", "witness"]);
+        let obstacle = if let Some(flag) = own.find(|it| surroundings.has(it)) {
+            format!("--{flag} is set")
+        } else if rustix::fs::access(".", rustix::fs::Access::WRITE_OK).is_err() {
+            "the working directory is not writable".to_owned()
+        } else if File::open(".")
+            .is_ok_and(|it| matches!(it.try_lock_shared(), Err(TryLockError::WouldBlock)))
+        {
+            "another node uses the working directory".to_owned()
+        } else {
+            return true;
+        };
+        self.warnings.push(format!(
+            "entries are not saved at a stop, because {obstacle}: set --dir to keep them through a restart"
+        ));
+        false
+    }
+
+    /// Names the file that Redis would load, which it does even with `save ""`.
+    fn dump(&mut self) -> anyhow::Result<()> {
+        let [directory, name] =
+            ["dir", "dbfilename"].map(|it| self.last(it).map(Directive::value).transpose());
+        let (directory, name) = (directory?, name?);
+        if self.surroundings.is_stand_in || name.is_some() {
+            let directory = Path::new(directory.unwrap_or_else(|| ".".as_ref()));
+            self.set("load-rdb", directory.join(name.unwrap_or_else(|| "dump.rdb".as_ref())));
+        }
         Ok(())
     }
 
@@ -328,9 +366,7 @@ impl<'a> Translator<'a> {
         if (is_stand_in || self.last("maxmemory").is_some()) && !self.surroundings.has("config") {
             self.set_default("maxmemory-policy", "noeviction");
         }
-        let is_alone = !["join", "secret-file", "peer-tls-cert-file", "config"]
-            .iter()
-            .any(|it| self.surroundings.has(it));
+        let is_alone = !CLUSTER_FLAGS.iter().any(|it| self.surroundings.has(it));
         if is_alone && self.flags.contains_key("snapshot-dir") {
             // The saved entries belong to a name, and a container's host name changes.
             self.set_default("node", "standalone");

@@ -258,6 +258,12 @@ pub(crate) struct ServeArgs {
     /// The password of redis-server's flag. Other users of the machine can read a command line
     #[arg(long, hide = true, value_name = "PASSWORD", allow_hyphen_values = true)]
     requirepass: Option<OsString>,
+    /// The RDB file that redis-server would load, if it exists
+    #[arg(long, hide = true, value_name = "FILE")]
+    pub(super) load_rdb: Option<PathBuf>,
+    /// Stand in for the default save points of redis-server
+    #[arg(long, hide = true, value_name = "true|false", value_parser = parse_bool)]
+    pub(super) save_writes: Option<bool>,
     /// Stop when the parent process exits, even if it is killed
     #[arg(long, hide = true)]
     pub(super) ends_with_parent: bool,

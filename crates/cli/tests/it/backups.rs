@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::server::{Server, await_settled, ringhold, subcommand, three_nodes};
 use crate::snapshots::{check_filled, fill};
 
-fn files_in(dir: &str) -> Vec<PathBuf> {
+pub(crate) fn files_in(dir: &str) -> Vec<PathBuf> {
     let mut files = Vec::from_iter(fs::read_dir(dir).unwrap().map(|it| it.unwrap().path()));
     files.sort();
     files

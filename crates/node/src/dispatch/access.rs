@@ -167,7 +167,8 @@ impl RequestBatch {
             let may_run =
                 verdict.is_ok() && resp.is_authenticated && resp.queue.is_none() && !has_tag;
             if may_run
-                && (resp.login.change.is_some() || is_new && proposal::is_needed(id, args, node))
+                && (resp.login.change.is_some()
+                    || is_new && proposal::is_needed(id, args, BatchContext { shards, node, now }))
             {
                 // The change must not overtake the earlier requests of a pipeline.
                 if has_pending && resp.login.change.is_none() {

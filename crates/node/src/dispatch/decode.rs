@@ -130,7 +130,7 @@ fn push_resp(
 ) {
     let Some(name) = batch.ranges.get(args.start) else { return };
     let command = find(&batch.input[name.clone()])
-        .filter(|&id| !node.disabled_commands.has(id) || is_internal_step(id, session));
+        .filter(|&id| !node.disabled_commands.has(id) || is_internal_step(id, session, node));
     if command.is_none()
         && args.len() > 2
         && batch.input[name.clone()].eq_ignore_ascii_case(WRAPPER.as_bytes())
@@ -175,9 +175,11 @@ fn push_tagged(
 /// Returns whether the command may be a step of a [multi-step command](crate::routing::multi_step)
 /// or of an HTTP request from a member. Such steps run even if the command is disabled.
 #[cold]
-fn is_internal_step(id: CommandId, session: &RespSession) -> bool {
+fn is_internal_step(id: CommandId, session: &RespSession, node: &NodeState) -> bool {
     use CommandId::{Cluster, DbSize, Exists, Scan, Unlink};
-    session.record.is_internal() && matches!(id, Cluster | DbSize | Exists | Scan | Unlink)
+    // While the clients wait, the node loads its entries with ordinary commands.
+    session.record.is_internal()
+        && (matches!(id, Cluster | DbSize | Exists | Scan | Unlink) || node.loading.is_blocking())
 }
 
 /// Returns the slot and hash of `key`, or `None` if the key is too long. There is nothing to

@@ -3,6 +3,7 @@
 //! The nodes take turns, so that the load does not grow with their number and the files end up on
 //! different disks. A restore is due once every slot has been reset since the last backup, or in a
 //! new cluster. It falls to the node with the newest file, and to the next if that file is damaged.
+//! A node that sees a flush does not wait for its turn, so that a restore cannot undo the flush.
 
 #[cfg(test)]
 mod tests;
@@ -10,7 +11,9 @@ mod tests;
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use ringhold_cluster::map::backups::{BackupChange, Directory, Job, JobKind, JobOutcome, Recovery};
+use ringhold_cluster::map::backups::{
+    BackupChange, Backups, Directory, Job, JobKind, JobOutcome, Recovery,
+};
 use ringhold_cluster::map::health::is_complete;
 use ringhold_cluster::map::view::View;
 use ringhold_types::id::Member;
@@ -21,6 +24,15 @@ const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// How long a restore waits for running nodes to announce a directory, which they may not have.
 const ANNOUNCE_TIME: Duration = Duration::from_secs(10);
+
+/// Time for a flush to reach all nodes, so that one backup serves them all.
+const FLUSH_TIME: Duration = Duration::from_millis(250);
+
+/// The pause between early backups as a multiple of their duration, up to [`RETRY_DELAY`].
+const PAUSE_FACTOR: u32 = 4;
+
+/// The shortest of the save points that Redis has by default.
+const SAVE_POINT: Duration = Duration::from_secs(60);
 
 /// The next action for the caller of [`Schedule::poll`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,13 +57,60 @@ pub struct Schedule {
     has_survivor: bool,
     /// The number of the last job that this process ran, and its outcome.
     job: Option<(u64, JobOutcome)>,
+    early: Option<EarlyBackup>,
+    /// The end of the pause after the last early backup.
+    rested_at: Instant,
+    /// The time of the last save point, and the number of writes until then.
+    save_point: (Instant, u64),
+}
+
+/// A backup that is due ahead of the schedule.
+#[derive(Clone, Copy, Debug)]
+struct EarlyBackup {
+    /// The number of the last job that may have begun before the change.
+    after: u64,
+    /// The same for the first of the changes that wait.
+    first_after: u64,
+    due_at: Instant,
 }
 
 impl Schedule {
     /// Starts the schedule of a process.
     #[must_use]
     pub fn new(now: Instant, rebuild_delay: Duration) -> Self {
-        Self { started_at: now, rebuild_delay, lost_since: None, has_survivor: false, job: None }
+        Self {
+            started_at: now,
+            rebuild_delay,
+            lost_since: None,
+            has_survivor: false,
+            job: None,
+            early: None,
+            rested_at: now,
+            save_point: (now, 0),
+        }
+    }
+
+    /// Makes a backup due that begins after this call.
+    pub fn save_early(&mut self, backups: &Backups, now: Instant) {
+        let (after, due_at) = (backups.begun_count, now.after(FLUSH_TIME).max(self.rested_at));
+        self.early.get_or_insert(EarlyBackup { after, first_after: after, due_at }).after = after;
+    }
+
+    /// Makes a backup due at the end of each minute in which the number of writes has changed.
+    pub fn save_writes(&mut self, backups: &Backups, now: Instant, count: impl FnOnce() -> u64) {
+        let (at, before) = self.save_point;
+        if now.since(at) >= SAVE_POINT {
+            self.save_point = (now, count());
+            if self.save_point.1 != before {
+                self.save_early(backups, now);
+            }
+        }
+    }
+
+    /// Returns whether a backup is due ahead of the schedule.
+    #[must_use]
+    pub fn is_early(&self) -> bool {
+        self.early.is_some()
     }
 
     /// Records how the job ended.
@@ -82,6 +141,7 @@ impl Schedule {
         if map.node_below(3).is_some() {
             return ScheduleStep::Wait;
         }
+        self.follow_early(backups, now.instant);
         if backups.directories.get(&view.me) != Some(&directory) {
             return ScheduleStep::Propose(BackupChange::Announce { directory });
         }
@@ -106,9 +166,22 @@ impl Schedule {
             return self.poll_restore(view, newest, now.instant);
         }
         self.lost_since = None;
-        match self.is_backup_due(view, directory, now) {
+        let is_early = self.early.is_some_and(|it| it.due_at <= now.instant)
+            && map.loading_nodes().next().is_none();
+        match is_early || self.is_backup_due(view, directory, now) {
             true => ScheduleStep::Propose(BackupChange::Begin { after, kind: JobKind::Backup }),
             false => ScheduleStep::Wait,
+        }
+    }
+
+    /// Starts the pause once a backup has ended, and keeps the changes that it has not saved.
+    fn follow_early(&mut self, backups: &Backups, now: Instant) {
+        let ended = backups.saved_number.max(backups.failed_number);
+        let Some(early) = self.early.take_if(|it| ended > it.first_after) else { return };
+        let pause = (now.since(early.due_at.min(now)) * PAUSE_FACTOR).min(RETRY_DELAY);
+        self.rested_at = now.after(if backups.has_failed() { RETRY_DELAY } else { pause });
+        if backups.saved_number <= early.after {
+            self.save_early(backups, now);
         }
     }
 

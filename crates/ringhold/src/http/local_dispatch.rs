@@ -365,7 +365,7 @@ impl RequestHandle {
     }
 
     /// Feeds more input to the session, and executes it as far as possible without waiting.
-    pub(super) fn feed(&self, mut bytes: &[u8]) {
+    pub(crate) fn feed(&self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let taken = self.local.worker.lock().run_batch(self.idx, bytes, &self.local.shared);
             bytes = &bytes[taken..];
@@ -373,7 +373,7 @@ impl RequestHandle {
     }
 
     /// Returns whether the session is open and has executed or forwarded all of its input.
-    pub(super) fn accepts_input(&self) -> bool {
+    pub(crate) fn accepts_input(&self) -> bool {
         self.local.worker.lock().requests.entry(self.idx).is_some_and(|entry| {
             let session = &entry.session;
             session.disposition() == Disposition::Open
@@ -405,7 +405,7 @@ impl RequestHandle {
     }
 
     /// Waits until the session can make progress, and runs it. Returns false if it has finished.
-    pub(super) async fn advance(&self) -> bool {
+    pub(crate) async fn advance(&self) -> bool {
         let is_running = self.wait().await;
         if is_running {
             self.local.worker.lock().run_batch(self.idx, &[], &self.local.shared);

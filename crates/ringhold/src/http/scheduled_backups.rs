@@ -8,11 +8,13 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use ringhold_cluster::map::Map;
-use ringhold_cluster::map::backups::{Backups, Directory, Job, JobKind, JobOutcome, Recovery};
+use ringhold_cluster::map::backups::{BackupChange, Directory, Job, JobKind, JobOutcome, Recovery};
 use ringhold_cluster::map::command::Command;
+use ringhold_cluster::map::health::SlotCounts;
 use ringhold_cluster::map::view::View;
 use ringhold_node::auth::audit::Event;
 use ringhold_node::snapshot::schedule::{Schedule, ScheduleStep};
+use ringhold_types::slot::SLOTS;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
 use tracing::{error, warn};
@@ -21,10 +23,12 @@ use super::routes::{Reply, State, json_reply};
 use crate::persistence::backup::{
     BackupError, NamespaceRequest, Request, Response, Restore, Transport,
 };
-use crate::persistence::{BackupDir, BackupFile};
+use crate::persistence::{BackupDir, BackupFile, BackupPlan, SnapshotDir};
 
 /// Interval between polls of the schedule, and between attempts at a request.
 const POLL_PERIOD: Duration = Duration::from_millis(50);
+/// The interval after a new proposal, for which `SAVE` or `FLUSHALL` may be waiting.
+const COMMIT_TIME: Duration = Duration::from_millis(5);
 /// Time after which a request that keeps failing fails the job.
 const RETRY_TIME: Duration = Duration::from_secs(60);
 /// Time for all nodes to learn of a restore, and so to stop serving clients.
@@ -35,21 +39,26 @@ struct Runner {
     runtime: Handle,
     dir: BackupDir,
     newest: Option<BackupFile>,
-    /// Whether that file has been kept from retention.
-    is_protected: bool,
+    /// The number of slot resets for which the files have been kept from retention.
+    protected_resets: Option<u64>,
+    /// Whether the node has started with a snapshot, which the load deletes.
+    is_warm: bool,
+    proposed: Option<BackupChange>,
     schedule: Schedule,
 }
 
 /// Starts the thread if the node has a backup directory. It ends when the node drains its clients.
 pub(super) fn start(state: &Arc<State>, runtime: &Handle) -> io::Result<Option<JoinHandle<()>>> {
     let config = &state.shared.config;
-    let Some(path) = config.backup_dir.clone() else { return Ok(None) };
+    let Some(dir) = BackupDir::of(config) else { return Ok(None) };
     let runner = Runner {
         state: Arc::clone(state),
         runtime: runtime.clone(),
-        dir: BackupDir::new(path, config.backup_keep),
+        dir,
         newest: None,
-        is_protected: false,
+        protected_resets: None,
+        is_warm: config.snapshot_dir.clone().is_some_and(|it| SnapshotDir(it).has_snapshot()),
+        proposed: None,
         schedule: Schedule::new(state.now().instant, config.rebuild_delay),
     };
     std::thread::Builder::new().name("backup".to_owned()).spawn(|| runner.run()).map(Some)
@@ -58,13 +67,19 @@ pub(super) fn start(state: &Arc<State>, runtime: &Handle) -> io::Result<Option<J
 impl Runner {
     fn run(mut self) {
         let _span = tracing::error_span!("node", name = %self.state.shared.node.name).entered();
-        self.read_directory();
+        self.newest = self.dir.newest();
+        self.set_saved_entries(self.newest.is_some());
         while !self.is_stopping() {
+            let before = self.proposed;
             if let Some(view) = self.state.shared.status.view().filter(|it| it.map.is_alive(it.me))
             {
                 self.step(&view);
             }
-            std::thread::park_timeout(POLL_PERIOD);
+            std::thread::park_timeout(if self.proposed == before {
+                POLL_PERIOD
+            } else {
+                COMMIT_TIME
+            });
         }
     }
 
@@ -72,8 +87,32 @@ impl Runner {
         self.state.shared.node.process.is_draining.load(Relaxed)
     }
 
-    fn read_directory(&mut self) {
-        (self.newest, self.is_protected) = (self.dir.newest(), false);
+    fn set_saved_entries(&self, has_entries: bool) {
+        let shared = &self.state.shared;
+        shared.node.process.unsaved.set_saved_entries(has_entries && shared.config.restores_backup);
+    }
+
+    /// Passes on the changes that an automatic restore must not undo.
+    fn follow_changes(&mut self, map: &Map) {
+        let (shared, now) = (&self.state.shared, self.state.now().instant);
+        let (node, config, is_alone) = (&shared.node, &shared.config, map.nodes().count() == 1);
+        if !is_alone {
+            self.set_saved_entries(true);
+        }
+        // After the load, only this process has the writes between the last backup and the stop.
+        if !node.loading.is_active()
+            && std::mem::take(&mut self.is_warm)
+            && is_alone
+            && !config.backup_interval.is_zero()
+        {
+            node.process.unsaved.note_load();
+        }
+        if node.process.unsaved.take() {
+            self.schedule.save_early(map.backups(), now);
+        }
+        if config.saves_writes {
+            self.schedule.save_writes(map.backups(), now, || node.write_count());
+        }
     }
 
     fn directory(&self, map: &Map) -> Directory {
@@ -92,16 +131,17 @@ impl Runner {
         let (shared, directory) = (Arc::clone(&self.state.shared), self.directory(&view.map));
         let may_restore = directory.is_restoring && self.schedule.may_restore(view);
         shared.node.loading.set_may_restore(may_restore);
-        let backups = view.map.backups();
-        if !backups.is_all_lost() && backups.recovery == Recovery::Unrestored && !self.is_protected
-        {
-            // A failure is reported by the next backup, which tries again.
-            drop(self.protect(&view.map));
-            self.is_protected = directory.predates_loss;
+        if directory.is_restoring {
+            self.follow_changes(&view.map);
         }
+        self.protect_after_loss(&view.map);
         match self.schedule.poll(view, directory, shared.node.clock.wall(self.state.now())) {
             ScheduleStep::Wait => {}
+            // The program may have loaded only a part of its entries.
+            ScheduleStep::Propose(BackupChange::Begin { kind: JobKind::Backup, .. })
+                if shared.node.loading.is_held() => {}
             ScheduleStep::Propose(change) => {
+                self.proposed = Some(change);
                 shared.shards.outbox.send_command(Command::Backup { by: view.me, change });
             }
             ScheduleStep::Run(job) => {
@@ -118,20 +158,30 @@ impl Runner {
                 };
                 shared.node.audit(&Event { user: "(node)", client: "", action, outcome });
                 self.schedule.finished(result);
-                self.read_directory();
+                (self.newest, self.proposed) = (self.dir.newest(), None);
             }
         }
     }
 
-    /// Keeps the newest files from retention if the cluster has lost their entries and not restored
-    /// them. One that could not be read may well be intact.
+    /// Protects the files once the cluster has gone on after a loss. Until then, the loss may turn
+    /// out to be a total one, which is restored.
+    fn protect_after_loss(&mut self, map: &Map) {
+        let backups = map.backups();
+        if backups.intact.len() == usize::from(SLOTS) && backups.recovery != Recovery::Waived {
+            let resets = SlotCounts::of(map).resets;
+            if self.protected_resets.replace(resets) != Some(resets) {
+                // A failure is reported by the next backup, which tries again.
+                drop(self.protect(map));
+            }
+        }
+    }
+
+    /// Keeps the newest files from retention if the cluster has lost some of their entries and not
+    /// restored them. One that could not be read may well be intact.
     fn protect(&self, map: &Map) -> io::Result<()> {
-        let Backups { recovery, restored_ms, .. } = *map.backups();
-        let is_needed = |it: &&BackupFile| {
-            it.predates_loss(map) && (recovery != Recovery::Restored || it.time_ms > restored_ms)
-        };
-        let unread = self.dir.unread();
-        self.newest.iter().chain(&unread).filter(is_needed).try_for_each(BackupFile::protect)
+        // Another node may have written to the directory.
+        let files = self.dir.newest().into_iter().chain(self.dir.unread());
+        files.filter(|it| it.has_lost_entries(map)).try_for_each(|it| it.protect())
     }
 
     fn back_up(&self, map: &Map) -> Result<JobOutcome, BackupError> {
@@ -140,16 +190,24 @@ impl Runner {
             let job = self.state.shared.status.view().and_then(|it| it.map.backups().job);
             job.is_none_or(|job| job.has_lost_slots)
         };
-        self.dir.write(self, has_lost_slots).map(|()| JobOutcome::Done)
+        let plan = BackupPlan {
+            is_early: self.schedule.is_early(),
+            used_bytes: self.state.shared.node.budget.used(),
+        };
+        self.set_saved_entries(true);
+        let entry_count = self.dir.write(self, plan, has_lost_slots)?;
+        self.set_saved_entries(entry_count > 0 || map.nodes().count() > 1);
+        Ok(JobOutcome::Done)
     }
 
     fn restore(&mut self, job: Job, map: &Map) -> Result<JobOutcome, BackupError> {
-        let opened = self.newest.as_ref().and_then(|it| Some((it, self.dir.open(it)?)));
-        let Some((newest, (file, contents))) = opened else { return Ok(JobOutcome::Unreadable) };
-        if job.has_leftovers {
-            warn!("removing the entries of another backup, whose restore was interrupted");
+        let opened = self.newest.clone().and_then(|it| Some((self.dir.open(&it)?, it)));
+        let Some(((file, contents), newest)) = opened else { return Ok(JobOutcome::Unreadable) };
+        if job.is_continued {
+            // Even on this node, the last attempt may have gone on to an older file.
+            warn!("removing the entries of an interrupted restore");
             self.clear()?;
-        } else if !job.is_continued {
+        } else {
             std::thread::park_timeout(BLOCKING_DELAY);
             if !is_empty(self)? {
                 warn!("no backup is restored, because the cluster already has entries");
@@ -157,7 +215,38 @@ impl Runner {
             }
         }
         let restore = Restore { cluster: self, file: &file, contents: &contents };
-        newest.restore(restore, map.backups()).map(|()| JobOutcome::Done)
+        BackupFile::restore_metadata(restore, map.backups())?;
+        let older = Vec::from_iter(self.dir.usable().filter(|it| it.time_ms < newest.time_ms));
+        match newest.restore(restore) {
+            // A cache that has evicted some recent entries is better off than with outdated ones.
+            Err(why @ (BackupError::Evicted(_) | BackupError::SlotsLost)) => return Err(why),
+            Err(why) if !older.is_empty() && !self.is_stopping() => {
+                error!("cannot restore {}: {why}", newest.path.display());
+            }
+            result => return result.map(|()| JobOutcome::Done),
+        }
+        if !self.restore_any(&older)? {
+            warn!("no older backup can be restored either: loading what fits of the newest");
+            self.clear()?;
+            newest.restore(Restore { cluster: self, file: &file, contents: &contents })?;
+        }
+        Ok(JobOutcome::Done)
+    }
+
+    /// Restores the first of `backups` that loads in full. Returns whether there is one.
+    fn restore_any(&mut self, backups: &[BackupFile]) -> Result<bool, BackupError> {
+        for backup in backups {
+            let Some((file, contents)) = self.dir.open(backup) else { continue };
+            self.clear()?;
+            match backup.restore(Restore { cluster: self, file: &file, contents: &contents }) {
+                Ok(()) => {
+                    self.dir.pass_over_newer(backup);
+                    return Ok(true);
+                }
+                Err(why) => error!("cannot restore {}: {why}", backup.path.display()),
+            }
+        }
+        Ok(false)
     }
 
     fn clear(&self) -> Result<(), BackupError> {
@@ -241,11 +330,11 @@ impl State {
                     self.shared.status.view().ok_or_else(|| self.not_joined())?.map.cluster;
                 self.read_pages(id?, cluster.0, cursor.as_deref()).await
             }
-            NamespaceRequest::Write { pages, parts, is_refill } => {
+            NamespaceRequest::Write { pages, parts, is_refill, existing } => {
                 if is_refill {
                     self.announce_refill().await;
                 }
-                self.write_pages(id?, &pages, parts).await
+                self.write_pages(id?, &pages, parts, existing).await
             }
         }
     }

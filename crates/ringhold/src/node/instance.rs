@@ -333,6 +333,7 @@ pub(super) fn shared(settings: &NodeConfig, node: NodeState) -> Shared {
     let shard_states = node.new_shards().map(ShardState::with_diagnostics);
     let mut shards = Shards::new(shard_states, SharedOutbox::default());
     shards.outbox.broker = Arc::clone(&node.broker);
+    node.loading.set_held(settings.holds_clients);
     node.loading.set_may_restore(settings.restores_backup);
     node.process.writes_backups.store(settings.backup_dir.is_some(), Ordering::Relaxed);
     if settings.snapshot_dir.clone().is_some_and(|path| SnapshotDir(path).has_snapshot()) {

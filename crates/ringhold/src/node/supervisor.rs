@@ -62,7 +62,7 @@ impl Supervisor {
     pub(super) fn new(config: &NodeConfig, security: Arc<PeerSecurity>, first: Instance) -> Self {
         let mut config = config.clone();
         first.pin_addresses(&mut config);
-        config.join_timeout = None;
+        (config.join_timeout, config.holds_clients) = (None, false);
         let dispatcher = ArcSwap::new(Arc::clone(&first.local));
         let local = Arc::new(LocalNode { dispatcher, is_final: AtomicBool::new(false) });
         Self { config, security, instance: Mutex::new(Some(first)), local }

@@ -2,6 +2,7 @@
 
 mod batches;
 mod contents;
+mod lost_slots;
 mod restore;
 mod write;
 
@@ -21,7 +22,8 @@ use ringhold_wire::rdb;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub use self::contents::Contents;
+pub use self::contents::{Contents, Existing};
+pub use self::lost_slots::SlotResets;
 pub use self::restore::{Restore, Restored};
 pub use self::write::{Destination, write};
 
@@ -67,6 +69,8 @@ pub enum NamespaceRequest {
         parts: Option<Parts>,
         /// Whether the backup is of a cluster with at most this one's memory.
         is_refill: bool,
+        /// The treatment of keys that the cluster has.
+        existing: Existing,
     },
 }
 
@@ -102,6 +106,11 @@ pub struct Manifest {
     pub atomic: bool,
     /// How often a slot has lost all replicas.
     pub resets: u64,
+    /// The same for each slot. `None` if the node has an older release.
+    pub slot_resets: Option<SlotResets>,
+    /// Whether a node wrote the backup between two scheduled ones, so that it is deleted first.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_extra: bool,
     /// The entries that each process has evicted, by its run id.
     pub evictions: BTreeMap<String, u64>,
     /// The nodes that are missing from `evictions`.
@@ -173,7 +182,7 @@ impl fmt::Display for BackupError {
             Self::NotEmpty(name) => write!(
                 f,
                 "namespace {name:?} already has entries: pass --overwrite to replace the keys \
-                 that are in the file"
+                 that are in the file, or --keep-existing to add only the missing ones"
             ),
             Self::OtherLibrary(name) => write!(
                 f,
@@ -189,11 +198,11 @@ impl fmt::Display for BackupError {
             Self::Evicted(count) => write!(
                 f,
                 "the nodes evicted {count} entries meanwhile: add memory or raise the quota, and \
-                 restore again with --overwrite"
+                 restore again with --keep-existing or --overwrite"
             ),
             Self::Orphaned => f.write_str(
                 "some large values kept being interrupted before they were complete: see `ringhold \
-                 status`, and restore again with --overwrite",
+                 status`, and restore again with --keep-existing or --overwrite",
             ),
         }
     }

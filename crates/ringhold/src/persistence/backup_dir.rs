@@ -4,9 +4,11 @@
 use std::fs::{self, File};
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use ringhold_cluster::map::Map;
-use ringhold_cluster::map::backups::Backups;
+use ringhold_cluster::map::backups::{Backups, Recovery};
+use ringhold_cluster::map::health::SlotCounts;
 use ringhold_node::snapshot::file::{Block, FileReader, ReadError};
 use ringhold_types::size::ByteSize;
 use tracing::{error, info, warn};
@@ -14,9 +16,13 @@ use tracing::{error, info, warn};
 use super::AtomicFile;
 use super::atomic_file::PARTIAL;
 use super::backup::{self, BackupError, Contents, Manifest, Request, Restore, Transport};
+use super::space::{Space, SpaceWriter, is_same_volume};
+use crate::settings::NodeConfig;
 
 /// A name with a later time than this, which is in the year 2286, is not one of ours.
 const TIME_MS_MAX: u64 = 9_999_999_999_999;
+/// The bytes that a backup leaves free, because the metadata log may be on the same disk.
+const MARGIN_LEN: u64 = 1 << 20;
 
 /// The directory for a node's scheduled backups.
 #[derive(Clone, Debug)]
@@ -24,7 +30,9 @@ pub(crate) struct BackupDir {
     path: PathBuf,
     /// The number of files to keep.
     keep: usize,
-    /// The files that a restore has found damaged.
+    interval: Duration,
+    snapshot_dir: Option<PathBuf>,
+    /// The files that a restore has found damaged, or has passed over for an older one.
     damaged: Vec<PathBuf>,
 }
 
@@ -32,21 +40,64 @@ pub(crate) struct BackupDir {
 #[derive(Clone, Debug)]
 pub(crate) struct BackupFile {
     pub(crate) time_ms: u64,
-    path: PathBuf,
+    pub(crate) path: PathBuf,
     /// The default if it cannot be read.
     pub(crate) manifest: Manifest,
 }
 
+/// The circumstances of a new backup.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BackupPlan {
+    /// Whether a change has made it due ahead of the schedule.
+    pub(crate) is_early: bool,
+    /// The memory that this node's entries use, in bytes.
+    pub(crate) used_bytes: u64,
+}
+
 impl BackupDir {
-    pub(crate) fn new(path: PathBuf, keep: usize) -> Self {
-        Self { path, keep, damaged: Vec::new() }
+    /// Returns the node's directory, if it has one.
+    pub(crate) fn of(config: &NodeConfig) -> Option<Self> {
+        Some(Self {
+            path: config.backup_dir.clone()?,
+            keep: config.backup_keep,
+            interval: config.backup_interval,
+            snapshot_dir: config.snapshot_dir.clone(),
+            damaged: Vec::new(),
+        })
     }
 
     /// Returns the newest file that is not known to be damaged.
     pub(crate) fn newest(&self) -> Option<BackupFile> {
-        let (time_ms, path) =
-            self.backups().into_iter().rfind(|it| !self.damaged.contains(&it.1))?;
-        Some(BackupFile { time_ms, manifest: manifest_of(&path).unwrap_or_default(), path })
+        self.usable().next()
+    }
+
+    /// Returns the files that are not known to be damaged, newest first.
+    pub(crate) fn usable(&self) -> impl Iterator<Item = BackupFile> {
+        let usable = self.backups().into_iter().rev().filter(|it| !self.damaged.contains(&it.1));
+        usable.map(|(time_ms, path)| BackupFile {
+            time_ms,
+            manifest: manifest_of(&path).unwrap_or_default(),
+            path,
+        })
+    }
+
+    /// Makes `restored` count as the newest file.
+    pub(crate) fn pass_over_newer(&mut self, restored: &BackupFile) {
+        let newer = self.backups().into_iter().filter(|it| it.0 > restored.time_ms);
+        self.damaged.extend(newer.map(|it| it.1));
+    }
+
+    /// Returns the files before the newest, in the order in which they are deleted. Extra ones come
+    /// first, so that a series of flushes cannot displace the scheduled backups.
+    pub(super) fn older(&self) -> Vec<PathBuf> {
+        let newest_ms = self.newest().map_or(0, |it| it.time_ms);
+        let older = self.backups().into_iter().filter(|it| it.0 < newest_ms);
+        let mut paths = Vec::from_iter(older.map(|it| it.1));
+        // The last one has the latest state from before a mistaken flush.
+        if let Some((_, earlier)) = paths.split_last_mut() {
+            earlier.sort_by_cached_key(|path| !manifest_of(path).is_some_and(|it| it.is_extra));
+        }
+        paths
     }
 
     /// Returns the files that a restore could not read.
@@ -57,25 +108,35 @@ impl BackupDir {
             .collect()
     }
 
-    /// Writes a backup with users and settings, and only then deletes the oldest ones.
+    /// Writes a backup with users and settings, and returns its number of entries. Older ones are
+    /// deleted afterward, or earlier if the disk is full. The newest is always kept until then.
     /// `has_lost_slots` returns whether a slot has been reset since the job began.
     pub(crate) fn write(
         &self,
         cluster: &dyn Transport,
+        plan: BackupPlan,
         has_lost_slots: impl Fn() -> bool,
-    ) -> Result<(), BackupError> {
+    ) -> Result<u64, BackupError> {
         // A process that was killed has left these. No other node is writing now.
-        remove(self.files(|rest| rest.ends_with(PARTIAL)));
-        let manifest: Manifest = cluster.json(&Request::Manifest { has_users: true })?;
+        remove(self.files(|rest| rest.ends_with(PARTIAL)).into_iter().map(|it| it.1));
+        let mut manifest: Manifest = cluster.json(&Request::Manifest { has_users: true })?;
+        manifest.is_extra = plan.is_early && self.has_scheduled_backup(manifest.time_ms);
         // The names must ascend even if the clock has been set back.
         let time_ms =
             manifest.time_ms.max(self.backups().last().map_or(0, |it| it.0.saturating_add(1)));
         let path = self.path.join(format!("ringhold-{time_ms}.backup"));
         let mut file = AtomicFile::create(&path).map_err(BackupError::Write)?;
-        let (entries, len) = backup::write(cluster, &manifest, &mut file, &mut drop)?;
+        let mut out = SpaceWriter {
+            file: &mut file,
+            space: Space::new(&self.path, self.older()),
+            margin_len: MARGIN_LEN,
+        };
+        let (entries, len) = backup::write(cluster, &manifest, &mut out, &mut drop)?;
         if has_lost_slots() {
             return Err(BackupError::SlotsLost);
         }
+        // A node's snapshot has a part of the cluster's entries, in the same format.
+        let snapshot_len = self.check_snapshot_space(plan.used_bytes.min(len))?;
         file.commit().map_err(BackupError::Write)?;
         info!(
             entries,
@@ -83,8 +144,34 @@ impl BackupDir {
             ByteSize(len),
             path.display()
         );
-        remove(self.backups().into_iter().rev().skip(self.keep));
-        Ok(())
+        remove(self.older().into_iter().rev().skip(self.keep - 1));
+        Space::new(&self.path, self.older()).reserve(snapshot_len);
+        Ok(entries)
+    }
+
+    /// Returns whether the interval that ends at `now_ms` has a file that is not an extra one.
+    fn has_scheduled_backup(&self, now_ms: u64) -> bool {
+        self.usable().find(|it| !it.manifest.is_extra).is_some_and(|it| {
+            self.interval.is_zero()
+                || Duration::from_millis(now_ms.abs_diff(it.time_ms)) < self.interval
+        })
+    }
+
+    /// Fails if a snapshot of `len` bytes would not fit beside the backup in progress, even in
+    /// place of all others. Returns the bytes that it needs on this disk.
+    fn check_snapshot_space(&self, len: u64) -> Result<u64, BackupError> {
+        if !self.snapshot_dir.as_ref().is_some_and(|it| is_same_volume(it, &self.path)) {
+            return Ok(0);
+        }
+        let space = Space::new(&self.path, self.backups().into_iter().map(|it| it.1));
+        if space.available_len() < len {
+            return Err(BackupError::Write(io::Error::other(format!(
+                "it would not leave the {} that the snapshot needs: enlarge the disk, delete \
+                 *.unused files, or move --backup-dir to another disk",
+                ByteSize(len)
+            ))));
+        }
+        Ok(len)
     }
 
     /// Opens and checks a file. One that is damaged no longer counts as the newest.
@@ -122,12 +209,25 @@ impl BackupDir {
 }
 
 impl BackupFile {
-    /// Restores the entries, and also the users and settings if the cluster has none of its own.
-    pub(crate) fn restore(
-        &self,
+    /// Restores the users, libraries and settings if the cluster has none of its own.
+    pub(crate) fn restore_metadata(
         restore: Restore<'_>,
         backups: &Backups,
     ) -> Result<(), BackupError> {
+        if restore.contents.manifest.cluster != restore.cluster.manifest()?.cluster
+            && !backups.has_own_settings
+        {
+            restore.users()?;
+            restore.libraries()?;
+            if let Err(why) = restore.settings() {
+                warn!("cannot restore the cluster settings: {why}");
+            }
+        }
+        Ok(())
+    }
+
+    /// Restores the namespaces and their entries.
+    pub(crate) fn restore(&self, restore: Restore<'_>) -> Result<(), BackupError> {
         let (saved, current) = (&restore.contents.manifest, restore.cluster.manifest()?);
         let age_seconds = current.time_ms.saturating_sub(saved.time_ms) / 1000;
         warn!(
@@ -136,13 +236,6 @@ impl BackupFile {
              were changed or deleted since then get their old values back",
             self.path.display()
         );
-        if saved.cluster != current.cluster && !backups.has_own_settings {
-            restore.users()?;
-            restore.libraries()?;
-            if let Err(why) = restore.settings() {
-                warn!("cannot restore the cluster settings: {why}");
-            }
-        }
         restore.check_values()?;
         restore.namespaces()?.iter().for_each(|warning| warn!("{warning}"));
         let restored = restore.write_entries(&mut drop)?;
@@ -158,6 +251,17 @@ impl BackupFile {
     pub(crate) fn predates_loss(&self, map: &Map) -> bool {
         self.manifest.cluster != format!("{:032x}", map.cluster.0)
             || self.manifest.resets < map.backups().resets_at_loss
+    }
+
+    /// Returns whether the cluster has lost any slot since this backup, and has not restored it.
+    pub(crate) fn has_lost_entries(&self, map: &Map) -> bool {
+        let Backups { recovery, restored_ms, resets_at_loss, .. } = *map.backups();
+        let resets = SlotCounts::of(map).resets;
+        if self.predates_loss(map) {
+            recovery != Recovery::Restored || self.time_ms > restored_ms || resets > resets_at_loss
+        } else {
+            resets > self.manifest.resets
+        }
     }
 
     /// Keeps the file from being deleted for newer ones, which lack its entries.
@@ -177,16 +281,16 @@ impl BackupFile {
             copy.commit().map(drop)
         })?;
         warn!(
-            "the cluster lacks the entries of its last backup, which is kept as {}: load it with \
-             `ringhold restore`, or delete it",
+            "the cluster lacks entries of its last backup, which is kept as {}: load it with \
+             `ringhold restore`, with --lost-slots if other slots have survived, and delete it",
             kept.display()
         );
         Ok(())
     }
 }
 
-fn remove(files: impl IntoIterator<Item = (u64, PathBuf)>) {
-    for (_, path) in files {
+fn remove(files: impl IntoIterator<Item = PathBuf>) {
+    for path in files {
         if let Err(error) = fs::remove_file(&path) {
             warn!("cannot delete {}: {error}", path.display());
         }

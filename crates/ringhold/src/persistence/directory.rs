@@ -16,7 +16,10 @@ use ringhold_types::id::Member;
 use ringhold_types::size::ByteSize;
 use tracing::warn;
 
+use super::BackupDir;
 use super::atomic_file::{AtomicFile, PARTIAL};
+use super::space::Space;
+use crate::settings::NodeConfig;
 
 const SNAPSHOT: &str = "snapshot";
 
@@ -27,16 +30,22 @@ pub(crate) struct SnapshotDir(pub(crate) PathBuf);
 impl SnapshotDir {
     /// Returns whether the directory has a snapshot.
     pub(crate) fn has_snapshot(&self) -> bool {
-        !self.files(SNAPSHOT).is_empty()
+        !self.snapshots().is_empty()
+    }
+
+    pub(super) fn snapshots(&self) -> Vec<PathBuf> {
+        self.files(SNAPSHOT)
+    }
+
+    /// Returns the space for a snapshot, which includes that of all backups but the newest.
+    pub(super) fn space(&self, config: &NodeConfig) -> Space {
+        Space::new(&self.0, BackupDir::of(config).iter().flat_map(BackupDir::older))
     }
 
     /// Returns the reason why a snapshot of `len` bytes could not be saved now.
-    pub(crate) fn obstacle(&self, len: u64) -> Option<String> {
+    pub(crate) fn obstacle(&self, len: u64, config: &NodeConfig) -> Option<String> {
         let writable = rustix::fs::access(&self.0, rustix::fs::Access::WRITE_OK);
-        match writable
-            .and_then(|()| rustix::fs::statvfs(&self.0))
-            .map(|it| it.f_bavail.saturating_mul(it.f_frsize))
-        {
+        match writable.map(|()| self.space(config).available_len()) {
             Ok(free) if free >= len => None,
             Ok(free) => Some(format!(
                 "--snapshot-dir has {} free, but a snapshot can take {}",
@@ -48,8 +57,8 @@ impl SnapshotDir {
     }
 
     /// Warns if the disk could not hold a full cache of `memory` bytes.
-    pub(super) fn check_space(&self, memory: u64) {
-        self.obstacle(memory).inspect(|why| warn!("{why}: free some space"));
+    pub(super) fn check_space(&self, memory: u64, config: &NodeConfig) {
+        self.obstacle(memory, config).inspect(|why| warn!("{why}: free some space"));
     }
 
     pub(super) fn path_of(&self, map: &Map, member: Member) -> PathBuf {

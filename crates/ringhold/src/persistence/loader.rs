@@ -126,7 +126,7 @@ impl Task {
                     if let Err(error) = dir.remove_obsolete(&view, &self.incomplete) {
                         warn!("cannot remove an obsolete file from --snapshot-dir: {error}");
                     }
-                    return dir.check_space(self.shared.node.budget.limit());
+                    return dir.check_space(self.shared.node.budget.limit(), &self.shared.config);
                 }
                 (RestartStep::Wait, _) => {}
                 (RestartStep::Load(_) | RestartStep::Done, None) => return,

@@ -98,6 +98,12 @@ pub struct NodeConfig {
     /// Whether to restore the newest backup when the cluster has lost all entries, which brings
     /// back old values. Default: false. Give all nodes the same value.
     pub restores_backup: bool,
+    /// Whether a node that restores backups also writes one after each minute with Redis writes.
+    #[doc(hidden)]
+    pub saves_writes: bool,
+    /// Whether clients wait until `Node::admit_clients`.
+    #[doc(hidden)]
+    pub holds_clients: bool,
     /// Whether the time limit of [`Node::hand_over`](crate::Node::hand_over) starts again whenever
     /// slots have moved. Default: false.
     pub extends_hand_over: bool,
@@ -144,6 +150,8 @@ impl From<Settings> for NodeConfig {
             backup_interval: Duration::from_secs(3600),
             backup_keep: 3,
             restores_backup: false,
+            saves_writes: false,
+            holds_clients: false,
             extends_hand_over: false,
             peer_tls_cert_file: None,
             peer_tls_key_file: None,

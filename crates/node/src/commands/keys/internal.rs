@@ -135,7 +135,7 @@ pub(crate) fn run(call: &mut Call<'_, '_>) -> CommandResult {
         b"key-export" => call.atomically(LockScope::Slot(call.key(2).at.slot), export)?,
         b"key-import" => call.atomically(LockScope::Slot(call.key(2).at.slot), import)?,
         b"key-backup" => crate::commands::server::backup::read(call)?,
-        b"key-restore" => crate::commands::server::backup::write(call)?,
+        b"key-restore" | b"key-restorenx" => crate::commands::server::backup::write(call)?,
         b"key-claim" => crate::commands::http::idempotency::claim(call)?,
         b"key-delete" => delete(call)?,
         b"key-explain" => crate::commands::server::diagnostics::explain(call),

@@ -349,28 +349,36 @@ pub(crate) fn flush(call: &mut Call<'_, '_>) -> CommandResult {
     let namespaces = flushed_namespaces(call.args, call.session.namespace)?;
     if let Some(home) = Extent::of(call).slot.filter(|_| namespaces.len() == 1) {
         call.access.write(home, |shard, _| shard.clear(NamespaceId(own), home, now));
-        call.reply().ok();
-        return Ok(());
+        call.node.note_flush();
+    } else if std::mem::take(&mut call.session.login.has_flushed) {
+        call.session.login.changed_count = None;
+    } else {
+        clear_namespaces(call.access, namespaces, now);
+        call.node.note_flush();
     }
-    call.access.record_visits(u64::from(SLOTS));
+    call.reply().ok();
+    Ok(())
+}
+
+/// Clears the slots that this member serves.
+pub(crate) fn clear_namespaces(access: &mut Access<'_>, namespaces: Range<u16>, now: Now) {
+    access.record_visits(u64::from(SLOTS));
     let is_used = |namespace: &NamespaceId| {
         let mut is_used = false;
-        call.access.read_each(|shard| {
+        access.read_each(|shard| {
             is_used |= shard.store().namespace_stats(*namespace).entries > 0
                 || shard.has_fill_leases(*namespace);
         });
         is_used
     };
     let used: Vec<NamespaceId> = namespaces.map(NamespaceId).filter(is_used).collect();
-    call.access.change_each(|shard, slot| {
+    access.change_each(|shard, slot| {
         for &namespace in &used {
             if shard.is_used(namespace, slot) {
                 shard.clear(namespace, slot, now);
             }
         }
     });
-    call.reply().ok();
-    Ok(())
 }
 
 /// Returns the ids of the namespaces that a flush clears.

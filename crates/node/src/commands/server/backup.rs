@@ -10,7 +10,7 @@ use ringhold_shard::access::with_eviction;
 use ringhold_shard::staging::PartId;
 use ringhold_shard::{Key, ShardState};
 use ringhold_store::budget::Refill;
-use ringhold_store::entry::{Decision, UpdateError};
+use ringhold_store::entry::{Decision, Lookup, UpdateError};
 use ringhold_store::shard::capture::Account;
 use ringhold_types::time::Now;
 use ringhold_wire::resp::table::CommandId;
@@ -132,13 +132,18 @@ pub(crate) fn read_page(
     Ok((Cursor { id, restart_count }.to_bytes(), pages))
 }
 
-/// `CLUSTER KEY-RESTORE key page [parts]`
+/// `CLUSTER KEY-RESTORE key page [parts]`, and `KEY-RESTORENX`, which leaves out existing keys.
 pub(crate) fn write(call: &mut Call<'_, '_>) -> CommandResult {
     let slot = call.key(2).at.slot;
     let page = Page::parse(call.args.get(3)).map_err(|_| Failure::SYNTAX)?;
     let records: Result<Vec<(Key<'_>, Record<'_>)>, _> =
         page.records().map(|record| record.map(|it| (call.key_of(it.key), it))).collect();
     let records = records.map_err(|_| Failure::SYNTAX)?;
+    // A part that is written in place cannot tell its own start from a client's value.
+    let is_in_place = call.args.len() == 4 && records.iter().any(|it| it.1.part != Part::First);
+    if is_in_place && call.args.is(1, "key-restorenx") {
+        return Err(Failure::text("ERR a large value must be sent in staged parts to keep keys"));
+    }
     if records.iter().any(|(key, _)| key.at.slot != slot) {
         return Err(Failure::text("TRYAGAIN the layout of the namespace has changed"));
     }
@@ -164,11 +169,13 @@ fn write_parts(
     if records.iter().any(|it| it.1.key != key.bytes) {
         return Err(Failure::SYNTAX);
     }
+    let keeps_existing = call.args.is(1, "key-restorenx");
     let outcome = call.access.write(key.at.slot, |shard, shards| {
         let import = Import::new(&page.header, shard.clock(key.at.slot, now), node, now);
-        if import.is_expired(&last) {
+        let is_expired = import.is_expired(&last);
+        if is_expired || keeps_existing && matches!(shard.peek(key, now), Lookup::Hit(_)) {
             shard.discard_staged(key, now);
-            return Ok(Tally { expired: is_last.into(), ..Tally::default() });
+            return Ok(Tally { expired: (is_expired && is_last).into(), ..Tally::default() });
         }
         let mut is_whole = true;
         for (idx, (_, record)) in (0..).zip(records) {
@@ -204,9 +211,13 @@ fn write_records(
     call: &mut Call<'_, '_>,
 ) -> Result<Tally, UpdateError> {
     let (slot, node, now) = (call.key(2).at.slot, call.node, call.now);
+    let keeps_existing = call.args.is(1, "key-restorenx");
     call.access.write(slot, |shard, shards| {
         let mut import = Import::new(&page.header, shard.clock(slot, now), node, now);
         for (key, record) in records {
+            if keeps_existing && matches!(shard.peek(*key, now), Lookup::Hit(_)) {
+                continue;
+            }
             let written = with_eviction(shards, shard, now, |it| import.apply(it, *key, record));
             let is_final = matches!(
                 written,

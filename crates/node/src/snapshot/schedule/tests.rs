@@ -236,3 +236,25 @@ fn interrupted_restore_is_given_up_once_no_node_blocks_the_clients() {
     // The next attempt must check again that the cluster is empty.
     assert!(world.next_job(Declined).1 == JobKind::Restore && !world.job().is_continued);
 }
+
+#[test]
+fn flush_on_all_nodes_causes_one_backup_that_is_repeated_if_it_fails() {
+    for seed in 0..20 {
+        let mut world = World::new(seed);
+        world.next_job(Done);
+        let now = world.now().instant;
+        world.nodes.iter_mut().for_each(|it| it.1.save_early(world.map.backups(), now));
+        assert!(matches!(world.next_job(Failed), (_, JobKind::Backup, ..20)));
+        assert!(matches!(world.next_job(Done), (_, JobKind::Backup, 59..80)));
+        assert!(matches!(world.next_job(Done), (_, JobKind::Backup, 300..)));
+    }
+}
+
+#[test]
+fn writes_are_saved_at_the_end_of_their_minute() {
+    let mut schedule = Schedule::new(Instant(0), RETRY_DELAY);
+    for (seconds, count, is_due) in [(60, 0, false), (119, 1, false), (120, 1, true)] {
+        schedule.save_writes(&Backups::default(), Instant(seconds * 1_000_000_000), || count);
+        assert_eq!(schedule.is_early(), is_due);
+    }
+}

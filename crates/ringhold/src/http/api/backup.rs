@@ -32,6 +32,7 @@ use crate::http::backup_pace::Pace;
 use crate::http::query::Query;
 use crate::http::routes::{Reply, State, json_reply, text_reply};
 use crate::http::server::upload::Upload;
+use crate::persistence::backup::Existing;
 
 pub(super) const INVALID_CURSOR: &str = "invalid cursor: send the last Ringhold-Cursor";
 /// A response ends once it has taken this long.
@@ -223,6 +224,11 @@ impl State {
         if query.flag("refill") == Some(true) {
             self.announce_refill().await;
         }
+        let existing = if query.flag("keep_existing") == Some(true) {
+            Existing::Keep
+        } else {
+            Existing::Replace
+        };
         let parse = |text: &str| {
             let (value, number) = text.split_once('.')?;
             let first = PartId { value: value.parse().ok()?, number: number.parse().ok()? };
@@ -230,7 +236,7 @@ impl State {
         };
         match query.text("part").map(parse) {
             Some(None) => Err(self.problem(400, "bad-parameter", "part must be ID.NUMBER")),
-            parts => self.write_pages(namespace, &body.bytes, parts.flatten()).await,
+            parts => self.write_pages(namespace, &body.bytes, parts.flatten(), existing).await,
         }
     }
 
@@ -248,7 +254,12 @@ impl State {
         namespace: NamespaceId,
         list: &[u8],
         parts: Option<page::Parts>,
+        existing: Existing,
     ) -> Result<Reply, Reply> {
+        let name: &[u8] = match existing {
+            Existing::Replace => b"KEY-RESTORE",
+            Existing::Keep => self.require_version_4().map(|()| b"KEY-RESTORENX")?,
+        };
         let pages = self.split_by_slot(namespace, list).map_err(|why| {
             self.problem(400, "bad-body", &format!("invalid page ({why}): send pages of a backup"))
         })?;
@@ -265,8 +276,7 @@ impl State {
             let mut slots = BTreeSet::new();
             let round =
                 unsent.iter().take(*WINDOW.end()).take_while(|(slot, _)| slots.insert(*slot));
-            let commands =
-                Vec::from_iter(round.map(|(slot, page)| step(b"KEY-RESTORE", *slot, page)));
+            let commands = Vec::from_iter(round.map(|(slot, page)| step(name, *slot, page)));
             let replies = match parts.map(|it| it.to_bytes()) {
                 Some(parts) => {
                     self.command(namespace, &[&commands[0][..], &[&parts]].concat()).await

@@ -110,6 +110,7 @@ impl State {
             place = next;
         }
         if place.is_none() {
+            self.shared.node.note_flush();
             operation.complete();
         }
         operation.end(self.now());

@@ -239,6 +239,7 @@ async fn clear_in_steps(
         tokio::task::yield_now().await;
     }
     if place.is_none() {
+        shared.node.note_flush();
         operation.complete();
     }
     operation.end(clock.now());

@@ -22,7 +22,7 @@ use crate::http::query::Query;
 use crate::http::routes::{Reply, State, json_reply};
 use crate::http::server::upload::Upload;
 use crate::monitoring::usage::Summary;
-use crate::persistence::backup::Manifest;
+use crate::persistence::backup::{Manifest, SlotResets};
 
 /// Maximum bytes of a manifest: all users and libraries, with a margin for their encodings.
 const BODY_LEN_MAX: usize = 2 * (USERS_MAX * RULES_LEN_MAX + LIBRARIES_LEN_MAX);
@@ -88,6 +88,8 @@ impl State {
             value_bytes_max: node.geometry.value_len_max as u64,
             atomic: map.node_below(4).is_none(),
             resets: SlotCounts::of(map).resets,
+            slot_resets: Some(SlotResets::of(map.slots().map(|it| (it, map.slot(it).generation)))),
+            is_extra: false,
             evictions: summaries.into_values().map(|it| (it.run_id, it.evicted)).collect(),
             unreported,
             namespaces: node.namespaces.all().iter().map(namespaces::settings_json).collect(),

@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{BufReader, Seek};
 
 use ringhold_cluster::codec::Malformed;
+use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_node::snapshot::file::{Block, FileReader, ReadError};
 use ringhold_node::snapshot::page::{Page, Part};
 use ringhold_types::id::NamespaceId;
@@ -12,15 +13,28 @@ use ringhold_types::limits::NAMESPACES_MAX;
 use ringhold_types::slot::Slot;
 use serde_json::Value;
 
-use super::{BackupError, Manifest};
+use super::{BackupError, Manifest, name_of};
 use crate::persistence::BUFFER_LEN;
 
 /// A summary of an intact file.
 #[derive(Debug, Default)]
 pub struct Contents {
-    /// The default for a backup of format version 1. That of a snapshot has only the libraries.
+    /// That of a snapshot, or of a backup of format version 1, has only the time and any libraries.
     pub manifest: Manifest,
     pub(super) namespaces: BTreeMap<NamespaceId, Namespace>,
+    /// The slots to restore, or `None` for all.
+    slots: Option<SlotSet>,
+    pub(super) existing: Existing,
+}
+
+/// What a restore does with a key that the cluster already has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Existing {
+    /// The entry of the file replaces it.
+    #[default]
+    Replace,
+    /// It stays.
+    Keep,
 }
 
 #[derive(Debug, Default)]
@@ -78,7 +92,7 @@ impl Contents {
     pub fn of(file: &File, progress: &mut dyn FnMut(u64)) -> Result<Self, BackupError> {
         let (mut contents, invalid) = (Self::default(), |field| Malformed::OutOfRange { field });
         read_blocks(file, progress, |block| {
-            let Self { manifest, namespaces } = &mut contents;
+            let Self { manifest, namespaces, .. } = &mut contents;
             match block {
                 Block::Origin(_) | Block::Transition(_) | Block::Record(_) => {}
                 Block::Manifest(json) => {
@@ -93,6 +107,9 @@ impl Contents {
                         settings.ok_or_else(|| invalid("namespace"))?;
                 }
                 Block::Page(page) => {
+                    if manifest.time_ms == 0 {
+                        manifest.time_ms = page.header.wall_ms;
+                    }
                     let namespace = namespaces.get_mut(&page.header.namespace);
                     namespace.ok_or_else(|| invalid("namespace of a page"))?.add(&page)?;
                 }
@@ -107,6 +124,34 @@ impl Contents {
         self.manifest.libraries = None;
         self.namespaces.retain(|_, it| it.settings["name"] == name);
         !self.namespaces.is_empty()
+    }
+
+    /// Keeps only the entries of `slots`, and no libraries.
+    pub(super) fn select_slots(&mut self, slots: SlotSet) {
+        self.manifest.libraries = None;
+        self.namespaces.retain(|_, namespace| {
+            namespace.slot_entry_counts.retain(|slot, _| slots.contains(*slot));
+            namespace.entry_count = namespace.slot_entry_counts.values().sum();
+            namespace.entry_count > 0
+        });
+        self.slots = Some(slots);
+    }
+
+    /// Returns the namespace of a page, if the page is among the selected ones.
+    pub(super) fn namespace_of(&self, page: &Page<'_>) -> Option<&Namespace> {
+        let is_selected = self.slots.as_ref().is_none_or(|it| it.contains(page.header.slot));
+        self.namespaces.get(&page.header.namespace).filter(|_| is_selected)
+    }
+
+    /// Returns the name of each namespace with its number of entries.
+    pub fn entry_counts(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.namespaces.values().map(|it| (name_of(&it.settings), it.entry_count))
+    }
+
+    /// Returns the names of the Lua libraries.
+    #[must_use]
+    pub fn library_names(&self) -> Vec<String> {
+        self.manifest.library_sources().unwrap_or_default().into_keys().collect()
     }
 
     /// Returns the number of entries, including those that have expired since.

@@ -10,7 +10,9 @@ use serde_json::{Value, json};
 
 use super::batches::Batches;
 use super::contents::read_blocks;
-use super::{BackupError, Contents, Manifest, NamespaceRequest, Request, Transport, name_of};
+use super::{
+    BackupError, Contents, Existing, Manifest, NamespaceRequest, Request, Transport, name_of,
+};
 
 /// Number of times that a large value is sent if failovers keep interrupting it.
 const PASSES_MAX: usize = 5;
@@ -42,6 +44,8 @@ impl std::fmt::Debug for Restore<'_> {
 pub struct Restored {
     /// Entries that were written.
     pub entries: u64,
+    /// Entries whose key the cluster already had.
+    pub kept: u64,
     /// Entries that had expired.
     pub expired: u64,
     /// Parts of large values whose start was gone.
@@ -174,12 +178,13 @@ impl Restore<'_> {
         let before = self.cluster.manifest()?;
         let capacity = before.capacity_bytes.saturating_add(before.capacity_bytes / SIZE_TOLERANCE);
         let is_refill = (1..=capacity).contains(&self.contents.manifest.capacity_bytes);
-        let mut restored = Restored::default();
+        let (mut restored, existing) = (Restored::default(), self.contents.existing);
         let mut send = |id, pages, parts: Option<Parts>| {
             let namespace = &self.contents.namespaces[&id].settings;
-            let counts: Value = self
-                .cluster
-                .json(&NamespaceRequest::Write { pages, parts, is_refill }.about(namespace))?;
+            let counts: Value = self.cluster.json(
+                &NamespaceRequest::Write { pages, parts, is_refill, existing }.about(namespace),
+            )?;
+            restored.entries += counts["written"].as_u64().unwrap_or(0);
             restored.expired += counts["expired"].as_u64().unwrap_or(0);
             let orphaned = counts["orphaned"].as_u64().unwrap_or(0);
             restored.orphaned += if parts.is_none() { orphaned } else { 0 };
@@ -201,7 +206,11 @@ impl Restore<'_> {
         let evicted = after.evictions.iter().map(|(id, count)| {
             count.saturating_sub(before.evictions.get(id).copied().unwrap_or(0))
         });
-        let entries = self.contents.entry_count().saturating_sub(restored.expired);
+        let unexpired = self.contents.entry_count().saturating_sub(restored.expired);
+        if existing == Existing::Keep {
+            restored.kept = unexpired.saturating_sub(restored.entries);
+        }
+        let entries = unexpired - restored.kept;
         Ok(Restored { entries, evicted: evicted.sum(), unreported: after.unreported, ..restored })
     }
 
@@ -225,7 +234,7 @@ impl Restore<'_> {
         let mut withdrawals = BTreeMap::new();
         read_blocks(self.file, progress, |block| {
             let Block::Page(page) = block else { return Ok(()) };
-            let Some(namespace) = self.contents.namespaces.get(&page.header.namespace) else {
+            let Some(namespace) = self.contents.namespace_of(&page) else {
                 return Ok(());
             };
             if let Some(&count) = namespace.withdrawals.get(&page.header.slot)

@@ -90,6 +90,7 @@ pub(super) const ROUTES: [Route; 7] = [
                 "ID.NUMBER, if the records are parts of one value from there on",
             ),
             query("last", Kind::Boolean, "the parts complete their value, which then appears"),
+            query("keep_existing", Kind::Boolean, "leave out the keys that exist"),
         ],
         request_body: Body::Value,
         responses: &[(200, "the numbers of entries by outcome", Body::Json("Restored"))],

@@ -348,7 +348,13 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
         name: "cluster|key-restore", arity: -4, since: "8.2.0", flags: ADMIN.and(WM),
         keys: CHANGE_SECOND,
         traits: Traits::INTERNAL,
-        syntax: "key page [part]", summary: "Internal: writes entries to a key's slot.",
+        syntax: "key page [parts]", summary: "Internal: writes entries to a key's slot.",
+    }
+    {
+        name: "cluster|key-restorenx", arity: -4, since: "8.2.0", flags: ADMIN.and(WM),
+        keys: CHANGE_SECOND,
+        traits: Traits::INTERNAL,
+        syntax: "key page [parts]", summary: "Internal: writes the entries that a key's slot lacks.",
     }
     {
         name: "cluster|key-watch", arity: 3, since: "8.2.0", flags: ADMIN, keys: INSPECT_SECOND,

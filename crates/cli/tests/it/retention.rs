@@ -1,0 +1,130 @@
+//! The backup that is needed survives losses and flushes, and can be found and restored in part.
+
+use ringhold_testkit::{Client, Folder, eventually};
+use serde_json::{Value, json};
+
+use crate::backups::files_in;
+use crate::loss::key_of;
+use crate::server::{Server, await_settled, ringhold, three_nodes};
+
+fn restoring(dir: &str, more: &[&str]) -> Server {
+    let flags = ["--backup-dir", dir, "--backup-interval", "0", "--restore-backup"];
+    Server::start("a", &[&flags[..], more].concat())
+}
+
+fn unused_in(dir: &str) -> String {
+    let mut files = files_in(dir);
+    files.retain(|it| it.extension().unwrap() == "unused");
+    assert_eq!(files.len(), 1, "{files:?}");
+    files[0].display().to_string()
+}
+
+#[test]
+fn lost_slots_return_from_the_last_backup_before_the_loss_and_newer_writes_stay() {
+    let folder = Folder::default();
+    let dir = folder.arg("backups");
+    let mut nodes = three_nodes(&["--replicas", "1", "--backup-dir", &dir, "--backup-keep", "1"]);
+    let (deleted, lost) = (key_of(&nodes[0], "b"), key_of(&nodes[0], "c"));
+    let (rewritten, get) = (format!("{{{lost}}}2"), format!("MGET {deleted} {lost} {{{lost}}}2"));
+    for line in ["SAVE", &format!("MSET {deleted} old {lost} old {rewritten} old"), "SAVE"] {
+        assert_eq!(nodes[0].command(line), "+OK");
+    }
+    nodes[2].restart();
+    await_settled(&mut nodes);
+    let node = &nodes[0];
+    assert_eq!(node.command(&format!("DEL {deleted} {lost}")), 1);
+    for line in [&format!("SET {rewritten} new"), "SAVE", "SAVE"] {
+        assert_eq!(node.command(line), "+OK");
+    }
+    let (kept, newest) = (unused_in(&dir), files_in(&dir).pop().unwrap());
+    let (code, text) = ringhold(node, &["restore", "--lost-slots", newest.to_str().unwrap()]);
+    assert!(code == Some(1) && text.contains("use an earlier one"), "{text}");
+    for (flags, expected) in [
+        (&["--lost-slots"][..], json!([null, "old", "new"])),
+        (&["--lost-slots", "--overwrite"], json!([null, "old", "old"])),
+        (&["--keep-existing"], json!(["old", "old", "old"])),
+    ] {
+        let (code, text) = ringhold(node, &[&["restore", &kept], flags].concat());
+        assert_eq!((code, node.command(&get)), (Some(0), expected), "{text}");
+    }
+}
+
+#[test]
+fn large_value_is_added_whole_or_left_as_it_is() {
+    let (folder, node) = (Folder::default(), Server::start("a", &[]));
+    let file = folder.arg("backup");
+    node.pipeline(2, |idx| format!("SETRANGE string{idx} 999999 v"));
+    node.pipeline(2000, |idx| format!("SADD set{} {idx:0500}", idx % 2));
+    assert_eq!(ringhold(&node, &["backup", &file]).0, Some(0));
+    for line in ["FLUSHALL", "SET string0 new", "SADD set0 new"] {
+        node.command(line);
+    }
+    let (code, text) = ringhold(&node, &["restore", &file, "--keep-existing"]);
+    let lens = ["STRLEN string0", "STRLEN string1", "SCARD set0", "SCARD set1", "DBSIZE"];
+    assert_eq!(lens.map(|it| node.command(it)), [3, 1_000_000, 1, 1000, 4], "{text}");
+    assert!(code == Some(0) && text.contains("2 existing keys were kept"), "{text}");
+}
+
+#[test]
+fn flushed_keys_stay_away_after_a_crash_and_the_earlier_backup_is_kept() {
+    let folder = Folder::default();
+    let dir = folder.arg("backups");
+    let mut node = restoring(&dir, &[]);
+    assert!(node.command("SET k v") == "+OK" && node.command("SAVE") == "+OK");
+    let first = files_in(&dir).remove(0);
+    node.request_until("PUT /v1/ns/other", "{}", |status, _| status < 300);
+    node.request_until("PUT /v1/ns/other/keys/k", "v", |status, _| status < 300);
+    let mut client = Client::connect(&node.resp);
+    for line in ["SET k v", "FLUSHALL"].repeat(4) {
+        assert_eq!(client.request(line), "+OK");
+    }
+    node.restart();
+    assert!(node.command("DBSIZE") == 0 && first.exists());
+
+    assert!(node.command("SET k v") == "+OK" && node.command("SAVE") == "+OK");
+    let before = files_in(&dir).pop();
+    assert_eq!(node.command("FLUSHDB"), "+OK");
+    eventually("a backup follows", || {
+        files_in(&dir).into_iter().rfind(|it| it.extension().unwrap() == "backup") > before
+    });
+    node.restart();
+    assert_eq!(node.command("DBSIZE"), 0);
+}
+
+#[test]
+fn older_backup_is_restored_if_the_newest_is_refused() {
+    let folder = Folder::default();
+    let dir = folder.arg("backups");
+    let first = restoring(&dir, &[]);
+    for line in [
+        "SET k old",
+        "ACL SETUSER gone",
+        "SAVE",
+        "ACL DELUSER gone",
+        "SETRANGE k 2000000 x",
+        "SAVE",
+    ] {
+        first.command(line);
+    }
+    drop(first);
+    let newest = files_in(&dir).remove(1).with_extension("unused");
+    let node = restoring(&dir, &["--max-value", "1MiB"]);
+    assert!(node.command("GET k") == "old" && node.command("ACL DELUSER gone") == 0);
+    assert!(node.command("SAVE") == "+OK" && unused_in(&dir) == newest.to_str().unwrap());
+}
+
+#[test]
+fn check_describes_the_backup() {
+    let (folder, node) = (Folder::default(), Server::start("a", &[]));
+    let file = folder.arg("backup");
+    assert!(node.command("MSET a 1 b 2") == "+OK" && node.command("ACL SETUSER app") == "+OK");
+    assert_eq!(ringhold(&node, &["backup", &file, "--users"]).0, Some(0));
+    let text = ringhold(&node, &["restore", &file, "--check"]).1;
+    assert!(
+        [" GMT\n", "users      app\n", "default    2\n"].iter().all(|it| text.contains(it)),
+        "{text}"
+    );
+    let facts: Value = ringhold(&node, &["restore", &file, "--check", "--json"]).1.parse().unwrap();
+    assert_eq!(facts["namespaces"][0], json!({ "name": "default", "entries": 2 }));
+    assert!(facts["time_ms"].is_u64() && facts["libraries"] == json!([]), "{facts}");
+}

@@ -1,0 +1,57 @@
+//! Reports the changes that need a backup ahead of the [schedule](super::schedule), because an
+//! automatic restore would undo them.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+
+use ringhold_wire::resp::table::find;
+
+use crate::state::NodeState;
+
+/// The changes that the backup thread has not taken yet.
+#[derive(Debug, Default)]
+pub struct Unsaved {
+    is_due: AtomicBool,
+    /// Whether a start after a crash may load any entry.
+    has_saved_entries: AtomicBool,
+}
+
+impl Unsaved {
+    /// Records that the node has loaded entries that no backup has.
+    pub fn note_load(&self) {
+        self.set_saved_entries(true);
+        self.is_due.store(true, SeqCst);
+    }
+
+    /// Returns whether a backup has become due since the last call.
+    pub fn take(&self) -> bool {
+        self.is_due.swap(false, SeqCst)
+    }
+
+    /// Sets whether a start after a crash may load any entry. It must be true before a backup
+    /// reads its first one.
+    pub fn set_saved_entries(&self, has_saved_entries: bool) {
+        self.has_saved_entries.store(has_saved_entries, SeqCst);
+    }
+}
+
+impl NodeState {
+    /// Returns whether a crash after a flush could bring its keys back.
+    pub(crate) fn must_save_flush(&self) -> bool {
+        self.process.unsaved.has_saved_entries.load(SeqCst) && !self.loading.is_blocking()
+    }
+
+    /// Records that a namespace has been cleared or deleted.
+    pub fn note_flush(&self) {
+        self.process.unsaved.is_due.fetch_or(self.must_save_flush(), SeqCst);
+    }
+
+    /// Returns the number of calls of Redis commands that may write.
+    #[must_use]
+    pub fn write_count(&self) -> u64 {
+        let may_write = |name: &str| {
+            find(name.as_bytes()).is_some_and(|id| id.command().is_write() || id.runs_script())
+        };
+        self.stats.calls().filter(|it| may_write(it.name)).map(|it| it.calls).sum()
+    }
+}

@@ -1,0 +1,105 @@
+//! Narrows a restore to the part of a backup that a serving cluster lacks.
+//!
+//! A manifest has the number of resets of each slot. The slots that were lost since a backup are
+//! those for which the cluster's number is higher.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use ringhold_cluster::map::slot_set::SlotSet;
+use ringhold_types::id::Generation;
+use ringhold_types::slot::Slot;
+use ringhold_wire::rdb;
+use serde::{Deserialize, Serialize};
+
+use super::{BackupError, Contents, Existing, Manifest, Transport, name_of};
+
+const REMEDY: &str = "use --keep-existing instead, which adds every missing key";
+
+/// The slots that have been reset, as ascending ranges: the first slot, the last, and the count.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct SlotResets(Vec<(u16, u16, u64)>);
+
+impl SlotResets {
+    /// Takes the generations of ascending slots.
+    pub(crate) fn of(slots: impl Iterator<Item = (Slot, Generation)>) -> Self {
+        let mut ranges = Vec::new();
+        for (slot, count) in slots.map(|it| (it.0.number(), it.1.resets())).filter(|it| it.1 > 0) {
+            match ranges.last_mut() {
+                Some((_, last, same)) if *last + 1 == slot && *same == count => *last = slot,
+                Some(_) | None => ranges.push((slot, slot, count)),
+            }
+        }
+        Self(ranges)
+    }
+
+    fn count(&self, slot: Slot) -> u64 {
+        let range = self.0.get(self.0.partition_point(|it| it.1 < slot.number()));
+        range.filter(|it| it.0 <= slot.number()).map_or(0, |it| it.2)
+    }
+}
+
+impl Contents {
+    /// Keeps only the slots that `cluster` has lost since the backup, in the namespaces that it
+    /// still has. Returns the number of those slots.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError::Cluster`] if there are none, or they cannot be determined.
+    pub fn select_lost(&mut self, cluster: &dyn Transport) -> Result<usize, BackupError> {
+        let current = cluster.manifest()?;
+        let slots = lost_slots(&self.manifest, &current).map_err(BackupError::Cluster)?;
+        let row_of = |name: &str| current.namespaces.iter().find(|it| name_of(it) == name);
+        self.namespaces.retain(|_, it| row_of(name_of(&it.settings)).is_some());
+        for saved in self.namespaces.values().filter(|it| it.entry_count > 0) {
+            let name = name_of(&saved.settings);
+            // The keys may have been in other slots when they were lost.
+            if row_of(name).is_some_and(|it| it["layout"] != saved.settings["layout"]) {
+                return Err(BackupError::Cluster(format!(
+                    "namespace {name:?} has changed its layout since the backup: select another \
+                     with --namespace, or {REMEDY}"
+                )));
+            }
+        }
+        let count = slots.len();
+        self.select_slots(slots);
+        Ok(count)
+    }
+
+    /// Makes a restore leave the keys and libraries that `cluster` has as they are.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError::Cluster`] if the node has an older release, which would replace them.
+    pub fn keep_existing(&mut self, cluster: &dyn Transport) -> Result<(), BackupError> {
+        let current = cluster.manifest()?;
+        current_resets(&current).map_err(BackupError::Cluster)?;
+        let (saved, kept) = (self.manifest.library_sources()?, current.library_sources()?);
+        let missing = saved.iter().filter(|it| !kept.contains_key(it.0)).map(|it| &it.1[..]);
+        self.manifest.libraries = Some(STANDARD.encode(rdb::libraries::encode(missing)));
+        self.existing = Existing::Keep;
+        Ok(())
+    }
+}
+
+fn current_resets(current: &Manifest) -> Result<&SlotResets, String> {
+    let why = "the node runs an older release, which only restores whole namespaces: upgrade it";
+    current.slot_resets.as_ref().ok_or_else(|| why.to_owned())
+}
+
+fn lost_slots(saved: &Manifest, current: &Manifest) -> Result<SlotSet, String> {
+    let (after, none) = (current_resets(current)?, SlotResets::default());
+    if saved.cluster != current.cluster {
+        return Err(format!("the file is not a backup of this cluster: {REMEDY}"));
+    }
+    let before = saved.slot_resets.as_ref().or_else(|| (saved.resets == 0).then_some(&none));
+    let before = before.ok_or_else(|| {
+        format!("the backup is from an older release, and does not list its resets: {REMEDY}")
+    })?;
+    let slots: SlotSet = Slot::all().filter(|it| after.count(*it) > before.count(*it)).collect();
+    if slots.is_empty() {
+        return Err("no slot has been reset since this backup: use an earlier one, or wait until \
+                    `ringhold status` shows no unavailable slots"
+            .to_owned());
+    }
+    Ok(slots)
+}
