@@ -24,6 +24,11 @@ fn lost_slots_return_from_the_last_backup_before_the_loss_and_newer_writes_stay(
     let folder = Folder::default();
     let dir = folder.arg("backups");
     let mut nodes = three_nodes(&["--replicas", "1", "--backup-dir", &dir, "--backup-keep", "1"]);
+    // The slots must stay where they are, with one replica each.
+    nodes[0].request_until("PATCH /v1/cluster/balancer", r#"{"enabled":false}"#, |it, _| it == 200);
+    nodes[0].await_cluster(|cluster| {
+        cluster["nodes"].as_array().unwrap().iter().all(|it| it["copies"] == it["primaries"])
+    });
     let (deleted, lost) = (key_of(&nodes[0], "b"), key_of(&nodes[0], "c"));
     let (rewritten, get) = (format!("{{{lost}}}2"), format!("MGET {deleted} {lost} {{{lost}}}2"));
     for line in ["SAVE", &format!("MSET {deleted} old {lost} old {rewritten} old"), "SAVE"] {
