@@ -86,7 +86,8 @@ fn restore_and_import_report_the_evictions_of_other_nodes() {
 fn slot_that_starts_over_is_restored_only_as_it_was_then() {
     let (folder, node) = (Folder::default(), Server::start("a", &["--single-layout", "default"]));
     let file = folder.arg("backup");
-    node.pipeline(3000, |idx| format!("SETRANGE k{idx} 1950 v"));
+    // This is more than the node copies for the backup when it is flushed.
+    node.pipeline(6000, |idx| format!("SETRANGE k{idx} 1950 v"));
     let mut backup = subcommand(&node.http)
         .args(["backup", "-"])
         .stdout(Stdio::piped())

@@ -149,7 +149,8 @@ fn partial_copy_of_a_large_collection_is_not_kept() {
     assert_eq!(node.command("LLEN k"), 1, "the original has shrunk");
     assert_eq!(node.command("CONFIG SET maxmemory-policy noeviction maxmemory 16mb"), "+OK");
     check_file(&node, &file_of(&[&list_record(40, 500_000)]), &["--replace"], 1, &["1 key: OOM"]);
-    assert_eq!(node.command("DBSIZE"), 0);
+    assert_eq!(node.command("KEYS *"), json!(["k"]));
+    assert_eq!(node.command("LRANGE k 0 -1"), json!(["0"]), "the earlier value stays");
 }
 
 #[test]

@@ -279,6 +279,7 @@ impl State {
     ) -> Reply {
         let is_read = matches!(parts.method, Method::GET | Method::HEAD);
         let is_post = parts.method == Method::POST;
+        let is_delete = parts.method == Method::DELETE;
         match resource {
             Resource::Live if is_read => text_reply("text/plain", "ok\n".to_owned()),
             Resource::Ready if is_read => self.ready(parts),
@@ -294,7 +295,7 @@ impl State {
             Resource::Namespace(name) if parts.method == Method::PUT => {
                 self.put_namespace(&decode_name(name), parts, body).await
             }
-            Resource::Namespace(name) if parts.method == Method::DELETE => {
+            Resource::Namespace(name) if is_delete => {
                 self.delete_namespace(&decode_name(name)).await
             }
             Resource::Cluster if is_read => self.cluster(parts, query).await,
@@ -320,9 +321,7 @@ impl State {
             Resource::Commands { namespace: ns } => self.run_command(ns, parts, query, body).await,
             Resource::Channel(name) => self.channel(name, parts, query, body).await,
             Resource::Operations if is_read => self.all_operations(parts).await,
-            Resource::Operation(id) if is_read || parts.method == Method::DELETE => {
-                self.operation(id, parts).await
-            }
+            Resource::Operation(id) if is_read || is_delete => self.operation(id, parts).await,
             Resource::Key { .. }
             | Resource::Batch
             | Resource::Namespaces

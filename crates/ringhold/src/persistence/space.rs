@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use tracing::warn;
 
 use super::AtomicFile;
+use super::backup::Destination;
 
 /// The file system of a directory.
 #[derive(Debug)]
@@ -93,5 +94,11 @@ impl Write for SpaceWriter<'_> {
 
     fn flush(&mut self) -> io::Result<()> {
         self.file.flush()
+    }
+}
+
+impl Destination for SpaceWriter<'_> {
+    fn start_over(&mut self) -> io::Result<bool> {
+        self.file.start_over()
     }
 }
