@@ -1,8 +1,6 @@
 //! Writes a collection that is too large for one `RESTORE` with `RESTORE … PART`. Ringhold shows
 //! the key only after the last part, and drops the others if that never comes.
 
-use std::hash::{BuildHasher as _, RandomState};
-
 use ringhold_wire::rdb::file::Entry;
 use ringhold_wire::rdb::split::split;
 
@@ -35,7 +33,8 @@ pub(super) fn write(
 }
 
 fn attempt(entry: &Entry<'_>, importer: &mut Importer) -> Result<(), Stop> {
-    let id = (RandomState::new().hash_one(&entry.key) >> 1).to_string();
+    // It only has to differ from those of the other attempts at this key within a minute.
+    let id = (importer.target.clock.unix_ms().wrapping_shl(22) ^ i64::from(std::process::id())).to_string();
     let (deadline, mut count) = (entry.deadline_ms.unwrap_or(0).to_string(), 0_u64);
     split::<Stop>(entry.value, PART_LEN, &mut |payload, is_last| {
         importer.job.pacer.check_interrupt()?;
