@@ -18,6 +18,7 @@ mod encoding;
 pub mod features;
 pub mod health;
 pub mod history;
+pub mod imports;
 pub mod layout;
 pub mod libraries;
 mod marks;

@@ -14,6 +14,7 @@ mod command_set;
 pub(crate) mod denials;
 pub mod file;
 pub mod http;
+pub mod imports;
 pub(crate) mod login;
 pub(crate) mod passwords;
 mod permissions;

@@ -70,7 +70,7 @@ use self::connection::{client, pubsub, transactions};
 use self::keys::{dump, expire, keyspace, object, restore, swap};
 use self::scripts::libraries;
 use self::server::{
-    acl, cluster, command, config, hotkeys, info, latency, save, sentinel, sync, traces,
+    acl, cluster, command, config, hotkeys, import, info, latency, save, sentinel, sync, traces,
 };
 use self::strings::{
     bitfields, bitmaps, compare, counters, hyperloglog, lcs, pairs, ranges, versions,

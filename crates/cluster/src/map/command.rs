@@ -19,6 +19,7 @@ use ringhold_types::slot::Slot;
 
 use super::backups::BackupChange;
 use super::config::ConfigValues;
+use super::imports::Imports;
 use super::libraries::LibraryChange;
 use super::stops::StopScope;
 use crate::codec::{encoded_enum, encoded_struct};
@@ -197,6 +198,8 @@ pub enum Command {
     SetSlow { member: Member, is_slow: bool },
     /// Reports that a member holds entries that may not be evicted.
     MarkProtected { by: Member },
+    /// Replaces the imports with their next version. Implies [`Command::EnableVersion4`].
+    SetImports { imports: Imports },
 }
 
 encoded_enum!(Command, "command" {
@@ -235,6 +238,7 @@ encoded_enum!(Command, "command" {
     33 => AdoptRetained { by },
     34 => SetSlow { member, is_slow },
     35 => MarkProtected { by },
+    36 => SetImports { imports },
 });
 
 impl Command {
@@ -248,6 +252,7 @@ impl Command {
             | Self::AdoptRetained { .. }
             | Self::SetSlow { .. }
             | Self::MarkProtected { .. }
+            | Self::SetImports { .. }
             | Self::Stop { scope: StopScope::Restart, .. } => 4,
             Self::EnableVersion3
             | Self::Stop { .. }
@@ -291,6 +296,7 @@ impl Command {
             | Self::Configure { .. }
             | Self::SetUsers { .. }
             | Self::SetLibraries { .. }
+            | Self::SetImports { .. }
             | Self::DeclareDead { .. }
             | Self::SetTransferTargets { .. }
             | Self::Reset { .. }
@@ -524,6 +530,7 @@ impl Map {
                 }
             }
             Command::MarkProtected { by } => self.mark_protected(*by),
+            Command::SetImports { imports } => self.set_imports(imports),
             Command::Stop { by, scope } => self.stop(*by, *scope),
             Command::Configure { as_of, values } => self.configure(*as_of, values),
             Command::SetOwnMemory { by, memory } => self.set_own_memory(*by, *memory),

@@ -4,7 +4,7 @@
 //! |--:|---|
 //! | 2 | [Layouts](super::layout), collections, scripts, users and snapshots |
 //! | 3 | [Planned stops](super::stops), stored settings, scheduled backups, completion records and libraries |
-//! | 4 | [Retained replicas](super::retention), probes of links, [marks on members](super::marks), replicated messages and claims of idempotency keys |
+//! | 4 | [Retained replicas](super::retention), probes of links, [marks on members](super::marks), [imports](super::imports), replicated messages and claims of idempotency keys |
 //!
 //! The first command of a version enables it, if every live member supports it. An older process
 //! can then no longer register.
@@ -21,6 +21,7 @@ use ringhold_types::slot::Slot;
 use super::assignments::Assignment;
 use super::backups::Backups;
 use super::config::Config;
+use super::imports::Imports;
 use super::libraries::LibraryTable;
 use super::marks::Marks;
 use super::node::NodeRecord;
@@ -50,8 +51,9 @@ encoded_struct!(Version3 { stops, config, assignments, backups, records_lost_at,
 pub(super) struct Version4 {
     pub(super) retentions: BTreeMap<NodeId, Retention>,
     pub(super) marks: Marks,
+    pub(super) imports: Imports,
 }
-encoded_struct!(Version4 { retentions, marks });
+encoded_struct!(Version4 { retentions, marks, imports });
 
 impl Map {
     /// Returns the highest feature version that is enabled.

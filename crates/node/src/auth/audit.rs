@@ -72,7 +72,7 @@ pub(crate) fn record_command(
 ) {
     let command = id.resolve(args.get(1));
     let is_destructive = matches!(command.name, "flushall" | "flushdb" | "swapdb" | "script|flush")
-        || id == CommandId::Function && command.is_write()
+        || matches!(id, CommandId::Function | CommandId::Import) && command.is_write()
         || command.name == "acl|log" && args.is(2, "reset");
     if !(is_administrative(command)
         || is_destructive

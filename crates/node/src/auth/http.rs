@@ -30,6 +30,8 @@ pub enum AccessError {
     Forbidden,
     /// The command that does the same is disabled.
     Disabled,
+    /// The request would write to a namespace that is being imported.
+    Importing,
 }
 
 /// The request headers that access control checks.
@@ -112,6 +114,11 @@ impl AccessError {
                 "command-disabled",
                 "the Redis command that does the same is disabled: remove it from --disable-command",
             ),
+            Self::Importing => (
+                503,
+                "not-served",
+                "the namespace is being imported, and is read only until `ringhold cutover`",
+            ),
             Self::Forbidden => {
                 (403, "forbidden", "the user may not do this with this key: ACL LOG shows why")
             }
@@ -137,7 +144,7 @@ impl HttpLogin {
     ///
     /// # Errors
     ///
-    /// Any [`AccessError`] but `Forbidden` and `Disabled`.
+    /// Any [`AccessError`] but `Forbidden`, `Disabled` and `Importing`.
     pub fn authenticate(
         &mut self,
         fields: AccessFields<'_>,
@@ -196,6 +203,9 @@ impl HttpAccess {
         node: &NodeState,
     ) -> Result<(), AccessError> {
         self.check_sender(request, node)?;
+        if is_held_by_import(request, node) {
+            return Err(AccessError::Importing);
+        }
         let is_refused = is_disabled(request.method, node) && !matches!(self, Self::Trusted);
         if is_refused { Err(AccessError::Disabled) } else { Ok(()) }
     }
@@ -294,6 +304,14 @@ fn equivalents(method: Method) -> &'static [(CommandId, KeyAccess)] {
 #[must_use]
 pub fn is_disabled(method: Method, node: &NodeState) -> bool {
     equivalents(method).iter().any(|(id, _)| node.disabled_commands.has(*id))
+}
+
+/// Returns whether a key request would write to a namespace that is being imported.
+#[inline]
+fn is_held_by_import(request: &Request<'_>, node: &NodeState) -> bool {
+    !matches!(request.method, Method::Get | Method::Head)
+        && node.users.imports.restricts(None)
+        && namespace_of(request, node).is_some_and(|it| node.users.imports.protects(it))
 }
 
 /// Stands for a namespace that does not exist, but may by the time that the request executes.

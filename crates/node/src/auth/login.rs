@@ -29,6 +29,8 @@ pub(crate) struct Login {
     is_on_admin_listener: bool,
     /// Whether the current request runs a script for a restricted user.
     has_script: bool,
+    /// The import that the connection writes for.
+    pub(crate) import: Option<u64>,
     /// The error with which the current request must be refused.
     pub(crate) refusal: Option<Box<Failure>>,
     /// The change of the map that the current request waits for.
@@ -57,6 +59,16 @@ impl Login {
         let (user, is_on_admin_listener) =
             (Some(Arc::clone(&client.user)), client.is_on_admin_listener);
         Self { user, is_explicit: true, is_on_admin_listener, ..Self::default() }
+    }
+
+    /// Returns the login of the embedding program, which is subject only to imports.
+    pub(crate) fn embedded() -> Self {
+        Self { unchecked_until: 0, ..Self::trusted(None) }
+    }
+
+    /// Makes this a connection of `import`.
+    pub(crate) fn attach(&mut self, import: u64) {
+        (self.import, self.generation, self.unchecked_until) = (Some(import), 0, 0);
     }
 
     pub(crate) fn user(&self) -> Option<&User> {
@@ -132,6 +144,7 @@ impl RespSession {
             return false;
         }
         let is_checked = node.users.has_admin_listener
+            || node.users.imports.restricts(login.import)
             || login.user().is_some_and(|it| it.restrictions.is_some() || it.is_anonymous());
         login.generation = generation;
         login.unchecked_until = if is_checked { 0 } else { generation };
@@ -157,10 +170,15 @@ impl RespSession {
         }
         let namespace = queue.and_then(|queue| queue.selected).unwrap_or(self.namespace);
         self.check(id, args, namespace, if queue.is_some() { "multi" } else { "toplevel" }, node)?;
+        let is_client = self.is_authenticated && !self.record.is_internal();
+        let (imports, import) =
+            (Some(&node.users.imports).filter(|_| is_client), self.login.import);
+        imports.map_or(Ok(()), |it| it.check(import, (id, args), namespace))?;
         let mut has_script = id.runs_script();
         if let Some(queue) = queue.filter(|_| id == CommandId::Exec) {
             for (id, args, locator) in Locator::of(node, self).through(queue) {
                 self.check(id, args, locator.namespace, "multi", node)?;
+                imports.map_or(Ok(()), |it| it.check(import, (id, args), locator.namespace))?;
                 has_script |= id.runs_script();
             }
         }
@@ -173,7 +191,9 @@ impl RespSession {
         let is_known = self.refresh_user(node) && self.is_authenticated;
         let (permission, key) =
             (Permission::of(id, b""), Target::Key(self.namespace, key, KeyAccess::Write));
-        is_known && self.login.user().is_none_or(|user| user.check(permission, key).is_ok())
+        is_known
+            && node.users.imports.admits(self.login.import, self.namespace)
+            && self.login.user().is_none_or(|user| user.check(permission, key).is_ok())
     }
 
     /// Checks one command, and records a refusal under `context`.

@@ -12,6 +12,7 @@ use ringhold_types::id::NamespaceId;
 
 use super::denials::Denials;
 use super::file::AclFile;
+use super::imports::ImportGuard;
 use super::passwords::{PasswordDigest, Passwords, digest_of};
 use super::rules::User;
 use super::throttle::Throttle;
@@ -59,6 +60,8 @@ pub struct Users {
     throttle: Mutex<Throttle>,
     /// Whether administration is confined to a listener of its own.
     pub has_admin_listener: bool,
+    /// The imports, whose namespaces are read-only for all users.
+    pub imports: ImportGuard,
     /// The refused logins and requests.
     pub(crate) denials: Denials,
     /// Set by the I/O layer at startup.
@@ -96,6 +99,7 @@ impl Users {
             anonymous_request_count: AtomicU64::new(0),
             throttle: Mutex::default(),
             has_admin_listener: false,
+            imports: ImportGuard::default(),
             denials: Denials::default(),
             host: OnceLock::new(),
         };
@@ -116,11 +120,12 @@ impl Users {
         self.rebuild(&sources, namespaces);
     }
 
-    /// Adopts the users of `map`, which `namespaces` must already follow.
+    /// Adopts the users and imports of `map`, which `namespaces` must already follow.
     pub fn follow(&self, map: &Map, namespaces: &Namespaces) {
         let sources = &mut *lock(&self.sources);
         let ids: Vec<_> = map.namespaces().map(|(id, _)| id).collect();
-        if sources.stored == map.users && sources.namespaces == ids {
+        let has_new_imports = self.imports.follow(map.imports());
+        if !has_new_imports && sources.stored == map.users && sources.namespaces == ids {
             return self.is_awaiting_map.store(false, Release);
         }
         sources

@@ -9,6 +9,7 @@ pub(super) mod command;
 pub(super) mod config;
 pub(super) mod diagnostics;
 pub(super) mod hotkeys;
+pub(super) mod import;
 pub(super) mod info;
 pub(super) mod key_counts;
 pub(super) mod latency;

@@ -42,6 +42,9 @@ impl RequestBatch {
             return start;
         }
         let Some(user) = resp.login.user() else { return start };
+        if id == CommandId::Set && !node.users.imports.admits(resp.login.import, resp.namespace) {
+            return start;
+        }
         let (arg_count, access) =
             if id == CommandId::Get { (2, KeyAccess::Read) } else { (3, KeyAccess::Write) };
         let permission = Permission::of(id, b"");

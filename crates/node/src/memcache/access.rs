@@ -6,6 +6,7 @@ use ringhold_wire::memcache::encode::{Exchange, Status};
 use ringhold_wire::memcache::{Format, Get, Mode, Operation, Request, Store};
 use ringhold_wire::resp::table::CommandId;
 
+use crate::auth::imports::READ_ONLY;
 use crate::auth::{Denial, KeyAccess, LoginError, Permission, Target, User};
 use crate::commands::CommandResult;
 use crate::layout::Gate;
@@ -123,6 +124,11 @@ pub(crate) fn admit(
     if let (Err(denial), Some(user)) = (check(operation, &key, session), session.login.user()) {
         denial.record(user, "memcached", &session.record.address, node);
         return Err(Failure::owned(format!("NOPERM {}", denial.message(user, node))));
+    }
+    if node.users.imports.protects(session.namespace)
+        && commands.iter().any(|it| it.1 != KeyAccess::Read)
+    {
+        return Err(READ_ONLY);
     }
     if let Some(user) = session.login.user().filter(|_| !commands.is_empty()) {
         node.users.count_requests(user, 1);

@@ -64,6 +64,9 @@ impl Session {
     pub fn internal(record: Arc<ClientRecord>, namespace: NamespaceId) -> Self {
         let mut resp = RespSession::new(record);
         resp.namespace = namespace;
+        if !resp.record.is_internal() {
+            resp.login = Login::embedded();
+        }
         Self::new(ProtocolState::Resp(resp))
     }
 

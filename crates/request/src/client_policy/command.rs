@@ -35,7 +35,8 @@ impl CommandRules {
             || id == Some(Client)
                 && row
                     .is_some_and(|it| matches!(it.short_name(), "reply" | "tracking" | "caching"))
-            || row.is_some_and(|row| row.name.ends_with("subscribe"))
+            || row
+                .is_some_and(|row| row.name.ends_with("subscribe") || row.name == "import|attach")
             || row.is_some_and(|row| row.group == Group::Transactions);
         let is_script = id.is_some_and(CommandId::runs_script);
         Self { row, needs_connection, is_script }

@@ -158,7 +158,9 @@ pub fn for_memcached(text: &[u8]) -> Option<(ErrorKind, &[u8])> {
         b"NOAUTH" | b"NOPERM" | b"WRONGPASS" => (ErrorKind::Denied, text),
         b"WRONGTYPE" => (ErrorKind::Invalid, text),
         b"OOM" => (ErrorKind::OutOfMemory, &b"out of memory storing object"[..]),
-        b"TRYAGAIN" | b"CLUSTERDOWN" | b"NOREPLICAS" | b"LOADING" => (ErrorKind::Temporary, text),
+        b"TRYAGAIN" | b"CLUSTERDOWN" | b"NOREPLICAS" | b"LOADING" | b"READONLY" => {
+            (ErrorKind::Temporary, text)
+        }
         b"ERR" => (ErrorKind::Internal, rest),
         _ => (ErrorKind::Internal, text),
     })

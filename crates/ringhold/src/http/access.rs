@@ -254,6 +254,13 @@ impl State {
         if equivalents(resource, &parts.method).iter().any(|id| node.disabled_commands.has(*id)) {
             return Some(self.access_problem(AccessError::Disabled));
         }
+        let is_drop = matches!(resource, Resource::Namespace(_)) && parts.method == Method::DELETE;
+        if let (Target::AllKeys(id, KeyAccess::Write), _) | (Target::Namespace(id), true) =
+            (target, is_drop)
+            && node.users.imports.protects(id)
+        {
+            return Some(self.access_problem(AccessError::Importing));
+        }
         let is_administrative =
             !parts.method.is_safe() && !matches!(resource, Resource::Keys { .. });
         (is_administrative && node.users.has_admin_listener && !is_on_admin_listener).then(|| {

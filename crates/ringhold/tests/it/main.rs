@@ -16,6 +16,7 @@ mod http;
 mod http_api;
 mod http_batch;
 mod http_input;
+mod imports;
 mod large_replies;
 mod large_writes;
 mod layouts;

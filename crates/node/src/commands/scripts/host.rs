@@ -132,6 +132,7 @@ impl Rules {
             })?;
         }
         let id = admit(Some(command.id), call)?;
+        call.node.users.imports.check(None, (id, call.args), call.session.namespace)?;
         let scope = split::scope(id, call.args, call.locator());
         if call.session.role.is_none() {
             self.check_scope(id, &scope, call)?;

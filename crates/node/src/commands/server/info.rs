@@ -62,6 +62,10 @@ pub(crate) fn info(call: &mut Call<'_, '_>) -> CommandResult {
     } else if call.args.len() == 2 && (call.args.is(1, "writers") || call.args.is(1, "own-writers"))
     {
         text = writers(call);
+    } else if call.args.len() == 2 && call.args.is(1, "imports") {
+        let mut lines = Lines("# Imports\r\n".to_owned());
+        super::import::describe(call).iter().for_each(|(name, value)| lines.add(name, value));
+        text = lines.0;
     }
     for (name, heading, is_default, section) in sections {
         if is_requested(call.args, name, is_default) {

@@ -1,11 +1,11 @@
 //! Commands that take effect through the metadata log: `ACL SETUSER`, `ACL DELUSER`, `CONFIG SET`,
-//! `SAVE`, `BGSAVE` and the changes of `FUNCTION`. The request is on hold meanwhile, and its
-//! handler only writes the reply. So is `FLUSHALL` on a lone node, which waits for a backup.
+//! `SAVE`, `BGSAVE`, `IMPORT` and the changes of `FUNCTION`. The request is on hold meanwhile, and
+//! its handler only writes the reply. So is `FLUSHALL` on a lone node, which waits for a backup.
 //!
 //! A change is conditional on the version that it was derived from. If another change wins, it is
 //! derived again. The reply then waits briefly for the other nodes, so that a client can use the
 //! change on any of them. For libraries it must hear from every node that holds a slot, because
-//! those run the calls.
+//! those run the calls. The same holds for an import, whose databases they must protect.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,6 +15,7 @@ use ringhold_cluster::map::backups::BackupChange;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::config::ConfigValues;
 use ringhold_cluster::map::history::{ChangeId, Fate};
+use ringhold_cluster::map::imports::Imports;
 use ringhold_cluster::map::libraries::stored_len;
 use ringhold_cluster::map::users::UserChange;
 use ringhold_cluster::map::view::View;
@@ -26,8 +27,8 @@ use ringhold_types::limits::DATABASES;
 use ringhold_types::time::Instant;
 use ringhold_wire::resp::table::CommandId;
 
-use super::{config, save};
-use crate::auth::change;
+use super::{config, import, save};
+use crate::auth::{User, change};
 use crate::commands::BatchContext;
 use crate::commands::keys::keyspace::clear_namespaces;
 use crate::commands::scripts::library_change::LibraryRequest;
@@ -74,11 +75,16 @@ enum Goal {
         after: u64,
     },
     Libraries(LibraryRequest),
+    Imports {
+        next: Imports,
+        /// Whether a node that lacks the change would accept writes that it must refuse.
+        is_strict: bool,
+    },
 }
 
 /// Returns whether a command always needs a proposal, which a transaction cannot wait for.
 pub(crate) fn is_refused_in_transaction(id: CommandId, args: Args<'_>) -> bool {
-    id == CommandId::Function && id.resolve(args.get(1)).is_write()
+    matches!(id, CommandId::Function | CommandId::Import) && id.resolve(args.get(1)).is_write()
 }
 
 /// Returns whether a command outside a transaction needs a proposal.
@@ -92,7 +98,7 @@ pub(crate) fn is_needed(
             && node.latest_view.get().is_some_and(|it| it.map.node_below(3).is_none())
     };
     id.resolve(args.get(1)).accepts_arity(args.len())
-        && (is_refused_in_transaction(id, args)
+        && (is_refused_in_transaction(id, args) && !args.is(1, "attach")
             || id == CommandId::Acl && (args.is(1, "setuser") || args.is(1, "deluser"))
             || matches!(id, CommandId::Save | CommandId::BgSave) && is_supported()
             || id == CommandId::FlushAll
@@ -116,7 +122,11 @@ pub(crate) fn advance(
     let (node, now, is_cluster_view) = (ctx.node, ctx.now.instant, session.is_cluster_view);
     let view = node.latest_view.get().filter(|view| view.map.is_alive(view.me));
     let view = view.ok_or(Failure::text("CLUSTERDOWN this node has not joined a cluster yet"))?;
-    let plan = || Goal::plan(id, args, is_cluster_view, &view, node, now);
+    let user = session.login.user().filter(|_| id == CommandId::Import).cloned();
+    let plan = || match id == CommandId::Import {
+        true => Goal::plan_import(args, user.as_ref(), &view),
+        false => Goal::plan(id, args, is_cluster_view, &view, node, now),
+    };
     let proposal = match &mut session.login.change {
         Some(proposal) => proposal,
         state => {
@@ -164,6 +174,7 @@ impl Proposal {
             Goal::Settings { as_of, values } => {
                 Command::Configure { as_of: *as_of, values: values.clone() }
             }
+            Goal::Imports { next, .. } => Command::SetImports { imports: next.clone() },
             Goal::Backup { id, .. } => {
                 Command::Backup { by: view.me, change: BackupChange::Request { id: *id } }
             }
@@ -198,12 +209,15 @@ impl Proposal {
             {
                 return Ok(None);
             }
-            Goal::Backup { .. } => 0,
+            Goal::Imports { is_strict: true, .. } => {
+                return Ok(self.is_on_all_holders("imports", view, now)?.then_some(0));
+            }
+            Goal::Backup { .. } | Goal::Imports { .. } => 0,
             Goal::Users(change) => change.names.len(),
             Goal::Settings { values, .. } => values.len(),
             Goal::Libraries(LibraryRequest { verdict, .. }) => {
                 // After a refusal too, the client relies on the library that it was told about.
-                let is_spread = self.are_libraries_spread(view, now)?;
+                let is_spread = self.is_on_all_holders("libraries", view, now)?;
                 return is_spread
                     .then(|| verdict.clone().unwrap_or(Ok(())).map(|()| 0))
                     .transpose();
@@ -214,7 +228,7 @@ impl Proposal {
         Ok((is_spread || view.busy().has_passed(SPREAD_TIMEOUT, self.since, now)).then_some(count))
     }
 
-    fn are_libraries_spread(&self, view: &View, now: Instant) -> Result<bool, Failure> {
+    fn is_on_all_holders(&self, what: &str, view: &View, now: Instant) -> Result<bool, Failure> {
         let lagging = self.lagging(view.map.members().filter(|it| *it != view.me), view);
         let holds_slots =
             |it: &Member| view.map.configs().any(|(config, _)| config.isr.contains(it));
@@ -226,7 +240,7 @@ impl Proposal {
             None => Ok(true),
             Some(_) if !has_passed(COMMIT_TIMEOUT) => Ok(false),
             Some(record) => Err(Failure::owned(format!(
-                "INDOUBT node {} has not confirmed the current libraries, and may still run the \
+                "INDOUBT node {} has not confirmed the current {what}, and may still run the \
                  earlier ones: check that node, and retry",
                 record.name
             ))),
@@ -241,6 +255,11 @@ impl Proposal {
 }
 
 impl Goal {
+    fn plan_import(args: Args<'_>, user: Option<&User>, view: &View) -> Result<Self, Failure> {
+        let is_strict = args.is(1, "begin") || args.is(1, "stop");
+        Ok(Self::Imports { next: import::plan(args, user, &view.map)?, is_strict })
+    }
+
     fn plan(
         id: CommandId,
         args: Args<'_>,
@@ -276,6 +295,9 @@ impl Goal {
             Self::Users(change) => (map.users.ver != change.as_of, map.users.reflects(change)),
             Self::Settings { as_of, values } => {
                 (map.config().ver != *as_of, map.has_config(values))
+            }
+            Self::Imports { next, .. } => {
+                (map.imports().ver >= next.ver, map.imports().by_id == next.by_id)
             }
             Self::Backup { id, after } => {
                 *after = map.backups().requested_after;

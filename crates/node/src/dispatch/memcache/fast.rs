@@ -138,6 +138,7 @@ impl RequestBatch {
             if namespace != resp.namespace
                 || from.bytes > *out_len_max
                 || node.clients.pause_at(now) != Pause::Off
+                || node.users.imports.protects(namespace)
                 || resp.login.needs_checks(self.users_generation)
                     && !may_skip_admission(operation, key.bytes, resp)
             {

@@ -34,7 +34,7 @@ impl Flags {
     /// The empty set.
     pub(crate) const NONE: Self = Self(0);
     /// The command may modify data.
-    pub(crate) const WRITE: Self = Self(1);
+    pub const WRITE: Self = Self(1);
     /// The command only reads data.
     pub const READONLY: Self = Self(1 << 1);
     /// The command may increase memory use.

@@ -483,6 +483,10 @@ macro_rules! command_rows { ($consumer:ident) => { $crate::with_messaging_rows! 
         name: "function", arity: -2, group: Group::Scripting, since: "7.0.0", subcommands: FUNCTION,
         summary: "Subcommands that manage the cluster's Lua libraries.",
     }
+    Import => import::import {
+        name: "import", arity: -2, group: Group::Server, since: "9.0.0", subcommands: IMPORT,
+        summary: "Subcommands that keep databases read-only while an import follows a server.",
+    }
     Info => info::info {
         name: "info", arity: -1, group: Group::Server, since: "1.0.0", flags: LS.and(DANGER),
         tips: INFO_TIPS,

@@ -219,6 +219,41 @@ pub(super) const MEMORY: &[Command] = subcommands! {
     }
 };
 
+const IMPORTING: Flags = W.and(Flags::NOSCRIPT).and(DANGER);
+
+pub(super) const IMPORT: &[Command] = subcommands! {
+    Import in Server:
+    {
+        name: "import|attach", arity: 3, since: "9.0.0", flags: IMPORTING,
+        syntax: "id",
+        summary: "Lets the connection write for as long as that import runs.",
+    }
+    {
+        name: "import|begin", arity: -5, since: "9.0.0", flags: IMPORTING,
+        syntax: "id source database [database ...]",
+        summary: "Makes databases read-only for clients.",
+    }
+    {
+        name: "import|cutover", arity: 3, since: "9.0.0", flags: IMPORTING,
+        syntax: "id",
+        summary: "Asks an import to catch up and end.",
+    }
+    {
+        name: "import|end", arity: 3, since: "9.0.0", flags: IMPORTING,
+        syntax: "id",
+        summary: "Removes an import, so that clients can write to its databases.",
+    }
+    {
+        name: "import|help", arity: 2, since: "9.0.0", flags: LS,
+        summary: "Lists the subcommands.",
+    }
+    {
+        name: "import|stop", arity: 3, since: "9.0.0", flags: IMPORTING,
+        syntax: "id",
+        summary: "Refuses the further writes of an import. Its databases stay read-only.",
+    }
+};
+
 pub(super) const HOTKEYS: &[Command] = subcommands! {
     HotKeys in Server:
     {

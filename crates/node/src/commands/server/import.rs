@@ -1,0 +1,109 @@
+//! `IMPORT`: the steps of `ringhold import --follow` and `ringhold cutover`. All but `ATTACH` are
+//! [proposals](super::proposal).
+
+use std::collections::BTreeSet;
+
+use ringhold_cluster::map::Map;
+use ringhold_cluster::map::imports::{IMPORTS_MAX, Import, Imports, Phase, Step};
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
+use ringhold_request::number::parse_u64;
+use ringhold_types::id::NamespaceId;
+use ringhold_wire::resp::table::CommandId;
+
+use super::proposal::IN_TRANSACTION;
+use crate::auth::{KeyAccess, Permission, Target, User};
+use crate::commands::{Call, CommandResult, parse_database};
+
+/// Maximum length of the name of a source, in bytes.
+const SOURCE_LEN_MAX: usize = 256;
+
+/// `IMPORT BEGIN | ATTACH | CUTOVER | STOP | END | HELP`
+pub(crate) fn import(call: &mut Call<'_, '_>) -> CommandResult {
+    if call.args.is(1, "help") {
+        super::command::help(call, CommandId::Import);
+        return Ok(());
+    } else if call.args.is(1, "attach") {
+        let id = id_of(call.args)?;
+        check_access(
+            call.node.users.imports.all().by_id.get(&id),
+            call.args,
+            call.session.login.user(),
+        )?;
+        call.session.login.attach(id);
+    } else {
+        call.session.login.changed_count.take().ok_or(IN_TRANSACTION)?;
+    }
+    call.reply().ok();
+    Ok(())
+}
+
+/// Returns the imports that `map` must have after a command of `user`.
+pub(super) fn plan(args: Args<'_>, user: Option<&User>, map: &Map) -> Result<Imports, Failure> {
+    if let Some(node) = map.node_below(4) {
+        let name = &node.name;
+        return Err(Failure::owned(format!("ERR node {name} runs an older release: upgrade it")));
+    }
+    let step = match args.get(1).to_ascii_lowercase().as_slice() {
+        b"begin" => Step::Begin(parse(args, user)?),
+        b"cutover" => Step::Advance(Phase::Ending),
+        b"stop" => Step::Advance(Phase::Stopped),
+        _ => Step::End,
+    };
+    let id = id_of(args)?;
+    let after = map.imports().after(id, step);
+    check_access(after.by_id.get(&id).or_else(|| map.imports().by_id.get(&id)), args, user)?;
+    if after.by_id.len() > IMPORTS_MAX {
+        return Err(Failure::owned(format!(
+            "ERR the cluster has {IMPORTS_MAX} imports: end some with `ringhold cutover`"
+        )));
+    }
+    Ok(after)
+}
+
+/// Returns the fields of `INFO imports`, with the databases as the client numbers them.
+pub(super) fn describe(call: &Call<'_, '_>) -> Vec<(String, String)> {
+    let bound = call.session.login.bound();
+    let name_of = |id: &NamespaceId| match bound {
+        Some(bound) => (bound == *id).then(|| "0".to_owned()),
+        None => Some(id.0.to_string()),
+    };
+    let field = |(id, Import { source, namespaces, phase })| {
+        let databases = Vec::from_iter(namespaces.iter().filter_map(name_of)).join("+");
+        let state = match phase {
+            Phase::Following => "following",
+            Phase::Ending => "ending",
+            Phase::Stopped => "stopped",
+        };
+        let value = format!("state={state},databases={databases},source={source}");
+        (!databases.is_empty()).then(|| (format!("import_{id}"), value))
+    };
+    call.node.users.imports.all().by_id.into_iter().filter_map(field).collect()
+}
+
+fn id_of(args: Args<'_>) -> Result<u64, Failure> {
+    parse_u64(args.get(2)).ok_or(Failure::text("ERR the id of an import must be a number"))
+}
+
+fn parse(args: Args<'_>, user: Option<&User>) -> Result<Import, Failure> {
+    let is_valid = |it: &&str| it.len() <= SOURCE_LEN_MAX && !it.contains(char::is_control);
+    let source = str::from_utf8(args.get(3)).ok().filter(is_valid).ok_or_else(|| {
+        Failure::owned(format!("ERR the source must be text of at most {SOURCE_LEN_MAX} bytes"))
+    })?;
+    let bound = user.and_then(|it| it.bound.as_ref()?.id);
+    let namespace = |text| parse_database(text).map(|it| bound.unwrap_or(it));
+    let namespaces: BTreeSet<_> = args.from(4).values().map(namespace).collect::<Result<_, _>>()?;
+    let namespaces = Vec::from_iter(namespaces);
+    Ok(Import { source: source.into(), namespaces, phase: Phase::Following })
+}
+
+/// Requires the access that emptying the import's namespaces would need.
+fn check_access(import: Option<&Import>, args: Args<'_>, user: Option<&User>) -> CommandResult {
+    let Some((import, user)) = import.zip(user) else { return Ok(()) };
+    let permission = Permission::of(CommandId::Import, args.get(1));
+    let check = |id: &NamespaceId| user.check(permission, Target::AllKeys(*id, KeyAccess::Write));
+    if import.namespaces.iter().all(|id| check(id).is_ok()) {
+        return Ok(());
+    }
+    Err(Failure::text("NOPERM the user needs write access to all keys of the imported databases"))
+}
