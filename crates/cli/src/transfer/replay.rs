@@ -4,6 +4,10 @@
 //! that they use. Ringhold thus receives only final values, under the same rules as from any
 //! source, and a log that cannot be replayed has no effect.
 
+mod databases;
+
+use std::collections::BTreeMap;
+
 use anyhow::{Context as _, bail, ensure};
 use indicatif::ProgressBar;
 use ringhold::Node;
@@ -23,6 +27,7 @@ use super::key_sets::KeyFilter;
 use super::scan::Reader;
 use super::target::Target;
 use super::{Job, Sink, logged};
+use databases::{Databases, Survey, database_idxs, home_of};
 
 /// Commands are sent once they have this many bytes.
 const BATCH_LEN: usize = 256 << 10;
@@ -34,11 +39,17 @@ struct Used {
     names: KeyFilter,
     /// Whether a command uses keys without naming them.
     is_all: bool,
+    /// Whether `FLUSHALL` has also emptied the databases that are not replayed.
+    is_flushed: bool,
+    databases: Databases,
 }
 
 impl Used {
-    fn has(&self, key: &[u8]) -> bool {
-        self.is_all || self.names.may_contain(key)
+    /// Returns a key's database on the private node, or `None` if no replayed command uses it.
+    fn place_of(&self, entry: &Entry<'_>) -> Option<u64> {
+        self.databases
+            .staged(entry.database)
+            .filter(|_| self.is_all || self.names.may_contain(&entry.key))
     }
 }
 
@@ -49,6 +60,10 @@ struct Stage {
     /// The time that deadlines are postponed from.
     start_ms: i64,
     used: Used,
+    survey: Survey,
+    /// The first command in each database that Ringhold lacks.
+    unknown: BTreeMap<u64, String>,
+    /// The database that the log has selected.
     database: u64,
     commands: Vec<Vec<u8>>,
     commands_len: usize,
@@ -69,8 +84,10 @@ pub(super) fn read(files: &[DataFile], sink: &mut dyn Sink) -> anyhow::Result<()
         stage.replay(files, sink).context("nothing was imported")?;
         base.read_snapshot(&mut Unused { sink, used: &stage.used })?;
         let mut reader = Reader::connect(&stage.server, stage.unix_ms())?;
-        reader
-            .read_all(&mut Restoring { sink, start_ms: stage.start_ms }, &ProgressBar::hidden())?;
+        reader.read_all(&mut Restoring { sink, stage: &mut stage }, &ProgressBar::hidden())?;
+        if let Some(failure) = stage.importer.job.report.first_failure() {
+            bail!("cannot read the replayed key {failure}: {REMEDY}");
+        }
         ensure!(
             stage.unix_ms() - stage.start_ms < DELAY_MS,
             "the replay took over a day: {REMEDY}"
@@ -105,12 +122,24 @@ impl Stage {
         args.replace = true;
         let job = Job::new(args, sink.job().pacer.unlimited(), "staged");
         let importer = Importer::new(job, Target::connect(&server)?);
-        let (start_ms, (used, commands)) = (importer.unix_ms(), Default::default());
-        Ok(Self { importer, server, start_ms, used, database: 0, commands, commands_len: 0 })
+        let (start_ms, (used, survey, unknown, commands)) =
+            (importer.unix_ms(), Default::default());
+        Ok(Self {
+            importer,
+            server,
+            start_ms,
+            used,
+            survey,
+            unknown,
+            database: 0,
+            commands,
+            commands_len: 0,
+        })
     }
 
     fn replay(&mut self, files: &[DataFile], sink: &mut dyn Sink) -> anyhow::Result<()> {
         for (idx, file) in files.iter().enumerate() {
+            self.database = 0;
             let torn_len = file.for_each_command("checking", &mut |it| self.note_keys(it))?;
             ensure!(
                 torn_len == 0 || idx + 1 == files.len(),
@@ -120,6 +149,13 @@ impl Stage {
             let what =
                 "bytes of an incomplete command at the end of the log, which a server also ignores";
             sink.job().report.warn(what, torn_len);
+        }
+        let args = &sink.job().args;
+        self.used.databases = self.survey.select(args)?;
+        for (&database, name) in &self.unknown {
+            let place =
+                args.target_database(database).or_else(|| self.used.databases.staged(database));
+            ensure!(place.is_none(), "the log has the unknown command {name}: {REMEDY}");
         }
         files[0].read_snapshot(self)?;
         for file in files {
@@ -136,8 +172,15 @@ impl Stage {
             return Ok(());
         }
         let Some(row) = logged::row_of(command) else {
-            bail!("the log has the unknown command {}: {REMEDY}", shown(command.arg(0)));
+            self.unknown.entry(self.database).or_insert_with(|| shown(command.arg(0)));
+            return Ok(());
         };
+        if row.id == CommandId::Select {
+            self.database = command.number(1).context("the log has an invalid SELECT")?;
+            return Ok(());
+        }
+        self.survey.note(command, row.id, self.database);
+        self.used.is_flushed |= row.id == CommandId::FlushAll;
         logged::keys_of(command, row).for_each(|key| self.used.names.insert(key));
         self.used.is_all |= matches!(
             row.id,
@@ -158,6 +201,10 @@ impl Stage {
             self.database = command.number(1).context("the log has an invalid SELECT")?;
             return Ok(());
         }
+        let home = home_of(command, id, self.database);
+        let Some(database) = home.map_or(Some(0), |it| self.used.databases.staged(it)) else {
+            return Ok(());
+        };
         if matches!(id, CommandId::Restore | CommandId::RestoreAsking) {
             self.flush()?;
             return self.add(&logged::restored(command, self.database, self.start_ms)?);
@@ -165,11 +212,18 @@ impl Stage {
         if self.commands.is_empty() {
             self.importer.flush()?;
         }
-        if self.database != self.importer.target.connection.database {
-            self.commands.push(encoded(&[b"SELECT", self.database.to_string().as_bytes()]));
-            self.importer.target.connection.database = self.database;
+        if database != self.importer.target.connection.database {
+            self.commands.push(encoded(&[b"SELECT", database.to_string().as_bytes()]));
+            self.importer.target.connection.database = database;
         }
-        let changed = deadlines::postpone_command(command, self.start_ms);
+        let mut changed = deadlines::postpone_command(command, self.start_ms);
+        for idx in database_idxs(command, id) {
+            if let Some(staged) = command.number(idx).and_then(|it| self.used.databases.staged(it))
+            {
+                let args = changed.get_or_insert_with(|| command.args().map(Vec::from).collect());
+                args[idx] = staged.to_string().into_bytes();
+            }
+        }
         self.commands.push(match (changed, logged::stray_limit_idx(command, id)) {
             (Some(args), _) => encoded(&Vec::from_iter(args.iter().map(Vec::as_slice))),
             (None, Some(idx)) => encoded(&Vec::from_iter(
@@ -212,9 +266,8 @@ impl Sink for Stage {
     }
 
     fn add(&mut self, entry: &Entry<'_>) -> anyhow::Result<()> {
-        if !self.used.has(&entry.key) {
-            return Ok(());
-        }
+        let Some(database) = self.used.place_of(entry) else { return Ok(()) };
+        let entry = &Entry { database, key: (*entry.key).into(), ..*entry };
         let postpone = |ms| deadlines::postponed(ms, self.start_ms);
         deadlines::with_changed(entry, postpone, |entry| self.importer.add(entry))
     }
@@ -240,7 +293,11 @@ impl Sink for Unused<'_> {
     }
 
     fn add(&mut self, entry: &Entry<'_>) -> anyhow::Result<()> {
-        if self.used.has(&entry.key) { Ok(()) } else { self.sink.add(entry) }
+        if self.used.is_flushed || self.used.place_of(entry).is_some() {
+            Ok(())
+        } else {
+            self.sink.add(entry)
+        }
     }
 
     fn add_library(&mut self, _: &[u8]) -> anyhow::Result<()> {
@@ -248,15 +305,16 @@ impl Sink for Unused<'_> {
     }
 }
 
-/// Passes on the keys of the private node with their original deadlines.
+/// Passes on the keys of the private node with their original databases and deadlines.
 struct Restoring<'a> {
     sink: &'a mut dyn Sink,
-    start_ms: i64,
+    stage: &'a mut Stage,
 }
 
 impl Sink for Restoring<'_> {
+    /// The sink's own job would select databases by their numbers in the source.
     fn job(&mut self) -> &mut Job {
-        self.sink.job()
+        self.stage.job()
     }
 
     fn unix_ms(&self) -> i64 {
@@ -264,9 +322,13 @@ impl Sink for Restoring<'_> {
     }
 
     fn add(&mut self, entry: &Entry<'_>) -> anyhow::Result<()> {
+        let Some(database) = self.stage.used.databases.source(entry.database) else {
+            return Ok(());
+        };
+        let entry = &Entry { database, key: (*entry.key).into(), ..*entry };
         // A deadline that had passed must be past on the target too, whose clock may be behind.
         let restore =
-            |ms| Some(deadlines::restored(ms)).filter(|ms| *ms > self.start_ms).unwrap_or(1);
+            |ms| Some(deadlines::restored(ms)).filter(|ms| *ms > self.stage.start_ms).unwrap_or(1);
         deadlines::with_changed(entry, restore, |entry| self.sink.add(entry))
     }
 

@@ -115,6 +115,21 @@ fn bad_source_is_refused_before_anything_is_written() {
 }
 
 #[test]
+fn log_with_a_database_above_15_is_replayed_for_the_selected_ones() {
+    let log = &log_of(
+        "SET a 0; SELECT 20; SET b 20; COPY b c DB 0; SELECT 30; SET d 30; SWAPDB 30 31; \
+         SELECT 31; MOVE d 20",
+    );
+    let with_module = &[&log[..], &log_of("SELECT 40; JSON.SET j . 1")].concat();
+    let node = start();
+    check_file(&node, with_module, &["--db", "20:0"], 0, &["imported 2 keys"]);
+    assert_eq!(node.command("MGET a b c d"), json!([null, "20", null, "30"]));
+    check_file(&node, with_module, &["--db", "0"], 0, &["imported 2 keys"]);
+    assert_eq!(node.command("MGET a c"), json!(["0", "20"]));
+    check_file(&node, log, &["--replace"], 1, &["imported 2 keys", "db20 b"]);
+}
+
+#[test]
 fn report_names_what_was_skipped_and_why() {
     let long = list_record(1, 1 << 20);
     let (records, lines): (Vec<_>, Vec<_>) = [
