@@ -6,6 +6,7 @@ import argparse
 import contextlib
 import json
 import random
+import re
 import signal
 import socket
 import subprocess
@@ -123,9 +124,9 @@ class LiveMigration(Migration):
         assert done.returncode == code, done
         return done.stdout + done.stderr
 
-    def follow(self, url, endpoint):
+    def follow(self, url, endpoint, *flags):
         command = [self.program, "import", "--follow", "--json", url, "--endpoint", url_of(endpoint)]
-        self.log = self.spawn("follower", command)
+        self.log = self.spawn("follower", [*command, *flags])
         self.await_line("lag ")
 
     def await_line(self, text):
@@ -139,7 +140,11 @@ class LiveMigration(Migration):
         assert self.processes["follower"].wait(120) == 0, self.log.read_text()
         return json.loads(self.log.read_text().splitlines()[-1])
 
+    def is_read_only(self, node: Client) -> bool:
+        return "READONLY" in call(node, "DEL", "probe")
+
     def empty(self):
+        self.cli("cutover", "--force")
         run_all(self.target, [["FLUSHALL"], ["FUNCTION", "FLUSH"]])
 
     def valkey_source(self, *flags):
@@ -161,10 +166,13 @@ class LiveMigration(Migration):
             run_all(source, [*map(str.split, script.split(";")), ["FUNCTION", "LOAD", LIBRARY.format(2)]])
             fill_small(source)
             self.await_line("lag ")
+            # A SWAPDB that is lost with its node would cause another copy.
+            wait_for(lambda: len(call(self.target, "FUNCTION", "LIST")) == 2)
             self.processes["n0"].kill()
             assert call(source, "CLIENT", "KILL", "TYPE", "replica") == "1"
             wait_for(lambda: "sync_partial_ok:1" in call(source, "INFO", "stats"))
             time.sleep(2)
+            assert self.is_read_only(self.target)
         run_all(source, [["SELECT", 3], ["FLUSHDB"], ["SELECT", 0]])
         report = self.end_follow()
         assert report["repeated_copies"] == 1 and report["followed_writes"] > 500, report
@@ -218,12 +226,18 @@ class LiveMigration(Migration):
         run_all(source, [["ACL", "SETUSER", "u", "on", ">p@ss", "~*", "&*", "+@all", "-psync"]])
         url = f"valkey://u:p%40ss@{HOST}:{port_of(source)}"
         assert "notify-keyspace-events EA" in self.cli("import", "--follow", url, code=1)
+        assert not self.is_read_only(self.target)
         run_all(source, [["CONFIG", "SET", "notify-keyspace-events", "EA"]])
+        run_all(source, [["SELECT", 1], ["XADD", "jobs", "1-1", "a", 1]])
+        run_all(source, [["XGROUP", "CREATE", "jobs", "g", 0], ["XGROUP", "CREATECONSUMER", "jobs", "g", "c"]])
+        run_all(source, [["SELECT", 0]])
         with writing([source], ["strings", "hashes", "sets", "lists", "sorted-sets"]):
             self.follow(url, self.target)
             run_all(source, [["FLUSHDB"]])
             self.await_line("copying it again")
             time.sleep(1)
+        script = "SELECT 1; XREADGROUP GROUP g c STREAMS jobs >; XACK jobs g 1-1"
+        run_all(source, map(str.split, script.split(";")))
         self.end_follow()
         check_same(contents(source), self.target)
 
@@ -257,22 +271,69 @@ class LiveMigration(Migration):
         self.spawn("restarted", [self.valkey_program, *flags.split(), "--dbfilename", f"{port}.rdb"])
         assert self.processes["follower"].wait(60) == 1
         assert "has restarted" in self.log.read_text() and call(self.target, "GET", "k") == "v"
+        assert self.is_read_only(self.target) and "has failed" in self.cli("cutover", code=1)
+        # Nor does another run delete what may be the only copy.
+        run_all(wait_for(lambda: Client(socket.AF_INET, (HOST, port))), [["FLUSHALL"]])
+        assert "lacks 1 keys" in self.cli("import", "--follow", f"redis://{HOST}:{port}", code=1)
+        assert call(self.target, "GET", "k") == "v"
 
-    def check_writes_after_the_cut_over_are_kept(self):
-        source = self.valkey_source()
-        run_all(source, [["SET", "session", "old", "EX", 1000]])
-        self.follow(url_of(source), self.entry)
-        run_all(source, [["PEXPIRE", "session", 3000]])
-        wait_for(lambda: int(call(self.target, "PTTL", "session")) <= 3000)
-        assert "clients write" not in self.log.read_text()
-        run_all(self.target, [["MULTI"], ["SET", "session", "new"], ["EXEC"]])
-        self.await_line("clients write to Ringhold")
-        wait_for(lambda: call(source, "EXISTS", "session") == "0")
-        run_all(source, [["SET", "last", 1]])
-        wait_for(lambda: call(self.target, "GET", "last") == "1")
+    def check_clients_write_only_after_the_cut_over(self) -> None:
+        source, other = self.valkey_source(), connect(self.target)
+        queues = [f"queue:{it}" for it in range(6)]
+        waiters = [connect(self.target) for _ in queues]
+        for waiter, queue in zip(waiters, queues, strict=True):
+            waiter.socket.sendall(f"BLPOP {queue} 0\r\n".encode())
+        run_all(source, [["SET", "session", 1, "EX", 1000], *(["RPUSH", it, 1] for it in queues)])
+        self.follow(url_of(source), self.entry, "--db", "0")
+        assert all(it.socket.recv(9) == b"-READONLY" for it in waiters)
+        assert self.is_read_only(self.entry) and self.is_read_only(self.target)
+        run_all(other, [["SELECT", 1], ["SET", "k", 1], ["CLIENT", "PAUSE", 60_000, "WRITE"]])
+        run_all(source, [["DEL", "session"], ["SET", "k", "old"]])
+        wait_for(lambda: re.search("lag [2-9] s", self.log.read_text()))
+        run_all(other, [["CLIENT", "UNPAUSE"]])
+        assert "completed" in self.cli("cutover")
+        assert call(self.entry, "SET", "k", "new", "GET") == "old"
         run_all(source, [["FLUSHALL"]])
+        assert self.processes["follower"].wait(60) == 0
+        assert sorted(call(self.target, "KEYS", "*")) == ["k", *queues]
+        assert call(self.target, "GET", "k") == "new"
+
+    def check_killed_and_stopped_imports(self) -> None:
+        source = self.valkey_source()
+        run_all(source, [["MSET", "k", 1, "deleted", 1]])
+        self.follow(url_of(source), self.entry)
+        self.processes["follower"].kill()
+        assert "--force" in self.cli("cutover", "--timeout", "100ms", code=3)
+        assert self.is_read_only(self.target)
+        run_all(source, [["DEL", "deleted"]])
+        self.follow(url_of(source), self.entry)
+        assert call(self.target, "KEYS", "*") == ["k"]
+        self.processes["follower"].send_signal(signal.SIGSTOP)
+        run_all(source, [["SET", "k", "old"], ["FLUSHALL"]])
+        assert "abandoned" in self.cli("cutover", "--force")
+        run_all(self.target, [["SET", "k", "new"]])
+        self.processes["follower"].send_signal(signal.SIGCONT)
         assert self.processes["follower"].wait(60) == 1
-        assert call(self.target, "GET", "session") == "new", self.log.read_text()
+        assert call(self.target, "GETDEL", "k") == "new"
+        assert "stay read-only" not in self.log.read_text()
+
+    def check_sentinel_failover(self) -> None:
+        primary, port, config = self.valkey_source(), free_port(), self.folder / "sentinel.conf"
+        replica = self.valkey_source("--replicaof", HOST, port_of(primary))
+        wait_for(lambda: "master_link_status:up" in call(replica, "INFO", "replication"))
+        for server in primary, replica:
+            run_all(server, [["ACL", "SETUSER", "u", "on", ">p", "~*", "+@all"]])
+        config.write_text(f"bind {HOST}\nport {port}\nsentinel monitor m {HOST} {port_of(primary)} 1\n")
+        self.spawn("sentinel", [self.valkey_program, config, "--sentinel"])
+        sentinel = wait_for(lambda: Client(socket.AF_INET, (HOST, port)))
+        run_all(primary, [["SET", "before", 1]])
+        self.follow(f"redis://u:p@{HOST}:{port}", self.target)
+        wait_for(lambda: call(sentinel, "SENTINEL", "FAILOVER", "m") == "OK")
+        wait_for(lambda: str(port_of(replica)) in call(sentinel, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "m"))
+        # Sentinel closes the connections of the server that it promotes.
+        run_all(connect(replica), [["SET", "after", 1]])
+        self.end_follow()
+        assert call(self.target, "EXISTS", "before", "after") == "2"
 
     def check_detached_replica_fails(self):
         primary = self.valkey_source()
@@ -315,7 +376,9 @@ def main():
             test.check_notifications,
             test.check_resharded_cluster,
             test.check_restarted_source_is_not_copied,
-            test.check_writes_after_the_cut_over_are_kept,
+            test.check_clients_write_only_after_the_cut_over,
+            test.check_killed_and_stopped_imports,
+            test.check_sentinel_failover,
             test.check_through_failures_and_back,
         ):
             if args.only in check.__name__:

@@ -23,7 +23,7 @@ use crate::serve::ServeArgs;
 use crate::slowlog::SlowLogArgs;
 use crate::status::{CompletionsArgs, StatusArgs};
 use crate::top::TopArgs;
-use crate::transfer::flags::{ExportArgs, ImportArgs};
+use crate::transfer::flags::{CutoverArgs, ExportArgs, ImportArgs};
 use crate::users::UsersArgs;
 use crate::version::VersionArgs;
 
@@ -57,6 +57,8 @@ pub(crate) enum Command {
     Keys(KeysArgs),
     /// Copy or follow a Redis or Valkey server, or load its RDB or append-only files
     Import(Box<ImportArgs>),
+    /// End `import --follow` once it has caught up, and let clients write
+    Cutover(Box<CutoverArgs>),
     /// Copy the keys to an RDB file, or into a Redis or Valkey server
     Export(Box<ExportArgs>),
     /// Show the most requested keys

@@ -135,6 +135,7 @@ fn run(command: Command, matches: &ArgMatches, warnings: &[String]) -> anyhow::R
         Command::Ttl(args) => keys::ttl(&args),
         Command::Keys(args) => keys::keys(&args),
         Command::Import(args) => transfer::import::run(&args),
+        Command::Cutover(args) => transfer::cutover::run(&args),
         Command::Export(args) => transfer::export::run(&args),
         Command::Hotkeys(args) => hotkeys::run(&args),
         Command::Status(args) => status::status(&args),

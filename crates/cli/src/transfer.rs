@@ -5,6 +5,7 @@
 //! Servers are reached over RESP, so permissions, limits and replication apply as to any client.
 
 mod connection;
+pub(crate) mod cutover;
 mod deadlines;
 mod dialer;
 mod digest;
@@ -25,6 +26,7 @@ pub(crate) mod preload;
 mod replay;
 mod report;
 mod scan;
+mod sentinel;
 mod servers;
 mod target;
 mod verifier;

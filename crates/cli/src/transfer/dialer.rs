@@ -1,5 +1,6 @@
 //! Opens connections to one side of a transfer, with its credentials and TLS settings.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -8,7 +9,7 @@ use ringhold::tls::Connector;
 
 use super::connection::{Connection, Reply, TIMEOUT, field, host_and_port, shown};
 use super::flags::{EndpointArgs, ServerAccess};
-use crate::access::{Login, first_usable, parse_endpoint, secure};
+use crate::access::{AccessArgs, Login, first_usable, parse_endpoint, secure};
 use crate::client::{Client, ClientArgs};
 use crate::dial::Socket;
 
@@ -82,13 +83,25 @@ impl Server {
         self.dialer.connect(&self.address)
     }
 
-    /// Returns the other nodes of a Ringhold cluster, which it lists as sentinels. There are none
-    /// if the user lacks the permission.
-    pub(super) fn other_nodes(&self, connection: &mut Connection) -> anyhow::Result<Vec<Self>> {
+    /// Returns this server with the password in a file as its only credential, or with none.
+    pub(super) fn with_password(&self, password_file: Option<PathBuf>) -> anyhow::Result<Self> {
+        let access = AccessArgs { password_file, ..AccessArgs::default() };
+        let mut server = self.clone();
+        server.dialer.login = access.login(&parse_endpoint("redis://localhost")?, None)?;
+        Ok(server)
+    }
+
+    /// Returns the other sentinels of `service`, which in a Ringhold cluster are the other nodes.
+    /// There are none if the user lacks the permission.
+    pub(super) fn other_sentinels(
+        &self,
+        service: &str,
+        connection: &mut Connection,
+    ) -> anyhow::Result<Vec<Self>> {
         let is_local = |address: &str| {
             ["127.", "[::1]", "localhost:", "unix:"].iter().any(|it| address.starts_with(it))
         };
-        let nodes = connection.request(&[b"SENTINEL", b"SENTINELS", b"mymaster"])?;
+        let nodes = connection.request(&[b"SENTINEL", b"SENTINELS", service.as_bytes()])?;
         let addresses = nodes.elements().iter().filter_map(|node| {
             let (host, port) = (node.property("ip")?.text(), node.property("port")?.text());
             Some(super::connection::address_of(&host, port))

@@ -1,23 +1,25 @@
-//! The flags of `ringhold import` and `ringhold export`.
+//! The flags of `ringhold import`, `cutover` and `export`.
 
 use std::num::NonZeroU64;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use clap::{Args, ValueEnum};
 use ringhold_types::limits::DATABASES;
-use ringhold_types::quantity::Size;
+use ringhold_types::quantity::{Size, parse_duration};
 
 use crate::access::AccessArgs;
 
 /// Flags of `ringhold import`.
 #[derive(Args, Debug)]
 pub(crate) struct ImportArgs {
-    /// The redis(s), valkey(s) or unix URL of a server or of any node of its cluster; an RDB or
-    /// append-only file, which may be compressed with gzip; an appendonlydir; or - for standard
-    /// input
+    /// The redis(s), valkey(s) or unix URL of a server, its sentinel or any node of its cluster; an
+    /// RDB or append-only file, which may be compressed with gzip; an appendonlydir; or - for
+    /// standard input
     pub(super) source: String,
-    /// After the copy, keep applying the server's writes until Ctrl-C or SIGTERM. Implies --replace
+    /// After the copy, keep applying the server's writes until `ringhold cutover`, Ctrl-C or
+    /// SIGTERM. Clients cannot write to the imported databases meanwhile. Implies --replace
     #[arg(long)]
     pub(super) follow: bool,
     /// Compare the source with Ringhold instead of importing; with --follow, compare at the end
@@ -29,6 +31,28 @@ pub(crate) struct ImportArgs {
     pub(super) ringhold: EndpointArgs,
     #[command(flatten)]
     access: SourceArgs,
+    /// The service to import, if the source is a sentinel that monitors several
+    #[arg(long, value_name = "NAME")]
+    pub(super) source_sentinel: Option<String>,
+    /// File with the password of the sentinels [default: that of the source, or none]
+    #[arg(long, value_name = "FILE")]
+    pub(super) source_sentinel_password_file: Option<PathBuf>,
+}
+
+/// Flags of `ringhold cutover`.
+#[derive(Args, Debug)]
+pub(crate) struct CutoverArgs {
+    /// End only the imports into this database of Ringhold; repeatable [default: all imports]
+    #[arg(long = "db", value_name = "NUMBER")]
+    pub(super) databases: Vec<u64>,
+    /// Do not wait for an import that has failed or was killed. Writes of the source may be missing
+    #[arg(long)]
+    pub(super) force: bool,
+    /// How long to wait for the imports to catch up
+    #[arg(long, default_value = "1m", value_name = "DURATION", value_parser = parse_duration)]
+    pub(super) timeout: Duration,
+    #[command(flatten)]
+    pub(super) ringhold: EndpointArgs,
 }
 
 /// Flags of `ringhold export`.

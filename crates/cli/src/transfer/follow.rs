@@ -13,8 +13,7 @@
 //! A source that refuses replication is followed by keyspace notifications, each of which marks its
 //! key as stale.
 //!
-//! Once other clients write to Ringhold, the cut-over has begun. The source's expiry is then
-//! ignored, and anything that would clear a database ends the import instead.
+//! Until the cut-over, the [`protection`] keeps other clients from writing to the copy.
 
 mod batch;
 mod effect;
@@ -24,7 +23,9 @@ mod libraries;
 mod link;
 mod mirror;
 mod notification;
+pub(super) mod protection;
 mod repair;
+mod samples;
 mod spool;
 mod status;
 
@@ -39,37 +40,35 @@ use super::report::Report;
 use super::servers::Servers;
 use follower::Follower;
 use mirror::Mirror;
+use protection::Protection;
 use status::Status;
 
-/// Interval between measurements of the lag and checks of both sides.
-const POLL_PERIOD: Duration = Duration::from_secs(1);
+/// Interval between measurements of the lag, and checks for the cut-over.
+const POLL_PERIOD: Duration = Duration::from_millis(200);
+/// Interval between checks of the source's layout and of Ringhold's losses.
+const CHECK_PERIOD: Duration = Duration::from_secs(1);
 /// The longest wait for input. A link ends it early.
 const IDLE_PERIOD: Duration = Duration::from_millis(20);
 /// How long the slots of a resharded source must stay in place before it is copied again.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
-/// Follows until `is_signaled` is set and Ringhold has caught up with the source of that moment.
+/// Follows until `is_signaled` is set or `ringhold cutover` runs, and Ringhold has caught up with
+/// the source of that moment.
 pub(super) fn run(
     servers: &Servers,
     importer: &mut Importer,
+    protection: &mut Protection,
     is_signaled: &AtomicBool,
 ) -> anyhow::Result<()> {
     importer.job.args.check_distinct_targets()?;
-    let (mut mirror, mut status) = (Mirror::new(importer)?, Status::new());
-    if !mirror.poll_writers()? {
-        status.note(
-            "warning: Ringhold cannot report other writers (upgrade it, or allow CLIENT \
-             IMPORT-SOURCE), so end the import before any client writes to Ringhold",
-        );
-    }
+    let (mut mirror, status) = (Mirror::new(importer, protection)?, Status::start()?);
     let mut servers = servers.clone();
-    while !follow(&mut servers, &mut mirror, &mut status, is_signaled)? {
+    while !follow(&mut servers, &mut mirror, &status, is_signaled)? {
         servers = settled(&servers, &mirror, &status)?;
         mirror.importer.job.report.restart();
         mirror.is_used = true;
     }
-    mirror.finish();
-    Ok(())
+    mirror.finish()
 }
 
 /// Returns false if slots have moved. The streams of two primaries have no common order, so the
@@ -77,31 +76,39 @@ pub(super) fn run(
 fn follow(
     servers: &mut Servers,
     mirror: &mut Mirror<'_>,
-    status: &mut Status,
+    status: &Status,
     is_signaled: &AtomicBool,
 ) -> anyhow::Result<bool> {
     let start = |slots| Follower::start(servers, slots, mirror);
     let mut followers: Vec<_> = servers.primaries.keys().map(start).collect::<Result<_, _>>()?;
-    let (mut poll_at, mut ending_since) = (now(), None::<Instant>);
+    let (mut poll_at, mut check_at, mut ending_since) = (now(), now(), None::<Instant>);
     loop {
         let mut is_busy = false;
         for follower in &mut followers {
             is_busy |= follower.step(mirror, status)?;
         }
-        if ending_since.is_none() && is_signaled.load(Ordering::Relaxed) {
-            status.note("ending once Ringhold has caught up; a second signal aborts");
-            (ending_since, poll_at) = (Some(now()), now());
-        }
         let is_done = followers.iter().all(Follower::has_reached_goal);
-        if is_done || now() >= poll_at {
+        if is_done || now() >= check_at {
             // A source that is down for a while keeps its last layout.
             let current = servers.refreshed().unwrap_or_else(|_| servers.clone());
             if !std::mem::replace(servers, current).has_same_slots(servers) {
                 return Ok(false);
             }
-            followers.iter_mut().try_for_each(|it| it.poll(ending_since, is_busy))?;
-            check_target(mirror, status)?;
-            status.show(followers.iter().map(Follower::lag), &mirror.importer.job.report);
+            check_target(mirror)?;
+            check_at = now() + CHECK_PERIOD;
+        }
+        if is_done || now() >= poll_at {
+            let is_asked = mirror.protection.is_asked_to_end()?;
+            if ending_since.is_none() && (is_asked || is_signaled.load(Ordering::Relaxed)) {
+                status.note("ending once Ringhold has caught up; a second signal aborts");
+                ending_since = Some(now());
+                followers.iter_mut().for_each(|it| it.refresh_streams(mirror));
+            }
+            followers.iter_mut().try_for_each(|it| it.poll(servers, ending_since, is_busy))?;
+            if followers.iter().all(Follower::is_loaded) {
+                mirror.check_leftovers()?;
+            }
+            status.update(followers.iter().map(Follower::lag), &mirror.importer.job.report);
             poll_at = now() + POLL_PERIOD;
         }
         // The poll may have found a reason to copy again.
@@ -120,14 +127,9 @@ fn follow(
 }
 
 /// Fails as soon as Ringhold has dropped keys, so that nobody cuts over to an incomplete copy.
-fn check_target(mirror: &mut Mirror<'_>, status: &mut Status) -> anyhow::Result<()> {
-    mirror.poll_writers()?;
-    if mirror.other_writes > 0 && !std::mem::replace(&mut status.has_named_writers, true) {
-        status.note(
-            "warning: clients write to Ringhold, and writes on the source still overwrite theirs: \
-             end the import once the source has no writers",
-        );
-    }
+fn check_target(mirror: &mut Mirror<'_>) -> anyhow::Result<()> {
+    // The nodes count writes only while someone keeps asking.
+    mirror.unprotected_writes()?;
     let (Importer { target, job, .. }, mut losses) = (&mut *mirror.importer, Report::new(""));
     target.report_losses(&job.pacer, &mut losses)?;
     if losses.has_failures() {

@@ -1,13 +1,14 @@
 //! `ringhold import`: copies, follows or verifies a source.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, bail, ensure};
 
 use super::dialer::{Server, is_url};
 use super::file::DataFile;
 use super::flags::{CopyArgs, ImportArgs};
+use super::follow::protection::Protection;
 use super::importer::Importer;
 use super::pacer::{Pacer, catch_signals};
 use super::servers::Servers;
@@ -36,7 +37,7 @@ pub(crate) fn run(args: &ImportArgs) -> anyhow::Result<Exit> {
     let seed = seed.transpose()?;
     let (source, infos) = match &seed {
         Some(seed) => {
-            let servers = Servers::discover(seed)?;
+            let servers = Servers::of_source(seed, args)?;
             let infos = servers.check()?;
             (Source::Servers(servers), infos)
         }
@@ -68,21 +69,37 @@ pub(crate) fn run(args: &ImportArgs) -> anyhow::Result<Exit> {
     let pacer =
         Pacer::new(&copy, if args.follow { Arc::default() } else { Arc::clone(&is_signaled) });
     let mut importer = Importer::new(Job::new(copy.clone(), pacer, "imported"), target);
-    let result = match &source {
-        Source::Servers(servers) if args.follow => {
-            follow::run(servers, &mut importer, &is_signaled)
-        }
-        Source::Servers(_) | Source::Files(_) => source.read(&mut importer),
+    let (Source::Servers(servers), true) = (&source, args.follow) else {
+        let result = source.read(&mut importer);
+        return conclude(importer, result, None, is_signaled);
     };
+    let mut protection = Protection::new(&ringhold, servers.name(), &infos, &copy)?;
+    let result = follow::run(servers, &mut importer, &mut protection, &is_signaled);
+    let exit = conclude(importer, result, args.verify.then_some(&source), is_signaled);
+    if matches!(exit, Ok(Exit::Done)) {
+        let failure = "the cut-over is not confirmed (`ringhold cutover --force` completes it)";
+        protection.release().context(failure)?;
+    } else {
+        protection.abandon();
+    }
+    exit
+}
+
+/// Prints the report, and then compares Ringhold with `compared`.
+fn conclude(
+    mut importer: Importer,
+    result: anyhow::Result<()>,
+    compared: Option<&Source>,
+    is_signaled: Arc<AtomicBool>,
+) -> anyhow::Result<Exit> {
+    let copy = importer.job.args.clone();
     let result = result.and_then(|()| importer.finish());
     let result = result.context("the import is incomplete (another run starts over)");
     let exit = importer.job.conclude(result, &mut std::io::stdout())?;
-    if !args.verify {
-        return Ok(exit);
-    }
+    let Some(source) = compared else { return Ok(exit) };
     is_signaled.store(false, Ordering::Relaxed);
     let pacer = Pacer::new(&copy, is_signaled);
-    let verified = verify(&source, importer.target, &copy, pacer)?;
+    let verified = verify(source, importer.target, &copy, pacer)?;
     Ok(if exit == Exit::Done { verified } else { exit })
 }
 

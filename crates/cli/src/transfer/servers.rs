@@ -1,4 +1,5 @@
-//! Finds the servers of a source: a standalone server, or the primaries of a cluster.
+//! Finds the servers of a source: a standalone server, the primary that Sentinel names, or the
+//! primaries of a cluster.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -7,11 +8,12 @@ use anyhow::{Context as _, ensure};
 use ringhold_types::slot::Slot;
 
 use super::Sink;
-use super::connection::{Connection, Reply, address_of, field, host_and_port, number};
+use super::connection::{Connection, Reply, address_of, field, host_and_port, number, shown};
 use super::dialer::Server;
-use super::flags::CopyArgs;
+use super::flags::{CopyArgs, ImportArgs};
 use super::report::progress_bar;
 use super::scan::Reader;
+use super::sentinel::{Sentinels, is_sentinel};
 
 /// The slots of one primary. A standalone server has no ranges, and every key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,13 +37,55 @@ pub(super) struct Servers {
     pub(super) primaries: BTreeMap<Slots, String>,
     /// The addresses of all nodes of a cluster, including replicas.
     nodes: Vec<String>,
+    sentinels: Option<Sentinels>,
 }
 
 impl Servers {
+    /// Like [`Self::discover`], but `seed` may also be a sentinel.
+    pub(super) fn of_source(seed: &Server, args: &ImportArgs) -> anyhow::Result<Self> {
+        let (name, file) = (args.source_sentinel.as_deref(), &args.source_sentinel_password_file);
+        // Sentinels often have another password than their servers, or none.
+        let other = seed.with_password(file.clone())?;
+        let (first, info) = match file.as_ref().map_or(seed, |_| &other).connect() {
+            Ok((_, info)) => (if file.is_some() { other } else { seed.clone() }, info),
+            Err(error) if format!("{error:#}").contains("refused AUTH") => {
+                let (_, info) =
+                    other.connect().ok().filter(|it| is_sentinel(&it.1)).ok_or(error)?;
+                (other, info)
+            }
+            Err(error) => return Err(error),
+        };
+        if is_sentinel(&info) {
+            return Self::of_sentinels(seed, Sentinels::discover(first, name)?);
+        }
+        ensure!(name.is_none(), "--source-sentinel needs the URL of a sentinel as the source");
+        Self::discover(seed)
+    }
+
+    fn of_sentinels(seed: &Server, mut sentinels: Sentinels) -> anyhow::Result<Self> {
+        let primaries = BTreeMap::from([(Slots::default(), sentinels.primary()?)]);
+        Ok(Self { seed: seed.clone(), primaries, nodes: Vec::new(), sentinels: Some(sentinels) })
+    }
+
+    /// Returns the source as the user has named it, without credentials.
+    pub(super) fn name(&self) -> String {
+        let service = self.sentinels.as_ref().map(|it| format!("/{}", it.name));
+        shown((self.seed.address.clone() + &service.unwrap_or_default()).as_bytes())
+    }
+
+    /// Returns whether Sentinel has replaced `server`, which may not know that yet.
+    pub(super) fn has_deposed(&self, server: &Server) -> bool {
+        self.sentinels.is_some() && self.primaries.values().all(|it| *it != server.address)
+    }
+
     pub(super) fn discover(seed: &Server) -> anyhow::Result<Self> {
         let (mut source, info) = seed.connect()?;
-        let mut servers =
-            Self { seed: seed.clone(), primaries: BTreeMap::new(), nodes: Vec::new() };
+        let mut servers = Self {
+            seed: seed.clone(),
+            primaries: BTreeMap::new(),
+            nodes: Vec::new(),
+            sentinels: None,
+        };
         if field(&info, "cluster_enabled") != Some("1") {
             servers.primaries.insert(Slots::default(), seed.address.clone());
             return Ok(servers);
@@ -69,6 +113,9 @@ impl Servers {
 
     /// Finds the servers again, through any node that responds.
     pub(super) fn refreshed(&self) -> anyhow::Result<Self> {
+        if let Some(sentinels) = &self.sentinels {
+            return Self::of_sentinels(&self.seed, sentinels.clone());
+        }
         Self::discover(&self.seed).or_else(|error| {
             self.nodes.iter().find_map(|it| Self::discover(&self.seed.at(it)).ok()).ok_or(error)
         })
@@ -148,8 +195,6 @@ fn check_state(info: &str) -> anyhow::Result<()> {
         field(info, "master_link_status") != Some("down"),
         "the source is a replica that is not in sync: wait for it, or use its primary"
     );
-    let mode = field(info, "redis_mode").or_else(|| field(info, "server_mode"));
-    ensure!(mode != Some("sentinel"), "the source is a sentinel: use a data node");
     Ok(())
 }
 

@@ -56,6 +56,8 @@ pub(super) struct Target {
     evictions: String,
     /// The writes of other clients on each node at the start. Only Ringhold reports them.
     writers: String,
+    /// The import that the connection writes for.
+    import: Option<u64>,
 }
 
 impl Target {
@@ -69,17 +71,23 @@ impl Target {
         let value_len_max = setting.elements().get(1).and_then(|it| it.text().parse().ok());
         let mut nodes = vec![server.clone()];
         if field(&info, "ringhold_version").is_some() {
-            nodes.extend(server.other_nodes(&mut connection)?);
+            nodes.extend(server.other_sentinels("mymaster", &mut connection)?);
         }
         let (evictions, value_len_max) =
-            (evictions(&mut connection)?, value_len_max.unwrap_or(default));
+            (evictions(|args| connection.call(args))?, value_len_max.unwrap_or(default));
         let writers = match field(&info, "ringhold_version") {
             Some(_) if mark_as_import(&mut connection)? => {
                 connection.call(&[b"INFO", b"writers"])?.text()
             }
             _ => String::new(),
         };
-        Ok(Self { connection, clock, value_len_max, info, nodes, evictions, writers })
+        Ok(Self { connection, clock, value_len_max, info, nodes, evictions, writers, import: None })
+    }
+
+    /// Lets this connection and its replacements write to the databases of import `id`.
+    pub(super) fn attach(&mut self, id: u64) -> anyhow::Result<()> {
+        self.import = Some(id);
+        attach(&mut self.connection, id)
     }
 
     /// Returns how many writes other clients have sent since the start, if the server can tell.
@@ -120,7 +128,8 @@ impl Target {
         report: &mut Report,
     ) -> anyhow::Result<()> {
         self.report_reset_slots(pacer, report)?;
-        let count = increase("evicted_keys", &self.evictions, &evictions(&mut self.connection)?);
+        let later = evictions(|args| self.run(args, pacer))?;
+        let count = increase("evicted_keys", &self.evictions, &later);
         let what = match self.is_ringhold() {
             true => "keys that the nodes evicted meanwhile (raise --memory)",
             false => "keys that the server evicted meanwhile (raise maxmemory)",
@@ -230,6 +239,7 @@ impl Target {
             if self.is_described_by(&info)
                 && connection.select(self.connection.database).is_ok()
                 && (self.writers.is_empty() || mark_as_import(&mut connection).is_ok())
+                && self.import.is_none_or(|id| attach(&mut connection, id).is_ok())
             {
                 self.connection = connection;
                 return Ok(());
@@ -247,14 +257,18 @@ pub(super) fn is_same_data(first: &str, later: &str) -> bool {
 }
 
 /// Returns a line for each node, or on other servers and release 0.1.0 for the connected one.
-fn evictions(connection: &mut Connection) -> anyhow::Result<String> {
-    let all = connection.call(&[b"INFO", b"evictions"])?.text();
-    Ok(if all.is_empty() { connection.call(&[b"INFO", b"stats"])?.text() } else { all })
+fn evictions(mut call: impl FnMut(&[&[u8]]) -> anyhow::Result<Reply>) -> anyhow::Result<String> {
+    let all = call(&[b"INFO", b"evictions"])?.text();
+    Ok(if all.is_empty() { call(&[b"INFO", b"stats"])?.text() } else { all })
 }
 
 /// Returns false if the node is too old for this, or the user lacks the permission.
 fn mark_as_import(connection: &mut Connection) -> anyhow::Result<bool> {
     Ok(connection.request(&[b"CLIENT", b"IMPORT-SOURCE", b"ON"])?.bytes().is_some())
+}
+
+fn attach(connection: &mut Connection, import: u64) -> anyhow::Result<()> {
+    connection.call(&[b"IMPORT", b"ATTACH", import.to_string().as_bytes()]).map(drop)
 }
 
 /// Sums the growth of the counters that start with `prefix`, between two replies to `INFO`.

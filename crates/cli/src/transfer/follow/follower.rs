@@ -1,6 +1,5 @@
 //! Keeps the keys of one primary up to date, a bounded step at a time.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -17,6 +16,7 @@ use super::link::{self, Shared, Start};
 use super::mirror::Mirror;
 use super::notification::{has_silent_change, notification};
 use super::repair::Control;
+use super::samples::Samples;
 use super::status::{Lag, Status};
 use crate::transfer::Sink as _;
 use crate::transfer::connection::{ENCODED_LEN_MAX, Reply, encoded};
@@ -36,12 +36,8 @@ const STALE_COUNT_MAX: usize = 100_000;
 const LEDGER_LEN_MAX: usize = 256 << 20;
 /// The shortest and the longest duration of a round of repairs, and of the pause after it.
 const REPAIR_TIME: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
-/// After this long without other writes, a deletion on the source is taken for an expiry.
-const QUIET_TIME: Duration = Duration::from_secs(1);
 /// How long the source may stay unreachable after the signal to end.
 const ENDING_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of positions that are kept to tell the age of the lag.
-const SAMPLES_MAX: usize = 100_000;
 
 /// How the changes arrive.
 enum Feed {
@@ -69,10 +65,9 @@ pub(super) struct Follower {
     applied: u64,
     ledger: Ledger,
     repair_at: Instant,
-    /// The time of the last change other than a deletion, which expiry also causes.
-    written_at: Instant,
-    /// Positions of the source that have not been reached, and when they were measured.
-    samples: VecDeque<(u64, Instant)>,
+    samples: Samples,
+    /// Whether the source was copied again because of writes without a notification.
+    has_rescanned: bool,
     /// The position of the source at the signal to end.
     goal: Option<u64>,
     /// The last reply to `INFO`.
@@ -100,8 +95,8 @@ impl Follower {
             applied: 0,
             ledger: Ledger::default(),
             repair_at: now(),
-            written_at: now(),
-            samples: VecDeque::new(),
+            samples: Samples::new(now()),
+            has_rescanned: false,
             goal: None,
             info: String::new(),
             clock: mirror.importer.target.clock,
@@ -144,6 +139,7 @@ impl Follower {
         if self.ledger.memory_len() > LEDGER_LEN_MAX {
             self.request_start();
         }
+        self.samples.advance(self.applied, &self.ledger);
         let mut shared = link.lock();
         if matches!(self.feed, Feed::Replication)
             && self.ledger.stale_count() == 0
@@ -165,6 +161,8 @@ impl Follower {
         mirror: &mut Mirror<'_>,
         status: &Status,
     ) -> anyhow::Result<()> {
+        status.clear();
+        mirror.protection.has_written = true;
         if self.has_copy {
             ensure!(
                 !start.has_lost_data,
@@ -178,8 +176,9 @@ impl Follower {
             mirror.job().report.count("repeated_copies", 1);
             mirror.clear(&self.slots, None)?;
         }
-        (self.decoder, self.input, self.ledger, self.samples) = Default::default();
-        (self.has_copy, self.goal, self.written_at) = (true, None, now());
+        (self.decoder, self.input, self.ledger) = Default::default();
+        self.samples = Samples::new(self.samples.complete_at);
+        (self.has_copy, self.goal) = (true, None);
         if let Some((file, offset)) = start.snapshot {
             let file =
                 DataFile::new("the snapshot".to_owned(), file).context("invalid snapshot")?;
@@ -189,6 +188,7 @@ impl Follower {
         } else {
             let (server, _) = self.link.lock().origin.clone().context("the link has a server")?;
             let info = server.connect()?.0.call(&[b"INFO", b"all"])?.text();
+            mirror.streams.get_or_insert_default();
             Reader::connect(&server, mirror.unix_ms())?.read_all(mirror, &ProgressBar::hidden())?;
             self.feed = Feed::Notifications { info, has_event: false };
         }
@@ -247,9 +247,6 @@ impl Follower {
         let (mut input, mut decoder) =
             (std::mem::take(&mut self.input), std::mem::take(&mut self.decoder));
         let (mut used_len, mut batch, mut count) = (0, Batch::default(), 0);
-        if self.is_quiet() && mirror.other_writes == 0 {
-            mirror.poll_writers()?;
-        }
         while !matches!(self.feed, Feed::Pending) {
             let unit = match decoder.decode(&input[used_len..]) {
                 Err(RdbError::Truncated) => break,
@@ -273,37 +270,15 @@ impl Follower {
         batch.flush(&mut self.ledger, mirror.importer)
     }
 
-    fn is_quiet(&self) -> bool {
-        now() >= self.written_at + QUIET_TIME
-    }
-
-    /// Returns whether a deletion may be the expiry of a key that a client has renewed in Ringhold.
-    /// A key that was not renewed expires there anyway.
-    fn is_retired_expiry(&self, command: Command<'_>, id: CommandId, mirror: &Mirror<'_>) -> bool {
-        let (key, has_one_key) =
-            (command.arg(1), id == CommandId::HDel || command.arg_count() == 2);
-        let may_expire = || {
-            id != CommandId::HDel && mirror.expiring.may_contain(key)
-                || mirror.expiring_fields.may_contain(key)
-        };
-        mirror.other_writes > 0 && self.is_quiet() && has_one_key && may_expire()
-    }
-
     /// Handles a message of the subscription. Returns whether it is a change.
     fn notice(&mut self, message: Command<'_>, mirror: &Mirror<'_>) -> bool {
         if message.is(0, "pong") {
             self.applied = message.number(1).unwrap_or(0).max(self.applied);
             return false;
         }
-        let Some((database, key, event)) = notification(message) else { return false };
+        let Some((database, key)) = notification(message) else { return false };
         if let Feed::Notifications { has_event, .. } = &mut self.feed {
             *has_event = true;
-        }
-        if mirror.other_writes > 0 && matches!(event, b"expired" | b"evicted" | b"hexpired") {
-            return false;
-        }
-        if !matches!(event, b"del" | b"expired" | b"evicted" | b"hexpired") {
-            self.written_at = now();
         }
         if mirror.importer.job.args.target_database(database).is_some() {
             self.ledger.mark_stale(database, key);
@@ -330,21 +305,11 @@ impl Follower {
                 return Ok(false);
             }
             CommandId::Script => return Ok(false),
-            CommandId::Del | CommandId::Unlink | CommandId::HDel
-                if self.is_retired_expiry(command, row.id, mirror) =>
-            {
-                let what = "deletions of expiring keys that were skipped after the cut-over";
-                mirror.job().report.warn(what, 1);
-                return Ok(false);
-            }
             CommandId::FlushAll | CommandId::FlushDb | CommandId::SwapDb | CommandId::Function => {
                 batch.flush(&mut self.ledger, mirror.importer)?;
                 self.apply_global(command, row.id, mirror)?;
             }
             _ => batch.add(Change { command, row, database, offset }, &mut self.ledger, mirror),
-        }
-        if !matches!(row.id, CommandId::Del | CommandId::Unlink | CommandId::HDel) {
-            self.written_at = now();
         }
         Ok(true)
     }
@@ -400,26 +365,43 @@ impl Follower {
         Ok(())
     }
 
+    /// Marks the streams as stale, because reads and acknowledgments have no notification.
+    pub(super) fn refresh_streams(&mut self, mirror: &Mirror<'_>) {
+        let own = mirror.streams.iter().flatten().filter(|(_, key)| self.slots.has_key(key));
+        own.for_each(|(database, key)| self.ledger.mark_stale(*database, key));
+    }
+
     /// Measures the position of the source. `ending_since` is the time of the signal to end.
     pub(super) fn poll(
         &mut self,
+        servers: &Servers,
         ending_since: Option<Instant>,
         is_busy: bool,
     ) -> anyhow::Result<()> {
+        let start = now();
+        let is_deposed =
+            self.link.lock().origin.as_ref().is_some_and(|it| servers.has_deposed(&it.0));
         let position = match self.feed {
+            _ if is_deposed => {
+                self.link.lock().wants_reconnect = true;
+                (self.goal, self.trouble) = (None, Some("the source has failed over".to_owned()));
+                None
+            }
             Feed::Pending => None,
             Feed::Replication => self.with_control(|it, _| {
                 it.status("replication").and_then(|info| it.offset_in(&info))
             }),
             Feed::Notifications { .. } => self.poll_notifications(),
         };
-        self.samples.retain(|(position, _)| *position > self.applied);
-        if let Some(position) = position.filter(|it| *it > self.applied) {
-            self.samples.truncate(SAMPLES_MAX);
-            self.samples.push_back((position, now()));
-        }
+        position.into_iter().for_each(|it| self.samples.add(it, start));
+        self.samples.advance(self.applied, &self.ledger);
         let Some(since) = ending_since else { return Ok(()) };
         self.goal = self.goal.or(position);
+        if self.unnoticed_writes() > 0 && self.has_reached_goal() && !self.has_rescanned {
+            // These may be acknowledgments, or notifications may be off. A new copy covers both.
+            self.has_rescanned = true;
+            self.request_start();
+        }
         if let Some(outage) = self.link.lock().outage.as_ref().or(self.trouble.as_ref())
             && !is_busy
             && !self.has_reached_goal()
@@ -442,6 +424,16 @@ impl Follower {
         Some(shared.position)
     }
 
+    /// Returns the number of the source's writes, if there has not been a single notification.
+    fn unnoticed_writes(&self) -> u64 {
+        let Feed::Notifications { info, has_event: false } = &self.feed else { return 0 };
+        writes(info, &self.info)
+    }
+
+    pub(super) fn is_loaded(&self) -> bool {
+        !matches!(self.feed, Feed::Pending)
+    }
+
     pub(super) fn has_reached_goal(&self) -> bool {
         self.goal.is_some_and(|goal| goal <= self.applied) && self.ledger.stale_count() == 0
     }
@@ -450,20 +442,18 @@ impl Follower {
         let outage = self.link.lock().outage.clone().or_else(|| self.trouble.clone());
         let waiting =
             || matches!(self.feed, Feed::Pending).then(|| "waiting for a snapshot".to_owned());
-        let newest = self.samples.back().filter(|_| matches!(self.feed, Feed::Replication));
+        let newest = self.samples.newest().filter(|_| matches!(self.feed, Feed::Replication));
         Lag {
             obstacle: outage.map(|it| format!("reconnecting: {it}")).or_else(waiting),
-            len: newest.map_or(0, |it| it.0.saturating_sub(self.applied)),
+            len: newest.map_or(0, |it| it.saturating_sub(self.applied)),
             stale_count: self.ledger.stale_count(),
-            time: self.samples.front().map_or(Duration::ZERO, |it| now() - it.1),
+            complete_at: self.samples.complete_at,
         }
     }
 
     pub(super) fn finish(&self, report: &mut Report) {
-        if let Feed::Notifications { info, has_event: false } = &self.feed {
-            let what = "writes without a notification (set notify-keyspace-events to EA)";
-            report.lose(what, writes(info, &self.info));
-        }
+        let what = "writes without a notification (set notify-keyspace-events to EA)";
+        report.lose(what, self.unnoticed_writes());
         let what = "bytes that the source logged after the signal, which were not imported";
         report.warn(what, self.lag().len.saturating_sub(encoded(&[b"PING"]).len() as u64));
     }

@@ -20,12 +20,17 @@ pub(super) struct Ledger {
     /// The stale keys, oldest first.
     stale: VecDeque<(u64, Vec<u8>)>,
     len: usize,
+    copied_count: u64,
 }
 
 impl Ledger {
     /// Returns the approximate memory of the keys, in bytes.
     pub(super) fn memory_len(&self) -> usize {
         self.len
+    }
+
+    pub(super) fn copied_count(&self) -> u64 {
+        self.copied_count
     }
 
     pub(super) fn stale_count(&self) -> usize {
@@ -86,6 +91,7 @@ impl Ledger {
     pub(super) fn copied(&mut self, offset: u64) {
         let Some((database, key)) = self.stale.pop_front() else { return };
         self.offsets.entry(database).or_default().insert(key, offset);
+        self.copied_count += 1;
     }
 
     /// Forgets the keys that the stream has caught up with.

@@ -55,6 +55,8 @@ pub(super) struct Shared {
     pub(super) position: u64,
     /// Set by the follower to request a new start.
     pub(super) wants_start: bool,
+    /// Set by the follower if another server has become the primary.
+    pub(super) wants_reconnect: bool,
 }
 
 /// An error that another connection would not avoid.
@@ -145,6 +147,7 @@ impl Link {
                 shared.position *= u64::from(self.uses_notifications);
             }
             (shared.origin, shared.outage) = (Some((server, id)), None);
+            shared.wants_reconnect = false;
             shared.connection_count += 1;
         })?;
         let result = self.relay(&mut connection);
@@ -240,8 +243,8 @@ impl Link {
         let text = text.split(", with args").next().unwrap_or_default();
         let note = format!(
             "warning: the source refuses replication ({text}), so its keyspace notifications are \
-             followed. They do not cover the reads and acknowledgments of consumer groups, and each \
-             write copies its whole key. Use --verify before the cut-over"
+             followed. Each write copies its whole key, and consumer groups are brought up to date \
+             at the cut-over"
         );
         self.update(|shared| shared.note = Some(note))
     }
@@ -281,18 +284,18 @@ impl Link {
         let mut reported: Option<(u64, Instant)> = None;
         loop {
             let bytes = connection.unread();
-            let (position, wants_start, written) = self.update(|shared| {
+            let (position, must_end, written) = self.update(|shared| {
                 let written = if bytes.is_empty() { Ok(()) } else { shared.spool.write(bytes) };
-                (shared.position, shared.wants_start, written)
+                (shared.position, shared.wants_start || shared.wants_reconnect, written)
             })?;
             written.context(Fatal)?;
-            if wants_start {
-                return Ok(());
-            }
             if let (len @ 1.., Some((_, offset))) = (bytes.len(), &mut self.received) {
                 *offset += len as u64;
                 connection.consume(len);
                 self.follower.unpark();
+            }
+            if must_end {
+                return Ok(());
             }
             let is_due =
                 |(last, at)| now() >= at + if last == position { REPORT_PERIOD } else { TICK };

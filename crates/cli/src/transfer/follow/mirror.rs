@@ -1,10 +1,14 @@
 //! Ringhold as the copy of a source: which keys belong to the copy, and which of them can expire.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context as _, bail, ensure};
+use ringhold_wire::rdb::Kind;
 use ringhold_wire::rdb::aof::Command;
 use ringhold_wire::rdb::file::Entry;
 
 use super::libraries::Libraries;
+use super::protection::{Leftovers, Protection};
 use crate::transfer::connection::{Reply, encoded};
 use crate::transfer::importer::Importer;
 use crate::transfer::key_sets::{KeyFilter, KeySet};
@@ -16,8 +20,9 @@ pub(super) struct Mirror<'a> {
     pub(super) importer: &'a mut Importer,
     /// Whether an earlier copy may have left keys.
     pub(super) is_used: bool,
-    /// The writes that other clients have sent to Ringhold, which mean that the cut-over has begun.
-    pub(super) other_writes: u64,
+    pub(super) protection: &'a mut Protection,
+    /// The streams by source database, if their consumer groups change without notice.
+    pub(super) streams: Option<BTreeSet<(u64, Vec<u8>)>>,
     /// The keys that Ringhold had before, and that the source has not touched. They are kept.
     pub(super) foreign: KeySet,
     /// The names of keys that have had a TTL, and of hashes whose fields have.
@@ -29,20 +34,31 @@ pub(super) struct Mirror<'a> {
 }
 
 impl<'a> Mirror<'a> {
-    pub(super) fn new(importer: &'a mut Importer) -> anyhow::Result<Self> {
-        let mut foreign = KeySet::default();
-        for (_, database) in importer.job.args.database_pairs() {
-            importer.select(database)?;
-            importer.target.scan(&importer.job.pacer, |_, keys| {
-                keys.into_iter().for_each(|key| _ = foreign.insert(database, key));
-                Ok(())
-            })?;
+    pub(super) fn new(
+        importer: &'a mut Importer,
+        protection: &'a mut Protection,
+    ) -> anyhow::Result<Self> {
+        protection.begin(&mut importer.target)?;
+        let (mut foreign, is_used) =
+            (KeySet::default(), protection.leftovers == Leftovers::Disposable);
+        if !is_used {
+            for (_, database) in importer.job.args.database_pairs() {
+                importer.select(database)?;
+                importer.target.scan(&importer.job.pacer, |_, keys| {
+                    keys.into_iter().for_each(|key| _ = foreign.insert(database, key));
+                    Ok(())
+                })?;
+            }
+            if foreign.len() == 0 {
+                protection.claim_all_keys(&mut importer.target)?;
+            }
         }
         let (expiring, expiring_fields, deletions) = Default::default();
         Ok(Self {
             importer,
-            is_used: false,
-            other_writes: 0,
+            is_used,
+            protection,
+            streams: None,
             foreign,
             expiring,
             expiring_fields,
@@ -51,23 +67,38 @@ impl<'a> Mirror<'a> {
         })
     }
 
-    pub(super) fn finish(self) {
+    pub(super) fn finish(mut self) -> anyhow::Result<()> {
         let what = "keys that Ringhold had before and the source lacks (--verify lists them)";
         self.importer.job.report.warn(what, self.foreign.len());
+        let what = "writes of clients that the import may have undone (check with --verify)";
+        let count = self.unprotected_writes()?;
+        self.importer.job.report.lose(what, count);
+        Ok(())
     }
 
-    /// Updates `other_writes`. Returns false if Ringhold cannot tell.
-    pub(super) fn poll_writers(&mut self) -> anyhow::Result<bool> {
-        let count = self.importer.target.other_writes(&self.importer.job.pacer)?;
-        self.other_writes = self.other_writes.max(count.unwrap_or(0));
-        Ok(count.is_some())
+    /// Fails if the complete copy has keys that the source may have deleted since an earlier run.
+    pub(super) fn check_leftovers(&self) -> anyhow::Result<()> {
+        let count = self.foreign.len();
+        ensure!(
+            count == 0 || self.protection.leftovers != Leftovers::Doubtful,
+            "the source lacks {count} keys that an unfinished import may have left in Ringhold: \
+             run `ringhold cutover --force`, delete the obsolete keys, and then import again"
+        );
+        Ok(())
+    }
+
+    /// Returns the number of clients' writes to a Ringhold that cannot refuse them.
+    pub(super) fn unprotected_writes(&mut self) -> anyhow::Result<u64> {
+        if self.protection.is_active() {
+            return Ok(0);
+        }
+        Ok(self.importer.target.other_writes(&self.importer.job.pacer)?.unwrap_or(0))
     }
 
     /// Fails if replacing whole databases could delete what clients have written to Ringhold.
     pub(super) fn check_no_writers(&mut self) -> anyhow::Result<()> {
-        self.poll_writers()?;
         ensure!(
-            self.other_writes == 0,
+            self.unprotected_writes()? == 0,
             "the source was flushed or must be copied again, but clients already write to Ringhold, \
              which is left as it is: before a cut-over, stop them and run the import again"
         );
@@ -100,6 +131,9 @@ impl<'a> Mirror<'a> {
     pub(super) fn delete(&mut self, source_database: u64, key: &[u8]) -> anyhow::Result<()> {
         let Some(database) = self.select(source_database)? else { return Ok(()) };
         self.foreign.remove(database, key);
+        if let Some(streams) = &mut self.streams {
+            streams.remove(&(source_database, key.to_vec()));
+        }
         self.deletions.push(encoded(&[b"UNLINK", key]));
         Ok(())
     }
@@ -113,6 +147,9 @@ impl<'a> Mirror<'a> {
         }
         if entry.value.has_field_ttls() {
             self.expiring_fields.insert(&entry.key);
+        }
+        if let (Some(streams), Ok(Kind::Stream)) = (&mut self.streams, entry.value.kind()) {
+            streams.insert((entry.database, entry.key.to_vec()));
         }
         let outcome = self.importer.write(entry)?;
         match database {

@@ -16,14 +16,14 @@ const SILENT_COMMANDS: [&str; 8] = [
     "function|restore",
 ];
 
-/// Returns the database, the key and the event of a keyspace notification.
-pub(super) fn notification(message: Command<'_>) -> Option<(u64, &[u8], &[u8])> {
+/// Returns the database and the key of a keyspace notification.
+pub(super) fn notification(message: Command<'_>) -> Option<(u64, &[u8])> {
     let (kind, rest) = message.arg(2).split_at_checked("__keyevent@".len())?;
     let (number, rest) = rest.split_at(memchr::memmem::find(rest, b"__:")?);
     let (database, name) = (str::from_utf8(number).ok()?.parse().ok()?, &rest["__:".len()..]);
     match kind {
-        b"__keyevent@" => Some((database, message.arg(3), name)),
-        b"__keyspace@" => Some((database, name, message.arg(3))),
+        b"__keyevent@" => Some((database, message.arg(3))),
+        b"__keyspace@" => Some((database, name)),
         _ => None,
     }
 }
