@@ -18,6 +18,7 @@ pub(crate) use backup_dir::{BackupDir, BackupFile, BackupPlan};
 pub(crate) use directory::{SnapshotDir, prepare_directory};
 pub(crate) use discarded::save_discarded;
 pub(crate) use loader::Loader;
+use ringhold_cluster::map::backups::Recovery;
 use ringhold_cluster::map::node::NodeState;
 use ringhold_cluster::map::view::View;
 pub use ringhold_node::snapshot::file::{Block, FileReader, FileWriter, SavedNamespace};
@@ -29,6 +30,7 @@ use ringhold_types::time::Instant;
 use self::backup::Manifest;
 use self::space::SpaceWriter;
 use crate::clock::boot_time;
+use crate::http::api::manifest::local_manifest;
 use crate::http::api::namespaces::settings_json;
 use crate::settings::NodeConfig;
 use crate::shared::Shared;
@@ -50,22 +52,29 @@ pub(crate) fn save(shared: &Shared, dir: &SnapshotDir) -> io::Result<()> {
     pause.route_by(View::of_non_member());
     drop(pause);
     let namespaces = saved_namespaces(shared);
-    // A warm restart has the libraries in its map, but `ringhold restore` needs them in the file.
-    let manifest = Some(view.map.libraries()).filter(|it| !it.libraries.is_empty()).map(|it| {
-        Manifest { libraries: Some(Manifest::encode_libraries(it)), ..Manifest::default() }
-            .to_json()
-    });
+    let (backups, now) = (backups_that_need_snapshot(shared, &view), node.clock.at(boot_time()));
+    let manifest = match backups {
+        Some(_) => Some(Manifest { is_extra: true, ..local_manifest(node, &view.map, now) }),
+        // A warm restart has the libraries in its map, but `ringhold restore` needs them too.
+        None => Some(view.map.libraries()).filter(|it| !it.libraries.is_empty()).map(|it| {
+            Manifest { libraries: Some(Manifest::encode_libraries(it)), ..Manifest::default() }
+        }),
+    };
+    let manifest = manifest.map(|it| it.to_json());
     let (path, count) = (dir.path_of(&view.map, view.me), state.entry_count());
     tracing::info!("saving the snapshot: ending the process now would discard it");
     let mut progress = Progress::start("saving", count);
     let written = AtomicFile::create(&path).and_then(|mut file| {
         let out = SpaceWriter { file: &mut file, space: dir.space(&shared.config), margin_len: 0 };
         let out = BufWriter::with_capacity(BUFFER_LEN, out);
-        state.write(out, manifest.as_deref(), &namespaces, node.clock.at(boot_time()), |done| {
+        state.write(out, manifest.as_deref(), &namespaces, now, |done| {
             progress.report(done);
         })?;
         file.commit()
     });
+    if let Some(backups) = backups.filter(|_| written.is_ok()) {
+        backups.link(&path, node.clock.wall(now).unix().0);
+    }
     let (path, took) = (path.display(), progress.elapsed());
     let len = written.map_err(|error| {
         let text = format!(
@@ -86,6 +95,25 @@ pub(crate) fn save(shared: &Shared, dir: &SnapshotDir) -> io::Result<()> {
         );
     }
     Ok(())
+}
+
+/// Returns the backups of a lone node that restores them. Its next start uses up the snapshot, so
+/// a crash after that must find the same entries among these.
+fn backups_that_need_snapshot(
+    Shared { node, config, .. }: &Shared,
+    view: &View,
+) -> Option<BackupDir> {
+    let is_complete =
+        view.is_standalone() && !node.loading.is_active() && !node.loading.is_blocking();
+    BackupDir::of(config).filter(|it| {
+        // A backup from before a loss stays the newest until the schedule has kept it.
+        let is_loss_pending = view.map.backups().recovery != Recovery::Restored
+            && it.newest().is_some_and(|it| it.predates_loss(&view.map));
+        is_complete
+            && config.restores_backup
+            && !config.backup_interval.is_zero()
+            && !is_loss_pending
+    })
 }
 
 /// Returns when the newest of the files that a start would load was written.

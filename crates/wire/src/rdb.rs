@@ -15,6 +15,7 @@ mod compact;
 pub mod encode;
 pub mod file;
 pub mod libraries;
+mod lua;
 mod reader;
 pub mod split;
 mod stream;

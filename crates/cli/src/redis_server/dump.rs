@@ -10,7 +10,7 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use ringhold::Node;
 use ringhold::settings::NodeConfig;
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::format::escaped;
 
@@ -31,7 +31,10 @@ pub(crate) fn is_due(path: &Path, config: &NodeConfig) -> anyhow::Result<bool> {
         "{name} is newer than the entries that this node has saved: move it away to keep those, \
          or move away the *.snapshot files and the backups to load it"
     );
-    info!("not loading {name}, because this node has saved its entries since");
+    warn!(
+        "not loading {name}, because this node has saved its entries since: delete it, or \
+         load it with `ringhold import`"
+    );
     Ok(false)
 }
 

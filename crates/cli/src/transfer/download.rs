@@ -1,4 +1,6 @@
 //! Fetches one state of Ringhold's databases with `DUMPDB`.
+//!
+//! The download is not paced, because the nodes keep copies for it until it ends.
 
 use std::fs::File;
 use std::io::{Seek as _, Write as _};
@@ -11,7 +13,6 @@ use super::Job;
 use super::connection::{Connection, Reply, encoded};
 use super::dialer::Server;
 use super::file::DataFile;
-use super::pacer::now;
 
 /// Number of times that the download starts, each at the next node.
 const ATTEMPTS_MAX: usize = 6;
@@ -27,10 +28,11 @@ enum Stop {
 /// key by key.
 pub(super) fn download(
     ringhold: &Server,
-    job: &mut Job,
+    job: &Job,
     mut file: File,
 ) -> anyhow::Result<Option<DataFile>> {
-    let others = ringhold.other_nodes(&mut ringhold.connect()?.0).unwrap_or_default();
+    let others =
+        ringhold.other_sentinels("mymaster", &mut ringhold.connect()?.0).unwrap_or_default();
     let (nodes, mut last_error) = (std::iter::once(ringhold).chain(&others), anyhow!("no attempt"));
     for node in nodes.cycle().take(ATTEMPTS_MAX) {
         file.set_len(0).and_then(|()| file.rewind())?;
@@ -58,7 +60,9 @@ fn request(node: &Server, job: &Job) -> Result<Connection, Stop> {
         let (mut connection, _) = node.connect()?;
         connection.send(&encoded(&args))?;
         while connection.unread().is_empty() {
-            ensure!(connection.fill()?, "the node did not reply");
+            // The node sends one file at a time.
+            job.pacer.check_interrupt()?;
+            ensure!(connection.fill()?, "the node is busy with another export, or did not reply");
         }
         let refusal = connection.unread().starts_with(b"-").then(|| connection.receive());
         anyhow::Ok((refusal.transpose()?, connection))
@@ -77,7 +81,7 @@ fn request(node: &Server, job: &Job) -> Result<Connection, Stop> {
 /// Copies the reply to `file`. No other attempt would fix the outer error.
 fn receive(
     connection: &mut Connection,
-    job: &mut Job,
+    job: &Job,
     file: &mut File,
 ) -> anyhow::Result<Result<(), Stop>> {
     let mut decoder = Decoder::of_snapshot();
@@ -99,6 +103,5 @@ fn receive(
             Err(error) => return Err(error.into()),
         };
         connection.consume(len);
-        job.pacer.charge(0, len, now()).map_or(Ok(()), |due| job.pacer.wait_until(due))?;
     }
 }

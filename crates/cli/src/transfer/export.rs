@@ -127,12 +127,7 @@ fn report_differences(origin: &mut Target, importer: &mut Importer) -> anyhow::R
 }
 
 /// Writes a temporary file first, so that an incomplete export replaces nothing.
-fn to_file(
-    args: &ExportArgs,
-    ringhold: &Server,
-    mut job: Job,
-    clock: Clock,
-) -> anyhow::Result<Exit> {
+fn to_file(args: &ExportArgs, ringhold: &Server, job: Job, clock: Clock) -> anyhow::Result<Exit> {
     job.args.check_distinct_targets()?;
     let path = Path::new(&args.target);
     let is_stream = args.target == "-" || path.metadata().is_ok_and(|it| !it.is_file());
@@ -150,8 +145,7 @@ fn to_file(
         FileFormat::Valkey9 => Format::Valkey9,
     });
     let reader = Reader::connect(ringhold, clock.unix_ms())?;
-    let state =
-        download(ringhold, &mut job, tempfile::tempfile_in(&directory)?).context(INCOMPLETE)?;
+    let state = download(ringhold, &job, tempfile::tempfile_in(&directory)?).context(INCOMPLETE)?;
     let mut source = Source { ringhold, reader, state };
     let new_sink = |job, format| {
         anyhow::Ok(FileSink {

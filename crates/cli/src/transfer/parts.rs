@@ -34,7 +34,8 @@ pub(super) fn write(
 
 fn attempt(entry: &Entry<'_>, importer: &mut Importer) -> Result<(), Stop> {
     // It only has to differ from those of the other attempts at this key within a minute.
-    let id = (importer.target.clock.unix_ms().wrapping_shl(22) ^ i64::from(std::process::id())).to_string();
+    let id = (importer.target.clock.unix_ms().wrapping_shl(22) ^ i64::from(std::process::id()))
+        .to_string();
     let (deadline, mut count) = (entry.deadline_ms.unwrap_or(0).to_string(), 0_u64);
     split::<Stop>(entry.value, PART_LEN, &mut |payload, is_last| {
         importer.job.pacer.check_interrupt()?;

@@ -118,8 +118,7 @@ fn start_node(socket: &std::path::Path) -> anyhow::Result<Node> {
 
 impl Stage {
     fn new(server: Server, sink: &mut dyn Sink) -> anyhow::Result<Self> {
-        let mut args = CopyArgs::default();
-        args.replace = true;
+        let args = CopyArgs { replace: true, ..CopyArgs::default() };
         let job = Job::new(args, sink.job().pacer.unlimited(), "staged");
         let importer = Importer::new(job, Target::connect(&server)?);
         let (start_ms, (used, survey, unknown, commands)) =

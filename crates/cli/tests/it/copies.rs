@@ -200,3 +200,30 @@ fn bound_user_exports_its_namespace_and_no_other() {
     assert!(is_error(&client.request("DUMPDB 0"), "NOPERM"));
     client.check("DUMPDB\r\n", "$EOF:");
 }
+
+#[test]
+fn abandoned_dumps_hold_up_no_backup() {
+    let (node, folder) = (Server::start("a", &[]), Folder::default());
+    node.pipeline(40, |idx| format!("SETRANGE k{idx} 1000000 v"));
+    (0..40).for_each(|_| Client::connect(&node.resp).check("DUMPDB\r\n", "$EOF:"));
+    assert_eq!(ringhold(&node, &["backup", &folder.arg("backup")]).0, Some(0));
+}
+
+#[test]
+fn crash_right_after_a_warm_restart_returns_to_the_state_of_the_stop() {
+    let folder = Folder::default();
+    let (snapshots, backups) = (folder.arg("snapshots"), folder.arg("backups"));
+    let mut node = Server::start(
+        "a",
+        &["--snapshot-dir", &snapshots, "--backup-dir", &backups, "--restore-backup"],
+    );
+    for command in ["SET deleted v", "SAVE", "DEL deleted", "SET added v"] {
+        node.command(command);
+    }
+    node.stop();
+    for _ in 0..2 {
+        node.restart();
+        node.await_ready();
+        assert_eq!(node.command("KEYS *"), json!(["added"]));
+    }
+}

@@ -318,4 +318,6 @@ pub struct RdbRequest {
     pub format: Option<Format>,
     /// Whether a server is to load the file as it is. It then has the function libraries too.
     pub is_final: bool,
+    /// Whether the user may send `SYNC`. No write waits for any other reader.
+    pub is_privileged: bool,
 }

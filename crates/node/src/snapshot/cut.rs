@@ -15,6 +15,8 @@ use ringhold_wire::resp::table::CommandId;
 
 use crate::cuts::OpenKey;
 
+/// The round of a cursor whose reader has given up.
+pub(super) const CANCELED: u64 = u64::MAX;
 const LIMITS: Limits = Limits { bulk_len_max: usize::MAX, elements_max: usize::MAX };
 
 /// The argument of `CLUSTER CUT`.
@@ -94,6 +96,13 @@ impl Cursor {
     #[must_use]
     pub fn restarted(&self, patience_ms: u16) -> Self {
         Self::new(self.id, patience_ms)
+    }
+
+    /// Makes the next step free the sources' copies, and end the cut. Returns false if there are
+    /// none.
+    pub fn cancel(&mut self) -> bool {
+        self.round = CANCELED;
+        !self.sources.is_empty()
     }
 
     #[must_use]

@@ -16,7 +16,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 use ringhold_wire::resp::command::command;
 
-use super::cut::{Cursor, CutRequest, Source, Status};
+use super::cut::{CANCELED, Cursor, CutRequest, Source, Status};
 use super::export::{Export, encode_piece};
 use crate::cuts::{OpenKey, Progress};
 use crate::state::NodeState;
@@ -74,6 +74,15 @@ pub(crate) fn read(
     let (share, me) = (node.cuts.get(cursor.id)?, member_of(node));
     let source = *cursor.sources.iter().find(|it| (it.member, it.number) == (me, share.number))?;
     let progress = &mut *share.progress.lock().unwrap_or_else(PoisonError::into_inner);
+    let release = || {
+        shards
+            .write_each()
+            .for_each(|mut it| drop(it.store_mut().take_capture(share.number.into())));
+    };
+    if cursor.round == CANCELED {
+        share.account.upgrade()?.close();
+        release();
+    }
     if cursor.round == progress.round_count + 1 {
         let (account, len) = (share.account.upgrade()?, cursor.round_len.min(ROUND_LEN_MAX));
         let left_len = usize::try_from(len).ok()? / cursor.sources.len() + 1;
@@ -85,9 +94,7 @@ pub(crate) fn read(
         };
         account.note_read(awaited_until(cursor.patience_ms, now));
         if !status.has_more {
-            shards
-                .write_each()
-                .for_each(|mut it| drop(it.store_mut().take_capture(source.number.into())));
+            release();
         }
         let pages = round.pages;
         (progress.round_count, progress.reply) = (cursor.round, Vec::new());

@@ -18,7 +18,7 @@ pub(crate) mod invalidations;
 pub(crate) mod keys;
 mod layouts;
 pub(crate) mod load;
-mod manifest;
+pub(crate) mod manifest;
 mod memory;
 pub(crate) mod metrics;
 mod monitoring;

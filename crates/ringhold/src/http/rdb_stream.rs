@@ -30,18 +30,29 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 pub(super) async fn serve(connection: HandedOver, request: &RdbRequest, state: &State) {
-    if let Err(error) = send(connection, request, state).await {
+    // Each file takes memory for its largest value.
+    let _turn = state.rdb_turns[usize::from(request.is_privileged)].lock().await;
+    let mut cursor = Cursor::default();
+    if let Err(error) = send(connection, request, &mut cursor, state).await {
         tracing::warn!("could not send an RDB file: {error}");
+    }
+    if cursor.cancel() {
+        drop(state.step_cut(&mut cursor, &[]).await);
     }
 }
 
-async fn send(connection: HandedOver, request: &RdbRequest, state: &State) -> Result<(), Failure> {
-    let (mut client, mut cursor) =
-        (connection.open().await?, Cursor::new(random_u128()?, PATIENCE_MS));
+async fn send(
+    connection: HandedOver,
+    request: &RdbRequest,
+    cursor: &mut Cursor,
+    state: &State,
+) -> Result<(), Failure> {
+    let mut client = connection.open().await?;
+    *cursor = Cursor::new(random_u128()?, if request.is_privileged { PATIENCE_MS } else { 0 });
     let mark = random_bytes::<{ MARK_LEN / 2 }>()?.map(|byte| format!("{byte:02x}")).concat();
     let mut out = format!("$EOF:{mark}\r\n").into_bytes();
-    let begun = step(&mut cursor, request, state).await;
-    let mut writer = match begun.and_then(|_| start_file(&cursor, request, state, &mut out)) {
+    let begun = step(cursor, request, state).await;
+    let mut writer = match begun.and_then(|_| start_file(cursor, request, state, &mut out)) {
         Ok(writer) => writer,
         Err(why) => {
             flush(&mut client, &mut format!("-ERR {why}\r\n").into_bytes()).await?;
@@ -50,7 +61,7 @@ async fn send(connection: HandedOver, request: &RdbRequest, state: &State) -> Re
     };
     let mut converter = Converter::default();
     while !cursor.is_done() {
-        let round = step(&mut cursor, request, state).await?;
+        let round = step(cursor, request, state).await?;
         for entry in converter.convert(&round, &state.shared.node.hash_seed)? {
             append(&entry, request, &mut writer, &mut out)?;
         }

@@ -51,6 +51,8 @@ pub(super) struct State {
     /// When this node last told all nodes that a restore is in progress.
     pub(super) refilled_at: Mutex<Option<Instant>>,
     pub(super) backup_pacer: Mutex<Pacer>,
+    /// Held while an RDB file is sent: one for ordinary users, and one for privileged ones.
+    pub(super) rdb_turns: [tokio::sync::Mutex<()>; 2],
 }
 
 pub(super) type Reply = Response<ResponseBody>;
@@ -104,7 +106,7 @@ impl State {
         // Seed with the run id, so that poll ids differ between processes.
         let invalidation_polls =
             InvalidationPolls::new(HashSeed::new(0).hash(shared.node.run_id.as_bytes()));
-        let (readiness, audited_backup, refilled_at, backup_pacer) = Default::default();
+        let (readiness, audited_backup, refilled_at, backup_pacer, rdb_turns) = Default::default();
         Self {
             shared,
             local,
@@ -116,6 +118,7 @@ impl State {
             audited_backup,
             refilled_at,
             backup_pacer,
+            rdb_turns,
         }
     }
 

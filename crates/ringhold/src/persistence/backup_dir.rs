@@ -188,6 +188,15 @@ impl BackupDir {
         opened.inspect_err(fail).ok()
     }
 
+    /// Makes a snapshot the newest backup too, if that takes no space.
+    pub(super) fn link(&self, snapshot: &Path, time_ms: u64) {
+        let time_ms = time_ms.max(self.backups().last().map_or(0, |it| it.0.saturating_add(1)));
+        let linked = fs::hard_link(snapshot, self.path.join(format!("ringhold-{time_ms}.backup")));
+        if let Err(error) = linked.and_then(|()| File::open(&self.path)?.sync_all()) {
+            info!("the snapshot counts as no backup ({error}), so the next start writes one");
+        }
+    }
+
     fn backups(&self) -> Vec<(u64, PathBuf)> {
         self.files(str::is_empty)
     }
@@ -299,6 +308,11 @@ fn remove(files: impl IntoIterator<Item = PathBuf>) {
 
 fn manifest_of(path: &Path) -> Option<Manifest> {
     let mut reader = FileReader::new(BufReader::new(File::open(path).ok()?)).ok()?;
-    let Block::Manifest(json) = reader.next_block().ok()?? else { return None };
-    serde_json::from_slice(json).ok()
+    loop {
+        match reader.next_block().ok()?? {
+            Block::Manifest(json) => return serde_json::from_slice(json).ok(),
+            Block::Origin(_) | Block::Record(_) => {}
+            Block::Namespace(_) | Block::Page(_) | Block::Transition(_) => return None,
+        }
+    }
 }

@@ -23,18 +23,7 @@ impl Format {
     /// has the global variable `server`.
     #[must_use]
     pub fn loads_library(self, code: &[u8]) -> bool {
-        let is_name = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
-        let uses_server = |text: &[u8]| match text {
-            [before, b's', b'e', b'r', b'v', b'e', b'r', next, first] => {
-                !is_name(before)
-                    && !b".:'\"".contains(before)
-                    && (*next == b'[' || *next == b'.' && is_name(first))
-            }
-            _ => false,
-        };
-        self == Self::Valkey9
-            || !code.windows(9).any(uses_server)
-            || memchr::memmem::find(code, b"local server").is_some()
+        self == Self::Valkey9 || !super::lua::reads_global(code, b"server")
     }
 
     fn header(self) -> &'static [u8; HEADER_LEN] {

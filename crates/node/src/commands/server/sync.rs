@@ -5,7 +5,9 @@ use ringhold_request::error::Failure;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
 use ringhold_wire::rdb::writer::Format;
+use ringhold_wire::resp::table::CommandId;
 
+use crate::auth::{Permission, Target};
 use crate::commands::{Call, CommandResult, parse_database, settings};
 use crate::session::resp::RdbRequest;
 
@@ -29,7 +31,12 @@ pub(crate) fn replconf(call: &mut Call<'_, '_>) -> CommandResult {
 pub(crate) fn sync(call: &mut Call<'_, '_>) -> CommandResult {
     let databases = (0..DATABASES).map(|it| (NamespaceId(it), it)).collect();
     accept(
-        RdbRequest { databases, format: settings::rdb_format(call.node).1, is_final: true },
+        RdbRequest {
+            databases,
+            format: settings::rdb_format(call.node).1,
+            is_final: true,
+            is_privileged: true,
+        },
         call,
     )
 }
@@ -39,7 +46,13 @@ pub(crate) fn dumpdb(call: &mut Call<'_, '_>) -> CommandResult {
     let named = call.args.from(1).values().map(|it| parse_database(it).map(|id| (id, id.0)));
     let selected = (call.args.len() == 1).then_some(Ok((call.session.namespace, 0)));
     let databases = named.chain(selected).collect::<Result<_, _>>()?;
-    accept(RdbRequest { databases, format: Some(Format::Valkey9), is_final: false }, call)
+    let permission = Permission::of(CommandId::Sync, b"");
+    let is_privileged =
+        call.session.login.user().is_none_or(|it| it.check(permission, Target::Nothing).is_ok());
+    accept(
+        RdbRequest { databases, format: Some(Format::Valkey9), is_final: false, is_privileged },
+        call,
+    )
 }
 
 /// Leaves `request` in the session, which ends without a reply of its own.

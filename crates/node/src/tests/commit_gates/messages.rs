@@ -103,16 +103,12 @@ fn subscriber_is_disconnected_if_a_message_is_late_or_was_too_long_to_replicate(
 
 #[test]
 fn late_publish_disconnects_only_if_a_script_may_have_overtaken_it() {
-    for (is_overtaken, expected) in [(false, Some(2)), (true, None)] {
-        let mut scene = Scene::new(1);
-        if !is_overtaken {
-            scene.exchange(Duration::ZERO);
-        }
+    for (sent_at, expected) in [(now(), Some(2)), (later(Duration::ZERO), None)] {
+        let scene = Scene::new(1);
+        (0..2).for_each(|_| scene.exchange(Duration::ZERO));
         let (channel, payload) = (b"c"[..].into(), b"m"[..].into());
         let message = Message { kind: MessageKind::Plain, channel, payload };
-        scene.fixture.world.node.broker.publish(message, &mut Awaited::new(), now());
-        // The successor sends the script's message again, a second later.
-        scene.fail_over();
+        scene.fixture.world.node.broker.publish(message, &mut Awaited::new(), sent_at);
         scene.exchange(Duration::from_secs(5));
         assert_eq!(scene.received(), expected);
     }

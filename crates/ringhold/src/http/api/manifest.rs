@@ -10,7 +10,9 @@ use ringhold_cluster::map::health::SlotCounts;
 use ringhold_cluster::map::libraries::LIBRARIES_LEN_MAX;
 use ringhold_cluster::map::users::{RULES_LEN_MAX, USERS_MAX, UserChange};
 use ringhold_node::auth::{Permission, Target, check_stored};
+use ringhold_node::state::NodeState;
 use ringhold_types::id::NamespaceId;
+use ringhold_types::time::Now;
 use ringhold_wire::resp::table::CommandId;
 use serde_json::{Value, json};
 
@@ -80,28 +82,11 @@ impl State {
         });
         let nodes = map.data_node_count() as u64;
         Ok(Manifest {
-            cluster: format!("{:032x}", map.cluster.0),
-            time_ms: node.clock.wall(self.now()).unix().0,
-            nodes,
             capacity_bytes: limits.fold(0, u64::saturating_add)
                 / nodes.min(map.settings.replicas.into()).max(1),
-            value_bytes_max: node.geometry.value_len_max as u64,
-            atomic: map.node_below(4).is_none(),
-            resets: SlotCounts::of(map).resets,
-            slot_resets: Some(SlotResets::of(map.slots().map(|it| (it, map.slot(it).generation)))),
-            is_extra: false,
             evictions: summaries.into_values().map(|it| (it.run_id, it.evicted)).collect(),
             unreported,
-            namespaces: node.namespaces.all().iter().map(namespaces::settings_json).collect(),
-            settings: Some(settings_json(map)),
-            libraries: Some(Manifest::encode_libraries(map.libraries())),
-            users: Some(
-                map.users
-                    .rules
-                    .iter()
-                    .map(|(name, it)| (name.to_string(), it.to_string()))
-                    .collect(),
-            ),
+            ..local_manifest(node, map, self.now())
         })
     }
 
@@ -183,5 +168,25 @@ impl State {
 
     pub(crate) fn bad_manifest(&self, why: &dyn std::fmt::Display) -> Reply {
         self.problem(400, "bad-body", &format!("cannot apply the manifest: {why}"))
+    }
+}
+
+/// Returns the manifest as far as one node knows it. That is all of it for a lone node.
+pub(crate) fn local_manifest(node: &NodeState, map: &Map, now: Now) -> Manifest {
+    let users = map.users.rules.iter().map(|(name, it)| (name.to_string(), it.to_string()));
+    Manifest {
+        cluster: format!("{:032x}", map.cluster.0),
+        time_ms: node.clock.wall(now).unix().0,
+        nodes: map.data_node_count() as u64,
+        capacity_bytes: node.budget.limit(),
+        value_bytes_max: node.geometry.value_len_max as u64,
+        atomic: map.node_below(4).is_none(),
+        resets: SlotCounts::of(map).resets,
+        slot_resets: Some(SlotResets::of(map.slots().map(|it| (it, map.slot(it).generation)))),
+        namespaces: node.namespaces.all().iter().map(namespaces::settings_json).collect(),
+        settings: Some(settings_json(map)),
+        libraries: Some(Manifest::encode_libraries(map.libraries())),
+        users: Some(users.collect()),
+        ..Manifest::default()
     }
 }
