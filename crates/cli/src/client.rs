@@ -310,6 +310,10 @@ impl Client {
         loop {
             let error = match self.exchange(method, path, &[], body) {
                 Ok(response) if response.status < 400 => return Ok(response),
+                // A retry would land just after the cut-over, when clients begin to write.
+                Ok(response) if response.problem()["code"] == "importing" => {
+                    bail!(response.error_text())
+                }
                 Ok(response) if matches!(response.status, 429 | 502..=504) => {
                     anyhow!(response.error_text())
                 }

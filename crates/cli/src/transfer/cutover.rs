@@ -48,6 +48,7 @@ pub(crate) fn run(args: &CutoverArgs) -> anyhow::Result<Exit> {
             if args.force {
                 // Every node must refuse the import's writes before any accepts a client's.
                 imports.step("STOP", record.id)?;
+                imports.show_failure()?;
                 imports.step("END", record.id)?;
             } else {
                 imports.step("CUTOVER", record.id)?;
@@ -133,6 +134,11 @@ impl Imports {
             bail!("Ringhold refused IMPORT {name}: {text}");
         }
         Ok(())
+    }
+
+    /// Gives a waiting `ringhold cutover` the time to see a stopped record before that is removed.
+    pub(super) fn show_failure(&self) -> anyhow::Result<()> {
+        self.pacer.wait_until(now() + 10 * POLL_PERIOD)
     }
 
     /// Like [`Self::step`], but does not wait for a failover. Returns whether it has succeeded.

@@ -50,7 +50,11 @@ impl Servers {
             Ok((_, info)) => (if file.is_some() { other } else { seed.clone() }, info),
             Err(error) if format!("{error:#}").contains("refused AUTH") => {
                 let (_, info) =
-                    other.connect().ok().filter(|it| is_sentinel(&it.1)).ok_or(error)?;
+                    other.connect().ok().filter(|it| is_sentinel(&it.1)).ok_or_else(|| {
+                        error.context(
+                            "cannot log in (a sentinel takes --source-sentinel-password-file)",
+                        )
+                    })?;
                 (other, info)
             }
             Err(error) => return Err(error),

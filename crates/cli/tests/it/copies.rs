@@ -227,3 +227,16 @@ fn crash_right_after_a_warm_restart_returns_to_the_state_of_the_stop() {
         assert_eq!(node.command("KEYS *"), json!(["added"]));
     }
 }
+
+#[test]
+fn restore_does_not_wait_for_a_cut_over() {
+    let (node, folder) = (Server::start("a", &[]), Folder::default());
+    node.command("SET k v");
+    assert_eq!(ringhold(&node, &["backup", &folder.arg("backup")]).0, Some(0));
+    assert_eq!(node.command("IMPORT BEGIN 1 old:6379 0"), "+OK");
+    let (code, text) = ringhold(&node, &["restore", "--overwrite", &folder.arg("backup")]);
+    assert!(
+        code == Some(1) && text.contains("cutover") && !text.contains("kept failing"),
+        "{text}"
+    );
+}

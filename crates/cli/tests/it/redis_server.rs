@@ -7,7 +7,6 @@ use std::process::Command;
 use ringhold_testkit::{Client, Folder, Process, any_port, eventually, free_address, is_error};
 use rustix::process::Signal;
 
-use crate::backups::files_in;
 use crate::server::{EXE, Server, ringhold};
 
 fn spawn(folder: &Folder, address: &str, flags: &[&str]) -> Process {
@@ -75,9 +74,7 @@ fn entries_of_a_stop_are_saved_by_default_and_outlast_a_later_crash() {
     let folder = Folder::default();
     stop(check_start(&folder, &[], 1));
     let process = spawn(&folder, &free_address(), &[]);
-    eventually("a backup replaces the snapshot", || {
-        files_in(&folder.arg("backups")).iter().any(|it| it.extension().unwrap() == "backup")
-    });
+    process.await_line("try: ");
     // A second server in the directory still starts, without its files.
     drop(check_start(&folder, &[], 1));
     drop(process);

@@ -116,7 +116,7 @@ impl AccessError {
             ),
             Self::Importing => (
                 503,
-                "not-served",
+                "importing",
                 "the namespace is being imported, and is read only until `ringhold cutover`",
             ),
             Self::Forbidden => {

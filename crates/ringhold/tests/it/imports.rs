@@ -83,6 +83,7 @@ fn import_needs_valid_arguments_and_access_to_its_databases() {
     let (node, [ref mut admin, ref mut client]) = start();
     check(admin, "IMPORT BEGIN x a 0; IMPORT BEGIN 1 a 16; IMPORT BEGIN 1 a; IMPORT END -1", "ERR");
     check(admin, "IMPORT BEGIN 7 a 0; ACL SETUSER u on nopass ~* +@write bind=db3", "OK");
+    check(admin, "IMPORT BEGIN 9 b 0 1", "ERR");
     check(client, "AUTH u x; IMPORT BEGIN 8 a 0", "OK");
     check(client, "IMPORT END 7; IMPORT ATTACH 7; IMPORT BEGIN 7 a 0", "NOPERM");
     check(admin, "INFO imports", "import_8:state=following,databases=3,");

@@ -116,7 +116,7 @@ fn permission_of(route: &Route) -> Option<&'static str> {
         ("get", "/hotkeys" | "/cluster/balancer/why") => "hotkeys|get",
         ("get", "/slowlog") => "slowlog|get",
         ("delete", "/slowlog") => "slowlog|reset",
-        ("get", "/backup") => "manage|backup",
+        ("get", "/backup" | "/cluster/backup") => "manage|backup",
         ("post", "/backup") => "manage|restore",
         ("get", "/cluster/settings") => "config|get",
         ("get", "/memory") => "memory|usage",

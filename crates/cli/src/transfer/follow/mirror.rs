@@ -81,8 +81,9 @@ impl<'a> Mirror<'a> {
         let count = self.foreign.len();
         ensure!(
             count == 0 || self.protection.leftovers != Leftovers::Doubtful,
-            "the source lacks {count} keys that an unfinished import may have left in Ringhold: \
-             run `ringhold cutover --force`, delete the obsolete keys, and then import again"
+            "the source lacks {count} keys that an unfinished import may have left in Ringhold, \
+             unless they are older: list them with `import --verify`, run `ringhold cutover \
+             --force`, delete those that are obsolete, and then import again"
         );
         Ok(())
     }

@@ -8,7 +8,7 @@ use anyhow::{bail, ensure};
 
 use crate::print_stderr;
 use crate::transfer::connection::{Reply, field};
-use crate::transfer::cutover::{Imports, Record};
+use crate::transfer::cutover::Imports;
 use crate::transfer::dialer::Server;
 use crate::transfer::flags::CopyArgs;
 use crate::transfer::key_sets::hash_of;
@@ -52,12 +52,13 @@ impl Protection {
         let lineage = run_ids.map(|ids| hash_of((ids, &pairs)) & LINEAGE_BITS);
         let databases = Vec::from_iter(pairs.iter().map(|it| it.1));
         let earlier = imports.list(&databases)?;
-        let leftovers = match &earlier[..] {
-            [only] if Some(only.id & LINEAGE_BITS) == lineage && only.source == source => {
-                Leftovers::Disposable
+        let (source, leftovers) = match &earlier[..] {
+            // The same processes may have been reached under another address.
+            [only] if Some(only.id & LINEAGE_BITS) == lineage => {
+                (only.source.clone(), Leftovers::Disposable)
             }
-            _ if earlier.iter().any(|it| it.source == source) => Leftovers::Doubtful,
-            _ => Leftovers::None,
+            _ if earlier.iter().any(|it| it.source == source) => (source, Leftovers::Doubtful),
+            _ => (source, Leftovers::None),
         };
         Ok(Self { imports, id: None, source, databases, lineage, leftovers, has_written: false })
     }
@@ -117,21 +118,19 @@ impl Protection {
     pub(in crate::transfer) fn release(mut self) -> anyhow::Result<()> {
         let Some(id) = self.id else { return Ok(()) };
         self.is_asked_to_end()?;
-        self.imports.step("END", id)?;
-        for Record { source, .. } in self.imports.list(&self.databases)? {
-            print_stderr(&format!(
-                "warning: the import from {source} still keeps databases read-only: see \
-                 `ringhold cutover --help`"
-            ));
-        }
-        Ok(())
+        self.imports.step("END", id)
     }
 
     /// Ends a failed import. The databases stay read-only if they have an incomplete copy.
     pub(in crate::transfer) fn abandon(mut self) {
         let Some(id) = self.id else { return };
-        let is_untouched = !self.has_written && self.leftovers == Leftovers::None;
-        let is_done = self.imports.try_step(if is_untouched { "END" } else { "STOP" }, id);
+        // To a `ringhold cutover` that waits, a missing record means success.
+        let may_remove = !self.has_written
+            && self.leftovers == Leftovers::None
+            && self.is_asked_to_end().is_ok_and(|it| !it);
+        let is_done = self.imports.try_step("STOP", id)
+            && (!may_remove
+                || self.imports.show_failure().is_ok() && self.imports.try_step("END", id));
         let is_gone =
             is_done && self.imports.list(&[]).is_ok_and(|all| all.iter().all(|it| it.id != id));
         if !is_gone {

@@ -53,6 +53,16 @@ pub(super) fn plan(args: Args<'_>, user: Option<&User>, map: &Map) -> Result<Imp
     let id = id_of(args)?;
     let after = map.imports().after(id, step);
     check_access(after.by_id.get(&id).or_else(|| map.imports().by_id.get(&id)), args, user)?;
+    // An import that starts over deletes the keys that it did not find at first.
+    let own = after.by_id.get(&id).map_or(&[][..], |it| &it.namespaces);
+    let overlaps = |other: &Import| other.namespaces.iter().any(|it| own.contains(it));
+    if let Some((_, other)) = after.by_id.iter().find(|it| *it.0 != id && overlaps(it.1)) {
+        return Err(Failure::owned(format!(
+            "ERR the import from {} has one of these databases: end it with `ringhold cutover`, or \
+             choose others with --db",
+            other.source
+        )));
+    }
     if after.by_id.len() > IMPORTS_MAX {
         return Err(Failure::owned(format!(
             "ERR the cluster has {IMPORTS_MAX} imports: end some with `ringhold cutover`"
