@@ -13,7 +13,16 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from resync import HTTP_PORT, PEER_PORT, RESP_PORT, VALUE_LEN, Process, is_replicated, start, wait_for
+from resync import (
+    HTTP_PORT,
+    PEER_PORT,
+    RESP_PORT,
+    VALUE_LEN,
+    Process,
+    is_replicated,
+    start,
+    wait_for,
+)
 
 CONTROL_SECONDS = 5
 

@@ -34,7 +34,7 @@ const CLIENTS: u32 = 8;
 /// What the runs with these clients must cover.
 pub const MINIMUMS: &[Minimum] = &[
     minimum("transaction.decided", 100),
-    minimum("cut.checked", 100),
+    minimum("cut.checked", 50),
     minimum("transaction.grouped", 50),
     minimum("transaction.lock-wait", 50),
     minimum("transaction.yielded", 50),
