@@ -74,7 +74,7 @@ fn entries_of_a_stop_are_saved_by_default_and_outlast_a_later_crash() {
     let folder = Folder::default();
     stop(check_start(&folder, &[], 1));
     let process = spawn(&folder, &free_address(), &[]);
-    process.await_line("try: ");
+    process.await_line("resumed 16384 slots");
     // A second server in the directory still starts, without its files.
     drop(check_start(&folder, &[], 1));
     drop(process);

@@ -305,7 +305,11 @@ impl ShardState {
 
     /// Replaces the quota that the intent of attempt `id` in `slot` holds until it changes or ends.
     pub fn hold_quota(&mut self, slot: Slot, id: AttemptId, growths: &[(NamespaceId, u64)]) {
-        let reserve = |&(namespace, len): &_| self.store.reserve_quota(namespace, len);
+        // A namespace that can evict everything gets back within its quota by itself.
+        let reserve = |&(namespace, len): &_| {
+            let is_needed = self.store.eviction(namespace) != entry::Eviction::All;
+            is_needed.then(|| self.store.reserve_quota(namespace, len))?
+        };
         if let Some(intent) = self.log.intents.by_slot.get_mut(&slot).and_then(|it| it.get_mut(&id))
         {
             intent.reservations = growths.iter().filter_map(reserve).collect();

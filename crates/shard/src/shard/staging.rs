@@ -223,7 +223,8 @@ impl ShardState {
         let len = match self.log.staging.0.get(&name).filter(is_same) {
             Some(staged) if part.number <= staged.last.number => return Ok(true),
             Some(staged) => staged.charged_len,
-            None if part.number == 0 => 0,
+            // A packed collection is never split.
+            None if part.number == 0 && !matches!(contents, Contents::Bytes(1.., _)) => 0,
             None => return Ok(false),
         };
         let (kind, bytes, growth) = match contents {

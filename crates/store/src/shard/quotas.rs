@@ -80,12 +80,10 @@ impl NamespaceStore {
 
 impl Shard {
     /// Reserves `bytes` of the quota of `ns`, if it has one, for a write that will
-    /// [overdraw](Shard::set_overdraft). A namespace that can evict everything reserves nothing,
-    /// because it gets back within its quota by itself.
+    /// [overdraw](Shard::set_overdraft).
     #[must_use]
     pub fn reserve_quota(&self, ns: NamespaceId, bytes: u64) -> Option<Reservation> {
-        let store = self.store(ns).filter(|it| it.eviction != Eviction::All)?;
-        Some(store.quota.as_ref()?.reserve(bytes))
+        Some(self.store(ns)?.quota.as_ref()?.reserve(bytes))
     }
 
     /// Returns the cause of the last [`UpdateError::NeedRoom`] if it was a quota. The caller then

@@ -1,8 +1,10 @@
 //! Reading a cut of a standalone node, and sending a collection in parts.
 
+use ringhold_store::entry::Eviction;
 use ringhold_types::time::Duration;
+use ringhold_wire::rdb::encode::Payload;
 use ringhold_wire::rdb::split::split;
-use ringhold_wire::rdb::{Encoded, RdbError};
+use ringhold_wire::rdb::{Element, Encoded, Kind, RdbError};
 
 use super::*;
 use crate::commands::keys::dump_pages::Converter;
@@ -138,4 +140,17 @@ fn collection_in_parts_appears_with_the_last() {
     let reads = "HGETALL {t}h; HPEXPIRETIME {t}h FIELDS 1 f; SMEMBERS {t}set; LRANGE {t}l 0 -1; \
         ZRANGE {t}z 0 -1 WITHSCORES; XRANGE {t}x - +; XLEN {t}x; XINFO GROUPS {t}x; XPENDING {t}x g";
     assert!(new.replies(reads) == old.replies(reads));
+}
+
+#[test]
+fn unfinished_values_count_toward_their_quota() {
+    let (mut world, mut payload) = (World::resp(), Payload::new(Kind::List, 1));
+    for mut shard in world.shards.write_each() {
+        shard.configure(NAMESPACE, Some(1 << 20), Eviction::All, world.now).unwrap();
+    }
+    payload.element(Element { name: &[0; 20_000], value: &[], score: 0.0, deadline_ms: None });
+    let payload = payload.finish();
+    let staged =
+        (0..200).filter(|key| world.restore_part(&[*key], &payload, "PART 1 0") == "+OK\r\n");
+    assert!((10..100).contains(&staged.count()));
 }
