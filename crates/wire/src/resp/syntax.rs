@@ -296,4 +296,14 @@ mod tests {
             assert!(is_exact || !command.subcommands.is_empty(), "{} takes {least}", command.name);
         }
     }
+
+    /// `redis-cli` 7.0 crashes at its start if `COMMAND DOCS` has a group without parts.
+    #[test]
+    fn no_command_has_an_empty_group() {
+        let subcommands = table::COMMANDS.iter().flat_map(|command| command.subcommands);
+        for command in table::COMMANDS.iter().chain(subcommands) {
+            let text = String::from_iter(parse(command.syntax).iter().map(render));
+            assert!(!text.contains("()"), "{}: {text}", command.name);
+        }
+    }
 }

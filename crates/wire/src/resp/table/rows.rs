@@ -582,7 +582,8 @@ macro_rules! command_rows { ($consumer:ident) => { $crate::with_messaging_rows! 
     DumpDb => sync::dumpdb {
         name: "dumpdb", arity: -1, group: Group::Generic, since: "8.2.0",
         flags: R.and(Flags::NOSCRIPT), traits: Traits::NOT_QUEUED,
-        complexity: "O(N) where N is the size of the databases", syntax: "[database ...]",
+        complexity: "O(N) where N is the size of the databases",
+        syntax: "[database [database ...]]",
         summary: "Sends one state of some databases as an RDB file, for ringhold export.",
     }
     Monitor => traces::monitor {

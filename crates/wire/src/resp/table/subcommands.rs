@@ -230,7 +230,7 @@ pub(super) const IMPORT: &[Command] = subcommands! {
     }
     {
         name: "import|begin", arity: -5, since: "9.0.0", flags: IMPORTING,
-        syntax: "id source database [database ...]",
+        syntax: "id server database [database ...]",
         summary: "Makes databases read-only for clients.",
     }
     {
