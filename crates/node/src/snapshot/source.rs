@@ -126,7 +126,7 @@ impl Reading<'_> {
                 if self.left_len > 0 {
                     self.progress.shard_idxs[stage as usize] = idx;
                 }
-                // Each step locks the shard anew, so that clients get their turn.
+                // The shard is unlocked between steps, so that client requests can run.
                 while self.step(&mut shards.write(idx), stage)? {
                     if self.left_len == 0 {
                         has_more = true;
