@@ -69,6 +69,12 @@ impl ClusterId {
     pub fn new(now: Now, random: u128) -> Self {
         Self(0xFFFF << 112 | u128::from(now.unix_micros / 1000) << 64 | random >> 64)
     }
+
+    /// Returns the Unix time in the id, or 0 if it has none.
+    #[must_use]
+    pub fn created_ms(self) -> u64 {
+        u64::try_from(self.0 >> 64).ok().and_then(|it| it.checked_sub(0xFFFF << 48)).unwrap_or(0)
+    }
 }
 
 /// A member that is syncing a slot's data.

@@ -316,7 +316,9 @@ macro_rules! define_run {
         fn run(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
             match id {
                 $(CommandId::$id => $module::$handler(call),)*
-            }
+            }?;
+            call.note_removal(id);
+            Ok(())
         }
     };
 }

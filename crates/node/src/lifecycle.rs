@@ -284,7 +284,7 @@ impl Lifecycle {
             set_view(view, ctx)?;
             self.compare_preset(view, ctx.out);
         }
-        ctx.node.loading.follow(view);
+        ctx.node.loading.follow(view, ctx.now);
         ctx.node.latest_view.set(Arc::clone(view));
         self.apply_memory_limit(&view.map, ctx);
         if let Some(limit) = view.map.assigned_memory(view.me.node).filter(|_| self.view.is_none())

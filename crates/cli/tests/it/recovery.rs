@@ -141,6 +141,38 @@ fn first_node_that_accepted_writes_alone_returns_to_its_cluster() {
 }
 
 #[test]
+fn merge_repeats_flushes_and_removals_before_the_node_serves_again() {
+    let mut nodes = three_nodes();
+    let run = |node: &Server, lines: &str| {
+        let mut client = ringhold_testkit::Client::connect(&node.resp);
+        Value::from_iter(lines.split("; ").map(|line| client.request(line)))
+    };
+    run(&nodes[0], "SADD set a b; ZADD zset 1 a 2 b 3 c; RPUSH list a b; HSET hash a 1 b 2");
+    run(&nodes[0], "SADD stored a; MSET page:1 old other old");
+    run(&nodes[0], "SELECT 1; RPUSH flushed a; SELECT 2; SET unrecorded old; RPUSH jobs a");
+    let id = await_one_cluster(&nodes);
+    nodes[1..].iter().for_each(|node| node.freeze());
+    nodes[0].restart();
+    run(&nodes[0], "SREM set a; ZREMRANGEBYSCORE zset 0 1; ZADD zset 9 b; LREM list 0 a");
+    run(&nodes[0], "HDEL hash a; SADD new x; SUNIONSTORE stored new");
+    run(&nodes[0], "SELECT 1; MULTI; FLUSHDB; EXEC");
+    nodes[0].request_until("DELETE /v1/keys?prefix=page:", "", |status, _| status == 200);
+    let filler = format!("DEL {{unrecorded}}{}; ", "x".repeat(1000)).repeat(2000);
+    run(&nodes[0], &format!("SELECT 2; {filler}DEL unrecorded"));
+    nodes[1..].iter().for_each(|node| node.signal(Signal::CONT));
+    assert_eq!(await_one_cluster(&nodes), id);
+    nodes[0].await_value("other", "old");
+    assert_eq!(
+        run(&nodes[0], "SMEMBERS set; ZRANGE zset 0 -1; LRANGE list 0 -1; HKEYS hash"),
+        serde_json::json!([["b"], ["c"], ["b"], ["b"]])
+    );
+    assert_eq!(
+        run(&nodes[0], "EXISTS stored page:1; SELECT 1; DBSIZE; SELECT 2; KEYS *"),
+        serde_json::json!([0, "+OK", 0, "+OK", ["jobs"]])
+    );
+}
+
+#[test]
 fn nodes_with_data_directories_return_at_new_addresses() {
     let data = Folder::default();
     let nodes = spawn_three(Some(&data));

@@ -4,6 +4,7 @@
 use ringhold_request::error::Failure;
 use ringhold_shard::access::Access;
 use ringhold_store::hash::KeyHash;
+use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::{CommandId, Flags};
 
@@ -79,11 +80,24 @@ impl<'c> Call<'_, 'c> {
         })
     }
 
+    /// Records that `namespaces` have been flushed, once an open transaction commits.
+    pub(super) fn note_flush(&mut self, namespaces: impl IntoIterator<Item = u16>) {
+        if let Some(transaction) = &mut self.access.transaction {
+            return transaction.flushed.extend(namespaces);
+        }
+        for id in namespaces.into_iter().map(NamespaceId) {
+            self.node.note_flush(id, self.node.namespaces.name_of(id), self.now);
+        }
+    }
+
     fn commit(&mut self) {
-        self.access.commit(self.now, &mut |message| {
+        let flushed = self.access.commit(self.now, &mut |message| {
             let awaited = &mut self.session.messaging().awaited;
             self.node.broker.publish(message, awaited, self.now);
         });
+        if !flushed.is_empty() {
+            self.note_flush(flushed);
+        }
     }
 
     pub(super) fn roll_back(&mut self) {

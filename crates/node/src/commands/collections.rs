@@ -12,6 +12,7 @@ pub(super) mod geo;
 pub(super) mod hashes;
 pub(super) mod lists;
 pub(crate) mod long_read;
+mod removals;
 pub(super) mod sets;
 pub(super) mod sorted_ranges;
 pub(super) mod sorted_sets;
@@ -311,6 +312,7 @@ impl Editor<'_> {
             let put = new.as_mut().map(|new| source.decision(new.put(deadlines)));
             shard.update(self.key, self.now, |_| put.unwrap_or(Decision::Delete))
         })?;
+        self.shard.note_deletion(self.key, self.now);
         Ok(())
     }
 }

@@ -1,9 +1,14 @@
 //! Reports the changes that need a backup ahead of the [schedule](super::schedule), because an
-//! automatic restore would undo them.
+//! automatic restore would undo them. So would a merge of two clusters, which repeats the flushes.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use ringhold_types::entry::Version;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::time::Now;
 use ringhold_wire::resp::table::find;
 
 use crate::state::NodeState;
@@ -14,9 +19,15 @@ pub struct Unsaved {
     is_due: AtomicBool,
     /// Whether a start after a crash may load any entry.
     has_saved_entries: AtomicBool,
+    /// The last flush of each namespace, with the name that it had.
+    flushes: Mutex<BTreeMap<NamespaceId, (String, Version)>>,
 }
 
 impl Unsaved {
+    fn flushes(&self) -> MutexGuard<'_, BTreeMap<NamespaceId, (String, Version)>> {
+        self.flushes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Records that the node has loaded entries that no backup has.
     pub fn note_load(&self) {
         self.set_saved_entries(true);
@@ -42,7 +53,22 @@ impl NodeState {
     }
 
     /// Records that a namespace has been cleared or deleted.
-    pub fn note_flush(&self) {
+    pub fn note_flush(&self, id: NamespaceId, name: String, now: Now) {
+        // An automatic restore clears the namespaces too.
+        if !self.loading.is_blocking() {
+            self.process.unsaved.flushes().insert(id, (name, Version(now.unix_micros)));
+        }
+        self.save_soon();
+    }
+
+    /// Returns the version that a write would have had at the last flush of namespace `name`.
+    #[must_use]
+    pub fn last_flush(&self, name: &str) -> Option<Version> {
+        self.process.unsaved.flushes().values().filter(|it| it.0 == name).map(|it| it.1).max()
+    }
+
+    /// Makes a backup due if a restore could bring deleted keys back.
+    pub fn save_soon(&self) {
         self.process.unsaved.is_due.fetch_or(self.must_save_flush(), SeqCst);
     }
 

@@ -312,6 +312,17 @@ impl LocalDispatcher {
         Session::internal(Arc::new(record), namespace)
     }
 
+    /// Runs a RESP command as the node's own, and returns the reply.
+    pub(super) async fn command(
+        self: &Arc<Self>,
+        namespace: NamespaceId,
+        args: &[&[u8]],
+    ) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        command(&mut bytes, args);
+        self.serve(self.own_session(namespace), [&bytes, &[]]).response().await.bytes
+    }
+
     /// Starts the RESP `commands` of `sender`, or of the embedding program. Unlike the node's own
     /// commands, they are subject to `--disable-command` and cannot be internal ones.
     pub(crate) fn serve_commands(
@@ -514,9 +525,7 @@ impl State {
 
     /// Executes a command in a namespace, on all members involved, and returns its RESP2 reply.
     pub(super) async fn command(&self, namespace: NamespaceId, args: &[&[u8]]) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        command(&mut bytes, args);
-        self.local.serve(self.internal_session(namespace), [&bytes, &[]]).response().await.bytes
+        self.local.command(namespace, args).await
     }
 
     /// Like [`Self::command`] for a pipeline. Returns the replies one after another.

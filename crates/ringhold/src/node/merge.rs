@@ -1,15 +1,18 @@
-//! Turns the keys that a dropped cluster has written into misses in the cluster that remains,
-//! which may have older values for them.
+//! Turns what a dropped cluster has written into misses in the cluster that remains, which may have
+//! older values.
 //!
-//! | In the dropped cluster, the key is | The remaining one deletes |
+//! | The dropped cluster has | The remaining one deletes |
 //! |---|---|
 //! | A string | A string |
-//! | A hash | A hash, if it may be evicted |
-//! | Deleted | Any entry |
-//! | Expired or evicted | As for a string and a hash |
+//! | A hash | A hash if it may be evicted, and otherwise the same fields |
+//! | A sorted set | The same members |
+//! | Deleted a key, a prefix or a namespace's keys | The same keys |
+//! | Removed elements by name or score | The same elements |
+//! | Expired or evicted an entry | A string, or a hash that may be evicted |
+//! | Deleted more than it has recorded | All strings and hashes that may be evicted |
 //!
-//! Other collections stay, because one push to the wrong cluster must not cost a whole queue. So
-//! does an entry that is newer than the merge or, if it may not be evicted, than the dropped write.
+//! Other elements stay, because one push to the wrong cluster must not cost a whole queue. So does
+//! an entry that is newer than the merge or, if it may not be evicted, than the dropped write.
 
 use std::io;
 use std::sync::Arc;
@@ -17,33 +20,27 @@ use std::time::Duration;
 
 use ringhold_cluster::codec::Encode;
 use ringhold_node::commands::keys::internal::{ENTRY_BEFORE, HASH_BEFORE, STRING_BEFORE};
-use ringhold_shard::deletions::Reason;
+use ringhold_node::commands::keys::keyspace::ScanPosition;
+use ringhold_shard::deletions::{Deletion, Subject};
 use ringhold_store::collection::Kind;
-use ringhold_store::entry::Eviction;
+use ringhold_store::entry::{EntryRef, Eviction};
 use ringhold_types::entry::Version;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::time::UnixTime;
 use ringhold_wire::resp::command::command;
+use tokio::runtime::Runtime;
 
 use crate::clock::boot_time;
 use crate::http::LocalDispatcher;
 use crate::shared::Shared;
 
-/// Number of keys that are deleted together.
-const BATCH_KEYS: usize = 256;
+/// Number of commands that are sent together.
+const BATCH_COUNT: usize = 256;
 /// Time after which a command is repeated, and how often. Together they cover any failover.
 const ATTEMPT_TIME: Duration = Duration::from_secs(1);
 const ATTEMPTS_MAX: usize = 30;
 
-/// A write in the dropped cluster.
-struct Dropped {
-    key: Box<[u8]>,
-    /// The entries that it supersedes, such as [`STRING_BEFORE`].
-    class: u8,
-    version: Version,
-}
-
-/// Deletes the keys of the stopped instance `old` through the instance that has replaced it.
+/// Deletes what the stopped instance `old` has superseded, through the one that has replaced it.
 ///
 /// # Errors
 ///
@@ -53,75 +50,174 @@ pub(super) fn invalidate(
     new: &Arc<LocalDispatcher>,
     is_canceled: &dyn Fn() -> bool,
 ) -> io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
+    let runtime = &tokio::runtime::Builder::new_current_thread().enable_time().build()?;
     // A version is the time of its write, in microseconds.
     let merged_at = Version(new.shared.node.clock.at(boot_time()).unix_micros);
-    for source in old.node.namespaces.all() {
-        let Some(target) = new.shared.node.namespaces.get(&source.name) else { continue };
-        for idx in 0..old.shards.count() {
-            let mut writes = dropped_writes(old, idx, source.id);
-            match target.eviction() == Eviction::All {
-                true => writes.iter_mut().for_each(|it| it.version = merged_at),
-                false => writes.retain(|it| it.class != HASH_BEFORE),
-            }
-            for batch in writes.chunks(BATCH_KEYS) {
-                let mut attempts = (0..ATTEMPTS_MAX).take_while(|_| !is_canceled());
-                if !attempts.any(|_| runtime.block_on(delete(new, target.id, batch))) {
-                    return Err(io::Error::other("the cluster did not confirm their deletion"));
-                }
-            }
-        }
-    }
-    if old.shards.read_each().any(|it| it.deletions().has_overflowed()) {
-        return Err(io::Error::other("more keys were deleted here than the node has recorded"));
-    }
-    Ok(())
-}
-
-/// Returns the writes to one shard, including those of expired entries that are still stored.
-fn dropped_writes(old: &Shared, idx: usize, namespace: NamespaceId) -> Vec<Dropped> {
-    let shard = old.shards.read(idx);
-    let mut writes = Vec::new();
-    for ((_, key, reason), &version) in
-        shard.deletions().keys.iter().filter(|it| it.0.0 == namespace)
-    {
-        let classes: &[u8] = match reason {
-            Reason::Requested => &[ENTRY_BEFORE],
-            Reason::Reclaimed => &[STRING_BEFORE, HASH_BEFORE],
+    let created_ms = new.shared.status.view().map_or(0, |it| it.map.cluster.created_ms());
+    let mut result = Ok(());
+    for namespace in new.shared.node.namespaces.all() {
+        let mut target = Target {
+            node: new,
+            runtime,
+            is_canceled,
+            namespace: namespace.id,
+            is_evictable: namespace.eviction() == Eviction::All,
+            restored_at: Version(old.node.loading.restored_us()),
+            created_at: Version(created_ms * 1000),
+            merged_at,
+            commands: Vec::new(),
         };
-        writes.extend(classes.iter().map(|&class| Dropped { key: key.clone(), class, version }));
-    }
-    for slot in shard.slots() {
-        let mut cursor = Some(0);
-        while let Some(from) = cursor {
-            cursor = shard.store().scan(namespace, slot, from, usize::MAX, UnixTime(0), |entry| {
-                let class = match Kind::of(entry.kind()) {
-                    None => STRING_BEFORE,
-                    Some(Kind::Hash) => HASH_BEFORE,
-                    Some(_) => return,
-                };
-                writes.push(Dropped { key: entry.key().into(), class, version: entry.version() });
-            });
+        if let Some(version) = old.node.last_flush(&namespace.name) {
+            target.sweep(b"", &[ENTRY_BEFORE], version)?;
+        }
+        let Some(source) = old.node.namespaces.id_of(&namespace.name) else { continue };
+        let mut omitted = None;
+        for idx in 0..old.shards.count() {
+            target.repeat_shard(old, idx, source)?;
+            omitted = omitted.max(old.shards.write(idx).deletions().last_omitted(source));
+        }
+        match omitted.filter(|it| *it > target.created_at.max(target.restored_at)) {
+            Some(version) if target.is_evictable => {
+                target.sweep(b"", &[STRING_BEFORE, HASH_BEFORE], version)?;
+                result = result.and(Err("collections"));
+            }
+            Some(_) => result = Err("entries that may not be evicted"),
+            None => {}
         }
     }
-    writes
+    result.map_err(|kept| {
+        io::Error::other(format!("the node has not recorded all deletions, and {kept} are kept"))
+    })
 }
 
-/// Deletes what `writes` supersede, and returns whether that succeeded. A failure takes
-/// [`ATTEMPT_TIME`].
-async fn delete(node: &Arc<LocalDispatcher>, namespace: NamespaceId, writes: &[Dropped]) -> bool {
-    let requests = Vec::from_iter(writes.iter().map(|Dropped { key, class, version }| {
-        let expected = [&[*class], &version.to_bytes()[..]].concat();
-        let mut bytes = Vec::new();
-        command(&mut bytes, &[&b"CLUSTER"[..], b"KEY-DELETE", key, &expected]);
-        node.serve(node.own_session(namespace), [&bytes, &[]])
-    }));
-    let success = async {
-        for request in requests {
-            if !request.response().await.bytes.starts_with(b":") {
-                std::future::pending::<()>().await;
+/// One namespace of the remaining cluster.
+struct Target<'a> {
+    node: &'a Arc<LocalDispatcher>,
+    runtime: &'a Runtime,
+    is_canceled: &'a dyn Fn() -> bool,
+    namespace: NamespaceId,
+    is_evictable: bool,
+    /// Until then, the dropped cluster only restored a backup, which supersedes nothing.
+    restored_at: Version,
+    /// When the remaining cluster began. Earlier deletions do not concern it.
+    created_at: Version,
+    merged_at: Version,
+    /// The commands that have not been sent.
+    commands: Vec<Vec<u8>>,
+}
+
+impl Target<'_> {
+    /// Deletes what shard `idx` has superseded, also with expired entries that are still stored.
+    fn repeat_shard(&mut self, old: &Shared, idx: usize, source: NamespaceId) -> io::Result<()> {
+        let mut shard = old.shards.write(idx);
+        let since = self.created_at.max(self.restored_at);
+        let is_relevant = |it: &&Deletion| it.namespace == source && it.version > since;
+        let deletions =
+            Vec::from_iter(shard.deletions().recorded.iter().filter(is_relevant).cloned());
+        for slot in shard.slots() {
+            let mut cursor = Some(0);
+            while let Some(from) = cursor {
+                let add = |entry: EntryRef<'_>| self.add_entry(entry);
+                cursor = shard.store().scan(source, slot, from, usize::MAX, UnixTime(0), add);
             }
         }
-    };
-    tokio::time::timeout(ATTEMPT_TIME, success).await.is_ok()
+        drop(shard);
+        for Deletion { subject, bytes, version, .. } in deletions {
+            match subject {
+                Subject::Key => self.add_key(&bytes, ENTRY_BEFORE, version),
+                Subject::ReclaimedKey => {
+                    self.add_key(&bytes, STRING_BEFORE, version);
+                    if self.is_evictable {
+                        self.add_key(&bytes, HASH_BEFORE, version);
+                    }
+                }
+                Subject::Prefix => self.sweep(&bytes, &[ENTRY_BEFORE], version)?,
+                Subject::Command => self.commands.push(bytes.into()),
+            }
+        }
+        self.send()
+    }
+
+    fn add_entry(&mut self, entry: EntryRef<'_>) {
+        let (key, version) = (entry.key(), entry.version());
+        let name: &[u8] = match Kind::of(entry.kind()) {
+            _ if version <= self.restored_at => return,
+            None => return self.add_key(key, STRING_BEFORE, version),
+            Some(Kind::Hash) if self.is_evictable => {
+                return self.add_key(key, HASH_BEFORE, version);
+            }
+            _ if version <= self.created_at => return,
+            // After a restore, most elements may be those of the backup.
+            _ if self.restored_at > Version(0) => return,
+            Some(Kind::Hash) => b"HDEL",
+            Some(Kind::SortedSet) => b"ZREM",
+            Some(_) => return,
+        };
+        let Some(view) = entry.collection(UnixTime(0)) else { return };
+        view.range(0..view.stored_len()).for_each(|it| self.add(&[name, key, &it.name]));
+    }
+
+    /// Deletes `key` if it is of `class`, such as [`STRING_BEFORE`], and may be outdated by a write
+    /// with `version`.
+    fn add_key(&mut self, key: &[u8], class: u8, version: Version) {
+        let bound = if self.is_evictable { self.merged_at } else { version };
+        let expected = [&[class], &bound.to_bytes()[..]].concat();
+        self.add(&[b"CLUSTER", b"KEY-DELETE", key, &expected]);
+    }
+
+    fn add(&mut self, args: &[&[u8]]) {
+        let mut bytes = Vec::new();
+        command(&mut bytes, args);
+        self.commands.push(bytes);
+    }
+
+    /// Deletes the keys with `prefix` that are of one of `classes` and older than `version`.
+    fn sweep(&mut self, prefix: &[u8], classes: &[u8], version: Version) -> io::Result<()> {
+        let mut next = (version > self.created_at).then_some(ScanPosition::START);
+        while let Some(from) = next {
+            let scan =
+                async || self.node.scan(self.namespace, from, prefix, BATCH_COUNT as u64).await;
+            let (keys, rest) = self.retry(scan)?;
+            for class in classes {
+                let expected = [&[*class], &version.to_bytes()[..]].concat();
+                keys.iter().for_each(|key| self.add(&[b"CLUSTER", b"KEY-DELETE", key, &expected]));
+            }
+            self.send()?;
+            next = rest;
+        }
+        Ok(())
+    }
+
+    /// Sends the collected commands. One that has succeeded is not repeated.
+    fn send(&mut self) -> io::Result<()> {
+        let start =
+            |bytes: &[u8]| self.node.serve(self.node.own_session(self.namespace), [bytes, &[]]);
+        let is_done = |reply: &[u8]| !reply.starts_with(b"-") || reply.starts_with(b"-WRONGTYPE");
+        for batch in self.commands.chunks(BATCH_COUNT) {
+            for (bytes, first) in Vec::from_iter(batch.iter().map(|it| (it, start(it)))) {
+                let mut first = Some(first);
+                self.retry(async || {
+                    let request = first.take().unwrap_or_else(|| start(bytes));
+                    is_done(&request.response().await.bytes).then_some(())
+                })?;
+            }
+        }
+        self.commands.clear();
+        Ok(())
+    }
+
+    /// Runs `attempt` until it succeeds. A failure takes [`ATTEMPT_TIME`].
+    fn retry<T>(&self, mut attempt: impl AsyncFnMut() -> Option<T>) -> io::Result<T> {
+        let mut success = async || match attempt().await {
+            Some(result) => result,
+            None => std::future::pending().await,
+        };
+        (0..ATTEMPTS_MAX)
+            .take_while(|_| !(self.is_canceled)())
+            .find_map(|_| {
+                self.runtime
+                    .block_on(async { tokio::time::timeout(ATTEMPT_TIME, success()).await.ok() })
+            })
+            .ok_or_else(|| io::Error::other("the cluster did not confirm their deletion"))
+    }
 }

@@ -62,7 +62,7 @@ impl Supervisor {
     pub(super) fn new(config: &NodeConfig, security: Arc<PeerSecurity>, first: Instance) -> Self {
         let mut config = config.clone();
         first.pin_addresses(&mut config);
-        (config.join_timeout, config.holds_clients) = (None, false);
+        config.join_timeout = None;
         let dispatcher = ArcSwap::new(Arc::clone(&first.local));
         let local = Arc::new(LocalNode { dispatcher, is_final: AtomicBool::new(false) });
         Self { config, security, instance: Mutex::new(Some(first)), local }
@@ -116,6 +116,7 @@ impl Supervisor {
                      that matters"
                 );
             }
+            self.local.shared().node.loading.set_held(false);
         }
     }
 
@@ -126,7 +127,9 @@ impl Supervisor {
             rejoin: Some(rejoin.clone()),
             is_canceled: &is_canceled,
         };
-        Instance::start(&self.config, users, context)
+        // After a merge, the node's clients must not read the values that they have overwritten.
+        let holds_clients = rejoin.abandoned().is_some();
+        Instance::start(&NodeConfig { holds_clients, ..self.config.clone() }, users, context)
     }
 }
 

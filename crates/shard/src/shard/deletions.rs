@@ -1,10 +1,9 @@
-//! The first keys that have left this node, or that clients deleted although they were missing.
+//! The first keys and elements that have left this node, or that clients deleted although they were
+//! missing.
 //!
 //! If the node turns out to be in a cluster that was formed by accident, the other cluster may
-//! still have values under these keys. Such a cluster is young, so the record keeps its oldest
-//! deletions, and costs one branch once it is full.
-
-use std::collections::BTreeMap;
+//! still have them. Such a cluster is young, so the record keeps its oldest deletions. Once it is
+//! full, it keeps only a time for each namespace.
 
 use ringhold_store::budget::Geometry;
 use ringhold_types::entry::Version;
@@ -15,65 +14,100 @@ use super::{Key, ShardState};
 
 /// The record may take a shard's memory divided by this.
 const MEMORY_DIVISOR: u64 = 1024;
-/// Memory of a deletion apart from its key, in bytes.
+/// Memory of a deletion apart from its bytes.
 const OVERHEAD_LEN: u64 = 64;
 
-/// Why a key is gone.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reason {
-    /// A client has asked for that, whatever the key held.
-    Requested,
-    /// Its entry has expired or was evicted.
-    Reclaimed,
+/// What the bytes of a [`Deletion`] are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Subject {
+    /// A key that a client has deleted or replaced, whatever it held.
+    Key,
+    /// The key of an entry that has expired or was evicted.
+    ReclaimedKey,
+    /// The prefix of keys that a client has deleted.
+    Prefix,
+    /// A RESP command that removes elements.
+    Command,
+}
+
+/// One recorded deletion.
+#[derive(Clone, Debug)]
+pub struct Deletion {
+    pub namespace: NamespaceId,
+    pub subject: Subject,
+    pub bytes: Box<[u8]>,
+    /// The version that a write would have had at that time.
+    pub version: Version,
 }
 
 /// The deletions of one shard.
 #[derive(Debug)]
 pub struct Deletions {
-    /// The version that a write would have had at each key's last deletion.
-    pub keys: BTreeMap<(NamespaceId, Box<[u8]>, Reason), Version>,
-    /// The remaining bytes, or `None` once a key has been left out.
+    /// Oldest first.
+    pub recorded: Vec<Deletion>,
+    /// The remaining bytes, or `None` once a deletion has been omitted.
     free_len: Option<u64>,
+    /// The time of the last omitted deletion, by namespace id.
+    omitted: Vec<Option<Version>>,
 }
 
 impl Deletions {
     pub(super) fn new(geometry: &Geometry) -> Self {
         let free_len = Some(geometry.limit / geometry.shards as u64 / MEMORY_DIVISOR);
-        Self { keys: BTreeMap::new(), free_len }
+        Self { recorded: Vec::new(), free_len, omitted: Vec::new() }
     }
 
-    /// Returns whether further keys were deleted.
+    /// Returns whether the bytes of further deletions are ignored.
+    #[inline]
     #[must_use]
-    pub fn has_overflowed(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         self.free_len.is_none()
     }
 
+    /// Returns the time of the last deletion in `namespace` that is not recorded.
+    #[must_use]
+    pub fn last_omitted(&self, namespace: NamespaceId) -> Option<Version> {
+        *self.omitted.get(usize::from(namespace.0))?
+    }
+
+    /// Records a deletion, or only its time if the record is full.
     #[inline]
-    pub(super) fn note(&mut self, namespace: NamespaceId, key: &[u8], reason: Reason, now: Now) {
-        // Repeats count too, so that no workload pays for the record forever.
-        self.free_len =
-            self.free_len.and_then(|it| it.checked_sub(OVERHEAD_LEN + key.len() as u64));
-        if self.free_len.is_some() {
-            self.insert(namespace, key, reason, now);
+    pub fn note(&mut self, namespace: NamespaceId, subject: Subject, bytes: &[u8], now: Now) {
+        let version = Version(now.unix_micros);
+        match self.omitted.get_mut(usize::from(namespace.0)) {
+            Some(last) => *last = Some(version),
+            None => self.insert(Deletion { namespace, subject, bytes: bytes.into(), version }),
         }
     }
 
     #[cold]
-    fn insert(&mut self, namespace: NamespaceId, key: &[u8], reason: Reason, now: Now) {
-        self.keys.insert((namespace, key.into(), reason), Version(now.unix_micros));
+    fn insert(&mut self, deletion: Deletion) {
+        let len = OVERHEAD_LEN + deletion.bytes.len() as u64;
+        self.free_len = self.free_len.and_then(|it| it.checked_sub(len));
+        if self.is_full() {
+            self.omitted.resize(deletion.namespace.0.into(), None);
+            self.omitted.push(Some(deletion.version));
+        } else {
+            self.recorded.push(deletion);
+        }
+    }
+
+    /// Forgets the deletions after the first `count`. A rollback undoes no eviction or expiry.
+    pub(super) fn roll_back(&mut self, count: usize) {
+        self.recorded.extract_if(count.., |it| it.subject != Subject::ReclaimedKey).for_each(drop);
     }
 }
 
 impl ShardState {
     /// Returns the deletions since the node started.
-    #[must_use]
-    pub fn deletions(&self) -> &Deletions {
-        &self.log.deletions
+    #[inline]
+    pub fn deletions(&mut self) -> &mut Deletions {
+        &mut self.log.deletions
     }
 
     /// Records that a client has deleted `key`. Removing the last element does not count.
     #[inline]
     pub fn note_deletion(&mut self, key: Key<'_>, now: Now) {
-        self.log.deletions.note(key.namespace, key.bytes, Reason::Requested, now);
+        self.log.deletions.note(key.namespace, Subject::Key, key.bytes, now);
     }
 }

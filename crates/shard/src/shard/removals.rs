@@ -14,7 +14,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::{Instant, Now, UnixTime};
 
-use super::deletions::Reason;
+use super::deletions::Subject;
 use super::{Key, ShardLog, ShardState};
 use crate::diagnostics::{Cause, Finding, Removal};
 
@@ -128,7 +128,7 @@ impl ShardLog {
         self.removed.expired += u64::from(cause == Cause::Expired);
         self.removed.evicted += u64::from(cause == Cause::Evicted);
         if cause != Cause::Deleted {
-            self.deletions.note(ns, key, Reason::Reclaimed, self.now);
+            self.deletions.note(ns, Subject::ReclaimedKey, key, self.now);
         }
         let seed = &self.seed;
         if let Some(removals) = &mut self.removals {

@@ -5,6 +5,8 @@
 //! all shards. Evictions and expiries are not part of a transaction: they concern keys that it has
 //! not written, so they count as having happened before it.
 
+use std::collections::BTreeSet;
+
 use ringhold_store::collection::Kind;
 use ringhold_store::hash::KeyHash;
 use ringhold_types::id::NamespaceId;
@@ -73,6 +75,8 @@ pub(super) struct Participation {
     pub(super) has_reader: bool,
     /// The part of the journal's length that the transaction has counted.
     counted_len: usize,
+    /// The number of recorded deletions before the transaction.
+    deletion_count: usize,
 }
 
 /// An open transaction on the shards of an [`Access`]. A shard joins with its first write access.
@@ -93,6 +97,8 @@ pub struct Transaction {
     pub written_len: usize,
     /// The time that the earlier commands of a `MULTI` have taken, in nanoseconds.
     pub spent_ns: u64,
+    /// The ids of the namespaces that were flushed, even if they were empty.
+    pub flushed: BTreeSet<u16>,
 }
 
 impl Transaction {
@@ -104,7 +110,10 @@ impl Transaction {
 
     /// Prepares `shard` for a write access.
     pub(super) fn enter(&self, shard: &mut ShardState) {
-        shard.log.participation.get_or_insert_default();
+        if shard.log.participation.is_none() {
+            let count = shard.log.deletions.recorded.len();
+            shard.log.participation.get_or_insert_default().deletion_count = count;
+        }
         shard.store.begin();
         if self.may_use_headroom == Some(true) {
             shard.store.allow_headroom();
@@ -129,8 +138,9 @@ impl Access<'_> {
         assert!(earlier.is_none(), "transactions are not nested");
     }
 
-    /// Ends the transaction and delivers its notices. `publish` gets its messages.
-    pub fn commit(&mut self, now: Now, publish: &mut dyn FnMut(Message)) {
+    /// Ends the transaction and delivers its notices. `publish` gets its messages. Returns
+    /// [`Transaction::flushed`].
+    pub fn commit(&mut self, now: Now, publish: &mut dyn FnMut(Message)) -> BTreeSet<u16> {
         let transaction = self.transaction.take().expect("a transaction is open");
         for shard in self.held_mut() {
             if shard.log.participation.take().is_some() {
@@ -154,6 +164,7 @@ impl Access<'_> {
                 Notice::Published(message) => publish(message),
             }
         }
+        transaction.flushed
     }
 
     /// Ends the transaction without any effect.
@@ -166,7 +177,8 @@ impl Access<'_> {
             assert!(exchange_trees(self, keys, *kind, now), "both collections are restored");
         }
         for shard in self.held_mut() {
-            if shard.log.participation.take().is_some() {
+            if let Some(part) = shard.log.participation.take() {
+                shard.log.deletions.roll_back(part.deletion_count);
                 shard.store.roll_back(now.unix());
                 shard.roll_back_steps();
                 shard.log.observer.capture.iter_mut().for_each(|it| it.outcomes.clear());

@@ -349,12 +349,12 @@ pub(crate) fn flush(call: &mut Call<'_, '_>) -> CommandResult {
     let namespaces = flushed_namespaces(call.args, call.session.namespace)?;
     if let Some(home) = Extent::of(call).slot.filter(|_| namespaces.len() == 1) {
         call.access.write(home, |shard, _| shard.clear(NamespaceId(own), home, now));
-        call.node.note_flush();
+        call.note_flush(namespaces);
     } else if std::mem::take(&mut call.session.login.has_flushed) {
         call.session.login.changed_count = None;
     } else {
-        clear_namespaces(call.access, namespaces, now);
-        call.node.note_flush();
+        clear_namespaces(call.access, namespaces.clone(), now);
+        call.note_flush(namespaces);
     }
     call.reply().ok();
     Ok(())

@@ -134,7 +134,9 @@ pub(crate) fn advance(
             let (goal, since) = (plan()?, node.clock.catch_up(ctx.now).instant);
             if id == CommandId::FlushAll {
                 clear_namespaces(&mut Access::each(ctx.shards), 0..DATABASES, ctx.now);
-                node.note_flush();
+                for id in (0..DATABASES).map(ringhold_types::id::NamespaceId) {
+                    node.note_flush(id, node.namespaces.name_of(id), ctx.now);
+                }
             }
             state.insert(Box::new(Proposal { goal, since, resend_at: now, committed: None }))
         }

@@ -203,7 +203,7 @@ impl State {
         if let Some(slot) = cursor.next.filter(|_| len == 0) {
             // The namespace is sparse, so ask all nodes for the next slot with entries.
             let found =
-                self.scan(cursor.namespace, ScanPosition { slot, fragment: 0 }, b"", 1).await;
+                self.local.scan(cursor.namespace, ScanPosition { slot, fragment: 0 }, b"", 1).await;
             let (keys, rest) = found.ok_or_else(|| self.not_served())?;
             cursor.next =
                 keys.iter().map(|key| Slot::of_key(key)).chain(rest.map(|it| it.slot)).min();

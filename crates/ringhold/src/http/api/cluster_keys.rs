@@ -11,6 +11,7 @@ use ringhold_wire::resp::reply::{Decoder, Item, Limits};
 
 use super::keys::KeysQuery;
 use super::operations::Operation;
+use crate::http::LocalDispatcher;
 use crate::http::routes::{Reply, State};
 
 /// Decoder limits for replies to internal commands, which are trusted.
@@ -28,7 +29,7 @@ impl State {
         params: &KeysQuery,
     ) -> Option<(Vec<Vec<u8>>, Option<ScanPosition>)> {
         let from = ScanPosition::of_cursor(params.cursor)?;
-        let found = self.scan(namespace, from, &params.prefix, params.limit).await?;
+        let found = self.local.scan(namespace, from, &params.prefix, params.limit).await?;
         let (mut keys, mut next) = found;
         let (seed, home) = (self.shared.node.hash_seed, self.shared.node.layouts().home(namespace));
         let position_of = |key: &[u8]| {
@@ -50,10 +51,47 @@ impl State {
         Some((keys, next))
     }
 
+    pub(crate) fn not_served(&self) -> Reply {
+        let refusal = not_served();
+        self.problem(refusal.status, refusal.code, refusal.detail)
+    }
+
+    /// Deletes matching keys across the cluster until none remain or the operation is canceled.
+    /// Returns whether none remain.
+    pub(crate) async fn clear_cluster_keys(
+        &self,
+        operation: &Operation,
+        namespace: NamespaceId,
+        prefix: &[u8],
+    ) -> bool {
+        let mut place = Some(ScanPosition::START);
+        while let Some(from) = place.filter(|_| !operation.is_cancelled()) {
+            let page = self.local.scan(namespace, from, prefix, STEP_KEYS).await;
+            let Some((keys, next)) = page else {
+                // Some slots are temporarily unavailable: retry.
+                tokio::task::yield_now().await;
+                continue;
+            };
+            if !keys.is_empty() {
+                let mut args = vec![&b"UNLINK"[..]];
+                args.extend(keys.iter().map(Vec::as_slice));
+                let reply = self.command(namespace, &args).await;
+                let Ok(Some(reply)) = Decoder::new(LIMITS).decode(&reply) else { continue };
+                let Item::Integer(deleted) = reply.head else { continue };
+                operation.deleted.fetch_add(u64::try_from(deleted).unwrap_or(0), Relaxed);
+            }
+            operation.slots_done.store(next.map_or(SLOTS, |next| next.slot.number()), Relaxed);
+            place = next;
+        }
+        place.is_none()
+    }
+}
+
+impl LocalDispatcher {
     /// Scans for keys with `prefix`, starting at `from`. Returns them with the position to resume
     /// at.
-    pub(super) async fn scan(
-        &self,
+    pub(crate) async fn scan(
+        self: &Arc<Self>,
         namespace: NamespaceId,
         from: ScanPosition,
         prefix: &[u8],
@@ -76,44 +114,6 @@ impl State {
             keys.collect(),
             ScanPosition::of_cursor(cursor).filter(|place| *place != ScanPosition::START),
         ))
-    }
-
-    pub(crate) fn not_served(&self) -> Reply {
-        let refusal = not_served();
-        self.problem(refusal.status, refusal.code, refusal.detail)
-    }
-
-    /// Deletes matching keys across the cluster until none remain or the operation is canceled.
-    pub(crate) async fn clear_cluster_keys(
-        self: Arc<Self>,
-        operation: Arc<Operation>,
-        namespace: NamespaceId,
-        prefix: Vec<u8>,
-    ) {
-        let mut place = Some(ScanPosition::START);
-        while let Some(from) = place.filter(|_| !operation.is_cancelled()) {
-            let page = self.scan(namespace, from, &prefix, STEP_KEYS).await;
-            let Some((keys, next)) = page else {
-                // Some slots are temporarily unavailable: retry.
-                tokio::task::yield_now().await;
-                continue;
-            };
-            if !keys.is_empty() {
-                let mut args = vec![&b"UNLINK"[..]];
-                args.extend(keys.iter().map(Vec::as_slice));
-                let reply = self.command(namespace, &args).await;
-                let Ok(Some(reply)) = Decoder::new(LIMITS).decode(&reply) else { continue };
-                let Item::Integer(deleted) = reply.head else { continue };
-                operation.deleted.fetch_add(u64::try_from(deleted).unwrap_or(0), Relaxed);
-            }
-            operation.slots_done.store(next.map_or(SLOTS, |next| next.slot.number()), Relaxed);
-            place = next;
-        }
-        if place.is_none() {
-            self.shared.node.note_flush();
-            operation.complete();
-        }
-        operation.end(self.now());
     }
 }
 

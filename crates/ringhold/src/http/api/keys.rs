@@ -12,6 +12,7 @@ use hyper::{Method, StatusCode};
 use ringhold_node::commands::keys::keyspace::{ScanPosition, walk};
 use ringhold_shard::Key;
 use ringhold_shard::access::Access;
+use ringhold_shard::deletions;
 use ringhold_store::entry::Decision;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::{SLOTS, Slot};
@@ -180,12 +181,7 @@ impl State {
         let Some(operation) = self.operations.begin(subject, self.now()) else {
             return self.too_many_operations();
         };
-        let task = if self.shared.shards.is_routed() {
-            tokio::spawn(Arc::clone(self).clear_cluster_keys(Arc::clone(&operation), id, prefix))
-        } else {
-            let shared = Arc::clone(&self.shared);
-            tokio::spawn(clear_in_steps(shared, Arc::clone(&operation), id, prefix, self.clock()))
-        };
+        let task = tokio::spawn(Arc::clone(self).run_clear(Arc::clone(&operation), id, prefix));
         let is_async =
             parts.headers.get_all("prefer").iter().any(|preference| {
                 preference.to_str().is_ok_and(|text| text.contains("respond-async"))
@@ -200,6 +196,29 @@ impl State {
             }
         }
         reply
+    }
+
+    async fn run_clear(
+        self: Arc<Self>,
+        operation: Arc<Operation>,
+        id: NamespaceId,
+        prefix: Vec<u8>,
+    ) {
+        let Shared { shards, node, .. } = &*self.shared;
+        let is_complete = match shards.is_routed() {
+            true => self.clear_cluster_keys(&operation, id, &prefix).await,
+            false => clear_in_steps(&self.shared, &operation, id, &prefix, self.clock()).await,
+        };
+        if is_complete && prefix.is_empty() {
+            node.note_flush(id, node.namespaces.name_of(id), self.now());
+        } else if is_complete {
+            shards.write(0).deletions().note(id, deletions::Subject::Prefix, &prefix, self.now());
+            node.save_soon();
+        }
+        if is_complete {
+            operation.complete();
+        }
+        operation.end(self.now());
     }
 }
 
@@ -218,31 +237,28 @@ fn requested_wait(parts: &Parts) -> Option<Duration> {
     is_lease.then_some(wait).flatten().map(|secs| Duration::from_secs(secs).min(WAIT_MAX))
 }
 
-/// Deletes matching keys until none remain or the operation is canceled.
+/// Deletes matching keys until none remain or the operation is canceled. Returns whether none
+/// remain.
 async fn clear_in_steps(
-    shared: Arc<Shared>,
-    operation: Arc<Operation>,
+    shared: &Shared,
+    operation: &Operation,
     namespace: NamespaceId,
-    prefix: Vec<u8>,
+    prefix: &[u8],
     mut clock: Clock,
-) {
+) -> bool {
     let mut place = Some(ScanPosition::START);
     while let Some(from) = place.filter(|_| !operation.is_cancelled()) {
         let (next, deleted) = if prefix.is_empty() {
-            clear_slots(&shared, namespace, from, &mut clock)
+            clear_slots(shared, namespace, from, &mut clock)
         } else {
-            delete_prefix_step(&shared, namespace, &prefix, from, &mut clock)
+            delete_prefix_step(shared, namespace, prefix, from, &mut clock)
         };
         operation.deleted.fetch_add(deleted, Relaxed);
         operation.slots_done.store(next.map_or(SLOTS, |next| next.slot.number()), Relaxed);
         place = next;
         tokio::task::yield_now().await;
     }
-    if place.is_none() {
-        shared.node.note_flush();
-        operation.complete();
-    }
-    operation.end(clock.now());
+    place.is_none()
 }
 
 /// Clears the next group of slots. Returns the position to resume at and the number of entries

@@ -240,7 +240,7 @@ impl State {
             return self.commit_timed_out();
         }
         drop_from(&self.shared.shards, id);
-        self.shared.node.note_flush();
+        self.shared.node.note_flush(id, name.to_owned(), self.now());
         let mut reply = Reply::new(ResponseBody::default());
         *reply.status_mut() = StatusCode::NO_CONTENT;
         reply
