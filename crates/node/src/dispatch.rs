@@ -23,6 +23,7 @@ mod decode;
 mod direct;
 pub mod events;
 mod execute;
+mod flush;
 mod forward;
 pub mod forwarded;
 mod hot_key_cache;

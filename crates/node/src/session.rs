@@ -305,7 +305,14 @@ impl Session {
     #[must_use]
     pub fn has_begun_next_command(&self) -> bool {
         let ProtocolState::Resp(resp) = &self.protocol else { return false };
-        resp.interception.as_ref().is_some_and(|interception| interception.is_transaction())
+        resp.has_flushed
+            || resp.interception.as_ref().is_some_and(|interception| interception.is_transaction())
+    }
+
+    /// Returns whether the next request has flushed, and waits for a backup.
+    #[inline]
+    pub(crate) fn has_flushed(&self) -> bool {
+        matches!(&self.protocol, ProtocolState::Resp(resp) if resp.has_flushed)
     }
 
     /// Discards the commands that have not been executed and marks the connection for closing.

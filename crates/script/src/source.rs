@@ -69,6 +69,7 @@ pub struct Script {
     /// Whether the source proves that the script touches only its declared keys.
     pub keeps_to_keys: bool,
     pub may_publish: bool,
+    pub may_flush: bool,
     shebang_len: usize,
     /// Whether the cache holds this instance. Engines check this instead of locking the cache.
     pub(super) is_cached: AtomicBool,
@@ -76,12 +77,23 @@ pub struct Script {
     pub(super) is_used: AtomicBool,
 }
 
+/// Returns whether `source` has the lowercase `name` in any case.
+#[inline]
+fn mentions(source: &[u8], name: &[u8]) -> bool {
+    source
+        .windows(name.len())
+        .any(|word| word[0] | 0x20 == name[0] && word.eq_ignore_ascii_case(name))
+}
+
 impl Script {
     /// Returns whether `source` names `PUBLISH` or `SPUBLISH`.
     pub fn mentions_publish(source: &[u8]) -> bool {
-        source
-            .windows(7)
-            .any(|word| word[0] | 0x20 == b'p' && word.eq_ignore_ascii_case(b"publish"))
+        mentions(source, b"publish")
+    }
+
+    /// Returns whether `source` names a command that clears a database.
+    pub fn mentions_flush(source: &[u8]) -> bool {
+        ["flushall", "flushdb", "swapdb"].iter().any(|name| mentions(source, name.as_bytes()))
     }
 
     /// Checks the length and the shebang line of `source`, but does not compile it.
@@ -113,6 +125,7 @@ impl Script {
             source: source.into(),
             shebang: None,
             may_publish: Self::mentions_publish(source),
+            may_flush: Self::mentions_flush(source),
             keeps_to_keys: false,
             shebang_len,
             is_cached: AtomicBool::new(false),

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use ringhold_testkit::{Client, Folder, eventually, free_address};
 use rustix::process::Signal;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::cluster::{alive_count, is_healthy, three_nodes};
 use crate::server::{EXE, Server, ringhold};
@@ -144,7 +144,7 @@ fn first_node_that_accepted_writes_alone_returns_to_its_cluster() {
 fn merge_repeats_flushes_and_removals_before_the_node_serves_again() {
     let mut nodes = three_nodes();
     let run = |node: &Server, lines: &str| {
-        let mut client = ringhold_testkit::Client::connect(&node.resp);
+        let mut client = Client::connect(&node.resp);
         Value::from_iter(lines.split("; ").map(|line| client.request(line)))
     };
     run(&nodes[0], "SADD set a b; ZADD zset 1 a 2 b 3 c; RPUSH list a b; HSET hash a 1 b 2");
@@ -164,11 +164,11 @@ fn merge_repeats_flushes_and_removals_before_the_node_serves_again() {
     nodes[0].await_value("other", "old");
     assert_eq!(
         run(&nodes[0], "SMEMBERS set; ZRANGE zset 0 -1; LRANGE list 0 -1; HKEYS hash"),
-        serde_json::json!([["b"], ["c"], ["b"], ["b"]])
+        json!([["b"], ["c"], ["b"], ["b"]])
     );
     assert_eq!(
         run(&nodes[0], "EXISTS stored page:1; SELECT 1; DBSIZE; SELECT 2; KEYS *"),
-        serde_json::json!([0, "+OK", 0, "+OK", ["jobs"]])
+        json!([0, "+OK", 0, "+OK", ["jobs"]])
     );
 }
 

@@ -67,6 +67,9 @@ fn dump_is_loaded_whole_and_once_before_the_first_reply() {
     assert!(fs::read(&dump).unwrap() == bytes);
     assert_eq!(ringhold(&source, &["export", &dump]).0, Some(0));
     check_refusal(&folder, &[], "is newer than");
+    // A copy that keeps its time, as by `cp -p`.
+    fs::File::open(&dump).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    check_refusal(&folder, &[], "is newer than");
 }
 
 #[test]

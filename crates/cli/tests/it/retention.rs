@@ -1,6 +1,6 @@
 //! The backup that is needed survives losses and flushes, and can be found and restored in part.
 
-use ringhold_testkit::{Client, Folder, eventually};
+use ringhold_testkit::{Client, Folder};
 use serde_json::{Value, json};
 
 use crate::backups::files_in;
@@ -86,14 +86,43 @@ fn flushed_keys_stay_away_after_a_crash_and_the_earlier_backup_is_kept() {
     node.restart();
     assert!(node.command("DBSIZE") == 0 && first.exists());
 
+    for lines in [
+        &["FLUSHDB"][..],
+        &["FLUSHALL ASYNC"],
+        &["MULTI", "FLUSHDB", "EXEC"],
+        &["EVAL redis.call([[flushdb]]) 0"],
+        &["SWAPDB 0 1"],
+    ] {
+        assert!(node.command("SET k v") == "+OK" && node.command("SAVE") == "+OK");
+        let mut client = Client::connect(&node.resp);
+        lines.iter().for_each(|line| drop(client.request(line)));
+        node.restart();
+        assert_eq!(node.command("DBSIZE"), 0, "{lines:?}");
+    }
     assert!(node.command("SET k v") == "+OK" && node.command("SAVE") == "+OK");
-    let before = files_in(&dir).pop();
-    assert_eq!(node.command("FLUSHDB"), "+OK");
-    eventually("a backup follows", || {
-        files_in(&dir).into_iter().rfind(|it| it.extension().unwrap() == "backup") > before
-    });
+    node.request_until("DELETE /v1/keys?all=true", "", |status, _| status == 200);
     node.restart();
     assert_eq!(node.command("DBSIZE"), 0);
+}
+
+#[test]
+fn flush_of_a_cluster_is_in_a_backup_before_its_reply() {
+    let folder = Folder::default();
+    let dir = folder.arg("backups");
+    let nodes = three_nodes(&["--backup-dir", &dir, "--backup-interval", "0", "--restore-backup"]);
+    let newest = || files_in(&dir).into_iter().rfind(|it| it.extension().unwrap() == "backup");
+    let mut client = Client::connect(&nodes[1].resp);
+    for (lines, expected) in [
+        (&["FLUSHDB"][..], json!("+OK")),
+        (&["MULTI", "FLUSHALL", "EXEC"], json!(["+OK"])),
+        (&["EVAL return(redis.call([[FlushDB]])) 0"], json!("+OK")),
+    ] {
+        assert!(client.request("SET k v") == "+OK" && client.request("SAVE") == "+OK");
+        let before = newest();
+        let replies = Vec::from_iter(lines.iter().map(|line| client.request(line)));
+        assert!(newest() > before, "{lines:?}");
+        assert_eq!(replies.last(), Some(&expected));
+    }
 }
 
 #[test]

@@ -37,8 +37,6 @@ pub(crate) struct Login {
     pub(crate) change: Option<Box<Proposal>>,
     /// Set once that is complete, to the number of users or settings that it has changed.
     pub(crate) changed_count: Option<usize>,
-    /// Whether a proposal has carried out the current `FLUSHALL`.
-    pub(crate) has_flushed: bool,
 }
 
 impl Login {

@@ -85,6 +85,9 @@ impl<'c> Call<'_, 'c> {
         if let Some(transaction) = &mut self.access.transaction {
             return transaction.flushed.extend(namespaces);
         }
+        self.session.has_flushed = self.node.must_save_flush()
+            && !self.access.shards().is_routed()
+            && !self.session.record.is_internal();
         for id in namespaces.into_iter().map(NamespaceId) {
             self.node.note_flush(id, self.node.namespaces.name_of(id), self.now);
         }

@@ -17,7 +17,7 @@ pub(super) mod load;
 pub(super) mod memory_stats;
 pub(crate) mod proposal;
 pub(super) mod reports;
-pub(super) mod save;
+pub(crate) mod save;
 pub(crate) mod sentinel;
 pub(super) mod sync;
 pub(super) mod traces;

@@ -69,6 +69,18 @@ impl RequestBatch {
         batch: BatchContext<'_>,
         ctx: Option<RouteContext<'_>>,
     ) -> RouteOutcome {
+        if session.has_flushed() {
+            return self.save_flush(session, batch);
+        }
+        let may_flush = ctx.is_some()
+            && batch.node.must_save_flush()
+            && session.is_client()
+            && self.runs_any(idx, session, batch.node, super::flush::may_flush);
+        if may_flush && self.has_pending_replies(session) {
+            return RouteOutcome::Held;
+        } else if may_flush {
+            self.released_end = self.output.position();
+        }
         let (kind, from) = (&self.requests[idx].kind, self.output.position());
         let is_messaging = session.uses_messaging()
             || matches!(kind, RequestKind::Resp { command: Some(id), .. } if id.command().traits.has(Traits::MESSAGING));
@@ -103,6 +115,9 @@ impl RequestBatch {
             }
             if session.uses_messaging() {
                 self.after_messaging(idx, read.connection, from, session, batch);
+            }
+            if may_flush || session.has_flushed() {
+                return self.withhold_reply(from, session, batch);
             }
         }
         outcome
@@ -170,8 +185,7 @@ impl RequestBatch {
             let may_run =
                 verdict.is_ok() && resp.is_authenticated && resp.queue.is_none() && !has_tag;
             if may_run
-                && (resp.login.change.is_some()
-                    || is_new && proposal::is_needed(id, args, BatchContext { shards, node, now }))
+                && (resp.login.change.is_some() || is_new && proposal::is_needed(id, args, node))
             {
                 // The change must not overtake the earlier requests of a pipeline.
                 if has_pending && resp.login.change.is_none() {

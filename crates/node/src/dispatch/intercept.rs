@@ -186,7 +186,7 @@ impl RequestBatch {
         if let ProtocolState::Resp(RespSession { interception: Some(interception), .. }) =
             &mut session.protocol
         {
-            interception.reply = Some(self.output.bytes.split_off(from.bytes));
+            interception.reply = Some(self.take_output(from));
             (session.has_work, session.is_paused) = (true, false);
         }
     }

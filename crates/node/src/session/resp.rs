@@ -69,6 +69,8 @@ pub struct RespSession {
     pub(crate) rdb_request: Option<Box<RdbRequest>>,
     /// Whether the primaries must report the calls of the current request to this node's monitors.
     pub(crate) is_monitored: bool,
+    /// Whether the current request has flushed a database, so that its reply waits for a backup.
+    pub(crate) has_flushed: bool,
     /// The numbers of bytes received and of requests executed.
     pub(crate) totals: [u64; 2],
     /// The transaction opened by `MULTI`.
@@ -183,6 +185,7 @@ impl RespSession {
             wants_only_snapshot: false,
             rdb_request: None,
             is_monitored: false,
+            has_flushed: false,
             totals: [0; 2],
             queue: None,
             watched: BTreeMap::new(),

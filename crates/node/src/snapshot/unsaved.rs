@@ -48,7 +48,9 @@ impl Unsaved {
 
 impl NodeState {
     /// Returns whether a crash after a flush could bring its keys back.
-    pub(crate) fn must_save_flush(&self) -> bool {
+    #[inline]
+    #[must_use]
+    pub fn must_save_flush(&self) -> bool {
         self.process.unsaved.has_saved_entries.load(SeqCst) && !self.loading.is_blocking()
     }
 

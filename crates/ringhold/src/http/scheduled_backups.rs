@@ -14,6 +14,7 @@ use ringhold_cluster::map::health::SlotCounts;
 use ringhold_cluster::map::view::View;
 use ringhold_node::auth::audit::Event;
 use ringhold_node::snapshot::schedule::{Schedule, ScheduleStep};
+use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::SLOTS;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
@@ -27,7 +28,7 @@ use crate::persistence::{BackupDir, BackupFile, BackupPlan, SnapshotDir};
 
 /// Interval between polls of the schedule, and between attempts at a request.
 const POLL_PERIOD: Duration = Duration::from_millis(50);
-/// The interval after a new proposal, for which `SAVE` or `FLUSHALL` may be waiting.
+/// The interval after a new proposal, for which `SAVE` or a flush may be waiting.
 const COMMIT_TIME: Duration = Duration::from_millis(5);
 /// Time after which a request that keeps failing fails the job.
 const RETRY_TIME: Duration = Duration::from_secs(60);
@@ -97,7 +98,8 @@ impl Runner {
         let (shared, now) = (&self.state.shared, self.state.now().instant);
         let (node, config, is_alone) = (&shared.node, &shared.config, map.nodes().count() == 1);
         if !is_alone {
-            self.set_saved_entries(true);
+            // No backup is written while a node runs release 0.1.0 or earlier.
+            self.set_saved_entries(map.node_below(3).is_none());
         }
         // After the load, only this process has the writes between the last backup and the stop.
         if !node.loading.is_active()
@@ -302,6 +304,15 @@ impl Transport for Runner {
 }
 
 impl State {
+    /// Waits until an automatic restore would not undo the flush that has just ended.
+    pub(super) async fn save_flush(&self) -> Result<(), Reply> {
+        let is_saved = !self.shared.node.must_save_flush()
+            || self.command(NamespaceId::DEFAULT, &[b"SAVE"]).await == b"+OK\r\n";
+        let detail = "the keys were removed, but a crash would bring them back because no backup \
+            was written: see the node's log";
+        is_saved.then_some(()).ok_or_else(|| self.problem(504, "in-doubt", detail))
+    }
+
     async fn execute(&self, request: Request) -> Result<Reply, Reply> {
         let (name, request) = match request {
             Request::Manifest { .. } => return Ok(json_reply(&json!(self.read_manifest().await?))),

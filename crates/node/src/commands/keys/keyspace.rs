@@ -349,19 +349,16 @@ pub(crate) fn flush(call: &mut Call<'_, '_>) -> CommandResult {
     let namespaces = flushed_namespaces(call.args, call.session.namespace)?;
     if let Some(home) = Extent::of(call).slot.filter(|_| namespaces.len() == 1) {
         call.access.write(home, |shard, _| shard.clear(NamespaceId(own), home, now));
-        call.note_flush(namespaces);
-    } else if std::mem::take(&mut call.session.login.has_flushed) {
-        call.session.login.changed_count = None;
     } else {
         clear_namespaces(call.access, namespaces.clone(), now);
-        call.note_flush(namespaces);
     }
+    call.note_flush(namespaces);
     call.reply().ok();
     Ok(())
 }
 
 /// Clears the slots that this member serves.
-pub(crate) fn clear_namespaces(access: &mut Access<'_>, namespaces: Range<u16>, now: Now) {
+fn clear_namespaces(access: &mut Access<'_>, namespaces: Range<u16>, now: Now) {
     access.record_visits(u64::from(SLOTS));
     let is_used = |namespace: &NamespaceId| {
         let mut is_used = false;

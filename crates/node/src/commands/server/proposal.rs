@@ -1,6 +1,6 @@
 //! Commands that take effect through the metadata log: `ACL SETUSER`, `ACL DELUSER`, `CONFIG SET`,
 //! `SAVE`, `BGSAVE`, `IMPORT` and the changes of `FUNCTION`. The request is on hold meanwhile, and
-//! its handler only writes the reply. So is `FLUSHALL` on a lone node, which waits for a backup.
+//! its handler only writes the reply.
 //!
 //! A change is conditional on the version that it was derived from. If another change wins, it is
 //! derived again. The reply then waits briefly for the other nodes, so that a client can use the
@@ -21,16 +21,13 @@ use ringhold_cluster::map::users::UserChange;
 use ringhold_cluster::map::view::View;
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
-use ringhold_shard::access::Access;
 use ringhold_types::id::{MapIdx, Member};
-use ringhold_types::limits::DATABASES;
 use ringhold_types::time::Instant;
 use ringhold_wire::resp::table::CommandId;
 
 use super::{config, import, save};
 use crate::auth::{User, change};
 use crate::commands::BatchContext;
-use crate::commands::keys::keyspace::clear_namespaces;
 use crate::commands::scripts::library_change::LibraryRequest;
 use crate::session::resp::RespSession;
 use crate::state::NodeState;
@@ -88,11 +85,7 @@ pub(crate) fn is_refused_in_transaction(id: CommandId, args: Args<'_>) -> bool {
 }
 
 /// Returns whether a command outside a transaction needs a proposal.
-pub(crate) fn is_needed(
-    id: CommandId,
-    args: Args<'_>,
-    BatchContext { node, shards, .. }: BatchContext<'_>,
-) -> bool {
+pub(crate) fn is_needed(id: CommandId, args: Args<'_>, node: &NodeState) -> bool {
     let is_supported = || {
         node.users.host.get().is_some()
             && node.latest_view.get().is_some_and(|it| it.map.node_below(3).is_none())
@@ -101,11 +94,6 @@ pub(crate) fn is_needed(
         && (is_refused_in_transaction(id, args) && !args.is(1, "attach")
             || id == CommandId::Acl && (args.is(1, "setuser") || args.is(1, "deluser"))
             || matches!(id, CommandId::Save | CommandId::BgSave) && is_supported()
-            || id == CommandId::FlushAll
-                && args.len() == 1 + usize::from(args.is(1, "sync"))
-                && !shards.is_routed()
-                && node.must_save_flush()
-                && is_supported()
             || id == CommandId::Config
                 && args.is(1, "set")
                 && is_supported()
@@ -132,12 +120,6 @@ pub(crate) fn advance(
         state => {
             // Running the code of a library takes time.
             let (goal, since) = (plan()?, node.clock.catch_up(ctx.now).instant);
-            if id == CommandId::FlushAll {
-                clear_namespaces(&mut Access::each(ctx.shards), 0..DATABASES, ctx.now);
-                for id in (0..DATABASES).map(ringhold_types::id::NamespaceId) {
-                    node.note_flush(id, node.namespaces.name_of(id), ctx.now);
-                }
-            }
             state.insert(Box::new(Proposal { goal, since, resend_at: now, committed: None }))
         }
     };
@@ -157,9 +139,7 @@ pub(crate) fn advance(
             (Fate::Superseded, _) => (proposal.goal, proposal.resend_at) = (plan()?, now),
         }
     }
-    let count = proposal.finish(id, &view, node, now)?;
-    session.login.has_flushed = id == CommandId::FlushAll && count.is_some();
-    Ok(count)
+    proposal.finish(id, &view, node, now)
 }
 
 impl Proposal {
@@ -201,13 +181,6 @@ impl Proposal {
         let count = match &self.goal {
             Goal::Backup { after, .. }
                 if id == CommandId::Save && !save::is_saved(*after, view, node, now)? =>
-            {
-                return Ok(None);
-            }
-            Goal::Backup { after, .. }
-                if id == CommandId::FlushAll
-                    && !save::is_saved(*after, view, node, now)
-                        .map_err(|_| save::FLUSH_UNSAVED)? =>
             {
                 return Ok(None);
             }
@@ -283,9 +256,7 @@ impl Goal {
             node.tunables.unstored().retain(|name, _| !values.contains_key(name));
             Ok(Self::Settings { as_of: map.config().ver, values })
         } else {
-            if id != CommandId::FlushAll {
-                save::check(id, args, map, node)?;
-            }
+            save::check(id, args, map, node)?;
             Ok(Self::Backup { id: now.0 ^ u64::from(me.node.0).reverse_bits(), after: 0 })
         }
     }

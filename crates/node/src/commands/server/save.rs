@@ -15,10 +15,8 @@ use crate::state::NodeState;
 const NO_DIRECTORY: Failure = Failure::text(
     "ERR no running node writes backups: start one with --backup-dir, or run `ringhold backup`",
 );
-pub(super) const FLUSH_UNSAVED: Failure = Failure::text(
-    "ERR the keys were removed, but a crash would bring them back because no backup was written: \
-     see the node's log",
-);
+pub(crate) const FLUSH_UNSAVED: &str = "ERR the request was executed, but a crash would bring the \
+    flushed keys back because no backup was written: see the node's log";
 
 /// `SAVE`
 pub(crate) fn save(call: &mut Call<'_, '_>) -> CommandResult {

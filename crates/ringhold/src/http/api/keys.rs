@@ -186,8 +186,11 @@ impl State {
             parts.headers.get_all("prefer").iter().any(|preference| {
                 preference.to_str().is_ok_and(|text| text.contains("respond-async"))
             });
-        let has_ended =
-            !is_async && tokio::time::timeout(SYNC_RESPONSE_TIMEOUT, task).await.is_ok();
+        let has_ended = !is_async
+            && match tokio::time::timeout(SYNC_RESPONSE_TIMEOUT, task).await {
+                Ok(Ok(Err(problem))) => return problem,
+                result => result.is_ok(),
+            };
         let mut reply = json_reply(&operation.json(self.now()));
         if !has_ended {
             *reply.status_mut() = StatusCode::ACCEPTED;
@@ -203,22 +206,25 @@ impl State {
         operation: Arc<Operation>,
         id: NamespaceId,
         prefix: Vec<u8>,
-    ) {
+    ) -> Result<(), Reply> {
         let Shared { shards, node, .. } = &*self.shared;
         let is_complete = match shards.is_routed() {
             true => self.clear_cluster_keys(&operation, id, &prefix).await,
             false => clear_in_steps(&self.shared, &operation, id, &prefix, self.clock()).await,
         };
+        let mut saved = Ok(());
         if is_complete && prefix.is_empty() {
             node.note_flush(id, node.namespaces.name_of(id), self.now());
+            saved = self.save_flush().await;
         } else if is_complete {
             shards.write(0).deletions().note(id, deletions::Subject::Prefix, &prefix, self.now());
             node.save_soon();
         }
-        if is_complete {
+        if is_complete && saved.is_ok() {
             operation.complete();
         }
         operation.end(self.now());
+        saved
     }
 }
 

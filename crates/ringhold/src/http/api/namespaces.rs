@@ -241,6 +241,9 @@ impl State {
         }
         drop_from(&self.shared.shards, id);
         self.shared.node.note_flush(id, name.to_owned(), self.now());
+        if let Err(problem) = self.save_flush().await {
+            return problem;
+        }
         let mut reply = Reply::new(ResponseBody::default());
         *reply.status_mut() = StatusCode::NO_CONTENT;
         reply
