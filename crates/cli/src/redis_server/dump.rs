@@ -41,14 +41,14 @@ pub(crate) fn is_due(path: &Path, config: &NodeConfig) -> anyhow::Result<bool> {
     let (Some((_, modified)), Some(saved)) = (found, ringhold::persistence::last_saved(config))
     else {
         // Without the marker, as on a full disk, the modification time alone decides.
-        drop(marker.map(|it| fs::write(it, identity)));
+        drop(marker.filter(|it| found.is_some() || !it.exists()).map(|it| fs::write(it, identity)));
         return Ok(found.is_some());
     };
     let seen = marker.and_then(|it| fs::read_to_string(it).ok()).filter(|it| !it.is_empty());
     ensure!(
         modified <= saved && seen.is_none_or(|seen| seen == identity),
-        "{name} is newer than the entries that this node has saved: move it away to keep those, \
-         or move away the *.snapshot files and the backups to load it"
+        "{name} is newer than the entries that this node has saved, or was copied in since: move it \
+         away to keep those, or move away the *.snapshot files and the backups to load it"
     );
     warn!(
         "not loading {name}, because this node has saved its entries since: delete it, or \

@@ -153,7 +153,10 @@ fn merge_repeats_flushes_and_removals_before_the_node_serves_again() {
     let id = await_one_cluster(&nodes);
     nodes[1..].iter().for_each(|node| node.freeze());
     nodes[0].restart();
-    run(&nodes[0], "SREM set a; ZREMRANGEBYSCORE zset 0 1; ZADD zset 9 b; LREM list 0 a");
+    run(
+        &nodes[0],
+        "SREM set a; ZREM zset a; ZREMRANGEBYSCORE zset 0 9; ZADD zset 9 b; LREM list 0 a",
+    );
     run(&nodes[0], "HDEL hash a; SADD new x; SUNIONSTORE stored new");
     run(&nodes[0], "SELECT 1; MULTI; FLUSHDB; EXEC");
     nodes[0].request_until("DELETE /v1/keys?prefix=page:", "", |status, _| status == 200);

@@ -109,7 +109,11 @@ fn flushed_keys_stay_away_after_a_crash_and_the_earlier_backup_is_kept() {
 fn flush_of_a_cluster_is_in_a_backup_before_its_reply() {
     let folder = Folder::default();
     let dir = folder.arg("backups");
-    let nodes = three_nodes(&["--backup-dir", &dir, "--backup-interval", "0", "--restore-backup"]);
+    let first = restoring(&dir, &[]);
+    // The client's node writes no backups itself.
+    let second = Server::start("b", &["--join", &first.peer]);
+    let mut nodes = [first, second];
+    await_settled(&mut nodes);
     let newest = || files_in(&dir).into_iter().rfind(|it| it.extension().unwrap() == "backup");
     let mut client = Client::connect(&nodes[1].resp);
     for (lines, expected) in [

@@ -51,7 +51,8 @@ impl NodeState {
     #[inline]
     #[must_use]
     pub fn must_save_flush(&self) -> bool {
-        self.process.unsaved.has_saved_entries.load(SeqCst) && !self.loading.is_blocking()
+        (self.process.unsaved.has_saved_entries.load(SeqCst) || self.loading.has_restoring_peer())
+            && !self.loading.is_blocking()
     }
 
     /// Records that a namespace has been cleared or deleted.

@@ -313,7 +313,7 @@ impl LocalDispatcher {
     }
 
     /// Runs a RESP command as the node's own, and returns the reply.
-    pub(super) async fn command(
+    pub(crate) async fn command(
         self: &Arc<Self>,
         namespace: NamespaceId,
         args: &[&[u8]],

@@ -98,7 +98,6 @@ impl Runner {
         let (shared, now) = (&self.state.shared, self.state.now().instant);
         let (node, config, is_alone) = (&shared.node, &shared.config, map.nodes().count() == 1);
         if !is_alone {
-            // No backup is written while a node runs release 0.1.0 or earlier.
             self.set_saved_entries(map.node_below(3).is_none());
         }
         // After the load, only this process has the writes between the last backup and the stop.
@@ -308,8 +307,8 @@ impl State {
     pub(super) async fn save_flush(&self) -> Result<(), Reply> {
         let is_saved = !self.shared.node.must_save_flush()
             || self.command(NamespaceId::DEFAULT, &[b"SAVE"]).await == b"+OK\r\n";
-        let detail = "the keys were removed, but a crash would bring them back because no backup \
-            was written: see the node's log";
+        let detail = "the keys were removed, but a restore would bring them back because no backup \
+            was written: send SAVE, and check its error";
         is_saved.then_some(()).ok_or_else(|| self.problem(504, "in-doubt", detail))
     }
 

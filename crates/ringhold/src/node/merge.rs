@@ -7,9 +7,9 @@
 //! | A hash | A hash if it may be evicted, and otherwise the same fields |
 //! | A sorted set | The same members |
 //! | Deleted a key, a prefix or a namespace's keys | The same keys |
-//! | Removed elements by name or score | The same elements |
+//! | Removed elements by name | The same elements |
 //! | Expired or evicted an entry | A string, or a hash that may be evicted |
-//! | Deleted more than it has recorded | All strings and hashes that may be evicted |
+//! | Deleted more keys than it has recorded | All strings and hashes that may be evicted |
 //!
 //! Other elements stay, because one push to the wrong cluster must not cost a whole queue. So does
 //! an entry that is newer than the merge or, if it may not be evicted, than the dropped write.
@@ -19,7 +19,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringhold_cluster::codec::Encode;
-use ringhold_node::commands::keys::internal::{ENTRY_BEFORE, HASH_BEFORE, STRING_BEFORE};
+use ringhold_node::commands::keys::internal::{
+    ENTRY_BEFORE, HASH_BEFORE, STRING_BEFORE, TEST_BEFORE,
+};
 use ringhold_node::commands::keys::keyspace::ScanPosition;
 use ringhold_shard::deletions::{Deletion, Subject};
 use ringhold_store::collection::Kind;
@@ -28,6 +30,7 @@ use ringhold_types::entry::Version;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::time::UnixTime;
 use ringhold_wire::resp::command::command;
+use ringhold_wire::resp::reply::{Decoder, Item, Limits};
 use tokio::runtime::Runtime;
 
 use crate::clock::boot_time;
@@ -54,7 +57,7 @@ pub(super) fn invalidate(
     // A version is the time of its write, in microseconds.
     let merged_at = Version(new.shared.node.clock.at(boot_time()).unix_micros);
     let created_ms = new.shared.status.view().map_or(0, |it| it.map.cluster.created_ms());
-    let mut result = Ok(());
+    let mut doubtful = Vec::new();
     for namespace in new.shared.node.namespaces.all() {
         let mut target = Target {
             node: new,
@@ -66,28 +69,23 @@ pub(super) fn invalidate(
             created_at: Version(created_ms * 1000),
             merged_at,
             commands: Vec::new(),
+            removals: Vec::new(),
+            is_in_doubt: false,
         };
         if let Some(version) = old.node.last_flush(&namespace.name) {
             target.sweep(b"", &[ENTRY_BEFORE], version)?;
         }
         let Some(source) = old.node.namespaces.id_of(&namespace.name) else { continue };
-        let mut omitted = None;
-        for idx in 0..old.shards.count() {
-            target.repeat_shard(old, idx, source)?;
-            omitted = omitted.max(old.shards.write(idx).deletions().last_omitted(source));
-        }
-        match omitted.filter(|it| *it > target.created_at.max(target.restored_at)) {
-            Some(version) if target.is_evictable => {
-                target.sweep(b"", &[STRING_BEFORE, HASH_BEFORE], version)?;
-                result = result.and(Err("collections"));
-            }
-            Some(_) => result = Err("entries that may not be evicted"),
-            None => {}
-        }
+        target.repeat_all(old, source)?;
+        doubtful.extend(target.is_in_doubt.then_some(namespace.name));
     }
-    result.map_err(|kept| {
-        io::Error::other(format!("the node has not recorded all deletions, and {kept} are kept"))
-    })
+    match doubtful.is_empty() {
+        true => Ok(()),
+        false => Err(io::Error::other(format!(
+            "in {}, entries were kept that may or may not be outdated",
+            doubtful.join(", ")
+        ))),
+    }
 }
 
 /// One namespace of the remaining cluster.
@@ -104,9 +102,28 @@ struct Target<'a> {
     merged_at: Version,
     /// The commands that have not been sent.
     commands: Vec<Vec<u8>>,
+    /// The commands that remove elements, each with the version of the dropped write.
+    removals: Vec<(Vec<u8>, Version)>,
+    /// Whether an entry was kept that may be outdated.
+    is_in_doubt: bool,
 }
 
 impl Target<'_> {
+    fn repeat_all(&mut self, old: &Shared, source: NamespaceId) -> io::Result<()> {
+        let since = self.created_at.max(self.restored_at);
+        let mut omitted_at = since;
+        for idx in 0..old.shards.count() {
+            self.repeat_shard(old, idx, source)?;
+            let omitted = old.shards.write(idx).deletions().omitted(source);
+            omitted_at = omitted_at.max(omitted.keys);
+            self.is_in_doubt |= omitted.keys.max(omitted.elements) > since;
+        }
+        if omitted_at > since && self.is_evictable {
+            self.sweep(b"", &[STRING_BEFORE, HASH_BEFORE], omitted_at)?;
+        }
+        Ok(())
+    }
+
     /// Deletes what shard `idx` has superseded, also with expired entries that are still stored.
     fn repeat_shard(&mut self, old: &Shared, idx: usize, source: NamespaceId) -> io::Result<()> {
         let mut shard = old.shards.write(idx);
@@ -132,10 +149,32 @@ impl Target<'_> {
                     }
                 }
                 Subject::Prefix => self.sweep(&bytes, &[ENTRY_BEFORE], version)?,
-                Subject::Command => self.commands.push(bytes.into()),
+                Subject::Command => self.removals.push((bytes.into(), version)),
+            }
+        }
+        // A removal changes the version of its collection, so all tests come first.
+        for (removal, version) in std::mem::take(&mut self.removals) {
+            match self.is_evictable || self.is_unchanged(&removal, version)? {
+                true => self.commands.push(removal),
+                false => self.is_in_doubt = true,
             }
         }
         self.send()
+    }
+
+    /// Returns whether the key of `command` has not been written since `version`.
+    fn is_unchanged(&self, command: &[u8], version: Version) -> io::Result<bool> {
+        let limits = Limits { bulk_len_max: usize::MAX, elements_max: usize::MAX };
+        let decoded = Decoder::new(limits).decode(command).ok().flatten();
+        let Some(Item::Bulk(key)) = decoded.and_then(|it| it.items().nth(2)) else {
+            return Ok(false);
+        };
+        let test = [&[TEST_BEFORE], &version.to_bytes()[..]].concat();
+        self.retry(async || {
+            let reply =
+                self.node.command(self.namespace, &[b"CLUSTER", b"KEY-DELETE", key, &test]).await;
+            reply.strip_prefix(b":").map(|it| it.starts_with(b"1"))
+        })
     }
 
     fn add_entry(&mut self, entry: EntryRef<'_>) {
@@ -147,14 +186,21 @@ impl Target<'_> {
                 return self.add_key(key, HASH_BEFORE, version);
             }
             _ if version <= self.created_at => return,
-            // After a restore, most elements may be those of the backup.
-            _ if self.restored_at > Version(0) => return,
             Some(Kind::Hash) => b"HDEL",
             Some(Kind::SortedSet) => b"ZREM",
             Some(_) => return,
         };
         let Some(view) = entry.collection(UnixTime(0)) else { return };
-        view.range(0..view.stored_len()).for_each(|it| self.add(&[name, key, &it.name]));
+        if self.restored_at > Version(0) {
+            // Most elements may be those of the backup.
+            self.is_in_doubt = true;
+            return;
+        }
+        for element in view.range(0..view.stored_len()) {
+            let mut bytes = Vec::new();
+            command(&mut bytes, &[name, key, &element.name]);
+            self.removals.push((bytes, version));
+        }
     }
 
     /// Deletes `key` if it is of `class`, such as [`STRING_BEFORE`], and may be outdated by a write

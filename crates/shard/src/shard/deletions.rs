@@ -47,8 +47,15 @@ pub struct Deletions {
     pub recorded: Vec<Deletion>,
     /// The remaining bytes, or `None` once a deletion has been omitted.
     free_len: Option<u64>,
-    /// The time of the last omitted deletion, by namespace id.
-    omitted: Vec<Option<Version>>,
+    /// By namespace id.
+    omitted: Vec<Omitted>,
+}
+
+/// The times of the last deletions that did not fit the record, or 0.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Omitted {
+    pub keys: Version,
+    pub elements: Version,
 }
 
 impl Deletions {
@@ -64,19 +71,23 @@ impl Deletions {
         self.free_len.is_none()
     }
 
-    /// Returns the time of the last deletion in `namespace` that is not recorded.
+    /// Returns what the record lacks of `namespace`.
     #[must_use]
-    pub fn last_omitted(&self, namespace: NamespaceId) -> Option<Version> {
-        *self.omitted.get(usize::from(namespace.0))?
+    pub fn omitted(&self, namespace: NamespaceId) -> Omitted {
+        self.omitted.get(usize::from(namespace.0)).copied().unwrap_or_default()
     }
 
     /// Records a deletion, or only its time if the record is full.
     #[inline]
     pub fn note(&mut self, namespace: NamespaceId, subject: Subject, bytes: &[u8], now: Now) {
         let version = Version(now.unix_micros);
+        if self.omitted.len() <= namespace.0.into() {
+            self.insert(Deletion { namespace, subject, bytes: bytes.into(), version });
+        }
         match self.omitted.get_mut(usize::from(namespace.0)) {
-            Some(last) => *last = Some(version),
-            None => self.insert(Deletion { namespace, subject, bytes: bytes.into(), version }),
+            Some(omitted) if subject == Subject::Command => omitted.elements = version,
+            Some(omitted) => omitted.keys = version,
+            None => {}
         }
     }
 
@@ -85,8 +96,7 @@ impl Deletions {
         let len = OVERHEAD_LEN + deletion.bytes.len() as u64;
         self.free_len = self.free_len.and_then(|it| it.checked_sub(len));
         if self.is_full() {
-            self.omitted.resize(deletion.namespace.0.into(), None);
-            self.omitted.push(Some(deletion.version));
+            self.omitted.resize(usize::from(deletion.namespace.0) + 1, Omitted::default());
         } else {
             self.recorded.push(deletion);
         }

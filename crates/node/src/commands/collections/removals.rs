@@ -1,7 +1,7 @@
 //! Adds the removal of elements to a shard's [deletions](ringhold_shard::deletions).
 //!
-//! Only commands that name their elements count. A position, as in `LPOP` or `LTRIM`, means another
-//! element in another cluster.
+//! Only commands that name their elements count. A position or a range, as in `LPOP` or
+//! `ZREMRANGEBYSCORE`, means elements in another cluster that the client has never seen.
 
 use ringhold_shard::deletions::Subject;
 use ringhold_wire::resp::command::command;
@@ -10,21 +10,11 @@ use ringhold_wire::resp::table::CommandId;
 use crate::commands::Call;
 
 impl Call<'_, '_> {
-    /// Records command `id`, which has succeeded, if it removes elements by name or by score.
+    /// Records command `id`, which has succeeded, if it removes elements by name.
     #[inline]
     pub(in crate::commands) fn note_removal(&mut self, id: CommandId) {
         use CommandId as C;
-        if matches!(
-            id,
-            C::HDel
-                | C::HGetDel
-                | C::SRem
-                | C::ZRem
-                | C::ZRemRangeByScore
-                | C::ZRemRangeByLex
-                | C::LRem
-                | C::XDel
-        ) {
+        if matches!(id, C::HDel | C::HGetDel | C::SRem | C::ZRem | C::LRem | C::XDel) {
             self.record_removal();
         }
     }

@@ -82,6 +82,8 @@ pub(crate) const ANY_HEADER: &[u8] = b"*";
 pub const STRING_BEFORE: u8 = b'<';
 pub const HASH_BEFORE: u8 = b'#';
 pub const ENTRY_BEFORE: u8 = b'*';
+/// With a version after it, makes `KEY-DELETE` only reply whether the key has no later entry.
+pub const TEST_BEFORE: u8 = b'?';
 
 /// Returns the header with which to import the value that command `id` has computed. An empty one
 /// deletes the key. Such a value has no content type, so that field names the command for keyspace
@@ -220,6 +222,10 @@ fn delete(call: &mut Call<'_, '_>) -> CommandResult {
     let mut is_same = false;
     entry::edit(call.access, target, |old, _| {
         let bound = expected.split_first().map(|(class, rest)| (*class, Version::from_bytes(rest)));
+        if let Some((TEST_BEFORE, Ok(limit))) = bound {
+            is_same = old.is_none_or(|it| it.version() < limit);
+            return Decision::Keep;
+        }
         is_same = match bound.zip(old.map(|it| (Kind::of(it.kind()), it.version()))) {
             Some(
                 ((STRING_BEFORE, Ok(limit)), (None, version))
