@@ -8,21 +8,16 @@
 //! new *generation*. A session keeps its [`User`] and looks it up again when the generation has
 //! changed, so a request takes no lock, and that of an unrestricted user costs one comparison.
 
-pub mod audit;
-pub(crate) mod change;
 mod command_set;
 pub(crate) mod denials;
 pub mod file;
-pub mod http;
 pub mod imports;
-pub(crate) mod login;
 pub(crate) mod passwords;
 mod permissions;
 pub(crate) mod rules;
 mod throttle;
 mod users;
 
-pub use change::check_stored;
 pub(crate) use command_set::CATEGORIES;
 pub use command_set::Permission;
 pub use passwords::{Passwords, PasswordsError};
@@ -34,7 +29,7 @@ pub use users::{LocalUsers, Users};
 /// The services of the I/O layer that access control needs.
 pub trait AccessHost: std::fmt::Debug + Send + Sync {
     /// Adds an event to the audit log without blocking.
-    fn audit(&self, event: &audit::Event<'_>);
+    fn audit(&self, event: &Event<'_>);
 
     /// Reads the node's ACL file again.
     ///
@@ -45,4 +40,17 @@ pub trait AccessHost: std::fmt::Debug + Send + Sync {
 
     /// Returns cryptographically secure random bytes, if the system has any.
     fn random(&self) -> Option<[u8; 32]>;
+}
+
+/// An administrative action or a failed login.
+#[derive(Clone, Copy, Debug)]
+pub struct Event<'a> {
+    /// The user's name.
+    pub user: &'a str,
+    /// The client's address.
+    pub client: &'a str,
+    /// The command, or the HTTP method and target.
+    pub action: &'a str,
+    /// `ok`, `denied`, `failed`, `in-doubt`, or `accepted` if the action completes later.
+    pub outcome: &'a str,
 }

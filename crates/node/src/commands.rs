@@ -8,10 +8,9 @@
 //! appended is discarded. The table in [`ringhold_wire::resp::table`] has one row per command,
 //! which names the handler.
 
-mod atomic;
+pub(crate) mod atomic;
 pub(crate) mod collections;
-mod connection;
-pub(crate) mod cross_slot;
+pub(crate) mod connection;
 mod deferral;
 mod entry;
 mod event_names;
@@ -34,33 +33,24 @@ pub(crate) use connection::changes_protocol;
 pub use connection::transactions::unwatch_all;
 pub(crate) use connection::transactions::{detach_watched, finish_forwarded};
 pub(crate) use deferral::Deferred;
-pub(crate) use keys::copy_options;
 pub(crate) use keys::internal::{ANY_HEADER, header_for_import, header_for_result, kind_of_header};
 pub(crate) use request_limits::Limits;
+
 use ringhold_request::args::{Args, LargeArg};
 use ringhold_request::error::{Failure, Fault};
-use ringhold_request::number;
 use ringhold_request::output::Output;
 use ringhold_shard::Key;
 use ringhold_shard::access::Access;
 use ringhold_shard::client_registry::Unblocked;
 use ringhold_shard::locks::Shards;
 use ringhold_store::entry::UpdateError;
-use ringhold_types::id::NamespaceId;
-use ringhold_types::limits::{DATABASES, KEY_LEN_MAX};
+use ringhold_types::limits::KEY_LEN_MAX;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::decode::DecodeError;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::{Command, CommandId, Flags, Traits};
-pub(crate) use server::config::shared_config_set;
-pub(crate) use server::info::has_keyspace_section;
-pub(crate) use server::key_counts::KeyCounts;
-pub use server::load::{load_report, load_text};
-pub(crate) use strings::lcs::LcsOptions;
-pub(crate) use strings::pairs::{Pairs, SlotPairs};
-pub(crate) use strings::{PlainSet, reply_to_get, set_plain};
 
 use self::collections::{
     blocking, elements, field_ttls, gather, geo, hashes, lists, sets, sorted_ranges, sorted_sets,
@@ -75,10 +65,17 @@ use self::server::{
 use self::strings::{
     bitfields, bitmaps, compare, counters, hyperloglog, lcs, pairs, ranges, versions,
 };
-use crate::session::Disposition;
-use crate::session::resp::{ReplyMode, RespSession, Wait};
+use crate::call_id::CallId;
+use crate::connection::{ConnectionState, Disposition, ReplyMode, Wait};
 use crate::state::NodeState;
-use crate::stats::{CallId, Counter, Counts};
+use crate::stats::{Counter, Counts};
+
+pub(crate) use server::config::shared_config_set;
+pub(crate) use server::info::has_keyspace_section;
+pub use server::load::{load_report, load_text};
+pub(crate) use strings::lcs::LcsOptions;
+pub(crate) use strings::pairs::{Pairs, SlotPairs};
+pub(crate) use strings::{PlainSet, reply_to_get, set_plain};
 
 /// Maximum number of bytes of client input that an error message quotes, as in Redis.
 const ECHO_LEN_MAX: usize = 128;
@@ -97,7 +94,7 @@ pub(crate) struct Call<'a, 'c> {
     /// Node-wide state.
     pub node: &'a NodeState,
     /// The session of the client that sent the command.
-    pub session: &'a mut RespSession,
+    pub session: &'a mut ConnectionState,
     /// Locked access to the shards.
     pub access: &'a mut Access<'c>,
     /// The current time, read after the command was received.
@@ -277,7 +274,7 @@ fn admit(id: Option<CommandId>, call: &Call<'_, '_>) -> Result<CommandId, Failur
 
 /// Fails if a key exceeds the length limit. Reads fail too: such a key cannot exist, so the request
 /// is a client error.
-fn check_keys(command: &Command, args: Args<'_>) -> CommandResult {
+pub(crate) fn check_keys(command: &Command, args: Args<'_>) -> CommandResult {
     // If the whole command is within the limit, every key is.
     let end = args.ranges.last().map_or(0, |range| range.end);
     if args.ranges.first().is_none_or(|range| end - range.start <= KEY_LEN_MAX) {
@@ -313,7 +310,7 @@ fn check_slots(command: &Command, call: &Call<'_, '_>) -> CommandResult {
 macro_rules! define_run {
     ($($id:ident => $module:ident::$handler:ident $fields:tt)*) => {
         /// Calls the handler of a command that passed [`admit`].
-        fn run(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
+        pub(crate) fn run(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
             match id {
                 $(CommandId::$id => $module::$handler(call),)*
             }?;
@@ -447,16 +444,6 @@ impl<'a, 'c> Call<'a, 'c> {
     pub(crate) fn integer(&self, idx: usize) -> Result<i64, Failure> {
         self.args.integer(idx)
     }
-}
-
-/// Parses an argument as a database number.
-pub(crate) fn parse_database(arg: &[u8]) -> Result<NamespaceId, Failure> {
-    let number = number::parse_i64(arg).ok_or(Failure::NOT_INTEGER)?;
-    let number = i32::try_from(number).map_err(|_| {
-        Failure::text("ERR value is out of range, value must between -2147483648 and 2147483647")
-    })?;
-    let database = u16::try_from(number).ok().filter(|number| *number < DATABASES);
-    database.map(NamespaceId).ok_or(Failure::text("ERR DB index is out of range"))
 }
 
 /// Maximum TTL, in milliseconds. The store keeps deadlines in 40 bits.

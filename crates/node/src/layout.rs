@@ -7,9 +7,6 @@
 //! Invariant: the [`Rules`] change only while no batch is executing, so a request sees the same
 //! rules from routing to its reply.
 
-pub mod driver;
-pub(crate) mod locator;
-
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU8};

@@ -11,23 +11,30 @@
 #![forbid(unsafe_code)]
 
 pub mod auth;
+pub mod authorize;
+pub mod call_id;
 pub mod commands;
-mod coordinator;
+pub mod connection;
+mod cross_slot;
 pub mod cuts;
+mod databases;
 pub mod dispatch;
+mod encoding;
+mod forward;
 pub mod functions;
+mod input;
 pub mod layout;
 pub mod lifecycle;
 pub mod load;
 pub mod loading;
 mod memcache;
 pub mod namespaces;
-mod routing;
 pub mod session;
 pub mod snapshot;
 pub mod state;
 pub mod stats;
 pub mod telemetry;
+mod timeouts;
 pub mod unknown_commands;
 
 #[cfg(test)]

@@ -16,6 +16,7 @@
 //! The caller then repeats the step.
 
 mod feature_level;
+pub mod layout_driver;
 mod refill;
 mod stored_settings;
 mod switches;
@@ -34,10 +35,10 @@ use ringhold_types::size::ByteSize;
 use ringhold_types::time::Now;
 
 use self::feature_level::FeatureLevel;
+use self::layout_driver::{LayoutDriver, Preset, Report};
 use self::refill::RefillTracker;
 use self::stored_settings::StoredSettings;
 use crate::commands::settings::MEMORY;
-use crate::layout::driver::{LayoutDriver, Preset, Report};
 use crate::state::NodeState;
 
 /// How a process starts.

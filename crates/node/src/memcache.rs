@@ -1,6 +1,6 @@
 //! Executes the requests of memcached clients (docs/design/memcached.md).
 //!
-//! A memcached connection has a [`RespSession`], for its user, namespace and client record, with a
+//! A memcached connection has a [`ConnectionState`], for its user, namespace and client record, with a
 //! [`MemcacheSession`] in it. Handlers write results in the client's format. Failures are written
 //! as RESP errors, like those of the routing code, and the client's node [translates](errors) them.
 
@@ -16,7 +16,6 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use entry::{Editor, KeyRequest};
 use ringhold_request::limits::COMMAND_LEN_MAX;
 use ringhold_request::output::Output;
 use ringhold_shard::client_registry::ClientRecord;
@@ -24,10 +23,12 @@ use ringhold_wire::memcache::decode::Decoder;
 use ringhold_wire::memcache::encode::Exchange;
 use ringhold_wire::memcache::{Invalid, LINE_LEN_MAX, Operation};
 
+use self::entry::{Editor, KeyRequest};
+use crate::call_id::CallId;
 use crate::commands::{Call, CommandResult};
-use crate::session::resp::RespSession;
-use crate::session::{Disposition, ProtocolState, Session};
-use crate::stats::{CallId, Counter, Counts};
+use crate::connection::{ConnectionState, Disposition};
+use crate::session::{ProtocolState, Session};
+use crate::stats::{Counter, Counts};
 
 /// The memcached release whose protocol is served. Clients choose features by this number.
 const VERSION: &str = "1.6.18";
@@ -48,7 +49,7 @@ impl Session {
     /// Creates a session for a memcached client.
     #[must_use]
     pub fn memcache(record: Arc<ClientRecord>, is_password_required: bool) -> Self {
-        let mut resp = RespSession::of_client(record, is_password_required);
+        let mut resp = ConnectionState::of_client(record, is_password_required);
         resp.memcache = Some(Box::default());
         Self::new(ProtocolState::Resp(resp))
     }
@@ -76,7 +77,7 @@ impl Session {
 
 /// Returns the maximum length of a value that `session` may send to a node with `--max-value` of
 /// `configured_len` bytes.
-pub(crate) fn value_len_max(session: &RespSession, configured_len: usize) -> usize {
+pub(crate) fn value_len_max(session: &ConnectionState, configured_len: usize) -> usize {
     if !session.is_authenticated {
         return CREDENTIALS_LEN_MAX;
     }
@@ -97,7 +98,7 @@ pub(crate) fn key_of(exchange: Exchange<'_>) -> Cow<'_, [u8]> {
 pub(crate) fn count(
     operation: &Operation,
     count: u64,
-    session: &mut RespSession,
+    session: &mut ConnectionState,
     counts: &mut Counts,
 ) {
     if let Some(&(id, _)) = access::equivalents(operation).first() {

@@ -1,17 +1,10 @@
 //! The state of a client connection: negotiated options, unexecuted input and pending replies.
 
-pub(crate) mod blocked;
-pub(crate) mod http;
 pub(crate) mod interception;
-pub mod large_value;
-pub(crate) mod messaging;
 pub(crate) mod partial;
 pub(crate) mod pending;
 pub(crate) mod pipeline_faults;
 mod pushes;
-pub(crate) mod queue;
-pub(crate) mod reply_queue;
-pub mod resp;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,27 +22,16 @@ use ringhold_wire::http::decode::Decoder as HttpDecoder;
 use ringhold_wire::resp::count::CommandCounter;
 use ringhold_wire::resp::decode::Decoder as RespDecoder;
 
-use crate::auth::http::{HttpAccess, HttpLogin};
+use crate::authorize::http::{HttpAccess, HttpLogin};
 use crate::commands::{http as execute_http, unwatch_all, write_overloaded, write_too_slow};
-use crate::session::http::HttpSession;
-use crate::session::large_value::{Body, StreamedValue};
-pub use crate::session::reply_queue::Progress;
-use crate::session::reply_queue::ReplyQueue;
-use crate::session::resp::{ReplyMode, RespSession};
+use crate::connection::http::HttpSession;
+use crate::connection::large_value::{Body, StreamedValue};
+use crate::connection::{ConnectionState, Disposition, RdbRequest, ReplyMode};
+use crate::forward::reply_queue::ReplyQueue;
 use crate::state::NodeState;
 use crate::telemetry::OpenSample;
 
-/// The action to take on a connection after its replies have been sent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Disposition {
-    /// The connection stays open.
-    Open,
-    /// The control plane takes over the connection: for HTTP at the first unexecuted byte, and for
-    /// RESP in order to send a snapshot.
-    HandOver,
-    /// The connection is closed, for example on the client's request or after a protocol error.
-    Close,
-}
+pub use crate::forward::reply_queue::Progress;
 
 /// A write that is waiting for replication to catch up.
 #[derive(Clone, Copy, Debug)]
@@ -166,7 +148,7 @@ pub(crate) enum HotKeyLease {
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "a box would add a cache miss to every RESP request")]
 pub(crate) enum ProtocolState {
-    Resp(RespSession),
+    Resp(ConnectionState),
     Http(HttpSession),
 }
 
@@ -174,13 +156,13 @@ impl Session {
     /// Creates a RESP session.
     #[must_use]
     pub fn resp(record: Arc<ClientRecord>, is_password_required: bool) -> Self {
-        Self::new(ProtocolState::Resp(RespSession::of_client(record, is_password_required)))
+        Self::new(ProtocolState::Resp(ConnectionState::of_client(record, is_password_required)))
     }
 
     /// Creates a RESP session for a Redis Cluster client, which is redirected to other nodes.
     #[must_use]
     pub fn resp_cluster(record: Arc<ClientRecord>, is_password_required: bool) -> Self {
-        let mut resp = RespSession::of_client(record, is_password_required);
+        let mut resp = ConnectionState::of_client(record, is_password_required);
         resp.is_cluster_view = true;
         Self::new(ProtocolState::Resp(resp))
     }
@@ -383,7 +365,7 @@ impl Session {
     /// until it ends.
     #[must_use]
     pub fn is_waiting(&self, node: &NodeState, now: Now) -> bool {
-        let ProtocolState::Resp(RespSession { wait: Some(wait), record, .. }) = &self.protocol
+        let ProtocolState::Resp(ConnectionState { wait: Some(wait), record, .. }) = &self.protocol
         else {
             return false;
         };
@@ -504,7 +486,7 @@ impl Session {
     }
 
     /// Takes the request with which a RESP connection is handed over.
-    pub fn take_rdb_request(&mut self) -> Option<Box<resp::RdbRequest>> {
+    pub fn take_rdb_request(&mut self) -> Option<Box<RdbRequest>> {
         let ProtocolState::Resp(resp) = &mut self.protocol else { return None };
         resp.rdb_request.take()
     }

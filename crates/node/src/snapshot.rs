@@ -23,4 +23,3 @@ pub mod restart;
 pub mod save;
 pub mod schedule;
 pub(crate) mod source;
-pub mod unsaved;

@@ -1,6 +1,8 @@
 //! State that all sessions of a node share. Sessions only read it, apart from a few settings and
 //! gauges.
 
+pub mod unsaved;
+
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
@@ -20,6 +22,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::time::{Duration, Now};
 use ringhold_wire::resp::table::{COMMANDS, CommandId};
 
+use self::unsaved::Unsaved;
 use crate::auth::Users;
 use crate::cuts::Cuts;
 use crate::functions::Functions;
@@ -27,8 +30,6 @@ use crate::layout::Layouts;
 use crate::load::Load;
 use crate::loading::Loading;
 use crate::namespaces::Namespaces;
-use crate::routing::patience::FAILOVER_TIMEOUT_DEFAULT;
-use crate::snapshot::unsaved::Unsaved;
 use crate::stats::Stats;
 use crate::telemetry::Telemetry;
 use crate::unknown_commands::UnknownCommands;
@@ -382,3 +383,7 @@ impl NodeState {
         self.process.connections.load(Ordering::Relaxed)
     }
 }
+
+/// Default for the time that a request waits for a failover. It outlasts the reset of a slot whose
+/// replicas have all vanished.
+pub(crate) const FAILOVER_TIMEOUT_DEFAULT: Duration = Duration::from_secs(20);

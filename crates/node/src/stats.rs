@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use ringhold_shard::Removed;
 use ringhold_types::time::Instant;
-use ringhold_wire::resp::table::{COMMANDS, Command, CommandId};
+use ringhold_wire::resp::table::CommandId;
 
+use crate::call_id::{CALLS, CallId};
 use crate::telemetry::Timings;
 
 /// A counted event or quantity.
@@ -74,30 +75,6 @@ pub enum Counter {
 
 /// The number of counters.
 const COUNTERS: usize = Counter::LeasedReads as usize + 1;
-/// The number of commands.
-const COMMANDS_COUNT: usize = COMMANDS.len();
-/// Number of per-command counters: all commands, followed by all subcommands.
-pub(crate) const CALLS: usize = COMMANDS_COUNT + subcommands_before(COMMANDS_COUNT);
-/// Index of each command's first subcommand counter.
-const SUBCOMMANDS: [usize; COMMANDS_COUNT] = {
-    let mut starts = [0; COMMANDS_COUNT];
-    let mut idx = 0;
-    while idx < COMMANDS_COUNT {
-        starts[idx] = COMMANDS_COUNT + subcommands_before(idx);
-        idx += 1;
-    }
-    starts
-};
-
-/// Returns the total number of subcommands of the commands before `idx`.
-const fn subcommands_before(mut idx: usize) -> usize {
-    let mut count = 0;
-    while idx > 0 {
-        idx -= 1;
-        count += COMMANDS[idx].subcommands.len();
-    }
-    count
-}
 
 /// The error codes that are counted separately. The last one collects all others.
 const ERROR_CODES: [&str; 17] = [
@@ -136,54 +113,6 @@ fn other_code(text: &str) -> Option<Box<str>> {
     let code = text.split(' ').next().filter(|it| !ERROR_CODES.contains(it))?;
     let is_name = code.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
     (is_name && (1..=32).contains(&code.len())).then(|| code.into())
-}
-
-/// Index of a command or subcommand in the call counters.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct CallId(usize);
-
-impl CallId {
-    /// Returns the id of a command without subcommands.
-    #[inline]
-    #[must_use]
-    pub const fn plain(command: CommandId) -> Self {
-        Self(command as usize)
-    }
-
-    /// Returns the id of the subcommand named `arg`, or of `command` itself if it has no such
-    /// subcommand.
-    #[must_use]
-    pub fn of(command: CommandId, arg: &[u8]) -> Self {
-        let row = command.command();
-        if row.subcommands.is_empty() {
-            return Self::plain(command);
-        }
-        match row.subcommand_idx(arg) {
-            u8::MAX => Self::plain(command),
-            sub => Self(SUBCOMMANDS[command as usize] + usize::from(sub)),
-        }
-    }
-
-    /// Returns the command's name, such as `client|list`.
-    pub(crate) fn name(self) -> &'static str {
-        Self::all().nth(self.0).map_or("", |(_, name)| name)
-    }
-
-    /// Returns all counter indexes with their command names.
-    fn all() -> impl Iterator<Item = (usize, &'static str)> {
-        Self::rows().map(|(Self(idx), command)| (idx, command.name))
-    }
-
-    /// Returns all commands and subcommands.
-    pub(crate) fn rows() -> impl Iterator<Item = (Self, &'static Command)> {
-        let subcommands = COMMANDS.iter().flat_map(|command| command.subcommands);
-        (0..).map(Self).zip(COMMANDS.iter().chain(subcommands))
-    }
-
-    /// Returns a number below [`CALLS`].
-    pub(crate) const fn idx(self) -> usize {
-        self.0
-    }
 }
 
 /// One worker's counts for the current batch.

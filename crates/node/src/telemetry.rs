@@ -19,15 +19,16 @@ pub(crate) mod spikes;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-pub use distribution::Distribution;
-use monitor::Feed;
-pub(crate) use redaction::{http_args, redacted};
 use ringhold_types::time::{Duration, Instant};
 use ringhold_wire::resp::table::{COMMANDS, CommandId};
-use slow_log::SlowLog;
-use spikes::Spikes;
 
-use crate::stats::CallId;
+use self::monitor::Feed;
+use self::slow_log::SlowLog;
+use self::spikes::Spikes;
+use crate::call_id::CallId;
+
+pub use distribution::Distribution;
+pub(crate) use redaction::{http_args, redacted};
 
 /// With a slow log threshold below this, constant-time commands may qualify, so the node traces.
 const TRACING_THRESHOLD: Duration = Duration::from_millis(1);

@@ -38,8 +38,9 @@ use ringhold_store::large::Arrival;
 use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::time::{Instant, Now};
 
+use crate::connection::Disposition;
+use crate::connection::locator::Locator;
 use crate::dispatch::{RequestBatch, Sessions};
-use crate::layout::locator::Locator;
 use crate::session::{ProtocolState, Session};
 use crate::state::{DisabledCommands, NodeState, Tunables};
 use crate::stats::{CallStats, Counter};
@@ -180,7 +181,7 @@ fn long_reply_is_deferred_until_budget_is_free() {
     let timed_out =
         "-TRYAGAIN too many bytes in flight for all clients (--max-in-flight), retry\r\n";
     world.check("", timed_out);
-    assert_eq!(world.one.0.disposition(), crate::session::Disposition::Close);
+    assert_eq!(world.one.0.disposition(), Disposition::Close);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use audit_log::AuditLog;
-use ringhold_node::auth::audit::Event;
+use ringhold_node::auth::Event;
 use ringhold_node::auth::file::AclFile;
 use ringhold_node::auth::{AccessHost, LocalUsers, Passwords};
 use ringhold_node::state::NodeState;

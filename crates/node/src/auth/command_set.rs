@@ -2,7 +2,7 @@
 
 use ringhold_wire::resp::table::{CommandId, find};
 
-use crate::stats::{CALLS, CallId};
+use crate::call_id::{CALLS, CallId};
 
 /// The categories of Redis. Some have no commands here.
 #[rustfmt::skip]
@@ -103,7 +103,7 @@ fn is_foreign(name: &str) -> bool {
 
 /// A set of permissions, and the rules that produce it.
 #[derive(Clone, Debug)]
-pub(super) struct CommandSet {
+pub(crate) struct CommandSet {
     is_allowed: [bool; CALLS + MANAGING.len()],
     /// Starts with `+@all` or `-@all`. The rules are stored instead of the set, so that a category
     /// also covers the commands of later releases.
@@ -118,7 +118,7 @@ impl Default for CommandSet {
 
 impl CommandSet {
     /// Applies a lowercase rule that starts with `+` or `-`.
-    pub(super) fn apply(&mut self, rule: &str) -> Result<(), &'static str> {
+    pub(crate) fn apply(&mut self, rule: &str) -> Result<(), &'static str> {
         let name = &rule[1..];
         let named = Permission::named(name).ok_or("Unknown command or category name in ACL")?;
         named.iter().for_each(|it| self.is_allowed[it.idx()] = rule.starts_with('+'));
@@ -128,15 +128,15 @@ impl CommandSet {
     }
 
     #[inline]
-    pub(super) fn has(&self, permission: Permission) -> bool {
+    pub(crate) fn has(&self, permission: Permission) -> bool {
         self.is_allowed[permission.idx()]
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         !self.is_allowed.contains(&false)
     }
 
-    pub(super) fn rules(&self) -> String {
+    pub(crate) fn rules(&self) -> String {
         self.rules.join(" ")
     }
 }

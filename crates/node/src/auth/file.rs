@@ -8,7 +8,7 @@ use super::rules::{User, parse_name};
 
 /// The users that an ACL file defines.
 #[derive(Clone, Debug, Default)]
-pub struct AclFile(pub(super) BTreeMap<String, User>);
+pub struct AclFile(pub(crate) BTreeMap<String, User>);
 
 impl AclFile {
     /// Parses a file. Blank lines, `#` comment lines and a byte order mark are skipped.

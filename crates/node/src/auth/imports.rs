@@ -14,7 +14,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
 use ringhold_wire::resp::table::{CommandId, Flags};
 
-use crate::commands::{copy_options, parse_database};
+use crate::databases::{copy_options, parse_database};
 use crate::telemetry::lock;
 
 /// A limit, so that it rolls back a script that has already written to another database.
@@ -38,7 +38,7 @@ fn bit_of(namespace: NamespaceId) -> u64 {
 
 impl ImportGuard {
     /// Adopts `imports`. Returns whether they have changed.
-    pub(super) fn follow(&self, imports: &Imports) -> bool {
+    pub(crate) fn follow(&self, imports: &Imports) -> bool {
         let mut known = lock(&self.imports);
         if *known == *imports {
             return false;

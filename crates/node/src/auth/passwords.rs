@@ -14,12 +14,12 @@ use subtle::{Choice, ConstantTimeEq};
 /// Maximum number of passwords of a user.
 pub(crate) const PASSWORDS_MAX: usize = 64;
 
-pub(super) type PasswordDigest = [u8; 32];
+pub(crate) type PasswordDigest = [u8; 32];
 
 /// The passwords that a user may authenticate with.
 #[derive(Clone, Default)]
 pub struct Passwords {
-    pub(super) digests: Vec<PasswordDigest>,
+    pub(crate) digests: Vec<PasswordDigest>,
 }
 
 impl fmt::Debug for Passwords {
@@ -92,7 +92,7 @@ impl Passwords {
     }
 
     /// Returns whether `digest` is that of a valid password, in constant time.
-    pub(super) fn accept(&self, digest: &PasswordDigest) -> bool {
+    pub(crate) fn accept(&self, digest: &PasswordDigest) -> bool {
         let matches = self.digests.iter().map(|known| known.as_slice().ct_eq(digest));
         matches.fold(Choice::from(0), |found, is_same| found | is_same).into()
     }
@@ -108,11 +108,11 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
     digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
 }
 
-pub(super) fn digest_of(password: &[u8]) -> PasswordDigest {
+pub(crate) fn digest_of(password: &[u8]) -> PasswordDigest {
     Sha256::digest(password).into()
 }
 
-pub(super) fn hex32(digits: &str) -> Option<[u8; 32]> {
+pub(crate) fn hex32(digits: &str) -> Option<[u8; 32]> {
     let mut digest = [0; 32];
     let pairs = digits.trim().as_bytes().chunks(2);
     if pairs.len() != digest.len() {

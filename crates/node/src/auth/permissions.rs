@@ -9,8 +9,8 @@ use ringhold_wire::resp::table::{Command, CommandId, Flags, KeySpec, Traits};
 
 use super::command_set::Permission;
 use super::rules::{Selector, User};
-use crate::commands::{copy_options, parse_database};
-use crate::stats::CallId;
+use crate::call_id::CallId;
+use crate::databases::{copy_options, parse_database};
 
 /// What a request does with a key, or what a key pattern allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ type Verdict<'a> = Result<(), Denial<'a>>;
 
 impl KeyAccess {
     /// Parses the letters between `%` and `~`.
-    pub(super) fn parse(letters: &str) -> Option<Self> {
+    pub(crate) fn parse(letters: &str) -> Option<Self> {
         match letters.to_ascii_uppercase().as_str() {
             "R" => Some(Self::Read),
             "W" => Some(Self::Write),
@@ -68,7 +68,7 @@ impl KeyAccess {
         }
     }
 
-    pub(super) fn prefix(self) -> &'static str {
+    pub(crate) fn prefix(self) -> &'static str {
         match self {
             Self::Read => "%R",
             Self::Write => "%W",
@@ -76,7 +76,7 @@ impl KeyAccess {
         }
     }
 
-    pub(super) fn covers(self, needed: Self) -> bool {
+    pub(crate) fn covers(self, needed: Self) -> bool {
         self == needed || self == Self::ReadWrite || needed == Self::Inspect
     }
 
@@ -236,7 +236,7 @@ impl Selector {
         if is_allowed { Ok(()) } else { Err(Denial::Channel(name)) }
     }
 
-    pub(super) fn has_all_keys(&self, access: KeyAccess) -> bool {
+    pub(crate) fn has_all_keys(&self, access: KeyAccess) -> bool {
         self.keys.iter().any(|(allowed, pattern)| allowed.covers(access) && pattern == "*")
     }
 

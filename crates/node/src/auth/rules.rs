@@ -52,18 +52,18 @@ pub struct User {
     /// The only namespace that the user may use, which takes the place of database 0.
     pub(crate) bound: Option<NamespaceName>,
     /// The generation since which the user has existed and been enabled.
-    pub(super) since: u64,
+    pub(crate) since: u64,
     /// The rules without the passwords, or `None` if they allow everything. See [`User::resolve`].
     pub(crate) restrictions: Option<Box<str>>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Selector {
-    pub(super) commands: CommandSet,
-    pub(super) keys: Vec<(KeyAccess, String)>,
-    pub(super) channels: Vec<String>,
+    pub(crate) commands: CommandSet,
+    pub(crate) keys: Vec<(KeyAccess, String)>,
+    pub(crate) channels: Vec<String>,
     /// `None` allows all.
-    pub(super) namespaces: Option<Vec<NamespaceName>>,
+    pub(crate) namespaces: Option<Vec<NamespaceName>>,
 }
 
 /// A namespace in a rule, which need not exist.

@@ -22,7 +22,7 @@ const SOURCES_MAX: usize = 16_384;
 type Source = (Option<IpAddr>, Option<Arc<str>>);
 
 #[derive(Debug, Default)]
-pub(super) struct Throttle {
+pub(crate) struct Throttle {
     sources: BTreeMap<Source, Failures>,
     pruned_at: Instant,
 }
@@ -36,7 +36,7 @@ struct Failures {
 }
 
 impl Throttle {
-    pub(super) fn source(&mut self, address: &str, user: Option<Arc<str>>, now: Instant) -> Source {
+    pub(crate) fn source(&mut self, address: &str, user: Option<Arc<str>>, now: Instant) -> Source {
         if now.since(self.pruned_at) >= INTERVAL * BURST {
             self.sources.retain(|_, failures| failures.until > now);
             self.pruned_at = now;
@@ -46,12 +46,12 @@ impl Throttle {
         if is_tracked { source } else { (None, source.1) }
     }
 
-    pub(super) fn is_blocked(&self, source: &Source, now: Instant) -> bool {
+    pub(crate) fn is_blocked(&self, source: &Source, now: Instant) -> bool {
         self.sources.get(source).is_some_and(|it| it.until > now.after(INTERVAL * (BURST - 1)))
     }
 
     /// Records a failure. Returns whether it was a new guess.
-    pub(super) fn add(&mut self, source: Source, digest: &PasswordDigest, now: Instant) -> bool {
+    pub(crate) fn add(&mut self, source: Source, digest: &PasswordDigest, now: Instant) -> bool {
         let (failures, start) = (self.sources.entry(source).or_default(), digest.as_chunks().0[0]);
         let is_new = !failures.recent.contains(&start);
         if is_new {

@@ -10,15 +10,14 @@ use ringhold_cluster::map::users::UserTable;
 use ringhold_request::limits::DEFAULT_USER;
 use ringhold_types::id::NamespaceId;
 
+use super::AccessHost;
 use super::denials::Denials;
 use super::file::AclFile;
 use super::imports::ImportGuard;
 use super::passwords::{PasswordDigest, Passwords, digest_of};
 use super::rules::User;
 use super::throttle::Throttle;
-use super::{AccessHost, audit, denials};
 use crate::namespaces::Namespaces;
-use crate::state::NodeState;
 use crate::telemetry::lock;
 
 /// The user of clients that do not log in while that is optional. No other user can have this name,
@@ -57,7 +56,7 @@ pub struct Users {
     is_enforced: AtomicBool,
     is_awaiting_map: AtomicBool,
     anonymous_request_count: AtomicU64,
-    throttle: Mutex<Throttle>,
+    pub(crate) throttle: Mutex<Throttle>,
     /// Whether administration is confined to a listener of its own.
     pub has_admin_listener: bool,
     /// The imports, whose namespaces are read-only for all users.
@@ -250,37 +249,9 @@ impl Users {
     }
 }
 
-impl NodeState {
-    /// Checks the credentials of the client at `address`, and records a failure.
-    pub(crate) fn log_in(
-        &self,
-        name: &[u8],
-        password: &[u8],
-        address: &str,
-    ) -> Result<Arc<User>, LoginError> {
-        let (user, digest, now) = (self.users.get(name), digest_of(password), self.telemetry.now());
-        // An unknown name is not recorded, because it may be a password in the wrong field.
-        let known = user.as_ref().map(|user| Arc::clone(&user.name));
-        let mut throttle = lock(&self.users.throttle);
-        let source = throttle.source(address, known.clone(), now);
-        let (error, is_new) = match user.filter(|user| user.accepts(&digest)) {
-            _ if throttle.is_blocked(&source, now) => (LoginError::Throttled, false),
-            Some(user) => return Ok(user),
-            None => (LoginError::Wrong, throttle.add(source, &digest, now)),
-        };
-        drop(throttle);
-        let user = known.as_deref().unwrap_or("(unknown)");
-        denials::record_login(self, user, address);
-        if is_new {
-            self.audit(&audit::Event { user, client: address, action: "login", outcome: "denied" });
-        }
-        Err(error)
-    }
-}
-
 impl LocalUsers {
     /// Returns the default user as long as nothing has been stored for it.
-    pub(super) fn initial_default_user(&self) -> User {
+    pub(crate) fn initial_default_user(&self) -> User {
         let login = match (&self.passwords, &self.file) {
             (None, None) => "on nopass",
             (None, Some(_)) => "off",
@@ -320,7 +291,7 @@ impl User {
         self.is_enabled && self.passwords.is_none()
     }
 
-    fn accepts(&self, digest: &PasswordDigest) -> bool {
+    pub(crate) fn accepts(&self, digest: &PasswordDigest) -> bool {
         self.is_enabled && self.passwords.as_ref().is_none_or(|known| known.accept(digest))
     }
 }

@@ -10,9 +10,9 @@ use ringhold_wire::resp::table::{CommandId, Flags};
 
 use super::event_names::moves_list_element;
 use super::{Call, CommandResult, timing};
-use crate::layout::locator::Locator;
-use crate::routing::split;
-use crate::session::queue::Queue;
+use crate::connection::locator::Locator;
+use crate::connection::transaction::Queue;
+use crate::input::footprint;
 
 pub(crate) const DOES_NOT_FIT: Failure = Failure::limit_text(
     "OOM the request's writes do not fit together: split it, or raise --memory or the quota",
@@ -20,7 +20,7 @@ pub(crate) const DOES_NOT_FIT: Failure = Failure::limit_text(
 
 /// The keys that [`Call::atomically`] locks.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum LockScope<'q> {
+pub(crate) enum LockScope<'q> {
     /// The keys among the call's arguments, by the row of this command.
     Command(CommandId),
     /// The keys of all queued commands, and the watched keys.
@@ -60,7 +60,7 @@ impl<'c> Call<'_, 'c> {
 
     /// Like [`Self::atomically`], but `body` has no effect if it ends with a
     /// [limit](Failure::is_limit). Inside another transaction, that one is rolled back instead.
-    pub(super) fn transact<R>(
+    pub(crate) fn transact<R>(
         &mut self,
         scope: LockScope<'_>,
         body: impl FnOnce(&mut Call<'_, 'c>) -> Result<R, Failure>,
@@ -103,13 +103,13 @@ impl<'c> Call<'_, 'c> {
         }
     }
 
-    pub(super) fn roll_back(&mut self) {
+    pub(crate) fn roll_back(&mut self) {
         self.access.roll_back(self.now);
         self.session.messaging.iter_mut().for_each(|it| it.unpublished.clear());
     }
 
     /// Runs command `id` as one of the commands of a transaction.
-    pub(super) fn run_in_transaction(&mut self, id: CommandId) -> CommandResult {
+    pub(crate) fn run_in_transaction(&mut self, id: CommandId) -> CommandResult {
         self.enlist(id);
         if self.session.role.is_some()
             && let Some(result) = self.run_in_role(id)
@@ -189,7 +189,7 @@ impl<'c> Call<'_, 'c> {
             return (0..shards.count()).collect();
         }
         for (id, args, locator) in locator.through(queue) {
-            idxs.extend(split::scope(id, args, locator).slots().iter().copied().map(shard_of));
+            idxs.extend(footprint::scope(id, args, locator).slots().iter().copied().map(shard_of));
         }
         if idxs.is_empty() {
             // A transaction without keys also holds a lock, so that it runs as one step.

@@ -31,15 +31,16 @@ use ringhold_types::entry::Deadlines;
 use ringhold_types::prng::Prng;
 use ringhold_types::time::{Now, UnixTime};
 use ringhold_wire::resp::table::CommandId;
-pub(crate) use task::{Shape, Task};
 
 use super::atomic::LockScope;
 use super::keys::Source;
 use super::options::Expiry;
 use super::{Call, CommandResult, Limits};
-use crate::routing::cross_slot::Role;
+use crate::cross_slot::Role;
 use crate::state::NodeState;
 use crate::stats::Counter;
+
+pub(crate) use task::{Shape, Task};
 
 const TOO_MANY_ELEMENTS: Failure = Failure::limit_text(
     "ERR the collection would exceed 2147483647 elements: spread them over several keys",
@@ -165,7 +166,7 @@ impl Call<'_, '_> {
 
     /// Returns the limits of the request.
     #[inline]
-    pub(super) fn limits(&self) -> Limits {
+    pub(crate) fn limits(&self) -> Limits {
         if self.context().is_some_and(|it| it.is_committed) {
             Limits::COMMITTED
         } else {

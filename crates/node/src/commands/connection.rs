@@ -5,7 +5,7 @@ pub(super) mod client;
 mod client_filter;
 pub(super) mod pubsub;
 pub(super) mod tracking;
-pub(super) mod transactions;
+pub(crate) mod transactions;
 
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
@@ -13,10 +13,11 @@ use ringhold_request::limits::{DEFAULT_USER, REDIS_VERSION};
 use ringhold_request::number;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::table::CommandId;
-use transactions::unwatch_all;
 
+use self::transactions::unwatch_all;
 use super::{Call, CommandResult};
 use crate::auth::LoginError;
+use crate::databases::parse_database;
 use crate::state::NodeState;
 
 /// Maximum length of a connection name, in bytes.
@@ -73,7 +74,7 @@ pub(super) fn select(call: &mut Call<'_, '_>) -> CommandResult {
     if call.session.is_cluster_view && call.integer(1)? != 0 {
         return Err(Failure::text("ERR SELECT is not allowed in cluster mode"));
     }
-    let database = super::parse_database(call.args.get(1))?;
+    let database = parse_database(call.args.get(1))?;
     call.session.namespace = call.session.login.bound().unwrap_or(database);
     call.reply().ok();
     Ok(())

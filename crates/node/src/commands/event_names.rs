@@ -9,7 +9,7 @@ use smallvec::{SmallVec, smallvec};
 
 use super::keys::internal;
 use super::strings::bitfields;
-use crate::routing::merge::{elements, head};
+use crate::encoding::{elements, head};
 
 /// A command that has changed the key in argument `idx`.
 #[derive(Clone, Copy)]

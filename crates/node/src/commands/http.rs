@@ -6,7 +6,6 @@ mod page;
 mod response;
 mod verbs;
 
-use response::ResponseWriter;
 use ringhold_request::args::LargeArg;
 use ringhold_request::output::Output;
 use ringhold_shard::access::Access;
@@ -15,19 +14,16 @@ use ringhold_shard::{Key, ShardState};
 use ringhold_store::entry::{EntryRef, Lookup};
 use ringhold_store::hash::KeyHash;
 use ringhold_types::entry::Version;
-use ringhold_types::id::NamespaceId;
 use ringhold_types::time::{Duration, Now, UnixTime};
 use ringhold_wire::http::decode::{Decoder, Method, PlainRequest, Refusal, Request};
 use ringhold_wire::http::encode::{Comparison, matches_version};
-use ringhold_wire::http::routes::decode_name;
 
+use self::response::ResponseWriter;
 use super::entry::{Target, ValueType};
-use super::ops::{
-    DeleteResult, NewValue, NotStored, Stored, TtlOptions, {self},
-};
+use super::ops::{self, DeleteResult, NewValue, NotStored, Stored, TtlOptions};
 use super::options::Expiry;
-use crate::auth::http::AccessError;
-use crate::session::Disposition;
+use crate::authorize::http::{AccessError, namespace_of, too_large};
+use crate::connection::Disposition;
 use crate::state::NodeState;
 use crate::stats::{Counter, Counts};
 use crate::telemetry::http_args;
@@ -70,22 +66,6 @@ pub struct RawRequest<'a> {
     pub(crate) large: Option<LargeArg>,
     /// The decision that was made before the request was routed.
     pub access: Result<(), AccessError>,
-}
-
-/// Returns the error for a body over the value size limit. The connection closes because the body
-/// is not read.
-#[must_use]
-pub(crate) fn too_large() -> Refusal {
-    Refusal {
-        status: 413,
-        code: "value-too-large",
-        detail: "the value exceeds this node's size limit (--max-value) or does not fit in its \
-             namespace's quota",
-        is_head: false,
-        allow: None,
-        used: None,
-        is_for_control: false,
-    }
 }
 
 /// Returns the error for a request that timed out while the buffer budget was exhausted.
@@ -222,14 +202,6 @@ fn request(
     };
     let ctx = RequestContext { node, now, counts, out };
     serve(&Request { namespace, ..request }, raw, access, ctx)
-}
-
-/// Returns the ID of the request's namespace, or `None` if the namespace does not exist.
-#[must_use]
-pub fn namespace_of(request: &Request<'_>, node: &NodeState) -> Option<NamespaceId> {
-    request
-        .namespace_name
-        .map_or(Some(request.namespace), |name| node.namespaces.id_of(&decode_name(name)))
 }
 
 /// Executes a request that was already validated during decoding. Returns whether the connection

@@ -13,7 +13,6 @@ pub(super) mod swap;
 
 use std::sync::Arc;
 
-use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_shard::access::with_eviction;
 use ringhold_shard::collections::TreesMove;
@@ -23,13 +22,13 @@ use ringhold_store::collection::{Collection, Kind};
 use ringhold_store::entry::{Decision, Outcome, Put, UpdateError, Value, ValueRef};
 use ringhold_store::large::{Arrival, Large, LargeWriter};
 use ringhold_types::entry::Deadlines;
-use ringhold_types::id::NamespaceId;
 use ringhold_types::time::Now;
 use ringhold_wire::resp::table::CommandId;
 
 use super::atomic::LockScope;
 use super::entry::{Usage, ValueType};
 use super::{Call, CommandResult, ops};
+use crate::databases::{copy_options, parse_database};
 
 /// `DEL key [key …]` and `UNLINK key [key …]`
 pub(super) fn del(call: &mut Call<'_, '_>) -> CommandResult {
@@ -113,7 +112,7 @@ pub(super) fn move_to_database(call: &mut Call<'_, '_>) -> CommandResult {
         return Err(Failure::text("ERR MOVE is not allowed in cluster mode"));
     }
     let (source, now) = (call.key(1), call.now);
-    let target = call.key_in(super::parse_database(call.args.get(2))?, source.bytes);
+    let target = call.key_in(parse_database(call.args.get(2))?, source.bytes);
     if source.namespace == target.namespace {
         return Err(Failure::text("ERR source and destination objects are the same"));
     }
@@ -128,28 +127,6 @@ pub(super) fn move_to_database(call: &mut Call<'_, '_>) -> CommandResult {
     })?;
     call.reply().integer(i64::from(is_moved));
     Ok(())
-}
-
-/// Parses the options of a `COPY` issued in `namespace`. Returns the destination database and
-/// whether `REPLACE` is set.
-pub(crate) fn copy_options(
-    args: Args<'_>,
-    namespace: NamespaceId,
-) -> Result<(NamespaceId, bool), Failure> {
-    let (mut database, mut may_replace) = (namespace, false);
-    let mut idx = 3;
-    while idx < args.len() {
-        if args.is(idx, "replace") {
-            may_replace = true;
-        } else if args.is(idx, "db") && idx + 1 < args.len() {
-            idx += 1;
-            database = super::parse_database(args.get(idx))?;
-        } else {
-            return Err(Failure::SYNTAX);
-        }
-        idx += 1;
-    }
-    Ok((database, may_replace))
 }
 
 /// Copies the entry of argument 1 to `target` and returns whether it was copied. An existing target

@@ -7,12 +7,13 @@ use ringhold_request::error::Failure;
 use ringhold_shard::Key;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
-use ringhold_wire::resp::table::{CommandId, Routing};
+use ringhold_wire::resp::table::CommandId;
 
 use super::{Call, CommandResult};
-use crate::layout::locator::Locator;
+use crate::connection::locator::Locator;
+use crate::connection::transaction::Queue;
+use crate::input::footprint::{is_refused_in_cluster, needs_single};
 use crate::layout::{Gate, is_gated};
-use crate::session::queue::Queue;
 use crate::state::NodeState;
 
 impl<'a> Call<'a, '_> {
@@ -72,18 +73,6 @@ pub(super) fn remedy(node: &NodeState, namespace: NamespaceId) -> String {
     format!(
         "keep them in one database, empty it and run `ringhold ns update {name} --layout single`"
     )
-}
-
-/// Returns whether a cluster refuses a command. [`admit`] then produces the error.
-#[inline]
-pub(crate) fn is_refused_in_cluster(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> bool {
-    locator.node.layouts().is_gate(Gate::Closed) && is_gated(id.command())
-        || needs_single(id, args, locator) && !locator.is_atomic()
-}
-
-#[inline]
-fn needs_single(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> bool {
-    matches!(id.command().routing, Routing::SameSlot) && locator.spans_slots(id, args)
 }
 
 /// Checks a command that is about to run or to be queued.

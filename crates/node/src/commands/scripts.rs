@@ -196,7 +196,7 @@ fn compile(
 }
 
 /// Returns the limits that remain after the earlier commands of a transaction.
-fn limits(call: &Call<'_, '_>) -> Limits {
+pub(crate) fn limits(call: &Call<'_, '_>) -> Limits {
     limits_after(call.access.transaction.as_ref().map_or(0, |it| it.spent_ns), call.node)
 }
 

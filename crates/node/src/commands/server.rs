@@ -11,7 +11,6 @@ pub(super) mod diagnostics;
 pub(super) mod hotkeys;
 pub(super) mod import;
 pub(super) mod info;
-pub(super) mod key_counts;
 pub(super) mod latency;
 pub(super) mod load;
 pub(super) mod memory_stats;
@@ -29,7 +28,7 @@ use ringhold_request::number;
 use ringhold_types::time::Duration;
 
 use super::{Call, CommandResult};
-use crate::session::resp::{Awaited, Wait};
+use crate::connection::{Awaited, Wait};
 
 /// `TIME`: returns the Unix time as seconds and microseconds.
 pub(super) fn time(call: &mut Call<'_, '_>) -> CommandResult {

@@ -14,9 +14,9 @@ use ringhold_types::limits::DATABASES;
 use ringhold_wire::rdb::writer::Format;
 
 use crate::namespaces::EVICTION_POLICIES;
-use crate::routing::patience::FAILOVER_TIMEOUT_SECONDS;
 use crate::state::NodeState;
 use crate::telemetry::slow_log;
+use crate::timeouts::FAILOVER_TIMEOUT_SECONDS;
 
 /// The only setting that applies to one node, because machines differ.
 pub(crate) const MEMORY: &str = "maxmemory";

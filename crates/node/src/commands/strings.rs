@@ -11,7 +11,6 @@ pub(super) mod pairs;
 pub(super) mod ranges;
 pub(super) mod versions;
 
-use compare::equals;
 use ringhold_request::args::{Args, LargeArg};
 use ringhold_request::error::Failure;
 use ringhold_request::output::Output;
@@ -26,15 +25,13 @@ use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 use smallvec::SmallVec;
 
-use super::entry::{
-    ValueType, {self},
-};
-use super::ops::{
-    NewValue, TtlOptions, put_as, {self},
-};
+use self::compare::equals;
+use super::entry::{self, ValueType};
+use super::ops::{self, NewValue, TtlOptions, put_as};
 use super::options::{Base, Expiry, ExpiryOption, Unit};
 use super::{BatchContext, Call, CommandResult};
-use crate::stats::{CallId, Counter, Counts};
+use crate::call_id::CallId;
+use crate::stats::{Counter, Counts};
 
 /// A `SET key value` command without options, or an `MSET` of one pair, which most parts of a
 /// split `MSET` are.

@@ -10,7 +10,7 @@ use ringhold_types::time::{Duration, UnixTime};
 use ringhold_wire::resp::table::{CommandId, Flags, ReturnsValue, Traits};
 
 use super::{Call, CommandResult, observed, run};
-use crate::stats::CallId;
+use crate::call_id::CallId;
 use crate::telemetry::{Series, UNMEASURED_LEN_MAX, redacted};
 
 /// A command with more arguments is always timed, because its cost grows with them.

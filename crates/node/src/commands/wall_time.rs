@@ -3,7 +3,7 @@
 use ringhold_types::time::UnixTime;
 
 use super::Call;
-use crate::routing::cross_slot::{CallContext, Role};
+use crate::cross_slot::{CallContext, Role};
 
 /// A slot clock that is at most this many milliseconds ahead of the node's counts as equal to it.
 /// Ordinary skew after a failover then does not change how a deadline reads back.
@@ -31,7 +31,7 @@ impl WallTime {
     }
 
     /// The inverse of [`WallTime::to_deadline`].
-    pub(super) fn to_unix(self, deadline_ms: i64, clock: UnixTime) -> i64 {
+    pub(crate) fn to_unix(self, deadline_ms: i64, clock: UnixTime) -> i64 {
         deadline_ms.saturating_add(self.offset_of(clock))
     }
 
@@ -47,7 +47,7 @@ impl WallTime {
 }
 
 impl Call<'_, '_> {
-    pub(super) fn wall_time(&self) -> WallTime {
+    pub(crate) fn wall_time(&self) -> WallTime {
         if let Some(Role::Participant(CallContext { time, .. })) = self.session.role.as_deref() {
             return WallTime::at(UnixTime(time.clock_us / 1000), time.wall_ms);
         }

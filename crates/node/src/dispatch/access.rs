@@ -10,10 +10,13 @@ use ringhold_wire::resp::table::{CommandId, Flags, Routing, Traits};
 
 use super::route::{RouteContext, RouteOutcome};
 use super::{ConnectionInput, RequestBatch, RequestKind};
-use crate::auth::{KeyAccess, Permission, Target, audit};
+use crate::auth::{KeyAccess, Permission, Target};
+use crate::authorize::audit;
 use crate::commands::BatchContext;
 use crate::commands::server::proposal;
-use crate::session::{Disposition, ProtocolState, Session};
+use crate::connection::Disposition;
+use crate::connection::login::record_command;
+use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;
 
 impl RequestBatch {
@@ -245,7 +248,7 @@ impl RequestBatch {
             && resp.is_authenticated
         {
             let reply = self.output.bytes.get(reply_start..).unwrap_or_default();
-            audit::record_command(id, args, reply, resp, node);
+            record_command(id, args, reply, resp, node);
         }
     }
 }

@@ -5,8 +5,9 @@ use ringhold_request::buffer_budget::FREE_LEN_MAX;
 use ringhold_types::time::Now;
 
 use super::RequestBatch;
-use crate::session::reply_queue::ReplyQueue;
-use crate::session::{Disposition, ProtocolState, Session};
+use crate::connection::Disposition;
+use crate::forward::reply_queue::ReplyQueue;
+use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;
 
 impl RequestBatch {

@@ -9,10 +9,8 @@ use ringhold_wire::resp::table::{CommandId, Flags};
 
 use super::route::RouteContext;
 use super::{RequestBatch, RequestKind};
-use crate::commands::http::{
-    RequestContext, {self},
-};
-use crate::routing::split::Scope;
+use crate::commands::http::{self, RequestContext};
+use crate::input::footprint::Scope;
 use crate::session::{ProtocolState, Session};
 use crate::stats::Counter;
 

@@ -28,22 +28,21 @@ use super::route::{RouteContext, RouteOutcome};
 use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::commands::collections::blocking;
 use crate::commands::server::cluster;
-use crate::commands::{
-    BatchContext, {self},
-};
+use crate::commands::{self, BatchContext};
+use crate::connection::blocked::{Blocked, Next, Plan};
+use crate::connection::locator::Locator;
+use crate::connection::transaction::Queue;
+use crate::connection::{ConnectionState, Disposition, ReplyMode};
+use crate::encoding::{encode_command, error};
+use crate::forward::client_context::ClientContext;
+use crate::forward::merge::Merge;
+use crate::forward::scatter::{Part, Scatter};
+use crate::forward::split::Route;
+use crate::input::footprint::{self, Kind, Scope};
 use crate::layout::Gate;
-use crate::layout::locator::Locator;
-use crate::routing::client_context::ClientContext;
-use crate::routing::merge::Merge;
-use crate::routing::multi_step::error;
-use crate::routing::patience::HOLD_TIMEOUT;
-use crate::routing::split::{self, Kind, Scope, encode_command};
-use crate::session::blocked::{Blocked, Next, Plan};
-use crate::session::queue::Queue;
-use crate::session::reply_queue::{Part, RETRY_INTERVAL, Route, Scatter};
-use crate::session::resp::{ReplyMode, RespSession};
-use crate::session::{Disposition, ProtocolState, Session};
+use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;
+use crate::timeouts::{HOLD_TIMEOUT, RETRY_INTERVAL};
 
 /// The longest time that a pop waits for a woken client, whose node may have failed.
 const DEFERENCE_MAX: Duration = Duration::from_millis(250);
@@ -219,7 +218,7 @@ impl RequestBatch {
     fn prepare_attempt(
         &self,
         idx: usize,
-        resp: &mut RespSession,
+        resp: &mut ConnectionState,
         node: &NodeState,
     ) -> (Queue, Slot) {
         let (id, args) = self.command_of(idx).expect("the request is a command");
@@ -237,7 +236,7 @@ impl RequestBatch {
     fn attempt_here(
         &mut self,
         idx: usize,
-        resp: &mut RespSession,
+        resp: &mut ConnectionState,
         BatchContext { shards, node, now }: BatchContext<'_>,
     ) -> Next {
         let (command, _) = self.prepare_attempt(idx, resp, node);
@@ -290,7 +289,7 @@ impl RequestBatch {
         let not_before = blocked.failing_since.map(|_| ctx.now.instant.after(RETRY_INTERVAL));
         let (id, args) = command.iter().next().expect("an attempt is one command");
         let is_repeated = blocked.attempt.is_repeated;
-        if let scope @ Scope::Slots(_) = split::scope(id, args, Locator::of(ctx.node, resp)) {
+        if let scope @ Scope::Slots(_) = footprint::scope(id, args, Locator::of(ctx.node, resp)) {
             if is_repeated {
                 // A program leaves no receipt, and its record is gone.
                 return Err(error(commands::fault_text(Fault::InDoubt)));
@@ -314,7 +313,7 @@ impl RequestBatch {
     fn begin_priority_lock(
         &mut self,
         idx: usize,
-        resp: &mut RespSession,
+        resp: &mut ConnectionState,
         RouteContext { node, view, now, .. }: RouteContext<'_>,
     ) {
         let (id, args) = self.command_of(idx).expect("the request is a command");
@@ -330,7 +329,7 @@ impl RequestBatch {
     }
 }
 
-fn key_of<'a>(resp: &RespSession, bytes: &'a [u8], node: &NodeState) -> Key<'a> {
+fn key_of<'a>(resp: &ConnectionState, bytes: &'a [u8], node: &NodeState) -> Key<'a> {
     Key { namespace: resp.namespace, bytes, at: node.locate(resp.namespace, bytes) }
 }
 
@@ -345,12 +344,12 @@ fn plan_of(request: &Request<'_>, locator: Locator<'_>) -> Plan {
     }
 }
 
-fn blocked_of(resp: &mut RespSession) -> &mut Blocked {
+fn blocked_of(resp: &mut ConnectionState) -> &mut Blocked {
     resp.messaging().blocked.as_mut().expect("a command is blocked")
 }
 
 /// Returns whether ordinary routing must reject the command.
-fn is_refused(request: &Request<'_>, resp: &RespSession, locator: Locator<'_>) -> bool {
+fn is_refused(request: &Request<'_>, resp: &ConnectionState, locator: Locator<'_>) -> bool {
     let must_be_atomic = request.is_move() && !locator.is_atomic() || resp.is_cluster_view;
     locator.node.layouts().is_gate(Gate::Closed)
         || must_be_atomic && locator.spans_slots(request.id, request.args)
@@ -358,7 +357,7 @@ fn is_refused(request: &Request<'_>, resp: &RespSession, locator: Locator<'_>) -
 
 fn begin<'s>(
     request: &Request<'_>,
-    resp: &'s mut RespSession,
+    resp: &'s mut ConnectionState,
     BatchContext { node, now, .. }: BatchContext<'_>,
 ) -> &'s mut Blocked {
     resp.record.inbox.set_woken(false);
@@ -380,7 +379,7 @@ fn begin<'s>(
 }
 
 /// Returns how a sleeping command continues, or `None` if it sleeps on.
-fn wake(resp: &mut RespSession, plan: Plan, batch: BatchContext<'_>) -> Option<Next> {
+fn wake(resp: &mut ConnectionState, plan: Plan, batch: BatchContext<'_>) -> Option<Next> {
     if resp.record.is_unblocked() || blocked_of(resp).is_expired(batch.now.instant) {
         let mut reply = Vec::new();
         let mut encoder = Encoder::new(&mut reply, resp.protocol);

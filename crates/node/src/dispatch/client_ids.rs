@@ -22,15 +22,16 @@ use ringhold_wire::resp::table::{CommandId, Flags};
 
 use super::route::{RouteContext, RouteOutcome};
 use super::{RequestBatch, RequestKind};
-use crate::auth::http::UNKNOWN_NAMESPACE;
+use crate::authorize::http::{UNKNOWN_NAMESPACE, namespace_of};
 use crate::commands::BatchContext;
-use crate::commands::http::{idempotency, namespace_of};
-use crate::layout::locator::Locator;
-use crate::routing::cross_slot::{Role, program};
-use crate::routing::local_commands::is_local;
-use crate::routing::scripts;
-use crate::routing::split::{Scope, encode_command};
-use crate::session::resp::{ReplyMode, RespSession};
+use crate::commands::http::idempotency;
+use crate::connection::locator::Locator;
+use crate::connection::{ConnectionState, ReplyMode};
+use crate::cross_slot::{Role, program};
+use crate::encoding::encode_command;
+use crate::forward::local_commands::is_local;
+use crate::forward::scripts;
+use crate::input::footprint::Scope;
 use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;
 
@@ -215,7 +216,7 @@ impl RequestBatch {
         }
         let (from, len_max) = (self.output.position(), shard.record_len_max());
         self.execute_one(idx, session, access, node, now);
-        if let ProtocolState::Resp(RespSession { role: Some(role), .. }) = &mut session.protocol
+        if let ProtocolState::Resp(ConnectionState { role: Some(role), .. }) = &mut session.protocol
             && let Role::Submitted(program) = &mut **role
         {
             program.client_id = Some(id);
@@ -273,7 +274,7 @@ impl RequestBatch {
 }
 
 /// Returns whether command `id` would run now, get a reply and end no watch.
-fn is_simple(resp: &RespSession, id: Option<CommandId>) -> bool {
+fn is_simple(resp: &ConnectionState, id: Option<CommandId>) -> bool {
     resp.reply_mode == ReplyMode::On
         && (resp.queue.is_none() || id == Some(CommandId::Exec) && resp.watched.is_empty())
 }

@@ -1,4 +1,4 @@
-//! Sends a client's [program](crate::routing::cross_slot) to its anchor, and drives the
+//! Sends a client's [program](crate::cross_slot) to its anchor, and drives the
 //! coordinator.
 
 use ringhold_request::args::Args;
@@ -11,12 +11,13 @@ use super::events::Events;
 use super::route::{RouteContext, RouteOutcome};
 use super::{RequestBatch, RequestKind, Sessions, settlement};
 use crate::commands::detach_watched;
-use crate::coordinator::Context;
-use crate::routing::client_context::ClientContext;
-use crate::routing::cross_slot::program;
-use crate::routing::merge::Merge;
-use crate::routing::scatter::{Part, Route, Scatter};
-use crate::routing::split::{Kind, Scope};
+use crate::cross_slot::coordinator::Context;
+use crate::cross_slot::program;
+use crate::forward::client_context::ClientContext;
+use crate::forward::merge::Merge;
+use crate::forward::scatter::{Part, Scatter};
+use crate::forward::split::Route;
+use crate::input::footprint::{Kind, Scope};
 use crate::session::{ProtocolState, Session};
 use crate::snapshot::cut::is_cut;
 use crate::state::NodeState;

@@ -15,9 +15,9 @@ use ringhold_wire::resp::inline::split_args;
 use ringhold_wire::resp::table::{CommandId, find};
 
 use super::{READ_LEN, Request, RequestBatch, RequestKind, SHARED_LEFTOVER_MAX};
-use crate::commands::http;
-use crate::session::http::HttpSession;
-use crate::session::resp::RespSession;
+use crate::authorize::http::{namespace_of, too_large};
+use crate::connection::ConnectionState;
+use crate::connection::http::HttpSession;
 use crate::state::NodeState;
 
 /// Decodes the RESP commands in the range `bytes` of the input. Returns the offset of the first
@@ -25,7 +25,7 @@ use crate::state::NodeState;
 pub(super) fn decode_resp(
     batch: &mut RequestBatch,
     node: &NodeState,
-    session: &mut RespSession,
+    session: &mut ConnectionState,
     limits: Limits,
     bytes: Range<usize>,
 ) -> usize {
@@ -94,7 +94,7 @@ pub(super) fn decode_resp(
 fn decode_repeated(
     batch: &mut RequestBatch,
     node: &NodeState,
-    session: &RespSession,
+    session: &ConnectionState,
     limits: Limits,
     bytes: Range<usize>,
 ) -> usize {
@@ -124,7 +124,7 @@ fn is_login(batch: &RequestBatch, before: usize) -> bool {
 fn push_resp(
     batch: &mut RequestBatch,
     node: &NodeState,
-    session: &mut RespSession,
+    session: &mut ConnectionState,
     start: usize,
     args: Range<usize>,
 ) {
@@ -161,7 +161,7 @@ fn push_resp(
 fn push_tagged(
     batch: &mut RequestBatch,
     node: &NodeState,
-    session: &RespSession,
+    session: &ConnectionState,
     start: usize,
     args: Range<usize>,
 ) {
@@ -172,10 +172,10 @@ fn push_tagged(
     batch.requests.push(Request { has_tag: true, ..Request::new(start, kind) });
 }
 
-/// Returns whether the command may be a step of a [multi-step command](crate::routing::multi_step)
+/// Returns whether the command may be a step of a [multi-step command](crate::forward::multi_step)
 /// or of an HTTP request from a member. Such steps run even if the command is disabled.
 #[cold]
-fn is_internal_step(id: CommandId, session: &RespSession, node: &NodeState) -> bool {
+fn is_internal_step(id: CommandId, session: &ConnectionState, node: &NodeState) -> bool {
     use CommandId::{Cluster, DbSize, Exists, Scan, Unlink};
     // While the clients wait, the node loads its entries with ordinary commands.
     session.record.is_internal()
@@ -193,7 +193,7 @@ fn key_hash(node: &NodeState, key: &[u8]) -> Option<KeyHash> {
 fn push_inline(
     batch: &mut RequestBatch,
     node: &NodeState,
-    session: &RespSession,
+    session: &ConnectionState,
     start: usize,
     args: Range<usize>,
 ) {
@@ -239,7 +239,7 @@ pub(super) fn decode_http(
                 let head = at..at + request.head_len;
                 if request.body_len > batch.value_len_max {
                     let is_head = request.method == Method::Head;
-                    let refusal = Refusal { is_head, ..http::too_large() };
+                    let refusal = Refusal { is_head, ..too_large() };
                     batch.requests.push(Request::new(at, RequestKind::HttpRejected(refusal)));
                     return end;
                 }
@@ -257,7 +257,7 @@ pub(super) fn decode_http(
                 at = body.end;
                 let key = node.hash_seed.key(&request.key);
                 let access = session.access.authorize(&request, node);
-                let namespace = http::namespace_of(&request, node).filter(|_| access.is_ok());
+                let namespace = namespace_of(&request, node).filter(|_| access.is_ok());
                 let plain = namespace.and_then(|id| request.plain(&batch.input[head.clone()], id));
                 if body.is_empty()
                     && let Some(plain) = &plain

@@ -1,5 +1,5 @@
 //! The fast path for a client's request whose only key is on another member. It becomes a [direct
-//! request](crate::session::reply_queue::direct), and takes no shard lock.
+//! request](crate::forward::reply_queue::direct), and takes no shard lock.
 
 use ringhold_cluster::map::view::View;
 use ringhold_request::forward_frame::{ForwardedRequest, RequestMode, Sequence, ticket};
@@ -11,13 +11,11 @@ use ringhold_wire::resp::table::CommandId;
 use super::forward::CacheHit;
 use super::route::RouteContext;
 use super::{ConnectionInput, RequestBatch, RequestKind};
+use crate::forward::client_context::ClientContext;
+use crate::forward::reply_queue::direct::Target;
+use crate::forward::slot_order::Predecessor;
+use crate::input::footprint::{self, Kind};
 use crate::layout::{Gate, is_gated};
-use crate::routing::client_context::ClientContext;
-use crate::routing::slot_order::Link;
-use crate::routing::split::{
-    Kind, {self},
-};
-use crate::session::reply_queue::direct::Target;
 use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;
 use crate::stats::Counter;
@@ -48,11 +46,11 @@ impl RequestBatch {
         let target = self.direct_target(idx, session, ctx);
         let Some(target) = target.filter(|_| bytes.len() <= REQUEST_LEN_MAX) else { return false };
         let (queue, is_read) = (session.reply_queue.as_deref(), target.kind == Kind::Read);
-        let link = queue.map_or(Link::Clear, |it| it.link(target.slot, self.number_next));
+        let link = queue.map_or(Predecessor::Clear, |it| it.link(target.slot, self.number_next));
         let epoch = ctx.view.map.slot(target.slot).epoch;
         let plain = Sequence { number: 0, predecessor: 0, epoch, may_be_applied: false };
         let sequence = match link {
-            _ if target.kind == Kind::Announcement
+            _ if target.kind == Kind::Enqueue
                 && queue.is_some_and(|it| it.may_await_data(target.slot)) =>
             {
                 return false;
@@ -63,15 +61,15 @@ impl RequestBatch {
                 }
                 None => return false,
             },
-            Link::Clear => None,
-            Link::Recorded(_) | Link::Reads
+            Predecessor::Clear => None,
+            Predecessor::Recorded(_) | Predecessor::Reads
                 if is_read
                     && ctx.view.map.has_records()
                     && !queue.is_some_and(|it| it.has_deferred()) =>
             {
                 Some(plain)
             }
-            Link::Recorded(_) | Link::Reads | Link::Blocked => return false,
+            Predecessor::Recorded(_) | Predecessor::Reads | Predecessor::Blocked => return false,
         };
         let mode = match sequence
             .is_none()
@@ -124,7 +122,7 @@ impl RequestBatch {
             {
                 match (id, self.command_of(idx)?.1) {
                     (CommandId::Get, _) => Kind::Read,
-                    (id, args) => split::kind(*id, args),
+                    (id, args) => footprint::kind(*id, args),
                 }
             }
             // The general path escapes slashes, and omits the body of an error for `HEAD`.

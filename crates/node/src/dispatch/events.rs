@@ -18,8 +18,8 @@ use ringhold_types::time::Now;
 use super::forwarded::PeerSessions;
 use super::settlement::origin;
 use super::{RequestBatch, Sessions};
-use crate::coordinator;
-use crate::routing::scatter::number_of;
+use crate::cross_slot::coordinator;
+use crate::forward::scatter::number_of;
 use crate::session::{Progress, Session};
 use crate::state::NodeState;
 

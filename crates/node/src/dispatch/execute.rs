@@ -27,18 +27,19 @@ use super::{
     CONNECTION_OUTPUT_LEN_MAX, ConnectionInput, ORDINARY_WORK, OutputRange, RequestBatch,
     RequestKind, SHARED_LEFTOVER_MAX, Sessions, WORK_MAX,
 };
-use crate::commands;
-use crate::commands::{BatchContext, Deferred, PlainSet, http};
-use crate::routing::split;
-use crate::session::large_value::{
+use crate::authorize::http::namespace_of;
+use crate::call_id::CallId;
+use crate::commands::{self, BatchContext, Deferred, PlainSet, http};
+use crate::connection::large_value::{
     STREAMED_LEN_MIN, StreamedValue, has_many_values, is_streamed_locally, value_awaited,
 };
+use crate::connection::{ConnectionState, Disposition};
+use crate::forward::reply_queue::ReplyQueue;
+use crate::input::footprint;
 use crate::session::partial::missing_len;
-use crate::session::reply_queue::ReplyQueue;
-use crate::session::resp::RespSession;
-use crate::session::{Disposition, HotKeyLease, ProtocolState, Session};
+use crate::session::{HotKeyLease, ProtocolState, Session};
 use crate::state::NodeState;
-use crate::stats::{CallId, Counter};
+use crate::stats::Counter;
 use crate::telemetry::UNMEASURED_LEN_MAX;
 
 /// Consecutive requests of one connection that may take the fast path.
@@ -422,7 +423,7 @@ impl RequestBatch {
                 .queue
                 .as_ref()
                 .is_some_and(|queue| queue.iter().any(|(id, _)| id.command().is_write())),
-            (Pause::Writes, id) => resp.queue.is_none() && split::is_write(*id, args),
+            (Pause::Writes, id) => resp.queue.is_none() && footprint::is_write(*id, args),
         }
     }
 
@@ -471,7 +472,7 @@ impl RequestBatch {
     fn execute_gets(
         &mut self,
         requests: Range<usize>,
-        resp: &mut RespSession,
+        resp: &mut ConnectionState,
         block: &Block<'_>,
         now: Now,
         out_len_max: usize,
@@ -767,7 +768,7 @@ fn begin_streaming(
                 return None;
             }
             let is_authorized = http.access.authorize(&request, node).is_ok();
-            let namespace = http::namespace_of(&request, node);
+            let namespace = namespace_of(&request, node);
             let at = node.locate(namespace.unwrap_or_default(), &request.key);
             if is_authorized
                 && !(request.method.has_value() && is_streamed_locally(shards, at.slot, false))

@@ -10,7 +10,7 @@ use super::RequestBatch;
 use super::route::RouteOutcome;
 use crate::commands::server::{proposal, save};
 use crate::commands::{BatchContext, write_error};
-use crate::layout::locator::Locator;
+use crate::connection::locator::Locator;
 use crate::session::interception::Interception;
 use crate::session::{ProtocolState, Session};
 

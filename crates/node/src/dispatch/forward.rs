@@ -13,24 +13,24 @@ use ringhold_types::time::Duration;
 use ringhold_wire::http::decode::Method;
 use ringhold_wire::resp::table::CommandId;
 
-use super::hot_key_cache::CacheDecision;
 use super::recording::Resend;
 use super::route::{Footprint, RouteContext, RouteOutcome};
 use super::{ConnectionInput, RequestBatch, RequestKind};
+use crate::commands;
 use crate::commands::server::cluster;
-use crate::commands::{self};
-use crate::layout::locator::Locator;
-use crate::routing::client_context::{ClientContext, prefix_of};
-use crate::routing::merge::Merge;
-use crate::routing::multi_step::MultiStepCommand;
-use crate::routing::scatter::PIPELINED_PARTS_MAX;
-use crate::routing::slot_order::Link;
-use crate::routing::split::{
-    Kind, RoutedCommand, Scope, SplitRequest, {self},
-};
-use crate::session::reply_queue::{Dependency, Part, Route, Scatter};
-use crate::session::resp::ReplyMode;
-use crate::session::{Disposition, ProtocolState, Session};
+use crate::connection::locator::Locator;
+use crate::connection::{Disposition, ReplyMode};
+use crate::encoding::encode_command;
+use crate::forward::client_context::{ClientContext, prefix_of};
+use crate::forward::hot_key_cache::CacheDecision;
+use crate::forward::merge::Merge;
+use crate::forward::multi_step::MultiStepCommand;
+use crate::forward::reply_queue::Dependency;
+use crate::forward::scatter::{PIPELINED_PARTS_MAX, Part, Scatter};
+use crate::forward::slot_order::Predecessor;
+use crate::forward::split::{self, Route, RoutedCommand, SplitRequest};
+use crate::input::footprint::{self, Kind, Scope};
+use crate::session::{ProtocolState, Session};
 use crate::stats::Counter;
 
 /// Maximum time to delay a redirect to a member that may not yet know that it owns the slot. That
@@ -153,7 +153,10 @@ impl RequestBatch {
     /// Returns whether an earlier request for one of the slots in `scope` is unfinished.
     fn is_behind(&self, session: &Session, scope: &Scope) -> bool {
         session.reply_queue.as_ref().is_some_and(|queue| {
-            scope.slots().iter().any(|slot| queue.link(*slot, self.number_next) != Link::Clear)
+            scope
+                .slots()
+                .iter()
+                .any(|slot| queue.link(*slot, self.number_next) != Predecessor::Clear)
         })
     }
 
@@ -173,7 +176,7 @@ impl RequestBatch {
 
     /// Returns the kind of request `idx` as far as its order in a pipeline depends on it.
     pub(super) fn ordering_kind(&self, idx: usize, session: &Session, is_write: bool) -> Kind {
-        let announces = |id, args: Args<'_>| split::kind(id, args) == Kind::Announcement;
+        let announces = |id, args: Args<'_>| footprint::kind(id, args) == Kind::Enqueue;
         let is_announcement = match (self.command_of(idx), &session.protocol) {
             _ if !is_write => return Kind::Read,
             (Some((CommandId::Exec, _)), ProtocolState::Resp(resp)) => {
@@ -182,7 +185,7 @@ impl RequestBatch {
             (Some((id, args)), _) => announces(id, args),
             (None, _) => false,
         };
-        if is_announcement { Kind::Announcement } else { Kind::Write }
+        if is_announcement { Kind::Enqueue } else { Kind::Write }
     }
 
     /// Returns the parts of request `idx` if it is an `MGET` that can be grouped by primary.
@@ -323,7 +326,7 @@ impl RequestBatch {
             | RequestKind::HandOver
             | RequestKind::HttpContinue => return None,
             RequestKind::Resp { is_inline: true, .. } => {
-                client.frame_for(session, &split::encode_command(self.command_of(idx)?.1), false)
+                client.frame_for(session, &encode_command(self.command_of(idx)?.1), false)
             }
             RequestKind::Resp { .. }
                 if !client.is_no_touch

@@ -17,13 +17,12 @@ use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::Instant;
 use smallvec::SmallVec;
 
-use super::Sessions;
-use crate::coordinator::Submission;
-use crate::dispatch::{ConnectionOutput, RequestBatch};
-use crate::routing::probes::SendId;
+use super::{ConnectionOutput, RequestBatch, Sessions};
+use crate::cross_slot::coordinator::Submission;
+use crate::forward::faults::ReplyFormatter as _;
+use crate::forward::probes::SendId;
 use crate::session::Session;
 use crate::session::pending::SessionFormatter;
-use crate::session::reply_queue::ReplyFormatter as _;
 use crate::state::NodeState;
 
 /// The recipient of the reply to a forwarded request.

@@ -1,5 +1,5 @@
 //! Requests that need other members' replies before they can finish on this node: a [broadcast],
-//! and a forwarded transaction with [local commands](crate::routing::local_commands).
+//! and a forwarded transaction with [local commands](crate::forward::local_commands).
 //!
 //! Such a request waits until the connection has no pending replies, so that the reply to what it
 //! forwards is the only one in the reply queue. It stays on hold until that reply is released,
@@ -14,22 +14,21 @@ use ringhold_wire::resp::table::CommandId;
 use super::route::{Footprint, RouteContext, RouteOutcome};
 use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::commands;
-use crate::layout::locator::Locator;
-use crate::routing::broadcast::{
-    BroadcastResult, {self},
-};
-use crate::routing::client_context::ClientContext;
-use crate::routing::local_commands::{LocalCommands, is_local};
-use crate::routing::merge::Merge;
-use crate::routing::scripts;
-use crate::routing::split::Kind;
+use crate::connection::broadcast::BroadcastResult;
+use crate::connection::locator::Locator;
+use crate::connection::transaction::LocalCommands;
+use crate::connection::{ConnectionState, ReplyMode};
+use crate::forward::client_context::ClientContext;
+use crate::forward::local_commands::is_local;
+use crate::forward::merge::Merge;
+use crate::forward::scatter::{Part, Scatter};
+use crate::forward::{broadcast, scripts};
+use crate::input::footprint::Kind;
 use crate::session::interception::Interception;
-use crate::session::reply_queue::{Part, Scatter};
-use crate::session::resp::{ReplyMode, RespSession};
 use crate::session::{ProtocolState, Session};
 
 /// Returns the state of an authenticated RESP client of this node.
-fn resp_client(session: &mut Session) -> Option<&mut RespSession> {
+fn resp_client(session: &mut Session) -> Option<&mut ConnectionState> {
     let ProtocolState::Resp(resp) = &mut session.protocol else { return None };
     (session.forwarded.is_none() && resp.is_authenticated).then_some(resp)
 }
@@ -183,7 +182,7 @@ impl RequestBatch {
     /// Moves the output after `from` to the session's interception, if it has one.
     #[inline]
     pub(super) fn take_intercepted_reply(&mut self, from: OutputPosition, session: &mut Session) {
-        if let ProtocolState::Resp(RespSession { interception: Some(interception), .. }) =
+        if let ProtocolState::Resp(ConnectionState { interception: Some(interception), .. }) =
             &mut session.protocol
         {
             interception.reply = Some(self.take_output(from));
@@ -197,7 +196,7 @@ impl RequestBatch {
         local: &LocalCommands,
         mode: ReplyMode,
         reply: &[u8],
-        resp: &mut RespSession,
+        resp: &mut ConnectionState,
         ctx: RouteContext<'_>,
     ) {
         let from = self.output.position();

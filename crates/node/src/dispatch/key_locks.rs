@@ -1,4 +1,4 @@
-//! Holds a request while a [transaction across slots](crate::routing::cross_slot) has locked its
+//! Holds a request while a [transaction across slots](crate::cross_slot) has locked its
 //! keys.
 
 use ringhold_cluster::replication::Admission;
@@ -12,9 +12,10 @@ use ringhold_wire::resp::table::{Command, CommandId};
 use super::RequestBatch;
 use super::route::{Footprint, RouteContext};
 use crate::commands::collections::blocking::locks::locks_for_pop;
-use crate::routing::cross_slot::message::{self, Header};
-use crate::routing::cross_slot::program::add_locks;
-use crate::routing::cross_slot::survey::Step;
+use crate::cross_slot::message::Header;
+use crate::cross_slot::program::add_locks;
+use crate::cross_slot::survey::Step;
+use crate::input::footprint::addressed_slot;
 use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;
 use crate::stats::Counter;
@@ -57,14 +58,14 @@ impl RequestBatch {
     #[inline]
     pub(super) fn is_transaction_message(&self, idx: usize) -> bool {
         self.command_of(idx).is_some_and(|(id, args)| {
-            message::slot_of(id, args).is_some() || Step::of(id, args).is_some()
+            addressed_slot(id, args).is_some() || Step::of(id, args).is_some()
         })
     }
 
     /// Returns the header of request `idx` if it is a step of the commit protocol in one slot.
     pub(super) fn header_of(&self, idx: usize) -> Option<Header> {
         let (id, args) = self.command_of(idx)?;
-        message::slot_of(id, args).and_then(|_| Header::of(args))
+        addressed_slot(id, args).and_then(|_| Header::of(args))
     }
 
     pub(super) fn is_prepare(&self, idx: usize) -> bool {

@@ -4,10 +4,10 @@ use ringhold_types::time::{Instant, Now};
 use ringhold_wire::resp::table::{CommandId, Group};
 
 use super::{RequestBatch, RequestKind};
+use crate::call_id::CallId;
+use crate::forward::reply_queue::Dependency;
 use crate::session::Session;
-use crate::session::reply_queue::Dependency;
 use crate::state::NodeState;
-use crate::stats::CallId;
 use crate::telemetry::{OpenSample, RequestClass, Series};
 
 /// A batch's latency measurements.

@@ -13,17 +13,16 @@ use ringhold_wire::resp::table::{CommandId, Routing};
 
 use super::route::{RouteContext, RouteOutcome};
 use super::{ConnectionInput, Request, RequestBatch, RequestKind};
+use crate::authorize::http::namespace_of;
+use crate::commands::BatchContext;
 use crate::commands::layout::cross_slot;
-use crate::commands::{BatchContext, http};
-use crate::layout::locator::Locator;
+use crate::connection::locator::Locator;
+use crate::input::footprint::{self, Scope};
 use crate::layout::{Gate, is_gated};
-use crate::routing::patience::{HOLD_TIMEOUT, LEADERLESS_TIMEOUT};
-use crate::routing::split::{
-    Scope, {self},
-};
 use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;
 use crate::stats::Counter;
+use crate::timeouts::{HOLD_TIMEOUT, LEADERLESS_TIMEOUT};
 
 impl RequestBatch {
     /// Moves the keys of `single` namespaces to their home slots, and takes the requests to frozen
@@ -96,7 +95,7 @@ impl RequestBatch {
         self.runs_any(idx, session, node, |id, args, locator| {
             let uses_entries = id.command().routing == Routing::SameSlot
                 || id.resolve(args.get(1)).routing != Routing::AllNodes
-                    && split::scope(id, args, locator) != Scope::Session;
+                    && footprint::scope(id, args, locator) != Scope::Session;
             uses_entries && layouts.is_frozen(locator.namespace)
                 || locator.foreign_key(id, args).is_some_and(|(id, _)| layouts.is_frozen(id))
                 || matches!(id, CommandId::FlushAll | CommandId::SwapDb)
@@ -205,7 +204,7 @@ impl RequestBatch {
             }
             RequestKind::Http { plain: Some(plain), .. } => Some(plain.namespace),
             RequestKind::Http { head, .. } => {
-                http::namespace_of(&Decoder::new().decode(&self.input[head.clone()]).ok()??, node)
+                namespace_of(&Decoder::new().decode(&self.input[head.clone()]).ok()??, node)
             }
             RequestKind::RespInvalid(_)
             | RequestKind::HttpRejected(_)

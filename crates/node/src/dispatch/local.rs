@@ -20,18 +20,18 @@ use ringhold_types::time::{Duration, Now};
 use ringhold_wire::http::decode::Decoder;
 use ringhold_wire::resp::table::{CommandId, Traits};
 
-use super::hot_key_cache::LEASED_REPLY_LEN_MAX;
 use super::messaging::Outgoing;
 use super::pending::{Gated, Gates};
 use super::recording::{Recorded, Resend};
 use super::route::{Footprint, RouteContext};
 use super::{ConnectionInput, RequestBatch, RequestKind};
-use crate::commands::http;
-use crate::routing::client_context::ClientContext;
-use crate::routing::cross_slot::message::{RECORDED_DRAFT_LEN_MAX, YIELD};
-use crate::routing::slot_order::RECORDED_READ_LEN_MAX;
-use crate::session::reply_queue::direct::Target;
-use crate::session::resp::RespSession;
+use crate::authorize::http::namespace_of;
+use crate::connection::ConnectionState;
+use crate::cross_slot::message::{RECORDED_DRAFT_LEN_MAX, YIELD};
+use crate::forward::client_context::ClientContext;
+use crate::forward::hot_key_cache::LEASED_REPLY_LEN_MAX;
+use crate::forward::reply_queue::direct::Target;
+use crate::forward::slot_order::RECORDED_READ_LEN_MAX;
 use crate::session::{HotKeyLease, ProtocolState, Session};
 use crate::state::NodeState;
 
@@ -42,7 +42,7 @@ const LEASED_TTL_MIN: Duration = Duration::from_secs(1);
 #[inline]
 fn lock<'c>(session: &Session, slots: &[Slot], shards: &'c Shards) -> Access<'c> {
     match (&session.protocol, slots) {
-        (ProtocolState::Resp(RespSession { queue: Some(queue), .. }), _)
+        (ProtocolState::Resp(ConnectionState { queue: Some(queue), .. }), _)
             if queue.locks_all_shards() =>
         {
             Access::holding(shards, 0..shards.count())
@@ -313,7 +313,7 @@ impl RequestBatch {
             (RequestKind::Http { plain: Some(plain), .. }, _) => Some(plain.namespace),
             (RequestKind::Http { head, .. }, _) => {
                 let request = Decoder::new().decode(&self.input[head.clone()]).ok()??;
-                http::namespace_of(&request, ctx.node)
+                namespace_of(&request, ctx.node)
             }
             _ => None,
         }

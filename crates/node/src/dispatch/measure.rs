@@ -10,10 +10,11 @@ use ringhold_wire::http::decode::Decoder;
 
 use super::route::RouteContext;
 use super::{ConnectionInput, RequestBatch, RequestKind};
-use crate::commands::{BatchContext, http};
+use crate::authorize::http::namespace_of;
+use crate::commands::BatchContext;
+use crate::connection::ConnectionState;
 use crate::load::{KEY_LEN_MAX, MEASURES, Measure, SampledKeys};
 use crate::memcache;
-use crate::session::resp::RespSession;
 use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;
 use crate::stats::Counter;
@@ -97,7 +98,7 @@ impl RequestBatch {
     /// Counts the writes among `requests` for `INFO writers`, on the node that the client uses.
     #[cold]
     fn count_writes(&self, requests: Range<usize>, session: &Session, node: &NodeState) {
-        let is_exempt = |it: &RespSession| {
+        let is_exempt = |it: &ConnectionState| {
             it.is_import_source || it.record.is_internal() || !it.is_authenticated
         };
         if session.forwarded.is_some()
@@ -169,7 +170,7 @@ impl RequestBatch {
             (RequestKind::Http { head, access: Ok(()), .. }, ProtocolState::Http(_)) => {
                 let request = Decoder::new().decode(&self.input[head.clone()]).ok().flatten();
                 if let Some(request) = request
-                    && let Some(namespace) = http::namespace_of(&request, node)
+                    && let Some(namespace) = namespace_of(&request, node)
                 {
                     add(namespace, &request.key);
                 }

@@ -8,23 +8,20 @@ use std::ops::Range;
 use ringhold_request::args::Args;
 use ringhold_shard::access::Access;
 use ringhold_types::time::Now;
+use ringhold_wire::memcache as wire;
 use ringhold_wire::memcache::decode::{Decoded, Decoder};
 use ringhold_wire::memcache::encode::{Envelope, Exchange};
-use ringhold_wire::memcache::{
-    Format, Invalid, Operation, {self as wire},
-};
+use ringhold_wire::memcache::{Format, Invalid, Operation};
 use ringhold_wire::resp::table::CommandId;
 
 use super::route::{RouteContext, RouteOutcome};
 use super::{ConnectionInput, Request, RequestBatch, RequestKind};
 use crate::commands::{BatchContext, Call};
+use crate::connection::{ConnectionState, Disposition};
+use crate::input::footprint::Scope;
 use crate::layout::Gate;
-use crate::memcache::{
-    access, errors, {self},
-};
-use crate::routing::split::Scope;
-use crate::session::resp::RespSession;
-use crate::session::{Disposition, ProtocolState, Session};
+use crate::memcache::{self, access, errors};
+use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;
 
 /// Maximum number of requests decoded for a connection per batch. A request may take only two
@@ -48,7 +45,7 @@ impl RequestBatch {
     pub(super) fn decode_memcache(
         &mut self,
         node: &NodeState,
-        session: &mut RespSession,
+        session: &mut ConnectionState,
         Range { mut start, end }: Range<usize>,
     ) -> (usize, bool) {
         let Some(mut state) = session.memcache.take() else { return (start, false) };
@@ -94,7 +91,7 @@ impl RequestBatch {
 
     /// Adds a flush as `FLUSHDB`, which reaches every primary, or a reset as `CONFIG RESETSTAT`.
     #[cold]
-    fn push_as_resp(&mut self, operation: &Operation, start: usize, session: &RespSession) {
+    fn push_as_resp(&mut self, operation: &Operation, start: usize, session: &ConnectionState) {
         let (id, argv): (_, &[&str]) = if let Operation::Flush = operation {
             (CommandId::FlushDb, &["FLUSHDB"])
         } else {
@@ -131,7 +128,7 @@ impl RequestBatch {
     pub(super) fn memcache_scope(
         &self,
         number: usize,
-        session: &RespSession,
+        session: &ConnectionState,
         node: &NodeState,
     ) -> (Scope, bool) {
         let exchange = self.exchange(number);
@@ -223,7 +220,7 @@ impl RequestBatch {
     pub(super) fn execute_memcache(
         &mut self,
         number: usize,
-        session: &mut RespSession,
+        session: &mut ConnectionState,
         access: &mut Access<'_>,
         node: &NodeState,
         now: Now,
@@ -247,7 +244,7 @@ impl RequestBatch {
     pub(super) fn show_memcache(
         &self,
         number: usize,
-        resp: &RespSession,
+        resp: &ConnectionState,
         node: &NodeState,
         wall: Now,
     ) {

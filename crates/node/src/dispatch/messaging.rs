@@ -17,8 +17,8 @@ use ringhold_wire::resp::table::{CommandId, Flags};
 use super::route::{RouteContext, RouteOutcome};
 use super::{ConnectionInput, RequestBatch};
 use crate::commands::BatchContext;
-use crate::layout::locator::Locator;
-use crate::session::reply_queue::Dependency;
+use crate::connection::locator::Locator;
+use crate::forward::reply_queue::Dependency;
 use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;
 

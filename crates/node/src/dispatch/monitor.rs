@@ -5,8 +5,9 @@ use ringhold_wire::http::decode::Decoder;
 use ringhold_wire::resp::table::{CommandId, Flags};
 
 use super::{RequestBatch, RequestKind};
-use crate::commands::http;
-use crate::session::{Disposition, ProtocolState, Session};
+use crate::authorize::http::namespace_of;
+use crate::connection::Disposition;
+use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;
 use crate::telemetry::monitor::POLL_INTERVAL;
 use crate::telemetry::{http_args, redacted};
@@ -46,7 +47,7 @@ impl RequestBatch {
         } else if let RequestKind::Http { head, access: Ok(()), .. } = &self.requests[idx].kind {
             let head = &self.input[head.clone()];
             let request = Decoder::new().decode(head).ok().flatten();
-            let namespace = request.and_then(|request| http::namespace_of(&request, node));
+            let namespace = request.and_then(|request| namespace_of(&request, node));
             feed.publish(
                 wall,
                 namespace.unwrap_or_default(),

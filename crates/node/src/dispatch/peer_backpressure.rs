@@ -18,9 +18,7 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::route::{Footprint, RouteContext};
 use super::{RequestBatch, RequestKind, Sessions};
-use crate::routing::split::{
-    Kind, {self},
-};
+use crate::input::footprint::{self, Kind};
 use crate::session::{PeerReplyState, ProtocolState, Session};
 use crate::state::NodeState;
 
@@ -109,13 +107,13 @@ impl RequestBatch {
             ) => {
                 let mut queued = resp.queue.iter().flat_map(|queue| queue.iter());
                 queued.any(|(id, args)| {
-                    matches!(split::kind(id, args), Kind::Read | Kind::WriteReturningValue)
+                    matches!(footprint::kind(id, args), Kind::Read | Kind::WriteReturningValue)
                 })
             }
             _ if !is_write => return Kind::Read,
             (RequestKind::Resp { command: Some(id), args, is_inline, .. }, _) => {
                 let input = if *is_inline { &self.inline } else { &self.input };
-                return split::kind(*id, Args { input, ranges: &self.ranges[args.clone()] });
+                return footprint::kind(*id, Args { input, ranges: &self.ranges[args.clone()] });
             }
             (RequestKind::Http { head, .. }, _) => {
                 let (head, verb) = (&self.input[head.clone()], b":fill-lease");

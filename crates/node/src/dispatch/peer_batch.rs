@@ -22,9 +22,10 @@ use super::forwarded::{PeerSessions, Requester, Waiting};
 use super::route::RouteContext;
 use super::{ConnectionInput, ConnectionOutput, RequestBatch};
 use crate::commands::BatchContext;
-use crate::routing::probes::SendId;
-use crate::session::reply_queue::Dependency;
-use crate::session::{Disposition, ForwardedOrigin, ProtocolState, Session};
+use crate::connection::Disposition;
+use crate::forward::probes::SendId;
+use crate::forward::reply_queue::Dependency;
+use crate::session::{ForwardedOrigin, ProtocolState, Session};
 use crate::state::NodeState;
 
 /// The forwarded requests of the current batch, in the order of its reads.

@@ -15,16 +15,14 @@ use smallvec::SmallVec;
 use super::direct::REQUEST_LEN_MAX;
 use super::route::RouteContext;
 use super::{ConnectionInput, RequestBatch};
-use crate::routing::patience::Patience;
-use crate::routing::probes;
-use crate::routing::scatter::SendContext;
+use crate::forward::probes;
+use crate::forward::reply_queue::{self, Dependency, ReplyQueue, Resume};
+use crate::forward::scatter::SendContext;
 use crate::session::Session;
 use crate::session::pending::SessionFormatter;
 use crate::session::pipeline_faults::mark_alone;
-use crate::session::reply_queue::{
-    Dependency, ReplyQueue, Resume, {self},
-};
 use crate::stats::Counter;
+use crate::timeouts::Timeouts;
 
 /// A reply of the current connection that cannot be sent with this batch.
 #[derive(Debug)]
@@ -221,8 +219,8 @@ impl RequestBatch {
             let (is_client, uses_messaging) = (session.is_client(), session.uses_messaging());
             let queue = session.reply_queue.insert(queue);
             let (now, view, number_next) = (ctx.now.instant, ctx.view, self.number_next);
-            let patience = Patience::of(ctx.node, view, now);
-            let sending = SendContext { now, view, patience, number_next, has_deferred: false };
+            let timeouts = Timeouts::of(ctx.node, view, now);
+            let sending = SendContext { now, view, timeouts, number_next, has_deferred: false };
             queue.poll(sending, |to, frame| {
                 let (is_local, outbox) = (to == ctx.view.me, &ctx.shards.outbox);
                 self.counts.add(Counter::Forwarded, (is_client && !is_local).into());

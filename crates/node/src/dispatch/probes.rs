@@ -1,11 +1,11 @@
-//! Answers [probes](crate::routing::probes).
+//! Answers [probes](crate::forward::probes).
 
 use ringhold_request::forward_frame::{Frame, Outcome};
 use ringhold_types::time::{Duration, Instant};
 
 use super::Sessions;
 use super::events::Events;
-use crate::routing::probes::{SendId, send};
+use crate::forward::probes::{SendId, send};
 
 /// Each request that a probe is compared with uses up this much time, about 50 times its real
 /// cost. A worker ignores probes while it is [`BURST`] ahead, so they cannot add to an overload.

@@ -25,13 +25,13 @@ use super::pending::Gated;
 use super::route::{Footprint, RouteContext};
 use super::{ConnectionInput, RequestBatch, settlement};
 use crate::commands::BatchContext;
-use crate::routing::client_context::ClientContext;
-use crate::routing::cross_slot::message::Header;
-use crate::routing::cross_slot::program;
-use crate::routing::scripts;
-use crate::routing::split::{self, Kind, Scope};
-use crate::session::reply_queue::Dependency;
-use crate::session::reply_queue::direct::Target;
+use crate::cross_slot::message::Header;
+use crate::cross_slot::program;
+use crate::forward::client_context::ClientContext;
+use crate::forward::reply_queue::Dependency;
+use crate::forward::reply_queue::direct::Target;
+use crate::forward::scripts;
+use crate::input::footprint::{self, Kind, Scope};
 use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;
 
@@ -308,7 +308,7 @@ impl RequestBatch {
     ) -> bool {
         (idx + 1..read.requests.end).take(LOOKAHEAD).any(|next| {
             self.requests[next].key().is_some_and(|at| at.slot == slot)
-                && self.command_of(next).is_some_and(|(id, args)| split::is_write(id, args))
+                && self.command_of(next).is_some_and(|(id, args)| footprint::is_write(id, args))
         })
     }
 

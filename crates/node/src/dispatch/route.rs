@@ -1,8 +1,8 @@
 //! Routes requests on a cluster member: each one is executed locally, put on hold, or forwarded.
 //!
-//! A request's arguments determine the slots that it touches ([`crate::routing::split`]). If this
+//! A request's arguments determine the slots that it touches ([`crate::forward::split`]). If this
 //! member is the primary of all of them, it [executes](super::local) the request. Pending replies
-//! are kept in the connection's [reply queue](crate::session::reply_queue) while its later requests
+//! are kept in the connection's [reply queue](crate::forward::reply_queue) while its later requests
 //! proceed.
 
 use ringhold_cluster::map::view::View;
@@ -21,16 +21,16 @@ use ringhold_wire::resp::table::{CommandId, Traits};
 
 use super::throttle::is_throttled;
 use super::{ConnectionInput, RequestBatch, RequestKind};
-use crate::commands::layout::is_refused_in_cluster;
 use crate::commands::{BatchContext, unwatch_all};
-use crate::layout::locator::Locator;
-use crate::routing::patience::{HOLD_TIMEOUT, Patience};
-use crate::routing::split::{self, Scope};
+use crate::connection::ReplyMode;
+use crate::connection::locator::Locator;
+use crate::forward::faults::ReplyFormatter as _;
+use crate::forward::reply_queue::{Dependency, ReplyQueue};
+use crate::input::footprint::{self, Scope, is_refused_in_cluster};
 use crate::session::pending::SessionFormatter;
-use crate::session::reply_queue::{Dependency, ReplyFormatter as _, ReplyQueue};
-use crate::session::resp::ReplyMode;
 use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;
+use crate::timeouts::{HOLD_TIMEOUT, Timeouts};
 
 /// The result of routing a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -264,7 +264,7 @@ impl RequestBatch {
                     {
                         let watched = resp.watched.values().map(|watched| watched.at.slot);
                         let is_write = queue.iter().any(|(id, _)| id.command().is_write());
-                        (split::scope_of_queue(queue, watched, locator), is_write)
+                        (footprint::scope_of_queue(queue, watched, locator), is_write)
                     }
                     (Some(_), _) => (Scope::Session, false),
                     (None, id) if is_refused((*id, args, locator)) => (Scope::Session, false),
@@ -280,7 +280,9 @@ impl RequestBatch {
                     (None, CommandId::Info) if session.forwarded.is_some() => {
                         (Scope::AllSlots, false)
                     }
-                    (None, id) => (split::scope(*id, args, locator), split::is_write(*id, args)),
+                    (None, id) => {
+                        (footprint::scope(*id, args, locator), footprint::is_write(*id, args))
+                    }
                 }
             }
             (&RequestKind::Memcache { number, .. }, ProtocolState::Resp(resp)) => {
@@ -314,7 +316,7 @@ impl RequestBatch {
         let timeout = if session.forwarded.is_some() || fault != Fault::NotServed {
             HOLD_TIMEOUT
         } else {
-            Patience::of(ctx.node, ctx.view, ctx.now.instant).unsent
+            Timeouts::of(ctx.node, ctx.view, ctx.now.instant).unsent
         };
         if !ctx.view.busy().has_passed(timeout, since, ctx.now.instant) {
             return RouteOutcome::Held;

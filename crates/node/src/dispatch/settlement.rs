@@ -15,7 +15,7 @@ use ringhold_types::time::{Duration, Instant, Now};
 
 use super::events::Events;
 use super::{RequestBatch, Sessions};
-use crate::coordinator::Coordinator;
+use crate::cross_slot::coordinator::Coordinator;
 use crate::state::NodeState;
 
 /// Bounds on the interval between two reports. The first applies while they differ.

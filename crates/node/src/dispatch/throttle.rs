@@ -13,9 +13,8 @@ use ringhold_types::time::{Duration, Instant, Now};
 
 use super::RequestBatch;
 use super::route::{RouteContext, RouteOutcome};
-use crate::routing::patience::HOLD_TIMEOUT;
-use crate::session::reply_queue::reservation::DEFERRAL_TIMEOUT;
 use crate::session::{PeerReplyState, Session, Throttled};
+use crate::timeouts::{DEFERRAL_TIMEOUT, HOLD_TIMEOUT};
 
 /// Returns whether writes to `slot` must wait for replication, and for nothing else.
 pub(super) fn is_throttled(slot: Slot, shards: &Shards, now: Now) -> bool {

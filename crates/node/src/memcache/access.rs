@@ -9,8 +9,8 @@ use ringhold_wire::resp::table::CommandId;
 use crate::auth::imports::READ_ONLY;
 use crate::auth::{Denial, KeyAccess, LoginError, Permission, Target, User};
 use crate::commands::CommandResult;
+use crate::connection::ConnectionState;
 use crate::layout::Gate;
-use crate::session::resp::RespSession;
 use crate::state::NodeState;
 
 /// The only SASL mechanism (RFC 4616).
@@ -67,7 +67,7 @@ pub(crate) fn equivalents(operation: &Operation) -> &'static [(CommandId, KeyAcc
 /// Returns whether a request carries credentials. The text protocol has no command for that, and
 /// uses the first `set` instead.
 #[inline]
-pub(crate) fn is_login(request: &Request, session: &RespSession) -> bool {
+pub(crate) fn is_login(request: &Request, session: &ConnectionState) -> bool {
     matches!(request.operation, Operation::Authenticate)
         || !session.is_authenticated && is_text_set(request)
 }
@@ -82,7 +82,7 @@ fn is_text_set(request: &Request) -> bool {
 /// must then be routed and checked as a login, or its password would be stored as a value.
 pub(crate) fn is_optional_login(
     exchange: Exchange<'_>,
-    session: &RespSession,
+    session: &ConnectionState,
     node: &NodeState,
 ) -> bool {
     let names_user = |(name, password): (&[u8], &[u8])| {
@@ -96,14 +96,14 @@ pub(crate) fn is_optional_login(
 
 /// Returns whether the client is served only because logging in is optional.
 #[inline]
-pub(crate) fn is_anonymous(session: &RespSession) -> bool {
+pub(crate) fn is_anonymous(session: &ConnectionState) -> bool {
     session.login.user().is_some_and(User::is_anonymous)
 }
 
 /// Checks a client's request before it is routed. The session's user must be up to date.
 pub(crate) fn admit(
     exchange: Exchange<'_>,
-    session: &RespSession,
+    session: &ConnectionState,
     node: &NodeState,
 ) -> CommandResult {
     let is_login = is_login(exchange.request, session);
@@ -143,7 +143,7 @@ pub(crate) fn admit(
 pub(crate) fn check<'k>(
     operation: &Operation,
     key: &'k [u8],
-    session: &RespSession,
+    session: &ConnectionState,
 ) -> Result<(), Denial<'k>> {
     let Some(user) = session.login.user() else { return Ok(()) };
     equivalents(operation).iter().try_for_each(|&(id, access)| {
@@ -158,7 +158,7 @@ pub(crate) fn check<'k>(
 /// Executes a request for which [`is_login`] is true.
 pub(super) fn log_in(
     exchange: Exchange<'_>,
-    session: &mut RespSession,
+    session: &mut ConnectionState,
     node: &NodeState,
     out: &mut Vec<u8>,
 ) -> CommandResult {

@@ -1,7 +1,7 @@
 //! The state of a request that [`crate::dispatch`] finishes once other members have replied.
 
-use super::resp::ReplyMode;
-use crate::routing::local_commands::LocalCommands;
+use crate::connection::ReplyMode;
+use crate::connection::transaction::LocalCommands;
 
 /// The state of a request whose forwarded part is in flight or has just been answered.
 #[derive(Debug)]

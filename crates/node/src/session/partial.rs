@@ -5,9 +5,9 @@
 
 use ringhold_request::limits::COMMAND_LEN_MAX;
 
-use crate::session::large_value::value_awaited;
-use crate::session::resp::RespSession;
-use crate::session::{ProtocolState, Session};
+use super::{ProtocolState, Session};
+use crate::connection::ConnectionState;
+use crate::connection::large_value::value_awaited;
 
 /// Requests shorter than this many bytes are decoded again after every read, which is cheaper than
 /// computing the missing length.
@@ -21,7 +21,7 @@ pub(crate) fn missing_len(session: &mut Session, rest: &[u8], value_len_max: usi
         return 0;
     }
     match &mut session.protocol {
-        ProtocolState::Resp(RespSession { memcache: Some(state), .. }) => state.missing_len,
+        ProtocolState::Resp(ConnectionState { memcache: Some(state), .. }) => state.missing_len,
         ProtocolState::Resp(resp) => {
             let limits = resp.limits(resp.buffered_len_max(rest, value_len_max));
             let missing = resp.decoder.missing_len(rest, limits);

@@ -18,16 +18,17 @@ use ringhold_wire::http::decode::Refusal;
 use ringhold_wire::resp::Protocol;
 
 use super::pipeline_faults::mark_alone;
-use super::resp::RespSession;
 use super::{ForwardedOrigin, HotKeyLease, PeerReplyState, ProtocolState, Session};
-use crate::auth::http::{HttpAccess, Principal};
-use crate::auth::login::Login;
-use crate::commands::{
-    http, {self},
-};
+use crate::authorize::http::{HttpAccess, Principal};
+use crate::commands::{self, http};
+use crate::connection::ConnectionState;
+use crate::connection::login::Login;
+use crate::forward::faults::ReplyFormatter;
+use crate::forward::reply_queue::{Progress, ReplyQueue};
+use crate::forward::scatter::Claim;
 use crate::loading::LOADING;
-use crate::session::reply_queue::{Claim, Progress, RETRY_INTERVAL, ReplyFormatter, ReplyQueue};
 use crate::state::NodeState;
+use crate::timeouts::RETRY_INTERVAL;
 
 impl ForwardedOrigin {
     pub(crate) fn of(from: Member, request: &ForwardedRequest<'_>) -> Self {
@@ -48,7 +49,7 @@ impl ForwardedOrigin {
 impl Session {
     /// Creates a session for forwarded requests. The caller sets the origin and the namespace.
     pub(crate) fn for_peer(protocol: ClientProtocol, record: Arc<ClientRecord>) -> Self {
-        let mut resp = RespSession::new(record);
+        let mut resp = ConnectionState::new(record);
         match protocol {
             ClientProtocol::Http => return Self::http_internal(),
             ClientProtocol::Memcache => resp.memcache = Some(Box::default()),
@@ -62,7 +63,7 @@ impl Session {
     /// routed like a client's.
     #[must_use]
     pub fn internal(record: Arc<ClientRecord>, namespace: NamespaceId) -> Self {
-        let mut resp = RespSession::new(record);
+        let mut resp = ConnectionState::new(record);
         resp.namespace = namespace;
         if !resp.record.is_internal() {
             resp.login = Login::embedded();

@@ -14,32 +14,15 @@ use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 
-use super::resp::RespSession;
-use super::{Disposition, ProtocolState, Session};
+use super::{ProtocolState, Session};
 use crate::auth::{KeyAccess, Permission, Target};
+use crate::connection::{ConnectionState, Disposition};
 use crate::state::NodeState;
 
 /// Bytes that one call writes. If the socket refuses them, they fit the connection's own allowance.
 const CHUNK_LEN: usize = FREE_LEN_MAX - 1024;
 /// An upper bound on the bytes around a key in an invalidation.
 const KEY_FRAMING_LEN: usize = 16;
-
-/// The progress of a round.
-#[derive(Debug, Default)]
-pub(super) struct Feed {
-    /// Pushes that the round has yet to take from the inbox.
-    left: usize,
-    /// Bytes of the oldest push that are already written.
-    written_len: usize,
-    /// Whether requests have waited for the round, and so run before the next one.
-    has_delayed_requests: bool,
-}
-
-impl Feed {
-    pub(super) fn is_idle(&self) -> bool {
-        self.left == 0
-    }
-}
 
 impl Session {
     /// Returns whether the client may have pushes.
@@ -145,7 +128,7 @@ impl Session {
     }
 }
 
-impl RespSession {
+impl ConnectionState {
     fn write_pushes(&mut self, node: &NodeState, out: &mut Vec<u8>, len_max: usize) {
         let mut feed = std::mem::take(&mut self.messaging().feed);
         // Consecutive invalidations of a broadcast share one message.

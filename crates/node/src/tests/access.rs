@@ -11,7 +11,7 @@ use ringhold_types::time::{Duration, Instant};
 use super::{World, send_all};
 use crate::auth::file::AclFile;
 use crate::auth::{LocalUsers, LoginError, User, Users};
-use crate::session::Disposition;
+use crate::connection::Disposition;
 use crate::telemetry::Telemetry;
 
 pub(super) fn users_of(text: &str) -> Users {

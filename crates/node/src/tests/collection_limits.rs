@@ -214,7 +214,7 @@ fn long_command_is_not_copied_for_every_read() {
     let (world, element) = (&mut World::resp(), kilobyte());
     let args =
         [&b"RPUSH"[..], b"k"].into_iter().chain(std::iter::repeat_n(element.as_bytes(), 4000));
-    let command = crate::routing::split::encode_args(&Vec::from_iter(args));
+    let command = crate::encoding::encode_args(&Vec::from_iter(args));
     let receive = || command[..command.len() - 1].chunks(16_000).for_each(|it| world.run_batch(it));
     assert!(allocation_counter::measure(receive).bytes_total < 8 * command.len() as u64);
     world.check("\n", ":4000\r\n");

@@ -26,11 +26,11 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Now};
 
 use super::World;
+use crate::cross_slot::message::Header;
 use crate::dispatch::Sessions;
 use crate::dispatch::events::{AllSessions, Events};
 use crate::dispatch::forwarded::PeerSessions;
-use crate::routing::cross_slot::message::Header;
-use crate::routing::split::encode_args;
+use crate::encoding::encode_args;
 
 #[derive(Debug, Default)]
 struct Frames {

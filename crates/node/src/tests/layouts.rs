@@ -7,8 +7,8 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 
 use super::World;
+use crate::encoding::encode_args;
 use crate::layout::{NamespaceRules, Rules};
-use crate::routing::split::encode_args;
 
 const DB1: NamespaceId = NamespaceId(1);
 

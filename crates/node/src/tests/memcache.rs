@@ -10,9 +10,10 @@ use ringhold_shard::client_registry::ClientRecord;
 use super::access::users_of;
 use super::{World, send_all};
 use crate::commands::write_fault;
+use crate::connection::Disposition;
 use crate::dispatch::forwarded::copy_output;
 use crate::layout::{Gate, Rules};
-use crate::session::{Disposition, Session};
+use crate::session::Session;
 use crate::state::DisabledCommands;
 
 fn connect(is_password_required: bool) -> World {

@@ -3,6 +3,7 @@
 //! Each slot is treated as having its own primary, and one node executes the requests for all of
 //! them. In ascending slot order, the keys are `b`, `c`, `d`, `a`.
 
+use Event::{Concurrent, Lost, Normal, Refused};
 use ringhold_request::args::Args;
 use ringhold_shard::Key;
 use ringhold_shard::testing::hash_seed;
@@ -12,10 +13,10 @@ use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::find;
 
 use super::*;
-use crate::layout::locator::Locator;
-use crate::routing::multi_step::{MultiStepCommand, Next, Placement};
-use crate::session::queue::Queue;
-use crate::session::resp::RespSession;
+use crate::connection::ConnectionState;
+use crate::connection::locator::Locator;
+use crate::connection::transaction::Queue;
+use crate::forward::multi_step::{MultiStepCommand, Next, Placement};
 
 /// The event injected into one step.
 #[derive(Clone, Copy)]
@@ -29,11 +30,10 @@ enum Event {
     /// The step's requests are executed, but their replies are lost.
     Lost,
 }
-use Event::{Concurrent, Lost, Normal, Refused};
 
 struct Cluster {
     world: World,
-    client: RespSession,
+    client: ConnectionState,
     feature_version: u16,
     /// Bytes of all requests and replies.
     moved_len: usize,
@@ -66,7 +66,7 @@ impl Cluster {
         let record = Arc::new(ClientRecord::new(0, "a:1".into(), "b:2".into(), world.now.unix()));
         world.one.0 = Session::internal(Arc::clone(&record), NamespaceId::DEFAULT);
         let mut cluster =
-            Self { world, client: RespSession::new(record), feature_version: 3, moved_len: 0 };
+            Self { world, client: ConnectionState::new(record), feature_version: 3, moved_len: 0 };
         cluster.run_concurrent(commands);
         cluster
     }
@@ -103,7 +103,7 @@ impl Cluster {
                 Next::Step(requests) => requests,
                 Next::Reply(reply) => return format_reply(&reply),
                 Next::Refusal(failure) => {
-                    return format_reply(&crate::routing::multi_step::error(&failure.text));
+                    return format_reply(&crate::encoding::error(&failure.text));
                 }
             };
             let event = events.next().unwrap_or(Normal);

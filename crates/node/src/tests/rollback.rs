@@ -16,7 +16,7 @@ use ringhold_types::time::{Duration, UnixTime};
 
 use super::collection_limits::{kilobyte, small_node};
 use super::{World, send_all};
-use crate::routing::split::encode_args;
+use crate::encoding::encode_args;
 
 /// `@` is any key, `#` a number, `%` a value of any length, and `~` the prefix of all keys.
 const COMMANDS: &str = "SET @ %; SET ~s % EX 1#; APPEND ~s %; APPEND ~big %; SETRANGE ~big #00 %; \

@@ -13,7 +13,7 @@ use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::table::COMMANDS;
 
 use super::World;
-use crate::routing::split::encode_args;
+use crate::encoding::encode_args;
 
 /// Limits that are reached quickly.
 const SMALL: Limits = Limits { work_max: 2_000_000, heap_len_max: 32 << 20 };

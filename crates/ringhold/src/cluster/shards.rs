@@ -10,7 +10,7 @@ use ringhold_cluster::map::Map;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::message::Message;
-use ringhold_node::layout::driver::{Preset, Report};
+use ringhold_node::lifecycle::layout_driver::{Preset, Report};
 use ringhold_node::lifecycle::{Context, Lifecycle, Locking, Output, Start};
 use ringhold_shard::ShardState;
 use ringhold_shard::locks::{Pause, Shards};

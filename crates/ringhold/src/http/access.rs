@@ -8,11 +8,11 @@ use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
-use ringhold_node::auth::audit::Event;
-use ringhold_node::auth::http::{
+use ringhold_node::auth::Event;
+use ringhold_node::auth::{Denial, KeyAccess, Permission, Target};
+use ringhold_node::authorize::http::{
     AccessError, AccessFields, HttpLogin, Principal, UNKNOWN_NAMESPACE,
 };
-use ringhold_node::auth::{Denial, KeyAccess, Permission, Target};
 use ringhold_node::state::NodeState;
 use ringhold_wire::http::routes::{Report, Resource, resource};
 use ringhold_wire::resp::table::CommandId;

@@ -19,12 +19,13 @@ use hyper::header::{
 use hyper::http::request::Parts;
 use hyper::{Response, StatusCode};
 use parking_lot::Mutex;
-use ringhold_node::auth::http::Principal;
+use ringhold_node::authorize::http::Principal;
+use ringhold_node::connection::Disposition;
+use ringhold_node::connection::large_value::Body;
 use ringhold_node::dispatch::events::{AllSessions, Events};
 use ringhold_node::dispatch::forwarded::PeerSessions;
 use ringhold_node::dispatch::{READ_LEN, RequestBatch, Sessions};
-use ringhold_node::session::large_value::Body;
-use ringhold_node::session::{Disposition, Progress, Session};
+use ringhold_node::session::{Progress, Session};
 use ringhold_request::forward_frame::{Frame, connection_and_number_of};
 use ringhold_request::output::Insert;
 use ringhold_shard::client_registry::ClientRecord;

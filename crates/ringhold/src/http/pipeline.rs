@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use ringhold_node::auth::http::Principal;
+use ringhold_node::authorize::http::Principal;
 use ringhold_node::dispatch::READ_LEN;
 use ringhold_node::session::Session;
 use ringhold_request::output::Insert;

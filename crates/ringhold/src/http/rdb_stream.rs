@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use ringhold_node::commands::keys::dump_pages::{Converter, Dumped};
-use ringhold_node::session::resp::RdbRequest;
+use ringhold_node::connection::RdbRequest;
 use ringhold_node::snapshot::cut::{Cursor, Round, StepError};
 use ringhold_wire::rdb::Encoded;
 use ringhold_wire::rdb::file::Entry;

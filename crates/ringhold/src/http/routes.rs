@@ -10,7 +10,7 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
 use ringhold_cluster::readiness::Readiness;
-use ringhold_node::auth::http::AccessError;
+use ringhold_node::authorize::http::AccessError;
 use ringhold_node::commands::http::too_many_connections;
 use ringhold_shard::invalidation::InvalidationPolls;
 use ringhold_store::hash::HashSeed;

@@ -12,7 +12,7 @@ use ringhold_cluster::map::backups::{BackupChange, Directory, Job, JobKind, JobO
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::health::SlotCounts;
 use ringhold_cluster::map::view::View;
-use ringhold_node::auth::audit::Event;
+use ringhold_node::auth::Event;
 use ringhold_node::snapshot::schedule::{Schedule, ScheduleStep};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::SLOTS;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ringhold_membership::handshake::{Secret, TooShort};
 use ringhold_node::auth::Passwords;
-use ringhold_node::layout::driver::Preset;
+use ringhold_node::lifecycle::layout_driver::Preset;
 use ringhold_node::namespaces::EVICTION_POLICIES;
 use ringhold_script as script;
 use ringhold_shard::messaging::events::EventClasses;

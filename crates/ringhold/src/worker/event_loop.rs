@@ -20,10 +20,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mio::{Events, Interest, Poll, Token};
+use ringhold_node::connection::Disposition;
 use ringhold_node::dispatch::events::AllSessions;
 use ringhold_node::dispatch::forwarded::PeerSessions;
 use ringhold_node::dispatch::{RequestBatch, Sessions as _};
-use ringhold_node::session::{Disposition, Session};
+use ringhold_node::session::Session;
 use ringhold_request::forward_frame::PEER_SESSION_FIRST;
 use ringhold_shard::client_registry::Pause;
 use ringhold_types::time::{Instant, Now};

@@ -2,7 +2,7 @@
 //!
 //! A handler never waits: it pops, or replies as if the timeout had passed. That is all that
 //! happens inside a transaction or a script. Otherwise the client's node runs the command as a
-//! series of [attempts](crate::session::blocked).
+//! series of [attempts](crate::connection::blocked).
 
 pub(crate) mod locks;
 

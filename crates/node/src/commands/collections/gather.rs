@@ -2,7 +2,7 @@
 //! `SORT` and the geospatial searches that can store. Those on [`strings`] work the same way.
 //!
 //! [`compute`] is a function of its [`Sources`]. A node that serves all keys runs it on the locked
-//! shards. Otherwise the client's node fetches the sources ([`crate::routing::multi_step`]).
+//! shards. Otherwise the client's node fetches the sources ([`crate::forward::multi_step`]).
 
 mod selection;
 mod set_operations;

@@ -10,7 +10,7 @@ use ringhold_wire::resp::table::{CommandId, find};
 
 use super::{Task, sorted_sets};
 use crate::commands::{Call, CommandResult};
-use crate::session::queue::Queue;
+use crate::connection::transaction::Queue;
 
 /// Maximum number of bytes of a member that an error quotes.
 const QUOTED_LEN_MAX: usize = 1024;

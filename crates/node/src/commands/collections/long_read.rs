@@ -6,39 +6,15 @@
 //! finds.
 
 use ringhold_request::error::Failure;
-use ringhold_types::entry::Version;
-use ringhold_types::time::{Duration, Instant};
+use ringhold_types::time::Duration;
 
 use crate::commands::Call;
+use crate::connection::long_read::Progress;
 
 /// Number of keys or elements that a read examines before it yields (at most about 2 ms).
 pub(crate) const STEP_COUNT: usize = 10_000;
 /// Time after which a read for another member stops yielding, well before that member gives up.
 const PEER_YIELD_TIME_MAX: Duration = Duration::from_secs(2);
-
-/// The results of the earlier steps of a read.
-#[derive(Debug, Default)]
-pub(crate) struct Progress {
-    /// The map index when the read started. Under another map, other nodes may have to run it.
-    map_idx: u64,
-    started: Instant,
-    /// The number of keys or elements examined.
-    pub(crate) examined_count: usize,
-    /// The reply so far. A list of keys has no header yet.
-    pub(crate) reply: Vec<u8>,
-    /// For a list of keys, their number and the cursor of the next step.
-    pub(crate) key_count: usize,
-    pub(crate) cursor: Option<u64>,
-    /// For a collection, its version and length. If they change, the steps do not fit together.
-    pub(crate) state: (Version, usize),
-}
-
-impl Progress {
-    /// Returns the number of bytes that the connection buffers for the read.
-    pub(crate) fn buffered_len(&self) -> usize {
-        self.reply.len()
-    }
-}
 
 impl Call<'_, '_> {
     /// Takes the progress of the command, if it has yielded under the current map.

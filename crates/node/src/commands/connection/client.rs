@@ -10,12 +10,11 @@ use ringhold_types::time::Duration;
 use ringhold_wire::resp::table::CommandId;
 
 use super::client_filter::{Filter, Includes};
-use super::tracking;
-use crate::commands::connection::valid_name;
+use super::{tracking, valid_name};
 use crate::commands::server::command::help;
 use crate::commands::{Call, CommandResult};
+use crate::connection::ReplyMode;
 use crate::session::Session;
-use crate::session::resp::ReplyMode;
 
 const NO_SUCH_CLIENT: Failure = Failure::text("ERR No such client");
 

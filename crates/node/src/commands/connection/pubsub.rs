@@ -12,8 +12,8 @@ use ringhold_shard::messaging::{
 use ringhold_shard::transaction::Notice;
 use ringhold_wire::resp::table::CommandId;
 
-use crate::auth::http::UNKNOWN_NAMESPACE;
 use crate::auth::{Permission, Target};
+use crate::authorize::http::UNKNOWN_NAMESPACE;
 use crate::commands::server::command::help;
 use crate::commands::{Call, CommandResult};
 

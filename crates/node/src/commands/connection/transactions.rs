@@ -11,15 +11,15 @@ use ringhold_types::time::Now;
 use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::CommandId;
 
+use crate::call_id::CallId;
 use crate::commands::atomic::LockScope;
 use crate::commands::keys::internal;
 use crate::commands::server::proposal;
-use crate::commands::{Call, CommandResult, connection, layout, parse_database};
-use crate::routing::local_commands::{LocalCommands, Place};
-use crate::routing::merge::{elements, head};
-use crate::session::queue::Queue;
-use crate::session::resp::{RespSession, WATCHED_MAX, Watched};
-use crate::stats::CallId;
+use crate::commands::{Call, CommandResult, connection, layout};
+use crate::connection::transaction::{LocalCommands, Place, Queue};
+use crate::connection::{ConnectionState, WATCHED_MAX, Watched};
+use crate::databases::parse_database;
+use crate::encoding::{elements, head};
 
 /// `MULTI`
 pub(crate) fn multi(call: &mut Call<'_, '_>) -> CommandResult {
@@ -108,7 +108,7 @@ pub(crate) fn unwatch(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 /// Unwatches all keys of a session. Must be called before a session with watched keys is dropped.
-pub fn unwatch_all(session: &mut RespSession, access: &mut Access<'_>) {
+pub fn unwatch_all(session: &mut ConnectionState, access: &mut Access<'_>) {
     for ((namespace, _), watched) in std::mem::take(&mut session.watched) {
         if !watched.is_detached {
             access.write(watched.at.slot, |shard, _| shard.unwatch(namespace, watched.at));
@@ -119,7 +119,7 @@ pub fn unwatch_all(session: &mut RespSession, access: &mut Access<'_>) {
 
 /// Detaches the watches from a session whose transaction runs as a multi-step command. The
 /// transaction's guards end the watches.
-pub(crate) fn detach_watched(session: &mut RespSession, access: &mut Access<'_>, now: Now) {
+pub(crate) fn detach_watched(session: &mut ConnectionState, access: &mut Access<'_>, now: Now) {
     for watched in session.watched.values_mut().filter(|watched| !watched.is_detached) {
         access
             .write(watched.at.slot, |shard, _| shard.detach_watch(watched.at, watched.token, now));

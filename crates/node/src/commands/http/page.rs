@@ -24,7 +24,7 @@ use super::response::{ResponseWriter, to_u64};
 use crate::commands::collections::streams::Stream;
 use crate::commands::keys::kind_name;
 use crate::commands::{Call, run};
-use crate::session::resp::RespSession;
+use crate::connection::ConnectionState;
 use crate::state::NodeState;
 use crate::stats::Counts;
 
@@ -56,7 +56,7 @@ pub(super) fn read(
         Lookup::Miss | Lookup::Expired => None,
     });
     let record = ClientRecord::new(0, "page:0".into(), "page:0".into(), now.unix());
-    let mut session = RespSession::new(Arc::new(record));
+    let mut session = ConnectionState::new(Arc::new(record));
     (session.namespace, session.is_no_touch) = (key.namespace, true);
     let (node, counts, out) = (response.node, Counts::default(), Output::default());
     let mut reader = Reader { node, access, now, key: key.bytes, session, counts, out };
@@ -93,7 +93,7 @@ struct Reader<'a, 'c> {
     access: &'a mut Access<'c>,
     now: Now,
     key: &'a [u8],
-    session: RespSession,
+    session: ConnectionState,
     /// Discarded: the whole page counts as one read.
     counts: Counts,
     out: Output,

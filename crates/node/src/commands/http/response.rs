@@ -9,9 +9,9 @@ use ringhold_types::time::UnixTime;
 use ringhold_wire::http::decode::{Method, Refusal, Request};
 use ringhold_wire::http::encode::{Head, ProblemDetails, problem};
 
-use super::too_large;
+use crate::authorize::http::too_large;
 use crate::commands::entry::EntryError;
-use crate::session::Disposition;
+use crate::connection::Disposition;
 use crate::state::NodeState;
 
 /// Keeps a proxy from serving the response to other clients, which may lack the password.

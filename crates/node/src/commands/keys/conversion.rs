@@ -18,8 +18,8 @@ use ringhold_types::slot::Slot;
 
 use super::keyspace::ScanPosition;
 use crate::commands::{BatchContext, Call, CommandResult, keys};
+use crate::connection::ConnectionState;
 use crate::namespaces::configure;
-use crate::session::resp::RespSession;
 use crate::stats::Counts;
 
 /// Work after which a step ends, in bytes touched. It takes a few milliseconds.
@@ -56,7 +56,7 @@ fn move_entries(
     BatchContext { shards, node, now }: BatchContext<'_>,
 ) -> Result<Option<ScanPosition>, Failure> {
     let record = ClientRecord::new(0, "layout:0".into(), "layout:0".into(), now.unix());
-    let mut session = RespSession::new(Arc::new(record));
+    let mut session = ConnectionState::new(Arc::new(record));
     session.namespace = namespace;
     let mut call = Call {
         node,

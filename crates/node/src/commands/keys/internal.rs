@@ -1,5 +1,5 @@
 //! `CLUSTER KEY-…`: the steps that a primary executes for a multi-step command
-//! ([`crate::routing::multi_step`]). Clients cannot send these subcommands.
+//! ([`crate::forward::multi_step`]). Clients cannot send these subcommands.
 //!
 //! The formats are in docs/protocol/peer.md.
 
@@ -16,15 +16,13 @@ use ringhold_types::time::UnixTime;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 
+use super::Source;
 use crate::commands::atomic::LockScope;
 use crate::commands::collections::gather::{self, Selection};
-use crate::commands::entry::{
-    ValueType, {self},
-};
-use crate::commands::keys::Source;
+use crate::commands::entry::{self, ValueType};
 use crate::commands::strings::bulk_of;
 use crate::commands::{Call, CommandResult};
-use crate::session::queue::Queue;
+use crate::connection::transaction::Queue;
 use crate::state::NodeState;
 
 /// The metadata of an entry. Two headers are equal only if the value and the TTL are both

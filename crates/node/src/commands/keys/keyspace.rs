@@ -22,9 +22,9 @@ use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::Now;
 use ringhold_wire::resp::encode::Encoder;
 
-use crate::commands::collections::long_read::Progress;
-use crate::commands::keys::kind_name;
+use super::kind_name;
 use crate::commands::{Call, CommandResult};
+use crate::connection::long_read::Progress;
 
 /// Number of cursor bits that hold the hash fragment.
 pub const FRAGMENT_BITS: u32 = 26;

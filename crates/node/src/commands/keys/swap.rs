@@ -12,10 +12,11 @@ use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::CommandId;
 
 use crate::commands::atomic::LockScope;
-use crate::commands::{ANY_HEADER, Call, CommandResult, header_for_import, parse_database};
-use crate::routing::cross_slot::Role;
-use crate::routing::merge::{elements, head};
-use crate::session::queue::Queue;
+use crate::commands::{ANY_HEADER, Call, CommandResult, header_for_import};
+use crate::connection::transaction::Queue;
+use crate::cross_slot::Role;
+use crate::databases::parse_database;
+use crate::encoding::{elements, head};
 
 /// The key, the header and the value of an entry.
 type Exported = [Vec<u8>; 3];

@@ -8,13 +8,13 @@ use ringhold_types::slot::Slot;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::table::{Command, CommandId, Flags, Group, Traits, find};
 
-use crate::auth::audit;
+use crate::authorize::audit;
+use crate::call_id::CallId;
 use crate::commands::{Call, CommandResult, Limits, admit, layout};
-use crate::routing::cross_slot::Role;
-use crate::routing::split::{
-    Scope, {self},
-};
-use crate::stats::{CallId, Counter};
+use crate::connection::login::record_command;
+use crate::cross_slot::Role;
+use crate::input::footprint::{self, Scope};
+use crate::stats::Counter;
 use crate::telemetry::slow_log::abbreviated;
 use crate::telemetry::{monitor, redacted};
 
@@ -133,7 +133,7 @@ impl Rules {
         }
         let id = admit(Some(command.id), call)?;
         call.node.users.imports.check(None, (id, call.args), call.session.namespace)?;
-        let scope = split::scope(id, call.args, call.locator());
+        let scope = footprint::scope(id, call.args, call.locator());
         if call.session.role.is_none() {
             self.check_scope(id, &scope, call)?;
         }
@@ -151,7 +151,7 @@ impl Rules {
             call.run_in_transaction(id).inspect_err(|_| call.counts.failed(counted))?;
         }
         if audit::may_be_audited(id) {
-            audit::record_command(id, call.args, &call.out.bytes, call.session, call.node);
+            record_command(id, call.args, &call.out.bytes, call.session, call.node);
         }
         if call.out.inserts.is_empty() { Ok(()) } else { flatten(call.limits(), call.out) }
     }

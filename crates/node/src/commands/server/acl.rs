@@ -10,11 +10,11 @@ use ringhold_wire::resp::table::{CommandId, find};
 
 use super::command;
 use crate::auth::denials::Entry;
-use crate::auth::login::Login;
 use crate::auth::passwords::hex;
 use crate::auth::{CATEGORIES, Permission, User};
 use crate::commands::connection::client;
 use crate::commands::{Call, CommandResult};
+use crate::connection::login::Login;
 use crate::session::Session;
 
 const IN_TRANSACTION: Failure = Failure::text("ERR users cannot be changed inside a transaction");

@@ -17,7 +17,7 @@ use ringhold_wire::resp::table::CommandId;
 
 use crate::commands::atomic::LockScope;
 use crate::commands::{Call, CommandResult};
-use crate::routing::cross_slot::Role;
+use crate::cross_slot::Role;
 use crate::snapshot::export::Export;
 use crate::snapshot::import::{Import, Tally};
 use crate::snapshot::page::{Page, Part, Parts, Record};

@@ -23,7 +23,8 @@ use sha2::{Digest, Sha256};
 use super::{command, load, reports};
 use crate::commands::keys::internal;
 use crate::commands::{Call, CommandResult};
-use crate::routing::cross_slot::{message, survey};
+use crate::cross_slot::survey;
+use crate::input::footprint::addressed_slot;
 use crate::state::NodeState;
 
 const CLUSTER_DISABLED: Failure = Failure::text("ERR This instance has cluster support disabled");
@@ -34,11 +35,11 @@ pub(crate) fn cluster(call: &mut Call<'_, '_>) -> CommandResult {
     if internal::is_step(CommandId::Cluster, call.args) {
         return internal::run(call);
     }
-    if let Some(slot) = message::slot_of(CommandId::Cluster, call.args) {
-        return crate::commands::cross_slot::run(slot, call);
+    if let Some(slot) = addressed_slot(CommandId::Cluster, call.args) {
+        return crate::cross_slot::primary::run(slot, call);
     }
     if let Some(step) = survey::Step::of(CommandId::Cluster, call.args) {
-        return crate::commands::cross_slot::survey::run(step, call);
+        return crate::cross_slot::primary::survey::run(step, call);
     }
     if let Some(result) = super::backup::run_keyless(call) {
         return result;

@@ -13,7 +13,8 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::proposal::IN_TRANSACTION;
 use crate::auth::{KeyAccess, Permission, Target, User};
-use crate::commands::{Call, CommandResult, parse_database};
+use crate::commands::{Call, CommandResult};
+use crate::databases::parse_database;
 
 /// Maximum length of the name of a source, in bytes.
 const SOURCE_LEN_MAX: usize = 256;

@@ -18,10 +18,12 @@ use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::CommandId;
 
 use crate::auth::{Permission, Target};
-use crate::commands::{Call, CommandResult, KeyCounts};
-use crate::routing::merge::head;
+use crate::call_id::CallId;
+use crate::commands::{Call, CommandResult};
+use crate::connection::key_counts::KeyCounts;
+use crate::encoding::head;
 use crate::session::Session;
-use crate::stats::{CallId, CallStats, Counter};
+use crate::stats::{CallStats, Counter};
 use crate::telemetry::micros;
 
 /// A function that writes one section.

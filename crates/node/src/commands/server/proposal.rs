@@ -26,10 +26,11 @@ use ringhold_types::time::Instant;
 use ringhold_wire::resp::table::CommandId;
 
 use super::{config, import, save};
-use crate::auth::{User, change};
+use crate::auth::User;
+use crate::authorize::change;
 use crate::commands::BatchContext;
 use crate::commands::scripts::library_change::LibraryRequest;
-use crate::session::resp::RespSession;
+use crate::connection::ConnectionState;
 use crate::state::NodeState;
 
 /// A proposal is lost if the metadata leader fails.
@@ -102,7 +103,7 @@ pub(crate) fn is_needed(id: CommandId, args: Args<'_>, node: &NodeState) -> bool
 
 /// Advances a command. Returns the number of changed users or settings once it is complete.
 pub(crate) fn advance(
-    session: &mut RespSession,
+    session: &mut ConnectionState,
     id: CommandId,
     args: Args<'_>,
     ctx: BatchContext<'_>,

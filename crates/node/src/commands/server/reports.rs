@@ -4,7 +4,7 @@ use ringhold_request::error::Failure;
 use ringhold_wire::resp::table::find;
 
 use crate::commands::{Call, CommandResult, admit, run};
-use crate::routing::merge::elements;
+use crate::encoding::elements;
 
 /// `CLUSTER EACH-NODE command …`: returns the name and reply of each node that responded to the
 /// broadcast, in one flat array. Unlike a command on all slots, it works during a failover.

@@ -8,8 +8,9 @@ use ringhold_wire::rdb::writer::Format;
 use ringhold_wire::resp::table::CommandId;
 
 use crate::auth::{Permission, Target};
-use crate::commands::{Call, CommandResult, parse_database, settings};
-use crate::session::resp::RdbRequest;
+use crate::commands::{Call, CommandResult, settings};
+use crate::connection::RdbRequest;
+use crate::databases::parse_database;
 
 /// `REPLCONF [option value …]`
 pub(crate) fn replconf(call: &mut Call<'_, '_>) -> CommandResult {

@@ -11,7 +11,7 @@ use ringhold_wire::resp::table::CommandId;
 use super::command;
 use crate::commands::connection::client;
 use crate::commands::{Call, CommandResult};
-use crate::routing::merge::{elements, head};
+use crate::encoding::{elements, head};
 use crate::telemetry::micros;
 use crate::telemetry::slow_log::{SlowLog, SlowRequest};
 

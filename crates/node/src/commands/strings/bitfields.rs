@@ -9,7 +9,7 @@ use ringhold_request::number::parse_i64;
 use super::editor::Draft;
 use crate::commands::entry::ValueType;
 use crate::commands::{Call, CommandResult};
-use crate::routing::merge::elements;
+use crate::encoding::elements;
 
 /// Maximum number of operations in one `BITFIELD`, which holds its shard's lock throughout.
 const OPERATIONS_MAX: usize = 100_000;

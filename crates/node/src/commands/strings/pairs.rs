@@ -9,16 +9,14 @@ use ringhold_request::number;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
+use super::{check_streamed, new_value};
 use crate::commands::atomic::LockScope;
 use crate::commands::entry::ValueType;
-use crate::commands::ops::{
-    TtlOptions, {self},
-};
+use crate::commands::ops::{self, TtlOptions};
 use crate::commands::options::{Expiry, ExpiryOption};
-use crate::commands::strings::{check_streamed, new_value};
 use crate::commands::{Call, CommandResult};
-use crate::layout::locator::Locator;
-use crate::routing::split::encode_args;
+use crate::connection::locator::Locator;
+use crate::encoding::encode_args;
 
 /// The parsed arguments of such a command.
 #[derive(Clone, Debug)]

@@ -3,7 +3,7 @@
 //! A write patches the stored string where it can. Otherwise it replaces the whole value.
 //!
 //! A large result is written into pages piece by piece and never assembled in one buffer. If the
-//! new data was itself [streamed into pages](crate::session::large_value), those pages become the
+//! new data was itself [streamed into pages](crate::connection::large_value), those pages become the
 //! new value, and the rest is written around the data in them.
 
 use std::sync::Arc;

@@ -9,17 +9,15 @@ use ringhold_wire::memcache::{Format, Get, Mode, Operation, Store};
 use ringhold_wire::resp::table::CommandId;
 
 use crate::commands::BatchContext;
+use crate::connection::ConnectionState;
 use crate::dispatch::execute::Run;
 use crate::dispatch::recording::PlainWrite;
 use crate::dispatch::route::is_admitted;
 use crate::dispatch::{ConnectionInput, RequestBatch, RequestKind};
+use crate::forward::reply_queue::ReplyQueue;
 use crate::layout::Gate;
 use crate::memcache::entry::{Editor, KeyRequest};
-use crate::memcache::{
-    access, errors, read, {self},
-};
-use crate::session::reply_queue::ReplyQueue;
-use crate::session::resp::RespSession;
+use crate::memcache::{self, access, errors, read};
 use crate::session::{ProtocolState, Session};
 
 impl RequestBatch {
@@ -67,7 +65,7 @@ impl RequestBatch {
         &mut self,
         Run { requests, out_len_max, .. }: &Run,
         has_pending_replies: bool,
-        session: &mut RespSession,
+        session: &mut ConnectionState,
         block: &Block<'_>,
         BatchContext { node, now, .. }: BatchContext<'_>,
     ) -> usize {
@@ -180,6 +178,6 @@ impl RequestBatch {
 
 /// Returns whether a checked session's request may take a fast path. That of an anonymous client
 /// must be counted, and may be a login.
-fn may_skip_admission(operation: &Operation, key: &[u8], session: &RespSession) -> bool {
+fn may_skip_admission(operation: &Operation, key: &[u8], session: &ConnectionState) -> bool {
     !access::is_anonymous(session) && access::check(operation, key, session).is_ok()
 }

@@ -15,7 +15,7 @@ use ringhold_types::time::Duration;
 
 use super::DB1;
 use crate::commands::keys::keyspace::entries;
-use crate::layout::driver::{LayoutDriver, Preset, Report};
+use crate::lifecycle::layout_driver::{LayoutDriver, Preset, Report};
 use crate::namespaces::configure;
 use crate::tests::World;
 

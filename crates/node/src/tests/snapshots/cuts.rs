@@ -8,7 +8,7 @@ use ringhold_wire::rdb::{Element, Encoded, Kind, RdbError};
 
 use super::*;
 use crate::commands::keys::dump_pages::Converter;
-use crate::routing::split::encode_args;
+use crate::encoding::encode_args;
 use crate::snapshot::cut::{Cursor, CutRequest, Round, StepError};
 use crate::snapshot::source;
 

@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hyper::http::request::Parts;
-use ringhold_node::auth::http::AccessError;
 use ringhold_node::auth::{Permission, Target};
+use ringhold_node::authorize::http::AccessError;
 use ringhold_request::client_policy::command::{
     CommandRules, NEEDS_CONNECTION, NEEDS_CONNECTION_DETAIL,
 };

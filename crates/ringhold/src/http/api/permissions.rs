@@ -1,8 +1,8 @@
 //! `GET /v1/permissions`: what the sender may do, so that a user interface offers nothing else.
 
 use hyper::http::request::Parts;
-use ringhold_node::auth::http::Principal;
 use ringhold_node::auth::{KeyAccess, Permission, Target};
+use ringhold_node::authorize::http::Principal;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::KEY_LEN_MAX;
 use ringhold_wire::resp::table::CommandId;

@@ -15,7 +15,7 @@ use std::task::{Context, Poll, ready};
 
 use parking_lot::Mutex;
 use ringhold_node::commands::http;
-use ringhold_node::session::resp::RdbRequest;
+use ringhold_node::connection::RdbRequest;
 use ringhold_request::output::Output;
 use ringhold_wire::http::decode::Refusal;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};

@@ -14,9 +14,10 @@ use std::time::Duration;
 
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
-use ringhold_node::auth::http::is_disabled;
-use ringhold_node::commands::http::{namespace_of, overloaded};
-use ringhold_node::session::large_value::{Body, STREAMED_LEN_MIN, is_streamed_locally};
+use ringhold_node::authorize::http::is_disabled;
+use ringhold_node::authorize::http::namespace_of;
+use ringhold_node::commands::http::overloaded;
+use ringhold_node::connection::large_value::{Body, STREAMED_LEN_MIN, is_streamed_locally};
 use ringhold_shard::Key;
 use ringhold_wire::http::decode::{Decoder, Refusal};
 use tokio::time::Instant;

@@ -8,7 +8,7 @@ use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::message::Message;
 use ringhold_membership::discovery::LoggedCluster;
 use ringhold_membership::{MemberMachine, Origin};
-use ringhold_node::layout::driver::{Preset, Report};
+use ringhold_node::lifecycle::layout_driver::{Preset, Report};
 use ringhold_node::lifecycle::{Context, Lifecycle, Locking, Output, Start};
 use ringhold_node::namespaces::configure;
 use ringhold_shard::ShardState;

@@ -14,7 +14,7 @@ use ringhold_store::entry::Lookup;
 use ringhold_types::time::Now;
 
 use crate::commands::Call;
-use crate::routing::cross_slot::message::YIELD;
+use crate::cross_slot::message::YIELD;
 
 /// Returns the locks for a pop from `keys`, and their mode. It only reads if all are absent.
 pub(crate) fn locks_for_pop(keys: &[Key<'_>], shard: &ShardState, now: Now) -> (Locks, Mode) {

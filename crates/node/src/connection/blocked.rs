@@ -1,0 +1,245 @@
+//! A blocking command on its client's node.
+//!
+//! The command runs as *rounds* of short attempts, as its [`Plan`] says. No request ever waits on a
+//! primary.
+//!
+//! ```text
+//!            ┌─ empty, more keys ─┐   ┌─ no reply: the same attempt again ─┐
+//!            ▼                    │   ▼                                    │
+//!   start ─▶ attempt ─────────────┴───┴────────────────────────────────────┴─▶ reply
+//!            ▲        │ all keys empty                                          ▲
+//!      woken └─ asleep ◀┘ ──────────────────── timeout ─────────────────────────┘
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ringhold_cluster::testing::coverage::mark;
+use ringhold_request::args::blocking::Request;
+use ringhold_request::error::Fault;
+use ringhold_shard::messaging::caller::{Attempt, BLOCKED, PriorityLock, RECEIPT_LOST};
+use ringhold_shard::receipts::RECEIPT_TTL;
+use ringhold_types::time::Instant;
+use ringhold_wire::resp::table::CommandId;
+
+use crate::cross_slot::message::YIELD;
+
+/// A round reads no further stream once it has this many bytes.
+const RESULTS_LEN_MAX: usize = 8 << 20;
+/// How long attempts may keep failing before the client gets the error.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(15);
+const _: () =
+    assert!(2 * RETRY_TIME_MAX.as_secs() <= RECEIPT_TTL.as_secs(), "receipts outlive retries");
+
+#[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
+pub(crate) struct Blocked {
+    /// The current attempt.
+    pub(crate) attempt: Attempt,
+    pub(crate) deadline: Option<Instant>,
+    /// The position, among the keys, of the only key of the current attempt. `None` for all keys.
+    pub(crate) key: Option<usize>,
+    key_count: usize,
+    plan: Plan,
+    /// Whether the command is between two rounds.
+    pub(crate) is_asleep: bool,
+    /// Whether a primary may have the command among its waiters.
+    pub(crate) may_be_registered: bool,
+    /// When the current attempt first failed.
+    pub(crate) failing_since: Option<Instant>,
+    /// The IDs that `$` stands for, by the position of their key.
+    pub(crate) last_ids: BTreeMap<usize, Vec<u8>>,
+    /// Whether a round reads all keys, as for streams, instead of ending at the first result.
+    pub(crate) reads_all: bool,
+    /// The replies that such a round has got so far.
+    results: Vec<Vec<u8>>,
+    /// Its priority locks end when this is dropped.
+    pub(crate) lock_owner: Arc<()>,
+}
+
+/// The attempts of a round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Plan {
+    /// One for all keys, which share a slot.
+    Together,
+    EachKey,
+    /// One for each of two keys, with a [priority lock](Attempt::lock) on the first.
+    Coupled,
+    /// One for the first key, which needs no locks, and then a transaction on all keys.
+    FirstThenAll,
+}
+
+/// What follows an attempt.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Next {
+    Attempt,
+    Sleep,
+    Reply(Vec<u8>),
+    Fail(Fault),
+    /// Closes the connection without a reply.
+    Close,
+}
+
+impl Blocked {
+    pub(crate) fn new(attempt: Attempt, deadline: Option<Instant>, key_count: usize) -> Self {
+        let (key, is_asleep, may_be_registered, failing_since) = Default::default();
+        let (last_ids, reads_all, results) = Default::default();
+        Self {
+            attempt,
+            deadline,
+            key,
+            key_count,
+            plan: Plan::Together,
+            is_asleep,
+            may_be_registered,
+            failing_since,
+            last_ids,
+            reads_all,
+            results,
+            lock_owner: Arc::default(),
+        }
+    }
+
+    pub(crate) fn is_expired(&self, now: Instant) -> bool {
+        self.deadline.is_some_and(|deadline| deadline <= now)
+    }
+
+    pub(crate) fn begin_round(&mut self, plan: Plan) {
+        (self.is_asleep, self.plan, self.key) =
+            (false, plan, (plan != Plan::Together).then_some(0));
+    }
+
+    /// Returns the step that takes the place of `next` once the client has closed its side. A later
+    /// attempt could take an element that was pushed after the client had gone.
+    pub(crate) fn without_client(&self, next: Next) -> Next {
+        let is_due = self.attempt.id.number == 0 || self.reads_all && self.key > Some(0);
+        match next {
+            Next::Attempt if self.attempt.is_repeated => Next::Fail(Fault::InDoubt),
+            Next::Attempt if is_due && self.failing_since.is_none() => next,
+            Next::Attempt | Next::Sleep => Next::Close,
+            Next::Reply(_) | Next::Fail(_) | Next::Close => next,
+        }
+    }
+
+    /// Returns whether the current attempt needs a new priority lock.
+    pub(crate) fn lacks_lock(&self) -> bool {
+        self.plan == Plan::Coupled && self.attempt.lock.is_none()
+    }
+
+    /// Takes the priority lock, unless the `next` step needs it.
+    pub(crate) fn take_unused_lock(&mut self, next: &Next) -> Option<PriorityLock> {
+        self.attempt.lock.take_if(|_| *next != Next::Attempt || self.plan != Plan::Coupled)
+    }
+
+    pub(crate) fn on_reply(&mut self, reply: Vec<u8>, now: Instant) -> Next {
+        let next = match (self.after_attempt(reply, now), self.key) {
+            (Next::Reply(reply), Some(key)) if self.reads_all && !reply.starts_with(b"-") => {
+                self.results.push(reply);
+                self.key = Some(key + 1);
+                let has_space = self.results.iter().map(Vec::len).sum::<usize>() < RESULTS_LEN_MAX;
+                if key + 1 < self.key_count && has_space { Next::Attempt } else { Next::Sleep }
+            }
+            (next, _) => next,
+        };
+        // An error must not hide the entries that other streams have delivered.
+        if next == Next::Attempt || self.results.is_empty() {
+            next
+        } else {
+            Next::Reply(self.merged())
+        }
+    }
+
+    /// Joins the results, each of which is an array or a map of one stream.
+    fn merged(&self) -> Vec<u8> {
+        let mut reply =
+            format!("{}{}\r\n", char::from(self.results[0][0]), self.results.len()).into_bytes();
+        self.results.iter().for_each(|it| reply.extend(it.iter().skip("*1\r\n".len())));
+        reply
+    }
+
+    fn after_attempt(&mut self, reply: Vec<u8>, now: Instant) -> Next {
+        if let Some(fault) = Fault::from_reply(&reply).filter(|_| reply != RECEIPT_LOST) {
+            return self.on_fault(fault, reply, now);
+        }
+        self.failing_since = None;
+        self.attempt.id.number += 1;
+        let was_repeated = std::mem::take(&mut self.attempt.is_repeated);
+        if self.plan == Plan::FirstThenAll
+            && self.attempt.has_slept
+            && reply.starts_with(b"-WRONGTYPE")
+        {
+            // A key that gets another type must not end the wait.
+            self.begin_round(Plan::EachKey);
+            return Next::Attempt;
+        }
+        if self.plan == Plan::Coupled && reply == YIELD {
+            (self.plan, self.key, self.may_be_registered) = (Plan::FirstThenAll, None, true);
+            return Next::Attempt;
+        }
+        if !reply.starts_with(BLOCKED.as_bytes()) {
+            // The primary that has served all keys has removed the waiter itself.
+            self.may_be_registered &= self.plan != Plan::Together || was_repeated;
+            return Next::Reply(reply);
+        }
+        self.may_be_registered = true;
+        let ids = reply.trim_ascii_end().split(|byte| *byte == b' ').skip(1);
+        for (at, id) in (self.key.unwrap_or(0)..).zip(ids) {
+            self.last_ids.entry(at).or_insert_with(|| id.to_vec());
+        }
+        match &mut self.key {
+            // The reply may have come from a receipt, which registers nothing.
+            _ if was_repeated => Next::Attempt,
+            Some(_) if self.plan == Plan::FirstThenAll => {
+                self.key = None;
+                Next::Attempt
+            }
+            Some(key) if *key + 1 < self.key_count => {
+                *key += 1;
+                Next::Attempt
+            }
+            Some(_) | None => {
+                (self.is_asleep, self.attempt.has_slept) = (true, true);
+                Next::Sleep
+            }
+        }
+    }
+
+    /// An attempt in doubt may have popped, so it is repeated even after the client's timeout.
+    fn on_fault(&mut self, fault: Fault, reply: Vec<u8>, now: Instant) -> Next {
+        let has_given_up = now.since(*self.failing_since.get_or_insert(now)) >= RETRY_TIME_MAX;
+        if fault == Fault::InDoubt {
+            mark("blocking.in-doubt");
+            (self.attempt.is_repeated, self.may_be_registered) = (true, true);
+        }
+        match self.attempt.is_repeated {
+            true if has_given_up => Next::Fail(Fault::InDoubt),
+            false if has_given_up || self.is_expired(now) => Next::Reply(reply),
+            true | false => Next::Attempt,
+        }
+    }
+
+    /// Returns the arguments of the current attempt.
+    pub(crate) fn argv<'b>(&'b self, request: &Request<'b>) -> Vec<&'b [u8]> {
+        if request.is_stream_read() {
+            let positions = self.key.map_or_else(|| 0..request.keys.len(), |key| key..key + 1);
+            let id_at = |at| match (request.args.get(request.keys.end + at), self.last_ids.get(&at))
+            {
+                (b"$" | b"+", Some(last)) => last,
+                (given, _) => given,
+            };
+            let idxs =
+                (0..request.keys.start).chain(positions.clone().map(|at| request.keys.start + at));
+            return idxs.map(|idx| request.args.get(idx)).chain(positions.map(id_at)).collect();
+        }
+        let Some(key) = self.key else { return request.args.values().collect() };
+        let idxs = (0..request.keys.start)
+            .chain([request.keys.start + key])
+            .chain(request.keys.end..request.args.len());
+        let mut argv = Vec::from_iter(idxs.map(|idx| request.args.get(idx)));
+        if matches!(request.id, CommandId::BLMPop | CommandId::BZMPop) {
+            argv[2] = b"1";
+        }
+        argv
+    }
+}

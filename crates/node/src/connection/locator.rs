@@ -1,0 +1,90 @@
+//! Finds the slots of a connection's commands, which depend on the selected database.
+
+use ringhold_cluster::codec::Decode;
+use ringhold_request::args::Args;
+use ringhold_shard::watch::Token;
+use ringhold_store::hash::KeyHash;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::Slot;
+use ringhold_wire::resp::table::CommandId;
+
+use super::ConnectionState;
+use super::transaction::Queue;
+use crate::databases::{copy_options, parse_database};
+use crate::state::NodeState;
+
+/// Maps the keys of one database to slots.
+#[derive(Clone, Copy)]
+pub(crate) struct Locator<'a> {
+    pub(crate) node: &'a NodeState,
+    pub(crate) namespace: NamespaceId,
+    /// Whether `SELECT` changes the database. It fails in the Redis Cluster view.
+    may_select: bool,
+}
+
+impl<'a> Locator<'a> {
+    /// Creates a locator for the database that `session` has selected.
+    #[inline]
+    pub(crate) fn of(node: &'a NodeState, session: &ConnectionState) -> Self {
+        Self { node, namespace: session.namespace, may_select: !session.is_cluster_view }
+    }
+
+    /// Returns the slot and hash of `key`.
+    pub(crate) fn key(self, key: &[u8]) -> KeyHash {
+        self.node.locate(self.namespace, key)
+    }
+
+    /// Returns the slot of all keys, or `None` if the database is sharded.
+    pub(crate) fn home(self) -> Option<Slot> {
+        self.node.layouts().home(self.namespace)
+    }
+
+    /// Returns whether requests may span slots atomically. The Redis Cluster view has its own
+    /// rules.
+    pub(crate) fn is_atomic(self) -> bool {
+        self.may_select && self.node.layouts().is_atomic(self.namespace)
+    }
+
+    /// Returns the slot of each key of a command, with repeats.
+    pub(crate) fn slots(self, id: CommandId, args: Args<'_>) -> impl Iterator<Item = Slot> {
+        let foreign = self.foreign_key(id, args);
+        // The key of `MOVE` is in both databases.
+        let is_own =
+            move |idx: &usize| id == CommandId::Move || foreign.is_none_or(|(_, at)| at != *idx);
+        let own = args.key_idxs(id.resolve(args.get(1))).filter(is_own);
+        let keys = own.map(move |idx| (self.namespace, idx)).chain(foreign);
+        keys.map(move |(namespace, idx)| self.node.layouts().slot_of(namespace, args.get(idx)))
+    }
+
+    /// Returns whether the keys of a command are in more than one slot.
+    pub(crate) fn spans_slots(self, id: CommandId, args: Args<'_>) -> bool {
+        let mut slots = self.slots(id, args);
+        slots.next().is_some_and(|first| slots.any(|slot| slot != first))
+    }
+
+    /// Returns the commands of a transaction, each with the locator that is current when it runs.
+    pub(crate) fn through(
+        mut self,
+        queue: &Queue,
+    ) -> impl Iterator<Item = (CommandId, Args<'_>, Self)> {
+        queue.iter().map(move |(id, args)| {
+            if id == CommandId::Select && self.may_select {
+                self.namespace = parse_database(args.get(1)).unwrap_or(self.namespace);
+            }
+            (id, args, self)
+        })
+    }
+
+    /// Returns the database and the argument index of a key whose database the command names.
+    pub(crate) fn foreign_key(self, id: CommandId, args: Args<'_>) -> Option<(NamespaceId, usize)> {
+        if id == CommandId::Copy {
+            Some((copy_options(args, self.namespace).ok()?.0, 2))
+        } else if id == CommandId::Move {
+            Some((parse_database(args.get(2)).ok()?, 1))
+        } else if id == CommandId::Cluster && args.is(1, "key-guard") {
+            Some((Token::from_bytes(args.get(3)).ok()?.namespace, 2))
+        } else {
+            None
+        }
+    }
+}

@@ -1,0 +1,308 @@
+//! Expresses a command of a program as calls to single slots.
+//!
+//! A call cannot be taken back, so every check that can fail precedes the first write.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use ringhold_cluster::codec::Decode;
+use ringhold_request::args::collection::End;
+use ringhold_request::args::{Args, blocking};
+use ringhold_request::error::Failure;
+use ringhold_request::number;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::Slot;
+use ringhold_wire::resp::Protocol;
+use ringhold_wire::resp::reply::Item;
+use ringhold_wire::resp::table::{CommandId, Routing, Steps};
+
+use super::message::{Parsed, SlotCall};
+use super::program::may_stray;
+use super::replay::Replay;
+use super::survey::Query;
+use crate::commands::collections::elements::MultiPop;
+use crate::commands::keys::keyspace::{ScanPosition, flushed_namespaces};
+use crate::commands::{ANY_HEADER, Pairs};
+use crate::connection::ConnectionState;
+use crate::connection::locator::Locator;
+use crate::encoding::{encode_args, encode_command, head};
+use crate::forward::merge::merge;
+use crate::forward::multi_step::{MultiStepCommand, Next, Request};
+use crate::forward::split::{self, Route};
+use crate::input::footprint::{self, Scope};
+use crate::snapshot::cut::is_cut;
+
+/// Keys that all primaries together examine for a `SCAN`. Lua can `unpack` almost 8,000.
+const SCAN_COUNT_MIN: u64 = 4000;
+
+type Reply = Result<Arc<[u8]>, Failure>;
+
+/// One command of a program that is being replayed.
+pub(crate) struct Composite<'a> {
+    pub(crate) id: CommandId,
+    pub(crate) args: Args<'a>,
+    pub(crate) locator: Locator<'a>,
+    pub(crate) session: &'a mut ConnectionState,
+    pub(crate) replay: &'a mut Replay,
+    pub(crate) may_use_headroom: bool,
+}
+
+impl Composite<'_> {
+    /// Makes the calls of the command, whose keys are in `scope`, and returns its reply.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the routing covers all other commands")]
+    pub(crate) fn run(mut self, scope: &Scope) -> Reply {
+        use CommandId as C;
+
+        let foreign = self.locator.foreign_key(self.id, self.args);
+        match (self.id, scope) {
+            (C::DbSize | C::Keys | C::RandomKey | C::Scan, Scope::AllSlots) => {
+                return self.read_all();
+            }
+            (_, Scope::AllSlots) if is_cut(self.id, self.args) => return self.read_all(),
+            (C::FlushDb | C::FlushAll, Scope::AllSlots) => return self.flush(),
+            (C::Sort | C::SortRo, _) if may_stray(self.id, self.args, self.locator) => {}
+            (_, Scope::AllSlots) => {
+                return Err(Failure::limit(format!(
+                    "ERR '{}' cannot be part of a transaction across slots: send it on its own",
+                    self.id.resolve(self.args.get(1)).name
+                )));
+            }
+            // A flush erases the pending writes of one database, so no call may use two.
+            (C::Move | C::Copy, _) if foreign.is_some_and(|it| it.0 != self.locator.namespace) => {}
+            (_, Scope::Slot(slot)) => return self.call(*slot, encode_command(self.args)),
+            (_, Scope::Session | Scope::Slots(_)) => {}
+        }
+        match self.id {
+            C::LMove | C::BLMove | C::RPopLPush | C::BRPopLPush => self.move_element(),
+            C::SMove => self.move_member(),
+            C::Move => self.run_steps(),
+            _ => match self.id.command().routing {
+                Routing::SameSlot => self.pop_first(),
+                Routing::MultiStep(Steps::ConditionalSet) => self.set_pairs(),
+                Routing::MultiStep(_) => self.run_steps(),
+                _ => self.run_parts(),
+            },
+        }
+    }
+
+    fn call(&mut self, slot: Slot, command: Vec<u8>) -> Reply {
+        self.call_in(self.locator.namespace, slot, command)
+    }
+
+    fn call_in(&mut self, namespace: NamespaceId, slot: Slot, command: Vec<u8>) -> Reply {
+        let call = SlotCall {
+            namespace,
+            is_resp3: self.session.protocol == Protocol::Three,
+            may_use_headroom: self.may_use_headroom,
+            listener: self.replay.listener,
+            command: command.into(),
+        };
+        self.replay.call(slot, call)
+    }
+
+    /// Calls `name` on the key in argument `idx`. An error reply fails the command.
+    fn on_key(&mut self, name: &str, idx: usize, rest: &[&[u8]]) -> Reply {
+        let key = self.args.get(idx);
+        let command = encode_args(&[&[name.as_bytes(), key], rest].concat());
+        unless_error(self.call(self.locator.key(key).slot, command)?)
+    }
+
+    fn read_all(&mut self) -> Reply {
+        let (from, command) =
+            self.widened_scan().unwrap_or_else(|| (Slot::MIN, encode_command(self.args)));
+        let namespace = self.locator.namespace;
+        let skipped = self.replay.written_slots(namespace, from);
+        let nonce = if self.id == CommandId::RandomKey {
+            self.replay.next_seed(self.locator.node.hash_seed)
+        } else {
+            0
+        };
+        let mut replies = self.replay.survey(Query {
+            namespace,
+            command: command[..].into(),
+            skipped: skipped.clone(),
+            nonce,
+        })?;
+        for slot in skipped {
+            replies.push(self.call(slot, command.clone())?);
+        }
+        // The first key among the replies to `RANDOMKEY` counts.
+        let first = usize::try_from(nonce).unwrap_or(0) % replies.len().max(1);
+        replies.rotate_left(first);
+        let (rule, mut merged) =
+            (split::split(self.id, self.args, self.locator, &[])?.1, Vec::new());
+        // An empty list of arrays would merge into a null.
+        replies.extend((self.id == CommandId::Keys).then(|| b"*0\r\n"[..].into()));
+        merge(
+            &rule,
+            &Vec::from_iter(replies.iter().map(|it| it.to_vec())),
+            self.session.protocol,
+            &mut merged,
+        );
+        Ok(merged.into())
+    }
+
+    /// Returns the first slot of a `SCAN`, and the command with a `COUNT` that is worth a round.
+    fn widened_scan(&self) -> Option<(Slot, Vec<u8>)> {
+        let args = Some(self.args)
+            .filter(|it| self.id == CommandId::Scan && it.len().is_multiple_of(2))?;
+        let from = ScanPosition::of_cursor(number::parse_u64(args.get(1))?)?;
+        let given = (2..args.len())
+            .step_by(2)
+            .rfind(|&idx| args.is(idx, "count"))
+            .and_then(|idx| number::parse_u64(args.get(idx + 1)));
+        let member_count = self.locator.node.latest_view.get()?.map.data_node_count().max(1) as u64;
+        let count = given.unwrap_or(1).max(SCAN_COUNT_MIN / member_count).to_string();
+        Some((
+            from.slot,
+            encode_args(&Vec::from_iter(args.values().chain([b"COUNT", count.as_bytes()]))),
+        ))
+    }
+
+    /// Clears each slot that has entries or drafts.
+    fn flush(&mut self) -> Reply {
+        let command = encode_args(&[b"FLUSHDB"]);
+        for namespace in flushed_namespaces(self.args, self.locator.namespace)?.map(NamespaceId) {
+            let mut slots = BTreeSet::from_iter(self.replay.written_slots(namespace, Slot::MIN));
+            let query =
+                Query { namespace, command: command[..].into(), skipped: Vec::new(), nonce: 0 };
+            slots.extend(
+                self.replay
+                    .survey(query)?
+                    .iter()
+                    .flat_map(|it| Vec::<Slot>::from_bytes(it))
+                    .flatten(),
+            );
+            self.replay.allow_guesses(slots.len());
+            for slot in slots {
+                self.call_in(namespace, slot, command.clone())?;
+            }
+        }
+        Ok(b"+OK\r\n"[..].into())
+    }
+
+    fn move_element(&mut self) -> Reply {
+        let (args, mut ends) = (self.args, [End::Back, End::Front]);
+        if matches!(self.id, CommandId::LMove | CommandId::BLMove) {
+            ends = [args.end(3, ["left", "right"])?, args.end(4, ["left", "right"])?];
+        }
+        if blocking::is_move(self.id) {
+            blocking::timeout(args.get(args.len() - 1))?;
+        }
+        // The type of the destination matters only if there is an element.
+        match self.on_key("LLEN", 2, &[]) {
+            Err(failure) if failure.is_limit() || !is_zero(&self.on_key("LLEN", 1, &[])?) => {
+                return Err(failure);
+            }
+            Ok(_) | Err(_) => {}
+        }
+        let popped = self.on_key(if ends[0] == End::Front { "LPOP" } else { "RPOP" }, 1, &[])?;
+        if let Some(Item::Bulk(element)) = head(&popped) {
+            self.on_key(if ends[1] == End::Front { "LPUSH" } else { "RPUSH" }, 2, &[element])?;
+        }
+        Ok(popped)
+    }
+
+    fn move_member(&mut self) -> Reply {
+        let member = self.args.get(3);
+        match self.on_key("SCARD", 2, &[]) {
+            Err(failure) if failure.is_limit() || !is_zero(&self.on_key("SCARD", 1, &[])?) => {
+                return Err(failure);
+            }
+            Ok(_) | Err(_) => {}
+        }
+        let removed = self.on_key("SREM", 1, &[member])?;
+        if !is_zero(&removed) {
+            self.on_key("SADD", 2, &[member])?;
+        }
+        Ok(removed)
+    }
+
+    /// Runs a pop on one of its keys after another, until one has an element.
+    fn pop_first(&mut self) -> Reply {
+        use CommandId::{BLMPop, BZMPop, LMPop, ZMPop};
+
+        let (args, is_counted) = (self.args, matches!(self.id, LMPop | ZMPop | BLMPop | BZMPop));
+        let keys =
+            if is_counted { MultiPop::parse(self.id, args)?.keys } else { 1..args.len() - 1 };
+        let mut argv =
+            Vec::from_iter(args.values().take(keys.start + 1).chain(args.from(keys.end).values()));
+        if is_counted {
+            argv[keys.start - 1] = b"1";
+        }
+        let mut reply = Arc::default();
+        for key in keys.clone().map(|idx| args.get(idx)) {
+            argv[keys.start] = key;
+            reply = unless_error(self.call(self.locator.key(key).slot, encode_args(&argv))?)?;
+            if let Some(Item::Array(_)) = head(&reply) {
+                break;
+            }
+        }
+        Ok(reply)
+    }
+
+    fn set_pairs(&mut self) -> Reply {
+        let (pairs, mut is_met) = (Pairs::parse(self.id, self.args)?, true);
+        if let Some(must_exist) = pairs.must_exist {
+            for idx in pairs.key_idxs() {
+                is_met &= is_zero(&self.on_key("EXISTS", idx, &[])?) != must_exist;
+            }
+        }
+        let mut reply = b":0\r\n"[..].into();
+        for part in pairs.by_slot(self.args, self.locator).into_iter().filter(|_| is_met) {
+            reply = unless_error(self.call(part.slot, part.command)?)?;
+        }
+        Ok(reply)
+    }
+
+    fn run_parts(&mut self) -> Reply {
+        let (parts, rule) = split::split(self.id, self.args, self.locator, &[])?;
+        let (mut replies, mut merged) = (Vec::new(), Vec::new());
+        for (route, command) in parts {
+            let Route::Slot(slot) = route else { unreachable!("no member was given") };
+            replies.push(self.call(slot, command)?.to_vec());
+        }
+        merge(&rule, &replies, self.session.protocol, &mut merged);
+        Ok(merged.into())
+    }
+
+    fn run_steps(&mut self) -> Reply {
+        let (mut command, mut next) =
+            MultiStepCommand::begin_locked(self.id, self.args, self.session, self.locator)?;
+        loop {
+            let requests = match next {
+                Next::Step(requests) => requests,
+                Next::Reply(reply) => return Ok(reply.into()),
+                Next::Refusal(failure) => return Err(failure),
+            };
+            let mut replies = Vec::new();
+            self.replay.allow_guesses(requests.len() - 1);
+            for Request { slot, namespace, bytes, .. } in requests {
+                replies.push(self.call_in(namespace, slot, without_version(bytes)?)?.to_vec());
+            }
+            next = command.advance(replies, self.session);
+        }
+    }
+}
+
+/// Removes the condition that a key still has the version that was read. The lock ensures that.
+fn without_version(step: Vec<u8>) -> Result<Vec<u8>, Failure> {
+    let parsed = Parsed::of(&step)?;
+    let args = parsed.args();
+    let is_conditional = parsed.id == CommandId::Cluster && footprint::is_write(parsed.id, args);
+    if !is_conditional || args.get(3).is_empty() {
+        return Ok(step);
+    }
+    let mut argv = Vec::from_iter(args.values());
+    argv[3] = ANY_HEADER;
+    Ok(encode_args(&argv))
+}
+
+fn is_zero(reply: &[u8]) -> bool {
+    reply == b":0\r\n"
+}
+
+fn unless_error(reply: Arc<[u8]>) -> Reply {
+    let Some(Item::Error(text)) = head(&reply) else { return Ok(reply) };
+    Err(Failure::owned(String::from_utf8_lossy(text).into_owned()))
+}

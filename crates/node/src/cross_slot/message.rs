@@ -1,0 +1,159 @@
+//! The requests of the protocol: `CLUSTER TRANSACTION slot header body`.
+//!
+//! Each but [`Header::Read`] is an exactly-once write to one slot. Every reply also proves that the
+//! slot's log has committed up to it.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use ringhold_cluster::codec::{Decode, Encode};
+use ringhold_cluster::{encoded_enum, encoded_struct};
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
+use ringhold_shard::intents::{AttemptId, Locks};
+use ringhold_types::id::{Epoch, Member, NamespaceId};
+use ringhold_types::limits::VALUE_LEN_CEILING;
+use ringhold_types::slot::Slot;
+use ringhold_wire::resp::decode::{Decoded, Decoder, limits};
+use ringhold_wire::resp::reply::Item;
+use ringhold_wire::resp::table::{CommandId, find};
+
+use crate::encoding::{encode_args, head};
+
+/// The reply to a [`Header::Prepare`] that must give way to an older attempt.
+pub(crate) const YIELD: &[u8] = b"+YIELD\r\n";
+
+/// The reply to a [`Header::Resolve`] whose node has refused a write that another had drafted.
+pub(crate) const INCOMPLETE: &[u8] = b"+INCOMPLETE\r\n";
+
+/// A longer reply to a [`Header::Prepare`] is recorded as [`YIELD`], so its loss restarts the
+/// attempt. Otherwise one round could fill the memory for records, and wait for itself.
+pub(crate) const RECORDED_DRAFT_LEN_MAX: usize = 512;
+
+const ARG_COUNT_TYPICAL: usize = 8;
+
+#[derive(Debug)]
+pub(crate) enum Header {
+    /// Runs the RESP commands in the body as a program. The reply is the client's.
+    Begin {
+        is_multi: bool,
+        /// Whether it declares keys, and all of them are in the anchor.
+        is_confined: bool,
+    },
+    /// Makes the [`SlotCall`]s in the body the attempt's intent. The reply is their [`Draft`].
+    Prepare {
+        id: AttemptId,
+        since_us: u64,
+        locks: Locks,
+        /// Whether the attempt neither holds nor requests other locks.
+        is_alone: bool,
+    },
+    /// Asks the anchor for the attempt's status.
+    Query { id: AttemptId },
+    /// Executes the writes among the first `count` calls, and drops the intent.
+    Resolve { id: AttemptId, count: u64 },
+    /// Runs the reads in the body, if any, once they could have `locks`. The reply is a
+    /// [`Reading`].
+    Read { locks: Locks },
+}
+encoded_enum!(Header, "transaction header" {
+    1 => Begin { is_multi, is_confined },
+    2 => Prepare { id, since_us, locks, is_alone },
+    3 => Query { id },
+    4 => Resolve { id, count },
+    5 => Read { locks },
+});
+
+impl Header {
+    pub(crate) fn request(&self, slot: Slot, body: &[u8]) -> Vec<u8> {
+        let name = if let Self::Read { .. } = self { "TRANSACTION-READ" } else { "TRANSACTION" };
+        encode_args(&[b"CLUSTER", name.as_bytes(), &slot.to_bytes(), &self.to_bytes(), body])
+    }
+
+    pub(crate) fn of(args: Args<'_>) -> Option<Self> {
+        Self::from_bytes(args.get(3)).ok()
+    }
+}
+
+/// Decodes the value in a bulk reply.
+pub(crate) fn decode_reply<T: Decode>(reply: &[u8]) -> Option<T> {
+    let Item::Bulk(bytes) = head(reply)? else { return None };
+    T::from_bytes(bytes).ok()
+}
+
+/// A command on the keys of one slot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SlotCall {
+    pub(crate) namespace: NamespaceId,
+    pub(crate) is_resp3: bool,
+    /// Whether the program began by removing data, so that full memory does not stop it.
+    pub(crate) may_use_headroom: bool,
+    pub(crate) listener: Option<Listener>,
+    /// The command in RESP.
+    pub(crate) command: Arc<[u8]>,
+}
+encoded_struct!(SlotCall { namespace, is_resp3, may_use_headroom, listener, command });
+
+/// A client that must hear of the next change to the keys of a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Listener {
+    /// It caches what it reads.
+    Tracking { member: Member, client: u64 },
+    /// It blocks if the call finds nothing to pop.
+    Blocking { member: Member, waiter: u64, since_us: u64 },
+}
+encoded_enum!(Listener, "listener" {
+    1 => Tracking { member, client },
+    2 => Blocking { member, waiter, since_us },
+});
+
+/// What the calls to a slot will reply if their attempt commits.
+#[derive(Debug, Default)]
+pub(crate) struct Draft {
+    pub(crate) replies: Vec<Arc<[u8]>>,
+    /// The error of the call after those, if that has reached a limit.
+    pub(crate) limit: Option<Arc<str>>,
+    /// The memory that the intent has reserved, in bytes.
+    pub(crate) charge: u64,
+}
+encoded_struct!(Draft { replies, limit, charge });
+
+/// The replies of calls that have taken no lock.
+#[derive(Debug)]
+pub(crate) struct Reading {
+    pub(crate) draft: Draft,
+    pub(crate) epoch: Epoch,
+    /// The slot's last version, which any write or intent changes.
+    pub(crate) version: u64,
+}
+
+encoded_struct!(Reading { draft, epoch, version });
+
+/// The first command in some RESP bytes.
+pub(crate) struct Parsed<'a> {
+    pub(crate) id: CommandId,
+    input: &'a [u8],
+    ranges: Vec<Range<usize>>,
+}
+
+impl<'a> Parsed<'a> {
+    pub(crate) fn of(input: &'a [u8]) -> Result<Self, Failure> {
+        let mut ranges = Vec::with_capacity(ARG_COUNT_TYPICAL);
+        let decoded = Decoder::new().decode(input, limits(VALUE_LEN_CEILING), &mut ranges);
+        let id = find(Args { input, ranges: &ranges }.get(0))
+            .filter(|id| id.command().accepts_arity(ranges.len()))
+            .filter(|_| decoded.is_ok_and(|it| !matches!(it, Decoded::Incomplete)));
+        let failure =
+            Failure::limit_text("ERR a command is too large to send to another node: split it");
+        Ok(Self { id: id.ok_or(failure)?, input, ranges })
+    }
+
+    pub(crate) fn args(&self) -> Args<'_> {
+        Args { input: self.input, ranges: &self.ranges }
+    }
+
+    /// Returns the bytes after the command.
+    pub(crate) fn rest(&self) -> &'a [u8] {
+        self.ranges.last().and_then(|last| self.input.get(last.end + 2..)).unwrap_or_default()
+    }
+}

@@ -1,0 +1,371 @@
+//! One slot's part in a transaction across slots.
+//!
+//! Preparing executes the calls and rolls them back, which yields their replies and proves that
+//! they fit. Resolving executes the writes again, so they notify and replicate like any others.
+//! Both give the same result, because the keys are locked and the time is fixed.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use ringhold_cluster::codec::{Decode, Encode};
+use ringhold_request::error::{Failure, Fault};
+use ringhold_request::output::copy_inserts;
+use ringhold_shard::intents::{
+    AttemptId, Contention, FixedTime, Intent, Locks, PendingWrite, Transition,
+};
+use ringhold_shard::messaging::Party;
+use ringhold_shard::messaging::waiters::Line;
+use ringhold_shard::watch::Token;
+use ringhold_store::collection::Kind;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::Slot;
+use ringhold_types::time::Now;
+use ringhold_wire::resp::Protocol;
+use ringhold_wire::resp::reply::Item;
+use ringhold_wire::resp::table::{CommandId, Group};
+use smallvec::SmallVec;
+
+use super::CHANGED;
+use crate::commands::atomic::LockScope;
+use crate::commands::{Call, CommandResult, fault_text};
+use crate::cross_slot::message::{Draft, INCOMPLETE, Listener, Parsed, Reading, SlotCall, YIELD};
+use crate::cross_slot::program::is_guard;
+use crate::cross_slot::{CallContext, Role};
+use crate::encoding::{elements, encode_args, error, head};
+use crate::input::footprint::{self, Scope};
+use crate::stats::Counter;
+
+/// Bytes by which the calls to a slot make the values of each namespace grow.
+type Growths = SmallVec<[(NamespaceId, u64); 1]>;
+
+/// Makes the coordinator give up its attempt, so that the program is sent again.
+fn not_served() -> Failure {
+    Failure::text(fault_text(Fault::NotServed))
+}
+
+/// Drafts the calls in the body of the request, and stores them as the intent of attempt `id`.
+pub(super) fn prepare(
+    slot: Slot,
+    rank @ (since_us, id): (u64, AttemptId),
+    locks: Locks,
+    call: &mut Call<'_, '_>,
+) -> CommandResult {
+    let (shard, now) = (call.access.held(slot).ok_or(Failure::SYNTAX)?, call.now);
+    if shard.contention(slot, &locks, Some(rank), now.instant) != Contention::Free {
+        call.out.bytes.extend_from_slice(YIELD);
+        return Ok(());
+    }
+    let earlier = shard.intent(slot, id).map(|it| it.writes.clone()).unwrap_or_default();
+    let time = match shard.intent(slot, id) {
+        Some(intent) => intent.time,
+        None if !shard.admits_intent(since_us) => return Err(not_served()),
+        None => current_time(slot, call),
+    };
+    let calls = Vec::<SlotCall>::from_bytes(call.args.get(4)).map_err(|_| Failure::SYNTAX)?;
+    let mut intent = Intent { since_us, time, locks, ..Intent::default() };
+    call.access.write(slot, |shard, _| shard.hold_quota(slot, id, &[]));
+    let (draft, growths) = at_fixed_time(slot, time, call, |call| {
+        call.access.begin();
+        let draft = draft(slot, &calls, &earlier, &mut intent, call);
+        call.roll_back();
+        draft
+    })?;
+    calls.iter().zip(&draft.replies).try_for_each(|(made, reply)| register(made, reply, call))?;
+    call.access.write(slot, |shard, _| {
+        shard.transition(slot, Transition::Prepare { id, intent }, now);
+        shard.hold_quota(slot, id, &growths);
+    });
+    call.reply().bulk(&draft.to_bytes());
+    Ok(())
+}
+
+fn current_time(slot: Slot, call: &Call<'_, '_>) -> FixedTime {
+    let clock = call.access.read(slot, |shard| shard.clock(slot, call.now));
+    let wall_ms = call.wall_time().to_unix(clock.0.cast_signed(), clock).cast_unsigned();
+    FixedTime { clock_us: clock.0 * 1000 + call.now.unix_micros % 1000, wall_ms }
+}
+
+/// Executes the reads in the body of the request, without an intent.
+pub(super) fn read(slot: Slot, call: &mut Call<'_, '_>) -> CommandResult {
+    let calls = Vec::<SlotCall>::from_bytes(call.args.get(4)).map_err(|_| Failure::SYNTAX)?;
+    let mut draft = Draft::default();
+    if !calls.is_empty() {
+        let mut unused = Intent { time: current_time(slot, call), ..Intent::default() };
+        let before = (call.session.namespace, call.session.protocol);
+        let result = call.transact(LockScope::Slot(slot), |call| {
+            self::draft(slot, &calls, &[], &mut unused, call)
+        });
+        (call.session.namespace, call.session.protocol) = before;
+        draft = result?.0;
+    }
+    calls.iter().zip(&draft.replies).try_for_each(|(made, reply)| register(made, reply, call))?;
+    let epoch = call
+        .access
+        .read(slot, |shard| Some(shard.replicas()?.epoch(slot)))
+        .ok_or(Failure::SYNTAX)?;
+    let version = call.access.write(slot, |shard, _| *shard.last_version_mut(slot));
+    call.reply().bulk(&Reading { draft, epoch, version }.to_bytes());
+    Ok(())
+}
+
+/// Executes `calls` up to the first that reaches a limit, and adds their writes to `intent`. Those
+/// that repeat the `earlier` round get the same versions. Also returns the growth in each
+/// namespace.
+fn draft(
+    slot: Slot,
+    calls: &[SlotCall],
+    mut earlier: &[PendingWrite],
+    intent: &mut Intent,
+    call: &mut Call<'_, '_>,
+) -> Result<(Draft, Growths), Failure> {
+    let (mut draft, mut replies_len, mut growths) = (Draft::default(), 0, Growths::new());
+    for (number, made) in (0..).zip(calls) {
+        let (parsed, namespace) = (Parsed::of(&made.command)?, made.namespace);
+        call.session.namespace = namespace;
+        call.session.protocol = if made.is_resp3 { Protocol::Three } else { Protocol::Two };
+        if !belongs_to(slot, &parsed, call) || call.node.layouts().is_frozen(namespace) {
+            return Err(not_served());
+        }
+        call.access
+            .transaction
+            .iter_mut()
+            .for_each(|it| it.may_use_headroom = Some(made.may_use_headroom));
+        let len_before = stored_len(slot, &parsed, call);
+        let is_same = |it: &&PendingWrite| {
+            (it.number, it.namespace) == (number, namespace)
+                && it.command.starts_with(&made.command)
+        };
+        let kept = earlier.first().filter(is_same).map(|it| it.version);
+        let context =
+            CallContext { slot, time: intent.time, number, id: parsed.id, is_committed: false };
+        let (versions, reply) =
+            with_versions(slot, kept, call, |call| execute(&parsed, context, call));
+        let reply = reply.and_then(|reply| {
+            replies_len += reply.len();
+            call.limits().admit_across_slots(replies_len).map(|()| reply)
+        });
+        match reply {
+            Ok(reply) => {
+                let growth = stored_len(slot, &parsed, call).saturating_sub(len_before) as u64;
+                intent.growth += growth;
+                match growths.iter_mut().find(|it| it.0 == namespace) {
+                    Some((_, sum)) => *sum += growth,
+                    None => growths.push((namespace, growth)),
+                }
+                if let Some(command) = to_repeat(made, &parsed, &reply, call) {
+                    earlier = if kept.is_some() { &earlier[1..] } else { &[] };
+                    intent.writes.push(PendingWrite {
+                        number,
+                        namespace,
+                        version: versions.start,
+                        command,
+                    });
+                }
+                draft.replies.push(reply.into());
+            }
+            Err(failure) if failure.is_limit() => {
+                draft.limit = Some(failure.text.into());
+                break;
+            }
+            Err(failure) => draft.replies.push(error(&failure.text).into()),
+        }
+    }
+    Ok((Draft { charge: intent.charge(), ..draft }, growths))
+}
+
+/// Runs `body` with the versions after `from`, or else with new ones. Returns the last version
+/// before and after it.
+fn with_versions<R>(
+    slot: Slot,
+    from: Option<u64>,
+    call: &mut Call<'_, '_>,
+    body: impl FnOnce(&mut Call<'_, '_>) -> R,
+) -> (Range<u64>, R) {
+    let update = |call: &mut Call<'_, '_>, next: &dyn Fn(u64) -> u64| {
+        call.access.write(slot, |shard, _| {
+            let last = shard.last_version_mut(slot);
+            std::mem::replace(last, next(*last))
+        })
+    };
+    let newest = update(call, &|last| from.unwrap_or(last));
+    let result = body(call);
+    (from.unwrap_or(newest)..update(call, &|last| last.max(newest)), result)
+}
+
+/// Returns the bytes of the entries that a call may write.
+fn stored_len(slot: Slot, parsed: &Parsed<'_>, call: &Call<'_, '_>) -> usize {
+    let command = parsed.id.resolve(parsed.args().get(1));
+    let keys = parsed.args().keys(command).filter(|_| command.is_write());
+    call.access.read(slot, |shard| {
+        keys.map(|key| shard.store().stored_len(call.session.namespace, slot, key)).sum()
+    })
+}
+
+/// Returns false if the coordinator has located the keys under another layout.
+fn belongs_to(slot: Slot, parsed: &Parsed<'_>, call: &Call<'_, '_>) -> bool {
+    parsed.id.publishes()
+        || [Scope::Slot(slot), Scope::AllSlots].contains(&footprint::scope(
+            parsed.id,
+            parsed.args(),
+            call.locator(),
+        ))
+}
+
+/// Returns the command that gives the effect of a drafted call on any replica, if it has one.
+fn to_repeat(
+    made: &SlotCall,
+    parsed: &Parsed<'_>,
+    reply: &[u8],
+    call: &Call<'_, '_>,
+) -> Option<Arc<[u8]>> {
+    let (id, args) = (parsed.id, parsed.args());
+    if id != CommandId::SPop {
+        let announces_misses = call.node.broker.active_events().has(b'm') && id.is_keyed();
+        let has_effect = footprint::is_write(id, args)
+            || id.publishes()
+            || is_guard(id, args)
+            || announces_misses;
+        return has_effect.then(|| Arc::clone(&made.command));
+    }
+    // Another replica may keep the members in another order.
+    let mut argv = vec![b"SREM", args.get(1)];
+    for element in if args.len() == 2 { vec![reply] } else { elements(reply) } {
+        if let Some(Item::Bulk(member)) = head(element) {
+            argv.push(member);
+        }
+    }
+    (argv.len() > 2).then(|| [&made.command, &encode_args(&argv)[..]].concat().into())
+}
+
+/// Registers the client of a drafted call for the next change of its keys.
+fn register(made: &SlotCall, reply: &[u8], call: &mut Call<'_, '_>) -> CommandResult {
+    let Some(listener) = made.listener else { return Ok(()) };
+    let parsed = Parsed::of(&made.command)?;
+    let command = parsed.id.resolve(parsed.args().get(1));
+    for key in parsed.args().keys(command).filter(|_| !is_guard(parsed.id, parsed.args())) {
+        let key = call.key_in(made.namespace, key);
+        match listener {
+            Listener::Tracking { member, client }
+                if !command.is_write() && !parsed.id.publishes() =>
+            {
+                let reader = Party { member: Some(member), id: client };
+                call.access.write(key.at.slot, |shard, _| shard.track(reader, key, call.now));
+            }
+            Listener::Blocking { member, waiter, since_us } if head(reply) == Some(Item::Null) => {
+                let kind = if command.group == Group::List { Kind::List } else { Kind::SortedSet };
+                let (party, line) =
+                    (Party { member: Some(member), id: waiter }, Line::Pop(kind as u8));
+                if !call.node.broker.add_waiter(party, since_us, line, [key.id()].into_iter()) {
+                    return Err(not_served());
+                }
+            }
+            Listener::Tracking { .. } | Listener::Blocking { .. } => {}
+        }
+    }
+    Ok(())
+}
+
+/// Executes the writes among the first `count` calls of an intent, and drops it.
+pub(super) fn resolve(slot: Slot, id: AttemptId, count: u64, call: &mut Call<'_, '_>) {
+    let found =
+        call.access.read(slot, |it| it.intent(slot, id).map(|it| (it.time, it.writes.clone())));
+    let mut reply = &b"+OK\r\n"[..];
+    if let Some((time, writes)) = found {
+        // The other slots have committed, so the writes may exceed the memory that was free.
+        call.access.write(slot, |shard, _| shard.store_mut().set_overdraft(true));
+        at_fixed_time(slot, time, call, |call| {
+            let mut last = 0;
+            for write in writes.iter().take_while(|it| it.number < count) {
+                let (versions, result) =
+                    with_versions(slot, Some(write.version.max(last)), call, |call| {
+                        repeat(slot, write, time, call)
+                    });
+                last = versions.end;
+                if result.is_err() {
+                    reply = INCOMPLETE;
+                    call.counts.add(Counter::TransactionWritesLost, 1);
+                }
+            }
+        });
+        call.access.write(slot, |shard, _| {
+            shard.store_mut().set_overdraft(false);
+            shard.transition(slot, Transition::Resolve { id }, call.now);
+        });
+    } else if count > 0 && call.access.read(slot, |shard| shard.has_publications(slot)) {
+        // Another member has resolved the intent, and its messages may still be on their way.
+        call.session.messaging().awaits_earlier = true;
+    }
+    call.out.bytes.extend_from_slice(reply);
+}
+
+fn repeat(
+    slot: Slot,
+    write: &PendingWrite,
+    time: FixedTime,
+    call: &mut Call<'_, '_>,
+) -> CommandResult {
+    let made = Parsed::of(&write.command)?;
+    let context = CallContext { slot, time, number: write.number, id: made.id, is_committed: true };
+    let parsed = if made.rest().is_empty() { made } else { Parsed::of(made.rest())? };
+    call.session.namespace = write.namespace;
+    if !belongs_to(slot, &parsed, call) || call.node.namespaces.is_deleted(write.namespace) {
+        return Ok(());
+    }
+    if let Some(token) = guard_token(&parsed) {
+        let at = call.key_in(token.namespace, parsed.args().get(2)).at;
+        call.access.write(slot, |shard, _| shard.end_detached_watch(at, token));
+        return Ok(());
+    }
+    // A rollback would also drop the earlier writes from the step, so the error bypasses it.
+    call.transact(LockScope::Slot(slot), |call| {
+        call.access.transaction.iter_mut().for_each(|it| it.may_use_headroom = Some(true));
+        Ok(execute(&parsed, context, call).map(drop))
+    })?
+}
+
+fn guard_token(parsed: &Parsed<'_>) -> Option<Token> {
+    is_guard(parsed.id, parsed.args()).then(|| Token::from_bytes(parsed.args().get(3)).ok())?
+}
+
+/// Executes one call of an open transaction, and returns its reply.
+fn execute(
+    parsed: &Parsed<'_>,
+    context: CallContext,
+    call: &mut Call<'_, '_>,
+) -> Result<Vec<u8>, Failure> {
+    if let Some(token) = guard_token(parsed) {
+        let key = call.key_in(token.namespace, parsed.args().get(2));
+        let is_changed = call.access.write(key.at.slot, |shard, _| {
+            shard.remove_if_expired(key, call.now);
+            shard.is_changed(key.at, token)
+        });
+        return Ok(if is_changed { CHANGED } else { b"+OK\r\n" }.to_vec());
+    }
+    let (from, mut reply) = (call.out.position(), Vec::new());
+    call.session.role = Some(Box::new(Role::Participant(context)));
+    let result = call.with_args(parsed.args()).run_in_transaction(parsed.id);
+    let result = result.and_then(|()| call.limits().admit_across_slots(call.out.len_since(from)));
+    call.session.role = None;
+    if result.is_ok() {
+        copy_inserts(&call.out.bytes, from.bytes, &call.out.inserts[from.inserts..], &mut reply);
+    }
+    call.out.truncate(from.bytes, from.inserts);
+    result.map(|()| reply)
+}
+
+/// Runs `body` with the clock of `slot` stopped at `time`. The session keeps its options.
+fn at_fixed_time<R>(
+    slot: Slot,
+    time: FixedTime,
+    call: &mut Call<'_, '_>,
+    body: impl FnOnce(&mut Call<'_, '_>) -> R,
+) -> R {
+    let before = (call.now, call.session.namespace, call.session.protocol);
+    // Other slots must not see a time that their own clocks have yet to reach.
+    call.now = Now { unix_micros: time.clock_us.min(call.now.unix_micros), ..call.now };
+    call.access.write(slot, |shard, _| shard.stop_clock(Some((slot, time.clock_us))));
+    let result = body(call);
+    call.access.write(slot, |shard, _| shard.stop_clock(None));
+    (call.now, call.session.namespace, call.session.protocol) = before;
+    result
+}

@@ -1,0 +1,157 @@
+//! Decides which requests are programs, and what each command locks.
+
+use ringhold_cluster::codec::Encode;
+use ringhold_cluster::map::view::View;
+use ringhold_request::args::{Args, sort};
+use ringhold_request::client_request::ClientRequestId;
+use ringhold_request::error::Failure;
+use ringhold_script::{Digest, Script};
+use ringhold_shard::intents::{Locks, Mode};
+use ringhold_store::hash::HashSeed;
+use ringhold_types::slot::Slot;
+use ringhold_wire::resp::table::{CommandId, Flags, Routing};
+
+use super::message::{Header, Parsed};
+use crate::connection::ConnectionState;
+use crate::connection::locator::Locator;
+use crate::connection::transaction::Queue;
+use crate::encoding::{append_command, encode_args, encode_command};
+use crate::input::footprint::{self, Scope};
+
+/// Commands that take effect together.
+#[derive(Debug)]
+pub(crate) struct Program {
+    pub(crate) anchor: Slot,
+    /// Whether the reply is that of `EXEC`. Otherwise there is one command.
+    pub(crate) is_multi: bool,
+    /// A `CLUSTER KEY-GUARD` for each watched key.
+    pub(crate) guards: Queue,
+    pub(crate) commands: Queue,
+    /// The id under which its client may send it again, through any node.
+    pub(crate) client_id: Option<ClientRequestId>,
+}
+
+impl Program {
+    /// Decodes the body of a [`Header::Begin`].
+    pub(crate) fn decode(anchor: Slot, is_multi: bool, mut body: &[u8]) -> Result<Self, Failure> {
+        let (mut guards, mut commands) = (Queue::default(), Queue::new());
+        while !body.is_empty() {
+            let parsed = Parsed::of(body)?;
+            let queue =
+                if is_guard(parsed.id, parsed.args()) { &mut guards } else { &mut commands };
+            queue.push_unchecked(parsed.id, parsed.args());
+            body = parsed.rest();
+        }
+        Ok(Self { anchor, is_multi, guards, commands, client_id: None })
+    }
+
+    /// Returns whether the program only reads keys that it names.
+    pub(crate) fn is_read_only(&self) -> bool {
+        let is_read = |(id, args): (CommandId, Args<'_>)| {
+            let command = id.resolve(args.get(1));
+            command.flags.has(Flags::READONLY) && !command.keys.is_empty() && !may_compute_keys(id)
+        };
+        self.guards.len() == 0 && self.commands.iter().all(is_read)
+    }
+
+    pub(crate) fn declared_keys(&self) -> impl Iterator<Item = &[u8]> {
+        let all = self.guards.iter().chain(self.commands.iter());
+        all.flat_map(|(id, args)| args.keys(id.resolve(args.get(1))))
+    }
+}
+
+pub(crate) fn is_guard(id: CommandId, args: Args<'_>) -> bool {
+    id == CommandId::Cluster && args.is(1, "key-guard")
+}
+
+/// Returns whether a command outside `MULTI` is a program if its keys are in several slots.
+/// Batches and reads keep their single round trip.
+pub(crate) fn is_indivisible(id: CommandId, args: Args<'_>) -> bool {
+    id.runs_script()
+        || footprint::is_write(id, args) && !matches!(id.command().routing, Routing::PerSlot(_))
+}
+
+#[inline]
+pub(crate) fn may_compute_keys(id: CommandId) -> bool {
+    id.runs_script() || matches!(id, CommandId::Sort | CommandId::SortRo)
+}
+
+/// Returns whether a command may use other slots than those of its declared keys.
+pub(crate) fn may_stray(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> bool {
+    if !may_compute_keys(id) || locator.home().is_some() {
+        return false;
+    } else if !id.runs_script() {
+        return sort::may_leave_slot(id, args);
+    } else if id.calls_function() {
+        // This node may know another version of the library than the one that runs it.
+        return true;
+    }
+    let (cache, text) = (&locator.node.scripts.cache, args.get(1));
+    let script = match id.with_source() {
+        Some(_) => cache.named(text),
+        None => cache.get(Digest::of(text)).or_else(|| Some(Script::new(text).ok()?.into())),
+    };
+    script.is_none_or(|it| !it.keeps_to_keys)
+}
+
+/// Returns the slot that decides a program on `scope`. The programs of a node share one of its own
+/// slots, which saves a hop and lets them form groups.
+pub(crate) fn anchor_of(scope: &Scope, view: &View) -> Slot {
+    if let Scope::Slot(slot) = scope {
+        return *slot;
+    }
+    Slot::all().find(|&it| view.map.slot(it).primary == Some(view.me)).unwrap_or(Slot::MIN)
+}
+
+/// Like [`anchor_of`], for a program with a client's id. Every node must choose the same slot,
+/// which has its record.
+pub(crate) fn anchor_with_id(scope: &Scope) -> Slot {
+    scope.slots().first().copied().unwrap_or(Slot::MIN)
+}
+
+/// Encodes the request that runs the session's transaction, or else the command `args`.
+pub(crate) fn request(
+    anchor: Slot,
+    scope: &Scope,
+    args: Args<'_>,
+    session: &ConnectionState,
+) -> Vec<u8> {
+    let header = Header::Begin {
+        is_multi: session.queue.is_some(),
+        is_confined: *scope == Scope::Slot(anchor),
+    };
+    let Some(queue) = &session.queue else {
+        return header.request(anchor, &encode_command(args));
+    };
+    let mut body = Vec::with_capacity(queue.buffered_len());
+    for watched in session.watched.values() {
+        body.extend(encode_args(&[
+            b"CLUSTER",
+            b"KEY-GUARD",
+            &watched.key,
+            &watched.token.to_bytes(),
+        ]));
+    }
+    queue.iter().for_each(|(_, args)| append_command(args, &mut body));
+    header.request(anchor, &body)
+}
+
+/// Adds the locks of a command that uses entries. A message locks its channel, so that the messages
+/// of two programs that start with it are in the order of their commits.
+pub(crate) fn add_locks(id: CommandId, args: Args<'_>, seed: HashSeed, locks: &mut Locks) {
+    let command = id.resolve(args.get(1));
+    let mode = if command.is_write() { Mode::Write } else { Mode::Read };
+    if id.publishes() {
+        locks.add(Some(seed.hash(args.get(1))), Mode::Write);
+    } else if command.keys.is_empty()
+        || may_compute_keys(id)
+        || matches!(
+            command.name,
+            "cluster|key-backup" | "cluster|key-restore" | "cluster|key-restorenx"
+        )
+    {
+        locks.add(None, mode);
+    } else {
+        args.keys(command).for_each(|key| locks.add(Some(seed.hash(key)), mode));
+    }
+}

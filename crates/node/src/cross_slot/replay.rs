@@ -1,0 +1,271 @@
+//! Runs programs without waiting for other nodes in the middle.
+//!
+//! A call gets its drafted reply if its slot's calls so far are those of the last round. Otherwise
+//! it gets a *guess*, so that the run goes on and reveals more calls for the next round. Only a
+//! run without a guess counts, so a bad guess costs a round and never a wrong result.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use ringhold_request::error::Failure;
+use ringhold_shard::intents::Decision;
+use ringhold_store::hash::HashSeed;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::Slot;
+use ringhold_wire::resp::table::CommandId;
+
+use super::message::{Draft, Listener, Parsed, SlotCall};
+use super::survey::{Findings, Query};
+use crate::input::footprint;
+
+/// Ends a run that may be looping on a guess. No client sees it.
+const OUT_OF_GUESSES: Failure = Failure::limit_text("TRYAGAIN the run needs another round");
+
+/// What the first call to a slot and each further one count for besides their bytes.
+const SLOT_OVERHEAD_LEN: usize = 640;
+const CALL_OVERHEAD_LEN: usize = 96;
+
+const LISTED_KEY_LEN_MIN: usize = "$1\r\nk\r\n".len();
+
+/// The calls of one attempt.
+#[derive(Debug, Default)]
+pub(crate) struct Replay {
+    shares: BTreeMap<Slot, Share>,
+    /// Each primary's reply to the queries that have been sent.
+    findings: BTreeMap<Query, Vec<Arc<[u8]>>>,
+    /// The queries of the current run.
+    queries: BTreeSet<Query>,
+    /// The position of the running program in its group.
+    program_idx: usize,
+    guesses_left: usize,
+    has_guessed: bool,
+    /// Bytes of the calls and the replies of the current run.
+    len: usize,
+    /// The client of the running program, if it listens.
+    pub(crate) listener: Option<Listener>,
+    /// The source of the random seeds of its scripts.
+    pub(crate) seed: u64,
+    /// The slot of its first channel, which sends all its messages so that they stay in order.
+    pub(crate) publisher: Option<Slot>,
+    /// The calls of its scripts, while a monitor is attached.
+    pub(crate) monitored: Vec<(NamespaceId, Vec<Vec<u8>>)>,
+}
+
+/// The calls to one slot.
+#[derive(Debug, Default)]
+struct Share {
+    /// The calls of the slot's intent, and their replies.
+    sent: Vec<SlotCall>,
+    draft: Draft,
+    /// The calls of the current run, each with its program.
+    made: Vec<(usize, SlotCall)>,
+    has_diverged: bool,
+    /// For each command in `sent`, the positions that the current run has yet to use as guesses.
+    /// Empty until the run needs a guess.
+    unused: BTreeMap<Arc<[u8]>, VecDeque<usize>>,
+}
+
+impl Share {
+    /// Returns a likely reply to `call`, which is at position `idx` of the current run.
+    fn guess(&mut self, call: &SlotCall, idx: usize) -> Result<Arc<[u8]>, Failure> {
+        if let Some(reply) = self.reply_to_repetition(&call.command, idx) {
+            return Ok(reply);
+        }
+        let parsed = Parsed::of(&call.command)?;
+        let is_alike =
+            |_: &_| Parsed::of(&self.sent[idx].command).is_ok_and(|it| it.id == parsed.id);
+        Ok(self.draft.replies.get(idx).filter(is_alike).map_or_else(|| guess(&parsed), Arc::clone))
+    }
+
+    /// Returns the drafted reply to the next repetition of `command`, or else to its last one. A
+    /// skipped call shifts all positions, so the reply at position `idx` is a worse guess.
+    fn reply_to_repetition(&mut self, command: &[u8], idx: usize) -> Option<Arc<[u8]>> {
+        if self.unused.is_empty() {
+            for (at, call) in self.sent.iter().enumerate().take(self.draft.replies.len()) {
+                let positions = self.unused.entry(Arc::clone(&call.command)).or_default();
+                positions.pop_front_if(|it| *it < idx);
+                positions.push_back(at);
+            }
+        }
+        let positions = self.unused.get_mut(command)?;
+        let at =
+            if positions.len() > 1 { positions.pop_front() } else { positions.back().copied() };
+        self.draft.replies.get(at?).cloned()
+    }
+}
+
+impl Replay {
+    pub(crate) fn begin_run(&mut self) {
+        (self.has_guessed, self.len) = (false, 0);
+        self.queries.clear();
+        for share in self.shares.values_mut() {
+            share.made.clear();
+            share.unused.clear();
+            share.has_diverged = false;
+        }
+    }
+
+    pub(crate) fn begin_program(&mut self, idx: usize, guesses_max: usize) {
+        (self.program_idx, self.guesses_left, self.publisher) = (idx, guesses_max, None);
+    }
+
+    /// Lets the program make `count` more calls in this round, which do not depend on each other.
+    pub(crate) fn allow_guesses(&mut self, count: usize) {
+        self.guesses_left += count;
+    }
+
+    /// Returns a random number that is the same in every run.
+    pub(crate) fn next_seed(&mut self, hash_seed: HashSeed) -> u64 {
+        self.seed = hash_seed.hash(&self.seed.to_le_bytes());
+        self.seed
+    }
+
+    pub(crate) fn has_guessed(&self) -> bool {
+        self.has_guessed
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Returns the memory that the intents have reserved, in bytes.
+    pub(crate) fn charge(&self) -> u64 {
+        self.shares.values().fold(0, |sum, it| sum.saturating_add(it.draft.charge))
+    }
+
+    /// Returns the reply to `call`, or a guess.
+    ///
+    /// # Errors
+    ///
+    /// A limit, which must end the program.
+    pub(crate) fn call(&mut self, slot: Slot, call: SlotCall) -> Result<Arc<[u8]>, Failure> {
+        let share = self.shares.entry(slot).or_default();
+        let idx = share.made.len();
+        share.has_diverged |= share.sent.get(idx) != Some(&call);
+        let reply = match (share.draft.replies.get(idx), &share.draft.limit) {
+            (Some(reply), _) if !share.has_diverged => Arc::clone(reply),
+            (None, Some(text)) if !share.has_diverged => {
+                return Err(Failure::limit(text.to_string()));
+            }
+            _ => {
+                (self.has_guessed, share.has_diverged) = (true, true);
+                self.guesses_left = self.guesses_left.saturating_sub(1);
+                share.guess(&call, idx)?
+            }
+        };
+        self.len += if idx == 0 { SLOT_OVERHEAD_LEN } else { CALL_OVERHEAD_LEN };
+        self.len += call.command.len() + reply.len();
+        share.made.push((self.program_idx, call));
+        if self.guesses_left == 0 { Err(OUT_OF_GUESSES) } else { Ok(reply) }
+    }
+
+    /// Returns the slots, ascending from `from`, in which this run may have changed `namespace`.
+    pub(crate) fn written_slots(&self, namespace: NamespaceId, from: Slot) -> Vec<Slot> {
+        let is_write = |(_, call): &(usize, SlotCall)| {
+            call.namespace == namespace
+                && Parsed::of(&call.command)
+                    .is_ok_and(|it| !it.id.publishes() && footprint::is_write(it.id, it.args()))
+        };
+        self.shares
+            .range(from..)
+            .filter(|(_, it)| it.made.iter().any(is_write))
+            .map(|(slot, _)| *slot)
+            .collect()
+    }
+
+    /// Returns each primary's reply to `query`. The guess is that there are none.
+    ///
+    /// # Errors
+    ///
+    /// A limit, which must end the program.
+    pub(crate) fn survey(&mut self, query: Query) -> Result<Vec<Arc<[u8]>>, Failure> {
+        let replies = self.findings.get(&query).cloned().unwrap_or_else(|| {
+            self.has_guessed = true;
+            self.guesses_left = self.guesses_left.saturating_sub(1);
+            Vec::new()
+        });
+        self.len += CALL_OVERHEAD_LEN + query.command.len() + size_of_val(&query.skipped[..]);
+        self.len += replies.iter().map(|it| it.len()).sum::<usize>();
+        // A script usually makes a call for each key that it has listed.
+        self.guesses_left += replies.iter().map(|it| it.len() / LISTED_KEY_LEN_MIN).sum::<usize>();
+        self.queries.insert(query);
+        if self.guesses_left == 0 { Err(OUT_OF_GUESSES) } else { Ok(replies) }
+    }
+
+    /// Returns the queries of the last run that have yet to be sent.
+    pub(crate) fn open_queries(&self) -> Vec<Query> {
+        self.queries.iter().filter(|it| !self.findings.contains_key(it)).cloned().collect()
+    }
+
+    /// Takes each primary's replies to the [open queries](Self::open_queries).
+    pub(crate) fn add_findings(&mut self, all: &[Findings]) {
+        self.findings.retain(|query, _| self.queries.contains(query));
+        for (idx, query) in self.open_queries().into_iter().enumerate() {
+            self.findings
+                .insert(query, all.iter().filter_map(|it| it.replies.get(idx).cloned()).collect());
+        }
+    }
+
+    /// Returns the slots whose intents lack a call of the last run, and takes their calls as sent.
+    pub(crate) fn take_diverged(&mut self) -> Vec<Slot> {
+        let diverged =
+            self.shares.iter_mut().filter(|(_, it)| it.has_diverged && !it.made.is_empty());
+        let send = |(slot, share): (&Slot, &mut Share)| {
+            share.sent = share.made.drain(..).map(|(_, call)| call).collect();
+            share.draft = Draft::default();
+            *slot
+        };
+        diverged.map(send).collect()
+    }
+
+    pub(crate) fn sent(&self, slot: Slot) -> &[SlotCall] {
+        self.shares.get(&slot).map_or(&[], |it| &it.sent)
+    }
+
+    /// Starts an attempt whose first round is `calls`.
+    pub(crate) fn starting_with(slot: Slot, calls: Vec<SlotCall>) -> Self {
+        Self {
+            shares: [(slot, Share { sent: calls, ..Share::default() })].into(),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn set_draft(&mut self, slot: Slot, mut draft: Draft) {
+        let share = self.shares.entry(slot).or_default();
+        draft.replies.truncate(share.sent.len());
+        share.draft = draft;
+    }
+
+    /// Returns the decision that commits the first `program_count` programs of the last run.
+    pub(crate) fn decision(&self, program_count: usize) -> Decision {
+        let count = |it: &Share| it.made.partition_point(|(idx, _)| *idx < program_count) as u64;
+        let prepared = self.shares.iter().filter(|(_, it)| !it.sent.is_empty());
+        prepared.map(|(slot, share)| (*slot, count(share))).collect()
+    }
+}
+
+/// Returns a likely reply for a missing key, so that the usual script continues.
+#[expect(clippy::wildcard_enum_match_arm, reason = "most commands reply with a count")]
+fn guess(call: &Parsed<'_>) -> Arc<[u8]> {
+    use CommandId as C;
+
+    let nulls = |count| format!("*{count}\r\n{}", "$-1\r\n".repeat(count)).into_bytes().into();
+    let reply = match call.id {
+        C::MGet => return nulls(call.args().len() - 1),
+        C::HMGet => return nulls(call.args().len() - 2),
+        C::Cluster if call.args().is(1, "key-export") => "$-1\r\n",
+        C::Get | C::GetDel | C::GetEx | C::GetSet | C::HGet | C::ZScore | C::ZRank => "$-1\r\n",
+        C::LPop | C::RPop | C::LIndex | C::LPos | C::LMove | C::RPopLPush | C::SPop => "$-1\r\n",
+        C::HGetAll | C::HKeys | C::HVals | C::LRange | C::SMembers | C::XRange => "*0\r\n",
+        C::ZRange | C::ZRangeByScore | C::ZRevRange | C::ZPopMin | C::ZPopMax => "*0\r\n",
+        C::FlushDb | C::Set | C::SetEx | C::PSetEx | C::MSet => "+OK\r\n",
+        C::BLPop | C::BRPop | C::BLMPop | C::BZPopMin | C::BZPopMax | C::BZMPop => "*-1\r\n",
+        C::Type => "+none\r\n",
+        C::Cluster | C::Incr | C::IncrBy | C::HIncrBy => ":1\r\n",
+        _ => ":0\r\n",
+    };
+    reply.as_bytes().into()
+}

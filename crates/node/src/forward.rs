@@ -1,0 +1,16 @@
+//! Commands whose keys are on other nodes: splitting, scatter-gather and merging of replies.
+
+pub(crate) mod broadcast;
+pub(crate) mod client_context;
+pub(crate) mod faults;
+pub(crate) mod hot_key_cache;
+pub(crate) mod local_commands;
+pub(crate) mod merge;
+pub(crate) mod multi_step;
+pub(crate) mod probes;
+pub(crate) mod reply_queue;
+pub(crate) mod scatter;
+pub(crate) mod scripts;
+mod slot_map;
+pub(crate) mod slot_order;
+pub(crate) mod split;

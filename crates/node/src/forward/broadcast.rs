@@ -1,0 +1,61 @@
+//! Commands that run on the client's node but involve all others, because `--resp` presents the
+//! cluster as one server: `INFO keyspace` counts every node's keys, and `CLIENT PAUSE` and
+//! `SLOWLOG` apply to every node. So does `CONFIG SET` until the map can store it. The other nodes
+//! are asked first, and the command then runs as usual with their replies. The [script
+//! cache](super::scripts) is shared in the same way.
+
+use ringhold_cluster::map::view::View;
+use ringhold_request::args::Args;
+use ringhold_wire::resp::table::CommandId;
+
+use super::scripts;
+use super::split::{Route, RoutedCommand, Subject};
+use crate::commands;
+use crate::connection::ConnectionState;
+use crate::encoding::{encode_args, encode_command};
+use crate::state::NodeState;
+
+/// Returns the requests that must precede a command, or `None` if it needs none.
+pub(crate) fn requests(
+    id: CommandId,
+    args: Args<'_>,
+    session: &ConnectionState,
+    node: &NodeState,
+    view: &View,
+) -> Option<Vec<RoutedCommand>> {
+    let queue = session.queue.as_deref();
+    let counts_keys = |(id, args)| id == CommandId::Info && commands::has_keyspace_section(args);
+    let is_pause = id == CommandId::Client && (args.is(1, "pause") || args.is(1, "unpause"));
+    let is_query = matches!(id, CommandId::SlowLog | CommandId::CommandLog) && !args.is(1, "help")
+        || id == CommandId::Cluster && args.is(1, "each-node") && session.record.is_internal();
+    let is_config_set =
+        id == CommandId::Config && args.is(1, "set") && view.map.node_below(3).is_some();
+    let needs_counts = match queue {
+        _ if session.is_cluster_view => false,
+        Some(queue) => id == CommandId::Exec && queue.iter().any(counts_keys),
+        None => counts_keys((id, args)),
+    };
+    let (bytes, subject) = if needs_counts {
+        (encode_args(&[b"INFO", b"keyspace"]), Subject::Slots(b"$0\r\n\r\n"))
+    } else if let Some(bytes) = scripts::broadcast(id, args, queue, node) {
+        (bytes, Subject::Settings)
+    } else if id == CommandId::Acl && args.is(1, "load") && queue.is_none() {
+        (encode_command(args), Subject::Settings)
+    } else if session.is_cluster_view {
+        return None;
+    } else if id == CommandId::Info && args.is(1, "evictions") && queue.is_none() {
+        (encode_args(&[b"INFO", b"server", b"stats"]), Subject::Settings)
+    } else if id == CommandId::Info && args.is(1, "writers") && queue.is_none() {
+        (encode_args(&[b"INFO", b"own-writers"]), Subject::Settings)
+    } else if (is_pause || is_query) && queue.is_none() {
+        (encode_command(args), Subject::Settings)
+    } else if is_config_set && queue.is_none() {
+        (encode_args(&commands::shared_config_set(args)?), Subject::Settings)
+    } else {
+        return None;
+    };
+    let nodes = view.map.nodes().filter(|(_, it)| it.is_alive && !it.announced.is_witness);
+    let members = nodes.map(|(node, record)| record.member(node));
+    let asked = members.filter(|member| needs_counts || *member != view.me);
+    Some(asked.map(|member| (Route::Member(member, subject), bytes.clone())).collect())
+}
