@@ -9,6 +9,7 @@
 //! - Each document has one title and no dead link.
 
 mod cycles;
+mod request_path;
 #[cfg(test)]
 mod tests;
 
@@ -53,6 +54,7 @@ pub(crate) fn run(root: &Path) -> anyhow::Result<Findings> {
     let mut found = Findings::default();
     let mut files = Vec::new();
     let mut modules = BTreeMap::<String, ModuleGraph>::new();
+    let mut node_files = Vec::new();
     walk(root, &mut files)?;
     for path in &files {
         let name = path.strip_prefix(root)?.to_string_lossy().into_owned();
@@ -65,12 +67,15 @@ pub(crate) fn run(root: &Path) -> anyhow::Result<Findings> {
                 if let Some((folder, path)) = name.split_once("/src/") {
                     modules.entry(folder.to_owned()).or_default().add_file(path, &text);
                 }
+                node_files
+                    .extend(name.strip_prefix("crates/node/src/").map(|it| (it.to_owned(), text)));
             }
             Some("md") => document(path, &name, &read_to_string(path)?, &mut found),
             _ => {}
         }
     }
     found.failures.extend(modules.iter().flat_map(|(folder, graph)| graph.check(folder)));
+    found.failures.extend(request_path::check(&node_files));
     for short in NO_STD {
         let lib = root.join("crates").join(short).join("src/lib.rs");
         if lib.exists() && !read_to_string(&lib)?.contains("no_std") {

@@ -12,6 +12,7 @@ pub(crate) mod atomic;
 pub(crate) mod collections;
 pub(crate) mod connection;
 mod deferral;
+pub(crate) mod diversion;
 mod entry;
 mod event_names;
 pub mod http;
@@ -42,13 +43,11 @@ use ringhold_request::output::Output;
 use ringhold_shard::Key;
 use ringhold_shard::access::Access;
 use ringhold_shard::client_registry::Unblocked;
-use ringhold_shard::locks::Shards;
 use ringhold_store::entry::UpdateError;
 use ringhold_types::limits::KEY_LEN_MAX;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 use ringhold_wire::resp::Protocol;
-use ringhold_wire::resp::decode::DecodeError;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::{Command, CommandId, Flags, Traits};
 
@@ -57,6 +56,7 @@ use self::collections::{
     streams,
 };
 use self::connection::{client, pubsub, transactions};
+use self::diversion::Diversion;
 use self::keys::{dump, expire, keyspace, object, restore, swap};
 use self::scripts::libraries;
 use self::server::{
@@ -66,7 +66,7 @@ use self::strings::{
     bitfields, bitmaps, compare, counters, hyperloglog, lcs, pairs, ranges, versions,
 };
 use crate::call_id::CallId;
-use crate::connection::{ConnectionState, Disposition, ReplyMode, Wait};
+use crate::connection::{ConnectionState, Disposition, ReplyMode, WaitCommand};
 use crate::state::NodeState;
 use crate::stats::{Counter, Counts};
 
@@ -80,14 +80,6 @@ pub(crate) use strings::{PlainSet, reply_to_get, set_plain};
 /// Maximum number of bytes of client input that an error message quotes, as in Redis.
 const ECHO_LEN_MAX: usize = 128;
 pub(crate) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
-
-/// The shards, node state and time with which a batch of requests is executed.
-#[derive(Clone, Copy)]
-pub(crate) struct BatchContext<'a> {
-    pub(crate) shards: &'a Shards,
-    pub(crate) node: &'a NodeState,
-    pub(crate) now: Now,
-}
 
 /// The execution context of one command.
 pub(crate) struct Call<'a, 'c> {
@@ -109,6 +101,8 @@ pub(crate) struct Call<'a, 'c> {
     pub counts: &'a mut Counts,
     /// The buffer that receives the reply.
     pub out: &'a mut Output,
+    /// Set if the command is part of a transaction across slots.
+    pub diversion: Option<&'a mut (dyn Diversion + 'static)>,
 }
 
 impl std::fmt::Debug for Call<'_, '_> {
@@ -122,13 +116,14 @@ pub(crate) type CommandResult = Result<(), Failure>;
 
 /// Executes one command, appends its reply, and returns whether the connection stays open.
 ///
-/// `id` is `None` if the command is unknown or disabled.
+/// `id` is `None` if the command is unknown or disabled. With a `refusal`, it fails with that error.
 ///
 /// # Errors
 ///
 /// [`Deferred`] if the command must be executed again later.
 pub(crate) fn command(
     id: Option<CommandId>,
+    refusal: Option<&Failure>,
     mut call: Call<'_, '_>,
 ) -> Result<Disposition, Deferred> {
     let mark = (call.out.bytes.len(), call.out.inserts.len());
@@ -139,7 +134,7 @@ pub(crate) fn command(
         call.session.reply_mode = ReplyMode::On;
     }
     call.counts.add(Counter::Commands, 1);
-    let disposition = match validate_and_run(id, &mut call) {
+    let disposition = match validate_and_run(id, refusal, &mut call) {
         Ok(disposition) => disposition,
         Err(failure) if failure.is_deferred() => {
             call.out.truncate(mark.0, mark.1);
@@ -161,7 +156,7 @@ pub(crate) fn command(
     // The confirmations of subscriptions are pushes, which `CLIENT REPLY` does not suppress.
     let is_push = || {
         id.is_some_and(CommandId::changes_subscriptions)
-            && call.session.queue.is_none()
+            && call.session.transaction.is_none()
             && call.out.bytes.get(mark.0) != Some(&b'-')
     };
     if (is_dropped || call.session.reply_mode != ReplyMode::On) && !is_push() {
@@ -183,10 +178,10 @@ pub(crate) fn command(
 #[expect(clippy::wildcard_enum_match_arm, reason = "only two commands end a session")]
 fn validate_and_run(
     id: Option<CommandId>,
+    refusal: Option<&Failure>,
     call: &mut Call<'_, '_>,
 ) -> Result<Disposition, Failure> {
-    let refusal = call.session.login.refusal.take();
-    let id = match refusal.map_or_else(|| admit(id, call), |failure| Err(*failure)) {
+    let id = match refusal.map_or_else(|| admit(id, call), |failure| Err(failure.clone())) {
         Ok(id) => id,
         Err(failure) => {
             if let Some(id) = id {
@@ -195,7 +190,7 @@ fn validate_and_run(
             if id == Some(CommandId::Exec) {
                 return Err(transactions::abort(call, &failure));
             }
-            if let Some(queue) = &mut call.session.queue {
+            if let Some(queue) = &mut call.session.transaction {
                 queue.has_error = true;
             }
             return Err(failure);
@@ -206,7 +201,7 @@ fn validate_and_run(
     let counted = CallId::of(id, call.args.get(1));
     call.counts.call(counted, 1);
     let traits = id.command().traits;
-    if call.session.queue.is_some() && !traits.has(Traits::NOT_QUEUED) {
+    if call.session.transaction.is_some() && !traits.has(Traits::NOT_QUEUED) {
         transactions::queue(id, call)?;
         return Ok(Disposition::Open);
     }
@@ -299,7 +294,7 @@ fn check_slots(command: &Command, call: &Call<'_, '_>) -> CommandResult {
     if home.is_none() && slots.any(|slot| slot != first) {
         return Err(cluster::CROSS_SLOT);
     }
-    let view = call.session.queue.as_ref().and_then(|_| call.node.latest_view.get());
+    let view = call.session.transaction.as_ref().and_then(|_| call.node.latest_view.get());
     let slot = home.unwrap_or(first);
     match view.filter(|view| view.map.slot(slot).primary != Some(view.me)) {
         Some(view) => Err(cluster::moved(&view.map, slot, first)),
@@ -355,7 +350,7 @@ fn unknown_subcommand(command: &Command, arg: &[u8]) -> Failure {
 pub(crate) fn write_wait_reply(
     ended: Unblocked,
     backups: i64,
-    wait: Wait,
+    wait: WaitCommand,
     counts: &mut Counts,
     out: &mut Output,
 ) {
@@ -377,13 +372,6 @@ pub(crate) fn write_wait_reply(
 pub(crate) fn write_error(text: &str, counts: &mut Counts, out: &mut Output) {
     counts.error(text);
     Encoder::new(&mut out.bytes, Protocol::Two).error(text);
-}
-
-/// Appends the error reply for input that could not be decoded.
-pub(crate) fn write_decode_error(error: DecodeError, counts: &mut Counts, out: &mut Output) {
-    let text = error.to_string();
-    counts.error(&text);
-    Encoder::new(&mut out.bytes, Protocol::Two).error(&text);
 }
 
 /// Writes the RESP error for a fault.

@@ -1,14 +1,18 @@
-//! The state of a RESP connection.
+//! What a request can see and change of its connection: database, protocol, login, transaction and
+//! subscriptions.
 
 pub(crate) mod blocked;
 pub(crate) mod broadcast;
-pub(crate) mod http;
+pub(crate) mod dialect;
 pub(crate) mod key_counts;
 pub mod large_value;
 pub(crate) mod locator;
 pub(crate) mod login;
 pub(crate) mod long_read;
 pub(crate) mod messaging;
+pub(crate) mod priority;
+pub(crate) mod source;
+pub(crate) mod status;
 pub(crate) mod transaction;
 
 use std::collections::BTreeMap;
@@ -19,7 +23,7 @@ use ringhold_request::limits::COMMAND_LEN_MAX;
 use ringhold_shard::client_registry::{ClientRecord, ClientState};
 use ringhold_shard::watch::Token;
 use ringhold_store::hash::KeyHash;
-use ringhold_types::id::{NamespaceId, NodeId};
+use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::VALUE_LEN_CEILING;
 use ringhold_types::time::{Instant, Now};
 use ringhold_wire::rdb::writer::Format;
@@ -27,17 +31,17 @@ use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::decode::{Decoder, LIMITS_UNAUTHENTICATED, Limits, PendingArg, limits};
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::prefix_cache::PrefixCache;
-use ringhold_wire::resp::table::find;
+use ringhold_wire::resp::table::{CommandId, find};
 
 use self::broadcast::BroadcastResult;
-use self::large_value::value_awaited;
+use self::dialect::Dialect;
+use self::large_value::{StreamedValue, value_awaited};
 use self::login::Login;
 use self::long_read::Progress;
 use self::messaging::Messaging;
+use self::priority::Priority;
+use self::source::Source;
 use self::transaction::Queue;
-use crate::cross_slot::Role;
-use crate::memcache::MemcacheSession;
-use crate::session::interception::Interception;
 use crate::telemetry::monitor::Subscription;
 
 /// Maximum number of keys that one connection can watch.
@@ -45,7 +49,7 @@ pub(crate) const WATCHED_MAX: usize = 16_384;
 /// Overhead per watched key in bytes, for its entries in the session and in its shard.
 const WATCH_OVERHEAD_LEN: usize = 192;
 
-/// The options and transaction state of a RESP connection.
+/// The options and transaction state of a connection. Over HTTP, they keep their defaults.
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "independent client options")]
 pub struct ConnectionState {
@@ -55,8 +59,16 @@ pub struct ConnectionState {
     pub protocol: Protocol,
     /// The database chosen with `SELECT`.
     pub namespace: NamespaceId,
-    /// The node that has forwarded the current request, if any.
-    pub(crate) forwarder: Option<NodeId>,
+    pub(crate) dialect: Dialect,
+    pub(crate) source: Source,
+    pub(crate) disposition: Disposition,
+    pub(crate) priority: Priority,
+    /// The large values of the next request, which are received into the store's pages.
+    pub(crate) incoming: Option<Box<StreamedValue>>,
+    /// Whether the client has closed its side of the connection.
+    pub(crate) is_input_closed: bool,
+    /// Whether monitors have seen the current request.
+    pub(crate) is_request_shown: bool,
     /// Whether the client may execute commands.
     pub is_authenticated: bool,
     pub(crate) login: Login,
@@ -80,12 +92,12 @@ pub struct ConnectionState {
     pub(crate) rdb_request: Option<Box<RdbRequest>>,
     /// Whether the primaries must report the calls of the current request to this node's monitors.
     pub(crate) is_monitored: bool,
-    /// Whether the current request has flushed a database, so that its reply waits for a backup.
+    /// Whether the current request flushes a database, so that its reply waits for a backup.
     pub(crate) has_flushed: bool,
     /// The numbers of bytes received and of requests executed.
     pub(crate) totals: [u64; 2],
     /// The transaction opened by `MULTI`.
-    pub(crate) queue: Option<Box<Queue>>,
+    pub(crate) transaction: Option<Box<Queue>>,
     /// The keys that the next `EXEC` depends on, by namespace and hash.
     pub(crate) watched: BTreeMap<(NamespaceId, u64), Watched>,
     /// Memory used by `watched`, in bytes.
@@ -95,29 +107,25 @@ pub struct ConnectionState {
     /// Index of the last command's subcommand, or `u8::MAX` if it had none.
     pub(crate) subcommand: u8,
     /// The `WAIT` command that is blocking the connection.
-    pub(crate) wait: Option<Wait>,
+    pub(crate) wait: Option<WaitCommand>,
     /// The state of a read that has yielded to other clients.
     pub(crate) long_read: Option<Box<Progress>>,
-    /// Set while the next request waits for a reply that is not meant for the client.
-    pub(crate) interception: Option<Box<Interception>>,
+    /// The number of users or settings that the proposal of the current request has changed.
+    pub(crate) changed_count: Option<usize>,
     /// The other nodes' replies for the next request, if they were asked.
     pub(crate) broadcast: Option<Box<BroadcastResult>>,
     pub(crate) messaging: Option<Box<Messaging>>,
-    /// Set while a peer's session takes part in a transaction across slots.
-    pub(crate) role: Option<Box<Role>>,
     /// Set after `MONITOR`.
     pub(crate) monitor: Option<Subscription>,
     /// Remembers the decoding progress within an incomplete command.
     pub(crate) decoder: Decoder,
     /// The prefixes of recent commands, for faster decoding.
     pub(crate) repeat: PrefixCache,
-    /// Set if the client uses the memcached protocol instead of RESP.
-    pub(crate) memcache: Option<Box<MemcacheSession>>,
 }
 
 /// A blocked command. Later commands of the connection wait for it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Wait {
+pub(crate) struct WaitCommand {
     pub(crate) awaited: Awaited,
     /// The deadline, or `None` to block until the client is unblocked.
     pub(crate) until: Option<Instant>,
@@ -181,10 +189,16 @@ impl ConnectionState {
     /// Creates a session whose commands need no permission.
     pub(crate) fn new(record: Arc<ClientRecord>) -> Self {
         Self {
+            source: if record.is_internal() { Source::Internal } else { Source::Client },
             record,
             protocol: Protocol::Two,
             namespace: NamespaceId::DEFAULT,
-            forwarder: None,
+            dialect: Dialect::Resp,
+            disposition: Disposition::Open,
+            priority: Priority::default(),
+            incoming: None,
+            is_input_closed: false,
+            is_request_shown: false,
             is_authenticated: true,
             login: Login::trusted(None),
             reply_mode: ReplyMode::On,
@@ -198,22 +212,43 @@ impl ConnectionState {
             is_monitored: false,
             has_flushed: false,
             totals: [0; 2],
-            queue: None,
+            transaction: None,
             watched: BTreeMap::new(),
             watched_len: 0,
             command: u16::MAX,
             subcommand: u8::MAX,
             wait: None,
             long_read: None,
-            interception: None,
+            changed_count: None,
             broadcast: None,
             messaging: None,
-            role: None,
             monitor: None,
             decoder: Decoder::new(),
             repeat: PrefixCache::new(),
-            memcache: None,
         }
+    }
+
+    /// Returns whether a large value is being received and is still incomplete.
+    #[inline]
+    pub(crate) fn awaits_value(&self) -> bool {
+        self.incoming.as_ref().is_some_and(|incoming| !incoming.is_complete())
+    }
+
+    /// Applies `CLIENT REPLY` to a request that no handler here sees. Returns whether its reply is
+    /// dropped.
+    pub(crate) fn skips_reply(&mut self) -> bool {
+        let mode = self.reply_mode;
+        if mode == ReplyMode::SkipNext {
+            self.reply_mode = ReplyMode::On;
+        }
+        mode != ReplyMode::On
+    }
+
+    /// Shows a command without subcommands in `CLIENT LIST`.
+    #[inline]
+    pub(crate) fn set_last_command(&mut self, id: CommandId) {
+        self.command = id as u16;
+        self.subcommand = u8::MAX;
     }
 
     /// Adds a key that the next `EXEC` depends on.
@@ -223,7 +258,7 @@ impl ConnectionState {
     }
 
     /// Blocks the session and marks it as blocked in the client registry.
-    pub(crate) fn begin_wait(&mut self, wait: Wait) {
+    pub(crate) fn begin_wait(&mut self, wait: WaitCommand) {
         self.record.begin_wait(wait.until.is_some());
         self.wait = Some(wait);
     }
@@ -237,7 +272,7 @@ impl ConnectionState {
         self.reply_mode = ReplyMode::On;
         (self.is_no_touch, self.is_import_source) = (false, false);
         self.is_read_only = false;
-        self.queue = None;
+        self.transaction = None;
         self.monitor = None;
         self.record.set_monitor(false);
         self.record.rename(|names| names.name = Box::from(""));
@@ -248,7 +283,7 @@ impl ConnectionState {
     #[inline]
     pub(crate) fn buffered_len(&self) -> usize {
         self.watched_len
-            + self.queue.as_ref().map_or(0, |queue| queue.buffered_len())
+            + self.transaction.as_ref().map_or(0, |queue| queue.buffered_len())
             + self.long_read.as_ref().map_or(0, |long_read| long_read.buffered_len())
     }
 
@@ -261,7 +296,7 @@ impl ConnectionState {
             namespace: self.namespace.0,
             protocol: if self.protocol == Protocol::Three { 3 } else { 2 },
             queued: self
-                .queue
+                .transaction
                 .as_ref()
                 .map_or(-1, |queue| i64::try_from(queue.len()).unwrap_or(i64::MAX)),
             watched: u64::try_from(self.watched.len()).unwrap_or(u64::MAX),
@@ -275,7 +310,7 @@ impl ConnectionState {
     #[inline]
     pub(crate) fn is_plain(&self) -> bool {
         self.is_authenticated
-            && self.queue.is_none()
+            && self.transaction.is_none()
             && self.reply_mode == ReplyMode::On
             && !self.is_no_touch
             && self.messaging.is_none()
@@ -306,7 +341,7 @@ impl ConnectionState {
     pub(crate) fn awaits_oversized_arg(&self, rest: &[u8], len_max: usize) -> bool {
         let awaited = self.pending_arg(rest, VALUE_LEN_CEILING);
         awaited.is_some_and(|awaited| {
-            let is_buffered = self.queue.is_some() || value_awaited(rest, &awaited).is_none();
+            let is_buffered = self.transaction.is_some() || value_awaited(rest, &awaited).is_none();
             awaited.len > self.buffered_len_max(rest, len_max) && is_buffered
         })
     }

@@ -7,44 +7,18 @@
 //! [intent](ringhold_shard::intents). One operation in the anchor's log then decides the attempt
 //! and records the reply.
 
-pub(crate) mod composite;
+mod composite;
 pub(crate) mod coordinator;
-pub(crate) mod message;
-pub(crate) mod primary;
-pub(crate) mod program;
-pub(crate) mod replay;
-pub(crate) mod survey;
+pub(crate) mod key_locks;
+mod message;
+mod primary;
+mod program;
+mod replay;
+mod requests;
+mod role;
+mod survey;
+#[cfg(test)]
+pub(crate) mod tests;
 
-use ringhold_shard::intents::FixedTime;
-use ringhold_types::slot::Slot;
-use ringhold_wire::resp::table::CommandId;
-
-/// The part that a session has in a transaction across slots.
-#[derive(Debug)]
-pub(crate) enum Role {
-    /// It runs a program in the hope that this slot is all that it needs.
-    Trial(Slot),
-    /// That program has called on another slot, and is being rolled back.
-    Strayed,
-    /// It has a program for the coordinator.
-    Submitted(program::Program),
-    /// It runs a program on the coordinator, without access to any entry.
-    Replay(replay::Replay),
-    /// It runs a call of an intent.
-    Participant(CallContext),
-    /// It runs a command on all keys of a fenced member.
-    Survey,
-}
-
-/// What makes the draft of a call and its resolution agree.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct CallContext {
-    /// The slot to which a command on all keys is confined.
-    pub(crate) slot: Slot,
-    pub(crate) time: FixedTime,
-    pub(crate) number: u64,
-    /// The command of the program, which names the keyspace event.
-    pub(crate) id: CommandId,
-    /// Whether the transaction has committed, so that no limit of this node may refuse the call.
-    pub(crate) is_committed: bool,
-}
+pub(crate) use program::anchor_with_id;
+pub(crate) use requests::{CommitMessage, Submitted, is_needed, resubmit, submit};

@@ -8,6 +8,8 @@ pub(crate) mod local_commands;
 pub(crate) mod merge;
 pub(crate) mod multi_step;
 pub(crate) mod probes;
+pub(crate) mod progress;
+pub(crate) mod replies;
 pub(crate) mod reply_queue;
 pub(crate) mod scatter;
 pub(crate) mod scripts;

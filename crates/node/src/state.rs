@@ -13,6 +13,7 @@ use ringhold_script::Scripts;
 use ringhold_shard::ShardState;
 use ringhold_shard::client_registry::Clients;
 use ringhold_shard::content_types::ContentTypes;
+use ringhold_shard::locks::Shards;
 use ringhold_shard::messaging::Broker;
 use ringhold_shard::records::Settlements;
 use ringhold_store::budget::{Budget, Geometry};
@@ -387,3 +388,11 @@ impl NodeState {
 /// Default for the time that a request waits for a failover. It outlasts the reset of a slot whose
 /// replicas have all vanished.
 pub(crate) const FAILOVER_TIMEOUT_DEFAULT: Duration = Duration::from_secs(20);
+
+/// The shards, node state and time with which a batch of requests is executed.
+#[derive(Clone, Copy)]
+pub(crate) struct BatchContext<'a> {
+    pub(crate) shards: &'a Shards,
+    pub(crate) node: &'a NodeState,
+    pub(crate) now: Now,
+}

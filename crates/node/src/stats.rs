@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use ringhold_shard::Removed;
 use ringhold_types::time::Instant;
-use ringhold_wire::resp::table::CommandId;
 
 use crate::call_id::{CALLS, CallId};
 use crate::telemetry::Timings;
@@ -509,6 +508,8 @@ fn flush_counts(counts: &mut [u64], totals: &[AtomicU64]) {
 
 #[cfg(test)]
 mod tests {
+    use ringhold_wire::resp::table::CommandId;
+
     use super::*;
 
     #[test]

@@ -4,7 +4,6 @@ mod access;
 mod collection_limits;
 mod collections;
 mod commands;
-mod commit_gates;
 mod dump;
 mod error_classes;
 mod expiry;
@@ -25,34 +24,59 @@ mod streams;
 mod telemetry;
 mod value_types;
 mod versions;
+mod waits;
 mod wall_time;
 
 use std::sync::Arc;
 
+use ringhold_cluster::map::command::{Batch, Command};
+use ringhold_cluster::map::slot_set::SlotSet;
+use ringhold_cluster::map::{FIRST_MEMBER, Map};
 use ringhold_request::buffer_budget::{BUFFER_LEN_MAX_DEFAULT, FREE_LEN_MAX};
 use ringhold_shard::client_registry::ClientRecord;
 use ringhold_shard::locks::{NoPeers, Shards};
+use ringhold_shard::testing::with_newcomer;
 use ringhold_store::budget::{EngineConfig, Geometry};
 use ringhold_store::hash::HashSeed;
 use ringhold_store::large::Arrival;
-use ringhold_types::id::{Member, NamespaceId};
+use ringhold_types::id::{MapIdx, Member, NamespaceId};
 use ringhold_types::time::{Instant, Now};
 
 use crate::connection::Disposition;
 use crate::connection::locator::Locator;
 use crate::dispatch::{RequestBatch, Sessions};
-use crate::session::{ProtocolState, Session};
+use crate::session::Session;
+use crate::session::wait::Wait;
 use crate::state::{DisabledCommands, NodeState, Tunables};
 use crate::stats::{CallStats, Counter};
 
 /// Calls `act` with the locator of a new connection.
 pub(crate) fn with_locator<R>(act: impl FnOnce(Locator<'_>) -> R) -> R {
     let world = World::resp();
-    let ProtocolState::Resp(resp) = &world.one.0.protocol else { unreachable!("a RESP session") };
-    act(Locator::of(&world.node, resp))
+    act(Locator::of(&world.node, &world.one.0.state))
 }
 
-struct SingleSession(Session);
+pub(crate) fn new_node(now: Now) -> NodeState {
+    let config = EngineConfig { limit: 64 << 20, cores: 1, value_len_max: None };
+    let geometry = Geometry::new(&config).expect("the config is valid");
+    NodeState {
+        disabled_commands: DisabledCommands::of(&["FLUSHALL".to_owned()])
+            .expect("FLUSHALL is a command"),
+        tunables: Tunables::new(0, 1),
+        ..NodeState::new("test", geometry, HashSeed::new(7), 1, now)
+    }
+}
+
+/// Returns a map in which the first member is the primary of all slots, and their backup.
+pub(crate) fn replicated_map() -> (Map, Member) {
+    let (_, mut map, target) = with_newcomer();
+    let batch = Batch { slots: SlotSet::all(), as_of: MapIdx(3) };
+    let add = Command::AddReplica { batch, by: FIRST_MEMBER, target, transfer_id: MapIdx(3) };
+    map.apply(MapIdx(4), 1, &[add, Command::EnableVersion3]);
+    (map, target)
+}
+
+pub(crate) struct SingleSession(Session);
 
 impl Sessions for SingleSession {
     fn session(&mut self, _idx: usize) -> Option<&mut Session> {
@@ -61,31 +85,24 @@ impl Sessions for SingleSession {
 }
 
 /// A node with a single connection.
-struct World {
-    node: NodeState,
+pub(crate) struct World {
+    pub(crate) node: NodeState,
     shards: Shards<NoPeers>,
-    batch: RequestBatch,
-    one: SingleSession,
+    pub(crate) batch: RequestBatch,
+    pub(crate) one: SingleSession,
     now: Now,
 }
 
 impl World {
     fn new(session: impl FnOnce(Now) -> Session) -> Self {
-        let config = EngineConfig { limit: 64 << 20, cores: 1, value_len_max: None };
-        let geometry = Geometry::new(&config).expect("the config is valid");
         let now = Now { instant: Instant(1), unix_micros: 1_800_000_000_000_000 };
-        let node = NodeState {
-            disabled_commands: DisabledCommands::of(&["FLUSHALL".to_owned()])
-                .expect("FLUSHALL is a command"),
-            tunables: Tunables::new(0, 1),
-            ..NodeState::new("test", geometry, HashSeed::new(7), 1, now)
-        };
+        let node = new_node(now);
         let shards = Shards::new(node.new_shards(), NoPeers).single_threaded();
         let batch = RequestBatch::new(&node, 0);
         Self { node, shards, batch, one: SingleSession(session(now)), now }
     }
 
-    fn resp() -> Self {
+    pub(crate) fn resp() -> Self {
         Self::new(|now| {
             let record = ClientRecord::new(1, "a:1".into(), "b:2".into(), now.unix());
             Session::resp(Arc::new(record), false)
@@ -103,6 +120,15 @@ impl World {
         space[..bytes.len()].copy_from_slice(bytes);
         self.batch.received(&self.node, 0, &mut self.one.0, bytes.len());
         self.batch.execute(&mut self.one, &self.shards, &self.node, self.now);
+        self.one.0.check_invariants();
+    }
+
+    fn wait(&self) -> Option<Wait> {
+        self.one.0.wait.map(|it| it.reason)
+    }
+
+    fn has_work(&self) -> bool {
+        self.wait() == Some(Wait::NextBatch)
     }
 
     #[track_caller]
@@ -125,7 +151,7 @@ fn long_command_waits_for_buffer_budget() {
     // Another client takes the single permit to exceed the budget.
     assert!(world.node.buffer_budget.try_take_priority());
     assert_eq!(world.one.0.read_allowance(&world.node), 0);
-    assert!(!world.one.0.has_budget_wait_timed_out(&world.node, world.now));
+    assert!(!world.node.buffer_budget.has_timed_out(&mut None, world.now.instant));
     world.node.buffer_budget.release_priority();
     assert_eq!(world.one.0.read_allowance(&world.node), usize::MAX);
     assert_eq!(world.one.0.read_allowance(&world.node), usize::MAX, "the session keeps the permit");
@@ -152,11 +178,11 @@ fn long_reply_is_deferred_until_budget_is_free() {
     world.node.buffer_budget.change(0, FREE_LEN_MAX + BUFFER_LEN_MAX_DEFAULT);
     assert!(world.node.buffer_budget.try_take_priority(), "another client takes the permit");
     world.check(&format!("{command}PING\r\n"), "");
-    assert!(world.one.0.is_paused());
+    assert!(world.one.0.next_action().is_waiting());
     world.check("", "");
     world.node.buffer_budget.release_priority();
     world.check("", "");
-    assert!(world.one.0.has_work(), "the session now has the permit");
+    assert!(world.has_work(), "the session now has the permit");
     // The worker does this after every batch.
     world.one.0.release_priority(&world.node.buffer_budget, 0);
     assert!(
@@ -181,7 +207,7 @@ fn long_reply_is_deferred_until_budget_is_free() {
     let timed_out =
         "-TRYAGAIN too many bytes in flight for all clients (--max-in-flight), retry\r\n";
     world.check("", timed_out);
-    assert_eq!(world.one.0.disposition(), Disposition::Close);
+    assert_eq!(world.one.0.state.disposition, Disposition::Close);
 }
 
 #[test]
@@ -194,7 +220,7 @@ fn read_releases_its_shard_before_a_large_value() {
         "v".repeat(1000)
     );
     world.check(&start, "$-1\r\n");
-    while world.one.0.incoming.as_ref().is_some_and(|incoming| !incoming.is_complete()) {
+    while world.one.0.state.incoming.as_ref().is_some_and(|incoming| !incoming.is_complete()) {
         world.batch.begin();
         let space = world.batch.read_buffer(&mut world.one.0);
         let len = space.len();
@@ -256,8 +282,8 @@ fn continue_is_sent_after_an_interrupted_batch() {
     let get = "GET /v1/keys/k HTTP/1.1\r\nHost: localhost\r\n\r\n".repeat(100);
     let put = format!("PUT /v1/keys/k {fields} 5\r\nExpect: 100-continue\r\n\r\n");
     world.run_batch(format!("{get}{put}").as_bytes());
-    assert!(world.one.0.has_work(), "the responses do not fit in one batch");
-    while world.one.0.has_work() {
+    assert!(world.has_work(), "the responses do not fit in one batch");
+    while world.has_work() {
         world.run_batch(b"");
     }
     assert!(world.batch.output().bytes.ends_with(b"HTTP/1.1 100 Continue\r\n\r\n"));
@@ -286,7 +312,7 @@ fn long_command_is_not_decoded_until_it_can_be_complete() {
         world.batch.begin();
         let space = world.batch.read_buffer(&mut world.one.0);
         space[..piece.len()].copy_from_slice(piece);
-        buffered += usize::from(world.one.0.missing_len > piece.len());
+        buffered += usize::from(world.one.0.unread.missing_len > piece.len());
         pieces += 1;
         world.batch.received(&world.node, 0, &mut world.one.0, piece.len());
         world.batch.execute(&mut world.one, &world.shards, &world.node, world.now);
@@ -353,7 +379,7 @@ fn send_all(world: &mut World, mut bytes: &[u8]) -> String {
         world.run_batch(&bytes[..len]);
         bytes = &bytes[len..];
         replies.extend_from_slice(&world.batch.output().bytes);
-        while world.one.0.has_work() {
+        while world.has_work() {
             world.run_batch(b"");
             replies.extend_from_slice(&world.batch.output().bytes);
         }
@@ -492,7 +518,7 @@ fn transactions_are_charged_to_the_buffer_budget() {
     world.check(&format!("GET {}\r\n", key(1)), "+QUEUED\r\n");
     // The second queued command exhausts the allowance.
     world.check(&format!("GET {}\r\nGET k\r\n", key(2)), "+QUEUED\r\n");
-    assert!(world.one.0.is_paused());
+    assert!(world.one.0.next_action().is_waiting());
     world.node.buffer_budget.change(all, 0);
     world.check("EXEC\r\n", "+QUEUED\r\n*3\r\n$-1\r\n$-1\r\n$-1\r\n");
 }
@@ -520,7 +546,7 @@ fn unauthenticated_commands_are_rejected_in_one_batch() {
     });
     world.node.users = access::users_of("user default on >secret");
     world.check(&"PING\r\n".repeat(1_000), &"-NOAUTH Authentication required.\r\n".repeat(1_000));
-    assert!(!world.one.0.has_work());
+    assert!(!world.has_work());
     world.run_batch(b"PING\r\nPI");
-    assert!(!world.one.0.has_work(), "the partial command needs more input");
+    assert!(!world.has_work(), "the partial command needs more input");
 }

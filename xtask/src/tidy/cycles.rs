@@ -9,11 +9,6 @@ const KNOWN: &[(&str, &str)] = &[
     ("crates/cli", "args cluster manual node status top"),
     ("crates/membership", "controller discovery entry peers recovery survey"),
     (
-        "crates/node",
-        "auth commands layout memcache namespaces routing session snapshot state stats \
-         telemetry",
-    ),
-    (
         "crates/ringhold",
         "access client cluster http monitoring node peer persistence settings shards shared tls \
          worker",
@@ -36,16 +31,26 @@ impl ModuleGraph {
     ///
     /// Tests and comments may refer to any module, so they do not count.
     pub(super) fn add_file(&mut self, path: &str, text: &str) {
+        self.add_child_of("", path, text);
+    }
+
+    /// Like [`Self::add_file`], for the graph of the modules in the folder `parent`.
+    pub(super) fn add_child_of(&mut self, parent: &str, path: &str, text: &str) {
+        let Some(path) = path.strip_prefix(parent) else { return };
         let module: Vec<&str> = path.trim_end_matches(".rs").split('/').collect();
         if module.contains(&"tests") || module == ["lib"] || module == ["main"] {
             return;
         }
-        let without_tests = text.split("\nmod tests {").next().unwrap_or(text);
-        let code: String = without_tests.lines().map(|line| code_of(line) + " ").collect();
+        let code = shipped_code(text);
+        let root = format!("crate::{}", parent.replace('/', "::"));
         let to_root = "super::".repeat(module.len());
-        let paths = code.split("crate::").skip(1).chain(code.split(&to_root).skip(1));
+        let paths = code.split(&root).skip(1).chain(code.split(&to_root).skip(1));
         let targets = paths.flat_map(first_segments).filter(|target| *target != module[0]);
         self.0.entry(module[0].to_owned()).or_default().extend(targets.map(str::to_owned));
+    }
+
+    pub(super) fn references(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().flat_map(|(from, all)| all.iter().map(|to| (from.as_str(), to.as_str())))
     }
 
     /// Returns the modules that refer to themselves through others.
@@ -77,6 +82,12 @@ impl ModuleGraph {
         });
         added.chain(removed).collect()
     }
+}
+
+/// Returns a source file without its tests, comments and strings.
+pub(super) fn shipped_code(text: &str) -> String {
+    let without_tests = text.split("\nmod tests {").next().unwrap_or(text);
+    without_tests.lines().map(|line| code_of(line) + "\n").collect()
 }
 
 /// Returns the first segment of the path that `code` starts with, or of each path in a `{...}`.

@@ -150,6 +150,8 @@ fn merge_repeats_flushes_and_removals_before_the_node_serves_again() {
     run(&nodes[0], "SADD set a b; ZADD zset 1 a 2 b 3 c; RPUSH list a b; HSET hash a 1 b 2");
     run(&nodes[0], "SADD stored a; MSET page:1 old other old");
     run(&nodes[0], "SELECT 1; RPUSH flushed a; SELECT 2; SET unrecorded old; RPUSH jobs a");
+    nodes[0].request_until("PUT /v1/ns/db3", r#"{"eviction":false}"#, |status, _| status == 200);
+    run(&nodes[0], "SELECT 3; HSET record a old b old");
     let id = await_one_cluster(&nodes);
     nodes[1..].iter().for_each(|node| node.freeze());
     nodes[0].restart();
@@ -158,11 +160,14 @@ fn merge_repeats_flushes_and_removals_before_the_node_serves_again() {
         "SREM set a; ZREM zset a; ZREMRANGEBYSCORE zset 0 9; ZADD zset 9 b; LREM list 0 a",
     );
     run(&nodes[0], "HDEL hash a; SADD new x; SUNIONSTORE stored new");
-    run(&nodes[0], "SELECT 1; MULTI; FLUSHDB; EXEC");
+    run(&nodes[0], "SELECT 1; MULTI; FLUSHDB; EXEC; SELECT 3; HSET record a new; SREM later a");
     nodes[0].request_until("DELETE /v1/keys?prefix=page:", "", |status, _| status == 200);
     let filler = format!("DEL {{unrecorded}}{}; ", "x".repeat(1000)).repeat(2000);
     run(&nodes[0], &format!("SELECT 2; {filler}DEL unrecorded"));
+    nodes[0].freeze();
     nodes[1..].iter().for_each(|node| node.signal(Signal::CONT));
+    eventually("the others serve", || run(&nodes[1], "SELECT 3; SADD later a")[1].is_number());
+    nodes[0].signal(Signal::CONT);
     assert_eq!(await_one_cluster(&nodes), id);
     nodes[0].await_value("other", "old");
     assert_eq!(
@@ -173,6 +178,7 @@ fn merge_repeats_flushes_and_removals_before_the_node_serves_again() {
         run(&nodes[0], "EXISTS stored page:1; SELECT 1; DBSIZE; SELECT 2; KEYS *"),
         json!([0, "+OK", 0, "+OK", ["jobs"]])
     );
+    assert_eq!(run(&nodes[0], "SELECT 3; HKEYS record; SCARD later"), json!(["+OK", ["b"], 1]));
 }
 
 #[test]

@@ -119,6 +119,7 @@ fn flush_of_a_cluster_is_in_a_backup_before_its_reply() {
     for (lines, expected) in [
         (&["FLUSHDB"][..], json!("+OK")),
         (&["MULTI", "FLUSHALL", "EXEC"], json!(["+OK"])),
+        (&["MULTI", "SELECT 0", "FLUSHDB", "EXEC"], json!(["+OK", "+OK"])),
         (&["EVAL return(redis.call([[FlushDB]])) 0"], json!("+OK")),
     ] {
         assert!(client.request("SET k v") == "+OK" && client.request("SAVE") == "+OK");

@@ -43,17 +43,8 @@ impl<'c> Call<'_, 'c> {
             return body(self);
         }
         let mut locked = Access::holding(self.access.shards(), self.shards_of(scope));
-        let result = body(&mut Call {
-            node: self.node,
-            session: &mut *self.session,
-            access: &mut locked,
-            now: self.node.clock.catch_up(self.now),
-            args: self.args,
-            large: &mut *self.large,
-            may_exceed_budget: self.may_exceed_budget,
-            counts: &mut *self.counts,
-            out: &mut *self.out,
-        });
+        let now = self.node.clock.catch_up(self.now);
+        let result = body(&mut Call { access: &mut locked, now, ..self.reborrow() });
         self.access.add_work(locked.take_work());
         result
     }
@@ -85,7 +76,7 @@ impl<'c> Call<'_, 'c> {
         if let Some(transaction) = &mut self.access.transaction {
             return transaction.flushed.extend(namespaces);
         }
-        self.session.has_flushed = self.node.must_save_flush()
+        self.session.has_flushed |= self.node.must_save_flush()
             && !self.access.shards().is_routed()
             && !self.session.record.is_internal();
         for id in namespaces.into_iter().map(NamespaceId) {
@@ -111,9 +102,7 @@ impl<'c> Call<'_, 'c> {
     /// Runs command `id` as one of the commands of a transaction.
     pub(crate) fn run_in_transaction(&mut self, id: CommandId) -> CommandResult {
         self.enlist(id);
-        if self.session.role.is_some()
-            && let Some(result) = self.run_in_role(id)
-        {
+        if let Some(result) = self.divert(id) {
             return result;
         }
         timing::run_timed(id, self).map_err(|failure| self.without_futile_retry(failure))?;

@@ -36,7 +36,6 @@ use super::atomic::LockScope;
 use super::keys::Source;
 use super::options::Expiry;
 use super::{Call, CommandResult, Limits};
-use crate::cross_slot::Role;
 use crate::state::NodeState;
 use crate::stats::Counter;
 
@@ -59,7 +58,7 @@ pub(super) struct Lengths {
 impl Call<'_, '_> {
     /// Returns a generator that differs from call to call.
     pub(super) fn prng(&self) -> Prng {
-        if let Some(Role::Participant(call)) = self.session.role.as_deref() {
+        if let Some(call) = self.context() {
             // Every round must draft the same reply.
             return Prng::new(call.time.clock_us.rotate_left(32) ^ call.number);
         }

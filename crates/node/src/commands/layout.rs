@@ -79,7 +79,7 @@ pub(super) fn remedy(node: &NodeState, namespace: NamespaceId) -> String {
 #[inline]
 pub(super) fn admit(id: CommandId, call: &Call<'_, '_>) -> CommandResult {
     let mut locator = call.locator();
-    if let Some(queue) = &call.session.queue {
+    if let Some(queue) = &call.session.transaction {
         // The transaction may be discarded, so nothing is recorded before `EXEC`.
         locator.namespace = queue.selected.unwrap_or(locator.namespace);
         if !is_refused_in_cluster(id, call.args, locator) || call.access.is_standalone() {
@@ -107,7 +107,7 @@ fn check(
     }
     // A cluster runs a blocking pop on one key at a time.
     let is_divisible = || call.session.blocked().is_some() && !is_move(id);
-    if needs_single(id, args, locator) && !is_divisible() && call.session.role.is_none() {
+    if needs_single(id, args, locator) && !is_divisible() && call.diversion.is_none() {
         call.span_slots(locator.namespace)
     } else {
         Ok(())

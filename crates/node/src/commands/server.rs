@@ -28,7 +28,7 @@ use ringhold_request::number;
 use ringhold_types::time::Duration;
 
 use super::{Call, CommandResult};
-use crate::connection::{Awaited, Wait};
+use crate::connection::{Awaited, WaitCommand};
 
 /// `TIME`: returns the Unix time as seconds and microseconds.
 pub(super) fn time(call: &mut Call<'_, '_>) -> CommandResult {
@@ -93,7 +93,7 @@ fn wait_for(
         let backups = call.node.latest_view.backups();
         awaited.reply(backups, &mut call.reply());
     } else {
-        call.session.begin_wait(Wait { awaited, until, has_reply: true });
+        call.session.begin_wait(WaitCommand { awaited, until, has_reply: true });
     }
     Ok(())
 }

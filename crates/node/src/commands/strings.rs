@@ -25,12 +25,13 @@ use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 use smallvec::SmallVec;
 
-use self::compare::equals;
-use super::entry::{self, ValueType};
-use super::ops::{self, NewValue, TtlOptions, put_as};
-use super::options::{Base, Expiry, ExpiryOption, Unit};
-use super::{BatchContext, Call, CommandResult};
 use crate::call_id::CallId;
+use crate::commands::entry::{self, ValueType};
+use crate::commands::ops::{self, NewValue, TtlOptions, put_as};
+use crate::commands::options::{Base, Expiry, ExpiryOption, Unit};
+use crate::commands::strings::compare::equals;
+use crate::commands::{Call, CommandResult};
+use crate::state::BatchContext;
 use crate::stats::{Counter, Counts};
 
 /// A `SET key value` command without options, or an `MSET` of one pair, which most parts of a

@@ -77,7 +77,7 @@ fn log_sizes(
 #[cold]
 fn client_of(call: &Call<'_, '_>) -> Arc<ClientRecord> {
     let view = call.node.latest_view.get();
-    let forwarder = call.session.forwarder.zip(view.as_ref()).and_then(|(id, it)| it.map.node(id));
+    let forwarder = call.session.peer().and_then(|it| view.as_ref()?.map.node(it.from.node));
     let Some(node) = forwarder else { return Arc::clone(&call.session.record) };
     let address: Box<str> = format!("peer:{}", node.name).into();
     Arc::new(ClientRecord::new(0, address.clone(), address, UnixTime(0)))

@@ -3,7 +3,7 @@
 use ringhold_types::time::UnixTime;
 
 use super::Call;
-use crate::cross_slot::{CallContext, Role};
+use super::diversion::CallContext;
 
 /// A slot clock that is at most this many milliseconds ahead of the node's counts as equal to it.
 /// Ordinary skew after a failover then does not change how a deadline reads back.
@@ -48,7 +48,7 @@ impl WallTime {
 
 impl Call<'_, '_> {
     pub(crate) fn wall_time(&self) -> WallTime {
-        if let Some(Role::Participant(CallContext { time, .. })) = self.session.role.as_deref() {
+        if let Some(CallContext { time, .. }) = self.context() {
             return WallTime::at(UnixTime(time.clock_us / 1000), time.wall_ms);
         }
         WallTime { now: self.now.unix(), offset_ms: self.node.clock.wall_offset_ms() }

@@ -23,7 +23,8 @@ use ringhold_shard::receipts::RECEIPT_TTL;
 use ringhold_types::time::Instant;
 use ringhold_wire::resp::table::CommandId;
 
-use crate::cross_slot::message::YIELD;
+/// The reply to an attempt that cannot take or use its priority lock.
+pub(crate) const CONTENDED: &[u8] = b"+YIELD\r\n";
 
 /// A round reads no further stream once it has this many bytes.
 const RESULTS_LEN_MAX: usize = 8 << 20;
@@ -173,7 +174,7 @@ impl Blocked {
             self.begin_round(Plan::EachKey);
             return Next::Attempt;
         }
-        if self.plan == Plan::Coupled && reply == YIELD {
+        if self.plan == Plan::Coupled && reply == CONTENDED {
             (self.plan, self.key, self.may_be_registered) = (Plan::FirstThenAll, None, true);
             return Next::Attempt;
         }

@@ -12,7 +12,6 @@ use super::locator::Locator;
 use crate::auth::{Denial, Event, KeyAccess, Permission, Target, User};
 use crate::authorize::audit::is_administrative;
 use crate::authorize::http::Principal;
-use crate::commands::server::proposal::Proposal;
 use crate::encoding::encode_args;
 use crate::state::NodeState;
 use crate::telemetry::redacted;
@@ -35,12 +34,6 @@ pub(crate) struct Login {
     has_script: bool,
     /// The import that the connection writes for.
     pub(crate) import: Option<u64>,
-    /// The error with which the current request must be refused.
-    pub(crate) refusal: Option<Box<Failure>>,
-    /// The change of the map that the current request waits for.
-    pub(crate) change: Option<Box<Proposal>>,
-    /// Set once that is complete, to the number of users or settings that it has changed.
-    pub(crate) changed_count: Option<usize>,
 }
 
 impl Login {
@@ -161,7 +154,7 @@ impl ConnectionState {
         args: Args<'_>,
         node: &NodeState,
     ) -> Result<(), Failure> {
-        let queue = self.queue.as_deref();
+        let queue = self.transaction.as_deref();
         // Libraries select database 0 on every connection.
         if id == CommandId::Select
             && args.is(1, "0")

@@ -80,6 +80,11 @@ impl ConnectionState {
         self.messaging.as_ref()?.blocked.as_deref()
     }
 
+    /// Returns whether a blocked command waits for the broker to wake it.
+    pub(crate) fn is_asleep(&self) -> bool {
+        self.blocked().is_some_and(|it| it.is_asleep) && !self.record.inbox.is_woken()
+    }
+
     /// Returns whether the client could mistake a message for a reply, so that only the commands on
     /// subscriptions are allowed.
     #[inline]
@@ -161,8 +166,11 @@ impl ConnectionState {
             self.messaging.iter_mut().for_each(|it| it.caller = None);
             return;
         };
-        let mut queued =
-            self.queue.iter().filter(|_| id == Some(CommandId::Exec)).flat_map(|it| it.iter());
+        let mut queued = self
+            .transaction
+            .iter()
+            .filter(|_| id == Some(CommandId::Exec))
+            .flat_map(|it| it.iter());
         let tracks_reads = match mode {
             TrackingMode::AllReads => true,
             // In a forwarded transaction, `CLIENT CACHING` runs after the reads.

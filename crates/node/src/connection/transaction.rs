@@ -25,8 +25,6 @@ pub(crate) struct Queue {
     pub(crate) has_error: bool,
     /// The database that the queued commands leave selected, if they select one.
     pub(crate) selected: Option<NamespaceId>,
-    /// Whether the transaction has been counted as spanning slots. `EXEC` may be routed repeatedly.
-    pub(crate) is_counted: bool,
 }
 
 impl Queue {

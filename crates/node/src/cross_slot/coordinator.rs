@@ -4,7 +4,7 @@
 //! keys then run as a group, with one set of rounds and one decision.
 
 mod attempt;
-mod priority_locks;
+pub(crate) mod priority_locks;
 mod round;
 mod submission;
 

@@ -117,10 +117,10 @@ pub(crate) fn request(
     session: &ConnectionState,
 ) -> Vec<u8> {
     let header = Header::Begin {
-        is_multi: session.queue.is_some(),
+        is_multi: session.transaction.is_some(),
         is_confined: *scope == Scope::Slot(anchor),
     };
-    let Some(queue) = &session.queue else {
+    let Some(queue) = &session.transaction else {
         return header.request(anchor, &encode_command(args));
     };
     let mut body = Vec::with_capacity(queue.buffered_len());

@@ -3,21 +3,25 @@
 //! The workers, the control plane and the simulator share this. Each function returns the sessions
 //! to run in the next batch, and the caller keeps its own queue and timers.
 
+mod probes;
+mod timers;
+
 use std::collections::BTreeSet;
 
 use ringhold_cluster::codec::{Decode as _, Malformed};
 use ringhold_cluster::replication::{Release, Ticket};
+use ringhold_cluster::timing::HOT_KEY_LEASE_MAX;
 use ringhold_request::forward_frame::{
     Frame, Outcome, PEER_SESSION_FIRST, connection_and_number_of, is_link_frame, worker_of,
 };
 use ringhold_request::settled::Settled;
 use ringhold_shard::locks::Shards;
 use ringhold_types::id::{MapIdx, Member};
-use ringhold_types::time::Now;
+use ringhold_types::time::{Duration, Now};
 
 use super::forwarded::PeerSessions;
-use super::settlement::origin;
 use super::{RequestBatch, Sessions};
+use crate::connection::source::origin_of;
 use crate::cross_slot::coordinator;
 use crate::forward::scatter::number_of;
 use crate::session::{Progress, Session};
@@ -85,7 +89,7 @@ impl<S: Sessions> Events<'_, S> {
             }
             Frame::Settled { ticket, bytes } => {
                 let (origin, settled) =
-                    (origin(from, worker_of(ticket)), Settled::from_bytes(bytes)?);
+                    (origin_of(from, worker_of(ticket)), Settled::from_bytes(bytes)?);
                 if let Some(view) = self.node.latest_view.get() {
                     self.node.settlements.report(origin, settled, &view.map);
                 }
@@ -96,7 +100,10 @@ impl<S: Sessions> Events<'_, S> {
                 Received::Nothing
             }
             Frame::Reply { ticket, map, outcome } => {
-                self.batch.cache_leased_reply(ticket, outcome);
+                if let Outcome::Leased(micros, reply) = outcome {
+                    let length = Duration::from_micros(micros.into()).min(HOT_KEY_LEASE_MAX);
+                    self.batch.parts.hot_keys.insert_leased(ticket, length, reply);
+                }
                 self.on_reply(ticket, map, outcome).map_or(Received::Nothing, Received::Wake)
             }
         })
@@ -107,8 +114,8 @@ impl<S: Sessions> Events<'_, S> {
     pub fn on_reply(&mut self, ticket: Ticket, map: MapIdx, outcome: Outcome<'_>) -> Option<usize> {
         let (idx, number) = connection_and_number_of(ticket);
         if idx == coordinator::CONNECTION {
-            let number = number_of(number, self.batch.number_next);
-            self.batch.coordinator.on_reply(number, map, outcome, &self.node.buffer_budget);
+            let number = number_of(number, self.batch.buffer.tickets.number_next);
+            self.batch.parts.coordinator.on_reply(number, map, outcome, &self.node.buffer_budget);
         }
         let session = self.sessions.session(idx)?;
         session.on_peer_reply(number, map, outcome, &self.node.buffer_budget).then_some(idx)
@@ -130,15 +137,15 @@ impl<S: Sessions> Events<'_, S> {
     pub fn on_unsent(&mut self, ticket: Ticket) -> Option<usize> {
         let (idx, number) = connection_and_number_of(ticket);
         if idx == coordinator::CONNECTION {
-            let number = number_of(number, self.batch.number_next);
-            self.batch.coordinator.on_unsent(number);
+            let number = number_of(number, self.batch.buffer.tickets.number_next);
+            self.batch.parts.coordinator.on_unsent(number);
         }
         self.sessions.session(idx)?.on_send_failed(number).then_some(idx)
     }
 
     /// Tells the client sessions below index `end` that their requests to `to` may have been lost.
     pub fn on_lost(&mut self, to: Member, end: usize) -> Vec<usize> {
-        self.batch.coordinator.on_lost(to);
+        self.batch.parts.coordinator.on_lost(to);
         let clients = &mut self.sessions.clients;
         (0..end).filter(|&idx| clients.session(idx).is_some_and(|it| it.on_peer_lost(to))).collect()
     }
@@ -148,7 +155,7 @@ impl<S: Sessions> Events<'_, S> {
     pub fn on_retry(&mut self, mut parked: BTreeSet<usize>) -> Vec<usize> {
         let mut idxs = self.batch.unpark_held(&mut parked);
         idxs.extend(parked);
-        idxs.sort_by_cached_key(|&idx| self.sessions.session(idx)?.throttled_since());
+        idxs.sort_by_cached_key(|&idx| self.sessions.session(idx)?.wait?.lagging_since);
         idxs
     }
 }
@@ -161,7 +168,7 @@ impl RequestBatch {
         parked: &mut BTreeSet<usize>,
         now: Now,
     ) -> Vec<usize> {
-        let is_due = self.held_requests.iter().any(|&(_, idx)| {
+        let is_due = self.parts.order.sessions().any(|idx| {
             let poll_at = peers.session(idx).and_then(|it| it.next_poll_at());
             poll_at.is_some_and(|at| at <= now.instant)
         });
@@ -171,6 +178,6 @@ impl RequestBatch {
     /// Returns the held requests oldest first. None may overtake another, so a retry in any other
     /// order would put most of them on hold again.
     fn unpark_held(&self, parked: &mut BTreeSet<usize>) -> Vec<usize> {
-        self.held_requests.iter().map(|&(_, idx)| idx).filter(|idx| parked.remove(idx)).collect()
+        self.parts.order.sessions().filter(|idx| parked.remove(idx)).collect()
     }
 }

@@ -17,12 +17,12 @@ use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::Instant;
 use smallvec::SmallVec;
 
-use super::{ConnectionOutput, RequestBatch, Sessions};
+use super::{ConnectionOutput, Sessions};
 use crate::cross_slot::coordinator::Submission;
-use crate::forward::faults::ReplyFormatter as _;
+use crate::forward::faults::{FaultFormatter, ReplyFormatter as _};
 use crate::forward::probes::SendId;
 use crate::session::Session;
-use crate::session::pending::SessionFormatter;
+use crate::session::continuation::Work;
 use crate::state::NodeState;
 
 /// The recipient of the reply to a forwarded request.
@@ -45,7 +45,7 @@ impl Requester {
 }
 
 #[derive(Debug)]
-pub(super) enum Waiting {
+pub(super) enum Unfinished {
     /// An executed write whose commit has ticket `number`. The requester does the timing out.
     Commit { number: u32, reply: SmallVec<[u8; 16]>, delegated_at: Option<u64> },
     /// A session and the reply bytes that it has produced so far.
@@ -55,7 +55,7 @@ pub(super) enum Waiting {
 /// The forwarded requests that wait on one worker.
 #[derive(Debug, Default)]
 pub struct PeerSessions {
-    slab: Vec<Option<(Requester, Waiting)>>,
+    slab: Vec<Option<(Requester, Unfinished)>>,
     free: Vec<usize>,
     /// The sessions of long reads that have yielded.
     yielding: Vec<usize>,
@@ -63,21 +63,21 @@ pub struct PeerSessions {
     frame: Vec<u8>,
     /// The programs that the coordinator has yet to take over.
     pub(super) submissions: Vec<Submission>,
-    /// The time up to which [probes](super::probes) have used their share of the worker.
+    /// The time up to which [probes](crate::forward::probes) have used their share of the worker.
     pub(super) probed_until: Instant,
 }
 
 impl Sessions for PeerSessions {
     fn session(&mut self, idx: usize) -> Option<&mut Session> {
         match self.get(idx)? {
-            Waiting::Session(session, _) => Some(session),
-            Waiting::Commit { .. } => None,
+            Unfinished::Session(session, _) => Some(session),
+            Unfinished::Commit { .. } => None,
         }
     }
 }
 
 impl PeerSessions {
-    fn get(&mut self, idx: usize) -> Option<&mut Waiting> {
+    fn get(&mut self, idx: usize) -> Option<&mut Unfinished> {
         Some(&mut self.slab.get_mut(idx.checked_sub(PEER_SESSION_FIRST)?)?.as_mut()?.1)
     }
 
@@ -87,7 +87,7 @@ impl PeerSessions {
     }
 
     #[inline]
-    pub(super) fn insert(&mut self, requester: Requester, waiting: Waiting) {
+    pub(super) fn insert(&mut self, requester: Requester, waiting: Unfinished) {
         match self.free.pop() {
             Some(slab_idx) => self.slab[slab_idx] = Some((requester, waiting)),
             None => self.slab.push(Some((requester, waiting))),
@@ -108,7 +108,7 @@ impl PeerSessions {
         waiting.chain(self.submissions.iter().map(|it| Some(it.send_id())))
     }
 
-    fn remove(&mut self, idx: usize) -> (Requester, Waiting) {
+    fn remove(&mut self, idx: usize) -> (Requester, Unfinished) {
         self.free.push(idx - PEER_SESSION_FIRST);
         self.slab[idx - PEER_SESSION_FIRST].take().expect("the request is waiting")
     }
@@ -141,12 +141,12 @@ impl PeerSessions {
         node: &NodeState,
     ) -> bool {
         let (idx, number) = connection_and_number_of(ticket);
-        if !matches!(self.get(idx), Some(Waiting::Commit { number: awaited, .. }) if *awaited == number)
+        if !matches!(self.get(idx), Some(Unfinished::Commit { number: awaited, .. }) if *awaited == number)
         {
             return false;
         }
         match (self.remove(idx), release) {
-            ((to, Waiting::Commit { reply, delegated_at, .. }), Release::Done) => {
+            ((to, Unfinished::Commit { reply, delegated_at, .. }), Release::Done) => {
                 if !has_reply(delegated_at, node) {
                     self.reply(to, Outcome::Done(&reply), shards);
                 }
@@ -154,7 +154,7 @@ impl PeerSessions {
             ((to, _), _) if to.is_sequenced => self.reply(to, Outcome::Unknown, shards),
             ((to, _), _) => {
                 let (formatter, mut out) =
-                    (SessionFormatter::of_peer(to.protocol, node), Output::default());
+                    (FaultFormatter::of_peer(to.protocol, node), Output::default());
                 formatter.count(Fault::InDoubt);
                 formatter.fault(Fault::InDoubt, false, &mut out);
                 self.reply(to, Outcome::Done(&out.bytes), shards);
@@ -167,29 +167,32 @@ impl PeerSessions {
     /// complete. Returns whether the session still waits.
     pub fn collect(
         &mut self,
-        batch: &RequestBatch,
+        batch: &Output,
         output: ConnectionOutput<'_>,
         shards: &Shards,
         node: &NodeState,
     ) -> bool {
-        let Some(Waiting::Session(session, reply)) = self.get(output.connection) else {
+        let Some(Unfinished::Session(session, reply)) = self.get(output.connection) else {
             return false;
         };
-        copy_output(batch.output(), output, reply);
-        let (is_waiting, is_yielding) =
-            (session.forwarded_outcome(reply).is_none(), session.is_deferred);
+        copy_output(batch, output, reply);
+        let is_waiting = session.forwarded_outcome(reply).is_none();
+        let is_yielding = false;
         self.yielding.retain(|idx| *idx != output.connection);
         if is_waiting {
             self.yielding.extend(is_yielding.then_some(output.connection));
             return true;
         }
-        let (to, Waiting::Session(mut session, reply)) = self.remove(output.connection) else {
+        let (to, Unfinished::Session(mut session, reply)) = self.remove(output.connection) else {
             return false;
         };
-        if let Some(submission) = Submission::take_from(&mut session, (to.ticket, to.map), node) {
+        if let Some((Work::CrossSlot(submitted), _)) = session.continuation.take()
+            && let Some(submission) =
+                Submission::new(submitted, &mut session.state, (to.ticket, to.map), node)
+        {
             self.submissions.push(submission);
         } else if let Some(outcome) = session.forwarded_outcome(&reply) {
-            let delegated_at = session.forwarded.and_then(|it| it.delegated_at);
+            let delegated_at = session.state.peer().and_then(|it| it.delegated_at);
             if !matches!(outcome, Outcome::Done(_)) || !has_reply(delegated_at, node) {
                 self.reply(to, outcome, shards);
             }

@@ -1,82 +1,61 @@
 //! Shows clients' requests to the connections that have sent `MONITOR`.
 
-use ringhold_types::time::Now;
-use ringhold_wire::http::decode::Decoder;
+use ringhold_types::time::Instant;
 use ringhold_wire::resp::table::{CommandId, Flags};
 
-use super::{RequestBatch, RequestKind};
-use crate::authorize::http::namespace_of;
-use crate::connection::Disposition;
-use crate::session::{ProtocolState, Session};
-use crate::state::NodeState;
+use super::env::Env;
+use crate::connection::{ConnectionState, Disposition};
+use crate::input::memcache::key_of;
+use crate::input::request::Request;
+use crate::memcache::access::equivalents;
 use crate::telemetry::monitor::POLL_INTERVAL;
 use crate::telemetry::{http_args, redacted};
 
-impl RequestBatch {
-    /// Publishes request `idx`, unless an earlier attempt to execute it has done so.
-    pub(super) fn show_request(
-        &self,
-        idx: usize,
-        session: &mut Session,
-        node: &NodeState,
-        now: Now,
-    ) {
-        let feed = &node.telemetry.monitors;
-        if !feed.is_active() || !session.is_client() || session.is_request_shown {
-            return;
-        }
-        session.is_request_shown = true;
-        let wall = node.clock.wall(now);
-        if let (Some((id, _)), ProtocolState::Resp(resp)) =
-            (self.command_of(idx), &mut session.protocol)
-        {
-            resp.is_monitored = (id.runs_script() || id == CommandId::Exec)
-                && node.latest_view.get().is_some_and(|view| view.map.has_records());
-        }
-        if let (Some((id, args)), ProtocolState::Resp(resp)) =
-            (self.command_of(idx), &session.protocol)
-        {
-            let command = id.resolve(args.get(1));
-            if resp.is_authenticated && !command.flags.has(Flags::ADMIN) {
-                feed.publish(wall, resp.namespace, &resp.record.address, redacted(id, args));
-            }
-        } else if let (&RequestKind::Memcache { number, .. }, ProtocolState::Resp(resp)) =
-            (&self.requests[idx].kind, &session.protocol)
-        {
-            self.show_memcache(number, resp, node, wall);
-        } else if let RequestKind::Http { head, access: Ok(()), .. } = &self.requests[idx].kind {
-            let head = &self.input[head.clone()];
-            let request = Decoder::new().decode(head).ok().flatten();
-            let namespace = request.and_then(|request| namespace_of(&request, node));
-            feed.publish(
-                wall,
-                namespace.unwrap_or_default(),
-                "http:0",
-                http_args(head).into_iter(),
-            );
-        }
+/// Publishes a request, unless that was done before it waited.
+#[cold]
+pub(super) fn show(request: &Request<'_>, state: &mut ConnectionState) {
+    if !state.is_client()
+        || std::mem::replace(&mut state.is_request_shown, true)
+        || !state.is_authenticated
+    {
+        return;
     }
+    let feed = &request.node.telemetry.monitors;
+    let wall = request.node.clock.wall(request.now);
+    let namespace = request.namespace(state).unwrap_or_default();
+    let address = &state.record.address;
+    if let Some((id, args)) = request.command {
+        state.is_monitored = (id.runs_script() || id == CommandId::Exec)
+            && request.node.latest_view.get().is_some_and(|view| view.map.has_records());
+        if !id.resolve(args.get(1)).flags.has(Flags::ADMIN) {
+            feed.publish(wall, namespace, address, redacted(id, args));
+        }
+    } else if let Some(exchange) = request.memcache().filter(|it| it.request.operation.is_keyed())
+        && let [(id, _), ..] = equivalents(&exchange.request.operation)
+    {
+        let args = [id.command().name.as_bytes(), &key_of(exchange)];
+        feed.publish(wall, namespace, address, args.into_iter());
+    } else if let Some(http) = request.http().filter(|it| it.access.is_ok()) {
+        feed.publish(wall, namespace, address, http_args(http.head).into_iter());
+    }
+}
 
-    /// Appends the new lines to the output of a monitor, and schedules its next poll.
-    #[cold]
-    pub(super) fn feed_monitor(&mut self, session: &mut Session, node: &NodeState, now: Now) {
-        let ProtocolState::Resp(resp) = &mut session.protocol else { return };
-        if resp.monitor.is_some() && !resp.refresh_user(node) {
-            session.disposition = Disposition::Close;
-        }
-        let Some(monitor) = &mut resp.monitor else { return };
-        for (namespace, args) in node.broker.take_monitored() {
-            node.telemetry.monitors.publish(
-                node.clock.wall(now),
-                namespace,
-                "lua",
-                args.iter().map(|it| &**it),
-            );
-        }
-        // No line may overtake the reply to `MONITOR`.
-        let may_send = session.reply_queue.is_none() && session.disposition == Disposition::Open;
-        let has_more = may_send && monitor.poll(node.clock.wall(now), &mut self.output.bytes);
-        let next = if has_more { now.instant } else { now.instant.after(POLL_INTERVAL) };
-        session.poll_at = Some(session.poll_at.map_or(next, |at| at.min(next)));
+/// Appends the new lines to the output of a monitor, if there is `out`. Returns when to continue.
+#[cold]
+pub(super) fn feed(
+    state: &mut ConnectionState,
+    out: Option<&mut Vec<u8>>,
+    &Env { node, now, .. }: &Env<'_>,
+) -> Option<Instant> {
+    if !state.refresh_user(node) {
+        state.disposition = Disposition::Close;
     }
+    let monitor = state.monitor.as_mut()?;
+    let wall = node.clock.wall(now);
+    for (namespace, args) in node.broker.take_monitored() {
+        node.telemetry.monitors.publish(wall, namespace, "lua", args.iter().map(|it| &**it));
+    }
+    let has_more =
+        state.disposition == Disposition::Open && out.is_some_and(|it| monitor.poll(wall, it));
+    Some(if has_more { now.instant } else { now.instant.after(POLL_INTERVAL) })
 }

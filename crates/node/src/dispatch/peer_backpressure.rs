@@ -10,16 +10,18 @@
 //! each additional worker that produces replies at the same moment.
 
 use ringhold_cluster::testing::coverage::mark;
-use ringhold_request::args::Args;
-use ringhold_request::forward_frame::{SHORT_LEN_MAX, SizeClass};
+use ringhold_request::forward_frame::{Outcome, SHORT_LEN_MAX, SizeClass};
 use ringhold_types::id::Member;
 use ringhold_wire::memcache::Operation;
 use ringhold_wire::resp::table::CommandId;
 
-use super::route::{Footprint, RouteContext};
-use super::{RequestBatch, RequestKind, Sessions};
+use super::Sessions;
+use super::env::Env;
+use crate::connection::ConnectionState;
+use crate::connection::source::{PeerReplyState, PeerRequest};
+use crate::input::decoded::HttpRequest;
 use crate::input::footprint::{self, Kind};
-use crate::session::{PeerReplyState, ProtocolState, Session};
+use crate::input::request::Request;
 use crate::state::NodeState;
 
 /// Maximum bytes of queued replies per member and [`SizeClass`] class. An acknowledgment may have
@@ -45,7 +47,7 @@ impl Undelivered {
     pub(super) fn begin_batch(&mut self, sessions: &mut impl Sessions) {
         self.totals.clear();
         self.of_sessions.retain(|&(idx, ..)| {
-            let origin = sessions.session(idx).and_then(|session| session.forwarded);
+            let origin = sessions.session(idx).and_then(|session| session.state.peer());
             origin.is_some_and(|origin| origin.reply_state == PeerReplyState::Counted)
         });
     }
@@ -57,106 +59,83 @@ impl Undelivered {
 
     /// Returns the total bytes of replies in class `class` that are queued for `to`. Queries the
     /// I/O layer at most once per batch.
-    fn total(&mut self, to: Member, class: SizeClass, ctx: RouteContext<'_>) -> &mut usize {
+    fn total(&mut self, to: Member, class: SizeClass, ctx: &Env<'_>) -> &mut usize {
         let at = self.totals.iter().position(|(of, _)| *of == (to, class)).unwrap_or_else(|| {
             let here = class.sum(self.of_sessions.iter().filter(|it| it.1 == to).map(|it| it.2));
             self.totals.push((
                 (to, class),
-                here + ctx.shards.outbox.undelivered_len(to, ctx.view.me, class),
+                here + ctx.shards.outbox.undelivered_len(to, ctx.cluster().me, class),
             ));
             self.totals.len() - 1
         });
         &mut self.totals[at].1
     }
-}
 
-impl RequestBatch {
-    /// Returns whether forwarded request `idx` may be executed now. If not, marks it as deferred.
-    pub(super) fn may_begin(
+    /// Returns whether a forwarded request may be executed now.
+    pub(super) fn admit(
         &mut self,
-        idx: usize,
-        session: &mut Session,
-        Footprint { is_write, .. }: Footprint<'_>,
-        ctx: RouteContext<'_>,
+        request: &Request<'_>,
+        state: &mut ConnectionState,
+        env: &Env<'_>,
     ) -> bool {
-        let kind = self.kind_of(idx, session, is_write);
-        // A recorded reply cannot be discarded.
-        let is_kept = kind == Kind::Read && session.recorded_request().is_some();
-        let kind = if is_kept { Kind::WriteReturningValue } else { kind };
-        let Some(origin) = session.forwarded.as_mut().filter(|_| kind != Kind::Read) else {
-            return true;
+        let may_be_long = match kind_of(request, state) {
+            // A recorded reply cannot be discarded, but that of another read can.
+            Kind::Read if state.recorded_request().is_none() => return true,
+            Kind::Read | Kind::WriteReturningValue => true,
+            Kind::Write | Kind::Enqueue => false,
         };
+        let Some(peer) = state.peer_mut() else { return true };
+        peer.reply_state = PeerReplyState::Final;
         // The reply length is unknown, so both classes need capacity. Medium replies exceed their
         // limit only through such writes, and only slightly unless there are many.
-        let is_free = |(class, limit)| *self.undelivered.total(origin.from, class, ctx) < limit;
-        let len_max = undelivered_len_max(ctx.node);
-        let limits = [(SizeClass::Medium, 2 * len_max), (SizeClass::Large, len_max)];
-        let has_capacity = kind != Kind::WriteReturningValue || limits.into_iter().all(is_free);
-        origin.reply_state =
-            if has_capacity { PeerReplyState::Final } else { PeerReplyState::Deferred };
-        has_capacity
+        let len_max = undelivered_len_max(env.node);
+        !may_be_long
+            || *self.total(peer.from, SizeClass::Medium, env) < 2 * len_max
+                && *self.total(peer.from, SizeClass::Large, env) < len_max
     }
 
-    fn kind_of(&self, idx: usize, session: &Session, is_write: bool) -> Kind {
-        let is_long = match (&self.requests[idx].kind, &session.protocol) {
-            // Even a read-only transaction cannot be repeated, because its guards end their
-            // watches.
-            (
-                RequestKind::Resp { command: Some(CommandId::Exec), .. },
-                ProtocolState::Resp(resp),
-            ) => {
-                let mut queued = resp.queue.iter().flat_map(|queue| queue.iter());
-                queued.any(|(id, args)| {
-                    matches!(footprint::kind(id, args), Kind::Read | Kind::WriteReturningValue)
-                })
-            }
-            _ if !is_write => return Kind::Read,
-            (RequestKind::Resp { command: Some(id), args, is_inline, .. }, _) => {
-                let input = if *is_inline { &self.inline } else { &self.input };
-                return footprint::kind(*id, Args { input, ranges: &self.ranges[args.clone()] });
-            }
-            (RequestKind::Http { head, .. }, _) => {
-                let (head, verb) = (&self.input[head.clone()], b":fill-lease");
-                head.starts_with(b"POST ") && head.windows(verb.len()).any(|it| it == verb)
-            }
-            (&RequestKind::Memcache { number, .. }, _) => {
-                matches!(self.exchange(number).request.operation, Operation::Get(_))
-            }
-            _ => false,
-        };
-        if is_long { Kind::WriteReturningValue } else { Kind::Write }
-    }
-
-    /// Counts the reply just written for a peer session if it is long. Discards a repeatable reply
-    /// that exceeds the limit, and defers its request.
-    pub(super) fn limit_peer_reply(
+    /// Counts a reply of `len` bytes if it is long. Returns false if it is to be discarded, because
+    /// its request is deferred.
+    pub(super) fn add(
         &mut self,
-        connection: usize,
-        session: &mut Session,
-        ctx: RouteContext<'_>,
-    ) {
-        let from = self.released_end;
-        let inserted: usize =
-            self.output.inserts[from.inserts..].iter().map(|insert| insert.len).sum();
-        let len = self.output.bytes.len() - from.bytes + inserted;
-        let Some(origin) = session.forwarded.as_mut().filter(|_| len > SHORT_LEN_MAX) else {
-            return;
-        };
-        let total = self.undelivered.total(origin.from, SizeClass::of(len), ctx);
-        let is_kept = match origin.reply_state {
-            PeerReplyState::Repeatable => *total < undelivered_len_max(ctx.node),
-            PeerReplyState::Final | PeerReplyState::Counted => true,
-            PeerReplyState::Deferred => false,
-        };
-        if is_kept {
-            origin.reply_state = PeerReplyState::Counted;
-            *total += len;
-            return self.undelivered.of_sessions.push((connection, origin.from, len));
+        session: usize,
+        peer: &mut PeerRequest,
+        len: usize,
+        env: &Env<'_>,
+    ) -> bool {
+        if len <= SHORT_LEN_MAX {
+            return true;
         }
-        mark("reply.deferred");
-        origin.reply_state = PeerReplyState::Deferred;
-        self.output.truncate(from.bytes, from.inserts);
-        self.waiting.clear();
-        self.held_requests.retain(|held| held.1 != connection);
+        let total = self.total(peer.from, SizeClass::of(len), env);
+        let is_excess = peer.reply_state == PeerReplyState::Repeatable
+            && *total >= undelivered_len_max(env.node);
+        if is_excess || peer.returned == Some(Outcome::RetryLater) {
+            mark("reply.deferred");
+            peer.returned.get_or_insert(Outcome::RetryLater);
+            return false;
+        }
+        peer.reply_state = PeerReplyState::Counted;
+        *total += len;
+        self.of_sessions.push((session, peer.from, len));
+        true
     }
+}
+
+fn kind_of(request: &Request<'_>, state: &ConnectionState) -> Kind {
+    const FILL_LEASE: &[u8] = b":fill-lease";
+    let is_long = match (request.command, request.http()) {
+        // Even a read-only transaction cannot be repeated, because its guards end their watches.
+        (Some((CommandId::Exec, _)), _) => request.runs_any(state, |id, args, _| {
+            matches!(footprint::kind(id, args), Kind::Read | Kind::WriteReturningValue)
+        }),
+        _ if !request.footprint(state).is_write => return Kind::Read,
+        (Some((id, args)), _) => return footprint::kind(id, args),
+        (None, Some(HttpRequest { head, .. })) => {
+            head.starts_with(b"POST ") && head.windows(FILL_LEASE.len()).any(|it| it == FILL_LEASE)
+        }
+        (None, None) => {
+            request.memcache().is_some_and(|it| matches!(it.request.operation, Operation::Get(_)))
+        }
+    };
+    if is_long { Kind::WriteReturningValue } else { Kind::Write }
 }

@@ -12,20 +12,25 @@ use ringhold_request::forward_frame::{
 use ringhold_request::output::OutputPosition;
 use ringhold_shard::client_registry::ClientRecord;
 use ringhold_shard::locks::Shards;
-use ringhold_shard::prefetch::Block;
 use ringhold_types::id::{MapIdx, Member, NamespaceId};
 use ringhold_types::time::{Now, UnixTime};
+use ringhold_wire::resp::Protocol;
 use smallvec::SmallVec;
 
-use super::execute::Executed;
-use super::forwarded::{PeerSessions, Requester, Waiting};
-use super::route::RouteContext;
-use super::{ConnectionInput, ConnectionOutput, RequestBatch};
-use crate::commands::BatchContext;
-use crate::connection::Disposition;
+use super::env::Env;
+use super::forwarded::{PeerSessions, Requester, Unfinished};
+use super::pass::Pass;
+use super::{ConnectionOutput, RequestBatch};
+use crate::connection::dialect::Dialect;
+use crate::connection::source::{PeerRequest, Source};
+use crate::connection::{ConnectionState, Disposition};
+use crate::cross_slot::CommitMessage;
 use crate::forward::probes::SendId;
+use crate::forward::replies::ReplyBuffer;
 use crate::forward::reply_queue::Dependency;
-use crate::session::{ForwardedOrigin, ProtocolState, Session};
+use crate::input::decoded::Decoded;
+use crate::input::request::Request;
+use crate::session::Session;
 use crate::state::NodeState;
 
 /// The forwarded requests of the current batch, in the order of its reads.
@@ -44,7 +49,7 @@ impl PeerBatch {
 #[derive(Debug)]
 struct Arrival {
     requester: Requester,
-    origin: ForwardedOrigin,
+    origin: PeerRequest,
     namespace: NamespaceId,
     mode: RequestMode,
     /// The request's own session, if decoding has left state in it.
@@ -64,17 +69,22 @@ impl SharedSessions {
         let protocol = arrival.requester.protocol;
         let mut session =
             self.by_protocol[protocol as usize].take().unwrap_or_else(|| self.create(protocol));
-        session.forwarded = Some(arrival.origin);
-        if let ProtocolState::Resp(resp) = &mut session.protocol {
-            (resp.namespace, resp.forwarder) = (arrival.namespace, Some(arrival.origin.from.node));
-        }
+        session.state.source = Source::Peer(arrival.origin);
+        session.state.namespace = arrival.namespace;
         session
     }
 
     #[inline(never)]
     fn create(&mut self, protocol: ClientProtocol) -> Box<Session> {
         let new = || Arc::new(ClientRecord::new(0, "peer:0".into(), "peer:0".into(), UnixTime(0)));
-        Box::new(Session::for_peer(protocol, Arc::clone(self.record.get_or_insert_with(new))))
+        let mut state = ConnectionState::new(Arc::clone(self.record.get_or_insert_with(new)));
+        match protocol {
+            ClientProtocol::Http => return Box::new(Session::http_internal()),
+            ClientProtocol::Memcache => state.dialect = Dialect::Memcache(Box::default()),
+            ClientProtocol::Resp3 => state.protocol = Protocol::Three,
+            ClientProtocol::Resp2 => {}
+        }
+        Box::new(Session::new(state))
     }
 }
 
@@ -93,24 +103,20 @@ impl RequestBatch {
             Requester { member: from, is_local: false, ticket, map, protocol, is_sequenced };
         let mut arrival = Arrival {
             requester,
-            origin: ForwardedOrigin::of(from, request),
+            origin: PeerRequest::of(from, request),
             namespace,
             mode,
             session: None,
         };
-        let end = self.input_len + bytes.len();
-        if end > self.input.len() {
-            self.input.resize(end, 0);
-        }
-        self.input[self.input_len..end].copy_from_slice(bytes);
+        self.input.spare(0, bytes.len()).copy_from_slice(bytes);
         let mut session = self.peers.sessions.take(&arrival);
-        self.decode(node, PEER_SESSION_FIRST, &mut session, end);
-        if session.is_memcache() && self.reads.last().is_some_and(|read| read.requests.len() > 1) {
+        let read = self.input.decode(PEER_SESSION_FIRST, bytes.len(), &mut session.state, node);
+        if session.state.is_memcache() && read.requests.len() > 1 {
             // The refusal of an oversized `set` follows the recorded removal, so the record cannot
             // stand for the reply. In RESP, only the reply to the last command counts.
-            session.forwarded.iter_mut().for_each(|origin| origin.connection = None);
+            session.state.peer_mut().into_iter().for_each(|origin| origin.connection = None);
         }
-        if session.is_memcache() || self.reads.last().is_some_and(|read| read.decoded < end) {
+        if session.state.is_memcache() || read.decoded < read.bytes.end {
             arrival.session = Some(session);
         } else {
             self.peers.sessions.by_protocol[protocol as usize] = Some(session);
@@ -134,21 +140,17 @@ impl RequestBatch {
         node: &NodeState,
         now: Now,
     ) -> Vec<usize> {
-        self.read_node_state(node, now);
-        let (mut reads, mut peers) =
-            (std::mem::take(&mut self.reads), std::mem::take(&mut self.peers));
         let routes = shards.routes();
-        let ctx = routes.as_deref().map(|view| RouteContext { shards, node, now, view });
+        let env = Env::new(shards, node, routes.as_deref(), now);
         routes.iter().for_each(|view| node.broker.follow(view, now.instant));
-        self.undelivered.begin_batch(peer_sessions);
-        if !node.layouts().is_all_plain() {
-            self.apply_layouts(&reads, node);
-        }
-        let (batch, mut block, mut waiting) =
-            (BatchContext { shards, node, now }, Block::empty(), Vec::new());
-        for (read, mut arrival) in reads.iter_mut().zip(peers.arrivals.drain(..)) {
-            let is_local = ctx.is_some_and(|it| it.view.me == arrival.requester.member);
-            let (to, from) = (Requester { is_local, ..arrival.requester }, self.output.position());
+        self.parts.effects.undelivered.begin_batch(peer_sessions);
+        self.input.apply_layouts(node);
+        let mut pass =
+            Pass::new(&self.input, &mut self.buffer, &mut self.parts, &mut self.meters, env);
+        let mut waiting = Vec::new();
+        for (read, mut arrival) in self.input.reads().iter().zip(self.peers.arrivals.drain(..)) {
+            let is_local = env.view.is_some_and(|it| it.me == arrival.requester.member);
+            let to = Requester { is_local, ..arrival.requester };
             // The client's later requests must not overtake a read that has yielded.
             let is_early = to.is_sequenced && peer_sessions.is_reading_for(to);
             if is_early || arrival.mode == RequestMode::Chained {
@@ -156,107 +158,89 @@ impl RequestBatch {
                 continue;
             }
             let mut session =
-                arrival.session.take().unwrap_or_else(|| peers.sessions.take(&arrival));
-            (read.connection, self.released_end) = (peer_sessions.next_idx(), from);
-            self.sampler.record_batch();
-            let consumed = self.execute_read(read, &mut session, &mut block, batch, ctx);
-            let is_complete = consumed == read.bytes.end;
-            if is_complete
-                && self.is_reusable(read, &session, node)
-                && self.reply_without_session(&session, to, peer_sessions, shards)
+                arrival.session.take().unwrap_or_else(|| self.peers.sessions.take(&arrival));
+            let connection = peer_sessions.next_idx();
+            let from = pass.buffer.release();
+            let rest = pass.serve(read, connection, &mut session);
+            if rest == read.bytes.end
+                && read.requests.len() == 1
+                && is_reusable(self.input.get(read, read.requests.start), &session, &env)
+                && peer_sessions.reply_without_session(to, &session, pass.buffer, from, shards)
             {
-                peers.sessions.by_protocol[to.protocol as usize] = Some(session);
+                self.peers.sessions.by_protocol[to.protocol as usize] = Some(session);
                 continue;
             }
-            let executed = Executed { consumed, from };
-            self.finish_read(read, executed, &mut session, &mut block, (batch, ctx));
-            if session.has_watches() {
-                block.release();
+            pass.leave(read, rest, from, connection, &mut session);
+            // Ending a session locks the shards of its watches.
+            if !session.state.watched.is_empty() {
+                pass.block.release();
             }
-            waiting.extend(self.keep_session(session, to, from, peer_sessions, batch));
+            peer_sessions.insert(to, Unfinished::Session(session, Vec::new()));
+            let output = &pass.buffer.output;
+            let inserts = &output.inserts[from.inserts..];
+            let own =
+                ConnectionOutput { connection, from: from.bytes, to: output.bytes.len(), inserts };
+            match peer_sessions.collect(output, own, shards, node) {
+                true => waiting.push(connection),
+                false => pass.parts.effects.undelivered.end_session(connection),
+            }
         }
-        block.release();
-        self.flush_dirty_shards(shards, node.clock.catch_up(now));
-        (self.reads, self.peers) = (reads, peers);
-        self.flush_counts(node);
+        pass.end();
+        drop(pass);
         self.begin();
         waiting
     }
+}
 
-    /// Hands a session, whose output starts at `from`, to `peer_sessions`. Returns its index unless
-    /// its reply is already complete.
-    fn keep_session(
-        &mut self,
-        session: Box<Session>,
-        to: Requester,
-        from: OutputPosition,
-        peer_sessions: &mut PeerSessions,
-        batch: BatchContext<'_>,
-    ) -> Option<usize> {
-        let (connection, inserts) =
-            (peer_sessions.next_idx(), &self.output.inserts[from.inserts..]);
-        peer_sessions.insert(to, Waiting::Session(session, Vec::new()));
-        let output =
-            ConnectionOutput { connection, from: from.bytes, to: self.output.bytes.len(), inserts };
-        if peer_sessions.collect(self, output, batch.shards, batch.node) {
-            return Some(connection);
-        }
-        self.undelivered.end_session(connection);
-        None
-    }
+/// Returns whether the executed `request` has left no state in `session`.
+#[inline]
+fn is_reusable(request: Decoded<'_>, session: &Session, env: &Env<'_>) -> bool {
+    let state = &session.state;
+    let is_message = || CommitMessage::of(&Request::resolve(request, env.node, env.now)).is_some();
+    state.disposition == Disposition::Open
+        && session.open_samples.is_empty()
+        && session.continuation.work().is_none()
+        && state.is_plain()
+        && (request.is_self_contained(state, env.node) || state.is_http() || is_message())
+}
 
-    /// Returns whether the executed request `read` has left no state in `session`.
-    #[inline]
-    fn is_reusable(&self, read: &ConnectionInput, session: &Session, node: &NodeState) -> bool {
-        read.requests.len() == 1
-            && session.disposition == Disposition::Open
-            && session.open_samples.is_empty()
-            && match &session.protocol {
-                ProtocolState::Resp(resp) => {
-                    let idx = read.requests.start;
-                    resp.is_plain()
-                        && (self.is_self_contained(idx, node)
-                            || self.is_transaction_message(idx) && resp.role.is_none())
-                }
-                ProtocolState::Http(_) => true,
-            }
-    }
-
-    /// Sends the reply that was just written, or keeps it until its write commits. Returns false,
-    /// and does nothing, if the reply is long or waits for anything else.
+impl PeerSessions {
+    /// Sends the reply at `from`, or keeps it until its write commits. Returns false, and does
+    /// nothing, if the reply is long or waits for anything else.
     #[inline]
     fn reply_without_session(
         &mut self,
-        session: &Session,
         to: Requester,
-        peer_sessions: &mut PeerSessions,
+        session: &Session,
+        buffer: &mut ReplyBuffer,
+        from: OutputPosition,
         shards: &Shards,
     ) -> bool {
-        let reply = &self.output.bytes[self.released_end.bytes..];
-        let is_short =
-            reply.len() <= SHORT_LEN_MAX && self.output.inserts.len() == self.released_end.inserts;
+        let reply = &buffer.output.bytes[from.bytes..];
+        let is_short = reply.len() <= SHORT_LEN_MAX && buffer.output.inserts.len() == from.inserts;
         let Some(outcome) = session.forwarded_outcome(reply).filter(|_| is_short) else {
             return false;
         };
-        let is_one_write = |it: &Dependency| {
-            matches!(
-                it,
-                Dependency::Writes { count: 1, .. }
-                    | Dependency::Commits { remaining: 1, is_write: true, .. }
-            )
+        let Some(pending) = buffer.unready().next() else {
+            self.reply(to, outcome, shards);
+            return true;
         };
-        match &self.waiting[..] {
-            [] => peer_sessions.reply(to, outcome, shards),
-            [only]
-                if is_one_write(&only.reply.dependency) && matches!(outcome, Outcome::Done(_)) =>
-            {
-                let (number, reply) = (only.reply.first_ticket, SmallVec::from_slice(reply));
-                let delegated_at = session.forwarded.and_then(|it| it.delegated_at);
-                peer_sessions.insert(to, Waiting::Commit { number, reply, delegated_at });
-                self.waiting.clear();
-            }
-            _ => return false,
+        let is_one_write = buffer.unready().len() == 1
+            && matches!(outcome, Outcome::Done(_))
+            && matches!(
+                pending.dependency,
+                Dependency::Writes { count: 1, .. }
+                    | Dependency::Commits { remaining: 1, is_write: true }
+            );
+        if is_one_write {
+            let delegated_at = session.state.peer().and_then(|it| it.delegated_at);
+            let reply = SmallVec::from_slice(reply);
+            self.insert(
+                to,
+                Unfinished::Commit { number: pending.first_ticket, reply, delegated_at },
+            );
+            buffer.forget_unready();
         }
-        true
+        is_one_write
     }
 }

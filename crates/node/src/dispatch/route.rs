@@ -1,431 +1,394 @@
-//! Routes requests on a cluster member: each one is executed locally, put on hold, or forwarded.
-//!
-//! A request's arguments determine the slots that it touches ([`crate::forward::split`]). If this
-//! member is the primary of all of them, it [executes](super::local) the request. Pending replies
-//! are kept in the connection's [reply queue](crate::forward::reply_queue) while its later requests
-//! proceed.
+//! The stage that decides where a request runs. It takes no shard lock and changes no connection.
 
+#[cfg(test)]
+mod tests;
+
+use ringhold_cluster::map::SlotConfig;
 use ringhold_cluster::map::view::View;
-use ringhold_cluster::replication::Admission;
-use ringhold_request::args::Args;
 use ringhold_request::error::Fault;
-use ringhold_request::output::OutputPosition;
-use ringhold_shard::ShardState;
-use ringhold_shard::access::Access;
-use ringhold_shard::locks::Shards;
+use ringhold_request::forward_frame::Outcome;
+use ringhold_store::collection;
 use ringhold_types::id::MapIdx;
 use ringhold_types::slot::Slot;
-use ringhold_types::time::Now;
-use ringhold_wire::http::decode::Method;
-use ringhold_wire::resp::table::{CommandId, Traits};
+use ringhold_types::time::Duration;
+use ringhold_wire::resp::table::{CommandId, Flags, Routing};
 
-use super::throttle::is_throttled;
-use super::{ConnectionInput, RequestBatch, RequestKind};
-use crate::commands::{BatchContext, unwatch_all};
-use crate::connection::ReplyMode;
+use super::stop::{Flow, Stop};
+use crate::commands::layout::cross_slot as cross_slot_error;
+use crate::commands::server::proposal;
+use crate::connection::ConnectionState;
 use crate::connection::locator::Locator;
-use crate::forward::faults::ReplyFormatter as _;
-use crate::forward::reply_queue::{Dependency, ReplyQueue};
-use crate::input::footprint::{self, Scope, is_refused_in_cluster};
-use crate::session::pending::SessionFormatter;
-use crate::session::{ProtocolState, Session};
-use crate::state::NodeState;
-use crate::timeouts::{HOLD_TIMEOUT, Timeouts};
+use crate::cross_slot::{self, CommitMessage};
+use crate::forward::broadcast;
+use crate::forward::hot_key_cache::is_cacheable;
+use crate::forward::multi_step::MultiStepCommand;
+use crate::forward::replies::Pending;
+use crate::forward::scatter::PIPELINED_PARTS_MAX;
+use crate::input::footprint::{self, Scope};
+use crate::input::request::{Footprint, Request};
+use crate::layout::{Gate, is_gated};
+use crate::session::continuation::Work;
+use crate::session::wait::Wait;
 
-/// The result of routing a request.
+/// The longest time that a pop waits for a woken client, whose node may have failed.
+const WOKEN_TIME_MAX: Duration = Duration::from_millis(250);
+/// Maximum time to delay a redirect to a member that may not yet know that it owns the slot. That
+/// member would redirect the client back, and clients follow only a few redirects. Members report
+/// their current map to each other every 50 ms. A redirect to a process that has exited waits
+/// too, because the failover usually commits within this time.
+const REDIRECT_DELAY_MAX: Duration = Duration::from_millis(250);
+
+/// Where a request runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RouteOutcome {
-    /// The reply has been written or queued.
-    Done,
-    /// The request is on hold, together with all later requests of its connection.
-    Held,
+pub(super) enum Destination {
+    /// It has flushed, and a backup must save that.
+    Backup,
+    /// The metadata log carries it out, and its handler then writes the reply.
+    MetadataLog,
+    /// It makes attempts until it has an element or times out.
+    Block,
+    Here(Place),
+    Elsewhere(Way),
 }
 
-/// The shards, node state, time and cluster view used to route a request.
-#[derive(Clone, Copy)]
-pub(super) struct RouteContext<'a> {
-    pub(super) shards: &'a Shards,
-    pub(super) node: &'a NodeState,
-    pub(super) now: Now,
-    pub(super) view: &'a View,
+/// The data of this node on which a request runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Place {
+    /// Nothing that is replicated: the connection, the node, or the shards of a standalone node.
+    Node,
+    /// The connection, for the local commands of a transaction that has run elsewhere.
+    Connection,
+    /// Slots whose primary is this member. Their shards have the last word on that.
+    Primary,
+    /// A backup of the slot, if it is current enough.
+    Replica,
 }
 
-/// Advances the time of a batch past a long request, which would otherwise count against the TTLs
-/// that later requests set.
-#[inline]
-pub(super) fn catch_up(batch: &mut BatchContext<'_>, ctx: &mut Option<RouteContext<'_>>) {
-    let now = batch.node.clock.catch_up(batch.now);
-    if now.instant > batch.now.instant {
-        batch.now = now;
-        ctx.iter_mut().for_each(|ctx| ctx.now = now);
+/// How a request gets to other members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Way {
+    /// All nodes are asked, and the request is then routed with their replies.
+    Broadcast,
+    /// A transaction leaves its local commands behind, and is then routed without them.
+    Transaction,
+    /// It is committed in two phases.
+    CrossSlot,
+    /// It takes several rounds, each of which depends on the last.
+    MultiStep,
+    /// Its reply may be cached here under a lease.
+    HotKey,
+    /// Its client is sent to the primary.
+    Redirect,
+    /// It is sent to the primaries, in parts if there are several.
+    Primaries,
+}
+
+/// Returns the first destination that applies, and that comes after the one last `tried`.
+#[inline(always)]
+pub(super) fn route(
+    request: &Request<'_>,
+    state: &ConnectionState,
+    pending: Pending<'_>,
+    work: Option<&Work>,
+    view: Option<&View>,
+    tried: Option<Destination>,
+) -> Flow<Destination> {
+    if tried.is_none()
+        && let Some(destination) = preparation(request, state, pending, work, view)?
+    {
+        return Ok(destination);
     }
-}
-
-/// The slots that a request touches, and whether it may write to them.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Footprint<'a> {
-    pub(super) scope: &'a Scope,
-    pub(super) is_write: bool,
-}
-
-impl RequestBatch {
-    /// Executes request `idx` locally, forwards it, or puts it on hold.
-    pub(super) fn execute_routed(
-        &mut self,
-        idx: usize,
-        read: &ConnectionInput,
-        session: &mut Session,
-        ctx: RouteContext<'_>,
-    ) -> RouteOutcome {
-        if session.reply_queue.as_ref().is_some_and(|it| it.has_barrier() || it.is_full()) {
-            return RouteOutcome::Held;
-        }
-        let before = self.waiting.len();
-        let step = self.intercept(idx, read.connection, session, ctx);
-        let step = step.unwrap_or_else(|| self.execute_in_order(idx, read, session, ctx));
-        if let (RouteOutcome::Done, ProtocolState::Resp(resp)) = (step, &mut session.protocol) {
-            resp.broadcast = None;
-            // A read that has yielded may since have been forwarded or rejected.
-            resp.long_read.take_if(|_| !session.is_deferred);
-        }
-        let is_head = self.is_head(idx);
-        let mut has_forwarded = false;
-        for waiting in &mut self.waiting[before..] {
-            waiting.reply.is_head = is_head;
-            has_forwarded |=
-                matches!(waiting.reply.dependency, Dependency::Peers(_) | Dependency::Direct(_));
-        }
-        if has_forwarded {
-            // Update the reply queue now, so that later requests see the forwarded one and do not
-            // overtake it.
-            self.queue_output(session, ctx.now.instant);
-        }
-        step
+    let is_placed = match tried {
+        None | Some(Destination::Backup | Destination::MetadataLog | Destination::Block) => false,
+        Some(Destination::Here(_)) => true,
+        Some(Destination::Elsewhere(way)) => way != Way::Broadcast,
+    };
+    if !is_placed {
+        Wait::MapChange
+            .when(request.node.layouts().is_any_frozen() && is_frozen(request, state))?;
+        Wait::WokenClient.when(would_overtake_waiter(request, state))?;
     }
+    let Some(view) = view else {
+        let has_backlog = request.node.budget.has_capture_backlog(request.now.instant);
+        Wait::BackupReader.when(has_backlog && request.footprint(state).is_write)?;
+        return Ok(Destination::Here(Place::Node));
+    };
+    let footprint = request.footprint(state);
+    Router { request, state, footprint, pending, view }.route(tried.filter(|_| is_placed))
+}
 
-    /// Routes a request. A forwarded request is put on hold if an earlier one is on hold for any of
-    /// its slots.
-    fn execute_in_order(
-        &mut self,
-        idx: usize,
-        read: &ConnectionInput,
-        session: &mut Session,
-        ctx: RouteContext<'_>,
-    ) -> RouteOutcome {
-        let (scope, is_write) = self.scope_of(idx, session, ctx.node);
-        let footprint = Footprint { scope: &scope, is_write };
-        if session.forwarded.is_none() {
-            if let Err(failure) = self.check_transaction_scope(session, &scope, ctx.node) {
-                self.fail(idx, session, &failure, ctx);
-                return RouteOutcome::Done;
-            }
-            return self.route_by_scope(idx, read, session, footprint, ctx);
+/// Returns the destination that a request continues at, or that it needs before its slots matter.
+#[inline(always)]
+fn preparation(
+    request: &Request<'_>,
+    state: &ConnectionState,
+    pending: Pending<'_>,
+    work: Option<&Work>,
+    view: Option<&View>,
+) -> Flow<Option<Destination>> {
+    use CommandId as C;
+    let Some((id, args)) = request.command else { return Ok(None) };
+    let runs_now = || state.is_authenticated && !state.is_peer() && state.transaction.is_none();
+    let destination = match work {
+        Some(Work::Flush(_)) => Destination::Backup,
+        Some(Work::Proposal(_)) => Destination::MetadataLog,
+        Some(Work::Attempt) => Destination::Block,
+        Some(Work::Broadcast) => Destination::Elsewhere(Way::Broadcast),
+        Some(Work::Transaction(..)) => Destination::Here(Place::Connection),
+        _ if state.is_in_subscribed_mode() && !id.is_allowed_while_subscribed() => {
+            // Its handler refuses it.
+            return Ok(Some(Destination::Here(Place::Node)));
         }
-        if self.is_transaction_message(idx) || session.is_awaited_attempt() {
-            // The requests on hold may be waiting for this one: for its locks, or for its pop.
-            return self.route_by_scope(idx, read, session, footprint, ctx);
+        _ if matches!(id, C::Acl | C::Config | C::Function | C::Import | C::Save | C::BgSave)
+            && runs_now()
+            && proposal::is_needed(id, args, request.node) =>
+        {
+            Destination::MetadataLog
         }
-        // Forwarded requests for a slot execute in arrival order, so none may overtake one that is
-        // on hold.
-        let mut waiting =
-            self.held_requests.iter().filter(|(slot, _)| scope.slots().contains(slot));
-        let step = if waiting.next().is_none_or(|(_, first)| *first == read.connection) {
-            self.route_by_scope(idx, read, session, footprint, ctx)
-        } else if scope.slots().iter().any(|&slot| is_throttled(slot, ctx.shards, ctx.now)) {
-            self.throttle(idx, session, scope.slots(), ctx)
+        _ if request.blocking().is_some() && runs_now() && may_attempt(request, state) => {
+            Destination::Block
+        }
+        _ if view.is_some_and(|view| broadcast::is_needed(request, state, view)) => {
+            Destination::Elsewhere(Way::Broadcast)
+        }
+        Some(Work::CrossSlot(_)) | None => return Ok(None),
+    };
+    Wait::EarlierReplies.when(pending.is_any)?;
+    Ok(Some(destination))
+}
+
+/// Routes a request in a cluster.
+struct Router<'a> {
+    request: &'a Request<'a>,
+    state: &'a ConnectionState,
+    footprint: &'a Footprint,
+    pending: Pending<'a>,
+    view: &'a View,
+}
+
+impl Router<'_> {
+    fn route(&self, tried: Option<Destination>) -> Flow<Destination> {
+        let Self { request, state, footprint: Footprint { scope, .. }, pending, view } = *self;
+        if tried.is_none() {
+            self.check_namespaces()?;
+        }
+        let is_cross_slot = cross_slot::is_needed(request, state);
+        if is_cross_slot {
+            Wait::MapChange.when(!view.map.has_records())?;
+        } else if let Some(place) = self.place(tried)? {
+            return Ok(Destination::Here(place));
+        }
+        let is_sent = matches!(tried, Some(Destination::Elsewhere(_)));
+        if state.transaction.is_some() && !state.is_cluster_view && !is_sent {
+            return Ok(Destination::Elsewhere(Way::Transaction));
+        }
+        // The requests in flight may still be rerouted, so one that runs alone could overtake them.
+        Wait::EarlierReplies
+            .when(pending.has_forwarded() && (is_cross_slot || self.runs_alone()))?;
+        Ok(Destination::Elsewhere(if is_cross_slot {
+            Way::CrossSlot
+        } else if !state.is_cluster_view && self.is_multi_step() {
+            Way::MultiStep
+        } else if !is_sent
+            && is_cacheable(**request, state, request.node)
+            && !pending.uses_any(scope.slots())
+        {
+            Way::HotKey
+        } else if state.is_cluster_view && !self.is_replica_read() {
+            let is_early = !are_primaries_current(view, scope.slots());
+            Wait::RedirectTarget.when(is_early && !request.has_waited(REDIRECT_DELAY_MAX))?;
+            Way::Redirect
         } else {
-            self.hold(idx, session, Fault::NotServed, ctx)
-        };
-        if step != RouteOutcome::Held {
-            self.held_requests.retain(|held| held.1 != read.connection);
-            return step;
-        }
-        if let (Scope::Slots(_), Some((CommandId::MGet, _))) = (&scope, self.command_of(idx)) {
-            // On hold, a group of keys would block all of its slots. Its sender splits it instead.
-            return self.forward_or_redirect(idx, read, session, footprint, ctx);
-        }
-        for &slot in scope.slots() {
-            if !self.held_requests.contains(&(slot, read.connection)) {
-                self.held_requests.push((slot, read.connection));
-            }
-        }
-        step
+            Way::Primaries
+        }))
     }
 
-    fn route_by_scope(
-        &mut self,
-        idx: usize,
-        read: &ConnectionInput,
-        session: &mut Session,
-        footprint: Footprint<'_>,
-        ctx: RouteContext<'_>,
-    ) -> RouteOutcome {
-        if self.is_frozen(idx, session, ctx.node) || self.awaits_gate(idx, session, ctx.node) {
-            return self.hold_for_map(idx, session, ctx);
-        }
-        if self.defers_to_waiter(idx, session, ctx.node, ctx.now) {
-            return RouteOutcome::Held;
-        }
-        if self.is_program(idx, session, footprint.scope, ctx.node) {
-            if !ctx.view.map.has_records() {
-                return self.hold_for_map(idx, session, ctx);
+    /// Checks that the namespaces allow a transaction across slots, and the cluster the commands.
+    fn check_namespaces(&self) -> Flow {
+        let Self { request, state, .. } = *self;
+        let layouts = request.node.layouts();
+        if let Some(queue) = state
+            .transaction
+            .as_ref()
+            .filter(|_| self.footprint.scope.spans_slots() && !state.is_peer())
+        {
+            let mut used = Locator::of(request.node, state).through(queue).map(|it| it.2.namespace);
+            if let Some(id) = used.find(|&id| layouts.refuses_cross_slot(id)) {
+                return Err(Stop::Fail(cross_slot_error(request.node, id)));
             }
-            let outcome = self.forward_without_local_commands(idx, read, session, footprint, ctx);
-            return outcome.unwrap_or_else(|| {
-                self.forward_program((idx, read.connection), session, footprint.scope, ctx)
-            });
+        }
+        if layouts.is_gate(Gate::Ready)
+            && request.runs_any(state, |id, _, _| is_gated(id.command()))
+        {
+            layouts.want_gate();
+            return Err(Stop::Wait(Wait::MapChange));
+        }
+        Ok(())
+    }
+
+    /// Returns where the request can run on this member, or `None` if it is to be sent on.
+    #[inline]
+    fn place(&self, tried: Option<Destination>) -> Flow<Option<Place>> {
+        let Self { request, state, footprint: Footprint { scope, is_write, .. }, pending, view } =
+            *self;
+        match tried {
+            None => {
+                let is_behind = pending
+                    .queue
+                    .is_some_and(|it| it.would_overtake(scope.slots(), request.ordering(state)));
+                // Neither of these can be forwarded, which is how other requests wait for their turn.
+                Wait::EarlierReplies
+                    .when(is_behind && (state.incoming.is_some() || state.is_cluster_view))?;
+                if *scope == Scope::Session {
+                    return Ok(Some(Place::Node));
+                } else if !is_behind && self.is_primary() {
+                    return Ok(Some(Place::Primary));
+                }
+            }
+            Some(Destination::Here(Place::Primary)) => {}
+            Some(_) => return Ok(None),
+        }
+        if state.incoming.is_some() {
+            // The slot moved while the value was being received. The request has had no effect.
+            return Err(Stop::Fault(Fault::NotServed));
+        } else if state.is_peer() {
+            return Err(Stop::Return(Outcome::NotPrimary(view.map.idx)));
+        }
+        // Without a current map, the member that is listed as primary may be gone too.
+        Wait::MetadataLease
+            .when(state.is_cluster_view && !view.has_meta_lease(request.now.instant))?;
+        // Without a leader, this member would not learn that it is no longer in sync.
+        let may_be_eventual = request.http().is_some_and(|it| {
+            it.plain.is_none()
+                && view.map.slot(it.at.slot).isr.contains(&view.me)
+                && view.has_leader(request.now.instant)
+        });
+        let may_read = !is_write && (may_be_eventual || self.is_replica_read());
+        Ok((may_read && !pending.uses_any(scope.slots())).then_some(Place::Replica))
+    }
+
+    /// Returns whether this member is to execute the whole request.
+    #[inline]
+    fn is_primary(&self) -> bool {
+        let Self { request, state, footprint, view: View { map, me, .. }, .. } = *self;
+        if let Some(peer) = state.peer() {
+            return peer.map == MapIdx(0) || peer.map == map.idx;
         }
         let slots = footprint.scope.slots();
-        let is_behind = session.reply_queue.as_ref().is_some_and(|queue| {
-            queue.would_overtake(slots, self.ordering_kind(idx, session, footprint.is_write))
-        });
-        // Neither of these can be forwarded, which is how other requests wait for their turn.
-        if is_behind && (session.incoming.is_some() || session.is_cluster_view()) {
-            return RouteOutcome::Held;
-        }
-        let sender_map = session.forwarded.map_or(MapIdx(0), |origin| origin.map);
-        let must_forward = is_behind
-            || self.needs_records(idx, session, footprint, ctx.view)
-            || sender_map != MapIdx(0) && sender_map != ctx.view.map.idx;
-        let admission = match footprint.scope {
-            Scope::Session => {
-                let access = &mut Access::each(ctx.shards);
-                self.execute_one(idx, session, access, ctx.node, ctx.now);
-                return RouteOutcome::Done;
+        // Only in parts does a batch of writes get the completion records with which a deposed
+        // member can send it again.
+        let needs_records = footprint.is_write
+            && slots.len() > 1
+            && state.incoming.is_none()
+            && !state.is_cluster_view
+            && map.has_records()
+            && request
+                .command
+                .is_some_and(|it| matches!(it.0.command().routing, Routing::PerSlot(_)))
+            && slots.iter().any(|&slot| map.slot(slot).isr.len() > 1);
+        match slots {
+            [] => state.is_cluster_view,
+            _ => {
+                !needs_records && slots[..1].iter().all(|&slot| map.slot(slot).primary == Some(*me))
             }
-            _ if must_forward => Err(Admission::Elsewhere(None)),
-            _ if session.forwarded.is_some() && !self.may_begin(idx, session, footprint, ctx) => {
-                Ok(())
-            }
-            Scope::AllSlots if session.forwarded.is_some() => {
-                self.execute_keyless(idx, read, session, footprint.is_write, ctx)
-            }
-            Scope::AllSlots if session.is_cluster_view() => self
-                .execute_keyless(idx, read, session, footprint.is_write, ctx)
-                .map_err(without_redirect),
-            Scope::AllSlots => Err(Admission::Elsewhere(None)),
-            Scope::Slot(_) | Scope::Slots(_) => {
-                self.execute_locally(idx, read, session, footprint, ctx)
-            }
-        };
-        match admission {
-            Err(Admission::Elsewhere(_)) if session.incoming.is_some() => {
-                // The slot moved while the value was being received. The request has had no effect.
-                self.reject(idx, session, Fault::NotServed, ctx)
-            }
-            Ok(()) => {
-                session.end_hold();
-                RouteOutcome::Done
-            }
-            // Without a current map, the member that is listed as primary may be gone too.
-            Err(Admission::Elsewhere(_) | Admission::Held) if is_down(session, &ctx) => {
-                self.hold(idx, session, Fault::Down, ctx)
-            }
-            Err(Admission::Elsewhere(_)) => {
-                self.forward_or_redirect(idx, read, session, footprint, ctx)
-            }
-            Err(Admission::Held) => {
-                request_leases(footprint.scope, ctx.view);
-                self.hold(idx, session, Fault::NotServed, ctx)
-            }
-            Err(Admission::Throttled) => self.throttle(idx, session, slots, ctx),
-            Err(Admission::TooFewReplicas) => self.hold(idx, session, Fault::TooFewReplicas, ctx),
         }
     }
 
-    /// Returns the slots that request `idx` touches, and whether it may write.
-    pub(super) fn scope_of(
-        &self,
-        idx: usize,
-        session: &Session,
-        node: &NodeState,
-    ) -> (Scope, bool) {
-        if session.incoming.as_ref().is_some_and(|incoming| incoming.is_too_long()) {
-            return (Scope::Session, false);
-        }
-        if let Some((id, key)) = self.decoded_key(idx, session, node) {
-            return (Scope::Slot(key.at.slot), id.command().is_write());
-        }
-        match (&self.requests[idx].kind, &session.protocol) {
-            (
-                RequestKind::Resp { args, command: Some(id), is_inline, .. },
-                ProtocolState::Resp(resp),
-            ) => {
-                let input = if *is_inline { &self.inline } else { &self.input };
-                let args = Args { input, ranges: &self.ranges[args.clone()] };
-                if !resp.is_authenticated || !id.command().accepts_arity(args.len()) {
-                    return (Scope::Session, false);
-                }
-                let locator = Locator::of(node, resp);
-                let is_refused = |(id, args, locator)| is_refused_in_cluster(id, args, locator);
-                match (&resp.queue, id) {
-                    (Some(queue), CommandId::Exec)
-                        if !queue.has_error && !locator.through(queue).any(is_refused) =>
-                    {
-                        let watched = resp.watched.values().map(|watched| watched.at.slot);
-                        let is_write = queue.iter().any(|(id, _)| id.command().is_write());
-                        (footprint::scope_of_queue(queue, watched, locator), is_write)
-                    }
-                    (Some(_), _) => (Scope::Session, false),
-                    (None, id) if is_refused((*id, args, locator)) => (Scope::Session, false),
-                    // Reject an internal command locally. If it were forwarded, the peer would
-                    // trust it as coming from this member.
-                    (None, id)
-                        if id.resolve(args.get(1)).traits.has(Traits::INTERNAL)
-                            && !resp.record.is_internal() =>
-                    {
-                        (Scope::Session, false)
-                    }
-                    // A member that sums the key counts needs all of them under one map.
-                    (None, CommandId::Info) if session.forwarded.is_some() => {
-                        (Scope::AllSlots, false)
-                    }
-                    (None, id) => {
-                        (footprint::scope(*id, args, locator), footprint::is_write(*id, args))
-                    }
-                }
-            }
-            (&RequestKind::Memcache { number, .. }, ProtocolState::Resp(resp)) => {
-                self.memcache_scope(number, resp, node)
-            }
-            // Reject an unauthorized request locally, because the primary treats forwarded requests
-            // as authorized.
-            (RequestKind::Http { access: Err(_), .. }, _) => (Scope::Session, false),
-            (RequestKind::Http { key, plain, head, .. }, ProtocolState::Http(_)) => {
-                let head = &self.input[head.clone()];
-                let is_read = match plain {
-                    Some(plain) => matches!(plain.method, Method::Get | Method::Head),
-                    None => head.starts_with(b"GET ") || head.starts_with(b"HEAD "),
-                };
-                (Scope::Slot(key.slot), !is_read)
-            }
-            _ => (Scope::Session, false),
+    fn is_multi_step(&self) -> bool {
+        let slots = self.footprint.scope.slots();
+        self.request
+            .command
+            .is_some_and(|(id, _)| MultiStepCommand::is_needed(id, slots, self.state))
+    }
+
+    /// Returns whether the request cannot be in flight together with the earlier ones.
+    fn runs_alone(&self) -> bool {
+        let queued = self.state.transaction.iter().flat_map(|queue| queue.iter());
+        let part_count_max =
+            || queued.chain(self.request.command).map(|it| it.1.len()).sum::<usize>();
+        match self.footprint.scope {
+            Scope::AllSlots => true,
+            Scope::Slots(_) => part_count_max() > PIPELINED_PARTS_MAX || self.is_multi_step(),
+            Scope::Slot(slot) => self.is_multi_step() && self.pending.uses_any(&[slot]),
+            Scope::Session => self.is_multi_step(),
         }
     }
 
-    /// Puts a request on hold until it can be executed. Once its wait has timed out, rejects it
-    /// with `fault`.
-    fn hold(
-        &mut self,
-        idx: usize,
-        session: &mut Session,
-        fault: Fault,
-        ctx: RouteContext<'_>,
-    ) -> RouteOutcome {
-        let since = *session.held_since.get_or_insert(ctx.now.instant);
-        let timeout = if session.forwarded.is_some() || fault != Fault::NotServed {
-            HOLD_TIMEOUT
-        } else {
-            Timeouts::of(ctx.node, ctx.view, ctx.now.instant).unsent
-        };
-        if !ctx.view.busy().has_passed(timeout, since, ctx.now.instant) {
-            return RouteOutcome::Held;
-        }
-        self.reject(idx, session, fault, ctx)
-    }
-
-    /// Replies to request `idx` with the error for `fault`.
-    pub(super) fn reject(
-        &mut self,
-        idx: usize,
-        session: &mut Session,
-        fault: Fault,
-        ctx: RouteContext<'_>,
-    ) -> RouteOutcome {
-        session.end_hold();
-        // Drop the request's large value, so that the next request does not pick it up.
-        session.incoming = None;
-        if let Some(origin) = &mut session.forwarded
-            && fault == Fault::NotServed
-            && ctx.view.map.has_records()
-        {
-            // The sender decides how long its client waits.
-            origin.redirect_map = Some(ctx.view.map.idx);
-            return RouteOutcome::Done;
-        }
-        let from = self.output.position();
-        let is_led = ctx.view.has_leader(ctx.now.instant);
-        let formatter = SessionFormatter::of(session, ctx.node, is_led);
-        formatter.count(fault);
-        formatter.fault(fault, self.is_head(idx), &mut self.output);
-        self.finish_rejected(idx, session, from, ctx);
-        session.disposition = self.disposition_after(idx);
-        RouteOutcome::Done
-    }
-
-    /// Updates the session after a rejected request as execution would have: ends the transaction
-    /// and applies `CLIENT REPLY` to the error that starts at `from`.
-    pub(super) fn finish_rejected(
-        &mut self,
-        idx: usize,
-        session: &mut Session,
-        from: OutputPosition,
-        ctx: RouteContext<'_>,
-    ) {
-        let ProtocolState::Resp(resp) = &mut session.protocol else { return };
-        resp.queue = None;
-        if matches!(
-            self.requests[idx].kind,
-            RequestKind::Resp { command: Some(CommandId::Exec), .. }
-        ) {
-            unwatch_all(resp, &mut Access::each(ctx.shards));
-        }
-        if resp.reply_mode != ReplyMode::On {
-            self.output.truncate(from.bytes, from.inserts);
-        }
-        if resp.reply_mode == ReplyMode::SkipNext {
-            resp.reply_mode = ReplyMode::On;
-        }
-    }
-
-    /// Returns whether request `idx` is an HTTP `HEAD` request.
-    fn is_head(&self, idx: usize) -> bool {
-        match &self.requests[idx].kind {
-            RequestKind::Http { plain: Some(plain), .. } => plain.method == Method::Head,
-            RequestKind::Http { head, .. } => self.input[head.clone()].starts_with(b"HEAD "),
-            RequestKind::Resp { .. }
-            | RequestKind::Memcache { .. }
-            | RequestKind::RespInvalid(_)
-            | RequestKind::HttpRejected(_)
-            | RequestKind::HandOver
-            | RequestKind::HttpContinue => false,
-        }
+    /// Returns whether a cluster client has sent a read to a replica. Such a read is served or
+    /// forwarded, because a redirect would make the client reload the topology.
+    fn is_replica_read(&self) -> bool {
+        let Self { request, state, view: View { map, me, .. }, .. } = *self;
+        let Scope::Slot(slot) = self.footprint.scope else { return false };
+        let is_backed_up =
+            |it: &SlotConfig| it.primary == map.slot(slot).primary && it.isr.contains(me);
+        state.is_read_only
+            && state.is_plain()
+            && request.node.has_replica_reads
+            && request.command.is_some_and(|(id, args)| {
+                id.resolve(args.get(1)).flags.has(Flags::READONLY) && !id.runs_script()
+            })
+            // Redirects move the clients away before the node stops.
+            && map.node(me.node).is_some_and(|it| !it.state.is_draining())
+            // Some clients assume that all slots of a primary have the same replicas.
+            && (is_backed_up(map.slot(slot)) || map.configs().any(|(it, _)| is_backed_up(it)))
     }
 }
 
-/// A command on all slots has nowhere to redirect to. The next view leaves out a slot that has
-/// moved.
-fn without_redirect(admission: Admission) -> Admission {
-    match admission {
-        Admission::Elsewhere(_) | Admission::Held => Admission::Held,
-        Admission::TooFewReplicas | Admission::Throttled => admission,
-    }
+/// Returns whether a blocking command can continue. A new round in a frozen namespace would be
+/// routed by a layout that is about to change, whereas ending the wait touches no entry.
+fn may_attempt(request: &Request<'_>, state: &ConnectionState) -> bool {
+    !request.node.layouts().is_any_frozen()
+        || state.record.is_unblocked()
+        || state.blocked().is_some_and(|it| it.is_expired(request.now.instant))
+        || state.is_asleep()
+        || !is_frozen(request, state)
 }
 
-/// Requests all read leases for `scope` together. A large cluster renews them on demand, and
-/// admission stops at the first that is missing.
-fn request_leases(scope: &Scope, view: &View) {
-    if *scope == Scope::AllSlots {
-        view.map.members().for_each(|member| view.leases.want(member));
+/// Returns whether the request may use the entries of a namespace that is changing its layout.
+#[cold]
+fn is_frozen(request: &Request<'_>, state: &ConnectionState) -> bool {
+    let layouts = request.node.layouts();
+    if request.command.is_none() {
+        return request.footprint(state).scope != Scope::Session
+            && request.namespace(state).is_some_and(|id| layouts.is_frozen(id));
     }
-    for &slot in scope.slots() {
-        view.map.slot(slot).isr.iter().for_each(|member| view.leases.want(*member));
-    }
+    // The change waits for open transactions, so they must be able to end. They check their calls.
+    CommitMessage::of(request).is_none()
+        && request.runs_any(state, |id, args, locator| {
+            let uses_entries = id.command().routing == Routing::SameSlot
+                || id.resolve(args.get(1)).routing != Routing::AllNodes
+                    && footprint::scope(id, args, locator) != Scope::Session;
+            uses_entries && layouts.is_frozen(locator.namespace)
+                || locator.foreign_key(id, args).is_some_and(|(id, _)| layouts.is_frozen(id))
+                || matches!(id, CommandId::FlushAll | CommandId::SwapDb)
+                    && layouts.is_any_database_frozen()
+        })
 }
 
-/// Returns whether a Redis Cluster client must get `CLUSTERDOWN`, because this node has no valid
-/// metadata lease.
-fn is_down(session: &Session, ctx: &RouteContext<'_>) -> bool {
-    session.is_cluster_view() && !ctx.view.has_meta_lease(ctx.now.instant)
+/// Returns whether the request is a pop that must let a woken client go first.
+#[inline(always)]
+fn would_overtake_waiter(request: &Request<'_>, state: &ConnectionState) -> bool {
+    use CommandId as C;
+    let (kind, key) = match request.command {
+        Some((C::LPop | C::RPop | C::LMove | C::RPopLPush, args)) => {
+            (collection::Kind::List, args.get(1))
+        }
+        Some((C::ZPopMin | C::ZPopMax, args)) => (collection::Kind::SortedSet, args.get(1)),
+        Some((C::LMPop, args)) => (collection::Kind::List, args.get(2)),
+        Some((C::ZMPop, args)) => (collection::Kind::SortedSet, args.get(2)),
+        Some(_) | None => return false,
+    };
+    state.transaction.is_none()
+        && request.node.broker.awaits_pop(request.locate(state, key).id(), kind as u8)
+        && !request.has_waited(WOKEN_TIME_MAX)
 }
 
-/// Returns whether a plain write to `slot` can be executed immediately on a replicated shard.
-pub(super) fn is_admitted(
-    shard: &ShardState,
-    slot: Slot,
-    now: Now,
-    queue: Option<&ReplyQueue>,
-) -> bool {
-    let is_unblocked = !queue.is_some_and(|queue| queue.may_block_write(slot));
-    is_unblocked && !shard.has_locks(slot) && shard.may_write(slot, now).is_ok()
+/// Returns whether the primaries of `slots` are known to have applied the map that made them
+/// primary. A dead primary is ignored, because it cannot redirect a client back.
+fn are_primaries_current(view: &View, slots: &[Slot]) -> bool {
+    slots.iter().all(|&slot| {
+        let config = view.map.slot(slot);
+        let primary = config.primary.filter(|primary| view.map.is_alive(*primary));
+        primary.is_none_or(|primary| view.leases.has_applied(primary, config.ver))
+    })
 }

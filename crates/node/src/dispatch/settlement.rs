@@ -5,18 +5,15 @@
 //! repeated at growing intervals.
 
 use ringhold_cluster::codec::Encode;
-use ringhold_cluster::map::view::View;
 use ringhold_request::forward_frame::{Frame, PEER_SESSION_FIRST, ticket};
 use ringhold_request::settled::Settled;
-use ringhold_shard::locks::Shards;
-use ringhold_shard::records::Origin;
-use ringhold_types::id::Member;
 use ringhold_types::time::{Duration, Instant, Now};
 
-use super::events::Events;
+use super::env::Env;
 use super::{RequestBatch, Sessions};
+use crate::connection::source::origin_of;
 use crate::cross_slot::coordinator::Coordinator;
-use crate::state::NodeState;
+use crate::forward::replies::Tickets;
 
 /// Bounds on the interval between two reports. The first applies while they differ.
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
@@ -70,53 +67,33 @@ impl Settlement {
     }
 }
 
-/// Returns the origin of the requests of `worker` on `member`.
-#[inline]
-pub(super) fn origin(member: Member, worker: usize) -> Origin {
-    Origin { member, worker: u16::try_from(worker).expect("a ticket has ten bits for its worker") }
-}
-
-impl<S: Sessions> Events<'_, S> {
-    /// Sends a report if one is due. Every batch does so, and an idle worker must call this a few
-    /// times per second.
-    pub fn report_settled(&mut self, now: Now) {
-        let Self { batch, sessions, shards, node } = self;
-        if let Some(view) = shards.is_routed().then(|| node.latest_view.get()).flatten() {
-            batch.settle(sessions, shards, (node, &view), now.instant);
-        }
-    }
-}
-
 impl RequestBatch {
     #[inline]
-    pub(super) fn settle(
-        &mut self,
-        sessions: &mut impl Sessions,
-        shards: &Shards,
-        (node, view): (&NodeState, &View),
-        now: Instant,
-    ) {
-        if now < self.settlement.check_at || !view.map.has_records() {
+    pub(super) fn settle(&mut self, sessions: &mut impl Sessions, env: &Env<'_>) {
+        let Env { shards, node, now: Now { instant: now, .. }, view, .. } = *env;
+        let Some(view) = view.filter(|it| now >= self.settlement.check_at && it.map.has_records())
+        else {
             return;
-        }
+        };
+        let Tickets { worker, number_next } = self.buffer.tickets;
         let state = &mut self.settlement;
         state.check_at = now.after(INTERVAL_MIN);
-        self.coordinator.priority_locks.expire(now);
-        let settled = state.collect(sessions, &self.coordinator, self.number_next);
+        self.parts.coordinator.priority_locks.expire(now);
+        let settled = state.collect(sessions, &self.parts.coordinator, number_next);
         let interval = match state.repetition {
             _ if settled != state.last => INTERVAL_MIN,
             Some((at, interval)) if at <= now => (2 * interval).min(INTERVAL_MAX),
             Some(_) | None => return,
         };
         state.repetition = Some((now.after(interval), interval));
-        let (ticket, bytes) = (ticket(self.worker, 0, 0), &settled.to_bytes());
-        let frame = Frame::Settled { ticket, bytes }.to_bytes();
+        let frame =
+            Frame::Settled { ticket: ticket(worker, 0, 0), bytes: &settled.to_bytes() }.to_bytes();
         for (node, record) in view.map.nodes() {
             if record.is_alive && !record.announced.is_witness && node != view.me.node {
                 shards.outbox.send_request(record.member(node), frame.clone());
             }
         }
-        node.settlements.report(origin(view.me, self.worker), settled.clone(), &view.map);
+        node.settlements.report(origin_of(view.me, worker), settled.clone(), &view.map);
         state.last = settled;
     }
 }

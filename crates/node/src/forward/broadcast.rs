@@ -13,7 +13,20 @@ use super::split::{Route, RoutedCommand, Subject};
 use crate::commands;
 use crate::connection::ConnectionState;
 use crate::encoding::{encode_args, encode_command};
+use crate::input::request::Request;
 use crate::state::NodeState;
+
+/// Returns whether the other nodes have yet to be asked for `request`.
+#[inline]
+pub(crate) fn is_needed(request: &Request<'_>, state: &ConnectionState, view: &View) -> bool {
+    let Some((id, args)) = request.command.filter(|it| !it.0.is_keyed()) else { return false };
+    state.is_authenticated
+        && !state.is_peer()
+        && state.broadcast.is_none()
+        && requests(id, args, state, request.node, view).is_some_and(|it| !it.is_empty())
+        // Without a quorum some nodes are unreachable, and `INFO` must report that at once.
+        && (!matches!(id, CommandId::Info | CommandId::Exec) || view.has_quorum(request.now.instant))
+}
 
 /// Returns the requests that must precede a command, or `None` if it needs none.
 pub(crate) fn requests(
@@ -23,7 +36,7 @@ pub(crate) fn requests(
     node: &NodeState,
     view: &View,
 ) -> Option<Vec<RoutedCommand>> {
-    let queue = session.queue.as_deref();
+    let queue = session.transaction.as_deref();
     let counts_keys = |(id, args)| id == CommandId::Info && commands::has_keyspace_section(args);
     let is_pause = id == CommandId::Client && (args.is(1, "pause") || args.is(1, "unpause"));
     let is_query = matches!(id, CommandId::SlowLog | CommandId::CommandLog) && !args.is(1, "help")

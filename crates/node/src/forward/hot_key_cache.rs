@@ -4,11 +4,20 @@
 //! requests with identical bytes get the cached reply. One request renews the lease before it
 //! expires, so that the others do not have to wait.
 
+use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::Ticket;
 use ringhold_cluster::testing::coverage::mark;
+use ringhold_request::forward_frame::RequestMode;
 use ringhold_types::time::{Duration, Instant};
+use ringhold_wire::http::decode::Method;
+use ringhold_wire::resp::table::CommandId;
 
 use super::client_context::ClientContext;
+use super::replies::Replies;
+use crate::connection::ConnectionState;
+use crate::input::decoded::Decoded;
+use crate::state::NodeState;
+use crate::stats::Counter;
 
 /// Number of requests that are tracked at a time. Requests that map to the same entry displace each
 /// other.
@@ -60,7 +69,55 @@ pub(crate) enum CacheDecision<'a> {
     Miss,
 }
 
+/// Returns whether a request is a read whose reply may come from the cache.
+#[inline]
+pub(crate) fn is_cacheable(
+    request: Decoded<'_>,
+    state: &ConnectionState,
+    node: &NodeState,
+) -> bool {
+    let namespace = match request.http() {
+        Some(http) => http
+            .plain
+            .filter(|it| it.method == Method::Get && http.is_keep_alive)
+            .map(|it| it.namespace),
+        None => request.selected().filter(|_| request.command_id() == Some(CommandId::Get)),
+    };
+    namespace.is_some_and(|it| node.layouts().is_plain(it))
+        && request.key_hash().is_some()
+        && state.is_plain()
+        && (!state.is_cluster_view || state.is_read_only)
+}
+
 impl HotKeyCache {
+    /// Answers a request that [`is_cacheable`], or else returns how to forward it under the next
+    /// ticket.
+    #[inline]
+    pub(crate) fn serve(
+        &mut self,
+        request: Decoded<'_>,
+        state: &ConnectionState,
+        replies: &mut Replies<'_>,
+        view: &View,
+        now: Instant,
+    ) -> Option<RequestMode> {
+        let hash = request.key_hash().expect("the request has a key").hash;
+        let hot_rate_min = view.map.balancing.tuning.hot_key_reads_min;
+        self.clear_on_clock_fault(view.leases.clock_faults());
+        match self.lookup(hash, ClientContext::of(state), request.bytes(), now, hot_rate_min) {
+            CacheDecision::Hit(reply) => {
+                replies.output.bytes.extend_from_slice(reply);
+                replies.counts.add(Counter::LeasedReads, 1);
+                None
+            }
+            CacheDecision::RequestLease => {
+                self.record_lease_request(hash, replies.ticket(replies.tickets.peek()), now);
+                Some(RequestMode::WantsLease)
+            }
+            CacheDecision::Miss => Some(RequestMode::Plain),
+        }
+    }
+
     /// Counts a request for the key with this `hash` and decides how to handle it. A request is hot
     /// at `hot_rate_min` or more per second. A rate of 0 disables the cache.
     pub(crate) fn lookup(

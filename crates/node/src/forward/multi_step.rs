@@ -134,7 +134,7 @@ impl MultiStepCommand {
         placement: Placement<'_>,
     ) -> Result<(Self, Next), Failure> {
         let (namespace, locator) = (session.namespace, placement.locator);
-        if let Some(queue) = &session.queue {
+        if let Some(queue) = &session.transaction {
             return exec::begin(queue, session, placement);
         }
         let routing = id.command().routing;

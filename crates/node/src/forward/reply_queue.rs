@@ -40,8 +40,6 @@ use super::slot_order::RECORDED_READ_LEN_MAX;
 use crate::input::footprint::Kind;
 use crate::memcache;
 
-pub(crate) use reservation::Resume;
-
 /// Maximum number of queued replies per connection.
 const REPLIES_MAX: usize = 4096;
 /// Maximum number of those that are not direct. Each new request is compared with all of them.

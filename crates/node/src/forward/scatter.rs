@@ -66,7 +66,6 @@ fn new_members_max(parts: &[Part], merge: &Merge) -> usize {
 pub(crate) struct RunningCommand {
     pub(crate) command: MultiStepCommand,
     /// Index of the client's connection.
-    pub(crate) connection: usize,
     /// Whether the client has turned replies off.
     pub(crate) is_suppressed: bool,
 }

@@ -3,13 +3,11 @@
 //! Each part is a complete command for one slot, or for all slots of one member.
 //! [`crate::forward::merge`] combines the replies. A split command is atomic only within each slot.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use ringhold_request::args::Args;
 use ringhold_request::client_request::RequestTag;
 use ringhold_request::error::Failure;
-use ringhold_script::Script;
 use ringhold_types::id::Member;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_wire::resp::command::command;
@@ -38,14 +36,12 @@ pub(crate) struct SplitRequest {
     pub(crate) kinds: Vec<Kind>,
     /// The options for each part, if they may differ from those of the connection.
     pub(crate) contexts: Vec<ClientContext>,
-    /// For `EVALSHA`, its script.
-    pub(crate) script: Option<Arc<Script>>,
 }
 
 impl SplitRequest {
     /// Creates the request for the parts of one command.
-    pub(crate) fn of((parts, merge): (Vec<RoutedCommand>, Merge)) -> Self {
-        Self { parts, merge, kinds: Vec::new(), contexts: Vec::new(), script: None }
+    pub(crate) fn new(parts: Vec<RoutedCommand>, merge: Merge) -> Self {
+        Self { parts, merge, kinds: Vec::new(), contexts: Vec::new() }
     }
 }
 
@@ -201,7 +197,7 @@ pub(crate) fn split_queue(
         contexts.resize(parts.len(), client);
         client = client.after(id, args);
     }
-    Ok(SplitRequest { parts, merge: Merge::PerCommand(commands), kinds, contexts, script: None })
+    Ok(SplitRequest { parts, merge: Merge::PerCommand(commands), kinds, contexts })
 }
 
 /// Returns whether a queued keyless command has the same effect on every member.

@@ -33,6 +33,10 @@ impl Scope {
         }
     }
 
+    pub(crate) fn spans_slots(&self) -> bool {
+        matches!(self, Self::Slots(_) | Self::AllSlots)
+    }
+
     /// Returns the slots of the request's keys. The result is empty for a keyless request.
     pub(crate) fn slots(&self) -> &[Slot] {
         match self {

@@ -18,12 +18,11 @@ use ringhold_types::limits::DATABASES;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 
-use crate::commands::BatchContext;
 use crate::commands::keys::conversion;
 use crate::commands::keys::keyspace::{ScanPosition, entries};
 use crate::layout::{Gate, NamespaceRules, Rules};
 use crate::namespaces::configure;
-use crate::state::NodeState;
+use crate::state::{BatchContext, NodeState};
 
 /// Time after which a member aborts a vote, so that the namespace is served again.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(8);

@@ -10,6 +10,7 @@ use crate::auth::imports::READ_ONLY;
 use crate::auth::{Denial, KeyAccess, LoginError, Permission, Target, User};
 use crate::commands::CommandResult;
 use crate::connection::ConnectionState;
+use crate::input::memcache::key_of;
 use crate::layout::Gate;
 use crate::state::NodeState;
 
@@ -120,7 +121,7 @@ pub(crate) fn admit(
     if is_login || matches!(operation, Operation::Flush | Operation::ResetStats) {
         return Ok(());
     }
-    let key = super::key_of(exchange);
+    let key = key_of(exchange);
     if let (Err(denial), Some(user)) = (check(operation, &key, session), session.login.user()) {
         denial.record(user, "memcached", &session.record.address, node);
         return Err(Failure::owned(format!("NOPERM {}", denial.message(user, node))));

@@ -10,6 +10,7 @@ use ringhold_wire::memcache::encode::{Exchange, Status};
 use ringhold_wire::memcache::{Arithmetic, Get, Operation, Store};
 
 use crate::commands::{Call, CommandResult};
+use crate::input::memcache::value_len_max;
 use crate::stats::{Counter, Counts};
 
 type Stats = Vec<(&'static str, String)>;
@@ -148,7 +149,7 @@ fn entries(call: &Call<'_, '_>) -> Stats {
 
 fn settings(call: &Call<'_, '_>) -> Stats {
     let node = call.node;
-    let value_len_max = super::value_len_max(call.session, node.geometry.value_len_max);
+    let value_len_max = value_len_max(call.session, node.geometry.value_len_max);
     vec![
         ("maxbytes", node.budget.limit().to_string()),
         ("maxconns", node.tunables.connections_max.load(Relaxed).to_string()),

@@ -9,12 +9,12 @@
 use ringhold_request::buffer_budget::FREE_LEN_MAX;
 use ringhold_shard::messaging::inbox::{Invalidation, Push};
 use ringhold_shard::messaging::tracking::TrackingMode;
-use ringhold_types::time::Instant;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 
-use super::{ProtocolState, Session};
+use super::Session;
+use super::continuation::Work;
 use crate::auth::{KeyAccess, Permission, Target};
 use crate::connection::{ConnectionState, Disposition};
 use crate::state::NodeState;
@@ -28,7 +28,7 @@ impl Session {
     /// Returns whether the client may have pushes.
     #[inline]
     pub(crate) fn is_signaled(&self) -> bool {
-        matches!(&self.protocol, ProtocolState::Resp(resp) if resp.record.inbox.is_signaled())
+        self.state.record.inbox.is_signaled()
     }
 
     /// Returns whether the session has pushes that a batch can write now.
@@ -39,79 +39,36 @@ impl Session {
     }
 
     fn may_push(&self) -> bool {
-        let ProtocolState::Resp(resp) = &self.protocol else { return false };
-        self.disposition == Disposition::Open
+        self.state.disposition == Disposition::Open
             && self.reply_queue.as_ref().is_none_or(|it| !it.is_full() && !it.must_complete())
-            && resp.interception.as_ref().is_none_or(|it| it.has_failed())
-    }
-
-    /// Returns whether the client waits for pushes, so that silence does not make it idle.
-    #[must_use]
-    pub fn is_subscribed(&self) -> bool {
-        let ProtocolState::Resp(resp) = &self.protocol else { return false };
-        resp.messaging.as_ref().is_some_and(|it| it.is_subscribed())
-    }
-
-    /// Returns whether a blocking command has had to wait for an element or for a primary. If the
-    /// client has disconnected, the session must end before it pops.
-    #[must_use]
-    pub fn has_blocked(&self) -> bool {
-        let ProtocolState::Resp(resp) = &self.protocol else { return false };
-        resp.blocked().is_some_and(|it| it.attempt.has_slept || it.failing_since.is_some())
+            && !self.continuation.delays_pushes()
     }
 
     /// Notes that the client has closed its side. It may still read, so a blocking command gets the
     /// reply to its current attempt, but makes no further one.
     pub fn on_input_closed(&mut self) {
-        self.is_input_closed = true;
-        if let (ProtocolState::Resp(resp), Some(queue)) = (&self.protocol, &mut self.reply_queue)
-            && resp.blocked().is_some()
-        {
+        self.state.is_input_closed = true;
+        if let Some(queue) = self.reply_queue.as_mut().filter(|_| self.state.blocked().is_some()) {
             queue.stop_resending();
         }
-    }
-
-    /// Returns whether the session runs an attempt that other requests may be waiting for, because
-    /// its command was woken or has a priority lock.
-    pub(crate) fn is_awaited_attempt(&self) -> bool {
-        let ProtocolState::Resp(resp) = &self.protocol else { return false };
-        resp.caller().and_then(|it| it.attempt).is_some_and(|it| it.has_slept || it.lock.is_some())
-    }
-
-    /// Returns whether a blocked command needs no batch until the broker wakes it or until
-    /// [`Self::sleep_deadline`].
-    #[must_use]
-    pub fn is_asleep(&self) -> bool {
-        let ProtocolState::Resp(resp) = &self.protocol else { return false };
-        resp.blocked().is_some_and(|it| it.is_asleep) && !resp.record.inbox.is_woken()
-    }
-
-    /// Returns when the blocked command times out.
-    #[must_use]
-    pub fn sleep_deadline(&self) -> Option<Instant> {
-        let ProtocolState::Resp(resp) = &self.protocol else { return None };
-        resp.blocked().filter(|it| it.is_asleep)?.deadline
     }
 
     /// Appends the next bytes of the current round to `out`, outside a batch. The caller must have
     /// sent all earlier output.
     pub fn continue_pushes(&mut self, node: &NodeState, out: &mut Vec<u8>) {
-        if self.reply_queue.is_none()
-            && self.may_push()
-            && let ProtocolState::Resp(resp) = &mut self.protocol
-        {
-            resp.write_pushes(node, out, CHUNK_LEN);
+        if self.reply_queue.is_none() && self.may_push() {
+            self.state.write_pushes(node, out, CHUNK_LEN);
         }
     }
 
     /// Starts or continues a round. Returns whether the connection may execute requests.
     pub(crate) fn write_pushes(&mut self, node: &NodeState, out: Option<&mut Vec<u8>>) -> bool {
         let may_push = self.may_push();
-        let ProtocolState::Resp(resp) = &mut self.protocol else { return true };
-        if may_push && resp.login.change.is_none() {
+        let resp = &mut self.state;
+        if may_push && !matches!(self.continuation.work(), Some(Work::Proposal(_))) {
             let generation = node.users.generation();
             if !(resp.refresh_user(node) && resp.may_stay_subscribed(generation)) {
-                self.disposition = Disposition::Close;
+                self.state.disposition = Disposition::Close;
                 return true;
             }
         }

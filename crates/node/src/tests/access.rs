@@ -114,7 +114,7 @@ fn changes_apply_to_open_connections() {
     set_rules(world, "off");
     set_rules(world, "role=admin");
     assert_eq!(
-        (run(world, "GET k"), world.one.0.disposition()),
+        (run(world, "GET k"), world.one.0.state.disposition),
         (String::new(), Disposition::Close)
     );
 
@@ -122,7 +122,7 @@ fn changes_apply_to_open_connections() {
     run(world, "MONITOR");
     set_rules(world, "role=read-write");
     world.run_batch(b"");
-    assert_eq!(world.one.0.disposition(), Disposition::Close);
+    assert_eq!(world.one.0.state.disposition, Disposition::Close);
 }
 
 #[test]
@@ -237,7 +237,7 @@ fn pipeline_ends_at_a_change_of_its_connection_that_times_out_before_the_first_m
             _ => ("", Disposition::Close),
         };
         world.check("", &format!("-CLUSTERDOWN The cluster is down\r\n{rest}"));
-        assert_eq!(world.one.0.disposition(), disposition, "{first}");
+        assert_eq!(world.one.0.state.disposition, disposition, "{first}");
     }
 }
 

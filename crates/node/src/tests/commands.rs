@@ -616,7 +616,7 @@ fn keys_yields_on_a_large_database() {
         world.run_batch(line.as_bytes());
         let mut batches = 1;
         while world.batch.output().bytes.is_empty() {
-            assert!(world.one.0.has_work() && batches < 10, "KEYS makes progress");
+            assert!(world.has_work() && batches < 10, "KEYS makes progress");
             world.run_batch(b"");
             batches += 1;
         }
@@ -683,7 +683,7 @@ fn pipeline_of_expensive_commands_yields() {
             let len = world.batch.output().bytes.len();
             assert!(len < 500 * reply.len(), "{len} bytes in one batch: {request}");
             replied_len += len;
-            if !world.one.0.has_work() {
+            if !world.has_work() {
                 break;
             }
             world.run_batch(b"");

@@ -97,7 +97,7 @@ fn one_retry_serves_all_held_requests_in_their_order_of_arrival() {
             .for_each(|idx| batch.received(node, idx, sessions.session(idx).unwrap(), 0));
         batch.execute(sessions, shards, node, now);
         for number in 0..batch.output_count() {
-            sessions.peers.collect(batch, batch.output_of(number), shards, node);
+            sessions.peers.collect(batch.output(), batch.output_of(number), shards, node);
         }
         assert_eq!(
             shards.outbox.0.take(),

@@ -29,8 +29,8 @@ fn set_users(world: &World, text: &str) {
 
 fn send(world: &mut World, mut bytes: &[u8]) -> Vec<u8> {
     let mut replies = Vec::new();
-    while world.one.0.has_work() || !bytes.is_empty() {
-        let len_max = if world.one.0.has_work() { 0 } else { bytes.len().min(10_000) };
+    while world.has_work() || !bytes.is_empty() {
+        let len_max = if world.has_work() { 0 } else { bytes.len().min(10_000) };
         world.batch.begin();
         let len = len_max.min(world.batch.read_buffer(&mut world.one.0).len());
         world.run_batch(&bytes[..len]);
@@ -207,7 +207,7 @@ fn text_client_logs_in_and_gets_its_permissions() {
     set_users(world, "user default on nopass +@all ~*");
     check_resp(world, "DBSIZE; SELECT 1; STRLEN a; DBSIZE", ":0; +OK; :5000; :1");
     check(world, "get a", "");
-    assert_eq!(world.one.0.disposition(), Disposition::Close, "the user was deleted");
+    assert_eq!(world.one.0.state.disposition, Disposition::Close, "the user was deleted");
 }
 
 #[test]

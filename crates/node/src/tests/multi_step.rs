@@ -124,7 +124,7 @@ impl Cluster {
     }
 
     fn exec(&mut self, commands: &str, events: &[Event]) -> String {
-        self.client.queue = Some(Box::new(queue_of(commands)));
+        self.client.transaction = Some(Box::new(queue_of(commands)));
         self.run("EXEC", events)
     }
 

@@ -20,11 +20,11 @@ use hyper::http::request::Parts;
 use hyper::{Response, StatusCode};
 use parking_lot::Mutex;
 use ringhold_node::authorize::http::Principal;
-use ringhold_node::connection::Disposition;
 use ringhold_node::connection::large_value::Body;
 use ringhold_node::dispatch::events::{AllSessions, Events};
 use ringhold_node::dispatch::forwarded::PeerSessions;
 use ringhold_node::dispatch::{READ_LEN, RequestBatch, Sessions};
+use ringhold_node::session::NextAction;
 use ringhold_node::session::{Progress, Session};
 use ringhold_request::forward_frame::{Frame, connection_and_number_of};
 use ringhold_request::output::Insert;
@@ -237,11 +237,11 @@ impl PendingRequest {
 
     /// Returns whether a pipeline has requests that can execute at once.
     fn has_work(&self) -> bool {
-        self.session.has_work() && self.session.disposition() == Disposition::Open
+        self.session.next_action() == NextAction::Execute
     }
 
     fn is_waiting(&self) -> bool {
-        self.session.awaits_replies() || self.session.is_paused() || self.has_work()
+        self.session.awaits_replies() || self.session.next_action().is_waiting() || self.has_work()
     }
 }
 
@@ -386,12 +386,11 @@ impl RequestHandle {
 
     /// Returns whether the session is open and has executed or forwarded all of its input.
     pub(crate) fn accepts_input(&self) -> bool {
-        self.local.worker.lock().requests.entry(self.idx).is_some_and(|entry| {
-            let session = &entry.session;
-            session.disposition() == Disposition::Open
-                && !session.is_paused()
-                && !session.has_work()
-        })
+        let mut worker = self.local.worker.lock();
+        worker
+            .requests
+            .entry(self.idx)
+            .is_some_and(|it| it.session.next_action() == NextAction::Read)
     }
 
     /// Waits for the complete response. Requires a tokio runtime with timers enabled.
@@ -435,8 +434,7 @@ impl RequestHandle {
             }
             let mut worker = self.local.worker.lock();
             let entry = worker.requests.entry(self.idx);
-            let Some(entry) = entry.filter(|it| it.session.disposition() == Disposition::Open)
-            else {
+            let Some(entry) = entry.filter(|it| it.session.next_action().is_open()) else {
                 return Poll::Ready(false);
             };
             if entry.is_notified || entry.session.has_pushes() {
@@ -474,8 +472,8 @@ impl RequestHandle {
                 return true;
             }
             let session = &entry.session;
-            if session.is_asleep() {
-                session.sleep_deadline().map_or(Duration::MAX, |at| at.since(now))
+            if let NextAction::Sleep(deadline) = session.next_action() {
+                deadline.map_or(Duration::MAX, |at| at.since(now))
             } else {
                 session
                     .next_poll_at()

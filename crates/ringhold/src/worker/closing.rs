@@ -3,6 +3,7 @@
 
 use std::sync::atomic::Ordering;
 
+use ringhold_node::session::Abort;
 use ringhold_request::output::Output;
 use ringhold_types::time::{Duration, Now};
 
@@ -25,7 +26,7 @@ impl Worker {
     /// Hands a connection over to the control plane. All earlier replies must have been sent.
     pub(super) fn hand_over(&mut self, idx: usize) {
         let Some(mut connection) = self.connections.remove(idx) else { return };
-        let is_authenticated = connection.session.is_authenticated(&self.shared.node);
+        let is_authenticated = connection.session.state().has_logged_in(&self.shared.node);
         let bytes = connection.session.take_leftover();
         let rdb_request = connection.session.take_rdb_request();
         release_resources(&mut connection, &self.shared);
@@ -87,6 +88,7 @@ impl Worker {
         let Some(connection) = self.connections.get(idx) else { return };
         if connection.session.must_complete() {
             self.batch.continue_command(
+                idx,
                 &mut connection.session,
                 &self.shared.shards,
                 &self.shared.node,
@@ -126,8 +128,9 @@ impl Worker {
     /// Closes a connection between two requests during shutdown. Standalone RESP connections are
     /// counted, because RESP cannot announce a close and any request in flight is in doubt.
     pub(super) fn close_for_shutdown(&mut self, idx: usize) {
-        let is_standalone =
-            |it: &mut Connection| it.session.record().is_some() && !it.session.is_cluster_view();
+        let is_standalone = |it: &mut Connection| {
+            it.session.record().is_some() && !it.session.state().is_cluster_view
+        };
         if self.connections.get(idx).is_some_and(is_standalone) {
             self.shared.standalone_closed_count.fetch_add(1, Ordering::Relaxed);
         }
@@ -180,12 +183,13 @@ impl Worker {
     pub(super) fn time_out(&mut self, idx: usize, now: Now) {
         let Some(connection) = self.connections.get(idx) else { return };
         let closes_silently = connection.is_blocked()
-            || connection.session.is_between_requests() && !connection.session.awaits_budget();
+            || connection.session.is_between_requests() && connection.read_stall.is_none();
         if closes_silently || connection.linger.is_some() || connection.session.must_complete() {
             return self.close(idx);
         }
         let mut out = Output::at(self.shared.node.clock.wall(now));
-        connection.session.abort_request(&self.shared.node, &mut out);
+        let cause = connection.read_stall.map_or(Abort::TooSlow, |_| Abort::OverBudget);
+        connection.session.abort_request(cause, &self.shared.node, &mut out);
         match connection.send(&out, 0..out.bytes.len(), &[], now.instant) {
             Flushed::All => self.linger(idx, now),
             Flushed::Blocked | Flushed::Broken => self.close(idx),

@@ -12,7 +12,8 @@ use std::sync::Arc;
 
 use mio::net::{TcpStream, UnixStream};
 use mio::{Interest, Registry, Token};
-use ringhold_node::session::Session;
+use ringhold_node::session::{NextAction, Session};
+use ringhold_request::buffer_budget;
 use ringhold_request::buffer_budget::{BufferBudget, FREE_LEN_MAX};
 use ringhold_request::output::{Insert, Output};
 use ringhold_shard::client_registry::{Clients, Unsent as UnsentLens};
@@ -201,6 +202,8 @@ pub(crate) struct Connection {
     pub(crate) sleep_deadline: Option<Instant>,
     /// Whether the last read was skipped because the buffer budget is full.
     pub(crate) is_read_deferred: bool,
+    /// Set while only that keeps the connection out of the batches.
+    pub(crate) read_stall: Option<buffer_budget::Waiting>,
     /// Whether the socket may have unread data. Edge-triggered readiness is reported only once.
     pub(crate) is_readable: bool,
     /// Whether an event reported that the client shut down its side. That event does not repeat, so
@@ -252,6 +255,7 @@ impl Connection {
             wake_at: None,
             sleep_deadline: None,
             is_read_deferred: false,
+            read_stall: None,
             is_readable: true,
             is_eof_pending: false,
             queueing: Queueing::Out,
@@ -301,6 +305,7 @@ impl Connection {
             && self.backlog.is_none()
             && !self.is_blocked()
             && self.session.is_idle()
+            && self.read_stall.is_none()
     }
 
     /// Returns whether the connection has timed out. That is the case if it has stalled in a
@@ -312,8 +317,7 @@ impl Connection {
         stall_max: Duration,
         idle_max: Option<Duration>,
     ) -> bool {
-        let is_waiting =
-            self.session.is_paused() || self.session.awaits_budget() || self.is_read_deferred;
+        let is_waiting = self.session.next_action().is_waiting() || self.is_read_deferred;
         if !self.is_blocked() && is_waiting {
             // The client is waiting for the server, and has no unread replies that use up the
             // buffer budget.
@@ -325,23 +329,23 @@ impl Connection {
         // A subscriber that does not read is limited by its inbox instead.
         if (is_mid_request
             || self.is_blocked()
-                && !(self.session.is_subscribed() && self.unsent_len <= FREE_LEN_MAX))
+                && !(self.session.state().is_subscribed() && self.unsent_len <= FREE_LEN_MAX))
             && idle > stall_max
         {
             return true;
         }
-        let partial =
-            (is_mid_request && !self.is_blocked() && !self.session.has_work()).then(|| {
-                PartialRequest {
-                    batches_served: self.session.batches_served(),
-                    len: self.session.received_len(),
-                }
+        let partial = (is_mid_request
+            && !self.is_blocked()
+            && self.session.next_action() != NextAction::Execute)
+            .then(|| PartialRequest {
+                batches_served: self.session.batches_served,
+                len: self.session.received_len(),
             });
         self.request_rate.is_too_slow(now, partial, self.active_at, stall_max)
             || idle_max.is_some_and(|most| idle > most)
                 && (self.is_blocked() || !self.session.awaits_replies())
-                && !self.session.is_monitor()
-                && !self.session.is_subscribed()
+                && !self.session.state().is_monitor()
+                && !self.session.state().is_subscribed()
     }
 
     /// Charges the unsent output to `buffer_budget` and publishes the connection's buffer usage to

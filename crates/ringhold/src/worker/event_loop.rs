@@ -20,10 +20,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mio::{Events, Interest, Poll, Token};
-use ringhold_node::connection::Disposition;
 use ringhold_node::dispatch::events::AllSessions;
 use ringhold_node::dispatch::forwarded::PeerSessions;
 use ringhold_node::dispatch::{RequestBatch, Sessions as _};
+use ringhold_node::session::NextAction;
 use ringhold_node::session::Session;
 use ringhold_request::forward_frame::PEER_SESSION_FIRST;
 use ringhold_shard::client_registry::Pause;
@@ -432,47 +432,48 @@ impl Worker {
                 return self.settle(idx, now);
             }
         }
-        let awaits_replies = connection.session.awaits_replies();
-        if connection.session.disposition() != Disposition::Open && !awaits_replies {
+        let action = connection.session.next_action();
+        if let NextAction::Close | NextAction::HandOver = action {
             return self.settle(idx, now);
         }
-        let is_paused = connection.session.is_paused();
         if connection.is_eof_pending {
             connection.session.on_input_closed();
-            if connection.session.has_blocked() {
+            if connection.session.state().has_blocked() {
                 // An element that it popped now would be lost.
                 return self.close(idx);
             }
         }
         // Replies and pushes that have arrived are sent even while a later command is blocked.
-        let is_silent = is_paused && !awaits_replies && !connection.session.has_pushes();
-        if is_silent && connection.session.is_waiting(&self.shared.node, now) {
+        let is_silent = action.is_waiting()
+            && !connection.session.awaits_replies()
+            && !connection.session.has_pushes();
+        let is_wait_over = connection.session.state().is_wait_over(&self.shared.node, now);
+        if is_silent && is_wait_over == Some(false) {
             if connection.is_eof_pending {
                 // The blocked client has disconnected.
                 return self.close(idx);
             }
             return self.keep_waiting(idx);
         }
-        if is_silent && !connection.session.has_wait() && self.is_client_pause_active(now) {
+        if is_silent && is_wait_over.is_none() && self.is_client_pause_active(now) {
             self.paused.insert(idx);
             return;
         }
-        self.read_input(idx, is_paused, now);
+        self.read_input(idx, action, now);
     }
 
     /// Reads from a connection's socket if it may accept more input, and decodes its input.
-    fn read_input(&mut self, idx: usize, is_paused: bool, now: Now) {
+    fn read_input(&mut self, idx: usize, action: NextAction, now: Now) {
         let Some(connection) = self.connections.get(idx) else { return };
         let session = &mut connection.session;
-        if is_paused && self.batch.add_if_throttled(idx, session, &self.shared.shards, now) {
+        if action == NextAction::Wait
+            && self.batch.add_if_lagging(idx, session, &self.shared.shards, now)
+        {
             return;
         }
         // Do not read while requests are pending, or a client that sends faster than it is served
         // could make the worker buffer without limit.
-        let may_read = connection.has_input()
-            && !is_paused
-            && !connection.session.has_work()
-            && connection.session.disposition() == Disposition::Open;
+        let may_read = connection.has_input() && action == NextAction::Read;
         let capacity =
             if may_read { connection.session.read_allowance(&self.shared.node) } else { 0 };
         connection.is_read_deferred = may_read && capacity == 0;
@@ -480,6 +481,7 @@ impl Worker {
         if connection.is_read_deferred && !connection.session.awaits_replies() {
             return self.await_buffer_space(idx, now);
         }
+        connection.read_stall = None;
         let may_read = capacity > 0;
         let buffer = self.batch.read_buffer(&mut connection.session);
         let capacity = buffer.len().min(capacity);
@@ -517,7 +519,7 @@ impl Worker {
     /// futile.
     fn await_buffer_space(&mut self, idx: usize, now: Now) {
         let Some(connection) = self.connections.get(idx) else { return };
-        if connection.session.has_budget_wait_timed_out(&self.shared.node, now) {
+        if self.shared.node.buffer_budget.has_timed_out(&mut connection.read_stall, now.instant) {
             return self.time_out(idx, now);
         }
         // The server is causing the delay, so the client is not idle.
@@ -580,36 +582,31 @@ impl Worker {
             self.keep_waiting(idx);
         }
         let Some(connection) = self.connections.get(idx) else { return };
-        match connection.session.disposition() {
-            Disposition::Open if connection.session.is_paused() => {
-                if connection.session.is_asleep() {
-                    self.sleep(idx);
-                } else {
-                    self.keep_waiting(idx);
-                }
-            }
-            Disposition::Close | Disposition::HandOver if connection.session.awaits_replies() => {}
-            Disposition::Close if connection.rejection.is_some() => self.reject_commands(idx, now),
-            Disposition::Close => self.linger(idx, now),
-            Disposition::HandOver => self.hand_over(idx),
-            Disposition::Open if connection.session.has_work() => self.enqueue(idx),
-            Disposition::Open if connection.is_read_deferred => {
+        match connection.session.next_action() {
+            NextAction::Sleep(deadline) => self.sleep(idx, deadline),
+            NextAction::Wait => self.keep_waiting(idx),
+            NextAction::Drain => {}
+            NextAction::Close if connection.rejection.is_some() => self.reject_commands(idx, now),
+            NextAction::Close => self.linger(idx, now),
+            NextAction::HandOver => self.hand_over(idx),
+            NextAction::Execute => self.enqueue(idx),
+            NextAction::Read if connection.is_read_deferred => {
                 self.wake_at(idx, now.instant.after(BUDGET_RETRY_INTERVAL));
             }
-            Disposition::Open if connection.has_input() => self.enqueue(idx),
-            Disposition::Open if connection.session.awaits_replies() => {}
-            Disposition::Open if connection.is_read_closed => self.close(idx),
-            Disposition::Open if is_draining && connection.session.is_between_requests() => {
+            NextAction::Read if connection.has_input() => self.enqueue(idx),
+            NextAction::Read if connection.session.awaits_replies() => {}
+            NextAction::Read if connection.is_read_closed => self.close(idx),
+            NextAction::Read if is_draining && connection.session.is_between_requests() => {
                 self.close_for_shutdown(idx);
             }
-            Disposition::Open => {}
+            NextAction::Read => {}
         }
     }
 
     /// Parks a connection whose requests are waiting, and records its deadline.
     pub(super) fn keep_waiting(&mut self, idx: usize) {
         let Some(session) = self.session(idx) else { return };
-        if idx >= PEER_SESSION_FIRST && session.has_work() {
+        if idx >= PEER_SESSION_FIRST && session.next_action() == NextAction::Execute {
             return self.enqueue(idx);
         }
         let end = session.next_poll_at();
@@ -649,13 +646,12 @@ impl Worker {
                 None => {}
             }
             let Some(session) = self.session(idx) else { continue };
-            let is_over = session.has_wait() && !session.is_waiting(&shared.node, now);
+            let is_over = session.state().is_wait_over(&shared.node, now) == Some(true);
             if is_over || session.next_poll_at().is_some_and(|at| at <= now.instant) {
                 self.enqueue(idx);
-            } else if session.is_paused()
+            } else if session.next_action().is_waiting()
                 || session.awaits_replies()
-                || session.awaits_budget()
-                || session.is_monitor()
+                || session.state().is_monitor()
             {
                 self.keep_waiting(idx);
             }

@@ -75,7 +75,7 @@ impl Worker {
     /// First pass for a peer session, whose request has already been received.
     pub(super) fn read_peer_session(&mut self, idx: usize, now: Now) {
         if let Some(session) = self.peer_sessions.session(idx)
-            && !self.batch.add_if_throttled(idx, session, &self.shared.shards, now)
+            && !self.batch.add_if_lagging(idx, session, &self.shared.shards, now)
         {
             self.batch.received(&self.shared.node, idx, session, 0);
         }
@@ -85,7 +85,7 @@ impl Worker {
     pub(super) fn reply_to_peer(&mut self, number: usize) {
         let (shards, node) = (&self.shared.shards, &self.shared.node);
         let output = self.batch.output_of(number);
-        if self.peer_sessions.collect(&self.batch, output, shards, node) {
+        if self.peer_sessions.collect(self.batch.output(), output, shards, node) {
             self.keep_waiting(output.connection);
         }
     }

@@ -6,7 +6,7 @@
 use ringhold_cluster::replication::{Release, Ticket};
 use ringhold_node::stats::Counter;
 use ringhold_request::forward_frame::connection_and_number_of;
-use ringhold_types::time::Now;
+use ringhold_types::time::{Instant, Now};
 
 use super::connection::Flushed;
 use super::event_loop::Worker;
@@ -72,12 +72,11 @@ impl Worker {
     }
 
     /// Leaves a blocked client alone until it is woken or times out.
-    pub(super) fn sleep(&mut self, idx: usize) {
+    pub(super) fn sleep(&mut self, idx: usize, deadline: Option<Instant>) {
         let Some(connection) = self.connections.get(idx) else { return };
         if connection.is_eof_pending {
             return self.close(idx);
         }
-        let deadline = connection.session.sleep_deadline();
         if let Some(old) = std::mem::replace(&mut connection.sleep_deadline, deadline) {
             self.sleep_deadlines.remove(&(old, idx));
         }

@@ -64,7 +64,7 @@ impl Worker {
             discard_input(connection, now);
             return self.enqueue_if_readable(idx);
         }
-        if !connection.session.may_read_ahead() || connection.is_abandoned() {
+        if !connection.session.state().may_read_ahead() || connection.is_abandoned() {
             return;
         }
         let due = connection.stalled_since.get_or_insert(now.instant).after(STALL_TIME);
@@ -120,7 +120,7 @@ impl Worker {
                 backlog.consume(backlog.front().len());
             }
         }
-        if connection.session.is_memcache() {
+        if connection.session.state().is_memcache() {
             // Not every memcached command has a reply, so one error stands for all of them.
             unanswered = 1;
         }
@@ -159,7 +159,7 @@ fn discard_input(connection: &mut Connection, now: Now) {
     let read = connection.stream.read(&mut buffer);
     let len = note_read(connection, read);
     if let Some(rejection) = &mut connection.rejection
-        && !connection.session.is_memcache()
+        && !connection.session.state().is_memcache()
     {
         rejection.unanswered += rejection.counter.count(&buffer[..len]);
     }

@@ -86,5 +86,5 @@ impl Worker {
 
 fn is_authenticated(connection: &Connection, shared: &Shared) -> bool {
     !matches!(&connection.stream, Stream::Tls(_, tls) if !tls.may_idle())
-        && connection.session.is_authenticated(&shared.node)
+        && connection.session.state().has_logged_in(&shared.node)
 }

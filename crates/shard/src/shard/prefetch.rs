@@ -16,7 +16,7 @@ use ringhold_store::hash::{HashSeed, KeyHash};
 use ringhold_store::shard::{Probe, Search};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
-use ringhold_types::time::{Now, UnixTime};
+use ringhold_types::time::Now;
 
 use crate::shard::locks::{ReadGuard, Shards};
 use crate::shard::{ShardState, effect};
@@ -190,26 +190,6 @@ impl<'c> Block<'c> {
             }
         }
         probes.iter().for_each(|entry| entry.probe.prefetch());
-    }
-
-    /// Returns the shard of request `idx`, if its lock is held.
-    #[inline]
-    fn shard(&self, idx: usize) -> Option<&ShardState> {
-        let LockedProbe { lock, .. } = self.probes(idx).first()?;
-        self.locks.get(usize::from(*lock)).map(|shard| &**shard)
-    }
-
-    /// Returns the current time on the clock of `slot`, which must be the slot of request `idx`.
-    #[inline]
-    pub fn clock(&self, idx: usize, slot: Slot, now: Now) -> UnixTime {
-        self.shard(idx).map_or_else(|| now.unix(), |shard| shard.clock(slot, now))
-    }
-
-    /// Completes the lookup of `key` for request `idx`. Returns `None` if the request has no key,
-    /// the locks have been released, or the read cannot be served immediately.
-    #[inline]
-    pub fn lookup(&self, idx: usize, key: &[u8], now: Now) -> Option<Lookup<'_>> {
-        self.finish(self.probes(idx).first()?, key, now)
     }
 
     /// Returns the block's probes from request `idx` on, in order. See [`Block::finish`].

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use ringhold_cluster::balancer::report::LoadReport;
 use ringhold_cluster::replication::{Release, Ticket};
 use ringhold_node::commands::load_report;
-use ringhold_node::connection::Disposition;
 use ringhold_node::dispatch::events::{AllSessions, Events, Received};
 use ringhold_node::dispatch::forwarded::{PeerSessions, copy_output};
 use ringhold_node::dispatch::{RequestBatch, Sessions};
 use ringhold_node::load::Load;
+use ringhold_node::session::NextAction;
 use ringhold_node::session::{Progress, Session};
 use ringhold_node::state::{NodeState, Process};
 use ringhold_request::forward_frame::{PEER_SESSION_FIRST, connection_and_number_of, ticket_of};
@@ -237,13 +237,11 @@ impl Worker {
         self.ready.extend(self.batch.unpark_due(&mut self.peer_sessions, &mut self.waiting, now));
         for idx in std::mem::take(&mut self.waiting) {
             let Some(session) = self.session(idx) else { continue };
-            if session
-                .next_poll_at()
-                .or_else(|| session.sleep_deadline())
-                .is_some_and(|at| at <= now.instant)
-            {
+            let action = session.next_action();
+            let deadline = if let NextAction::Sleep(at) = action { at } else { None };
+            if session.next_poll_at().or(deadline).is_some_and(|at| at <= now.instant) {
                 self.enqueue(idx);
-            } else if session.is_paused() || session.awaits_replies() {
+            } else if action.is_waiting() || session.awaits_replies() {
                 self.waiting.insert(idx);
             }
         }
@@ -347,7 +345,7 @@ impl Worker {
     fn read(&mut self, idx: usize, now: Now, shards: &Shards) {
         if idx >= PEER_SESSION_FIRST {
             if let Some(session) = self.peer_sessions.session(idx)
-                && !self.batch.add_if_throttled(idx, session, shards, now)
+                && !self.batch.add_if_lagging(idx, session, shards, now)
             {
                 self.batch.received(&self.node, idx, session, 0);
             }
@@ -359,12 +357,10 @@ impl Worker {
             return;
         }
         let session = &mut connection.session;
-        if self.batch.add_if_throttled(idx, session, shards, now) {
+        if self.batch.add_if_lagging(idx, session, shards, now) {
             return;
         }
-        let may_read = !session.is_paused()
-            && !session.has_work()
-            && session.disposition() == Disposition::Open;
+        let may_read = session.next_action() == NextAction::Read;
         let buffer = self.batch.read_buffer(session);
         let len = if may_read { buffer.len().min(connection.inbox.len()) } else { 0 };
         connection
@@ -376,10 +372,11 @@ impl Worker {
 
     /// Third pass of a batch: sends a reply, then keeps, requeues or closes its connection.
     fn send_reply(&mut self, number: usize, shards: &Shards, out: &mut Outputs) {
+        let idx = self.batch.output_of(number).connection;
+        self.session(idx).inspect(|it| it.check_invariants());
         let output = self.batch.output_of(number);
-        let idx = output.connection;
         if idx >= PEER_SESSION_FIRST {
-            if self.peer_sessions.collect(&self.batch, output, shards, &self.node) {
+            if self.peer_sessions.collect(self.batch.output(), output, shards, &self.node) {
                 self.waiting.insert(idx);
             }
             return;
@@ -391,17 +388,15 @@ impl Worker {
             out.send(connection.conn, bytes);
         }
         let (conn, session) = (connection.conn, &connection.session);
-        let has_more = session.has_work() || !connection.inbox.is_empty();
-        if session.next_poll_at().is_some() || session.is_paused() {
+        if session.next_poll_at().is_some() || session.next_action().is_waiting() {
             self.waiting.insert(idx);
         }
-        match session.disposition() {
-            Disposition::Open if !session.is_paused() && has_more || session.has_pushes() => {
-                self.enqueue(idx);
-            }
-            Disposition::Open => {}
-            Disposition::Close | Disposition::HandOver if session.awaits_replies() => {}
-            Disposition::Close | Disposition::HandOver => {
+        match session.next_action() {
+            _ if session.has_pushes() => self.enqueue(idx),
+            NextAction::Execute => self.enqueue(idx),
+            NextAction::Read if !connection.inbox.is_empty() => self.enqueue(idx),
+            NextAction::Read | NextAction::Wait | NextAction::Sleep(_) | NextAction::Drain => {}
+            NextAction::Close | NextAction::HandOver => {
                 out.push(Output::Close(conn));
                 self.closed(conn, shards);
             }

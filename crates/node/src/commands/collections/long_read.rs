@@ -39,7 +39,7 @@ impl Call<'_, '_> {
                     || self.node.buffer_budget.is_full())
         };
         if self.access.transaction.is_some()
-            || self.session.role.is_some()
+            || self.diversion.is_some()
             || progress.is_some_and(must_finish)
         {
             usize::MAX

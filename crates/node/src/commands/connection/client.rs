@@ -13,8 +13,7 @@ use super::client_filter::{Filter, Includes};
 use super::{tracking, valid_name};
 use crate::commands::server::command::help;
 use crate::commands::{Call, CommandResult};
-use crate::connection::ReplyMode;
-use crate::session::Session;
+use crate::connection::{ConnectionState, ReplyMode};
 
 const NO_SUCH_CLIENT: Failure = Failure::text("ERR No such client");
 
@@ -36,7 +35,7 @@ pub(crate) fn client(call: &mut Call<'_, '_>) -> CommandResult {
         b"info" => {
             let mut line = String::new();
             call.publish_record();
-            call.session.record.describe(call.now, size_of::<Session>(), &mut line);
+            call.session.record.describe(call.now, size_of::<ConnectionState>(), &mut line);
             line.push('\n');
             call.reply().verbatim(line.as_bytes());
         }
@@ -128,7 +127,7 @@ fn list(call: &mut Call<'_, '_>) -> CommandResult {
     let mut text = String::new();
     call.node.clients.each(|record| {
         if filter.matches(record) {
-            record.describe(call.now, size_of::<Session>(), &mut text);
+            record.describe(call.now, size_of::<ConnectionState>(), &mut text);
             text.push('\n');
         }
     });

@@ -23,10 +23,10 @@ use crate::encoding::{elements, head};
 
 /// `MULTI`
 pub(crate) fn multi(call: &mut Call<'_, '_>) -> CommandResult {
-    if call.session.queue.is_some() {
+    if call.session.transaction.is_some() {
         return Err(Failure::text("ERR MULTI calls can not be nested"));
     }
-    call.session.queue = Some(Box::new(Queue::new()));
+    call.session.transaction = Some(Box::new(Queue::new()));
     call.reply().ok();
     Ok(())
 }
@@ -35,9 +35,9 @@ pub(crate) fn multi(call: &mut Call<'_, '_>) -> CommandResult {
 pub(crate) fn queue(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;
     call.check_transaction_budget(
-        call.session.queue.as_ref().map_or(0, |queue| queue.buffered_len()),
+        call.session.transaction.as_ref().map_or(0, |queue| queue.buffered_len()),
     )?;
-    let Some(queue) = &mut call.session.queue else { return Ok(()) };
+    let Some(queue) = &mut call.session.transaction else { return Ok(()) };
     let user = call.session.login.user().map(|user| user.name().as_bytes());
     if connection::login_name(id, args).is_some_and(|name| Some(name) != user) {
         queue.has_error = true;
@@ -60,7 +60,7 @@ pub(crate) fn queue(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
 
 /// `DISCARD`
 pub(crate) fn discard(call: &mut Call<'_, '_>) -> CommandResult {
-    if call.session.queue.take().is_none() {
+    if call.session.transaction.take().is_none() {
         return Err(Failure::text("ERR DISCARD without MULTI"));
     }
     unwatch_all(call.session, call.access);
@@ -70,7 +70,7 @@ pub(crate) fn discard(call: &mut Call<'_, '_>) -> CommandResult {
 
 /// `WATCH key [key …]`
 pub(crate) fn watch(call: &mut Call<'_, '_>) -> CommandResult {
-    if call.session.queue.is_some() {
+    if call.session.transaction.is_some() {
         return Err(Failure::text("ERR WATCH inside MULTI is not allowed"));
     }
     let (now, namespace) = (call.now, call.session.namespace);
@@ -133,7 +133,7 @@ pub(crate) fn exec(call: &mut Call<'_, '_>) -> CommandResult {
     if !call.may_exceed_budget && call.node.buffer_budget.is_exhausted() {
         return Err(Failure::OVER_BUDGET);
     }
-    let Some(queue) = call.session.queue.take() else {
+    let Some(queue) = call.session.transaction.take() else {
         return Err(Failure::text("ERR EXEC without MULTI"));
     };
     if queue.has_error {
@@ -184,7 +184,7 @@ pub(crate) fn finish_forwarded(local: &LocalCommands, reply: &[u8], call: &mut C
 /// Discards the open transaction, if any, after `EXEC` was rejected with `reason`. Returns the
 /// `EXECABORT` error to reply with.
 pub(crate) fn abort(call: &mut Call<'_, '_>, reason: &Failure) -> Failure {
-    call.session.queue = None;
+    call.session.transaction = None;
     unwatch_all(call.session, call.access);
     aborted(reason)
 }

@@ -177,6 +177,7 @@ impl Reader<'_, '_> {
             now: self.now,
             args: Args { input: &input, ranges: &ranges },
             large: &mut [],
+            diversion: None,
             may_exceed_budget: true,
             counts: &mut self.counts,
             out: &mut self.out,

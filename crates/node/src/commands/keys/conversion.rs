@@ -16,10 +16,11 @@ use ringhold_store::hash::KeyHash;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 
-use super::keyspace::ScanPosition;
-use crate::commands::{BatchContext, Call, CommandResult, keys};
+use crate::commands::keys::keyspace::ScanPosition;
+use crate::commands::{Call, CommandResult, keys};
 use crate::connection::ConnectionState;
 use crate::namespaces::configure;
+use crate::state::BatchContext;
 use crate::stats::Counts;
 
 /// Work after which a step ends, in bytes touched. It takes a few milliseconds.
@@ -65,6 +66,7 @@ fn move_entries(
         now,
         args: Args { input: &[], ranges: &[] },
         large: &mut [],
+        diversion: None,
         may_exceed_budget: true,
         counts: &mut Counts::default(),
         out: &mut Output::default(),

@@ -14,7 +14,6 @@ use ringhold_wire::resp::table::CommandId;
 use crate::commands::atomic::LockScope;
 use crate::commands::{ANY_HEADER, Call, CommandResult, header_for_import};
 use crate::connection::transaction::Queue;
-use crate::cross_slot::Role;
 use crate::databases::parse_database;
 use crate::encoding::{elements, head};
 
@@ -32,7 +31,7 @@ pub(crate) fn swapdb(call: &mut Call<'_, '_>) -> CommandResult {
             .ok_or_else(|| Failure::text(error))?;
     }
     let pair = [parse_database(call.args.get(1))?, parse_database(call.args.get(2))?];
-    if call.session.role.is_none() && !call.access.is_standalone() {
+    if call.diversion.is_none() && !call.access.is_standalone() {
         return Err(Failure::text(
             "ERR SWAPDB needs transactions across slots: finish the upgrade, and run `ringhold ns \
              update NAME --cross-slot-transactions allow` for the selected database",
@@ -74,11 +73,11 @@ fn export(
     call.session.namespace = namespace;
     let (list, mut entries) = (run(CommandId::Keys, &[b"KEYS", b"*"], call)?, Vec::new());
     let keys = elements(&list);
-    if let Some(Role::Replay(replay)) = call.session.role.as_deref_mut() {
+    if let Some(replay) = call.diversion.as_mut().filter(|it| it.is_replayed()) {
         if keys.len() > CLUSTER_KEYS_MAX {
             return Err(TOO_MANY);
         }
-        replay.allow_guesses(2 * keys.len());
+        replay.expect_calls(2 * keys.len());
     }
     for key in keys.into_iter().filter_map(bulk) {
         let reply = run(CommandId::Cluster, &[b"CLUSTER", b"KEY-EXPORT", key], call)?;

@@ -12,7 +12,6 @@ use crate::authorize::audit;
 use crate::call_id::CallId;
 use crate::commands::{Call, CommandResult, Limits, admit, layout};
 use crate::connection::login::record_command;
-use crate::cross_slot::Role;
 use crate::input::footprint::{self, Scope};
 use crate::stats::Counter;
 use crate::telemetry::slow_log::abbreviated;
@@ -61,8 +60,7 @@ impl Host for ScriptHost<'_, '_, '_> {
     }
 
     fn fixed_seed(&mut self) -> Option<u64> {
-        let Role::Replay(replay) = self.call.session.role.as_deref_mut()? else { return None };
-        Some(replay.next_seed(self.call.node.hash_seed))
+        self.call.diversion.as_mut()?.next_seed(self.call.node.hash_seed)
     }
 
     fn call(
@@ -75,17 +73,7 @@ impl Host for ScriptHost<'_, '_, '_> {
         let outer = &mut *self.call;
         let earlier_work = outer.access.take_work();
         outer.session.protocol = protocol;
-        let mut call = Call {
-            node: outer.node,
-            session: &mut *outer.session,
-            access: &mut *outer.access,
-            now: outer.now,
-            args,
-            large: &mut [],
-            may_exceed_budget: true,
-            counts: &mut *outer.counts,
-            out: reply,
-        };
+        let mut call = Call { out: reply, ..outer.with_args(args) };
         if let Err(failure) = self.rules.execute(&mut call) {
             // As in Redis, a script can catch a refusal only before its first write. Any later one
             // would let it go on with half of its work done.
@@ -134,7 +122,7 @@ impl Rules {
         let id = admit(Some(command.id), call)?;
         call.node.users.imports.check(None, (id, call.args), call.session.namespace)?;
         let scope = footprint::scope(id, call.args, call.locator());
-        if call.session.role.is_none() {
+        if call.diversion.is_none() {
             self.check_scope(id, &scope, call)?;
         }
         if !command.flags.has(Flags::ADMIN) {
@@ -227,11 +215,9 @@ fn show_to_monitors(id: CommandId, call: &mut Call<'_, '_>) {
     }
     if feed.is_active() {
         let (wall, args) = (call.node.clock.wall(call.now), redacted(id, call.args));
-        match call.session.role.as_deref_mut() {
-            Some(Role::Replay(replay)) => {
-                replay.monitored.push((namespace, args.map(Vec::from).collect()));
-            }
-            _ => feed.publish(wall, namespace, "lua", args),
+        match call.diversion.as_mut().filter(|it| it.is_replayed()) {
+            Some(replay) => replay.monitor(namespace, args.map(Vec::from).collect()),
+            None => feed.publish(wall, namespace, "lua", args),
         }
     }
 }

@@ -14,8 +14,8 @@ use crate::auth::passwords::hex;
 use crate::auth::{CATEGORIES, Permission, User};
 use crate::commands::connection::client;
 use crate::commands::{Call, CommandResult};
+use crate::connection::ConnectionState;
 use crate::connection::login::Login;
-use crate::session::Session;
 
 const IN_TRANSACTION: Failure = Failure::text("ERR users cannot be changed inside a transaction");
 
@@ -24,11 +24,11 @@ pub(crate) fn acl(call: &mut Call<'_, '_>) -> CommandResult {
     let users = &call.node.users;
     match call.args.get(1).to_ascii_lowercase().as_slice() {
         b"setuser" => {
-            call.session.login.changed_count.take().ok_or(IN_TRANSACTION)?;
+            call.session.changed_count.take().ok_or(IN_TRANSACTION)?;
             call.reply().ok();
         }
         b"deluser" => {
-            let count = call.session.login.changed_count.take().ok_or(IN_TRANSACTION)?;
+            let count = call.session.changed_count.take().ok_or(IN_TRANSACTION)?;
             call.reply().unsigned(count as u64);
         }
         b"getuser" => match users.get(call.args.get(2)) {
@@ -173,7 +173,7 @@ fn log(call: &mut Call<'_, '_>) -> CommandResult {
         let (record, mut info) =
             (ClientRecord::new(0, address.into(), "".into(), now.unix()), String::new());
         record.rename(|names| names.user = Some(refused.user.as_str().into()));
-        record.describe(now, size_of::<Session>(), &mut info);
+        record.describe(now, size_of::<ConnectionState>(), &mut info);
         reply.map(10);
         reply.bulk(b"count");
         reply.unsigned(count);

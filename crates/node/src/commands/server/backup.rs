@@ -17,7 +17,6 @@ use ringhold_wire::resp::table::CommandId;
 
 use crate::commands::atomic::LockScope;
 use crate::commands::{Call, CommandResult};
-use crate::cross_slot::Role;
 use crate::snapshot::export::Export;
 use crate::snapshot::import::{Import, Tally};
 use crate::snapshot::page::{Page, Part, Parts, Record};
@@ -54,8 +53,8 @@ pub(super) fn run_keyless(call: &mut Call<'_, '_>) -> Option<CommandResult> {
 fn begin_cut(call: &mut Call<'_, '_>) -> CommandResult {
     let request = cut::CutRequest::from_bytes(call.args.get(2)).map_err(|_| Failure::SYNTAX)?;
     let begin = |call: &mut Call<'_, '_>| source::begin(&request, call.access, call.node, call.now);
-    let source = match call.session.role.as_deref() {
-        Some(Role::Survey) => begin(call),
+    let source = match &call.diversion {
+        Some(it) if it.is_fenced() => begin(call),
         None if call.access.is_standalone() => call.atomically(LockScope::AllShards, begin),
         Some(_) | None => return Err(Failure::SYNTAX),
     };

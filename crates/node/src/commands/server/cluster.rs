@@ -23,8 +23,8 @@ use sha2::{Digest, Sha256};
 use super::{command, load, reports};
 use crate::commands::keys::internal;
 use crate::commands::{Call, CommandResult};
-use crate::cross_slot::survey;
 use crate::input::footprint::addressed_slot;
+use crate::input::request::Request;
 use crate::state::NodeState;
 
 const CLUSTER_DISABLED: Failure = Failure::text("ERR This instance has cluster support disabled");
@@ -35,11 +35,8 @@ pub(crate) fn cluster(call: &mut Call<'_, '_>) -> CommandResult {
     if internal::is_step(CommandId::Cluster, call.args) {
         return internal::run(call);
     }
-    if let Some(slot) = addressed_slot(CommandId::Cluster, call.args) {
-        return crate::cross_slot::primary::run(slot, call);
-    }
-    if let Some(step) = survey::Step::of(CommandId::Cluster, call.args) {
-        return crate::cross_slot::primary::survey::run(step, call);
+    if addressed_slot(CommandId::Cluster, call.args).is_some() || call.args.is(1, "survey") {
+        return call.divert(CommandId::Cluster).unwrap_or(Err(Failure::SYNTAX));
     }
     if let Some(result) = super::backup::run_keyless(call) {
         return result;
@@ -412,3 +409,9 @@ pub(crate) fn moved(map: &Map, slot: Slot, shown: Slot) -> Failure {
 /// The error for keys that span several slots in the Redis Cluster view.
 pub(crate) const CROSS_SLOT: Failure =
     Failure::text("CROSSSLOT Keys in request don't hash to the same slot");
+
+/// Returns the `MOVED` error for a request in `slot`, with the slot that its client has computed.
+pub(crate) fn redirect(request: &Request<'_>, slot: Slot, map: &Map) -> Failure {
+    let key = request.command.and_then(|(id, args)| args.keys(id.resolve(args.get(1))).next());
+    moved(map, slot, key.map_or(slot, Slot::of_key))
+}

@@ -147,7 +147,7 @@ pub(super) fn shared_values(args: Args<'_>, node: &NodeState) -> Result<ConfigVa
 /// A [proposal](super::proposal) has normally stored the shared ones already. That is not possible
 /// in a transaction, which cannot wait, or while a member runs an older release.
 fn set(call: &mut Call<'_, '_>) -> CommandResult {
-    let (node, is_stored) = (call.node, call.session.login.changed_count.take().is_some());
+    let (node, is_stored) = (call.node, call.session.changed_count.take().is_some());
     let mut changes = parse(call.args, node)?;
     changes.retain(|it| !is_stored || it.name == MEMORY);
     // Only a transaction holds shards here.

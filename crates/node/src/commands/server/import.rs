@@ -33,7 +33,7 @@ pub(crate) fn import(call: &mut Call<'_, '_>) -> CommandResult {
         )?;
         call.session.login.attach(id);
     } else {
-        call.session.login.changed_count.take().ok_or(IN_TRANSACTION)?;
+        call.session.changed_count.take().ok_or(IN_TRANSACTION)?;
     }
     call.reply().ok();
     Ok(())

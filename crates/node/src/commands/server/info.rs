@@ -20,9 +20,9 @@ use ringhold_wire::resp::table::CommandId;
 use crate::auth::{Permission, Target};
 use crate::call_id::CallId;
 use crate::commands::{Call, CommandResult};
+use crate::connection::ConnectionState;
 use crate::connection::key_counts::KeyCounts;
 use crate::encoding::head;
-use crate::session::Session;
 use crate::stats::{CallStats, Counter};
 use crate::telemetry::micros;
 
@@ -236,7 +236,7 @@ fn memory(call: &Call<'_, '_>, lines: &mut Lines) {
     lines.add("mem_fragmentation_bytes", i128::from(rss) - i128::from(used));
     lines.add("mem_allocator", "ringhold");
     let mut client_bytes = 0;
-    node.clients.each(|record| client_bytes += record.memory_len(size_of::<Session>()));
+    node.clients.each(|record| client_bytes += record.memory_len(size_of::<ConnectionState>()));
     lines.add("mem_clients_normal", client_bytes);
     let (script_count, scripts_len) = node.scripts.cache.usage();
     lines.add("used_memory_scripts", scripts_len);

@@ -7,7 +7,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
 
 use crate::commands::Call;
-use crate::session::Session;
+use crate::connection::ConnectionState;
 
 pub(crate) fn reply(call: &mut Call<'_, '_>) {
     let (node, mut item_bytes, mut key_count, mut client_bytes) = (call.node, 0, 0, 0);
@@ -17,7 +17,8 @@ pub(crate) fn reply(call: &mut Call<'_, '_>) {
         key_count +=
             (0..DATABASES).map(|id| store.namespace_stats(NamespaceId(id)).entries).sum::<u64>();
     });
-    node.clients.each(|record| client_bytes += record.memory_len(size_of::<Session>()) as u64);
+    node.clients
+        .each(|record| client_bytes += record.memory_len(size_of::<ConnectionState>()) as u64);
     let (used, resident) = (node.budget.used(), node.process.rss_bytes.load(Relaxed));
     let peak = node.process.rss_peak_bytes.load(Relaxed).max(used);
     let counts = [

@@ -1,5 +1,5 @@
 //! Commands that take effect through the metadata log: `ACL SETUSER`, `ACL DELUSER`, `CONFIG SET`,
-//! `SAVE`, `BGSAVE`, `IMPORT` and the changes of `FUNCTION`. The request is on hold meanwhile, and
+//! `SAVE`, `BGSAVE`, `IMPORT` and the changes of `FUNCTION`. The request waits meanwhile, and
 //! its handler only writes the reply.
 //!
 //! A change is conditional on the version that it was derived from. If another change wins, it is
@@ -25,13 +25,12 @@ use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::Instant;
 use ringhold_wire::resp::table::CommandId;
 
-use super::{config, import, save};
 use crate::auth::User;
 use crate::authorize::change;
-use crate::commands::BatchContext;
 use crate::commands::scripts::library_change::LibraryRequest;
+use crate::commands::server::{config, import, save};
 use crate::connection::ConnectionState;
-use crate::state::NodeState;
+use crate::state::{BatchContext, NodeState};
 
 /// A proposal is lost if the metadata leader fails.
 const RESEND_INTERVAL: Duration = Duration::from_millis(250);
@@ -103,7 +102,8 @@ pub(crate) fn is_needed(id: CommandId, args: Args<'_>, node: &NodeState) -> bool
 
 /// Advances a command. Returns the number of changed users or settings once it is complete.
 pub(crate) fn advance(
-    session: &mut ConnectionState,
+    progress: &mut Option<Box<Proposal>>,
+    session: &ConnectionState,
     id: CommandId,
     args: Args<'_>,
     ctx: BatchContext<'_>,
@@ -116,7 +116,7 @@ pub(crate) fn advance(
         true => Goal::plan_import(args, user.as_ref(), &view),
         false => Goal::plan(id, args, is_cluster_view, &view, node, now),
     };
-    let proposal = match &mut session.login.change {
+    let proposal = match progress {
         Some(proposal) => proposal,
         state => {
             // Running the code of a library takes time.

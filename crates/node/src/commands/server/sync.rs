@@ -58,7 +58,7 @@ pub(crate) fn dumpdb(call: &mut Call<'_, '_>) -> CommandResult {
 
 /// Leaves `request` in the session, which ends without a reply of its own.
 fn accept(request: RdbRequest, call: &mut Call<'_, '_>) -> CommandResult {
-    if let Some(queue) = &mut call.session.queue {
+    if let Some(queue) = &mut call.session.transaction {
         queue.has_error = true;
         return Err(Failure::text("ERR Command not allowed inside a transaction"));
     }

@@ -17,7 +17,7 @@ use crate::telemetry::slow_log::{SlowLog, SlowRequest};
 
 /// `MONITOR`
 pub(crate) fn monitor(call: &mut Call<'_, '_>) -> CommandResult {
-    if let Some(queue) = &mut call.session.queue {
+    if let Some(queue) = &mut call.session.transaction {
         queue.has_error = true;
         return Err(Failure::text("ERR Command not allowed inside a transaction"));
     }

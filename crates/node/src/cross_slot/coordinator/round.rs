@@ -5,16 +5,16 @@ use ringhold_request::forward_frame::{ClientProtocol, PEER_SESSION_FIRST, SHORT_
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
 
-use super::Context;
+use crate::cross_slot::coordinator::Context;
 use crate::cross_slot::survey::NO_SLOTS;
 use crate::forward::client_context::ClientContext;
+use crate::forward::faults::FaultFormatter;
 use crate::forward::merge::Merge;
 use crate::forward::probes;
 use crate::forward::scatter::{Part, Scatter, SendContext};
 use crate::forward::slot_order::SlotOrder;
 use crate::forward::split::{Route, Subject};
 use crate::input::footprint::Kind;
-use crate::session::pending::SessionFormatter;
 use crate::timeouts::Timeouts;
 
 /// The connection index in a coordinator's tickets. No session has it.
@@ -102,7 +102,7 @@ impl Round {
 
     pub(super) fn into_replies(self, ctx: &Context<'_>) -> Replies {
         ctx.node.buffer_budget.change(self.charged_len, 0);
-        let formatter = SessionFormatter::of_peer(ClientProtocol::Resp2, ctx.node);
+        let formatter = FaultFormatter::of_peer(ClientProtocol::Resp2, ctx.node);
         Replies { slots: self.slots, bytes: self.parts.into_part_replies(&formatter) }
     }
 }

@@ -21,10 +21,10 @@ use crate::connection::ConnectionState;
 use crate::cross_slot::message::Listener;
 use crate::cross_slot::program::Program;
 use crate::cross_slot::replay::Replay;
-use crate::cross_slot::{Role, primary};
+use crate::cross_slot::role::Role;
+use crate::cross_slot::{Submitted, primary};
 use crate::encoding::{error, head};
 use crate::forward::probes::SendId;
-use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;
 use crate::telemetry::redacted;
 use crate::timeouts::Timeouts;
@@ -65,15 +65,14 @@ pub(crate) struct Submission {
 }
 
 impl Submission {
-    /// Takes the program out of a peer's session, if that has one.
-    pub(crate) fn take_from(
-        session: &mut Session,
+    /// Takes over the program of a peer's request, and the login under which it runs.
+    pub(crate) fn new(
+        Submitted(program): Submitted,
+        resp: &mut ConnectionState,
         echo: (Ticket, MapIdx),
         node: &NodeState,
     ) -> Option<Self> {
-        let (origin, sequence) = session.recorded_request()?;
-        let ProtocolState::Resp(resp) = &mut session.protocol else { return None };
-        let Role::Submitted(program) = *resp.role.take()? else { return None };
+        let (origin, sequence) = resp.recorded_request()?;
         let (caller, member) = (resp.caller().unwrap_or_default(), origin.member);
         let listener = match caller.attempt {
             Some(it) => {
@@ -113,7 +112,7 @@ impl Submission {
     pub(crate) fn run(&mut self, replay: &mut Replay, ctx: &mut Context<'_>) -> bool {
         replay.listener = self.listener;
         replay.seed = self.arrival.unix_micros.rotate_left(32) ^ self.echo.0.0;
-        self.session.role = Some(Box::new(Role::Replay(std::mem::take(replay))));
+        let mut role = Role::Replay(std::mem::take(replay));
         let mut out = Output::default();
         let mut call = Call {
             node: ctx.node,
@@ -122,14 +121,13 @@ impl Submission {
             now: self.arrival,
             args: Args { input: &[], ranges: &[] },
             large: &mut [],
+            diversion: Some(&mut role),
             may_exceed_budget: true,
             counts: ctx.counts,
             out: &mut out,
         };
         let result = primary::run_program(&self.program, &mut call);
-        let Some(Role::Replay(used)) = self.session.role.take().map(|it| *it) else {
-            unreachable!("a program leaves its role in place")
-        };
+        let Role::Replay(used) = role else { unreachable!("a program leaves its role in place") };
         (*replay, self.reply) = (used, out.bytes);
         self.monitored = std::mem::take(&mut replay.monitored);
         if let (Some(Listener::Blocking { .. }), Some(Item::Null)) =

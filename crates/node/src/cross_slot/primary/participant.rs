@@ -25,12 +25,13 @@ use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::{CommandId, Group};
 use smallvec::SmallVec;
 
-use super::CHANGED;
 use crate::commands::atomic::LockScope;
+use crate::commands::diversion::CallContext;
 use crate::commands::{Call, CommandResult, fault_text};
 use crate::cross_slot::message::{Draft, INCOMPLETE, Listener, Parsed, Reading, SlotCall, YIELD};
+use crate::cross_slot::primary::CHANGED;
 use crate::cross_slot::program::is_guard;
-use crate::cross_slot::{CallContext, Role};
+use crate::cross_slot::role::Role;
 use crate::encoding::{elements, encode_args, error, head};
 use crate::input::footprint::{self, Scope};
 use crate::stats::Counter;
@@ -342,10 +343,10 @@ fn execute(
         return Ok(if is_changed { CHANGED } else { b"+OK\r\n" }.to_vec());
     }
     let (from, mut reply) = (call.out.position(), Vec::new());
-    call.session.role = Some(Box::new(Role::Participant(context)));
-    let result = call.with_args(parsed.args()).run_in_transaction(parsed.id);
+    let mut role = Role::Participant(context);
+    let call = &mut Call { diversion: Some(&mut role), ..call.with_args(parsed.args()) };
+    let result = call.run_in_transaction(parsed.id);
     let result = result.and_then(|()| call.limits().admit_across_slots(call.out.len_since(from)));
-    call.session.role = None;
     if result.is_ok() {
         copy_inserts(&call.out.bytes, from.bytes, &call.out.inserts[from.inserts..], &mut reply);
     }

@@ -6,8 +6,8 @@ use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
 use crate::commands::{self, Call, CommandResult};
-use crate::cross_slot::Role;
 use crate::cross_slot::message::{Parsed, YIELD};
+use crate::cross_slot::role::Role;
 use crate::cross_slot::survey::{Findings, Query, Step};
 use crate::encoding::error;
 
@@ -53,9 +53,9 @@ fn answer(
         return Ok(Vec::from_iter(Slot::all().filter(is_used)).to_bytes());
     }
     let selected = std::mem::replace(&mut call.session.namespace, namespace);
-    call.session.role = Some(Box::new(Role::Survey));
-    let result = commands::run(parsed.id, &mut call.with_args(parsed.args()));
-    (call.session.role, call.session.namespace) = (None, selected);
+    let fenced = &mut Call { diversion: Some(&mut Role::Survey), ..call.with_args(parsed.args()) };
+    let result = commands::run(parsed.id, fenced);
+    call.session.namespace = selected;
     let reply = call.out.bytes.split_off(start);
     match result {
         Err(failure) if !failure.is_limit() => Ok(error(&failure.text)),

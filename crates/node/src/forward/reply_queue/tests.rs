@@ -17,6 +17,7 @@ use ringhold_types::time::Duration;
 use ringhold_wire::resp::Protocol;
 
 use super::direct::Target;
+use super::reservation::Resume;
 use super::*;
 use crate::forward::merge::Merge;
 use crate::forward::scatter::{Part, SendContext};

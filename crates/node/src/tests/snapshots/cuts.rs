@@ -9,6 +9,7 @@ use ringhold_wire::rdb::{Element, Encoded, Kind, RdbError};
 use super::*;
 use crate::commands::keys::dump_pages::Converter;
 use crate::encoding::encode_args;
+use crate::session::wait::Wait;
 use crate::snapshot::cut::{Cursor, CutRequest, Round, StepError};
 use crate::snapshot::source;
 
@@ -87,6 +88,7 @@ fn writes_wait_only_for_a_reader_that_keeps_reading() {
         world.replies(&format!("DEL k{}", keys.next().unwrap()));
     }
     world.run_batch(b"GET a\r\nSET a 1\r\n");
+    assert_eq!(world.wait(), Some(Wait::BackupReader));
     assert_eq!(world.batch.output().bytes, b"$-1\r\n");
     world.now.instant = world.now.instant.after(Duration::from_millis(PATIENCE_MS.into()));
     keys.for_each(|it| drop(world.replies(&format!("DEL k{it}"))));

@@ -3,7 +3,7 @@
 //! A pop from two slots needs no transaction, because it writes only one. Its first attempt pops
 //! from the first key or else takes a *priority lock*, which keeps that key absent. Its second
 //! attempt pops from the second key if the lock is still valid. An attempt that cannot do its part
-//! replies [`YIELD`], and the command then runs as a transaction.
+//! replies [`CONTENDED`], and the command then runs as a transaction.
 
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
@@ -14,7 +14,7 @@ use ringhold_store::entry::Lookup;
 use ringhold_types::time::Now;
 
 use crate::commands::Call;
-use crate::cross_slot::message::YIELD;
+use crate::connection::blocked::CONTENDED;
 
 /// Returns the locks for a pop from `keys`, and their mode. It only reads if all are absent.
 pub(crate) fn locks_for_pop(keys: &[Key<'_>], shard: &ShardState, now: Now) -> (Locks, Mode) {
@@ -40,7 +40,7 @@ pub(super) fn run<E>(
     if !may_pop || !is_second && !lock_first(key, lock, call) {
         mark("blocking.yielded");
         call.out.bytes.truncate(start);
-        call.out.bytes.extend_from_slice(YIELD);
+        call.out.bytes.extend_from_slice(CONTENDED);
     }
     Ok(false)
 }

@@ -9,6 +9,7 @@ use ringhold_types::id::NamespaceId;
 use super::*;
 use crate::forward::client_context::ClientContext;
 use crate::forward::reply_queue::direct::GATHER_TIME_MAX;
+use crate::forward::reply_queue::reservation::Resume;
 use crate::timeouts::RETRY_INTERVAL;
 
 impl Fixture {

@@ -1,0 +1,145 @@
+//! Decides whether a request must wait for the key locks or the fence of a transaction.
+
+use ringhold_cluster::testing::mutants::{Rule, without};
+use ringhold_shard::access::Access;
+use ringhold_shard::intents::{AttemptId, Contention, Locks, Mode};
+use ringhold_shard::locks::Shards;
+use ringhold_shard::messaging::caller::PriorityLock;
+use ringhold_store::hash::HashSeed;
+use ringhold_types::id::MapIdx;
+use ringhold_types::time::Now;
+use ringhold_wire::resp::table::{Command, CommandId};
+
+use super::CommitMessage;
+use super::message::Header;
+use super::program::add_locks;
+use super::survey::Step;
+use crate::commands::collections::blocking::locks::locks_for_pop;
+use crate::connection::ConnectionState;
+use crate::input::request::{Footprint, Request};
+
+/// The locks that a request needs in each of its slots.
+struct LockRequest {
+    locks: Locks,
+    /// The age and the id of its attempt. A plain request has none.
+    rank: Option<(u64, AttemptId)>,
+    /// Whether it holds no lock, so that it may wait for an older attempt.
+    may_wait: bool,
+}
+
+/// Returns whether `request`, whose shards are locked, must wait for a key, and if so queues it.
+/// Returns `None` if it never waits.
+#[inline(never)]
+pub(crate) fn must_wait(
+    request: &Request<'_>,
+    state: &ConnectionState,
+    access: &mut Access<'_>,
+    now: Now,
+) -> Option<bool> {
+    let Footprint { scope, is_write, .. } = request.footprint(state);
+    let LockRequest { locks, rank, may_wait } = match CommitMessage::of(request) {
+        Some(message) => LockRequest::of_message(message.header()?)?,
+        None if without(if *is_write { Rule::WritesWait } else { Rule::ReadsWait }) => return None,
+        None => LockRequest::of_pop(request, state, access, now)
+            .unwrap_or_else(|| LockRequest::plain(locks_of(request, state))),
+    };
+    let mut must_wait = false;
+    for &slot in scope.slots() {
+        access.write(slot, |shard, _| {
+            if !shard.has_locks(slot) {
+                return;
+            }
+            let contention = shard.contention(slot, &locks, rank, now.instant);
+            if contention == Contention::Wait || contention == Contention::Yield && may_wait {
+                must_wait = true;
+                shard.await_locks(slot, &locks, rank, now.instant);
+            } else {
+                shard.end_wait(slot, &locks, rank);
+            }
+        });
+    }
+    Some(must_wait)
+}
+
+/// Raises the fence that `request` asks for, if any. Returns whether it must wait.
+pub(crate) fn awaits_fence(request: &Request<'_>, shards: &Shards, map: MapIdx) -> bool {
+    let (step, now) =
+        (request.command.and_then(|(id, args)| Step::of(id, args)), request.now.instant);
+    if let Some(Step::Await { id, since_us, is_alone }) = step {
+        let rank = is_alone.then_some((since_us, id));
+        return (0..shards.count()).any(|idx| shards.read(idx).is_fence_early(rank, now));
+    }
+    let Some(Step::Read { id, since_us, is_alone }) = step else { return false };
+    match Access::holding(shards, 0..shards.count()).raise_fence((since_us, id), map, now) {
+        Contention::Free => false,
+        Contention::Yield => is_alone,
+        Contention::Wait => true,
+    }
+}
+
+/// Returns the locks for the watched keys of an open transaction, and for some of its commands.
+pub(crate) fn of_transaction(
+    state: &ConnectionState,
+    seed: HashSeed,
+    is_locking: impl Fn(&Command) -> bool,
+) -> Locks {
+    let mut locks = Locks::default();
+    if let Some(queue) = &state.transaction {
+        for (id, args) in queue.iter().filter(|(id, args)| is_locking(id.resolve(args.get(1)))) {
+            add_locks(id, args, seed, &mut locks);
+        }
+        state.watched.values().for_each(|it| locks.add(Some(it.at.hash), Mode::Read));
+    }
+    locks
+}
+
+fn locks_of(request: &Request<'_>, state: &ConnectionState) -> Locks {
+    let (mut locks, seed) = (Locks::default(), request.node.hash_seed);
+    match request.command {
+        Some((CommandId::Exec, _)) => return of_transaction(state, seed, |_| true),
+        Some((id, args)) => add_locks(id, args, seed, &mut locks),
+        None => {
+            let mode = if request.footprint(state).is_write { Mode::Write } else { Mode::Read };
+            locks.add(request.key_hash().map(|at| at.hash), mode);
+        }
+    }
+    locks
+}
+
+impl LockRequest {
+    fn plain(locks: Locks) -> Self {
+        Self { locks, rank: None, may_wait: true }
+    }
+
+    fn of_message(header: Header) -> Option<Self> {
+        match header {
+            Header::Prepare { id, since_us, locks, is_alone } => {
+                Some(Self { locks, rank: Some((since_us, id)), may_wait: is_alone })
+            }
+            Header::Read { locks } if !without(Rule::ReadOnlyWaits) => Some(Self::plain(locks)),
+            // It probably needs no other slot, and must not get the limits of those that do.
+            Header::Begin { is_confined: true, .. } => Some(Self::plain(Locks::exclusive())),
+            Header::Begin { .. }
+            | Header::Read { .. }
+            | Header::Query { .. }
+            | Header::Resolve { .. } => None,
+        }
+    }
+
+    /// Returns `None` unless `request` is a blocking pop that differs from a plain write.
+    fn of_pop(
+        request: &Request<'_>,
+        state: &ConnectionState,
+        access: &Access<'_>,
+        now: Now,
+    ) -> Option<Self> {
+        let (attempt, pop) = (state.caller()?.attempt?, request.blocking()?);
+        let keys =
+            Vec::from_iter(pop.keys.clone().map(|idx| request.locate(state, pop.args.get(idx))));
+        let slot = keys.first().filter(|_| !pop.is_stream_read())?.at.slot;
+        let is_second = attempt.lock.is_some_and(|lock| lock.id.anchor == slot);
+        let (locks, mode) = access.read(slot, |shard| locks_for_pop(&keys, shard, now));
+        let rank = attempt.lock.map(PriorityLock::rank);
+        (mode == Mode::Read || is_second).then_some(Self { locks, rank, may_wait: !is_second })
+    }
+}

@@ -1,0 +1,136 @@
+//! What the request path needs to know about programs, and about the messages of their commit.
+
+use ringhold_cluster::map::view::View;
+use ringhold_request::args::Args;
+use ringhold_request::client_request::RequestTag;
+use ringhold_types::slot::Slot;
+use ringhold_wire::resp::table::CommandId;
+
+use super::message::{Header, RECORDED_DRAFT_LEN_MAX, YIELD};
+use super::program::{self, Program};
+use super::role::Role;
+use crate::commands::{self, Call, Deferred};
+use crate::connection::ConnectionState;
+use crate::forward::client_context::ClientContext;
+use crate::forward::merge::Merge;
+use crate::forward::scatter::{Part, Scatter};
+use crate::forward::split::Route;
+use crate::input::footprint::{Kind, Scope, addressed_slot};
+use crate::input::request::Request;
+use crate::snapshot::cut::is_cut;
+
+/// A program that the coordinator has yet to take over.
+#[derive(Debug)]
+pub(crate) struct Submitted(pub(super) Program);
+
+/// Returns whether a cluster runs `request` as a program.
+#[inline]
+pub(crate) fn is_needed(request: &Request<'_>, state: &ConnectionState) -> bool {
+    let Some((id, args)) = request.command.filter(|_| !state.is_peer()) else { return false };
+    let scope = &request.footprint(state).scope;
+    if *scope == Scope::AllSlots && is_cut(id, args) {
+        return true;
+    }
+    let is_multi = state.transaction.is_some();
+    (is_multi
+        || program::may_compute_keys(id)
+        || id == CommandId::SwapDb
+        || scope.slots().len() > 1)
+        && state.incoming.is_none()
+        && !state.transaction.as_ref().is_some_and(|it| it.has_error)
+        && request.runs_any(state, |id, args, locator| {
+            locator.is_atomic()
+                && match scope {
+                    Scope::AllSlots => is_multi || id == CommandId::SwapDb,
+                    Scope::Slots(_) => is_multi || program::is_indivisible(id, args),
+                    Scope::Session | Scope::Slot(_) => program::may_stray(id, args, locator),
+                }
+        })
+}
+
+/// Returns the part that submits the connection's transaction, or else the command `args`.
+pub(crate) fn submit(
+    args: Args<'_>,
+    id: Option<RequestTag>,
+    scope: &Scope,
+    state: &ConnectionState,
+    view: &View,
+) -> Scatter {
+    let anchor = match id {
+        Some(_) => program::anchor_with_id(scope),
+        None => program::anchor_of(scope, view),
+    };
+    let mut request = program::request(anchor, scope, args, state);
+    id.inspect(|it| it.wrap_command(&mut request, 0));
+    let frame = ClientContext::of(state).frame_for(state, &request, false);
+    let mut parts =
+        Scatter::new(vec![Part::new(frame, Route::Slot(anchor), Kind::Write)], Merge::One);
+    // It may use any key, so no other request of the connection runs beside it.
+    parts.is_barrier = true;
+    parts
+}
+
+/// Returns the frame that runs the transaction which `request` ends on the next primary of `slot`.
+/// Returns `None` if it needs anything else of this node.
+pub(crate) fn resubmit(
+    request: &Request<'_>,
+    state: &ConnectionState,
+    slot: Slot,
+) -> Option<Vec<u8>> {
+    let is_portable =
+        state.transaction.as_ref()?.iter().all(|(id, _)| id.is_keyed() && !id.runs_script())
+            && state.watched.is_empty()
+            && request.id.is_none();
+    let (_, args) = request.command.filter(|_| is_portable)?;
+    let request = program::request(slot, &Scope::Slot(slot), args, state);
+    Some(ClientContext::of(state).frame_for(state, &request, false))
+}
+
+/// A request that belongs to the commit protocol.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CommitMessage<'a>(Args<'a>);
+
+impl<'a> CommitMessage<'a> {
+    #[inline]
+    pub(crate) fn of(request: &Request<'a>) -> Option<Self> {
+        let (id, args) = request.command.filter(|it| it.0 == CommandId::Cluster)?;
+        (addressed_slot(id, args).is_some() || args.is(1, "survey")).then_some(Self(args))
+    }
+
+    /// Returns the header of a message for one slot.
+    pub(super) fn header(self) -> Option<Header> {
+        addressed_slot(CommandId::Cluster, self.0).and_then(|_| Header::of(self.0))
+    }
+
+    pub(crate) fn is_submission(self) -> bool {
+        matches!(self.header(), Some(Header::Begin { .. }))
+    }
+
+    pub(crate) fn is_prepare(self) -> bool {
+        matches!(self.header(), Some(Header::Prepare { .. }))
+    }
+
+    /// Returns whether the message ends a transaction that has been decided.
+    pub(crate) fn is_resolution(self) -> bool {
+        matches!(self.header(), Some(Header::Query { .. } | Header::Resolve { .. }))
+    }
+
+    /// Returns what the completion record holds instead of a reply of `len` bytes, if anything.
+    pub(crate) fn recorded_instead(self, len: usize) -> Option<&'static [u8]> {
+        (len > RECORDED_DRAFT_LEN_MAX && self.is_prepare()).then_some(YIELD)
+    }
+
+    /// Executes the message. It either appends a reply or leaves a program for the coordinator.
+    #[inline(never)]
+    pub(crate) fn serve(
+        self,
+        id: Option<RequestTag>,
+        call: Call<'_, '_>,
+    ) -> Result<Option<Submitted>, Deferred> {
+        let mut role = Role::Message(None);
+        let call = Call { args: self.0, diversion: Some(&mut role), ..call };
+        commands::command(Some(CommandId::Cluster), None, call)?;
+        let Role::Message(Some(program)) = role else { return Ok(None) };
+        Ok(Some(Submitted(Program { client_id: id.map(|it| it.id), ..program })))
+    }
+}

@@ -1,0 +1,96 @@
+//! Diverts the commands of a transaction across slots, according to this node's part in it.
+
+use ringhold_request::error::Failure;
+use ringhold_store::hash::HashSeed;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::Slot;
+use ringhold_wire::resp::table::CommandId;
+
+use super::composite::Composite;
+use super::primary;
+use super::program::{Program, may_stray};
+use super::replay::Replay;
+use crate::commands::diversion::{CallContext, Diversion};
+use crate::commands::{Call, CommandResult};
+use crate::input::footprint::{self, Scope};
+
+/// Ends a trial. No client sees it.
+const STRAYED: Failure = Failure::limit_text("TRYAGAIN the request needs other slots");
+
+/// The part that a call has in a transaction across slots.
+#[derive(Debug)]
+pub(super) enum Role {
+    /// It is a message of the commit protocol, which may leave a program for the coordinator.
+    Message(Option<Program>),
+    /// It runs a program in the hope that this slot is all that it needs.
+    Trial(Slot),
+    /// That program has called on another slot, and is being rolled back.
+    Strayed,
+    /// It runs a program on the coordinator, without access to any entry.
+    Replay(Replay),
+    /// It runs a call of an intent.
+    Participant(CallContext),
+    /// It runs a command on all keys of a fenced member.
+    Survey,
+}
+
+impl Diversion for Role {
+    fn divert(&mut self, id: CommandId, call: &mut Call<'_, '_>) -> Option<CommandResult> {
+        let (args, locator) = (call.args, call.locator());
+        let scope = match self {
+            Self::Message(program) => return Some(primary::run(call).map(|it| *program = it)),
+            Self::Strayed | Self::Participant(_) | Self::Survey => return None,
+            _ if id.runs_script() || id == CommandId::SwapDb => return None,
+            Self::Replay(replay) if id.publishes() => {
+                Scope::Slot(*replay.publisher.get_or_insert_with(|| Slot::of_key(args.get(1))))
+            }
+            Self::Trial(_) | Self::Replay(_) => footprint::scope(id, args, locator),
+        };
+        if scope == Scope::Session {
+            return None;
+        }
+        if let Self::Trial(slot) = self
+            && (scope != Scope::Slot(*slot)
+                || may_stray(id, args, locator)
+                || call.node.layouts().is_any_frozen())
+        {
+            *self = Self::Strayed;
+            return Some(Err(STRAYED));
+        }
+        let Self::Replay(replay) = self else { return None };
+        let transaction = call.access.transaction.as_ref();
+        let may_use_headroom = transaction.is_some_and(|it| it.may_use_headroom == Some(true));
+        let session = &mut *call.session;
+        let reply = Composite { id, args, locator, session, replay, may_use_headroom }.run(&scope);
+        let result = reply.map(|reply| call.out.bytes.extend_from_slice(&reply));
+        Some(call.limits().admit_across_slots(replay.len()).and(result))
+    }
+
+    fn context(&self) -> Option<&CallContext> {
+        if let Self::Participant(context) = self { Some(context) } else { None }
+    }
+
+    fn is_replayed(&self) -> bool {
+        matches!(self, Self::Replay(_))
+    }
+
+    fn is_fenced(&self) -> bool {
+        matches!(self, Self::Survey)
+    }
+
+    fn next_seed(&mut self, seed: HashSeed) -> Option<u64> {
+        if let Self::Replay(replay) = self { Some(replay.next_seed(seed)) } else { None }
+    }
+
+    fn expect_calls(&mut self, count: usize) {
+        if let Self::Replay(replay) = self {
+            replay.allow_guesses(count);
+        }
+    }
+
+    fn monitor(&mut self, namespace: NamespaceId, args: Vec<Vec<u8>>) {
+        if let Self::Replay(replay) = self {
+            replay.monitored.push((namespace, args));
+        }
+    }
+}

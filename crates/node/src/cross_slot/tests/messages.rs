@@ -1,0 +1,136 @@
+//! Follows the message of a script to a subscriber on the backup's node.
+
+use ringhold_shard::client_registry::ClientRecord;
+use ringhold_shard::messaging::{
+    Awaited, Broker, Message, MessageKind, Reach, Subscriber, Topic, TopicKind,
+};
+
+use crate::cross_slot::tests::*;
+
+struct Scene {
+    fixture: Fixture,
+    broker: Arc<Broker>,
+    subscriber: Arc<ClientRecord>,
+}
+
+impl Scene {
+    /// Commits a script that publishes `len` bytes. The primary has yet to flush its link.
+    fn new(len: usize) -> Self {
+        let (mut fixture, broker) = (Fixture::new(), Arc::<Broker>::default());
+        fixture.map.apply(MapIdx(fixture.map.idx.0 + 1), 1, &[Command::EnableVersion4]);
+        fixture.publish();
+        fixture.world.node.broker.follow(&view_of(&fixture.map, FIRST_MEMBER), now().instant);
+        fixture.shards.write(0).set_broker(&fixture.world.node.broker);
+        broker.follow(&view_of(&fixture.map, fixture.backup.1), now().instant);
+        fixture.backup.0.set_broker(&broker);
+        let subscriber = Arc::new(ClientRecord::new(1, "a:1".into(), "b:2".into(), now().unix()));
+        let (topic, record) =
+            (Topic { kind: TopicKind::Channel, name: b"c"[..].into() }, Arc::clone(&subscriber));
+        broker.subscribe(topic, Subscriber { record, reach: Reach::Cluster }, now().instant);
+        let script = format!("return redis.call('PUBLISH', 'c', string.rep('m', {len}))");
+        fixture.request(1, &encode_args(&[b"EVAL", script.as_bytes(), b"1", b"k"]));
+        fixture.acknowledge();
+        Self { fixture, broker, subscriber }
+    }
+
+    /// Delivers the frames of both brokers after `delay`.
+    fn exchange(&self, delay: Duration) {
+        let (node, now) = (&self.fixture.world.node, later(Duration::from_secs(2) + delay));
+        for (source, from, target) in [
+            (&node.broker, FIRST_MEMBER, &self.broker),
+            (&self.broker, self.fixture.backup.1, &node.broker),
+        ] {
+            for (_, frame) in source.flush(|outputs| outputs.frames) {
+                target.receive(from, &frame, &node.clients, now);
+            }
+        }
+    }
+
+    fn fail_over(&mut self) {
+        let Fixture { map, backup: (shard, member), .. } = &mut self.fixture;
+        let (batch, by) = (Batch { slots: SlotSet::all(), as_of: map.idx }, *member);
+        map.apply(MapIdx(map.idx.0 + 1), 1, &[Command::TakeOver { batch, by }]);
+        shard.set_view(now(), view_of(map, *member));
+        for now in (3..6).map(|it| later(Duration::from_secs(it))) {
+            self.broker.tick(0, now.instant);
+            shard.tick_replication(now);
+            shard.tick(now, 100);
+            shard.flush(now);
+        }
+    }
+
+    /// Returns the number of messages, or `None` if the subscriber is disconnected.
+    fn received(&self) -> Option<usize> {
+        (!self.subscriber.is_killed()).then(|| self.subscriber.inbox.backlog().0)
+    }
+
+    fn is_stored(&self) -> bool {
+        self.fixture.backup.0.has_publications(Slot::of_key(b"k"))
+    }
+}
+
+#[test]
+fn successor_sends_a_message_and_the_late_original_is_dropped() {
+    let mut scene = Scene::new(1);
+    assert_eq!(scene.received(), Some(0));
+    scene.fail_over();
+    assert_eq!(scene.received(), Some(1));
+    scene.exchange(Duration::from_secs(5));
+    assert_eq!((scene.received(), scene.is_stored()), (Some(1), false));
+}
+
+#[test]
+fn backup_keeps_a_message_until_it_has_arrived() {
+    for mut scene in [1, 600_000].map(Scene::new) {
+        for is_stored in [true, false] {
+            scene.fixture.shards.write(0).tick(now(), 100);
+            scene.fixture.shards.write(0).flush(now());
+            scene.fixture.acknowledge();
+            assert_eq!(scene.is_stored(), is_stored);
+            scene.exchange(Duration::ZERO);
+            assert_eq!(scene.received(), Some(1));
+        }
+    }
+}
+
+#[test]
+fn subscriber_is_disconnected_if_a_message_is_late_or_was_too_long_to_replicate() {
+    let (late, mut long) = (Scene::new(1), Scene::new(600_000));
+    late.exchange(Duration::from_secs(1));
+    long.fail_over();
+    assert_eq!((late.received(), long.received()), (None, None));
+}
+
+#[test]
+fn late_publish_disconnects_only_if_a_script_may_have_overtaken_it() {
+    for (sent_at, expected) in [(now(), Some(2)), (later(Duration::ZERO), None)] {
+        let scene = Scene::new(1);
+        (0..2).for_each(|_| scene.exchange(Duration::ZERO));
+        let (channel, payload) = (b"c"[..].into(), b"m"[..].into());
+        let message = Message { kind: MessageKind::Plain, channel, payload };
+        scene.fixture.world.node.broker.publish(message, &mut Awaited::new(), sent_at);
+        scene.exchange(Duration::from_secs(5));
+        assert_eq!(scene.received(), expected);
+    }
+}
+
+#[test]
+fn failover_disconnects_those_who_may_have_missed_keyspace_events() {
+    for (classes, kind, name, is_disconnected) in [
+        ("KEA", TopicKind::Channel, "__keyevent@0__:del", true),
+        ("KEA", TopicKind::Pattern, "__key*", true),
+        ("KEA", TopicKind::Pattern, "*", true),
+        ("KEA", TopicKind::Pattern, "news.*", false),
+        ("KEA", TopicKind::Channel, "*", false),
+        ("", TopicKind::Pattern, "*", false),
+    ] {
+        let mut scene = Scene::new(1);
+        scene.broker.preset_events(classes.parse().unwrap());
+        let (topic, record) =
+            (Topic { kind, name: name.as_bytes().into() }, Arc::clone(&scene.subscriber));
+        scene.broker.subscribe(topic, Subscriber { record, reach: Reach::Cluster }, now().instant);
+        scene.fail_over();
+        scene.broker.follow(&view_of(&scene.fixture.map, scene.fixture.backup.1), now().instant);
+        assert_eq!(scene.received().is_none(), is_disconnected, "{classes} {name}");
+    }
+}

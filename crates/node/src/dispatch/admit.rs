@@ -1,0 +1,210 @@
+//! The stage that decides whether a request may start. It changes only who the request runs as,
+//! and how it is observed.
+
+mod request_id;
+
+use ringhold_cluster::map::view::View;
+use ringhold_cluster::testing::mutants::{Rule, without};
+use ringhold_request::args::Args;
+use ringhold_script::Script;
+use ringhold_shard::client_registry::Pause;
+use ringhold_wire::memcache::Format;
+use ringhold_wire::memcache::encode::Envelope;
+use ringhold_wire::resp::table::{CommandId, Flags, Traits};
+
+use super::env::Env;
+use super::monitor;
+use super::order::ArrivalOrder;
+use super::stop::{Flow, Stop};
+use crate::connection::ConnectionState;
+use crate::connection::locator::Locator;
+use crate::forward::replies::{Pending, Replies};
+use crate::input::decoded::Body;
+use crate::input::footprint;
+use crate::input::request::Request;
+use crate::layout::Gate;
+use crate::memcache::access;
+use crate::session::continuation::{Continuation, Work};
+use crate::session::wait::Wait;
+use crate::state::NodeState;
+
+/// Runs the checks in their order.
+#[inline(always)]
+pub(super) fn admit(
+    request: &mut Request<'_>,
+    state: &mut ConnectionState,
+    replies: &Replies<'_>,
+    continuation: &Continuation,
+    order: &ArrivalOrder,
+    env: &Env<'_>,
+) -> Flow {
+    let pause = env.node.clients.pause_at(env.now);
+    Wait::ClientPause.when(pause != Pause::Off && is_paused(request, state, pause))?;
+    if let Some(work) = continuation.work() {
+        Wait::PeerReplies.when(continuation.awaits_reply())?;
+        // A request that has begun elsewhere is completed, even if its user is gone.
+        if let Work::Transaction(..) | Work::Flush(_) = work {
+            return Ok(());
+        }
+    } else {
+        // An earlier command may still need the login and the caller that its checks have left.
+        Wait::EarlierReplies.when(replies.pending().blocks_all())?;
+        if state.is_memcache() && !state.is_peer() {
+            check_memcache(request, state, replies.pending(), env)?;
+        }
+        if (env.is_awaiting_users || env.is_restoring) && state.is_client() {
+            Wait::Users.when(env.is_awaiting_users && needs_users(request))?;
+            Wait::Restore.when(env.is_restoring && uses_entries(request, state))?;
+        }
+        if state.login.needs_checks(env.users_generation)
+            && let Some((id, args)) = request.command
+        {
+            refresh_user(state, env.node)?;
+            state.authorize(id, args, env.node).map_err(Stop::Refuse)?;
+        }
+        if env.node.telemetry.monitors.is_active() {
+            monitor::show(request, state);
+        }
+    }
+    if let Some(text) = request.id_text() {
+        request.id = Some(request_id::check(text, request, state, env.view)?);
+    }
+    if state.messaging.is_some()
+        && !state.is_peer()
+        && let Some((id, _)) = request.command
+    {
+        state.set_caller(Some(id));
+    }
+    env.view.map_or(Ok(()), |view| check_order(request, state, replies, order, view))
+}
+
+/// Checks that the request overtakes nothing in a cluster.
+#[inline]
+fn check_order(
+    request: &Request<'_>,
+    state: &mut ConnectionState,
+    replies: &Replies<'_>,
+    order: &ArrivalOrder,
+    view: &View,
+) -> Flow {
+    let pending = replies.pending();
+    if let Some((id, _)) = request.command.filter(|it| it.0.command().traits.has(Traits::MESSAGING))
+        && !state.is_in_subscribed_mode()
+        && request.runs_any(state, may_publish)
+    {
+        let is_congested = request.node.broker.is_congested();
+        if state.is_peer() {
+            // A forwarded script publishes over the links of this node.
+            Wait::Congestion
+                .when(is_congested && order.sessions().all(|it| it != replies.connection))?;
+        } else {
+            // A subscriber must find the data that the connection wrote before it published.
+            let is_next = state.command == id as u16 && id.publishes() && !pending.has_forwarded();
+            Wait::EarlierReplies
+                .when(pending.is_any && !is_next && !without(Rule::PublishOrder))?;
+            Wait::Congestion.when(is_congested || !view.map.is_alive(view.me))?;
+        }
+    }
+    if state.is_client() && request.node.must_save_flush() && request.runs_any(state, may_flush) {
+        Wait::EarlierReplies.when(pending.is_any)?;
+        state.has_flushed = true;
+    }
+    if !order.is_empty() && ArrivalOrder::applies_to(request, state) {
+        let first = order.waiting_for(request.footprint(state).scope.slots()).next();
+        Wait::OlderRequest.when(first.is_some_and(|it| it != replies.connection))?;
+    }
+    Ok(())
+}
+
+#[cold]
+fn is_paused(request: &Request<'_>, state: &ConnectionState, pause: Pause) -> bool {
+    let is_write = match (request.command, request.memcache(), &state.transaction) {
+        (Some((id, _)), ..) if id.command().traits.has(Traits::IGNORES_PAUSE) => return false,
+        (Some((CommandId::Exec, _)), _, queue) => {
+            queue.iter().flat_map(|it| it.iter()).any(|(id, _)| id.command().is_write())
+        }
+        (Some((id, args)), _, queue) => queue.is_none() && footprint::is_write(id, args),
+        (None, Some(exchange), _) => exchange.request.operation.is_write(),
+        (None, None, _) => return false,
+    };
+    // The client's node does the pausing. If a primary did, a write would time out in doubt.
+    !state.is_peer() && (is_write || pause == Pause::All)
+}
+
+/// Adopts the changes to the user, and closes the connection if that is gone.
+fn refresh_user(state: &mut ConnectionState, node: &NodeState) -> Flow {
+    let is_known = state.refresh_user(node);
+    state.is_authenticated &= is_known;
+    is_known.then_some(()).ok_or(Stop::Close)
+}
+
+#[inline(never)]
+fn check_memcache(
+    request: &Request<'_>,
+    state: &mut ConnectionState,
+    pending: Pending<'_>,
+    env: &Env<'_>,
+) -> Flow {
+    let exchange = request.as_memcache();
+    let is_end = exchange.request.format == Format::End;
+    // The end of a list depends on whether any of its keys fails.
+    Wait::EarlierReplies.when(is_end && pending.is_any)?;
+    // The remaining keys of a failed list are skipped, since each might wait for a timeout.
+    let has_failed = state.memcache_mut().is_some_and(|it| it.list_error.is_some());
+    if has_failed && (is_end || exchange.request.envelope() == Envelope::Listed) {
+        return Err(Stop::Skip);
+    }
+    Wait::Users.when(env.is_awaiting_users)?;
+    refresh_user(state, env.node)?;
+    if access::is_optional_login(exchange, state, env.node) {
+        state.set_user(None);
+    }
+    access::admit(exchange, state, env.node).map_err(Stop::Fail)?;
+    // A node of an older release cannot decode a forwarded memcached request.
+    if exchange.request.operation.is_keyed()
+        && state.is_authenticated
+        && !env.node.layouts().is_gate(Gate::Open)
+    {
+        env.node.layouts().want_gate();
+        Wait::MapChange.when(env.view.is_some())?;
+    }
+    Ok(())
+}
+
+/// Returns whether the request is more than a health check or an error.
+#[cold]
+fn needs_users(request: &Request<'_>) -> bool {
+    match request.command {
+        Some((id, _)) => !matches!(id, CommandId::Ping | CommandId::Info | CommandId::Quit),
+        None => matches!(request.body(), Body::Http(_) | Body::Memcache(_)),
+    }
+}
+
+#[cold]
+fn uses_entries(request: &Request<'_>, state: &ConnectionState) -> bool {
+    matches!(request.body(), Body::Http(_) | Body::Memcache(_))
+        || request.runs_any(state, |id, args, _| {
+            let command = id.resolve(args.get(1));
+            command.is_write() || command.flags.has(Flags::READONLY) || id.runs_script()
+        })
+}
+
+fn may_publish(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> bool {
+    if id == CommandId::EvalSha {
+        return locator.node.scripts.cache.named(args.get(1)).is_some_and(|it| it.may_publish);
+    }
+    if id == CommandId::FCall {
+        return locator.node.functions.get(args.get(1)).is_some_and(|it| it.library.may_publish);
+    }
+    id.publishes() || id == CommandId::Eval && Script::mentions_publish(args.get(1))
+}
+
+/// Returns whether a command may flush. The client's node does not learn what a script has done on
+/// other nodes, so its source decides.
+fn may_flush(id: CommandId, args: Args<'_>, Locator { node, .. }: Locator<'_>) -> bool {
+    let text = args.get(1);
+    matches!(id, CommandId::FlushAll | CommandId::FlushDb | CommandId::SwapDb)
+        || id == CommandId::Eval && Script::mentions_flush(text)
+        || id == CommandId::EvalSha && node.scripts.cache.named(text).is_some_and(|it| it.may_flush)
+        || id == CommandId::FCall && node.functions.get(text).is_some_and(|it| it.library.may_flush)
+}

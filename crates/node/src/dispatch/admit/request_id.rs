@@ -1,0 +1,98 @@
+//! Checks that the [id which a client has given](ringhold_request::client_request) can protect its
+//! request.
+
+use std::borrow::Cow;
+
+use ringhold_cluster::map::view::View;
+use ringhold_request::args::Args;
+use ringhold_request::client_request::{RequestTag, UNSUPPORTED};
+use ringhold_request::error::Failure;
+use ringhold_request::limits::DEFAULT_USER;
+use ringhold_wire::resp::table::{CommandId, Flags};
+
+use crate::authorize::http::UNKNOWN_NAMESPACE;
+use crate::commands::http::idempotency;
+use crate::connection::dialect::Dialect;
+use crate::connection::{ConnectionState, ReplyMode};
+use crate::cross_slot;
+use crate::dispatch::stop::{Flow, Stop};
+use crate::forward::local_commands::is_local;
+use crate::input::footprint::Scope;
+use crate::input::request::{Footprint, Request};
+
+const MALFORMED: &str = "IDINVALID a request id is NAME.NUMBER, both in hexadecimal";
+const NOT_ENABLED: &str = "IDREFUSED request ids need feature version 3: finish the upgrade with \
+    `ringhold cluster set feature_version=3`";
+
+/// Returns the id in `text`.
+#[inline(never)]
+pub(super) fn check(
+    text: &[u8],
+    request: &Request<'_>,
+    state: &ConnectionState,
+    view: Option<&View>,
+) -> Flow<RequestTag> {
+    let error = Failure::text(match parse(text, request, state, view) {
+        None => MALFORMED,
+        Some(_) if !is_recordable(request, state) => UNSUPPORTED,
+        Some(_) if view.is_some_and(|it| !it.map.has_records()) => NOT_ENABLED,
+        Some(id) => return Ok(id),
+    });
+    Err(if is_simple(request, state) { Stop::Fail(error) } else { Stop::Refuse(error) })
+}
+
+/// Only the client's node knows the user, and adds the tenant.
+fn parse(
+    text: &[u8],
+    request: &Request<'_>,
+    state: &ConnectionState,
+    view: Option<&View>,
+) -> Option<RequestTag> {
+    if state.is_peer() {
+        return RequestTag::parse_forwarded(text);
+    }
+    let user = match &state.dialect {
+        Dialect::Http(http) => {
+            http.access.user_name(&request.http()?.parse()?, request.node).map(Cow::from)
+        }
+        Dialect::Resp | Dialect::Memcache(_) => {
+            state.login.user().map(|it| it.name().as_bytes().into())
+        }
+    };
+    let user = user.as_deref().unwrap_or(DEFAULT_USER.as_bytes());
+    let namespace = request.namespace(state).unwrap_or(UNKNOWN_NAMESPACE);
+    let mut parsed = RequestTag::parse(text)?;
+    let has_tenants = view.is_none_or(|it| it.map.feature_version() >= 4);
+    parsed.id.tenant = has_tenants.then(|| idempotency::tenant_of(user, namespace, request.node));
+    Some(parsed)
+}
+
+/// Returns whether all effects of the request, if it has any, are decided by one operation.
+fn is_recordable(request: &Request<'_>, state: &ConnectionState) -> bool {
+    let Some((id, args)) = request.command else { return true };
+    let is_invalid = !state.is_authenticated
+        || !id.command().accepts_arity(args.len())
+        || state.incoming.as_ref().is_some_and(|it| it.is_too_long());
+    let is_read =
+        |id: CommandId, args: Args<'_>| id.resolve(args.get(1)).flags.has(Flags::READONLY);
+    let Footprint { scope, is_write, .. } = request.footprint(state);
+    let is_one_write =
+        *is_write && (matches!(scope, Scope::Slot(_)) || cross_slot::is_needed(request, state));
+    match &state.transaction {
+        _ if is_invalid || is_read(id, args) => true,
+        _ if !is_simple(request, state) => false,
+        Some(queue) => {
+            queue.has_error
+                || queue.iter().all(|(id, args)| is_read(id, args))
+                || is_one_write
+                    && !request.runs_any(state, |id, args, it| is_local(id, args, it, scope))
+        }
+        None => is_one_write && request.blocking().is_none(),
+    }
+}
+
+/// Returns whether the request would run now, get a reply and end no watch.
+fn is_simple(request: &Request<'_>, state: &ConnectionState) -> bool {
+    state.reply_mode == ReplyMode::On
+        && (state.transaction.is_none() || request.is(CommandId::Exec) && state.watched.is_empty())
+}

@@ -1,0 +1,57 @@
+//! The work of a worker between batches: coordinating transactions, and reporting settled requests.
+
+use ringhold_types::time::Now;
+
+use super::Events;
+use crate::connection::source::origin_of;
+use crate::cross_slot::coordinator::Context;
+use crate::dispatch::Sessions;
+use crate::dispatch::env::Env;
+use crate::forward::replies::{ReplyBuffer, Tickets};
+
+impl<S: Sessions> Events<'_, S> {
+    /// Advances the transactions across slots. Call this between batches: after any event, and a
+    /// few times per second.
+    #[inline]
+    pub fn coordinate(&mut self, now: Now) {
+        let coordinator = &self.batch.parts.coordinator;
+        let recovers = self.batch.buffer.tickets.worker == 0
+            && coordinator.is_recovery_due(self.node, now.instant);
+        if recovers
+            || !self.sessions.peers.submissions.is_empty()
+            || coordinator.poll_at().is_some_and(|at| at <= now.instant)
+        {
+            self.poll_coordinator(self.node.clock.catch_up(now));
+        }
+    }
+
+    #[inline(never)]
+    fn poll_coordinator(&mut self, now: Now) {
+        let Self { shards, node, .. } = *self;
+        let routes = shards.routes();
+        let ReplyBuffer { counts, tickets: Tickets { worker, number_next }, .. } =
+            &mut self.batch.buffer;
+        let coordinator = &mut self.batch.parts.coordinator;
+        let Some(view) = routes.as_deref() else { return };
+        let origin = origin_of(view.me, *worker);
+        let ctx = &mut Context { shards, node, view, now, origin, number_next, counts };
+        self.sessions.peers.submissions.drain(..).for_each(|it| coordinator.submit(it, now));
+        if *worker == 0 && coordinator.is_recovery_due(node, now.instant) {
+            coordinator.recover(ctx);
+        }
+        coordinator.poll(ctx);
+        if coordinator.poll_at().is_none() {
+            // No further batch may follow to publish the counters.
+            node.stats.take(*worker, counts);
+        }
+    }
+
+    /// Sends a report if one is due. Every batch does so, and an idle worker must call this a few
+    /// times per second.
+    pub fn report_settled(&mut self, now: Now) {
+        let Self { batch, sessions, shards, node } = self;
+        if let Some(view) = shards.is_routed().then(|| node.latest_view.get()).flatten() {
+            batch.settle(sessions, &Env::new(shards, node, Some(&view), now));
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Requests that wait for the metadata log: [changes of the map](proposal), and flushes, which an
+//! automatic restore would undo until a backup has them.
+
+use ringhold_request::args::Args;
+use ringhold_wire::resp::table::CommandId;
+
+use super::env::Env;
+use super::stop::{Flow, Stop};
+use crate::commands::server::proposal;
+use crate::commands::server::save::FLUSH_UNSAVED;
+use crate::connection::ConnectionState;
+use crate::forward::replies::Replies;
+use crate::input::request::Request;
+use crate::session::continuation::{Continuation, Work};
+use crate::session::wait::Wait;
+
+/// Starts or continues a change. Once that is complete, the request goes on to its handler.
+#[cold]
+pub(super) fn change(
+    request: &Request<'_>,
+    state: &mut ConnectionState,
+    continuation: &mut Continuation,
+    env: &Env<'_>,
+) -> Flow {
+    let (id, args) = request.command.expect("a proposal is a command");
+    let mut progress =
+        if let Some((Work::Proposal(it), _)) = continuation.take() { it } else { None };
+    state.changed_count =
+        proposal::advance(&mut progress, state, id, args, env.batch()).map_err(Stop::Refuse)?;
+    if state.changed_count.is_some() {
+        return Err(Stop::PassOn);
+    }
+    continuation.begin(Work::Proposal(progress), Some(Vec::new()));
+    Err(Stop::Wait(Wait::Proposal))
+}
+
+/// Requests a backup for a flush that has its reply, and writes that reply after the backup.
+#[cold]
+pub(super) fn save_flush(
+    state: &ConnectionState,
+    replies: &mut Replies<'_>,
+    continuation: &mut Continuation,
+    env: &Env<'_>,
+) -> Flow {
+    let Some((Work::Flush(mut progress), reply)) = continuation.take() else {
+        unreachable!("only a flush is routed to a backup")
+    };
+    let args = Args { input: &[], ranges: &[] };
+    let save = || proposal::advance(&mut progress, state, CommandId::Save, args, env.batch());
+    // An error promises nothing.
+    match (!reply.starts_with(b"-")).then(save) {
+        Some(Ok(None)) => {
+            continuation.begin(Work::Flush(progress), Some(reply));
+            return Err(Stop::Wait(Wait::Proposal));
+        }
+        Some(Err(_)) if !reply.is_empty() => replies.error(FLUSH_UNSAVED),
+        Some(_) | None => replies.output.bytes.extend(reply),
+    }
+    Ok(())
+}

@@ -1,0 +1,224 @@
+//! A request whose turn has come, and what it means for its connection at that moment.
+
+use std::borrow::Cow;
+use std::cell::OnceCell;
+use std::ops::Deref;
+
+use ringhold_request::args::{Args, blocking};
+use ringhold_request::client_request::RequestTag;
+use ringhold_shard::Key;
+use ringhold_store::hash::KeyHash;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::time::{Duration, Instant, Now};
+use ringhold_wire::http::decode::Decoder;
+use ringhold_wire::resp::table::{CommandId, Flags, Traits};
+
+use super::decoded::Decoded;
+use super::footprint::{self, Kind, Scope, is_refused_in_cluster};
+use super::memcache::key_of;
+use crate::connection::ConnectionState;
+use crate::connection::locator::Locator;
+use crate::encoding::encode_command;
+use crate::state::NodeState;
+
+/// One request on its way through the [stages](crate::dispatch). It is resolved again after a
+/// wait, because `SELECT`, `MULTI` and layouts change its meaning.
+pub(crate) struct Request<'a> {
+    decoded: Decoded<'a>,
+    /// `None` unless it is a known RESP command.
+    pub(crate) command: Option<(CommandId, Args<'a>)>,
+    /// The id that its client has given it, from its admission on.
+    pub(crate) id: Option<RequestTag>,
+    /// When its timeout began, if it has waited.
+    pub(crate) waiting_since: Option<Instant>,
+    pub(crate) node: &'a NodeState,
+    pub(crate) now: Now,
+    footprint: OnceCell<Footprint>,
+}
+
+/// The entries that a request touches.
+#[derive(Debug)]
+pub(crate) struct Footprint {
+    pub(crate) scope: Scope,
+    pub(crate) is_write: bool,
+    /// Set if there is exactly one key.
+    pub(crate) key: Option<KeyHash>,
+}
+
+impl<'a> Deref for Request<'a> {
+    type Target = Decoded<'a>;
+
+    #[inline]
+    fn deref(&self) -> &Decoded<'a> {
+        &self.decoded
+    }
+}
+
+impl<'a> Request<'a> {
+    #[inline(always)]
+    pub(crate) fn resolve(decoded: Decoded<'a>, node: &'a NodeState, now: Now) -> Self {
+        let command = decoded.command();
+        Self {
+            decoded,
+            command,
+            id: None,
+            waiting_since: None,
+            node,
+            now,
+            footprint: OnceCell::new(),
+        }
+    }
+
+    /// Returns the footprint. It is computed at its first use, because a standalone node rarely
+    /// needs it and because the login can change the namespace.
+    #[inline]
+    pub(crate) fn footprint(&self, state: &ConnectionState) -> &Footprint {
+        self.footprint.get_or_init(|| Footprint::of(self, state))
+    }
+
+    #[inline]
+    pub(crate) fn is(&self, id: CommandId) -> bool {
+        self.command.is_some_and(|it| it.0 == id)
+    }
+
+    pub(crate) fn has_waited(&self, time: Duration) -> bool {
+        self.waiting_since.is_some_and(|since| self.now.instant.since(since) >= time)
+    }
+
+    /// Returns `None` if an HTTP request names an unknown namespace.
+    pub(crate) fn namespace(&self, state: &ConnectionState) -> Option<NamespaceId> {
+        if state.is_http() { self.http()?.namespace(self.node) } else { Some(state.namespace) }
+    }
+
+    /// Returns `bytes` as a key in the selected database.
+    pub(crate) fn locate(&self, state: &ConnectionState, bytes: &'a [u8]) -> Key<'a> {
+        Key { namespace: state.namespace, bytes, at: self.node.locate(state.namespace, bytes) }
+    }
+
+    /// Returns the arguments of a command that may block.
+    #[inline]
+    pub(crate) fn blocking(&self) -> Option<blocking::Request<'a>> {
+        let (id, args) = self.command.filter(|it| it.0.command().flags.has(Flags::BLOCKING))?;
+        blocking::Request::parse(id, args)
+    }
+
+    /// Returns whether the request would now run a command that satisfies `predicate`.
+    pub(crate) fn runs_any(
+        &self,
+        state: &ConnectionState,
+        predicate: impl Fn(CommandId, Args<'_>, Locator<'_>) -> bool,
+    ) -> bool {
+        let Some((id, args)) = self.command else { return false };
+        let locator = Locator::of(self.node, state);
+        match &state.transaction {
+            _ if !state.is_authenticated || !id.command().accepts_arity(args.len()) => false,
+            Some(queue) if id == CommandId::Exec => {
+                locator.through(queue).any(|(id, args, locator)| predicate(id, args, locator))
+            }
+            Some(_) => false,
+            None => predicate(id, args, locator),
+        }
+    }
+
+    /// Returns the kind of the request as far as its order in a pipeline depends on it.
+    pub(crate) fn ordering(&self, state: &ConnectionState) -> Kind {
+        match self.footprint(state).is_write {
+            false => Kind::Read,
+            true if self
+                .runs_any(state, |id, args, _| footprint::kind(id, args) == Kind::Enqueue) =>
+            {
+                Kind::Enqueue
+            }
+            true => Kind::Write,
+        }
+    }
+
+    /// Returns the client's bytes, with the tenant added to the request id.
+    pub(crate) fn forwarded_bytes(&self) -> Cow<'a, [u8]> {
+        let bytes = self.bytes();
+        let Some(id) = self.id else { return bytes.into() };
+        if let Some((_, args)) = self.command {
+            let mut command = encode_command(args);
+            id.wrap_command(&mut command, 0);
+            return command.into();
+        }
+        let old = Decoder::new().decode(bytes).ok().flatten().and_then(|it| it.tag);
+        let Some(old) = old else { return bytes.into() };
+        let start = old.as_ptr().addr() - bytes.as_ptr().addr();
+        [&bytes[..start], id.to_string().as_bytes(), &bytes[start + old.len()..]].concat().into()
+    }
+}
+
+impl Footprint {
+    /// The footprint of a request that this node answers or refuses without any entry.
+    const NONE: Self = Self { scope: Scope::Session, is_write: false, key: None };
+
+    fn of(request: &Request<'_>, state: &ConnectionState) -> Self {
+        if !state.is_authenticated || state.incoming.as_ref().is_some_and(|it| it.is_too_long()) {
+            return Self::NONE;
+        }
+        let key = request.key_hash();
+        if let Some((id, args)) = request.command {
+            return match key.filter(|_| request.is_self_contained(state, request.node)) {
+                Some(at) => {
+                    Self { scope: Scope::Slot(at.slot), is_write: id.command().is_write(), key }
+                }
+                None => Self::of_command(id, args, state, Locator::of(request.node, state)),
+            };
+        }
+        if let Some(exchange) = request.memcache().filter(|it| it.request.operation.is_keyed()) {
+            let slot = request.node.layouts().slot_of(state.namespace, &key_of(exchange));
+            return Self {
+                scope: Scope::Slot(slot),
+                is_write: exchange.request.operation.is_write(),
+                key,
+            };
+        }
+        // A primary would take a forwarded request as authorized.
+        let Some(http) = request.http().filter(|it| it.access.is_ok()) else { return Self::NONE };
+        Self { scope: Scope::Slot(http.at.slot), is_write: !http.is_read(), key }
+    }
+
+    fn of_command(
+        id: CommandId,
+        args: Args<'_>,
+        state: &ConnectionState,
+        locator: Locator<'_>,
+    ) -> Self {
+        let command = id.resolve(args.get(1));
+        match &state.transaction {
+            _ if !id.command().accepts_arity(args.len()) => Self::NONE,
+            Some(queue)
+                if id == CommandId::Exec
+                    && !queue.has_error
+                    && !locator
+                        .through(queue)
+                        .any(|(id, args, it)| is_refused_in_cluster(id, args, it)) =>
+            {
+                let watched = state.watched.values().map(|watched| watched.at.slot);
+                let is_write = queue.iter().any(|(id, _)| id.command().is_write());
+                Self {
+                    scope: footprint::scope_of_queue(queue, watched, locator),
+                    is_write,
+                    key: None,
+                }
+            }
+            Some(_) => Self::NONE,
+            None if is_refused_in_cluster(id, args, locator) => Self::NONE,
+            // If it were forwarded, the peer would trust it as coming from this member.
+            None if command.traits.has(Traits::INTERNAL) && state.is_client() => Self::NONE,
+            // A member that sums the key counts needs all of them under one map.
+            None if id == CommandId::Info && state.is_peer() => {
+                Self { scope: Scope::AllSlots, ..Self::NONE }
+            }
+            None => {
+                let scope = footprint::scope(id, args, locator);
+                let has_one_key = matches!(scope, Scope::Slot(_))
+                    && args.key_idxs(id.command()).eq([1])
+                    && !id.command().traits.has(Traits::LOCKS_ALL_SHARDS);
+                let key = has_one_key.then(|| locator.key(args.get(1)));
+                Self { scope, is_write: command.is_write(), key }
+            }
+        }
+    }
+}

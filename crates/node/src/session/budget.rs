@@ -1,0 +1,74 @@
+//! A connection's share of the [buffer budget](ringhold_request::buffer_budget).
+
+use ringhold_request::buffer_budget::{BufferBudget, FREE_LEN_MAX};
+use ringhold_shard::client_registry::Input;
+
+use super::Session;
+use crate::connection::Disposition;
+use crate::forward::reply_queue::ReplyQueue;
+use crate::state::NodeState;
+
+impl Session {
+    /// Returns how many bytes may be read from the connection now. 0 means that it must wait for
+    /// the buffer budget.
+    pub fn read_allowance(&mut self, node: &NodeState) -> usize {
+        // A streamed value is charged to the store instead.
+        if self.state.awaits_value() || !node.buffer_budget.is_full() {
+            return usize::MAX;
+        }
+        // Priority covers one request, so it does not apply while an earlier one is still buffered.
+        let forwarded_len = self.forwarded_len();
+        let is_needed = self.state.priority.is_held() || self.unread.bytes.len() >= FREE_LEN_MAX;
+        if forwarded_len < FREE_LEN_MAX
+            && is_needed
+            && self.state.priority.try_take(&node.buffer_budget)
+        {
+            return usize::MAX;
+        }
+        FREE_LEN_MAX.saturating_sub(self.unread.bytes.len().max(forwarded_len))
+    }
+
+    /// Releases priority once the request that needed it has been executed and the client has read
+    /// most of the reply. `unsent_len` is the number of reply bytes not yet sent.
+    #[inline]
+    pub fn release_priority(&mut self, budget: &BufferBudget, unsent_len: usize) {
+        let priority = &self.state.priority;
+        if priority.is_held()
+            && priority.is_used
+            && unsent_len.max(self.forwarded_len()) <= FREE_LEN_MAX
+        {
+            self.state.priority.release(budget);
+        }
+    }
+
+    /// Returns the bytes of forwarded requests that are kept until their replies arrive.
+    fn forwarded_len(&self) -> usize {
+        self.reply_queue.as_ref().map_or(0, |queue| queue.frames_len())
+    }
+
+    /// Charges the connection's buffered bytes to the budget, and publishes them for `CLIENT LIST`.
+    ///
+    /// Queued local replies cannot be produced again, so the connection is closed if even the
+    /// budget's reserve is used up. Replies from peers do not count toward closing, because they
+    /// were admitted when they arrived.
+    pub(crate) fn charge(&mut self, node: &NodeState) {
+        let len = self.unread.bytes.len();
+        let queued_len = self.reply_queue.as_ref().map_or(0, |queue| queue.buffered_len());
+        let buffered = len + self.state.buffered_len() + queued_len;
+        let before = std::mem::replace(&mut self.buffered_len, buffered);
+        if let Some(record) = self.record().filter(|_| before > 0 || buffered > 0) {
+            record.set_input(Input {
+                len,
+                free: self.unread.bytes.capacity() - len,
+                args: self.state.decoder.allocated_len(),
+                queue: self.state.transaction.as_ref().map_or(0, |queue| queue.buffered_len()),
+            });
+            node.clients.record_buffer_sizes(len, 0);
+        }
+        node.buffer_budget.change(before, buffered);
+        let is_long = |queue: &ReplyQueue| buffered - queue.peer_replies_len() > FREE_LEN_MAX;
+        if self.reply_queue.as_deref().is_some_and(is_long) && node.buffer_budget.is_exhausted() {
+            self.state.disposition = Disposition::Close;
+        }
+    }
+}
