@@ -45,7 +45,7 @@ use slot_owners::Table;
 use crate::codec::{encoded_enum, encoded_struct};
 use crate::map::balancing::Balancing;
 use crate::map::layout::LayoutRecord;
-use crate::map::node::{Announcement, NodeName, NodeRecord, NodeState};
+use crate::map::node::{NodeName, NodeRecord, NodeState, Registration};
 use crate::map::slot_set::SlotSet;
 
 /// Up to this many members, a cluster spends messages freely to react quickly. A larger one bounds
@@ -249,7 +249,7 @@ pub const FIRST_MEMBER: Member = Member { node: NodeId(1), incarnation: Incarnat
 impl Map {
     /// Creates the initial map, at index 1, in which a single node is the primary of every slot.
     #[must_use]
-    pub fn bootstrap(params: BootstrapParams, name: NodeName, announced: Announcement) -> Self {
+    pub fn bootstrap(params: BootstrapParams, name: NodeName, announced: Registration) -> Self {
         let idx = MapIdx(1);
         let config = SlotConfig {
             ver: idx,

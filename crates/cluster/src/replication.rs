@@ -62,8 +62,8 @@ use crate::replication::effect_buffer::{EffectBuffer, EffectBytes};
 use crate::replication::message::{Message, Position, Stamp};
 use crate::testing::mutants::{Rule, without};
 use hot_key_leases::HotKeyLeases;
-pub use log::GatedReply;
 use log::Spares;
+pub use log::WaitingReply;
 pub use log_excess::LogExcess;
 use replica::Replica;
 pub use replica::{Phase, Role};
@@ -219,7 +219,7 @@ pub enum Admission {
     /// there is another one.
     Elsewhere(Option<Member>),
     /// The request must wait: the primary is not ready yet or is waiting for a lease.
-    Held,
+    Wait,
     /// The slot has fewer in-sync replicas than `min_insync`.
     TooFewReplicas,
     /// The write must wait until the backups have acknowledged earlier ones.

@@ -52,7 +52,7 @@ use ringhold_cluster::failover::proposer::{
 };
 use ringhold_cluster::leader::MigrationOrder;
 use ringhold_cluster::map::command::{Batch, Command};
-use ringhold_cluster::map::node::{Announcement, NodeName};
+use ringhold_cluster::map::node::{NodeName, Registration};
 use ringhold_cluster::map::takeover::Replicas;
 use ringhold_cluster::map::view::{Leases, View};
 use ringhold_cluster::map::{BootstrapParams, FIRST_MEMBER, Map};
@@ -84,7 +84,7 @@ pub struct Identity {
     /// Node name, unique within the cluster.
     pub name: NodeName,
     /// The details that the process announces when it registers.
-    pub announced: Announcement,
+    pub announced: Registration,
     /// Seed for the election timeouts. Equal seeds give identical runs.
     pub seed: u64,
     /// Whether the metadata log is persisted to disk.

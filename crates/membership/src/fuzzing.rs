@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use ringhold_cluster::codec::{Decode, Encode};
 use ringhold_cluster::control_message::Control;
 use ringhold_cluster::map::command::Command;
-use ringhold_cluster::map::node::{Announcement, NodeName};
+use ringhold_cluster::map::node::{NodeName, Registration};
 use ringhold_cluster::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Settings};
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::replication::message::{Body, Message};
@@ -75,7 +75,7 @@ pub fn effects(bytes: &[u8]) -> bool {
         match *effect {
             Effect::Collection(effect) => writer.collection(&effect),
             Effect::Patch(effect) => writer.patch(&effect),
-            Effect::ClientRecord { id, reply } => writer.client_record(id, reply),
+            Effect::ClientEntry { id, reply } => writer.client_record(id, reply),
             Effect::Staging(bytes) => writer.staging(bytes),
             Effect::Transition(bytes) => writer.transition(bytes),
             Effect::Record(record) => writer.record(record),
@@ -217,8 +217,8 @@ fn cluster() -> (Map, Member) {
     let name = |text| NodeName::new(text).expect("the name is valid");
     let settings = Settings::DEFAULT;
     let bootstrap = BootstrapParams { cluster: ClusterId(7), hash_seed: 1, settings, slots: SLOTS };
-    let mut map = Map::bootstrap(bootstrap, name("a"), Announcement::of(1, 1, "a:1"));
-    let announced = Box::new(Announcement::of(2, 2, "b:1"));
+    let mut map = Map::bootstrap(bootstrap, name("a"), Registration::of(1, 1, "a:1"));
+    let announced = Box::new(Registration::of(2, 2, "b:1"));
     let register = Command::Register { name: name("b"), after: Incarnation(0), announced };
     map.apply(MapIdx(2), 1, &[register]);
     let other = map.members().last().expect("the node is registered");

@@ -206,7 +206,7 @@ pub fn is_released(map: &Map, me: Member, is_voter: bool) -> bool {
 #[cfg(test)]
 mod tests {
     use ringhold_cluster::map::command::Batch;
-    use ringhold_cluster::map::node::{Announcement, NodeName};
+    use ringhold_cluster::map::node::{NodeName, Registration};
     use ringhold_cluster::map::slot_set::SlotSet;
     use ringhold_cluster::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Settings};
     use ringhold_types::id::{Incarnation, MapIdx, NodeId};
@@ -225,8 +225,8 @@ mod tests {
         let name = |text| NodeName::new(text).expect("a valid name");
         let (cluster, settings) = (ClusterId(1), Settings::DEFAULT);
         let params = BootstrapParams { cluster, hash_seed: 1, settings, slots: SLOTS };
-        let mut map = Map::bootstrap(params, name("a"), Announcement::of(1, 1, "a:1"));
-        let announced = Box::new(Announcement::of(2, 2, "b:1"));
+        let mut map = Map::bootstrap(params, name("a"), Registration::of(1, 1, "a:1"));
+        let announced = Box::new(Registration::of(2, 2, "b:1"));
         apply(&mut map, Command::Register { name: name("b"), after: Incarnation(0), announced });
         map
     }
@@ -273,7 +273,7 @@ mod tests {
     fn draining_backup() -> Map {
         let mut map = two_nodes();
         let (name, after) = (NodeName::new("c").expect("a valid name"), Incarnation(0));
-        let announced = Box::new(Announcement::of(3, 3, "c:1"));
+        let announced = Box::new(Registration::of(3, 3, "c:1"));
         apply(&mut map, Command::Register { name, after, announced });
         start_transfer(&mut map, SECOND);
         let (batch, transfer_id) = (all_slots(&map), map.idx);

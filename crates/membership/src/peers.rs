@@ -36,7 +36,7 @@ pub use recall::{InboundPurpose, RECALL_ACCEPTED, Recall};
 use relay::Contacts;
 use ringhold_cluster::codec::{Decode, Encode as _, Malformed};
 use ringhold_cluster::control_message::Control;
-use ringhold_cluster::map::node::Announcement;
+use ringhold_cluster::map::node::Registration;
 use ringhold_cluster::map::{ClusterId, Map};
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::replication::message::Message;
@@ -230,7 +230,7 @@ impl Peers {
 
     /// Sends Raft messages for `id` to `address` until the voter has registered again.
     pub(crate) fn set_voter_address(&mut self, id: RaftId, address: Arc<str>, map: &Map) {
-        let nonce_of = |id| announcement_of(id, map).map(|announced| announced.nonce);
+        let nonce_of = |id| registration_of(id, map).map(|announced| announced.nonce);
         self.moved.retain(|id, (nonce, _)| nonce.is_some() && *nonce == nonce_of(*id));
         self.moved.insert(id, (nonce_of(id), address));
     }
@@ -404,7 +404,7 @@ impl Peers {
             }
             Target::Recall(node) => map.node(node)?.announced.peer.0.first().cloned(),
             Target::Voter(id) => {
-                let announced = announcement_of(id, map);
+                let announced = registration_of(id, map);
                 match self.moved.get(&id) {
                     Some((nonce, address)) if *nonce == announced.map(|it| it.nonce) => {
                         Some(Arc::clone(address))
@@ -576,7 +576,7 @@ impl Peers {
         &self,
         connection: u64,
         map: &'a Map,
-    ) -> Option<&'a Announcement> {
+    ) -> Option<&'a Registration> {
         let peer = match self.outbound.get(&connection) {
             Some(&Target::Member(member, _)) => Sender::Member(member),
             Some(&Target::Voter(id)) => Sender::Voter(id),
@@ -698,7 +698,7 @@ impl Peers {
     }
 }
 
-fn announcement_of(id: RaftId, map: &Map) -> Option<&Announcement> {
+fn registration_of(id: RaftId, map: &Map) -> Option<&Registration> {
     map.nodes().map(|(_, record)| &record.announced).find(|announced| announced.raft_id == id.0)
 }
 

@@ -33,7 +33,7 @@ pub(crate) use atomic::DOES_NOT_FIT;
 pub(crate) use connection::changes_protocol;
 pub use connection::transactions::unwatch_all;
 pub(crate) use connection::transactions::{detach_watched, finish_forwarded};
-pub(crate) use deferral::Deferred;
+pub(crate) use deferral::MustWait;
 pub(crate) use keys::internal::{ANY_HEADER, header_for_import, header_for_result, kind_of_header};
 pub(crate) use request_limits::Limits;
 
@@ -86,7 +86,7 @@ pub(crate) struct Call<'a, 'c> {
     /// Node-wide state.
     pub node: &'a NodeState,
     /// The session of the client that sent the command.
-    pub session: &'a mut ConnectionState,
+    pub state: &'a mut ConnectionState,
     /// Locked access to the shards.
     pub access: &'a mut Access<'c>,
     /// The current time, read after the command was received.
@@ -120,48 +120,48 @@ pub(crate) type CommandResult = Result<(), Failure>;
 ///
 /// # Errors
 ///
-/// [`Deferred`] if the command must be executed again later.
+/// [`MustWait`] if the command must be executed again later.
 pub(crate) fn command(
     id: Option<CommandId>,
     refusal: Option<&Failure>,
     mut call: Call<'_, '_>,
-) -> Result<Disposition, Deferred> {
+) -> Result<Disposition, MustWait> {
     let mark = (call.out.bytes.len(), call.out.inserts.len());
     let counted = call.counts.snapshot();
-    let before = call.session.reply_mode;
+    let before = call.state.reply_mode;
     let is_dropped = before != ReplyMode::On;
     if before == ReplyMode::SkipNext {
-        call.session.reply_mode = ReplyMode::On;
+        call.state.reply_mode = ReplyMode::On;
     }
     call.counts.add(Counter::Commands, 1);
     let disposition = match validate_and_run(id, refusal, &mut call) {
         Ok(disposition) => disposition,
-        Err(failure) if failure.is_deferred() => {
+        Err(failure) if failure.must_wait() => {
             call.out.truncate(mark.0, mark.1);
             call.counts.roll_back(counted, id.map(|id| CallId::of(id, call.args.get(1))));
-            call.session.reply_mode = before;
-            return Err(Deferred);
+            call.state.reply_mode = before;
+            return Err(MustWait);
         }
         Err(Failure { text, .. }) => {
             call.out.truncate(mark.0, mark.1);
-            call.session.long_read = None;
+            call.state.long_read = None;
             call.counts.error(&text);
             call.reply().error(&text);
             Disposition::Open
         }
     };
-    if let Some(wait) = &mut call.session.wait {
-        wait.has_reply = !is_dropped && call.session.reply_mode == ReplyMode::On;
+    if let Some(wait) = &mut call.state.wait {
+        wait.has_reply = !is_dropped && call.state.reply_mode == ReplyMode::On;
     }
     // The confirmations of subscriptions are pushes, which `CLIENT REPLY` does not suppress.
     let is_push = || {
         id.is_some_and(CommandId::changes_subscriptions)
-            && call.session.transaction.is_none()
+            && call.state.transaction.is_none()
             && call.out.bytes.get(mark.0) != Some(&b'-')
     };
-    if (is_dropped || call.session.reply_mode != ReplyMode::On) && !is_push() {
+    if (is_dropped || call.state.reply_mode != ReplyMode::On) && !is_push() {
         let is_turned_on = is_dropped
-            && call.session.reply_mode == ReplyMode::On
+            && call.state.reply_mode == ReplyMode::On
             && match id {
                 Some(CommandId::Client) => call.args.is(1, "reply"),
                 Some(CommandId::Reset) => before == ReplyMode::Off,
@@ -190,24 +190,24 @@ fn validate_and_run(
             if id == Some(CommandId::Exec) {
                 return Err(transactions::abort(call, &failure));
             }
-            if let Some(queue) = &mut call.session.transaction {
+            if let Some(queue) = &mut call.state.transaction {
                 queue.has_error = true;
             }
             return Err(failure);
         }
     };
-    call.session.command = id as u16;
-    call.session.subcommand = id.command().subcommand_idx(call.args.get(1));
+    call.state.command = id as u16;
+    call.state.subcommand = id.command().subcommand_idx(call.args.get(1));
     let counted = CallId::of(id, call.args.get(1));
     call.counts.call(counted, 1);
     let traits = id.command().traits;
-    if call.session.transaction.is_some() && !traits.has(Traits::NOT_QUEUED) {
+    if call.state.transaction.is_some() && !traits.has(Traits::NOT_QUEUED) {
         transactions::queue(id, call)?;
         return Ok(Disposition::Open);
     }
     let start = call.out.bytes.len();
     timing::run_timed(id, call).inspect_err(|failure| {
-        if !failure.is_deferred() {
+        if !failure.must_wait() {
             call.counts.failed(counted);
         }
     })?;
@@ -225,7 +225,7 @@ fn validate_and_run(
 /// it.
 fn admit(id: Option<CommandId>, call: &Call<'_, '_>) -> Result<CommandId, Failure> {
     let Some(id) = id else {
-        if call.session.is_authenticated {
+        if call.state.is_authenticated {
             call.node.process.unknown_commands.record(call.args.get(0));
         }
         return Err(unknown_command(call.args));
@@ -234,7 +234,7 @@ fn admit(id: Option<CommandId>, call: &Call<'_, '_>) -> Result<CommandId, Failur
     if !command.accepts_arity(call.args.len()) {
         return Err(Failure::arity(command));
     }
-    if !call.session.is_authenticated && !command.flags.has(Flags::NO_AUTH) {
+    if !call.state.is_authenticated && !command.flags.has(Flags::NO_AUTH) {
         return Err(Failure::text("NOAUTH Authentication required."));
     }
     if !command.subcommands.is_empty() && call.args.len() > 1 {
@@ -243,13 +243,13 @@ fn admit(id: Option<CommandId>, call: &Call<'_, '_>) -> Result<CommandId, Failur
         if !sub.accepts_arity(call.args.len()) {
             return Err(Failure::arity(sub));
         }
-        if sub.traits.has(Traits::INTERNAL) && !call.session.record.is_internal() {
+        if sub.traits.has(Traits::INTERNAL) && !call.state.record.is_internal() {
             return Err(Failure::INTERNAL);
         }
         check_keys(sub, call.args)?;
     }
     // A script calls in RESP2 even if its subscribed client uses RESP3.
-    if call.session.is_in_subscribed_mode()
+    if call.state.is_in_subscribed_mode()
         && !id.is_allowed_while_subscribed()
         && call.access.transaction.is_none()
     {
@@ -260,7 +260,7 @@ fn admit(id: Option<CommandId>, call: &Call<'_, '_>) -> Result<CommandId, Failur
         )));
     }
     check_keys(command, call.args)?;
-    if call.session.is_cluster_view {
+    if call.state.is_cluster_view {
         check_slots(command, call)?;
     }
     layout::admit(id, call)?;
@@ -294,7 +294,7 @@ fn check_slots(command: &Command, call: &Call<'_, '_>) -> CommandResult {
     if home.is_none() && slots.any(|slot| slot != first) {
         return Err(cluster::CROSS_SLOT);
     }
-    let view = call.session.transaction.as_ref().and_then(|_| call.node.latest_view.get());
+    let view = call.state.transaction.as_ref().and_then(|_| call.node.latest_view.get());
     let slot = home.unwrap_or(first);
     match view.filter(|view| view.map.slot(slot).primary != Some(view.me)) {
         Some(view) => Err(cluster::moved(&view.map, slot, first)),
@@ -415,7 +415,7 @@ impl<'a, 'c> Call<'a, 'c> {
     /// Returns an encoder for the reply, in the client's protocol version.
     #[inline]
     pub(crate) fn reply(&mut self) -> Encoder<'_> {
-        Encoder::new(&mut self.out.bytes, self.session.protocol)
+        Encoder::new(&mut self.out.bytes, self.state.protocol)
     }
 
     /// Returns argument `idx` as a key in the client's selected database.

@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use ringhold_request::client_request::WRAPPER;
 use ringhold_request::limits::COMMAND_LEN_MAX;
-use ringhold_shard::client_registry::{ClientRecord, ClientState};
+use ringhold_shard::client_registry::{ClientEntry, ClientState};
 use ringhold_shard::watch::Token;
 use ringhold_store::hash::KeyHash;
 use ringhold_types::id::NamespaceId;
@@ -54,7 +54,7 @@ const WATCH_OVERHEAD_LEN: usize = 192;
 #[expect(clippy::struct_excessive_bools, reason = "independent client options")]
 pub struct ConnectionState {
     /// The state that is visible to other connections.
-    pub record: Arc<ClientRecord>,
+    pub record: Arc<ClientEntry>,
     /// The negotiated RESP version.
     pub protocol: Protocol,
     /// The database chosen with `SELECT`.
@@ -178,7 +178,7 @@ pub enum ReplyMode {
 
 impl ConnectionState {
     /// Creates the session of a client.
-    pub(crate) fn of_client(record: Arc<ClientRecord>, is_password_required: bool) -> Self {
+    pub(crate) fn of_client(record: Arc<ClientEntry>, is_password_required: bool) -> Self {
         Self {
             is_authenticated: !is_password_required,
             login: Login::default(),
@@ -187,7 +187,7 @@ impl ConnectionState {
     }
 
     /// Creates a session whose commands need no permission.
-    pub(crate) fn new(record: Arc<ClientRecord>) -> Self {
+    pub(crate) fn new(record: Arc<ClientEntry>) -> Self {
         Self {
             source: if record.is_internal() { Source::Internal } else { Source::Client },
             record,

@@ -58,7 +58,7 @@ use crate::session::Session;
 use crate::session::wait::{Wait, Waiting};
 use crate::state::{BatchContext, NodeState};
 use crate::stats::Counter;
-use crate::timeouts::{DEFERRAL_TIMEOUT, HOLD_TIMEOUT};
+use crate::timeouts::{DEFERRAL_TIMEOUT, WAIT_TIMEOUT};
 
 pub use crate::input::READ_LEN;
 
@@ -184,7 +184,7 @@ impl RequestBatch {
         else {
             return false;
         };
-        let timeout = if session.state.is_peer() { HOLD_TIMEOUT } else { DEFERRAL_TIMEOUT };
+        let timeout = if session.state.is_peer() { WAIT_TIMEOUT } else { DEFERRAL_TIMEOUT };
         let is_waiting =
             now.instant.since(since) < timeout && finish::is_lagging(slot, shards, now);
         if is_waiting {

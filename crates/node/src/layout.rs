@@ -26,14 +26,14 @@ const SPLITS_CROSS_SLOT: u8 = 1 << 4;
 
 /// Whether the cluster accepts the commands that nodes of an older release cannot replicate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Gate {
+pub enum Features {
     /// The commands run.
     #[default]
-    Open,
+    Enabled,
     /// Every member supports them. The first such command asks the cluster to open the gate.
     Ready,
     /// A member does not support them, so they are refused.
-    Closed,
+    Lacking,
 }
 
 /// How a node treats the requests to one namespace.
@@ -51,7 +51,7 @@ pub struct NamespaceRules {
 pub struct Rules {
     /// A namespace that is not listed has the default rules.
     pub namespaces: BTreeMap<NamespaceId, NamespaceRules>,
-    pub gate: Gate,
+    pub features: Features,
     /// Whether the cluster has the feature version of transactions across slots, or is about to.
     pub has_transactions: bool,
 }
@@ -62,8 +62,8 @@ pub struct Layouts {
     flags: Box<[AtomicU8]>,
     /// The union of the flags that the rules set.
     any: AtomicU8,
-    gate: AtomicU8,
-    is_gate_wanted: AtomicBool,
+    features: AtomicU8,
+    are_features_wanted: AtomicBool,
     has_transactions: AtomicBool,
     rules: Mutex<Rules>,
 }
@@ -79,8 +79,8 @@ impl Default for Layouts {
         Self {
             flags: (0..=u16::MAX).map(|_| AtomicU8::new(0)).collect(),
             any: AtomicU8::new(0),
-            gate: AtomicU8::new(Gate::Open as u8),
-            is_gate_wanted: AtomicBool::new(false),
+            features: AtomicU8::new(Features::Enabled as u8),
+            are_features_wanted: AtomicBool::new(false),
             has_transactions: AtomicBool::new(false),
             rules: Mutex::default(),
         }
@@ -103,7 +103,7 @@ impl Layouts {
             any |= flags;
         }
         self.any.store(any, Release);
-        self.gate.store(rules.gate as u8, Release);
+        self.features.store(rules.features as u8, Release);
         self.has_transactions.store(rules.has_transactions, Release);
         *current = rules;
     }
@@ -193,19 +193,19 @@ impl Layouts {
 
     /// Returns whether the gate is in the given state.
     #[inline]
-    pub(crate) fn is_gate(&self, gate: Gate) -> bool {
-        self.gate.load(Acquire) == gate as u8
+    pub(crate) fn has_features(&self, features: Features) -> bool {
+        self.features.load(Acquire) == features as u8
     }
 
     /// Records that a command needs the gate to be open.
-    pub(crate) fn want_gate(&self) {
-        self.is_gate_wanted.store(true, Release);
+    pub(crate) fn want_features(&self) {
+        self.are_features_wanted.store(true, Release);
     }
 
     /// Returns whether a command has needed the gate to be open.
     #[must_use]
-    pub fn is_gate_wanted(&self) -> bool {
-        self.is_gate_wanted.load(Acquire)
+    pub fn are_features_wanted(&self) -> bool {
+        self.are_features_wanted.load(Acquire)
     }
 
     #[inline]
@@ -219,9 +219,9 @@ impl Layouts {
     }
 }
 
-/// Returns whether `command` is behind the [`Gate`].
+/// Returns whether `command` is behind the [`Features`].
 #[inline]
-pub(crate) fn is_gated(command: &Command) -> bool {
+pub(crate) fn needs_features(command: &Command) -> bool {
     matches!(
         command.group,
         Group::Hash

@@ -66,7 +66,7 @@ pub trait Locking {
 #[derive(Debug)]
 pub enum Output {
     /// Retry the requests that are on hold.
-    RetryHeld,
+    RetryWaiting,
     /// No shard and no request uses an older view any more.
     Published(Arc<View>),
     /// Tell the operator about the layout of a namespace.
@@ -240,7 +240,7 @@ impl Lifecycle {
             ctx.shards.write_each().for_each(|mut it| it.set_view(ctx.now, Arc::clone(&view)));
             pause.route_by(view);
             self.mode = Mode::Replicated;
-            ctx.out.push(Output::RetryHeld);
+            ctx.out.push(Output::RetryWaiting);
         }
         Some(stepped.commands)
     }
@@ -408,7 +408,7 @@ fn set_view(view: &Arc<View>, ctx: &mut Context<'_>) -> Option<()> {
         return None;
     }
     ctx.try_pause()?.route_by(Arc::clone(view));
-    ctx.out.push(Output::RetryHeld);
+    ctx.out.push(Output::RetryWaiting);
     Some(())
 }
 

@@ -28,11 +28,11 @@ const VERSION: &str = "1.6.18";
 pub(crate) fn count(
     operation: &Operation,
     count: u64,
-    session: &mut ConnectionState,
+    state: &mut ConnectionState,
     counts: &mut Counts,
 ) {
     if let Some(&(id, _)) = access::equivalents(operation).first() {
-        (session.command, session.subcommand) = (id as u16, u8::MAX);
+        (state.command, state.subcommand) = (id as u16, u8::MAX);
         counts.call(CallId::plain(id), count);
         counts.add(Counter::MemcacheRequests, count);
     }
@@ -50,10 +50,10 @@ pub(crate) fn execute(exchange: Exchange<'_>, call: &mut Call<'_, '_>) -> Dispos
 
 fn run(exchange: Exchange<'_>, call: &mut Call<'_, '_>) -> CommandResult {
     let (request, out) = (exchange.request, &mut call.out.bytes);
-    if access::is_login(request, call.session) {
-        return access::log_in(exchange, call.session, call.node, out);
+    if access::is_login(request, call.state) {
+        return access::log_in(exchange, call.state, call.node, out);
     }
-    count(&request.operation, 1, call.session, call.counts);
+    count(&request.operation, 1, call.state, call.counts);
     match request.operation {
         Operation::Noop | Operation::Quit => exchange.acknowledge(out),
         Operation::Version => exchange.message(VERSION, out),

@@ -390,7 +390,7 @@ pub fn drop_from(shards: &Shards, id: NamespaceId) {
 #[cfg(test)]
 mod tests {
     use ringhold_cluster::map::command::Command;
-    use ringhold_cluster::map::node::{Announcement, NodeName};
+    use ringhold_cluster::map::node::{NodeName, Registration};
     use ringhold_cluster::map::{BootstrapParams, ClusterId, Settings};
     use ringhold_types::id::MapIdx;
     use ringhold_types::slot::SLOTS;
@@ -426,7 +426,7 @@ mod tests {
             slots: SLOTS,
         };
         let name = NodeName::new("a").expect("the name is valid");
-        let map = Map::bootstrap(bootstrap, name, Announcement::of(1, 1, "127.0.0.1:1"));
+        let map = Map::bootstrap(bootstrap, name, Registration::of(1, 1, "127.0.0.1:1"));
         let all = Namespaces::default();
         all.apply_map(&map);
         World { map, all }

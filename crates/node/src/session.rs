@@ -13,7 +13,7 @@ use std::sync::{Arc, LazyLock};
 
 use ringhold_request::output::Output;
 use ringhold_shard::access::Access;
-use ringhold_shard::client_registry::ClientRecord;
+use ringhold_shard::client_registry::ClientEntry;
 use ringhold_shard::locks::Shards;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::time::{Instant, UnixTime};
@@ -94,20 +94,20 @@ impl NextAction {
 impl Session {
     /// Creates a RESP session.
     #[must_use]
-    pub fn resp(record: Arc<ClientRecord>, is_password_required: bool) -> Self {
+    pub fn resp(record: Arc<ClientEntry>, is_password_required: bool) -> Self {
         Self::new(ConnectionState::of_client(record, is_password_required))
     }
 
     /// Creates a RESP session for a Redis Cluster client, which is redirected to other nodes.
     #[must_use]
-    pub fn resp_cluster(record: Arc<ClientRecord>, is_password_required: bool) -> Self {
+    pub fn resp_cluster(record: Arc<ClientEntry>, is_password_required: bool) -> Self {
         let state = ConnectionState::of_client(record, is_password_required);
         Self::new(ConnectionState { is_cluster_view: true, ..state })
     }
 
     /// Creates a session for a memcached client.
     #[must_use]
-    pub fn memcache(record: Arc<ClientRecord>, is_password_required: bool) -> Self {
+    pub fn memcache(record: Arc<ClientEntry>, is_password_required: bool) -> Self {
         let state = ConnectionState::of_client(record, is_password_required);
         Self::new(ConnectionState { dialect: Dialect::Memcache(Box::default()), ..state })
     }
@@ -142,7 +142,7 @@ impl Session {
     /// Creates a session for a command that this node itself issues on `namespace`. The command is
     /// routed like a client's.
     #[must_use]
-    pub fn internal(record: Arc<ClientRecord>, namespace: NamespaceId) -> Self {
+    pub fn internal(record: Arc<ClientEntry>, namespace: NamespaceId) -> Self {
         let login = if record.is_internal() { Login::trusted(None) } else { Login::embedded() };
         Self::new(ConnectionState { namespace, login, ..ConnectionState::new(record) })
     }
@@ -283,7 +283,7 @@ impl Session {
     /// Returns the client record, or `None` for an HTTP session.
     #[inline]
     #[must_use]
-    pub fn record(&self) -> Option<&Arc<ClientRecord>> {
+    pub fn record(&self) -> Option<&Arc<ClientEntry>> {
         (!self.state.is_http()).then_some(&self.state.record)
     }
 
@@ -324,9 +324,8 @@ impl Session {
 
 fn http_state(access: HttpAccess) -> ConnectionState {
     /// HTTP clients are not in the registry, so nothing changes their record.
-    static RECORD: LazyLock<Arc<ClientRecord>> = LazyLock::new(|| {
-        ClientRecord::new(0, "http:0".into(), "http:0".into(), UnixTime(0)).into()
-    });
+    static RECORD: LazyLock<Arc<ClientEntry>> =
+        LazyLock::new(|| ClientEntry::new(0, "http:0".into(), "http:0".into(), UnixTime(0)).into());
     let dialect = Dialect::Http(Box::new(HttpState::new(access)));
     ConnectionState { dialect, source: Source::Client, ..ConnectionState::new(Arc::clone(&RECORD)) }
 }

@@ -33,7 +33,7 @@ use ringhold_cluster::map::command::{Batch, Command};
 use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::map::{FIRST_MEMBER, Map};
 use ringhold_request::buffer_budget::{BUFFER_LEN_MAX_DEFAULT, FREE_LEN_MAX};
-use ringhold_shard::client_registry::ClientRecord;
+use ringhold_shard::client_registry::ClientEntry;
 use ringhold_shard::locks::{NoPeers, Shards};
 use ringhold_shard::testing::with_newcomer;
 use ringhold_store::budget::{EngineConfig, Geometry};
@@ -104,7 +104,7 @@ impl World {
 
     pub(crate) fn resp() -> Self {
         Self::new(|now| {
-            let record = ClientRecord::new(1, "a:1".into(), "b:2".into(), now.unix());
+            let record = ClientEntry::new(1, "a:1".into(), "b:2".into(), now.unix());
             Session::resp(Arc::new(record), false)
         })
     }
@@ -541,7 +541,7 @@ fn deleting_an_expired_entry_reports_a_miss() {
 #[test]
 fn unauthenticated_commands_are_rejected_in_one_batch() {
     let mut world = World::new(|now| {
-        let record = ClientRecord::new(1, "a:1".into(), "b:2".into(), now.unix());
+        let record = ClientEntry::new(1, "a:1".into(), "b:2".into(), now.unix());
         Session::resp(Arc::new(record), true)
     });
     world.node.users = access::users_of("user default on >secret");

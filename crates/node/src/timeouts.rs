@@ -14,7 +14,7 @@ use crate::state::NodeState;
 pub(crate) const FAILOVER_TIMEOUT_SECONDS: RangeInclusive<u64> = 1..=600;
 /// How long a request waits for something other than a failover, such as a load or a missing
 /// replica. A primary also returns a forwarded request to its sender after this time.
-pub(crate) const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a request waits while no metadata leader responds, so that no failover can complete.
 pub(crate) const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time that the last send of a request has to fail or to be refused, so that it is not in doubt.
@@ -44,7 +44,7 @@ impl Timeouts {
         } else {
             configured.min(LEADERLESS_TIMEOUT)
         };
-        let unsent = if node.loading.is_active() { timeout.min(HOLD_TIMEOUT) } else { timeout };
+        let unsent = if node.loading.is_active() { timeout.min(WAIT_TIMEOUT) } else { timeout };
         Self { sent: timeout + LAST_SEND_TIME, unsent }
     }
 }

@@ -37,7 +37,7 @@ use ringhold_types::time::Duration;
 use smallvec::SmallVec;
 pub use table::{RoutingTable, TableError};
 
-use crate::client_request::{ClientRequestId, KnownMap, RETENTION, RequestTag};
+use crate::client_request::{ClientRequestId, KnownMap, RETENTION, SentId};
 use crate::error::class::ErrorClass;
 
 /// Base delay of the exponential backoff, which doubles with each attempt.
@@ -204,9 +204,8 @@ impl Call {
 
     /// Returns the tag for the next attempt.
     #[must_use]
-    pub fn tag(&self) -> Option<RequestTag> {
-        self.identity
-            .map(|it| RequestTag { id: it.id, since: self.is_in_doubt.then_some(it.since) })
+    pub fn tag(&self) -> Option<SentId> {
+        self.identity.map(|it| SentId { id: it.id, since: self.is_in_doubt.then_some(it.since) })
     }
 
     /// Returns whether an attempt at a write may have been executed.

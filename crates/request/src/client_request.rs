@@ -60,7 +60,7 @@ pub struct KnownMap {
 
 /// What one send of a request carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RequestTag {
+pub struct SentId {
     pub id: ClientRequestId,
     /// Set if an earlier send may have been executed.
     pub since: Option<KnownMap>,
@@ -79,7 +79,7 @@ impl ClientRequestId {
     }
 }
 
-impl RequestTag {
+impl SentId {
     /// Parses `name.number` or `name.number.cluster.map`, all in hexadecimal.
     #[must_use]
     pub fn parse(text: &[u8]) -> Option<Self> {
@@ -133,7 +133,7 @@ fn line_end(bytes: &[u8], start: usize) -> usize {
     start + bytes[start..].iter().take_while(|it| **it != b'\r').count()
 }
 
-impl fmt::Display for RequestTag {
+impl fmt::Display for SentId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:x}.{:x}", self.id.name, self.id.number)?;
         self.since.map_or(Ok(()), |it| write!(f, ".{:x}.{:x}", it.cluster, it.idx.0))?;

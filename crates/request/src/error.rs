@@ -66,7 +66,7 @@ impl Failure {
     pub const UNFINISHED: Self = Self::deferred("TRYAGAIN the command is still in progress");
 
     /// Returns whether the command must be deferred instead of failing.
-    pub fn is_deferred(&self) -> bool {
+    pub fn must_wait(&self) -> bool {
         self.kind == FailureKind::Deferred
     }
 

@@ -1,6 +1,6 @@
 //! Registry of RESP connections, used by `CLIENT LIST`, `CLIENT KILL` and `CLIENT PAUSE`.
 //!
-//! Each session shares a [`ClientRecord`] with the registry. The session's worker updates the
+//! Each session shares a [`ClientEntry`] with the registry. The session's worker updates the
 //! record, and commands that list or kill clients read it from any worker. The registry is locked
 //! only when a connection opens or closes and by commands that inspect other clients, so ordinary
 //! requests never take the lock.
@@ -21,7 +21,7 @@ use crate::messaging::tracking::{Tracking, TrackingMode, redirect_id};
 
 /// The state of a connection that is visible to other connections.
 #[derive(Debug)]
-pub struct ClientRecord {
+pub struct ClientEntry {
     /// The id that `CLIENT ID` returns.
     pub id: u64,
     /// The client's address, as `address:port`.
@@ -177,7 +177,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl ClientRecord {
+impl ClientEntry {
     /// Returns whether the record stands for requests from a node (this one or a peer) rather than
     /// for a client connection.
     pub const fn is_internal(&self) -> bool {
@@ -486,7 +486,7 @@ pub enum Pause {
 /// All RESP clients of a node.
 #[derive(Debug, Default)]
 pub struct Clients {
-    all: Mutex<BTreeMap<u64, Arc<ClientRecord>>>,
+    all: Mutex<BTreeMap<u64, Arc<ClientEntry>>>,
     /// Kill counter. Workers check for killed connections when it changes.
     kills: AtomicU64,
     /// End of the pause in Unix milliseconds, or 0 if there is no pause.
@@ -505,7 +505,7 @@ struct Peaks {
 
 impl Clients {
     /// Registers a client.
-    pub fn add(&self, record: Arc<ClientRecord>) {
+    pub fn add(&self, record: Arc<ClientEntry>) {
         lock(&self.all).insert(record.id, record);
     }
 
@@ -515,7 +515,7 @@ impl Clients {
     }
 
     /// Calls `visit` for every client, in ascending order of id.
-    pub fn each(&self, mut visit: impl FnMut(&ClientRecord)) {
+    pub fn each(&self, mut visit: impl FnMut(&ClientEntry)) {
         lock(&self.all).values().for_each(|record| visit(record));
     }
 
@@ -547,7 +547,7 @@ impl Clients {
         }
     }
 
-    pub fn get(&self, id: u64) -> Option<Arc<ClientRecord>> {
+    pub fn get(&self, id: u64) -> Option<Arc<ClientEntry>> {
         lock(&self.all).get(&id).cloned()
     }
 
@@ -559,7 +559,7 @@ impl Clients {
 
     /// Marks every client that matches `is_match` for closing, unregisters it, and returns their
     /// number. These clients execute no further requests.
-    pub fn kill(&self, mut is_match: impl FnMut(&ClientRecord) -> bool) -> usize {
+    pub fn kill(&self, mut is_match: impl FnMut(&ClientEntry) -> bool) -> usize {
         let mut all = lock(&self.all);
         let matching = all.extract_if(.., |_, record| is_match(record));
         let count = matching.map(|(_, record)| record.mark_killed()).count();

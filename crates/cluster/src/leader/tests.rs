@@ -19,7 +19,7 @@ use crate::failover::detector::DETECT;
 use crate::failover::proposer::{FailoverProposer, REPORT_WINDOW};
 use crate::failover::{FailureReport, Suspicions};
 use crate::map::command::{Batch, Command};
-use crate::map::node::{Announcement, NodeName, NodeState};
+use crate::map::node::{NodeName, NodeState, Registration};
 use crate::map::slot_set::SlotSet;
 use crate::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Settings};
 use crate::replication::MigrationStep;
@@ -37,8 +37,8 @@ pub(crate) fn map_of(nodes: u32) -> Map {
     Fixture::of(nodes).map
 }
 
-fn announced(nonce: u32) -> Announcement {
-    Announcement::of(u128::from(nonce), u64::from(nonce), "peer")
+fn announced(nonce: u32) -> Registration {
+    Registration::of(u128::from(nonce), u64::from(nonce), "peer")
 }
 
 /// A leader with its map and a simulated clock.

@@ -25,7 +25,7 @@ use super::stops::StopScope;
 use crate::codec::{encoded_enum, encoded_struct};
 use crate::map::balancing::{Balancing, Decision, Outcome, Override, Tuning};
 use crate::map::layout::{CrossSlotRule, LayoutChange};
-use crate::map::node::{Announcement, NodeName, NodeRecord, NodeState};
+use crate::map::node::{NodeName, NodeRecord, NodeState, Registration};
 use crate::map::slot_set::SlotSet;
 use crate::map::snapshots::SnapshotChange;
 use crate::map::{
@@ -55,7 +55,7 @@ pub enum Command {
         /// The name's latest incarnation as known to the process, or 0 if there was none.
         after: Incarnation,
         /// The process's addresses and attributes.
-        announced: Box<Announcement>,
+        announced: Box<Registration>,
     },
     /// Declares a member permanently dead.
     DeclareDead {
@@ -566,7 +566,7 @@ impl Map {
         self.note_resets(&batch.slots.iter().filter(is_reset).collect());
     }
 
-    fn register(&mut self, name: &NodeName, after: Incarnation, announced: &Announcement) {
+    fn register(&mut self, name: &NodeName, after: Incarnation, announced: &Registration) {
         let known = self.node_by_name(name).map(|(id, record)| (id, record.clone()));
         let last = known.as_ref().map_or(Incarnation(0), |(_, record)| record.incarnation);
         let is_repeated =

@@ -20,7 +20,7 @@ use ringhold_types::limits::DATABASES;
 use ringhold_types::slot::Slot;
 
 use super::Map;
-use super::node::{Announcement, NodeRecord};
+use super::node::{NodeRecord, Registration};
 use crate::codec::{encoded_enum, encoded_struct};
 
 /// The first [feature version](Announcement::versions) with layouts, collections and scripts.
@@ -95,7 +95,7 @@ impl LayoutChange {
     }
 }
 
-impl Announcement {
+impl Registration {
     /// Returns whether the process predates layouts, collections and scripts.
     #[must_use]
     pub fn is_outdated(&self) -> bool {

@@ -105,7 +105,7 @@ impl Decode for Addresses {
 /// The attributes that a process announces when it registers. Only the weight and the zone can
 /// change while it runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Announcement {
+pub struct Registration {
     /// Random value chosen at startup that distinguishes this process from others with the same
     /// name.
     pub nonce: u128,
@@ -133,7 +133,7 @@ pub struct Announcement {
     pub raft_id: u64,
 }
 
-encoded_struct!(Announcement {
+encoded_struct!(Registration {
     nonce,
     peer,
     http,
@@ -157,7 +157,7 @@ pub struct Versions {
 
 encoded_struct!(Versions { min, max });
 
-impl Announcement {
+impl Registration {
     /// Creates a minimal announcement with the given nonce, Raft id and peer address: weight 1, no
     /// zone, no client listeners and no memory limit.
     #[must_use]
@@ -222,7 +222,7 @@ pub struct NodeRecord {
     pub is_alive: bool,
     pub state: NodeState,
     /// The attributes that this incarnation announced.
-    pub announced: Announcement,
+    pub announced: Registration,
 }
 
 encoded_struct!(NodeRecord { name, incarnation, is_alive, state, announced });

@@ -13,7 +13,7 @@ use super::output::{MetaOut, Persist};
 use super::{Durability, MetaLog};
 use crate::codec::{Decode, Encode};
 use crate::map::command::Command;
-use crate::map::node::{Announcement, NodeName};
+use crate::map::node::{NodeName, Registration};
 use crate::map::{BootstrapParams, ClusterId, Map, Settings};
 
 /// Raft id of the node under test. Its peers have the ids from 2 to `PEERS`.
@@ -169,7 +169,7 @@ fn map() -> Map {
         settings: Settings::DEFAULT,
         slots: SLOTS,
     };
-    let announced = Announcement::of(1, ME.0, "a:1");
+    let announced = Registration::of(1, ME.0, "a:1");
     Map::bootstrap(params, NodeName::new("a").expect("valid name"), announced)
 }
 

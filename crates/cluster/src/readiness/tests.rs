@@ -5,7 +5,7 @@ use ringhold_types::slot::{SLOTS, Slot};
 
 use super::*;
 use crate::map::command::{Batch, Command};
-use crate::map::node::{Announcement, NodeName};
+use crate::map::node::{NodeName, Registration};
 use crate::map::slot_set::SlotSet;
 use crate::map::{BootstrapParams, ClusterId, Settings};
 
@@ -23,7 +23,7 @@ fn apply(map: &mut Map, command: Command) {
 /// Returns a map of `count` nodes with Raft ids from 1, in which only the first holds data.
 fn map_of(count: u64, settings: Settings) -> Map {
     let name = |node: u64| NodeName::new(&format!("n{node}")).unwrap();
-    let announced = |node: u64| Announcement::of(node.into(), node, "peer:1");
+    let announced = |node: u64| Registration::of(node.into(), node, "peer:1");
     let params = BootstrapParams { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };
     let mut map = Map::bootstrap(params, name(1), announced(1));
     for node in 2..=count {

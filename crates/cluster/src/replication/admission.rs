@@ -25,7 +25,7 @@ impl Replicas {
         };
         let is_ready = phase == Phase::Serving && self.has_meta_lease(now);
         if !is_ready || self.hot_key_leases.is_leased(slot, now) {
-            return Err(Admission::Held);
+            return Err(Admission::Wait);
         }
         let insync_min = usize::from(self.view.map.settings.insync_min);
         if insync_min > 1 && self.view.map.slot(slot).isr.len() < insync_min {
@@ -51,13 +51,13 @@ impl Replicas {
             return Err(Admission::Elsewhere(primary.filter(|member| *member != self.view.me)));
         };
         if phase != Phase::Serving || !self.has_meta_lease(now) {
-            return Err(Admission::Held);
+            return Err(Admission::Wait);
         }
         Ok(())
     }
 
     /// Checks whether a read of `slot` can be evaluated. `now` must have been read after the
-    /// request was received. The reply must still wait for [`Replicas::gate`].
+    /// request was received. The reply must still wait for [`Replicas::commit_point`].
     ///
     /// # Errors
     ///
@@ -69,12 +69,12 @@ impl Replicas {
         if self.required_members(slot).all(holds) || without(Rule::ReadLease) {
             Ok(())
         } else {
-            Err(Admission::Held)
+            Err(Admission::Wait)
         }
     }
 
     /// Returns whether a read can be answered immediately: [`Replicas::may_read`] succeeds and
-    /// [`Replicas::gate`] finds no uncommitted operation on the key. `key` is the key's hash, as in
+    /// [`Replicas::commit_point`] finds no uncommitted operation on the key. `key` is the key's hash, as in
     /// [`Replicas::append`].
     #[inline]
     #[must_use]
@@ -89,7 +89,7 @@ impl Replicas {
         {
             return true;
         }
-        self.may_read(slot, now).is_ok() && self.gate(slot, &[key]).is_none()
+        self.may_read(slot, now).is_ok() && self.commit_point(slot, &[key]).is_none()
     }
 
     /// Returns whether this member, as a backup of `slot`, holds only committed operations and

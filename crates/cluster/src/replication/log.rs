@@ -42,11 +42,11 @@ impl Spares {
     }
 }
 
-/// A reply that waits until `gate` is committed.
+/// A reply that waits until `commit_point` is committed.
 #[derive(Clone, Copy, Debug)]
-pub struct GatedReply {
+pub struct WaitingReply {
     /// The operation that must be committed before the reply is sent.
-    pub gate: Seq,
+    pub commit_point: Seq,
     /// Identifies the reply when it is released.
     pub ticket: Ticket,
     /// Whether the request is a write, whose outcome is unknown if the primary steps down.
@@ -70,7 +70,7 @@ pub(super) struct Pending {
     /// The primary's stamp after the last operation.
     stamp: Stamp,
     /// Waiting replies, sorted by gate.
-    gated: Queue<GatedReply>,
+    waiting: Queue<WaitingReply>,
 }
 
 impl Pending {
@@ -183,9 +183,9 @@ impl SlotLog {
             self.base = Position { epoch: operation.epoch, seq: self.base.seq.next() };
             spares.buffers.recycle(operation.effect);
         }
-        if pending.operations.is_empty() && pending.gated.is_empty() {
+        if pending.operations.is_empty() && pending.waiting.is_empty() {
             pending.stamp = Stamp::default();
-            let capacity = pending.operations.capacity().max(pending.gated.capacity());
+            let capacity = pending.operations.capacity().max(pending.waiting.capacity());
             let spare = self.pending.take();
             if capacity <= SPARE_COUNT_MAX && spares.pendings.len() < SPARES_MAX {
                 spares.pendings.extend(spare);
@@ -230,42 +230,42 @@ impl SlotLog {
     }
 
     /// Queues a reply until its gate, which must be a retained operation, is committed.
-    pub(super) fn wait(&mut self, reply: GatedReply) {
-        let Some(Pending { gated, .. }) = self.pending.as_deref_mut() else {
+    pub(super) fn wait(&mut self, reply: WaitingReply) {
+        let Some(Pending { waiting, .. }) = self.pending.as_deref_mut() else {
             unreachable!("a reply waits only for a retained operation")
         };
         // Keep the queue sorted by gate: a read may wait for an older operation than the newest
         // write.
-        gated.insert_sorted(reply, |other| other.gate <= reply.gate);
+        waiting.insert_sorted(reply, |other| other.commit_point <= reply.commit_point);
     }
 
     /// Returns whether any reply is waiting.
     pub(super) fn has_waiting(&self) -> bool {
-        self.pending.as_ref().is_some_and(|pending| !pending.gated.is_empty())
+        self.pending.as_ref().is_some_and(|pending| !pending.waiting.is_empty())
     }
 
     /// Checks invariant A8: waiting replies have uncommitted gates, are sorted by gate and have
     /// unique tickets.
     pub(super) fn is_in_order(&self, commit: Seq) -> bool {
-        let Some(Pending { gated, .. }) = self.pending.as_deref() else { return true };
-        let tickets: BTreeSet<Ticket> = gated.iter().map(|reply| reply.ticket).collect();
-        gated.iter().all(|reply| reply.gate > commit)
-            && gated.iter().is_sorted_by_key(|reply| reply.gate)
-            && tickets.len() == gated.len()
+        let Some(Pending { waiting, .. }) = self.pending.as_deref() else { return true };
+        let tickets: BTreeSet<Ticket> = waiting.iter().map(|reply| reply.ticket).collect();
+        waiting.iter().all(|reply| reply.commit_point > commit)
+            && waiting.iter().is_sorted_by_key(|reply| reply.commit_point)
+            && tickets.len() == waiting.len()
     }
 
     /// Removes and returns the first waiting reply if its gate is at most `commit`.
-    pub(super) fn release(&mut self, commit: Seq) -> Option<GatedReply> {
+    pub(super) fn release(&mut self, commit: Seq) -> Option<WaitingReply> {
         let pending = self.pending.as_mut()?;
-        pending.gated.pop_front_if(|reply| reply.gate <= commit)
+        pending.waiting.pop_front_if(|reply| reply.commit_point <= commit)
     }
 
     /// Removes a waiting reply. Returns whether it was found.
     pub(super) fn cancel_wait(&mut self, ticket: Ticket) -> bool {
         let Some(pending) = &mut self.pending else { return false };
-        let before = pending.gated.len();
-        pending.gated.retain(|gated| gated.ticket != ticket);
-        pending.gated.len() < before
+        let before = pending.waiting.len();
+        pending.waiting.retain(|waiting| waiting.ticket != ticket);
+        pending.waiting.len() < before
     }
 
     /// Empties the log and restarts it at `base`.

@@ -8,7 +8,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 
 use super::hot_key_leases::GRANTED_MAX;
-use super::log::{GatedReply, TOUCHES_ALL};
+use super::log::{TOUCHES_ALL, WaitingReply};
 use super::received::{Fetched, SessionHeader};
 use super::replica::{Follower, Phase, RequiredSet, Role};
 use super::slow_backups::LATE;
@@ -194,9 +194,9 @@ impl Replicas {
         replica.role = Role::Backup;
         replica.required_set = RequiredSet::ByMap;
         replica.follows = None;
-        while let Some(gated) = replica.log.release(Seq(u64::MAX)) {
-            let release = release_on_step_down(gated.is_write);
-            out.events.push(Event::Release { ticket: gated.ticket, release });
+        while let Some(waiting) = replica.log.release(Seq(u64::MAX)) {
+            let release = release_on_step_down(waiting.is_write);
+            out.events.push(Event::Release { ticket: waiting.ticket, release });
         }
         out.events.push(Event::Deposed { slot });
     }
@@ -334,7 +334,7 @@ impl Replicas {
     /// `keys` are hashes as in [`Replicas::append`], and 0 stands for the whole slot.
     #[inline]
     #[must_use]
-    pub fn gate(&self, slot: Slot, keys: &[u64]) -> Option<Seq> {
+    pub fn commit_point(&self, slot: Slot, keys: &[u64]) -> Option<Seq> {
         let replica = self.replica(slot);
         if replica.commit == replica.log.last().seq || without(Rule::OutputGate) {
             return None;
@@ -344,14 +344,14 @@ impl Replicas {
 
     /// Queues a reply until its gate is committed. [`Event::Release`] reports the outcome,
     /// immediately if the gate is already committed.
-    pub fn wait(&mut self, slot: Slot, reply: GatedReply, out: &mut Outbox) {
-        let GatedReply { gate, ticket, is_write } = reply;
+    pub fn wait(&mut self, slot: Slot, reply: WaitingReply, out: &mut Outbox) {
+        let WaitingReply { commit_point, ticket, is_write } = reply;
         let replica = self.replica_mut(slot);
         match &replica.primary {
-            Some(_) if gate <= replica.commit || without(Rule::OutputGate) => {
+            Some(_) if commit_point <= replica.commit || without(Rule::OutputGate) => {
                 out.events.push(Event::Release { ticket, release: Release::Done });
             }
-            Some(_) if gate <= replica.log.last().seq => {
+            Some(_) if commit_point <= replica.log.last().seq => {
                 replica.log.wait(reply);
                 self.scheduler.await_reply(self.index(slot));
             }
@@ -428,7 +428,7 @@ impl Replicas {
         };
         replica.commit = replica.commit.max(commit);
         let was_full = replica.is_log_full();
-        while let Some(GatedReply { ticket, .. }) = replica.log.release(replica.commit) {
+        while let Some(WaitingReply { ticket, .. }) = replica.log.release(replica.commit) {
             out.events.push(Event::Release { ticket, release: Release::Done });
         }
         replica.trim(spares);

@@ -8,7 +8,7 @@ use ringhold_cluster::control_message::Control;
 use ringhold_cluster::failover::Suspicions;
 use ringhold_cluster::failover::detector::HeartbeatMessage;
 use ringhold_cluster::map::command::Command;
-use ringhold_cluster::map::node::{Announcement, NodeName, NodeState};
+use ringhold_cluster::map::node::{NodeName, NodeState, Registration};
 use ringhold_cluster::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Settings};
 use ringhold_cluster::meta::membership::{Change, Membership, RaftId};
 use ringhold_cluster::meta::message::{Body, MetaMessage};
@@ -27,7 +27,7 @@ fn name(text: &str) -> NodeName {
 }
 
 fn register(text: &str, after: u32, nonce: u128) -> Command {
-    let announced = Box::new(Announcement::of(nonce, 7, text));
+    let announced = Box::new(Registration::of(nonce, 7, text));
     Command::Register { name: name(text), after: Incarnation(after), announced }
 }
 
@@ -39,14 +39,14 @@ fn bootstrapped_map() -> Map {
         settings: Settings::DEFAULT,
         slots: SLOTS,
     };
-    Map::bootstrap(bootstrap, name("a"), Announcement::of(1, 7, "a"))
+    Map::bootstrap(bootstrap, name("a"), Registration::of(1, 7, "a"))
 }
 
 /// Returns the controller of a process that has received `map` but is not registered.
 fn joining(map: &Map) -> Controller {
     let identity = Identity {
         name: name("j"),
-        announced: Announcement::of(9, 9, "j"),
+        announced: Registration::of(9, 9, "j"),
         seed: 1,
         durability: Durability::Memory,
         rebuild_delay: Duration::ZERO,
@@ -250,7 +250,7 @@ fn voters_are_spread_over_zones() {
 fn takes_name(raft_id: u64, outcome: ProbeOutcome) -> bool {
     let mut controller = leading();
     admit(&mut controller, "b", 2);
-    let announced = Box::new(Announcement::of(3, raft_id, "elsewhere"));
+    let announced = Box::new(Registration::of(3, raft_id, "elsewhere"));
     let command = Command::Register { name: name("b"), after: Incarnation(1), announced };
     deliver(&mut controller, Control::Propose { command, suspect: None });
     controller.step(Instant(2), Input::Probed { member: B, outcome }, &mut Vec::new());
@@ -302,7 +302,7 @@ fn three_replicas_get_five_voters_from_five_nodes_on() {
 #[test]
 fn messages_of_a_replaced_log_and_of_outdated_candidates_are_ignored() {
     let mut map = bootstrapped_map();
-    let announced = Box::new(Announcement::of(9, 9, "j"));
+    let announced = Box::new(Registration::of(9, 9, "j"));
     map.apply(
         MapIdx(2),
         1,
@@ -358,7 +358,7 @@ fn recalled_nodes(controller: &mut Controller, from: u64, ticks: u64) -> Vec<u32
 fn leading() -> Controller {
     let identity = Identity {
         name: name("a"),
-        announced: Announcement::of(1, 7, "a"),
+        announced: Registration::of(1, 7, "a"),
         seed: 1,
         durability: Durability::Memory,
         rebuild_delay: Duration::ZERO,
@@ -420,7 +420,7 @@ fn apply_view(controller: &mut Controller) -> Vec<Output> {
 fn learner_without_acknowledged_entries_is_not_promoted() {
     let mut controller = leading();
     let mine = controller.log().map(MetaLog::raft_id).expect("the leader has a log");
-    let announced = Box::new(Announcement::of(2, 8, "b"));
+    let announced = Box::new(Registration::of(2, 8, "b"));
     let state = NodeState::Draining;
     let commands = [
         Command::Register { name: name("b"), after: Incarnation(0), announced },

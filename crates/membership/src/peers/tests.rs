@@ -1,7 +1,7 @@
 //! Tests of connection setup and queueing.
 
 use ringhold_cluster::map::command::Command;
-use ringhold_cluster::map::node::{Announcement, NodeName};
+use ringhold_cluster::map::node::{NodeName, Registration};
 use ringhold_cluster::map::{BootstrapParams, FIRST_MEMBER, Settings};
 use ringhold_types::id::{Incarnation, MapIdx, NodeId};
 use ringhold_types::slot::SLOTS;
@@ -14,7 +14,7 @@ fn name(text: &str) -> NodeName {
 
 /// Registers incarnation `process` of node `b` at `address`.
 fn register(map: &mut Map, process: u32, address: &str) {
-    let announced = Box::new(Announcement::of(process.into(), 2, address));
+    let announced = Box::new(Registration::of(process.into(), 2, address));
     let after = Incarnation(process - 1);
     let register = Command::Register { name: name("b"), after, announced };
     map.apply(MapIdx(map.idx.0 + 1), 1, &[register]);
@@ -28,7 +28,7 @@ fn two_nodes() -> Map {
         settings: Settings::DEFAULT,
         slots: SLOTS,
     };
-    let mut map = Map::bootstrap(bootstrap, name("a"), Announcement::of(1, 1, "a:1"));
+    let mut map = Map::bootstrap(bootstrap, name("a"), Registration::of(1, 1, "a:1"));
     register(&mut map, 1, "b:1");
     map
 }

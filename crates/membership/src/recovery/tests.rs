@@ -2,7 +2,7 @@
 //! N.
 
 use ringhold_cluster::map::command::Command;
-use ringhold_cluster::map::node::{Announcement, NodeName, NodeState};
+use ringhold_cluster::map::node::{NodeName, NodeState, Registration};
 use ringhold_cluster::map::{BootstrapParams, ClusterId, Settings};
 use ringhold_cluster::meta::membership::{Membership, RaftId};
 use ringhold_types::id::{Incarnation, MapIdx, NodeId};
@@ -26,7 +26,7 @@ fn member(node: u32) -> Member {
 /// Returns the map of nodes 1 to `count`, in which node 1 holds every slot.
 pub(crate) fn map_of(count: u32) -> Map {
     let announced =
-        |node: u32| Announcement::of(node.into(), u64::from(10 + node), &node.to_string());
+        |node: u32| Registration::of(node.into(), u64::from(10 + node), &node.to_string());
     let params =
         BootstrapParams { cluster: OURS, hash_seed: 1, settings: Settings::DEFAULT, slots: 4 };
     let mut map = Map::bootstrap(params, name(1), announced(1));

@@ -76,9 +76,9 @@ impl<'c> Call<'_, 'c> {
         if let Some(transaction) = &mut self.access.transaction {
             return transaction.flushed.extend(namespaces);
         }
-        self.session.has_flushed |= self.node.must_save_flush()
+        self.state.has_flushed |= self.node.must_save_flush()
             && !self.access.shards().is_routed()
-            && !self.session.record.is_internal();
+            && !self.state.record.is_internal();
         for id in namespaces.into_iter().map(NamespaceId) {
             self.node.note_flush(id, self.node.namespaces.name_of(id), self.now);
         }
@@ -86,7 +86,7 @@ impl<'c> Call<'_, 'c> {
 
     fn commit(&mut self) {
         let flushed = self.access.commit(self.now, &mut |message| {
-            let awaited = &mut self.session.messaging().awaited;
+            let awaited = &mut self.state.messaging().awaited;
             self.node.broker.publish(message, awaited, self.now);
         });
         if !flushed.is_empty() {
@@ -96,7 +96,7 @@ impl<'c> Call<'_, 'c> {
 
     pub(crate) fn roll_back(&mut self) {
         self.access.roll_back(self.now);
-        self.session.messaging.iter_mut().for_each(|it| it.unpublished.clear());
+        self.state.messaging.iter_mut().for_each(|it| it.unpublished.clear());
     }
 
     /// Runs command `id` as one of the commands of a transaction.
@@ -119,7 +119,7 @@ impl<'c> Call<'_, 'c> {
             self.access.transaction.as_ref().filter(|_| failure == Failure::TRY_AGAIN);
         let Some(transaction) = transaction else { return failure };
         let namespaces = &self.node.namespaces;
-        let namespace = namespaces.get(&namespaces.name_of(self.session.namespace));
+        let namespace = namespaces.get(&namespaces.name_of(self.state.namespace));
         let quota = namespace.and_then(|it| it.policy.quota).unwrap_or(u64::MAX);
         let len = (transaction.written_len + transaction.undo_len) as u64;
         if len > quota.min(self.node.budget.limit()) / 2 { DOES_NOT_FIT } else { failure }
@@ -142,7 +142,7 @@ impl<'c> Call<'_, 'c> {
             return self.pin(self.key(1).at);
         }
         let foreign = self.locator().foreign_key(id, self.args).map(|(namespace, _)| namespace);
-        for namespace in foreign.into_iter().chain([self.session.namespace]) {
+        for namespace in foreign.into_iter().chain([self.state.namespace]) {
             for key in self.args.keys(command) {
                 self.pin(self.key_in(namespace, key).at);
             }
@@ -166,7 +166,7 @@ impl<'c> Call<'_, 'c> {
             LockScope::Slot(slot) => return vec![shard_of(slot)],
             LockScope::AllShards => return (0..shards.count()).collect(),
         };
-        let watched = self.session.watched.values();
+        let watched = self.state.watched.values();
         let mut idxs: Vec<usize> = watched.map(|key| shards.shard_of(key.at.slot)).collect();
         // A standalone node lets a script use any key.
         let may_use_any_key = |(id, _, locator): (CommandId, _, Locator<'_>)| {

@@ -76,16 +76,13 @@ impl Call<'_, '_> {
     ) -> CommandResult {
         let (key, now, limits) = (self.key(idx), self.now, self.limits());
         let (mut progress, start) = (self.resume(), self.out.bytes.len());
-        let step_count = self.step_count(progress.as_deref());
-        let mut task = Task::new(kind, &mut self.out.bytes, self.session.protocol, limits);
+        let chunk_count = self.chunk_count(progress.as_deref());
+        let mut task = Task::new(kind, &mut self.out.bytes, self.state.protocol, limits);
         let (mut is_hit, mut has_expired, mut state) = (false, false, Default::default());
         let result = self.access.read(key.at.slot, |shard| {
             task.clock = shard.clock(key.at.slot, now);
-            let lookup = if self.session.is_no_touch {
-                shard.peek(key, now)
-            } else {
-                shard.lookup(key, now)
-            };
+            let lookup =
+                if self.state.is_no_touch { shard.peek(key, now) } else { shard.lookup(key, now) };
             let (entry, view) = view_of(lookup, kind, task.clock)?;
             is_hit = entry.is_some();
             has_expired = matches!(lookup, Lookup::Expired) || view.expired_count() > 0;
@@ -93,7 +90,7 @@ impl Call<'_, '_> {
             // A collection that has changed is read again in one step, so that the read ends.
             if progress.take_if(|it| it.state != state).is_none() {
                 let done = progress.as_ref().map_or(0, |it| it.examined_count);
-                task.step = done..done.saturating_add(step_count);
+                task.chunk = done..done.saturating_add(chunk_count);
             }
             read(view, &mut task)
         });
@@ -129,7 +126,7 @@ impl Call<'_, '_> {
         decide: Decide<'_>,
     ) -> Result<Lengths, Failure> {
         let (key, node, now, limits) = (self.key(idx), self.node, self.now, self.limits());
-        let mut task = Task::new(kind, &mut self.out.bytes, self.session.protocol, limits);
+        let mut task = Task::new(kind, &mut self.out.bytes, self.state.protocol, limits);
         let result = self.access.write(key.at.slot, |shard, shards| {
             let mut editor = Editor { shard, shards, node, key, now };
             loop {
@@ -179,9 +176,8 @@ impl Call<'_, '_> {
         let contents = self.access.read(key.at.slot, |shard| {
             let Lookup::Hit(entry) = shard.peek(key, self.now) else { return None };
             let view = entry.collection(shard.clock(key.at.slot, self.now))?;
-            let mut task =
-                Task::new(view.kind(), &mut self.out.bytes, self.session.protocol, limits);
-            task.operation_len = shard.step_len(key.at.slot);
+            let mut task = Task::new(view.kind(), &mut self.out.bytes, self.state.protocol, limits);
+            task.operation_len = shard.batch_len(key.at.slot);
             let copied = task.put_all(view);
             work = task.work();
             Some(copied.map(|()| task.into_edits()))
@@ -242,7 +238,7 @@ impl Editor<'_> {
     ) -> Result<Option<Lengths>, Failure> {
         let (key, now, kind) = (self.key, self.now, task.delta().kind());
         task.clock = self.shard.clock(key.at.slot, now);
-        task.operation_len = self.shard.step_len(key.at.slot);
+        task.operation_len = self.shard.batch_len(key.at.slot);
         let lookup = self.shard.peek(key, now);
         let (entry, view) = view_of(lookup, kind, task.clock)?;
         decide(view, task)?;

@@ -30,7 +30,7 @@ const WRONG_PASSWORD: Failure =
 pub(super) fn ping(call: &mut Call<'_, '_>) -> CommandResult {
     let message = call.args.get(1);
     match call.args.len() {
-        1 | 2 if call.session.is_in_subscribed_mode() => {
+        1 | 2 if call.state.is_in_subscribed_mode() => {
             call.reply().array(2);
             call.reply().bulk(b"pong");
             call.reply().bulk(message);
@@ -61,21 +61,21 @@ pub(super) fn quit(call: &mut Call<'_, '_>) -> CommandResult {
 
 /// `RESET`: restores the connection's initial state, except for its ID and library information.
 pub(super) fn reset(call: &mut Call<'_, '_>) -> CommandResult {
-    unwatch_all(call.session, call.access);
-    call.session.end_messaging(&call.node.broker);
-    call.session.reset();
-    call.session.refresh_user(call.node);
+    unwatch_all(call.state, call.access);
+    call.state.end_messaging(&call.node.broker);
+    call.state.reset();
+    call.state.refresh_user(call.node);
     call.reply().simple("RESET");
     Ok(())
 }
 
 /// `SELECT database`
 pub(super) fn select(call: &mut Call<'_, '_>) -> CommandResult {
-    if call.session.is_cluster_view && call.integer(1)? != 0 {
+    if call.state.is_cluster_view && call.integer(1)? != 0 {
         return Err(Failure::text("ERR SELECT is not allowed in cluster mode"));
     }
     let database = parse_database(call.args.get(1))?;
-    call.session.namespace = call.session.login.bound().unwrap_or(database);
+    call.state.namespace = call.state.login.bound().unwrap_or(database);
     call.reply().ok();
     Ok(())
 }
@@ -98,13 +98,13 @@ pub(super) fn auth(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 fn log_in(name: &[u8], password: &[u8], call: &mut Call<'_, '_>) -> CommandResult {
-    let user = call.node.log_in(name, password, &call.session.record.address);
+    let user = call.node.log_in(name, password, &call.state.record.address);
     let user = user.map_err(|error| match error {
         LoginError::Wrong => WRONG_PASSWORD,
         LoginError::Throttled => Failure::text("ERR too many failed logins: retry later"),
     })?;
     // A transaction keeps the user for whom it was authorized.
-    if call.access.is_holding() { Ok(()) } else { call.session.log_in(user) }
+    if call.access.is_holding() { Ok(()) } else { call.state.log_in(user) }
 }
 
 /// Returns the name under which a command tries to log in.
@@ -165,21 +165,21 @@ pub(crate) fn changes_protocol(args: Args<'_>, node: &NodeState) -> bool {
 /// `HELLO [version [AUTH username password] [SETNAME name]]`
 pub(super) fn hello(call: &mut Call<'_, '_>) -> CommandResult {
     let Hello { protocol, credentials, name } = parse_hello(call.args)?;
-    let protocol = protocol.unwrap_or(call.session.protocol);
+    let protocol = protocol.unwrap_or(call.state.protocol);
     if let Some((user, password)) = credentials {
         log_in(user, password, call)?;
     }
-    if !call.session.is_authenticated {
+    if !call.state.is_authenticated {
         return Err(Failure::text(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time",
         ));
     }
-    call.session.protocol = protocol;
+    call.state.protocol = protocol;
     if let Some(name) = name {
-        call.session.record.rename(|names| names.name = name);
+        call.state.record.rename(|names| names.name = name);
     }
-    let id = i64::try_from(call.session.record.id).unwrap_or(i64::MAX);
-    let mode = if call.session.is_cluster_view { "cluster" } else { "standalone" };
+    let id = i64::try_from(call.state.record.id).unwrap_or(i64::MAX);
+    let mode = if call.state.is_cluster_view { "cluster" } else { "standalone" };
     let zone = super::server::cluster::availability_zone(call.node);
     let mut reply = call.reply();
     reply.map(7 + usize::from(zone.is_some()));

@@ -12,7 +12,7 @@ use super::{Call, CommandResult};
 /// Signals that a command must be executed again later, because it would exceed the buffer budget
 /// or has more work to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Deferred;
+pub(crate) struct MustWait;
 
 impl Call<'_, '_> {
     /// Checks the length of the reply that starts at offset `start`.
@@ -34,7 +34,7 @@ impl Call<'_, '_> {
     /// Returns how many bytes of large values, starting at insert `first`, will be copied into the
     /// reply. They are copied for a peer and for the control plane, but not for a RESP client.
     pub(super) fn copied_len(&self, first: usize) -> usize {
-        let is_copied = self.session.record.is_internal() || self.session.is_buffered;
+        let is_copied = self.state.record.is_internal() || self.state.is_buffered;
         let copied = self.out.inserts[first..].iter().filter(|_| is_copied);
         copied.map(|insert| insert.len).sum()
     }

@@ -43,7 +43,7 @@ impl<'c> Call<'_, 'c> {
     #[inline]
     pub(crate) fn reborrow(&mut self) -> Call<'_, 'c> {
         Call {
-            session: self.session,
+            state: self.state,
             access: self.access,
             large: self.large,
             counts: self.counts,

@@ -94,9 +94,9 @@ pub(super) fn renamenx(call: &mut Call<'_, '_>) -> CommandResult {
 
 /// `COPY source destination [DB database] [REPLACE]`
 pub(super) fn copy(call: &mut Call<'_, '_>) -> CommandResult {
-    let (database, may_replace) = copy_options(call.args, call.session.namespace)?;
+    let (database, may_replace) = copy_options(call.args, call.state.namespace)?;
     let target = call.key_in(database, call.args.get(2));
-    if call.key(1).bytes == target.bytes && call.session.namespace == database {
+    if call.key(1).bytes == target.bytes && call.state.namespace == database {
         return Err(Failure::text("ERR source and destination objects are the same"));
     }
     let is_copied = call.atomically(LockScope::Command(CommandId::Copy), |call| {
@@ -108,7 +108,7 @@ pub(super) fn copy(call: &mut Call<'_, '_>) -> CommandResult {
 
 /// `MOVE key database`
 pub(super) fn move_to_database(call: &mut Call<'_, '_>) -> CommandResult {
-    if call.session.is_cluster_view {
+    if call.state.is_cluster_view {
         return Err(Failure::text("ERR MOVE is not allowed in cluster mode"));
     }
     let (source, now) = (call.key(1), call.now);

@@ -13,14 +13,14 @@ use super::{Call, CommandResult};
 use crate::connection::locator::Locator;
 use crate::connection::transaction::Queue;
 use crate::input::footprint::{is_refused_in_cluster, needs_single};
-use crate::layout::{Gate, is_gated};
+use crate::layout::{Features, needs_features};
 use crate::state::NodeState;
 
 impl<'a> Call<'a, '_> {
     /// Returns `bytes` as a key in the client's selected database.
     #[inline]
     pub(crate) fn key_of<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
-        self.key_in(self.session.namespace, bytes)
+        self.key_in(self.state.namespace, bytes)
     }
 
     /// Returns `bytes` as a key in `namespace`.
@@ -36,7 +36,7 @@ impl<'a> Call<'a, '_> {
 
     /// Returns the locator of the selected database.
     pub(crate) fn locator(&self) -> Locator<'a> {
-        Locator::of(self.node, self.session)
+        Locator::of(self.node, self.state)
     }
 
     /// Asks to use several slots of `namespace` in one atomic step. A standalone node allows it,
@@ -79,7 +79,7 @@ pub(super) fn remedy(node: &NodeState, namespace: NamespaceId) -> String {
 #[inline]
 pub(super) fn admit(id: CommandId, call: &Call<'_, '_>) -> CommandResult {
     let mut locator = call.locator();
-    if let Some(queue) = &call.session.transaction {
+    if let Some(queue) = &call.state.transaction {
         // The transaction may be discarded, so nothing is recorded before `EXEC`.
         locator.namespace = queue.selected.unwrap_or(locator.namespace);
         if !is_refused_in_cluster(id, call.args, locator) || call.access.is_standalone() {
@@ -102,11 +102,11 @@ fn check(
     locator: Locator<'_>,
     call: &Call<'_, '_>,
 ) -> CommandResult {
-    if !call.node.layouts().is_gate(Gate::Open) && is_gated(id.command()) {
+    if !call.node.layouts().has_features(Features::Enabled) && needs_features(id.command()) {
         require_upgrade(id.command().name, call.node)?;
     }
     // A cluster runs a blocking pop on one key at a time.
-    let is_divisible = || call.session.blocked().is_some() && !is_move(id);
+    let is_divisible = || call.state.blocked().is_some() && !is_move(id);
     if needs_single(id, args, locator) && !is_divisible() && call.diversion.is_none() {
         call.span_slots(locator.namespace)
     } else {
@@ -114,10 +114,10 @@ fn check(
     }
 }
 
-/// Asks for the [`Gate`] to open, or fails if an older member keeps `name` unavailable.
+/// Asks for the [`Features`] to open, or fails if an older member keeps `name` unavailable.
 pub(super) fn require_upgrade(name: &str, node: &NodeState) -> CommandResult {
-    if !node.layouts().is_gate(Gate::Closed) {
-        node.layouts().want_gate();
+    if !node.layouts().has_features(Features::Lacking) {
+        node.layouts().want_features();
         return Ok(());
     }
     Err(Failure::owned(format!(

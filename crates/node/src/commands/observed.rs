@@ -25,15 +25,15 @@ use super::{Call, CommandResult, event_names};
 /// `CLUSTER AS-CLIENT caller [MONITORED]`, which has no reply.
 pub(super) fn as_client(call: &mut Call<'_, '_>) -> CommandResult {
     let caller = Caller::from_bytes(call.args.get(2)).map_err(|_| Failure::SYNTAX)?;
-    call.session.messaging().caller = Some(caller);
-    call.session.is_monitored = call.args.is(3, "monitored");
+    call.state.messaging().caller = Some(caller);
+    call.state.is_monitored = call.args.is(3, "monitored");
     Ok(())
 }
 
 #[inline(never)]
 pub(super) fn run(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
     let (command, classes) = (id.resolve(call.args.get(1)), call.node.broker.active_events());
-    let caller = call.session.caller().unwrap_or_default();
+    let caller = call.state.caller().unwrap_or_default();
     let is_read = command.flags.has(Flags::READONLY) || command.name == "cluster|key-export";
     // A read by a group edits the stream, and must not wake the other readers.
     let is_quiet =
@@ -53,7 +53,7 @@ pub(super) fn run(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
         let keys = call.observed_keys(id);
         let missing = keys.iter().filter(|(_, key)| call.kind_of(*key).is_none());
         let mut missing = BTreeSet::from_iter(missing.map(|(_, key)| key.id()));
-        let party = call.session.messaging.as_ref().map(|it| it.party(caller.client));
+        let party = call.state.messaging.as_ref().map(|it| it.party(caller.client));
         if is_captured {
             let capture = Capture {
                 skipped: party.filter(|_| caller.skips_own_writes),

@@ -121,21 +121,21 @@ fn run(
         args: call.args.from(3),
         key_count,
         function_position,
-        protocol: call.session.protocol,
+        protocol: call.state.protocol,
         reply_len_max: call.limits().reply_len_max,
         seed: call.now.unix_micros,
         limits: limits(call),
     };
     let rules = Rules::new(id, shebang, slot, call);
     let result = call.transact(scope, |call| {
-        let (namespace, mut out) = (call.session.namespace, std::mem::take(&mut call.out.bytes));
+        let (namespace, mut out) = (call.state.namespace, std::mem::take(&mut call.out.bytes));
         let (start, mut host) = (out.len(), ScriptHost::new(rules, call));
         let result = engine.run(idx, &invocation, &mut host, &mut out);
         let result = result.and_then(|()| returned_error(&out[start..]));
         if result.is_ok() {
             host.count_caught_error();
         }
-        (call.session.namespace, call.session.protocol) = (namespace, invocation.protocol);
+        (call.state.namespace, call.state.protocol) = (namespace, invocation.protocol);
         call.out.bytes = out;
         result
     });
@@ -215,7 +215,7 @@ fn check_shebang(id: CommandId, shebang: Option<Shebang>, call: &Call<'_, '_>) -
             "ERR Can not execute a script with write flag using *_ro command.",
         ));
     }
-    let namespace = call.session.namespace;
+    let namespace = call.state.namespace;
     if shebang.is_no_cluster
         && call.home_slot().is_none()
         && call.span_slots(namespace).is_err()
@@ -275,8 +275,8 @@ pub(super) fn script(call: &mut Call<'_, '_>) -> CommandResult {
 
 /// `SCRIPT KILL` or `FUNCTION KILL`, which has already been sent to the other nodes.
 fn kill(call: &mut Call<'_, '_>) -> CommandResult {
-    let peers = call.session.broadcast.as_deref();
-    let is_forwarded = call.session.record.is_internal();
+    let peers = call.state.broadcast.as_deref();
+    let is_forwarded = call.state.record.is_internal();
     if call.node.scripts.kill_switch.kill(is_forwarded, call.now.instant)
         || peers.is_some_and(|it| it.replies().next().is_some())
     {

@@ -93,7 +93,7 @@ fn wait_for(
         let backups = call.node.latest_view.backups();
         awaited.reply(backups, &mut call.reply());
     } else {
-        call.session.begin_wait(WaitCommand { awaited, until, has_reply: true });
+        call.state.begin_wait(WaitCommand { awaited, until, has_reply: true });
     }
     Ok(())
 }

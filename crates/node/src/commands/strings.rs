@@ -106,7 +106,7 @@ pub(crate) fn reply_to_get(
 
 /// Appends the string value of `key`, or null.
 fn read(call: &mut Call<'_, '_>, key: Key<'_>) -> CommandResult {
-    let protocol = call.session.protocol;
+    let protocol = call.state.protocol;
     read_as(call, key, |_, entry, out| {
         bulk_of(entry, out, protocol);
         true
@@ -127,7 +127,7 @@ pub(super) fn read_as(
 ) -> CommandResult {
     let now = call.now;
     let out = &mut *call.out;
-    let is_no_touch = call.session.is_no_touch;
+    let is_no_touch = call.state.is_no_touch;
     let found = call.access.read(key.at.slot, |shard| {
         match if is_no_touch { shard.peek(key, now) } else { shard.lookup(key, now) } {
             Lookup::Hit(entry) if ValueType::String.accepts(&entry) => {
@@ -290,7 +290,7 @@ pub(super) fn getset(call: &mut Call<'_, '_>) -> CommandResult {
 fn store(call: &mut Call<'_, '_>, value_idx: usize, options: SetOptions) -> Result<bool, Failure> {
     let reads_value = options.is_old_wanted || matches!(options.condition, Condition::IfEqual(_));
     let target = call.target(1, if reads_value { ValueType::String } else { ValueType::Any });
-    let (protocol, args) = (call.session.protocol, call.args);
+    let (protocol, args) = (call.state.protocol, call.args);
     let default_ttl = call.node.namespaces.default_ttl(target.key.namespace);
     check_streamed(call)?;
     let new = new_value(args, call.large, value_idx, TtlOptions::of(options.expiry, default_ttl));
@@ -397,7 +397,7 @@ fn get_and_update(
     call: &mut Call<'_, '_>,
     mut decide: impl FnMut(&EntryRef<'_>, UnixTime) -> Decision<'static>,
 ) -> CommandResult {
-    let (target, protocol) = (call.target(1, ValueType::String), call.session.protocol);
+    let (target, protocol) = (call.target(1, ValueType::String), call.state.protocol);
     let (out, counts) = (&mut *call.out, &mut *call.counts);
     let mark = (out.bytes.len(), out.inserts.len());
     let mut is_hit = false;

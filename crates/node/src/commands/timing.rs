@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ringhold_request::error::Failure;
 use ringhold_request::output::OutputPosition;
-use ringhold_shard::client_registry::ClientRecord;
+use ringhold_shard::client_registry::ClientEntry;
 use ringhold_store::large::LargeWriter;
 use ringhold_types::time::{Duration, UnixTime};
 use ringhold_wire::resp::table::{CommandId, Flags, ReturnsValue, Traits};
@@ -25,7 +25,7 @@ pub(super) fn run_timed(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult
     let is_sampled_only = !timings.is_tracing && takes_constant_time(id, call.args.len());
     let weight = if is_sampled_only { timings.weight_of(id) } else { 1 };
     let start = (weight > 0).then(|| call.node.telemetry.now());
-    let is_observed = call.node.broker.is_observing() || call.session.messaging.is_some();
+    let is_observed = call.node.broker.is_observing() || call.state.messaging.is_some();
     let from = call.out.position();
     let large_len: usize = call.large.iter().flat_map(|it| &it.writer).map(LargeWriter::len).sum();
     let result = if is_observed { observed::run(id, call) } else { run(id, call) };
@@ -38,7 +38,7 @@ pub(super) fn run_timed(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult
     {
         log_sizes(id, request_len, from, &result, call);
     }
-    if let Some(start) = start.filter(|_| !result.as_ref().is_err_and(Failure::is_deferred)) {
+    if let Some(start) = start.filter(|_| !result.as_ref().is_err_and(Failure::must_wait)) {
         record(id, call.node.telemetry.now().since(start), weight, call);
     }
     result
@@ -55,8 +55,8 @@ fn log_sizes(
 ) {
     let command = id.resolve(call.args.get(1));
     let is_internal = command.traits.has(Traits::INTERNAL)
-        || command.flags.has(Flags::ADMIN) && call.session.record.is_internal();
-    if is_internal || call.is_replayed() || result.as_ref().is_err_and(Failure::is_deferred) {
+        || command.flags.has(Flags::ADMIN) && call.state.record.is_internal();
+    if is_internal || call.is_replayed() || result.as_ref().is_err_and(Failure::must_wait) {
         return;
     }
     let inserted_len: usize = call.out.inserts.iter().skip(from.inserts).map(|it| it.len).sum();
@@ -75,12 +75,12 @@ fn log_sizes(
 
 /// Returns the client to log. For a forwarded request, that is the client's node, as `peer:NAME`.
 #[cold]
-fn client_of(call: &Call<'_, '_>) -> Arc<ClientRecord> {
+fn client_of(call: &Call<'_, '_>) -> Arc<ClientEntry> {
     let view = call.node.latest_view.get();
-    let forwarder = call.session.peer().and_then(|it| view.as_ref()?.map.node(it.from.node));
-    let Some(node) = forwarder else { return Arc::clone(&call.session.record) };
+    let forwarder = call.state.peer().and_then(|it| view.as_ref()?.map.node(it.from.node));
+    let Some(node) = forwarder else { return Arc::clone(&call.state.record) };
     let address: Box<str> = format!("peer:{}", node.name).into();
-    Arc::new(ClientRecord::new(0, address.clone(), address, UnixTime(0)))
+    Arc::new(ClientEntry::new(0, address.clone(), address, UnixTime(0)))
 }
 
 fn takes_constant_time(id: CommandId, args_count: usize) -> bool {
@@ -105,7 +105,7 @@ fn record(id: CommandId, duration: Duration, weight: u64, call: &mut Call<'_, '_
         return call.counts.uncount_command();
     }
     let wall = || call.node.clock.wall(call.now);
-    let is_broadcast = command.flags.has(Flags::ADMIN) && call.session.record.is_internal();
+    let is_broadcast = command.flags.has(Flags::ADMIN) && call.state.record.is_internal();
     let is_logged = !(command.flags.has(Flags::SKIP_SLOWLOG) || is_broadcast || call.is_replayed());
     if is_logged && telemetry.slow_log.is_slow(duration) {
         let args = redacted(id, call.args);

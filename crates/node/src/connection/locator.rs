@@ -23,10 +23,10 @@ pub(crate) struct Locator<'a> {
 }
 
 impl<'a> Locator<'a> {
-    /// Creates a locator for the database that `session` has selected.
+    /// Creates a locator for the database that `state` has selected.
     #[inline]
-    pub(crate) fn of(node: &'a NodeState, session: &ConnectionState) -> Self {
-        Self { node, namespace: session.namespace, may_select: !session.is_cluster_view }
+    pub(crate) fn of(node: &'a NodeState, state: &ConnectionState) -> Self {
+        Self { node, namespace: state.namespace, may_select: !state.is_cluster_view }
     }
 
     /// Returns the slot and hash of `key`.

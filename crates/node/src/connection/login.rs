@@ -231,7 +231,7 @@ pub(crate) fn record_command(
     id: CommandId,
     args: Args<'_>,
     reply: &[u8],
-    session: &ConnectionState,
+    state: &ConnectionState,
     node: &NodeState,
 ) {
     let command = id.resolve(args.get(1));
@@ -266,10 +266,10 @@ pub(crate) fn record_command(
     let mut action =
         abbreviated(shown, ARGS_MAX, ARG_LEN_MAX).join(&b' ').escape_ascii().to_string();
     if id == CommandId::FlushDb {
-        action.extend([" in ", &node.namespaces.name_of(session.namespace)]);
+        action.extend([" in ", &node.namespaces.name_of(state.namespace)]);
     }
-    let user = session.login.user().map_or("(node)", |user| user.name());
-    node.audit(&Event { user, client: &session.record.address, action: &action, outcome });
+    let user = state.login.user().map_or("(node)", |user| user.name());
+    node.audit(&Event { user, client: &state.record.address, action: &action, outcome });
 }
 
 /// An action has at most this many arguments, and this many bytes of each.

@@ -42,7 +42,7 @@ pub(crate) struct Composite<'a> {
     pub(crate) id: CommandId,
     pub(crate) args: Args<'a>,
     pub(crate) locator: Locator<'a>,
-    pub(crate) session: &'a mut ConnectionState,
+    pub(crate) state: &'a mut ConnectionState,
     pub(crate) replay: &'a mut Replay,
     pub(crate) may_use_headroom: bool,
 }
@@ -92,7 +92,7 @@ impl Composite<'_> {
     fn call_in(&mut self, namespace: NamespaceId, slot: Slot, command: Vec<u8>) -> Reply {
         let call = SlotCall {
             namespace,
-            is_resp3: self.session.protocol == Protocol::Three,
+            is_resp3: self.state.protocol == Protocol::Three,
             may_use_headroom: self.may_use_headroom,
             listener: self.replay.listener,
             command: command.into(),
@@ -136,7 +136,7 @@ impl Composite<'_> {
         merge(
             &rule,
             &Vec::from_iter(replies.iter().map(|it| it.to_vec())),
-            self.session.protocol,
+            self.state.protocol,
             &mut merged,
         );
         Ok(merged.into())
@@ -262,16 +262,16 @@ impl Composite<'_> {
             let Route::Slot(slot) = route else { unreachable!("no member was given") };
             replies.push(self.call(slot, command)?.to_vec());
         }
-        merge(&rule, &replies, self.session.protocol, &mut merged);
+        merge(&rule, &replies, self.state.protocol, &mut merged);
         Ok(merged.into())
     }
 
     fn run_steps(&mut self) -> Reply {
         let (mut command, mut next) =
-            MultiStepCommand::begin_locked(self.id, self.args, self.session, self.locator)?;
+            MultiStepCommand::begin_locked(self.id, self.args, self.state, self.locator)?;
         loop {
             let requests = match next {
-                Next::Step(requests) => requests,
+                Next::Round(requests) => requests,
                 Next::Reply(reply) => return Ok(reply.into()),
                 Next::Refusal(failure) => return Err(failure),
             };
@@ -280,7 +280,7 @@ impl Composite<'_> {
             for Request { slot, namespace, bytes, .. } in requests {
                 replies.push(self.call_in(namespace, slot, without_version(bytes)?)?.to_vec());
             }
-            next = command.advance(replies, self.session);
+            next = command.advance(replies, self.state);
         }
     }
 }

@@ -77,7 +77,7 @@ fn begin(program: Program, call: &mut Call<'_, '_>) -> Result<Option<Program>, F
 
 /// Runs a program and appends its reply. The session keeps its options.
 pub(crate) fn run_program(program: &Program, call: &mut Call<'_, '_>) -> CommandResult {
-    let before = (call.session.namespace, call.session.protocol);
+    let before = (call.state.namespace, call.state.protocol);
     let result = call.transact(LockScope::Slot(program.anchor), |call| {
         let (start, mut is_changed) = (call.out.bytes.len(), false);
         for (id, args) in program.guards.iter() {
@@ -95,7 +95,7 @@ pub(crate) fn run_program(program: &Program, call: &mut Call<'_, '_>) -> Command
             call.with_args(args).run_in_transaction(id)
         })
     });
-    (call.session.namespace, call.session.protocol) = before;
+    (call.state.namespace, call.state.protocol) = before;
     result
 }
 

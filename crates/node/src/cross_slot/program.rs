@@ -114,17 +114,17 @@ pub(crate) fn request(
     anchor: Slot,
     scope: &Scope,
     args: Args<'_>,
-    session: &ConnectionState,
+    state: &ConnectionState,
 ) -> Vec<u8> {
     let header = Header::Begin {
-        is_multi: session.transaction.is_some(),
+        is_multi: state.transaction.is_some(),
         is_confined: *scope == Scope::Slot(anchor),
     };
-    let Some(queue) = &session.transaction else {
+    let Some(queue) = &state.transaction else {
         return header.request(anchor, &encode_command(args));
     };
     let mut body = Vec::with_capacity(queue.buffered_len());
-    for watched in session.watched.values() {
+    for watched in state.watched.values() {
         body.extend(encode_args(&[
             b"CLUSTER",
             b"KEY-GUARD",

@@ -2,14 +2,14 @@
 
 use ringhold_cluster::map::view::View;
 use ringhold_request::args::Args;
-use ringhold_request::client_request::RequestTag;
+use ringhold_request::client_request::SentId;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
 use super::message::{Header, RECORDED_DRAFT_LEN_MAX, YIELD};
 use super::program::{self, Program};
 use super::role::Role;
-use crate::commands::{self, Call, Deferred};
+use crate::commands::{self, Call, MustWait};
 use crate::connection::ConnectionState;
 use crate::forward::client_context::ClientContext;
 use crate::forward::merge::Merge;
@@ -51,7 +51,7 @@ pub(crate) fn is_needed(request: &Request<'_>, state: &ConnectionState) -> bool 
 /// Returns the part that submits the connection's transaction, or else the command `args`.
 pub(crate) fn submit(
     args: Args<'_>,
-    id: Option<RequestTag>,
+    id: Option<SentId>,
     scope: &Scope,
     state: &ConnectionState,
     view: &View,
@@ -124,9 +124,9 @@ impl<'a> CommitMessage<'a> {
     #[inline(never)]
     pub(crate) fn serve(
         self,
-        id: Option<RequestTag>,
+        id: Option<SentId>,
         call: Call<'_, '_>,
-    ) -> Result<Option<Submitted>, Deferred> {
+    ) -> Result<Option<Submitted>, MustWait> {
         let mut role = Role::Message(None);
         let call = Call { args: self.0, diversion: Some(&mut role), ..call };
         commands::command(Some(CommandId::Cluster), None, call)?;

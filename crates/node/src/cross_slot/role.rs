@@ -60,8 +60,8 @@ impl Diversion for Role {
         let Self::Replay(replay) = self else { return None };
         let transaction = call.access.transaction.as_ref();
         let may_use_headroom = transaction.is_some_and(|it| it.may_use_headroom == Some(true));
-        let session = &mut *call.session;
-        let reply = Composite { id, args, locator, session, replay, may_use_headroom }.run(&scope);
+        let state = &mut *call.state;
+        let reply = Composite { id, args, locator, state, replay, may_use_headroom }.run(&scope);
         let result = reply.map(|reply| call.out.bytes.extend_from_slice(&reply));
         Some(call.limits().admit_across_slots(replay.len()).and(result))
     }

@@ -22,7 +22,7 @@ use crate::forward::replies::{Pending, Replies};
 use crate::input::decoded::Body;
 use crate::input::footprint;
 use crate::input::request::Request;
-use crate::layout::Gate;
+use crate::layout::Features;
 use crate::memcache::access;
 use crate::session::continuation::{Continuation, Work};
 use crate::session::wait::Wait;
@@ -163,9 +163,9 @@ fn check_memcache(
     // A node of an older release cannot decode a forwarded memcached request.
     if exchange.request.operation.is_keyed()
         && state.is_authenticated
-        && !env.node.layouts().is_gate(Gate::Open)
+        && !env.node.layouts().has_features(Features::Enabled)
     {
-        env.node.layouts().want_gate();
+        env.node.layouts().want_features();
         Wait::MapChange.when(env.view.is_some())?;
     }
     Ok(())

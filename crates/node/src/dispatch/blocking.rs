@@ -37,7 +37,7 @@ use crate::forward::scatter::{Part, Scatter};
 use crate::forward::split::Route;
 use crate::input::footprint::{self, Kind, Scope};
 use crate::input::request::Request;
-use crate::layout::Gate;
+use crate::layout::Features;
 use crate::session::continuation::{Continuation, Work};
 use crate::session::wait::Wait;
 use crate::state::BatchContext;
@@ -202,7 +202,7 @@ fn blocked_of(state: &mut ConnectionState) -> &mut Blocked {
 /// Returns whether ordinary routing must reject the command.
 fn is_refused(pop: &Pop<'_>, state: &ConnectionState, locator: Locator<'_>) -> bool {
     let must_be_atomic = pop.is_move() && !locator.is_atomic() || state.is_cluster_view;
-    locator.node.layouts().is_gate(Gate::Closed)
+    locator.node.layouts().has_features(Features::Lacking)
         || must_be_atomic && locator.spans_slots(pop.id, pop.args)
 }
 

@@ -64,13 +64,13 @@ impl<'a> Env<'a> {
     #[inline(always)]
     pub(super) fn call<'b, 'c>(
         &'b self,
-        session: &'b mut ConnectionState,
+        state: &'b mut ConnectionState,
         access: &'b mut Access<'c>,
         ReplyBuffer { output: out, counts, .. }: &'b mut ReplyBuffer,
     ) -> Call<'b, 'c> {
         Call {
             node: self.node,
-            session,
+            state,
             access,
             now: self.now,
             args: Args { input: &[], ranges: &[] },

@@ -150,34 +150,34 @@ impl<S: Sessions> Events<'_, S> {
         (0..end).filter(|&idx| clients.session(idx).is_some_and(|it| it.on_peer_lost(to))).collect()
     }
 
-    /// Orders the `parked` sessions for a retry after the state of some slot has changed. Of the
+    /// Orders the `waiting` sessions for a retry after the state of some slot has changed. Of the
     /// writes that wait for replication, those that have waited longest go first.
-    pub fn on_retry(&mut self, mut parked: BTreeSet<usize>) -> Vec<usize> {
-        let mut idxs = self.batch.unpark_held(&mut parked);
-        idxs.extend(parked);
+    pub fn on_retry(&mut self, mut waiting: BTreeSet<usize>) -> Vec<usize> {
+        let mut idxs = self.batch.take_in_order(&mut waiting);
+        idxs.extend(waiting);
         idxs.sort_by_cached_key(|&idx| self.sessions.session(idx)?.wait?.lagging_since);
         idxs
     }
 }
 
 impl RequestBatch {
-    /// Takes the forwarded requests that are on hold out of `parked`, if it is time to retry one.
-    pub fn unpark_due(
+    /// Takes the forwarded requests that are on hold out of `waiting`, if it is time to retry one.
+    pub fn take_due(
         &self,
         peers: &mut PeerSessions,
-        parked: &mut BTreeSet<usize>,
+        waiting: &mut BTreeSet<usize>,
         now: Now,
     ) -> Vec<usize> {
         let is_due = self.parts.order.sessions().any(|idx| {
             let poll_at = peers.session(idx).and_then(|it| it.next_poll_at());
             poll_at.is_some_and(|at| at <= now.instant)
         });
-        if is_due { self.unpark_held(parked) } else { Vec::new() }
+        if is_due { self.take_in_order(waiting) } else { Vec::new() }
     }
 
     /// Returns the held requests oldest first. None may overtake another, so a retry in any other
     /// order would put most of them on hold again.
-    fn unpark_held(&self, parked: &mut BTreeSet<usize>) -> Vec<usize> {
-        self.parts.order.sessions().filter(|idx| parked.remove(idx)).collect()
+    fn take_in_order(&self, waiting: &mut BTreeSet<usize>) -> Vec<usize> {
+        self.parts.order.sessions().filter(|idx| waiting.remove(idx)).collect()
     }
 }

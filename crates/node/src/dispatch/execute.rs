@@ -19,7 +19,7 @@ use super::order::ArrivalOrder;
 use super::peer_backpressure::Undelivered;
 use super::route::Place;
 use super::stop::{Flow, Stop};
-use crate::commands::{self, Call, Deferred, http};
+use crate::commands::{self, Call, MustWait, http};
 use crate::connection::dialect::Dialect;
 use crate::connection::{ConnectionState, Disposition, ReplyMode};
 use crate::cross_slot::CommitMessage;
@@ -133,7 +133,7 @@ impl<'a> Executor<'a, '_> {
         self.state.disposition = match result {
             _ if self.state.record.is_killed() => Disposition::Close,
             Ok(disposition) => disposition,
-            Err(Deferred) => {
+            Err(MustWait) => {
                 let may_continue = self.state.long_read.is_some()
                     || self.state.priority.try_take(&env.node.buffer_budget);
                 return Err(Stop::Wait(if may_continue {

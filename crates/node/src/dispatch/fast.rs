@@ -242,9 +242,9 @@ impl Run<'_, '_> {
         self.dirty.insert(shards.shard_of(slot));
         if let Some(id) = id {
             Completion { slot, id, from, now }.record(self.state, &self.replies, shard, node);
-            shard.end_steps();
+            shard.end_batches();
         }
-        let Some(seq) = shard.gate(slot, Some(key.namespace), &[]) else { return Some(()) };
+        let Some(seq) = shard.commit_point(slot, Some(key.namespace), &[]) else { return Some(()) };
         if let Some(id) = id.filter(|_| !self.state.is_peer()) {
             let map = shard.replicas().map_or(MapIdx(0), |replicas| replicas.view().map.idx);
             let target = Target {
@@ -286,7 +286,7 @@ impl Run<'_, '_> {
         if self.replies.queue.as_ref().is_some_and(|it| it.may_block_write(slot))
             || shard.has_locks(slot)
         {
-            return Err(Admission::Held);
+            return Err(Admission::Wait);
         }
         shard.may_write(slot, self.env.now)?;
         let id = match (self.state.recorded_request(), shard.replicas().map(|it| it.view())) {
@@ -295,11 +295,11 @@ impl Run<'_, '_> {
             {
                 RequestId { origin, number: sequence.number }
             }
-            (Some(_), _) => return Err(Admission::Held),
+            (Some(_), _) => return Err(Admission::Wait),
             (None, Some(view))
                 if view.map.has_records()
                     && !self.state.is_peer()
-                    && shard.are_writes_gated(slot, Some(self.state.namespace)) =>
+                    && shard.do_writes_wait(slot, Some(self.state.namespace)) =>
             {
                 self.replies.tickets.next_id(view.me)
             }
@@ -308,7 +308,7 @@ impl Run<'_, '_> {
         if !shard.may_record(id.origin) {
             return Err(Admission::Throttled);
         }
-        shard.begin_step(slot);
+        shard.begin_batch(slot);
         Ok(Some(id))
     }
 }

@@ -33,7 +33,7 @@ use crate::memcache::errors;
 use crate::session::continuation::{Continuation, Work};
 use crate::session::wait::{Timeout, Wait, Waiting};
 use crate::stats::Counter;
-use crate::timeouts::{DEFERRAL_TIMEOUT, HOLD_TIMEOUT, LEADERLESS_TIMEOUT, Timeouts};
+use crate::timeouts::{DEFERRAL_TIMEOUT, LEADERLESS_TIMEOUT, Timeouts, WAIT_TIMEOUT};
 
 pub(super) struct Finisher<'a, 'r> {
     pub(super) request: &'a Request<'a>,
@@ -221,14 +221,14 @@ impl Finisher<'_, '_> {
             if timeout == Timeout::Replication { waiting.lagging_since } else { waiting.since };
         let since = since.unwrap_or(now);
         let (time, fault) = match timeout {
-            Timeout::Short(fault) => (HOLD_TIMEOUT, fault),
-            Timeout::Election if node.loading.is_active() => (HOLD_TIMEOUT, Fault::NotServed),
+            Timeout::Short(fault) => (WAIT_TIMEOUT, fault),
+            Timeout::Election if node.loading.is_active() => (WAIT_TIMEOUT, Fault::NotServed),
             Timeout::Election => (LEADERLESS_TIMEOUT, Fault::NotServed),
-            Timeout::Failover if self.state.is_peer() => (HOLD_TIMEOUT, Fault::NotServed),
+            Timeout::Failover if self.state.is_peer() => (WAIT_TIMEOUT, Fault::NotServed),
             Timeout::Failover => (Timeouts::of(node, view, now).unsent, Fault::NotServed),
             Timeout::Replication if !self.state.is_peer() => (DEFERRAL_TIMEOUT, Fault::NotServed),
             Timeout::Replication
-                if now.since(since) >= HOLD_TIMEOUT || node.buffer_budget.is_full_for_peers() =>
+                if now.since(since) >= WAIT_TIMEOUT || node.buffer_budget.is_full_for_peers() =>
             {
                 return Err(Stop::Return(Outcome::RetryLater));
             }

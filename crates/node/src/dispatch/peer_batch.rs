@@ -10,7 +10,7 @@ use ringhold_request::forward_frame::{
     ClientProtocol, ForwardedRequest, Outcome, PEER_SESSION_FIRST, RequestMode, SHORT_LEN_MAX,
 };
 use ringhold_request::output::OutputPosition;
-use ringhold_shard::client_registry::ClientRecord;
+use ringhold_shard::client_registry::ClientEntry;
 use ringhold_shard::locks::Shards;
 use ringhold_types::id::{MapIdx, Member, NamespaceId};
 use ringhold_types::time::{Now, UnixTime};
@@ -60,7 +60,7 @@ struct Arrival {
 struct SharedSessions {
     by_protocol: [Option<Box<Session>>; 4],
     /// The placeholder client record of all peer sessions.
-    record: Option<Arc<ClientRecord>>,
+    record: Option<Arc<ClientEntry>>,
 }
 
 impl SharedSessions {
@@ -76,7 +76,7 @@ impl SharedSessions {
 
     #[inline(never)]
     fn create(&mut self, protocol: ClientProtocol) -> Box<Session> {
-        let new = || Arc::new(ClientRecord::new(0, "peer:0".into(), "peer:0".into(), UnixTime(0)));
+        let new = || Arc::new(ClientEntry::new(0, "peer:0".into(), "peer:0".into(), UnixTime(0)));
         let mut state = ConnectionState::new(Arc::clone(self.record.get_or_insert_with(new)));
         match protocol {
             ClientProtocol::Http => return Box::new(Session::http_internal()),

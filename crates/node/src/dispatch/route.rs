@@ -26,7 +26,7 @@ use crate::forward::replies::Pending;
 use crate::forward::scatter::PIPELINED_PARTS_MAX;
 use crate::input::footprint::{self, Scope};
 use crate::input::request::{Footprint, Request};
-use crate::layout::{Gate, is_gated};
+use crate::layout::{Features, needs_features};
 use crate::session::continuation::Work;
 use crate::session::wait::Wait;
 
@@ -217,10 +217,10 @@ impl Router<'_> {
                 return Err(Stop::Fail(cross_slot_error(request.node, id)));
             }
         }
-        if layouts.is_gate(Gate::Ready)
-            && request.runs_any(state, |id, _, _| is_gated(id.command()))
+        if layouts.has_features(Features::Ready)
+            && request.runs_any(state, |id, _, _| needs_features(id.command()))
         {
-            layouts.want_gate();
+            layouts.want_features();
             return Err(Stop::Wait(Wait::MapChange));
         }
         Ok(())

@@ -40,7 +40,7 @@ impl From<Admission> for Stop {
     fn from(admission: Admission) -> Self {
         match admission {
             Admission::Elsewhere(_) => Self::PassOn,
-            Admission::Held => Self::Wait(Wait::Primary),
+            Admission::Wait => Self::Wait(Wait::Primary),
             Admission::Throttled => Self::Wait(Wait::ReplicationLog),
             Admission::TooFewReplicas => Self::Wait(Wait::Replicas),
         }

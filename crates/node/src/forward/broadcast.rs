@@ -32,19 +32,19 @@ pub(crate) fn is_needed(request: &Request<'_>, state: &ConnectionState, view: &V
 pub(crate) fn requests(
     id: CommandId,
     args: Args<'_>,
-    session: &ConnectionState,
+    state: &ConnectionState,
     node: &NodeState,
     view: &View,
 ) -> Option<Vec<RoutedCommand>> {
-    let queue = session.transaction.as_deref();
+    let queue = state.transaction.as_deref();
     let counts_keys = |(id, args)| id == CommandId::Info && commands::has_keyspace_section(args);
     let is_pause = id == CommandId::Client && (args.is(1, "pause") || args.is(1, "unpause"));
     let is_query = matches!(id, CommandId::SlowLog | CommandId::CommandLog) && !args.is(1, "help")
-        || id == CommandId::Cluster && args.is(1, "each-node") && session.record.is_internal();
+        || id == CommandId::Cluster && args.is(1, "each-node") && state.record.is_internal();
     let is_config_set =
         id == CommandId::Config && args.is(1, "set") && view.map.node_below(3).is_some();
     let needs_counts = match queue {
-        _ if session.is_cluster_view => false,
+        _ if state.is_cluster_view => false,
         Some(queue) => id == CommandId::Exec && queue.iter().any(counts_keys),
         None => counts_keys((id, args)),
     };
@@ -54,7 +54,7 @@ pub(crate) fn requests(
         (bytes, Subject::Settings)
     } else if id == CommandId::Acl && args.is(1, "load") && queue.is_none() {
         (encode_command(args), Subject::Settings)
-    } else if session.is_cluster_view {
+    } else if state.is_cluster_view {
         return None;
     } else if id == CommandId::Info && args.is(1, "evictions") && queue.is_none() {
         (encode_args(&[b"INFO", b"server", b"stats"]), Subject::Settings)

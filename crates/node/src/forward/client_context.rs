@@ -35,13 +35,13 @@ impl ClientContext {
         is_no_touch: false,
     };
 
-    pub(crate) fn of(session: &ConnectionState) -> Self {
-        let protocol = match session.protocol {
-            _ if session.is_http() => ClientProtocol::Http,
+    pub(crate) fn of(state: &ConnectionState) -> Self {
+        let protocol = match state.protocol {
+            _ if state.is_http() => ClientProtocol::Http,
             Protocol::Two => ClientProtocol::Resp2,
             Protocol::Three => ClientProtocol::Resp3,
         };
-        Self { namespace: session.namespace, protocol, is_no_touch: session.is_no_touch }
+        Self { namespace: state.namespace, protocol, is_no_touch: state.is_no_touch }
     }
 
     /// Returns whether command `id` changes how the later commands of a transaction are executed.
@@ -61,14 +61,14 @@ impl ClientContext {
         }
     }
 
-    /// Like [`Self::frame`], for a part of the current request of `session`.
+    /// Like [`Self::frame`], for a part of the current request of `state`.
     pub(crate) fn frame_for(
         self,
-        session: &ConnectionState,
+        state: &ConnectionState,
         bytes: &[u8],
         wants_lease: bool,
     ) -> Vec<u8> {
-        let prefix = prefix_of(session);
+        let prefix = prefix_of(state);
         if prefix.is_empty() {
             self.frame(bytes, wants_lease)
         } else {
@@ -114,12 +114,12 @@ impl ClientContext {
 
 /// Returns the commands that tell a peer on whose behalf the session's current request runs.
 #[inline]
-pub(crate) fn prefix_of(session: &ConnectionState) -> Vec<u8> {
-    let mut prefix = session.login.forwarded_prefix().unwrap_or_default();
-    if session.is_monitored && session.is_request_shown {
-        let caller = session.caller().unwrap_or_default().to_bytes();
+pub(crate) fn prefix_of(state: &ConnectionState) -> Vec<u8> {
+    let mut prefix = state.login.forwarded_prefix().unwrap_or_default();
+    if state.is_monitored && state.is_request_shown {
+        let caller = state.caller().unwrap_or_default().to_bytes();
         prefix.extend(encode_args(&[b"CLUSTER", b"AS-CLIENT", &caller, b"MONITORED"]));
-    } else if let Some(caller) = session.caller() {
+    } else if let Some(caller) = state.caller() {
         prefix.extend(encode_args(&[b"CLUSTER", b"AS-CLIENT", &caller.to_bytes()]));
     }
     prefix

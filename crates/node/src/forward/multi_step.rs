@@ -70,7 +70,7 @@ impl Request {
 #[derive(Debug)]
 pub(crate) enum Next {
     /// Execute these requests in any order. There is at least one.
-    Step(Vec<Request>),
+    Round(Vec<Request>),
     /// The command is finished. Send this reply to the client.
     Reply(Vec<u8>),
     /// The command has written nothing, and fails.
@@ -104,7 +104,7 @@ pub(crate) enum MultiStepCommand {
 impl MultiStepCommand {
     /// Returns whether a command on `slots` that this member cannot execute itself must run as a
     /// multi-step command.
-    pub(crate) fn is_needed(id: CommandId, slots: &[Slot], session: &ConnectionState) -> bool {
+    pub(crate) fn is_needed(id: CommandId, slots: &[Slot], state: &ConnectionState) -> bool {
         match id.command().routing {
             Routing::MultiStep(Steps::Watch) => true,
             Routing::MultiStep(
@@ -118,7 +118,7 @@ impl MultiStepCommand {
             | Routing::PerSlot(_)
             | Routing::Gather
             | Routing::AllSlots { .. }
-            | Routing::AllNodes => id == CommandId::Exec && !session.watched.is_empty(),
+            | Routing::AllNodes => id == CommandId::Exec && !state.watched.is_empty(),
         }
     }
 
@@ -130,16 +130,16 @@ impl MultiStepCommand {
     pub(crate) fn begin(
         id: CommandId,
         args: Args<'_>,
-        session: &ConnectionState,
+        state: &ConnectionState,
         placement: Placement<'_>,
     ) -> Result<(Self, Next), Failure> {
-        let (namespace, locator) = (session.namespace, placement.locator);
-        if let Some(queue) = &session.transaction {
-            return exec::begin(queue, session, placement);
+        let (namespace, locator) = (state.namespace, placement.locator);
+        if let Some(queue) = &state.transaction {
+            return exec::begin(queue, state, placement);
         }
         let routing = id.command().routing;
         if routing == Routing::MultiStep(Steps::Watch) {
-            return watch::begin(args, session, locator);
+            return watch::begin(args, state, locator);
         }
         if let Some(slot) = placement.common_slot(footprint::scope(id, args, locator).slots()) {
             let request = Request {
@@ -148,12 +148,12 @@ impl MultiStepCommand {
                 bytes: encode_command(args),
                 is_write: id.command().is_write(),
             };
-            return Ok((Self::SingleNode, Next::Step(vec![request])));
+            return Ok((Self::SingleNode, Next::Round(vec![request])));
         }
         if routing == Routing::MultiStep(Steps::ConditionalSet) {
-            return conditional::begin_pairs(id, args, session, locator);
+            return conditional::begin_pairs(id, args, state, locator);
         }
-        Self::begin_steps(id, args, session, placement)
+        Self::begin_batches(id, args, state, placement)
     }
 
     /// Starts a command of a [program](crate::cross_slot), whose every request has one
@@ -161,32 +161,32 @@ impl MultiStepCommand {
     pub(crate) fn begin_locked(
         id: CommandId,
         args: Args<'_>,
-        session: &ConnectionState,
+        state: &ConnectionState,
         locator: Locator<'_>,
     ) -> Result<(Self, Next), Failure> {
         // Without filters, the sources of a set operation are all read in one round.
-        Self::begin_steps(
+        Self::begin_batches(
             id,
             args,
-            session,
+            state,
             Placement { locator, primary_of: &|_| None, feature_version: 2 },
         )
     }
 
-    fn begin_steps(
+    fn begin_batches(
         id: CommandId,
         args: Args<'_>,
-        session: &ConnectionState,
+        state: &ConnectionState,
         placement: Placement<'_>,
     ) -> Result<(Self, Next), Failure> {
         let routing = id.command().routing;
         if routing == Routing::MultiStep(Steps::Gather) {
-            return Ok(gather::begin(id, args, session, placement));
+            return Ok(gather::begin(id, args, state, placement));
         }
         if routing == Routing::MultiStep(Steps::ReadStreams) {
-            return streams::begin(id, args, session);
+            return streams::begin(id, args, state);
         }
-        copy::begin(id, args, session.namespace, placement.locator)
+        copy::begin(id, args, state.namespace, placement.locator)
     }
 
     /// Consumes the replies of a step, one per request and in request order, and returns the next
@@ -194,7 +194,7 @@ impl MultiStepCommand {
     pub(crate) fn advance(
         &mut self,
         mut replies: Vec<Vec<u8>>,
-        session: &mut ConnectionState,
+        state: &mut ConnectionState,
     ) -> Next {
         match self {
             Self::SingleNode => Next::Reply(replies.pop().unwrap_or_default()),
@@ -202,7 +202,7 @@ impl MultiStepCommand {
             Self::Gather(gathering) => gathering.advance(&replies),
             Self::Conditional(conditional) => conditional.advance(&replies),
             Self::Streams(reading) => reading.advance(&replies),
-            Self::Watch(watching) => watching.advance(&replies, session),
+            Self::Watch(watching) => watching.advance(&replies, state),
         }
     }
 

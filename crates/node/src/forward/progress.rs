@@ -55,7 +55,7 @@ impl Replies<'_> {
             if state.messaging.is_some() && view.map.has_records() {
                 probes::send(queue.take_probe(now), view, shards);
             }
-            let Some(round) = self.queue.insert(queue).take_finished_step() else { return };
+            let Some(round) = self.queue.insert(queue).take_finished_round() else { return };
             let (mut running, replies) =
                 round.into_replies(formatter).expect("a round has its command");
             let next = running.command.advance(replies, state);
@@ -74,7 +74,7 @@ impl Replies<'_> {
         state: &ConnectionState,
     ) {
         let requests = match next {
-            Next::Step(requests) => requests,
+            Next::Round(requests) => requests,
             Next::Reply(_) | Next::Refusal(_) if running.is_suppressed => return,
             Next::Refusal(failure) => return self.output.bytes.extend(error(&failure.text)),
             Next::Reply(bytes) => return self.output.bytes.extend_from_slice(&bytes),
@@ -83,6 +83,6 @@ impl Replies<'_> {
             let client = ClientContext { namespace, ..ClientContext::of(state) };
             Part::new(client.frame_for(state, &bytes, false), Route::Slot(slot), Kind::of(is_write))
         };
-        self.await_parts(Scatter::of_step(requests.into_iter().map(part).collect(), running));
+        self.await_parts(Scatter::of_round(requests.into_iter().map(part).collect(), running));
     }
 }

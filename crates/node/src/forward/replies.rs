@@ -135,7 +135,7 @@ impl Pending<'_> {
 
     #[inline]
     pub(crate) fn predecessor(self, slot: Slot) -> Predecessor {
-        self.queue.map_or(Predecessor::Clear, |it| it.link(slot, self.number_next))
+        self.queue.map_or(Predecessor::Clear, |it| it.predecessor(slot, self.number_next))
     }
 
     /// Returns whether a request for one of `slots` is unfinished.

@@ -536,7 +536,7 @@ impl ReplyQueue {
     /// Removes and returns the current step of a multi-step command if it has completed. Call this
     /// before [`ReplyQueue::drain_ready`].
     #[inline]
-    pub(crate) fn take_finished_step(&mut self) -> Option<Box<Scatter>> {
+    pub(crate) fn take_finished_round(&mut self) -> Option<Box<Scatter>> {
         if self.scatter_count == 0 {
             return None;
         }

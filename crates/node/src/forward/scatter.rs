@@ -130,7 +130,7 @@ impl Scatter {
     }
 
     /// Creates one step of a multi-step command.
-    pub(crate) fn of_step(parts: Vec<Part>, running: Box<RunningCommand>) -> Self {
+    pub(crate) fn of_round(parts: Vec<Part>, running: Box<RunningCommand>) -> Self {
         let is_spanning = running.command.may_span_slots();
         Self {
             running: Some(running),

@@ -72,7 +72,7 @@ impl WrittenSlots {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct SlotState {
-    link: Predecessor,
+    predecessor: Predecessor,
     /// Number of later writes that have yet to be sent.
     unsent_write_count: usize,
     /// Whether this pass has sent a request.
@@ -106,12 +106,12 @@ impl SlotOrder {
         self.state(slot).unsent_write_count > 0
     }
 
-    pub(crate) fn link(&self, slot: Slot) -> Predecessor {
-        self.state(slot).link
+    pub(crate) fn predecessor(&self, slot: Slot) -> Predecessor {
+        self.state(slot).predecessor
     }
 
     pub(crate) fn are_clear(&self, mut slots: impl Iterator<Item = Slot>) -> bool {
-        slots.all(|slot| self.link(slot) == Predecessor::Clear)
+        slots.all(|slot| self.predecessor(slot) == Predecessor::Clear)
     }
 
     /// Returns whether a read of `slot` that was sent before this pass may have overtaken an
@@ -129,11 +129,11 @@ impl SlotOrder {
         self.state_mut(slot).has_sent = true;
     }
 
-    /// Passes an unfinished request, which is the `link` of those that follow it.
-    pub(crate) fn pass(&mut self, slot: Slot, kind: Kind, link: Predecessor) {
+    /// Passes an unfinished request, which is the `predecessor` of those that follow it.
+    pub(crate) fn pass(&mut self, slot: Slot, kind: Kind, predecessor: Predecessor) {
         let state = self.state_mut(slot);
-        if state.link != Predecessor::Blocked {
-            state.link = link;
+        if state.predecessor != Predecessor::Blocked {
+            state.predecessor = predecessor;
         }
         state.has_announcement |= kind == Kind::Enqueue;
         if kind != Kind::Read && !state.has_announcement {
@@ -143,7 +143,7 @@ impl SlotOrder {
 
     /// Passes an unrecorded read that has its reply. It is final once all earlier requests are.
     pub(crate) fn pass_answered_read(&mut self, slot: Slot) {
-        if self.link(slot) != Predecessor::Clear {
+        if self.predecessor(slot) != Predecessor::Clear {
             self.pass(slot, Kind::Read, Predecessor::Reads);
         }
     }

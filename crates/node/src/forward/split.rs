@@ -6,7 +6,7 @@
 use std::sync::atomic::Ordering;
 
 use ringhold_request::args::Args;
-use ringhold_request::client_request::RequestTag;
+use ringhold_request::client_request::SentId;
 use ringhold_request::error::Failure;
 use ringhold_types::id::Member;
 use ringhold_types::slot::{SLOTS, Slot};
@@ -206,7 +206,7 @@ pub(crate) fn runs_on_any_node(id: CommandId) -> bool {
 }
 
 /// Encodes a transaction as one request: `MULTI`, the queued commands and `EXEC`.
-pub(crate) fn encode_transaction(queue: &Queue, tag: Option<RequestTag>) -> Vec<u8> {
+pub(crate) fn encode_transaction(queue: &Queue, tag: Option<SentId>) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(queue.buffered_len());
     command(&mut bytes, &[b"MULTI"]);
     queue.iter().for_each(|(_, args)| append_command(args, &mut bytes));

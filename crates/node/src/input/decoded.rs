@@ -17,7 +17,7 @@ use ringhold_wire::resp::table::CommandId;
 use super::{ConnectionInput, Entry, EntryKind, Input};
 use crate::authorize::http::{AccessError, namespace_of};
 use crate::connection::{ConnectionState, Disposition};
-use crate::layout::{Gate, is_gated};
+use crate::layout::{Features, needs_features};
 use crate::state::NodeState;
 
 /// A request as the decoder has left it, at its place in its connection's pipeline.
@@ -270,7 +270,7 @@ impl<'a> Decoded<'a> {
         id.is_self_contained(args.len())
             && namespace == state.namespace
             && state.transaction.is_none()
-            && (node.layouts().is_gate(Gate::Open) || !is_gated(id.command()))
+            && (node.layouts().has_features(Features::Enabled) || !needs_features(id.command()))
     }
 
     /// Returns what becomes of the connection after a request that no handler here has seen.

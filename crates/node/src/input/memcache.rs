@@ -40,14 +40,14 @@ impl Input {
     pub(super) fn decode_memcache(
         &mut self,
         node: &NodeState,
-        session: &mut ConnectionState,
+        state: &mut ConnectionState,
         Range { mut start, end }: Range<usize>,
     ) -> (usize, bool) {
-        let value_len_max = value_len_max(session, self.value_len_max);
+        let value_len_max = value_len_max(state, self.value_len_max);
         // A login changes the limit on values.
-        let count_max = if session.is_authenticated { REQUESTS_MAX } else { 1 };
-        let (namespace, requests_end) = (session.namespace, self.requests.len() + count_max);
-        let Some(state) = session.memcache_mut() else { return (start, false) };
+        let count_max = if state.is_authenticated { REQUESTS_MAX } else { 1 };
+        let (namespace, requests_end) = (state.namespace, self.requests.len() + count_max);
+        let Some(state) = state.memcache_mut() else { return (start, false) };
         state.missing_len = 0;
         while start < end && self.requests.len() < requests_end {
             let (decoder, input) = (state.decoder, &self.bytes[..end]);
@@ -107,10 +107,10 @@ impl Input {
     }
 }
 
-/// Returns the maximum length of a value that `session` may send to a node with `--max-value` of
+/// Returns the maximum length of a value that `state` may send to a node with `--max-value` of
 /// `configured_len` bytes.
-pub(crate) fn value_len_max(session: &ConnectionState, configured_len: usize) -> usize {
-    if !session.is_authenticated {
+pub(crate) fn value_len_max(state: &ConnectionState, configured_len: usize) -> usize {
+    if !state.is_authenticated {
         return CREDENTIALS_LEN_MAX;
     }
     // The whole request is buffered.

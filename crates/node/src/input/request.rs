@@ -5,7 +5,7 @@ use std::cell::OnceCell;
 use std::ops::Deref;
 
 use ringhold_request::args::{Args, blocking};
-use ringhold_request::client_request::RequestTag;
+use ringhold_request::client_request::SentId;
 use ringhold_shard::Key;
 use ringhold_store::hash::KeyHash;
 use ringhold_types::id::NamespaceId;
@@ -28,7 +28,7 @@ pub(crate) struct Request<'a> {
     /// `None` unless it is a known RESP command.
     pub(crate) command: Option<(CommandId, Args<'a>)>,
     /// The id that its client has given it, from its admission on.
-    pub(crate) id: Option<RequestTag>,
+    pub(crate) id: Option<SentId>,
     /// When its timeout began, if it has waited.
     pub(crate) waiting_since: Option<Instant>,
     pub(crate) node: &'a NodeState,

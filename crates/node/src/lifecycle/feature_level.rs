@@ -55,14 +55,14 @@ impl FeatureLevel {
 
 #[cfg(test)]
 mod tests {
-    use ringhold_cluster::map::node::{Announcement, NodeName};
+    use ringhold_cluster::map::node::{NodeName, Registration};
     use ringhold_shard::testing::with_newcomer;
     use ringhold_types::id::{Incarnation, MapIdx};
 
     use super::*;
 
     fn register(map: &mut Map, after: u32, version: u16) {
-        let mut announced = Box::new(Announcement::of(9 + u128::from(after), 9, "c:1"));
+        let mut announced = Box::new(Registration::of(9 + u128::from(after), 9, "c:1"));
         announced.versions.max = version;
         let (name, after) = (NodeName::new("c").unwrap(), Incarnation(after));
         map.apply(MapIdx(map.idx.0 + 1), 1, &[Command::Register { name, after, announced }]);

@@ -20,7 +20,7 @@ use ringhold_types::time::{Duration, Instant, Now};
 
 use crate::commands::keys::conversion;
 use crate::commands::keys::keyspace::{ScanPosition, entries};
-use crate::layout::{Gate, NamespaceRules, Rules};
+use crate::layout::{Features, NamespaceRules, Rules};
 use crate::namespaces::configure;
 use crate::state::{BatchContext, NodeState};
 
@@ -107,7 +107,7 @@ impl LayoutDriver {
     /// Lets the node serve as part of a cluster, and starts the conversions that its time alone has
     /// made necessary. No batch may execute from this call until [`Self::apply`] has run.
     pub fn start_in_cluster(&mut self, map: &Map, node: &NodeState) {
-        (self.is_suspended, self.needs_upgrade) = (false, node.layouts().is_gate_wanted());
+        (self.is_suspended, self.needs_upgrade) = (false, node.layouts().are_features_wanted());
         for id in ids_of(map).filter(|&id| node.layouts().needs_single(id)) {
             self.conversions.insert(id, Conversion::Moving(ScanPosition::START));
         }
@@ -174,14 +174,14 @@ impl LayoutDriver {
         self.conversions.retain(|&id, conversion| {
             !node.namespaces.is_deleted(id) && conversion.advance(id, view, ctx, &mut out)
         });
-        if node.layouts().is_gate_wanted() && !map.is_upgraded() {
+        if node.layouts().are_features_wanted() && !map.is_upgraded() {
             out.commands.push(Command::Upgrade);
         }
         self.vote(view, ctx, &mut out);
         let is_repeated =
             out.commands == self.sent.0 && now.instant.since(self.sent.1) < RESEND_INTERVAL;
         // An outdated leader could not decode the commands.
-        if is_repeated || self.rules.gate == Gate::Closed {
+        if is_repeated || self.rules.features == Features::Lacking {
             out.commands.clear();
         } else {
             self.sent = (out.commands.clone(), now.instant);
@@ -229,14 +229,14 @@ impl LayoutDriver {
         if self.is_suspended {
             ids_of(map).for_each(|id| namespaces.entry(id).or_default().is_frozen = true);
         }
-        let gate = match map.is_upgraded() {
-            true => Gate::Open,
-            false if map.outdated_nodes().next().is_some() => Gate::Closed,
-            false => Gate::Ready,
+        let features = match map.is_upgraded() {
+            true => Features::Enabled,
+            false if map.outdated_nodes().next().is_some() => Features::Lacking,
+            false => Features::Ready,
         };
         let has_transactions = map.has_records()
             || (self.is_new_cluster || map.is_new_cluster()) && map.node_below(3).is_none();
-        Rules { namespaces, gate, has_transactions }
+        Rules { namespaces, features, has_transactions }
     }
 }
 

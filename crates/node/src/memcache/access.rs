@@ -11,7 +11,7 @@ use crate::auth::{Denial, KeyAccess, LoginError, Permission, Target, User};
 use crate::commands::CommandResult;
 use crate::connection::ConnectionState;
 use crate::input::memcache::key_of;
-use crate::layout::Gate;
+use crate::layout::Features;
 use crate::state::NodeState;
 
 /// The only SASL mechanism (RFC 4616).
@@ -68,9 +68,9 @@ pub(crate) fn equivalents(operation: &Operation) -> &'static [(CommandId, KeyAcc
 /// Returns whether a request carries credentials. The text protocol has no command for that, and
 /// uses the first `set` instead.
 #[inline]
-pub(crate) fn is_login(request: &Request, session: &ConnectionState) -> bool {
+pub(crate) fn is_login(request: &Request, state: &ConnectionState) -> bool {
     matches!(request.operation, Operation::Authenticate)
-        || !session.is_authenticated && is_text_set(request)
+        || !state.is_authenticated && is_text_set(request)
 }
 
 #[inline]
@@ -83,34 +83,34 @@ fn is_text_set(request: &Request) -> bool {
 /// must then be routed and checked as a login, or its password would be stored as a value.
 pub(crate) fn is_optional_login(
     exchange: Exchange<'_>,
-    session: &ConnectionState,
+    state: &ConnectionState,
     node: &NodeState,
 ) -> bool {
     let names_user = |(name, password): (&[u8], &[u8])| {
         !password.contains(&b' ') && node.users.get(name).is_some()
     };
-    is_anonymous(session)
-        && session.command == u16::MAX
+    is_anonymous(state)
+        && state.command == u16::MAX
         && is_text_set(exchange.request)
         && split_at(b' ', exchange.value()).is_some_and(names_user)
 }
 
 /// Returns whether the client is served only because logging in is optional.
 #[inline]
-pub(crate) fn is_anonymous(session: &ConnectionState) -> bool {
-    session.login.user().is_some_and(User::is_anonymous)
+pub(crate) fn is_anonymous(state: &ConnectionState) -> bool {
+    state.login.user().is_some_and(User::is_anonymous)
 }
 
 /// Checks a client's request before it is routed. The session's user must be up to date.
 pub(crate) fn admit(
     exchange: Exchange<'_>,
-    session: &ConnectionState,
+    state: &ConnectionState,
     node: &NodeState,
 ) -> CommandResult {
-    let is_login = is_login(exchange.request, session);
+    let is_login = is_login(exchange.request, state);
     let operation = if is_login { &Operation::Authenticate } else { &exchange.request.operation };
     let commands = equivalents(operation);
-    if !(session.is_authenticated || is_login || commands.is_empty()) {
+    if !(state.is_authenticated || is_login || commands.is_empty()) {
         return Err(NOT_LOGGED_IN);
     }
     if let Some((id, _)) = commands.iter().find(|(id, _)| node.disabled_commands.has(*id)) {
@@ -122,19 +122,19 @@ pub(crate) fn admit(
         return Ok(());
     }
     let key = key_of(exchange);
-    if let (Err(denial), Some(user)) = (check(operation, &key, session), session.login.user()) {
-        denial.record(user, "memcached", &session.record.address, node);
+    if let (Err(denial), Some(user)) = (check(operation, &key, state), state.login.user()) {
+        denial.record(user, "memcached", &state.record.address, node);
         return Err(Failure::owned(format!("NOPERM {}", denial.message(user, node))));
     }
-    if node.users.imports.protects(session.namespace)
+    if node.users.imports.protects(state.namespace)
         && commands.iter().any(|it| it.1 != KeyAccess::Read)
     {
         return Err(READ_ONLY);
     }
-    if let Some(user) = session.login.user().filter(|_| !commands.is_empty()) {
+    if let Some(user) = state.login.user().filter(|_| !commands.is_empty()) {
         node.users.count_requests(user, 1);
     }
-    if operation.is_keyed() && node.layouts().is_gate(Gate::Closed) {
+    if operation.is_keyed() && node.layouts().has_features(Features::Lacking) {
         return Err(UPGRADE_NEEDED);
     }
     Ok(())
@@ -144,11 +144,11 @@ pub(crate) fn admit(
 pub(crate) fn check<'k>(
     operation: &Operation,
     key: &'k [u8],
-    session: &ConnectionState,
+    state: &ConnectionState,
 ) -> Result<(), Denial<'k>> {
-    let Some(user) = session.login.user() else { return Ok(()) };
+    let Some(user) = state.login.user() else { return Ok(()) };
     equivalents(operation).iter().try_for_each(|&(id, access)| {
-        let key = Target::Key(session.namespace, key, access);
+        let key = Target::Key(state.namespace, key, access);
         user.check(
             Permission::of(id, b""),
             if operation.is_keyed() { key } else { Target::Nothing },
@@ -159,7 +159,7 @@ pub(crate) fn check<'k>(
 /// Executes a request for which [`is_login`] is true.
 pub(super) fn log_in(
     exchange: Exchange<'_>,
-    session: &mut ConnectionState,
+    state: &mut ConnectionState,
     node: &NodeState,
     out: &mut Vec<u8>,
 ) -> CommandResult {
@@ -172,13 +172,13 @@ pub(super) fn log_in(
     };
     let (name, password) = credentials.ok_or(NOT_LOGGED_IN)?;
     let name = if name.is_empty() { DEFAULT_USER.as_bytes() } else { name };
-    let user = node.log_in(name, password, &session.record.address).map_err(|error| {
+    let user = node.log_in(name, password, &state.record.address).map_err(|error| {
         Failure::text(match error {
             LoginError::Wrong => "WRONGPASS the user or password is wrong, or the user is disabled",
             LoginError::Throttled => "WRONGPASS too many failed logins: retry later",
         })
     })?;
-    session.log_in(user)?;
+    state.log_in(user)?;
     if is_sasl {
         exchange.message("Authenticated", out);
     } else {

@@ -134,7 +134,7 @@ fn traffic(&Call { node, .. }: &Call<'_, '_>) -> Stats {
 fn entries(call: &Call<'_, '_>) -> Stats {
     let (mut count, mut removed) = (0, Removed::default());
     call.access.read_each(|shard| {
-        count += shard.entries(call.session.namespace);
+        count += shard.entries(call.state.namespace);
         removed.add(shard.removed());
     });
     let Removed { expired, evicted, .. } = call.node.stats.removed_since_reset(removed);
@@ -149,7 +149,7 @@ fn entries(call: &Call<'_, '_>) -> Stats {
 
 fn settings(call: &Call<'_, '_>) -> Stats {
     let node = call.node;
-    let value_len_max = value_len_max(call.session, node.geometry.value_len_max);
+    let value_len_max = value_len_max(call.state, node.geometry.value_len_max);
     vec![
         ("maxbytes", node.budget.limit().to_string()),
         ("maxconns", node.tunables.connections_max.load(Relaxed).to_string()),

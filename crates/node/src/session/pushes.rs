@@ -64,22 +64,22 @@ impl Session {
     /// Starts or continues a round. Returns whether the connection may execute requests.
     pub(crate) fn write_pushes(&mut self, node: &NodeState, out: Option<&mut Vec<u8>>) -> bool {
         let may_push = self.may_push();
-        let resp = &mut self.state;
+        let state = &mut self.state;
         if may_push && !matches!(self.continuation.work(), Some(Work::Proposal(_))) {
             let generation = node.users.generation();
-            if !(resp.refresh_user(node) && resp.may_stay_subscribed(generation)) {
+            if !(state.refresh_user(node) && state.may_stay_subscribed(generation)) {
                 self.state.disposition = Disposition::Close;
                 return true;
             }
         }
-        let feed = &mut resp.messaging.get_or_insert_default().feed;
+        let feed = &mut state.messaging.get_or_insert_default().feed;
         if may_push && feed.is_idle() && !feed.has_delayed_requests {
-            feed.left = resp.record.inbox.backlog().0;
+            feed.left = state.record.inbox.backlog().0;
         }
         if let Some(out) = out.filter(|_| may_push) {
-            resp.write_pushes(node, out, out.len() + CHUNK_LEN);
+            state.write_pushes(node, out, out.len() + CHUNK_LEN);
         }
-        let feed = &mut resp.messaging().feed;
+        let feed = &mut state.messaging().feed;
         feed.has_delayed_requests = !feed.is_idle();
         feed.is_idle()
     }

@@ -83,7 +83,7 @@ pub(crate) enum Timer {
 pub(crate) enum Timeout {
     /// What the request waits for has a limit of its own.
     Never,
-    /// After [`HOLD_TIMEOUT`](crate::timeouts::HOLD_TIMEOUT), with this fault.
+    /// After [`WAIT_TIMEOUT`](crate::timeouts::HOLD_TIMEOUT), with this fault.
     Short(Fault),
     /// After the time of an election, as not served.
     Election,

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize};
 
-use ringhold_shard::client_registry::ClientRecord;
+use ringhold_shard::client_registry::ClientEntry;
 use ringhold_types::time::{Duration, Now};
 
 use super::{lock, micros};
@@ -78,7 +78,7 @@ impl SlowLog {
         wall: Now,
         duration: Duration,
         args: impl ExactSizeIterator<Item = &'a [u8]>,
-        client: Option<&ClientRecord>,
+        client: Option<&ClientEntry>,
     ) {
         self.add_entry(wall, (duration, None), args, client);
     }
@@ -89,7 +89,7 @@ impl SlowLog {
         wall: Now,
         len: usize,
         args: impl ExactSizeIterator<Item = &'a [u8]>,
-        client: &ClientRecord,
+        client: &ClientEntry,
     ) {
         self.add_entry(wall, (Duration::ZERO, Some(len as u64)), args, Some(client));
     }
@@ -99,7 +99,7 @@ impl SlowLog {
         wall: Now,
         (duration, len): (Duration, Option<u64>),
         args: impl ExactSizeIterator<Item = &'a [u8]>,
-        client: Option<&ClientRecord>,
+        client: Option<&ClientEntry>,
     ) {
         let args = abbreviated(args, ARGS_MAX, ARG_LEN_MAX);
         let address = client.map(|client| client.address.clone());

@@ -10,7 +10,7 @@ use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 
 use super::World;
-use crate::commands::collections::long_read::STEP_COUNT;
+use crate::commands::collections::long_read::CHUNK_COUNT;
 
 /// The time of a [`World`] in Unix seconds (2027-01-15).
 const NOW_S: u64 = 1_800_000_000;
@@ -607,7 +607,7 @@ fn ttl_is_measured_on_the_slot_clock() {
 
 #[test]
 fn keys_yields_on_a_large_database() {
-    let (mut world, count) = (World::resp(), 2 * STEP_COUNT as u64 + 1);
+    let (mut world, count) = (World::resp(), 2 * CHUNK_COUNT as u64 + 1);
     for first in (0..count).step_by(500) {
         let sets = (first..count.min(first + 500)).map(|number| format!("SET k{number} v\r\n"));
         world.run_batch(sets.collect::<String>().as_bytes());

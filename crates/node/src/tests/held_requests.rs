@@ -83,13 +83,13 @@ fn one_retry_serves_all_held_requests_in_their_order_of_arrival() {
         let held = events.batch.execute_forwarded(events.sessions.peers, shards, node, now);
         assert_eq!((held.len(), held.is_sorted()), (8, round % 2 == 0));
         set_frozen(false);
-        let (mut parked, now) = (
+        let (mut waiting, now) = (
             BTreeSet::from_iter(held),
             later(Duration::from_millis(1000 * u64::from(round) + 200)),
         );
         let order = match is_timer {
-            true => events.batch.unpark_due(events.sessions.peers, &mut parked, now),
-            false => events.on_retry(parked),
+            true => events.batch.take_due(events.sessions.peers, &mut waiting, now),
+            false => events.on_retry(waiting),
         };
         let Events { batch, sessions, .. } = &mut events;
         order

@@ -1,9 +1,9 @@
 //! Reads that yield to other clients.
 
 use super::{World, send_all};
-use crate::commands::collections::long_read::STEP_COUNT;
+use crate::commands::collections::long_read::CHUNK_COUNT;
 
-const COUNT: usize = 2 * STEP_COUNT + 1;
+const COUNT: usize = 2 * CHUNK_COUNT + 1;
 
 /// Runs `command` on a second connection.
 fn run_beside(world: &mut World, command: &str) -> String {

@@ -5,20 +5,20 @@ use std::sync::Arc;
 
 use ringhold_request::error::Fault;
 use ringhold_request::output::Output;
-use ringhold_shard::client_registry::ClientRecord;
+use ringhold_shard::client_registry::ClientEntry;
 
 use super::access::users_of;
 use super::{World, send_all};
 use crate::commands::write_fault;
 use crate::connection::Disposition;
 use crate::dispatch::forwarded::copy_output;
-use crate::layout::{Gate, Rules};
+use crate::layout::{Features, Rules};
 use crate::session::Session;
 use crate::state::DisabledCommands;
 
 fn connect(is_password_required: bool) -> World {
     World::new(|now| {
-        let record = ClientRecord::new(1, "a:1".into(), "b:2".into(), now.unix());
+        let record = ClientEntry::new(1, "a:1".into(), "b:2".into(), now.unix());
         Session::memcache(Arc::new(record), is_password_required)
     })
 }
@@ -237,7 +237,7 @@ fn disabled_commands_and_older_members_refuse_requests() {
         "flush_all; ms k 1; v; mg k",
         "SERVER_ERROR disabled…; SERVER_ERROR disabled…; EN",
     );
-    world.node.layouts().set(Rules { gate: Gate::Closed, ..Rules::default() });
+    world.node.layouts().set(Rules { features: Features::Lacking, ..Rules::default() });
     check(world, "get k; version", "SERVER_ERROR the memcached protocol is unavail…; VERSION 1.6…");
 }
 

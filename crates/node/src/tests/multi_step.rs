@@ -63,7 +63,7 @@ fn format_reply(reply: &[u8]) -> String {
 impl Cluster {
     fn new(commands: &str) -> Self {
         let mut world = World::resp();
-        let record = Arc::new(ClientRecord::new(0, "a:1".into(), "b:2".into(), world.now.unix()));
+        let record = Arc::new(ClientEntry::new(0, "a:1".into(), "b:2".into(), world.now.unix()));
         world.one.0 = Session::internal(Arc::clone(&record), NamespaceId::DEFAULT);
         let mut cluster =
             Self { world, client: ConnectionState::new(record), feature_version: 3, moved_len: 0 };
@@ -100,7 +100,7 @@ impl Cluster {
         let mut events = events.iter().copied();
         loop {
             let requests = match next {
-                Next::Step(requests) => requests,
+                Next::Round(requests) => requests,
                 Next::Reply(reply) => return format_reply(&reply),
                 Next::Refusal(failure) => {
                     return format_reply(&crate::encoding::error(&failure.text));

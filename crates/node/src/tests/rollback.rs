@@ -212,10 +212,10 @@ fn replicator() -> impl FnMut(&dyn Fn(&mut World)) -> u64 {
     world.node.hash_seed = ringhold_store::hash::HashSeed::new(SEED);
     world.shards = Shards::new([primary], NoPeers).single_threaded();
     move |act: &dyn Fn(&mut World)| {
-        world.shards.write(0).begin_step(Slot::of_key(b"t"));
+        world.shards.write(0).begin_batch(Slot::of_key(b"t"));
         act(&mut world);
         let primary = &mut *world.shards.write(0);
-        primary.end_steps();
+        primary.end_batches();
         primary.flush(world.now);
         exchange(world.now, primary, &mut backup, member);
         assert!(entries_of(primary) == entries_of(&backup));

@@ -5,7 +5,7 @@ mod cuts;
 use std::sync::Arc;
 
 use ringhold_cluster::map::command::Command;
-use ringhold_cluster::map::node::{Announcement, NodeName};
+use ringhold_cluster::map::node::{NodeName, Registration};
 use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Settings};
@@ -81,7 +81,7 @@ impl World {
     /// Registers a new process in `map`, and runs its warm restart with `file` on its disk.
     fn restart_from(&self, file: &[u8], map: &mut Map) {
         let after = view_of(map).me.incarnation;
-        let announced = Box::new(Announcement::of((after.0 + 1).into(), 1, "a:1"));
+        let announced = Box::new(Registration::of((after.0 + 1).into(), 1, "a:1"));
         commit(map, Command::Register { name: NodeName::new("a").unwrap(), after, announced });
         let mut restart = WarmRestart::new(true);
         loop {
@@ -155,7 +155,7 @@ fn first_map() -> Map {
         settings: Settings::DEFAULT,
         slots: SLOTS,
     };
-    Map::bootstrap(params, NodeName::new("a").unwrap(), Announcement::of(1, 1, "a:1"))
+    Map::bootstrap(params, NodeName::new("a").unwrap(), Registration::of(1, 1, "a:1"))
 }
 
 fn view_of(map: &Map) -> View {

@@ -174,7 +174,7 @@ fn write_with_an_id_is_repeated_and_never_reported_as_not_executed_after_that() 
     }
     begin(2).release(&lanes);
     let mut call = begin(3);
-    assert_eq!(call.tag(), RequestTag::parse(b"2.2"));
+    assert_eq!(call.tag(), SentId::parse(b"2.2"));
     assert!(matches!(decide(&mut call, IdRefused, 0), RetryDecision::Retry { .. }));
     assert_eq!(decide(&mut call, NoResponse, 0), RetryDecision::Unknown);
 }

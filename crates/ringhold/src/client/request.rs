@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use ringhold_request::client_policy::Effect;
-use ringhold_request::client_request::RequestTag;
+use ringhold_request::client_request::SentId;
 use ringhold_types::entry::Version;
 use ringhold_types::slot::Slot;
 
@@ -114,7 +114,7 @@ pub(super) struct Request<'a> {
     /// Addresses of a node that must not receive this request.
     pub(super) avoid: &'a [String],
     /// The id of this attempt at a write.
-    pub(super) tag: Option<&'a RequestTag>,
+    pub(super) tag: Option<&'a SentId>,
 }
 
 impl<'a> Request<'a> {

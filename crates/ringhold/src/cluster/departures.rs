@@ -47,7 +47,7 @@ impl Departures {
 #[cfg(test)]
 mod tests {
     use ringhold_cluster::map::command::Command;
-    use ringhold_cluster::map::node::{Announcement, NodeName, NodeState};
+    use ringhold_cluster::map::node::{NodeName, NodeState, Registration};
     use ringhold_cluster::map::{BootstrapParams, ClusterId, Settings};
     use ringhold_types::id::{Incarnation, MapIdx, Member};
     use ringhold_types::node::Weight;
@@ -59,11 +59,11 @@ mod tests {
         let name = |text| NodeName::new(text).expect("the name is valid");
         let settings = Settings::DEFAULT;
         let params = BootstrapParams { cluster: ClusterId(1), hash_seed: 1, settings, slots: 4 };
-        let mut before = Map::bootstrap(params, name("a"), Announcement::of(1, 1, "a:1"));
+        let mut before = Map::bootstrap(params, name("a"), Registration::of(1, 1, "a:1"));
         let register = |text, nonce| Command::Register {
             name: name(text),
             after: Incarnation(0),
-            announced: Box::new(Announcement::of(nonce, 0, text)),
+            announced: Box::new(Registration::of(nonce, 0, text)),
         };
         before.apply(MapIdx(2), 1, &[register("left", 2), register("crashed", 3)]);
         let mut after = before.clone();

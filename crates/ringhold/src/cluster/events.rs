@@ -273,7 +273,7 @@ pub(super) fn moves_of(slot: Slot, before: &Map, map: &Map, mut add: impl FnMut(
 #[cfg(test)]
 mod tests {
     use ringhold_cluster::map::command::{Batch as Slots, Command};
-    use ringhold_cluster::map::node::{Announcement, NodeName};
+    use ringhold_cluster::map::node::{NodeName, Registration};
     use ringhold_cluster::map::slot_set::SlotSet;
     use ringhold_cluster::map::snapshots::SnapshotChange;
     use ringhold_cluster::map::stops::StopScope;
@@ -293,7 +293,7 @@ mod tests {
         Map::bootstrap(
             bootstrap,
             NodeName::new("a").expect("the name is valid"),
-            Announcement::of(1, 1, "a:1"),
+            Registration::of(1, 1, "a:1"),
         )
     }
 
@@ -313,7 +313,7 @@ mod tests {
         let (mut events, mut map) = (Events::default(), bootstrapped());
         events.add(None, &map);
         assert_eq!(events.after(1), EventChunk { text: String::new(), idx: 1 });
-        let announced = Box::new(Announcement::of(2, 2, "b:1"));
+        let announced = Box::new(Registration::of(2, 2, "b:1"));
         let name = NodeName::new("b").expect("the name is valid");
         let register = Command::Register { name, after: Incarnation(0), announced };
         apply(&mut events, &mut map, register);
@@ -364,7 +364,7 @@ mod tests {
     fn takeover_between_stopping_nodes_is_no_failover() {
         let (mut events, mut map, first) = (Events::default(), bootstrapped(), FIRST_MEMBER);
         let (name, announced) =
-            (NodeName::new("b").unwrap(), Box::new(Announcement::of(2, 2, "b:1")));
+            (NodeName::new("b").unwrap(), Box::new(Registration::of(2, 2, "b:1")));
         apply(&mut events, &mut map, Command::Register { name, after: Incarnation(0), announced });
         let second = map.members().last().unwrap();
         let all = |as_of| Slots { slots: SlotSet::all(), as_of: MapIdx(as_of) };

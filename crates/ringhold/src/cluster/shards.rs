@@ -219,7 +219,7 @@ impl TimedLocking {
 fn perform(shared: &Shared, now: Now, output: Output) {
     let namespaces = &shared.node.namespaces;
     match output {
-        Output::RetryHeld => shared.shards.outbox.retry_held(),
+        Output::RetryWaiting => shared.shards.outbox.retry_held(),
         Output::Published(view) => publish(shared, now, &view),
         Output::Layout { namespace, report } => log(&namespaces.name_of(namespace), &report),
         Output::PresetIgnored { namespace } => {

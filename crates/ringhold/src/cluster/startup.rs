@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use ringhold_cluster::map::node::{Announcement, NodeName, NodeRecord};
+use ringhold_cluster::map::node::{NodeName, NodeRecord, Registration};
 use ringhold_cluster::map::{BootstrapParams, ClusterId, Map, Settings as ClusterSettings};
 use ringhold_cluster::meta::Durability;
 use ringhold_cluster::meta::disk::Recovered;
@@ -210,7 +210,7 @@ impl Startup {
         let found = self.found.as_ref();
         let addresses =
             announce::addresses(settings, listen_addresses, self.listener.address, found)?;
-        let announced = Announcement {
+        let announced = Registration {
             http: addresses.http,
             resp: addresses.resp,
             resp_cluster: addresses.resp_cluster,
@@ -222,7 +222,7 @@ impl Startup {
                 && !settings.join.is_empty()
                 && !self.is_bootstrapping(),
             is_witness: settings.duty == Duty::Witness,
-            ..Announcement::of(self.nonce, raft_id, &addresses.peer)
+            ..Registration::of(self.nonce, raft_id, &addresses.peer)
         };
         let durability = if self.data.is_some() { Durability::Disk } else { Durability::Memory };
         let name = name_of(settings);

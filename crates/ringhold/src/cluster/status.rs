@@ -577,7 +577,7 @@ mod tests {
 
     #[test]
     fn dead_voter_is_missing_until_its_replacement_is_complete() {
-        use ringhold_cluster::map::node::{Announcement, NodeName};
+        use ringhold_cluster::map::node::{NodeName, Registration};
         use ringhold_cluster::map::{BootstrapParams, ClusterId, Settings};
 
         let params = BootstrapParams {
@@ -587,7 +587,7 @@ mod tests {
             slots: 1,
         };
         let map =
-            Map::bootstrap(params, NodeName::new("a").unwrap(), Announcement::of(1, 1, "a:1"));
+            Map::bootstrap(params, NodeName::new("a").unwrap(), Registration::of(1, 1, "a:1"));
         let mut status = VoterStatus { voters: Some(vec![RaftId(1)]), ..VoterStatus::default() };
         assert_eq!(status.missing_voters(&map), Some(0));
         status.outgoing = vec![RaftId(1), RaftId(2)];

@@ -130,7 +130,7 @@ impl TransferThrottle {
 #[cfg(test)]
 mod tests {
     use ringhold_cluster::map::command::Command;
-    use ringhold_cluster::map::node::{Announcement, NodeName, NodeState};
+    use ringhold_cluster::map::node::{NodeName, NodeState, Registration};
     use ringhold_cluster::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Settings};
     use ringhold_types::id::{Incarnation, MapIdx};
     use ringhold_types::slot::SLOTS;
@@ -147,8 +147,8 @@ mod tests {
             let settings = Settings { replicas, ..Settings::DEFAULT };
             let bootstrap =
                 BootstrapParams { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };
-            let mut map = Map::bootstrap(bootstrap, name("a"), Announcement::of(1, 1, "a:1"));
-            let announced = Box::new(Announcement::of(2, 2, "b:1"));
+            let mut map = Map::bootstrap(bootstrap, name("a"), Registration::of(1, 1, "a:1"));
+            let announced = Box::new(Registration::of(2, 2, "b:1"));
             let mut commands =
                 vec![Command::Register { name: name("b"), after: Incarnation(0), announced }];
             commands.extend(is_drained.then_some(Command::SetNode {

@@ -7,8 +7,8 @@ use hyper::Method;
 use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
 use ringhold_node::authorize::http::namespace_of;
-use ringhold_node::commands::http::idempotency::tag_of;
-use ringhold_request::client_request::{HEADER, RequestTag};
+use ringhold_node::commands::http::idempotency::request_id_of;
+use ringhold_request::client_request::{HEADER, SentId};
 use ringhold_wire::http::decode::Decoder;
 use ringhold_wire::http::routes::{Resource, resource};
 use tokio::sync::watch;
@@ -73,7 +73,7 @@ impl State {
     ///
     /// The explanation of an invalid header.
     pub(super) fn accept_idempotency_key(&self, parts: &mut Parts) -> Result<bool, &'static str> {
-        if parts.headers.get(HEADER).is_some_and(|it| RequestTag::parse(it.as_bytes()).is_none()) {
+        if parts.headers.get(HEADER).is_some_and(|it| SentId::parse(it.as_bytes()).is_none()) {
             return Err("a request id is NAME.NUMBER, both in hexadecimal");
         }
         let (path, has_id) = (long_uri::path(parts), parts.headers.contains_key(HEADER));
@@ -110,10 +110,10 @@ impl State {
         parts: &Parts,
         scope: &[&[u8]],
         request: &[&[u8]],
-    ) -> Option<RequestTag> {
+    ) -> Option<SentId> {
         let IdempotencyKey(key) = parts.extensions.get()?;
         let scope = [&[principal(parts).user.name().as_bytes(), key], scope].concat();
-        Some(tag_of(&scope, request, &self.shared.node))
+        Some(request_id_of(&scope, request, &self.shared.node))
     }
 
     /// Like [`Self::idempotency_tag`], for a key request in its plain form.
@@ -122,7 +122,7 @@ impl State {
         parts: &Parts,
         head: &[u8],
         body: &[u8],
-    ) -> Option<RequestTag> {
+    ) -> Option<SentId> {
         parts.extensions.get::<IdempotencyKey>().filter(|_| !is_fill_lease(parts))?;
         let request = Decoder::new().decode(head).ok()??;
         let namespace = namespace_of(&request, &self.shared.node)?.0.to_le_bytes();

@@ -28,7 +28,7 @@ use ringhold_node::session::NextAction;
 use ringhold_node::session::{Progress, Session};
 use ringhold_request::forward_frame::{Frame, connection_and_number_of};
 use ringhold_request::output::Insert;
-use ringhold_shard::client_registry::ClientRecord;
+use ringhold_shard::client_registry::ClientEntry;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::time::Now;
 use ringhold_wire::http::encode::Head;
@@ -308,8 +308,7 @@ impl LocalDispatcher {
 
     /// Returns a session for the node's own commands, which may be internal ones.
     pub(crate) fn own_session(&self, namespace: NamespaceId) -> Session {
-        let record =
-            ClientRecord::new(0, "control:0".into(), "control:0".into(), self.now().unix());
+        let record = ClientEntry::new(0, "control:0".into(), "control:0".into(), self.now().unix());
         Session::internal(Arc::new(record), namespace)
     }
 
@@ -334,7 +333,7 @@ impl LocalDispatcher {
     ) -> RequestHandle {
         let id = self.shared.client_id_next.fetch_add(1, Relaxed);
         let address = sender.map_or("control:0", |sender| &sender.address);
-        let record = ClientRecord::new(id, address.into(), "control:0".into(), self.now().unix());
+        let record = ClientEntry::new(id, address.into(), "control:0".into(), self.now().unix());
         let session = Session::internal(Arc::new(record), namespace);
         self.serve(sender.into_iter().fold(session, Session::on_behalf_of), [commands, &[]])
     }

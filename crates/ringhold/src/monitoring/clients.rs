@@ -2,7 +2,7 @@
 
 use ringhold_node::session::Session;
 use ringhold_node::state::NodeState;
-use ringhold_shard::client_registry::{ClientRecord, Names};
+use ringhold_shard::client_registry::{ClientEntry, Names};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::time::Now;
 use serde::{Deserialize, Serialize};
@@ -37,14 +37,14 @@ pub(super) fn list(node: &NodeState, request: &Request, now: Now) -> Clients {
     }
 }
 
-fn matches(record: &ClientRecord, filter: &str) -> bool {
+fn matches(record: &ClientEntry, filter: &str) -> bool {
     let names = record.names();
     [&*record.address, &*names.name, names.user(), &*names.library]
         .iter()
         .any(|text| text.contains(filter))
 }
 
-fn rank(record: &ClientRecord, order: ClientOrder, now: Now) -> u64 {
+fn rank(record: &ClientEntry, order: ClientOrder, now: Now) -> u64 {
     let [_, commands, _] = record.totals();
     match order {
         ClientOrder::Commands => commands,
@@ -54,7 +54,7 @@ fn rank(record: &ClientRecord, order: ClientOrder, now: Now) -> u64 {
     }
 }
 
-fn describe(record: &ClientRecord, node: &NodeState, now: Now) -> ConnectedClient {
+fn describe(record: &ClientEntry, node: &NodeState, now: Now) -> ConnectedClient {
     let (names, [received_bytes, commands, sent_bytes]) = (record.names(), record.totals());
     let Names { name, library, library_version, .. } = &names;
     let library = format!("{library:.TEXT_LEN_MAX$} {library_version:.TEXT_LEN_MAX$}");

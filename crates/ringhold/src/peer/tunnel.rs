@@ -26,7 +26,7 @@ const HEAD_LEN: usize = 2;
 /// Maximum bytes that are encrypted ahead of the socket. With the head, they fill four records.
 const CHUNK_LEN_MAX: usize = (64 << 10) - HEAD_LEN;
 const PROOF_LEN: usize = 32;
-const ANNOUNCEMENT_LEN: usize = HEAD_LEN + 2 * PROOF_LEN;
+const REGISTRATION_LEN: usize = HEAD_LEN + 2 * PROOF_LEN;
 
 type Proof = [u8; PROOF_LEN];
 
@@ -179,7 +179,7 @@ impl Tunnel {
 #[derive(Default)]
 struct Chunks {
     /// An incomplete head or announcement.
-    head: ArrayVec<u8, ANNOUNCEMENT_LEN>,
+    head: ArrayVec<u8, REGISTRATION_LEN>,
     /// Bytes of the current chunk that have not arrived yet.
     remaining_len: usize,
     /// The peer's last announcement.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ringhold_node::commands::http;
 use ringhold_node::session::Session;
 use ringhold_request::output::Output;
-use ringhold_shard::client_registry::ClientRecord;
+use ringhold_shard::client_registry::ClientEntry;
 use ringhold_types::time::Now;
 
 use super::connection::{Connection, Stream};
@@ -90,13 +90,8 @@ impl Worker {
             | ListenerProtocol::Memcached => {
                 let (address, local) = stream.addresses();
                 let descriptor = stream.descriptor();
-                let record = ClientRecord::with_descriptor(
-                    client_id,
-                    address,
-                    local,
-                    now.unix(),
-                    descriptor,
-                );
+                let record =
+                    ClientEntry::with_descriptor(client_id, address, local, now.unix(), descriptor);
                 let record = Arc::new(record);
                 self.shared.node.clients.add(Arc::clone(&record));
                 let is_password_required = self.shared.node.users.is_login_required();

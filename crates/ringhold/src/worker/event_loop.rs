@@ -149,7 +149,7 @@ pub(crate) struct Worker {
     pub(super) accepts_due: Vec<usize>,
     /// Connections that are waiting for the end of a `CLIENT PAUSE`, for a blocked command, or for
     /// space in the buffer budget.
-    paused: BTreeSet<usize>,
+    waiting: BTreeSet<usize>,
     /// The earliest deadline of those blocked commands, if any has one.
     wait_end: Option<Instant>,
     /// The timeouts of blocking commands. Some of these commands may have ended.
@@ -200,7 +200,7 @@ impl Worker {
             uring: UringBatch::default(),
             accepts_left: Vec::new(),
             accepts_due: Vec::new(),
-            paused: BTreeSet::new(),
+            waiting: BTreeSet::new(),
             wait_end: None,
             sleep_deadlines: BTreeSet::new(),
             lingering: VecDeque::new(),
@@ -456,7 +456,7 @@ impl Worker {
             return self.keep_waiting(idx);
         }
         if is_silent && is_wait_over.is_none() && self.is_client_pause_active(now) {
-            self.paused.insert(idx);
+            self.waiting.insert(idx);
             return;
         }
         self.read_input(idx, action, now);
@@ -532,7 +532,7 @@ impl Worker {
         let Some(connection) = self.connections.get(idx) else { return };
         connection.wake_at = Some(at);
         self.wait_end = Some(self.wait_end.map_or(at, |end| end.min(at)));
-        self.paused.insert(idx);
+        self.waiting.insert(idx);
     }
 
     /// Third pass: sends each connection's replies and updates its state.
@@ -611,7 +611,7 @@ impl Worker {
         }
         let end = session.next_poll_at();
         self.wait_end = [self.wait_end, end].into_iter().flatten().min();
-        self.paused.insert(idx);
+        self.waiting.insert(idx);
     }
 
     fn session(&mut self, idx: usize) -> Option<&mut Session> {
@@ -623,21 +623,21 @@ impl Worker {
 
     /// Requeues all parked connections after a change in the state of some slot.
     fn retry_waiting(&mut self) {
-        let parked = std::mem::take(&mut self.paused);
+        let parked = std::mem::take(&mut self.waiting);
         self.events().on_retry(parked).into_iter().for_each(|idx| self.enqueue(idx));
     }
 
     /// Requeues the connections whose blocked command has timed out or been unblocked.
     fn end_waits(&mut self, now: Now) {
         self.wait_end = None;
-        if self.paused.is_empty() {
+        if self.waiting.is_empty() {
             return;
         }
-        for idx in self.batch.unpark_due(&mut self.peer_sessions, &mut self.paused, now) {
+        for idx in self.batch.take_due(&mut self.peer_sessions, &mut self.waiting, now) {
             self.enqueue(idx);
         }
         let shared = Arc::clone(&self.shared);
-        for idx in std::mem::take(&mut self.paused) {
+        for idx in std::mem::take(&mut self.waiting) {
             let connection =
                 if idx < PEER_SESSION_FIRST { self.connections.get(idx) } else { None };
             match connection.and_then(|connection| connection.wake_at.take()) {
@@ -756,8 +756,8 @@ impl Worker {
         // An unblock by another client is visible only in the client's record, so it must be
         // polled.
         self.end_waits(now);
-        if !self.paused.is_empty() && !self.is_client_pause_active(now) {
-            for idx in std::mem::take(&mut self.paused) {
+        if !self.waiting.is_empty() && !self.is_client_pause_active(now) {
+            for idx in std::mem::take(&mut self.waiting) {
                 self.enqueue(idx);
             }
         }

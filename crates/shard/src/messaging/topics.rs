@@ -9,7 +9,7 @@ use ringhold_request::glob::Pattern;
 use ringhold_types::id::Member;
 
 use super::{Message, MessageKind, Topic, TopicKind};
-use crate::client_registry::ClientRecord;
+use crate::client_registry::ClientEntry;
 
 /// Maximum size of the subscriptions of one node's clients, in bytes. The queue of a link can take
 /// the end of all of them at once.
@@ -30,7 +30,7 @@ pub enum Reach {
 
 #[derive(Clone, Debug)]
 pub struct Subscriber {
-    pub record: Arc<ClientRecord>,
+    pub record: Arc<ClientEntry>,
     pub reach: Reach,
 }
 

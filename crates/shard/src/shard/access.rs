@@ -92,15 +92,15 @@ impl<'c> Access<'c> {
         Self { shards, held, slot_walk: None, work: 0, transaction: None }
     }
 
-    /// Makes all changes to each of `slots` one replicated operation, until [`Self::end_steps`].
+    /// Makes all changes to each of `slots` one replicated operation, until [`Self::end_batches`].
     /// The slots must be in ascending order, and their shards must be held.
-    pub fn begin_steps(&mut self, slots: impl Iterator<Item = Slot>) {
-        slots.for_each(|slot| self.write(slot, |shard, _| shard.begin_step(slot)));
+    pub fn begin_batches(&mut self, slots: impl Iterator<Item = Slot>) {
+        slots.for_each(|slot| self.write(slot, |shard, _| shard.begin_batch(slot)));
     }
 
-    /// Appends the operations begun by [`Self::begin_steps`] to the replication logs.
-    pub fn end_steps(&mut self) {
-        self.held.iter_mut().for_each(|(_, shard)| shard.end_steps());
+    /// Appends the operations begun by [`Self::begin_batches`] to the replication logs.
+    pub fn end_batches(&mut self) {
+        self.held.iter_mut().for_each(|(_, shard)| shard.end_batches());
     }
 
     pub(super) fn held_mut(&mut self) -> impl Iterator<Item = &mut ShardState> {

@@ -174,10 +174,10 @@ impl ShardState {
         for due in self.store.due_hashes(now.unix()) {
             if count < count_max {
                 // The edit and the deletion of an emptied hash must be one operation.
-                self.begin_step(due.key_hash.slot);
+                self.begin_batch(due.key_hash.slot);
                 let key = Key { namespace: due.ns, bytes: &due.key, at: due.key_hash };
                 count += self.expire_fields(key, now) as u64;
-                self.end_steps();
+                self.end_batches();
             }
         }
         count

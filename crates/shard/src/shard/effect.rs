@@ -423,7 +423,7 @@ pub enum Effect<'a> {
     /// Records the reply to a request.
     Record(Record<'a>),
     /// Records the reply to a request with a client's id.
-    ClientRecord { id: ClientRequestId, reply: &'a [u8] },
+    ClientEntry { id: ClientRequestId, reply: &'a [u8] },
     /// Applies an encoded [`Transition`](super::intents::Transition).
     Transition(&'a [u8]),
     /// Applies an encoded change to a [staged value](super::staging).
@@ -454,7 +454,7 @@ impl Effect<'_> {
             | Self::Lease { .. }
             | Self::Receipt { .. }
             | Self::Record { .. }
-            | Self::ClientRecord { .. }
+            | Self::ClientEntry { .. }
             | Self::Transition(_)
             | Self::Staging(_)
             | Self::Reserve { .. } => None,
@@ -626,7 +626,7 @@ fn effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, Malformed> {
         CLIENT_RECORD | TENANT_RECORD => {
             let (name, number) = (Decode::decode(reader)?, Decode::decode(reader)?);
             let tenant = (tag == TENANT_RECORD).then(|| Decode::decode(reader)).transpose()?;
-            Effect::ClientRecord {
+            Effect::ClientEntry {
                 id: ClientRequestId { name, number, tenant },
                 reply: reader.bytes()?,
             }

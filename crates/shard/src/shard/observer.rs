@@ -316,13 +316,13 @@ impl ShardState {
 
     fn hold(&mut self, held @ Uncommitted { slot, .. }: Uncommitted) {
         let Some(replicas) = self.replicas() else { return };
-        let gate =
+        let commit_point =
             if without(Rule::MessageGate) { replicas.commit(slot) } else { replicas.last(slot) };
         let observer = &mut self.log.observer;
         observer.ticket_next = observer.ticket_next.wrapping_add(1);
         let ticket = TICKET_BASE | u64::from(observer.ticket_next);
         observer.uncommitted.insert(ticket, held);
-        self.wait(slot, gate, Ticket(ticket), true);
+        self.wait(slot, commit_point, Ticket(ticket), true);
     }
 
     fn hold_staged(&mut self) {
@@ -335,7 +335,7 @@ impl ShardState {
     /// Publishes the committed messages, and takes their releases out of the outbox.
     #[inline(never)]
     pub(super) fn flush_messages(&mut self, now: Now) {
-        if !self.has_open_step() {
+        if !self.has_open_batch() {
             self.hold_staged();
         }
         let Some(outbox) = self.outbox() else { return };

@@ -347,7 +347,7 @@ impl ShardState {
     /// Stores `record`, as a part of the open step of `slot`.
     #[inline]
     pub fn record_reply(&mut self, slot: Slot, record: effect::Record<'_>, now: Now) {
-        if without(Rule::RecordUnchanged) && self.step_len(slot) == 0 {
+        if without(Rule::RecordUnchanged) && self.batch_len(slot) == 0 {
             return;
         }
         let version = self.log.versions[slot.index() >> self.log.shards_log2].0;

@@ -6,6 +6,7 @@
 //! beforehand, by operations on this member's own slots.
 
 mod admission;
+mod atomic_batch;
 mod bulk;
 mod clocks;
 mod memory;
@@ -16,13 +17,13 @@ mod replica_read;
 mod scan;
 mod slot_store;
 mod staged;
-mod step;
 #[cfg(test)]
 mod tests;
 
 use std::mem;
 use std::sync::Arc;
 
+use atomic_batch::AtomicBatch;
 use clocks::Clocks;
 use memory::Shortfall;
 use ringhold_cluster::map::AckMode;
@@ -42,7 +43,6 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now, UnixTime};
 use slot_store::ReplicaStore;
 use smallvec::SmallVec;
-use step::Step;
 
 use super::{OrderingMode, ShardState};
 use crate::shard::access::OtherShards;
@@ -70,7 +70,7 @@ pub(super) struct Replication {
     /// Time of the current call.
     now: Instant,
     /// The steps being executed, in slot order.
-    steps: SmallVec<[Step; 1]>,
+    steps: SmallVec<[AtomicBatch; 1]>,
     clocks: Clocks,
     content_types: Arc<ContentTypes>,
     /// The acknowledgment modes of all non-strict namespaces.
@@ -261,7 +261,7 @@ impl Replication {
         key: Option<u64>,
         stamp: Stamp,
         write: impl FnOnce(&mut Writer, &ContentTypes),
-    ) -> Option<(&mut Step, usize)> {
+    ) -> Option<(&mut AtomicBatch, usize)> {
         let clock = UnixTime(stamp.clock_us / 1000);
         if let Ok(idx) = self.steps.binary_search_by_key(&slot, |step| step.slot) {
             let (step, replicas) = (&mut self.steps[idx], &mut self.replicas);
@@ -401,35 +401,35 @@ impl ShardState {
         self.replication_mut().map(|replication| &mut replication.out)
     }
 
-    /// Begins a step. All changes to `slot` until [`ShardState::end_steps`] form one operation.
+    /// Begins a step. All changes to `slot` until [`ShardState::end_batches`] form one operation.
     /// Steps for several slots must begin in ascending order.
-    pub fn begin_step(&mut self, slot: Slot) {
+    pub fn begin_batch(&mut self, slot: Slot) {
         if let Some(Replication { steps, .. }) = self.replication_mut() {
             assert!(steps.last().is_none_or(|last| last.slot < slot), "steps begin in slot order");
-            steps.push(Step::new(slot));
+            steps.push(AtomicBatch::new(slot));
         }
     }
 
     /// Returns the encoded length of the changes in the open step of `slot`, in bytes.
-    pub fn step_len(&self, slot: Slot) -> usize {
+    pub fn batch_len(&self, slot: Slot) -> usize {
         let Some(Replication { steps, .. }) = self.replication() else { return 0 };
         let idx = steps.binary_search_by_key(&slot, |step| step.slot).ok();
         idx.and_then(|idx| steps[idx].writer.as_ref()).map_or(0, Writer::len)
     }
 
     /// Drops the changes of a transaction from the open steps.
-    pub(super) fn roll_back_steps(&mut self) {
+    pub(super) fn roll_back_batches(&mut self) {
         if let Some(replication) = self.replication_mut() {
-            replication.steps.iter_mut().for_each(Step::roll_back);
+            replication.steps.iter_mut().for_each(AtomicBatch::roll_back);
         }
     }
 
-    pub(super) fn has_open_step(&self) -> bool {
+    pub(super) fn has_open_batch(&self) -> bool {
         self.replication().is_some_and(|it| !it.steps.is_empty())
     }
 
     /// Ends all steps and appends their changes to the replication logs.
-    pub fn end_steps(&mut self) {
+    pub fn end_batches(&mut self) {
         let Some(replication) = self.replication_mut() else { return };
         while let Some(mut step) = replication.steps.pop() {
             if let Some(writer) = step.take_writer() {

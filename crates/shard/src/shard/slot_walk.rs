@@ -25,13 +25,13 @@ pub struct SlotWalk<'a> {
     /// The reason why a slot was rejected, if one was.
     pub refused: Option<Admission>,
     /// The operations that must commit before the reply is sent.
-    pub gates: Vec<(Slot, Seq)>,
+    pub commit_points: Vec<(Slot, Seq)>,
 }
 
 impl<'a> SlotWalk<'a> {
     /// Starts a walk over the slots whose primary in `view` is this member.
     pub fn new(view: &'a View, now: Now, is_write: bool) -> Self {
-        Self { view, now, is_write, skipped: Vec::new(), refused: None, gates: Vec::new() }
+        Self { view, now, is_write, skipped: Vec::new(), refused: None, commit_points: Vec::new() }
     }
 
     /// Returns whether the walk should visit `slot`.
@@ -48,7 +48,7 @@ impl<'a> SlotWalk<'a> {
             return false;
         }
         let may_write = match self.is_write {
-            true if shard.fenced_by().is_some() => Err(Admission::Held),
+            true if shard.fenced_by().is_some() => Err(Admission::Wait),
             true => shard.may_write(slot, self.now),
             false => Ok(()),
         };
@@ -65,6 +65,7 @@ impl<'a> SlotWalk<'a> {
 
     /// Records that the reply depends on the current state of `slot`.
     pub(crate) fn leave(&mut self, shard: &ShardState, slot: Slot) {
-        self.gates.extend(shard.gate(slot, None, &[]).map(|gate| (slot, gate)));
+        self.commit_points
+            .extend(shard.commit_point(slot, None, &[]).map(|commit_point| (slot, commit_point)));
     }
 }

@@ -4,7 +4,7 @@ use std::mem;
 use std::sync::Arc;
 
 use ringhold_cluster::map::command::{Batch, Command};
-use ringhold_cluster::map::node::{Announcement, NodeName};
+use ringhold_cluster::map::node::{NodeName, Registration};
 use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::map::view::{Leases, View};
 use ringhold_cluster::map::{
@@ -129,12 +129,12 @@ pub fn with_newcomer() -> (Map, Map, Member) {
     let settings = Settings::DEFAULT;
     let bootstrap =
         BootstrapParams { cluster: ClusterId(1), hash_seed: SEED, settings, slots: SLOTS };
-    let single_node_map = Map::bootstrap(bootstrap, name("a"), Announcement::of(1, 1, "a"));
+    let single_node_map = Map::bootstrap(bootstrap, name("a"), Registration::of(1, 1, "a"));
     let mut both = single_node_map.clone();
     let register = Command::Register {
         name: name("b"),
         after: Incarnation(0),
-        announced: Box::new(Announcement::of(2, 2, "b")),
+        announced: Box::new(Registration::of(2, 2, "b")),
     };
     both.apply(MapIdx(2), 1, &[register]);
     let newcomer = both.members().last().expect("the node is registered");

@@ -122,7 +122,7 @@ impl Transaction {
 
     /// Collects the results of a write access to `slot`, or to any slots of `shard`.
     pub(super) fn leave(&mut self, shard: &mut ShardState, slot: Option<Slot>) {
-        self.operation_len = self.operation_len.max(slot.map_or(0, |slot| shard.step_len(slot)));
+        self.operation_len = self.operation_len.max(slot.map_or(0, |slot| shard.batch_len(slot)));
         let part = shard.log.participation.as_mut().expect("the shard has entered");
         self.has_effects |= part.has_effects;
         self.undo_len += shard.store.journal_len() - part.counted_len;
@@ -180,7 +180,7 @@ impl Access<'_> {
             if let Some(part) = shard.log.participation.take() {
                 shard.log.deletions.roll_back(part.deletion_count);
                 shard.store.roll_back(now.unix());
-                shard.roll_back_steps();
+                shard.roll_back_batches();
                 shard.log.observer.capture.iter_mut().for_each(|it| it.outcomes.clear());
             }
         }

@@ -15,7 +15,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use ringhold_cluster::codec::Encode as _;
-use ringhold_cluster::map::node::{Addresses, Announcement};
+use ringhold_cluster::map::node::{Addresses, Registration};
 use ringhold_cluster::map::takeover::Replicas;
 use ringhold_cluster::map::{AckMode, BootstrapParams, ClusterId, Settings};
 use ringhold_cluster::meta::Durability;
@@ -571,7 +571,7 @@ fn identity_and_log(
         recovered.as_ref().map_or_else(|| RaftId(prng.next_u64() | 1), |it| it.header.raft_id);
     let deployment = config.deployment.as_deref();
     let address = deployment.map_or(birth.host.0, |it| it.address_of(birth.host));
-    let mut announced = Announcement::of(nonce, raft_id.0, &address.to_string());
+    let mut announced = Registration::of(nonce, raft_id.0, &address.to_string());
     let view = format!("{}:{PORT_RESP_CLUSTER}", birth.host.0);
     announced.resp_cluster = Addresses(std::iter::once(Arc::from(view)).collect());
     if config.hosts == ZONED_HOSTS {

@@ -18,7 +18,7 @@ use ringhold_node::session::{Progress, Session};
 use ringhold_node::state::{NodeState, Process};
 use ringhold_request::forward_frame::{PEER_SESSION_FIRST, connection_and_number_of, ticket_of};
 use ringhold_shard::access::Access;
-use ringhold_shard::client_registry::ClientRecord;
+use ringhold_shard::client_registry::ClientEntry;
 use ringhold_store::hash::HashSeed;
 use ringhold_types::clock::NodeClock;
 use ringhold_types::id::Member;
@@ -125,7 +125,7 @@ impl Worker {
     pub(crate) fn accept(&mut self, now: Now, conn: ConnId, protocol: Protocol) {
         self.clients_seen += 1;
         let (id, address) = (self.clients_seen, || Box::from("client:1"));
-        let record = || Arc::new(ClientRecord::new(id, address(), address(), now.unix()));
+        let record = || Arc::new(ClientEntry::new(id, address(), address(), now.unix()));
         let session = match protocol {
             Protocol::Http => Session::http(),
             Protocol::Resp => Session::resp(record(), false),
@@ -136,7 +136,7 @@ impl Worker {
 
     /// Registers a connection that stands for the node's control plane.
     pub(crate) fn accept_control(&mut self, now: Now, conn: ConnId) {
-        let record = ClientRecord::new(0, "control:0".into(), "control:0".into(), now.unix());
+        let record = ClientEntry::new(0, "control:0".into(), "control:0".into(), now.unix());
         self.add_connection(conn, Session::internal(Arc::new(record), NamespaceId::DEFAULT));
     }
 
@@ -234,7 +234,7 @@ impl Worker {
         if shards.stall.get().is_none() {
             self.events(shards).report_settled(now);
         }
-        self.ready.extend(self.batch.unpark_due(&mut self.peer_sessions, &mut self.waiting, now));
+        self.ready.extend(self.batch.take_due(&mut self.peer_sessions, &mut self.waiting, now));
         for idx in std::mem::take(&mut self.waiting) {
             let Some(session) = self.session(idx) else { continue };
             let action = session.next_action();

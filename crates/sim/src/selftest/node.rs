@@ -51,7 +51,7 @@ const ELECTION_NANOS: u64 = 200_000_000;
 /// Time after which a lagging peer is sent another snapshot.
 const SNAPSHOT_RETRY: Duration = Duration::from_millis(300);
 /// Maximum number of responses waiting for replication. Further requests are rejected.
-const GATED_MAX: usize = 4096;
+const WAITING_MAX: usize = 4096;
 /// Number of recent heartbeats whose acknowledgment still extends the lease.
 const BEATS_MAX: usize = 16;
 const LOG: &str = "log";
@@ -628,7 +628,7 @@ impl Node {
             out.note(|| "serves a read under an expired lease".to_owned());
         }
         let lacks_lease = is_read && !is_local_read && !self.may_read();
-        if lacks_lease || self.gated.len() >= GATED_MAX {
+        if lacks_lease || self.gated.len() >= WAITING_MAX {
             self.respond(conn, not_leader(u64::MAX), out);
             return;
         }

@@ -8,7 +8,7 @@ use ringhold_types::slot::{SLOTS, Slot};
 
 use super::{NEIGHBORS, peers};
 use crate::map::command::{Batch, Command};
-use crate::map::node::{Announcement, NodeName};
+use crate::map::node::{NodeName, Registration};
 use crate::map::{BootstrapParams, ClusterId, Map, Settings, SlotConfig};
 
 const TERM: u64 = 3;
@@ -19,7 +19,7 @@ fn random_maps(seed: u64, mut each: impl FnMut(&Map)) {
     let mut prng = Prng::new(seed);
     let settings = Settings::DEFAULT;
     let name = |node: u64| NodeName::new(&format!("n{node}")).expect("the name is valid");
-    let announced = |nonce: u64| Announcement::of(nonce.into(), nonce, "peer");
+    let announced = |nonce: u64| Registration::of(nonce.into(), nonce, "peer");
     let bootstrap = BootstrapParams { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };
     let mut map = Map::bootstrap(bootstrap, name(1), announced(1));
     for step in 0..400 {

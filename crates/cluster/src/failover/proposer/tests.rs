@@ -6,7 +6,7 @@ use ringhold_types::time::Instant;
 
 use super::{FailoverProposer, PROPOSAL_RETRY_INTERVAL, RANK_DELAY};
 use crate::map::command::{Batch, Command};
-use crate::map::node::{Announcement, NodeName};
+use crate::map::node::{NodeName, Registration};
 use crate::map::slot_set::SlotSet;
 use crate::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Settings};
 
@@ -16,7 +16,7 @@ const TERM: u64 = 3;
 /// the primary.
 fn three_node_map() -> Map {
     let name = |node: u32| NodeName::new(&format!("n{node}")).expect("the name is valid");
-    let announced = |node: u32| Announcement::of(node.into(), node.into(), "peer");
+    let announced = |node: u32| Registration::of(node.into(), node.into(), "peer");
     let bootstrap = BootstrapParams {
         cluster: ClusterId(1),
         hash_seed: 1,

@@ -3,7 +3,7 @@
 use ringhold_types::id::{Incarnation, MapIdx, NodeId};
 
 use super::*;
-use crate::map::node::{Announcement, NodeName};
+use crate::map::node::{NodeName, Registration};
 use crate::map::{BootstrapParams, ClusterId, Settings};
 
 fn member(node: u32) -> Member {
@@ -19,9 +19,9 @@ fn map_of(count: u32) -> Map {
         slots: 4,
     };
     let name = |node: u32| NodeName::new(&format!("n{node}")).unwrap();
-    let mut map = Map::bootstrap(params, name(1), Announcement::of(1, 1, "a:1"));
+    let mut map = Map::bootstrap(params, name(1), Registration::of(1, 1, "a:1"));
     let register = |node: u32| {
-        let announced = Box::new(Announcement::of(node.into(), node.into(), "a:1"));
+        let announced = Box::new(Registration::of(node.into(), node.into(), "a:1"));
         Command::Register { name: name(node), after: Incarnation(0), announced }
     };
     let commands = Vec::from_iter((2..=count).map(register).chain([Command::EnableVersion4]));

@@ -10,7 +10,7 @@ use ringhold_types::slot::{SLOTS, Slot};
 
 use super::{Batch, Command};
 use crate::codec::{Decode, Encode};
-use crate::map::node::{Addresses, Announcement, NodeName, NodeState};
+use crate::map::node::{Addresses, NodeName, NodeState, Registration};
 use crate::map::slot_set::SlotSet;
 use crate::map::{
     AckMode, BootstrapParams, ClusterId, FIRST_MEMBER, Map, NamespaceRecord, Settings,
@@ -18,8 +18,8 @@ use crate::map::{
 
 const TERM: u64 = 7;
 
-fn announced(nonce: u128) -> Announcement {
-    Announcement::of(nonce, 1, "127.0.0.1:7381")
+fn announced(nonce: u128) -> Registration {
+    Registration::of(nonce, 1, "127.0.0.1:7381")
 }
 
 fn name(text: &str) -> NodeName {
@@ -107,7 +107,7 @@ fn registration_is_idempotent_and_supersedes_the_old_process() {
     let second = Member { node: NodeId(2), incarnation: Incarnation(2) };
     assert!(log.map.is_alive(second) && log.map.is_proven_dead(member(2)));
     assert!(!log.map.is_proven_dead(second));
-    let bad = Box::new(Announcement { peer: Addresses::default(), ..announced(30) });
+    let bad = Box::new(Registration { peer: Addresses::default(), ..announced(30) });
     assert!(!log.apply(Command::Register {
         name: name("n3"),
         after: Incarnation(0),

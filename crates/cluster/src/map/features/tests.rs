@@ -6,7 +6,7 @@ use ringhold_types::node::Weight;
 use super::*;
 use crate::codec::{Decode, Encode};
 use crate::map::command::{Batch, Command};
-use crate::map::node::{Announcement, NodeName, NodeState};
+use crate::map::node::{NodeName, NodeState, Registration};
 use crate::map::snapshots::SnapshotChange;
 use crate::map::stops::StopScope;
 use crate::map::{BootstrapParams, ClusterId, Settings};
@@ -16,10 +16,10 @@ fn apply(map: &mut Map, command: Command) {
     assert_eq!(Map::from_bytes(&map.to_bytes()).as_ref(), Ok(&*map));
 }
 
-fn start_with(map: &mut Map, name: &str, change: impl FnOnce(&mut Announcement)) -> Member {
+fn start_with(map: &mut Map, name: &str, change: impl FnOnce(&mut Registration)) -> Member {
     let name = NodeName::new(name).unwrap();
     let after = map.node_by_name(&name).map(|it| it.1.incarnation).unwrap_or_default();
-    let mut announced = Box::new(Announcement::of((map.idx.0 + 1).into(), 0, "a:1"));
+    let mut announced = Box::new(Registration::of((map.idx.0 + 1).into(), 0, "a:1"));
     change(&mut announced);
     apply(map, Command::Register { name: name.clone(), after, announced });
     map.node_by_name(&name).map(|(id, it)| it.member(id)).unwrap()
@@ -43,7 +43,7 @@ fn pair() -> (Map, Member, Member) {
         slots: 4,
     };
     let mut map =
-        Map::bootstrap(params, NodeName::new("a").unwrap(), Announcement::of(1, 1, "a:1"));
+        Map::bootstrap(params, NodeName::new("a").unwrap(), Registration::of(1, 1, "a:1"));
     let (a, b) = (FIRST_MEMBER, start_with(&mut map, "b", |_| {}));
     sync(&mut map, a, b);
     (map, a, b)

@@ -6,7 +6,7 @@ use ringhold_types::slot::{SLOTS, Slot};
 use super::*;
 use crate::leader::explain::{reason, ring_owners};
 use crate::map::command::{Batch, Command};
-use crate::map::node::{Announcement, NodeName, NodeState};
+use crate::map::node::{NodeName, NodeState, Registration};
 use crate::map::slot_set::SlotSet;
 use crate::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Settings};
 
@@ -26,9 +26,9 @@ fn pair() -> Map {
     let (cluster, settings) = (ClusterId(1), Settings::DEFAULT);
     let params = BootstrapParams { cluster, hash_seed: 1, settings, slots: SLOTS };
     let name = |text| NodeName::new(text).expect("valid name");
-    let mut map = Map::bootstrap(params, name("a"), Announcement::of(1, 1, "a:1"));
+    let mut map = Map::bootstrap(params, name("a"), Registration::of(1, 1, "a:1"));
     assert_eq!(SlotCounts::of(&map).degraded, 0, "a single node is not degraded");
-    let announced = Box::new(Announcement::of(2, 2, "b:1"));
+    let announced = Box::new(Registration::of(2, 2, "b:1"));
     apply(&mut map, Command::Register { name: name("b"), after: Incarnation(0), announced });
     assert_eq!(SlotCounts::of(&map).degraded, ALL, "the second node has no replicas yet");
     let all = |as_of| Batch { slots: SlotSet::all(), as_of };

@@ -5,7 +5,7 @@ use ringhold_types::id::MapIdx;
 use super::*;
 use crate::map::command::Command;
 use crate::map::history::Fate;
-use crate::map::node::{Announcement, NodeName};
+use crate::map::node::{NodeName, Registration};
 use crate::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Settings};
 
 fn bootstrap() -> Map {
@@ -15,7 +15,7 @@ fn bootstrap() -> Map {
         settings: Settings::DEFAULT,
         slots: 4,
     };
-    Map::bootstrap(params, NodeName::new("a").unwrap(), Announcement::of(1, 1, "a:1"))
+    Map::bootstrap(params, NodeName::new("a").unwrap(), Registration::of(1, 1, "a:1"))
 }
 
 fn load(number: u64, as_of: u64, source_len: usize) -> LibraryChange {

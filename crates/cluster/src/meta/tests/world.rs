@@ -13,7 +13,7 @@ use ringhold_types::slot::SLOTS;
 
 use crate::codec::{Decode, Encode};
 use crate::map::command::Command;
-use crate::map::node::{Announcement, NodeName};
+use crate::map::node::{NodeName, Registration};
 use crate::map::{BootstrapParams, ClusterId, Map, Settings};
 use crate::meta::check::Violation;
 use crate::meta::disk::{self, Expected, Header, Saved};
@@ -29,8 +29,8 @@ const TICK: u64 = 10_000;
 /// Maximum number of messages queued during a disk write. Further messages are dropped.
 const INBOX_MAX: usize = 64;
 
-pub(super) fn announcement(raft_id: u64) -> Announcement {
-    Announcement::of(7, raft_id, "a:1")
+pub(super) fn announcement(raft_id: u64) -> Registration {
+    Registration::of(7, raft_id, "a:1")
 }
 
 pub(super) fn initial_map() -> Map {

@@ -14,11 +14,11 @@ use super::super::{
     Proposals, Replicas, Role, SlotStore, StoreRole, TRANSFER_RETRY_DELAY, Ticket,
 };
 use crate::map::command::{Batch, Command};
-use crate::map::node::{Announcement, NodeName};
+use crate::map::node::{NodeName, Registration};
 use crate::map::slot_set::SlotSet;
 use crate::map::view::{Leases, View};
 use crate::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Settings};
-use crate::replication::GatedReply;
+use crate::replication::WaitingReply;
 use crate::replication::effect_buffer::EffectBytes;
 use crate::replication::message::{Body, Message, Operation, Position, ScanRange, Stamp};
 
@@ -72,12 +72,12 @@ fn maps() -> (Map, Map, [Member; 2]) {
     let name = |text| NodeName::new(text).expect("the name is valid");
     let settings = Settings { replicas: 3, ..Settings::DEFAULT };
     let bootstrap = BootstrapParams { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };
-    let standalone = Map::bootstrap(bootstrap, name("a"), Announcement::of(1, 1, "a"));
+    let standalone = Map::bootstrap(bootstrap, name("a"), Registration::of(1, 1, "a"));
     let mut map = standalone.clone();
     let register = |text, number| Command::Register {
         name: name(text),
         after: Incarnation(0),
-        announced: Box::new(Announcement::of(number, 0, text)),
+        announced: Box::new(Registration::of(number, 0, text)),
     };
     map.apply(MapIdx(2), 1, &[register("b", 2), register("c", 3)]);
     let others: Vec<Member> = map.members().filter(|&member| member != FIRST_MEMBER).collect();
@@ -128,7 +128,7 @@ fn only_the_slow_backup_is_removed() {
             let seq = replicas.append(slot, executed, &mut out);
             replicas.wait(
                 slot,
-                GatedReply { gate: seq, ticket: Ticket(ms), is_write: true },
+                WaitingReply { commit_point: seq, ticket: Ticket(ms), is_write: true },
                 &mut out,
             );
         }

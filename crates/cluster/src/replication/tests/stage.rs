@@ -22,7 +22,7 @@ use crate::map::node::NodeName;
 use crate::map::slot_set::SlotSet;
 use crate::map::view::{Leases, View};
 use crate::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Settings};
-use crate::replication::GatedReply;
+use crate::replication::WaitingReply;
 use crate::replication::message::{Body, Message, Stamp};
 use crate::timing::META_LEASE;
 
@@ -356,7 +356,11 @@ impl Stage {
         self.step_node(to, |node, out| {
             assert_eq!(node.replicas.may_write(slot(), now), Ok(()));
             let seq = append(node, key, value, out);
-            node.replicas.wait(slot(), GatedReply { gate: seq, ticket, is_write: true }, out);
+            node.replicas.wait(
+                slot(),
+                WaitingReply { commit_point: seq, ticket, is_write: true },
+                out,
+            );
         });
         ticket
     }

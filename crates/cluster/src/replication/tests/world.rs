@@ -25,11 +25,11 @@ use super::fault_profiles::{FaultRates, Profile, RareDelay};
 use super::replies::{Replies, Reply, check_generations, check_order};
 use crate::failover::detector::{HeartbeatMessage, Heartbeats, LocalStatus, Reaction};
 use crate::map::command::{Batch, Command};
-use crate::map::node::{Announcement, NodeName};
+use crate::map::node::{NodeName, Registration};
 use crate::map::slot_set::SlotSet;
 use crate::map::view::{Leases, View};
 use crate::map::{BootstrapParams, ClusterId, Map, Settings};
-use crate::replication::GatedReply;
+use crate::replication::WaitingReply;
 use crate::replication::message::{Message, Stamp};
 
 /// Each node runs a single shard, which holds four slots.
@@ -110,8 +110,8 @@ pub(super) struct World {
     digest: u64,
 }
 
-pub(super) fn announced(nonce: u128) -> Box<Announcement> {
-    Box::new(Announcement::of(nonce, 1, "peer"))
+pub(super) fn announced(nonce: u128) -> Box<Registration> {
+    Box::new(Registration::of(nonce, 1, "peer"))
 }
 
 fn slots() -> impl Iterator<Item = Slot> {
@@ -664,8 +664,12 @@ impl World {
                 if replicas.may_read(slot, now).is_ok() {
                     is_waiting = true;
                     node.tickets.insert(ticket, request);
-                    let gate = replicas.gate(slot, &[key + 1]).unwrap_or_default();
-                    replicas.wait(slot, GatedReply { gate, ticket, is_write: false }, out);
+                    let commit_point = replicas.commit_point(slot, &[key + 1]).unwrap_or_default();
+                    replicas.wait(
+                        slot,
+                        WaitingReply { commit_point, ticket, is_write: false },
+                        out,
+                    );
                 }
             } else if replicas.may_write(slot, now).is_ok() {
                 is_waiting = true;
@@ -676,8 +680,8 @@ impl World {
                 let effect = effect(key, value);
                 let stamp = Stamp::default();
                 let executed = Executed { effect, touched: key + 1, stamp };
-                let gate = replicas.append(slot, executed, out);
-                replicas.wait(slot, GatedReply { gate, ticket, is_write: true }, out);
+                let commit_point = replicas.append(slot, executed, out);
+                replicas.wait(slot, WaitingReply { commit_point, ticket, is_write: true }, out);
             }
         });
         if let Some(of) = written {

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringhold_cluster::control_message::Control;
 use ringhold_cluster::failover::neighbors;
-use ringhold_cluster::map::node::Announcement;
+use ringhold_cluster::map::node::Registration;
 use ringhold_cluster::map::{BootstrapParams, ClusterId, Map, Settings, SlotConfig};
 use ringhold_cluster::meta::Durability;
 use ringhold_cluster::meta::membership::RaftId;
@@ -401,7 +401,7 @@ impl World {
 fn identity(host: usize, nonce: u128, raft_id: u64, seed: u64) -> Identity {
     Identity {
         name: name(&format!("n{host}")),
-        announced: Announcement::of(nonce, raft_id, "peer"),
+        announced: Registration::of(nonce, raft_id, "peer"),
         seed,
         durability: Durability::Memory,
         rebuild_delay: Duration::ZERO,

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use ringhold_cluster::control_message::Control;
 use ringhold_cluster::map::command::Command;
-use ringhold_cluster::map::node::{Announcement, NodeName};
+use ringhold_cluster::map::node::{NodeName, Registration};
 use ringhold_cluster::map::{BootstrapParams, ClusterId, Settings};
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_request::forward_frame::{
@@ -49,7 +49,7 @@ struct Net {
 impl Net {
     fn new() -> Self {
         let announced = |number: u8| {
-            Announcement::of(u128::from(number), u64::from(number), &(number - 1).to_string())
+            Registration::of(u128::from(number), u64::from(number), &(number - 1).to_string())
         };
         let name = |number: u8| NodeName::new(&format!("n{number}")).expect("the name is valid");
         let settings = Settings::DEFAULT;

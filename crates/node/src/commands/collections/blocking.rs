@@ -106,7 +106,7 @@ pub(crate) fn run_attempt(
         Some(lock) => locks::run(key, lock, call, |it| pop_or_register(&request, attempt, it)),
         None => pop_or_register(&request, attempt, call),
     };
-    let member = call.session.messaging().caller_member;
+    let member = call.state.messaging().caller_member;
     let Some(member) = member.filter(|_| id.command().is_write() && !without(Rule::Receipts))
     else {
         return run(call).map(drop);
@@ -136,7 +136,7 @@ fn pop_or_register(
     call: &mut Call<'_, '_>,
 ) -> Result<bool, Failure> {
     let (start, kind) = (call.out.bytes.len(), request.kind() as u8);
-    let party = call.session.messaging().party(attempt.id.waiter);
+    let party = call.state.messaging().party(attempt.id.waiter);
     let keys = Vec::from_iter(request.keys.clone().map(|idx| call.key(idx)));
     let is_other = |call: &Call<'_, '_>, key| call.kind_of(key).is_some_and(|it| it != kind);
     let line =

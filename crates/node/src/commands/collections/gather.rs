@@ -116,9 +116,9 @@ pub(crate) fn run(call: &mut Call<'_, '_>) -> CommandResult {
         }
         let destination = destination_idx(id, call.args).map(|idx| call.key(idx));
         let mut out = std::mem::take(&mut call.out.bytes);
-        let mut task = Task::new(result_kind(id), &mut out, call.session.protocol, call.limits());
+        let mut task = Task::new(result_kind(id), &mut out, call.state.protocol, call.limits());
         if let Some(Key { at, .. }) = destination {
-            task.operation_len = call.access.read(at.slot, |shard| shard.step_len(at.slot));
+            task.operation_len = call.access.read(at.slot, |shard| shard.batch_len(at.slot));
         }
         let computed = compute(id, call.args, call, &mut task);
         call.access.add_work(task.work());

@@ -12,7 +12,7 @@ use crate::commands::Call;
 use crate::connection::long_read::Progress;
 
 /// Number of keys or elements that a read examines before it yields (at most about 2 ms).
-pub(crate) const STEP_COUNT: usize = 10_000;
+pub(crate) const CHUNK_COUNT: usize = 10_000;
 /// Time after which a read for another member stops yielding, well before that member gives up.
 const PEER_YIELD_TIME_MAX: Duration = Duration::from_secs(2);
 
@@ -20,7 +20,7 @@ impl Call<'_, '_> {
     /// Takes the progress of the command, if it has yielded under the current map.
     #[inline]
     pub(crate) fn resume(&mut self) -> Option<Box<Progress>> {
-        self.session.long_read.take().filter(|it| it.map_idx == self.node.latest_view.idx())
+        self.state.long_read.take().filter(|it| it.map_idx == self.node.latest_view.idx())
     }
 
     /// Returns the progress of a read that starts now.
@@ -31,10 +31,10 @@ impl Call<'_, '_> {
 
     /// Returns the number of keys or elements that this step may examine.
     #[inline]
-    pub(crate) fn step_count(&self, progress: Option<&Progress>) -> usize {
+    pub(crate) fn chunk_count(&self, progress: Option<&Progress>) -> usize {
         // A member's request cannot wait for the buffer budget.
         let must_finish = |progress: &Progress| {
-            self.session.record.is_internal()
+            self.state.record.is_internal()
                 && (self.now.instant.since(progress.started) > PEER_YIELD_TIME_MAX
                     || self.node.buffer_budget.is_full())
         };
@@ -44,7 +44,7 @@ impl Call<'_, '_> {
         {
             usize::MAX
         } else {
-            STEP_COUNT
+            CHUNK_COUNT
         }
     }
 
@@ -53,7 +53,7 @@ impl Call<'_, '_> {
         if !self.may_exceed_budget && self.node.buffer_budget.is_full() {
             return Failure::OVER_BUDGET;
         }
-        self.session.long_read = Some(progress);
+        self.state.long_read = Some(progress);
         Failure::UNFINISHED
     }
 }

@@ -30,7 +30,7 @@ pub(crate) struct Task<'o> {
     /// Bytes that the transaction's earlier commands have written to the key's slot.
     pub(crate) operation_len: usize,
     /// The positions that [`Task::range`] covers in this step of a long read.
-    pub(super) step: Range<usize>,
+    pub(super) chunk: Range<usize>,
     /// The position of the next step, if there must be one.
     pub(super) resume_at: Option<usize>,
     out: &'o mut Vec<u8>,
@@ -58,7 +58,7 @@ impl<'o> Task<'o> {
         Self {
             clock,
             operation_len: 0,
-            step: 0..usize::MAX,
+            chunk: 0..usize::MAX,
             resume_at: None,
             out,
             start,
@@ -316,11 +316,11 @@ impl<'o> Task<'o> {
         ranks: Range<usize>,
         from: End,
     ) -> CommandResult {
-        if self.step.start == 0 {
+        if self.chunk.start == 0 {
             self.head(shape, ranks.len() - view.expired_count());
         }
-        self.resume_at = Some(self.step.end).filter(|end| *end < ranks.len());
-        let ranks = from.ranks(ranks, self.step.clone());
+        self.resume_at = Some(self.chunk.end).filter(|end| *end < ranks.len());
+        let ranks = from.ranks(ranks, self.chunk.clone());
         self.visit(ranks.len())?;
         let (shape, sum) = (shape.in_protocol(self.protocol), ranks.start + ranks.end);
         let ranks = ranks.map(|rank| if from == End::Front { rank } else { sum - 1 - rank });

@@ -22,26 +22,26 @@ pub(crate) fn client(call: &mut Call<'_, '_>) -> CommandResult {
     let sub = call.args.get(1).to_ascii_lowercase();
     match sub.as_slice() {
         b"id" => {
-            let id = signed(call.session.record.id);
+            let id = signed(call.state.record.id);
             call.reply().integer(id);
         }
         b"getname" => getname(call),
         b"setname" => {
             let name = valid_name(call.args.get(2))?;
-            call.session.record.rename(|names| names.name = name);
+            call.state.record.rename(|names| names.name = name);
             call.reply().ok();
         }
         b"setinfo" => setinfo(call)?,
         b"info" => {
             let mut line = String::new();
             call.publish_record();
-            call.session.record.describe(call.now, size_of::<ConnectionState>(), &mut line);
+            call.state.record.describe(call.now, size_of::<ConnectionState>(), &mut line);
             line.push('\n');
             call.reply().verbatim(line.as_bytes());
         }
         b"capa" => {
             let redirects = (2..call.args.len()).any(|idx| call.args.is(idx, "redirect"));
-            call.session.record.rename(|names| names.can_redirect |= redirects);
+            call.state.record.rename(|names| names.can_redirect |= redirects);
             call.reply().ok();
         }
         b"list" => list(call)?,
@@ -55,15 +55,15 @@ pub(crate) fn client(call: &mut Call<'_, '_>) -> CommandResult {
         b"reply" => reply(call)?,
         b"no-evict" => {
             let is_on = on_or_off(call, 2)?;
-            call.session.record.set_no_evict(is_on);
+            call.state.record.set_no_evict(is_on);
             call.reply().ok();
         }
         b"no-touch" => {
-            call.session.is_no_touch = on_or_off(call, 2)?;
+            call.state.is_no_touch = on_or_off(call, 2)?;
             call.reply().ok();
         }
         b"import-source" => {
-            call.session.is_import_source = on_or_off(call, 2)?;
+            call.state.is_import_source = on_or_off(call, 2)?;
             call.reply().ok();
         }
         b"unblock" => unblock(call)?,
@@ -71,7 +71,7 @@ pub(crate) fn client(call: &mut Call<'_, '_>) -> CommandResult {
         b"caching" => tracking::caching(call)?,
         b"trackinginfo" => tracking::info(call),
         b"getredir" => {
-            let id = redirect_id(call.session.tracking());
+            let id = redirect_id(call.state.tracking());
             call.reply().integer(id);
         }
         _ => help(call, CommandId::Client),
@@ -94,7 +94,7 @@ fn on_or_off(call: &Call<'_, '_>, idx: usize) -> Result<bool, Failure> {
 }
 
 fn getname(call: &mut Call<'_, '_>) {
-    let name = call.session.record.names().name;
+    let name = call.state.record.names().name;
     if name.is_empty() { call.reply().null() } else { call.reply().bulk(name.as_bytes()) }
 }
 
@@ -113,7 +113,7 @@ fn setinfo(call: &mut Call<'_, '_>) -> CommandResult {
         let arg = String::from_utf8_lossy(&attribute).into_owned();
         Failure::owned(format!("ERR {arg} cannot contain spaces, newlines or special characters."))
     })?;
-    call.session.record.rename(|names| {
+    call.state.record.rename(|names| {
         *(if is_library { &mut names.library } else { &mut names.library_version }) = value;
     });
     call.reply().ok();
@@ -175,7 +175,7 @@ fn pause(call: &mut Call<'_, '_>) -> CommandResult {
 
 /// Fails if the command was also sent to the other nodes and some of them did not confirm it.
 pub(crate) fn check_broadcast(call: &Call<'_, '_>) -> CommandResult {
-    match call.session.broadcast.as_ref().map_or(0, |result| result.missing_count) {
+    match call.state.broadcast.as_ref().map_or(0, |result| result.missing_count) {
         0 => Ok(()),
         count => Err(Failure::owned(format!(
             "INDOUBT the command took effect here, but {count} of the other nodes did not confirm \
@@ -187,14 +187,14 @@ pub(crate) fn check_broadcast(call: &Call<'_, '_>) -> CommandResult {
 /// `CLIENT REPLY ON | OFF | SKIP`
 fn reply(call: &mut Call<'_, '_>) -> CommandResult {
     if call.args.is(2, "on") {
-        call.session.reply_mode = ReplyMode::On;
+        call.state.reply_mode = ReplyMode::On;
         call.reply().ok();
     } else if call.args.is(2, "off") {
-        call.session.reply_mode = ReplyMode::Off;
+        call.state.reply_mode = ReplyMode::Off;
     } else if call.args.is(2, "skip") {
         // `SKIP` has no effect while replies are off.
-        if call.session.reply_mode == ReplyMode::On {
-            call.session.reply_mode = ReplyMode::SkipNext;
+        if call.state.reply_mode == ReplyMode::On {
+            call.state.reply_mode = ReplyMode::SkipNext;
         }
     } else {
         return Err(Failure::SYNTAX);
@@ -225,7 +225,7 @@ impl Call<'_, '_> {
     /// Publishes the session's current state to its registry record, so that listings show
     /// up-to-date values for the calling client.
     pub(crate) fn publish_record(&self) {
-        let record = Arc::clone(&self.session.record);
-        record.update(self.session.state(self.now));
+        let record = Arc::clone(&self.state.record);
+        record.update(self.state.state(self.now));
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringhold_request::error::Failure;
 use ringhold_request::number;
-use ringhold_shard::client_registry::ClientRecord;
+use ringhold_shard::client_registry::ClientEntry;
 use ringhold_types::limits::DATABASES;
 
 use crate::commands::{Call, ECHO_LEN_MAX};
@@ -12,7 +12,7 @@ use crate::commands::{Call, ECHO_LEN_MAX};
 /// The letters that Valkey has for the flags of a client.
 const FLAGS: &str = "OSMPxbtRBdcuAUreTIiEN";
 
-type Test = Box<dyn Fn(&ClientRecord) -> bool>;
+type Test = Box<dyn Fn(&ClientEntry) -> bool>;
 
 /// Whether the calling client matches unless `SKIPME` is given.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -62,11 +62,11 @@ impl Filter {
                 ),
             }
         }
-        let skipped_id = (includes == Includes::OnlyOthers).then_some(call.session.record.id);
+        let skipped_id = (includes == Includes::OnlyOthers).then_some(call.state.record.id);
         Ok(Self { tests, ids, skipped_id })
     }
 
-    pub(super) fn matches(&self, record: &ClientRecord) -> bool {
+    pub(super) fn matches(&self, record: &ClientEntry) -> bool {
         let [included, excluded] = &self.ids;
         (included.is_empty() || included.contains(&record.id))
             && !excluded.contains(&record.id)
@@ -103,7 +103,7 @@ fn test(word: &[u8], value: &[u8], call: &Call<'_, '_>) -> Result<Test, Failure>
         b"user" => Box::new(move |it| it.names().user() == text),
         b"type" => match &*text.to_ascii_lowercase() {
             "normal" => Box::new(|it| !it.is_subscribed()),
-            "pubsub" => Box::new(ClientRecord::is_subscribed),
+            "pubsub" => Box::new(ClientEntry::is_subscribed),
             "master" | "primary" | "replica" | "slave" => Box::new(|_| false),
             _ => return Err(error("Unknown client type '", "'")),
         },
@@ -116,9 +116,9 @@ fn test(word: &[u8], value: &[u8], call: &Call<'_, '_>) -> Result<Test, Failure>
             Box::new(move |it| is_any || it.names().can_redirect)
         }
         b"maxage" => seconds("maxage", value)
-            .map(|min| Box::new(move |it: &ClientRecord| it.age_s(now) >= min))?,
+            .map(|min| Box::new(move |it: &ClientEntry| it.age_s(now) >= min))?,
         b"idle" => seconds("idle", value)
-            .map(|min| Box::new(move |it: &ClientRecord| it.idle_s(now) >= min))?,
+            .map(|min| Box::new(move |it: &ClientEntry| it.idle_s(now) >= min))?,
         b"db" => {
             let invalid = |why| {
                 Failure::owned(format!("ERR {} {why}", word.to_ascii_uppercase().escape_ascii()))

@@ -71,10 +71,10 @@ fn add(call: &mut Call<'_, '_>, verb: &str, kind: TopicKind) -> CommandResult {
         return Err(TOO_MANY_SUBSCRIPTIONS);
     }
     for name in names.values() {
-        call.session.subscribe(kind, name, broker, call.now.instant);
+        call.state.subscribe(kind, name, broker, call.now.instant);
         confirm(call, verb, kind, Some(name));
     }
-    call.session.confirm_subscriptions(broker);
+    call.state.confirm_subscriptions(broker);
     Ok(())
 }
 
@@ -83,22 +83,22 @@ fn add(call: &mut Call<'_, '_>, verb: &str, kind: TopicKind) -> CommandResult {
 fn remove(call: &mut Call<'_, '_>, verb: &str, kind: TopicKind) -> CommandResult {
     let mut names = Vec::from_iter(call.args.from(1).values().map(Arc::from));
     if names.is_empty() {
-        names.extend(call.session.messaging().names(kind).iter().cloned());
+        names.extend(call.state.messaging().names(kind).iter().cloned());
     }
     if names.is_empty() {
         confirm(call, verb, kind, None);
     }
     for name in names {
-        call.session.unsubscribe(kind, &name, &call.node.broker);
+        call.state.unsubscribe(kind, &name, &call.node.broker);
         confirm(call, verb, kind, Some(&name));
     }
-    call.session.confirm_subscriptions(&call.node.broker);
+    call.state.confirm_subscriptions(&call.node.broker);
     Ok(())
 }
 
 fn confirm(call: &mut Call<'_, '_>, verb: &str, kind: TopicKind, name: Option<&[u8]>) {
     let [channels, patterns, shard_channels] =
-        TopicKind::PUBSUB.map(|kind| call.session.messaging().names(kind).len());
+        TopicKind::PUBSUB.map(|kind| call.state.messaging().names(kind).len());
     let mut reply = call.reply();
     reply.push(3);
     reply.bulk(verb.as_bytes());
@@ -138,7 +138,7 @@ fn send(call: &mut Call<'_, '_>, kind: MessageKind) -> CommandResult {
     }
     let len = channel.len() + payload.len() + MESSAGE_OVERHEAD_LEN;
     let message = Message { kind, channel: channel.into(), payload: payload.into() };
-    let messaging = call.session.messaging();
+    let messaging = call.state.messaging();
     let count = if call.access.is_replicated() {
         if messaging.unpublished_len + len > UNPUBLISHED_LEN_MAX {
             return Err(Failure::limit_text(
@@ -165,7 +165,7 @@ fn send(call: &mut Call<'_, '_>, kind: MessageKind) -> CommandResult {
 
 /// `PUBSUB CHANNELS | NUMPAT | NUMSUB | SHARDCHANNELS | SHARDNUMSUB | HELP`
 pub(crate) fn pubsub(call: &mut Call<'_, '_>) -> CommandResult {
-    let (args, broker, reach) = (call.args, &call.node.broker, call.session.reach());
+    let (args, broker, reach) = (call.args, &call.node.broker, call.state.reach());
     let sub = args.get(1).to_ascii_lowercase();
     let (sub, kind) = sub
         .strip_prefix(b"shard")
@@ -183,7 +183,7 @@ pub(crate) fn pubsub(call: &mut Call<'_, '_>) -> CommandResult {
             call.access.record_visits(names.len() as u64);
             // A keyspace channel names a key, and its database 0 may stand for any namespace.
             let permission = Permission::of(CommandId::PubSub, args.get(1));
-            let (user, any) = (call.session.login.user(), Target::Namespace(UNKNOWN_NAMESPACE));
+            let (user, any) = (call.state.login.user(), Target::Namespace(UNKNOWN_NAMESPACE));
             let shows_keys = user.is_none_or(|user| user.check(permission, any).is_ok());
             names.retain(|it| {
                 (shows_keys || !it.starts_with(KEYSPACE_PREFIX)) && pattern.matches(it)

@@ -102,19 +102,19 @@ pub(crate) fn tracking(call: &mut Call<'_, '_>) -> CommandResult {
     if call.args.is(2, "on") {
         enable(options, call)?;
     } else if call.args.is(2, "off") {
-        call.session.end_tracking(&call.node.broker);
+        call.state.end_tracking(&call.node.broker);
     } else {
         return Err(Failure::SYNTAX);
     }
-    call.session.confirm_subscriptions(&call.node.broker);
+    call.state.confirm_subscriptions(&call.node.broker);
     call.reply().ok();
     Ok(())
 }
 
 fn enable(mut options: Options<'_>, call: &mut Call<'_, '_>) -> CommandResult {
-    let (session, broker) = (&mut *call.session, &call.node.broker);
-    let mode = options.mode(session.tracking().map(|it| it.mode))?;
-    options.check_overlap(session.messaging().names(TopicKind::Prefix))?;
+    let (state, broker) = (&mut *call.state, &call.node.broker);
+    let mode = options.mode(state.tracking().map(|it| it.mode))?;
+    options.check_overlap(state.messaging().names(TopicKind::Prefix))?;
     layout::require_upgrade("client|tracking", call.node)?;
     if call.access.is_replicated() {
         return Err(Failure::text(
@@ -126,20 +126,20 @@ fn enable(mut options: Options<'_>, call: &mut Call<'_, '_>) -> CommandResult {
     if mode == TrackingMode::Broadcast && options.prefixes.is_empty() {
         options.prefixes.push(b"");
     }
-    session.subscribe(TopicKind::Tracking, b"", broker, call.now.instant);
+    state.subscribe(TopicKind::Tracking, b"", broker, call.now.instant);
     for prefix in options.prefixes {
-        session.subscribe(TopicKind::Prefix, prefix, broker, call.now.instant);
+        state.subscribe(TopicKind::Prefix, prefix, broker, call.now.instant);
     }
     let (is_no_loop, redirect) = (options.flags.contains("noloop"), options.redirect);
-    session.messaging().tracking =
+    state.messaging().tracking =
         Some(Tracking { mode, is_no_loop, redirect, is_caching_given: false });
-    session.set_caller(None);
+    state.set_caller(None);
     Ok(())
 }
 
 /// `CLIENT CACHING YES | NO`
 pub(crate) fn caching(call: &mut Call<'_, '_>) -> CommandResult {
-    let tracking = call.session.messaging().tracking.as_mut().ok_or(Failure::text(
+    let tracking = call.state.messaging().tracking.as_mut().ok_or(Failure::text(
         "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or \
          OPTOUT mode enabled",
     ))?;
@@ -152,14 +152,14 @@ pub(crate) fn caching(call: &mut Call<'_, '_>) -> CommandResult {
         )));
     }
     tracking.is_caching_given = true;
-    call.session.set_caller(None);
+    call.state.set_caller(None);
     call.reply().ok();
     Ok(())
 }
 
 /// `CLIENT TRACKINGINFO`
 pub(crate) fn info(call: &mut Call<'_, '_>) {
-    let tracking = call.session.tracking();
+    let tracking = call.state.tracking();
     let mut flags = vec![if tracking.is_some() { "on" } else { "off" }];
     if let Some(Tracking { mode, is_no_loop, redirect, is_caching_given }) = tracking {
         let of_mode: &[&str] = match mode {
@@ -172,7 +172,7 @@ pub(crate) fn info(call: &mut Call<'_, '_>) {
         flags.extend(is_no_loop.then_some("noloop"));
         flags.extend(redirect.filter(|it| it.is_broken).map(|_| "broken_redirect"));
     }
-    let prefixes = call.session.messaging().names(TopicKind::Prefix).clone();
+    let prefixes = call.state.messaging().names(TopicKind::Prefix).clone();
     let mut reply = call.reply();
     reply.map(3);
     reply.bulk(b"flags");

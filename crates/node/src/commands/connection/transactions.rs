@@ -23,10 +23,10 @@ use crate::encoding::{elements, head};
 
 /// `MULTI`
 pub(crate) fn multi(call: &mut Call<'_, '_>) -> CommandResult {
-    if call.session.transaction.is_some() {
+    if call.state.transaction.is_some() {
         return Err(Failure::text("ERR MULTI calls can not be nested"));
     }
-    call.session.transaction = Some(Box::new(Queue::new()));
+    call.state.transaction = Some(Box::new(Queue::new()));
     call.reply().ok();
     Ok(())
 }
@@ -35,10 +35,10 @@ pub(crate) fn multi(call: &mut Call<'_, '_>) -> CommandResult {
 pub(crate) fn queue(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;
     call.check_transaction_budget(
-        call.session.transaction.as_ref().map_or(0, |queue| queue.buffered_len()),
+        call.state.transaction.as_ref().map_or(0, |queue| queue.buffered_len()),
     )?;
-    let Some(queue) = &mut call.session.transaction else { return Ok(()) };
-    let user = call.session.login.user().map(|user| user.name().as_bytes());
+    let Some(queue) = &mut call.state.transaction else { return Ok(()) };
+    let user = call.state.login.user().map(|user| user.name().as_bytes());
     if connection::login_name(id, args).is_some_and(|name| Some(name) != user) {
         queue.has_error = true;
         return Err(Failure::text("ERR the user cannot change inside a transaction"));
@@ -51,7 +51,7 @@ pub(crate) fn queue(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
         queue.has_error = true;
         return Err(Failure::text("ERR the transaction would exceed 64 MiB"));
     }
-    if id == CommandId::Select && !call.session.is_cluster_view {
+    if id == CommandId::Select && !call.state.is_cluster_view {
         queue.selected = parse_database(args.get(1)).ok().or(queue.selected);
     }
     call.reply().simple("QUEUED");
@@ -60,41 +60,36 @@ pub(crate) fn queue(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
 
 /// `DISCARD`
 pub(crate) fn discard(call: &mut Call<'_, '_>) -> CommandResult {
-    if call.session.transaction.take().is_none() {
+    if call.state.transaction.take().is_none() {
         return Err(Failure::text("ERR DISCARD without MULTI"));
     }
-    unwatch_all(call.session, call.access);
+    unwatch_all(call.state, call.access);
     call.reply().ok();
     Ok(())
 }
 
 /// `WATCH key [key …]`
 pub(crate) fn watch(call: &mut Call<'_, '_>) -> CommandResult {
-    if call.session.transaction.is_some() {
+    if call.state.transaction.is_some() {
         return Err(Failure::text("ERR WATCH inside MULTI is not allowed"));
     }
-    let (now, namespace) = (call.now, call.session.namespace);
+    let (now, namespace) = (call.now, call.state.namespace);
     for idx in 1..call.args.len() {
         let key = call.key(idx);
         let name = (namespace, key.at.hash);
-        if call.session.watched.contains_key(&name) {
+        if call.state.watched.contains_key(&name) {
             continue;
         }
-        if call.session.watched.len() >= WATCHED_MAX {
+        if call.state.watched.len() >= WATCHED_MAX {
             return Err(Failure::TOO_MANY_WATCHED);
         }
         // If the command is deferred here, earlier keys stay watched and the retry skips them.
-        call.check_transaction_budget(call.session.watched_len)?;
+        call.check_transaction_budget(call.state.watched_len)?;
         let token = call.access.write(key.at.slot, |shard, _| {
             shard.remove_if_expired(key, now);
             shard.watch(key, now)
         });
-        call.session.watch(Watched {
-            at: key.at,
-            token,
-            is_detached: false,
-            key: key.bytes.into(),
-        });
+        call.state.watch(Watched { at: key.at, token, is_detached: false, key: key.bytes.into() });
     }
     call.reply().ok();
     Ok(())
@@ -102,30 +97,30 @@ pub(crate) fn watch(call: &mut Call<'_, '_>) -> CommandResult {
 
 /// `UNWATCH`
 pub(crate) fn unwatch(call: &mut Call<'_, '_>) -> CommandResult {
-    unwatch_all(call.session, call.access);
+    unwatch_all(call.state, call.access);
     call.reply().ok();
     Ok(())
 }
 
 /// Unwatches all keys of a session. Must be called before a session with watched keys is dropped.
-pub fn unwatch_all(session: &mut ConnectionState, access: &mut Access<'_>) {
-    for ((namespace, _), watched) in std::mem::take(&mut session.watched) {
+pub fn unwatch_all(state: &mut ConnectionState, access: &mut Access<'_>) {
+    for ((namespace, _), watched) in std::mem::take(&mut state.watched) {
         if !watched.is_detached {
             access.write(watched.at.slot, |shard, _| shard.unwatch(namespace, watched.at));
         }
     }
-    session.watched_len = 0;
+    state.watched_len = 0;
 }
 
 /// Detaches the watches from a session whose transaction runs as a multi-step command. The
 /// transaction's guards end the watches.
-pub(crate) fn detach_watched(session: &mut ConnectionState, access: &mut Access<'_>, now: Now) {
-    for watched in session.watched.values_mut().filter(|watched| !watched.is_detached) {
+pub(crate) fn detach_watched(state: &mut ConnectionState, access: &mut Access<'_>, now: Now) {
+    for watched in state.watched.values_mut().filter(|watched| !watched.is_detached) {
         access
             .write(watched.at.slot, |shard, _| shard.detach_watch(watched.at, watched.token, now));
         watched.is_detached = true;
     }
-    unwatch_all(session, access);
+    unwatch_all(state, access);
 }
 
 /// `EXEC`
@@ -133,11 +128,11 @@ pub(crate) fn exec(call: &mut Call<'_, '_>) -> CommandResult {
     if !call.may_exceed_budget && call.node.buffer_budget.is_exhausted() {
         return Err(Failure::OVER_BUDGET);
     }
-    let Some(queue) = call.session.transaction.take() else {
+    let Some(queue) = call.state.transaction.take() else {
         return Err(Failure::text("ERR EXEC without MULTI"));
     };
     if queue.has_error {
-        unwatch_all(call.session, call.access);
+        unwatch_all(call.state, call.access);
         return Err(Failure::text("EXECABORT Transaction discarded because of previous errors."));
     }
     layout::admit_queue(&queue, call).map_err(|failure| abort(call, &failure))?;
@@ -146,10 +141,10 @@ pub(crate) fn exec(call: &mut Call<'_, '_>) -> CommandResult {
             call.reply().null_array();
             return Ok(());
         }
-        let before = (call.session.namespace, call.session.protocol);
+        let before = (call.state.namespace, call.state.protocol);
         call.transact(LockScope::Transaction(&queue), |call| execute(&queue, call)).map_err(
             |failure| {
-                (call.session.namespace, call.session.protocol) = before;
+                (call.state.namespace, call.state.protocol) = before;
                 abort(call, &failure)
             },
         )
@@ -184,8 +179,8 @@ pub(crate) fn finish_forwarded(local: &LocalCommands, reply: &[u8], call: &mut C
 /// Discards the open transaction, if any, after `EXEC` was rejected with `reason`. Returns the
 /// `EXECABORT` error to reply with.
 pub(crate) fn abort(call: &mut Call<'_, '_>, reason: &Failure) -> Failure {
-    call.session.transaction = None;
-    unwatch_all(call.session, call.access);
+    call.state.transaction = None;
+    unwatch_all(call.state, call.access);
     aborted(reason)
 }
 
@@ -200,7 +195,7 @@ pub(crate) fn aborted(Failure { text: reason, .. }: &Failure) -> Failure {
 fn watches_hold(queue: &Queue, call: &mut Call<'_, '_>) -> bool {
     let now = call.now;
     let mut is_changed = !internal::guards_hold(queue, call);
-    for ((namespace, _), watched) in &call.session.watched {
+    for ((namespace, _), watched) in &call.state.watched {
         let key = Key { namespace: *namespace, bytes: &watched.key, at: watched.at };
         // After a change of the layout, the watch no longer sees the writes to its key.
         is_changed |= call.node.layouts().slot_of(*namespace, key.bytes) != watched.at.slot;
@@ -210,7 +205,7 @@ fn watches_hold(queue: &Queue, call: &mut Call<'_, '_>) -> bool {
             shard.is_changed(watched.at, watched.token)
         });
     }
-    unwatch_all(call.session, call.access);
+    unwatch_all(call.state, call.access);
     !is_changed
 }
 

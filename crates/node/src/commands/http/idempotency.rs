@@ -1,9 +1,7 @@
 //! The ids of idempotency keys, and the form in which a response is recorded: its status digits,
 //! then all that follows the fields of the node and the connection.
 
-use ringhold_request::client_request::{
-    CLAIMED, ClientRequestId, FULL, REUSED, RequestTag, Tenant,
-};
+use ringhold_request::client_request::{CLAIMED, ClientRequestId, FULL, REUSED, SentId, Tenant};
 use ringhold_request::error::Failure;
 use ringhold_request::error::class::classify;
 use ringhold_request::output::Output;
@@ -23,7 +21,7 @@ const STATE_LEN_FREE: usize = 1024;
 
 /// Returns the tag for an idempotency key. `scope` holds the key and its user.
 #[must_use]
-pub fn tag_of(scope: &[&[u8]], request: &[&[u8]], node: &NodeState) -> RequestTag {
+pub fn request_id_of(scope: &[&[u8]], request: &[&[u8]], node: &NodeState) -> SentId {
     // Without the cluster's seed, a client cannot compute the name of another user's record.
     let salt = node.hash_seed.hash(b"idempotency").to_le_bytes();
     let digest = |parts: &[&[u8]]| {
@@ -34,7 +32,7 @@ pub fn tag_of(scope: &[&[u8]], request: &[&[u8]], node: &NodeState) -> RequestTa
     };
     let name = u128::from_le_bytes(*digest(scope).first_chunk().expect("a digest has 32 bytes"));
     let print = u64::from_le_bytes(*digest(request).first_chunk().expect("a digest has 32 bytes"));
-    RequestTag { id: ClientRequestId::with_fingerprint(name, print), since: None }
+    SentId { id: ClientRequestId::with_fingerprint(name, print), since: None }
 }
 
 /// Returns the tenant of the ids that `user` sends in `namespace`.
@@ -47,8 +45,8 @@ pub fn tenant_of(user: &[u8], namespace: NamespaceId, node: &NodeState) -> Tenan
 /// the tag and returns null. The holder of the claim replaces the record with `state`.
 pub(crate) fn claim(call: &mut Call<'_, '_>) -> CommandResult {
     let (slot, args, now) = (call.key(2).at.slot, call.args, call.now);
-    let id = RequestTag::parse_forwarded(args.get(3)).ok_or(Failure::SYNTAX)?.id;
-    let mut reply = Encoder::new(&mut call.out.bytes, call.session.protocol);
+    let id = SentId::parse_forwarded(args.get(3)).ok_or(Failure::SYNTAX)?.id;
+    let mut reply = Encoder::new(&mut call.out.bytes, call.state.protocol);
     call.access.write(slot, |shard, _| {
         let state = match shard.find_client_record(slot, id) {
             Finding::Reused => return Err(Failure::text(REUSED)),

@@ -12,7 +12,7 @@ use ringhold_request::number::parse_u64;
 use ringhold_request::output::Output;
 use ringhold_shard::Key;
 use ringhold_shard::access::Access;
-use ringhold_shard::client_registry::ClientRecord;
+use ringhold_shard::client_registry::ClientEntry;
 use ringhold_store::collection::Kind;
 use ringhold_store::entry::Lookup;
 use ringhold_types::time::Now;
@@ -55,11 +55,11 @@ pub(super) fn read(
         Lookup::Hit(entry) => Kind::of(entry.kind()),
         Lookup::Miss | Lookup::Expired => None,
     });
-    let record = ClientRecord::new(0, "page:0".into(), "page:0".into(), now.unix());
-    let mut session = ConnectionState::new(Arc::new(record));
-    (session.namespace, session.is_no_touch) = (key.namespace, true);
+    let record = ClientEntry::new(0, "page:0".into(), "page:0".into(), now.unix());
+    let mut state = ConnectionState::new(Arc::new(record));
+    (state.namespace, state.is_no_touch) = (key.namespace, true);
     let (node, counts, out) = (response.node, Counts::default(), Output::default());
-    let mut reader = Reader { node, access, now, key: key.bytes, session, counts, out };
+    let mut reader = Reader { node, access, now, key: key.bytes, state, counts, out };
     let Some((kind, length)) = kind.and_then(|kind| Some((kind, reader.length(kind)?))) else {
         response.is_hit = Some(false);
         return response.not_found();
@@ -93,7 +93,7 @@ struct Reader<'a, 'c> {
     access: &'a mut Access<'c>,
     now: Now,
     key: &'a [u8],
-    session: ConnectionState,
+    state: ConnectionState,
     /// Discarded: the whole page counts as one read.
     counts: Counts,
     out: Output,
@@ -146,7 +146,7 @@ impl Reader<'_, '_> {
 
     /// Appends the first entry from `cursor` on to an open JSON array. Returns the next cursor.
     fn write_stream_entry(&self, cursor: u64, json: &mut String) -> Option<u64> {
-        let (namespace, bytes) = (self.session.namespace, self.key);
+        let (namespace, bytes) = (self.state.namespace, self.key);
         let key = Key { namespace, bytes, at: self.node.locate(namespace, bytes) };
         self.access.read(key.at.slot, |shard| {
             let Lookup::Hit(stored) = shard.peek(key, self.now) else { return None };
@@ -172,7 +172,7 @@ impl Reader<'_, '_> {
         self.out.clear();
         let mut call = Call {
             node: self.node,
-            session: &mut self.session,
+            state: &mut self.state,
             access: self.access,
             now: self.now,
             args: Args { input: &input, ranges: &ranges },

@@ -9,7 +9,7 @@ use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_request::output::Output;
 use ringhold_shard::access::Access;
-use ringhold_shard::client_registry::ClientRecord;
+use ringhold_shard::client_registry::ClientEntry;
 use ringhold_shard::{Key, ShardState};
 use ringhold_store::entry::{EntryRef, Lookup};
 use ringhold_store::hash::KeyHash;
@@ -56,12 +56,12 @@ fn move_entries(
     mut from: ScanPosition,
     BatchContext { shards, node, now }: BatchContext<'_>,
 ) -> Result<Option<ScanPosition>, Failure> {
-    let record = ClientRecord::new(0, "layout:0".into(), "layout:0".into(), now.unix());
-    let mut session = ConnectionState::new(Arc::new(record));
-    session.namespace = namespace;
+    let record = ClientEntry::new(0, "layout:0".into(), "layout:0".into(), now.unix());
+    let mut state = ConnectionState::new(Arc::new(record));
+    state.namespace = namespace;
     let mut call = Call {
         node,
-        session: &mut session,
+        state: &mut state,
         access: &mut Access::each(shards),
         now,
         args: Args { input: &[], ranges: &[] },
@@ -98,7 +98,7 @@ fn move_some(
     if call.home_slot() == Some(slot) {
         return Ok(None);
     }
-    let (namespace, mut keys) = (call.session.namespace, Vec::new());
+    let (namespace, mut keys) = (call.state.namespace, Vec::new());
     let next = call.access.read(slot, |shard| {
         let clock = shard.clock(slot, call.now);
         let list = |entry: EntryRef<'_>| keys.push(entry.key().to_vec());

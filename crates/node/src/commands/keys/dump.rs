@@ -35,7 +35,7 @@ pub(crate) fn dump(call: &mut Call<'_, '_>) -> CommandResult {
 
 fn dump_string(call: &mut Call<'_, '_>) -> CommandResult {
     let (target, limits) = (call.target(1, ValueType::String), call.limits());
-    let usage = if call.session.is_no_touch { Usage::Peek } else { Usage::Touch };
+    let usage = if call.state.is_no_touch { Usage::Peek } else { Usage::Touch };
     let payload = call.read(target, usage, |entry, _, _| {
         let value = entry.value();
         limits.admit_reply(value.len())?;

@@ -149,7 +149,7 @@ pub(crate) fn run(call: &mut Call<'_, '_>) -> CommandResult {
 
 /// `CLUSTER KEY-EXPORT key [MAX count | SET members | ZSET members]`
 fn export(call: &mut Call<'_, '_>) -> CommandResult {
-    let (key, now, protocol) = (call.key(2), call.now, call.session.protocol);
+    let (key, now, protocol) = (call.key(2), call.now, call.state.protocol);
     let (contents, count) = match gather::select(call, key, call.args.from(3))? {
         Selection::All => (call.contents_of(key)?, None),
         Selection::Some { members, count } => (Some(members), Some(count)),

@@ -159,7 +159,7 @@ struct Extent {
 impl Extent {
     fn of(call: &Call<'_, '_>) -> Self {
         let slot = call.home_slot().or_else(|| Some(call.context()?.slot));
-        Self { namespace: call.session.namespace, slot }
+        Self { namespace: call.state.namespace, slot }
     }
 }
 
@@ -244,14 +244,14 @@ fn list(
 ) -> Result<Box<Progress>, Failure> {
     let mut found = call.resume().unwrap_or_else(|| call.new_progress());
     let resumed_at = found.cursor.and_then(ScanPosition::of_cursor);
-    let step_count = call.step_count(Some(&found)).min(count_max - found.examined_count) as u64;
+    let chunk_count = call.chunk_count(Some(&found)).min(count_max - found.examined_count) as u64;
     // The keys from earlier steps are already charged to the buffer budget.
     let (charged_len, start, extent) = (found.reply.len(), call.out.bytes.len(), Extent::of(call));
     let (from, mut has_capacity) = (resumed_at.unwrap_or(from), true);
-    let next = walk_database(call.access, extent, from, step_count, call.now, |entry| {
+    let next = walk_database(call.access, extent, from, chunk_count, call.now, |entry| {
         found.examined_count += 1;
         if is_listed(entry) {
-            Encoder::new(&mut found.reply, call.session.protocol).bulk(entry.key());
+            Encoder::new(&mut found.reply, call.state.protocol).bulk(entry.key());
             found.key_count += 1;
             has_capacity &= call.may_exceed_budget
                 || call.node.buffer_budget.has_capacity(found.reply.len() - charged_len, start);
@@ -320,7 +320,7 @@ pub(crate) fn randomkey(call: &mut Call<'_, '_>) -> CommandResult {
 
 /// `DBSIZE`: as in Redis, includes expired entries that have not been reclaimed yet.
 pub(crate) fn dbsize(call: &mut Call<'_, '_>) -> CommandResult {
-    let namespace = call.session.namespace;
+    let namespace = call.state.namespace;
     let in_slot = |shard: &ShardState, slot| shard.store().slot_stats(namespace, slot).entries;
     let count = if let Some(home) = Extent::of(call).slot {
         call.access.read(home, |shard| in_slot(shard, home))
@@ -345,8 +345,8 @@ pub fn entries(access: &Access<'_>, namespace: NamespaceId) -> u64 {
 /// `FLUSHDB [ASYNC | SYNC]`, and `FLUSHALL`, which clears the 16 databases but no other namespace.
 /// Memory is always reclaimed asynchronously.
 pub(crate) fn flush(call: &mut Call<'_, '_>) -> CommandResult {
-    let (NamespaceId(own), now) = (call.session.namespace, call.now);
-    let namespaces = flushed_namespaces(call.args, call.session.namespace)?;
+    let (NamespaceId(own), now) = (call.state.namespace, call.now);
+    let namespaces = flushed_namespaces(call.args, call.state.namespace)?;
     if let Some(home) = Extent::of(call).slot.filter(|_| namespaces.len() == 1) {
         call.access.write(home, |shard, _| shard.clear(NamespaceId(own), home, now));
     } else {

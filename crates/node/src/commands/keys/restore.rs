@@ -173,9 +173,9 @@ fn decode(
     let value = Encoded::from_payload(payload)?;
     let kind = collection_kind(value.kind()?);
     let mut task =
-        Task::new(kind.unwrap_or(Kind::List), &mut call.out.bytes, call.session.protocol, limits);
+        Task::new(kind.unwrap_or(Kind::List), &mut call.out.bytes, call.state.protocol, limits);
     task.clock = clock;
-    task.operation_len = call.access.read(slot, |shard| shard.step_len(slot));
+    task.operation_len = call.access.read(slot, |shard| shard.batch_len(slot));
     let expanded_len_max = limits.operation_len_max.saturating_sub(task.operation_len);
     let (mut string, mut is_empty) = (None, true);
     let mut left = rdb::Limits { expanded_len_max, items_max: ITEMS_MAX };

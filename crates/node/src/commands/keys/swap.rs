@@ -22,7 +22,7 @@ type Exported = [Vec<u8>; 3];
 
 /// `SWAPDB index1 index2`
 pub(crate) fn swapdb(call: &mut Call<'_, '_>) -> CommandResult {
-    if call.session.is_cluster_view {
+    if call.state.is_cluster_view {
         return Err(Failure::text("ERR SWAPDB is not allowed in cluster mode"));
     }
     for (idx, error) in [(1, "ERR invalid first DB index"), (2, "ERR invalid second DB index")] {
@@ -38,9 +38,9 @@ pub(crate) fn swapdb(call: &mut Call<'_, '_>) -> CommandResult {
         ));
     }
     if pair[0] != pair[1] {
-        let selected = call.session.namespace;
+        let selected = call.state.namespace;
         let result = call.transact(LockScope::AllShards, |call| swap(pair, call));
-        call.session.namespace = selected;
+        call.state.namespace = selected;
         result?;
     }
     call.reply().ok();
@@ -51,7 +51,7 @@ fn swap(pair: [NamespaceId; 2], call: &mut Call<'_, '_>) -> CommandResult {
     let mut len = 0;
     let contents = [export(pair[0], &mut len, call)?, export(pair[1], &mut len, call)?];
     for (namespace, entries) in pair.into_iter().rev().zip(&contents) {
-        call.session.namespace = namespace;
+        call.state.namespace = namespace;
         run(CommandId::FlushDb, &[b"FLUSHDB"], call)?;
         for [key, header, value] in entries {
             run(
@@ -70,7 +70,7 @@ fn export(
     len: &mut usize,
     call: &mut Call<'_, '_>,
 ) -> Result<Vec<Exported>, Failure> {
-    call.session.namespace = namespace;
+    call.state.namespace = namespace;
     let (list, mut entries) = (run(CommandId::Keys, &[b"KEYS", b"*"], call)?, Vec::new());
     let keys = elements(&list);
     if let Some(replay) = call.diversion.as_mut().filter(|it| it.is_replayed()) {

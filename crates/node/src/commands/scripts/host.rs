@@ -55,8 +55,8 @@ impl<'h, 'a, 'c> ScriptHost<'h, 'a, 'c> {
 
 impl Host for ScriptHost<'_, '_, '_> {
     fn is_permitted(&self, id: CommandId, args: Args<'_>) -> bool {
-        let session = &*self.call.session;
-        session.login.user().is_none_or(|it| it.check_command(id, args, session.namespace).is_ok())
+        let state = &*self.call.state;
+        state.login.user().is_none_or(|it| it.check_command(id, args, state.namespace).is_ok())
     }
 
     fn fixed_seed(&mut self) -> Option<u64> {
@@ -72,7 +72,7 @@ impl Host for ScriptHost<'_, '_, '_> {
         self.count_caught_error();
         let outer = &mut *self.call;
         let earlier_work = outer.access.take_work();
-        outer.session.protocol = protocol;
+        outer.state.protocol = protocol;
         let mut call = Call { out: reply, ..outer.with_args(args) };
         if let Err(failure) = self.rules.execute(&mut call) {
             // As in Redis, a script can catch a refusal only before its first write. Any later one
@@ -112,15 +112,15 @@ impl Rules {
 
     fn execute(&self, call: &mut Call<'_, '_>) -> CommandResult {
         let command = self.command_of(call)?;
-        if call.session.login.user().is_some_and(|user| user.restrictions.is_some()) {
+        if call.state.login.user().is_some_and(|user| user.restrictions.is_some()) {
             let verdict =
-                call.session.check(command.id, call.args, call.session.namespace, "lua", call.node);
+                call.state.check(command.id, call.args, call.state.namespace, "lua", call.node);
             verdict.map_err(|Failure { text, .. }| {
                 Failure::owned(text.replacen("NOPERM", "ERR ACL failure in script:", 1))
             })?;
         }
         let id = admit(Some(command.id), call)?;
-        call.node.users.imports.check(None, (id, call.args), call.session.namespace)?;
+        call.node.users.imports.check(None, (id, call.args), call.state.namespace)?;
         let scope = footprint::scope(id, call.args, call.locator());
         if call.diversion.is_none() {
             self.check_scope(id, &scope, call)?;
@@ -139,7 +139,7 @@ impl Rules {
             call.run_in_transaction(id).inspect_err(|_| call.counts.failed(counted))?;
         }
         if audit::may_be_audited(id) {
-            record_command(id, call.args, &call.out.bytes, call.session, call.node);
+            record_command(id, call.args, &call.out.bytes, call.state, call.node);
         }
         if call.out.inserts.is_empty() { Ok(()) } else { flatten(call.limits(), call.out) }
     }
@@ -168,7 +168,7 @@ impl Rules {
     }
 
     fn check_scope(&self, id: CommandId, scope: &Scope, call: &Call<'_, '_>) -> CommandResult {
-        let (layouts, namespace) = (call.node.layouts(), call.session.namespace);
+        let (layouts, namespace) = (call.node.layouts(), call.state.namespace);
         // The router has only checked the database in which the script started.
         if layouts.is_any_frozen() && *scope != Scope::Session {
             let foreign = call.locator().foreign_key(id, call.args);
@@ -205,8 +205,8 @@ impl Rules {
 
 /// Shows a call to the monitors of this node, and to those of the client's node.
 fn show_to_monitors(id: CommandId, call: &mut Call<'_, '_>) {
-    let (feed, namespace) = (&call.node.telemetry.monitors, call.session.namespace);
-    let messaging = call.session.messaging.as_ref().filter(|_| call.session.is_monitored);
+    let (feed, namespace) = (&call.node.telemetry.monitors, call.state.namespace);
+    let messaging = call.state.messaging.as_ref().filter(|_| call.state.is_monitored);
     if let Some(member) = messaging.and_then(|it| it.caller_member) {
         let args = abbreviated(redacted(id, call.args), monitor::ARGS_MAX, monitor::ARG_LEN_MAX);
         call.node

@@ -20,11 +20,11 @@ pub(crate) fn function(call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;
     match args.get(1).to_ascii_lowercase().as_slice() {
         b"load" => {
-            call.session.changed_count.take().ok_or(IN_TRANSACTION)?;
+            call.state.changed_count.take().ok_or(IN_TRANSACTION)?;
             call.reply().bulk(library_name(args.get(args.len() - 1))?.as_bytes());
         }
         b"delete" | b"flush" | b"restore" => {
-            call.session.changed_count.take().ok_or(IN_TRANSACTION)?;
+            call.state.changed_count.take().ok_or(IN_TRANSACTION)?;
             call.reply().ok();
         }
         b"dump" => {

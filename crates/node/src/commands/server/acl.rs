@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ringhold_request::error::Failure;
 use ringhold_request::limits::DEFAULT_USER;
-use ringhold_shard::client_registry::ClientRecord;
+use ringhold_shard::client_registry::ClientEntry;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::{CommandId, find};
 
@@ -24,11 +24,11 @@ pub(crate) fn acl(call: &mut Call<'_, '_>) -> CommandResult {
     let users = &call.node.users;
     match call.args.get(1).to_ascii_lowercase().as_slice() {
         b"setuser" => {
-            call.session.changed_count.take().ok_or(IN_TRANSACTION)?;
+            call.state.changed_count.take().ok_or(IN_TRANSACTION)?;
             call.reply().ok();
         }
         b"deluser" => {
-            let count = call.session.changed_count.take().ok_or(IN_TRANSACTION)?;
+            let count = call.state.changed_count.take().ok_or(IN_TRANSACTION)?;
             call.reply().unsigned(count as u64);
         }
         b"getuser" => match users.get(call.args.get(2)) {
@@ -41,7 +41,7 @@ pub(crate) fn acl(call: &mut Call<'_, '_>) -> CommandResult {
         }
         b"users" => write_list(users.table().keys(), &mut call.reply()),
         b"whoami" => {
-            let name = call.session.login.user().map_or(DEFAULT_USER, User::name).to_owned();
+            let name = call.state.login.user().map_or(DEFAULT_USER, User::name).to_owned();
             call.reply().bulk(name.as_bytes());
         }
         b"cat" => categories(call)?,
@@ -72,7 +72,7 @@ pub(crate) fn as_user(call: &mut Call<'_, '_>) {
     let known = call.node.users.get(name.as_bytes());
     let same = known.filter(|user| user.restrictions.as_deref() == Some(&rules));
     let parse = || Arc::new(User::from_stored(&name, &rules).resolve(&call.node.namespaces));
-    call.session.login = Login::trusted(Some(same.unwrap_or_else(parse)));
+    call.state.login = Login::trusted(Some(same.unwrap_or_else(parse)));
 }
 
 fn write_list(texts: impl IntoIterator<Item: AsRef<str>>, reply: &mut Encoder<'_>) {
@@ -132,7 +132,7 @@ fn dry_run(call: &mut Call<'_, '_>) -> CommandResult {
     if !id.resolve(args.get(1)).accepts_arity(args.len()) {
         return Err(Failure::arity(id.resolve(args.get(1))));
     }
-    let namespace = user.bound.as_ref().and_then(|it| it.id).unwrap_or(call.session.namespace);
+    let namespace = user.bound.as_ref().and_then(|it| it.id).unwrap_or(call.state.namespace);
     match user.check_command(id, args, namespace) {
         Ok(()) => call.reply().ok(),
         Err(denial) => call.reply().bulk(denial.message(&user, node).as_bytes()),
@@ -171,7 +171,7 @@ fn log(call: &mut Call<'_, '_>) -> CommandResult {
     for Entry { refused, id, count, address, created_ms, updated_ms } in entries {
         // Libraries parse this like a line of `CLIENT LIST`, so it needs all fields.
         let (record, mut info) =
-            (ClientRecord::new(0, address.into(), "".into(), now.unix()), String::new());
+            (ClientEntry::new(0, address.into(), "".into(), now.unix()), String::new());
         record.rename(|names| names.user = Some(refused.user.as_str().into()));
         record.describe(now, size_of::<ConnectionState>(), &mut info);
         reply.map(10);

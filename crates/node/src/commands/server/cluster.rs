@@ -81,7 +81,7 @@ pub(crate) fn cluster(call: &mut Call<'_, '_>) -> CommandResult {
 
 /// Runs a subcommand of the Redis Cluster protocol.
 fn topology(call: &mut Call<'_, '_>) -> CommandResult {
-    if !call.session.is_cluster_view {
+    if !call.state.is_cluster_view {
         return Err(CLUSTER_DISABLED);
     }
     let view = call
@@ -113,7 +113,7 @@ fn topology(call: &mut Call<'_, '_>) -> CommandResult {
             call.reply().integer(i64::from(slot.number()));
         }
         b"countkeysinslot" => {
-            let (slot, namespace) = (slot(call)?, call.session.namespace);
+            let (slot, namespace) = (slot(call)?, call.state.namespace);
             let count =
                 call.access.read(slot, |shard| shard.store().slot_stats(namespace, slot).entries);
             call.reply().integer(i64::try_from(count).unwrap_or(i64::MAX));
@@ -136,7 +136,7 @@ fn topology(call: &mut Call<'_, '_>) -> CommandResult {
 
 /// `ASKING`: has no effect, because a slot is never split between two nodes.
 pub(crate) fn accept(call: &mut Call<'_, '_>) -> CommandResult {
-    if !call.session.is_cluster_view {
+    if !call.state.is_cluster_view {
         return Err(CLUSTER_DISABLED);
     }
     call.reply().ok();
@@ -145,7 +145,7 @@ pub(crate) fn accept(call: &mut Call<'_, '_>) -> CommandResult {
 
 /// `READONLY`, `READWRITE`: sets whether a node other than the primary may serve reads.
 pub(crate) fn set_read_only(call: &mut Call<'_, '_>) -> CommandResult {
-    call.session.is_read_only = call.session.is_cluster_view && call.args.is(0, "readonly");
+    call.state.is_read_only = call.state.is_cluster_view && call.args.is(0, "readonly");
     call.reply().ok();
     Ok(())
 }
@@ -164,7 +164,7 @@ fn slot(call: &Call<'_, '_>) -> Result<Slot, Failure> {
 fn keys_in_slot(call: &mut Call<'_, '_>) -> CommandResult {
     let (slot, count) = (slot(call)?, call.integer(3)?);
     let count = usize::try_from(count).map_err(|_| Failure::text("ERR Invalid number of keys"))?;
-    let (namespace, now) = (call.session.namespace, call.now);
+    let (namespace, now) = (call.state.namespace, call.now);
     let mut keys = Vec::new();
     call.access.read(slot, |shard| {
         let (clock, mut next) = (shard.clock(slot, now), Some(0));

@@ -26,7 +26,7 @@ pub(crate) fn selected_policy(call: &Call<'_, '_>) -> &'static str {
         return policy(call.node);
     }
     let mut all = call.node.namespaces.all().into_iter();
-    let evicting = all.find(|it| it.id == call.session.namespace && it.policy.is_evicted);
+    let evicting = all.find(|it| it.id == call.state.namespace && it.policy.is_evicted);
     evicting.map_or(NO_EVICTION, |it| it.eviction_name)
 }
 
@@ -147,11 +147,11 @@ pub(super) fn shared_values(args: Args<'_>, node: &NodeState) -> Result<ConfigVa
 /// A [proposal](super::proposal) has normally stored the shared ones already. That is not possible
 /// in a transaction, which cannot wait, or while a member runs an older release.
 fn set(call: &mut Call<'_, '_>) -> CommandResult {
-    let (node, is_stored) = (call.node, call.session.changed_count.take().is_some());
+    let (node, is_stored) = (call.node, call.state.changed_count.take().is_some());
     let mut changes = parse(call.args, node)?;
     changes.retain(|it| !is_stored || it.name == MEMORY);
     // Only a transaction holds shards here.
-    let is_one_server = call.access.is_replicated() && !call.session.is_cluster_view;
+    let is_one_server = call.access.is_replicated() && !call.state.is_cluster_view;
     if is_one_server && changes.iter().any(|it| it.name != MEMORY) {
         return Err(Failure::text(
             "ERR CONFIG SET inside MULTI would change only one node of the cluster: send it \

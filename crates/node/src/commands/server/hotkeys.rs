@@ -117,7 +117,7 @@ fn plan(call: &Call<'_, '_>) -> Result<TrackingOptions, Failure> {
         } else if call.args.is(idx, "sample") {
             plan.sample = number(idx + 1, 1, i64::from(i32::MAX), BAD_SAMPLE)?;
         } else if call.args.is(idx, "slots") && plan.slots.is_none() {
-            if !call.session.is_cluster_view {
+            if !call.state.is_cluster_view {
                 return Err(NO_SLOTS);
             }
             let count = number(idx + 1, 1, i64::from(SLOTS), BAD_SLOTS)?;

@@ -29,11 +29,11 @@ pub(crate) fn import(call: &mut Call<'_, '_>) -> CommandResult {
         check_access(
             call.node.users.imports.all().by_id.get(&id),
             call.args,
-            call.session.login.user(),
+            call.state.login.user(),
         )?;
-        call.session.login.attach(id);
+        call.state.login.attach(id);
     } else {
-        call.session.changed_count.take().ok_or(IN_TRANSACTION)?;
+        call.state.changed_count.take().ok_or(IN_TRANSACTION)?;
     }
     call.reply().ok();
     Ok(())
@@ -74,7 +74,7 @@ pub(super) fn plan(args: Args<'_>, user: Option<&User>, map: &Map) -> Result<Imp
 
 /// Returns the fields of `INFO imports`, with the databases as the client numbers them.
 pub(super) fn describe(call: &Call<'_, '_>) -> Vec<(String, String)> {
-    let bound = call.session.login.bound();
+    let bound = call.state.login.bound();
     let name_of = |id: &NamespaceId| match bound {
         Some(bound) => (bound == *id).then(|| "0".to_owned()),
         None => Some(id.0.to_string()),

@@ -115,7 +115,7 @@ fn writers(call: &Call<'_, '_>) -> String {
 
 /// Returns the replies of the other nodes to a broadcast `INFO`.
 fn texts_of_others<'a>(call: &'a Call<'_, '_>) -> impl Iterator<Item = &'a str> {
-    call.session.broadcast.iter().flat_map(|it| it.replies()).filter_map(|reply| {
+    call.state.broadcast.iter().flat_map(|it| it.replies()).filter_map(|reply| {
         let Item::Bulk(text) = head(reply)? else { return None };
         str::from_utf8(text).ok()
     })
@@ -139,7 +139,7 @@ fn server(call: &Call<'_, '_>, lines: &mut Lines) {
     let node = call.node;
     let uptime = node.uptime(call.now).as_secs();
     lines.add("redis_version", REDIS_VERSION);
-    let mode = if call.session.is_cluster_view { "cluster" } else { "standalone" };
+    let mode = if call.state.is_cluster_view { "cluster" } else { "standalone" };
     lines.add("redis_mode", mode);
     lines.add("ringhold_version", env!("CARGO_PKG_VERSION"));
     lines.add("ringhold_node", &node.name);
@@ -404,7 +404,7 @@ fn errorstats(call: &Call<'_, '_>, lines: &mut Lines) {
 }
 
 fn cluster(call: &Call<'_, '_>, lines: &mut Lines) {
-    lines.add("cluster_enabled", u8::from(call.session.is_cluster_view));
+    lines.add("cluster_enabled", u8::from(call.state.is_cluster_view));
     if let Some(view) = call.node.latest_view.get() {
         let (nodes, slots) = (NodeCounts::of(&view.map), SlotCounts::of(&view.map));
         lines.add("ringhold_cluster_quorum_lost", u8::from(!view.has_quorum(call.now.instant)));
@@ -421,11 +421,11 @@ fn cluster(call: &Call<'_, '_>, lines: &mut Lines) {
 /// Writes the counts of each database: those of the whole cluster if the nodes were asked for them,
 /// and otherwise those of the slots that this node serves.
 fn keyspace(call: &Call<'_, '_>, lines: &mut Lines) {
-    let totals = call.session.broadcast.as_deref();
+    let totals = call.state.broadcast.as_deref();
     let is_visible = |&database: &u16| {
         let (info, target) =
             (Permission::of(CommandId::Info, b""), Target::Namespace(NamespaceId(database)));
-        call.session.login.user().is_none_or(|user| user.check(info, target).is_ok())
+        call.state.login.user().is_none_or(|user| user.check(info, target).is_ok())
     };
     for database in (0..DATABASES).filter(is_visible) {
         let counts = match totals {
@@ -436,7 +436,7 @@ fn keyspace(call: &Call<'_, '_>, lines: &mut Lines) {
             lines.add(&format!("db{database}"), counts);
         }
     }
-    let is_one_server = !call.session.is_cluster_view && !call.session.record.is_internal();
+    let is_one_server = !call.state.is_cluster_view && !call.state.record.is_internal();
     let has_peers = || call.node.latest_view.get().is_some_and(|view| !view.is_standalone());
     if totals.map_or_else(|| is_one_server && has_peers(), |totals| totals.missing_count > 0) {
         lines.add("ringhold_keyspace_partial", 1);

@@ -103,15 +103,15 @@ pub(crate) fn is_needed(id: CommandId, args: Args<'_>, node: &NodeState) -> bool
 /// Advances a command. Returns the number of changed users or settings once it is complete.
 pub(crate) fn advance(
     progress: &mut Option<Box<Proposal>>,
-    session: &ConnectionState,
+    state: &ConnectionState,
     id: CommandId,
     args: Args<'_>,
     ctx: BatchContext<'_>,
 ) -> Result<Option<usize>, Failure> {
-    let (node, now, is_cluster_view) = (ctx.node, ctx.now.instant, session.is_cluster_view);
+    let (node, now, is_cluster_view) = (ctx.node, ctx.now.instant, state.is_cluster_view);
     let view = node.latest_view.get().filter(|view| view.map.is_alive(view.me));
     let view = view.ok_or(Failure::text("CLUSTERDOWN this node has not joined a cluster yet"))?;
-    let user = session.login.user().filter(|_| id == CommandId::Import).cloned();
+    let user = state.login.user().filter(|_| id == CommandId::Import).cloned();
     let plan = || match id == CommandId::Import {
         true => Goal::plan_import(args, user.as_ref(), &view),
         false => Goal::plan(id, args, is_cluster_view, &view, node, now),

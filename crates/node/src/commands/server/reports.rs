@@ -10,7 +10,7 @@ use crate::encoding::elements;
 /// broadcast, in one flat array. Unlike a command on all slots, it works during a failover.
 pub(crate) fn each_node(call: &mut Call<'_, '_>) -> CommandResult {
     let (outer, inner) = (call.args, call.args.from(2));
-    let broadcast = call.session.broadcast.take();
+    let broadcast = call.state.broadcast.take();
     let replies = broadcast.iter().flat_map(|result| result.replies());
     let others: Vec<_> = replies.map(elements).filter(|pair| pair.len() == 2).flatten().collect();
     call.reply().array(others.len() + 2);

@@ -42,7 +42,7 @@ pub(super) fn last_save_time(node: &NodeState) -> u64 {
 
 /// Replies to a request that its [proposal](super::proposal) has carried out.
 fn confirm(call: &mut Call<'_, '_>, status: &str) -> CommandResult {
-    if call.session.changed_count.take().is_none() {
+    if call.state.changed_count.take().is_none() {
         return Err(Failure::text(
             "ERR a backup cannot be requested inside a transaction, or while a node of the cluster \
              runs an older release",

@@ -19,7 +19,7 @@ pub(crate) fn replconf(call: &mut Call<'_, '_>) -> CommandResult {
     }
     for idx in (1..call.args.len()).step_by(2) {
         if call.args.is(idx, "rdb-only") {
-            call.session.wants_only_snapshot = call.args.is(idx + 1, "1");
+            call.state.wants_only_snapshot = call.args.is(idx + 1, "1");
         } else if call.args.is(idx, "rdb-filter-only") {
             return Err(Failure::text("ERR a snapshot cannot be filtered: use FUNCTION DUMP"));
         }
@@ -45,11 +45,11 @@ pub(crate) fn sync(call: &mut Call<'_, '_>) -> CommandResult {
 /// `DUMPDB [database …]`. Without an argument, the selected database is sent as database 0.
 pub(crate) fn dumpdb(call: &mut Call<'_, '_>) -> CommandResult {
     let named = call.args.from(1).values().map(|it| parse_database(it).map(|id| (id, id.0)));
-    let selected = (call.args.len() == 1).then_some(Ok((call.session.namespace, 0)));
+    let selected = (call.args.len() == 1).then_some(Ok((call.state.namespace, 0)));
     let databases = named.chain(selected).collect::<Result<_, _>>()?;
     let permission = Permission::of(CommandId::Sync, b"");
     let is_privileged =
-        call.session.login.user().is_none_or(|it| it.check(permission, Target::Nothing).is_ok());
+        call.state.login.user().is_none_or(|it| it.check(permission, Target::Nothing).is_ok());
     accept(
         RdbRequest { databases, format: Some(Format::Valkey9), is_final: false, is_privileged },
         call,
@@ -58,16 +58,16 @@ pub(crate) fn dumpdb(call: &mut Call<'_, '_>) -> CommandResult {
 
 /// Leaves `request` in the session, which ends without a reply of its own.
 fn accept(request: RdbRequest, call: &mut Call<'_, '_>) -> CommandResult {
-    if let Some(queue) = &mut call.session.transaction {
+    if let Some(queue) = &mut call.state.transaction {
         queue.has_error = true;
         return Err(Failure::text("ERR Command not allowed inside a transaction"));
     }
-    if !request.is_final && !call.session.record.has_socket() {
+    if !request.is_final && !call.state.record.has_socket() {
         return Err(Failure::text(
             "ERR this command needs a connection of its own: use `ringhold export`",
         ));
     }
-    if request.is_final && (!call.session.wants_only_snapshot || call.session.is_cluster_view) {
+    if request.is_final && (!call.state.wants_only_snapshot || call.state.is_cluster_view) {
         return Err(Failure::text(
             "ERR Ringhold feeds no Redis replicas: use `ringhold export`, or `redis-cli --rdb` on \
              the --resp port",
@@ -79,6 +79,6 @@ fn accept(request: RdbRequest, call: &mut Call<'_, '_>) -> CommandResult {
              finish the upgrade",
         ));
     }
-    call.session.rdb_request = Some(request.into());
+    call.state.rdb_request = Some(request.into());
     Ok(())
 }

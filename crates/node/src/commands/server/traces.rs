@@ -17,7 +17,7 @@ use crate::telemetry::slow_log::{SlowLog, SlowRequest};
 
 /// `MONITOR`
 pub(crate) fn monitor(call: &mut Call<'_, '_>) -> CommandResult {
-    if let Some(queue) = &mut call.session.transaction {
+    if let Some(queue) = &mut call.state.transaction {
         queue.has_error = true;
         return Err(Failure::text("ERR Command not allowed inside a transaction"));
     }
@@ -25,8 +25,8 @@ pub(crate) fn monitor(call: &mut Call<'_, '_>) -> CommandResult {
         // These were meant for earlier monitors.
         drop(call.node.broker.take_monitored());
     }
-    call.session.monitor.get_or_insert_with(|| call.node.telemetry.monitors.subscribe());
-    call.session.record.set_monitor(true);
+    call.state.monitor.get_or_insert_with(|| call.node.telemetry.monitors.subscribe());
+    call.state.record.set_monitor(true);
     call.counts.timings.is_tracing = true;
     call.reply().ok();
     Ok(())
@@ -61,7 +61,7 @@ fn run(id: CommandId, log: &SlowLog, call: &mut Call<'_, '_>) -> CommandResult {
     match call.args.get(1).to_ascii_lowercase().as_slice() {
         b"get" => get(log, call)?,
         b"len" => {
-            let others = call.session.broadcast.iter().flat_map(|result| result.replies());
+            let others = call.state.broadcast.iter().flat_map(|result| result.replies());
             let len = others.filter_map(unsigned).fold(log.len() as u64, u64::saturating_add);
             call.reply().unsigned(len);
         }
@@ -82,7 +82,7 @@ fn get(log: &SlowLog, call: &mut Call<'_, '_>) -> CommandResult {
         _ => return Err(Failure::text("ERR count should be greater than or equal to -1")),
     };
     let own: Vec<_> = log.newest(count).iter().map(encode).collect();
-    let others = call.session.broadcast.iter().flat_map(|result| result.replies());
+    let others = call.state.broadcast.iter().flat_map(|result| result.replies());
     let mut entries: Vec<_> = others.flat_map(elements).chain(own.iter().map(|it| &**it)).collect();
     entries
         .sort_by_cached_key(|entry| Reverse(elements(entry).first().and_then(|id| unsigned(id))));

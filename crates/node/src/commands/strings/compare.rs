@@ -48,7 +48,7 @@ fn parse_digest(text: &[u8]) -> Result<u64, Failure> {
 
 /// `DIGEST key`, as in Redis 8.4.
 pub(crate) fn digest(call: &mut Call<'_, '_>) -> CommandResult {
-    let (key, protocol, mut len) = (call.key(1), call.session.protocol, 0);
+    let (key, protocol, mut len) = (call.key(1), call.state.protocol, 0);
     read_as(call, key, |_, entry, out| {
         let text = format!("{:016x}", digest_of(entry.value()));
         Encoder::new(&mut out.bytes, protocol).bulk(text.as_bytes());

@@ -89,5 +89,5 @@ fn float_sum(old: Option<&EntryRef<'_>>, by: LongDouble) -> Result<String, Failu
 
 /// Returns the options of a write that keeps the TTL. A new key gets its namespace's default TTL.
 fn keep_ttl(call: &Call<'_, '_>) -> TtlOptions {
-    TtlOptions::of(Expiry::Keep, call.node.namespaces.default_ttl(call.session.namespace))
+    TtlOptions::of(Expiry::Keep, call.node.namespaces.default_ttl(call.state.namespace))
 }

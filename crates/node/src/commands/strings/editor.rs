@@ -42,7 +42,7 @@ type Read<'r> = &'r mut dyn FnMut(ValueRef<'_>) -> usize;
 impl Call<'_, '_> {
     /// Calls `read` unless the key in argument 1 is missing.
     pub(crate) fn read_string(&mut self, read: Read<'_>) -> CommandResult {
-        let usage = if self.session.is_no_touch { Usage::Peek } else { Usage::Touch };
+        let usage = if self.state.is_no_touch { Usage::Peek } else { Usage::Touch };
         let work =
             self.read(self.target(1, ValueType::String), usage, |it, _, _| read(it.value()))?;
         self.access.record_copy(work.unwrap_or(0));
@@ -147,7 +147,7 @@ impl Editor<'_> {
 
     /// Fails if the request may not write `len` more bytes.
     fn admit(&self, len: usize) -> CommandResult {
-        self.limits.admit_operation(self.shard.step_len(self.key.at.slot) + len)
+        self.limits.admit_operation(self.shard.batch_len(self.key.at.slot) + len)
     }
 }
 

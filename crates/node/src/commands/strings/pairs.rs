@@ -145,7 +145,7 @@ fn store(id: CommandId, call: &mut Call<'_, '_>) -> Result<bool, Failure> {
 }
 
 fn put_all(pairs: &Pairs, expiry: Expiry, call: &mut Call<'_, '_>) -> CommandResult {
-    let default_ttl = call.node.namespaces.default_ttl(call.session.namespace);
+    let default_ttl = call.node.namespaces.default_ttl(call.state.namespace);
     let ttl_options = TtlOptions::of(expiry, default_ttl);
     for idx in pairs.key_idxs() {
         let target = call.target(idx, ValueType::Any);

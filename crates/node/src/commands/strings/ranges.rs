@@ -24,7 +24,7 @@ use crate::commands::entry::{EntryError, Usage, ValueType};
 use crate::commands::ops::ValueFormat;
 use crate::commands::options::Expiry;
 use crate::commands::{Call, CommandResult};
-use crate::layout::Gate;
+use crate::layout::Features;
 
 /// Maximum length of a new value that is assembled in a buffer, in bytes.
 const BUFFERED_LEN_MAX: usize = 16 * 1024;
@@ -39,7 +39,7 @@ pub(crate) fn strlen(call: &mut Call<'_, '_>) -> CommandResult {
 
 /// `GETRANGE key start end`: both offsets are inclusive, and negative offsets count from the end.
 pub(crate) fn getrange(call: &mut Call<'_, '_>) -> CommandResult {
-    let (target, protocol) = (call.target(1, ValueType::String), call.session.protocol);
+    let (target, protocol) = (call.target(1, ValueType::String), call.state.protocol);
     let (start, end) = (call.integer(2)?, call.integer(3)?);
     let found = call.read(target, Usage::Touch, |entry, _, out| {
         let range = range(entry.value().len(), start, end);
@@ -124,7 +124,7 @@ fn patch(
     new: Segment<'_>,
 ) -> Result<Option<usize>, Failure> {
     // These commands do not ask for the gate to open, which would lock older releases out.
-    if !call.node.layouts().is_gate(Gate::Open) && !call.access.is_standalone() {
+    if !call.node.layouts().has_features(Features::Enabled) && !call.access.is_standalone() {
         return Ok(None);
     }
     let (key, now) = (call.key(1), call.now);

@@ -37,7 +37,7 @@ pub(crate) fn exget(call: &mut Call<'_, '_>) -> CommandResult {
         3 if call.args.is(2, "withttl") => true,
         _ => return Err(Failure::SYNTAX),
     };
-    let (key, now, node, protocol) = (call.key(1), call.now, call.node, call.session.protocol);
+    let (key, now, node, protocol) = (call.key(1), call.now, call.node, call.state.protocol);
     let is_absence = |entry: &EntryRef<'_>| {
         let has_type = entry.content_type() != ContentType::NONE;
         let text = || node.content_types.text(entry.content_type());
@@ -157,7 +157,7 @@ impl Options {
         command: &str,
     ) -> Result<TtlOptions, Failure> {
         let expiry = self.time.map_or(Ok(fallback), |time| call.parse_expiry(time, command))?;
-        let default_ttl = call.node.namespaces.default_ttl(call.session.namespace);
+        let default_ttl = call.node.namespaces.default_ttl(call.state.namespace);
         Ok(TtlOptions { expiry, stale_for: self.stale_for, default_ttl })
     }
 }

@@ -447,12 +447,12 @@ impl Attempt {
             self.sources = decision.keys().copied().filter(is_source).collect();
         }
         self.prepared = decision.keys().copied().collect();
-        shard.begin_step(anchor);
+        shard.begin_batch(anchor);
         shard.transition(anchor, Transition::Decide { id, decision: decision.clone() }, now);
         if !without(Rule::RecordWithDecision) {
             self.group.iter().for_each(|it| it.record(&mut shard, now));
         }
-        shard.end_steps();
+        shard.end_batches();
         ctx.shards.flush(&mut shard, now);
         if without(Rule::DecisionGate) {
             self.resolve(Phase::Resolving, decision)
@@ -524,9 +524,9 @@ impl Attempt {
         let (id, now) = (self.id, ctx.node.clock.catch_up(ctx.now));
         let mut shard = ctx.shard_of(id.anchor);
         if may_append(&shard, id.anchor, now) {
-            shard.begin_step(id.anchor);
+            shard.begin_batch(id.anchor);
             shard.transition(id.anchor, Transition::Forget { id }, now);
-            shard.end_steps();
+            shard.end_batches();
             ctx.shards.flush(&mut shard, now);
         }
     }
@@ -547,7 +547,7 @@ fn error_text(reply: &[u8]) -> String {
 fn may_append(shard: &ShardState, anchor: Slot, now: Now) -> bool {
     match shard.may_write(anchor, now) {
         // A decision changes no key, so it need not wait for hot-key leases.
-        Err(Admission::Held) => shard.may_read(anchor, None, now).is_ok(),
+        Err(Admission::Wait) => shard.may_read(anchor, None, now).is_ok(),
         admission => admission.is_ok(),
     }
 }

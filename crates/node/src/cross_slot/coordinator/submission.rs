@@ -42,7 +42,7 @@ pub(crate) struct Submission {
     sequence: Sequence,
     /// What the reply frame must repeat.
     echo: (Ticket, MapIdx),
-    session: Box<ConnectionState>,
+    state: Box<ConnectionState>,
     listener: Option<Listener>,
     /// The time that every run sees, and the program's age in a conflict.
     pub(crate) arrival: Now,
@@ -68,12 +68,12 @@ impl Submission {
     /// Takes over the program of a peer's request, and the login under which it runs.
     pub(crate) fn new(
         Submitted(program): Submitted,
-        resp: &mut ConnectionState,
+        state: &mut ConnectionState,
         echo: (Ticket, MapIdx),
         node: &NodeState,
     ) -> Option<Self> {
-        let (origin, sequence) = resp.recorded_request()?;
-        let (caller, member) = (resp.caller().unwrap_or_default(), origin.member);
+        let (origin, sequence) = state.recorded_request()?;
+        let (caller, member) = (state.caller().unwrap_or_default(), origin.member);
         let listener = match caller.attempt {
             Some(it) => {
                 Some(Listener::Blocking { member, waiter: it.id.waiter, since_us: it.since_us })
@@ -82,17 +82,17 @@ impl Submission {
                 caller.tracks_reads.then_some(Listener::Tracking { member, client: caller.client })
             }
         };
-        let session = Box::new(ConnectionState {
-            protocol: resp.protocol,
-            namespace: resp.namespace,
-            login: std::mem::take(&mut resp.login),
-            ..ConnectionState::new(std::sync::Arc::clone(&resp.record))
+        let state = Box::new(ConnectionState {
+            protocol: state.protocol,
+            namespace: state.namespace,
+            login: std::mem::take(&mut state.login),
+            ..ConnectionState::new(std::sync::Arc::clone(&state.record))
         });
         Some(Self {
             id: RequestId { origin, number: sequence.number },
             sequence,
             echo,
-            session,
+            state,
             listener,
             arrival: Now::default(),
             keys: program.declared_keys().map(|key| node.hash_seed.hash(key)).collect(),
@@ -116,7 +116,7 @@ impl Submission {
         let mut out = Output::default();
         let mut call = Call {
             node: ctx.node,
-            session: &mut self.session,
+            state: &mut self.state,
             access: &mut Access::each(ctx.shards),
             now: self.arrival,
             args: Args { input: &[], ranges: &[] },
@@ -147,7 +147,7 @@ impl Submission {
     pub(crate) fn admit(&self, charge: u64, node: &NodeState) -> Result<(), Failure> {
         Limits::of(node).admit_across_slots(usize::try_from(charge).unwrap_or(usize::MAX))?;
         let quota =
-            || node.namespaces.get(&node.namespaces.name_of(self.session.namespace))?.policy.quota;
+            || node.namespaces.get(&node.namespaces.name_of(self.state.namespace))?.policy.quota;
         if charge > UNCHECKED_CHARGE_MAX && quota().is_some_and(|it| charge > it) {
             return Err(DOES_NOT_FIT);
         }
@@ -217,7 +217,7 @@ impl Submission {
                     .take(LOGGED_ARGS_MAX),
             );
             let args = Vec::from_iter(args.into_iter().chain([note.as_bytes()]));
-            telemetry.slow_log.add(wall(), duration, args.into_iter(), Some(&self.session.record));
+            telemetry.slow_log.add(wall(), duration, args.into_iter(), Some(&self.state.record));
         }
         self.answer(Outcome::Done(&self.reply), ctx);
     }

@@ -92,11 +92,11 @@ pub(super) fn read(slot: Slot, call: &mut Call<'_, '_>) -> CommandResult {
     let mut draft = Draft::default();
     if !calls.is_empty() {
         let mut unused = Intent { time: current_time(slot, call), ..Intent::default() };
-        let before = (call.session.namespace, call.session.protocol);
+        let before = (call.state.namespace, call.state.protocol);
         let result = call.transact(LockScope::Slot(slot), |call| {
             self::draft(slot, &calls, &[], &mut unused, call)
         });
-        (call.session.namespace, call.session.protocol) = before;
+        (call.state.namespace, call.state.protocol) = before;
         draft = result?.0;
     }
     calls.iter().zip(&draft.replies).try_for_each(|(made, reply)| register(made, reply, call))?;
@@ -122,8 +122,8 @@ fn draft(
     let (mut draft, mut replies_len, mut growths) = (Draft::default(), 0, Growths::new());
     for (number, made) in (0..).zip(calls) {
         let (parsed, namespace) = (Parsed::of(&made.command)?, made.namespace);
-        call.session.namespace = namespace;
-        call.session.protocol = if made.is_resp3 { Protocol::Three } else { Protocol::Two };
+        call.state.namespace = namespace;
+        call.state.protocol = if made.is_resp3 { Protocol::Three } else { Protocol::Two };
         if !belongs_to(slot, &parsed, call) || call.node.layouts().is_frozen(namespace) {
             return Err(not_served());
         }
@@ -198,7 +198,7 @@ fn stored_len(slot: Slot, parsed: &Parsed<'_>, call: &Call<'_, '_>) -> usize {
     let command = parsed.id.resolve(parsed.args().get(1));
     let keys = parsed.args().keys(command).filter(|_| command.is_write());
     call.access.read(slot, |shard| {
-        keys.map(|key| shard.store().stored_len(call.session.namespace, slot, key)).sum()
+        keys.map(|key| shard.store().stored_len(call.state.namespace, slot, key)).sum()
     })
 }
 
@@ -294,7 +294,7 @@ pub(super) fn resolve(slot: Slot, id: AttemptId, count: u64, call: &mut Call<'_,
         });
     } else if count > 0 && call.access.read(slot, |shard| shard.has_publications(slot)) {
         // Another member has resolved the intent, and its messages may still be on their way.
-        call.session.messaging().awaits_earlier = true;
+        call.state.messaging().awaits_earlier = true;
     }
     call.out.bytes.extend_from_slice(reply);
 }
@@ -308,7 +308,7 @@ fn repeat(
     let made = Parsed::of(&write.command)?;
     let context = CallContext { slot, time, number: write.number, id: made.id, is_committed: true };
     let parsed = if made.rest().is_empty() { made } else { Parsed::of(made.rest())? };
-    call.session.namespace = write.namespace;
+    call.state.namespace = write.namespace;
     if !belongs_to(slot, &parsed, call) || call.node.namespaces.is_deleted(write.namespace) {
         return Ok(());
     }
@@ -361,12 +361,12 @@ fn at_fixed_time<R>(
     call: &mut Call<'_, '_>,
     body: impl FnOnce(&mut Call<'_, '_>) -> R,
 ) -> R {
-    let before = (call.now, call.session.namespace, call.session.protocol);
+    let before = (call.now, call.state.namespace, call.state.protocol);
     // Other slots must not see a time that their own clocks have yet to reach.
     call.now = Now { unix_micros: time.clock_us.min(call.now.unix_micros), ..call.now };
     call.access.write(slot, |shard, _| shard.stop_clock(Some((slot, time.clock_us))));
     let result = body(call);
     call.access.write(slot, |shard, _| shard.stop_clock(None));
-    (call.now, call.session.namespace, call.session.protocol) = before;
+    (call.now, call.state.namespace, call.state.protocol) = before;
     result
 }

@@ -52,10 +52,10 @@ fn answer(
             |&slot: &Slot| call.access.visit(slot, |it| it.is_used(namespace, slot)) == Some(true);
         return Ok(Vec::from_iter(Slot::all().filter(is_used)).to_bytes());
     }
-    let selected = std::mem::replace(&mut call.session.namespace, namespace);
+    let selected = std::mem::replace(&mut call.state.namespace, namespace);
     let fenced = &mut Call { diversion: Some(&mut Role::Survey), ..call.with_args(parsed.args()) };
     let result = commands::run(parsed.id, fenced);
-    call.session.namespace = selected;
+    call.state.namespace = selected;
     let reply = call.out.bytes.split_off(start);
     match result {
         Err(failure) if !failure.is_limit() => Ok(error(&failure.text)),

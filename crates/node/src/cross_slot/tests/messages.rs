@@ -1,6 +1,6 @@
 //! Follows the message of a script to a subscriber on the backup's node.
 
-use ringhold_shard::client_registry::ClientRecord;
+use ringhold_shard::client_registry::ClientEntry;
 use ringhold_shard::messaging::{
     Awaited, Broker, Message, MessageKind, Reach, Subscriber, Topic, TopicKind,
 };
@@ -10,7 +10,7 @@ use crate::cross_slot::tests::*;
 struct Scene {
     fixture: Fixture,
     broker: Arc<Broker>,
-    subscriber: Arc<ClientRecord>,
+    subscriber: Arc<ClientEntry>,
 }
 
 impl Scene {
@@ -23,7 +23,7 @@ impl Scene {
         fixture.shards.write(0).set_broker(&fixture.world.node.broker);
         broker.follow(&view_of(&fixture.map, fixture.backup.1), now().instant);
         fixture.backup.0.set_broker(&broker);
-        let subscriber = Arc::new(ClientRecord::new(1, "a:1".into(), "b:2".into(), now().unix()));
+        let subscriber = Arc::new(ClientEntry::new(1, "a:1".into(), "b:2".into(), now().unix()));
         let (topic, record) =
             (Topic { kind: TopicKind::Channel, name: b"c"[..].into() }, Arc::clone(&subscriber));
         broker.subscribe(topic, Subscriber { record, reach: Reach::Cluster }, now().instant);

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use ringhold_cluster::map::view::View;
 use ringhold_request::args::Args;
-use ringhold_request::client_request::{RequestTag, UNSUPPORTED};
+use ringhold_request::client_request::{SentId, UNSUPPORTED};
 use ringhold_request::error::Failure;
 use ringhold_request::limits::DEFAULT_USER;
 use ringhold_wire::resp::table::{CommandId, Flags};
@@ -31,7 +31,7 @@ pub(super) fn check(
     request: &Request<'_>,
     state: &ConnectionState,
     view: Option<&View>,
-) -> Flow<RequestTag> {
+) -> Flow<SentId> {
     let error = Failure::text(match parse(text, request, state, view) {
         None => MALFORMED,
         Some(_) if !is_recordable(request, state) => UNSUPPORTED,
@@ -47,9 +47,9 @@ fn parse(
     request: &Request<'_>,
     state: &ConnectionState,
     view: Option<&View>,
-) -> Option<RequestTag> {
+) -> Option<SentId> {
     if state.is_peer() {
-        return RequestTag::parse_forwarded(text);
+        return SentId::parse_forwarded(text);
     }
     let user = match &state.dialect {
         Dialect::Http(http) => {
@@ -61,7 +61,7 @@ fn parse(
     };
     let user = user.as_deref().unwrap_or(DEFAULT_USER.as_bytes());
     let namespace = request.namespace(state).unwrap_or(UNKNOWN_NAMESPACE);
-    let mut parsed = RequestTag::parse(text)?;
+    let mut parsed = SentId::parse(text)?;
     let has_tenants = view.is_none_or(|it| it.map.feature_version() >= 4);
     parsed.id.tenant = has_tenants.then(|| idempotency::tenant_of(user, namespace, request.node));
     Some(parsed)

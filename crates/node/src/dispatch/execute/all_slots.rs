@@ -43,17 +43,19 @@ impl Executor<'_, '_> {
         let from = self.replies.output.position();
         let access = &mut Access::with_slot_walk(shards, new_walk());
         self.run(access, now)?;
-        let Some(SlotWalk { refused, gates, .. }) = access.take_slot_walk() else { return Ok(()) };
+        let Some(SlotWalk { refused, commit_points, .. }) = access.take_slot_walk() else {
+            return Ok(());
+        };
         // A client that has turned replies off gets no error for a partial result either.
         let refused = refused.filter(|_| from != self.replies.output.position());
-        if is_write || refused.is_none() && !gates.is_empty() {
+        if is_write || refused.is_none() && !commit_points.is_empty() {
             (0..shards.count()).for_each(|shard| self.effects.dirty.insert(shard));
         }
         if let Some(admission) = refused {
             self.replies.output.truncate(from.bytes, from.inserts);
             return Err(if is_write { Stop::Fault(Fault::InDoubt) } else { admission.into() });
         }
-        self.replies.await_commits(from, &gates, is_write, access);
+        self.replies.await_commits(from, &commit_points, is_write, access);
         Ok(())
     }
 
@@ -74,16 +76,17 @@ impl Executor<'_, '_> {
                         && shard.contention(slot, &locks, None, now.instant) != Contention::Free
                 })
             {
-                walk.refused = Some(Admission::Held);
+                walk.refused = Some(Admission::Wait);
             }
         });
         walk.refused.map_or(Ok(()), Err)?;
         let from = self.replies.output.position();
         let slots = || Slot::all().filter(|slot| walk.includes(*slot));
-        access.begin_steps(slots());
+        access.begin_batches(slots());
         let result = self.run(access, now);
-        access.end_steps();
-        let point = |slot| Some((slot, access.read(slot, |shard| shard.gate(slot, None, &[]))?));
+        access.end_batches();
+        let point =
+            |slot| Some((slot, access.read(slot, |shard| shard.commit_point(slot, None, &[]))?));
         let points = Vec::from_iter(slots().filter_map(point));
         (0..shards.count()).for_each(|shard| self.effects.dirty.insert(shard));
         let is_write = self.footprint().is_write;

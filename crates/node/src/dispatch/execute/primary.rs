@@ -45,7 +45,7 @@ use crate::input::footprint;
 use crate::input::request::Footprint;
 use crate::session::wait::Wait;
 use crate::stats::Counter;
-use crate::timeouts::HOLD_TIMEOUT;
+use crate::timeouts::WAIT_TIMEOUT;
 
 /// Minimum remaining time to live of an entry for a hot-key lease to be granted.
 const LEASED_TTL_MIN: Duration = Duration::from_secs(1);
@@ -90,7 +90,7 @@ impl<'a> Executor<'a, '_> {
         let may_resend = frame.is_some() || may_resend && !self.request.is(CommandId::Exec);
         let client = may_resend.then(|| ClientContext::of(self.state));
 
-        locked.access.begin_steps(slots.iter().copied());
+        locked.access.begin_batches(slots.iter().copied());
         let result = match (slots, &self.request.id) {
             (&[slot], &Some(id)) if is_write => self.run_once(id, slot, &mut locked.access, now),
             _ => self.run(&mut locked.access, now),
@@ -101,7 +101,7 @@ impl<'a> Executor<'a, '_> {
         let is_recorded = is_answered && (id.is_some() || may_resend) && self.record(id, locked);
         let messages =
             (is_answered && self.state.messaging.is_some()).then(|| self.take_messages(locked));
-        locked.access.end_steps();
+        locked.access.end_batches();
 
         if result.is_err() || is_write || is_recorded || namespace.is_some() {
             // Even a read may have removed an expired entry, and a relaxed one awaits no commit.
@@ -202,7 +202,8 @@ impl<'a> Executor<'a, '_> {
             || self.is_message(|_| shard.has_publications(slot))
         {
             self.await_delivery(Vec::new(), None, locked);
-        } else if let Some(seq) = shard.gate(slot, None, &[]).filter(|_| !without(Rule::RecordGate))
+        } else if let Some(seq) =
+            shard.commit_point(slot, None, &[]).filter(|_| !without(Rule::RecordGate))
         {
             self.replies.await_commits(locked.from, &[(slot, seq)], true, &mut locked.access);
         }
@@ -217,7 +218,7 @@ impl<'a> Executor<'a, '_> {
         if is_write {
             let admitted =
                 slots.iter().try_for_each(|&slot| access.read(slot, |it| it.may_write(slot, now)));
-            if admitted == Err(Admission::Held) {
+            if admitted == Err(Admission::Wait) {
                 slots
                     .iter()
                     .for_each(|&slot| access.write(slot, |it, _| it.recall(slot, now, is_new)));
@@ -254,7 +255,7 @@ impl<'a> Executor<'a, '_> {
         let line = Line::Pop(pop.kind() as u8);
         lock.id.anchor != key.at.slot
             && len > 0
-            && !self.request.has_waited(HOLD_TIMEOUT / 2)
+            && !self.request.has_waited(WAIT_TIMEOUT / 2)
             && self.env.node.broker.is_claimed(party, attempt.since_us, line, key.id(), len)
     }
 
@@ -314,9 +315,9 @@ impl<'a> Executor<'a, '_> {
         for &slot in slots {
             let confirmed = namespace
                 .and_then(|_| access.write(slot, |it, _| it.confirm(slot, namespace, now)));
-            if let Some(seq) = confirmed
-                .or_else(|| access.read(slot, |it| it.gate(slot, namespace, key.as_slice())))
-            {
+            if let Some(seq) = confirmed.or_else(|| {
+                access.read(slot, |it| it.commit_point(slot, namespace, key.as_slice()))
+            }) {
                 self.mark_dirty(&[slot]);
                 points.push((slot, seq));
             }

@@ -5,7 +5,7 @@
 
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
-use ringhold_request::client_request::{FULL, KnownMap, REUSED, RequestTag};
+use ringhold_request::client_request::{FULL, KnownMap, REUSED, SentId};
 use ringhold_request::error::class::classify;
 use ringhold_request::output::OutputPosition;
 use ringhold_shard::access::Access;
@@ -52,7 +52,7 @@ impl Executor<'_, '_> {
     #[inline(never)]
     pub(super) fn run_once(
         &mut self,
-        RequestTag { id, since }: RequestTag,
+        SentId { id, since }: SentId,
         slot: Slot,
         access: &mut Access<'_>,
         now: Now,

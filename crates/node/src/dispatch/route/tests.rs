@@ -2,7 +2,7 @@
 
 use ringhold_cluster::map::FIRST_MEMBER;
 use ringhold_request::forward_frame::Outcome;
-use ringhold_shard::client_registry::ClientRecord;
+use ringhold_shard::client_registry::ClientEntry;
 use ringhold_shard::testing::{later, view_of};
 use ringhold_types::id::MapIdx;
 use ringhold_types::time::{Duration, Instant};
@@ -47,7 +47,7 @@ fn check(
     let view = view_of(&map, if on == On::Primary { FIRST_MEMBER } else { backup });
     let view = Some(&*view).filter(|_| on != On::Standalone);
     let state = &mut ConnectionState::new(
-        ClientRecord::new(1, "a:1".into(), "b:2".into(), now.unix()).into(),
+        ClientEntry::new(1, "a:1".into(), "b:2".into(), now.unix()).into(),
     );
     setup(state);
     let bytes = encode_args(&Vec::from_iter(line.split(' ').map(str::as_bytes)));

@@ -58,10 +58,10 @@ pub(crate) struct Conditional {
 pub(super) fn begin_pairs(
     id: CommandId,
     args: Args<'_>,
-    session: &ConnectionState,
+    state: &ConnectionState,
     locator: Locator<'_>,
 ) -> Result<(MultiStepCommand, Next), Failure> {
-    let (pairs, namespace) = (Pairs::parse(id, args)?, session.namespace);
+    let (pairs, namespace) = (Pairs::parse(id, args)?, state.namespace);
     let (mut parts, mut expected) = (Vec::new(), Vec::new());
     for SlotPairs { slot, keys, command } in pairs.by_slot(args, locator) {
         let is_first = parts.is_empty() && pairs.must_exist.is_some();
@@ -74,7 +74,7 @@ pub(super) fn begin_pairs(
         parts.push((phase, Request { slot, namespace, bytes: command, is_write: true }));
         expected.push(1);
     }
-    Ok(Conditional::begin(Kind::Pairs(expected), parts, session.protocol))
+    Ok(Conditional::begin(Kind::Pairs(expected), parts, state.protocol))
 }
 
 impl Conditional {
@@ -153,7 +153,7 @@ impl Conditional {
         };
         let (numbers, requests) = parts.into_iter().unzip();
         self.sent = (phase, numbers);
-        Next::Step(requests)
+        Next::Round(requests)
     }
 
     fn aborted_reply(&self) -> Next {

@@ -131,7 +131,7 @@ impl Copying {
         self.attempts += 1;
         self.state = State::Reading;
         let Endpoint { slot, namespace, key, .. } = &self.source;
-        Next::Step(vec![Request::read(*slot, *namespace, &[b"CLUSTER", b"KEY-EXPORT", key])])
+        Next::Round(vec![Request::read(*slot, *namespace, &[b"CLUSTER", b"KEY-EXPORT", key])])
     }
 
     /// Starts the write to the target. Returns `None` if `step_reply` is not an exported entry.
@@ -145,7 +145,7 @@ impl Copying {
         self.state = State::Writing;
         let Endpoint { slot, namespace, key, header: expected } = &self.target;
         let args: [&[u8]; 6] = [b"CLUSTER", b"KEY-IMPORT", key, expected, &header, value];
-        Some(Next::Step(vec![Request::write(*slot, *namespace, &args)]))
+        Some(Next::Round(vec![Request::write(*slot, *namespace, &args)]))
     }
 
     fn delete(&mut self) -> Next {
@@ -153,7 +153,7 @@ impl Copying {
         let Endpoint { slot, namespace, key, header } = &self.source;
         let mut args: Vec<&[u8]> = vec![b"CLUSTER", b"KEY-DELETE", key, header];
         args.extend((self.id == CommandId::Move).then_some(&b"MOVE"[..]));
-        Next::Step(vec![Request::write(*slot, *namespace, &args)])
+        Next::Round(vec![Request::write(*slot, *namespace, &args)])
     }
 
     fn fail(&self, failed: &StepError) -> Next {

@@ -56,10 +56,10 @@ struct Share<'a> {
 
 pub(super) fn begin(
     queue: &Queue,
-    session: &ConnectionState,
+    state: &ConnectionState,
     placement: Placement<'_>,
 ) -> Result<(MultiStepCommand, Next), Failure> {
-    if session.watched.len() > DETACHED_MIN {
+    if state.watched.len() > DETACHED_MIN {
         return Err(Failure::owned(format!(
             "ERR a transaction that involves other nodes can watch at most {DETACHED_MIN} keys"
         )));
@@ -69,7 +69,7 @@ pub(super) fn begin(
         written.extend(args.keys(id.resolve(args.get(1))));
     }
     let (mut shares, mut deciding) = (Vec::new(), None);
-    for watched in session.watched.values() {
+    for watched in state.watched.values() {
         let share_idx = share_idx_of(watched.at.slot, &mut shares, placement);
         shares[share_idx].watched.push(watched);
         if written.contains(&*watched.key) && *deciding.get_or_insert(share_idx) != share_idx {
@@ -104,7 +104,7 @@ pub(super) fn begin(
     }
     let kind = Kind::Exec(ReplyPlan { merge: Merge::PerCommand(commands), share_idxs });
     let first = deciding.or_else(|| shares.iter().position(|share| share.is_write));
-    Ok(Conditional::begin(kind, parts_of(&shares, first, session.namespace), session.protocol))
+    Ok(Conditional::begin(kind, parts_of(&shares, first, state.namespace), state.protocol))
 }
 
 /// Returns the index of the share for the primary of `slot`, adding a share if there is none.

@@ -106,14 +106,14 @@ enum State {
 pub(super) fn begin(
     id: CommandId,
     args: Args<'_>,
-    session: &ConnectionState,
+    state: &ConnectionState,
     placement: Placement<'_>,
 ) -> (MultiStepCommand, Next) {
     let (Locator { node, namespace, .. }, operation) = (placement.locator, Operation::of(id));
     let mut gathering = Box::new(Gathering {
         command: Queue::default(),
         namespace,
-        protocol: session.protocol,
+        protocol: state.protocol,
         seed: node.hash_seed,
         limits: Limits::of(node),
         cross_slot: (matches!(id, CommandId::Sort | CommandId::SortRo)
@@ -170,7 +170,7 @@ impl Gathering {
             None => Request::read(Slot::of_key(key), self.namespace, &[b"GET", key]),
         };
         let requests = Vec::from_iter(self.unfollowed.borrow().iter().map(read));
-        (!requests.is_empty()).then_some(Next::Step(requests))
+        (!requests.is_empty()).then_some(Next::Round(requests))
     }
 
     fn on_reply(&mut self, reply: &[u8]) -> Next {
@@ -290,7 +290,7 @@ impl Gathering {
         }
         let request = Request::read(Slot::of_key(&key), self.namespace, &args);
         self.state = State::Reading(key);
-        Next::Step(vec![request])
+        Next::Round(vec![request])
     }
 
     fn finish(&mut self) -> Result<Next, Failure> {
@@ -325,7 +325,7 @@ impl Gathering {
         (self.filter, self.fetched_len) = (None, 0);
         self.attempts += 1;
         self.state = State::Writing(reply);
-        Ok(Next::Step(vec![request]))
+        Ok(Next::Round(vec![request]))
     }
 }
 

@@ -38,13 +38,13 @@ pub(crate) struct Reading {
 pub(super) fn begin(
     id: CommandId,
     args: Args<'_>,
-    session: &ConnectionState,
+    state: &ConnectionState,
 ) -> Result<(MultiStepCommand, Next), Failure> {
-    let (request, namespace) = (ReadRequest::parse(args)?, session.namespace);
+    let (request, namespace) = (ReadRequest::parse(args)?, state.namespace);
     let mut reading = Box::new(Reading {
         command: Queue::default(),
         namespace,
-        protocol: session.protocol,
+        protocol: state.protocol,
         slots: BTreeMap::new(),
         is_checking: request.group.is_some(),
     });
@@ -61,7 +61,7 @@ pub(super) fn begin(
             ));
         }
     }
-    let next = if reading.is_checking { Next::Step(checks) } else { reading.read() };
+    let next = if reading.is_checking { Next::Round(checks) } else { reading.read() };
     Ok((MultiStepCommand::Streams(reading), next))
 }
 
@@ -100,7 +100,7 @@ impl Reading {
             bytes: request.encode_for(key_idxs),
             is_write: request.group.is_some(),
         };
-        Next::Step(self.slots.iter().map(part).collect())
+        Next::Round(self.slots.iter().map(part).collect())
     }
 
     /// Combines the replies of the slots, in the order of the command's keys.

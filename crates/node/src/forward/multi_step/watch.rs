@@ -23,24 +23,24 @@ pub(crate) struct Watching {
 
 pub(super) fn begin(
     args: Args<'_>,
-    session: &ConnectionState,
+    state: &ConnectionState,
     locator: Locator<'_>,
 ) -> Result<(MultiStepCommand, Next), Failure> {
-    let namespace = session.namespace;
+    let namespace = state.namespace;
     let mut new = BTreeMap::new();
     for key in (1..args.len()).map(|idx| args.get(idx)) {
         let at = locator.key(key);
-        if !session.watched.contains_key(&(namespace, at.hash)) {
+        if !state.watched.contains_key(&(namespace, at.hash)) {
             new.insert(at.hash, (at, Box::<[u8]>::from(key)));
         }
-        if session.watched.len() + new.len() > WATCHED_MAX {
+        if state.watched.len() + new.len() > WATCHED_MAX {
             return Err(Failure::TOO_MANY_WATCHED);
         }
     }
     let requests = new
         .values()
         .map(|(at, key)| Request::read(at.slot, namespace, &[b"CLUSTER", b"KEY-WATCH", key]));
-    let next = if new.is_empty() { ok() } else { Next::Step(requests.collect()) };
+    let next = if new.is_empty() { ok() } else { Next::Round(requests.collect()) };
     Ok((MultiStepCommand::Watch(Watching { keys: new.into_values().collect() }), next))
 }
 
@@ -50,7 +50,7 @@ impl Watching {
     }
 
     /// Adds all keys to the session's watches, or none if any token is missing.
-    pub(super) fn advance(&mut self, replies: &[Vec<u8>], session: &mut ConnectionState) -> Next {
+    pub(super) fn advance(&mut self, replies: &[Vec<u8>], state: &mut ConnectionState) -> Next {
         let mut tokens = Vec::new();
         for reply in replies {
             if let Some(Item::Bulk(bytes)) = head(reply)
@@ -62,7 +62,7 @@ impl Watching {
             }
         }
         for ((at, key), token) in self.keys.drain(..).zip(tokens) {
-            session.watch(Watched { at, token, key, is_detached: true });
+            state.watch(Watched { at, token, key, is_detached: true });
         }
         ok()
     }

@@ -75,7 +75,7 @@ impl Direct {
     }
 
     /// Returns what the request with `ticket` is to later ones for its slot, if it is unfinished.
-    pub(super) fn link(&self, ticket: u32, number_next: u64) -> Predecessor {
+    pub(super) fn predecessor(&self, ticket: u32, number_next: u64) -> Predecessor {
         if self.target.is_recorded {
             Predecessor::Recorded(number_of(ticket, number_next))
         } else if self.is_repeatable() {
@@ -196,22 +196,22 @@ impl ReplyQueue {
 
     /// Returns what precedes a new request for `slot`.
     #[inline]
-    pub(crate) fn link(&self, slot: Slot, number_next: u64) -> Predecessor {
+    pub(crate) fn predecessor(&self, slot: Slot, number_next: u64) -> Predecessor {
         if self.scatter_count == 0 && !self.directs.may_have(slot) {
             return Predecessor::Clear;
         }
-        let link_of = |reply: &Reply| match &reply.pending_reply.dependency {
+        let predecessor_of = |reply: &Reply| match &reply.pending_reply.dependency {
             Dependency::Direct(direct) if direct.target.slot == slot => {
                 let is_open = direct.is_provisional || !direct.is_finished();
-                is_open.then(|| direct.link(reply.pending_reply.first_ticket, number_next))
+                is_open.then(|| direct.predecessor(reply.pending_reply.first_ticket, number_next))
             }
-            Dependency::Peers(parts) => parts.link(slot, number_next),
+            Dependency::Peers(parts) => parts.predecessor(slot, number_next),
             Dependency::Direct(_)
             | Dependency::EarlierReplies
             | Dependency::Commits { .. }
             | Dependency::Writes { .. } => None,
         };
-        self.replies.iter().rev().find_map(link_of).unwrap_or_default()
+        self.replies.iter().rev().find_map(predecessor_of).unwrap_or_default()
     }
 
     /// Returns whether a new request of `kind` would overtake a direct one if this member executed

@@ -51,8 +51,9 @@ impl ReplyQueue {
             match &mut reply.pending_reply.dependency {
                 _ if reply.fault.is_some() => {}
                 Dependency::Direct(direct) if !direct.is_finished() => {
-                    let link = direct.link(reply.pending_reply.first_ticket, ctx.number_next);
-                    order.pass(direct.target.slot, direct.target.kind, link);
+                    let predecessor =
+                        direct.predecessor(reply.pending_reply.first_ticket, ctx.number_next);
+                    order.pass(direct.target.slot, direct.target.kind, predecessor);
                 }
                 Dependency::Direct(direct) if direct.is_provisional => {
                     order.pass_answered_read(direct.target.slot);

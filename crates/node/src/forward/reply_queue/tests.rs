@@ -5,7 +5,7 @@ mod direct;
 use std::sync::Arc;
 
 use ringhold_cluster::map::command::{Batch, Command};
-use ringhold_cluster::map::node::{Announcement, NodeName};
+use ringhold_cluster::map::node::{NodeName, Registration};
 use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::map::view::{Leases, View};
 use ringhold_cluster::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Settings};
@@ -24,12 +24,12 @@ use crate::forward::scatter::{Part, SendContext};
 use crate::forward::split::{Route, Subject};
 use crate::input::footprint::Kind;
 use crate::session::Session;
-use crate::timeouts::{DEFERRAL_TIMEOUT, HOLD_TIMEOUT, RETRY_INTERVAL, Timeouts};
+use crate::timeouts::{DEFERRAL_TIMEOUT, RETRY_INTERVAL, Timeouts, WAIT_TIMEOUT};
 
 const ACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn context(now: Instant, view: &View) -> SendContext<'_> {
-    let timeouts = Timeouts { sent: ACK_TIMEOUT, unsent: HOLD_TIMEOUT };
+    let timeouts = Timeouts { sent: ACK_TIMEOUT, unsent: WAIT_TIMEOUT };
     SendContext { now, view, timeouts, number_next: 3 << 31, has_deferred: false }
 }
 
@@ -51,7 +51,7 @@ fn view() -> View {
     let settings = Settings { replicas: 1, ..Settings::DEFAULT };
     let params = BootstrapParams { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };
     let name = NodeName::new("a").expect("valid name");
-    let map = Map::bootstrap(params, name, Announcement::of(1, 1, "a:1"));
+    let map = Map::bootstrap(params, name, Registration::of(1, 1, "a:1"));
     View { map: Arc::new(map), me: FIRST_MEMBER, leases: Arc::new(Leases::default()) }
 }
 
@@ -257,7 +257,7 @@ fn retry_waits_for_the_required_map() {
     fixture.look();
     assert_eq!(fixture.sent, 2);
     assert!(fixture.queue.on_send_failed(0));
-    fixture.now = fixture.now.after(HOLD_TIMEOUT);
+    fixture.now = fixture.now.after(WAIT_TIMEOUT);
     fixture.look();
     fixture.expect_output("-TRYAGAIN ;");
 }
@@ -346,7 +346,7 @@ fn keyless_command_does_not_skip_the_slots_of_a_dead_primary() {
     let mut fixture = Fixture::new();
     let map = Arc::make_mut(&mut fixture.view.map);
     let name = map.node(FIRST_MEMBER.node).expect("the node exists").name.clone();
-    let announced = Box::new(Announcement::of(9, 9, "a:1"));
+    let announced = Box::new(Registration::of(9, 9, "a:1"));
     map.apply(MapIdx(2), 1, &[Command::Register { name, after: Incarnation(1), announced }]);
     let restarted = map.members().next().expect("the member is registered");
     fixture.push(0, parts(&[Route::Member(restarted, Subject::Slots(b"+OK\r\n"))], Merge::One), "");
@@ -369,7 +369,7 @@ fn member_that_joins_during_a_keyless_command_is_included() {
     let register = Command::Register {
         name: NodeName::new("b").expect("valid name"),
         after: Incarnation(0),
-        announced: Box::new(Announcement::of(2, 2, "b:1")),
+        announced: Box::new(Registration::of(2, 2, "b:1")),
     };
     let map = Arc::make_mut(&mut fixture.view.map);
     map.apply(MapIdx(2), 1, &[register]);
@@ -428,7 +428,7 @@ fn possibly_applied_flush_is_in_doubt_if_its_retry_times_out() {
         for &(number, outcome) in replies {
             assert!(fixture.queue.on_reply(number, MapIdx(1), outcome));
         }
-        fixture.now = fixture.now.after(HOLD_TIMEOUT);
+        fixture.now = fixture.now.after(WAIT_TIMEOUT);
         fixture.look();
         let mut out = Output::default();
         fixture.queue.drain_ready(&CodeFormatter, &mut out);
@@ -470,7 +470,7 @@ fn flush_that_a_handover_interrupts_is_repeated_until_the_timeout() {
             fixture.look();
             assert_eq!(fixture.sent, sent);
             assert!(fixture.queue.on_reply(0, MapIdx(1), Outcome::Done(reply.as_bytes())));
-            fixture.now = fixture.now.after(HOLD_TIMEOUT / 4);
+            fixture.now = fixture.now.after(WAIT_TIMEOUT / 4);
         }
         fixture.now = fixture.now.after(ACK_TIMEOUT);
         fixture.look();
@@ -541,7 +541,7 @@ fn waiting_transaction_command_is_sent_after_a_map_change() {
     fixture.look();
     Arc::make_mut(&mut fixture.view.map).idx = MapIdx(2);
     fixture.look();
-    fixture.now = fixture.now.after(HOLD_TIMEOUT);
+    fixture.now = fixture.now.after(WAIT_TIMEOUT);
     assert!(fixture.queue.on_reply(0, MapIdx(0), Outcome::Done(b"+OK\r\n")));
     fixture.look();
     assert!(fixture.queue.on_reply(1, MapIdx(2), Outcome::Done(b":1\r\n")));
@@ -553,7 +553,7 @@ fn backup_only_member_gets_node_requests_but_no_slot_requests() {
     let mut fixture = Fixture::new();
     let map = Arc::make_mut(&mut fixture.view.map);
     let (name, announced) =
-        (NodeName::new("b").expect("valid name"), Box::new(Announcement::of(2, 2, "b:1")));
+        (NodeName::new("b").expect("valid name"), Box::new(Registration::of(2, 2, "b:1")));
     map.apply(MapIdx(2), 1, &[Command::Register { name, after: Incarnation(0), announced }]);
     let other = map.members().last().expect("the member is registered");
     let request = |fixture: &mut Fixture, number, subject| {
@@ -583,7 +583,7 @@ fn member_is_not_skipped_based_on_a_stale_map() {
     // In the next map, the first member has no slots and the second member has them all.
     let map = Arc::make_mut(&mut fixture.view.map);
     let (name, announced) =
-        (NodeName::new("b").expect("valid name"), Box::new(Announcement::of(2, 2, "b:1")));
+        (NodeName::new("b").expect("valid name"), Box::new(Registration::of(2, 2, "b:1")));
     let commands = [
         Command::Register { name, after: Incarnation(0), announced },
         Command::DeclareDead { member: FIRST_MEMBER, term: None },
@@ -660,7 +660,7 @@ fn deferred_request_times_out_without_capacity() {
         fixture.expect_output("");
         fixture.queue.resume(Resume::Next, fixture.now, &fixture.view, || false);
         fixture.look();
-        fixture.now = fixture.now.after(HOLD_TIMEOUT);
+        fixture.now = fixture.now.after(WAIT_TIMEOUT);
     }
     fixture.expect_output("-TRYAGAIN ;");
     assert_eq!(fixture.sent, 1);
@@ -682,7 +682,7 @@ fn transaction_does_not_overtake_a_deferrable_command() {
         fixture.look();
         assert_eq!(fixture.sent, sent);
         assert!(fixture.queue.on_reply(number, MapIdx(0), outcome));
-        fixture.now = fixture.now.after(HOLD_TIMEOUT);
+        fixture.now = fixture.now.after(WAIT_TIMEOUT);
     }
     fixture.expect_output("*4\r\n:1;:1;:1;:1;");
 }

@@ -29,7 +29,7 @@ use crate::forward::faults::ReplyFormatter;
 use crate::forward::slot_order::{Predecessor, SlotOrder};
 use crate::forward::split::{Route, Subject};
 use crate::input::footprint::Kind;
-use crate::timeouts::{HOLD_TIMEOUT, RETRY_INTERVAL, Timeouts};
+use crate::timeouts::{RETRY_INTERVAL, Timeouts, WAIT_TIMEOUT};
 
 /// Time after which a request to a member whose slot has failed over is considered lost. A failure
 /// to send the request would have been reported by then.
@@ -199,7 +199,7 @@ impl Part {
         // A handover may have followed the failover.
         let has_failed = !config.is_clean || !config.isr.contains(to) && !view.map.is_alive(*to);
         // A member that was only slow stays alive, so the map may keep no trace of its failure.
-        let is_overdue = now.since(*at) >= HOLD_TIMEOUT
+        let is_overdue = now.since(*at) >= WAIT_TIMEOUT
             && (self.is_repeatable() || self.is_recorded() && self.other_slots.is_empty());
         config.primary != Some(*to) && (has_failed || is_overdue)
     }
@@ -283,7 +283,7 @@ impl Part {
     }
 
     /// Returns what the part is to the later requests for its slots, if it is unfinished.
-    pub(super) fn link(&self, number_next: u64) -> Predecessor {
+    pub(super) fn predecessor(&self, number_next: u64) -> Predecessor {
         match self.state {
             State::Sent(..) if self.is_repeatable() => Predecessor::Reads,
             State::Sent(..) if self.is_recorded() && self.other_slots.is_empty() => {
@@ -311,10 +311,10 @@ impl Part {
         } else if order.are_clear(self.slots()) {
             Some((0, is_recorded))
         } else if is_recorded {
-            Some((order.link(slot).predecessor().filter(|_| !is_spanning)?, true))
+            Some((order.predecessor(slot).predecessor().filter(|_| !is_spanning)?, true))
         } else {
             let may_follow = has_records && !ctx.has_deferred;
-            let is_free = self.slots().all(|slot| order.link(slot) != Predecessor::Blocked);
+            let is_free = self.slots().all(|slot| order.predecessor(slot) != Predecessor::Blocked);
             (may_follow && is_free).then_some((0, false))
         }
     }

@@ -17,15 +17,16 @@ use crate::timeouts::{BROADCAST_TIMEOUT, LEADERLESS_TIMEOUT};
 impl Scatter {
     /// Returns what this request is to a new one for `slot`, or `None` if that does not depend on
     /// it.
-    pub(crate) fn link(&self, slot: Slot, number_next: u64) -> Option<Predecessor> {
+    pub(crate) fn predecessor(&self, slot: Slot, number_next: u64) -> Option<Predecessor> {
         let mut parts = self.parts.iter().rev().filter(|part| part.slots().any(|it| it == slot));
-        let link_of = |part: &Part| match part.link(number_next) {
+        let predecessor_of = |part: &Part| match part.predecessor(number_next) {
             Predecessor::Clear => part.is_repeatable().then_some(Predecessor::Reads),
-            link @ (Predecessor::Recorded(_) | Predecessor::Reads | Predecessor::Blocked) => {
-                Some(link)
+            predecessor
+            @ (Predecessor::Recorded(_) | Predecessor::Reads | Predecessor::Blocked) => {
+                Some(predecessor)
             }
         };
-        parts.find_map(link_of)
+        parts.find_map(predecessor_of)
     }
 
     /// Returns whether part `number` is a read that was sent to be recorded.
@@ -175,7 +176,7 @@ impl Part {
     fn pass(&self, order: &mut SlotOrder, ctx: &SendContext<'_>) {
         // An answered read starts over as a whole, so it is final only once all its slots are
         // clear.
-        let link = match self.link(ctx.number_next) {
+        let predecessor = match self.predecessor(ctx.number_next) {
             Predecessor::Clear if self.is_repeatable() && !order.are_clear(self.slots()) => {
                 Predecessor::Reads
             }
@@ -184,8 +185,9 @@ impl Part {
             Predecessor::Recorded(_) if ctx.has_deferred && !self.is_write() => {
                 Predecessor::Blocked
             }
-            link @ (Predecessor::Recorded(_) | Predecessor::Reads | Predecessor::Blocked) => link,
+            predecessor
+            @ (Predecessor::Recorded(_) | Predecessor::Reads | Predecessor::Blocked) => predecessor,
         };
-        self.slots().for_each(|slot| order.pass(slot, self.kind, link));
+        self.slots().for_each(|slot| order.pass(slot, self.kind, predecessor));
     }
 }

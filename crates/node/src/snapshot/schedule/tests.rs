@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ringhold_cluster::map::command::{Batch, Command};
-use ringhold_cluster::map::node::{Announcement, NodeName};
+use ringhold_cluster::map::node::{NodeName, Registration};
 use ringhold_cluster::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Settings};
 use ringhold_types::id::MapIdx;
 use ringhold_types::prng::Prng;
@@ -26,7 +26,7 @@ impl World {
         let settings = Settings { replicas: 1, ..Settings::DEFAULT };
         let params = BootstrapParams { cluster: ClusterId(1), hash_seed: 1, settings, slots: 4 };
         let map =
-            Map::bootstrap(params, NodeName::new("0").unwrap(), Announcement::of(1, 1, "a:1"));
+            Map::bootstrap(params, NodeName::new("0").unwrap(), Registration::of(1, 1, "a:1"));
         let directory = Directory {
             interval_ms: INTERVAL_S * 1000,
             is_restoring: true,
@@ -59,7 +59,7 @@ impl World {
         self.apply(Command::Register {
             name,
             after,
-            announced: Box::new(Announcement::of((self.map.idx.0 + 1).into(), 0, "a:1")),
+            announced: Box::new(Registration::of((self.map.idx.0 + 1).into(), 0, "a:1")),
         });
         let to = self.map.members().nth(idx).unwrap();
         self.apply(Command::Reset {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::layout::LayoutChange;
-use ringhold_cluster::map::node::{Announcement, NodeName, Versions};
+use ringhold_cluster::map::node::{NodeName, Registration, Versions};
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Settings};
 use ringhold_shard::ShardState;
@@ -32,7 +32,7 @@ impl Member {
         let (cluster, settings) = (ClusterId(1), Settings::DEFAULT);
         let params = BootstrapParams { cluster, hash_seed: 7, settings, slots: SLOTS };
         let name = NodeName::new("a").expect("the name is valid");
-        let map = Map::bootstrap(params, name, Announcement::of(1, 1, "127.0.0.1:1"));
+        let map = Map::bootstrap(params, name, Registration::of(1, 1, "127.0.0.1:1"));
         let mut world = World::resp();
         world.check_pipeline("SELECT 1", "+OK");
         Self { world, map, driver: LayoutDriver::default(), reports: Vec::new() }
@@ -73,7 +73,7 @@ impl Member {
     fn join(&mut self, version: u16) {
         let name = NodeName::new("b").expect("the name is valid");
         let after = self.map.node_by_name(&name).map_or(Incarnation(0), |(_, it)| it.incarnation);
-        let mut announced = Box::new(Announcement::of(version.into(), 2, "127.0.0.1:2"));
+        let mut announced = Box::new(Registration::of(version.into(), 2, "127.0.0.1:2"));
         announced.versions = Versions { min: 1, max: version };
         self.driver.start_in_cluster(&self.map, &self.world.node);
         self.commit(&[Command::Register { name, after, announced }]);

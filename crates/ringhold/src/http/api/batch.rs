@@ -9,7 +9,7 @@ use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use ringhold_node::commands::http::{in_doubt, overloaded};
-use ringhold_request::client_request::RequestTag;
+use ringhold_request::client_request::SentId;
 use ringhold_wire::http::encode::Head;
 use ringhold_wire::http::response;
 use serde::de::{Error as _, SeqAccess, Visitor};
@@ -240,7 +240,7 @@ struct Execution<'a> {
 
 impl Execution<'_> {
     /// Names operation `idx` by its entry, so that a changed batch cannot write to it again.
-    fn tag_of(&self, idx: usize) -> Option<RequestTag> {
+    fn request_id_of(&self, idx: usize) -> Option<SentId> {
         let digest = self.digest?.to_le_bytes();
         let entry = |idx: usize| {
             let BatchOperation { ns, key, key_b64, .. } = &self.operations[idx];
@@ -287,7 +287,7 @@ impl Requests for Execution<'_> {
             self.fail(idx, 400, "bad-operation", detail);
         }
         if out.len() > start
-            && let Some(tag) = self.tag_of(idx)
+            && let Some(tag) = self.request_id_of(idx)
         {
             tag.add_header(out, start);
         }

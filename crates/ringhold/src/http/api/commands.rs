@@ -13,7 +13,7 @@ use ringhold_node::authorize::http::AccessError;
 use ringhold_request::client_policy::command::{
     CommandRules, NEEDS_CONNECTION, NEEDS_CONNECTION_DETAIL,
 };
-use ringhold_request::client_request::{HEADER, RequestTag, UNSUPPORTED};
+use ringhold_request::client_request::{HEADER, SentId, UNSUPPORTED};
 use ringhold_request::error::class::{SCRIPT_ERROR, classify_command, classify_script};
 use ringhold_request::json::{write_bytes, write_reply};
 use ringhold_types::size::ByteSize;
@@ -121,7 +121,7 @@ impl State {
                 }
             }
         };
-        let id = tag.or_else(|| RequestTag::parse(parts.headers.get(HEADER)?.as_bytes()));
+        let id = tag.or_else(|| SentId::parse(parts.headers.get(HEADER)?.as_bytes()));
         if let Some(id) = id {
             let mut tagged = request.bytes.clone();
             id.wrap_command(&mut tagged, request.last_start);

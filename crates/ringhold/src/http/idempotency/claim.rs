@@ -13,7 +13,7 @@ use hyper::header::{HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use ringhold_cluster::codec::{Decode, Encode, encoded_struct};
 use ringhold_node::commands::http::idempotency::tenant_of;
-use ringhold_request::client_request::{CLAIMED, RELEASED, RETENTION, RequestTag};
+use ringhold_request::client_request::{CLAIMED, RELEASED, RETENTION, SentId};
 use ringhold_request::error::class::classify;
 use ringhold_types::id::NamespaceId;
 use tokio::time::{sleep, timeout};
@@ -62,7 +62,7 @@ impl State {
     }
 
     /// Returns the tag that a request claims, or `None` if the cluster has no claims yet.
-    pub(in crate::http) fn claim_tag(&self, parts: &Parts, body: &[u8]) -> Option<RequestTag> {
+    pub(in crate::http) fn claim_tag(&self, parts: &Parts, body: &[u8]) -> Option<SentId> {
         let scope = [b"claim", long_uri::path(parts).as_bytes()];
         let lease = parts.headers.get("ringhold-fill-lease").map_or(&[][..], HeaderValue::as_bytes);
         let request =
@@ -76,7 +76,7 @@ impl State {
     /// Awaits `write` if `tag` can be claimed, and otherwise returns the earlier response.
     pub(in crate::http) async fn run_once(
         &self,
-        tag: Option<RequestTag>,
+        tag: Option<SentId>,
         parts: &Parts,
         write: impl Future<Output = Reply>,
     ) -> Reply {
@@ -101,7 +101,7 @@ impl State {
     }
 
     /// Claims `tag`. Returns the response to send instead if the request must not run.
-    async fn claim(&self, tag: RequestTag) -> Option<Reply> {
+    async fn claim(&self, tag: SentId) -> Option<Reply> {
         for number in 0..POLL_COUNT {
             let reply = self.exchange(tag, None).await;
             let mut lines =
@@ -131,7 +131,7 @@ impl State {
         self.problem(503, "not-served", detail)
     }
 
-    async fn exchange(&self, tag: RequestTag, state: Option<&[u8]>) -> Vec<u8> {
+    async fn exchange(&self, tag: SentId, state: Option<&[u8]>) -> Vec<u8> {
         let (key, tag) = (tag.id.name.to_string(), tag.to_string());
         let mut args = vec![&b"CLUSTER"[..], b"KEY-CLAIM", key.as_bytes(), tag.as_bytes()];
         args.extend(state);

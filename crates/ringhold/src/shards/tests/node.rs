@@ -7,7 +7,7 @@ use ringhold_node::dispatch::{RequestBatch, Sessions};
 use ringhold_node::session::Session;
 use ringhold_node::state::NodeState;
 use ringhold_shard::ShardState;
-use ringhold_shard::client_registry::ClientRecord;
+use ringhold_shard::client_registry::ClientEntry;
 use ringhold_shard::locks::{NoPeers, Shards};
 use ringhold_store::hash::HashSeed;
 
@@ -47,7 +47,7 @@ impl World {
 
 impl Worker {
     fn new(world: &Arc<World>, idx: usize) -> Self {
-        let record = ClientRecord::new(1, "a:1".into(), "b:2".into(), now(0).unix());
+        let record = ClientEntry::new(1, "a:1".into(), "b:2".into(), now(0).unix());
         let session = SingleSession(Session::resp(Arc::new(record), false));
         Self { world: Arc::clone(world), batch: RequestBatch::new(&world.node, idx), session, idx }
     }

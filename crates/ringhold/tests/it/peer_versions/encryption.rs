@@ -12,7 +12,7 @@ use ringhold_cluster::codec::Encode as _;
 use ringhold_cluster::control_message::Control;
 use ringhold_cluster::map::FIRST_MEMBER;
 use ringhold_cluster::map::command::Command;
-use ringhold_cluster::map::node::{Announcement, NodeName};
+use ringhold_cluster::map::node::{NodeName, Registration};
 use ringhold_membership::handshake::{Handshake, Protection, Secret, Step, Terms};
 use ringhold_membership::peers::map_request;
 use ringhold_testkit::{Client, Folder, any_port, eventually};
@@ -224,7 +224,7 @@ fn mixed_cluster_allows_plain_text_except_from_upgraded_members() {
     let first = start(&config);
     let port = TcpListener::bind(any_port()).expect("a loopback port is free");
     let address = port.local_addr().expect("an address").to_string();
-    let mut announced = Box::new(Announcement::of(7, 7, &address));
+    let mut announced = Box::new(Registration::of(7, 7, &address));
     (announced.versions.max, announced.is_standby) = (1, true);
     let name = NodeName::new("old").expect("the name is valid");
     let command = Command::Register { name, after: Incarnation(0), announced };

@@ -8,7 +8,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
 
 use super::{Broker, State};
-use crate::client_registry::ClientRecord;
+use crate::client_registry::ClientEntry;
 use crate::messaging::record::Record;
 use crate::messaging::waiters::Line;
 use crate::messaging::{KeyId, Party};
@@ -16,7 +16,7 @@ use crate::messaging::{KeyId, Party};
 /// A blocked command of a local client.
 #[derive(Debug)]
 pub struct Sleeper {
-    pub record: Arc<ClientRecord>,
+    pub record: Arc<ClientEntry>,
     pub namespace: NamespaceId,
     /// The slots that the keys have if the namespace is sharded.
     pub slots: Vec<Slot>,
@@ -47,7 +47,7 @@ impl Broker {
     }
 
     /// Makes a client that `CLIENT UNBLOCK` has unblocked notice it.
-    pub fn wake_client(&self, record: &ClientRecord) {
+    pub fn wake_client(&self, record: &ClientEntry) {
         self.lock().delivery.wake(record);
     }
 

@@ -7,14 +7,14 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringhold_cluster::replication::Ticket;
 
-use crate::client_registry::ClientRecord;
+use crate::client_registry::ClientEntry;
 use crate::messaging::inbox::{Disconnect, INBOXES_LEN_MAX, Push, SharedPush};
 
 #[derive(Debug, Default)]
 pub(super) struct Delivery {
     pub(super) woken: Vec<Ticket>,
     /// The clients whose inboxes may hold pushes, by ID.
-    recipients: BTreeMap<u64, Arc<ClientRecord>>,
+    recipients: BTreeMap<u64, Arc<ClientEntry>>,
     total_len: Arc<AtomicUsize>,
     pub(super) slow_disconnects: u64,
 }
@@ -27,7 +27,7 @@ impl Delivery {
     pub(super) fn push<'r>(
         &mut self,
         push: Push,
-        to: impl IntoIterator<Item = &'r Arc<ClientRecord>>,
+        to: impl IntoIterator<Item = &'r Arc<ClientEntry>>,
     ) {
         let push = SharedPush::new(push, &self.total_len);
         for record in to {
@@ -46,7 +46,7 @@ impl Delivery {
     }
 
     /// Makes the client's session look at its inbox.
-    pub(super) fn signal(&mut self, record: &Arc<ClientRecord>) {
+    pub(super) fn signal(&mut self, record: &Arc<ClientEntry>) {
         if record.inbox.signal() {
             self.woken.push(record.inbox.address());
             self.recipients.entry(record.id).or_insert_with(|| Arc::clone(record));
@@ -54,12 +54,12 @@ impl Delivery {
     }
 
     /// Makes the client's blocked command try again.
-    pub(super) fn wake(&mut self, record: &ClientRecord) {
+    pub(super) fn wake(&mut self, record: &ClientEntry) {
         record.inbox.set_woken(true);
         self.woken.push(record.inbox.address());
     }
 
-    pub(super) fn disconnect(&mut self, record: &ClientRecord, reason: Disconnect) {
+    pub(super) fn disconnect(&mut self, record: &ClientEntry, reason: Disconnect) {
         record.inbox.close(reason);
         if !record.is_killed() {
             record.mark_killed();

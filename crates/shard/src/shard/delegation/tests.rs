@@ -19,13 +19,13 @@ fn replicate_records(seed: u64) {
         let [is_own, is_delegated, is_committed] = [(); 3].map(|()| prng.chance(3, 4));
         let origin = Origin { member: if is_own { me } else { FIRST_MEMBER }, worker: 3 };
         let id = RequestId { origin, number: (1 << 40) + u64::from(number) };
-        primary.begin_step(slot);
+        primary.begin_batch(slot);
         primary.record_reply(
             slot,
             Record { id, reply: b":1\r\n", connection: is_delegated.then_some(7) },
             now,
         );
-        primary.end_steps();
+        primary.end_batches();
         primary.flush(now);
         let (_, mut message) = primary.outbox().unwrap().messages.pop().unwrap();
         if let (Body::Replicate { commit, prev, .. }, false) = (&mut message.body, is_committed) {

@@ -161,9 +161,9 @@ impl ShardState {
             }
         }
         for (slot, version) in arrived {
-            self.begin_step(slot);
+            self.begin_batch(slot);
             self.transition(slot, Transition::Delivered { version }, now);
-            self.end_steps();
+            self.end_batches();
         }
         for slot in unsent {
             mark("messaging.inherited");

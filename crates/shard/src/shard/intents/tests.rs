@@ -23,9 +23,9 @@ fn locks(hash: Option<u64>, mode: Mode) -> Locks {
 }
 
 fn apply(shard: &mut ShardState, transition: Transition) {
-    shard.begin_step(SLOT);
+    shard.begin_batch(SLOT);
     shard.transition(SLOT, transition, later(Duration::ZERO));
-    shard.end_steps();
+    shard.end_batches();
 }
 
 fn holding(locks: Locks) -> ShardState {

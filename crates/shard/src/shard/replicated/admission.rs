@@ -12,7 +12,7 @@
 
 use ringhold_cluster::map::{AckMode, Map};
 use ringhold_cluster::replication::message::Stamp;
-use ringhold_cluster::replication::{Admission, GatedReply, Ticket};
+use ringhold_cluster::replication::{Admission, Ticket, WaitingReply};
 use ringhold_store::shard::Probe;
 use ringhold_types::id::{NamespaceId, Seq};
 use ringhold_types::slot::Slot;
@@ -95,32 +95,32 @@ impl ShardState {
     /// there is just one.
     #[inline]
     #[must_use]
-    pub fn gate(
+    pub fn commit_point(
         &self,
         slot: Slot,
         namespace: Option<NamespaceId>,
         keys: &[Key<'_>],
     ) -> Option<Seq> {
         let replication = self.replication()?;
-        let gate = match keys {
-            [key] => replication.replicas.gate(slot, &[hash_of(key.at.hash)]),
-            [] => replication.replicas.gate(slot, &[0]),
+        let commit_point = match keys {
+            [key] => replication.replicas.commit_point(slot, &[hash_of(key.at.hash)]),
+            [] => replication.replicas.commit_point(slot, &[0]),
             keys => {
                 let hashes: Vec<u64> = keys.iter().map(|key| hash_of(key.at.hash)).collect();
-                replication.replicas.gate(slot, &hashes)
+                replication.replicas.commit_point(slot, &hashes)
             }
         };
         let waits = |_: &Seq| {
             replication.ack_of(namespace) != AckMode::Relaxed
                 || replication.replicas.is_lagging(slot, replication.now)
         };
-        gate.filter(waits)
+        commit_point.filter(waits)
     }
 
     /// Returns whether every write to `slot` waits for a backup.
     #[inline]
     #[must_use]
-    pub fn are_writes_gated(&self, slot: Slot, namespace: Option<NamespaceId>) -> bool {
+    pub fn do_writes_wait(&self, slot: Slot, namespace: Option<NamespaceId>) -> bool {
         self.replication().is_some_and(|it| {
             it.ack_of(namespace) != AckMode::Relaxed && it.replicas.has_required(slot)
         })
@@ -131,8 +131,8 @@ impl ShardState {
     #[inline]
     #[must_use]
     pub fn will_wait(&self, slot: Slot, namespace: Option<NamespaceId>, keys: &[Key<'_>]) -> bool {
-        self.are_writes_gated(slot, namespace)
-            && (self.step_len(slot) > 0 || self.gate(slot, namespace, keys).is_some())
+        self.do_writes_wait(slot, namespace)
+            && (self.batch_len(slot) > 0 || self.commit_point(slot, namespace, keys).is_some())
     }
 
     /// In confirm mode, makes the other replicas of `slot` confirm that this member is still the
@@ -186,12 +186,12 @@ impl ShardState {
         }
     }
 
-    /// Queues a reply until `gate` commits. See [`ringhold_cluster::replication::Replicas::wait`].
-    pub fn wait(&mut self, slot: Slot, gate: Seq, ticket: Ticket, is_write: bool) {
+    /// Queues a reply until `commit_point` commits. See [`ringhold_cluster::replication::Replicas::wait`].
+    pub fn wait(&mut self, slot: Slot, commit_point: Seq, ticket: Ticket, is_write: bool) {
         if let Some(replication) = self.replication_mut() {
             replication.replicas.wait(
                 slot,
-                GatedReply { gate, ticket, is_write },
+                WaitingReply { commit_point, ticket, is_write },
                 &mut replication.out,
             );
         }

@@ -33,7 +33,7 @@ fn net_growth(shard: &Shard, slot: Slot, effect: &[u8]) -> Option<u64> {
     let (mut new_lens, mut cleared) = (BTreeMap::new(), BTreeSet::new());
     let (mut added, mut is_one_string) = (0, false);
     let changes = effect::changes(effect)
-        .filter(|it| !matches!(it, Effect::Record { .. } | Effect::ClientRecord { .. }));
+        .filter(|it| !matches!(it, Effect::Record { .. } | Effect::ClientEntry { .. }));
     for (number, change) in changes.enumerate() {
         is_one_string = false;
         if let Effect::Put { namespace, key, value, .. } = change {

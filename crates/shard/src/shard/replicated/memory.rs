@@ -229,7 +229,7 @@ impl ShardState {
         }
         let is_for_move = replication.replicas.view().map.is_receiving(from);
         self.log.begin(now);
-        self.begin_step(slot);
+        self.begin_batch(slot);
         for &EntryVersion { namespace, hash, version } in nominated {
             let at = KeyHash { slot, hash };
             if self.store.evict_offered(namespace, at, version, now.unix(), &mut self.log) {
@@ -237,6 +237,6 @@ impl ShardState {
                 self.store.budget().count_displaced(is_for_move.into());
             }
         }
-        self.end_steps();
+        self.end_batches();
     }
 }

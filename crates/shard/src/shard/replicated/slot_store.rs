@@ -236,7 +236,7 @@ impl ReplicaStore<'_, '_> {
     fn keep_reply(&mut self, slot: Slot, change: &Effect<'_>) {
         if let Effect::Record(record) = *change {
             self.keep_record(slot, record);
-        } else if let Effect::ClientRecord { id, reply } = *change {
+        } else if let Effect::ClientEntry { id, reply } = *change {
             self.log.client_records.insert(slot, id, reply, self.shard, self.log.now);
         } else if let Effect::Receipt { id, reply } = *change {
             self.log.receipts.insert(slot, id, reply, self.shard, self.log.now);
@@ -289,7 +289,7 @@ impl ReplicaStore<'_, '_> {
             Effect::Reserve { .. } => return Ok(()),
             Effect::Staging(bytes) => return self.change_staged(slot, clock, bytes),
             Effect::Transition(bytes) => return self.transition(slot, bytes),
-            Effect::Receipt { .. } | Effect::Record { .. } | Effect::ClientRecord { .. } => {
+            Effect::Receipt { .. } | Effect::Record { .. } | Effect::ClientEntry { .. } => {
                 self.keep_reply(slot, change);
                 return Ok(());
             }
@@ -328,7 +328,7 @@ impl ReplicaStore<'_, '_> {
             | Effect::Lease { .. }
             | Effect::Receipt { .. }
             | Effect::Record { .. }
-            | Effect::ClientRecord { .. }
+            | Effect::ClientEntry { .. }
             | Effect::Transition(_)
             | Effect::Staging(_)
             | Effect::Collection(_)

@@ -392,19 +392,20 @@ fn reply_waits_according_to_the_ack_mode() {
         first.flush(now);
     };
     write(&mut first, now);
-    let gates = |first: &ShardState| {
-        [strict, relaxed, confirm].map(|namespace| first.gate(slot, namespace, &[key(0, b"k")]))
+    let commit_points = |first: &ShardState| {
+        [strict, relaxed, confirm]
+            .map(|namespace| first.commit_point(slot, namespace, &[key(0, b"k")]))
     };
-    let [of_strict, of_relaxed, of_confirm] = gates(&first);
+    let [of_strict, of_relaxed, of_confirm] = commit_points(&first);
     assert!(of_strict.is_some() && of_strict == of_confirm, "the write is not committed");
     assert_eq!(of_relaxed, None, "relaxed mode does not wait for the commit");
     write(&mut first, later(Duration::from_millis(3011)));
-    assert!(gates(&first)[1].is_some(), "relaxed mode may lose at most 10 ms of writes");
+    assert!(commit_points(&first)[1].is_some(), "relaxed mode may lose at most 10 ms of writes");
     exchange(now, &mut first, &mut second, other);
-    assert_eq!(gates(&first), [None; 3], "the write is committed");
+    assert_eq!(commit_points(&first), [None; 3], "the write is committed");
     // The primary holds no read lease.
     let may_read = [strict, relaxed, confirm].map(|namespace| first.may_read(slot, namespace, now));
-    assert_eq!(may_read, [Err(Admission::Held), Ok(()), Ok(())]);
+    assert_eq!(may_read, [Err(Admission::Wait), Ok(()), Ok(())]);
     assert_eq!([strict, relaxed].map(|namespace| first.confirm(slot, namespace, now)), [None; 2]);
     let confirmed = first.confirm(slot, confirm, now).expect("the backup must confirm the read");
     assert_eq!(
@@ -431,13 +432,13 @@ fn step_replicates_one_operation_per_slot_without_superseded_puts() {
     let last =
         |first: &ShardState| slots.map(|slot| first.replicas().expect("enabled").last(slot).0);
     let before = last(&first);
-    slots.into_iter().for_each(|slot| first.begin_step(slot));
+    slots.into_iter().for_each(|slot| first.begin_batch(slot));
     for (round, name) in (0..=u8::MAX).zip(names.into_iter().cycle()) {
         let value = vec![round; 2000 + usize::from(round)];
         let decision = put(&value, Deadlines::NEVER, ContentType::NONE);
         first.update(key(0, name), now, |_| decision).expect("enough memory is free");
     }
-    first.end_steps();
+    first.end_batches();
     assert_eq!(last(&first), before.map(|seq| seq + 1));
     let len = first.replicas().expect("replication is enabled").logs_len();
     assert!(len < 50_000, "{len} of the 545,000 bytes written are replicated");
@@ -591,15 +592,16 @@ fn miss_waits_until_the_removal_is_replicated() {
     first.update(key(0, b"k"), at, |_| decision).expect("enough memory is free");
     first.flush(at);
     exchange(at, &mut first, &mut second, other);
-    let gate = |first: &ShardState| first.gate(slot, Some(NamespaceId(0)), &[key(0, b"k")]);
-    assert_eq!(gate(&first), None);
+    let commit_point =
+        |first: &ShardState| first.commit_point(slot, Some(NamespaceId(0)), &[key(0, b"k")]);
+    assert_eq!(commit_point(&first), None);
     let after = later(Duration::from_secs(4));
     first.tick(after, 100);
     assert!(value_of(first.peek(key(0, b"k"), after)).is_none());
-    assert!(gate(&first).is_some(), "the next primary may still have the entry");
+    assert!(commit_point(&first).is_some(), "the next primary may still have the entry");
     first.flush(after);
     exchange(after, &mut first, &mut second, other);
-    assert_eq!(gate(&first), None);
+    assert_eq!(commit_point(&first), None);
 }
 
 #[test]

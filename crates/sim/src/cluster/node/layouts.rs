@@ -69,8 +69,8 @@ impl Node {
     fn namespace_to_change(&self) -> Option<NamespaceId> {
         let map = self.controller().map();
         // `Begin` would open the gate too, so the clients' scripts get to do that first.
-        let awaits_gate = self.conditions.has_collections.get() && !map.is_upgraded();
-        if self.controller().me().is_none() || map.members().count() < 2 || awaits_gate {
+        let awaits_features = self.conditions.has_collections.get() && !map.is_upgraded();
+        if self.controller().me().is_none() || map.members().count() < 2 || awaits_features {
             return None;
         }
         if map.home(NamespaceId::DEFAULT).is_none() {

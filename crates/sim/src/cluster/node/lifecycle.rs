@@ -84,7 +84,7 @@ impl ShardDriver<'_> {
 
     fn perform(&mut self, now: Now, output: &Output) {
         match output {
-            Output::RetryHeld => self.shards.pending().is_ready = true,
+            Output::RetryWaiting => self.shards.pending().is_ready = true,
             Output::Published(_) => {
                 self.out.cover("cluster.publish");
                 // This is the part of the server's control plane, which watches the views.

@@ -29,7 +29,7 @@ impl Log {
 
     fn register_outdated(&mut self, text: &str) -> bool {
         let versions = Versions { min: 1, max: 1 };
-        let announced = Box::new(Announcement { versions, ..announced(99) });
+        let announced = Box::new(Registration { versions, ..announced(99) });
         self.apply(Command::Register { name: name(text), after: Incarnation(0), announced })
     }
 
@@ -104,7 +104,7 @@ fn member_of_the_next_release_joins_before_and_after_the_upgrade() {
     use crate::map::layout::VERSION;
     let register = |text, nonce| {
         let versions = Versions { min: VERSION, max: VERSION + 1 };
-        let announced = Box::new(Announcement { versions, ..announced(nonce) });
+        let announced = Box::new(Registration { versions, ..announced(nonce) });
         let command = Command::Register { name: name(text), after: Incarnation(0), announced };
         Command::from_bytes(&command.to_bytes()).expect("an unknown feature version decodes")
     };

@@ -11,8 +11,8 @@ use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::effect_buffer::EffectBytes;
 use ringhold_cluster::replication::message::{ScanRange, Stamp};
 use ringhold_cluster::replication::{
-    Additions, ApplyError, Digest, Event, Executed, GatedReply, Outbox, Proposals, Release,
-    Replicas, SlotStore, StoreRole, Ticket,
+    Additions, ApplyError, Digest, Event, Executed, Outbox, Proposals, Release, Replicas,
+    SlotStore, StoreRole, Ticket, WaitingReply,
 };
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
@@ -97,11 +97,11 @@ impl Shard {
                     touched: 1,
                     stamp: Stamp::default(),
                 };
-                let gate = self.replicas.append(slot, executed, &mut self.out);
+                let commit_point = self.replicas.append(slot, executed, &mut self.out);
                 let ticket = Ticket(epoch * u64::from(SLOTS) + u64::from(slot.number()));
                 self.replicas.wait(
                     slot,
-                    GatedReply { gate, ticket, is_write: true },
+                    WaitingReply { commit_point, ticket, is_write: true },
                     &mut self.out,
                 );
             }

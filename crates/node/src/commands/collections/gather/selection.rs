@@ -39,7 +39,7 @@ pub(crate) fn select(
     let wanted = Operand::Received(Delta::parse(kind, options.get(1)).ok_or(Failure::SYNTAX)?);
     let (mut finder, no_reply) =
         (Operand::Stored(view).finder(seed, wanted.count()), &mut Vec::new());
-    let mut task = Task::new(view.kind(), no_reply, call.session.protocol, call.limits());
+    let mut task = Task::new(view.kind(), no_reply, call.state.protocol, call.limits());
     task.search(wanted.count())?;
     wanted.try_for_each(
         seed,

@@ -46,7 +46,7 @@ pub(crate) fn xread(call: &mut Call<'_, '_>) -> CommandResult {
                 })?;
             }
         }
-        let (start, protocol) = (call.out.bytes.len(), call.session.protocol);
+        let (start, protocol) = (call.out.bytes.len(), call.state.protocol);
         let (mut count, mut has_delivered) = (0, false);
         for idx in request.key_idxs.clone() {
             let (mark, read) = (call.out.bytes.len(), KeyRead { request: &request, idx, protocol });

@@ -145,7 +145,7 @@ fn check_refused_group(refusal: Outcome<'_>, sent_without_memory: usize) {
     fixture.push(0, Dependency::Peers(Box::new(parts.expect("there are few keys"))), "");
     fixture.look();
     assert_eq!(fixture.sent, 1);
-    fixture.now = fixture.now.after(2 * HOLD_TIMEOUT);
+    fixture.now = fixture.now.after(2 * WAIT_TIMEOUT);
     fixture.queue.on_reply(0, MapIdx(0), refusal);
     fixture.look();
     assert_eq!(fixture.sent, sent_without_memory);

@@ -151,12 +151,12 @@ fn each_rule_for_deltas_is_needed() {
 #[test]
 fn operation_of_many_small_deltas_fits_on_the_backup() {
     let ((mut primary, mut backup, member), key, prng) = (pair(), key(0, b"k"), &mut Prng::new(1));
-    primary.begin_step(key.at.slot);
+    primary.begin_batch(key.at.slot);
     create(&mut primary, key, Kind::SortedSet, 1000);
     for _ in 0..10_000 {
         primary.edit_collection(key, random_edit(Kind::SortedSet, prng).delta(), NOW).unwrap();
     }
-    primary.end_steps();
+    primary.end_batches();
     primary.flush(NOW);
     exchange(NOW, &mut primary, &mut backup, member);
     assert!(state_of(&backup, key) == Some(state_of(&primary, key).unwrap()));
@@ -209,14 +209,14 @@ fn packed_edit_replicates_as_a_delta_only_from_version_3_on() {
 #[test]
 fn packed_deltas_are_dropped_with_their_superseded_put() {
     let ((mut primary, mut backup, member), key) = (upgraded_pair(), key(0, b"k"));
-    primary.begin_step(key.at.slot);
+    primary.begin_batch(key.at.slot);
     for number in 0..6000 {
         if number % 20 == 0 {
             primary.update(key, NOW, |_| Decision::Delete).unwrap();
         }
         put_packed(&mut primary, key, Kind::Hash, number);
     }
-    primary.end_steps();
+    primary.end_batches();
     primary.flush(NOW);
     exchange(NOW, &mut primary, &mut backup, member);
     assert!(state_of(&backup, key) == Some(state_of(&primary, key).unwrap()));

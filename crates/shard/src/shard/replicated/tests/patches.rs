@@ -50,13 +50,13 @@ fn patch_replicates_without_the_value() {
 #[test]
 fn superseded_put_takes_its_patches_with_it() {
     let ((mut primary, mut backup, member), key) = (pair(), key(0, b"k"));
-    primary.begin_step(key.at.slot);
+    primary.begin_batch(key.at.slot);
     for byte in 0..20 {
         store(&mut primary, key, &vec![byte; 20_000]);
         primary.patch(key, Patch { growth: 1, spans: &[(5, b"x")] }, NOW).unwrap();
     }
-    assert!(primary.step_len(key.at.slot) < 100_000);
-    primary.end_steps();
+    assert!(primary.batch_len(key.at.slot) < 100_000);
+    primary.end_batches();
     primary.flush(NOW);
     exchange(NOW, &mut primary, &mut backup, member);
     assert!(value_of(backup.peek(key, NOW)) == value_of(primary.peek(key, NOW)));

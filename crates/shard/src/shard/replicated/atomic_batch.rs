@@ -21,7 +21,7 @@ const UNTRACKED_LEN: usize = 16 * 1024;
 
 /// Changes to one slot that are applied atomically.
 #[derive(Debug)]
-pub(super) struct Step {
+pub(super) struct AtomicBatch {
     pub(super) slot: Slot,
     /// `None` before the first change.
     pub(super) writer: Option<Writer>,
@@ -41,7 +41,7 @@ struct Puts {
     superseded_len: usize,
 }
 
-impl Step {
+impl AtomicBatch {
     pub(super) fn new(slot: Slot) -> Self {
         Self { slot, writer: None, touched: Touched::None, stamp: Stamp::default(), puts: None }
     }
@@ -54,7 +54,7 @@ impl Step {
         }
     }
 
-    /// Like [`Step::note_put`], for a patch.
+    /// Like [`AtomicBatch::note_put`], for a patch.
     pub(super) fn note_patch(&mut self, namespace: NamespaceId, key: &[u8], start: usize) {
         if let (Some(puts), Some(writer)) = (&mut self.puts, &self.writer)
             && let Some(ranges) = puts.latest.get_mut(&(namespace, key.into()))
