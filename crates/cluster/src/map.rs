@@ -138,7 +138,6 @@ pub struct Settings {
 encoded_struct!(Settings { replicas, insync_min, is_auto_reset, voters, transfer_rate });
 
 impl Settings {
-    /// The default settings.
     pub const DEFAULT: Self = Self {
         replicas: 2,
         insync_min: 1,

@@ -129,12 +129,12 @@ pub enum Event {
         /// The outcome to report to the client.
         release: Release,
     },
-    /// Held requests can be retried.
+    /// Waiting requests can be retried.
     Ready {
         /// The slot that became ready or freed log space.
         slot: Slot,
     },
-    /// This member is no longer the primary, so held requests must be rerouted.
+    /// This member is no longer the primary, so waiting requests must be rerouted.
     Deposed {
         /// The slot for which this member stepped down.
         slot: Slot,

@@ -83,7 +83,7 @@ const CAMPAIGN_DELAY_PER_RANK: Duration = Duration::from_millis(20);
 pub struct Identity {
     /// Node name, unique within the cluster.
     pub name: NodeName,
-    /// The details that the process announces when it registers.
+    /// The details that the process registers.
     pub announced: Registration,
     /// Seed for the election timeouts. Equal seeds give identical runs.
     pub seed: u64,
@@ -239,7 +239,7 @@ pub struct Controller {
     view: Arc<View>,
     /// Index of the newest map that every shard has applied.
     applied: MapIdx,
-    /// Each member's latest heartbeat that was deferred while a view was being applied.
+    /// Each member's latest heartbeat that arrived while a view was being applied.
     deferred_beats: BTreeMap<Member, HeartbeatMessage>,
     heartbeats: Heartbeats,
     monitoring: Monitoring,

@@ -296,7 +296,6 @@ impl MemberMachine {
         }
     }
 
-    /// Returns the controller.
     #[must_use]
     pub fn controller(&self) -> &Controller {
         &self.controller

@@ -571,7 +571,7 @@ impl Peers {
         }
     }
 
-    /// Returns the announcement of the live member that a connection claims to lead to.
+    /// Returns the registration of the live member that a connection claims to lead to.
     pub(crate) fn announcement_at<'a>(
         &self,
         connection: u64,

@@ -5,7 +5,7 @@
 //! user's rules travel with a forwarded script.
 //!
 //! [`Users`] merges the users in the cluster map with those in the node's files. Each change has a
-//! new *generation*. A session keeps its [`User`] and looks it up again when the generation has
+//! new *generation*. A connection keeps its [`User`] and looks it up again when the generation has
 //! changed, so a request takes no lock, and that of an unrestricted user costs one comparison.
 
 mod command_set;

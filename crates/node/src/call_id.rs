@@ -2,7 +2,6 @@
 
 use ringhold_wire::resp::table::{COMMANDS, Command, CommandId};
 
-/// The number of commands.
 const COMMANDS_COUNT: usize = COMMANDS.len();
 
 /// Number of per-command counters: all commands, followed by all subcommands.

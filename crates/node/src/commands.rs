@@ -85,7 +85,6 @@ pub(crate) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOC
 pub(crate) struct Call<'a, 'c> {
     /// Node-wide state.
     pub node: &'a NodeState,
-    /// The session of the client that sent the command.
     pub state: &'a mut ConnectionState,
     /// Locked access to the shards.
     pub access: &'a mut Access<'c>,
@@ -116,7 +115,7 @@ pub(crate) type CommandResult = Result<(), Failure>;
 
 /// Executes one command, appends its reply, and returns whether the connection stays open.
 ///
-/// `id` is `None` if the command is unknown or disabled. With a `refusal`, it fails with that error.
+/// `id` is `None` if the command is unknown or disabled. A `refusal` becomes its error.
 ///
 /// # Errors
 ///

@@ -1,5 +1,4 @@
-//! What a request can see and change of its connection: database, protocol, login, transaction and
-//! subscriptions.
+//! The connection state that requests use: database, protocol, login, transaction, subscriptions.
 
 pub(crate) mod blocked;
 pub(crate) mod broadcast;
@@ -46,7 +45,7 @@ use crate::telemetry::monitor::Subscription;
 
 /// Maximum number of keys that one connection can watch.
 pub(crate) const WATCHED_MAX: usize = 16_384;
-/// Overhead per watched key in bytes, for its entries in the session and in its shard.
+/// Overhead per watched key in bytes, for its entries in the connection and in its shard.
 const WATCH_OVERHEAD_LEN: usize = 192;
 
 /// The options and transaction state of a connection. Over HTTP, they keep their defaults.
@@ -55,7 +54,6 @@ const WATCH_OVERHEAD_LEN: usize = 192;
 pub struct ConnectionState {
     /// The state that is visible to other connections.
     pub record: Arc<ClientEntry>,
-    /// The negotiated RESP version.
     pub protocol: Protocol,
     /// The database chosen with `SELECT`.
     pub namespace: NamespaceId,
@@ -72,7 +70,6 @@ pub struct ConnectionState {
     /// Whether the client may execute commands.
     pub is_authenticated: bool,
     pub(crate) login: Login,
-    /// The `CLIENT REPLY` mode.
     pub reply_mode: ReplyMode,
     /// Whether `CLIENT NO-TOUCH` is on, so that reads do not count as accesses to a key.
     pub is_no_touch: bool,
@@ -86,7 +83,7 @@ pub struct ConnectionState {
     /// Whether a Redis Cluster client has sent `READONLY`, which lets nodes other than the primary
     /// serve its reads.
     pub(crate) is_read_only: bool,
-    /// Whether `REPLCONF rdb-only 1` has announced that `SYNC` needs no replication stream.
+    /// Whether `REPLCONF rdb-only 1` has said that `SYNC` needs no replication stream.
     pub(crate) wants_only_snapshot: bool,
     /// The file that `SYNC` or `DUMPDB` has asked for.
     pub(crate) rdb_request: Option<Box<RdbRequest>>,
@@ -123,7 +120,7 @@ pub struct ConnectionState {
     pub(crate) repeat: PrefixCache,
 }
 
-/// A blocked command. Later commands of the connection wait for it.
+/// A `WAIT` in progress. Later commands of the connection wait for it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WaitCommand {
     pub(crate) awaited: Awaited,
@@ -133,7 +130,7 @@ pub(crate) struct WaitCommand {
     pub(crate) has_reply: bool,
 }
 
-/// What must have a connection's writes.
+/// The storage that a connection's writes must reach.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Awaited {
     Backups,
@@ -177,7 +174,6 @@ pub enum ReplyMode {
 }
 
 impl ConnectionState {
-    /// Creates the session of a client.
     pub(crate) fn of_client(record: Arc<ClientEntry>, is_password_required: bool) -> Self {
         Self {
             is_authenticated: !is_password_required,
@@ -186,7 +182,7 @@ impl ConnectionState {
         }
     }
 
-    /// Creates a session whose commands need no permission.
+    /// Creates the state of a connection whose commands need no permission.
     pub(crate) fn new(record: Arc<ClientEntry>) -> Self {
         Self {
             source: if record.is_internal() { Source::Internal } else { Source::Client },
@@ -257,7 +253,7 @@ impl ConnectionState {
         self.watched.insert((watched.token.namespace, watched.at.hash), watched);
     }
 
-    /// Blocks the session and marks it as blocked in the client registry.
+    /// Blocks the connection and marks it as blocked in the client registry.
     pub(crate) fn begin_wait(&mut self, wait: WaitCommand) {
         self.record.begin_wait(wait.until.is_some());
         self.wait = Some(wait);
@@ -287,7 +283,7 @@ impl ConnectionState {
             + self.long_read.as_ref().map_or(0, |long_read| long_read.buffered_len())
     }
 
-    /// Returns the state to publish in the client record.
+    /// Returns the state to publish in the client entry.
     pub(crate) fn state(&self, now: Now) -> ClientState {
         ClientState {
             now,
@@ -305,8 +301,8 @@ impl ConnectionState {
         }
     }
 
-    /// Returns whether the session can use the fast path, because no option or transaction affects
-    /// its commands.
+    /// Returns whether the connection can use the fast loops, because no option or transaction
+    /// affects its commands.
     #[inline]
     pub(crate) fn is_plain(&self) -> bool {
         self.is_authenticated
@@ -374,7 +370,6 @@ pub struct RdbRequest {
 /// The action to take on a connection after its replies have been sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Disposition {
-    /// The connection stays open.
     Open,
     /// The control plane takes over the connection: for HTTP at the first unexecuted byte, and for
     /// RESP in order to send a snapshot.

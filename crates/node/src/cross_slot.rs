@@ -2,7 +2,7 @@
 //! (docs/design/cross-slot.md).
 //!
 //! A *program* is a `MULTI`, a script or a multi-key write. Its client's node sends it, exactly
-//! once, to the primary of an *anchor* slot. The [`crate::cross_slot::coordinator`] there runs it by
+//! once, to the primary of an *anchor* slot. The [`coordinator`] there runs it by
 //! [`replay`]. The primary of each slot that it uses locks the keys and stores the calls as an
 //! [intent](ringhold_shard::intents). One operation in the anchor's log then decides the attempt
 //! and records the reply.

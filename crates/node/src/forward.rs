@@ -1,4 +1,4 @@
-//! Commands whose keys are on other nodes: splitting, scatter-gather and merging of replies.
+//! Sends requests to other nodes, merges their replies, and keeps pending replies in order.
 
 pub(crate) mod broadcast;
 pub(crate) mod client_context;

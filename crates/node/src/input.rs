@@ -244,7 +244,7 @@ enum EntryKind {
         number: usize,
         /// Slot and hash of the key, if the request may take a fast path.
         key: Option<KeyHash>,
-        /// The session's namespace when the request was decoded.
+        /// The connection's namespace when the request was decoded.
         namespace: NamespaceId,
         is_write: bool,
     },

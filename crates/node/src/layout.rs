@@ -30,7 +30,7 @@ pub enum Features {
     /// The commands run.
     #[default]
     Enabled,
-    /// Every member supports them. The first such command asks the cluster to open the gate.
+    /// Every member supports them. The first such command asks the cluster to enable them.
     Ready,
     /// A member does not support them, so they are refused.
     Lacking,
@@ -115,7 +115,6 @@ impl Layouts {
         self.has(namespace, SINGLE).then(|| Slot::home_of(namespace))
     }
 
-    /// Returns the slot of `key` in `namespace`.
     #[inline]
     #[must_use]
     pub fn slot_of(&self, namespace: NamespaceId, key: &[u8]) -> Slot {
@@ -191,18 +190,17 @@ impl Layouts {
         self.has(namespace, NEEDS_SINGLE) && !self.is_atomic(namespace)
     }
 
-    /// Returns whether the gate is in the given state.
     #[inline]
     pub(crate) fn has_features(&self, features: Features) -> bool {
         self.features.load(Acquire) == features as u8
     }
 
-    /// Records that a command needs the gate to be open.
+    /// Records that a command needs the features.
     pub(crate) fn want_features(&self) {
         self.are_features_wanted.store(true, Release);
     }
 
-    /// Returns whether a command has needed the gate to be open.
+    /// Returns whether a command has needed the features.
     #[must_use]
     pub fn are_features_wanted(&self) -> bool {
         self.are_features_wanted.load(Acquire)

@@ -1,7 +1,7 @@
 //! The request side of a Ringhold node as deterministic state machines. Each takes the time and an
 //! input, and returns the actions to perform.
 //!
-//! - [`session::Session`] is the protocol state of a client connection.
+//! - [`session::Session`] is a connection between batches.
 //! - [`dispatch::RequestBatch`] runs the requests of many connections against the shards, in
 //!   three phases.
 //! - [`lifecycle::Lifecycle`] takes the shards from standalone to replicated as the map changes.

@@ -65,7 +65,7 @@ pub trait Locking {
 /// An action for the caller. Outputs are in order, and are due even if their step was postponed.
 #[derive(Debug)]
 pub enum Output {
-    /// Retry the requests that are on hold.
+    /// Retry the requests that wait.
     RetryWaiting,
     /// No shard and no request uses an older view any more.
     Published(Arc<View>),
@@ -152,7 +152,7 @@ impl Lifecycle {
             }
             Start::Restart => {
                 mark("lifecycle.restarting");
-                // Requests can be put on hold only under a view.
+                // Requests can wait for their slots only under a view.
                 node.latest_view.set(View::of_non_member());
                 node.users.await_map();
                 (Mode::Restarting, LayoutDriver::suspended())

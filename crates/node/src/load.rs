@@ -121,7 +121,6 @@ struct SlotStats {
     checkpoints: [Checkpoint; 2],
 }
 
-/// The load of one slot.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SlotLoad {
     /// The slot, or `None` for keyless requests and costs that belong to no slot.
@@ -359,7 +358,6 @@ pub(crate) struct Sampler {
     overhead: Option<u64>,
 }
 
-/// Adds `more` to `sum`.
 pub(crate) fn add(sum: &mut Amounts, more: &Amounts) {
     sum.iter_mut().zip(more).for_each(|(sum, more)| *sum += more);
 }

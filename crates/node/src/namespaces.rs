@@ -44,7 +44,6 @@ impl Default for NamespacePolicy {
     }
 }
 
-/// A namespace and its policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Namespace {
     pub id: NamespaceId,

@@ -92,7 +92,6 @@ impl NextAction {
 }
 
 impl Session {
-    /// Creates a RESP session.
     #[must_use]
     pub fn resp(record: Arc<ClientEntry>, is_password_required: bool) -> Self {
         Self::new(ConnectionState::of_client(record, is_password_required))
@@ -105,7 +104,6 @@ impl Session {
         Self::new(ConnectionState { is_cluster_view: true, ..state })
     }
 
-    /// Creates a session for a memcached client.
     #[must_use]
     pub fn memcache(record: Arc<ClientEntry>, is_password_required: bool) -> Self {
         let state = ConnectionState::of_client(record, is_password_required);
@@ -280,7 +278,7 @@ impl Session {
         self.state.rdb_request.take()
     }
 
-    /// Returns the client record, or `None` for an HTTP session.
+    /// Returns the client entry, or `None` for an HTTP session.
     #[inline]
     #[must_use]
     pub fn record(&self) -> Option<&Arc<ClientEntry>> {
@@ -323,7 +321,7 @@ impl Session {
 }
 
 fn http_state(access: HttpAccess) -> ConnectionState {
-    /// HTTP clients are not in the registry, so nothing changes their record.
+    /// HTTP clients are not in the registry, so nothing changes their entry.
     static RECORD: LazyLock<Arc<ClientEntry>> =
         LazyLock::new(|| ClientEntry::new(0, "http:0".into(), "http:0".into(), UnixTime(0)).into());
     let dialect = Dialect::Http(Box::new(HttpState::new(access)));

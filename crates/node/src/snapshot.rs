@@ -9,7 +9,6 @@
 //! | [`save`], [`load`] | A whole node |
 //! | [`restart`] | Which slots a restarted node loads, and what it tells the cluster |
 //! | [`schedule`] | When a node writes a backup of the cluster, or restores one |
-//! | [`unsaved`] | The changes that need a backup ahead of the schedule |
 
 pub mod cut;
 pub(crate) mod export;

@@ -51,7 +51,6 @@ pub struct NodeState {
     pub clock: Arc<NodeClock>,
     /// The port of the first RESP listener, or 0 if there is none.
     pub resp_port: u16,
-    /// The number of workers.
     pub workers: usize,
     /// The seed of the key hash.
     pub hash_seed: HashSeed,
@@ -68,7 +67,6 @@ pub struct NodeState {
     pub disabled_commands: DisabledCommands,
     /// Whether `READONLY` clients may read from backups.
     pub has_replica_reads: bool,
-    /// The namespaces.
     pub namespaces: Namespaces,
     /// The content types of values.
     pub content_types: Arc<ContentTypes>,

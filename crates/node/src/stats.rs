@@ -72,7 +72,6 @@ pub enum Counter {
     LeasedReads,
 }
 
-/// The number of counters.
 const COUNTERS: usize = Counter::LeasedReads as usize + 1;
 
 /// The error codes that are counted separately. The last one collects all others.
@@ -159,7 +158,6 @@ impl Default for Counts {
 }
 
 impl Counts {
-    /// Adds `count` to a counter.
     #[inline]
     pub(crate) fn add(&mut self, counter: Counter, count: u64) {
         self.counters[counter as usize] += count;
@@ -234,7 +232,6 @@ pub(crate) struct CallStats {
     pub calls: u64,
     /// Number of calls rejected before execution.
     pub rejected: u64,
-    /// Number of calls that failed.
     pub failed: u64,
 }
 

@@ -10,7 +10,7 @@ use ringhold_types::time::{Duration, Instant};
 
 use crate::state::NodeState;
 
-/// The range of that time, in seconds.
+/// The range of the failover timeout, in seconds.
 pub(crate) const FAILOVER_TIMEOUT_SECONDS: RangeInclusive<u64> = 1..=600;
 /// How long a request waits for something other than a failover, such as a load or a missing
 /// replica. A primary also returns a forwarded request to its sender after this time.
@@ -49,7 +49,7 @@ impl Timeouts {
     }
 }
 
-/// How long a request that is next in line waits for reply memory before it fails.
+/// How long a request waits for reply memory or for space in a replication log.
 pub(crate) const DEFERRAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long the other nodes have to reply. Health checks rely on `INFO`, so it must not wait for a

@@ -7,7 +7,7 @@
 //! read and its large replies are not built. One waiting connection at a time gets priority and may
 //! proceed regardless, because two partially received large requests would otherwise deadlock.
 //!
-//! Replies that cannot be deferred may exceed the limit by 128 MiB. These are the replies of a
+//! Replies that cannot wait may exceed the limit by 128 MiB. These are the replies of a
 //! transaction, which cannot be executed twice, and of writes that another member has already
 //! executed.
 
@@ -131,7 +131,7 @@ impl BufferBudget {
         len <= FREE_LEN_MAX || others == 0 || others.saturating_add(len) <= self.len_max
     }
 
-    /// Returns whether the reserve for replies that cannot be deferred is also used up. It holds
+    /// Returns whether the reserve for replies that cannot wait is also used up. It holds
     /// one reply of the maximum length, and other replies in addition.
     #[must_use]
     pub fn is_exhausted(&self) -> bool {
@@ -145,7 +145,6 @@ impl BufferBudget {
         !self.is_priority_taken.swap(true, Ordering::Relaxed)
     }
 
-    /// Releases the priority.
     pub fn release_priority(&self) {
         self.is_priority_taken.store(false, Ordering::Relaxed);
     }

@@ -63,7 +63,6 @@ pub enum Effect {
     Write,
 }
 
-/// The outcome of one attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AttemptOutcome {
     /// A response with this HTTP status.
@@ -202,7 +201,7 @@ impl Call {
         Self { identity: Some(Identity { id, slot, since }), ..self }
     }
 
-    /// Returns the tag for the next attempt.
+    /// Returns the request id for the next attempt.
     #[must_use]
     pub fn tag(&self) -> Option<SentId> {
         self.identity.map(|it| SentId { id: it.id, since: self.is_in_doubt.then_some(it.since) })

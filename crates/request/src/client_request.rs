@@ -16,10 +16,10 @@ pub const RETENTION: Duration = Duration::from_secs(60);
 /// The error for a command that no id can protect.
 pub const UNSUPPORTED: &str = "IDREFUSED a request id needs a write to the keys of one slot that \
     does not block: send the request without one";
-/// The error for a new id while the user's records fill their share of the memory.
+/// The error for a new id while the user's completion records fill their share of the memory.
 pub const FULL: &str = "IDREFUSED the user's replies of the last minute fill their share of the \
     memory: retry, or raise --memory";
-/// The error for an id whose name has a record of another request.
+/// The error for an id whose name has a completion record of another request.
 pub const REUSED: &str = "IDREUSED the idempotency key or request id belongs to another request: \
     use a new one for each";
 /// The record of a request that has claimed its id and has no response yet.
@@ -95,7 +95,7 @@ impl SentId {
         fields.next().is_none().then_some(Self { id, since: Some(since) })
     }
 
-    /// Parses a tag from another member, which may end with `~user.namespace`.
+    /// Parses a request id from another member, which may end with `~user.namespace`.
     #[must_use]
     pub fn parse_forwarded(text: &[u8]) -> Option<Self> {
         let Some((tag, tenant)) = str::from_utf8(text).ok()?.split_once('~') else {
@@ -107,7 +107,7 @@ impl SentId {
         Some(tag)
     }
 
-    /// Adds the tag to the RESP command at offset `start`.
+    /// Adds the request id to the RESP command at offset `start`.
     ///
     /// # Panics
     ///
@@ -122,7 +122,7 @@ impl SentId {
         bytes.splice(digits, head.into_bytes());
     }
 
-    /// Adds the tag to the HTTP request at offset `start`.
+    /// Adds the request id to the HTTP request at offset `start`.
     pub fn add_header(&self, bytes: &mut Vec<u8>, start: usize) {
         let end = line_end(bytes, start);
         bytes.splice(end..end, format!("\r\n{HEADER}: {self}").into_bytes());

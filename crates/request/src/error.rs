@@ -42,7 +42,6 @@ impl Failure {
     pub const OVERFLOW: Self = Self::text("ERR increment or decrement would overflow");
     /// A timeout is not an integer or is too large.
     pub const BAD_TIMEOUT: Self = Self::text("ERR timeout is not an integer or out of range");
-    /// A timeout is negative.
     pub const NEGATIVE_TIMEOUT: Self = Self::text("ERR timeout is negative");
     /// Memory is full and no entry can be evicted.
     pub(crate) const OUT_OF_MEMORY: Self =
@@ -58,14 +57,13 @@ impl Failure {
     pub const INTERNAL: Self =
         Self::text("ERR this command is internal: only cluster nodes may send it");
 
-    /// The command would exceed the buffer budget. The command is deferred, so clients never see
-    /// this error.
+    /// The command would exceed the buffer budget. It waits instead, so no client sees this error.
     pub const OVER_BUDGET: Self = Self::deferred("TRYAGAIN the reply exceeds the buffer budget");
 
     /// The command has yielded and resumes in the next batch. Clients never see this error.
     pub const UNFINISHED: Self = Self::deferred("TRYAGAIN the command is still in progress");
 
-    /// Returns whether the command must be deferred instead of failing.
+    /// Returns whether the command must wait instead of failing.
     pub fn must_wait(&self) -> bool {
         self.kind == FailureKind::Deferred
     }
@@ -158,7 +156,7 @@ impl From<RdbError> for Failure {
 pub enum Fault {
     /// The request was executed, at least in part, but may not survive a failover.
     InDoubt,
-    /// Not executed: no node could serve the slot while the request was on hold.
+    /// Not executed: no node could serve the slot while the request waited.
     NotServed,
     /// Not executed: a quorum of voters is unreachable, so no primary can be assigned.
     Down,

@@ -98,9 +98,7 @@ pub fn worker_of(ticket: Ticket) -> usize {
 /// The client protocol in which a request and its reply are encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientProtocol {
-    /// RESP2.
     Resp2,
-    /// RESP3.
     Resp3,
     /// HTTP/1.1.
     Http,

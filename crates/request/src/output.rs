@@ -10,7 +10,6 @@ use ringhold_types::time::{Duration, Now};
 /// Maximum capacity in bytes that a cleared buffer retains.
 const RETAINED_CAPACITY_MAX: usize = 4 * 1024 * 1024;
 
-/// A position in an [`Output`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutputPosition {
     /// Offset in [`Output::bytes`].

@@ -1,7 +1,7 @@
 //! Registry of RESP connections, used by `CLIENT LIST`, `CLIENT KILL` and `CLIENT PAUSE`.
 //!
 //! Each session shares a [`ClientEntry`] with the registry. The session's worker updates the
-//! record, and commands that list or kill clients read it from any worker. The registry is locked
+//! entry, and commands that list or kill clients read it from any worker. The registry is locked
 //! only when a connection opens or closes and by commands that inspect other clients, so ordinary
 //! requests never take the lock.
 
@@ -178,7 +178,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl ClientEntry {
-    /// Returns whether the record stands for requests from a node (this one or a peer) rather than
+    /// Returns whether the entry stands for requests from a node (this one or a peer) rather than
     /// for a client connection.
     pub const fn is_internal(&self) -> bool {
         self.id == 0
@@ -189,7 +189,7 @@ impl ClientEntry {
         self.descriptor >= 0
     }
 
-    /// Creates the record of a newly accepted connection.
+    /// Creates the entry of a newly accepted connection.
     #[must_use]
     pub fn new(
         id: u64,
@@ -551,7 +551,6 @@ impl Clients {
         lock(&self.all).get(&id).cloned()
     }
 
-    /// Returns the number of clients.
     #[must_use]
     pub fn count(&self) -> usize {
         lock(&self.all).len()

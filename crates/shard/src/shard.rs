@@ -72,7 +72,6 @@ use crate::shard::watch::Watches;
 /// A key with its slot and hash, which are computed once per request.
 #[derive(Clone, Copy, Debug)]
 pub struct Key<'a> {
-    /// The key's namespace.
     pub namespace: NamespaceId,
     /// The key itself.
     pub bytes: &'a [u8],

@@ -138,7 +138,6 @@ struct Step {
 /// The number and time with which a decision is recorded.
 #[derive(Clone, Copy, Debug)]
 pub struct DecisionStamp {
-    /// The number of the decision.
     pub number: u64,
     /// The time of the decision, in milliseconds since the Unix epoch.
     pub at_ms: u64,

@@ -402,7 +402,7 @@ impl Heartbeats {
         })
     }
 
-    /// Activates the leases of parked replies, now that every shard has applied the map up to
+    /// Activates the leases of waiting replies, now that every shard has applied the map up to
     /// `idx`.
     pub fn applied(&mut self, idx: MapIdx, leases: &Leases) {
         self.parked.extract_if(.., |lease| lease.idx <= idx).for_each(|lease| lease.hold(leases));

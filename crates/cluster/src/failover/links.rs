@@ -142,7 +142,6 @@ impl Links {
         probes
     }
 
-    /// Returns whether the link to `member` is stalled.
     #[must_use]
     pub fn is_stalled(&self, member: Member) -> bool {
         self.links.get(&member).is_some_and(|link| link.stalled_at.is_some())

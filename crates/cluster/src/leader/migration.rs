@@ -61,7 +61,6 @@ pub(super) struct MigrationPlan {
 }
 
 impl Default for MigrationPlan {
-    /// Creates an empty plan.
     fn default() -> Self {
         Self {
             map: Map::unknown(),

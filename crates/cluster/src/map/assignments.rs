@@ -14,7 +14,7 @@ use crate::codec::encoded_struct;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Assignment {
-    /// The weight and zone that the process announced. Its record has those in effect.
+    /// The weight and zone that the process registered. The node's entry has those in effect.
     flag_weight: Weight,
     flag_zone: Arc<str>,
     /// The state in which the next process starts, if not the one that it asks for.

@@ -220,7 +220,6 @@ pub struct Decision {
     pub rejected: Vec<Alternative>,
     /// Levels of the nodes involved.
     pub node_levels: Vec<NodeLevels>,
-    /// The slots to move.
     pub moves: Vec<SlotMove>,
     /// The busiest node's heaviest slot, if it prevents balancing. A slot cannot be split.
     pub heaviest: Option<Slot>,
@@ -271,13 +270,11 @@ impl Decision {
         self.node_levels.iter().map(|levels| levels.before).max().unwrap_or_default()
     }
 
-    /// Returns whether the decision moves `slot`.
     #[must_use]
     pub fn has_moved(&self, slot: Slot) -> bool {
         self.moves.iter().any(|slot_move| slot_move.slots.contains(slot))
     }
 
-    /// Returns whether the decision involves `node`.
     #[must_use]
     pub fn involves(&self, node: NodeId) -> bool {
         self.node_levels.iter().any(|levels| levels.node == node)

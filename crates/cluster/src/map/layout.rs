@@ -23,7 +23,7 @@ use super::Map;
 use super::node::{NodeRecord, Registration};
 use crate::codec::{encoded_enum, encoded_struct};
 
-/// The first [feature version](Announcement::versions) with layouts, collections and scripts.
+/// The first [feature version](Registration::versions) with layouts, collections and scripts.
 pub(crate) const VERSION: u16 = 2;
 
 /// The layout of one namespace.

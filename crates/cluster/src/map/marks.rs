@@ -22,7 +22,6 @@ impl Map {
         &self.version_4().marks.slow
     }
 
-    /// Returns whether `member` is one of the [`Map::slow_members`].
     #[must_use]
     pub fn is_slow(&self, member: Member) -> bool {
         self.slow_members().contains(&member)

@@ -10,7 +10,7 @@ use ringhold_types::node::Weight;
 
 use crate::codec::{Decode, Encode, Malformed, Reader, encoded_enum, encoded_struct};
 
-/// Maximum number of addresses that a node announces per protocol.
+/// Maximum number of addresses that a node registers per protocol.
 pub const ADDRESSES_MAX: usize = 4;
 /// Maximum length of an address, in bytes.
 pub const ADDRESS_LEN_MAX: usize = 256;
@@ -102,7 +102,7 @@ impl Decode for Addresses {
     }
 }
 
-/// The attributes that a process announces when it registers. Only the weight and the zone can
+/// The attributes that a process registers. Only the weight and the zone can
 /// change while it runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registration {
@@ -158,7 +158,7 @@ pub struct Versions {
 encoded_struct!(Versions { min, max });
 
 impl Registration {
-    /// Creates a minimal announcement with the given nonce, Raft id and peer address: weight 1, no
+    /// Creates a minimal registration with the given nonce, Raft id and peer address: weight 1, no
     /// zone, no client listeners and no memory limit.
     #[must_use]
     pub fn of(nonce: u128, raft_id: u64, peer: &str) -> Self {
@@ -179,7 +179,7 @@ impl Registration {
     }
 
     /// Returns whether all fields are within their limits. The leader proposes only valid
-    /// announcements.
+    /// registrations.
     #[must_use]
     pub(crate) fn is_valid(&self) -> bool {
         self.zone.len() <= ZONE_LEN_MAX
@@ -221,7 +221,7 @@ pub struct NodeRecord {
     /// False once this incarnation has been declared dead, which is permanent.
     pub is_alive: bool,
     pub state: NodeState,
-    /// The attributes that this incarnation announced.
+    /// The attributes that this incarnation registered.
     pub announced: Registration,
 }
 

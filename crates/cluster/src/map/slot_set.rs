@@ -17,7 +17,6 @@ const BITMAP_LEN: usize = WORDS * 8;
 /// Number of ranges above which the bitmap is the shorter encoding.
 const RANGES_MAX: usize = BITMAP_LEN / 4;
 
-/// A set of slots.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SlotSet {
     words: Box<[u64; WORDS]>,
@@ -36,7 +35,6 @@ impl fmt::Debug for SlotSet {
 }
 
 impl SlotSet {
-    /// Returns the set of all slots.
     #[must_use]
     pub fn all() -> Self {
         Self { words: Box::new([u64::MAX; WORDS]) }
@@ -47,24 +45,20 @@ impl SlotSet {
         self.words[slot.index() / 64] |= 1 << (slot.index() % 64);
     }
 
-    /// Removes a slot.
     pub fn remove(&mut self, slot: Slot) {
         self.words[slot.index() / 64] &= !(1 << (slot.index() % 64));
     }
 
-    /// Returns whether the set contains `slot`.
     #[must_use]
     pub fn contains(&self, slot: Slot) -> bool {
         self.words[slot.index() / 64] >> (slot.index() % 64) & 1 == 1
     }
 
-    /// Returns whether the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.words.iter().all(|&word| word == 0)
     }
 
-    /// Returns the number of slots in the set.
     #[must_use]
     pub fn len(&self) -> usize {
         self.words.iter().map(|word| word.count_ones() as usize).sum()

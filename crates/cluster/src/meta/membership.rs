@@ -83,7 +83,6 @@ pub struct Membership {
 encoded_struct!(Membership { voters, learners, outgoing, learners_next });
 
 impl Membership {
-    /// Creates a membership with a single voter.
     #[must_use]
     pub(crate) fn single_voter(id: RaftId) -> Self {
         Self { voters: vec![id], ..Self::default() }

@@ -43,7 +43,7 @@ impl Replicas {
     ///
     /// # Errors
     ///
-    /// [`Admission`] states whether to reroute or hold the request.
+    /// [`Admission`] states whether the request is rerouted or waits.
     #[inline]
     pub fn may_serve(&self, slot: Slot, now: Instant) -> Result<(), Admission> {
         let Role::Primary(phase) = self.replica(slot).role else {
@@ -61,7 +61,7 @@ impl Replicas {
     ///
     /// # Errors
     ///
-    /// [`Admission`] states whether to reroute or hold the request.
+    /// [`Admission`] states whether the request is rerouted or waits.
     #[inline]
     pub fn may_read(&self, slot: Slot, now: Instant) -> Result<(), Admission> {
         self.may_serve(slot, now)?;
@@ -74,8 +74,8 @@ impl Replicas {
     }
 
     /// Returns whether a read can be answered immediately: [`Replicas::may_read`] succeeds and
-    /// [`Replicas::commit_point`] finds no uncommitted operation on the key. `key` is the key's hash, as in
-    /// [`Replicas::append`].
+    /// [`Replicas::commit_point`] finds no uncommitted operation on the key. `key` is the key's
+    /// hash, as in [`Replicas::append`].
     #[inline]
     #[must_use]
     pub fn may_reply_now(&self, slot: Slot, now: Instant, key: u64) -> bool {

@@ -210,7 +210,7 @@ impl Replicas {
             mark("memory.backup-gives-up");
             Body::GaveUp { sid }
         } else if !has_operations {
-            // A message that only announces the commit needs no acknowledgment.
+            // A message that only reports the commit needs no acknowledgment.
             return;
         } else {
             Body::Ack { epoch, sid, seq: last }

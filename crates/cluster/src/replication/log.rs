@@ -69,7 +69,7 @@ pub(super) struct Pending {
     len: usize,
     /// The primary's stamp after the last operation.
     stamp: Stamp,
-    /// Waiting replies, sorted by gate.
+    /// Waiting replies, sorted by commit point.
     waiting: Queue<WaitingReply>,
 }
 
@@ -229,13 +229,13 @@ impl SlotLog {
         }
     }
 
-    /// Queues a reply until its gate, which must be a retained operation, is committed.
+    /// Queues a reply until its commit point, which must be a retained operation, is reached.
     pub(super) fn wait(&mut self, reply: WaitingReply) {
         let Some(Pending { waiting, .. }) = self.pending.as_deref_mut() else {
             unreachable!("a reply waits only for a retained operation")
         };
-        // Keep the queue sorted by gate: a read may wait for an older operation than the newest
-        // write.
+        // Keep the queue sorted by commit point: a read may wait for an older operation than the
+        // newest write.
         waiting.insert_sorted(reply, |other| other.commit_point <= reply.commit_point);
     }
 
@@ -244,7 +244,7 @@ impl SlotLog {
         self.pending.as_ref().is_some_and(|pending| !pending.waiting.is_empty())
     }
 
-    /// Checks invariant A8: waiting replies have uncommitted gates, are sorted by gate and have
+    /// Checks invariant A8: waiting replies are uncommitted, are sorted by commit point and have
     /// unique tickets.
     pub(super) fn is_in_order(&self, commit: Seq) -> bool {
         let Some(Pending { waiting, .. }) = self.pending.as_deref() else { return true };
@@ -254,7 +254,7 @@ impl SlotLog {
             && tickets.len() == waiting.len()
     }
 
-    /// Removes and returns the first waiting reply if its gate is at most `commit`.
+    /// Removes and returns the first waiting reply if its commit point is at most `commit`.
     pub(super) fn release(&mut self, commit: Seq) -> Option<WaitingReply> {
         let pending = self.pending.as_mut()?;
         pending.waiting.pop_front_if(|reply| reply.commit_point <= commit)

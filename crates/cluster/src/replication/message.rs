@@ -268,7 +268,7 @@ pub enum Body {
         sid: u64,
         /// The position just before the first operation.
         prev: Position,
-        /// Empty if the message only announces the commit.
+        /// Empty if the message only reports the commit.
         operations: Operations,
         /// The last operation that every in-sync member has.
         commit: Seq,

@@ -342,8 +342,8 @@ impl Replicas {
         replica.log.last_touching(keys).filter(|&seq| seq > replica.commit)
     }
 
-    /// Queues a reply until its gate is committed. [`Event::Release`] reports the outcome,
-    /// immediately if the gate is already committed.
+    /// Queues a reply until its commit point is reached. [`Event::Release`] reports the outcome,
+    /// immediately if it has been reached.
     pub fn wait(&mut self, slot: Slot, reply: WaitingReply, out: &mut Outbox) {
         let WaitingReply { commit_point, ticket, is_write } = reply;
         let replica = self.replica_mut(slot);
@@ -355,8 +355,8 @@ impl Replicas {
                 replica.log.wait(reply);
                 self.scheduler.await_reply(self.index(slot));
             }
-            // This member has stepped down since the gate was read, so the operation committed at
-            // that position may be another primary's.
+            // This member has stepped down since the commit point was read, so the operation
+            // committed at that position may be another primary's.
             Some(_) | None => {
                 let release = release_on_step_down(is_write);
                 out.events.push(Event::Release { ticket, release });
@@ -694,7 +694,7 @@ impl Replicas {
         }
     }
 
-    /// Retransmits unacknowledged operations, and announces the commit to up-to-date followers that
+    /// Retransmits unacknowledged operations, and reports the commit to up-to-date followers that
     /// have not received it.
     fn retransmit(&mut self, now: Instant, slot: Slot, store: &impl SlotStore, out: &mut Outbox) {
         let idx = self.index(slot);

@@ -14,7 +14,7 @@ use ringhold_types::time::{Duration, Instant};
 
 use super::{Controller, Destination, Output, member_of, send};
 
-/// How long a node without a working link holds back its failure reports. If it took its peers'
+/// How long a node without a working link delays its failure reports. If it took its peers'
 /// slots, their entries could not leave it again.
 const ISOLATION_WAIT: Duration = Duration::from_secs(5);
 

@@ -24,7 +24,6 @@ pub(super) const SHARED_LEN_MAX: usize = 64 << 10;
 pub struct Channel {
     /// The destination.
     pub to: Member,
-    /// The lane.
     pub lane: Lane,
 }
 

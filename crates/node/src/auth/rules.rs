@@ -129,7 +129,6 @@ impl User {
         user.unwrap_or_else(|_| Self::new(name))
     }
 
-    /// Returns the user's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name

@@ -25,7 +25,7 @@ pub(crate) fn is_administrative(command: &Command) -> bool {
     )
 }
 
-/// A quick test that is true for every command that [`record_command`] records.
+/// A quick test that is true for every command that the audit log records.
 #[inline]
 pub(crate) fn may_be_audited(id: CommandId) -> bool {
     matches!(

@@ -49,7 +49,6 @@ pub struct AccessFields<'a> {
 /// The authenticated sender of a request to the control plane.
 #[derive(Clone, Debug)]
 pub struct Principal {
-    /// The user.
     pub user: Arc<User>,
     /// The client's address.
     pub address: Arc<str>,

@@ -99,7 +99,6 @@ impl<'c> Call<'_, 'c> {
         self.state.messaging.iter_mut().for_each(|it| it.unpublished.clear());
     }
 
-    /// Runs command `id` as one of the commands of a transaction.
     pub(crate) fn run_in_transaction(&mut self, id: CommandId) -> CommandResult {
         self.enlist(id);
         if let Some(result) = self.divert(id) {
@@ -181,7 +180,7 @@ impl<'c> Call<'_, 'c> {
             idxs.extend(footprint::scope(id, args, locator).slots().iter().copied().map(shard_of));
         }
         if idxs.is_empty() {
-            // A transaction without keys also holds a lock, so that it runs as one step.
+            // A transaction without keys also holds a lock, so that it runs atomically.
             idxs.push(0);
         }
         idxs

@@ -87,7 +87,7 @@ impl Call<'_, '_> {
             is_hit = entry.is_some();
             has_expired = matches!(lookup, Lookup::Expired) || view.expired_count() > 0;
             state = (entry.map(|it| it.version()).unwrap_or_default(), view.len());
-            // A collection that has changed is read again in one step, so that the read ends.
+            // A collection that has changed is read again in one chunk, so that the read ends.
             if progress.take_if(|it| it.state != state).is_none() {
                 let done = progress.as_ref().map_or(0, |it| it.examined_count);
                 task.chunk = done..done.saturating_add(chunk_count);
@@ -112,7 +112,7 @@ impl Call<'_, '_> {
             return Err(self.yield_with(progress));
         }
         self.out.bytes.append(&mut progress.reply);
-        // The earlier steps are already charged to the buffer budget.
+        // The earlier chunks are already charged to the buffer budget.
         self.may_exceed_budget = true;
         Ok(())
     }

@@ -1,8 +1,7 @@
-//! Deferral of commands that cannot complete now.
+//! Makes a command wait if it cannot complete now.
 //!
-//! A command is deferred if it would exceed the buffer budget
-//! ([`ringhold_request::buffer_budget`]). A long-running command defers itself after each step
-//! until it is done.
+//! A command waits if it would exceed the buffer budget ([`ringhold_request::buffer_budget`]). A
+//! long-running command yields after each chunk until it is done.
 
 use ringhold_request::buffer_budget::FREE_LEN_MAX;
 use ringhold_request::error::Failure;
@@ -39,8 +38,8 @@ impl Call<'_, '_> {
         copied.map(|insert| insert.len).sum()
     }
 
-    /// Defers the command if the reply that starts at offset `start` exceeds the buffer budget. The
-    /// command must not have modified anything.
+    /// Makes the command wait if the reply that starts at offset `start` exceeds the buffer budget.
+    /// The command must not have modified anything.
     pub(super) fn check_reply_budget(&self, start: usize) -> CommandResult {
         let len = self.out.bytes.len() - start;
         let has_capacity =
@@ -48,8 +47,8 @@ impl Call<'_, '_> {
         if has_capacity { Ok(()) } else { Err(Failure::OVER_BUDGET) }
     }
 
-    /// Defers the command if a connection that already buffers `len` bytes for a transaction may
-    /// not buffer more.
+    /// Makes the command wait if a connection that already buffers `len` bytes for a transaction
+    /// may not buffer more.
     pub(super) fn check_transaction_budget(&self, len: usize) -> CommandResult {
         let has_capacity =
             len <= FREE_LEN_MAX || self.may_exceed_budget || !self.node.buffer_budget.is_full();

@@ -50,7 +50,7 @@ impl Facts<'_> {
         }
     }
 
-    /// Returns whether this is a step of `SWAPDB`, which has no events.
+    /// Returns whether this is part of `SWAPDB`, which has no events.
     pub(super) fn is_silent(&self) -> bool {
         self.id == CommandId::Cluster
             && self.args.is(1, "key-import")

@@ -23,7 +23,6 @@ impl<'a> Call<'a, '_> {
         self.key_in(self.state.namespace, bytes)
     }
 
-    /// Returns `bytes` as a key in `namespace`.
     #[inline]
     pub(crate) fn key_in<'k>(&self, namespace: NamespaceId, bytes: &'k [u8]) -> Key<'k> {
         Key { namespace, bytes, at: self.node.locate(namespace, bytes) }
@@ -39,7 +38,7 @@ impl<'a> Call<'a, '_> {
         Locator::of(self.node, self.state)
     }
 
-    /// Asks to use several slots of `namespace` in one atomic step. A standalone node allows it,
+    /// Asks to use several slots of `namespace` atomically. A standalone node allows it,
     /// and converts the namespace to `single` if a cluster would not. The caller must lock the
     /// shards.
     ///

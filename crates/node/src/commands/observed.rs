@@ -1,4 +1,4 @@
-//! Runs a command whose reads are tracked, whose writes are announced, or that may block.
+//! Runs a command whose reads are tracked, whose writes have events, or that may block.
 //!
 //! The shards of its keys stay locked throughout. No change can then fall between a read and its
 //! registration, and the events of a key are in the order of its changes.
@@ -135,7 +135,7 @@ impl<'a> Call<'a, '_> {
         counts.collect()
     }
 
-    /// Announces `effect` once for each key whose count has increased.
+    /// Publishes `effect` once for each key whose count has increased.
     fn announce_side_effect(
         &mut self,
         effect: Option<SideEffect<'_>>,

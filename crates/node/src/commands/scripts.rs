@@ -111,7 +111,7 @@ fn run(
     check_shebang(id, shebang, call)?;
     let (home, keeps_to_keys) = (call.home_slot(), engine.script(idx).keeps_to_keys);
     let slot = home.or_else(|| (key_count > 0).then(|| Slot::of_key(call.args.get(3))));
-    // In a cluster the router has already locked the script's slot, if it has one.
+    // In a cluster the execute stage has already locked the script's slot, if it has one.
     let scope = match slot {
         Some(slot) if home.is_some() || keeps_to_keys && key_count == 1 => LockScope::Slot(slot),
         _ if !keeps_to_keys && call.access.is_standalone() => LockScope::AllShards,

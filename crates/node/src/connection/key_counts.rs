@@ -26,7 +26,6 @@ impl KeyCounts {
         })
     }
 
-    /// Adds the counts of other keys.
     pub(crate) fn add(&mut self, other: Self) {
         let ttl_sum = |it: &Self| u128::from(it.expires) * u128::from(it.ttl_mean_ms);
         let sum_ms = ttl_sum(self).saturating_add(ttl_sum(&other));

@@ -1,4 +1,4 @@
-//! Who a RESP connection is, and whether it may run its next command.
+//! A connection's user, and the permission check and audit of its commands.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::state::NodeState;
 use crate::telemetry::redacted;
 use crate::telemetry::slow_log::abbreviated;
 
-/// The user of a RESP session. The default is a new connection, whose user is yet to be looked up.
+/// The user of a connection. By default, it is yet to be looked up.
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
 pub(crate) struct Login {

@@ -3,7 +3,7 @@
 use ringhold_types::entry::Version;
 use ringhold_types::time::Instant;
 
-/// The results of the earlier steps of a read.
+/// The results of the earlier chunks of a read.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     /// The map index when the read started. Under another map, other nodes may have to run it.
@@ -13,10 +13,10 @@ pub(crate) struct Progress {
     pub(crate) examined_count: usize,
     /// The reply so far. A list of keys has no header yet.
     pub(crate) reply: Vec<u8>,
-    /// For a list of keys, their number and the cursor of the next step.
+    /// For a list of keys, their number and the cursor of the next chunk.
     pub(crate) key_count: usize,
     pub(crate) cursor: Option<u64>,
-    /// For a collection, its version and length. If they change, the steps do not fit together.
+    /// For a collection, its version and length. If they change, the chunks do not fit together.
     pub(crate) state: (Version, usize),
 }
 

@@ -1,4 +1,4 @@
-//! Who sends a connection's requests, and the status of a request from another member.
+//! The sender of a connection's requests, and the status of a request from another member.
 
 use ringhold_request::forward_frame::{
     ForwardedRequest, Outcome, RequestMode, Sequence, connection_and_number_of, worker_of,

@@ -1,4 +1,4 @@
-//! What the I/O layer asks about a connection, to decide when it is idle or must be closed.
+//! Tells the I/O layer whether a connection is idle or must be closed.
 
 use std::sync::atomic::Ordering;
 

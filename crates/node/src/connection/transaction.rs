@@ -33,7 +33,6 @@ impl Queue {
         Self { bytes: Vec::with_capacity(256), args: Vec::with_capacity(16), ..Self::default() }
     }
 
-    /// Creates a queue with one command.
     pub(crate) fn of(id: CommandId, argv: &[&[u8]]) -> Self {
         Self {
             bytes: argv.concat(),

@@ -75,7 +75,7 @@ fn begin(program: Program, call: &mut Call<'_, '_>) -> Result<Option<Program>, F
     Ok(Some(program))
 }
 
-/// Runs a program and appends its reply. The session keeps its options.
+/// Runs a program and appends its reply. The connection keeps its options.
 pub(crate) fn run_program(program: &Program, call: &mut Call<'_, '_>) -> CommandResult {
     let before = (call.state.namespace, call.state.protocol);
     let result = call.transact(LockScope::Slot(program.anchor), |call| {

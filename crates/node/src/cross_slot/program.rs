@@ -109,7 +109,7 @@ pub(crate) fn anchor_with_id(scope: &Scope) -> Slot {
     scope.slots().first().copied().unwrap_or(Slot::MIN)
 }
 
-/// Encodes the request that runs the session's transaction, or else the command `args`.
+/// Encodes the request that runs the connection's transaction, or else the command `args`.
 pub(crate) fn request(
     anchor: Slot,
     scope: &Scope,

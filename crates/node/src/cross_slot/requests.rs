@@ -1,4 +1,4 @@
-//! What the request path needs to know about programs, and about the messages of their commit.
+//! The request path's interface to programs and to the messages of their commit.
 
 use ringhold_cluster::map::view::View;
 use ringhold_request::args::Args;

@@ -1,4 +1,4 @@
-//! What all stages share during a batch. None of them can change it.
+//! The immutable context that all stages share during a batch.
 
 use ringhold_cluster::map::view::View;
 use ringhold_request::args::Args;

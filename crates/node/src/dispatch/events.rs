@@ -54,7 +54,7 @@ pub enum Received {
     Nothing,
 }
 
-/// A worker, as far as events affect it.
+/// The parts of a worker that events affect.
 #[derive(Debug)]
 pub struct Events<'a, S> {
     pub batch: &'a mut RequestBatch,
@@ -161,7 +161,7 @@ impl<S: Sessions> Events<'_, S> {
 }
 
 impl RequestBatch {
-    /// Takes the forwarded requests that are on hold out of `waiting`, if it is time to retry one.
+    /// Takes the forwarded requests out of `waiting`, if it is time to retry one.
     pub fn take_due(
         &self,
         peers: &mut PeerSessions,
@@ -175,8 +175,8 @@ impl RequestBatch {
         if is_due { self.take_in_order(waiting) } else { Vec::new() }
     }
 
-    /// Returns the held requests oldest first. None may overtake another, so a retry in any other
-    /// order would put most of them on hold again.
+    /// Returns the waiting requests oldest first. None may overtake another, so a retry in any
+    /// other order would make most of them wait again.
     fn take_in_order(&self, waiting: &mut BTreeSet<usize>) -> Vec<usize> {
         self.parts.order.sessions().filter(|idx| waiting.remove(idx)).collect()
     }

@@ -202,7 +202,7 @@ impl PeerSessions {
     }
 }
 
-/// Returns whether the requester of a committed write has taken the reply from its record.
+/// Returns whether the requester of a committed write has used its completion record.
 #[inline]
 fn has_reply(delegated_at: Option<u64>, node: &NodeState) -> bool {
     delegated_at

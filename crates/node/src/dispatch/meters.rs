@@ -154,7 +154,7 @@ impl Meters {
     ) {
         let weight = std::mem::take(&mut buffer.counts.timings.sample_weight);
         let queue = session.reply_queue.as_deref();
-        // The later rounds of a command take further tickets, but no request follows before its end.
+        // A command's later rounds take more tickets, but no request follows before it ends.
         let ticket_next =
             (!queue.is_some_and(ReplyQueue::has_barrier)).then_some(buffer.tickets.peek());
         let sample = |series, since| OpenSample { series, since, weight, ticket_next };

@@ -1,4 +1,4 @@
-//! Keeps the forwarded requests for a slot in their order of arrival: none overtakes one that waits.
+//! Keeps the forwarded requests for a slot in arrival order: none overtakes one that waits.
 
 use ringhold_types::slot::Slot;
 

@@ -59,7 +59,7 @@ struct Arrival {
 #[derive(Debug, Default)]
 struct SharedSessions {
     by_protocol: [Option<Box<Session>>; 4],
-    /// The placeholder client record of all peer sessions.
+    /// The placeholder client entry of all peer sessions.
     record: Option<Arc<ClientEntry>>,
 }
 

@@ -1,5 +1,5 @@
 //! Reports to all members which of this worker's requests are settled, so that they can drop the
-//! [records](ringhold_shard::records) of those.
+//! [completion records](ringhold_shard::records).
 //!
 //! A report can be lost, and a new member has missed the earlier ones. The last report is therefore
 //! repeated at growing intervals.

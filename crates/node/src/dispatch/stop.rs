@@ -17,7 +17,7 @@ pub(super) enum Stop {
     Fail(Failure),
     /// The cluster cannot serve it.
     Fault(Fault),
-    /// It goes back to the member that has sent it, with this outcome.
+    /// The request goes back to the member that sent it, with this outcome.
     Return(Outcome<'static>),
     /// It belongs to a memcached `get` in which an earlier key has failed.
     Skip,

@@ -1,4 +1,4 @@
-//! Writes the errors for requests that the cluster could not serve, in the protocol of their client.
+//! Writes the errors for requests that the cluster could not serve, in their client's protocol.
 
 use ringhold_cluster::map::view::View;
 use ringhold_request::error::Fault;

@@ -1,8 +1,8 @@
 //! Executes commands whose keys are on several members and whose parts depend on each other.
 //!
-//! The member with the client's connection coordinates. It sends the requests of one step, waits
-//! for all replies, and then decides on the next step. No locks are held between steps. Instead, a
-//! write that depends on an earlier reply carries a condition that its primary checks atomically
+//! The member with the client's connection coordinates. It sends the requests of one round, waits
+//! for all replies, and then decides on the next round. No locks are held between rounds. Instead,
+//! a write that depends on an earlier reply carries a condition that its primary checks atomically
 //! (the `CLUSTER KEY-…` commands in [`crate::commands`]). There is no rollback either: a command
 //! that stops after a write replies `INDOUBT`. See docs/design/forwarding.md.
 //!
@@ -84,7 +84,7 @@ impl Next {
     }
 }
 
-/// The state of a multi-step command between steps.
+/// The state of a multi-step command between rounds.
 #[derive(Debug)]
 pub(crate) enum MultiStepCommand {
     /// One member has all the keys and executes the command unchanged.
@@ -189,7 +189,7 @@ impl MultiStepCommand {
         copy::begin(id, args, state.namespace, placement.locator)
     }
 
-    /// Consumes the replies of a step, one per request and in request order, and returns the next
+    /// Consumes the replies of a round, one per request and in request order, and returns the next
     /// action.
     pub(crate) fn advance(
         &mut self,
@@ -206,7 +206,7 @@ impl MultiStepCommand {
         }
     }
 
-    /// Returns whether the current step reads a value that the coordinator has to buffer. Nothing
+    /// Returns whether the current round reads a value that the coordinator has to buffer. Nothing
     /// has been written at that point.
     pub(crate) fn awaits_value(&self) -> bool {
         matches!(self, Self::Copy(copying) if copying.is_reading())
@@ -218,7 +218,7 @@ impl MultiStepCommand {
         matches!(self, Self::SingleNode | Self::Conditional(_))
     }
 
-    /// Returns the number of bytes retained for later steps.
+    /// Returns the number of bytes retained for later rounds.
     pub(crate) fn buffered_len(&self) -> usize {
         match self {
             Self::SingleNode => 0,

@@ -1,4 +1,4 @@
-//! Where a request leaves its reply. One that waits for a commit or for another member moves to
+//! Collects the replies of a batch. One that waits for a commit or for another member moves to
 //! its connection's [`ReplyQueue`], with all replies behind it.
 
 use std::ops::Range;
@@ -123,7 +123,7 @@ impl Tickets {
 }
 
 impl Pending<'_> {
-    /// Returns whether no further request may start: the queue is full, or a command must run alone.
+    /// Returns whether no request may start: the queue is full, or a command must run alone.
     #[inline]
     pub(crate) fn blocks_all(self) -> bool {
         self.queue.is_some_and(|it| it.has_barrier() || it.is_full())
@@ -203,7 +203,7 @@ impl ReplyBuffer {
         self.unready.iter().map(|it| &it.reply)
     }
 
-    /// Forgets those, because the caller keeps them itself.
+    /// Forgets the unqueued replies, because the caller keeps them itself.
     pub(crate) fn forget_unready(&mut self) {
         self.unready.clear();
     }
@@ -295,7 +295,7 @@ impl Replies<'_> {
         ticket(self.tickets.worker, self.connection, number)
     }
 
-    /// Holds back the reply at `from` until all `commit_points` are reached.
+    /// Delays the reply at `from` until all `commit_points` are reached.
     pub(crate) fn await_commits(
         &mut self,
         from: OutputPosition,
@@ -314,7 +314,7 @@ impl Replies<'_> {
         self.hold(from, first, Dependency::Commits { remaining, is_write });
     }
 
-    /// Holds back a client's reply at `from` until `seq` commits, and keeps its request for the next
+    /// Delays a client's reply at `from` until `seq` commits, and keeps its request for the next
     /// primary. The output must be queued before the next request.
     #[inline]
     pub(crate) fn await_commit_or_resend(

@@ -533,7 +533,7 @@ impl ReplyQueue {
         scatter.filter_map(|parts| parts.mark_lost(member).then_some(())).count() > 0
     }
 
-    /// Removes and returns the current step of a multi-step command if it has completed. Call this
+    /// Removes and returns the current round of a multi-step command if it has completed. Call this
     /// before [`ReplyQueue::drain_ready`].
     #[inline]
     pub(crate) fn take_finished_round(&mut self) -> Option<Box<Scatter>> {

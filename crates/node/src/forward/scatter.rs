@@ -61,7 +61,7 @@ fn new_members_max(parts: &[Part], merge: &Merge) -> usize {
     if has_member_parts && !matches!(merge, Merge::PerCommand(_)) { NEW_MEMBERS_MAX } else { 0 }
 }
 
-/// A multi-step command that is waiting for the replies of a step.
+/// A multi-step command that is waiting for the replies of a round.
 #[derive(Debug)]
 pub(crate) struct RunningCommand {
     pub(crate) command: MultiStepCommand,
@@ -82,7 +82,7 @@ pub(crate) struct Scatter {
     /// Maximum number of parts. Each part needs a ticket, and all tickets are reserved up front.
     tickets: usize,
     /// The multi-step command that receives the replies instead of the client, if the parts are one
-    /// of its steps.
+    /// of its rounds.
     running: Option<Box<RunningCommand>>,
     /// Whether all later requests of the connection must wait for this one.
     pub(crate) is_barrier: bool,
@@ -129,7 +129,7 @@ impl Scatter {
         }
     }
 
-    /// Creates one step of a multi-step command.
+    /// Creates one round of a multi-step command.
     pub(crate) fn of_round(parts: Vec<Part>, running: Box<RunningCommand>) -> Self {
         let is_spanning = running.command.may_span_slots();
         Self {
@@ -140,12 +140,12 @@ impl Scatter {
         }
     }
 
-    /// Returns whether the parts are a step of a multi-step command.
+    /// Returns whether the parts are a round of a multi-step command.
     pub(crate) fn is_step(&self) -> bool {
         self.running.is_some()
     }
 
-    /// Returns the multi-step command of this step, and each part's reply or error.
+    /// Returns the multi-step command of this round, and each part's reply or error.
     pub(crate) fn into_replies(
         mut self,
         formatter: &impl ReplyFormatter,
@@ -183,7 +183,7 @@ impl Scatter {
         self.parts.len() > 1 && self.has_writes()
     }
 
-    /// Returns the bytes retained for resending or for later steps.
+    /// Returns the bytes retained for resending or for later rounds.
     pub(crate) fn buffered_len(&self) -> usize {
         let later = self.running.as_ref().map_or(0, |running| running.command.buffered_len());
         let keys_len = self.groups.as_ref().map_or(0, |groups| groups.bytes.len());
@@ -240,7 +240,7 @@ impl Scatter {
             self.parts[self.finished_count..].iter().take_while(|part| part.is_finished()).count();
     }
 
-    /// Returns whether the replies exceed the maximum reply length. A step is exempt, because it
+    /// Returns whether the replies exceed the maximum reply length. A round is exempt, because it
     /// has at most one long reply per member.
     fn is_full(&self) -> bool {
         self.replies_len > REPLY_LEN_MAX && !self.is_step()

@@ -13,8 +13,8 @@
 //!
 //! A read that has a write waiting behind it is recorded too, so that the write can follow at once.
 //!
-//! Across slots, only an [announcement](Kind::Enqueue) waits: for the earlier writes of other
-//! kinds, except those that themselves follow an announcement in their slot. Otherwise a pipeline
+//! Across slots, only an [enqueue](Kind::Enqueue) waits: for the earlier writes of other
+//! kinds, except those that themselves follow an enqueue in their slot. Otherwise a pipeline
 //! of `ZADD` and `EXPIRE` pairs would take a round trip for each key.
 
 use ringhold_types::slot::Slot;
@@ -49,7 +49,7 @@ impl Predecessor {
     }
 }
 
-/// The slots of some writes, as far as an announcement needs them.
+/// The slots of some writes, as far as an enqueue needs them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum WrittenSlots {
     #[default]
@@ -84,7 +84,7 @@ struct SlotState {
 #[derive(Debug, Default)]
 pub(crate) struct SlotOrder {
     slots: SlotMap<SlotState>,
-    /// The unfinished writes that an announcement waits for.
+    /// The unfinished writes that an enqueue waits for.
     written: WrittenSlots,
     /// Whether the pass has reached the newest request.
     pub(crate) is_at_last: bool,
@@ -120,7 +120,7 @@ impl SlotOrder {
         self.state(slot).has_sent
     }
 
-    /// Returns whether an announcement in `slot` must wait for a write in another slot.
+    /// Returns whether an enqueue in `slot` must wait for a write in another slot.
     pub(crate) fn awaits_data(&self, slot: Slot) -> bool {
         self.written.has_other_than(slot)
     }

@@ -1,4 +1,4 @@
-//! Determines which slots a command touches, and splits a command that spans several members.
+//! Splits a command that spans several members.
 //!
 //! Each part is a complete command for one slot, or for all slots of one member.
 //! [`crate::forward::merge`] combines the replies. A split command is atomic only within each slot.

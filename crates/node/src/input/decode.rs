@@ -1,6 +1,6 @@
 //! The first phase of a batch: decodes input bytes into requests.
 //!
-//! Keys get their slot in a sharded namespace. [`Input::apply_layouts`] corrects it for other layouts.
+//! Keys get their slot in a sharded namespace. [`Input::apply_layouts`] corrects it for others.
 
 use std::ops::Range;
 
@@ -87,7 +87,7 @@ pub(super) fn decode_resp(
     at
 }
 
-/// Decodes the leading commands in `bytes` that start like an earlier command of the session.
+/// Decodes the leading commands in `bytes` that start like an earlier command of the connection.
 /// Returns the offset after them.
 ///
 /// Each of them has a key, because [`push_resp`] remembers only commands with a key.
@@ -172,8 +172,8 @@ fn push_with_id(
     input.requests.push(Entry { has_id: true, ..Entry::new(start, kind) });
 }
 
-/// Returns whether the command may be a step of a [multi-step command](crate::forward::multi_step)
-/// or of an HTTP request from a member. Such steps run even if the command is disabled.
+/// Returns whether the command may be part of a [multi-step command](crate::forward::multi_step)
+/// or of an HTTP request from a member. Such parts run even if the command is disabled.
 #[cold]
 fn is_internal_step(id: CommandId, state: &ConnectionState, node: &NodeState) -> bool {
     use CommandId::{Cluster, DbSize, Exists, Scan, Unlink};

@@ -73,7 +73,6 @@ impl Kind {
     }
 }
 
-/// Returns the scope of a command.
 pub(crate) fn scope(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> Scope {
     if id.is_self_contained(args.len()) {
         return Scope::Slot(locator.node.layouts().slot_of(locator.namespace, args.get(1)));
@@ -145,7 +144,7 @@ pub(crate) fn scope_of_queue(
     Scope::of_slots(slots)
 }
 
-/// Returns whether a cluster refuses a command. [`admit`] then produces the error.
+/// Returns whether a cluster refuses a command. `commands::layout` then produces the error.
 #[inline]
 pub(crate) fn is_refused_in_cluster(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> bool {
     locator.node.layouts().has_features(Features::Lacking) && needs_features(id.command())

@@ -135,7 +135,7 @@ impl Unread {
 
 /// Returns how many more bytes must arrive before the request at the start of `rest` can be
 /// complete. Returns 0 if that is unknown or the request is short. `rest` must be the input that
-/// the session's decoder saw last.
+/// the connection's decoder saw last.
 fn missing_len(state: &mut ConnectionState, rest: &[u8], value_len_max: usize) -> usize {
     if rest.len() < BUFFERED_LEN_MIN {
         return 0;

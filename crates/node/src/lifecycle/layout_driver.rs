@@ -77,7 +77,7 @@ pub struct LayoutDriver {
     conversions: BTreeMap<NamespaceId, Conversion>,
     /// Whether all namespaces are frozen because the node does not own its slots yet.
     is_suspended: bool,
-    /// Whether the node ran gated commands while it was standalone.
+    /// Whether the node ran commands that need the features while it was standalone.
     needs_upgrade: bool,
     /// Whether the cluster will enable its newest feature version without delay.
     pub(crate) is_new_cluster: bool,
@@ -290,7 +290,6 @@ impl Conversion {
     }
 }
 
-/// Returns the ids of all namespaces.
 fn ids_of(map: &Map) -> impl Iterator<Item = NamespaceId> {
     let created = map.namespaces().map(|(id, _)| id).filter(|id| id.0 >= DATABASES);
     (0..DATABASES).map(NamespaceId).chain(created)

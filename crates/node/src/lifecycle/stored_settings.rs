@@ -1,4 +1,4 @@
-//! Keeps a node's settings in step with those that the cluster stores.
+//! Keeps a node's settings in sync with those that the cluster stores.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

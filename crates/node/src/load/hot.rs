@@ -22,9 +22,7 @@ pub(crate) const KEY_LEN_MAX: usize = 1024;
 /// A frequently requested key.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HotKey {
-    /// The namespace of the key.
     pub namespace: NamespaceId,
-    /// The key.
     pub key: Box<[u8]>,
     /// Lower bound on the ranked quantity per second: requests, or request and reply bytes.
     pub rate: f64,

@@ -101,7 +101,7 @@ pub(crate) fn is_anonymous(state: &ConnectionState) -> bool {
     state.login.user().is_some_and(User::is_anonymous)
 }
 
-/// Checks a client's request before it is routed. The session's user must be up to date.
+/// Checks a client's request before it is routed. The connection's user must be up to date.
 pub(crate) fn admit(
     exchange: Exchange<'_>,
     state: &ConnectionState,
@@ -140,7 +140,7 @@ pub(crate) fn admit(
     Ok(())
 }
 
-/// Checks the permissions of the session's user for `operation` on `key`.
+/// Checks the permissions of the connection's user for `operation` on `key`.
 pub(crate) fn check<'k>(
     operation: &Operation,
     key: &'k [u8],

@@ -62,7 +62,6 @@ impl Metadata {
     }
 }
 
-/// Returns the entry that a lookup has found.
 pub(super) fn found(lookup: Lookup<'_>) -> Option<EntryRef<'_>> {
     if let Lookup::Hit(entry) = lookup { Some(entry) } else { None }
 }

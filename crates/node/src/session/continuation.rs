@@ -25,12 +25,12 @@ pub(crate) enum Work {
     CrossSlot(Submitted),
 }
 
-/// The work of a connection's next request, if it has any, and the reply that this has got.
+/// The work of a connection's next request, if any, and the reply to that work.
 #[derive(Debug, Default)]
 pub(crate) struct Continuation(Option<Box<(Work, Option<Vec<u8>>)>>);
 
 impl Continuation {
-    /// Starts `work`. Without a `reply`, it waits for the connection's next.
+    /// Starts `work`. Without a `reply`, it waits for the connection's next reply.
     pub(crate) fn begin(&mut self, work: Work, reply: Option<Vec<u8>>) {
         self.0 = Some(Box::new((work, reply)));
     }

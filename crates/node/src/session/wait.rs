@@ -74,16 +74,16 @@ pub(crate) enum Timer {
     Unchanged,
     /// It starts at the end of this wait.
     Restarts,
-    /// The request has made progress, so a later wait starts anew.
+    /// The request has made progress, so a later wait starts from zero.
     Stops,
 }
 
 /// When a wait gives up, and with which reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Timeout {
-    /// What the request waits for has a limit of its own.
+    /// The awaited event has a limit of its own.
     Never,
-    /// After [`WAIT_TIMEOUT`](crate::timeouts::HOLD_TIMEOUT), with this fault.
+    /// After [`WAIT_TIMEOUT`](crate::timeouts::WAIT_TIMEOUT), with this fault.
     Short(Fault),
     /// After the time of an election, as not served.
     Election,

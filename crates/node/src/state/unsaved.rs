@@ -1,5 +1,5 @@
-//! Reports the changes that need a backup ahead of the [schedule](super::schedule), because an
-//! automatic restore would undo them. So would a merge of two clusters, which repeats the flushes.
+//! Reports the changes that need an [early backup](crate::snapshot::schedule), because an automatic
+//! restore would undo them. So would a merge of two clusters, which repeats the flushes.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;

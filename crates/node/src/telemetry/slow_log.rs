@@ -16,7 +16,6 @@ const ARG_LEN_MAX: usize = 128;
 /// The largest `slowlog-max-len`. It bounds the log to about 60 MB.
 pub(crate) const ENTRIES_MAX: u64 = 10_000;
 
-/// One slow request.
 #[derive(Clone, Debug)]
 pub struct SlowRequest {
     /// The Unix time in microseconds, raised if necessary to exceed the previous id. Unlike a

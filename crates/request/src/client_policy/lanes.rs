@@ -1,9 +1,9 @@
 //! The source of a client's request ids.
 //!
 //! A lane is a name under which one request is in flight at a time. The reply to its next request
-//! replaces the last one in a shard, so the cluster's records grow with the client's concurrency
-//! and not with its request rate. A lane that has seen a failure is never used again, because its
-//! record must stop the sends that are still on their way.
+//! replaces the last one in a shard, so the cluster's completion records grow with the client's
+//! concurrency and not with its request rate. A lane that has seen a failure is never used again,
+//! because its record must stop the sends that are still on their way.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -66,7 +66,6 @@ impl RoutingTable {
         Ok(Self { nodes: (0..count).map(NodeIdx).collect(), groups, group_of })
     }
 
-    /// Returns all nodes.
     #[must_use]
     pub fn nodes(&self) -> &[NodeIdx] {
         &self.nodes

@@ -44,7 +44,6 @@ impl Connections {
         Some(gone)
     }
 
-    /// Returns the number of connections.
     pub(super) fn count(&self) -> usize {
         self.slab.len() - self.free.len()
     }

@@ -527,7 +527,7 @@ impl Worker {
         self.wake_at(idx, now.instant.after(BUDGET_RETRY_INTERVAL));
     }
 
-    /// Parks a connection until `at`.
+    /// Makes a connection wait until `at`.
     pub(super) fn wake_at(&mut self, idx: usize, at: Instant) {
         let Some(connection) = self.connections.get(idx) else { return };
         connection.wake_at = Some(at);
@@ -603,7 +603,7 @@ impl Worker {
         }
     }
 
-    /// Parks a connection whose requests are waiting, and records its deadline.
+    /// Adds a connection to the waiting ones, and records its deadline.
     pub(super) fn keep_waiting(&mut self, idx: usize) {
         let Some(session) = self.session(idx) else { return };
         if idx >= PEER_SESSION_FIRST && session.next_action() == NextAction::Execute {
@@ -621,7 +621,7 @@ impl Worker {
         self.peer_sessions.session(idx)
     }
 
-    /// Requeues all parked connections after a change in the state of some slot.
+    /// Requeues all waiting connections after a change in the state of some slot.
     fn retry_waiting(&mut self) {
         let parked = std::mem::take(&mut self.waiting);
         self.events().on_retry(parked).into_iter().for_each(|idx| self.enqueue(idx));
@@ -753,7 +753,7 @@ impl Worker {
     /// Resumes clients whose pause has ended, closes killed and stalled connections, and retries
     /// failed accepts. Worker 0 also samples the process statistics.
     fn check_clients(&mut self, now: Now) {
-        // An unblock by another client is visible only in the client's record, so it must be
+        // An unblock by another client is visible only in the client entry, so it must be
         // polled.
         self.end_waits(now);
         if !self.waiting.is_empty() && !self.is_client_pause_active(now) {

@@ -28,7 +28,7 @@ pub(crate) enum Mail {
     Released(Vec<(Ticket, Release)>),
     /// Connections that the broker has pushes or a wake-up for.
     Woken(Vec<Ticket>),
-    /// The state of some slot has changed, so held requests can be retried.
+    /// The state of some slot has changed, so waiting requests can be retried.
     Retry,
     /// A peer connection for this worker to read.
     Reader(PeerReader),

@@ -204,7 +204,7 @@ impl Broker {
         }
     }
 
-    /// Records that a slot was cleared. The slots of one command are announced together.
+    /// Records that a slot was cleared. The slots of one command are reported together.
     pub(crate) fn slot_cleared(&self) {
         self.lock().is_cleared = true;
     }

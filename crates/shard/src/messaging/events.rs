@@ -55,7 +55,7 @@ impl EventClasses {
         self.0 & const { bit(b'n') | bit(b'm') } != 0
     }
 
-    /// Returns the messages that announce an event on `key`.
+    /// Returns the messages for an event on `key`.
     pub(crate) fn messages(
         self,
         (class, name): Event,

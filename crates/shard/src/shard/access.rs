@@ -93,7 +93,7 @@ impl<'c> Access<'c> {
     }
 
     /// Makes all changes to each of `slots` one replicated operation, until [`Self::end_batches`].
-    /// The slots must be in ascending order, and their shards must be held.
+    /// The slots must be in ascending order, and their shards must be locked.
     pub fn begin_batches(&mut self, slots: impl Iterator<Item = Slot>) {
         slots.for_each(|slot| self.write(slot, |shard, _| shard.begin_batch(slot)));
     }
@@ -127,7 +127,7 @@ impl<'c> Access<'c> {
         self.work
     }
 
-    /// Returns the shard of `slot` if it is held.
+    /// Returns the shard of `slot` if it is locked.
     pub fn held(&self, slot: Slot) -> Option<&ShardState> {
         let idx = self.held.binary_search_by_key(&self.shards.shard_of(slot), |(held, _)| *held);
         Some(&self.held[idx.ok()?].1)
@@ -156,12 +156,12 @@ impl<'c> Access<'c> {
         !self.held.is_empty()
     }
 
-    /// Returns whether the shard of `slot` is held.
+    /// Returns whether the shard of `slot` is locked.
     pub fn holds(&self, slot: Slot) -> bool {
         self.held(slot).is_some()
     }
 
-    /// Returns whether every shard is held.
+    /// Returns whether every shard is locked.
     pub fn holds_all(&self) -> bool {
         self.held.len() == self.shards.count()
     }
@@ -174,7 +174,7 @@ impl<'c> Access<'c> {
         }
     }
 
-    /// Returns whether the held shards replicate their changes.
+    /// Returns whether the locked shards replicate their changes.
     pub fn is_replicated(&self) -> bool {
         self.held.first().is_some_and(|(_, shard)| !shard.is_standalone())
     }

@@ -19,7 +19,7 @@ use usage::User;
 
 use super::{OrderingMode, ShardState};
 
-/// Memory of a record apart from its reply, in bytes.
+/// Memory of a completion record apart from its reply, in bytes.
 const OVERHEAD_LEN: u64 = 192;
 /// Bytes by which a shard's records may grow before it updates their charge.
 const UNCHARGED_LEN_MAX: u64 = 4096;
@@ -205,7 +205,7 @@ impl ShardState {
         }
     }
 
-    /// Records the reply to a client's write. In a cluster, `slot` must have an open step.
+    /// Records the reply to a client's write. In a cluster, `slot` must have an atomic batch.
     pub fn add_client_record(&mut self, slot: Slot, id: ClientRequestId, reply: &[u8], now: Now) {
         let version = self.log.versions[slot.index() >> self.log.shards_log2].0;
         let stamp = Stamp { clock_us: self.log.now_of(slot, now).unix_micros, version };

@@ -52,7 +52,7 @@ pub struct TreesMove<'k> {
 }
 
 impl TreesMove<'_> {
-    /// Moves the elements in O(1). Both shards must be held, and the caller deletes the source.
+    /// Moves the elements in O(1). Both shards must be locked, and the caller deletes the source.
     ///
     /// # Errors
     ///

@@ -143,7 +143,6 @@ impl Leases {
         self.rows.keys().any(|&(of, _)| of == namespace)
     }
 
-    /// Returns whether the key with this hash has a lease.
     pub(crate) fn has_key(&self, namespace: NamespaceId, hash: u64) -> bool {
         self.rows.contains_key(&(namespace, hash))
     }
@@ -213,7 +212,6 @@ impl Leases {
         self.retain(|_, lease| lease.slot != slot);
     }
 
-    /// Ends all leases of a namespace.
     pub(crate) fn end_namespace(&mut self, namespace: NamespaceId) {
         self.retain(|&(of, _), _| of != namespace);
     }

@@ -297,7 +297,6 @@ impl Intents {
 }
 
 impl ShardState {
-    /// Returns the intent of attempt `id` in `slot`.
     #[must_use]
     pub fn intent(&self, slot: Slot, id: AttemptId) -> Option<&Intent> {
         Some(&self.log.intents.by_slot.get(&slot)?.get(&id)?.value)
@@ -353,7 +352,6 @@ impl ShardState {
         });
     }
 
-    /// Returns the number of pending writes to `namespace`.
     #[must_use]
     pub fn pending_write_count(&self, namespace: NamespaceId) -> usize {
         let intents = self.log.intents.by_slot.values().flat_map(BTreeMap::values);
@@ -372,7 +370,7 @@ impl ShardState {
         true
     }
 
-    /// Applies and replicates `transition`, as a part of the open step of `slot`.
+    /// Applies and replicates `transition`, as a part of the atomic batch of `slot`.
     pub fn transition(&mut self, slot: Slot, transition: Transition, now: Now) {
         // The calls of an intent remove expired entries without a new version.
         *self.last_version_mut(slot) += 1;

@@ -95,7 +95,6 @@ impl ChangeMarks {
         }
     }
 
-    /// Records a poll.
     pub(crate) fn record_poll(&mut self, number: u64, now: Instant) {
         self.last = self.last.max(number);
         self.polled_at = now;

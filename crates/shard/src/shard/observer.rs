@@ -306,8 +306,8 @@ impl ShardState {
         }
     }
 
-    /// Holds `messages` and the publications of `slot` until its operations are committed. No step
-    /// may be open.
+    /// Holds `messages` and the publications of `slot` until its operations are committed. No
+    /// atomic batch may be open.
     pub fn hold_messages(&mut self, slot: Slot, messages: Arc<HeldMessages>) {
         self.hold_staged();
         let version = Some(*self.last_version_mut(slot));

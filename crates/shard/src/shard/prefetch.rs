@@ -210,7 +210,7 @@ impl<'c> Block<'c> {
         self.locks.get(usize::from(*lock))?.finish_plain(probe, key, now)
     }
 
-    /// Like [`Block::lookup`], but takes the request's probe instead of its index.
+    /// Completes the lookup that a request's probe has begun.
     #[inline]
     pub fn finish(
         &self,

@@ -144,7 +144,7 @@ impl ShardState {
         self.log.receipts.incomplete.contains_key(&slot)
     }
 
-    /// Records the reply to an attempt, as a part of the open step of `slot`.
+    /// Records the reply to an attempt, as a part of the atomic batch of `slot`.
     pub fn add_receipt(&mut self, slot: Slot, id: ReceiptId, reply: &[u8], now: Now) {
         let version = self.log.versions[slot.index() >> self.log.shards_log2].0;
         let stamp = Stamp { clock_us: self.log.now_of(slot, now).unix_micros, version };

@@ -344,7 +344,7 @@ impl ShardState {
         usize::try_from(self.store.limit() / MEMORY_DIVISOR).map_or(LEN_MAX, |it| it.min(LEN_MAX))
     }
 
-    /// Stores `record`, as a part of the open step of `slot`.
+    /// Stores `record`, as a part of the atomic batch of `slot`.
     #[inline]
     pub fn record_reply(&mut self, slot: Slot, record: effect::Record<'_>, now: Now) {
         if without(Rule::RecordUnchanged) && self.batch_len(slot) == 0 {
@@ -358,7 +358,6 @@ impl ShardState {
         }
     }
 
-    /// Returns the number of records in this shard.
     #[must_use]
     pub fn record_count(&self) -> usize {
         self.log.records.logs.iter().map(|log| log.records.len()).sum()

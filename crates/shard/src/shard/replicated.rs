@@ -58,7 +58,7 @@ const LOG_LEN_MAX: usize = 4 << 20;
 /// Maximum bytes by which all shards together exceed their limits. Twice this much fits the send
 /// queue to a backup.
 const LOG_EXCESS_LEN_MAX: usize = 32 << 20;
-/// Number of steps for which a shard keeps its allocation.
+/// Number of atomic batches for which a shard keeps its allocation.
 const STEPS_KEPT_MAX: usize = 16;
 
 /// The replication state of a shard.
@@ -69,7 +69,7 @@ pub(super) struct Replication {
     out: Outbox,
     /// Time of the current call.
     now: Instant,
-    /// The steps being executed, in slot order.
+    /// The atomic batches being executed, in slot order.
     steps: SmallVec<[AtomicBatch; 1]>,
     clocks: Clocks,
     content_types: Arc<ContentTypes>,
@@ -230,7 +230,7 @@ impl Replication {
         }
     }
 
-    /// Appends the completion record of a request to the open step of `slot`.
+    /// Appends the completion record of a request to the atomic batch of `slot`.
     #[inline]
     pub(super) fn append_record(
         &mut self,
@@ -253,8 +253,8 @@ impl Replication {
         }
     }
 
-    /// Adds a change to the current step's operation, or appends it as a separate operation. In the
-    /// first case, returns the step and the offset of the change.
+    /// Adds a change to the atomic batch's operation, or appends it as a separate operation. In the
+    /// first case, returns the batch and the offset of the change.
     fn record(
         &mut self,
         slot: Slot,
@@ -401,8 +401,8 @@ impl ShardState {
         self.replication_mut().map(|replication| &mut replication.out)
     }
 
-    /// Begins a step. All changes to `slot` until [`ShardState::end_batches`] form one operation.
-    /// Steps for several slots must begin in ascending order.
+    /// Begins an atomic batch. All changes to `slot` until [`ShardState::end_batches`] form one
+    /// operation. Batches for several slots must begin in ascending order.
     pub fn begin_batch(&mut self, slot: Slot) {
         if let Some(Replication { steps, .. }) = self.replication_mut() {
             assert!(steps.last().is_none_or(|last| last.slot < slot), "steps begin in slot order");
@@ -410,14 +410,14 @@ impl ShardState {
         }
     }
 
-    /// Returns the encoded length of the changes in the open step of `slot`, in bytes.
+    /// Returns the encoded length of the changes in the atomic batch of `slot`, in bytes.
     pub fn batch_len(&self, slot: Slot) -> usize {
         let Some(Replication { steps, .. }) = self.replication() else { return 0 };
         let idx = steps.binary_search_by_key(&slot, |step| step.slot).ok();
         idx.and_then(|idx| steps[idx].writer.as_ref()).map_or(0, Writer::len)
     }
 
-    /// Drops the changes of a transaction from the open steps.
+    /// Drops the changes of a transaction from the open atomic batches.
     pub(super) fn roll_back_batches(&mut self) {
         if let Some(replication) = self.replication_mut() {
             replication.steps.iter_mut().for_each(AtomicBatch::roll_back);
@@ -428,7 +428,7 @@ impl ShardState {
         self.replication().is_some_and(|it| !it.steps.is_empty())
     }
 
-    /// Ends all steps and appends their changes to the replication logs.
+    /// Ends all atomic batches and appends their changes to the replication logs.
     pub fn end_batches(&mut self) {
         let Some(replication) = self.replication_mut() else { return };
         while let Some(mut step) = replication.steps.pop() {

@@ -202,7 +202,7 @@ pub(super) fn parse_contents(kind: u8, bytes: &[u8]) -> Option<Contents<'_>> {
 }
 
 impl ShardState {
-    /// Adds a part to the value for `key`, in the open step of its slot. A repeated part has no
+    /// Adds a part to the value for `key`, in the atomic batch of its slot. A repeated part has no
     /// effect. Returns false if the earlier parts are gone.
     ///
     /// # Errors

@@ -1,9 +1,9 @@
 //! Makes the changes of a request revocable until it ends (docs/design/transactions.md).
 //!
 //! The store of each shard keeps an undo journal, and replication collects the changes in its open
-//! steps. Everything else that a change causes is held back here as a [`Notice`], in one order for
-//! all shards. Evictions and expiries are not part of a transaction: they concern keys that it has
-//! not written, so they count as having happened before it.
+//! atomic batches. Everything else that a change causes is held back here as a [`Notice`], in one
+//! order for all shards. Evictions and expiries are not part of a transaction: they concern keys
+//! that it has not written, so they count as having happened before it.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,6 @@ use super::{Key, ShardState};
 use crate::messaging::events::Event;
 use crate::messaging::{Message, Party};
 
-/// An owned [`Key`].
 #[derive(Debug)]
 pub struct OwnedKey {
     namespace: NamespaceId,
@@ -132,7 +131,7 @@ impl Transaction {
 }
 
 impl Access<'_> {
-    /// Starts a transaction on the held shards. It must end before the access is dropped.
+    /// Starts a transaction on the locked shards. It must end before the access is dropped.
     pub fn begin(&mut self) {
         let earlier = self.transaction.replace(Transaction::default());
         assert!(earlier.is_none(), "transactions are not nested");

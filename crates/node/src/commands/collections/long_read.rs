@@ -1,9 +1,9 @@
 //! Lets a long read yield to other clients.
 //!
-//! The command builds its reply in steps. After each one it saves its [`Progress`] in the session
-//! and [defers](crate::commands::deferral) itself, which releases its locks until the next batch.
-//! Admission is checked for every step, and the reply waits for the commits that the last step
-//! finds.
+//! The command builds its reply in chunks. After each one it saves its [`Progress`] in the
+//! connection and [yields](crate::commands::deferral), which releases its locks until the next
+//! batch. Admission is checked for every chunk, and the reply waits for the commits that the last
+//! chunk finds.
 
 use ringhold_request::error::Failure;
 use ringhold_types::time::Duration;
@@ -29,7 +29,7 @@ impl Call<'_, '_> {
         Box::new(Progress { map_idx, started, ..Progress::default() })
     }
 
-    /// Returns the number of keys or elements that this step may examine.
+    /// Returns the number of keys or elements that this chunk may examine.
     #[inline]
     pub(crate) fn chunk_count(&self, progress: Option<&Progress>) -> usize {
         // A member's request cannot wait for the buffer budget.
@@ -48,7 +48,7 @@ impl Call<'_, '_> {
         }
     }
 
-    /// Saves `progress`, and returns the failure that defers the command.
+    /// Saves `progress`, and returns the failure that makes the command yield.
     pub(crate) fn yield_with(&mut self, progress: Box<Progress>) -> Failure {
         if !self.may_exceed_budget && self.node.buffer_budget.is_full() {
             return Failure::OVER_BUDGET;

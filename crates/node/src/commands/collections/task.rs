@@ -29,9 +29,9 @@ pub(crate) struct Task<'o> {
     pub(crate) clock: UnixTime,
     /// Bytes that the transaction's earlier commands have written to the key's slot.
     pub(crate) operation_len: usize,
-    /// The positions that [`Task::range`] covers in this step of a long read.
+    /// The positions that [`Task::range`] covers in this chunk of a long read.
     pub(super) chunk: Range<usize>,
-    /// The position of the next step, if there must be one.
+    /// The position of the next chunk, if there must be one.
     pub(super) resume_at: Option<usize>,
     out: &'o mut Vec<u8>,
     /// The offset of the reply in `out`.

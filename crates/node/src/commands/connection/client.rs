@@ -222,7 +222,7 @@ fn unblock(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 impl Call<'_, '_> {
-    /// Publishes the session's current state to its registry record, so that listings show
+    /// Publishes the connection's state to its client entry, so that listings show
     /// up-to-date values for the calling client.
     pub(crate) fn publish_record(&self) {
         let record = Arc::clone(&self.state.record);

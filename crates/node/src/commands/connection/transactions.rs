@@ -83,7 +83,7 @@ pub(crate) fn watch(call: &mut Call<'_, '_>) -> CommandResult {
         if call.state.watched.len() >= WATCHED_MAX {
             return Err(Failure::TOO_MANY_WATCHED);
         }
-        // If the command is deferred here, earlier keys stay watched and the retry skips them.
+        // If the command waits here, earlier keys stay watched and the retry skips them.
         call.check_transaction_budget(call.state.watched_len)?;
         let token = call.access.write(key.at.slot, |shard, _| {
             shard.remove_if_expired(key, now);
@@ -102,7 +102,7 @@ pub(crate) fn unwatch(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// Unwatches all keys of a session. Must be called before a session with watched keys is dropped.
+/// Unwatches all keys of a connection. Must be called before one with watches is dropped.
 pub fn unwatch_all(state: &mut ConnectionState, access: &mut Access<'_>) {
     for ((namespace, _), watched) in std::mem::take(&mut state.watched) {
         if !watched.is_detached {
@@ -112,7 +112,7 @@ pub fn unwatch_all(state: &mut ConnectionState, access: &mut Access<'_>) {
     state.watched_len = 0;
 }
 
-/// Detaches the watches from a session whose transaction runs as a multi-step command. The
+/// Detaches the watches from a connection whose transaction runs as a multi-step command. The
 /// transaction's guards end the watches.
 pub(crate) fn detach_watched(state: &mut ConnectionState, access: &mut Access<'_>, now: Now) {
     for watched in state.watched.values_mut().filter(|watched| !watched.is_detached) {

@@ -19,7 +19,7 @@ use crate::state::NodeState;
 /// A claim always has space for a response of this many bytes.
 const STATE_LEN_FREE: usize = 1024;
 
-/// Returns the tag for an idempotency key. `scope` holds the key and its user.
+/// Returns the request id for an idempotency key. `scope` holds the key and its user.
 #[must_use]
 pub fn request_id_of(scope: &[&[u8]], request: &[&[u8]], node: &NodeState) -> SentId {
     // Without the cluster's seed, a client cannot compute the name of another user's record.
@@ -41,8 +41,8 @@ pub fn tenant_of(user: &[u8], namespace: NamespaceId, node: &NodeState) -> Tenan
     Tenant { user: node.hash_seed.hash(user), namespace }
 }
 
-/// `CLUSTER KEY-CLAIM key tag [state]`: returns the record of `tag` in the slot of `key`, or claims
-/// the tag and returns null. The holder of the claim replaces the record with `state`.
+/// `CLUSTER KEY-CLAIM key tag [state]`: returns the record of id `tag` in the slot of `key`, or
+/// claims the id and returns null. The holder of the claim replaces the record with `state`.
 pub(crate) fn claim(call: &mut Call<'_, '_>) -> CommandResult {
     let (slot, args, now) = (call.key(2).at.slot, call.args, call.now);
     let id = SentId::parse_forwarded(args.get(3)).ok_or(Failure::SYNTAX)?.id;

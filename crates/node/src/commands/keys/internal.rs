@@ -1,4 +1,4 @@
-//! `CLUSTER KEY-…`: the steps that a primary executes for a multi-step command
+//! `CLUSTER KEY-…`: the requests that a primary executes for a multi-step command
 //! ([`crate::forward::multi_step`]). Clients cannot send these subcommands.
 //!
 //! The formats are in docs/protocol/peer.md.
@@ -66,8 +66,8 @@ impl Header {
 const RENAMED: Version = Version(0);
 /// The version in the header of a computed value, which gets its namespace's default TTL.
 const COMPUTED: Version = Version(1);
-/// The version in the header of an import for `MOVE`. That command has steps only between different
-/// layouts, so releases without layouts never see it.
+/// The version in the header of an import for `MOVE`. That command has rounds only between
+/// different layouts, so releases without layouts never see it.
 const MOVED: Version = Version(2);
 /// The version in the header of the result of `PFMERGE` for an existing key.
 const MERGED: Version = Version(3);
@@ -109,7 +109,7 @@ pub(crate) fn header_for_import(exported: &[u8], id: CommandId) -> Option<Vec<u8
     Header::from_bytes(exported).ok().map(|header| Header { version, ..header }.to_bytes())
 }
 
-/// Returns the command that an import with this header is a step of.
+/// Returns the command that an import with this header is part of.
 pub(crate) fn importing_command(header: &[u8]) -> Option<CommandId> {
     let header = Header::from_bytes(header).ok()?;
     match header.version {

@@ -53,7 +53,6 @@ impl ScanPosition {
     /// The position at which a scan starts.
     pub const START: Self = Self { slot: Slot::MIN, fragment: 0 };
 
-    /// Returns the position of a key.
     #[must_use]
     pub fn of_key(key: &[u8], seed: HashSeed) -> Self {
         let at = seed.key(key);
@@ -245,7 +244,7 @@ fn list(
     let mut found = call.resume().unwrap_or_else(|| call.new_progress());
     let resumed_at = found.cursor.and_then(ScanPosition::of_cursor);
     let chunk_count = call.chunk_count(Some(&found)).min(count_max - found.examined_count) as u64;
-    // The keys from earlier steps are already charged to the buffer budget.
+    // The keys from earlier chunks are already charged to the buffer budget.
     let (charged_len, start, extent) = (found.reply.len(), call.out.bytes.len(), Extent::of(call));
     let (from, mut has_capacity) = (resumed_at.unwrap_or(from), true);
     let next = walk_database(call.access, extent, from, chunk_count, call.now, |entry| {
@@ -266,7 +265,7 @@ fn list(
         return Err(call.yield_with(found));
     }
     if resumed_at.is_some() && call.access.has_slot_walk() {
-        // The reply must also wait for the writes that the earlier steps have seen.
+        // The reply must also wait for the writes that the earlier chunks have seen.
         Slot::all().take(from.slot.index()).for_each(|slot| _ = call.access.visit(slot, |_| ()));
     }
     call.may_exceed_budget |= resumed_at.is_some();

@@ -82,7 +82,7 @@ pub(crate) fn read(call: &mut Call<'_, '_>) -> CommandResult {
     let (next, pages) =
         call.access.write(key.at.slot, |shard, _| read_page(shard, key, cursor, node, now))?;
     call.access.record_copy(pages.len());
-    // A page cannot be read twice, so the reply is never deferred. Its length is bounded.
+    // A page cannot be read twice, so the reply never waits. Its length is bounded.
     let mut reply = call.reply();
     reply.array(2);
     reply.bulk(&next);

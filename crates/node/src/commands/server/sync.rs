@@ -56,7 +56,7 @@ pub(crate) fn dumpdb(call: &mut Call<'_, '_>) -> CommandResult {
     )
 }
 
-/// Leaves `request` in the session, which ends without a reply of its own.
+/// Leaves `request` in the connection, which ends without a reply of its own.
 fn accept(request: RdbRequest, call: &mut Call<'_, '_>) -> CommandResult {
     if let Some(queue) = &mut call.state.transaction {
         queue.has_error = true;

@@ -3,8 +3,8 @@
 //! A write patches the stored string where it can. Otherwise it replaces the whole value.
 //!
 //! A large result is written into pages piece by piece and never assembled in one buffer. If the
-//! new data was itself [streamed into pages](crate::connection::large_value), those pages become the
-//! new value, and the rest is written around the data in them.
+//! new data was itself [streamed into pages](crate::connection::large_value), those pages become
+//! the new value, and the rest is written around the data in them.
 
 use std::sync::Arc;
 
@@ -123,7 +123,7 @@ fn patch(
     offset: Option<usize>,
     new: Segment<'_>,
 ) -> Result<Option<usize>, Failure> {
-    // These commands do not ask for the gate to open, which would lock older releases out.
+    // These commands do not request the new features, which would lock older releases out.
     if !call.node.layouts().has_features(Features::Enabled) && !call.access.is_standalone() {
         return Ok(None);
     }

@@ -202,7 +202,7 @@ impl Attempt {
             }
             Phase::Reading | Phase::Validating => self.on_readings(replies, ctx),
             Phase::Preparing => Some(self.on_drafts(replies, ctx)),
-            // The fences of the others would hold back writes while one primary does not respond.
+            // The fences of the others would block writes while one primary does not respond.
             Phase::Awaiting if replies.bytes.iter().any(|it| Fault::from_reply(it).is_some()) => {
                 Some(self.abort(None, ctx))
             }

@@ -26,7 +26,7 @@ pub(super) enum Requests {
     ToSlots(Vec<(Slot, Vec<u8>)>),
     /// A read of each of some slots.
     Reads(Vec<(Slot, Vec<u8>)>),
-    /// A step of a survey, for all primaries under one map.
+    /// A round of a survey, for all primaries under one map.
     ToPrimaries(Vec<u8>),
 }
 

@@ -171,7 +171,7 @@ impl Submission {
             && client_id.is_none_or(|id| shard.find_client_record(anchor, id) == Finding::Missing)
     }
 
-    /// Records the reply in the open step of the anchor.
+    /// Records the reply in the atomic batch of the anchor.
     pub(crate) fn record(&self, shard: &mut ShardState, now: Now) {
         let Program { anchor, client_id, .. } = self.program;
         let reply = Some(&self.reply[..]).filter(|it| it.len() <= shard.record_len_max());

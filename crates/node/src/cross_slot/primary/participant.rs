@@ -317,7 +317,7 @@ fn repeat(
         call.access.write(slot, |shard, _| shard.end_detached_watch(at, token));
         return Ok(());
     }
-    // A rollback would also drop the earlier writes from the step, so the error bypasses it.
+    // A rollback would also drop the earlier writes from the batch, so the error bypasses it.
     call.transact(LockScope::Slot(slot), |call| {
         call.access.transaction.iter_mut().for_each(|it| it.may_use_headroom = Some(true));
         Ok(execute(&parsed, context, call).map(drop))
@@ -354,7 +354,7 @@ fn execute(
     result.map(|()| reply)
 }
 
-/// Runs `body` with the clock of `slot` stopped at `time`. The session keeps its options.
+/// Runs `body` with the clock of `slot` stopped at `time`. The connection keeps its options.
 fn at_fixed_time<R>(
     slot: Slot,
     time: FixedTime,

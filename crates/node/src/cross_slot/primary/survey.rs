@@ -11,7 +11,7 @@ use crate::cross_slot::role::Role;
 use crate::cross_slot::survey::{Findings, Query, Step};
 use crate::encoding::error;
 
-/// Runs `step` in a slot walk. For a read, the router has already tried to raise the fence.
+/// Runs `step` in a slot walk. For a read, the execute stage has already tried to raise the fence.
 pub(crate) fn run(step: Step, call: &mut Call<'_, '_>) -> CommandResult {
     let queries = Vec::<Query>::from_bytes(call.args.get(3)).map_err(|_| Failure::SYNTAX)?;
     let (Step::Await { id, .. }

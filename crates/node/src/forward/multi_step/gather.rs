@@ -2,7 +2,7 @@
 //! several members.
 //!
 //! The sources are read one after another, so they are not a snapshot. The result is then written
-//! in one step. A destination that is also a source is replaced only if it has not changed since it
+//! atomically. A destination that is also a source is replaced only if it has not changed since it
 //! was read, so that no write to it is lost. Otherwise the command starts again.
 //!
 //! An intersection fetches one small source, and a difference its first. That *filter* then goes to

@@ -98,7 +98,7 @@ pub(super) struct Directs {
     map: MapIdx,
     /// Has a bit set for the slot of each unfinished request, and possibly others.
     slot_filter: [u64; FILTER_WORDS],
-    /// Includes the slots of the unfinished writes other than announcements.
+    /// Includes the slots of the unfinished writes other than enqueues.
     written: WrittenSlots,
 }
 
@@ -239,7 +239,7 @@ impl ReplyQueue {
                 && self.would_overtake_direct(slot, Kind::Write)
     }
 
-    /// Returns whether a new announcement in `slot` may have to wait for an earlier write.
+    /// Returns whether a new enqueue in `slot` may have to wait for an earlier write.
     pub(crate) fn may_await_data(&self, slot: Slot) -> bool {
         let has_directs = self.directs.sent_count + self.directs.committing_count > 0;
         has_directs && self.directs.written.has_other_than(slot)

@@ -252,7 +252,7 @@ impl Part {
         self.send_again(idx);
     }
 
-    /// Handles an unknown outcome. Only a write without a record cannot be sent again.
+    /// Handles an unknown outcome. A write can be resent only if it leaves a completion record.
     pub(crate) fn mark_lost(&mut self) {
         if self.is_write() && !self.is_recorded() {
             self.state = State::Failed(Fault::InDoubt);

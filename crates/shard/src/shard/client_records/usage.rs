@@ -1,4 +1,4 @@
-//! Shares the memory for the records of clients among the users.
+//! Shares the memory for the completion records of clients among the users.
 //!
 //! One user may fill all of it. A record cannot be dropped early, so each other user may then still
 //! add an equal share, up to a hard limit.

@@ -1,6 +1,6 @@
 //! The lock on all keys of a member, for a program with a command such as `KEYS`.
 //!
-//! A fence holds back plain writes and younger attempts. It is not replicated: a new map or an
+//! A fence blocks plain writes and younger attempts. It is not replicated: a new map or an
 //! older attempt simply removes it. Its attempt commits only if every member then returns the
 //! [`FenceToken`] that it gave at first.
 
@@ -122,7 +122,7 @@ impl ShardState {
 }
 
 impl Access<'_> {
-    /// Fences all shards, which must be held, for the attempt with `rank`. The result is
+    /// Fences all shards, which must be locked, for the attempt with `rank`. The result is
     /// [`Contention::Free`] once no other attempt has an intent in this member's slots.
     pub fn raise_fence(&mut self, rank: (u64, AttemptId), map: MapIdx, now: Instant) -> Contention {
         let is_raised = self.fence_token(rank.1).is_some();

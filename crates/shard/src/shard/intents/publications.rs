@@ -86,7 +86,7 @@ impl Intents {
 }
 
 impl ShardState {
-    /// Adds `messages` to the open step of `slot`. They leave with the next
+    /// Adds `messages` to the atomic batch of `slot`. They leave with the next
     /// [hold](Self::hold_messages). Returns the members that the reply must wait for.
     pub fn add_publication(
         &mut self,

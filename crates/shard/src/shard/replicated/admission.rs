@@ -126,8 +126,8 @@ impl ShardState {
         })
     }
 
-    /// Returns whether the reply about `keys` will wait for a backup once the open step of `slot`
-    /// has ended, even if replication does not lag.
+    /// Returns whether the reply about `keys` will wait for a backup once the atomic batch of
+    /// `slot` has ended, even if replication does not lag.
     #[inline]
     #[must_use]
     pub fn will_wait(&self, slot: Slot, namespace: Option<NamespaceId>, keys: &[Key<'_>]) -> bool {
@@ -186,7 +186,8 @@ impl ShardState {
         }
     }
 
-    /// Queues a reply until `commit_point` commits. See [`ringhold_cluster::replication::Replicas::wait`].
+    /// Queues a reply until `commit_point` commits. See
+    /// [`ringhold_cluster::replication::Replicas::wait`].
     pub fn wait(&mut self, slot: Slot, commit_point: Seq, ticket: Ticket, is_write: bool) {
         if let Some(replication) = self.replication_mut() {
             replication.replicas.wait(
