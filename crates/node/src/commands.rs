@@ -149,7 +149,7 @@ pub(crate) fn command(
             Disposition::Open
         }
     };
-    if let Some(wait) = &mut call.state.wait {
+    if let Some(wait) = &mut call.state.wait_command {
         wait.has_reply = !is_dropped && call.state.reply_mode == ReplyMode::On;
     }
     // The confirmations of subscriptions are pushes, which `CLIENT REPLY` does not suppress.

@@ -104,7 +104,7 @@ pub struct ConnectionState {
     /// Index of the last command's subcommand, or `u8::MAX` if it had none.
     pub(crate) subcommand: u8,
     /// The `WAIT` command that is blocking the connection.
-    pub(crate) wait: Option<WaitCommand>,
+    pub(crate) wait_command: Option<WaitCommand>,
     /// The state of a read that has yielded to other clients.
     pub(crate) long_read: Option<Box<Progress>>,
     /// The number of users or settings that the proposal of the current request has changed.
@@ -213,7 +213,7 @@ impl ConnectionState {
             watched_len: 0,
             command: u16::MAX,
             subcommand: u8::MAX,
-            wait: None,
+            wait_command: None,
             long_read: None,
             changed_count: None,
             broadcast: None,
@@ -256,7 +256,7 @@ impl ConnectionState {
     /// Blocks the connection and marks it as blocked in the client registry.
     pub(crate) fn begin_wait(&mut self, wait: WaitCommand) {
         self.record.begin_wait(wait.until.is_some());
-        self.wait = Some(wait);
+        self.wait_command = Some(wait);
     }
 
     /// Resets all client options to their defaults. The caller must end the watches, because that

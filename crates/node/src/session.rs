@@ -200,7 +200,7 @@ impl Session {
     /// event.
     #[must_use]
     pub fn next_poll_at(&self) -> Option<Instant> {
-        [self.state.wait.and_then(|it| it.until), self.poll_at].into_iter().flatten().min()
+        [self.state.wait_command.and_then(|it| it.until), self.poll_at].into_iter().flatten().min()
     }
 
     /// Computes the result of [`Self::next_poll_at`].
@@ -228,7 +228,7 @@ impl Session {
         if let Some(incoming) = self.state.incoming.take() {
             counter.extend_argument(incoming.remaining_len());
         }
-        count + u64::from(self.state.wait.take().is_some_and(|wait| wait.has_reply))
+        count + u64::from(self.state.wait_command.take().is_some_and(|wait| wait.has_reply))
     }
 
     /// Marks the connection for closing, and appends the error for the request that is arriving.

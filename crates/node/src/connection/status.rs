@@ -48,7 +48,7 @@ impl ConnectionState {
     #[inline]
     #[must_use]
     pub fn is_wait_over(&self, node: &NodeState, now: Now) -> Option<bool> {
-        let is_late = self.wait?.until.is_some_and(|until| until <= now.instant);
+        let is_late = self.wait_command?.until.is_some_and(|until| until <= now.instant);
         Some(
             is_late
                 || self.record.is_unblocked()

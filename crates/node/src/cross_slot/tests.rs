@@ -177,7 +177,7 @@ impl Fixture {
     }
 
     /// Returns the number of replies that are those of a committed transaction.
-    fn commit_count(&self) -> usize {
+    pub(crate) fn commit_count(&self) -> usize {
         let is_commit = |frame: &&Vec<u8>| {
             matches!(
                 Frame::from_bytes(frame),

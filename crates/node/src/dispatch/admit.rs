@@ -47,7 +47,7 @@ pub(super) fn admit(
             return Ok(());
         }
     } else {
-        // An earlier command may still need the login and the caller that its checks have left.
+        // The later rounds of an earlier command use the state that the checks below change.
         Wait::EarlierReplies.when(replies.pending().blocks_all())?;
         if state.is_memcache() && !state.is_peer() {
             check_memcache(request, state, replies.pending(), env)?;

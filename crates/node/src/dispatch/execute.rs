@@ -1,4 +1,4 @@
-//! The stage that runs a request on this node. It leaves the reply, with the commits that it awaits.
+//! The stage that runs a request on this node. It leaves the reply and its commit points.
 
 mod all_slots;
 mod primary;
@@ -39,7 +39,7 @@ const ORDINARY_WORK: u64 = 40 * 1024;
 pub(super) struct Effects {
     /// Shards that may have pending replication messages or notifications.
     pub(super) dirty: ShardSet,
-    /// Bytes that the requests have touched in addition to their own entries.
+    /// Bytes that the requests have touched beyond [`ORDINARY_WORK`].
     pub(super) work: u64,
     /// The number of long requests that have finished, for the watchdog.
     pub(super) progress: Arc<AtomicU64>,

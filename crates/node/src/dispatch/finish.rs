@@ -68,7 +68,7 @@ impl Finisher<'_, '_> {
         }
         *wait = None;
         if self.env.view.is_some() {
-            self.leave_cluster();
+            self.end_routing();
             if self.continuation.awaits_reply() {
                 return self.withhold_reply(wait);
             }
@@ -257,8 +257,8 @@ impl Finisher<'_, '_> {
         }
     }
 
-    /// Ends the state that a request has only in a cluster, and queues its reply if that is pending.
-    fn leave_cluster(&mut self) {
+    /// Ends the state that a request has only in a cluster, and queues a forwarded one.
+    fn end_routing(&mut self) {
         self.state.broadcast = None;
         // A read that has yielded may since have been forwarded.
         self.state.long_read = None;
@@ -296,7 +296,7 @@ impl Finisher<'_, '_> {
             .then(|| self.request.as_memcache().request.envelope())
     }
 
-    /// [Marks](mark_alone) the request's error if a write may follow. A restore refuses those too.
+    /// [Marks](mark_alone) the request's error if a write may follow. During a restore, none runs.
     #[cold]
     fn mark_error(&mut self) {
         let from = self.start.position;

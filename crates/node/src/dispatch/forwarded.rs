@@ -177,7 +177,7 @@ impl PeerSessions {
         };
         copy_output(batch, output, reply);
         let is_waiting = session.forwarded_outcome(reply).is_none();
-        let is_yielding = false;
+        let is_yielding = session.state.long_read.is_some();
         self.yielding.retain(|idx| *idx != output.connection);
         if is_waiting {
             self.yielding.extend(is_yielding.then_some(output.connection));

@@ -87,7 +87,9 @@ impl<'a> Pass<'a> {
         if !read.requests.is_empty() {
             self.meters.sampler.record_batch();
         }
-        if (session.is_signaled() || session.state.wait.is_some()) && !self.resume(read, session) {
+        if (session.is_signaled() || session.state.wait_command.is_some())
+            && !self.resume(read, session)
+        {
             return read.bytes.start;
         }
         let mut idx = read.requests.start;
@@ -139,7 +141,7 @@ impl<'a> Pass<'a> {
             }
             session.wait = None;
             idx += self.measure(first, count, session, &env);
-            if session.state.wait.is_some() {
+            if session.state.wait_command.is_some() {
                 suspend(&mut session.wait, Wait::Acknowledgments, env.now);
                 return first.span().end;
             }
@@ -147,7 +149,7 @@ impl<'a> Pass<'a> {
         read.decoded
     }
 
-    /// Counts the `plain_count` requests from `first` on, or else that one. Returns their number.
+    /// Counts the requests of a fast loop, or `first` if there are none. Returns their number.
     #[inline(always)]
     fn measure(
         &mut self,
@@ -204,7 +206,7 @@ impl<'a> Pass<'a> {
         } else if session.state.is_wait_over(node, now) == Some(false) {
             suspend(&mut session.wait, Wait::Acknowledgments, now);
             return false;
-        } else if let Some(wait) = session.state.wait.take() {
+        } else if let Some(wait) = session.state.wait_command.take() {
             let ReplyBuffer { counts, output, .. } = self.buffer;
             let ended = session.state.record.end_wait();
             commands::write_wait_reply(ended, node.latest_view.backups(), wait, counts, output);

@@ -42,7 +42,7 @@ const REDIRECT_DELAY_MAX: Duration = Duration::from_millis(250);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Destination {
     /// It has flushed, and a backup must save that.
-    Backup,
+    SaveFlush,
     /// The metadata log carries it out, and its handler then writes the reply.
     MetadataLog,
     /// It makes attempts until it has an element or times out.
@@ -58,7 +58,7 @@ pub(super) enum Place {
     Node,
     /// The connection, for the local commands of a transaction that has run elsewhere.
     Connection,
-    /// Slots whose primary is this member. Their shards have the last word on that.
+    /// Slots whose primary is this member. Their shards check that again under their locks.
     Primary,
     /// A backup of the slot, if it is current enough.
     Replica,
@@ -99,7 +99,9 @@ pub(super) fn route(
         return Ok(destination);
     }
     let is_placed = match tried {
-        None | Some(Destination::Backup | Destination::MetadataLog | Destination::Block) => false,
+        None | Some(Destination::SaveFlush | Destination::MetadataLog | Destination::Block) => {
+            false
+        }
         Some(Destination::Here(_)) => true,
         Some(Destination::Elsewhere(way)) => way != Way::Broadcast,
     };
@@ -130,7 +132,7 @@ fn preparation(
     let Some((id, args)) = request.command else { return Ok(None) };
     let runs_now = || state.is_authenticated && !state.is_peer() && state.transaction.is_none();
     let destination = match work {
-        Some(Work::Flush(_)) => Destination::Backup,
+        Some(Work::Flush(_)) => Destination::SaveFlush,
         Some(Work::Proposal(_)) => Destination::MetadataLog,
         Some(Work::Attempt) => Destination::Block,
         Some(Work::Broadcast) => Destination::Elsewhere(Way::Broadcast),
@@ -236,7 +238,7 @@ impl Router<'_> {
                 let is_behind = pending
                     .queue
                     .is_some_and(|it| it.would_overtake(scope.slots(), request.ordering(state)));
-                // Neither of these can be forwarded, which is how other requests wait for their turn.
+                // Other requests get in line by being forwarded, which these two cannot be.
                 Wait::EarlierReplies
                     .when(is_behind && (state.incoming.is_some() || state.is_cluster_view))?;
                 if *scope == Scope::Session {

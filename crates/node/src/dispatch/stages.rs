@@ -1,6 +1,8 @@
 //! The way of one request, for every protocol, for clients and peers, alone or in a cluster.
 //!
 //! A stage gets only the parts that it may change, returns a value, and calls no other stage.
+//! Plain reads and writes take the [`fast`](super::fast) loops instead, so a new check on
+//! them must also keep them out of those.
 
 use super::admit::admit;
 use super::env::Env;
@@ -18,7 +20,7 @@ use crate::input::decoded::Decoded;
 use crate::input::request::Request;
 use crate::session::Session;
 
-/// The state of a worker that outlasts its batches. Each stage gets at most one part.
+/// The state of a worker that outlasts its batches.
 #[derive(Debug, Default)]
 pub(super) struct Parts {
     pub(super) effects: Effects,
@@ -57,7 +59,7 @@ pub(super) fn serve(
             route(request, state, replies.pending(), continuation.work(), env.view, tried);
         // Execute or forward.
         result = destination.and_then(|destination| match *tried.insert(destination) {
-            Destination::Backup => propose::save_flush(state, replies, continuation, env),
+            Destination::SaveFlush => propose::save_flush(state, replies, continuation, env),
             Destination::MetadataLog => propose::change(request, state, continuation, env),
             Destination::Block => {
                 let locks = &mut coordinator.priority_locks;
@@ -74,7 +76,7 @@ pub(super) fn serve(
     }
 
     // Finish: a `Stop::Wait` follows `Wait::policy`, and any other `Stop` becomes the reply.
-    let is_resumed = tried == Some(Destination::Backup);
+    let is_resumed = tried == Some(Destination::SaveFlush);
     Finisher { request, state, replies, continuation, order, env, start, is_resumed }
         .finish(result, wait);
 }

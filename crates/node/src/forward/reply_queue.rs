@@ -326,7 +326,7 @@ impl ReplyQueue {
             reply.scatter().is_some_and(|parts| {
                 let has_begun = parts.is_barrier && parts.has_writes()
                     || parts.is_split_write() && parts.has_begun();
-                parts.is_step() || !reply.is_finished() && has_begun
+                parts.is_round() || !reply.is_finished() && has_begun
             })
         };
         self.scatter_count > 0 && self.replies.iter().any(is_open)
@@ -540,9 +540,9 @@ impl ReplyQueue {
         if self.scatter_count == 0 {
             return None;
         }
-        let is_step =
-            |reply: &Reply| reply.pending_reply.dependency.scatter().is_some_and(Scatter::is_step);
-        let reply = self.replies.pop_back_if(|reply| is_step(reply) && reply.is_finished())?;
+        let is_round =
+            |reply: &Reply| reply.pending_reply.dependency.scatter().is_some_and(Scatter::is_round);
+        let reply = self.replies.pop_back_if(|reply| is_round(reply) && reply.is_finished())?;
         self.count -= 1;
         self.scatter_count -= 1;
         self.frames_len -= reply.buffered_len;

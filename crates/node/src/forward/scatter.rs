@@ -141,7 +141,7 @@ impl Scatter {
     }
 
     /// Returns whether the parts are a round of a multi-step command.
-    pub(crate) fn is_step(&self) -> bool {
+    pub(crate) fn is_round(&self) -> bool {
         self.running.is_some()
     }
 
@@ -202,7 +202,7 @@ impl Scatter {
 
     /// Returns whether the request is more than reads that later requests can do without.
     pub(crate) fn is_irrevocable(&self) -> bool {
-        self.is_step() || self.parts.iter().any(|part| part.is_write() || part.is_recorded())
+        self.is_round() || self.parts.iter().any(|part| part.is_write() || part.is_recorded())
     }
 
     /// Returns whether any part has been sent.
@@ -243,7 +243,7 @@ impl Scatter {
     /// Returns whether the replies exceed the maximum reply length. A round is exempt, because it
     /// has at most one long reply per member.
     fn is_full(&self) -> bool {
-        self.replies_len > REPLY_LEN_MAX && !self.is_step()
+        self.replies_len > REPLY_LEN_MAX && !self.is_round()
     }
 
     /// Returns the memory claim for a reply to part `number` under `map`, if it does not depend on

@@ -41,7 +41,7 @@ pub(crate) struct Request<'a> {
 pub(crate) struct Footprint {
     pub(crate) scope: Scope,
     pub(crate) is_write: bool,
-    /// Set if there is exactly one key.
+    /// The only key, if that is known.
     pub(crate) key: Option<KeyHash>,
 }
 
@@ -163,7 +163,7 @@ impl Footprint {
                 Some(at) => {
                     Self { scope: Scope::Slot(at.slot), is_write: id.command().is_write(), key }
                 }
-                None => Self::of_command(id, args, state, Locator::of(request.node, state)),
+                None => Self::of_command(id, args, request, state),
             };
         }
         if let Some(exchange) = request.memcache().filter(|it| it.request.operation.is_keyed()) {
@@ -182,9 +182,10 @@ impl Footprint {
     fn of_command(
         id: CommandId,
         args: Args<'_>,
+        request: &Request<'_>,
         state: &ConnectionState,
-        locator: Locator<'_>,
     ) -> Self {
+        let locator = Locator::of(request.node, state);
         let command = id.resolve(args.get(1));
         match &state.transaction {
             _ if !id.command().accepts_arity(args.len()) => Self::NONE,
@@ -214,6 +215,7 @@ impl Footprint {
             None => {
                 let scope = footprint::scope(id, args, locator);
                 let has_one_key = matches!(scope, Scope::Slot(_))
+                    && !request.is_inline()
                     && args.key_idxs(id.command()).eq([1])
                     && !id.command().traits.has(Traits::LOCKS_ALL_SHARDS);
                 let key = has_one_key.then(|| locator.key(args.get(1)));

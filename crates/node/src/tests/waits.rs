@@ -7,6 +7,7 @@ use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::time::{Duration, Instant};
 
 use super::World;
+use crate::commands::collections::long_read::CHUNK_COUNT;
 use crate::cross_slot::tests::{Fixture, now};
 use crate::dispatch::Sessions as _;
 use crate::encoding::encode_args;
@@ -90,7 +91,7 @@ fn wait_for_the_cluster_ends_at_its_timeout() {
         (lose_leader, "GET k", Wait::MetadataLease, 1000, "-CLUSTERDOWN"),
         (use_backup, "GET k", Wait::RedirectTarget, 250, "-"),
         (need_replica, "SET k v", Wait::Replicas, 1000, "-NOREPLICAS"),
-        (join, "FUNCTION FLUSH", Wait::Proposal, 5000, "-INDOUBT"),
+        (join, "ACL SETUSER u", Wait::Proposal, 5000, "-INDOUBT"),
         (|_| {}, "INFO keyspace", Wait::PeerReplies, 750, "$"),
         (|_| {}, "WAIT 5 100", Wait::Acknowledgments, 100, ":"),
         (|_| {}, "DBSIZE; PING", Wait::EarlierReplies, 22_000, "-TRYAGAIN"),
@@ -165,12 +166,12 @@ fn wait_on_one_node_ends_at_its_timeout() {
     world.check("BLPOP k 0\r\n", "");
     let _blocked = std::mem::replace(&mut world.one, World::resp().one);
     check(world, "RPUSH k a\r\nLPOP k\r\n", Wait::WokenClient, 250, "$1");
-    world.check("SETRANGE long 9999 x\r\n", ":10000\r\n");
+    world.check("SETRANGE long 499 x\r\n", ":500\r\n");
     world.node.buffer_budget.change(0, FREE_LEN_MAX + BUFFER_LEN_MAX_DEFAULT);
     assert!(world.node.buffer_budget.try_take_priority(), "another client takes the permit");
     check(
         world,
-        &format!("MGET{}\r\n", " long".repeat(20)),
+        &format!("MGET{}\r\n", " long".repeat(400)),
         Wait::BufferBudget,
         60_000,
         "-TRYAGAIN",
@@ -185,4 +186,17 @@ fn wait_without_its_deadline_breaks_an_invariant() {
     client.run(0, "GET k");
     client.0.world.one.0.poll_at = None;
     client.0.world.one.0.check_invariants();
+}
+
+#[test]
+fn request_of_a_peer_does_not_overtake_its_long_read() {
+    let mut client = Client::new();
+    for _ in 0..3 {
+        client.run(0, &format!("RPUSH list{}", " x".repeat(CHUNK_COUNT / 2)));
+        client.0.acknowledge();
+    }
+    // Reads are sent without a number, so no completion record keeps them in order.
+    client.0.request(0, &encode_args(&[b"LRANGE", b"list", b"0", b"-1"]));
+    client.0.request(0, &encode_args(&[b"LRANGE", b"list", b"0", b"0"]));
+    assert_eq!((client.0.waiting.len(), client.0.commit_count()), (1, 0));
 }

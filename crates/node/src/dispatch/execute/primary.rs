@@ -259,8 +259,8 @@ impl<'a> Executor<'a, '_> {
             && self.env.node.broker.is_claimed(party, attempt.since_us, line, key.id(), len)
     }
 
-    /// Adds a completion record, under `id` if the request was forwarded with one, or else if it may
-    /// have to go to the next primary. Returns whether it did.
+    /// Adds a completion record, under `id` if the request was forwarded with one, or else if it
+    /// may have to go to the next primary. Returns whether it did.
     fn record(&mut self, id: Option<RequestId>, locked: &mut Locked<'_>) -> bool {
         let Locked { ref mut access, slots: &[slot], is_write, namespace, from, now } = *locked
         else {

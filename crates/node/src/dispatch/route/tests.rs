@@ -8,7 +8,7 @@ use ringhold_types::id::MapIdx;
 use ringhold_types::time::{Duration, Instant};
 use ringhold_wire::resp::table::CommandId;
 
-use super::Destination::{self, Backup, Block, Elsewhere, Here, MetadataLog};
+use super::Destination::{self, Block, Elsewhere, Here, MetadataLog, SaveFlush};
 use super::{Place, Way, route};
 use crate::connection::source::{PeerRequest, Source};
 use crate::connection::transaction::{LocalCommands, Queue};
@@ -134,5 +134,5 @@ fn transaction_leaves_its_local_commands_and_returns_for_them() {
     );
     let work = Work::Transaction(LocalCommands::default(), ReplyMode::On);
     check(On::Other, |_| {}, Some(&work), "EXEC", &[Ok(Here(Place::Connection))]);
-    check(On::Other, |_| {}, Some(&Work::Flush(None)), "EXEC", &[Ok(Backup)]);
+    check(On::Other, |_| {}, Some(&Work::Flush(None)), "EXEC", &[Ok(SaveFlush)]);
 }
