@@ -39,7 +39,7 @@ pub(super) fn admit(
     env: &Env<'_>,
 ) -> Flow {
     let pause = env.node.clients.pause_at(env.now);
-    Wait::ClientPause.when(pause != Pause::Off && is_paused(request, state, pause))?;
+    Wait::ClientPause.when(pause != Pause::Off && pause_applies(request, state, pause))?;
     if let Some(work) = continuation.work() {
         Wait::PeerReplies.when(continuation.awaits_reply())?;
         // A request that has begun elsewhere is completed, even if its user is gone.
@@ -117,7 +117,7 @@ fn check_order(
 }
 
 #[cold]
-fn is_paused(request: &Request<'_>, state: &ConnectionState, pause: Pause) -> bool {
+fn pause_applies(request: &Request<'_>, state: &ConnectionState, pause: Pause) -> bool {
     let is_write = match (request.command, request.memcache(), &state.transaction) {
         (Some((id, _)), ..) if id.command().traits.has(Traits::IGNORES_PAUSE) => return false,
         (Some((CommandId::Exec, _)), _, queue) => {

@@ -88,8 +88,8 @@ impl<S: Sessions> Events<'_, S> {
                 Received::Request
             }
             Frame::Settled { ticket, bytes } => {
-                let (origin, settled) =
-                    (origin_of(from, worker_of(ticket)), Settled::from_bytes(bytes)?);
+                let origin = origin_of(from, worker_of(ticket));
+                let settled = Settled::from_bytes(bytes)?;
                 if let Some(view) = self.node.latest_view.get() {
                     self.node.settlements.report(origin, settled, &view.map);
                 }

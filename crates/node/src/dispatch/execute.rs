@@ -91,7 +91,7 @@ impl<'a> Executor<'a, '_> {
             Body::Resp(..) if let Some(message) = CommitMessage::of(request) => {
                 message.serve(request.id, call).map(|submitted| {
                     submitted.into_iter().for_each(|it| {
-                        self.continuation.begin(Work::CrossSlot(it), Some(Vec::new()))
+                        self.continuation.begin(Work::CrossSlot(it), Some(Vec::new()));
                     });
                     Disposition::Open
                 })

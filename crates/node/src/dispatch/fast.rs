@@ -268,7 +268,7 @@ impl Run<'_, '_> {
             Some(_) => {
                 self.replies
                     .hold(from, number, Dependency::Commits { remaining: 1, is_write: true })
-                    .envelope = envelope
+                    .envelope = envelope;
             }
             None => self.replies.hold_write(from, number),
         }

@@ -153,8 +153,8 @@ impl PeerSessions {
             }
             ((to, _), _) if to.is_sequenced => self.reply(to, Outcome::Unknown, shards),
             ((to, _), _) => {
-                let (formatter, mut out) =
-                    (FaultFormatter::of_peer(to.protocol, node), Output::default());
+                let formatter = FaultFormatter::of_peer(to.protocol, node);
+                let mut out = Output::default();
                 formatter.count(Fault::InDoubt);
                 formatter.fault(Fault::InDoubt, false, &mut out);
                 self.reply(to, Outcome::Done(&out.bytes), shards);

@@ -150,10 +150,10 @@ impl Abort {
         match self {
             _ if state.reply_mode != ReplyMode::On => {}
             Self::TooSlow if state.is_http() => {
-                _ = http::write_refusal(&http::too_slow(), node, out)
+                _ = http::write_refusal(&http::too_slow(), node, out);
             }
             Self::OverBudget if state.is_http() => {
-                _ = http::write_refusal(&http::overloaded(), node, out)
+                _ = http::write_refusal(&http::overloaded(), node, out);
             }
             Self::TooSlow => commands::write_too_slow(out),
             Self::OverBudget => commands::write_overloaded(out),

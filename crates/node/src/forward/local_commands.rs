@@ -29,7 +29,8 @@ pub(crate) fn is_local(id: CommandId, args: Args<'_>, locator: Locator<'_>, scop
 impl LocalCommands {
     /// Takes the local commands out of `queue`, and leaves the transaction to forward.
     pub(crate) fn take_from(queue: &mut Queue, locator: Locator<'_>, scope: &Scope) -> Self {
-        let (all, mut local) = (std::mem::take(queue), Self::default());
+        let all = std::mem::take(queue);
+        let mut local = Self::default();
         for (id, args, locator) in locator.through(&all) {
             if !is_local(id, args, locator, scope) {
                 queue.push_unchecked(id, args);

@@ -178,7 +178,8 @@ fn merge_lcs(options: LcsOptions, values: &[Vec<u8>], protocol: Protocol, out: &
 /// Merges `SCAN` pages. Each member returns its keys in cursor order along with its next cursor, so
 /// the merged page is complete up to the smallest of those cursors.
 fn merge_pages(part_replies: &[Vec<u8>], seed: HashSeed, protocol: Protocol, out: &mut Vec<u8>) {
-    let (mut next, mut keys) = (None::<ScanPosition>, Vec::new());
+    let mut next = None::<ScanPosition>;
+    let mut keys = Vec::new();
     for reply in part_replies {
         let [cursor, page] = elements(reply)[..] else { continue };
         if let Some(Item::Bulk(cursor)) = head(cursor)

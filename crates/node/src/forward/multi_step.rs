@@ -133,7 +133,8 @@ impl MultiStepCommand {
         state: &ConnectionState,
         placement: Placement<'_>,
     ) -> Result<(Self, Next), Failure> {
-        let (namespace, locator) = (state.namespace, placement.locator);
+        let namespace = state.namespace;
+        let locator = placement.locator;
         if let Some(queue) = &state.transaction {
             return exec::begin(queue, state, placement);
         }

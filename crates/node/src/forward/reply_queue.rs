@@ -465,7 +465,8 @@ impl ReplyQueue {
         else {
             return;
         };
-        let (count, missing) = (*count, *missing);
+        let count = *count;
+        let missing = *missing;
         let mut behind = self.replies.split_off(at);
         let Some(entry) = behind.pop_front() else { return };
         for part in 0..count {
@@ -473,7 +474,8 @@ impl ReplyQueue {
             let first = entry.pending_reply.first_ticket.wrapping_add(part);
             let dependency = Dependency::Commits { remaining, is_write: true };
             let pending_reply = PendingReply::new(first, dependency);
-            let (len, inserts) = (entry.len / count as usize, Vec::new());
+            let len = entry.len / count as usize;
+            let inserts = Vec::new();
             self.replies.push_back(Reply { pending_reply, tickets: 1, len, inserts, ..entry });
         }
         self.replies.append(&mut behind);
@@ -556,7 +558,8 @@ impl ReplyQueue {
         // Number of bytes of `text` that have been released.
         let mut released_len = 0;
         while let Some(reply) = self.replies.pop_front_if(|reply| reply.is_finished()) {
-            let (start, inserts) = (out.bytes.len(), out.inserts.len());
+            let start = out.bytes.len();
+            let inserts = out.inserts.len();
             let PendingReply { dependency, is_suppressed, is_head, envelope, .. } =
                 reply.pending_reply;
             self.frames_len -= reply.buffered_len;

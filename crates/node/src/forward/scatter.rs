@@ -443,8 +443,8 @@ impl Scatter {
         let is_in_flight =
             |part: &&mut Part| matches!(part.state, State::Sent(to, ..) if to == member);
         let lost = self.parts.iter_mut().filter(is_in_flight);
-        let (is_transaction, next_map) =
-            (matches!(self.merge, Merge::PerCommand(_)), MapIdx(self.map_idx.0 + 1));
+        let is_transaction = matches!(self.merge, Merge::PerCommand(_));
+        let next_map = MapIdx(self.map_idx.0 + 1);
         let handle = |part: &mut Part| match part.to {
             // Only under a newer map can the lost flush no longer execute after the reply.
             Route::Member(_, Subject::Slots(_)) if part.is_write() && !is_transaction => {

@@ -86,7 +86,8 @@ pub(crate) fn add_sources(queue: &mut Queue, locator: Locator<'_>) {
     if !queue.iter().any(|(id, _)| id.with_source().is_some()) {
         return;
     }
-    let (mut sent, mut queued) = (BTreeSet::new(), BTreeMap::new());
+    let mut sent = BTreeSet::new();
+    let mut queued = BTreeMap::new();
     let mut replacements = Vec::new();
     let mut capacity = queue.capacity();
     for (idx, (id, args, locator)) in locator.through(queue).enumerate() {

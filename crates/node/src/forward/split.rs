@@ -81,7 +81,8 @@ pub(crate) fn split(
             return split_by_keys(id, args, locator);
         }
     };
-    let (bytes, mut members) = (encode_command(args), members.to_vec());
+    let bytes = encode_command(args);
+    let mut members = members.to_vec();
     if id == CommandId::RandomKey && !members.is_empty() {
         // The first member that has a key answers.
         let count = locator.node.process.random_count.fetch_add(1, Ordering::Relaxed);
@@ -147,7 +148,8 @@ fn split_by_keys(
     let key_count = (args.len() - 1) / step;
     let mut parts: Vec<(Slot, SmallVec<[&[u8]; 3]>)> =
         Vec::with_capacity(key_count.min(SLOTS.into()));
-    let (mut part_of, mut part_order) = (SlotMap::default(), Vec::with_capacity(key_count));
+    let mut part_of = SlotMap::default();
+    let mut part_order = Vec::with_capacity(key_count);
     for idx in (1..args.len()).step_by(step) {
         let slot = locator.key(args.get(idx)).slot;
         let part = *part_of.get_or_insert_with(slot, || {
@@ -174,8 +176,10 @@ pub(crate) fn split_queue(
     members: &[Member],
 ) -> Result<SplitRequest, Failure> {
     let count = queue.len();
-    let (mut parts, mut commands) = (Vec::with_capacity(count), Vec::with_capacity(count));
-    let (mut kinds, mut contexts) = (Vec::with_capacity(count), Vec::with_capacity(count));
+    let mut parts = Vec::with_capacity(count);
+    let mut commands = Vec::with_capacity(count);
+    let mut kinds = Vec::with_capacity(count);
+    let mut contexts = Vec::with_capacity(count);
     let home = locator.through(queue).find_map(|(id, args, locator)| {
         footprint::scope(id, args, locator).slots().first().copied()
     });

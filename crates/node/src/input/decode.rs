@@ -38,7 +38,8 @@ pub(super) fn decode_resp(
                 break;
             }
         }
-        let (first, requests) = (input.ranges.len(), input.requests.len());
+        let first = input.ranges.len();
+        let requests = input.requests.len();
         match state.decoder.decode(&input.bytes[at..end], limits, &mut input.ranges) {
             Ok(Decoded::Command { used }) => {
                 input.ranges[first..]
@@ -101,7 +102,8 @@ fn decode_repeated(
     let Input { bytes: input, ranges, requests, .. } = input;
     let input = &input[..bytes.end];
     let namespace = state.namespace;
-    let (mut at, mut first) = (bytes.start, ranges.len());
+    let mut at = bytes.start;
+    let mut first = ranges.len();
     while let Some((command, next)) = state.repeat.decode(input, at, limits, ranges) {
         let args = first..ranges.len();
         let key = key_hash(node, &input[ranges[args.start + 1].clone()]);
@@ -166,8 +168,8 @@ fn push_with_id(
     args: Range<usize>,
 ) {
     let name = &input.bytes[input.ranges[args.start].clone()];
-    let (command, namespace) =
-        (find(name).filter(|id| !node.disabled_commands.has(*id)), state.namespace);
+    let command = find(name).filter(|id| !node.disabled_commands.has(*id));
+    let namespace = state.namespace;
     let kind = EntryKind::Resp { args, command, key: None, namespace, is_inline: false };
     input.requests.push(Entry { has_id: true, ..Entry::new(start, kind) });
 }
@@ -341,7 +343,8 @@ fn decode_repeated_http(
     let plain = Some(PlainRequest::get(repeated.key));
     let next = head.end;
     // Only authorized requests are remembered.
-    let (is_keep_alive, access) = (true, Ok(()));
+    let is_keep_alive = true;
+    let access = Ok(());
     let kind = EntryKind::Http { head, body: next..next, key, plain, is_keep_alive, access };
     input.requests.push(Entry::new(start, kind));
     Some(next)

@@ -46,11 +46,13 @@ impl Input {
         let value_len_max = value_len_max(state, self.value_len_max);
         // A login changes the limit on values.
         let count_max = if state.is_authenticated { REQUESTS_MAX } else { 1 };
-        let (namespace, requests_end) = (state.namespace, self.requests.len() + count_max);
+        let namespace = state.namespace;
+        let requests_end = self.requests.len() + count_max;
         let Some(state) = state.memcache_mut() else { return (start, false) };
         state.missing_len = 0;
         while start < end && self.requests.len() < requests_end {
-            let (decoder, input) = (state.decoder, &self.bytes[..end]);
+            let decoder = state.decoder;
+            let input = &self.bytes[..end];
             let (mut request, next) = match state.decoder.decode(input, start, value_len_max) {
                 Decoded::Request(request, next) => (request, next),
                 Decoded::Discarded(next) => {
@@ -72,7 +74,8 @@ impl Input {
             if let Operation::Flush | Operation::ResetStats = request.operation {
                 self.push_as_resp(&request.operation, start, namespace);
             } else {
-                let (number, is_write) = (self.memcache.len(), request.operation.is_write());
+                let number = self.memcache.len();
+                let is_write = request.operation.is_write();
                 let kind = EntryKind::Memcache { number, key, namespace, is_write };
                 self.requests.push(Entry::new(start, kind));
             }
@@ -96,7 +99,8 @@ impl Input {
             self.ranges.push(self.inline.len()..self.inline.len() + arg.len());
             self.inline.extend_from_slice(arg.as_bytes());
         }
-        let (args, command) = (first..self.ranges.len(), Some(id));
+        let args = first..self.ranges.len();
+        let command = Some(id);
         let kind = EntryKind::Resp { args, command, key: None, namespace, is_inline: true };
         self.requests.push(Entry::new(start, kind));
     }

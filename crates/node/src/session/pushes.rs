@@ -89,7 +89,8 @@ impl ConnectionState {
     fn write_pushes(&mut self, node: &NodeState, out: &mut Vec<u8>, len_max: usize) {
         let mut feed = std::mem::take(&mut self.messaging().feed);
         // Consecutive invalidations of a broadcast share one message.
-        let (mut keys, mut keys_len) = (Vec::new(), 0);
+        let mut keys = Vec::new();
+        let mut keys_len = 0;
         while out.len() + keys_len < len_max && !feed.is_idle() {
             let from = std::mem::take(&mut feed.written_len);
             let Some(entry) = self.record.inbox.front() else {
@@ -104,10 +105,8 @@ impl ConnectionState {
                 Push::Message { topic, encoded, namespace }
                     if from > 0 || self.receives(topic, *namespace) =>
                 {
-                    let (start, to) = (
-                        out.len(),
-                        encoded.len().min(from + len_max.saturating_sub(out.len()).max(1)),
-                    );
+                    let start = out.len();
+                    let to = encoded.len().min(from + len_max.saturating_sub(out.len()).max(1));
                     out.extend_from_slice(&encoded[from..to]);
                     if from == 0 && self.protocol == Protocol::Three {
                         out[start] = b'>';

@@ -16,7 +16,8 @@ impl<S: Sessions> Events<'_, S> {
     /// Answers a probe, unless this worker has yet to reply to its request.
     #[cold]
     pub(super) fn on_probe(&mut self, id @ (from, ticket, map): SendId, now: Instant) {
-        let (batch, peers) = (&*self.batch, &mut *self.sessions.peers);
+        let batch = &*self.batch;
+        let peers = &mut *self.sessions.peers;
         if peers.probed_until > now.after(BURST) {
             return;
         }

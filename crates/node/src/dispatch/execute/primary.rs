@@ -192,7 +192,7 @@ impl<'a> Executor<'a, '_> {
         )?;
         match reply {
             UNRECORDED => {
-                env.write_fault(Fault::InDoubt, request, self.state, &mut self.replies.output)
+                env.write_fault(Fault::InDoubt, request, self.state, &mut self.replies.output);
             }
             reply => self.replies.output.bytes.extend_from_slice(reply),
         }
@@ -337,7 +337,7 @@ impl<'a> Executor<'a, '_> {
             map: map.idx,
         };
         access.write(slot, |shard, _| {
-            _ = self.replies.await_commit_or_resend(from, seq, target, shard, resend)
+            _ = self.replies.await_commit_or_resend(from, seq, target, shard, resend);
         });
     }
 

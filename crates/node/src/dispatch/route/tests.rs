@@ -122,7 +122,7 @@ fn request_of_a_peer_is_never_forwarded_again() {
 #[test]
 fn transaction_leaves_its_local_commands_and_returns_for_them() {
     let open = |it: &mut ConnectionState| {
-        it.transaction = Some(Queue::of(CommandId::Get, &[b"GET", b"k"]).into())
+        it.transaction = Some(Queue::of(CommandId::Get, &[b"GET", b"k"]).into());
     };
     check(On::Other, open, None, "GET k", &[Ok(Here(Place::Node))]);
     check(

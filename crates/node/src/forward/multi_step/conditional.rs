@@ -61,8 +61,10 @@ pub(super) fn begin_pairs(
     state: &ConnectionState,
     locator: Locator<'_>,
 ) -> Result<(MultiStepCommand, Next), Failure> {
-    let (pairs, namespace) = (Pairs::parse(id, args)?, state.namespace);
-    let (mut parts, mut expected) = (Vec::new(), Vec::new());
+    let pairs = Pairs::parse(id, args)?;
+    let namespace = state.namespace;
+    let mut parts = Vec::new();
+    let mut expected = Vec::new();
     for SlotPairs { slot, keys, command } in pairs.by_slot(args, locator) {
         let is_first = parts.is_empty() && pairs.must_exist.is_some();
         if let Some(must_exist) = pairs.must_exist {
@@ -89,8 +91,8 @@ impl Conditional {
         for (number, (phase, request)) in parts.into_iter().enumerate() {
             unsent.entry(phase).or_default().push((number, request));
         }
-        let (sent, progress) =
-            ((Phase::Check, Vec::new()), WriteProgress { done: 0, in_doubt: 0, total });
+        let sent = (Phase::Check, Vec::new());
+        let progress = WriteProgress { done: 0, in_doubt: 0, total };
         let mut conditional = Self { kind, protocol, unsent, sent, replies, progress };
         let next = conditional.next_phase();
         (MultiStepCommand::Conditional(conditional), next)
@@ -103,7 +105,8 @@ impl Conditional {
 
     pub(super) fn advance(&mut self, step_replies: &[Vec<u8>]) -> Next {
         let is_write = self.sent.0 != Phase::Check;
-        let (mut is_aborted, mut failure) = (false, None);
+        let mut is_aborted = false;
+        let mut failure = None;
         for (&number, step_reply) in self.sent.1.iter().zip(step_replies) {
             // The reply to `EXEC` comes after the replies to `MULTI` and the queued commands.
             let reply = split_replies(step_reply).pop().unwrap_or_default();

@@ -79,7 +79,8 @@ pub(super) fn begin(
         header: Vec::new(),
     };
     let target = args.get(if id == CommandId::Move { 1 } else { 2 });
-    let (source, target) = (endpoint(args.get(1), namespace), endpoint(target, database));
+    let source = endpoint(args.get(1), namespace);
+    let target = endpoint(target, database);
     let mut copying =
         Copying { id, source, target, may_replace, attempts: 0, state: State::Reading };
     let next = copying.read();

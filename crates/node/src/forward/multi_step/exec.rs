@@ -68,7 +68,8 @@ pub(super) fn begin(
     for (id, args) in queue.iter().filter(|(id, _)| id.command().is_write()) {
         written.extend(args.keys(id.resolve(args.get(1))));
     }
-    let (mut shares, mut deciding) = (Vec::new(), None);
+    let mut shares = Vec::new();
+    let mut deciding = None;
     for watched in state.watched.values() {
         let share_idx = share_idx_of(watched.at.slot, &mut shares, placement);
         shares[share_idx].watched.push(watched);
@@ -80,7 +81,8 @@ pub(super) fn begin(
         }
     }
     let home = shares.first().map_or(Slot::MIN, |share| share.slot);
-    let (mut commands, mut share_idxs) = (Vec::new(), Vec::new());
+    let mut commands = Vec::new();
+    let mut share_idxs = Vec::new();
     for (id, args, locator) in placement.locator.through(queue) {
         for &slot in footprint::scope(id, args, locator).slots() {
             share_idx_of(slot, &mut shares, placement);
@@ -148,7 +150,8 @@ fn parts_of(
     first: Option<usize>,
     namespace: NamespaceId,
 ) -> Vec<(Phase, Request)> {
-    let (mut parts, mut checks) = (Vec::new(), Vec::new());
+    let mut parts = Vec::new();
+    let mut checks = Vec::new();
     for (share_idx, Share { slot, commands, is_write, watched }) in shares.iter().enumerate() {
         let part = |phase, commands: &[u8], guarded: &[&Watched]| {
             let mut bytes = encode_args(&[b"MULTI"]);

@@ -268,21 +268,21 @@ impl Gathering {
     /// Reads the next source, or computes the result after the last one. Keys of several slots
     /// imply a sharded database, so a key alone determines its slot.
     fn read_next(&mut self) -> Next {
-        let is_deferred = self.unread.is_empty();
+        let is_postponed = self.unread.is_empty();
         let Some(key) = self.unread.pop().or_else(|| Some(self.deferred.pop_first()?.1)) else {
             return self.finish().unwrap_or_else(Next::Refusal);
         };
-        let (mut args, digits) =
-            (vec![b"CLUSTER", &b"KEY-EXPORT"[..], &key], &mut itoa::Buffer::new());
+        let mut args = vec![b"CLUSTER", &b"KEY-EXPORT"[..], &key];
+        let digits = &mut itoa::Buffer::new();
         match self.filter() {
             Some(filter) if filter.bytes().len() > VALUE_LEN_CEILING => {
                 return Next::Refusal(Failure::limit_text(TOO_LARGE));
             }
-            Some(filter) if is_deferred || filter.edit_count() <= SMALL_COUNT_MAX => {
+            Some(filter) if is_postponed || filter.edit_count() <= SMALL_COUNT_MAX => {
                 let kind = if filter.kind() == Kind::Set { "SET" } else { "ZSET" };
                 args.extend([kind.as_bytes(), filter.bytes()]);
             }
-            None if is_deferred || !self.is_filtered || self.is_difference() => {}
+            None if is_postponed || !self.is_filtered || self.is_difference() => {}
             filter => {
                 let count_max = filter.map_or(SMALL_COUNT_MAX, |it| it.edit_count());
                 args.extend([b"MAX", digits.format(count_max).as_bytes()]);
@@ -295,7 +295,8 @@ impl Gathering {
 
     fn finish(&mut self) -> Result<Next, Failure> {
         let (id, args) = self.command.iter().next().expect("the command was saved");
-        let (destination, mut reply) = (gather::destination_idx(id, args), Vec::new());
+        let destination = gather::destination_idx(id, args);
+        let mut reply = Vec::new();
         let (string, elements);
         let (kind, value) = if gather::strings::are_sources_of(id) {
             let computed = gather::strings::compute(id, args, self)?;

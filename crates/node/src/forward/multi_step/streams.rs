@@ -40,7 +40,8 @@ pub(super) fn begin(
     args: Args<'_>,
     state: &ConnectionState,
 ) -> Result<(MultiStepCommand, Next), Failure> {
-    let (request, namespace) = (ReadRequest::parse(args)?, state.namespace);
+    let request = ReadRequest::parse(args)?;
+    let namespace = state.namespace;
     let mut reading = Box::new(Reading {
         command: Queue::default(),
         namespace,
@@ -51,7 +52,8 @@ pub(super) fn begin(
     reading.command.push_unchecked(id, args);
     let mut checks = Vec::new();
     for idx in request.key_idxs {
-        let (key, slot) = (args.get(idx), Slot::of_key(args.get(idx)));
+        let key = args.get(idx);
+        let slot = Slot::of_key(args.get(idx));
         reading.slots.entry(slot).or_default().push(idx);
         if let Some(group) = request.group {
             checks.push(Request::read(
@@ -114,7 +116,8 @@ impl Reading {
         }
         let mut streams = BTreeMap::new();
         for (key_idxs, reply) in self.slots.values().zip(replies) {
-            let (mut key_idxs, mut items) = (key_idxs.iter(), elements(reply));
+            let mut key_idxs = key_idxs.iter();
+            let mut items = elements(reply);
             if self.protocol == Protocol::Two {
                 items = items.into_iter().flat_map(elements).collect();
             }

@@ -250,7 +250,8 @@ impl ReplyQueue {
     #[inline]
     pub(super) fn answer_direct(&mut self, number: u32, bytes: &[u8]) -> bool {
         let Some(at) = self.position_of(number) else { return false };
-        let (reply, directs) = (&mut self.replies[at], &mut self.directs);
+        let reply = &mut self.replies[at];
+        let directs = &mut self.directs;
         let Dependency::Direct(direct @ Direct { stage: Stage::Sent, .. }) =
             &mut reply.pending_reply.dependency
         else {

@@ -33,7 +33,8 @@ impl ReplyQueue {
 
     #[inline(never)]
     fn send_due(&mut self, ctx: &SendContext<'_>, send: &mut dyn FnMut(Member, &[u8])) {
-        let (mut order, mut has_unsent) = (SlotOrder::default(), false);
+        let mut order = SlotOrder::default();
+        let mut has_unsent = false;
         for reply in self.replies.iter_mut().filter(|reply| reply.fault.is_none()) {
             if let Some(parts) = reply.pending_reply.dependency.scatter_mut() {
                 has_unsent |= parts.prepare(&mut reply.since, &mut order, ctx);

@@ -46,7 +46,8 @@ impl KeyGroups {
         part_order: &mut [usize],
         parts: &mut Vec<Part>,
     ) {
-        let (mut numbers, mut commands) = (BTreeMap::new(), Vec::new());
+        let mut numbers = BTreeMap::new();
+        let mut commands = Vec::new();
         let capacity = if parts.is_empty() { self.keys.len().min(GROUP_KEYS_TYPICAL) } else { 1 };
         for ((slot, key), part) in self.keys.iter().zip(part_order).filter(|it| *it.1 == source) {
             let number = *numbers.entry(group_of(*slot)).or_insert_with(|| {

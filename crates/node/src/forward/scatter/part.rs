@@ -303,7 +303,8 @@ impl Part {
     /// whether it is to be recorded.
     pub(super) fn turn(&self, order: &SlotOrder, ctx: &SendContext<'_>) -> Option<(u64, bool)> {
         let Route::Slot(slot) = self.to else { return Some((0, false)) };
-        let (has_records, is_spanning) = (ctx.view.map.has_records(), !self.other_slots.is_empty());
+        let has_records = ctx.view.map.has_records();
+        let is_spanning = !self.other_slots.is_empty();
         let is_followed = !is_spanning && !ctx.has_deferred && order.is_write_waiting(slot);
         let is_recorded = self.is_recorded() || has_records && (self.is_write() || is_followed);
         if self.kind == Kind::Enqueue && order.awaits_data(slot) {
@@ -328,7 +329,8 @@ impl Part {
         send: &mut dyn FnMut(Member, &[u8]),
     ) -> Option<Member> {
         let (State::Unsent(idx, after), map) = (&self.state, &ctx.view.map) else { return None };
-        let (is_known, is_due) = (*idx <= map.idx, *after <= ctx.now);
+        let is_known = *idx <= map.idx;
+        let is_due = *after <= ctx.now;
         let to = match self.to {
             Route::Slot(slot) => map.slot(slot).primary,
             // No member answers for such a slot, but a backup or a snapshot may restore its keys.
@@ -346,7 +348,8 @@ impl Part {
         let to = to.filter(|to| is_known && is_due && map.is_alive(*to))?;
         let (predecessor, is_recorded) = self.turn(order, ctx)?;
         // The sequence differs for each send, so it is removed again below.
-        let (tag, len) = (self.frame[0], self.frame.len());
+        let tag = self.frame[0];
+        let len = self.frame.len();
         let echo = match self.to {
             Route::Member(..) => map.idx,
             Route::Slot(slot) if self.has_lost_record(slot, ctx.view) => {
@@ -357,7 +360,8 @@ impl Part {
                 self.recorded_since =
                     self.recorded_since.or_else(|| is_recorded.then_some(map.idx));
                 let number = if is_recorded { self.number(ctx.number_next) } else { 0 };
-                let (epoch, may_be_applied) = (map.slot(slot).epoch, self.may_be_applied);
+                let epoch = map.slot(slot).epoch;
+                let may_be_applied = self.may_be_applied;
                 add_sequence(
                     &mut self.frame,
                     0,

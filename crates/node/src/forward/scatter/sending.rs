@@ -136,7 +136,8 @@ impl Scatter {
         let timeout = ctx.timeouts.unsent;
         let timeout = if self.is_spanning { timeout.min(LEADERLESS_TIMEOUT) } else { timeout };
         let is_late = self.is_abandoned || ctx.view.busy().has_passed(timeout, *since, ctx.now);
-        let (is_full, replies_len) = (self.is_full(), self.replies_len);
+        let is_full = self.is_full();
+        let replies_len = self.replies_len;
         let is_transaction = matches!(self.merge, Merge::PerCommand(_));
         // The groups of a command share no slot, so only a later request can depend on them.
         let is_followed = !order.is_at_last || self.groups.is_none();
