@@ -13,8 +13,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use clap::{Arg, Args};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use ringhold::bodies::{Namespace, Namespaces};
 use ringhold::persistence::AtomicFile;
-use ringhold::persistence::backup::{self, BackupError, Manifest, Request, Transport};
+use ringhold::persistence::backup::{self, BackupError, Manifest, Request, Transport, name_of};
 use ringhold_types::size::ByteSize;
 use serde_json::{Value, json};
 
@@ -87,7 +88,7 @@ fn write(args: &BackupArgs, out: &mut dyn backup::Destination) -> anyhow::Result
     let cluster: &dyn Transport = &client;
     let mut manifest: Manifest = cluster.json(&Request::Manifest { has_users: args.users })?;
     if let Some(name) = only_namespace(&args.client)? {
-        manifest.namespaces.retain(|it| it["name"] == name);
+        manifest.namespaces.retain(|it| name_of(it) == name);
     }
     ensure!(!manifest.namespaces.is_empty(), "no such namespace: see `ringhold ns list`");
     if !manifest.atomic {
@@ -103,13 +104,14 @@ fn write(args: &BackupArgs, out: &mut dyn backup::Destination) -> anyhow::Result
 /// Fails at once for a wrong endpoint. Later requests are retried for a minute.
 fn connect(args: &ClientArgs) -> anyhow::Result<Client> {
     let client = Client::new(args)?;
-    client.try_get_json("/v1/ns").map(|_| client)
+    client.get_json::<Namespaces>("/v1/ns").map(|_| client)
 }
 
 /// Returns the number of entries, or `None` if some slots did not answer.
 fn entry_count(client: &Client, namespace: &Value) -> Option<u64> {
-    let usage = client.get_json(&format!("/v1/ns/{}", encoded(namespace["name"].as_str()?)))?;
-    usage["entries"].as_u64().filter(|_| usage["entries_partial"] != true)
+    let path = format!("/v1/ns/{}", encoded(name_of(namespace)));
+    let usage: Namespace = client.get_json(&path).ok()?;
+    usage.entries.filter(|_| !usage.entries_partial)
 }
 
 fn report(args: &ClientArgs, json: &Value, text: &str) -> anyhow::Result<()> {

@@ -1,12 +1,13 @@
 //! `ringhold balancer`: inspects and tunes the load balancer.
 
 use clap::{Args, Subcommand};
+use ringhold::bodies::{BalancerPlan, Decision, Decisions, NodeLoad, Reason};
 use ringhold::settings::ByteCount;
 use ringhold_types::size::ByteSize;
 use serde_json::{Map, Value, json};
 
 use crate::Exit;
-use crate::client::{ClientArgs, Effect, encoded, send_and_print};
+use crate::client::{ClientArgs, Effect, encoded, get_and_print, send_and_print};
 
 /// The balancer's HTTP route.
 const PATH: &str = "/v1/cluster/balancer";
@@ -74,27 +75,20 @@ pub(crate) fn run(args: &BalancerArgs) -> anyhow::Result<Exit> {
         let sent = settings.to_string();
         send_and_print(client, Effect::Write, "PATCH", PATH, sent.as_bytes(), settings_text)
     };
-    let read = |client: &ClientArgs, part: &str, text: fn(&Value) -> String| {
-        send_and_print(client, Effect::Read, "GET", &format!("{PATH}/{part}"), &[], text)
-    };
     match &args.action {
         Action::Why(args) => {
             let kind = if args.subject.parse::<u16>().is_ok() { "slot" } else { "node" };
-            let part = format!("why?{kind}={}", encoded(&args.subject));
-            read(&args.client, &part, why_text)
+            let path = format!("{PATH}/why?{kind}={}", encoded(&args.subject));
+            get_and_print(&args.client, &path, why_text)
         }
-        Action::Log(client) => read(client, "log", log_text),
-        Action::Plan(client) => read(client, "plan", plan_text),
+        Action::Log(client) => get_and_print(client, &format!("{PATH}/log"), log_text),
+        Action::Plan(client) => get_and_print(client, &format!("{PATH}/plan"), plan_text),
         Action::Pause(client) => tune(client, json!({ "enabled": false })),
         Action::Resume(client) => tune(client, json!({ "enabled": true })),
         Action::Set(args) => {
             tune(&args.client, args.settings.iter().cloned().collect::<Map<_, _>>().into())
         }
     }
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }
 
 fn settings_text(settings: &Value) -> String {
@@ -107,35 +101,26 @@ fn settings_text(settings: &Value) -> String {
     lines.map(line).collect()
 }
 
-fn log_text(log: &Value) -> String {
-    let decisions = log["decisions"].as_array().map_or(&[][..], Vec::as_slice);
-    if decisions.is_empty() {
-        return "no decisions yet\n".to_owned();
-    }
-    decisions.iter().map(|it| format!("{}: {}\n", it["number"], text(&it["text"]))).collect()
+fn decision_lines(decisions: &[Decision]) -> String {
+    decisions.iter().map(|it| format!("{}: {}\n", it.number, it.text)).collect()
 }
 
-fn why_text(response: &Value) -> String {
-    format!("{}\n{}", text(&response["why"]), decisions_text(response))
+fn log_text(Decisions { decisions }: &Decisions) -> String {
+    if decisions.is_empty() { "no decisions yet\n".to_owned() } else { decision_lines(decisions) }
 }
 
-/// Formats the related decisions in a response, or returns an empty string if there are none.
-fn decisions_text(response: &Value) -> String {
-    match response["decisions"].as_array() {
-        Some(decisions) if !decisions.is_empty() => format!("\n{}", log_text(response)),
-        _ => String::new(),
-    }
+fn why_text(Reason { why, decisions, .. }: &Reason) -> String {
+    let gap = if decisions.is_empty() { "" } else { "\n" };
+    format!("{why}\n{gap}{}", decision_lines(decisions))
 }
 
-fn plan_text(plan: &Value) -> String {
-    let nodes = plan["nodes"].as_array().into_iter().flatten();
-    let node = |it: &Value| format!("{:<14}{} times its share\n", text(&it["node"]), it["load"]);
-    let nodes: String = nodes.map(node).collect();
-    let decision = match plan["due"].as_bool() {
-        Some(true) => format!("{}\n", text(&plan["decision"]["text"])),
-        _ => String::new(),
+fn plan_text(plan: &BalancerPlan) -> String {
+    let line = |NodeLoad { node, load }: &NodeLoad| {
+        format!("{:<14}{load:?} times its share\n", node.as_deref().unwrap_or_default())
     };
-    format!("{nodes}\n{}\n{decision}", text(&plan["why"]))
+    let nodes: String = plan.nodes.iter().map(line).collect();
+    let decision = if plan.due { format!("{}\n", plan.decision.text) } else { String::new() };
+    format!("{nodes}\n{}\n{decision}", plan.why)
 }
 
 /// Parses a `NAME=VALUE` argument into a JSON field.

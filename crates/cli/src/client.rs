@@ -4,23 +4,26 @@
 mod receive;
 
 use std::cell::RefCell;
+use std::fmt;
 use std::io::{ErrorKind, Write};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::{Arg, Args};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+use ringhold::bodies::{Permissions, Problem};
 use ringhold::client::{TlsOptions, Url};
 use ringhold::tls::{Connector, Transport};
 use ringhold_wire::http::encode;
 use ringhold_wire::http::response::{Decoder, RequestMethod};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::access::{AccessArgs, Login, parse_endpoint, secure};
 use crate::dial::{Socket, UNIX};
-use crate::format::{list, text};
+use crate::format::escaped;
 use crate::key::Key;
-use crate::{Exit, print_stderr};
+use crate::{Exit, print_stderr, print_stdout};
 use receive::receive;
 
 /// Timeout for connecting and for each read or write.
@@ -111,6 +114,27 @@ impl Response {
         head.field(name).and_then(|value| std::str::from_utf8(value).ok())
     }
 
+    /// Parses the body.
+    pub(crate) fn json<T: DeserializeOwned>(&self) -> anyhow::Result<T> {
+        // `Verbatim` also reads from a `Value`, so each type's parser is compiled only once.
+        let parsed = serde_json::from_slice(&self.body).and_then(|it: Value| T::deserialize(&it));
+        parsed.context("invalid JSON response")
+    }
+
+    /// Turns a status of 400 or higher into a [`RequestError`].
+    fn checked(self) -> anyhow::Result<Self> {
+        if self.status < 400 {
+            return Ok(self);
+        }
+        let is_unknown = self.problem().outcome == "unknown" || self.status == GATEWAY_TIMEOUT;
+        let exit = if is_unknown { Exit::Unknown } else { Exit::NotDone };
+        bail!(RequestError { exit, message: self.error_text() })
+    }
+
+    fn is_missing_key(&self) -> bool {
+        self.status >= 400 && self.problem().code == "no-such-key"
+    }
+
     /// Describes an error response.
     fn error_text(&self) -> String {
         let problem = self.problem();
@@ -118,19 +142,19 @@ impl Response {
             return "Unauthorized: missing or wrong password: set --password-file, and --user for a \
                     named user".to_owned();
         }
-        let hint = match problem["code"] == "no-such-route" {
+        let hint = match problem.code == "no-such-route" {
             true => OLDER_RELEASE,
             false => "",
         };
-        match (text(&problem["title"]).as_str(), text(&problem["detail"]).as_str()) {
+        match (escaped(&problem.title).as_str(), escaped(&problem.detail).as_str()) {
             ("", "") => format!("HTTP status {}", self.status),
             (title, detail) => format!("{title}: {detail}{hint}"),
         }
     }
 
-    /// Parses the body as problem details (RFC 9457). Returns null if the body is not JSON.
-    fn problem(&self) -> Value {
-        serde_json::from_slice(&self.body).unwrap_or_default()
+    /// Parses the body as problem details (RFC 9457). All are empty for any other body.
+    fn problem(&self) -> Problem {
+        self.json().unwrap_or_default()
     }
 }
 
@@ -143,8 +167,18 @@ pub(crate) enum Effect {
     Write,
 }
 
-/// A successful response, or the exit code for a failure that has already been reported.
-pub(crate) type Outcome = Result<Response, Exit>;
+/// An error response, or a write without a response.
+#[derive(Debug)]
+struct RequestError {
+    exit: Exit,
+    message: String,
+}
+
+impl fmt::Display for RequestError {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.message)
+    }
+}
 
 /// The reason why a request got no response.
 enum Failure {
@@ -180,9 +214,10 @@ impl Client {
         let is_named = client.login.as_ref().is_some_and(|login| login.user.is_some());
         if is_named && args.given_namespace()?.is_none() {
             // An older release lacks the route. The request itself reports any other failure.
-            let permissions = client.get_json("/v1/permissions").unwrap_or_default();
-            if let [only] = list(&permissions["namespaces"]) {
-                client.namespace = text(only);
+            if let Ok(Permissions { namespaces, .. }) = client.get_json("/v1/permissions")
+                && let [only] = &namespaces[..]
+            {
+                client.namespace = escaped(only);
             }
             // The node may close an idle connection while `set` waits for its input.
             client.connection.take();
@@ -221,7 +256,7 @@ impl Client {
     pub(crate) fn for_local_probe(self) -> anyhow::Result<Self> {
         let is_local = self.authority.starts_with("localhost:")
             || self.authority.parse().is_ok_and(|it: std::net::SocketAddr| it.ip().is_loopback());
-        let needs_tls = |it: Response| it.problem()["code"] == "tls-required";
+        let needs_tls = |it: Response| it.problem().code == "tls-required";
         if self.tls.is_some()
             || !is_local
             || !self.exchange("GET", "/readyz", &[], &[]).is_ok_and(needs_tls)
@@ -273,30 +308,19 @@ impl Client {
         &self.authority
     }
 
-    /// Returns whether the node responds to `GET path` with 404. Prints nothing.
+    /// Returns whether the node responds to `GET path` with 404.
     pub(crate) fn lacks(&self, path: &str) -> bool {
         self.exchange("GET", path, &[], &[]).is_ok_and(|response| response.status == 404)
     }
 
-    /// Sends `POST path` and returns the JSON body, or `None` on any error.
-    pub(crate) fn post_json(&self, path: &str, body: &Value) -> Option<Value> {
-        let response = self.exchange("POST", path, &[], body.to_string().as_bytes()).ok()?;
-        serde_json::from_slice(&response.body).ok().filter(|_| response.status < 400)
-    }
-
-    /// Sends `GET path` and returns the JSON body, or `None` on any error.
-    pub(crate) fn get_json(&self, path: &str) -> Option<Value> {
-        self.try_get_json(path).ok()
-    }
-
-    /// Sends `GET path` and returns the JSON body. Prints nothing.
-    pub(crate) fn try_get_json(&self, path: &str) -> anyhow::Result<Value> {
+    /// Sends `GET path` and returns the JSON body. An error has no hint and no exit code.
+    pub(crate) fn get_json<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
         let response = self.exchange("GET", path, &[], &[]).map_err(|failure| {
             let (Failure::NotSent(error) | Failure::NoResponse(error)) = failure;
             error.context(format!("request to {} failed", self.authority))
         })?;
         ensure!(response.status < 400, response.error_text());
-        serde_json::from_slice(&response.body).context("invalid JSON response")
+        response.json()
     }
 
     /// Sends a request that is safe to repeat, and retries it through a failover or a restart.
@@ -311,7 +335,7 @@ impl Client {
             let error = match self.exchange(method, path, &[], body) {
                 Ok(response) if response.status < 400 => return Ok(response),
                 // A retry would land just after the cut-over, when clients begin to write.
-                Ok(response) if response.problem()["code"] == "importing" => {
+                Ok(response) if response.problem().code == "importing" => {
                     bail!(response.error_text())
                 }
                 Ok(response) if matches!(response.status, 429 | 502..=504) => {
@@ -342,14 +366,15 @@ impl Client {
     }
 
     /// Deletes a key and returns whether it existed.
-    pub(crate) fn delete(&self, key: &Key) -> anyhow::Result<Result<bool, Exit>> {
+    pub(crate) fn delete(&self, key: &Key) -> anyhow::Result<bool> {
         let path = self.key_path(key, "?strict=true");
-        Ok(match self.send_unchecked(Effect::Write, "DELETE", &path, &[], &[])? {
-            Ok(answer) if answer.status < 400 => Ok(true),
-            Ok(answer) if answer.problem()["code"] == "no-such-key" => Ok(false),
-            Ok(answer) => Err(report_error(&answer)),
-            Err(exit) => Err(exit),
-        })
+        let response = self.send_unchecked(Effect::Write, "DELETE", &path, &[], &[])?;
+        if response.is_missing_key() { Ok(false) } else { response.checked().map(|_| true) }
+    }
+
+    /// Like [`Client::send`] for `GET path`.
+    pub(crate) fn get(&self, path: &str) -> anyhow::Result<Response> {
+        self.send(Effect::Read, "GET", path, &[], &[])
     }
 
     /// Like [`Client::send`] for a request without a body. If `missing_code` is set, a missing key
@@ -360,17 +385,15 @@ impl Client {
         method: &str,
         path: &str,
         missing_code: Option<u8>,
-    ) -> anyhow::Result<Outcome> {
-        Ok(match self.send_unchecked(effect, method, path, &[], &[])? {
-            Ok(answer) if answer.status >= 400 => {
-                let code = missing_code.filter(|_| answer.problem()["code"] == "no-such-key");
-                Err(code.map_or_else(|| report_error(&answer), Exit::Missing))
-            }
-            outcome => outcome,
-        })
+    ) -> anyhow::Result<Response> {
+        let response = self.send_unchecked(effect, method, path, &[], &[])?;
+        if let Some(code) = missing_code.filter(|_| response.is_missing_key()) {
+            bail!(RequestError { exit: Exit::Missing(code), message: response.error_text() });
+        }
+        response.checked()
     }
 
-    /// Sends a request. For a status of 400 or higher, prints the error and returns the exit code.
+    /// Sends a request. A status of 400 or higher is a [`RequestError`].
     pub(crate) fn send(
         &self,
         effect: Effect,
@@ -378,11 +401,8 @@ impl Client {
         path: &str,
         fields: &[(&str, String)],
         body: &[u8],
-    ) -> anyhow::Result<Outcome> {
-        Ok(match self.send_unchecked(effect, method, path, fields, body)? {
-            Ok(answer) if answer.status >= 400 => Err(report_error(&answer)),
-            outcome => outcome,
-        })
+    ) -> anyhow::Result<Response> {
+        self.send_unchecked(effect, method, path, fields, body)?.checked()
     }
 
     /// Sends a request and returns the response regardless of its status.
@@ -393,16 +413,16 @@ impl Client {
         path: &str,
         fields: &[(&str, String)],
         body: &[u8],
-    ) -> anyhow::Result<Result<Response, Exit>> {
+    ) -> anyhow::Result<Response> {
         match self.exchange(method, path, fields, body) {
-            Ok(answer) => Ok(Ok(answer)),
+            Ok(answer) => Ok(answer),
             Err(Failure::NoResponse(error)) if effect == Effect::Write => {
-                print_stderr(&format!(
-                    "error: no response from {} ({error:#}): the write may or may not have been \
+                let message = format!(
+                    "no response from {} ({error:#}): the write may or may not have been \
                      applied",
                     self.authority
-                ));
-                Ok(Err(Exit::Unknown))
+                );
+                bail!(RequestError { exit: Exit::Unknown, message })
             }
             Err(Failure::NotSent(error) | Failure::NoResponse(error)) => {
                 Err(error.context(format!(
@@ -491,38 +511,37 @@ fn http_address(
 }
 
 /// Sends a request and prints the response: verbatim with `--json`, otherwise formatted by `text`.
-pub(crate) fn send_and_print(
+pub(crate) fn send_and_print<T: DeserializeOwned>(
     args: &ClientArgs,
     effect: Effect,
     method: &str,
     path: &str,
     sent: &[u8],
-    text: impl Fn(&Value) -> String,
+    text: impl Fn(&T) -> String,
 ) -> anyhow::Result<Exit> {
-    let client = Client::new(args)?;
-    let answer = match client.send(effect, method, path, &[], sent)? {
-        Ok(answer) => answer,
-        Err(exit) => return Ok(exit),
-    };
-    let bytes = answer.body;
-    let mut out = std::io::stdout().lock();
-    if args.json || bytes.is_empty() {
-        out.write_all(&bytes).context(crate::STDOUT)?;
-    } else {
-        let json: Value = serde_json::from_slice(&bytes).context("invalid JSON response")?;
-        out.write_all(text(&json).as_bytes()).context(crate::STDOUT)?;
+    let response = Client::new(args)?.send(effect, method, path, &[], sent)?;
+    if args.json || response.body.is_empty() {
+        return print_stdout(response.body);
     }
-    Ok(Exit::Done)
+    print_stdout(text(&response.json()?))
 }
 
-/// Prints an error response (RFC 9457) and returns the matching exit code.
-fn report_error(answer: &Response) -> Exit {
-    print_stderr(&format!("error: {}", answer.error_text()));
-    if answer.problem()["outcome"] == "unknown" || answer.status == GATEWAY_TIMEOUT {
-        Exit::Unknown
-    } else {
-        Exit::NotDone
+/// Like [`send_and_print`] for `GET path`.
+pub(crate) fn get_and_print<T: DeserializeOwned>(
+    args: &ClientArgs,
+    path: &str,
+    text: impl Fn(&T) -> String,
+) -> anyhow::Result<Exit> {
+    send_and_print(args, Effect::Read, "GET", path, &[], text)
+}
+
+/// Prints a [`RequestError`] and returns its exit code. Passes on any other error.
+pub(crate) fn report_error(error: anyhow::Error) -> anyhow::Result<Exit> {
+    let RequestError { exit, message } = error.downcast()?;
+    if !matches!(exit, Exit::Missing(_)) {
+        print_stderr(&format!("error: {message}"));
     }
+    Ok(exit)
 }
 
 /// Percent-encodes every byte except ASCII letters and digits.

@@ -1,16 +1,12 @@
 //! `ringhold clients`: lists the RESP connections of all nodes.
 
-use std::io::Write;
-
-use anyhow::Context;
 use clap::Args;
 use ringhold::bodies::{Clients, ConnectedClient};
 use ringhold_types::size::ByteSize;
-use serde_json::json;
 
-use crate::client::{Client, ClientArgs, Effect, encoded};
+use crate::Exit;
+use crate::client::{ClientArgs, encoded, get_and_print};
 use crate::format::{escaped, table};
-use crate::{Exit, STDOUT};
 
 /// The flags of `clients`.
 #[derive(Args, Clone, Debug)]
@@ -32,14 +28,7 @@ pub(crate) struct ClientsArgs {
 pub(crate) fn run(args: &ClientsArgs) -> anyhow::Result<Exit> {
     let filter = encoded(args.filter.as_deref().unwrap_or_default());
     let path = format!("/v1/clients?filter={filter}&sort={}&limit={}", args.sort, args.limit);
-    let response = match Client::new(&args.client)?.send(Effect::Read, "GET", &path, &[], &[])? {
-        Ok(response) => response,
-        Err(exit) => return Ok(exit),
-    };
-    let all: Clients = serde_json::from_slice(&response.body).context("invalid JSON response")?;
-    let text = if args.client.json { format!("{}\n", json!(all)) } else { listing(&all) };
-    std::io::stdout().lock().write_all(text.as_bytes()).context(STDOUT)?;
-    Ok(Exit::Done)
+    get_and_print(&args.client, &path, listing)
 }
 
 fn listing(Clients { count, clients, unreported }: &Clients) -> String {

@@ -1,15 +1,16 @@
 //! `ringhold cluster`: cluster-wide settings, a planned stop, and recovery from quorum loss.
 
 use clap::{Args, Subcommand};
+use ringhold::bodies::{Settings, Stopping};
 use ringhold::is_shared_setting;
 use ringhold::settings::ByteCount;
 use serde_json::{Value, json};
 
 use crate::Exit;
-use crate::client::{ClientArgs, Effect, encoded, send_and_print};
-use crate::format::{list, table, text};
+use crate::client::{ClientArgs, Effect, encoded, get_and_print, send_and_print};
+use crate::format::{escaped, no_report_from, table, text_or};
+use crate::node_table::NodeTable;
 use crate::operation::change;
-use crate::status::table_of_nodes;
 
 /// Help text for `cluster set`: each setting with an example value.
 const SETTINGS: &str = "Settings to change, shown here with example values:
@@ -81,14 +82,7 @@ pub(crate) fn run(args: &ClusterArgs) -> anyhow::Result<Exit> {
     let args = match &args.action {
         Action::Set(args) => args,
         Action::Get(args) => {
-            return send_and_print(
-                &args.client,
-                Effect::Read,
-                "GET",
-                "/v1/cluster/settings",
-                &[],
-                table_of_settings,
-            );
+            return get_and_print(&args.client, "/v1/cluster/settings", table_of_settings);
         }
         Action::Stop(args) => {
             let path = format!("/v1/cluster/stop?force={}", args.force);
@@ -97,7 +91,8 @@ pub(crate) fn run(args: &ClusterArgs) -> anyhow::Result<Exit> {
         Action::ForceTakeover(args) => {
             let confirmed = args.confirm.iter().map(|id| format!("?confirm={}", encoded(id)));
             let path = format!("/v1/cluster/force-takeover{}", confirmed.collect::<String>());
-            return send_and_print(&args.client, Effect::Write, "POST", &path, &[], table_of_nodes);
+            let nodes = |cluster: &_| NodeTable { cluster, overview: None, local: None }.text();
+            return send_and_print(&args.client, Effect::Write, "POST", &path, &[], nodes);
         }
     };
     let mut body = json!({});
@@ -108,42 +103,28 @@ pub(crate) fn run(args: &ClusterArgs) -> anyhow::Result<Exit> {
     change(&args.client, "PATCH", "/v1/cluster", body.to_string().as_bytes())
 }
 
-fn describe_stop(stop: &Value) -> String {
-    let warnings = list(&stop["warnings"]).iter().map(|it| format!("warning: {}\n", text(it)));
-    let names = Vec::from_iter(list(&stop["nodes"]).iter().map(text)).join(", ");
-    warnings
-        .chain([format!(
-            "stopping {names}: a node exits with 1 if it fails to save its snapshot\n"
-        )])
-        .collect()
+fn describe_stop(Stopping { nodes, warnings }: &Stopping) -> String {
+    let lines: String = warnings.iter().map(|it| format!("warning: {}\n", escaped(it))).collect();
+    let names = escaped(&nodes.join(", "));
+    format!("{lines}stopping {names}: a node exits with 1 if it fails to save its snapshot\n")
 }
 
-fn table_of_settings(response: &Value) -> String {
-    let fields = |object: &Value| object.as_object().cloned().unwrap_or_default();
-    let shown = |value: &Value| {
-        value
-            .as_str()
-            .filter(|it| !it.is_empty())
-            .map_or_else(|| value.to_string(), |_| text(value))
-    };
-    let stored = fields(&response["settings"]).into_iter().filter(|(name, _)| name != "config");
-    let mut rows =
-        Vec::from_iter(stored.map(|(name, it)| [name, "cluster".to_owned(), shown(&it)]));
-    let version = response.get("feature_version").map(shown);
-    rows.extend(version.map(|it| ["feature_version".to_owned(), "cluster".to_owned(), it]));
-    let nodes = fields(&response["nodes"]);
-    for (name, first) in nodes.values().next().map(fields).unwrap_or_default() {
-        let source =
-            if response["settings"]["config"][&name].is_null() { "node" } else { "cluster" };
-        let each = nodes.iter().map(|(node, it)| format!("{node}: {}", shown(&it[&name])));
-        let value = if nodes.values().all(|it| it[&name] == first) {
-            shown(&first)
-        } else {
-            Vec::from_iter(each).join(", ")
-        };
-        rows.push([name, source.to_owned(), value]);
+fn table_of_settings(response: &Settings) -> String {
+    let Settings { settings, feature_version, nodes, unreported, .. } = response;
+    let shown = |it: Value| it.as_str().map_or_else(|| it.to_string(), |it| text_or(it, "\"\""));
+    let row = |name: &str, source: &str, value| [name.to_owned(), source.to_owned(), value];
+    // The JSON also has the settings of a newer release.
+    let stored = settings.json.as_object().into_iter().flatten().filter(|it| it.0 != "config");
+    let mut rows = Vec::from_iter(stored.map(|(name, it)| row(name, "cluster", shown(json!(it)))));
+    rows.extend(feature_version.map(|it| row("feature_version", "cluster", it.to_string())));
+    for (name, first) in nodes.values().take(1).flatten() {
+        let source = if settings.config.contains_key(name) { "cluster" } else { "node" };
+        let each = nodes.iter().map(|(node, it)| format!("{node}: {}", shown(json!(it.get(name)))));
+        let is_same = nodes.values().all(|it| it.get(name) == Some(first));
+        let value = if is_same { shown(json!(first)) } else { Vec::from_iter(each).join(", ") };
+        rows.push(row(name, source, value));
     }
-    table(["SETTING", "SOURCE", "VALUE"], rows.into_iter()) + &crate::format::unreported(response)
+    table(["SETTING", "SOURCE", "VALUE"], rows.into_iter()) + &no_report_from(unreported)
 }
 
 /// Parses a `NAME=VALUE` argument into a JSON field.

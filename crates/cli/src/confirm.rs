@@ -6,10 +6,11 @@ use std::io::{IsTerminal as _, Write as _};
 
 use anyhow::Context as _;
 use clap::Args;
-use serde_json::Value;
+use ringhold::bodies::Verbatim;
+use serde::de::DeserializeOwned;
 
 use crate::client::{Client, ClientArgs, Effect};
-use crate::{Exit, STDOUT, print_stderr};
+use crate::{Exit, print_stderr, print_stdout};
 
 /// The flags of a command that destroys data.
 #[derive(Args, Clone, Debug)]
@@ -23,18 +24,18 @@ pub(crate) struct ConfirmArgs {
 }
 
 /// A request that changes nothing, and the description of a command's effect from its response.
-pub(crate) struct Preview<'a> {
+pub(crate) struct Preview<'a, T> {
     pub(crate) method: &'a str,
     pub(crate) path: &'a str,
-    pub(crate) describe: &'a dyn Fn(&Value) -> anyhow::Result<String>,
+    pub(crate) describe: &'a dyn Fn(&T) -> anyhow::Result<String>,
 }
 
 impl ConfirmArgs {
     /// Runs `action`, unless this is a dry run or the user declines.
-    pub(crate) fn guard(
+    pub(crate) fn guard<T: DeserializeOwned>(
         &self,
         args: &ClientArgs,
-        preview: &Preview<'_>,
+        preview: &Preview<'_, T>,
         action: impl FnOnce() -> anyhow::Result<Exit>,
     ) -> anyhow::Result<Exit> {
         let is_interactive = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
@@ -42,17 +43,12 @@ impl ConfirmArgs {
             return action();
         }
         let client = Client::new(args)?;
-        let response = match client.send(Effect::Read, preview.method, preview.path, &[], &[])? {
-            Ok(response) => response,
-            Err(exit) => return Ok(exit),
-        };
-        let json: Value =
-            serde_json::from_slice(&response.body).context("invalid JSON response")?;
-        let effect = (preview.describe)(&json)?;
+        let Verbatim { body, json } =
+            client.send(Effect::Read, preview.method, preview.path, &[], &[])?.json()?;
+        let effect = (preview.describe)(&body)?;
         if self.dry_run {
             let text = if args.json { format!("{json}\n") } else { effect };
-            std::io::stdout().write_all(text.as_bytes()).context(STDOUT)?;
-            return Ok(Exit::Done);
+            return print_stdout(text);
         }
         if is_confirmed(&effect, client.authority()).context("cannot ask: pass --yes")? {
             return action();

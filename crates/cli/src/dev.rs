@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
+use ringhold::bodies::Cluster;
 use ringhold::settings::ByteCount;
 use ringhold_types::size::ByteSize;
 use signal_hook::consts::{SIGCHLD, SIGINT, SIGTERM};
@@ -26,7 +27,7 @@ const STRIDE: u16 = 100;
 /// of the default ports.
 const OFFSETS: [u16; 4] = [0, 1, 2, 10];
 /// Number of slots in a cluster.
-const SLOTS: u64 = 16_384;
+const SLOTS: usize = 16_384;
 /// Interval between polls while nodes start or stop.
 const POLL_PERIOD: Duration = Duration::from_millis(50);
 /// Maximum number of polls while waiting for the cluster to form (one minute).
@@ -200,13 +201,13 @@ impl Dev {
     fn is_healthy(&self) -> bool {
         let Some(newest) = self.nodes.last() else { return false };
         let client = Client::of(format!("127.0.0.1:{}", newest.ports[1]));
-        let Some(cluster) = client.get_json("/v1/cluster?slots=false") else { return false };
-        let nodes = cluster["nodes"].as_array().map_or(&[][..], Vec::as_slice);
-        let replicas = nodes.iter().filter_map(|node| node["copies"].as_u64()).sum::<u64>();
-        let wanted = cluster["settings"]["replicas"].as_u64().unwrap_or(1);
-        let count = u64::try_from(self.nodes.len()).unwrap_or(u64::MAX);
-        nodes.iter().filter(|node| node["alive"] == true).count() == self.nodes.len()
-            && replicas == wanted.min(count) * SLOTS
+        client.get_json("/v1/cluster?slots=false").is_ok_and(
+            |Cluster { nodes, settings, .. }| {
+                let wanted = usize::from(settings.replicas).min(self.nodes.len());
+                nodes.iter().filter(|node| node.alive).count() == self.nodes.len()
+                    && nodes.iter().map(|node| node.copies).sum::<usize>() == wanted * SLOTS
+            },
+        )
     }
 
     fn announce(&self) {

@@ -22,19 +22,14 @@ pub(crate) fn escaped(text: &str) -> String {
     out
 }
 
-/// Returns a string field, [escaped].
-pub(crate) fn text(value: &Value) -> String {
-    escaped(value.as_str().unwrap_or_default())
-}
-
-/// Returns the elements of an array field, or none if it is missing.
-pub(crate) fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
+/// Returns `text`, [escaped], or `fallback` if it is empty.
+pub(crate) fn text_or(text: &str, fallback: &str) -> String {
+    escaped(if text.is_empty() { fallback } else { text })
 }
 
 /// Formats a count or a rate in at most five characters, such as `1234` or `12.3k`.
-pub(crate) fn count(value: &Value) -> String {
-    match value.as_f64() {
+pub(crate) fn count(value: Option<f64>) -> String {
+    match value {
         Some(number) if number > 0.0 && number < 1.0 => format!("{:.1}", number.max(0.1)),
         Some(number) if number < 9999.5 => format!("{number:.0}"),
         Some(number) => scaled(number / 1e3, &["k", "M", "G", "T"]),
@@ -43,8 +38,8 @@ pub(crate) fn count(value: &Value) -> String {
 }
 
 /// Formats a number of microseconds.
-pub(crate) fn micros(value: &Value) -> String {
-    match value.as_f64() {
+pub(crate) fn micros(value: Option<f64>) -> String {
+    match value {
         Some(number) if number < 999.5 => format!("{number:.0} µs"),
         Some(number) => scaled(number / 1e3, &[" ms", " s"]),
         None => MISSING.into(),
@@ -65,13 +60,19 @@ pub(crate) fn duration(duration: Duration) -> String {
 }
 
 /// Formats a ratio from 0 to 1.
-pub(crate) fn percent(value: &Value) -> String {
-    value.as_f64().map_or_else(|| MISSING.into(), |ratio| format!("{:.1}%", ratio * 100.0))
+pub(crate) fn percent(value: Option<f64>) -> String {
+    value.map_or_else(|| MISSING.into(), |ratio| format!("{:.1}%", ratio * 100.0))
 }
 
 /// Formats a number of bytes.
-pub(crate) fn bytes(value: &Value) -> String {
-    value.as_u64().map_or_else(|| MISSING.into(), |count| ByteSize(count).to_string())
+pub(crate) fn bytes(value: Option<u64>) -> String {
+    value.map_or_else(|| MISSING.into(), |count| ByteSize(count).to_string())
+}
+
+/// Adds the fields of the object `more` to the object `json`.
+pub(crate) fn extended(json: &Value, more: &Value) -> Value {
+    let objects = [json, more].into_iter().filter_map(Value::as_object);
+    objects.cloned().flatten().collect()
 }
 
 /// Aligns rows in columns, under the headings in `head`.
@@ -94,11 +95,6 @@ pub(crate) fn table<const N: usize>(
 }
 
 /// Returns a line that names the nodes missing from a cluster-wide response, if there are any.
-pub(crate) fn unreported(response: &Value) -> String {
-    no_report_from(&Vec::from_iter(list(&response["unreported"]).iter().map(text)))
-}
-
-/// Returns a line that names these nodes, if there are any.
 pub(crate) fn no_report_from(names: &[String]) -> String {
     match names {
         [] => String::new(),
@@ -120,9 +116,9 @@ mod tests {
 
     #[test]
     fn numbers_change_units_before_they_outgrow_their_columns() {
-        let counts = [0.0, 0.02, 9999.4, 9999.6, 99_960.0, 999_600.0].map(|it| count(&it.into()));
+        let counts = [0.0, 0.02, 9999.4, 9999.6, 99_960.0, 999_600.0].map(|it| count(Some(it)));
         assert_eq!(counts, ["0", "0.1", "9999", "10.0k", "100k", "1.0M"]);
-        assert_eq!([7, 1000, 2_500_000].map(|it| micros(&it.into())), ["7 µs", "1.0 ms", "2.5 s"]);
+        assert_eq!([7.0, 1e3, 2.5e6].map(|it| micros(Some(it))), ["7 µs", "1.0 ms", "2.5 s"]);
     }
 
     #[test]

@@ -1,15 +1,15 @@
 //! `ringhold hotkeys`: shows the most requested keys.
 
-use std::io::Write;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use clap::{Arg, Args};
-use serde_json::Value;
+use ringhold::bodies::{HotKey, HotKeys, Verbatim};
+use serde_json::json;
 
-use crate::Exit;
-use crate::client::{Client, ClientArgs, Effect, encoded, offer_namespace};
-use crate::format::{list, text};
+use crate::client::{Client, ClientArgs, encoded, offer_namespace, report_error};
+use crate::format::escaped;
+use crate::{Exit, print_stdout};
 
 /// Refresh interval for `--watch`.
 const PERIOD: Duration = Duration::from_secs(2);
@@ -46,24 +46,23 @@ pub(crate) fn run(args: &HotKeysArgs) -> anyhow::Result<Exit> {
         let is_missing = client.lacks(&format!("/v1/ns/{}", encoded(name)));
         ensure!(!is_missing, "there is no namespace {name:?}: see `ringhold ns list`");
     }
-    let is_selected = |key: &&Value| namespace.as_ref().is_none_or(|it| key["namespace"] == **it);
     let limit = if namespace.is_some() { REPORTED_MAX } else { args.limit.into() };
     let path = format!("/v1/hotkeys?limit={limit}");
     loop {
-        match client.send(Effect::Read, "GET", &path, &[], &[])? {
+        match client.get(&path) {
             Ok(response) => {
-                let keys: Value =
-                    serde_json::from_slice(&response.body).context("invalid JSON response")?;
-                let keys = list(&keys[if args.bytes { "bytes" } else { "requests" }]).iter();
-                let keys: Value =
-                    keys.filter(is_selected).take(args.limit.into()).cloned().collect();
-                let text =
-                    if args.client.json { format!("{keys}\n") } else { table(&keys, args.bytes) };
-                std::io::stdout().lock().write_all(text.as_bytes()).context(crate::STDOUT)?;
+                let HotKeys { requests, bytes } = response.json()?;
+                let mut keys = if args.bytes { bytes } else { requests };
+                keys.retain(|key| namespace.as_ref().is_none_or(|it| key.namespace == *it));
+                keys.truncate(args.limit.into());
+                print_stdout(match args.client.json {
+                    true => format!("{}\n", json!(keys)),
+                    false => table(&keys, args.bytes),
+                })?;
             }
             // With `--watch`, keep polling after an error response, since the node may recover.
-            Err(exit) if !args.watch => return Ok(exit),
-            Err(_) => {}
+            Err(error) if args.watch => drop(report_error(error)?),
+            Err(error) => return Err(error),
         }
         if !args.watch {
             return Ok(Exit::Done);
@@ -73,18 +72,18 @@ pub(crate) fn run(args: &HotKeysArgs) -> anyhow::Result<Exit> {
 }
 
 /// Formats the keys as a table, one per line.
-fn table(keys: &Value, is_by_bytes: bool) -> String {
+fn table(keys: &[Verbatim<HotKey>], is_by_bytes: bool) -> String {
     let (unit, name) = if is_by_bytes { (1e3, "kB/s") } else { (1.0, "REQUESTS/s") };
     let head = format!("{name:>12}  {:<10}KEY\n", "NODE");
-    let row = |key: &Value| {
-        let rate = key["per_s"].as_f64().unwrap_or(0.0) / unit;
-        let name = key["key"].as_str().map_or_else(
-            || format!("(base64) {}", text(&key["key_b64"])),
+    let row = |key: &Verbatim<HotKey>| {
+        let rate = key.per_s / unit;
+        let name = key.key.key.as_ref().map_or_else(
+            || format!("(base64) {}", escaped(key.key.key_b64.as_deref().unwrap_or_default())),
             |name| name.escape_debug().to_string(),
         );
-        let namespace = text(&key["namespace"]);
+        let namespace = escaped(&key.namespace);
         let place = if namespace == "default" { String::new() } else { format!(" in {namespace}") };
-        format!("{rate:>12.1}  {:<10}{name}{place}\n", text(&key["node"]))
+        format!("{rate:>12.1}  {:<10}{name}{place}\n", escaped(&key.node))
     };
-    std::iter::once(head).chain(keys.as_array().into_iter().flatten().map(row)).collect()
+    std::iter::once(head).chain(keys.iter().map(row)).collect()
 }

@@ -1,16 +1,18 @@
 //! The key subcommands `get`, `set`, `del`, `incr`, `ttl` and `keys`, which use a node's HTTP API.
 
 use std::ffi::OsString;
-use std::io::{Read, Write};
+use std::io::Read;
 use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Args;
+use ringhold::bodies::{KeyField, KeyPage, ValueField};
 use serde_json::{Value, json};
 
-use crate::Exit;
 use crate::client::{Client, ClientArgs, Effect, Response, encoded, offer_namespace};
+use crate::format::extended;
 use crate::key::{Key, line, line_of_base64};
+use crate::{Exit, print_stdout};
 
 /// The flags of `get`.
 #[derive(Args, Clone, Debug)]
@@ -115,15 +117,9 @@ pub(crate) struct KeysArgs {
     client: ClientArgs,
 }
 
-/// Writes bytes to standard output.
-fn print(bytes: &[u8]) -> anyhow::Result<Exit> {
-    let mut out = std::io::stdout().lock();
-    out.write_all(bytes).and_then(|()| out.flush()).context(crate::STDOUT)?;
-    Ok(Exit::Done)
-}
-
-fn print_json(value: &Value) -> anyhow::Result<Exit> {
-    print(format!("{value}\n").as_bytes())
+/// Prints a JSON object with the key and `fields`.
+fn print_json(key: &Key, fields: &Value) -> anyhow::Result<Exit> {
+    print_stdout(format!("{}\n", extended(&json!(KeyField::of(key.as_ref())), fields)))
 }
 
 /// Returns the entry version from a response's `ETag`.
@@ -131,33 +127,16 @@ fn version(response: &Response) -> Option<String> {
     Some(response.field("etag")?.trim_matches('"').to_owned())
 }
 
-/// Encodes bytes as a JSON field: UTF-8 as text under `name`, anything else as base64 under
-/// `name_b64`.
-fn bytes_json(name: &str, bytes: &[u8]) -> (String, Value) {
-    use base64::Engine as _;
-    match std::str::from_utf8(bytes) {
-        Ok(text) => (name.to_owned(), json!(text)),
-        Err(_) => {
-            let text = base64::engine::general_purpose::STANDARD.encode(bytes);
-            (format!("{name}_b64"), json!(text))
-        }
-    }
-}
-
 /// Runs `ringhold get`, which prints the raw value without a trailing newline.
 pub(crate) fn get(args: &GetArgs) -> anyhow::Result<Exit> {
     let client = Client::for_keys(&args.client)?;
     let path = client.key_path(&args.key, "");
-    let response = match client.send_for_key(Effect::Read, "GET", &path, args.missing_exit_code)? {
-        Ok(response) => response,
-        Err(exit) => return Ok(exit),
-    };
+    let response = client.send_for_key(Effect::Read, "GET", &path, args.missing_exit_code)?;
     if !args.client.json {
-        return print(&response.body);
+        return print_stdout(&response.body);
     }
-    let (name, text) = bytes_json("value", &response.body);
-    let (key_name, key) = bytes_json("key", args.key.as_ref());
-    print_json(&json!({ key_name: key, name: text, "version": version(&response) }))
+    let value = json!(ValueField::of(&response.body));
+    print_json(&args.key, &extended(&value, &json!({ "version": version(&response) })))
 }
 
 /// Runs `ringhold set`.
@@ -195,16 +174,9 @@ pub(crate) fn set(args: &SetArgs) -> anyhow::Result<Exit> {
         fields.push(("if-match", format!("\"{version}\"")));
     }
     let path = client.key_path(&args.key, &query);
-    let (key_name, key) = bytes_json("key", args.key.as_ref());
-    match client.send(Effect::Write, "PUT", &path, &fields, &value)? {
-        Err(exit) => Ok(exit),
-        Ok(response) if args.client.json => print_json(&json!({
-            key_name: key,
-            "created": response.status == 201,
-            "version": version(&response),
-        })),
-        Ok(_) => Ok(Exit::Done),
-    }
+    let response = client.send(Effect::Write, "PUT", &path, &fields, &value)?;
+    let result = json!({ "created": response.status == 201, "version": version(&response) });
+    if args.client.json { print_json(&args.key, &result) } else { Ok(Exit::Done) }
 }
 
 /// Runs `ringhold del`. Deleting a missing key counts as success.
@@ -212,12 +184,10 @@ pub(crate) fn del(args: &DelArgs) -> anyhow::Result<Exit> {
     let client = Client::for_keys(&args.client)?;
     let mut deleted = 0;
     for key in &args.keys {
-        match client.delete(key)? {
-            Ok(existed) => deleted += u64::from(existed),
-            Err(exit) => return Ok(exit),
-        }
+        deleted += u64::from(client.delete(key)?);
     }
-    if args.client.json { print_json(&json!({ "deleted": deleted })) } else { Ok(Exit::Done) }
+    let result = json!({ "deleted": deleted });
+    if args.client.json { print_stdout(format!("{result}\n")) } else { Ok(Exit::Done) }
 }
 
 /// Runs `ringhold incr`, which prints the new value.
@@ -228,17 +198,13 @@ pub(crate) fn incr(args: &IncrArgs) -> anyhow::Result<Exit> {
         suffix.extend(["&ttl=", &encoded(ttl)]);
     }
     let path = client.key_path(&args.key, &suffix);
-    let response = match client.send(Effect::Write, "POST", &path, &[], &[])? {
-        Ok(response) => response,
-        Err(exit) => return Ok(exit),
-    };
+    let response = client.send(Effect::Write, "POST", &path, &[], &[])?;
     let text = String::from_utf8_lossy(&response.body).into_owned();
     if args.client.json {
         let value: i64 = text.parse().context("the response is not an integer")?;
-        let (name, key) = bytes_json("key", args.key.as_ref());
-        return print_json(&json!({ name: key, "value": value, "version": version(&response) }));
+        return print_json(&args.key, &json!({ "value": value, "version": version(&response) }));
     }
-    print(format!("{text}\n").as_bytes())
+    print_stdout(format!("{text}\n"))
 }
 
 /// Runs `ringhold ttl`, which prints whole seconds or `none`.
@@ -246,15 +212,12 @@ pub(crate) fn ttl(args: &TtlArgs) -> anyhow::Result<Exit> {
     let client = Client::for_keys(&args.client)?;
     if let Some(ttl) = &args.set {
         let path = client.key_path(&args.key, &format!(":touch?ttl={}", encoded(ttl)));
-        let sent = client.send_for_key(Effect::Write, "POST", &path, args.missing_exit_code)?;
-        return Ok(sent.map_or_else(|exit| exit, |_| Exit::Done));
+        client.send_for_key(Effect::Write, "POST", &path, args.missing_exit_code)?;
+        return Ok(Exit::Done);
     }
     let path = client.key_path(&args.key, "");
     // Use GET, because a response to HEAD has no body to describe an error.
-    let response = match client.send_for_key(Effect::Read, "GET", &path, args.missing_exit_code)? {
-        Ok(response) => response,
-        Err(exit) => return Ok(exit),
-    };
+    let response = client.send_for_key(Effect::Read, "GET", &path, args.missing_exit_code)?;
     let status = response.field("cache-status");
     let seconds = status
         .and_then(|status| status.split("ttl=").nth(1))
@@ -262,11 +225,10 @@ pub(crate) fn ttl(args: &TtlArgs) -> anyhow::Result<Exit> {
         // A collection is not cacheable, so it has only this field.
         .or_else(|| Some(response.field("ringhold-ttl-ms")?.parse::<i64>().ok()? / 1000));
     if args.client.json {
-        let (name, key) = bytes_json("key", args.key.as_ref());
-        return print_json(&json!({ name: key, "ttl_s": seconds }));
+        return print_json(&args.key, &json!({ "ttl_s": seconds }));
     }
     let text = seconds.map_or_else(|| "none".to_owned(), |seconds| seconds.to_string());
-    print(format!("{text}\n").as_bytes())
+    print_stdout(format!("{text}\n"))
 }
 
 /// Runs `ringhold keys`, which fetches all pages and prints one key per line in a form that other
@@ -282,26 +244,21 @@ pub(crate) fn keys(args: &KeysArgs) -> anyhow::Result<Exit> {
             encoded(&args.prefix),
             left.min(1000)
         );
-        let response = match client.send(Effect::Read, "GET", &path, &[], &[])? {
-            Ok(response) => response,
-            Err(exit) => return Ok(exit),
-        };
-        let page: Value =
-            serde_json::from_slice(&response.body).context("invalid JSON response")?;
+        let page: KeyPage = client.get(&path)?.json()?;
         let mut text = String::new();
-        for entry in page["keys"].as_array().into_iter().flatten().take(left) {
+        for entry in page.keys.iter().take(left) {
             left -= 1;
-            match (args.client.json, entry["key"].as_str()) {
-                (true, _) => text.push_str(&entry.to_string()),
+            match (args.client.json, entry.key.as_deref()) {
+                (true, _) => text.push_str(&entry.json.to_string()),
                 (false, Some(key)) => text.push_str(&line(key)),
                 (false, None) => {
-                    text.push_str(&line_of_base64(entry["key_b64"].as_str().unwrap_or_default()));
+                    text.push_str(&line_of_base64(entry.key_b64.as_deref().unwrap_or_default()));
                 }
             }
             text.push('\n');
         }
-        print(text.as_bytes())?;
-        match page["next"].as_str() {
+        print_stdout(text)?;
+        match page.next.as_deref() {
             Some(next) => cursor = next.to_owned(),
             None => break,
         }

@@ -27,6 +27,7 @@ mod memory;
 mod misses;
 mod namespaces;
 mod node;
+mod node_table;
 mod operation;
 mod profile;
 mod rebalance;
@@ -44,6 +45,7 @@ mod version;
 use std::io::Write;
 use std::process::ExitCode;
 
+use anyhow::Context as _;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 
 use crate::args::{Cli, Command};
@@ -102,7 +104,7 @@ fn main() -> ExitCode {
     if !matches!(command, Command::Serve(_) | Command::Dev(_)) {
         startup::end();
     }
-    match run(command, &matches, &warnings) {
+    match run(command, &matches, &warnings).or_else(client::report_error) {
         Ok(exit) => exit.into(),
         Err(error) if is_broken_stdout_pipe(&error) => Exit::NotDone.into(),
         Err(error) => {
@@ -173,6 +175,13 @@ pub(crate) const STDOUT: &str = "cannot write to standard output";
 fn is_broken_stdout_pipe(error: &anyhow::Error) -> bool {
     let kind = error.downcast_ref::<std::io::Error>().map(std::io::Error::kind);
     kind == Some(std::io::ErrorKind::BrokenPipe) && error.to_string() == STDOUT
+}
+
+/// Writes the output of a command that has succeeded.
+pub(crate) fn print_stdout(bytes: impl AsRef<[u8]>) -> anyhow::Result<Exit> {
+    let mut out = std::io::stdout().lock();
+    out.write_all(bytes.as_ref()).and_then(|()| out.flush()).context(STDOUT)?;
+    Ok(Exit::Done)
 }
 
 /// Writes a line to standard error. Ignores failures, since there is nowhere left to report them.

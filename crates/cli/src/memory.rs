@@ -4,9 +4,7 @@
 //! keeps only the largest groups and keys.
 
 use std::cmp::Reverse;
-use std::io::Write;
 
-use anyhow::Context;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
@@ -15,10 +13,10 @@ use ringhold::bodies::{ByteString, KeyMemory, MemoryPage, MemoryReport, Usage};
 use ringhold_types::size::ByteSize;
 use serde_json::json;
 
-use crate::client::{Client, ClientArgs, Effect, encoded, offer_namespace};
+use crate::client::{Client, ClientArgs, encoded, offer_namespace};
 use crate::format::{escaped, percent, table};
 use crate::key::{Key, line, line_of_base64};
-use crate::{Exit, STDOUT};
+use crate::{Exit, print_stdout};
 
 /// The flags of `memory`.
 #[derive(Args, Clone, Debug)]
@@ -51,10 +49,7 @@ pub(crate) fn run(args: &MemoryArgs) -> anyhow::Result<Exit> {
         encoded(&args.delimiter),
     );
     // Only later pages are retried, so that a wrong endpoint or an older release fails at once.
-    let first = match client.send(Effect::Read, "GET", &path, &[], &[])? {
-        Ok(response) => parse(&response.body)?,
-        Err(exit) => return Ok(exit),
-    };
+    let first = client.get(&path)?.json()?;
     let mut all = add_pages(&client, &path, first, args.sample)?;
     let MemoryReport { prefixes, prefixes_truncated, largest, .. } = &mut all.report;
     let is_estimate = *prefixes_truncated;
@@ -66,8 +61,7 @@ pub(crate) fn run(args: &MemoryArgs) -> anyhow::Result<Exit> {
         (false, false) => tables(&all, args.prefix()),
         (false, true) => tables(&all, args.prefix()) + TOO_MANY_PREFIXES,
     };
-    std::io::stdout().lock().write_all(text.as_bytes()).context(STDOUT)?;
-    Ok(Exit::Done)
+    print_stdout(text)
 }
 
 const TOO_MANY_PREFIXES: &str = "\nthere are too many prefixes to track, so their figures are lower \
@@ -77,10 +71,6 @@ impl MemoryArgs {
     fn prefix(&self) -> &[u8] {
         self.prefix.as_ref().map_or(&[], AsRef::as_ref)
     }
-}
-
-fn parse(body: &[u8]) -> anyhow::Result<MemoryPage> {
-    serde_json::from_slice(body).context("invalid JSON response")
 }
 
 /// Adds the following pages to `all`, until they cover `sample_percent` of the namespace.
@@ -97,7 +87,7 @@ fn add_pages(
         && all.progress * 100.0 < f64::from(sample_percent)
     {
         let path = format!("{path}&cursor={}", encoded(cursor));
-        let page = parse(&client.send_with_retries("GET", &path, &[])?.body)?;
+        let page: MemoryPage = client.send_with_retries("GET", &path, &[])?.json()?;
         all.report.add(page.report);
         (all.next, all.progress) = (page.next, page.progress);
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "0 to 100")]
@@ -109,14 +99,15 @@ fn add_pages(
 fn tables(MemoryPage { report, next, progress }: &MemoryPage, prefix: &[u8]) -> String {
     let Usage { keys, bytes, .. } = report.total;
     let scope = match next {
-        Some(_) => format!(" in a sample of {} of the namespace", percent(&json!(progress))),
+        Some(_) => format!(" in a sample of {} of the namespace", percent(Some(*progress))),
         None => String::new(),
     };
     if keys == 0 {
         return format!("no keys{scope}\n");
     }
     let row = |name: String, usage: Usage| {
-        let share = |part: u64, whole: u64| percent(&json!(part as f64 / whole as f64));
+        let share =
+            |part: u64, whole: u64| percent((whole > 0).then(|| part as f64 / whole as f64));
         let (memory, with_ttl) = (ByteSize(usage.bytes), share(usage.expiring_keys, usage.keys));
         [memory.to_string(), share(usage.bytes, bytes), usage.keys.to_string(), with_ttl, name]
     };

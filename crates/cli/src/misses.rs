@@ -2,11 +2,11 @@
 //! help.
 
 use clap::Args;
-use serde_json::Value;
+use ringhold::bodies::{Explanation, NamespaceSizing, Sizing};
 
 use crate::Exit;
-use crate::client::{ClientArgs, Effect, encoded, offer_namespace, send_and_print};
-use crate::format::{bytes, count, list, percent, table, text, unreported};
+use crate::client::{ClientArgs, encoded, get_and_print, offer_namespace};
+use crate::format::{bytes, count, escaped, no_report_from, percent, table};
 use crate::key::Key;
 
 /// The flags of `explain`.
@@ -31,46 +31,45 @@ pub(crate) fn explain(ExplainArgs { key, client }: &ExplainArgs) -> anyhow::Resu
     anyhow::ensure!(!key.as_ref().is_empty(), "the key is empty");
     let namespace = client.selected_namespace()?;
     let path = format!("/v1/cluster/explain/{}?ns={}", encoded(key), encoded(&namespace));
-    send_and_print(client, Effect::Read, "GET", &path, &[], explanation)
+    get_and_print(client, &path, explanation)
 }
 
 /// Runs `ringhold sizing`.
 pub(crate) fn sizing(args: &SizingArgs) -> anyhow::Result<Exit> {
-    send_and_print(&args.client, Effect::Read, "GET", "/v1/cluster/sizing", &[], estimates)
+    get_and_print(&args.client, "/v1/cluster/sizing", estimates)
 }
 
-fn explanation(json: &Value) -> String {
+fn explanation(body: &Explanation) -> String {
     let lines = [
-        ("state", text(&json["state"])),
-        ("summary", text(&json["summary"])),
-        ("advice", text(&json["advice"])),
-        ("slot", format!("{} on {}", json["slot"], text(&json["node"]))),
+        ("state", escaped(&body.state)),
+        ("summary", escaped(&body.summary)),
+        ("advice", escaped(body.advice.as_deref().unwrap_or_default())),
+        ("slot", format!("{} on {}", body.slot, escaped(&body.node))),
     ];
     let lines = lines.iter().filter(|(_, value)| !value.is_empty());
     lines.map(|(name, value)| format!("{name:<9}{value}\n")).collect()
 }
 
-fn estimates(json: &Value) -> String {
-    let namespaces = list(&json["namespaces"]);
-    let row = |namespace: &Value| {
-        let estimate = |idx: usize| percent(&namespace["estimates"][idx]["hit_ratio"]);
+fn estimates(Sizing { namespaces, unreported }: &Sizing) -> String {
+    let row = |namespace: &NamespaceSizing| {
+        let estimate = |idx: usize| percent(namespace.estimates.get(idx).map(|it| it.hit_ratio));
         [
-            text(&namespace["name"]),
-            bytes(&namespace["memory_bytes"]),
-            percent(&namespace["hit_ratio"]),
+            escaped(&namespace.name),
+            bytes(Some(namespace.memory_bytes)),
+            percent(namespace.hit_ratio),
             estimate(0),
             estimate(2),
             estimate(3),
-            count(&namespace["sampled_keys"]),
+            count(Some(namespace.sampled_keys as f64)),
         ]
     };
     let head = ["NAMESPACE", "MEMORY", "HIT RATIO", "AT HALF", "AT 2x", "AT 4x", "SAMPLED KEYS"];
     let is_incomplete =
-        namespaces.is_empty() || namespaces.iter().any(|it| list(&it["estimates"]).is_empty());
+        namespaces.is_empty() || namespaces.iter().any(|it| it.estimates.is_empty());
     let note = if is_incomplete {
         "\nan estimate needs about 13,000 recent reads and 500 keys\n"
     } else {
         ""
     };
-    format!("{}{note}{}", table(head, namespaces.iter().map(row)), unreported(json))
+    format!("{}{note}{}", table(head, namespaces.iter().map(row)), no_report_from(unreported))
 }

@@ -2,15 +2,16 @@
 
 use anyhow::ensure;
 use clap::{Args, Subcommand};
+use ringhold::bodies::{Namespace, Namespaces};
 use ringhold_types::limits::DATABASES;
 use ringhold_types::quantity::parse_duration;
 use ringhold_types::size::ByteSize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::Exit;
-use crate::client::{Client, ClientArgs, Effect, encoded, send_and_print};
+use crate::client::{Client, ClientArgs, Effect, encoded, get_and_print, send_and_print};
 use crate::confirm::{ConfirmArgs, Preview};
-use crate::format::duration;
+use crate::format::{duration, text_or};
 use crate::operation::change;
 
 /// The flags of `ns`.
@@ -94,23 +95,17 @@ struct SetArgs {
 /// Runs `ringhold ns`.
 pub(crate) fn run(args: &NamespacesArgs) -> anyhow::Result<Exit> {
     match &args.action {
-        Action::List(args) => {
-            send_and_print(&args.client, Effect::Read, "GET", "/v1/ns", &[], |all| {
-                let rows = all["namespaces"].as_array().map_or(&[][..], Vec::as_slice);
-                rows.iter().map(line).collect()
-            })
-        }
+        Action::List(args) => get_and_print(&args.client, "/v1/ns", |all: &Namespaces| {
+            all.namespaces.iter().map(|it| line(it)).collect()
+        }),
         Action::Get(args) => {
             let path = format!("/v1/ns/{}", encoded(&args.name));
-            send_and_print(&args.client, Effect::Read, "GET", &path, &[], table)
+            get_and_print(&args.client, &path, table)
         }
-        Action::Set(args) => put(args, &Value::Null),
+        Action::Set(args) => put(args, None),
         Action::Update(args) => {
             let path = format!("/v1/ns/{}", encoded(&args.name));
-            match Client::new(&args.client)?.send(Effect::Read, "GET", &path, &[], &[])? {
-                Ok(response) => put(args, &serde_json::from_slice(&response.body)?),
-                Err(exit) => Ok(exit),
-            }
+            put(args, Some(&Client::new(&args.client)?.get(&path)?.json()?))
         }
         Action::Flush(args) => flush(args),
         Action::Del(args) => delete(args),
@@ -119,7 +114,8 @@ pub(crate) fn run(args: &NamespacesArgs) -> anyhow::Result<Exit> {
 
 fn flush(DeleteArgs { name, confirm, client }: &DeleteArgs) -> anyhow::Result<Exit> {
     let path = &format!("/v1/ns/{}", encoded(name));
-    let describe = &|it: &Value| Ok(format!("would delete {} in the namespace {name}\n", keys(it)));
+    let describe =
+        &|it: &Namespace| Ok(format!("would delete {} in the namespace {name}\n", keys(it)));
     confirm.guard(client, &Preview { method: "GET", path, describe }, || {
         change(client, "DELETE", &format!("{path}/keys?all=true"), &[])
     })
@@ -127,36 +123,36 @@ fn flush(DeleteArgs { name, confirm, client }: &DeleteArgs) -> anyhow::Result<Ex
 
 fn delete(DeleteArgs { name, confirm, client }: &DeleteArgs) -> anyhow::Result<Exit> {
     let path = &format!("/v1/ns/{}", encoded(name));
-    let describe = &|it: &Value| {
+    let describe = &|it: &Namespace| {
         let is_database = name == "default" || (1..DATABASES).any(|it| *name == format!("db{it}"));
         ensure!(!is_database, "a database cannot be deleted: empty it with `ringhold ns flush`");
         Ok(format!("would delete the namespace {name} and {} in it\n", keys(it)))
     };
     confirm.guard(client, &Preview { method: "GET", path, describe }, || {
-        send_and_print(client, Effect::Write, "DELETE", path, &[], |_| String::new())
+        send_and_print(client, Effect::Write, "DELETE", path, &[], |_: &Value| String::new())
     })
 }
 
 /// Formats the number of keys in a namespace.
-fn keys(namespace: &Value) -> String {
-    let bound = if namespace["entries_partial"] == true { "at least " } else { "" };
-    let plural = if namespace["entries"] == 1 { "" } else { "s" };
-    format!("{bound}{} key{plural}", namespace["entries"])
+fn keys(namespace: &Namespace) -> String {
+    let bound = if namespace.entries_partial { "at least " } else { "" };
+    let plural = if namespace.entries == Some(1) { "" } else { "s" };
+    format!("{bound}{} key{plural}", namespace.entries.unwrap_or(0))
 }
 
 /// Replaces the namespace's settings with the given flags, taking the others from `current`.
-fn put(args: &SetArgs, current: &Value) -> anyhow::Result<Exit> {
-    let value = |text: &str| if text == "none" { Value::Null } else { text.into() };
-    let given = [
-        ("quota", args.quota.as_deref().map(value)),
-        ("default_ttl", args.default_ttl.as_deref().map(value)),
-        ("ack", args.ack.as_deref().map(value)),
-        ("eviction", (args.eviction || args.no_eviction).then(|| args.eviction.into())),
-    ];
-    let merged = |(name, value): (&str, Option<Value>)| {
-        (name.to_owned(), value.unwrap_or_else(|| current[name].clone()))
-    };
-    let mut body = Value::Object(given.into_iter().map(merged).collect());
+fn put(args: &SetArgs, current: Option<&Namespace>) -> anyhow::Result<Exit> {
+    let merged =
+        |flag: Option<&str>, kept| flag.map_or(kept, |it| (it != "none").then_some(it).into());
+    let becomes_single =
+        args.layout.as_deref() == Some("single") && current.is_none_or(|it| it.layout != "single");
+    let sets_eviction = args.eviction || args.no_eviction || becomes_single;
+    let mut body = json!({
+        "quota": merged(args.quota.as_deref(), json!(current.map(|it| it.quota))),
+        "default_ttl": merged(args.default_ttl.as_deref(), json!(current.map(|it| &it.default_ttl))),
+        "ack": merged(args.ack.as_deref(), json!(current.map(|it| &it.ack))),
+        "eviction": if sets_eviction { Some(args.eviction) } else { current.map(|it| it.eviction) },
+    });
     // These keep their values if omitted, and nodes of an older release reject them.
     for (name, value) in
         [("layout", &args.layout), ("cross_slot_transactions", &args.cross_slot_transactions)]
@@ -165,73 +161,42 @@ fn put(args: &SetArgs, current: &Value) -> anyhow::Result<Exit> {
             body[name] = value.as_str().into();
         }
     }
-    if body["layout"] == "single" && current["layout"] != "single" {
-        body["eviction"] = args.eviction.into();
-    }
     let body = body.to_string();
     let path = format!("/v1/ns/{}", encoded(&args.name));
     send_and_print(&args.client, Effect::Write, "PUT", &path, body.as_bytes(), table)
 }
 
-/// Formats a JSON value as plain text, using `none` for null.
-fn plain_text(value: &Value, none: &str) -> String {
-    match value {
-        Value::Null => none.to_owned(),
-        Value::String(text) => text.clone(),
-        Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => value.to_string(),
-    }
+/// Formats a byte count with a binary unit, or `none`.
+fn size(len: Option<u64>) -> String {
+    len.map_or_else(|| "none".to_owned(), |len| ByteSize(len).to_string())
 }
 
-/// Formats a byte count with a binary unit, or `none` for null.
-fn size(value: &Value) -> String {
-    value.as_u64().map_or_else(|| "none".to_owned(), |len| ByteSize(len).to_string())
-}
-
-/// Formats a time to live, or `none` for null.
-fn ttl(value: &Value) -> String {
-    let parsed = value.as_str().and_then(|text| parse_duration(text).ok());
-    parsed.map_or_else(|| plain_text(value, "none"), duration)
+/// Formats the default time to live, or `none`.
+fn ttl(row: &Namespace) -> String {
+    let text = row.default_ttl.as_deref().unwrap_or("none");
+    parse_duration(text).map_or_else(|_| text.to_owned(), duration)
 }
 
 /// Formats a namespace as one line.
-fn line(row: &Value) -> String {
-    let eviction = if row["eviction"].as_bool().unwrap_or(true) {
-        "evicts"
-    } else {
-        "rejects writes when full"
-    };
-    let layout = if row["layout"] == "single" { ", single layout" } else { "" };
-    format!(
-        "{:<24} quota {:<14} ttl {:<14} {:<8} {eviction}{layout}\n",
-        plain_text(&row["name"], ""),
-        size(&row["quota"]),
-        ttl(&row["default_ttl"]),
-        plain_text(&row["ack"], ""),
-    )
+fn line(row @ Namespace { name, ack, .. }: &Namespace) -> String {
+    let eviction = if row.eviction { "evicts" } else { "rejects writes when full" };
+    let layout = if row.layout == "single" { ", single layout" } else { "" };
+    let (quota, ttl) = (size(row.quota), ttl(row));
+    format!("{name:<24} quota {quota:<14} ttl {ttl:<14} {ack:<8} {eviction}{layout}\n")
 }
 
 /// Formats a namespace with one field per line.
-fn table(row: &Value) -> String {
-    [
-        "name",
-        "quota",
-        "default_ttl",
-        "eviction",
-        "ack",
-        "layout",
-        "cross_slot",
-        "entries",
-        "used_bytes",
-    ]
-    .iter()
-    .map(|name| match *name {
-        "quota" | "used_bytes" => format!("{name:<14}{}\n", size(&row[*name])),
-        "default_ttl" => format!("{name:<14}{}\n", ttl(&row[*name])),
-        "layout" => format!("{name:<14}{}\n", plain_text(&row[*name], "sharded")),
-        "cross_slot" => {
-            format!("{name:<14}{}\n", plain_text(&row["cross_slot_transactions"], "allow"))
-        }
-        _ => format!("{name:<14}{}\n", plain_text(&row[*name], "none")),
-    })
-    .collect()
+fn table(row: &Namespace) -> String {
+    let fields = [
+        ("name", row.name.clone()),
+        ("quota", size(row.quota)),
+        ("default_ttl", ttl(row)),
+        ("eviction", row.eviction.to_string()),
+        ("ack", row.ack.clone()),
+        ("layout", text_or(&row.layout, "sharded")),
+        ("cross_slot", text_or(&row.cross_slot_transactions, "allow")),
+        ("entries", row.entries.map_or_else(|| "none".to_owned(), |it| it.to_string())),
+        ("used_bytes", size(row.used_bytes)),
+    ];
+    fields.map(|(name, value)| format!("{name:<14}{value}\n")).concat()
 }

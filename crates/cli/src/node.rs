@@ -1,20 +1,19 @@
 //! `ringhold node`: lists, adds, changes, drains and removes cluster nodes.
 
-use std::io::Write as _;
 use std::time::Duration;
 
-use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use ringhold::bodies::{Cluster, NewNode, NodeChange, RebalancePlan, SafeToStop};
+use serde_json::json;
 
-use crate::Exit;
 use crate::bench::clock;
-use crate::client::{Client, ClientArgs, Effect, encoded, send_and_print};
+use crate::client::{Client, ClientArgs, encoded, get_and_print, report_error};
 use crate::confirm::{ConfirmArgs, Preview};
-use crate::format::{list, text};
+use crate::format::escaped;
+use crate::node_table::NodeTable;
 use crate::operation::change;
 use crate::rebalance::plan;
-use crate::status::{add_overview, mark_unresponsive, parse_overview, table_of_nodes};
+use crate::{Exit, print_stdout};
 
 /// Interval between the checks of `safe-to-stop --wait`.
 const POLL_PERIOD: Duration = Duration::from_millis(200);
@@ -126,7 +125,7 @@ pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<Exit> {
         Action::List(args) => list_nodes(&args.client),
         Action::Ready(args) => check_ready(&args.client),
         Action::SafeToStop(args) => {
-            let outcome = await_safe_stop(args);
+            let outcome = await_safe_stop(args).or_else(report_error);
             // The pause comes last. Nodes that are stopped together then all make their checks
             // while the others still run, and none waits for a node that will not return.
             let end = clock::now() + Duration::from_secs(args.delay.into());
@@ -135,53 +134,47 @@ pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<Exit> {
             }
             outcome
         }
-        Action::Add(args) => {
-            let mut body = placement_body(args.weight, args.zone.as_deref());
-            body["peer"] = args.peer.as_str().into();
-            change(&args.client, "POST", "/v1/cluster/nodes", body.to_string().as_bytes())
+        Action::Add(AddArgs { peer, weight, zone, client }) => {
+            let body = json!(NewNode { peer: peer.clone(), weight: *weight, zone: zone.clone() });
+            change(client, "POST", "/v1/cluster/nodes", body.to_string().as_bytes())
         }
-        Action::Set(args) => {
-            let path = format!("/v1/cluster/nodes/{}", encoded(&args.node));
-            let body = placement_body(args.weight, args.zone.as_deref()).to_string();
-            change(&args.client, "PATCH", &path, body.as_bytes())
+        Action::Set(SetArgs { node, weight, zone, client }) => {
+            patch(client, node, &NodeChange { weight: *weight, zone: zone.clone(), drain: None })
         }
         Action::Remove(args) => remove(args),
-        Action::Drain(args) => {
-            let path = format!("/v1/cluster/nodes/{}", encoded(&args.node));
-            let body = json!({ "drain": !args.undo }).to_string();
-            change(&args.client, "PATCH", &path, body.as_bytes())
+        Action::Drain(DrainArgs { node, undo, client }) => {
+            patch(client, node, &NodeChange { weight: None, zone: None, drain: Some(!undo) })
         }
     }
 }
 
+fn patch(client: &ClientArgs, node: &str, body: &NodeChange) -> anyhow::Result<Exit> {
+    let path = format!("/v1/cluster/nodes/{}", encoded(node));
+    change(client, "PATCH", &path, json!(body).to_string().as_bytes())
+}
+
 fn list_nodes(args: &ClientArgs) -> anyhow::Result<Exit> {
     let client = Client::new(args)?;
-    let response = match client.send(Effect::Read, "GET", "/v1/cluster?slots=false", &[], &[])? {
-        Ok(response) => response,
-        Err(exit) => return Ok(exit),
-    };
-    let mut cluster = serde_json::from_slice(&response.body).context("invalid JSON response")?;
-    let overview = client.get_json("/v1/cluster/overview").and_then(parse_overview);
-    add_overview(&mut cluster, overview.as_ref());
-    mark_unresponsive(&mut cluster, &client.get_json("/v1/node").unwrap_or_default());
-    let text = if args.json { format!("{cluster}\n") } else { table_of_nodes(&cluster) };
-    std::io::stdout().write_all(text.as_bytes()).context(crate::STDOUT)?;
-    Ok(Exit::Done)
+    let cluster = &client.get("/v1/cluster?slots=false")?.json()?;
+    let overview = client.get_json("/v1/cluster/overview").ok();
+    let local = client.get_json("/v1/node").ok();
+    let nodes = NodeTable { cluster, overview: overview.as_ref(), local: local.as_ref() };
+    print_stdout(if args.json { format!("{}\n", nodes.json()) } else { nodes.text() })
 }
 
 fn remove(args: &RemoveArgs) -> anyhow::Result<Exit> {
     let mode = if args.dead { "dead" } else { "drain" };
     let path =
         format!("/v1/cluster/nodes/{}?mode={mode}&force={}", encoded(&args.node), args.force);
-    let describe = &|plan: &Value| Ok(describe_removal(&args.node, plan));
+    let describe = &|plan: &RebalancePlan| Ok(describe_removal(&args.node, plan));
     let preview = Preview { method: "DELETE", path: &format!("{path}&dry_run=true"), describe };
     args.confirm.guard(&args.client, &preview, || change(&args.client, "DELETE", &path, &[]))
 }
 
-fn describe_removal(node: &str, removal: &Value) -> String {
-    let lost = removal["slots_lost"].as_u64().filter(|count| *count > 0);
+fn describe_removal(node: &str, removal: &RebalancePlan) -> String {
+    let lost = Some(removal.slots_lost).filter(|count| *count > 0);
     let lost = lost.map(|count| format!("{count} slots would lose their only replica"));
-    let warnings = list(&removal["warnings"]).iter().map(text).chain(lost);
+    let warnings = removal.warnings.iter().map(|it| escaped(it)).chain(lost);
     let lines = [format!("would remove the node {node}\n"), plan(removal)].into_iter();
     lines.chain(warnings.map(|warning| format!("warning: {warning}\n"))).collect()
 }
@@ -189,38 +182,21 @@ fn describe_removal(node: &str, removal: &Value) -> String {
 fn await_safe_stop(args: &SafeToStopArgs) -> anyhow::Result<Exit> {
     let (client, path) = (Client::new(&args.client)?, "/v1/node/safe-to-stop");
     let deadline = clock::now() + Duration::from_secs(args.wait.into());
-    while clock::now() < deadline && client.get_json(path).is_none() && may_become_safe(&client) {
+    while clock::now() < deadline && client.get(path).is_err() && may_become_safe(&client) {
         std::thread::park_timeout(POLL_PERIOD);
     }
-    let text = |check: &Value| format!("node {} is safe to stop\n", text(&check["node"]));
-    send_and_print(&args.client, Effect::Read, "GET", path, &[], text)
+    let text = |check: &SafeToStop| format!("node {} is safe to stop\n", escaped(&check.node));
+    get_and_print(&args.client, path, text)
 }
 
 /// Returns whether the cluster has three nodes, even if some are down. With fewer, one is the only
 /// voter.
 fn may_become_safe(client: &Client) -> bool {
-    client.get_json("/v1/cluster?slots=false").is_some_and(|it| list(&it["nodes"]).len() > 2)
+    client.get_json("/v1/cluster?slots=false").is_ok_and(|it: Cluster| it.nodes.len() > 2)
 }
 
 fn check_ready(args: &ClientArgs) -> anyhow::Result<Exit> {
-    if let Err(exit) =
-        Client::new(args)?.for_local_probe()?.send(Effect::Read, "GET", "/readyz", &[], &[])?
-    {
-        return Ok(exit);
-    }
+    Client::new(args)?.for_local_probe()?.get("/readyz")?;
     let text = if args.json { r#"{"ready":true}"# } else { "ready" };
-    writeln!(std::io::stdout(), "{text}").context(crate::STDOUT)?;
-    Ok(Exit::Done)
-}
-
-/// Builds a JSON body with the placement settings that were given.
-fn placement_body(weight: Option<f64>, zone: Option<&str>) -> Value {
-    let mut body = json!({});
-    if let Some(weight) = weight {
-        body["weight"] = weight.into();
-    }
-    if let Some(zone) = zone {
-        body["zone"] = zone.into();
-    }
-    body
+    print_stdout(format!("{text}\n"))
 }

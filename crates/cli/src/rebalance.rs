@@ -1,8 +1,8 @@
 //! `ringhold rebalance`: moves slots to their target nodes.
 
 use clap::Args;
+use ringhold::bodies::{PlannedMove, RebalancePlan};
 use ringhold_types::size::ByteSize;
-use serde_json::Value;
 
 use crate::Exit;
 use crate::client::{ClientArgs, Effect, send_and_print};
@@ -28,22 +28,16 @@ pub(crate) fn run(args: &RebalanceArgs) -> anyhow::Result<Exit> {
 }
 
 /// Formats a plan as one line per move, followed by a summary.
-pub(crate) fn plan(plan: &Value) -> String {
-    let name = |value: &Value| value.as_str().unwrap_or("(new replicas)").to_owned();
-    let size = |value: &Value| ByteSize(value.as_u64().unwrap_or(0));
-    let moves = plan["moves"].as_array().map_or(&[][..], Vec::as_slice);
-    let line = |row: &Value| {
-        let (from, to) = (name(&row["from"]), name(&row["to"]));
-        format!("{from} -> {to}: {} slots, {}\n", row["slots"], size(&row["bytes"]))
+pub(crate) fn plan(plan: &RebalancePlan) -> String {
+    let line = |PlannedMove { from, to, slots, bytes }: &PlannedMove| {
+        let [from, to] = [from, to].map(|it| it.as_deref().unwrap_or("(new replicas)"));
+        format!("{from} -> {to}: {slots} slots, {}\n", ByteSize(*bytes))
     };
-    let lines: String = moves.iter().map(line).collect();
+    let lines: String = plan.moves.iter().map(line).collect();
+    let RebalancePlan { slots, hand_overs, imbalance_before, imbalance_after, .. } = plan;
     format!(
-        "{lines}total: {} slots ({}) to move, {} primaries to hand over\nfullest node: {} times \
-         its share before, {} after\n",
-        plan["slots"],
-        size(&plan["bytes"]),
-        plan["hand_overs"],
-        plan["imbalance_before"],
-        plan["imbalance_after"]
+        "{lines}total: {slots} slots ({}) to move, {hand_overs} primaries to hand over\n\
+         fullest node: {imbalance_before:?} times its share before, {imbalance_after:?} after\n",
+        ByteSize(plan.bytes)
     )
 }

@@ -1,12 +1,10 @@
 //! `ringhold ring`: shows how slots and keys are distributed over the nodes.
 
-use std::fmt::Write as _;
-
 use clap::{Args, Subcommand};
-use serde_json::Value;
+use ringhold::bodies::{Cluster, ClusterNode, Location};
 
 use crate::Exit;
-use crate::client::{ClientArgs, Effect, encoded, offer_namespace, send_and_print};
+use crate::client::{ClientArgs, encoded, get_and_print, offer_namespace};
 use crate::key::Key;
 
 /// Number of slots in a cluster.
@@ -47,39 +45,29 @@ struct LocateArgs {
 /// Runs `ringhold ring`.
 pub(crate) fn run(args: &RingArgs) -> anyhow::Result<Exit> {
     match &args.action {
-        Action::Show(args) => {
-            send_and_print(&args.client, Effect::Read, "GET", "/v1/cluster", &[], shares)
-        }
+        Action::Show(args) => get_and_print(&args.client, "/v1/cluster", shares),
         Action::Locate(args) => {
             let namespace =
                 Some(args.client.selected_namespace()?).filter(|name| name != "default");
             let query = namespace.map(|name| format!("?ns={}", encoded(&name)));
             let path =
                 format!("/v1/cluster/locate/{}{}", encoded(&args.key), query.unwrap_or_default());
-            send_and_print(&args.client, Effect::Read, "GET", &path, &[], location)
+            get_and_print(&args.client, &path, location)
         }
     }
 }
 
 /// Formats one line per live node: its name and its share of the primaries, as a bar and as
 /// numbers.
-fn shares(cluster: &Value) -> String {
-    let nodes = cluster["nodes"].as_array().map_or(&[][..], Vec::as_slice);
-    let mut text = String::new();
-    for node in nodes.iter().filter(|node| node["alive"] == true) {
-        let primaries = node["primaries"].as_u64().unwrap_or(0);
-        let share = f64::from(u32::try_from(primaries).unwrap_or(u32::MAX)) / SLOTS;
-        let bar = bar(share);
-        let name = node["name"].as_str().unwrap_or_default();
-        let line = writeln!(
-            text,
-            "{name:<16} {bar} {:.1} %: primary of {primaries} slots, {} replicas",
-            share * 100.0,
-            node["copies"]
-        );
-        line.expect("writing to a String cannot fail");
-    }
-    text
+fn shares(cluster: &Cluster) -> String {
+    let line = |ClusterNode { name, primaries, copies, .. }: &ClusterNode| {
+        let share = *primaries as f64 / SLOTS;
+        let (bar, percent) = (bar(share), share * 100.0);
+        format!(
+            "{name:<16} {bar} {percent:.1} %: primary of {primaries} slots, {copies} replicas\n"
+        )
+    };
+    cluster.nodes.iter().filter(|node| node.alive).map(|node| line(node)).collect()
 }
 
 /// Draws a fraction between 0 and 1 as a bar.
@@ -88,15 +76,11 @@ pub(crate) fn bar(share: f64) -> String {
 }
 
 /// Formats a key's slot, primary and replicas.
-fn location(location: &Value) -> String {
-    let node = |node: &Value| {
-        let text = |value: &Value| value.as_str().unwrap_or("none").to_owned();
-        format!("{} {}", text(&node["name"]), text(&node["http"][0]))
+fn location(Location { slot, primary, replicas, why, .. }: &Location) -> String {
+    let node = |node: &ClusterNode| {
+        format!("{} {}", node.name, node.listeners.http.first().map_or("none", String::as_str))
     };
-    let replicas = location["replicas"].as_array().map_or(&[][..], Vec::as_slice);
-    let replicas = replicas.iter().map(|replica| format!("replica  {}\n", node(replica)));
-    let (slot, primary) = (&location["slot"], node(&location["primary"]));
-    let (replicas, why) = (replicas.collect::<String>(), location["why"].as_str());
-    let why = why.map_or_else(String::new, |why| format!("why      {why}\n"));
-    format!("slot     {slot}\nprimary  {primary}\n{replicas}{why}")
+    let primary = primary.as_ref().map_or_else(|| "none none".to_owned(), node);
+    let replicas: String = replicas.iter().map(|it| format!("replica  {}\n", node(it))).collect();
+    format!("slot     {slot}\nprimary  {primary}\n{replicas}why      {why}\n")
 }

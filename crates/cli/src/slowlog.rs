@@ -3,11 +3,11 @@
 use std::time::SystemTime;
 
 use clap::Args;
-use serde_json::Value;
+use ringhold::bodies::{SlowLog, SlowLogEntry, Verbatim};
 
 use crate::Exit;
-use crate::client::{ClientArgs, Effect, send_and_print};
-use crate::format::{list, micros, table, text, unreported};
+use crate::client::{Client, ClientArgs, Effect, get_and_print};
+use crate::format::{escaped, micros, no_report_from, table};
 
 /// The flags of `slowlog`.
 #[derive(Args, Clone, Debug)]
@@ -25,17 +25,11 @@ pub(crate) struct SlowLogArgs {
 /// Runs `ringhold slowlog`.
 pub(crate) fn run(args: &SlowLogArgs) -> anyhow::Result<Exit> {
     if args.clear {
-        return send_and_print(
-            &args.client,
-            Effect::Write,
-            "DELETE",
-            "/v1/slowlog",
-            &[],
-            unreported,
-        );
+        Client::new(&args.client)?.send(Effect::Write, "DELETE", "/v1/slowlog", &[], &[])?;
+        return Ok(Exit::Done);
     }
     let path = format!("/v1/slowlog?limit={}", args.limit);
-    send_and_print(&args.client, Effect::Read, "GET", &path, &[], |log| entries(log, now_ms()))
+    get_and_print(&args.client, &path, |log| entries(log, now_ms()))
 }
 
 #[expect(clippy::disallowed_methods, reason = "ages are relative to the wall clock")]
@@ -44,26 +38,26 @@ fn now_ms() -> u64 {
     u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn entries(log: &Value, now_ms: u64) -> String {
-    let row = |entry: &Value| {
-        let args: Vec<_> = list(&entry["args"]).iter().map(argument).collect();
-        let client = format!("{} {}", text(&entry["client"]), text(&entry["client_name"]));
+fn entries(log: &SlowLog, now_ms: u64) -> String {
+    let row = |entry: &Verbatim<SlowLogEntry>| {
+        let args: Vec<_> = entry.args.iter().map(|it| argument(it)).collect();
+        let client = format!("{} {}", escaped(&entry.client), escaped(&entry.client_name));
         [
-            age(now_ms.saturating_sub(entry["time_ms"].as_u64().unwrap_or(0)) / 1000),
-            micros(&entry["duration_us"]),
-            text(&entry["node"]),
+            age(now_ms.saturating_sub(entry.time_ms) / 1000),
+            micros(Some(entry.duration_us as f64)),
+            escaped(&entry.node),
             client.trim().to_owned(),
             args.join(" "),
         ]
     };
-    let body = match (list(&log["entries"]), &log["threshold_us"]) {
-        ([], threshold) if threshold.is_u64() => {
-            format!("no requests slower than {}\n", micros(threshold))
+    let body = match (&log.entries[..], log.threshold_us) {
+        ([], us @ 0..) => {
+            format!("no requests slower than {}\n", micros(Some(us as f64)))
         }
         ([], _) => "the slow log is turned off\n".to_owned(),
         (all, _) => table(["AGE", "DURATION", "NODE", "CLIENT", "REQUEST"], all.iter().map(row)),
     };
-    body + &unreported(log)
+    body + &no_report_from(&log.unreported)
 }
 
 fn age(seconds: u64) -> String {
@@ -75,8 +69,8 @@ fn age(seconds: u64) -> String {
 }
 
 /// Quotes an argument whose ends would otherwise be unclear.
-fn argument(value: &Value) -> String {
-    let text = text(value);
+fn argument(value: &str) -> String {
+    let text = escaped(value);
     if text.is_empty() || text.contains([' ', '"']) {
         format!("\"{}\"", text.replace('"', "\\\""))
     } else {
@@ -94,11 +88,12 @@ mod tests {
     fn entry_takes_one_line_whatever_its_arguments() {
         let entry = json!({
             "node": "a", "time_ms": 1000, "duration_us": 12_340, "client": "[::1]:9",
-            "args": ["MSET", "k\n", "two words", ""],
+            "args": ["MSET", "k\n", "two words", ""], "id": 1, "protocol": "resp", "client_name": "",
         });
         let expected = "AGE    DURATION  NODE  CLIENT   REQUEST\n\
                         3 min  12.3 ms   a     [::1]:9  MSET k\\n \"two words\" \"\"\n\
                         no report from b\n";
-        assert_eq!(entries(&json!({ "entries": [entry], "unreported": ["b"] }), 181_000), expected);
+        let log = json!({ "threshold_us": 1, "entries": [entry], "unreported": ["b"] });
+        assert_eq!(entries(&serde_json::from_value(log).unwrap(), 181_000), expected);
     }
 }

@@ -3,7 +3,7 @@
 mod polling;
 mod screen;
 
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::Receiver;
@@ -15,14 +15,16 @@ use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
 use ringhold::bodies::Overview;
 use ringhold_types::quantity::parse_duration;
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 use signal_hook::consts::{SIGINT, SIGQUIT, SIGTERM};
 
-use crate::Exit;
 use crate::bench::clock;
 use crate::client::{Client, ClientArgs};
-use polling::{OVERVIEW, RESOURCES, Update};
-use screen::Screen;
+use crate::format::extended;
+use crate::{Exit, print_stdout};
+use polling::{CLUSTER, HOT_KEYS, OPERATIONS, OVERVIEW, Update};
+use screen::{Resources, Screen};
 
 /// The longest wait for a key press before checking for responses and signals.
 const INPUT_WAIT: Duration = Duration::from_millis(100);
@@ -45,19 +47,20 @@ pub(crate) struct TopArgs {
 /// Runs `ringhold top`.
 pub(crate) fn run(args: &TopArgs) -> anyhow::Result<Exit> {
     let client = Client::new(&args.client)?;
-    let mut data = json!({ OVERVIEW.0: client.try_get_json(OVERVIEW.1)? });
-    let overview = parse(data[OVERVIEW.0].clone())?;
+    let json = client.get_json(OVERVIEW)?;
+    let overview = parse(&json)?;
     if args.once || args.client.json || !std::io::stdout().is_terminal() {
-        for (name, path) in &RESOURCES[1..] {
-            data[name] = client.get_json(path).unwrap_or_default();
-        }
+        let data = Resources {
+            cluster: client.get_json(CLUSTER).ok(),
+            hotkeys: client.get_json(HOT_KEYS).ok(),
+            operations: client.get_json(OPERATIONS).ok(),
+        };
         let text = if args.client.json {
-            format!("{data}\n")
+            format!("{}\n", extended(&json!(data), &json!({ "overview": json })))
         } else {
             Screen::new(overview, data).snapshot()
         };
-        std::io::stdout().lock().write_all(text.as_bytes()).context(crate::STDOUT)?;
-        return Ok(Exit::Done);
+        return print_stdout(text);
     }
     let updates = polling::start(client, args.client.clone(), args.interval)?;
     let is_stopped = Arc::new(AtomicBool::new(false));
@@ -66,15 +69,16 @@ pub(crate) fn run(args: &TopArgs) -> anyhow::Result<Exit> {
     }
     // This also installs a panic hook that restores the terminal.
     let result = ratatui::try_init().and_then(|terminal| {
-        show(terminal, Screen::new(overview, data), &updates, args.interval, &is_stopped)
+        let screen = Screen::new(overview, Resources::default());
+        show(terminal, screen, &updates, args.interval, &is_stopped)
     });
     let restored = ratatui::try_restore();
     result.and(restored).context("cannot use the terminal")?;
     Ok(Exit::Done)
 }
 
-fn parse(response: Value) -> anyhow::Result<Overview> {
-    serde_json::from_value(response).context("the node's overview is invalid")
+fn parse(response: &Value) -> anyhow::Result<Overview> {
+    Overview::deserialize(response).context("the node's overview is invalid")
 }
 
 fn parse_interval(text: &str) -> Result<Duration, String> {
@@ -93,15 +97,16 @@ fn show(
 ) -> std::io::Result<()> {
     let (mut updated_at, mut is_changed) = (clock::now(), true);
     while !is_stopped.load(Relaxed) {
-        for (name, result) in updates.try_iter() {
+        for update in updates.try_iter() {
             is_changed = true;
-            if name != OVERVIEW.0 {
-                screen.data[name] = result.unwrap_or_default();
-                continue;
-            }
-            match result.and_then(parse) {
-                Ok(it) => (screen.overview, screen.error, updated_at) = (it, None, clock::now()),
-                Err(error) => screen.error = Some(format!("{error:#}")),
+            match update {
+                Update::Overview(Ok(it)) => {
+                    (screen.overview, screen.error, updated_at) = (it, None, clock::now())
+                }
+                Update::Overview(Err(error)) => screen.error = Some(format!("{error:#}")),
+                Update::Cluster(it) => screen.data.cluster = it,
+                Update::HotKeys(it) => screen.data.hotkeys = it,
+                Update::Operations(it) => screen.data.operations = it,
             }
         }
         if screen.error.is_none() && clock::now() > updated_at + interval + OVERDUE_MAX {

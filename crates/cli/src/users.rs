@@ -4,9 +4,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
+use ringhold::bodies::CommandResult;
 use serde_json::{Value, json};
 
-use crate::client::{Client, ClientArgs, Effect, encoded, send_and_print};
+use crate::client::{Client, ClientArgs, Effect, encoded, report_error, send_and_print};
 use crate::{Exit, format, print_stderr};
 
 /// The flags of `user`.
@@ -56,7 +57,8 @@ enum Action {
 pub(crate) fn run(args: &UsersArgs) -> anyhow::Result<Exit> {
     match &args.action {
         Action::List { client } => acl(client, &["LIST"], |lines| {
-            format::list(lines).iter().map(|line| format::text(line) + "\n").collect()
+            let lines = lines.as_array().into_iter().flatten();
+            lines.map(|line| format::escaped(line.as_str().unwrap_or_default()) + "\n").collect()
         }),
         Action::Set { name, rules, new_password_file, client } => {
             if rules.iter().any(|rule| rule.starts_with(['>', '<'])) {
@@ -66,9 +68,7 @@ pub(crate) fn run(args: &UsersArgs) -> anyhow::Result<Exit> {
             let rules = rules.iter().chain(login.iter().flatten()).map(String::as_str);
             let args: Vec<_> = ["SETUSER", name].into_iter().chain(rules).collect();
             let exit = acl(client, &args, |_| String::new())?;
-            if exit == Exit::Done
-                && let Ok(client) = Client::new(client)
-            {
+            if let Ok(client) = Client::new(client) {
                 let warnings = obstacles(&client, name);
                 warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
             }
@@ -83,9 +83,11 @@ pub(crate) fn run(args: &UsersArgs) -> anyhow::Result<Exit> {
 
 /// Returns the reasons why a user cannot work yet, as far as the caller may read them.
 fn obstacles(client: &Client, name: &str) -> Vec<String> {
-    let users = client.post_json("/v1/commands", &json!({ "command": ["ACL", "LIST"] }));
-    let (users, start) = (users.unwrap_or_default(), format!("user {name} "));
-    let mut lines = format::list(&users["result"]).iter().filter_map(Value::as_str);
+    let body = json!({ "command": ["ACL", "LIST"] }).to_string();
+    let response = client.send(Effect::Read, "POST", "/v1/commands", &[], body.as_bytes());
+    let users = response.and_then(|it| it.json::<CommandResult<Vec<Value>>>());
+    let start = format!("user {name} ");
+    let mut lines = users.iter().flat_map(|it| &it.result).filter_map(Value::as_str);
     let Some(rules) = lines.find_map(|line| line.strip_prefix(&start)) else { return Vec::new() };
     let rules = Vec::from_iter(rules.split(' '));
     let has_login = rules.iter().any(|rule| *rule == "nopass" || rule.starts_with('#'));
@@ -124,7 +126,7 @@ fn load(path: &Path, client: &ClientArgs) -> anyhow::Result<Exit> {
     // Changing the default user may end this client's own access.
     commands.sort_by_key(|(_, args)| args[1] == "default");
     for (number, args) in commands {
-        let exit = acl(client, &args, |_| format!("stored {}\n", args[1]))?;
+        let exit = acl(client, &args, |_| format!("stored {}\n", args[1])).or_else(report_error)?;
         if exit != Exit::Done {
             print_stderr(&format!("stopped at line {number} of {}", path.display()));
             return Ok(exit);
@@ -154,7 +156,6 @@ fn acl(
     let command = [&["ACL"], args].concat();
     let body = json!({ "command": command }).to_string();
     let effect = if args == ["LIST"] { Effect::Read } else { Effect::Write };
-    send_and_print(client, effect, "POST", "/v1/commands", body.as_bytes(), |it| {
-        text(&it["result"])
-    })
+    let text = |it: &CommandResult<Value>| text(&it.result);
+    send_and_print(client, effect, "POST", "/v1/commands", body.as_bytes(), text)
 }

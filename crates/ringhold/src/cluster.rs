@@ -36,10 +36,10 @@ use std::thread::JoinHandle;
 pub use bootstrap::Unreachable;
 pub(crate) use bootstrap::WaitingRoom;
 pub(crate) use decisions::{
-    decision_json, describe_decision, describe_level, number as level_number,
+    decision_body, describe_decision, describe_level, number as level_number,
 };
 pub use describe::{ClusterSnapshot, NodeSnapshot};
-pub(crate) use describe::{MemberSlotCounts, settings_json, state_name};
+pub(crate) use describe::{MemberSlotCounts, listeners_of, settings_body, state_name};
 pub use disk::DataDirError;
 pub use error::ClusterError;
 pub(crate) use events::{EventChunk, map_event};

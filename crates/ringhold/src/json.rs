@@ -1,18 +1,14 @@
-//! Encoding of byte strings in JSON.
+//! Encoding of byte strings and names in JSON.
 
 use std::borrow::Cow;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Value, json};
+use serde_json::json;
 
-/// Encodes bytes as a JSON object: as text in the field `name` if they are valid UTF-8, otherwise
-/// as base64 in `name` with the suffix `_b64`.
-pub(crate) fn bytes_json(name: &str, bytes: &[u8]) -> Value {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => json!({ name: text }),
-        Err(_) => json!({ format!("{name}_b64"): STANDARD.encode(bytes) }),
-    }
+/// Returns the name that an enum's unit variant has in JSON.
+pub(crate) fn variant_name(variant: impl serde::Serialize) -> String {
+    json!(variant).as_str().unwrap_or_default().to_owned()
 }
 
 /// Decodes bytes given as either text or base64. Returns `None` if neither or both are present, or

@@ -24,9 +24,8 @@ use ringhold_node::telemetry::slow_log::SlowRequest;
 use ringhold_node::telemetry::{Reporter, micros};
 use ringhold_shard::access::Access;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
-use crate::bodies::NamespaceUsage;
+use crate::bodies::{NamespaceUsage, SlowLogEntry};
 use crate::clock::Clock;
 use crate::persistence::SnapshotDir;
 use crate::shared::Shared;
@@ -122,7 +121,7 @@ impl Reporter for Recorder {
             }),
             b"slow-log" => {
                 let entries = shared.node.telemetry.slow_log.newest(number.try_into().ok()?);
-                let entries = entries.iter().map(|it| slow_request_json(&shared.node.name, it));
+                let entries = entries.iter().map(|it| slow_log_entry(&shared.node.name, it));
                 serde_json::to_vec(&entries.collect::<Vec<_>>())
             }
             _ => return None,
@@ -131,21 +130,21 @@ impl Reporter for Recorder {
     }
 }
 
-fn slow_request_json(node: &str, request: &SlowRequest) -> Value {
+fn slow_log_entry(node: &str, request: &SlowRequest) -> SlowLogEntry {
     let text = |arg: &Vec<u8>| {
         let chunks = arg.utf8_chunks();
         chunks
             .flat_map(|it| [it.valid().to_owned(), it.invalid().escape_ascii().to_string()])
             .collect()
     };
-    json!({
-        "id": request.id,
-        "node": node,
-        "time_ms": request.id / 1000,
-        "duration_us": micros(request.duration),
-        "protocol": if request.address.is_some() { "resp" } else { "http" },
-        "args": request.args.iter().map(text).collect::<Vec<String>>(),
-        "client": request.address.as_deref().unwrap_or_default(),
-        "client_name": request.client_name,
-    })
+    SlowLogEntry {
+        id: request.id,
+        node: node.to_owned(),
+        time_ms: request.id / 1000,
+        duration_us: micros(request.duration),
+        protocol: if request.address.is_some() { "resp" } else { "http" }.to_owned(),
+        args: request.args.iter().map(text).collect(),
+        client: request.address.as_deref().unwrap_or_default().to_owned(),
+        client_name: request.client_name.to_string(),
+    }
 }

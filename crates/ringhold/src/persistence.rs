@@ -26,12 +26,13 @@ pub use ringhold_node::snapshot::page::{Page, Part, Parts};
 use ringhold_node::snapshot::save::FinalState;
 use ringhold_types::size::ByteSize;
 use ringhold_types::time::Instant;
+use serde_json::json;
 
 use self::backup::Manifest;
 use self::space::SpaceWriter;
 use crate::clock::boot_time;
 use crate::http::api::manifest::local_manifest;
-use crate::http::api::namespaces::settings_json;
+use crate::http::api::namespaces::settings_body;
 use crate::settings::NodeConfig;
 use crate::shared::Shared;
 
@@ -127,7 +128,8 @@ pub fn last_saved(config: &NodeConfig) -> Option<SystemTime> {
 }
 
 fn saved_namespaces(shared: &Shared) -> Vec<SavedNamespace> {
-    let saved = |it| SavedNamespace { json: settings_json(&it).to_string().into(), id: it.id };
+    let saved =
+        |it| SavedNamespace { json: json!(settings_body(&it)).to_string().into(), id: it.id };
     let mut namespaces = shared.node.namespaces.all();
     // If memory runs out during the load, the evictable entries are the ones left out.
     namespaces.sort_by_key(|namespace| namespace.policy.is_evicted);

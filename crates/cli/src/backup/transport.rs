@@ -1,10 +1,11 @@
 //! Sends the requests of a backup or a restore over HTTP.
 
+use ringhold::bodies::{KeyPage, Namespaces};
 use ringhold::persistence::Parts;
 use ringhold::persistence::backup::{
     BackupError, Existing, NamespaceRequest, Request, Response, Transport,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::client::{Client, OLDER_RELEASE, encoded};
 
@@ -26,13 +27,9 @@ fn send(client: &Client, request: &Request) -> anyhow::Result<Response> {
         Request::Manifest { has_users } => {
             return match send("GET", &format!("{MANIFEST}?users={has_users}"), &[]) {
                 Err(error) if error.to_string().ends_with(OLDER_RELEASE) && !has_users => {
-                    let namespaces = client.try_get_json("/v1/ns")?["namespaces"].take();
-                    Ok((
-                        json!({ "namespaces": namespaces, "unreported": ["all"] })
-                            .to_string()
-                            .into(),
-                        None,
-                    ))
+                    let Namespaces { namespaces } = client.get_json("/v1/ns")?;
+                    let manifest = json!({ "namespaces": namespaces, "unreported": ["all"] });
+                    Ok((manifest.to_string().into(), None))
                 }
                 result => result,
             };
@@ -50,9 +47,9 @@ fn send(client: &Client, request: &Request) -> anyhow::Result<Response> {
     match request {
         NamespaceRequest::Configure(json) => send("PUT", &path, json),
         NamespaceRequest::IsEmpty => {
-            let list: Value =
-                serde_json::from_slice(&send("GET", &format!("{path}/keys?limit=1"), &[])?.0)?;
-            Ok(((list["keys"] == json!([]) && list["next"].is_null()).to_string().into(), None))
+            let page: KeyPage =
+                client.send_with_retries("GET", &format!("{path}/keys?limit=1"), &[])?.json()?;
+            Ok(((page.keys.is_empty() && page.next.is_none()).to_string().into(), None))
         }
         NamespaceRequest::Read(None) => send("GET", &format!("{path}/backup"), &[]),
         NamespaceRequest::Read(Some(cursor)) => {

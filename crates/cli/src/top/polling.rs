@@ -11,30 +11,43 @@ use std::thread::{Builder, park_timeout};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use serde_json::Value;
+use ringhold::bodies::{Cluster, HotKeys, Operations, Overview, Verbatim};
+use serde::de::DeserializeOwned;
 
 use crate::access::parse_endpoint;
 use crate::client::{Client, ClientArgs};
 use crate::dial::UNIX;
-use crate::format::list;
 
-/// The name of each polled resource in the screen's data, and its path.
-pub(super) const RESOURCES: [(&str, &str); 4] = [
-    OVERVIEW,
-    CLUSTER,
-    ("hotkeys", "/v1/hotkeys?limit=20"),
-    ("operations", "/v1/cluster/operations"),
-];
-pub(super) const OVERVIEW: (&str, &str) = ("overview", "/v1/cluster/overview");
-const CLUSTER: (&str, &str) = ("cluster", "/v1/cluster?slots=false");
+pub(super) const OVERVIEW: &str = "/v1/cluster/overview";
+pub(super) const CLUSTER: &str = "/v1/cluster?slots=false";
+pub(super) const HOT_KEYS: &str = "/v1/hotkeys?limit=20";
+pub(super) const OPERATIONS: &str = "/v1/cluster/operations";
+const RESOURCE_COUNT: usize = 4;
 /// The wait for an overview. A node itself waits a second for each of two reports of its peers.
 const OVERVIEW_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The name of a resource and the result of polling it.
-pub(super) type Update = (&'static str, anyhow::Result<Value>);
+/// The result of polling a resource.
+pub(super) enum Update {
+    Overview(anyhow::Result<Overview>),
+    Cluster(Option<Verbatim<Cluster>>),
+    HotKeys(Option<Verbatim<HotKeys>>),
+    Operations(Option<Verbatim<Operations>>),
+}
 
-/// The latest map from the current node.
-type Map = Mutex<Value>;
+/// The cluster's id and the HTTP addresses of its live nodes, from the latest map.
+#[derive(Clone, Default)]
+struct Map {
+    id: Option<String>,
+    addresses: Vec<String>,
+}
+
+impl Map {
+    fn of(cluster: &Cluster) -> Self {
+        let live = cluster.nodes.iter().filter(|node| node.alive);
+        let addresses = live.flat_map(|node| node.listeners.http.clone()).collect();
+        Self { id: Some(cluster.id.clone()), addresses }
+    }
+}
 
 struct Poller {
     args: ClientArgs,
@@ -48,10 +61,10 @@ pub(super) fn start(
     args: ClientArgs,
     interval: Duration,
 ) -> std::io::Result<Receiver<Update>> {
-    let (sender, updates) = sync_channel(RESOURCES.len());
+    let (sender, updates) = sync_channel(RESOURCE_COUNT);
     let poller = Poller { args, interval, sender };
-    Builder::new().name(OVERVIEW.0.to_owned()).spawn(move || {
-        let mut next = Some((client, Value::Null));
+    Builder::new().name("overview".to_owned()).spawn(move || {
+        let mut next = Some((client, Map::default()));
         while let Some((client, map)) = next {
             next = poller.follow(&client, map);
         }
@@ -62,18 +75,16 @@ pub(super) fn start(
 impl Poller {
     /// Polls one node until it fails and another responds. Returns that node and its map, or `None`
     /// if the screen has closed.
-    fn follow(&self, client: &Client, map: Value) -> Option<(Client, Value)> {
+    fn follow(&self, client: &Client, map: Map) -> Option<(Client, Map)> {
         let map = Arc::new(Mutex::new(map));
-        for resource in &RESOURCES[1..] {
-            if let Err(error) = self.spawn(client.duplicate(), *resource, Arc::downgrade(&map)) {
-                self.sender.send((resource.0, Err(error.into()))).ok()?;
-            }
-        }
+        self.spawn(client, CLUSTER, Update::Cluster, Arc::downgrade(&map))?;
+        self.spawn(client, HOT_KEYS, Update::HotKeys, Arc::downgrade(&map))?;
+        self.spawn(client, OPERATIONS, Update::Operations, Arc::downgrade(&map))?;
         let impatient = client.with_timeout(OVERVIEW_TIMEOUT);
         loop {
-            let overview = poll(&impatient, OVERVIEW.1);
+            let overview = poll(&impatient, OVERVIEW);
             let has_failed = overview.is_err();
-            self.sender.send((OVERVIEW.0, overview)).ok()?;
+            self.sender.send(Update::Overview(overview.and_then(|it| super::parse(&it)))).ok()?;
             if has_failed {
                 let known = map.lock().clone();
                 if let Some(next) = self.other_node(client, &known) {
@@ -84,75 +95,80 @@ impl Poller {
         }
     }
 
-    /// Polls a resource for as long as `map` exists.
-    fn spawn(
+    /// Polls a resource for as long as `map` exists. Returns `None` if the screen has closed.
+    fn spawn<T: DeserializeOwned + 'static>(
         &self,
-        client: Client,
-        (name, path): (&'static str, &'static str),
-        map: Weak<Map>,
-    ) -> std::io::Result<()> {
-        let (sender, interval) = (self.sender.clone(), self.interval);
+        client: &Client,
+        path: &'static str,
+        update_of: fn(Option<T>) -> Update,
+        map: Weak<Mutex<Map>>,
+    ) -> Option<()> {
+        let (client, sender, interval) = (client.duplicate(), self.sender.clone(), self.interval);
         let repeat = move || {
             loop {
-                let result = poll(&client, path);
-                match (map.upgrade(), &result) {
+                let update = update_of(poll(&client, path).ok());
+                match (map.upgrade(), &update) {
                     (None, _) => return,
-                    (Some(map), Ok(value)) if name == CLUSTER.0 => map.lock().clone_from(value),
+                    (Some(map), Update::Cluster(Some(cluster))) => *map.lock() = Map::of(cluster),
                     (Some(_), _) => {}
                 }
-                if sender.send((name, result)).is_err() {
+                if sender.send(update).is_err() {
                     return;
                 }
                 park_timeout(interval);
             }
         };
-        Builder::new().name(name.to_owned()).spawn(repeat).map(drop)
+        let spawned = Builder::new().name(path.to_owned()).spawn(repeat);
+        spawned.map(drop).or_else(|_| self.sender.send(update_of(None))).ok()
     }
 
     /// Returns another node of the same cluster that responds, and its map. Tries those of
     /// `--endpoint` first, because the announced addresses may be unreachable from here.
-    fn other_node(&self, current: &Client, map: &Value) -> Option<(Client, Value)> {
+    fn other_node(&self, current: &Client, map: &Map) -> Option<(Client, Map)> {
         let urls = self.args.endpoint.split(',').filter_map(|it| parse_endpoint(it).ok());
         let given = urls.filter_map(|url| Client::at(&url, &self.args).ok());
         let announced = announced(map, current.authority()).map(|it| current.redirected(it));
         let mut others = given.chain(announced).filter(|it| it.authority() != current.authority());
         others.find_map(|client| {
-            let found = client.with_timeout(OVERVIEW_TIMEOUT).get_json(CLUSTER.1)?;
-            (map.is_null() || found["id"] == map["id"]).then_some((client, found))
+            let found = Map::of(&client.with_timeout(OVERVIEW_TIMEOUT).get_json(CLUSTER).ok()?);
+            (map.id.is_none() || found.id == map.id).then_some((client, found))
         })
     }
 }
 
-fn poll(client: &Client, path: &str) -> anyhow::Result<Value> {
+fn poll<T: DeserializeOwned>(client: &Client, path: &str) -> anyhow::Result<T> {
     // The second attempt replaces a connection that the server closed while it was idle.
-    client.try_get_json(path).or_else(|_| client.try_get_json(path))
+    client.get_json(path).or_else(|_| client.get_json(path))
 }
 
 /// Returns the HTTP addresses of the live nodes. If the `current` node is on another machine, a
 /// local address would lead to an unrelated process and is left out.
-fn announced<'a>(map: &'a Value, current: &'a str) -> impl Iterator<Item = &'a str> {
+fn announced<'a>(map: &'a Map, current: &'a str) -> impl Iterator<Item = &'a str> {
     let is_local = |address: &str| {
         address.starts_with(UNIX)
             || address.starts_with("localhost:")
             || address.parse().is_ok_and(|it: SocketAddr| it.ip().is_loopback())
     };
-    let nodes = list(&map["nodes"]).iter().filter(|node| node["alive"] == true);
-    let addresses = nodes.flat_map(|node| list(&node["http"])).filter_map(Value::as_str);
+    let addresses = map.addresses.iter().map(String::as_str);
     addresses.filter(move |address| is_local(current) || !is_local(address))
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use ringhold::bodies::{ClusterNode, Listeners};
 
     use super::*;
 
     #[test]
     fn dead_nodes_and_the_loopback_of_another_machine_are_not_tried() {
-        let map = json!({ "nodes": [
-            { "alive": true, "http": ["127.0.0.1:1", "a.invalid:1"] },
-            { "alive": false, "http": ["b.invalid:1"] },
-        ] });
+        let node = |alive, http: &[&str]| {
+            let http = http.iter().map(ToString::to_string).collect();
+            let listeners = Listeners { http, ..Listeners::default() };
+            ClusterNode { alive, listeners, ..ClusterNode::default() }.into()
+        };
+        let nodes =
+            vec![node(true, &["127.0.0.1:1", "a.invalid:1"]), node(false, &["b.invalid:1"])];
+        let map = Map::of(&Cluster { nodes, ..Cluster::default() });
         assert_eq!(Vec::from_iter(announced(&map, "c.invalid:1")), ["a.invalid:1"]);
         assert_eq!(Vec::from_iter(announced(&map, "[::1]:2")), ["127.0.0.1:1", "a.invalid:1"]);
     }

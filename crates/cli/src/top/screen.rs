@@ -9,13 +9,15 @@ use ratatui::layout::Rect;
 use ratatui::style::{Color, Stylize};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::Widget;
-use ringhold::bodies::{Figures, Overview};
-use serde_json::Value;
+use ringhold::bodies::{
+    Cluster, ClusterNode, Figures, HotKeys, Operation, Operations, Overview, Verbatim,
+};
 
-use crate::format::{bytes, count, escaped, list, micros, percent, text};
+use crate::format::{bytes, count, escaped, micros, percent};
 use crate::key::line_of_base64;
-use crate::operation::bytes_moved;
-use crate::status::{has_left, memory_totals, request_totals};
+use crate::node_table::has_left;
+use crate::operation::{bytes_moved, title};
+use crate::status::{memory_totals, request_totals};
 
 /// The width that the layout is designed for. Extra columns go to names and keys.
 const WIDTH: usize = 80;
@@ -42,8 +44,7 @@ type SortKey = fn(&NodeFigures) -> Option<f64>;
 #[derive(Debug)]
 pub(super) struct Screen {
     pub(super) overview: Overview,
-    /// The response of each other resource, by name. Null if it is unavailable.
-    pub(super) data: Value,
+    pub(super) data: Resources,
     /// The reason why the data is stale, if it is.
     pub(super) error: Option<String>,
     order_idx: usize,
@@ -52,17 +53,25 @@ pub(super) struct Screen {
     page_len: usize,
 }
 
+/// The responses other than the overview. Each is `None` while it is unavailable.
+#[derive(Debug, Default, serde::Serialize)]
+pub(super) struct Resources {
+    pub(super) cluster: Option<Verbatim<Cluster>>,
+    pub(super) hotkeys: Option<Verbatim<HotKeys>>,
+    pub(super) operations: Option<Verbatim<Operations>>,
+}
+
 /// One row of the table of nodes.
 struct Node {
     name: String,
     state: String,
     is_failing: bool,
-    primaries: Option<u64>,
+    primaries: Option<usize>,
     figures: NodeFigures,
 }
 
 impl Screen {
-    pub(super) fn new(overview: Overview, data: Value) -> Self {
+    pub(super) fn new(overview: Overview, data: Resources) -> Self {
         Self { overview, data, error: None, order_idx: 0, first_node: 0, page_len: 1 }
     }
 
@@ -144,32 +153,32 @@ impl Screen {
 
     /// Returns the nodes in display order. Failing ones come first, so that they are never hidden.
     fn nodes(&self) -> Vec<Node> {
-        let (overview, members) = (&self.overview, list(&self.data["cluster"]["nodes"]));
-        let node = |name: &str, member: &Value| {
+        let overview = &self.overview;
+        let node = |name: &str, member: Option<&ClusterNode>| {
             let is_in = |names: &[String]| names.iter().any(|it| it == name);
             let failures = [
-                (member["alive"] == false, "dead"),
+                (member.is_some_and(|it| !it.alive), "dead"),
                 (is_in(&overview.health.unresponsive), "no reply"),
                 (is_in(&overview.unreported), "no data"),
             ];
             let failure = failures.into_iter().find_map(|(holds, state)| holds.then_some(state));
             Node {
                 name: escaped(name),
-                state: failure.map_or_else(|| text(&member["state"]), str::to_owned),
+                state: escaped(failure.unwrap_or_else(|| member.map_or("", |it| &it.state))),
                 is_failing: failure.is_some(),
-                primaries: member["primaries"].as_u64(),
+                primaries: member.map(|it| it.primaries),
                 figures: overview
                     .node(name)
                     .map(|it| it.current.figures.clone())
                     .unwrap_or_default(),
             }
         };
-        let mut nodes: Vec<_> = if members.is_empty() {
-            let names = overview.nodes.iter().filter_map(|it| it.current.figures.name.as_deref());
-            names.map(|name| node(name, &Value::Null)).collect()
+        let mut nodes: Vec<_> = if let Some(cluster) = &self.data.cluster {
+            let present = cluster.nodes.iter().filter(|member| !has_left(member));
+            present.map(|it| node(&it.name, Some(it))).collect()
         } else {
-            let present = members.iter().filter(|member| !has_left(member));
-            present.map(|it| node(it["name"].as_str().unwrap_or_default(), it)).collect()
+            let names = overview.nodes.iter().filter_map(|it| it.current.figures.name.as_deref());
+            names.map(|name| node(name, None)).collect()
         };
         let figure = |node: &Node| ORDERS[self.order_idx].1(&node.figures).unwrap_or(0.0);
         nodes.sort_by(|a, b| {
@@ -195,12 +204,12 @@ impl Screen {
                 name,
                 state,
                 &primaries.map(|it| it.to_string()).unwrap_or_default(),
-                &count(&figures.requests_per_s.into()),
-                &percent(&figures.hit_ratio.into()),
-                &micros(&figures.p50_us.into()),
-                &micros(&figures.p99_us.into()),
-                &bytes(&figures.memory_used_bytes.into()),
-                &count(&figures.evictions_per_s.into()),
+                &count(figures.requests_per_s),
+                &percent(figures.hit_ratio),
+                &micros(figures.p50_us),
+                &micros(figures.p99_us),
+                &bytes(figures.memory_used_bytes),
+                &count(figures.evictions_per_s),
             ]);
             if *is_failing { row.red() } else { row }
         });
@@ -208,9 +217,9 @@ impl Screen {
     }
 
     fn moves(&self) -> Vec<Line<'static>> {
-        let all = list(&self.data["operations"]["operations"]).iter();
-        let running: Vec<_> = all.filter(|operation| operation["state"] == "running").collect();
-        let mut summary = match self.data["cluster"]["moving"].as_u64() {
+        let all = self.data.operations.iter().flat_map(|it| &it.operations);
+        let running: Vec<_> = all.map(|it| &it.body).filter(|it| it.is_running()).collect();
+        let mut summary = match self.data.cluster.as_ref().map(|it| it.moving) {
             None => "unavailable".to_owned(),
             Some(0) => "no slots syncing".to_owned(),
             Some(1) => "1 slot syncing".to_owned(),
@@ -224,24 +233,24 @@ impl Screen {
     }
 
     fn hot_keys(&self, width: usize) -> Vec<Line<'static>> {
-        let keys = list(&self.data["hotkeys"]["requests"]);
+        let keys = self.data.hotkeys.as_ref().map_or(&[][..], |it| &it.requests);
         if keys.is_empty() {
-            let reason = if self.data["hotkeys"].is_null() { "unavailable" } else { "none" };
+            let reason = if self.data.hotkeys.is_none() { "unavailable" } else { "none" };
             return vec![Line::default(), Line::from(format!("HOT KEYS: {reason}")).reversed()];
         }
-        let nodes: Vec<_> = keys.iter().map(|key| text(&key["node"])).collect();
+        let nodes: Vec<_> = keys.iter().map(|key| escaped(&key.node)).collect();
         let name_width = name_width(nodes.iter(), width);
         let line = |node: &str, rate: &str, key: &str| {
             Line::from(format!("{} {rate:>6}  {key}", fit(node, name_width)))
         };
         let rows = keys.iter().zip(&nodes).map(|(key, node)| {
-            let name =
-                key["key"].as_str().map_or_else(|| line_of_base64(&text(&key["key_b64"])), escaped);
-            let name = match text(&key["namespace"]).as_str() {
+            let encoded = || line_of_base64(key.key.key_b64.as_deref().unwrap_or_default());
+            let name = escaped(&key.key.key.clone().unwrap_or_else(encoded));
+            let name = match escaped(&key.namespace).as_str() {
                 "default" => name,
                 namespace => format!("{name} in {namespace}"),
             };
-            line(node, &count(&key["per_s"]), &name)
+            line(node, &count(Some(key.per_s)), &name)
         });
         [Line::default(), line("HOT KEYS", "REQ/s", "KEY").reversed()]
             .into_iter()
@@ -260,14 +269,12 @@ impl Screen {
     }
 }
 
-fn progress(operation: &Value) -> Line<'static> {
-    let number = |name: &str| operation[name].as_u64().unwrap_or(0);
-    let percent = number("slots_done").saturating_mul(100) / number("slots_total").max(1);
+fn progress(operation: &Operation) -> Line<'static> {
+    let percent = operation.slots_done.saturating_mul(100) / operation.slots_total.max(1);
     let cell = |idx| if (idx + 1) * 100 <= percent.min(100) * BAR_WIDTH { '█' } else { '░' };
     let bar: String = (0..BAR_WIDTH).map(cell).collect();
-    let left =
-        operation["remaining_ms"].as_u64().map(|ms| format!(", {} s left", ms.div_ceil(1000)));
-    let name = format!("{} {}", text(&operation["kind"]), text(&operation["node"]));
+    let left = operation.remaining_ms.map(|ms| format!(", {} s left", ms.div_ceil(1000)));
+    let name = title(operation);
     let (left, moved) = (left.unwrap_or_default(), bytes_moved(operation));
     format!("{name:<NAME_WIDTH$} {bar} {percent}%{left}{moved}").into()
 }

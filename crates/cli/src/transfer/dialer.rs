@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use ringhold::bodies::Node;
 use ringhold::client::Url;
 use ringhold::tls::Connector;
 
@@ -161,8 +162,8 @@ fn resp_address(endpoint: &str, args: &EndpointArgs) -> anyhow::Result<String> {
     let url = parse_endpoint(endpoint)?;
     let (endpoint, access) = (endpoint.into(), args.access.clone());
     let client = Client::new(&ClientArgs { endpoint, access, namespace: None, json: false })?;
-    let node = client.try_get_json("/v1/node")?;
-    let port = node["listeners"]["resp"][0].as_str().and_then(|address| host_and_port(address).1);
+    let listeners = client.get_json::<Node>("/v1/node")?.listeners.unwrap_or_default();
+    let port = listeners.resp.first().and_then(|address| host_and_port(address).1);
     let port = port.context("the node announces no RESP port: use --endpoint redis://HOST:PORT")?;
     Ok(format!("{}:{port}", host_and_port(url.address.split('/').next().unwrap_or_default()).0))
 }

@@ -21,6 +21,44 @@ pub struct TruncatedString {
     pub length: usize,
 }
 
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct KeyField {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// Replaces `key` if the key is not UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("contentEncoding" = "base64"))]
+    pub key_b64: Option<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct ValueField {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub value: Option<String>,
+    /// Replaces `value` if the value is not UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("contentEncoding" = "base64"))]
+    pub value_b64: Option<String>,
+}
+
+impl KeyField {
+    #[must_use]
+    pub fn of(bytes: &[u8]) -> Self {
+        let key = str::from_utf8(bytes).ok().map(str::to_owned);
+        Self { key_b64: key.is_none().then(|| STANDARD.encode(bytes)), key }
+    }
+}
+
+impl ValueField {
+    #[must_use]
+    pub fn of(bytes: &[u8]) -> Self {
+        let KeyField { key, key_b64 } = KeyField::of(bytes);
+        Self { value: key, value_b64: key_b64 }
+    }
+}
+
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(untagged, deny_unknown_fields)]
 #[schemars(inline)]

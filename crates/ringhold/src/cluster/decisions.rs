@@ -6,7 +6,8 @@ use ringhold_cluster::map::balancing::{
 };
 use ringhold_types::id::NodeId;
 use ringhold_types::size::ByteSize;
-use serde_json::{Value, json};
+
+use crate::bodies::{self, NodeLevels};
 
 /// Converts a level to a ratio, where 1.0 is a node's fair share of the load or all of its memory.
 pub(crate) fn number(level: Level) -> f64 {
@@ -35,39 +36,45 @@ const fn means_name(means: Strategy) -> &'static str {
 }
 
 /// Returns a decision as JSON. The `text` field holds the human-readable description.
-pub(crate) fn decision_json(map: &Map, decision: &Decision) -> Value {
-    let alternative = |it: &Alternative| json!({ "means": means_name(it.strategy), "most": number(it.level), "bytes": it.len });
-    let nodes = decision.node_levels.iter().map(|figure| {
-        let (before, predicted) = (number(figure.before), number(figure.predicted));
-        json!({ "node": name_of(map, figure.node), "before": before, "predicted": predicted })
+pub(crate) fn decision_body(map: &Map, decision: &Decision) -> bodies::Decision {
+    let alternative = |it: &Alternative| bodies::Alternative {
+        means: means_name(it.strategy).to_owned(),
+        most: number(it.level),
+        bytes: it.len,
+    };
+    let nodes = decision.node_levels.iter().map(|figure| NodeLevels {
+        node: name_of(map, figure.node),
+        before: number(figure.before),
+        predicted: number(figure.predicted),
     });
-    let moves = decision.moves.iter().map(|shift| {
-        json!({
-            "from": name_of(map, shift.from),
-            "to": name_of(map, shift.to),
-            "copied": shift.is_copied,
-            "slots": shift.slots.ranges(),
-        })
+    let moves = decision.moves.iter().map(|shift| bodies::SlotMove {
+        from: name_of(map, shift.from),
+        to: name_of(map, shift.to),
+        copied: shift.is_copied,
+        slots: shift.slots.ranges(),
     });
-    json!({
-        "number": decision.number,
-        "at_ms": decision.at_ms,
-        "cause": match decision.cause { Cause::Load => "load", Cause::Memory => "memory" },
-        "before": number(decision.before()),
-        "chosen": alternative(&decision.chosen),
-        "refused": decision.rejected.iter().map(alternative).collect::<Vec<_>>(),
-        "nodes": nodes.collect::<Vec<_>>(),
-        "moves": moves.collect::<Vec<_>>(),
-        "heaviest_slot": decision.heaviest.map(|slot| slot.number()),
-        "measured": match decision.outcome {
+    bodies::Decision {
+        number: decision.number,
+        at_ms: decision.at_ms,
+        cause: match decision.cause {
+            Cause::Load => "load".to_owned(),
+            Cause::Memory => "memory".to_owned(),
+        },
+        before: number(decision.before()),
+        chosen: alternative(&decision.chosen),
+        refused: decision.rejected.iter().map(alternative).collect(),
+        nodes: nodes.collect(),
+        moves: moves.collect(),
+        heaviest_slot: decision.heaviest.map(|slot| slot.number()),
+        measured: match decision.outcome {
             Some(Outcome::Measured { level }) => Some(number(level)),
             Some(Outcome::Disturbed | Outcome::GivenUp | Outcome::Cancelled) | None => None,
         },
-        "disturbed": decision.outcome == Some(Outcome::Disturbed),
-        "given_up": decision.outcome == Some(Outcome::GivenUp),
-        "cancelled": decision.outcome == Some(Outcome::Cancelled),
-        "text": describe_decision(map, decision),
-    })
+        disturbed: decision.outcome == Some(Outcome::Disturbed),
+        given_up: decision.outcome == Some(Outcome::GivenUp),
+        cancelled: decision.outcome == Some(Outcome::Cancelled),
+        text: describe_decision(map, decision),
+    }
 }
 
 /// Describes a decision in a few sentences.

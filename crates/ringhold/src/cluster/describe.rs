@@ -4,9 +4,10 @@ use ringhold_cluster::map::Map;
 use ringhold_cluster::map::health::SlotCounts;
 use ringhold_cluster::map::node::{Addresses, NodeRecord, NodeState};
 use ringhold_types::id::{Member, NodeId};
-use serde_json::{Value, json};
 
+use crate::bodies::{ClusterSettings, Listeners};
 use crate::http::Ack;
+use crate::json::variant_name;
 
 /// A node's view of its cluster at one point in time.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,14 +52,15 @@ impl ClusterSnapshot {
             let member = record.member(id);
             let MemberSlotCounts { primaries, replicas: copies } =
                 MemberSlotCounts::count(map, member);
+            let Listeners { peer, http, resp, .. } = listeners_of(record);
             NodeSnapshot {
                 name: record.name.to_string(),
                 is_self: member == me,
                 is_alive: record.is_alive,
                 state: state_name(record),
-                peer: texts(&record.announced.peer),
-                http: texts(&record.announced.http),
-                resp: texts(&record.announced.resp),
+                peer,
+                http,
+                resp,
                 primaries,
                 copies,
             }
@@ -89,18 +91,18 @@ impl MemberSlotCounts {
 }
 
 /// Returns the cluster settings under their public API names.
-pub(crate) fn settings_json(map: &Map) -> Value {
+pub(crate) fn settings_body(map: &Map) -> ClusterSettings {
     let settings = &map.settings;
-    json!({
-        "replicas": settings.replicas,
-        "min_insync": settings.insync_min,
-        "auto_reset": settings.is_auto_reset,
-        "voters": settings.voters,
-        "transfer_rate": settings.transfer_rate,
-        "memory": map.memory,
-        "ack": Ack::from(map.ack),
-        "config": Value::from_iter(map.config().values.iter().map(|(name, it)| (&**name, &**it))),
-    })
+    ClusterSettings {
+        replicas: settings.replicas,
+        min_insync: settings.insync_min,
+        auto_reset: settings.is_auto_reset,
+        voters: settings.voters,
+        transfer_rate: settings.transfer_rate,
+        memory: map.memory,
+        ack: variant_name(Ack::from(map.ack)),
+        config: map.config().values.iter().map(|it| (it.0.to_string(), it.1.to_string())).collect(),
+    }
 }
 
 /// Returns the public API name of a node's state.
@@ -114,6 +116,13 @@ pub(crate) fn state_name(record: &NodeRecord) -> &'static str {
     }
 }
 
-fn texts(addresses: &Addresses) -> Vec<String> {
-    addresses.0.iter().map(ToString::to_string).collect()
+/// Returns the addresses that a node has announced.
+pub(crate) fn listeners_of(NodeRecord { announced, .. }: &NodeRecord) -> Listeners {
+    let texts = |addresses: &Addresses| addresses.0.iter().map(ToString::to_string).collect();
+    Listeners {
+        http: texts(&announced.http),
+        resp: texts(&announced.resp),
+        resp_cluster: texts(&announced.resp_cluster),
+        peer: texts(&announced.peer),
+    }
 }

@@ -19,7 +19,7 @@ use ringhold_types::id::{Member, NodeId};
 use ringhold_types::slot::Slot;
 use serde_json::{Value, json};
 
-use super::{Notice, decision_json, settings_json, state_name};
+use super::{Notice, decision_body, settings_body, state_name};
 use crate::clock::Clock;
 
 /// Maximum bytes of retained batches. A batch is usually under 1 KB, so this covers a few thousand
@@ -155,16 +155,15 @@ fn batch(before: &Map, map: &Map) -> String {
     if (before.settings, before.ack, before.memory) != (map.settings, map.ack, map.memory)
         || before.config().values != map.config().values
     {
-        let settings = settings_json(map);
+        let settings = json!(settings_body(map));
         tracing::info!("the cluster settings changed to {settings}");
         write(&mut text, "settings", &settings);
     }
     for decision in &map.balancing.decisions {
         if !before.balancing.decisions.contains(decision) {
-            let data = decision_json(map, decision);
-            let description = data["text"].as_str().unwrap_or_default();
-            tracing::info!("balancer decision {}: {description}", decision.number);
-            write(&mut text, "balancer", &data);
+            let data = decision_body(map, decision);
+            tracing::info!("balancer decision {}: {}", data.number, data.text);
+            write(&mut text, "balancer", &json!(data));
         }
     }
     let name = |node: Option<NodeId>| node.and_then(|id| Some(map.node(id)?.name.to_string()));

@@ -16,12 +16,12 @@ use ringhold_node::auth::{Denial, KeyAccess, Permission, Target};
 use ringhold_node::state::NodeState;
 use ringhold_wire::http::routes::{Report, Resource, resource};
 use ringhold_wire::resp::table::CommandId;
-use serde_json::Value;
 
 use super::local_dispatch::host_of;
 use super::query::Query;
 use super::routes::{Reply, State};
 use super::server::long_uri;
+use crate::bodies::{Operation, Verbatim};
 
 /// Characters of a request's target, and of its body, that the audit log keeps.
 const AUDITED_LEN_MAX: usize = 1024;
@@ -157,17 +157,22 @@ impl State {
     }
 
     /// Returns whether an operation is on no namespace, or on one that the sender may be shown.
-    pub(super) fn shows_operation(&self, operation: &Value, parts: &Parts) -> bool {
-        operation["namespace"].as_str().is_none_or(|it| self.shows_namespace(it, parts))
+    pub(super) fn shows_operation(&self, operation: &Operation, parts: &Parts) -> bool {
+        operation.namespace.as_deref().is_none_or(|it| self.shows_namespace(it, parts))
     }
 
     /// Removes the prefix from an operation on a namespace that the sender may not list or clear.
-    pub(super) fn redact_operation(&self, mut operation: Value, parts: &Parts) -> Value {
-        let namespace = self.resolve_namespace(operation["namespace"].as_str());
+    pub(super) fn redact_operation(
+        &self,
+        mut operation: Verbatim<Operation>,
+        parts: &Parts,
+    ) -> Verbatim<Operation> {
+        let namespace = self.resolve_namespace(operation.namespace.as_deref());
         let target = Target::Namespace(namespace.map_or(UNKNOWN_NAMESPACE, |(id, _)| id));
         let allows = |id| principal(parts).user.check(Permission::of(id, b""), target).is_ok();
         if !allows(CommandId::Scan) && !allows(CommandId::FlushDb) {
-            operation.as_object_mut().and_then(|fields| fields.remove("prefix"));
+            operation.body.prefix = None;
+            operation.json.as_object_mut().and_then(|fields| fields.remove("prefix"));
         }
         operation
     }

@@ -7,6 +7,7 @@ use hyper::header::{CONTENT_RANGE, CONTENT_TYPE};
 use hyper::http::request::Parts;
 use ringhold_types::quantity::{Size, parse_duration};
 use ringhold_types::size::ByteSize;
+use schemars::JsonSchema;
 use serde::de::{DeserializeOwned, Error, Visitor};
 use serde::{Deserialize, Deserializer};
 
@@ -59,10 +60,10 @@ impl State {
         parts: &Parts,
         body: Upload,
         example: &str,
-    ) -> Result<T, Box<Reply>> {
-        let body = self.json_body(parts, body, SETTINGS_LEN_MAX).await.map_err(Box::new)?;
+    ) -> Result<T, Reply> {
+        let body = self.json_body(parts, body, SETTINGS_LEN_MAX).await?;
         parse_json(&body.bytes).map_err(|why| {
-            Box::new(self.problem(400, "bad-body", &format!("{why}; a valid body is {example}")))
+            self.problem(400, "bad-body", &format!("{why}; a valid body is {example}"))
         })
     }
 
@@ -112,19 +113,23 @@ pub(super) fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String>
 }
 
 /// A JSON string, or the text of a JSON number.
-#[derive(Debug)]
+#[derive(Debug, JsonSchema)]
+#[schemars(inline, extend("type" = ["string", "number"]))]
 pub(super) struct Scalar(pub(super) String);
 
 /// A duration in JSON: a string such as `"1h30m"`, or a number of seconds.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, JsonSchema)]
+#[schemars(inline, with = "Scalar", example = &"5m")]
 pub(super) struct JsonDuration(pub(super) Duration);
 
 /// A size in JSON: a string such as `"1.5GiB"` or `"10%"`, or a number of bytes.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, JsonSchema)]
+#[schemars(inline, with = "Scalar", example = &"64MiB")]
 pub(super) struct JsonSize(pub(super) Size);
 
-/// A [`JsonSize`] that is not a percentage.
-#[derive(Clone, Copy, Debug)]
+/// A size in JSON that is not a percentage.
+#[derive(Clone, Copy, Debug, JsonSchema)]
+#[schemars(inline, with = "Scalar", example = &"64MiB")]
 pub(super) struct JsonBytes(pub(super) u64);
 
 impl<'de> Deserialize<'de> for Scalar {

@@ -32,6 +32,7 @@ use super::server::body::ResponseBody;
 use super::server::body_budget::BodyBudget;
 use super::server::long_uri;
 use super::server::upload::Upload;
+use crate::bodies::{self, Verbatim};
 use crate::clock::Clock;
 use crate::shared::{Admission, Shared};
 
@@ -100,7 +101,7 @@ impl State {
             if let Some(operation) = registry.get(cancelled) {
                 operation.cancel();
             }
-            registry.json(now).iter().map(Value::to_string).collect()
+            registry.json(now).iter().map(|it| it.json.to_string()).collect()
         });
         let body_budget = BodyBudget::new(bodies_len_max);
         // Seed with the run id, so that poll ids differ between processes.
@@ -303,7 +304,7 @@ impl State {
             }
             Resource::Cluster if is_read => self.cluster(parts, query).await,
             Resource::Cluster | Resource::ClusterNodes | Resource::ClusterNode(_) => {
-                self.administer(resource, parts, query, body).await
+                self.administer(resource, parts, query, body).await.unwrap_or_else(|it| it)
             }
             Resource::ForceTakeover if is_post => self.force_takeover(query).await,
             Resource::Stop => self.stop_cluster(query).await,
@@ -388,8 +389,8 @@ impl State {
     }
 
     /// Builds the response to a cancellation, given the operation's state afterwards.
-    pub(super) fn cancelled(&self, operation: &Value) -> Reply {
-        match operation["cannot_cancel"].as_str() {
+    pub(super) fn cancelled(&self, operation: &Verbatim<bodies::Operation>) -> Reply {
+        match operation.migration.as_ref().and_then(|it| it.cannot_cancel.as_ref()) {
             Some(why) => self.problem(409, "cannot-cancel", why),
             None => json_reply(operation),
         }
@@ -464,6 +465,7 @@ pub(super) fn text_reply(content_type: &'static str, text: String) -> Reply {
     reply
 }
 
-pub(super) fn json_reply(value: &Value) -> Reply {
-    text_reply("application/json", format!("{value}\n"))
+pub(super) fn json_reply(body: &impl serde::Serialize) -> Reply {
+    // A `Value` sorts the fields by name.
+    text_reply("application/json", format!("{}\n", serde_json::json!(body)))
 }

@@ -16,11 +16,11 @@ use ringhold_node::auth::audit::Event;
 use ringhold_node::snapshot::schedule::{Schedule, ScheduleStep};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::SLOTS;
-use serde_json::{Value, json};
 use tokio::runtime::Handle;
 use tracing::{error, warn};
 
 use super::routes::{Reply, State, json_reply};
+use crate::bodies::Problem;
 use crate::persistence::backup::{
     BackupError, NamespaceRequest, Request, Response, Restore, Transport,
 };
@@ -278,10 +278,9 @@ impl Runner {
                 return Ok((body.into_bytes(), cursor.map(str::to_owned)));
             }
             if !matches!(head.status.as_u16(), 503 | 504) || self.state.now().instant >= deadline {
-                let problem: Value = serde_json::from_slice(&body.into_bytes()).unwrap_or_default();
-                return Err(BackupError::Cluster(
-                    problem["detail"].as_str().unwrap_or_default().into(),
-                ));
+                let problem: Problem =
+                    serde_json::from_slice(&body.into_bytes()).unwrap_or_default();
+                return Err(BackupError::Cluster(problem.detail));
             }
             std::thread::park_timeout(POLL_PERIOD);
         }
@@ -314,7 +313,7 @@ impl State {
 
     async fn execute(&self, request: Request) -> Result<Reply, Reply> {
         let (name, request) = match request {
-            Request::Manifest { .. } => return Ok(json_reply(&json!(self.read_manifest().await?))),
+            Request::Manifest { .. } => return Ok(json_reply(&self.read_manifest().await?)),
             Request::ApplyManifest(json) => {
                 let manifest =
                     serde_json::from_slice(&json).map_err(|it| self.bad_manifest(&it))?;
@@ -333,7 +332,7 @@ impl State {
             NamespaceRequest::Configure(json) => Ok(self.configure_namespace(&name, &json).await),
             NamespaceRequest::IsEmpty => {
                 let count = self.count_keys(id?).await.ok_or_else(|| self.not_served())?;
-                Ok(json_reply(&json!(count == 0)))
+                Ok(json_reply(&(count == 0)))
             }
             NamespaceRequest::Read(cursor) => {
                 let cluster =

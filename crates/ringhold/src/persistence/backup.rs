@@ -88,7 +88,7 @@ pub trait Transport {
 }
 
 /// What a backup records besides the entries.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize, schemars::JsonSchema)]
 #[serde(default)]
 pub struct Manifest {
     /// The cluster's id.
@@ -106,7 +106,7 @@ pub struct Manifest {
     pub atomic: bool,
     /// How often a slot has lost all replicas.
     pub resets: u64,
-    /// The same for each slot. `None` if the node has an older release.
+    /// The same for each slot. Null if the node has an older release.
     pub slot_resets: Option<SlotResets>,
     /// Whether a node wrote the backup between two scheduled ones, so that it is deleted first.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -118,10 +118,11 @@ pub struct Manifest {
     /// The rows of `GET /v1/ns`.
     pub namespaces: Vec<Value>,
     /// A body for `PATCH /v1/cluster`.
+    #[schemars(extend("type" = ["object", "null"]))]
     pub settings: Option<Value>,
     /// The rules of each stored user.
     pub users: Option<BTreeMap<String, String>>,
-    /// The Lua libraries, as a payload of `FUNCTION DUMP` in base64. `None` if the node has an
+    /// The Lua libraries, as a payload of `FUNCTION DUMP` in base64. Null if the node has an
     /// older release, or the user may not read them.
     pub libraries: Option<String>,
 }
@@ -277,6 +278,7 @@ impl Manifest {
     }
 }
 
-fn name_of(namespace: &Value) -> &str {
+/// Returns the name in a row of [`Manifest::namespaces`].
+pub fn name_of(namespace: &Value) -> &str {
     namespace["name"].as_str().unwrap_or_default()
 }

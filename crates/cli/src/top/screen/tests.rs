@@ -1,6 +1,6 @@
 //! Tests of the layout with a large cluster. `.ci/top` tests the command in a real terminal.
 
-use ringhold::bodies::HealthStatus;
+use ringhold::bodies::{HealthStatus, HotKey, KeyField, Migration};
 use serde_json::json;
 
 use super::*;
@@ -9,29 +9,46 @@ use super::*;
 fn large_cluster() -> Screen {
     let node = |number: u64| {
         json!({
-            "name": format!("ringhold-production-{number}"), "state": "active",
-            "alive": number != 40, "primaries": 256, "requests_per_s": number * 1000,
+            "name": format!("ringhold-production-{number}"), "requests_per_s": number * 1000,
             "hit_ratio": 1.0, "p50_us": 999, "p99_us": 12_300, "evictions_per_s": 45_600,
             "memory_used_bytes": 1023 << 20, "memory_limit_bytes": 1 << 30, "entries": 1,
         })
     };
     let nodes: Vec<_> = (1..=64).map(node).collect();
-    let reports = serde_json::from_value(nodes.clone().into()).unwrap();
+    let reports = serde_json::from_value(nodes.into()).unwrap();
     let mut overview = Overview { nodes: reports, ..Overview::default() };
     overview.health.status = HealthStatus::Warning;
     overview.health.summary = "One node is down.".into();
-    let key = json!({ "key": "a\x1b[2J\n", "namespace": "web", "node": "n1", "per_s": 5 });
-    let drain = json!({
-        "state": "running", "kind": "drain", "node": "n2", "slots_done": 3, "slots_total": 10,
-    });
-    Screen::new(
-        overview,
-        json!({
-            "cluster": { "nodes": nodes, "moving": 7 },
-            "hotkeys": { "requests": vec![key; 20] },
-            "operations": { "operations": [drain] },
-        }),
-    )
+    let member = |number| ClusterNode {
+        name: format!("ringhold-production-{number}"),
+        state: "active".into(),
+        alive: number != 40,
+        primaries: 256,
+        ..ClusterNode::default()
+    };
+    let key = |_| HotKey {
+        key: KeyField::of(b"a\x1b[2J\n"),
+        namespace: "web".into(),
+        node: "n1".into(),
+        per_s: 5.0,
+        error_per_s: 0.0,
+    };
+    let drain = Operation {
+        state: "running".into(),
+        kind: "drain".into(),
+        slots_done: 3,
+        slots_total: 10,
+        migration: Some(Migration { node: Some("n2".into()), ..Migration::default() }),
+        ..Operation::default()
+    };
+    let nodes = (1..=64).map(member).map(Verbatim::from).collect();
+    let requests = (0..20).map(key).map(Verbatim::from).collect();
+    let data = Resources {
+        cluster: Some(Cluster { nodes, moving: 7, ..Cluster::default() }.into()),
+        hotkeys: Some(HotKeys { requests, bytes: Vec::new() }.into()),
+        operations: Some(Operations { operations: vec![drain.into()] }.into()),
+    };
+    Screen::new(overview, data)
 }
 
 fn draw(screen: &mut Screen, width: u16, height: u16) -> Vec<String> {
@@ -73,7 +90,7 @@ fn keys_scroll_and_sort_the_nodes() {
 
 #[test]
 fn any_size_shows_how_to_quit() {
-    for mut screen in [large_cluster(), Screen::new(Overview::default(), Value::Null)] {
+    for mut screen in [large_cluster(), Screen::new(Overview::default(), Resources::default())] {
         assert!(draw(&mut screen, 0, 0).is_empty());
         for (width, height) in [(1, 1), (1, 50), (20, 5), (300, 2), (300, 200)] {
             assert!(draw(&mut screen, width, height).pop().unwrap().starts_with('q'));

@@ -25,9 +25,9 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::Duration;
 use ringhold_wire::resp::reply::{Decoder, Item};
-use serde_json::json;
 
 use super::cluster_keys::LIMITS;
+use crate::bodies::Restored;
 use crate::http::backup_pace::Pace;
 use crate::http::query::Query;
 use crate::http::routes::{Reply, State, json_reply, text_reply};
@@ -292,7 +292,7 @@ impl State {
             unsent = &unsent[commands.len()..];
         }
         let Tally { written, expired, orphaned } = tally;
-        Ok(json_reply(&json!({ "written": written, "expired": expired, "orphaned": orphaned })))
+        Ok(json_reply(&Restored { written, expired, orphaned }))
     }
 
     /// Validates a list of pages, and splits those whose namespace had another layout.

@@ -19,11 +19,12 @@ use ringhold_cluster::map::balancing::{Cause, Decision, Level, LoadWeights, Stra
 use ringhold_cluster::map::command::Command;
 use ringhold_types::id::{Member, NodeId};
 use ringhold_types::slot::Slot;
+use schemars::JsonSchema;
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use super::nodes::find;
-use crate::cluster::{decision_json, describe_decision, describe_level, level_number};
+use crate::bodies::{Balancer, BalancerPlan, Decisions, NodeLoad, Reason};
+use crate::cluster::{decision_body, describe_decision, describe_level, level_number};
 use crate::http::query::Query;
 use crate::http::request_body::JsonBytes;
 use crate::http::routes::{Reply, State, json_reply};
@@ -31,9 +32,9 @@ use crate::http::server::long_uri;
 use crate::http::server::upload::Upload;
 
 /// A partial update of the balancer settings. Omitted fields keep their values.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct BalancerChange {
+pub(super) struct BalancerChange {
     enabled: Option<bool>,
     threshold: Option<f64>,
     goal: Option<f64>,
@@ -49,11 +50,14 @@ struct BalancerChange {
     hot_key_reads_per_s: Option<u32>,
     hot_key_lease_ms: Option<u32>,
     /// Alias of `hot_key_reads_per_s`.
+    #[schemars(extend("deprecated" = true))]
     spread_from: Option<u32>,
     /// Alias of `hot_key_lease_ms`.
+    #[schemars(extend("deprecated" = true))]
     loan_ms: Option<u32>,
     /// Read-only. Accepted so that a response can be sent back.
     #[serde(rename = "placed_slots")]
+    #[schemars(extend("readOnly" = true))]
     _placed_slots: Option<u64>,
 }
 
@@ -97,28 +101,28 @@ impl BalancerChange {
     }
 }
 
-fn tuning_json(map: &Map) -> Value {
+fn balancer_body(map: &Map) -> Balancer {
     let tuning = map.balancing.tuning;
     let mix = tuning.mix;
-    json!({
-        "enabled": tuning.is_enabled,
-        "threshold": level_number(tuning.threshold),
-        "goal": level_number(tuning.goal),
-        "hold_s": tuning.hold_s,
-        "settle_s": tuning.settle_s,
-        "cooldown_s": tuning.cooldown_s,
-        "copies": tuning.copies_max,
-        "bytes_per_s": tuning.rate,
-        "busy": level_number(tuning.busy_min),
-        "cpu": mix.cpu,
-        "bytes": mix.bytes,
-        "operations": mix.operations,
-        "hot_key_reads_per_s": tuning.hot_key_reads_min,
-        "hot_key_lease_ms": tuning.hot_key_lease_ms,
-        "spread_from": tuning.hot_key_reads_min,
-        "loan_ms": tuning.hot_key_lease_ms,
-        "placed_slots": map.balancing.overrides.iter().map(|of| of.slots.len()).sum::<usize>(),
-    })
+    Balancer {
+        enabled: tuning.is_enabled,
+        threshold: level_number(tuning.threshold),
+        goal: level_number(tuning.goal),
+        hold_s: tuning.hold_s,
+        settle_s: tuning.settle_s,
+        cooldown_s: tuning.cooldown_s,
+        copies: tuning.copies_max,
+        bytes_per_s: tuning.rate,
+        busy: level_number(tuning.busy_min),
+        cpu: mix.cpu,
+        bytes: mix.bytes,
+        operations: mix.operations,
+        hot_key_reads_per_s: tuning.hot_key_reads_min,
+        hot_key_lease_ms: tuning.hot_key_lease_ms,
+        spread_from: tuning.hot_key_reads_min,
+        loan_ms: tuning.hot_key_lease_ms,
+        placed_slots: map.balancing.overrides.iter().map(|of| of.slots.len()).sum::<usize>(),
+    }
 }
 
 /// The balancer's assessment of the current load.
@@ -148,11 +152,11 @@ impl State {
             _ if !matches!(parts.method, Method::GET | Method::HEAD) => {
                 self.not_allowed(long_uri::path(parts))
             }
-            "" => json_reply(&tuning_json(map)),
+            "" => json_reply(&balancer_body(map)),
             "log" => {
                 let decisions = map.balancing.decisions.iter();
-                let reported = decisions.map(|decision| decision_json(map, decision));
-                json_reply(&json!({ "decisions": reported.collect::<Vec<_>>() }))
+                let reported = decisions.map(|decision| decision_body(map, decision));
+                json_reply(&Decisions { decisions: reported.collect() })
             }
             _ => {
                 let assessment = match self.assessment(map).await {
@@ -164,7 +168,7 @@ impl State {
                     }
                 };
                 if part == "plan" {
-                    return json_reply(&self.plan_json(map, &assessment).await);
+                    return json_reply(&self.balancer_plan(map, &assessment).await);
                 }
                 self.why(map, &assessment, query).await
             }
@@ -175,7 +179,7 @@ impl State {
         let example = r#"{"enabled":false} or {"threshold":1.2}"#;
         let change: BalancerChange = match self.parse_body(parts, body, example).await {
             Ok(change) => change,
-            Err(reply) => return *reply,
+            Err(reply) => return reply,
         };
         let tuning = match change.applied_to(map.balancing.tuning) {
             Ok(tuning) => tuning,
@@ -186,7 +190,7 @@ impl State {
             return self.commit_timed_out();
         }
         let view = self.shared.status.view();
-        view.map_or_else(|| self.not_joined(), |view| json_reply(&tuning_json(&view.map)))
+        view.map_or_else(|| self.not_joined(), |view| json_reply(&balancer_body(&view.map)))
     }
 
     /// Collects load reports from all nodes and evaluates them.
@@ -220,20 +224,20 @@ impl State {
         Ok(Assessment { model, decision, is_due, waits_ms })
     }
 
-    async fn plan_json(&self, map: &Map, assessment: &Assessment) -> Value {
+    async fn balancer_plan(&self, map: &Map, assessment: &Assessment) -> BalancerPlan {
         let name = |node: NodeId| map.node(node).map(|record| record.name.to_string());
         let nodes = assessment
             .model
             .levels()
-            .map(|(node, level)| json!({ "node": name(node), "load": level_number(level) }));
-        json!({
-            "enabled": map.balancing.tuning.is_enabled,
-            "due": assessment.is_due,
-            "imbalance": level_number(assessment.model.load_level_max()),
-            "nodes": nodes.collect::<Vec<_>>(),
-            "decision": decision_json(map, &assessment.decision),
-            "why": self.explain_state(map, assessment).await,
-        })
+            .map(|(node, level)| NodeLoad { node: name(node), load: level_number(level) });
+        BalancerPlan {
+            enabled: map.balancing.tuning.is_enabled,
+            due: assessment.is_due,
+            imbalance: level_number(assessment.model.load_level_max()),
+            nodes: nodes.collect(),
+            decision: decision_body(map, &assessment.decision),
+            why: self.explain_state(map, assessment).await,
+        }
     }
 
     /// Explains why the balancer is or is not moving slots.
@@ -294,12 +298,13 @@ impl State {
             let why =
                 format!("{} has {has}. {}", record.name, self.explain_state(map, assessment).await);
             let about = map.balancing.decisions.iter().filter(|it| it.involves(node));
-            return json_reply(&json!({
-                "node": record.name.as_str(),
-                "load": level.map(level_number),
-                "why": why,
-                "decisions": about.map(|it| decision_json(map, it)).collect::<Vec<_>>(),
-            }));
+            return json_reply(&Reason {
+                node: Some(record.name.to_string()),
+                load: level.map(level_number),
+                why,
+                decisions: about.map(|it| decision_body(map, it)).collect(),
+                slot: None,
+            });
         }
         let slot = query.text("slot").and_then(|number| Slot::new(number.parse().ok()?));
         let Some(slot) = slot else {
@@ -328,12 +333,12 @@ impl State {
             primary.as_deref().unwrap_or("no node"),
             level_number(level),
         );
-        json_reply(&json!({
-            "slot": slot.number(),
-            "node": primary,
-            "load": level_number(level),
-            "why": why,
-            "decisions": about.into_iter().map(|it| decision_json(map, it)).collect::<Vec<_>>(),
-        }))
+        json_reply(&Reason {
+            slot: Some(slot.number()),
+            node: primary,
+            load: Some(level_number(level)),
+            why,
+            decisions: about.into_iter().map(|it| decision_body(map, it)).collect(),
+        })
     }
 }

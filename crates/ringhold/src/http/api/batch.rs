@@ -12,6 +12,7 @@ use ringhold_node::commands::http::{in_doubt, overloaded};
 use ringhold_request::client_request::RequestTag;
 use ringhold_wire::http::encode::Head;
 use ringhold_wire::http::response;
+use schemars::JsonSchema;
 use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -33,9 +34,9 @@ const ESCAPED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b':').remove(b'@').remove(b'~');
 
 /// The request body.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct Batch {
+pub(super) struct Batch {
     #[serde(deserialize_with = "operations_of")]
     operations: Vec<BatchOperation>,
 }
@@ -72,7 +73,7 @@ impl<'de> Visitor<'de> for OperationsVisitor {
     }
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct BatchOperation {
     op: Op,
@@ -92,8 +93,9 @@ struct BatchOperation {
     if_none_match: Option<Scalar>,
 }
 
-#[derive(Clone, Copy, Deserialize, PartialEq, Eq)]
+#[derive(Clone, Copy, Deserialize, PartialEq, Eq, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[schemars(inline)]
 enum Op {
     Get,
     Put,

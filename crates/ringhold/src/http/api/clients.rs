@@ -41,6 +41,6 @@ impl State {
         for client in &mut all.clients {
             client.namespace.take_if(|name| !self.shows_namespace(name, parts));
         }
-        json_reply(&json!(all))
+        json_reply(&all)
     }
 }

@@ -12,15 +12,15 @@ use hyper::http::request::Parts;
 use ringhold_cluster::leader::explain::{reason, ring_owners};
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::health::SlotCounts;
-use ringhold_cluster::map::node::{Addresses, NodeRecord};
+use ringhold_cluster::map::node::NodeRecord;
 use ringhold_cluster::map::{Map, SlotConfig};
 use ringhold_types::id::{Member, NodeId};
 use ringhold_types::slot::Slot;
 use ringhold_wire::http::encode::{Comparison, matches_version};
-use serde_json::{Value, json};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::cluster::{MemberSlotCounts, MemberStatus, VoterStatus, settings_json, state_name};
+use crate::bodies::{Cluster, ClusterNode, Location, Metadata, PackedSlots, SlotRange};
+use crate::cluster::{MemberSlotCounts, MemberStatus, listeners_of, settings_body, state_name};
 use crate::http::query::Query;
 use crate::http::routes::{Reply, State, json_reply};
 
@@ -59,21 +59,18 @@ impl State {
             .get(IF_NONE_MATCH)
             .is_some_and(|list| matches_version(list.as_bytes(), idx, Comparison::Weak));
         let mut reply = if is_known {
-            let mut reply = json_reply(&Value::Null);
+            let mut reply = json_reply(&());
             *reply.body_mut() = String::new().into();
             *reply.status_mut() = StatusCode::NOT_MODIFIED;
             reply
         } else {
-            {
-                let has_ranges = params.has_slots && !params.is_packed;
-                let mut json = map_json(&view.map, has_ranges, &self.shared.status);
-                if params.is_packed {
-                    json["packed"] = packed(&view.map);
-                }
-                json["feature_version"] = view.map.feature_version().into();
-                json["home_slots"] = self.home_slots(&view.map, parts);
-                json_reply(&json)
-            }
+            json_reply(&Cluster {
+                slots: (params.has_slots && !params.is_packed).then(|| ranges(&view.map)),
+                packed: params.is_packed.then(|| packed(&view.map)),
+                feature_version: Some(view.map.feature_version()),
+                home_slots: Some(self.home_slots(&view.map, parts)),
+                ..cluster_body(&view.map, &self.shared.status)
+            })
         };
         if let Ok(tag) = HeaderValue::from_str(&format!("\"{idx}\"")) {
             reply.headers_mut().insert(ETAG, tag);
@@ -82,7 +79,7 @@ impl State {
     }
 
     /// Returns the slot of each `single` namespace that the sender may see, by name.
-    fn home_slots(&self, map: &Map, parts: &Parts) -> Value {
+    fn home_slots(&self, map: &Map, parts: &Parts) -> BTreeMap<String, u16> {
         let home =
             |(id, _)| Some((self.shared.node.namespaces.name_of(id), map.home(id)?.number()));
         let homes = map.layouts().filter_map(home);
@@ -133,7 +130,7 @@ impl State {
             }
         };
         match timeout(COMMIT_TIMEOUT, decided).await.ok().and_then(|()| status.view()) {
-            Some(view) => json_reply(&map_json(&view.map, false, status)),
+            Some(view) => json_reply(&cluster_body(&view.map, status)),
             None => self.commit_timed_out(),
         }
     }
@@ -155,20 +152,19 @@ impl State {
         let config = view.map.slot(slot);
         let node = |member: Member| {
             let record = view.map.node(member.node).filter(|_| view.map.is_alive(member))?;
-            Some(node_json(&view.map, member.node, record))
+            Some(cluster_node(&view.map, member.node, record))
         };
         let natural = ring_owners(&view.map, slot);
         let names = natural.iter().filter_map(|member| view.map.node(member.node));
-        let names: Vec<&str> = names.map(|record| record.name.as_str()).collect();
         let others = config.isr.iter().filter(|member| Some(**member) != config.primary);
-        json_reply(&json!({
-            "slot": slot.number(),
-            "index": view.map.idx.0,
-            "primary": config.primary.and_then(node),
-            "replicas": others.copied().filter_map(node).collect::<Vec<_>>(),
-            "natural": names,
-            "why": reason(&view.map, slot, &natural),
-        }))
+        json_reply(&Location {
+            slot: slot.number(),
+            index: view.map.idx.0,
+            primary: config.primary.and_then(node),
+            replicas: others.copied().filter_map(node).collect(),
+            natural: names.map(|record| record.name.to_string()).collect(),
+            why: reason(&view.map, slot, &natural),
+        })
     }
 
     pub(crate) fn not_joined(&self) -> Reply {
@@ -199,65 +195,52 @@ impl MapQuery {
     }
 }
 
-fn map_json(map: &Map, has_slots: bool, status: &MemberStatus) -> Value {
+fn cluster_body(map: &Map, status: &MemberStatus) -> Cluster {
     let unlisted = status.unlisted_nodes(map);
     let listed = map.nodes().filter(|(id, _)| !unlisted.contains(id));
     let counts = SlotCounts::of(map);
-    let nodes: Vec<Value> = listed.map(|(id, record)| node_json(map, id, record)).collect();
-    let mut json = json!({
-        "index": map.idx.0,
-        "id": format!("{:032x}", map.cluster.0),
-        "settings": settings_json(map),
-        "metadata": metadata_json(map, &status.voter_status()),
-        "served": counts.served,
-        "replicated": counts.replicated,
-        "degraded": counts.degraded,
-        "moving": counts.moving,
-        "nodes": nodes,
-    });
-    if has_slots {
-        json["slots"] = ranges(map).into();
+    let group = status.voter_status();
+    Cluster {
+        index: map.idx.0,
+        id: format!("{:032x}", map.cluster.0),
+        settings: settings_body(map),
+        metadata: Metadata {
+            leader: group.leader.map(|member| member.node.0),
+            voters: group.live_voters(map).map(|nodes| nodes.iter().map(|node| node.0).collect()),
+            missing_voters: group.missing_voters(map),
+        },
+        served: counts.served,
+        replicated: counts.replicated,
+        degraded: counts.degraded,
+        moving: counts.moving,
+        nodes: listed.map(|(id, record)| cluster_node(map, id, record).into()).collect(),
+        feature_version: None,
+        home_slots: None,
+        slots: None,
+        packed: None,
     }
-    json
 }
 
-/// Describes the metadata leader and voters. While a voter is missing, one more failure may cost
-/// the cluster its quorum.
-fn metadata_json(map: &Map, voter_status: &VoterStatus) -> Value {
-    let voters = voter_status.live_voters(map);
-    json!({
-        "leader": voter_status.leader.map(|member| member.node.0),
-        "voters": voters.map(|nodes| nodes.iter().map(|node| node.0).collect::<Vec<_>>()),
-        "missing_voters": voter_status.missing_voters(map),
-    })
-}
-
-pub(crate) fn node_json(map: &Map, id: NodeId, record: &NodeRecord) -> Value {
+fn cluster_node(map: &Map, id: NodeId, record: &NodeRecord) -> ClusterNode {
     let announced = &record.announced;
-    let texts = |addresses: &Addresses| -> Vec<String> {
-        addresses.0.iter().map(ToString::to_string).collect()
-    };
     let slots = MemberSlotCounts::count(map, record.member(id));
-    json!({
-        "id": id.0,
-        "name": record.name.as_str(),
-        "incarnation": record.incarnation.0,
-        "alive": record.is_alive,
-        "state": state_name(record),
-        "weight": f64::from(announced.weight.hundredths()) / 100.0,
-        "zone": &*announced.zone,
-        "memory_bytes": announced.memory,
-        "peer": texts(&announced.peer),
-        "http": texts(&announced.http),
-        "resp": texts(&announced.resp),
-        "resp_cluster": texts(&announced.resp_cluster),
-        "primaries": slots.primaries,
-        "copies": slots.replicas,
-    })
+    ClusterNode {
+        id: id.0,
+        name: record.name.to_string(),
+        incarnation: record.incarnation.0,
+        alive: record.is_alive,
+        state: state_name(record).to_owned(),
+        weight: f64::from(announced.weight.hundredths()) / 100.0,
+        zone: announced.zone.to_string(),
+        memory_bytes: announced.memory,
+        primaries: slots.primaries,
+        copies: slots.replicas,
+        listeners: listeners_of(record),
+    }
 }
 
 /// Lists the slots, merging consecutive slots with the same owners into ranges.
-fn ranges(map: &Map) -> Vec<Value> {
+fn ranges(map: &Map) -> Vec<SlotRange> {
     let mut ranges = Vec::new();
     let mut slots = Slot::all().peekable();
     while let Some(first) = slots.next() {
@@ -268,29 +251,22 @@ fn ranges(map: &Map) -> Vec<Value> {
         }
         let primary = config.primary.filter(|primary| map.is_alive(*primary));
         let replicas = config.isr.iter().filter(|member| Some(**member) != config.primary);
-        let mut range = json!({
-            "first": first.number(),
-            "last": last.number(),
-            "primary": primary.map(|member| member.node.0),
-            "replicas": replicas.map(|member| member.node.0).collect::<Vec<_>>(),
-            "generation": config.generation.0,
+        let syncing = config.transfer_targets.iter().map(|target| target.member.node.0);
+        ranges.push(SlotRange {
+            first: first.number(),
+            last: last.number(),
+            primary: primary.map(|member| member.node.0),
+            replicas: replicas.map(|member| member.node.0).collect(),
+            generation: config.generation.0,
+            syncing: syncing.clone().collect(),
+            filling: syncing.collect(),
         });
-        if !config.transfer_targets.is_empty() {
-            let syncing = config.transfer_targets.iter().map(|target| target.member.node.0);
-            range["syncing"] = syncing.collect::<Vec<_>>().into();
-            range["filling"] = range["syncing"].clone();
-        }
-        ranges.push(range);
     }
     ranges
 }
 
 /// Encodes the owners of all slots in a form that stays small however the slots are interleaved.
-///
-/// `owners` holds each distinct owner list once, with the live primary first (null if there is
-/// none). `slots` holds each slot's index into `owners` as a big-endian 16-bit integer, all in
-/// base64.
-fn packed(map: &Map) -> Value {
+fn packed(map: &Map) -> PackedSlots {
     let mut groups: Vec<Vec<Option<u32>>> = Vec::new();
     let mut numbers: BTreeMap<Vec<Option<u32>>, u16> = BTreeMap::new();
     let mut slots = Vec::new();
@@ -308,7 +284,7 @@ fn packed(map: &Map) -> Value {
         });
         slots.extend(number.to_be_bytes());
     }
-    json!({ "owners": groups, "slots": STANDARD.encode(slots) })
+    PackedSlots { owners: groups, slots: STANDARD.encode(slots) }
 }
 
 fn has_same_owners(one: &SlotConfig, other: &SlotConfig) -> bool {

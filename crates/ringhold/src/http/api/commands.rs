@@ -21,6 +21,7 @@ use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::reply::{Decoder, Item, Limits};
 use ringhold_wire::resp::table::{CommandId, Flags, find};
+use schemars::JsonSchema;
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
@@ -44,10 +45,12 @@ const LIMITS: Limits = Limits { bulk_len_max: usize::MAX / 2, elements_max: usiz
 const EXAMPLE: &str =
     r#"a valid body is {"command":["SET","a",1]} or {"transaction":[["INCR","a"],["GET","a"]]}"#;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct Body {
+#[schemars(rename = "CommandRequest", extend("minProperties" = 1, "maxProperties" = 1))]
+pub(super) struct Body {
     command: Option<Command>,
+    #[schemars(with = "Option<Vec<Command>>", length(max = COMMANDS_MAX))]
     transaction: Option<Transaction>,
 }
 
@@ -68,7 +71,18 @@ struct Encoded {
     string_len_max: Option<usize>,
 }
 
-struct Command(Encoded);
+/// The JSON that [`ArgumentVisitor`] accepts.
+#[derive(JsonSchema)]
+#[schemars(inline, untagged, description = "")]
+#[expect(dead_code, reason = "only its schema is used")]
+enum JsonArgument {
+    Bytes(ByteString),
+    Number(f64),
+}
+
+#[derive(JsonSchema)]
+#[schemars(extend("examples" = [["HSET", "user:1", "visits", 1]]))]
+struct Command(#[schemars(with = "Vec<JsonArgument>", length(min = 1))] Encoded);
 struct Transaction(Encoded);
 struct Argument(Vec<u8>);
 

@@ -4,17 +4,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use hyper::http::request::Parts;
 use ringhold_cluster::codec::Decode;
 use ringhold_shard::diagnostics::{Cause, Explanation, Finding, Removal, SizingReport};
 use ringhold_store::sizing::{SIZE_PERCENTS, SizingCounts};
 use ringhold_types::limits::KEY_LEN_MAX;
 use ringhold_wire::resp::reply::{Decoder, Item, Limits};
-use serde_json::{Map, Value, json};
 use tokio::time::timeout;
 
+use crate::bodies::{self, Estimate, KeyField, NamespaceSizing, Sizing};
 use crate::http::query::Query;
 use crate::http::routes::{Reply, State, json_reply};
 
@@ -46,15 +44,18 @@ impl State {
         let Some(Item::Bulk(encoded)) = head else { return self.not_served() };
         let Ok(explanation) = Explanation::from_bytes(encoded) else { return self.not_served() };
         let node = &self.shared.node;
-        let mut json =
-            explanation_json(&explanation, node.clock.wall(self.now()).unix().as_millis());
-        json["namespace"] = json!(name);
-        json["slot"] = node.layouts().slot_of(namespace, &key).number().into();
-        match std::str::from_utf8(&key) {
-            Ok(text) => json["key"] = text.into(),
-            Err(_) => json["key_b64"] = STANDARD.encode(&key).into(),
-        }
-        json_reply(&json)
+        let now_ms = node.clock.wall(self.now()).unix().as_millis();
+        let Verdict { state, age_ms, summary, advice } = verdict(&explanation);
+        json_reply(&bodies::Explanation {
+            key: KeyField::of(&key),
+            namespace: name,
+            slot: node.layouts().slot_of(namespace, &key).number(),
+            node: explanation.node.to_string(),
+            state: state.to_owned(),
+            time_ms: age_ms.map(|age_ms| now_ms.saturating_sub(age_ms)),
+            summary,
+            advice: advice.map(str::to_owned),
+        })
     }
 
     /// Estimates the hit ratios of all namespaces that have had entries.
@@ -67,11 +68,8 @@ impl State {
         }
         let mut namespaces = self.shared.node.namespaces.all();
         namespaces.retain(|it| self.shows_namespace(&it.name, parts));
-        let rows =
-            namespaces.iter().filter_map(|it| Some(sizing_json(&it.name, sums.get(&it.id)?)));
-        json_reply(
-            &json!({ "namespaces": rows.collect::<Vec<_>>(), "unreported": replies.unreported }),
-        )
+        let rows = namespaces.iter().filter_map(|it| Some(sizing_of(&it.name, sums.get(&it.id)?)));
+        json_reply(&Sizing { namespaces: rows.collect(), unreported: replies.unreported })
     }
 }
 
@@ -83,8 +81,8 @@ struct Verdict {
     advice: Option<&'static str>,
 }
 
-fn explanation_json(Explanation { node, finding }: &Explanation, now_ms: u64) -> Value {
-    let Verdict { state, age_ms, summary, advice } = match *finding {
+fn verdict(Explanation { node, finding }: &Explanation) -> Verdict {
+    match *finding {
         Finding::Present { ttl_ms } => {
             let ttl =
                 ttl_ms.map_or_else(|| "has no TTL".into(), |ms| format!("expires in {}", span(ms)));
@@ -110,9 +108,7 @@ fn explanation_json(Explanation { node, finding }: &Explanation, now_ms: u64) ->
                 ),
             }
         }
-    };
-    let time_ms = age_ms.map(|age_ms| now_ms.saturating_sub(age_ms));
-    json!({ "node": **node, "state": state, "time_ms": time_ms, "summary": summary, "advice": advice })
+    }
 }
 
 fn removed(Removal { cause, age_ms }: Removal) -> Verdict {
@@ -150,64 +146,20 @@ fn span(ms: u64) -> String {
     format!("{} {unit}", ms / unit_ms)
 }
 
-fn sizing_json(name: &str, counts: &SizingCounts) -> Value {
+fn sizing_of(name: &str, counts: &SizingCounts) -> NamespaceSizing {
     let rounded = |ratio: f64| (ratio * 1e4).round() / 1e4;
-    let estimate = |(ratio, percent): (f64, u64)| {
-        json!({
-            "factor": percent as f64 / 100.0,
-            "memory_bytes": counts.memory_bytes.saturating_mul(percent) / 100,
-            "hit_ratio": rounded(ratio),
-        })
+    let estimate = |(ratio, percent): (f64, u64)| Estimate {
+        factor: percent as f64 / 100.0,
+        memory_bytes: counts.memory_bytes.saturating_mul(percent) / 100,
+        hit_ratio: rounded(ratio),
     };
     let estimates = counts.estimates().into_iter().flatten().zip(SIZE_PERCENTS).map(estimate);
-    json!({
-        "name": name,
-        "memory_bytes": counts.memory_bytes,
-        "sampled_reads": counts.sampled_reads(),
-        "sampled_keys": counts.sampled_keys,
-        "hit_ratio": counts.hit_ratio().map(rounded),
-        "estimates": estimates.collect::<Vec<_>>(),
-    })
-}
-
-/// Returns the `OpenAPI` schemas of the responses.
-pub(super) fn schemas() -> Map<String, Value> {
-    let text = json!({ "type": "string" });
-    let count = json!({ "type": "integer", "minimum": 0 });
-    let explanation = json!({
-        "type": "object",
-        "required": ["namespace", "slot", "node", "state", "time_ms", "summary", "advice"],
-        "properties": {
-            "key": text, "key_b64": text, "namespace": text, "slot": count, "node": text,
-            "state": { "enum": ["present", "expired", "evicted", "deleted", "reset", "not-seen"] },
-            "time_ms": { "type": ["integer", "null"] },
-            "summary": text, "advice": { "type": ["string", "null"] },
-        },
-    });
-    let estimate = json!({
-        "type": "object",
-        "required": ["factor", "memory_bytes", "hit_ratio"],
-        "properties": {
-            "factor": { "type": "number" }, "memory_bytes": count,
-            "hit_ratio": { "type": "number", "minimum": 0, "maximum": 1 },
-        },
-    });
-    let namespace = json!({
-        "type": "object",
-        "required": ["name", "memory_bytes", "sampled_reads", "hit_ratio", "estimates"],
-        "properties": {
-            "name": text, "memory_bytes": count, "sampled_reads": count, "sampled_keys": count,
-            "hit_ratio": { "type": ["number", "null"], "minimum": 0, "maximum": 1 },
-            "estimates": { "type": "array", "items": estimate },
-        },
-    });
-    let sizing = json!({
-        "type": "object",
-        "required": ["namespaces", "unreported"],
-        "properties": {
-            "namespaces": { "type": "array", "items": namespace },
-            "unreported": { "type": "array", "items": text },
-        },
-    });
-    Map::from_iter([("Explanation".into(), explanation), ("Sizing".into(), sizing)])
+    NamespaceSizing {
+        name: name.to_owned(),
+        memory_bytes: counts.memory_bytes,
+        sampled_reads: counts.sampled_reads(),
+        sampled_keys: counts.sampled_keys,
+        hit_ratio: counts.hit_ratio().map(rounded),
+        estimates: estimates.collect(),
+    }
 }

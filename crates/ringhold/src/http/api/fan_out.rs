@@ -8,10 +8,10 @@ use hyper::Method;
 use hyper::http::request::Parts;
 use ringhold_types::id::NamespaceId;
 use ringhold_wire::resp::reply::{Decoder, Item, Limits};
-use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::operations::node_of;
+use crate::bodies::{Operation, Operations, Verbatim};
 use crate::http::routes::{Reply, State, json_reply};
 
 /// How long to wait for the replies of the other nodes.
@@ -70,17 +70,17 @@ impl State {
 
     /// Returns the operations of all nodes, after canceling the one with the given id (none if the
     /// id is empty). Returns `None` if any node fails to reply.
-    async fn collect_operations(&self, cancelled: &str) -> Option<Vec<Value>> {
+    async fn collect_operations(&self, cancelled: &str) -> Option<Vec<Verbatim<Operation>>> {
         let reported =
             self.query_all_nodes(&[b"CLUSTER", b"OPERATIONS", cancelled.as_bytes()]).await?;
-        let mut all: Vec<Value> =
+        let mut all: Vec<Verbatim<Operation>> =
             reported.iter().filter_map(|text| serde_json::from_slice(text).ok()).collect();
         // The fan-out skips witnesses, even when it starts on one, so add this node's own
         // operations.
         let own = self.operations.json(self.now()).into_iter();
-        let missing = own.filter(|own| all.iter().all(|reported| reported["id"] != own["id"]));
+        let missing = own.filter(|own| all.iter().all(|reported| reported.id != own.id));
         all.extend(missing.collect::<Vec<_>>());
-        all.sort_by_key(|it| (it["started_ms"].as_u64(), it["id"].as_str().map(str::to_owned)));
+        all.sort_by_key(|it| (it.started_ms, it.id.clone()));
         Some(all)
     }
 
@@ -90,7 +90,7 @@ impl State {
         let mut all = all.unwrap_or_else(|| self.operations.json(self.now()));
         all.retain(|it| self.shows_operation(it, parts));
         let all = Vec::from_iter(all.into_iter().map(|it| self.redact_operation(it, parts)));
-        json_reply(&json!({ "operations": all }))
+        json_reply(&Operations { operations: all })
     }
 
     /// Reads or cancels operation `id` on the node that started it. Returns `None` if the operation
@@ -99,9 +99,8 @@ impl State {
         let name = node_of(id).filter(|name| *name != self.shared.node.name)?;
         let view = self.shared.status.view()?;
         view.map.nodes().find(|(_, record)| record.name.as_str() == name)?;
-        let find = |all: Vec<Value>| {
-            let found =
-                all.into_iter().find(|it| it["id"] == id && self.shows_operation(it, parts));
+        let find = |all: Vec<Verbatim<Operation>>| {
+            let found = all.into_iter().find(|it| it.id == id && self.shows_operation(it, parts));
             found.map(|operation| self.redact_operation(operation, parts))
         };
         let Some(all) = self.collect_operations("").await else {
@@ -113,7 +112,7 @@ impl State {
         if parts.method != Method::DELETE {
             return Some(json_reply(&operation));
         }
-        if operation["state"] != "running" {
+        if !operation.is_running() {
             return Some(self.nothing_to_cancel());
         }
         let after = self.collect_operations(id).await.and_then(find);

@@ -10,7 +10,8 @@ use ringhold_cluster::map::health::SlotCounts;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::readiness::{NotReady, Observation};
 
-use crate::http::routes::{Reply, State, text_reply};
+use crate::bodies::SafeToStop;
+use crate::http::routes::{Reply, State, json_reply, text_reply};
 use crate::http::server::long_uri;
 
 /// Interval between readiness checks while the node is starting.
@@ -109,8 +110,7 @@ impl State {
         let Some(view) = self.shared.status.view() else { return self.not_joined() };
         let risks = self.observe(&view, |seen| seen.stop_risks());
         if risks.is_empty() {
-            let body = serde_json::json!({ "node": self.shared.node.name, "safe": true });
-            return text_reply("application/json", format!("{body}\n"));
+            return json_reply(&SafeToStop { node: self.shared.node.name.to_string(), safe: true });
         }
         let risks: Vec<String> = risks.iter().map(ToString::to_string).collect();
         let detail = format!(

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use hyper::header::{HeaderName, HeaderValue, LOCATION};
+use hyper::header::{HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use ringhold_node::commands::keys::keyspace::{ScanPosition, walk};
@@ -18,16 +18,15 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_wire::http::decode::prefers_wait;
 use ringhold_wire::http::routes::{Resource, resource};
-use serde_json::json;
 
 use super::operations::{Operation, Subject};
+use crate::bodies::{KeyField, KeyPage};
 use crate::clock::Clock;
 use crate::http::query::Query;
 use crate::http::routes::{Reply, State, json_reply};
 use crate::http::server::long_uri;
 use crate::http::server::read_body::ReceivedBody;
 use crate::http::server::upload::Upload;
-use crate::json::bytes_json;
 use crate::shared::Shared;
 
 /// Default and maximum number of keys on a page.
@@ -191,14 +190,7 @@ impl State {
                 Ok(Ok(Err(problem))) => return problem,
                 result => result.is_ok(),
             };
-        let mut reply = json_reply(&operation.json(self.now()));
-        if !has_ended {
-            *reply.status_mut() = StatusCode::ACCEPTED;
-            if let Ok(location) = HeaderValue::from_str(&operation.location()) {
-                reply.headers_mut().insert(LOCATION, location);
-            }
-        }
-        reply
+        operation.reply(has_ended, self.now())
     }
 
     async fn run_clear(
@@ -230,9 +222,9 @@ impl State {
 
 /// Builds the response for a page of keys, with the cursor of the next page.
 fn page(keys: &[Vec<u8>], next: Option<ScanPosition>) -> Reply {
-    let keys: Vec<_> = keys.iter().map(|key| bytes_json("key", key)).collect();
+    let keys = keys.iter().map(|key| KeyField::of(key).into()).collect();
     let next = next.map(|place| place.cursor().to_string());
-    json_reply(&json!({ "keys": keys, "next": next }))
+    json_reply(&KeyPage { keys, next })
 }
 
 /// Returns how long a fill lease request is willing to wait for another client's fill.

@@ -5,13 +5,15 @@ use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::layout::{CrossSlotRule, LayoutChange};
 use ringhold_node::namespaces::Namespace;
 use ringhold_types::size::ByteSize;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::http::routes::{Reply, State};
 
 /// The JSON form of a layout.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[schemars(inline)]
 pub(super) enum Layout {
     #[default]
     Sharded,
@@ -19,8 +21,9 @@ pub(super) enum Layout {
 }
 
 /// The JSON form of the rule for transactions that span slots.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[schemars(inline)]
 pub(super) enum CrossSlot {
     #[default]
     Allow,

@@ -8,50 +8,31 @@ use ringhold_node::commands::load_text;
 use ringhold_node::load::{Amounts, HotKey, MEASURES, Measure, WINDOWS};
 use ringhold_shard::access::Access;
 use ringhold_types::slot::{SLOTS, Slot};
-use serde_json::{Value, json};
 
+use crate::bodies::{self, HotKeys, KeyField, Load, LoadRates, Rates};
 use crate::http::query::Query;
 use crate::http::routes::{Reply, State, json_reply};
-use crate::json::bytes_json;
 
-/// Default number of slots reported per node.
+/// Default and maximum number of slots reported per node.
 const SLOTS_DEFAULT: usize = 20;
+const SLOTS_MAX: usize = SLOTS as usize;
 /// Default and maximum number of hot keys reported.
 const KEYS_DEFAULT: usize = 20;
 const KEYS_MAX: usize = 256;
 
-/// One line of a node's load report.
-struct LoadLine<'a> {
-    /// The slot number, or `-` for the node's totals.
-    slot: &'a str,
-    entries: u64,
-    bytes: u64,
-    rates: [Amounts; WINDOWS.len()],
-}
-
-impl<'a> LoadLine<'a> {
-    fn parse(line: &'a str) -> Option<Self> {
-        let mut args = line.split(' ');
-        let (slot, entries, bytes) =
-            (args.next()?, args.next()?.parse().ok()?, args.next()?.parse().ok()?);
-        let mut rates = [[0.0; MEASURES]; WINDOWS.len()];
-        for rate in rates.iter_mut().flatten() {
-            *rate = args.next()?.parse().ok()?;
-        }
-        Some(Self { slot, entries, bytes, rates })
+/// Parses one line of a node's load report, which starts with a slot number, or with `-` for the
+/// node's totals. Also returns the CPU usage before rounding.
+fn parse_line(line: &str) -> Option<(LoadRates, f64)> {
+    let mut args = line.split(' ');
+    let slot = args.next()?.parse().ok();
+    let (entries, bytes) = (args.next()?.parse().ok()?, args.next()?.parse().ok()?);
+    let mut rates = [[0.0; MEASURES]; WINDOWS.len()];
+    for rate in rates.iter_mut().flatten() {
+        *rate = args.next()?.parse().ok()?;
     }
-
-    fn json(&self) -> Value {
-        let mut json = rates_json(&self.rates[0]);
-        json["entries"] = self.entries.into();
-        json["bytes"] = self.bytes.into();
-        json["long"] = rates_json(&self.rates[1]);
-        json
-    }
-
-    fn cpu(&self) -> f64 {
-        cores(&self.rates[0])
-    }
+    let [short, long] = rates.each_ref().map(rounded);
+    let load = LoadRates { slot, entries, bytes, short, long, ..LoadRates::default() };
+    Some((load, cores(&rates[0])))
 }
 
 /// Returns the CPU usage in cores (CPU seconds per second).
@@ -59,18 +40,18 @@ fn cores(rates: &Amounts) -> f64 {
     rates[Measure::CpuNanos as usize] / 1e9
 }
 
-fn rates_json(rates: &Amounts) -> Value {
+fn rounded(rates: &Amounts) -> Rates {
     let rate = |measure: Measure| (rates[measure as usize] * 10.0).round() / 10.0;
-    json!({
-        "reads_per_s": rate(Measure::Reads),
-        "writes_per_s": rate(Measure::Writes),
-        "misses_per_s": rate(Measure::Misses),
-        "forwarded_per_s": rate(Measure::Elsewhere),
-        "elsewhere_per_s": rate(Measure::Elsewhere),
-        "bytes_in_per_s": rate(Measure::BytesIn),
-        "bytes_out_per_s": rate(Measure::BytesOut),
-        "cpu": (cores(rates) * 1e5).round() / 1e5,
-    })
+    Rates {
+        reads_per_s: rate(Measure::Reads),
+        writes_per_s: rate(Measure::Writes),
+        misses_per_s: rate(Measure::Misses),
+        forwarded_per_s: rate(Measure::Elsewhere),
+        elsewhere_per_s: rate(Measure::Elsewhere),
+        bytes_in_per_s: rate(Measure::BytesIn),
+        bytes_out_per_s: rate(Measure::BytesOut),
+        cpu: (cores(rates) * 1e5).round() / 1e5,
+    }
 }
 
 impl State {
@@ -79,13 +60,10 @@ impl State {
         if is_by_key {
             return self.hot_keys(parts, query).await;
         }
-        let param = CountParam { name: "slots", default: SLOTS_DEFAULT, max: usize::from(SLOTS) };
-        let Some(count) = parse_count(query, param) else {
-            return self.problem(
-                400,
-                "bad-parameter",
-                "the only supported parameter is slots, from 0 to 16384",
-            );
+        let Ok(count @ ..=SLOTS_MAX) = query.parsed("slots").map(|it| it.unwrap_or(SLOTS_DEFAULT))
+        else {
+            let detail = "the only supported parameter is slots, from 0 to 16384";
+            return self.problem(400, "bad-parameter", detail);
         };
         let args: [&[u8]; 3] = [b"CLUSTER", b"SLOT-LOAD", &count.to_string().into_bytes()];
         let report = self.query_all_nodes(&args).await.unwrap_or_default();
@@ -96,18 +74,15 @@ impl State {
             let access = Access::each(&self.shared.shards);
             texts.push(load_text(&access, &self.shared.node, self.now(), count));
         }
-        json_reply(&self.load_json(&texts))
+        json_reply(&self.merge_load(&texts))
     }
 
     /// Returns the hottest keys of the whole cluster.
     async fn hot_keys(&self, parts: &Parts, query: &Query) -> Reply {
-        let param = CountParam { name: "limit", default: KEYS_DEFAULT, max: KEYS_MAX };
-        let Some(count) = parse_count(query, param) else {
-            return self.problem(
-                400,
-                "bad-parameter",
-                "the only supported parameter is limit, from 0 to 256",
-            );
+        let Ok(count @ ..=KEYS_MAX) = query.parsed("limit").map(|it| it.unwrap_or(KEYS_DEFAULT))
+        else {
+            let detail = "the only supported parameter is limit, from 0 to 256";
+            return self.problem(400, "bad-parameter", detail);
         };
         // Reads of a hot key may be spread over several nodes, so it may rank high only in the sum.
         // Fetch the full list from every node.
@@ -119,9 +94,9 @@ impl State {
             keys.retain(|(name, _)| self.shows_namespace(&name.namespace, parts));
             keys.sort_by(|(_, [one, _]), (_, [other, _])| other.total_cmp(one));
             let first = keys.iter().take(count);
-            first.map(|(name, rates)| self.key_json(name, *rates)).collect::<Vec<_>>()
+            first.map(|(name, rates)| self.hot_key(name, *rates).into()).collect()
         });
-        json_reply(&json!({ "requests": by_requests, "bytes": by_bytes }))
+        json_reply(&HotKeys { requests: by_requests, bytes: by_bytes })
     }
 
     /// Returns this node's hot keys. Used as a fallback when another node does not reply.
@@ -144,26 +119,23 @@ impl State {
         home.unwrap_or_else(|| Slot::of_key(key))
     }
 
-    fn key_json(
-        &self,
-        QualifiedKey { namespace, key }: &QualifiedKey,
-        [rate, error]: [f64; 2],
-    ) -> Value {
+    fn hot_key(&self, name: &QualifiedKey, [rate, error]: [f64; 2]) -> bodies::HotKey {
         let view = self.shared.status.view();
-        let slot = self.slot_of(namespace, key);
+        let slot = self.slot_of(&name.namespace, &name.key);
         let primary = view.as_ref().and_then(|view| view.map.slot(slot).primary);
         let record = view.as_ref().and_then(|view| view.map.node(primary?.node));
-        let mut json = bytes_json("key", key);
-        json["namespace"] = namespace.as_str().into();
-        json["node"] = record.map_or(&*self.shared.node.name, |it| it.name.as_str()).into();
-        json["per_s"] = ((rate * 10.0).round() / 10.0).into();
-        json["error_per_s"] = ((error * 10.0).round() / 10.0).into();
-        json
+        bodies::HotKey {
+            key: KeyField::of(&name.key),
+            namespace: name.namespace.clone(),
+            node: record.map_or(&*self.shared.node.name, |it| it.name.as_str()).to_owned(),
+            per_s: (rate * 10.0).round() / 10.0,
+            error_per_s: (error * 10.0).round() / 10.0,
+        }
     }
 
     /// Merges the nodes' text reports into one JSON object. A report has a line with the node's
     /// name, a line of totals and one line per slot.
-    fn load_json(&self, texts: &[String]) -> Value {
+    fn merge_load(&self, texts: &[String]) -> Load {
         let view = self.shared.status.view();
         let holders = view.iter().flat_map(|view| {
             view.map
@@ -171,8 +143,8 @@ impl State {
                 .filter(|(node, it)| it.is_alive && !view.map.holds_no_slots(it.member(*node)))
         });
         let has_reported = |name: &str| texts.iter().any(|text| text.lines().next() == Some(name));
-        let names = holders.map(|(_, record)| record.name.as_str());
-        let unreported: Vec<&str> = names.filter(|name| !has_reported(name)).collect();
+        let names = holders.map(|(_, record)| record.name.to_string());
+        let unreported: Vec<_> = names.filter(|name| !has_reported(name)).collect();
         let weight_of = |name: &str| {
             let mut nodes = view.iter().flat_map(|view| view.map.nodes());
             let record = nodes.find(|(_, record)| record.name.as_str() == name);
@@ -182,44 +154,24 @@ impl State {
         for text in texts {
             let mut lines = text.lines();
             let name = lines.next().unwrap_or_default();
-            let Some(sums) = lines.next().and_then(LoadLine::parse) else { continue };
+            let Some((sums, cpu)) = lines.next().and_then(parse_line) else { continue };
             let weight = weight_of(name);
-            let mut node = sums.json();
-            node["name"] = name.into();
-            node["weight"] = weight.into();
-            nodes.push(node);
-            busy.push((sums.cpu(), weight));
-            for report in lines.filter_map(LoadLine::parse) {
-                let mut slot = report.json();
-                slot["slot"] = report.slot.parse::<u16>().unwrap_or(0).into();
-                slot["node"] = name.into();
-                slots.push((report.cpu(), slot));
+            nodes.push(LoadRates { name: Some(name.to_owned()), weight: Some(weight), ..sums });
+            busy.push((cpu, weight));
+            for (slot, cpu) in lines.filter_map(parse_line) {
+                slots.push((cpu, LoadRates { node: Some(name.to_owned()), ..slot }));
             }
         }
         slots.sort_by(|(one, _), (other, _)| other.total_cmp(one));
-        json!({
-            "windows_s": WINDOWS.map(|window| window.as_secs()),
-            "imbalance": unreported.is_empty().then(|| imbalance(&busy)),
-            "unreported": unreported,
-            "untold": unreported,
-            "nodes": nodes,
-            "slots": slots.into_iter().map(|(_, slot)| slot).collect::<Vec<_>>(),
-        })
+        Load {
+            windows_s: WINDOWS.map(|window| window.as_secs()).into(),
+            imbalance: unreported.is_empty().then(|| imbalance(&busy)),
+            unreported: unreported.clone(),
+            untold: unreported,
+            nodes,
+            slots: slots.into_iter().map(|(_, slot)| slot).collect(),
+        }
     }
-}
-
-/// A query parameter that specifies a count.
-#[derive(Clone, Copy)]
-struct CountParam {
-    name: &'static str,
-    default: usize,
-    max: usize,
-}
-
-/// Returns the parameter `name`, or `None` if it is negative or above `max`.
-fn parse_count(query: &Query, CountParam { name, default, max }: CountParam) -> Option<usize> {
-    let count = query.parsed(name).ok()?.unwrap_or(default);
-    (count <= max).then_some(count)
 }
 
 /// A namespace name and a key.

@@ -18,13 +18,13 @@ use serde_json::{Value, json};
 
 use super::namespaces;
 use super::settings::ClusterChange;
-use crate::cluster::settings_json;
+use crate::cluster::settings_body;
 use crate::http::access::principal;
 use crate::http::query::Query;
 use crate::http::routes::{Reply, State, json_reply};
 use crate::http::server::upload::Upload;
 use crate::monitoring::usage::Summary;
-use crate::persistence::backup::{Manifest, SlotResets};
+use crate::persistence::backup::{Manifest, SlotResets, name_of};
 
 /// Maximum bytes of a manifest: all users and libraries, with a margin for their encodings.
 const BODY_LEN_MAX: usize = 2 * (USERS_MAX * RULES_LEN_MAX + LIBRARIES_LEN_MAX);
@@ -51,10 +51,9 @@ impl State {
             }
             // A backup must fail at a namespace that it cannot read, rather than leave it out.
             if !is_allowed(Permission::Backup) {
-                let shows = |name: &str| self.shows_namespace(name, parts);
-                manifest.namespaces.retain(|it| it["name"].as_str().is_some_and(shows));
+                manifest.namespaces.retain(|it| self.shows_namespace(name_of(it), parts));
             }
-            return Ok(json_reply(&json!(manifest)));
+            return Ok(json_reply(&manifest));
         }
         let body = self.read_buffered(body, BODY_LEN_MAX).await.map_err(|error| {
             self.body_error(error, "body-too-large", "the manifest is too long")
@@ -183,8 +182,13 @@ pub(crate) fn local_manifest(node: &NodeState, map: &Map, now: Now) -> Manifest 
         atomic: map.node_below(4).is_none(),
         resets: SlotCounts::of(map).resets,
         slot_resets: Some(SlotResets::of(map.slots().map(|it| (it, map.slot(it).generation)))),
-        namespaces: node.namespaces.all().iter().map(namespaces::settings_json).collect(),
-        settings: Some(settings_json(map)),
+        namespaces: node
+            .namespaces
+            .all()
+            .iter()
+            .map(|it| json!(namespaces::settings_body(it)))
+            .collect(),
+        settings: Some(json!(settings_body(map))),
         libraries: Some(Manifest::encode_libraries(map.libraries())),
         users: Some(users.collect()),
         ..Manifest::default()

@@ -52,7 +52,7 @@ impl State {
         let end = request.range.end;
         let next = (end < all.end).then(|| end.to_string());
         let progress = (end - all.start) as f64 / (all.end - all.start) as f64;
-        json_reply(&json!(MemoryPage { report, next, progress }))
+        json_reply(&MemoryPage { report, next, progress })
     }
 
     /// Returns the scan positions that the keys of a namespace can have.

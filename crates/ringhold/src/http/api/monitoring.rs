@@ -9,9 +9,11 @@ use hyper::{Method, StatusCode};
 use ringhold_types::id::NamespaceId;
 use ringhold_wire::http::routes::Report;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
 
-use crate::bodies::{Current, Figures, Health, History, NodeOverview, Overview, Series};
+use crate::bodies::{
+    Current, Figures, Health, History, NodeOverview, Overview, Series, SlowLog, SlowLogEntry,
+    Verbatim,
+};
 use crate::http::query::Query;
 use crate::http::routes::{Reply, State, json_reply};
 use crate::monitoring::condition::Condition;
@@ -28,7 +30,7 @@ const STEP_DELAY_MS: u64 = 500;
 impl State {
     pub(crate) async fn report(&self, report: Report, parts: &Parts, query: &Query) -> Reply {
         match report {
-            Report::Health => json_reply(&json!(self.cluster_health().await)),
+            Report::Health => json_reply(&self.cluster_health().await),
             Report::Overview => self.overview(parts).await,
             Report::Clients => self.clients(parts, query).await,
             Report::History => self.history(query).await,
@@ -83,7 +85,7 @@ impl State {
             current: current(Some(name), &it),
             version: it.version,
         });
-        json_reply(&json!(Overview {
+        json_reply(&Overview {
             node: self.shared.node.name.to_string(),
             time_ms: self.wall_ms(),
             health: self.cluster_health().await,
@@ -91,7 +93,7 @@ impl State {
             nodes: nodes.collect(),
             namespaces: total.namespaces,
             unreported,
-        }))
+        })
     }
 
     async fn history(&self, query: &Query) -> Reply {
@@ -107,13 +109,13 @@ impl State {
         let times: Vec<_> =
             (first_ms / STEP_MS..=end_ms / STEP_MS).map(|it| it * STEP_MS).collect();
         let of_node = |(name, steps)| series(Some(name), &times, &BTreeMap::from_iter(steps));
-        json_reply(&json!(History {
+        json_reply(&History {
             step_ms: STEP_MS,
             total: series(None, &times, &total),
             nodes: nodes.into_iter().map(of_node).collect(),
             time_ms: times,
             unreported,
-        }))
+        })
     }
 
     async fn slow_log(&self, query: &Query) -> Reply {
@@ -122,15 +124,16 @@ impl State {
             let detail = format!("limit must be from 1 to {SLOW_LOG_LIMIT_MAX}");
             return self.problem(400, "bad-parameter", &detail);
         };
-        let (nodes, unreported) = self.collect::<Vec<Value>>("slow-log", limit.into()).await;
+        let (nodes, unreported) =
+            self.collect::<Vec<Verbatim<SlowLogEntry>>>("slow-log", limit.into()).await;
         let mut entries: Vec<_> = nodes.into_values().flatten().collect();
-        entries.sort_by_cached_key(|entry| Reverse(entry["id"].as_u64()));
+        entries.sort_by_key(|entry| Reverse(entry.id));
         entries.truncate(limit.into());
-        json_reply(&json!({
-            "threshold_us": self.shared.node.telemetry.slow_log.threshold.load(Relaxed),
-            "entries": entries,
-            "unreported": unreported,
-        }))
+        json_reply(&SlowLog {
+            threshold_us: self.shared.node.telemetry.slow_log.threshold.load(Relaxed),
+            entries,
+            unreported,
+        })
     }
 
     async fn clear_slow_log(&self) -> Reply {
@@ -202,18 +205,4 @@ fn series(name: Option<String>, times_ms: &[u64], steps: &BTreeMap<u64, Interval
         |get| steps().map(|it| it.and_then(get)).collect(),
         |get| steps().map(|it| it.and_then(get)).collect(),
     )
-}
-
-/// Returns the `OpenAPI` schema of the slow log.
-pub(super) fn schemas() -> [(String, Value); 1] {
-    let object = |properties: Value| json!({ "type": "object", "properties": properties });
-    let list = |items: &Value| json!({ "type": "array", "items": items });
-    let (text, count) = (json!({ "type": "string" }), json!({ "type": "integer" }));
-    let entry = object(json!({
-        "id": count, "node": text, "time_ms": count, "duration_us": count, "protocol": text,
-        "args": list(&text), "client": text, "client_name": text,
-    }));
-    let fields =
-        json!({ "threshold_us": count, "entries": list(&entry), "unreported": list(&text) });
-    [("SlowLog".to_owned(), object(fields))]
 }

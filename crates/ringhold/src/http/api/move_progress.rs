@@ -20,7 +20,8 @@ const RATE_WINDOW: Duration = Duration::from_secs(5);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The phase of a migration.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
 pub(crate) enum Phase {
     /// The cluster is committing the change.
     #[default]
@@ -31,18 +32,6 @@ pub(crate) enum Phase {
     HandingOver,
     /// All slots are in place, and the node that gave them up is being released.
     Ending,
-}
-
-impl Phase {
-    /// Returns the name used in the API.
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::Deciding => "deciding",
-            Self::Copying => "copying",
-            Self::HandingOver => "handing_over",
-            Self::Ending => "ending",
-        }
-    }
 }
 
 /// The phase and byte counts of a migration.

@@ -17,43 +17,55 @@ use ringhold_types::limits::DATABASES;
 use ringhold_types::size::ByteSize;
 use ringhold_wire::http::decode::TTL_MAX;
 use ringhold_wire::http::routes::decode_name;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use super::layouts::{CrossSlot, Layout, LayoutSettings};
+use crate::bodies;
 use crate::http::request_body::{JsonDuration, JsonSize, SETTINGS_LEN_MAX, parse_json};
 use crate::http::routes::{Reply, State, json_reply};
 use crate::http::server::body::ResponseBody;
 use crate::http::server::upload::Upload;
+use crate::json::variant_name;
 
 /// A valid body, for error responses.
 const EXAMPLE: &str = r#"{"quota":"64MiB","default_ttl":"5m","eviction":true,"ack":"strict"}"#;
 
 /// Namespace settings in a request body. The read-only fields are accepted so that a response can
 /// be sent back.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct SettingsBody {
+#[schemars(rename = "NamespaceSettings")]
+pub(super) struct SettingsBody {
     quota: Option<JsonSize>,
     default_ttl: Option<JsonDuration>,
+    /// By default, true if sharded and false if single.
     eviction: Option<bool>,
     ack: Option<Ack>,
+    /// Unchanged if omitted.
     layout: Option<Layout>,
+    /// Unchanged if omitted.
     cross_slot_transactions: Option<CrossSlot>,
+    /// Must equal the name in the path.
     name: Option<String>,
+    /// Read-only, and ignored.
     #[serde(rename = "id")]
     _id: Option<u64>,
+    /// Read-only, and ignored.
     #[serde(rename = "entries")]
     _entries: Option<u64>,
+    /// Read-only, and ignored.
     #[serde(rename = "entries_partial")]
     _entries_partial: Option<bool>,
+    /// Read-only, and ignored.
     #[serde(rename = "used_bytes")]
     _used_bytes: Option<u64>,
 }
 
-/// The JSON form of an ack mode.
-#[derive(Clone, Copy, Deserialize, Serialize)]
+/// An acknowledgment mode.
+#[derive(Clone, Copy, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[schemars(inline)]
 pub(crate) enum Ack {
     Strict,
     Relaxed,
@@ -85,34 +97,33 @@ impl State {
     pub(crate) fn namespaces(&self, parts: &Parts) -> Reply {
         let mut rows = self.shared.node.namespaces.all();
         rows.retain(|it| self.shows_namespace(&it.name, parts));
-        let rows: Vec<Value> = rows.iter().map(settings_json).collect();
-        json_reply(&json!({ "namespaces": rows }))
+        let namespaces = rows.iter().map(|it| settings_body(it).into()).collect();
+        json_reply(&bodies::Namespaces { namespaces })
     }
 
     /// Returns a namespace's settings and usage.
     pub(crate) async fn namespace(&self, name: &str) -> Reply {
         match self.shared.node.namespaces.get(name) {
-            Some(namespace) => json_reply(&self.namespace_json(&namespace).await),
+            Some(namespace) => json_reply(&self.namespace_body(&namespace).await),
             None => self.no_such_namespace(),
         }
     }
 
     /// Reports the entries of the whole cluster, but the bytes of this node, to which the quota
     /// applies.
-    async fn namespace_json(&self, namespace: &Namespace) -> Value {
+    async fn namespace_body(&self, namespace: &Namespace) -> bodies::Namespace {
         let entries = self.count_keys(namespace.id).await;
         let (mut own_entries, mut bytes) = (0, 0);
         Access::each(&self.shared.shards).read_each(|shard| {
             own_entries += shard.entries(namespace.id);
             bytes += shard.store().namespace_stats(namespace.id).charged_bytes;
         });
-        let mut json = settings_json(namespace);
-        json["entries"] = entries.unwrap_or(own_entries).into();
-        if entries.is_none() {
-            json["entries_partial"] = true.into();
+        bodies::Namespace {
+            entries: Some(entries.unwrap_or(own_entries)),
+            entries_partial: entries.is_none(),
+            used_bytes: Some(bytes),
+            ..settings_body(namespace)
         }
-        json["used_bytes"] = bytes.into();
-        json
     }
 
     pub(crate) fn no_such_namespace(&self) -> Reply {
@@ -196,7 +207,7 @@ impl State {
             // Keep the namespace: it may already be in use on other nodes.
             return self.out_of_memory(error);
         }
-        let mut reply = json_reply(&self.namespace_json(&namespace).await);
+        let mut reply = json_reply(&self.namespace_body(&namespace).await);
         if is_new {
             *reply.status_mut() = StatusCode::CREATED;
         }
@@ -343,17 +354,18 @@ impl State {
     }
 }
 
-pub(crate) fn settings_json(namespace: &Namespace) -> Value {
+pub(crate) fn settings_body(namespace: &Namespace) -> bodies::Namespace {
     let NamespacePolicy { quota, default_ttl, is_evicted, ack } = namespace.policy;
     let LayoutSettings { layout, cross_slot } = LayoutSettings::of(namespace);
-    json!({
-        "name": namespace.name,
-        "id": namespace.id.0,
-        "quota": quota,
-        "default_ttl": default_ttl.map(|ttl| format!("{}ms", ttl.as_millis())),
-        "eviction": is_evicted,
-        "ack": Ack::from(ack),
-        "layout": layout,
-        "cross_slot_transactions": cross_slot,
-    })
+    bodies::Namespace {
+        name: namespace.name.to_string(),
+        id: namespace.id.0,
+        quota,
+        default_ttl: default_ttl.map(|ttl| format!("{}ms", ttl.as_millis())),
+        eviction: is_evicted,
+        ack: variant_name(Ack::from(ack)),
+        layout: variant_name(layout),
+        cross_slot_transactions: variant_name(cross_slot),
+        ..bodies::Namespace::default()
+    }
 }

@@ -8,8 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use hyper::StatusCode;
-use hyper::header::{HeaderValue, LOCATION};
 use hyper::http::request::Parts;
 use ringhold_cluster::leader::target::Progress;
 use ringhold_cluster::map::Map;
@@ -19,13 +17,13 @@ use ringhold_types::id::{Member, NodeId};
 use ringhold_types::limits::ZONE_LEN_MAX;
 use ringhold_types::node::Weight;
 use ringhold_wire::http::routes::{Resource, decode_name};
-use serde::Deserialize;
 
 use super::cluster_change::{Change, has_other_data_nodes};
 use super::move_progress::Phase;
 use super::operations::{Operation, Subject};
+use crate::bodies::{NewNode, NodeChange};
 use crate::http::query::Query;
-use crate::http::routes::{Reply, State, json_reply};
+use crate::http::routes::{Reply, State};
 use crate::http::server::long_uri;
 use crate::http::server::upload::Upload;
 
@@ -55,25 +53,6 @@ enum MigrationOutcome {
     Superseded,
 }
 
-/// Request body that activates a standby node.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NewNode {
-    /// The node's name or peer address.
-    peer: String,
-    weight: Option<f64>,
-    zone: Option<String>,
-}
-
-/// Request body that changes a node's weight, zone or drain state.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NodeChange {
-    weight: Option<f64>,
-    zone: Option<String>,
-    drain: Option<bool>,
-}
-
 /// Error for a zone name longer than [`ZONE_LEN_MAX`].
 struct ZoneTooLong;
 
@@ -85,24 +64,26 @@ impl State {
         parts: &Parts,
         query: &Query,
         body: Upload,
-    ) -> Reply {
+    ) -> Result<Reply, Reply> {
         match (resource, parts.method.as_str()) {
             (Resource::Cluster, "PATCH") => self.change_cluster(parts, body).await,
             (Resource::ClusterNodes, "POST") => self.add_node(parts, query, body).await,
             (Resource::ClusterNode(id), "PATCH") => self.change_node(id, parts, query, body).await,
-            (Resource::ClusterNode(id), "DELETE") => self.remove_node(id, query).await,
-            _ => self.not_allowed(long_uri::path(parts)),
+            (Resource::ClusterNode(id), "DELETE") => Ok(self.remove_node(id, query).await),
+            _ => Err(self.not_allowed(long_uri::path(parts))),
         }
     }
 
     /// Activates a standby node.
-    async fn add_node(self: &Arc<Self>, parts: &Parts, query: &Query, body: Upload) -> Reply {
+    async fn add_node(
+        self: &Arc<Self>,
+        parts: &Parts,
+        query: &Query,
+        body: Upload,
+    ) -> Result<Reply, Reply> {
         let example = r#"{"peer":"10.0.0.7:7381","weight":1,"zone":"a"}"#;
-        let new: NewNode = match self.parse_body(parts, body, example).await {
-            Ok(new) => new,
-            Err(reply) => return *reply,
-        };
-        let Some(view) = self.shared.status.view() else { return self.not_joined() };
+        let new: NewNode = self.parse_body(parts, body, example).await?;
+        let Some(view) = self.shared.status.view() else { return Err(self.not_joined()) };
         let is_match = |record: &NodeRecord| {
             record.is_alive
                 && !record.announced.is_witness
@@ -112,20 +93,16 @@ impl State {
         let Some((node, record)) = view.map.nodes().find(|(_, record)| is_match(record)) else {
             let detail = "no running node of this cluster has this name or peer address: start it \
                  with --standby --join";
-            return self.problem(404, "no-such-node", detail);
+            return Err(self.problem(404, "no-such-node", detail));
         };
-        let weight = match new.weight.map(Weight::from_f64) {
-            None => record.announced.weight,
-            Some(Some(weight)) => weight,
-            Some(None) => return self.bad_weight(),
-        };
-        let Ok(zone) = zone_command(node, new.zone) else { return self.bad_zone() };
+        let weight = weight_of(new.weight, record).ok_or_else(|| self.bad_weight())?;
+        let zone = zone_command(node, new.zone).map_err(|ZoneTooLong| self.bad_zone())?;
         // Set the zone first, so that slots are placed only once.
         let added = Command::SetNode { node, state: NodeState::Active, weight };
         let first = zone.into_iter().chain([added]).collect();
         let name = Some(record.name.to_string());
         let change = Change { kind: "add", node: name, first, last: None, lost: 0 };
-        self.preview_or_start(change, query).await
+        Ok(self.preview_or_start(change, query).await)
     }
 
     /// Changes a node's weight or zone, drains the node, or reactivates it.
@@ -135,36 +112,29 @@ impl State {
         parts: &Parts,
         query: &Query,
         body: Upload,
-    ) -> Reply {
+    ) -> Result<Reply, Reply> {
         let example = r#"{"weight":2}, {"zone":"a"} or {"drain":true}"#;
-        let change: NodeChange = match self.parse_body(parts, body, example).await {
-            Ok(change) => change,
-            Err(reply) => return *reply,
-        };
-        let Some(view) = self.shared.status.view() else { return self.not_joined() };
+        let change: NodeChange = self.parse_body(parts, body, example).await?;
+        let Some(view) = self.shared.status.view() else { return Err(self.not_joined()) };
         let Some((node, record)) = find(&view.map, id).filter(|(_, record)| record.is_alive) else {
-            return self.no_such_node();
+            return Err(self.no_such_node());
         };
-        let weight = match change.weight.map(Weight::from_f64) {
-            None => record.announced.weight,
-            Some(Some(weight)) => weight,
-            Some(None) => return self.bad_weight(),
-        };
+        let weight = weight_of(change.weight, record).ok_or_else(|| self.bad_weight())?;
         let (kind, state) = match change.drain {
-            Some(true) if !has_other_data_nodes(&view.map, node) => return self.last_node(),
+            Some(true) if !has_other_data_nodes(&view.map, node) => return Err(self.last_node()),
             Some(true) => ("drain", NodeState::Draining),
             Some(false) => ("add", NodeState::Active),
             None if change.weight.is_none() && change.zone.is_some() => ("zone", record.state),
             None => ("weight", record.state),
         };
-        let Ok(zone) = zone_command(node, change.zone) else { return self.bad_zone() };
+        let zone = zone_command(node, change.zone).map_err(|ZoneTooLong| self.bad_zone())?;
         let others = (kind != "zone").then_some(Command::SetNode { node, state, weight });
         let first = zone.into_iter().chain(others).collect();
         let is_leaving = kind == "drain";
         let last =
             is_leaving.then_some(Command::SetNode { node, state: NodeState::Standby, weight });
         let name = Some(record.name.to_string());
-        self.preview_or_start(Change { kind, node: name, first, last, lost: 0 }, query).await
+        Ok(self.preview_or_start(Change { kind, node: name, first, last, lost: 0 }, query).await)
     }
 
     /// Removes a node: after draining it, or immediately with `mode=dead`. Repeating the request
@@ -230,14 +200,7 @@ impl State {
         };
         let task = tokio::spawn(Arc::clone(self).run_change(change, undo, Arc::clone(&operation)));
         let has_ended = tokio::time::timeout(SYNC_RESPONSE_TIMEOUT, task).await.is_ok();
-        let mut reply = json_reply(&operation.json(self.now()));
-        if !has_ended {
-            *reply.status_mut() = StatusCode::ACCEPTED;
-            if let Ok(location) = HeaderValue::from_str(&operation.location()) {
-                reply.headers_mut().insert(LOCATION, location);
-            }
-        }
-        reply
+        operation.reply(has_ended, self.now())
     }
 
     async fn run_change(
@@ -390,6 +353,11 @@ impl State {
         let detail = format!("a zone name must be at most {ZONE_LEN_MAX} bytes");
         self.problem(400, "bad-zone", &detail)
     }
+}
+
+/// Returns the requested weight, or else the node's own. Returns `None` if it is out of range.
+fn weight_of(requested: Option<f64>, record: &NodeRecord) -> Option<Weight> {
+    requested.map_or(Some(record.announced.weight), Weight::from_f64)
 }
 
 /// Returns the command that sets the node's zone, if a zone was specified.

@@ -5,14 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64};
 
+use hyper::StatusCode;
+use hyper::header::LOCATION;
 use parking_lot::Mutex;
 use ringhold_types::clock::NodeClock;
 use ringhold_types::slot::SLOTS;
 use ringhold_types::time::{Duration, Now, UnixTime};
-use serde_json::{Value, json};
 
 use super::move_progress::MigrationProgress;
-use crate::json::bytes_json;
+use crate::bodies::{self, Migration, ValueField, Verbatim};
+use crate::http::routes::{Reply, json_reply};
+use crate::json::variant_name;
 
 /// Number of operations kept in the history.
 const HISTORY_MAX: usize = 100;
@@ -82,9 +85,16 @@ impl Operation {
         format!("{}-{}", self.node, self.number)
     }
 
-    /// Returns the operation's URL path.
-    pub(crate) fn location(&self) -> String {
-        format!("/v1/cluster/operations/{}", self.id())
+    /// Builds the response to the request that started the operation.
+    pub(crate) fn reply(&self, has_ended: bool, now: Now) -> Reply {
+        let mut reply = json_reply(&self.json(now));
+        if !has_ended {
+            *reply.status_mut() = StatusCode::ACCEPTED;
+            if let Ok(location) = format!("/v1/cluster/operations/{}", self.id()).parse() {
+                reply.headers_mut().insert(LOCATION, location);
+            }
+        }
+        reply
     }
 
     /// Returns whether cancellation was requested.
@@ -131,7 +141,7 @@ impl Operation {
     }
 
     /// Returns the state and progress as JSON.
-    pub(crate) fn json(&self, now: Now) -> Value {
+    pub(crate) fn json(&self, now: Now) -> Verbatim<bodies::Operation> {
         let started_ms = self.started.unix().as_millis();
         let (state, until_ms) = match self.state.load(Relaxed) {
             RUNNING => ("running", now.unix().as_millis()),
@@ -142,43 +152,43 @@ impl Operation {
         let count = |slots: &AtomicU16| u64::from(slots.load(Relaxed));
         let (done, total) = (count(&self.slots_done), count(&self.slots_total));
         let remaining_ms = (done > 0).then(|| elapsed_ms * total.saturating_sub(done) / done);
-        let mut json = json!({
-            "id": self.id(),
-            "state": state,
-            "slots_done": done,
-            "slots_total": total,
-            "started_ms": self.started_at.as_millis(),
-            "elapsed_ms": elapsed_ms,
-            "remaining_ms": if state == "running" { remaining_ms } else { None },
-        });
+        let mut body = bodies::Operation {
+            id: self.id(),
+            state: state.to_owned(),
+            slots_done: done,
+            slots_total: total,
+            started_ms: self.started_at.as_millis(),
+            elapsed_ms,
+            remaining_ms: if state == "running" { remaining_ms } else { None },
+            ..bodies::Operation::default()
+        };
         match &self.subject {
             Subject::Keys { namespace, prefix } => {
-                json["kind"] = "clear".into();
-                json["namespace"] = namespace.as_str().into();
-                json["prefix"] = bytes_json("value", prefix);
-                json["deleted"] = self.deleted.load(Relaxed).into();
+                body.kind = "clear".to_owned();
+                body.namespace = Some(namespace.clone());
+                body.prefix = Some(ValueField::of(prefix));
+                body.deleted = Some(self.deleted.load(Relaxed));
             }
             Subject::Slots { kind, node, lost, warnings } => {
-                json["kind"] = (*kind).into();
-                json["node"] = node.as_deref().into();
-                json["slots_lost"] = (*lost).into();
-                json["warnings"] = warnings.as_slice().into();
-                json["cannot_cancel"] =
-                    self.irreversible_reason().filter(|_| state == "running").into();
+                let cannot_cancel = self.irreversible_reason().filter(|_| body.is_running());
                 let migration = self.migration.lock();
-                json["phase"] = (state == "running").then(|| migration.phase.name()).into();
-                json["bytes_done"] = migration.bytes.map(|(done, _)| done).into();
-                json["bytes_total"] = migration.bytes.map(|(_, total)| total).into();
-                let elapsed = Duration::from_millis(elapsed_ms);
-                let rate = if state == "running" {
-                    migration.rate(now.instant)
-                } else {
-                    migration.mean_rate(elapsed)
-                };
-                json["bytes_per_s"] = rate.into();
+                body.kind = (*kind).to_owned();
+                body.migration = Some(Migration {
+                    node: node.clone(),
+                    slots_lost: *lost,
+                    warnings: warnings.clone(),
+                    cannot_cancel: cannot_cancel.map(str::to_owned),
+                    phase: body.is_running().then(|| variant_name(migration.phase)),
+                    bytes_done: migration.bytes.map(|(done, _)| done),
+                    bytes_total: migration.bytes.map(|(_, total)| total),
+                    bytes_per_s: match body.is_running() {
+                        true => migration.rate(now.instant),
+                        false => migration.mean_rate(Duration::from_millis(elapsed_ms)),
+                    },
+                });
             }
         }
-        json
+        body.into()
     }
 }
 
@@ -242,7 +252,7 @@ impl Operations {
     }
 
     /// Returns all operations in the history, oldest first.
-    pub(crate) fn json(&self, now: Now) -> Vec<Value> {
+    pub(crate) fn json(&self, now: Now) -> Vec<Verbatim<bodies::Operation>> {
         self.history.lock().iter().map(|entry| entry.json(now)).collect()
     }
 

@@ -6,7 +6,6 @@ use ringhold_node::auth::{KeyAccess, Permission, Target};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::KEY_LEN_MAX;
 use ringhold_wire::resp::table::CommandId;
-use serde_json::json;
 
 use crate::bodies::Permissions;
 use crate::http::access::principal;
@@ -36,7 +35,7 @@ impl State {
         let commands = commands.filter(|row| !node.disabled_commands.has(row.id));
         let allows = |permission, target| user.check(permission, target).is_ok();
         let all_keys = Target::AllKeys(id, KeyAccess::Inspect);
-        json_reply(&json!(Permissions {
+        json_reply(&Permissions {
             user: user.name().to_owned(),
             namespaces: usable.iter().map(|it| it.name.clone()).collect(),
             namespace: chosen.map(|it| it.name.clone()),
@@ -45,6 +44,6 @@ impl State {
             may_measure_memory: allows(Permission::of(CommandId::Memory, b"usage"), all_keys)
                 && allows(Permission::of(CommandId::Scan, b""), Target::Namespace(id)),
             needs_admin_listener: node.users.has_admin_listener && !is_on_admin_listener,
-        }))
+        })
     }
 }

@@ -7,10 +7,10 @@ use ringhold_cluster::leader::target::TargetPlacement;
 use ringhold_cluster::map::Map;
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
-use serde_json::{Value, json};
 
 use super::cluster_change::Change;
 use super::move_progress::SlotLens;
+use crate::bodies::{PlannedMove, RebalancePlan};
 use crate::http::query::Query;
 use crate::http::routes::{Reply, State, json_reply};
 use crate::monitoring::NodeFigures;
@@ -33,11 +33,14 @@ impl State {
             return self.change(change).await;
         }
         let Some(view) = self.shared.status.view() else { return self.not_joined() };
-        let mut plan = plan_json(&change.applied_to(&view.map), &self.slot_lens(&view.map));
-        plan["index"] = view.map.idx.0.into();
-        plan["slots_lost"] = change.lost.into();
-        plan["warnings"] = self.warnings(&change).await.into();
-        json_reply(&plan)
+        let plan = plan(&change.applied_to(&view.map), &self.slot_lens(&view.map));
+        let warnings = self.warnings(&change).await;
+        json_reply(&RebalancePlan {
+            index: view.map.idx.0,
+            slots_lost: change.lost,
+            warnings,
+            ..plan
+        })
     }
 
     /// Returns the warnings about `change`, including one if it may evict entries.
@@ -99,7 +102,7 @@ fn overfull_nodes(
 
 /// Lists the planned moves by source and target node. The size of a slot that this node does not
 /// hold is estimated as the mean of those that it holds.
-fn plan_json(map: &Map, lens: &SlotLens) -> Value {
+fn plan(map: &Map, lens: &SlotLens) -> RebalancePlan {
     let goal = TargetPlacement::of(map);
     let mut moves: BTreeMap<(Option<Member>, Member), (u64, u64)> = BTreeMap::new();
     let mut hand_overs = 0;
@@ -114,23 +117,21 @@ fn plan_json(map: &Map, lens: &SlotLens) -> Value {
         }
     }
     let name = |member: Member| map.node(member.node).map(|record| record.name.to_string());
-    let (mut slots, mut bytes) = (0, 0);
-    let rows: Vec<Value> = moves
-        .into_iter()
-        .map(|((from, to), (count, len))| {
-            slots += count;
-            bytes += len;
-            json!({ "from": from.and_then(name), "to": name(to), "slots": count, "bytes": len })
-        })
-        .collect();
-    json!({
-        "slots": slots,
-        "bytes": bytes,
-        "hand_overs": hand_overs,
-        "imbalance_before": imbalance(map, |slot| map.slot(slot).isr.iter().copied().collect()),
-        "imbalance_after": imbalance(map, |slot| goal.owners(slot).to_vec()),
-        "moves": rows,
-    })
+    let rows = moves.iter().map(|(&(from, to), &(slots, bytes))| PlannedMove {
+        from: from.and_then(name),
+        to: name(to),
+        slots,
+        bytes,
+    });
+    RebalancePlan {
+        slots: moves.values().map(|(slots, _)| slots).sum(),
+        bytes: moves.values().map(|(_, bytes)| bytes).sum(),
+        hand_overs,
+        imbalance_before: imbalance(map, |slot| map.slot(slot).isr.iter().copied().collect()),
+        imbalance_after: imbalance(map, |slot| goal.owners(slot).to_vec()),
+        moves: rows.collect(),
+        ..RebalancePlan::default()
+    }
 }
 
 /// Returns the highest replica count per unit of weight, divided by the mean. 1 means balanced.

@@ -10,12 +10,13 @@ use ringhold_cluster::map::{Map, NamespaceRecord, Settings, features};
 use ringhold_node::commands::settings::check_shared;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
+use schemars::JsonSchema;
 use serde::Deserialize;
-use serde_json::json;
 
 use super::cluster_change::Change;
 use super::namespaces::Ack;
-use crate::cluster::settings_json;
+use crate::bodies;
+use crate::cluster::settings_body;
 use crate::http::request_body::JsonBytes;
 use crate::http::routes::{Reply, State, json_reply};
 use crate::http::server::upload::Upload;
@@ -23,11 +24,12 @@ use crate::monitoring::drift;
 use crate::settings::MEMORY_MIN;
 
 /// A partial update of the cluster settings. Omitted fields keep their values.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ClusterChange {
     replicas: Option<u8>,
     pub(super) min_insync: Option<u8>,
+    #[schemars(extend("enum" = [0, 1, 3, 5]))]
     voters: Option<u8>,
     transfer_rate: Option<JsonBytes>,
     memory: Option<JsonBytes>,
@@ -44,31 +46,27 @@ impl State {
     pub(crate) async fn settings(&self) -> Reply {
         let Some(view) = self.shared.status.view() else { return self.not_joined() };
         let (nodes, unreported) = self.collect("settings", 0).await;
-        json_reply(&json!({
-            "settings": settings_json(&view.map),
-            "feature_version": view.map.feature_version(),
-            "differences": drift::differences(&nodes),
-            "nodes": nodes,
-            "unreported": unreported,
-        }))
+        json_reply(&bodies::Settings {
+            settings: settings_body(&view.map).into(),
+            feature_version: Some(view.map.feature_version()),
+            differences: drift::differences(&nodes).into_iter().map(str::to_owned).collect(),
+            nodes,
+            unreported,
+        })
     }
 
-    pub(super) async fn change_cluster(self: &Arc<Self>, parts: &Parts, body: Upload) -> Reply {
+    pub(super) async fn change_cluster(
+        self: &Arc<Self>,
+        parts: &Parts,
+        body: Upload,
+    ) -> Result<Reply, Reply> {
         let example = r#"{"replicas":3} or {"memory":"4GiB"}"#;
-        let change: ClusterChange = match self.parse_body(parts, body, example).await {
-            Ok(change) => change,
-            Err(reply) => return *reply,
-        };
+        let change: ClusterChange = self.parse_body(parts, body, example).await?;
         if self.operations.is_full() {
-            return self.too_many_operations();
+            return Err(self.too_many_operations());
         }
-        match self.begin_settings(&change).await {
-            Ok(first) => {
-                self.change(Change { kind: "settings", node: None, first, last: None, lost: 0 })
-                    .await
-            }
-            Err(reply) => reply,
-        }
+        let first = self.begin_settings(&change).await?;
+        Ok(self.change(Change { kind: "settings", node: None, first, last: None, lost: 0 }).await)
     }
 
     /// Validates all of `change` and stores its `config`. Returns the commands for the rest, which

@@ -4,8 +4,8 @@ use hyper::StatusCode;
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::stops::StopScope;
-use serde_json::json;
 
+use crate::bodies::Stopping;
 use crate::http::query::Query;
 use crate::http::routes::{Reply, State, json_reply};
 
@@ -27,9 +27,9 @@ impl State {
         if !self.propose(&command, |map| map.is_told_to_stop(view.me)).await {
             return self.commit_timed_out();
         }
-        let nodes = view.map.nodes().filter(|(_, it)| it.is_alive).map(|(_, it)| it.name.as_str());
-        let mut reply =
-            json_reply(&json!({ "nodes": Vec::from_iter(nodes), "warnings": obstacles }));
+        let nodes =
+            view.map.nodes().filter(|(_, it)| it.is_alive).map(|(_, it)| it.name.to_string());
+        let mut reply = json_reply(&Stopping { nodes: nodes.collect(), warnings: obstacles });
         *reply.status_mut() = StatusCode::ACCEPTED;
         reply
     }

@@ -16,7 +16,8 @@ use super::{BackupError, Contents, Existing, Manifest, Transport, name_of};
 const REMEDY: &str = "use --keep-existing instead, which adds every missing key";
 
 /// The slots that have been reset, as ascending ranges: the first slot, the last, and the count.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize, schemars::JsonSchema)]
+#[schemars(inline)]
 pub struct SlotResets(Vec<(u16, u16, u64)>);
 
 impl SlotResets {

@@ -181,14 +181,13 @@ impl Restore<'_> {
         let (mut restored, existing) = (Restored::default(), self.contents.existing);
         let mut send = |id, pages, parts: Option<Parts>| {
             let namespace = &self.contents.namespaces[&id].settings;
-            let counts: Value = self.cluster.json(
+            let counts: crate::bodies::Restored = self.cluster.json(
                 &NamespaceRequest::Write { pages, parts, is_refill, existing }.about(namespace),
             )?;
-            restored.entries += counts["written"].as_u64().unwrap_or(0);
-            restored.expired += counts["expired"].as_u64().unwrap_or(0);
-            let orphaned = counts["orphaned"].as_u64().unwrap_or(0);
-            restored.orphaned += if parts.is_none() { orphaned } else { 0 };
-            Ok(orphaned == 0)
+            restored.entries += counts.written;
+            restored.expired += counts.expired;
+            restored.orphaned += if parts.is_none() { counts.orphaned } else { 0 };
+            Ok(counts.orphaned == 0)
         };
         let mut batches = Batches::new(&mut send);
         let mut lost_count = self.send_pages(&before, &mut batches, progress)?;
