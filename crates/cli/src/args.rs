@@ -6,6 +6,7 @@ use crate::backup::BackupArgs;
 use crate::backup::restore::RestoreArgs;
 use crate::balancer::BalancerArgs;
 use crate::bench::settings::BenchArgs;
+use crate::client::ClientArgs;
 use crate::clients::ClientsArgs;
 use crate::cluster::ClusterArgs;
 use crate::config::ConfigArgs;
@@ -14,7 +15,7 @@ use crate::hotkeys::HotKeysArgs;
 use crate::keys::{DelArgs, GetArgs, IncrArgs, KeysArgs, SetArgs, TtlArgs};
 use crate::manual::ManualArgs;
 use crate::memory::MemoryArgs;
-use crate::misses::{ExplainArgs, SizingArgs};
+use crate::misses::ExplainArgs;
 use crate::namespaces::NamespacesArgs;
 use crate::node::NodeArgs;
 use crate::rebalance::RebalanceArgs;
@@ -90,7 +91,7 @@ pub(crate) enum Command {
     /// Show why a key is missing: expired, evicted, deleted or lost
     Explain(ExplainArgs),
     /// Estimate each namespace's hit ratio with half, twice and four times its memory
-    Sizing(SizingArgs),
+    Sizing(ClientArgs),
     /// Show a namespace's memory by prefix and by type, and its largest keys
     Memory(MemoryArgs),
     /// List the RESP connections of all nodes

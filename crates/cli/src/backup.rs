@@ -5,7 +5,7 @@ mod summary;
 mod transport;
 
 use std::fs::File;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 
 use crate::bench::clock;
 use crate::client::{Client, ClientArgs, encoded, offer_namespace};
-use crate::{Exit, STDOUT, print_stderr};
+use crate::{Exit, print_stderr, print_stdout};
 
 /// The value of `--namespace` that selects all namespaces.
 const ALL: &str = "*";
@@ -116,7 +116,7 @@ fn entry_count(client: &Client, namespace: &Value) -> Option<u64> {
 
 fn report(args: &ClientArgs, json: &Value, text: &str) -> anyhow::Result<()> {
     let line = if args.json { &json.to_string() } else { text };
-    writeln!(std::io::stdout(), "{line}").context(STDOUT)
+    print_stdout(format!("{line}\n")).map(drop)
 }
 
 /// A progress bar on a terminal, and otherwise an occasional line.

@@ -142,10 +142,7 @@ impl Response {
             return "Unauthorized: missing or wrong password: set --password-file, and --user for a \
                     named user".to_owned();
         }
-        let hint = match problem.code == "no-such-route" {
-            true => OLDER_RELEASE,
-            false => "",
-        };
+        let hint = if problem.code == "no-such-route" { OLDER_RELEASE } else { "" };
         match (escaped(&problem.title).as_str(), escaped(&problem.detail).as_str()) {
             ("", "") => format!("HTTP status {}", self.status),
             (title, detail) => format!("{title}: {detail}{hint}"),

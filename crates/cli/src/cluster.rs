@@ -37,7 +37,7 @@ enum Action {
     /// Change cluster-wide settings and wait for any slots to move
     Set(SetArgs),
     /// Show the cluster-wide settings, and those in which the nodes differ
-    Get(GetArgs),
+    Get(ClientArgs),
     /// Make every node save its snapshot and exit
     Stop(StopArgs),
     /// Recover from permanent quorum loss by making this node the sole voter
@@ -49,12 +49,6 @@ struct ForceTakeoverArgs {
     /// Cluster id, to confirm the takeover; omit it to print the risks and the id
     #[arg(long, value_name = "ID")]
     confirm: Option<String>,
-    #[command(flatten)]
-    client: ClientArgs,
-}
-
-#[derive(Args, Clone, Debug)]
-struct GetArgs {
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -79,22 +73,23 @@ struct SetArgs {
 
 /// Runs `ringhold cluster`.
 pub(crate) fn run(args: &ClusterArgs) -> anyhow::Result<Exit> {
-    let args = match &args.action {
-        Action::Set(args) => args,
-        Action::Get(args) => {
-            return get_and_print(&args.client, "/v1/cluster/settings", table_of_settings);
-        }
+    match &args.action {
+        Action::Set(args) => set(args),
+        Action::Get(client) => get_and_print(client, "/v1/cluster/settings", table_of_settings),
         Action::Stop(args) => {
             let path = format!("/v1/cluster/stop?force={}", args.force);
-            return send_and_print(&args.client, Effect::Write, "POST", &path, &[], describe_stop);
+            send_and_print(&args.client, Effect::Write, "POST", &path, &[], describe_stop)
         }
         Action::ForceTakeover(args) => {
             let confirmed = args.confirm.iter().map(|id| format!("?confirm={}", encoded(id)));
             let path = format!("/v1/cluster/force-takeover{}", confirmed.collect::<String>());
             let nodes = |cluster: &_| NodeTable { cluster, overview: None, local: None }.text();
-            return send_and_print(&args.client, Effect::Write, "POST", &path, &[], nodes);
+            send_and_print(&args.client, Effect::Write, "POST", &path, &[], nodes)
         }
-    };
+    }
+}
+
+fn set(args: &SetArgs) -> anyhow::Result<Exit> {
     let mut body = json!({});
     for (name, value) in args.settings.iter().cloned() {
         let fields = if is_shared_setting(&name) { &mut body["config"] } else { &mut body };

@@ -1,9 +1,7 @@
 //! `ringhold config`: prints the effective `serve` settings and the source of each.
 
-use std::io::Write;
 use std::path::PathBuf;
 
-use anyhow::Context;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args};
 use ringhold::settings::{
@@ -13,9 +11,9 @@ use ringhold::settings::{
 use ringhold_types::size::ByteSize;
 use serde_json::{Map, Value, json};
 
-use crate::Exit;
 use crate::log::LogArgs;
 use crate::serve::{ServeArgs, check, settings};
+use crate::{Exit, print_stdout};
 
 /// The flags of `config`: all flags of `serve`, plus the output format.
 #[derive(Args, Clone, Debug)]
@@ -38,7 +36,6 @@ pub(crate) fn show(args: &ConfigArgs, matches: &ArgMatches) -> anyhow::Result<Ex
     let file = args.serve.read_file()?;
     let effective = settings(args.serve.clone())?;
     check(&effective, args.serve.config())?;
-    let mut out = std::io::stdout().lock();
     let mut all = Map::new();
     let rows = [
         basic_rows(&effective, &file),
@@ -60,19 +57,18 @@ pub(crate) fn show(args: &ConfigArgs, matches: &ArgMatches) -> anyhow::Result<Ex
         if args.json {
             all.insert(name.to_owned(), json!({ "value": value, "origin": origin }));
         } else if value.is_null() {
-            writeln!(out, "# {name} is not set").context(crate::STDOUT)?;
+            print_stdout(format!("# {name} is not set\n"))?;
         } else {
             // Use the configuration file's syntax, so that the output is a valid file.
             // A size that has no exact unit stays in bytes, with the rounded size in the comment.
             let is_size = matches!(name, "memory" | "max-value" | "max-in-flight" | "max-pipeline");
             let len = value.as_str().filter(|_| is_size).and_then(|text| text.parse().ok());
             let size = len.map(|len| format!(" ({})", ByteSize(len))).unwrap_or_default();
-            writeln!(out, "{:<58} # {origin}{size}", format!("{name} = {value}"))
-                .context(crate::STDOUT)?;
+            print_stdout(format!("{:<58} # {origin}{size}\n", format!("{name} = {value}")))?;
         }
     }
     if args.json {
-        writeln!(out, "{}", Value::Object(all)).context(crate::STDOUT)?;
+        print_stdout(format!("{}\n", Value::Object(all)))?;
     }
     Ok(Exit::Done)
 }

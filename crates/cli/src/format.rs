@@ -72,7 +72,7 @@ pub(crate) fn bytes(value: Option<u64>) -> String {
 /// Adds the fields of the object `more` to the object `json`.
 pub(crate) fn extended(json: &Value, more: &Value) -> Value {
     let objects = [json, more].into_iter().filter_map(Value::as_object);
-    objects.cloned().flatten().collect()
+    objects.flat_map(Clone::clone).collect()
 }
 
 /// Aligns rows in columns, under the headings in `head`.

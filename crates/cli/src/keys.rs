@@ -248,20 +248,16 @@ pub(crate) fn keys(args: &KeysArgs) -> anyhow::Result<Exit> {
         let mut text = String::new();
         for entry in page.keys.iter().take(left) {
             left -= 1;
-            match (args.client.json, entry.key.as_deref()) {
-                (true, _) => text.push_str(&entry.json.to_string()),
-                (false, Some(key)) => text.push_str(&line(key)),
-                (false, None) => {
-                    text.push_str(&line_of_base64(entry.key_b64.as_deref().unwrap_or_default()));
-                }
-            }
+            text += &match &entry.key {
+                _ if args.client.json => entry.json.to_string(),
+                Some(key) => line(key).into_owned(),
+                None => line_of_base64(entry.key_b64.as_deref().unwrap_or_default()),
+            };
             text.push('\n');
         }
         print_stdout(text)?;
-        match page.next.as_deref() {
-            Some(next) => cursor = next.to_owned(),
-            None => break,
-        }
+        let Some(next) = page.next else { break };
+        cursor = next;
     }
     Ok(Exit::Done)
 }

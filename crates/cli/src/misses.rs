@@ -19,13 +19,6 @@ pub(crate) struct ExplainArgs {
     client: ClientArgs,
 }
 
-/// The flags of `sizing`.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct SizingArgs {
-    #[command(flatten)]
-    client: ClientArgs,
-}
-
 /// Runs `ringhold explain`.
 pub(crate) fn explain(ExplainArgs { key, client }: &ExplainArgs) -> anyhow::Result<Exit> {
     anyhow::ensure!(!key.as_ref().is_empty(), "the key is empty");
@@ -35,8 +28,8 @@ pub(crate) fn explain(ExplainArgs { key, client }: &ExplainArgs) -> anyhow::Resu
 }
 
 /// Runs `ringhold sizing`.
-pub(crate) fn sizing(args: &SizingArgs) -> anyhow::Result<Exit> {
-    get_and_print(&args.client, "/v1/cluster/sizing", estimates)
+pub(crate) fn sizing(args: &ClientArgs) -> anyhow::Result<Exit> {
+    get_and_print(args, "/v1/cluster/sizing", estimates)
 }
 
 fn explanation(body: &Explanation) -> String {

@@ -24,7 +24,7 @@ pub(crate) struct NamespacesArgs {
 #[derive(Clone, Debug, Subcommand)]
 enum Action {
     /// List the namespaces
-    List(ListArgs),
+    List(ClientArgs),
     /// Show a namespace's settings and usage
     Get(NameArgs),
     /// Create a namespace or replace all its settings
@@ -35,12 +35,6 @@ enum Action {
     Flush(DeleteArgs),
     /// Delete a namespace and all its keys
     Del(DeleteArgs),
-}
-
-#[derive(Args, Clone, Debug)]
-struct ListArgs {
-    #[command(flatten)]
-    client: ClientArgs,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -95,7 +89,7 @@ struct SetArgs {
 /// Runs `ringhold ns`.
 pub(crate) fn run(args: &NamespacesArgs) -> anyhow::Result<Exit> {
     match &args.action {
-        Action::List(args) => get_and_print(&args.client, "/v1/ns", |all: &Namespaces| {
+        Action::List(client) => get_and_print(client, "/v1/ns", |all: &Namespaces| {
             all.namespaces.iter().map(|it| line(it)).collect()
         }),
         Action::Get(args) => {

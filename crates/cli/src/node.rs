@@ -28,7 +28,7 @@ pub(crate) struct NodeArgs {
 #[derive(Clone, Debug, Subcommand)]
 enum Action {
     /// List the nodes with their slot counts, zones and versions
-    List(ListArgs),
+    List(ClientArgs),
     /// Add a running standby node (serve --standby --join …) and move its share of the slots to it
     Add(AddArgs),
     /// Move a node's data to other nodes, then remove it permanently
@@ -38,16 +38,10 @@ enum Action {
     /// Move a node's data to other nodes and keep it as a standby
     Drain(DrainArgs),
     /// Check that the node at --endpoint is ready, as /readyz does; exits with 1 if not
-    Ready(ListArgs),
+    Ready(ClientArgs),
     /// Check that the node at --endpoint can stop now without losing data or the quorum; exits with
     /// 1 if not
     SafeToStop(SafeToStopArgs),
-}
-
-#[derive(Args, Clone, Debug)]
-struct ListArgs {
-    #[command(flatten)]
-    client: ClientArgs,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -122,8 +116,8 @@ struct DrainArgs {
 /// Runs `ringhold node`.
 pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<Exit> {
     match &args.action {
-        Action::List(args) => list_nodes(&args.client),
-        Action::Ready(args) => check_ready(&args.client),
+        Action::List(client) => list_nodes(client),
+        Action::Ready(client) => check_ready(client),
         Action::SafeToStop(args) => {
             let outcome = await_safe_stop(args).or_else(report_error);
             // The pause comes last. Nodes that are stopped together then all make their checks

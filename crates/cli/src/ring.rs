@@ -22,15 +22,9 @@ pub(crate) struct RingArgs {
 #[derive(Clone, Debug, Subcommand)]
 enum Action {
     /// Show each node's share of the slots
-    Show(ShowArgs),
+    Show(ClientArgs),
     /// Show the slot of a key and the nodes that hold it
     Locate(LocateArgs),
-}
-
-#[derive(Args, Clone, Debug)]
-struct ShowArgs {
-    #[command(flatten)]
-    client: ClientArgs,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -45,7 +39,7 @@ struct LocateArgs {
 /// Runs `ringhold ring`.
 pub(crate) fn run(args: &RingArgs) -> anyhow::Result<Exit> {
     match &args.action {
-        Action::Show(args) => get_and_print(&args.client, "/v1/cluster", shares),
+        Action::Show(client) => get_and_print(client, "/v1/cluster", shares),
         Action::Locate(args) => {
             let namespace =
                 Some(args.client.selected_namespace()?).filter(|name| name != "default");

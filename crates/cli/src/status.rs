@@ -6,7 +6,7 @@ use clap::{Args, CommandFactory};
 use clap_complete::Shell;
 use ringhold::bodies::{
     Cluster, Current, Health, HealthStatus, Load, LoadRates, Node, Operation, Operations, Overview,
-    Verbatim,
+    Verbatim, variant_name,
 };
 use ringhold_types::size::ByteSize;
 use serde_json::json;
@@ -101,7 +101,10 @@ fn problems(health: &Health) -> impl Iterator<Item = (&'static str, String)> {
     let worst = (health.status, &health.summary, health.remedy.as_deref().unwrap_or_default());
     let others = health.problems.iter().skip(1).map(|it| (it.status, &it.summary, &*it.remedy));
     std::iter::once(worst).chain(others).flat_map(|(status, summary, remedy)| {
-        [("health", escaped(&format!("{}: {summary}", status.name()))), ("remedy", escaped(remedy))]
+        [
+            ("health", escaped(&format!("{}: {summary}", variant_name(status)))),
+            ("remedy", escaped(remedy)),
+        ]
     })
 }
 
@@ -150,7 +153,9 @@ fn quorum_text(node: &Node) -> &'static str {
 /// Runs `ringhold status --check`.
 fn check(client: &Client, is_json: bool) -> anyhow::Result<Exit> {
     let health: Verbatim<Health> = client.get("/v1/cluster/health")?.json()?;
-    print_stdout(if is_json { format!("{}\n", health.json) } else { labeled(problems(&health)) })?;
+    // The output has every field, even if an older node lacks one.
+    let json = extended(&json!(health.body), &health.json);
+    print_stdout(if is_json { format!("{json}\n") } else { labeled(problems(&health)) })?;
     Ok(if health.status == HealthStatus::Ok { Exit::Done } else { Exit::NotDone })
 }
 

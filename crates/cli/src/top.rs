@@ -101,7 +101,7 @@ fn show(
             is_changed = true;
             match update {
                 Update::Overview(Ok(it)) => {
-                    (screen.overview, screen.error, updated_at) = (it, None, clock::now())
+                    (screen.overview, screen.error, updated_at) = (it, None, clock::now());
                 }
                 Update::Overview(Err(error)) => screen.error = Some(format!("{error:#}")),
                 Update::Cluster(it) => screen.data.cluster = it,

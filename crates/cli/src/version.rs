@@ -1,12 +1,9 @@
 //! `ringhold version`: the release, the platform and the commit of this build.
 
-use std::io::Write as _;
-
-use anyhow::Context as _;
 use clap::Args;
 use serde_json::json;
 
-use crate::Exit;
+use crate::{Exit, print_stdout};
 
 /// The flags of `version`.
 #[derive(Args, Clone, Debug)]
@@ -26,6 +23,5 @@ pub(crate) fn run(args: &VersionArgs) -> anyhow::Result<Exit> {
     } else {
         format!("ringhold {version} ({target}), commit {:.12}", commit.unwrap_or("unknown"))
     };
-    writeln!(std::io::stdout(), "{line}").context(crate::STDOUT)?;
-    Ok(Exit::Done)
+    print_stdout(line + "\n")
 }

@@ -35,3 +35,8 @@ pub use overview::*;
 pub use permissions::*;
 pub use replies::*;
 pub use verbatim::*;
+
+/// Returns the name that an enum's unit variant has in JSON.
+pub fn variant_name(variant: impl serde::Serialize) -> String {
+    serde_json::json!(variant).as_str().unwrap_or_default().to_owned()
+}

@@ -39,7 +39,7 @@ pub(crate) use decisions::{
     decision_body, describe_decision, describe_level, number as level_number,
 };
 pub use describe::{ClusterSnapshot, NodeSnapshot};
-pub(crate) use describe::{MemberSlotCounts, listeners_of, settings_body, state_name};
+pub(crate) use describe::{cluster_node, settings_body, state_name};
 pub use disk::DataDirError;
 pub use error::ClusterError;
 pub(crate) use events::{EventChunk, map_event};

@@ -119,7 +119,7 @@ impl Poller {
             }
         };
         let spawned = Builder::new().name(path.to_owned()).spawn(repeat);
-        spawned.map(drop).or_else(|_| self.sender.send(update_of(None))).ok()
+        spawned.map(drop).ok().or_else(|| self.sender.send(update_of(None)).ok())
     }
 
     /// Returns another node of the same cluster that responds, and its map. Tries those of

@@ -10,7 +10,7 @@ use ratatui::style::{Color, Stylize};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::Widget;
 use ringhold::bodies::{
-    Cluster, ClusterNode, Figures, HotKeys, Operation, Operations, Overview, Verbatim,
+    Cluster, ClusterNode, Figures, HotKeys, Operation, Operations, Overview, Verbatim, variant_name,
 };
 
 use crate::format::{bytes, count, escaped, micros, percent};
@@ -126,13 +126,13 @@ impl Screen {
     fn header(&self, width: usize) -> Vec<Line<'static>> {
         let Overview { health, total, .. } = &self.overview;
         let (status, message) = match &self.error {
-            Some(error) => ("stale", format!("Retrying: {}", escaped(error))),
+            Some(error) => ("stale".to_owned(), format!("Retrying: {}", escaped(error))),
             None => {
                 let remedy = health.remedy.as_deref().unwrap_or_default();
-                (health.status.name(), escaped(&format!("{} {remedy}", health.summary)))
+                (variant_name(health.status), escaped(&format!("{} {remedy}", health.summary)))
             }
         };
-        let color = match status {
+        let color = match status.as_str() {
             "ok" => Color::Green,
             "warning" => Color::Yellow,
             _ => Color::Red,

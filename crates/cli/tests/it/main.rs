@@ -6,6 +6,7 @@
 mod addresses;
 mod backups;
 mod balancer;
+mod bodies;
 mod cluster;
 mod copies;
 mod dev;

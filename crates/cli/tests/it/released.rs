@@ -22,7 +22,7 @@ fn releases() -> Vec<PathBuf> {
 }
 
 /// Returns the file `name` of each release that has one.
-fn recorded(name: &str) -> Vec<PathBuf> {
+pub(crate) fn recorded(name: &str) -> Vec<PathBuf> {
     let paths = Vec::from_iter(releases().iter().map(|it| it.join(name)).filter(|it| it.exists()));
     assert!(!paths.is_empty(), "{name}");
     paths

@@ -42,15 +42,3 @@ pub struct HealthProblem {
     pub summary: String,
     pub remedy: String,
 }
-
-impl HealthStatus {
-    /// Returns the name that the JSON has.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Warning => "warning",
-            Self::Critical => "critical",
-        }
-    }
-}

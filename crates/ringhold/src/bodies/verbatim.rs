@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 /// A body that is read as a `T`, and serialized as the JSON that it came from.
 #[derive(Debug, JsonSchema)]
-#[schemars(transparent, description = "")]
+#[schemars(inline, transparent, description = "")]
 pub struct Verbatim<T> {
     pub body: T,
     #[schemars(skip)]

@@ -5,9 +5,8 @@ use ringhold_cluster::map::health::SlotCounts;
 use ringhold_cluster::map::node::{Addresses, NodeRecord, NodeState};
 use ringhold_types::id::{Member, NodeId};
 
-use crate::bodies::{ClusterSettings, Listeners};
+use crate::bodies::{ClusterNode, ClusterSettings, Listeners, variant_name};
 use crate::http::Ack;
-use crate::json::variant_name;
 
 /// A node's view of its cluster at one point in time.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,13 +48,12 @@ impl ClusterSnapshot {
     pub(crate) fn of(map: &Map, me: Member, unlisted: &[NodeId]) -> Self {
         let slots = SlotCounts::of(map);
         let nodes = map.nodes().filter(|(id, _)| !unlisted.contains(id)).map(|(id, record)| {
-            let member = record.member(id);
-            let MemberSlotCounts { primaries, replicas: copies } =
-                MemberSlotCounts::count(map, member);
-            let Listeners { peer, http, resp, .. } = listeners_of(record);
+            let ClusterNode { name, listeners, primaries, copies, .. } =
+                cluster_node(map, id, record);
+            let Listeners { peer, http, resp, .. } = listeners;
             NodeSnapshot {
-                name: record.name.to_string(),
-                is_self: member == me,
+                name,
+                is_self: record.member(id) == me,
                 is_alive: record.is_alive,
                 state: state_name(record),
                 peer,
@@ -69,24 +67,32 @@ impl ClusterSnapshot {
     }
 }
 
-/// The number of slots that one member holds.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct MemberSlotCounts {
-    /// Slots of which the member is the primary.
-    pub(crate) primaries: usize,
-    /// Slots for which the member has an in-sync replica.
-    pub(crate) replicas: usize,
-}
-
-impl MemberSlotCounts {
-    pub(crate) fn count(map: &Map, member: Member) -> Self {
-        let mut slots = Self::default();
-        for (config, count) in map.configs() {
-            let count = usize::from(count);
-            slots.primaries += if config.primary == Some(member) { count } else { 0 };
-            slots.replicas += if config.isr.contains(&member) { count } else { 0 };
-        }
-        slots
+/// Describes a node, and counts its primaries and in-sync replicas.
+pub(crate) fn cluster_node(map: &Map, id: NodeId, record: &NodeRecord) -> ClusterNode {
+    let announced = &record.announced;
+    let texts = |addresses: &Addresses| addresses.0.iter().map(ToString::to_string).collect();
+    let (member, mut primaries, mut copies) = (record.member(id), 0, 0);
+    for (config, count) in map.configs() {
+        primaries += if config.primary == Some(member) { usize::from(count) } else { 0 };
+        copies += if config.isr.contains(&member) { usize::from(count) } else { 0 };
+    }
+    ClusterNode {
+        id: id.0,
+        name: record.name.to_string(),
+        incarnation: record.incarnation.0,
+        alive: record.is_alive,
+        state: state_name(record).to_owned(),
+        weight: f64::from(announced.weight.hundredths()) / 100.0,
+        zone: announced.zone.to_string(),
+        memory_bytes: announced.memory,
+        primaries,
+        copies,
+        listeners: Listeners {
+            http: texts(&announced.http),
+            resp: texts(&announced.resp),
+            resp_cluster: texts(&announced.resp_cluster),
+            peer: texts(&announced.peer),
+        },
     }
 }
 
@@ -113,16 +119,5 @@ pub(crate) fn state_name(record: &NodeRecord) -> &'static str {
         NodeState::Active => "active",
         NodeState::Leaving if !record.is_alive => "removed",
         NodeState::Draining | NodeState::Leaving => "draining",
-    }
-}
-
-/// Returns the addresses that a node has announced.
-pub(crate) fn listeners_of(NodeRecord { announced, .. }: &NodeRecord) -> Listeners {
-    let texts = |addresses: &Addresses| addresses.0.iter().map(ToString::to_string).collect();
-    Listeners {
-        http: texts(&announced.http),
-        resp: texts(&announced.resp),
-        resp_cluster: texts(&announced.resp_cluster),
-        peer: texts(&announced.peer),
     }
 }

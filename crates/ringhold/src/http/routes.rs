@@ -231,13 +231,14 @@ impl State {
         let audit = self
             .is_audited(resource, parts, &query)
             .then(|| Audit::begin(parts, &self.shared.node));
-        let reply = match self.check_permission(resource, parts, &query) {
+        let query = &query;
+        let handler = |body| async move {
+            self.dispatch(resource, parts, query, body).await.unwrap_or_else(|refusal| refusal)
+        };
+        let reply = match self.check_permission(resource, parts, query) {
             Some(refusal) => refusal,
-            None if needs_claim(parts) => {
-                let handler = |body| self.dispatch(resource, parts, &query, body);
-                self.handle_once(parts, body, handler).await
-            }
-            None => self.dispatch(resource, parts, &query, body).await,
+            None if needs_claim(parts) => self.handle_once(parts, body, handler).await,
+            None => handler(body).await,
         };
         if let Some(mut audit) = audit {
             audit.status = Some(reply.status());
@@ -280,11 +281,11 @@ impl State {
         parts: &Parts,
         query: &Query,
         body: Upload,
-    ) -> Reply {
+    ) -> Result<Reply, Reply> {
         let is_read = matches!(parts.method, Method::GET | Method::HEAD);
         let is_post = parts.method == Method::POST;
         let is_delete = parts.method == Method::DELETE;
-        match resource {
+        Ok(match resource {
             Resource::Live if is_read => text_reply("text/plain", "ok\n".to_owned()),
             Resource::Ready if is_read => self.ready(parts),
             Resource::SafeToStop if is_read => self.safe_to_stop(),
@@ -297,23 +298,23 @@ impl State {
             Resource::Namespaces if is_read => self.namespaces(parts),
             Resource::Namespace(name) if is_read => self.namespace(&decode_name(name)).await,
             Resource::Namespace(name) if parts.method == Method::PUT => {
-                self.put_namespace(&decode_name(name), parts, body).await
+                self.put_namespace(&decode_name(name), parts, body).await?
             }
             Resource::Namespace(name) if is_delete => {
-                self.delete_namespace(&decode_name(name)).await
+                self.delete_namespace(&decode_name(name)).await?
             }
             Resource::Cluster if is_read => self.cluster(parts, query).await,
             Resource::Cluster | Resource::ClusterNodes | Resource::ClusterNode(_) => {
-                self.administer(resource, parts, query, body).await.unwrap_or_else(|it| it)
+                self.administer(resource, parts, query, body).await?
             }
             Resource::ForceTakeover if is_post => self.force_takeover(query).await,
             Resource::Stop => self.stop_cluster(query).await,
             Resource::Settings => self.settings().await,
             Resource::ClusterBackup => self.cluster_backup(parts, query).await,
-            Resource::Manifest => self.manifest(parts, query, body).await.unwrap_or_else(|it| it),
+            Resource::Manifest => self.manifest(parts, query, body).await?,
             Resource::Events if is_read => self.events(parts),
             Resource::Rebalance if is_post => self.rebalance(query).await,
-            Resource::Balancer(part) => self.balancer(part, parts, query, body).await,
+            Resource::Balancer(part) => self.balancer(part, parts, query, body).await?,
             Resource::Load { is_by_key } if is_read => self.load(is_by_key, parts, query).await,
             Resource::Locate(key) if is_read => self.locate(key, query),
             Resource::Explain(key) if is_read => self.explain(key, query).await,
@@ -321,7 +322,7 @@ impl State {
             Resource::Memory(name) => self.memory(name, parts, query).await,
             Resource::Permissions => self.permissions(parts, query),
             Resource::Backup(name) => self.backup(name, parts, query, body).await,
-            Resource::Batch if is_post => self.batch(parts, body).await,
+            Resource::Batch if is_post => self.batch(parts, body).await?,
             Resource::Commands { namespace: ns } => self.run_command(ns, parts, query, body).await,
             Resource::Channel(name) => self.channel(name, parts, query, body).await,
             Resource::Operations if is_read => self.all_operations(parts).await,
@@ -347,7 +348,7 @@ impl State {
             | Resource::Metrics
             | Resource::OpenApi
             | Resource::LandingPage => self.not_allowed(long_uri::path(parts)),
-        }
+        })
     }
 
     /// Lists or deletes the keys of a namespace.

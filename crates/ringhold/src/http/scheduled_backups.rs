@@ -329,7 +329,7 @@ impl State {
         };
         let id = self.shared.node.namespaces.id_of(&name).ok_or_else(|| self.no_such_namespace());
         match request {
-            NamespaceRequest::Configure(json) => Ok(self.configure_namespace(&name, &json).await),
+            NamespaceRequest::Configure(json) => self.configure_namespace(&name, &json).await,
             NamespaceRequest::IsEmpty => {
                 let count = self.count_keys(id?).await.ok_or_else(|| self.not_served())?;
                 Ok(json_reply(&(count == 0)))

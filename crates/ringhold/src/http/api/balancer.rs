@@ -144,11 +144,14 @@ impl State {
         parts: &Parts,
         query: &Query,
         body: Upload,
-    ) -> Reply {
-        let Some(view) = self.shared.status.view() else { return self.not_joined() };
+    ) -> Result<Reply, Reply> {
+        let Some(view) = self.shared.status.view() else { return Err(self.not_joined()) };
         let map = &view.map;
-        match part {
-            "" if parts.method == Method::PATCH => self.update_balancer(map, parts, body).await,
+        Ok(match part {
+            "" if parts.method == Method::PATCH => {
+                let example = r#"{"enabled":false} or {"threshold":1.2}"#;
+                self.update_balancer(map, &self.parse_body(parts, body, example).await?).await
+            }
             _ if !matches!(parts.method, Method::GET | Method::HEAD) => {
                 self.not_allowed(long_uri::path(parts))
             }
@@ -159,28 +162,20 @@ impl State {
                 json_reply(&Decisions { decisions: reported.collect() })
             }
             _ => {
-                let assessment = match self.assessment(map).await {
-                    Ok(assessment) => assessment,
-                    Err(why) => {
-                        let detail =
-                            format!("{why}: load balancing is suspended until all nodes report");
-                        return self.problem(503, "not-told", &detail);
-                    }
-                };
-                if part == "plan" {
-                    return json_reply(&self.balancer_plan(map, &assessment).await);
+                let assessment = self.assessment(map).await.map_err(|why| {
+                    let detail =
+                        format!("{why}: load balancing is suspended until all nodes report");
+                    self.problem(503, "not-told", &detail)
+                })?;
+                match part {
+                    "plan" => json_reply(&self.balancer_plan(map, &assessment).await),
+                    _ => self.why(map, &assessment, query).await,
                 }
-                self.why(map, &assessment, query).await
             }
-        }
+        })
     }
 
-    async fn update_balancer(&self, map: &Map, parts: &Parts, body: Upload) -> Reply {
-        let example = r#"{"enabled":false} or {"threshold":1.2}"#;
-        let change: BalancerChange = match self.parse_body(parts, body, example).await {
-            Ok(change) => change,
-            Err(reply) => return reply,
-        };
+    async fn update_balancer(&self, map: &Map, change: &BalancerChange) -> Reply {
         let tuning = match change.applied_to(map.balancing.tuning) {
             Ok(tuning) => tuning,
             Err(rule) => return self.problem(400, "bad-setting", rule),

@@ -199,22 +199,19 @@ fn entity_tag(Scalar(text): &Scalar) -> Cow<'_, str> {
 
 impl State {
     /// Executes a batch. The response contains a status for each operation.
-    pub(crate) async fn batch(&self, parts: &Parts, body: Upload) -> Reply {
-        let body = match self.json_body(parts, body, BATCH_LEN_MAX).await {
-            Ok(body) => body,
-            Err(reply) => return reply,
-        };
+    pub(crate) async fn batch(&self, parts: &Parts, body: Upload) -> Result<Reply, Reply> {
+        let body = self.json_body(parts, body, BATCH_LEN_MAX).await?;
         let operations = match parse_json::<Batch>(&body.bytes) {
             Ok(batch) => batch.operations,
             Err(why)
                 if why.strip_prefix("operations: ").is_some_and(|it| it.starts_with(TOO_MANY)) =>
             {
                 let detail = "a batch may contain at most 1000 operations";
-                return self.problem(413, "batch-too-large", detail);
+                return Err(self.problem(413, "batch-too-large", detail));
             }
             Err(why) => {
                 let detail = format!("{why}; see /openapi.json for the batch format");
-                return self.problem(400, "bad-batch", &detail);
+                return Err(self.problem(400, "bad-batch", &detail));
             }
         };
         let digest = self.idempotency_tag(parts, &[&body.bytes], &[]).map(|it| it.id.name);
@@ -223,7 +220,7 @@ impl State {
             Execution { state: self, parts, digest, operations, results, values_len: 0 };
         pipeline::run(&self.local, principal(parts), &mut execution).await;
         let results = execution.results.join(",");
-        text_reply("application/json", format!("{{\"results\":[{results}]}}\n"))
+        Ok(text_reply("application/json", format!("{{\"results\":[{results}]}}\n")))
     }
 }
 

@@ -12,15 +12,14 @@ use hyper::http::request::Parts;
 use ringhold_cluster::leader::explain::{reason, ring_owners};
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::health::SlotCounts;
-use ringhold_cluster::map::node::NodeRecord;
 use ringhold_cluster::map::{Map, SlotConfig};
-use ringhold_types::id::{Member, NodeId};
+use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use ringhold_wire::http::encode::{Comparison, matches_version};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::bodies::{Cluster, ClusterNode, Location, Metadata, PackedSlots, SlotRange};
-use crate::cluster::{MemberSlotCounts, MemberStatus, listeners_of, settings_body, state_name};
+use crate::bodies::{Cluster, Location, Metadata, PackedSlots, SlotRange};
+use crate::cluster::{MemberStatus, cluster_node, settings_body};
 use crate::http::query::Query;
 use crate::http::routes::{Reply, State, json_reply};
 
@@ -36,12 +35,13 @@ const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 impl State {
     /// Returns the map. With `after` and `wait`, first waits for a newer one.
     pub(crate) async fn cluster(&self, parts: &Parts, query: &Query) -> Reply {
-        let Some(params) = MapQuery::of(query) else {
+        let Ok(after) = query.parsed("after") else {
             let detail = "after must be the index of a map, as in after=7&wait=30s";
             return self.problem(400, "bad-parameter", detail);
         };
-        if let Some(after) = params.after {
-            let deadline = Instant::now() + params.wait;
+        if let Some(after) = after {
+            let deadline =
+                Instant::now() + query.duration("wait").unwrap_or_default().min(WAIT_MAX);
             // Respond with the current map even if no newer one arrives. Wait in steps so that a
             // long poll does not delay shutdown.
             while !self.shared.node.process.is_draining.load(Relaxed) {
@@ -64,9 +64,11 @@ impl State {
             *reply.status_mut() = StatusCode::NOT_MODIFIED;
             reply
         } else {
+            let is_packed = query.flag("packed").unwrap_or(false);
+            let has_ranges = !is_packed && query.flag("slots").unwrap_or(true);
             json_reply(&Cluster {
-                slots: (params.has_slots && !params.is_packed).then(|| ranges(&view.map)),
-                packed: params.is_packed.then(|| packed(&view.map)),
+                slots: has_ranges.then(|| ranges(&view.map)),
+                packed: is_packed.then(|| packed(&view.map)),
                 feature_version: Some(view.map.feature_version()),
                 home_slots: Some(self.home_slots(&view.map, parts)),
                 ..cluster_body(&view.map, &self.shared.status)
@@ -172,29 +174,6 @@ impl State {
     }
 }
 
-/// Query parameters of `GET /v1/cluster`.
-struct MapQuery {
-    has_slots: bool,
-    /// Whether to return the slots in the compact form meant for client libraries.
-    is_packed: bool,
-    /// Wait for a map with an index above this one.
-    after: Option<u64>,
-    wait: Duration,
-}
-
-impl MapQuery {
-    /// Returns `None` if `after` is out of range.
-    fn of(query: &Query) -> Option<Self> {
-        let (after, wait) = (query.parsed("after").ok()?, query.duration("wait"));
-        Some(Self {
-            has_slots: query.flag("slots").unwrap_or(true),
-            is_packed: query.flag("packed").unwrap_or(false),
-            after,
-            wait: wait.unwrap_or_default().min(WAIT_MAX),
-        })
-    }
-}
-
 fn cluster_body(map: &Map, status: &MemberStatus) -> Cluster {
     let unlisted = status.unlisted_nodes(map);
     let listed = map.nodes().filter(|(id, _)| !unlisted.contains(id));
@@ -218,24 +197,6 @@ fn cluster_body(map: &Map, status: &MemberStatus) -> Cluster {
         home_slots: None,
         slots: None,
         packed: None,
-    }
-}
-
-fn cluster_node(map: &Map, id: NodeId, record: &NodeRecord) -> ClusterNode {
-    let announced = &record.announced;
-    let slots = MemberSlotCounts::count(map, record.member(id));
-    ClusterNode {
-        id: id.0,
-        name: record.name.to_string(),
-        incarnation: record.incarnation.0,
-        alive: record.is_alive,
-        state: state_name(record).to_owned(),
-        weight: f64::from(announced.weight.hundredths()) / 100.0,
-        zone: announced.zone.to_string(),
-        memory_bytes: announced.memory,
-        primaries: slots.primaries,
-        copies: slots.replicas,
-        listeners: listeners_of(record),
     }
 }
 

@@ -87,10 +87,10 @@ impl State {
     /// Lists the operations of all nodes, or only this node's if any node fails to reply.
     pub(crate) async fn all_operations(&self, parts: &Parts) -> Reply {
         let all = self.collect_operations("").await;
-        let mut all = all.unwrap_or_else(|| self.operations.json(self.now()));
-        all.retain(|it| self.shows_operation(it, parts));
-        let all = Vec::from_iter(all.into_iter().map(|it| self.redact_operation(it, parts)));
-        json_reply(&Operations { operations: all })
+        let all = all.unwrap_or_else(|| self.operations.json(self.now()));
+        let shown = all.into_iter().filter(|it| self.shows_operation(it, parts));
+        let operations = shown.map(|it| self.redact_operation(it, parts)).collect();
+        json_reply(&Operations { operations })
     }
 
     /// Reads or cancels operation `id` on the node that started it. Returns `None` if the operation

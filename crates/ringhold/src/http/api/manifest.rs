@@ -172,6 +172,7 @@ impl State {
 
 /// Returns the manifest as far as one node knows it. That is all of it for a lone node.
 pub(crate) fn local_manifest(node: &NodeState, map: &Map, now: Now) -> Manifest {
+    let rows = node.namespaces.all();
     let users = map.users.rules.iter().map(|(name, it)| (name.to_string(), it.to_string()));
     Manifest {
         cluster: format!("{:032x}", map.cluster.0),
@@ -182,12 +183,7 @@ pub(crate) fn local_manifest(node: &NodeState, map: &Map, now: Now) -> Manifest 
         atomic: map.node_below(4).is_none(),
         resets: SlotCounts::of(map).resets,
         slot_resets: Some(SlotResets::of(map.slots().map(|it| (it, map.slot(it).generation)))),
-        namespaces: node
-            .namespaces
-            .all()
-            .iter()
-            .map(|it| json!(namespaces::settings_body(it)))
-            .collect(),
+        namespaces: rows.iter().map(|it| json!(namespaces::settings_body(it))).collect(),
         settings: Some(json!(settings_body(map))),
         libraries: Some(Manifest::encode_libraries(map.libraries())),
         users: Some(users.collect()),

@@ -21,12 +21,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::layouts::{CrossSlot, Layout, LayoutSettings};
-use crate::bodies;
+use crate::bodies::{self, variant_name};
 use crate::http::request_body::{JsonDuration, JsonSize, SETTINGS_LEN_MAX, parse_json};
 use crate::http::routes::{Reply, State, json_reply};
 use crate::http::server::body::ResponseBody;
 use crate::http::server::upload::Upload;
-use crate::json::variant_name;
 
 /// A valid body, for error responses.
 const EXAMPLE: &str = r#"{"quota":"64MiB","default_ttl":"5m","eviction":true,"ack":"strict"}"#;
@@ -132,38 +131,41 @@ impl State {
     }
 
     /// Creates a namespace or replaces its settings.
-    pub(crate) async fn put_namespace(&self, name: &str, parts: &Parts, body: Upload) -> Reply {
-        let body = match self.json_body(parts, body, SETTINGS_LEN_MAX).await {
-            Ok(body) => body,
-            Err(reply) => return reply,
-        };
+    pub(crate) async fn put_namespace(
+        &self,
+        name: &str,
+        parts: &Parts,
+        body: Upload,
+    ) -> Result<Reply, Reply> {
+        let body = self.json_body(parts, body, SETTINGS_LEN_MAX).await?;
         self.configure_namespace(name, if body.bytes.is_empty() { b"{}" } else { &body.bytes })
             .await
     }
 
     /// Like [`Self::put_namespace`], with the JSON of the body.
-    pub(crate) async fn configure_namespace(&self, name: &str, text: &[u8]) -> Reply {
-        let settings: SettingsBody = match parse_json(text) {
-            Ok(settings) => settings,
-            Err(why) => {
-                let detail = format!("{why}; a valid body is {EXAMPLE}, with all fields optional");
-                let code = match why.split(':').next() {
-                    Some("quota") => "bad-quota",
-                    Some("default_ttl") => "bad-ttl",
-                    _ => "bad-namespace",
-                };
-                return self.problem(400, code, &detail);
-            }
-        };
+    pub(crate) async fn configure_namespace(
+        &self,
+        name: &str,
+        text: &[u8],
+    ) -> Result<Reply, Reply> {
+        let settings: SettingsBody = parse_json(text).map_err(|why| {
+            let detail = format!("{why}; a valid body is {EXAMPLE}, with all fields optional");
+            let code = match why.split(':').next() {
+                Some("quota") => "bad-quota",
+                Some("default_ttl") => "bad-ttl",
+                _ => "bad-namespace",
+            };
+            self.problem(400, code, &detail)
+        })?;
         if settings.name.as_ref().is_some_and(|other| other != name) {
             let detail = "name differs from the name in the path: a namespace cannot be renamed; \
                  to copy its settings, omit name";
-            return self.problem(400, "bad-namespace", detail);
+            return Err(self.problem(400, "bad-namespace", detail));
         }
         self.apply_settings(name, &settings).await
     }
 
-    async fn apply_settings(&self, name: &str, settings: &SettingsBody) -> Reply {
+    async fn apply_settings(&self, name: &str, settings: &SettingsBody) -> Result<Reply, Reply> {
         let namespaces = &self.shared.node.namespaces;
         // Omitted layout settings are kept, because older clients do not know them.
         let current = namespaces.get(name).as_ref().map(LayoutSettings::of).unwrap_or_default();
@@ -171,47 +173,35 @@ impl State {
             layout: settings.layout.unwrap_or(current.layout),
             cross_slot: settings.cross_slot_transactions.unwrap_or(current.cross_slot),
         };
-        let policy = match self.parse_policy(name, settings, wanted.layout) {
-            Ok(policy) => policy,
-            Err(reply) => return *reply,
-        };
-        if let Err(error) = namespaces.check_create(name) {
-            return self.namespace_problem(error);
-        }
+        let policy = self.parse_policy(name, settings, wanted.layout).map_err(|it| *it)?;
+        namespaces.check_create(name).map_err(|error| self.namespace_problem(error))?;
         if let Some(refusal) = self.check_layout(wanted, policy.quota) {
-            return refusal;
+            return Err(refusal);
         }
         // The layout goes first, so that nothing else changes if it is refused.
-        if wanted != current
-            && let Err(refusal) = self.put_layout(name, wanted).await
-        {
-            return refusal;
+        if wanted != current {
+            self.put_layout(name, wanted).await?;
         }
         let is_new = namespaces.get(name).is_none();
         let record = Self::record_of(name, policy);
         let is_committed = |map: &Map| map.namespaces().any(|(_, known)| *known == record);
         if !self.propose(&Command::PutNamespace { record: record.clone() }, is_committed).await {
-            return self.commit_timed_out();
+            return Err(self.commit_timed_out());
         }
-        if is_new
-            && wanted != current
-            && let Err(refusal) = self.put_layout(name, wanted).await
-        {
-            return refusal;
+        if is_new && wanted != current {
+            self.put_layout(name, wanted).await?;
         }
         // A concurrent request may already have deleted the namespace.
-        let Some(namespace) = namespaces.get(name) else { return self.no_such_namespace() };
-        if !(is_new && policy == NamespacePolicy::default())
-            && let Err(error) = self.configure_shards(&namespace).await
-        {
+        let namespace = namespaces.get(name).ok_or_else(|| self.no_such_namespace())?;
+        if !(is_new && policy == NamespacePolicy::default()) {
             // Keep the namespace: it may already be in use on other nodes.
-            return self.out_of_memory(error);
+            self.configure_shards(&namespace).await.map_err(|error| self.out_of_memory(error))?;
         }
         let mut reply = json_reply(&self.namespace_body(&namespace).await);
         if is_new {
             *reply.status_mut() = StatusCode::CREATED;
         }
-        reply
+        Ok(reply)
     }
 
     /// Builds the map record for a namespace.
@@ -241,23 +231,23 @@ impl State {
     }
 
     /// Deletes a namespace and all its keys.
-    pub(crate) async fn delete_namespace(&self, name: &str) -> Reply {
-        let id = match self.shared.node.namespaces.check_delete(name) {
-            Ok(id) => id,
-            Err(error) => return self.namespace_problem(error),
-        };
+    pub(crate) async fn delete_namespace(&self, name: &str) -> Result<Reply, Reply> {
+        let id = self
+            .shared
+            .node
+            .namespaces
+            .check_delete(name)
+            .map_err(|it| self.namespace_problem(it))?;
         let is_gone = |map: &Map| map.namespaces().all(|(known, _)| known != id);
         if !self.propose(&Command::DropNamespace { namespace: id }, is_gone).await {
-            return self.commit_timed_out();
+            return Err(self.commit_timed_out());
         }
         drop_from(&self.shared.shards, id);
         self.shared.node.note_flush(id, name.to_owned(), self.now());
-        if let Err(problem) = self.save_flush().await {
-            return problem;
-        }
+        self.save_flush().await?;
         let mut reply = Reply::new(ResponseBody::default());
         *reply.status_mut() = StatusCode::NO_CONTENT;
-        reply
+        Ok(reply)
     }
 
     /// Applies the namespace changes of each new map to the shards. Never returns.

@@ -8,7 +8,7 @@ use ringhold_shard::access::Access;
 use ringhold_types::id::{Member, NodeId};
 
 use crate::bodies::{Engine, Listeners, Node, NodeHealth, NodeMemory};
-use crate::cluster::{VoterStatus, listeners_of, state_name};
+use crate::cluster::{VoterStatus, cluster_node, state_name};
 use crate::http::routes::State;
 
 impl State {
@@ -55,7 +55,8 @@ impl State {
 
     /// Returns the node's addresses by protocol.
     fn listeners(&self, view: &View) -> Option<Listeners> {
-        let mut listeners = listeners_of(view.map.node(view.me.node)?);
+        let record = view.map.node(view.me.node)?;
+        let mut listeners = cluster_node(&view.map, view.me.node, record).listeners;
         let [http, resp, resp_cluster] = self.shared.unix_listeners.clone();
         listeners.http.extend(http);
         listeners.resp.extend(resp);

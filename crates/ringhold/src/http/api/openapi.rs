@@ -1,4 +1,5 @@
-//! `/openapi.json`: an `OpenAPI` 3.1 description of the HTTP API, generated from the route table.
+//! `/openapi.json`: an `OpenAPI` 3.1 description of the HTTP API, generated from the route table
+//! and the types of the bodies.
 
 use ringhold_wire::http::routes::{self, Body, Kind, Location, Parameter, Route};
 use schemars::generate::SchemaSettings;
@@ -93,17 +94,15 @@ fn parameter(parameter: &Parameter) -> Value {
 }
 
 fn content(body: Body) -> Option<Value> {
+    let text = json!({ "schema": { "type": "string" } });
     match body {
         Body::None => None,
         Body::Value => Some(json!({ "*/*": {} })),
         Body::Bytes => Some(json!({ "application/octet-stream": {} })),
-        Body::Text => Some(json!({ "text/plain": { "schema": { "type": "string" } } })),
-        Body::Metrics => {
-            let text = json!({ "schema": { "type": "string" } });
-            Some(json!({ "application/openmetrics-text": text, "text/plain": text }))
-        }
-        Body::Events => Some(json!({ "text/event-stream": { "schema": { "type": "string" } } })),
-        Body::Html => Some(json!({ "text/html": { "schema": { "type": "string" } } })),
+        Body::Text => Some(json!({ "text/plain": text })),
+        Body::Metrics => Some(json!({ "application/openmetrics-text": text, "text/plain": text })),
+        Body::Events => Some(json!({ "text/event-stream": text })),
+        Body::Html => Some(json!({ "text/html": text })),
         Body::Json(name) => {
             let schema = json!({ "$ref": format!("#/components/schemas/{name}") });
             Some(json!({ "application/json": { "schema": schema } }))

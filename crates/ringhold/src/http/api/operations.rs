@@ -13,9 +13,8 @@ use ringhold_types::slot::SLOTS;
 use ringhold_types::time::{Duration, Now, UnixTime};
 
 use super::move_progress::MigrationProgress;
-use crate::bodies::{self, Migration, ValueField, Verbatim};
+use crate::bodies::{self, Migration, ValueField, Verbatim, variant_name};
 use crate::http::routes::{Reply, json_reply};
-use crate::json::variant_name;
 
 /// Number of operations kept in the history.
 const HISTORY_MAX: usize = 100;
@@ -159,7 +158,7 @@ impl Operation {
             slots_total: total,
             started_ms: self.started_at.as_millis(),
             elapsed_ms,
-            remaining_ms: if state == "running" { remaining_ms } else { None },
+            remaining_ms: remaining_ms.filter(|_| state == "running"),
             ..bodies::Operation::default()
         };
         match &self.subject {
