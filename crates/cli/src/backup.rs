@@ -5,7 +5,7 @@ mod summary;
 mod transport;
 
 use std::fs::File;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -13,14 +13,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use clap::{Arg, Args};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use ringhold::bodies::{Namespace, Namespaces};
 use ringhold::persistence::AtomicFile;
-use ringhold::persistence::backup::{self, BackupError, Manifest, Request, Transport};
+use ringhold::persistence::backup::{self, BackupError, Manifest, Request, Transport, name_of};
 use ringhold_types::size::ByteSize;
 use serde_json::{Value, json};
 
 use crate::bench::clock;
 use crate::client::{Client, ClientArgs, encoded, offer_namespace};
-use crate::{Exit, STDOUT, print_stderr};
+use crate::{Exit, print_stderr, print_stdout};
 
 /// The value of `--namespace` that selects all namespaces.
 const ALL: &str = "*";
@@ -87,7 +88,7 @@ fn write(args: &BackupArgs, out: &mut dyn backup::Destination) -> anyhow::Result
     let cluster: &dyn Transport = &client;
     let mut manifest: Manifest = cluster.json(&Request::Manifest { has_users: args.users })?;
     if let Some(name) = only_namespace(&args.client)? {
-        manifest.namespaces.retain(|it| it["name"] == name);
+        manifest.namespaces.retain(|it| name_of(it) == name);
     }
     ensure!(!manifest.namespaces.is_empty(), "no such namespace: see `ringhold ns list`");
     if !manifest.atomic {
@@ -103,18 +104,19 @@ fn write(args: &BackupArgs, out: &mut dyn backup::Destination) -> anyhow::Result
 /// Fails at once for a wrong endpoint. Later requests are retried for a minute.
 fn connect(args: &ClientArgs) -> anyhow::Result<Client> {
     let client = Client::new(args)?;
-    client.try_get_json("/v1/ns").map(|_| client)
+    client.get_json::<Namespaces>("/v1/ns").map(|_| client)
 }
 
 /// Returns the number of entries, or `None` if some slots did not answer.
 fn entry_count(client: &Client, namespace: &Value) -> Option<u64> {
-    let usage = client.get_json(&format!("/v1/ns/{}", encoded(namespace["name"].as_str()?)))?;
-    usage["entries"].as_u64().filter(|_| usage["entries_partial"] != true)
+    let path = format!("/v1/ns/{}", encoded(name_of(namespace)));
+    let usage: Namespace = client.get_json(&path).ok()?;
+    usage.entries.filter(|_| !usage.entries_partial)
 }
 
 fn report(args: &ClientArgs, json: &Value, text: &str) -> anyhow::Result<()> {
     let line = if args.json { &json.to_string() } else { text };
-    writeln!(std::io::stdout(), "{line}").context(STDOUT)
+    print_stdout(format!("{line}\n")).map(drop)
 }
 
 /// A progress bar on a terminal, and otherwise an occasional line.

@@ -32,6 +32,7 @@ use super::server::body::ResponseBody;
 use super::server::body_budget::BodyBudget;
 use super::server::long_uri;
 use super::server::upload::Upload;
+use crate::bodies::{self, Verbatim};
 use crate::clock::Clock;
 use crate::shared::{Admission, Shared};
 
@@ -100,7 +101,7 @@ impl State {
             if let Some(operation) = registry.get(cancelled) {
                 operation.cancel();
             }
-            registry.json(now).iter().map(Value::to_string).collect()
+            registry.json(now).iter().map(|it| it.json.to_string()).collect()
         });
         let body_budget = BodyBudget::new(bodies_len_max);
         // Seed with the run id, so that poll ids differ between processes.
@@ -230,13 +231,14 @@ impl State {
         let audit = self
             .is_audited(resource, parts, &query)
             .then(|| Audit::begin(parts, &self.shared.node));
-        let reply = match self.check_permission(resource, parts, &query) {
+        let query = &query;
+        let handler = |body| async move {
+            self.dispatch(resource, parts, query, body).await.unwrap_or_else(|refusal| refusal)
+        };
+        let reply = match self.check_permission(resource, parts, query) {
             Some(refusal) => refusal,
-            None if needs_claim(parts) => {
-                let handler = |body| self.dispatch(resource, parts, &query, body);
-                self.handle_once(parts, body, handler).await
-            }
-            None => self.dispatch(resource, parts, &query, body).await,
+            None if needs_claim(parts) => self.handle_once(parts, body, handler).await,
+            None => handler(body).await,
         };
         if let Some(mut audit) = audit {
             audit.status = Some(reply.status());
@@ -279,11 +281,11 @@ impl State {
         parts: &Parts,
         query: &Query,
         body: Upload,
-    ) -> Reply {
+    ) -> Result<Reply, Reply> {
         let is_read = matches!(parts.method, Method::GET | Method::HEAD);
         let is_post = parts.method == Method::POST;
         let is_delete = parts.method == Method::DELETE;
-        match resource {
+        Ok(match resource {
             Resource::Live if is_read => text_reply("text/plain", "ok\n".to_owned()),
             Resource::Ready if is_read => self.ready(parts),
             Resource::SafeToStop if is_read => self.safe_to_stop(),
@@ -296,23 +298,23 @@ impl State {
             Resource::Namespaces if is_read => self.namespaces(parts),
             Resource::Namespace(name) if is_read => self.namespace(&decode_name(name)).await,
             Resource::Namespace(name) if parts.method == Method::PUT => {
-                self.put_namespace(&decode_name(name), parts, body).await
+                self.put_namespace(&decode_name(name), parts, body).await?
             }
             Resource::Namespace(name) if is_delete => {
-                self.delete_namespace(&decode_name(name)).await
+                self.delete_namespace(&decode_name(name)).await?
             }
             Resource::Cluster if is_read => self.cluster(parts, query).await,
             Resource::Cluster | Resource::ClusterNodes | Resource::ClusterNode(_) => {
-                self.administer(resource, parts, query, body).await
+                self.administer(resource, parts, query, body).await?
             }
             Resource::ForceTakeover if is_post => self.force_takeover(query).await,
             Resource::Stop => self.stop_cluster(query).await,
             Resource::Settings => self.settings().await,
             Resource::ClusterBackup => self.cluster_backup(parts, query).await,
-            Resource::Manifest => self.manifest(parts, query, body).await.unwrap_or_else(|it| it),
+            Resource::Manifest => self.manifest(parts, query, body).await?,
             Resource::Events if is_read => self.events(parts),
             Resource::Rebalance if is_post => self.rebalance(query).await,
-            Resource::Balancer(part) => self.balancer(part, parts, query, body).await,
+            Resource::Balancer(part) => self.balancer(part, parts, query, body).await?,
             Resource::Load { is_by_key } if is_read => self.load(is_by_key, parts, query).await,
             Resource::Locate(key) if is_read => self.locate(key, query),
             Resource::Explain(key) if is_read => self.explain(key, query).await,
@@ -320,7 +322,7 @@ impl State {
             Resource::Memory(name) => self.memory(name, parts, query).await,
             Resource::Permissions => self.permissions(parts, query),
             Resource::Backup(name) => self.backup(name, parts, query, body).await,
-            Resource::Batch if is_post => self.batch(parts, body).await,
+            Resource::Batch if is_post => self.batch(parts, body).await?,
             Resource::Commands { namespace: ns } => self.run_command(ns, parts, query, body).await,
             Resource::Channel(name) => self.channel(name, parts, query, body).await,
             Resource::Operations if is_read => self.all_operations(parts).await,
@@ -346,7 +348,7 @@ impl State {
             | Resource::Metrics
             | Resource::OpenApi
             | Resource::LandingPage => self.not_allowed(long_uri::path(parts)),
-        }
+        })
     }
 
     /// Lists or deletes the keys of a namespace.
@@ -388,8 +390,8 @@ impl State {
     }
 
     /// Builds the response to a cancellation, given the operation's state afterwards.
-    pub(super) fn cancelled(&self, operation: &Value) -> Reply {
-        match operation["cannot_cancel"].as_str() {
+    pub(super) fn cancelled(&self, operation: &Verbatim<bodies::Operation>) -> Reply {
+        match operation.migration.as_ref().and_then(|it| it.cannot_cancel.as_ref()) {
             Some(why) => self.problem(409, "cannot-cancel", why),
             None => json_reply(operation),
         }
@@ -464,6 +466,7 @@ pub(super) fn text_reply(content_type: &'static str, text: String) -> Reply {
     reply
 }
 
-pub(super) fn json_reply(value: &Value) -> Reply {
-    text_reply("application/json", format!("{value}\n"))
+pub(super) fn json_reply(body: &impl serde::Serialize) -> Reply {
+    // A `Value` sorts the fields by name.
+    text_reply("application/json", format!("{}\n", serde_json::json!(body)))
 }

@@ -12,6 +12,7 @@ use ringhold_node::commands::http::{in_doubt, overloaded};
 use ringhold_request::client_request::SentId;
 use ringhold_wire::http::encode::Head;
 use ringhold_wire::http::response;
+use schemars::JsonSchema;
 use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -33,9 +34,9 @@ const ESCAPED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b':').remove(b'@').remove(b'~');
 
 /// The request body.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct Batch {
+pub(super) struct Batch {
     #[serde(deserialize_with = "operations_of")]
     operations: Vec<BatchOperation>,
 }
@@ -72,7 +73,7 @@ impl<'de> Visitor<'de> for OperationsVisitor {
     }
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct BatchOperation {
     op: Op,
@@ -92,8 +93,9 @@ struct BatchOperation {
     if_none_match: Option<Scalar>,
 }
 
-#[derive(Clone, Copy, Deserialize, PartialEq, Eq)]
+#[derive(Clone, Copy, Deserialize, PartialEq, Eq, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[schemars(inline)]
 enum Op {
     Get,
     Put,
@@ -197,22 +199,19 @@ fn entity_tag(Scalar(text): &Scalar) -> Cow<'_, str> {
 
 impl State {
     /// Executes a batch. The response contains a status for each operation.
-    pub(crate) async fn batch(&self, parts: &Parts, body: Upload) -> Reply {
-        let body = match self.json_body(parts, body, BATCH_LEN_MAX).await {
-            Ok(body) => body,
-            Err(reply) => return reply,
-        };
+    pub(crate) async fn batch(&self, parts: &Parts, body: Upload) -> Result<Reply, Reply> {
+        let body = self.json_body(parts, body, BATCH_LEN_MAX).await?;
         let operations = match parse_json::<Batch>(&body.bytes) {
             Ok(batch) => batch.operations,
             Err(why)
                 if why.strip_prefix("operations: ").is_some_and(|it| it.starts_with(TOO_MANY)) =>
             {
                 let detail = "a batch may contain at most 1000 operations";
-                return self.problem(413, "batch-too-large", detail);
+                return Err(self.problem(413, "batch-too-large", detail));
             }
             Err(why) => {
                 let detail = format!("{why}; see /openapi.json for the batch format");
-                return self.problem(400, "bad-batch", &detail);
+                return Err(self.problem(400, "bad-batch", &detail));
             }
         };
         let digest = self.idempotency_tag(parts, &[&body.bytes], &[]).map(|it| it.id.name);
@@ -221,7 +220,7 @@ impl State {
             Execution { state: self, parts, digest, operations, results, values_len: 0 };
         pipeline::run(&self.local, principal(parts), &mut execution).await;
         let results = execution.results.join(",");
-        text_reply("application/json", format!("{{\"results\":[{results}]}}\n"))
+        Ok(text_reply("application/json", format!("{{\"results\":[{results}]}}\n")))
     }
 }
 
