@@ -6,7 +6,7 @@ use super::code_of;
 
 /// The modules that are still in a cycle. This list may only shrink.
 const KNOWN: &[(&str, &str)] = &[
-    ("crates/cli", "args cluster manual node status top"),
+    ("crates/cli", "args manual status top"),
     ("crates/membership", "controller discovery entry peers recovery survey"),
     (
         "crates/ringhold",

@@ -69,7 +69,7 @@ fn packed(code: &str) -> impl Iterator<Item = &str> {
         signatures.filter(|it| it.contains(": (")).filter_map(|it| it.split('(').next());
     let bindings = code.split("let (").skip(1).filter_map(|it| {
         let (pattern, value) = it.split(';').next()?.split_once(" =")?;
-        let is_names = !pattern.contains(['(', '[', '{']);
+        let is_names = !pattern.contains(['(', '[']);
         (is_names && value.trim_start().starts_with('(') && value.ends_with(')')).then_some(pattern)
     });
     parameters.chain(bindings)

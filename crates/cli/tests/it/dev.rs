@@ -18,6 +18,11 @@ fn after(line: &str, word: &str) -> String {
     line.split_once(word).unwrap().1.split_whitespace().next().unwrap().to_owned()
 }
 
+/// Returns the line with the addresses of a node. Its name is also in the warnings that it logs.
+fn banner_of(dev: &Process, name: &str) -> String {
+    std::iter::repeat_with(|| dev.await_line(name)).find(|it| it.contains("pid ")).unwrap()
+}
+
 fn pid(line: &str) -> Pid {
     Pid::from_raw(after(line, "pid ").parse().unwrap()).unwrap()
 }
@@ -25,7 +30,7 @@ fn pid(line: &str) -> Pid {
 #[test]
 fn dev_cluster_starts_restarts_killed_nodes_and_stops() {
     let mut dev = start("3");
-    let nodes: Vec<String> = ["n1", "n2", "n3"].map(|name| dev.await_line(name)).into();
+    let nodes: Vec<String> = ["n1", "n2", "n3"].map(|name| banner_of(&dev, name)).into();
     dev.await_line("Ctrl-C stops all");
     let http = |idx: usize| after(&nodes[idx], "HTTP ");
     let put = try_send(&http(0), "PUT /v1/keys/greeting", "hello").unwrap();
@@ -52,7 +57,7 @@ fn dev_cluster_starts_restarts_killed_nodes_and_stops() {
 #[test]
 fn admin_subcommands_change_a_running_cluster() {
     let dev = start("2");
-    let nodes: Vec<String> = ["n1", "n2"].map(|name| dev.await_line(name)).into();
+    let nodes: Vec<String> = ["n1", "n2"].map(|name| banner_of(&dev, name)).into();
     let http = |idx: usize| after(&nodes[idx], "HTTP ");
     let first = http(0);
     for (args, code, part) in [

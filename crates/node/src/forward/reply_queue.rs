@@ -14,6 +14,7 @@
 //! other members.
 
 pub(crate) mod direct;
+mod entries;
 pub(crate) mod pool;
 pub(crate) mod reservation;
 mod sending;
@@ -33,6 +34,7 @@ use ringhold_types::time::Instant;
 use ringhold_wire::memcache::encode::Envelope;
 
 use self::direct::{Direct, Directs, Stage};
+use self::entries::Entries;
 use self::reservation::PEER_REPLIES_LEN_MAX;
 use super::faults::ReplyFormatter;
 use super::scatter::Scatter;
@@ -224,7 +226,7 @@ impl Reply {
 /// The pending replies of one connection, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct ReplyQueue {
-    replies: VecDeque<Reply>,
+    replies: Entries,
     text: VecDeque<u8>,
     /// Number of client replies in all entries.
     count: usize,
@@ -380,52 +382,17 @@ impl ReplyQueue {
         });
     }
 
-    /// Returns the index of the entry that has, or would have, ticket `number`.
-    fn entry_idx_of(&self, number: u32) -> Option<usize> {
-        // Tickets increase in reply order, and a number is reused only after four billion others.
-        let base = self.replies.front()?.pending_reply.first_ticket;
-        let number = number.wrapping_sub(base);
-        // In a pipeline, each entry usually has one ticket.
-        let is_own = |it: &Reply| {
-            it.tickets > 0 && it.pending_reply.first_ticket == base.wrapping_add(number)
-        };
-        if self.replies.get(number as usize).is_some_and(is_own) {
-            return Some(number as usize);
-        }
-        let is_before = |reply: &Reply| reply.ticket_next().wrapping_sub(base) <= number;
-        Some(self.replies.partition_point(is_before))
-    }
-
-    /// Returns the unfinished entry that has ticket `number`, and the ticket's index within that
-    /// entry.
-    fn find(&mut self, number: u32) -> Option<(&mut Reply, usize)> {
-        let at = self.entry_idx_of(number)?;
-        let base = self.replies.front()?.pending_reply.first_ticket;
-        let reply = self.replies.get_mut(at).filter(|reply| !reply.is_finished())?;
-        let first = reply.pending_reply.first_ticket.wrapping_sub(base);
-        let part = number.wrapping_sub(base).checked_sub(first)?;
-        Some((reply, part as usize))
-    }
-
-    /// Returns the index of the unfinished entry whose first ticket is `number`.
-    #[inline]
-    fn position_of(&self, number: u32) -> Option<usize> {
-        let at = self.entry_idx_of(number)?;
-        let reply = self.replies.get(at)?;
-        (reply.pending_reply.first_ticket == number && !reply.is_finished()).then_some(at)
-    }
-
     /// Like [`Self::find`], for a forwarded request. A direct request is promoted.
     fn find_scatter(&mut self, number: u32) -> Option<(&mut Scatter, usize)> {
-        self.promote_sent(self.entry_idx_of(number)?);
-        let (reply, part) = self.find(number)?;
+        self.promote_sent(self.replies.entry_idx_of(number)?);
+        let (reply, part) = self.replies.find(number)?;
         Some((reply.pending_reply.dependency.scatter_mut()?, part))
     }
 
     /// Handles the outcome of the commit with ticket `number`. Returns whether this made replies or
     /// a retry ready to send.
     pub(crate) fn release(&mut self, number: u32, release: Release) -> Progress {
-        if let Some(at) = self.position_of(number)
+        if let Some(at) = self.replies.position_of(number)
             && self.replies[at].direct().is_some_and(|it| it.stage == Stage::Committing)
         {
             match release {
@@ -436,7 +403,7 @@ impl ReplyQueue {
             }
             return Progress::All;
         }
-        let Some((reply, part)) = self.find(number) else { return Progress::Nothing };
+        let Some((reply, part)) = self.replies.find(number) else { return Progress::Nothing };
         if let Dependency::Writes { missing, .. } = &mut reply.pending_reply.dependency {
             if release == Release::Done {
                 *missing &= !(1 << part);
@@ -446,7 +413,7 @@ impl ReplyQueue {
                     _ => Progress::Nothing,
                 };
             }
-            if let Some(at) = self.entry_idx_of(number) {
+            if let Some(at) = self.replies.entry_idx_of(number) {
                 self.split_writes(at);
             }
         }
@@ -482,7 +449,7 @@ impl ReplyQueue {
     }
 
     fn release_one(&mut self, number: u32, release: Release) -> bool {
-        let Some((reply, _)) = self.find(number) else { return false };
+        let Some((reply, _)) = self.replies.find(number) else { return false };
         let Dependency::Commits { remaining, .. } = &mut reply.pending_reply.dependency else {
             return false;
         };

@@ -249,7 +249,7 @@ impl ReplyQueue {
     /// Stores the reply for ticket `number`. Returns false unless a direct request awaits it.
     #[inline]
     pub(super) fn answer_direct(&mut self, number: u32, bytes: &[u8]) -> bool {
-        let Some(at) = self.position_of(number) else { return false };
+        let Some(at) = self.replies.position_of(number) else { return false };
         let reply = &mut self.replies[at];
         let directs = &mut self.directs;
         let Dependency::Direct(direct @ Direct { stage: Stage::Sent, .. }) =
@@ -283,8 +283,8 @@ impl ReplyQueue {
     pub(super) fn promote(&mut self, at: usize) -> Option<&mut Scatter> {
         let reply = self.replies.get_mut(at)?;
         let direct = reply.direct().filter(|it| !it.is_finished() || it.is_provisional)?;
-        let (Target { primary, slot, kind, is_recorded, map }, directs) =
-            (direct.target, &mut self.directs);
+        let Target { primary, slot, kind, is_recorded, map } = direct.target;
+        let directs = &mut self.directs;
         let mut frame = directs.buffer[direct.frame.clone()].to_vec();
         make_plain(&mut frame);
         let part = Part::new(frame, Route::Slot(slot), kind);
@@ -337,7 +337,7 @@ impl ReplyQueue {
         } else if directs.buffer.len() > 2 * (self.frames_len + self.peer_replies_len) + SLACK_LEN {
             let old = std::mem::take(&mut directs.buffer);
             (directs.slot_filter, directs.written) = Default::default();
-            for reply in &mut self.replies {
+            for reply in &mut *self.replies {
                 let Dependency::Direct(direct) = &mut reply.pending_reply.dependency else {
                     continue;
                 };

@@ -33,7 +33,7 @@ impl ReplyQueue {
         if self.scatter_count == 0 && self.peer_replies_len + len <= FREE_LEN_MAX {
             return Claim::Nothing;
         }
-        let is_first = self.entry_idx_of(number) == Some(0);
+        let is_first = self.replies.entry_idx_of(number) == Some(0);
         let peer_replies_len = self.peer_replies_len;
         let parts = self.find_scatter(number);
         let Some((parts, part)) = parts else { return Claim::Nothing };
