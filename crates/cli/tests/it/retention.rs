@@ -116,8 +116,14 @@ fn flush_of_a_cluster_is_in_a_backup_before_its_reply() {
     await_settled(&mut nodes);
     let newest = || files_in(&dir).into_iter().rfind(|it| it.extension().unwrap() == "backup");
     let mut client = Client::connect(&nodes[1].resp);
+    // Only the other node has this script.
+    let source = "return(ARGV[1]and(redis.call([[flushall]])))";
+    nodes[0].command(&format!("EVAL {source} 0"));
+    let digest = nodes[0].command(&format!("EVAL return(redis.sha1hex(ARGV[1])) 0 {source}"));
+    let by_digest = format!("EVALSHA {} 0 yes", digest.as_str().unwrap());
     for (lines, expected) in [
         (&["FLUSHDB"][..], json!("+OK")),
+        (&[&by_digest], json!("+OK")),
         (&["MULTI", "FLUSHALL", "EXEC"], json!(["+OK"])),
         (&["MULTI", "SELECT 0", "FLUSHDB", "EXEC"], json!(["+OK", "+OK"])),
         (&["EVAL return(redis.call([[FlushDB]])) 0"], json!("+OK")),

@@ -99,6 +99,8 @@ impl<'a> Forwarder<'a, '_> {
                 scripts::add_fetched(&reply, node);
             }
             self.state.broadcast = Some(Box::new(BroadcastResult::of(reply)));
+            // The admission of a script depends on its source, which has only now arrived.
+            Wait::NextBatch.when(id.with_source().is_some())?;
             return Err(Stop::PassOn);
         }
         let requests = broadcast::requests(id, args, self.state, node, self.env.cluster());

@@ -75,7 +75,7 @@ pub(super) fn serve(
         });
     }
 
-    // Finish: a `Stop::Wait` follows `Wait::policy`, and any other `Stop` becomes the reply.
+    // Finish: a wait follows its policy in `session::wait`, and any other `Stop` is the reply.
     let is_resumed = tried == Some(Destination::SaveFlush);
     Finisher { request, state, replies, continuation, order, env, start, is_resumed }
         .finish(result, wait);
