@@ -290,9 +290,8 @@ impl Router<'_> {
             && slots.iter().any(|&slot| map.slot(slot).isr.len() > 1);
         match slots {
             [] => state.is_cluster_view,
-            _ => {
-                !needs_records && slots[..1].iter().all(|&slot| map.slot(slot).primary == Some(*me))
-            }
+            // The shards pass the request on if another member has one of the later slots.
+            [first, ..] => !needs_records && map.slot(*first).primary == Some(*me),
         }
     }
 

@@ -255,9 +255,12 @@ impl<'a> Decoded<'a> {
         let EntryKind::Resp { ref args, key: Some(at), namespace, .. } = self.entry.kind else {
             return None;
         };
-        let arg = |idx: usize| &self.input.bytes[self.input.ranges[args.start + idx].clone()];
-        (args.len() == arg_count && namespace == selected)
-            .then(|| (Key { namespace, bytes: arg(1), at }, arg(arg_count - 1)))
+        if args.len() != arg_count || namespace != selected {
+            return None;
+        }
+        let Input { bytes, ranges, .. } = self.input;
+        let key = Key { namespace, bytes: &bytes[ranges[args.start + 1].clone()], at };
+        Some((key, &bytes[ranges[args.start + arg_count - 1].clone()]))
     }
 
     /// Returns whether it is a command that runs now, uses only its first key, and needs nothing of
