@@ -109,7 +109,8 @@ pub(super) fn begin(
     state: &ConnectionState,
     placement: Placement<'_>,
 ) -> (MultiStepCommand, Next) {
-    let (Locator { node, namespace, .. }, operation) = (placement.locator, Operation::of(id));
+    let Locator { node, namespace, .. } = placement.locator;
+    let operation = Operation::of(id);
     let mut gathering = Box::new(Gathering {
         command: Queue::default(),
         namespace,
