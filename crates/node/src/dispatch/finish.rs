@@ -259,7 +259,8 @@ impl Finisher<'_, '_> {
 
     /// Ends the state that a request has only in a cluster, and queues a forwarded one.
     fn end_routing(&mut self) {
-        self.state.broadcast = None;
+        // The local commands of a forwarded transaction have yet to use the replies.
+        self.state.broadcast.take_if(|_| !self.continuation.awaits_reply());
         // A read that has yielded may since have been forwarded.
         self.state.long_read = None;
         if !self.state.is_peer() {

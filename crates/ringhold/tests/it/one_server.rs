@@ -112,10 +112,15 @@ fn info_counts_the_keys_of_all_nodes() {
         let ttl_ms = counts.strip_prefix("keys=90,expires=7,avg_ttl=").expect(&counts);
         assert!((900_000..=1_000_000).contains(&ttl_ms.parse().expect("a number")), "{counts}");
     }
-    check(client, "MULTI; INFO keyspace; GET k1; EXEC", "+OK; +QUEUED; +QUEUED; *2");
-    let text = client.bulk();
-    assert!(text.contains("keys=90,") && !text.contains("partial"), "{text}");
-    assert_eq!(client.bulk(), "v");
+    for (count, node) in (90..).zip([&first, &second, &third]) {
+        let [key] = keys_of(node);
+        let lines = format!("MULTI; INFO keyspace; ECHO v; SET {{{key}}}new v; EXEC");
+        check(client, &lines, "+OK; +QUEUED; +QUEUED; +QUEUED; *3");
+        let text = client.bulk();
+        assert!(text.contains(&format!("keys={count},")) && !text.contains("partial"), "{text}");
+        assert_eq!(client.bulk(), "v");
+        client.check("", "+OK\r\n");
+    }
     [first, second, third].into_iter().for_each(Node::abandon);
 }
 
