@@ -140,13 +140,15 @@ fn first_node_that_accepted_writes_alone_returns_to_its_cluster() {
     assert_eq!(nodes[0].metric("ringhold_merge_lost_entries_total"), 3);
 }
 
+/// Sends commands on one connection, and returns their replies.
+fn run(node: &Server, lines: &str) -> Value {
+    let mut client = Client::connect(&node.resp);
+    Value::from_iter(lines.split("; ").map(|line| client.request(line)))
+}
+
 #[test]
 fn merge_repeats_flushes_and_removals_before_the_node_serves_again() {
     let mut nodes = three_nodes();
-    let run = |node: &Server, lines: &str| {
-        let mut client = Client::connect(&node.resp);
-        Value::from_iter(lines.split("; ").map(|line| client.request(line)))
-    };
     run(&nodes[0], "SADD set a b; ZADD zset 1 a 2 b 3 c; RPUSH list a b; HSET hash a 1 b 2");
     run(&nodes[0], "SADD stored a; MSET page:1 old other old");
     run(&nodes[0], "SELECT 1; RPUSH flushed a; SELECT 2; SET unrecorded old; RPUSH jobs a");
@@ -179,6 +181,34 @@ fn merge_repeats_flushes_and_removals_before_the_node_serves_again() {
         json!([0, "+OK", 0, "+OK", ["jobs"]])
     );
     assert_eq!(run(&nodes[0], "SELECT 3; HKEYS record; SCARD later"), json!(["+OK", ["b"], 1]));
+}
+
+#[test]
+fn merge_brings_back_no_element_that_was_popped_or_has_expired() {
+    let mut nodes = three_nodes();
+    nodes[0]
+        .request_until("PUT /v1/ns/default", r#"{"eviction":false}"#, |status, _| status == 200);
+    run(&nodes[0], "ZADD due 1 a 2 b 3 c 4 d 5 kept; SADD set a b kept; HSET hash a 1 b 1 kept 1");
+    run(&nodes[0], "ZADD brief 1 a; SELECT 1; RPUSH trimmed a b");
+    let id = await_one_cluster(&nodes);
+    nodes[1..].iter().for_each(|node| node.freeze());
+    nodes[0].restart();
+    run(
+        &nodes[0],
+        "ZADD due 6 a 7 b 8 c 9 d; ZPOPMIN due; BZPOPMAX due 1; ZMPOP 1 due MIN COUNT 9",
+    );
+    run(&nodes[0], "SADD set a b; SMOVE set other a; SPOP set; ZADD brief 2 a; PEXPIRE brief 1");
+    run(&nodes[0], "HSET hash a 2 b 2; HPEXPIRE hash 0 FIELDS 1 a; HPEXPIRE hash 1 FIELDS 1 b");
+    run(&nodes[0], "SELECT 1; LTRIM trimmed 0 0");
+    eventually("both expire", || run(&nodes[0], "HLEN hash; ZCARD brief") == json!([0, 0]));
+    nodes[1..].iter().for_each(|node| node.signal(Signal::CONT));
+    assert_eq!(await_one_cluster(&nodes), id);
+    eventually("the node serves", || nodes[0].command("ZSCORE due kept") == "5");
+    assert_eq!(
+        run(&nodes[0], "ZRANGE due 0 -1; SMEMBERS set; HKEYS hash; ZCARD brief"),
+        json!([["kept"], ["kept"], ["kept"], 0])
+    );
+    nodes[0].await_line("in db1, entries were kept");
 }
 
 #[test]

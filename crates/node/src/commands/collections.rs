@@ -244,6 +244,7 @@ impl Editor<'_> {
         decide(view, task)?;
         let (delta, before) = (task.delta(), view.len());
         let after = if task.is_cleared() {
+            self.note_removal(kind, None);
             self.shard.update(key, now, |_| Decision::Delete)?;
             Some(0)
         } else if delta.edit_count() == 0 {
@@ -271,6 +272,9 @@ impl Editor<'_> {
         } else {
             with_eviction(self.shards, self.shard, now, |it| it.edit_collection(key, delta, now))?
         };
+        if !delta.only_adds() {
+            self.note_removal(kind, Some(delta));
+        }
         Ok(after.map(|after| Lengths { before, after }))
     }
 

@@ -7,13 +7,14 @@
 //! | A hash | A hash if it may be evicted, and otherwise the same fields |
 //! | A sorted set | The same members |
 //! | Deleted a key, a prefix or a namespace's keys | The same keys |
-//! | Removed elements by name | The same elements |
-//! | Expired or evicted an entry | A string, or a hash that may be evicted |
+//! | Removed, popped or expired elements | The same elements |
+//! | Expired or evicted an entry | The same key |
 //! | Deleted more keys than it has recorded | All strings and hashes that may be evicted |
 //!
 //! Other elements stay, because one push to the wrong cluster must not cost a whole queue. So does
 //! an entry that is newer than the merge or, if it may not be evicted, than the dropped write.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,6 +71,7 @@ pub(super) fn invalidate(
             merged_at,
             commands: Vec::new(),
             removals: Vec::new(),
+            suspects: BTreeSet::new(),
             is_in_doubt: false,
         };
         if let Some(version) = old.node.last_flush(&namespace.name) {
@@ -104,6 +106,8 @@ struct Target<'a> {
     commands: Vec<Vec<u8>>,
     /// The commands that remove elements, each with the version of the dropped write.
     removals: Vec<(Vec<u8>, Version)>,
+    /// The keys that are in doubt if they remain.
+    suspects: BTreeSet<Box<[u8]>>,
     /// Whether an entry was kept that may be outdated.
     is_in_doubt: bool,
 }
@@ -120,6 +124,9 @@ impl Target<'_> {
         }
         if omitted_at > since && self.is_evictable {
             self.sweep(b"", &[STRING_BEFORE, HASH_BEFORE], omitted_at)?;
+        }
+        for key in &self.suspects {
+            self.is_in_doubt = self.is_in_doubt || self.test(&[b"EXISTS", key])?;
         }
         Ok(())
     }
@@ -142,12 +149,12 @@ impl Target<'_> {
         for Deletion { subject, bytes, version, .. } in deletions {
             match subject {
                 Subject::Key => self.add_key(&bytes, ENTRY_BEFORE, version),
-                Subject::ReclaimedKey => {
-                    self.add_key(&bytes, STRING_BEFORE, version);
-                    if self.is_evictable {
-                        self.add_key(&bytes, HASH_BEFORE, version);
-                    }
+                Subject::ReclaimedKey => self.add_reclaimed(&bytes, version),
+                Subject::Element { kind, key_len } => {
+                    let (key, name) = bytes.split_at(key_len);
+                    self.add_element(kind, key, name, version);
                 }
+                Subject::Trimmed => _ = self.suspects.insert(bytes),
                 Subject::Prefix => self.sweep(&bytes, &[ENTRY_BEFORE], version)?,
                 Subject::Command => self.removals.push((bytes.into(), version)),
             }
@@ -170,37 +177,60 @@ impl Target<'_> {
             return Ok(false);
         };
         let test = [&[TEST_BEFORE], &version.to_bytes()[..]].concat();
+        self.test(&[b"CLUSTER", b"KEY-DELETE", key, &test])
+    }
+
+    /// Runs a command that replies with 0 or 1.
+    fn test(&self, args: &[&[u8]]) -> io::Result<bool> {
         self.retry(async || {
-            let reply =
-                self.node.command(self.namespace, &[b"CLUSTER", b"KEY-DELETE", key, &test]).await;
+            let reply = self.node.command(self.namespace, args).await;
             reply.strip_prefix(b":").map(|it| it.starts_with(b"1"))
         })
     }
 
     fn add_entry(&mut self, entry: EntryRef<'_>) {
         let (key, version) = (entry.key(), entry.version());
-        let name: &[u8] = match Kind::of(entry.kind()) {
+        let kind = match Kind::of(entry.kind()) {
             _ if version <= self.restored_at => return,
             None => return self.add_key(key, STRING_BEFORE, version),
             Some(Kind::Hash) if self.is_evictable => {
                 return self.add_key(key, HASH_BEFORE, version);
             }
             _ if version <= self.created_at => return,
-            Some(Kind::Hash) => b"HDEL",
-            Some(Kind::SortedSet) => b"ZREM",
+            _ if entry.deadlines().is_expired(UnixTime(self.merged_at.0 / 1000)) => {
+                return self.add_reclaimed(key, version);
+            }
+            // Most elements may be those of the backup.
+            _ if self.restored_at > Version(0) => return self.suspects.extend([key.into()]),
+            Some(kind @ (Kind::Hash | Kind::SortedSet)) => kind,
             Some(_) => return,
         };
         let Some(view) = entry.collection(UnixTime(0)) else { return };
-        if self.restored_at > Version(0) {
-            // Most elements may be those of the backup.
-            self.is_in_doubt = true;
-            return;
-        }
         for element in view.range(0..view.stored_len()) {
-            let mut bytes = Vec::new();
-            command(&mut bytes, &[name, key, &element.name]);
-            self.removals.push((bytes, version));
+            self.add_element(kind, key, &element.name, version);
         }
+    }
+
+    fn add_element(&mut self, kind: Kind, key: &[u8], name: &[u8], version: Version) {
+        let removal = match kind {
+            Kind::Hash => b"HDEL",
+            Kind::Set => b"SREM",
+            Kind::SortedSet => b"ZREM",
+            Kind::List | Kind::Stream => return,
+        };
+        let mut bytes = Vec::new();
+        command(&mut bytes, &[removal, key, name]);
+        self.removals.push((bytes, version));
+    }
+
+    /// Deletes a key that has expired or was evicted.
+    fn add_reclaimed(&mut self, key: &[u8], version: Version) {
+        if self.is_evictable || self.restored_at == Version(0) {
+            return self.add_key(key, ENTRY_BEFORE, version);
+        }
+        // The deadline may be that of the backup, and the remaining cluster may have extended it.
+        self.add_key(key, STRING_BEFORE, version);
+        self.suspects.insert(key.into());
     }
 
     /// Deletes `key` if it is of `class`, such as [`STRING_BEFORE`], and may be outdated by a write

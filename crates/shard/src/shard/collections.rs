@@ -153,6 +153,7 @@ impl ShardState {
         }
         let count = expired.delta().edit_count();
         if count > 0 {
+            self.note_removed_elements(key, Some(expired.delta()), now);
             // The expiry is not an effect of the running command.
             let capture = self.replace_capture(None);
             let edited = self.edit_collection(key, expired.delta(), now);

@@ -6,9 +6,12 @@
 //! full, it keeps only a time for each namespace.
 
 use ringhold_store::budget::Geometry;
+use ringhold_store::collection::{Delta, Kind};
+use ringhold_store::entry::Lookup;
+use ringhold_store::shard::Target;
 use ringhold_types::entry::Version;
 use ringhold_types::id::NamespaceId;
-use ringhold_types::time::Now;
+use ringhold_types::time::{Now, UnixTime};
 
 use super::{Key, ShardState};
 
@@ -28,6 +31,10 @@ pub enum Subject {
     Prefix,
     /// A RESP command that removes elements.
     Command,
+    /// A key of `key_len` bytes, and then the name of an element that its collection has lost.
+    Element { kind: Kind, key_len: usize },
+    /// The key of a collection from which a client has removed elements without naming them.
+    Trimmed,
 }
 
 /// One recorded deletion.
@@ -85,7 +92,14 @@ impl Deletions {
             self.insert(Deletion { namespace, subject, bytes: bytes.into(), version });
         }
         match self.omitted.get_mut(usize::from(namespace.0)) {
-            Some(omitted) if subject == Subject::Command => omitted.elements = version,
+            Some(omitted)
+                if matches!(
+                    subject,
+                    Subject::Command | Subject::Element { .. } | Subject::Trimmed
+                ) =>
+            {
+                omitted.elements = version
+            }
             Some(omitted) => omitted.keys = version,
             None => {}
         }
@@ -113,6 +127,29 @@ impl ShardState {
     #[inline]
     pub fn deletions(&mut self) -> &mut Deletions {
         &mut self.log.deletions
+    }
+
+    /// Records the named elements that `delta` removes from the collection at `key`, or all of its
+    /// elements if there is no delta.
+    #[inline(never)]
+    pub fn note_removed_elements(&mut self, key: Key<'_>, delta: Option<Delta<'_>>, now: Now) {
+        let Target { ns, key_hash, now: clock, .. } = self.target_of(key, now);
+        let deletions = &mut self.log.deletions;
+        if deletions.is_full() {
+            return deletions.note(ns, Subject::Trimmed, &[], now);
+        }
+        let mut note = |kind, name: &[u8]| {
+            let subject = Subject::Element { kind, key_len: key.bytes.len() };
+            deletions.note(ns, subject, &[key.bytes, name].concat(), now);
+            !deletions.is_full()
+        };
+        if let Some(delta) = delta {
+            delta.removed_names().all(|name| note(delta.kind(), name));
+        } else if let Lookup::Hit(entry) = self.store.peek(ns, key.bytes, key_hash, clock)
+            && let Some(view) = entry.collection(UnixTime(0))
+        {
+            view.range(0..view.stored_len()).all(|it| note(view.kind(), &it.name));
+        }
     }
 
     /// Records that a client has deleted `key`. Removing the last element does not count.

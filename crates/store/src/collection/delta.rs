@@ -147,8 +147,14 @@ impl<'a> Delta<'a> {
         self.edits().filter_map(move |edit| Some(Element::stored(kind, edit.as_put()?)))
     }
 
+    /// Returns the names that [`DeltaWriter::remove`] removed.
+    pub fn removed_names(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        self.edits().filter_map(|it| if let Edit::Remove(name) = it { Some(name) } else { None })
+    }
+
     /// Returns whether every edit adds or replaces an element.
-    pub(super) fn only_adds(&self) -> bool {
+    #[must_use]
+    pub fn only_adds(&self) -> bool {
         self.totals.added_count == self.totals.edit_count
     }
 
