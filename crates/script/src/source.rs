@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use sha1::{Digest as _, Sha1};
 
@@ -78,6 +79,8 @@ pub struct Script {
     pub(super) is_used: AtomicBool,
 }
 
+const FLUSHES: [&[u8]; 3] = [b"flushall", b"flushdb", b"swapdb"];
+
 /// Returns whether `source` has the lowercase `name` in any case.
 #[inline]
 fn mentions(source: &[u8], name: &[u8]) -> bool {
@@ -94,7 +97,12 @@ impl Script {
 
     /// Returns whether `source` names a command that clears a database.
     pub fn mentions_flush(source: &[u8]) -> bool {
-        ["flushall", "flushdb", "swapdb"].iter().any(|name| mentions(source, name.as_bytes()))
+        FLUSHES.iter().any(|name| mentions(source, name))
+    }
+
+    /// Returns whether one of `args` is the name of such a command.
+    pub fn is_given_flush(args: Args<'_>) -> bool {
+        args.values().any(|arg| FLUSHES.iter().any(|name| arg.eq_ignore_ascii_case(name)))
     }
 
     /// Checks the length and the shebang line of `source`, but does not compile it.

@@ -127,6 +127,7 @@ fn flush_of_a_cluster_is_in_a_backup_before_its_reply() {
         (&["MULTI", "FLUSHALL", "EXEC"], json!(["+OK"])),
         (&["MULTI", "SELECT 0", "FLUSHDB", "EXEC"], json!(["+OK", "+OK"])),
         (&["EVAL return(redis.call([[FlushDB]])) 0"], json!("+OK")),
+        (&["EVAL return(redis.call(ARGV[1])) 0 flushdb"], json!("+OK")),
     ] {
         assert!(client.request("SET k v") == "+OK" && client.request("SAVE") == "+OK");
         let before = newest();
@@ -134,6 +135,10 @@ fn flush_of_a_cluster_is_in_a_backup_before_its_reply() {
         assert!(newest() > before, "{lines:?}");
         assert_eq!(replies.last(), Some(&expected));
     }
+    assert_eq!(client.request("SET k v"), "+OK");
+    let hidden = client.request("EVAL redis.call([[DEL]],[[k]])redis.pcall([[flush]]..[[db]]) 0");
+    assert!(hidden.as_str().is_some_and(|it| it.contains("computed the name")), "{hidden}");
+    assert_eq!(client.request("GET k"), "v");
 }
 
 #[test]

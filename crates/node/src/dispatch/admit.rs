@@ -1,5 +1,5 @@
-//! The stage that decides whether a request may start. It changes only who the request runs as,
-//! and how it is observed.
+//! Admission: the checks before a request starts. They change only the connection's user and its
+//! monitoring state.
 
 mod request_id;
 
@@ -200,10 +200,11 @@ fn may_publish(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> bool {
 }
 
 /// Returns whether a command may flush. The client's node does not learn what a script has done on
-/// other nodes, so its source decides.
+/// other nodes, so its source and its arguments decide. Any other script is not allowed to flush.
 fn may_flush(id: CommandId, args: Args<'_>, Locator { node, .. }: Locator<'_>) -> bool {
     let text = args.get(1);
     matches!(id, CommandId::FlushAll | CommandId::FlushDb | CommandId::SwapDb)
+        || id.runs_script() && id.command().is_write() && Script::is_given_flush(args)
         || id == CommandId::Eval && Script::mentions_flush(text)
         || id == CommandId::EvalSha && node.scripts.cache.named(text).is_some_and(|it| it.may_flush)
         || id == CommandId::FCall && node.functions.get(text).is_some_and(|it| it.library.may_flush)

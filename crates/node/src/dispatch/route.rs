@@ -1,4 +1,4 @@
-//! The stage that decides where a request runs. It takes no shard lock and changes no connection.
+//! Routing: chooses the destination of a request. It takes no shard lock and changes no connection.
 
 #[cfg(test)]
 mod tests;

@@ -3,7 +3,7 @@
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_request::output::{Output, copy_inserts};
-use ringhold_script::{Host, Shebang};
+use ringhold_script::{Host, Script, Shebang};
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::table::{Command, CommandId, Flags, Group, Traits, find};
@@ -16,6 +16,11 @@ use crate::input::footprint::{self, Scope};
 use crate::stats::Counter;
 use crate::telemetry::slow_log::abbreviated;
 use crate::telemetry::{monitor, redacted};
+
+const HIDDEN_FLUSH: Failure = Failure::limit_text(
+    "ERR the script computed the name of a flush command, which --restore-backup could undo, and had \
+     no effect: put the whole name in the script or in one argument",
+);
 
 /// Gives a script access to the shards that its command has locked.
 pub(super) struct ScriptHost<'h, 'a, 'c> {
@@ -31,6 +36,8 @@ pub(super) struct Rules {
     slot: Option<Slot>,
     shebang: Shebang,
     may_write: bool,
+    /// Whether a flush needs no backup, or else the client's node knows that it must wait for one.
+    may_flush: bool,
     /// Whether the script is one of the commands of a `MULTI`.
     is_queued: bool,
 }
@@ -101,13 +108,18 @@ impl Rules {
     /// Returns the rules for script command `id`, whose transaction has not begun.
     pub(super) fn new(
         id: CommandId,
+        script: &Script,
         shebang: Option<Shebang>,
         slot: Option<Slot>,
         call: &Call<'_, '_>,
     ) -> Self {
         let shebang = shebang.unwrap_or_default();
         let may_write = id.command().is_write() && !shebang.is_no_writes;
-        Self { slot, shebang, may_write, is_queued: call.access.transaction.is_some() }
+        let may_flush = script.may_flush
+            || !call.node.must_save_flush()
+            || !call.access.shards().is_routed()
+            || Script::is_given_flush(call.args);
+        Self { slot, shebang, may_write, may_flush, is_queued: call.access.transaction.is_some() }
     }
 
     fn execute(&self, call: &mut Call<'_, '_>) -> CommandResult {
@@ -163,6 +175,11 @@ impl Rules {
             return Err(Failure::text(
                 "ERR Write commands are not allowed from read-only scripts.",
             ));
+        }
+        if !self.may_flush
+            && matches!(id, CommandId::FlushAll | CommandId::FlushDb | CommandId::SwapDb)
+        {
+            return Err(HIDDEN_FLUSH);
         }
         Ok(command)
     }
