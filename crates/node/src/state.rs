@@ -31,6 +31,7 @@ use crate::layout::Layouts;
 use crate::load::Load;
 use crate::loading::Loading;
 use crate::namespaces::Namespaces;
+use crate::split_writes::SplitWrites;
 use crate::stats::Stats;
 use crate::telemetry::Telemetry;
 use crate::unknown_commands::UnknownCommands;
@@ -100,6 +101,7 @@ pub struct NodeState {
     pub loading: Loading,
     /// The backups that are being read.
     pub cuts: Cuts,
+    pub(crate) split_writes: SplitWrites,
 }
 
 /// The latest view of the cluster, for reporting. Whether a request is served depends on each
@@ -343,6 +345,7 @@ impl NodeState {
             latest_view: LatestView::default(),
             loading: Loading::default(),
             cuts: Cuts::default(),
+            split_writes: SplitWrites::default(),
         }
     }
 

@@ -122,6 +122,37 @@ fn copies_under_transactions_kills_and_slot_moves_are_states_that_existed() {
 }
 
 #[test]
+fn backup_has_all_of_a_plain_write_across_slots_or_none() {
+    let (target, folder) = (Server::start("target", &[]), Folder::default());
+    let file = folder.arg("backup");
+    let keys = String::from_iter((0..200).map(|idx| format!(" k{idx}")));
+    let pairs = String::from_iter((0..200).map(|idx| format!(" k{idx} v")));
+    let set = format!("MSET{pairs}");
+    let writes = [&*set, &format!("DEL{keys}"), &set, "FLUSHDB"].map(str::to_owned);
+    let lone = vec![Server::start("lone", &[])];
+    for nodes in [Vec::from(three_nodes(&[])), lone] {
+        let mut client = Client::connect(&nodes[nodes.len() - 1].resp);
+        let running = Arc::new(());
+        let (observer, writes) = (Arc::downgrade(&running), writes.clone());
+        let writer = std::thread::Builder::new().spawn(move || {
+            for write in writes.iter().cycle().take_while(|_| observer.strong_count() > 0) {
+                let reply = client.request(write);
+                assert!(reply == "+OK" || reply == 200, "{reply}");
+            }
+        });
+        for _ in 0..12 {
+            assert_eq!(ringhold(&nodes[0], &["backup", &file]).0, Some(0));
+            target.command("FLUSHALL");
+            assert_eq!(ringhold(&target, &["restore", &file]).0, Some(0));
+            let count = target.command("DBSIZE");
+            assert!(count == 0 || count == 200, "{count} keys from {} nodes", nodes.len());
+        }
+        drop(running);
+        writer.unwrap().join().unwrap();
+    }
+}
+
+#[test]
 fn large_values_appear_whole_and_reach_the_backups() {
     const READS: [&str; 5] =
         ["STRLEN string", "LLEN list", "HLEN hash", "ZCARD zset", "XLEN stream"];

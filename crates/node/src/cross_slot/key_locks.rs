@@ -7,7 +7,7 @@ use ringhold_shard::locks::Shards;
 use ringhold_shard::messaging::caller::PriorityLock;
 use ringhold_store::hash::HashSeed;
 use ringhold_types::id::MapIdx;
-use ringhold_types::time::Now;
+use ringhold_types::time::{Duration, Now};
 use ringhold_wire::resp::table::{Command, CommandId};
 
 use super::CommitMessage;
@@ -65,6 +65,9 @@ pub(crate) fn must_wait(
 pub(crate) fn awaits_fence(request: &Request<'_>, shards: &Shards, map: MapIdx) -> bool {
     let (step, now) =
         (request.command.and_then(|(id, args)| Step::of(id, args)), request.now.instant);
+    if let Some(Step::Pause { id, length_ms }) = step {
+        return request.node.split_writes.pause(id, Duration::from_millis(length_ms.into()), now);
+    }
     if let Some(Step::Await { id, since_us, is_alone }) = step {
         let rank = is_alone.then_some((since_us, id));
         return (0..shards.count()).any(|idx| shards.read(idx).is_fence_early(rank, now));

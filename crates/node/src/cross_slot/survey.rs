@@ -19,7 +19,7 @@ use crate::encoding::encode_args;
 /// Stands for the reply of a member that is not a primary.
 pub(crate) const NO_SLOTS: &[u8] = b"$-1\r\n";
 
-/// The reply to each step is [`Findings`], or `YIELD` if the attempt has no fence.
+/// The usual reply to a step is [`Findings`], or `YIELD` if the attempt has no fence.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Step {
     /// Waits for the end of the pause after the last fence. If [`Self::Read`] did that, the fences
@@ -36,6 +36,11 @@ pub(crate) enum Step {
     Finish { id: AttemptId },
     /// Lowers the fence of an attempt that will not commit.
     Cancel { id: AttemptId },
+    /// Pauses the member's [split writes](crate::split_writes), and waits for the running ones. The
+    /// reply is their number so far, or `YIELD` if one is running.
+    Pause { id: AttemptId, length_ms: u16 },
+    /// Ends that pause, with the same reply.
+    Resume { id: AttemptId },
 }
 
 encoded_enum!(Step, "survey step" {
@@ -43,6 +48,8 @@ encoded_enum!(Step, "survey step" {
     2 => Finish { id },
     3 => Cancel { id },
     4 => Await { id, since_us, is_alone },
+    5 => Pause { id, length_ms },
+    6 => Resume { id },
 });
 
 impl Step {

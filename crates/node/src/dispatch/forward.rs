@@ -150,9 +150,12 @@ impl<'a> Forwarder<'a, '_> {
         {
             return Err(Failure::TRY_AGAIN);
         }
+        let is_write = self.request.footprint(self.state).is_write;
+        let permit = is_write.then(|| self.env.node.split_writes.permit());
         let (command, next) = MultiStepCommand::begin(id, args, self.state, placement)?;
         self.end_transaction();
-        let running = Box::new(RunningCommand { command, is_suppressed: self.state.skips_reply() });
+        let running =
+            Box::new(RunningCommand { command, permit, is_suppressed: self.state.skips_reply() });
         self.replies.continue_command(running, next, self.state);
         Ok(())
     }
@@ -168,6 +171,7 @@ impl<'a> Forwarder<'a, '_> {
         let by_digest = self.request.command.filter(|(id, _)| id.with_source().is_some());
         parts.script =
             by_digest.and_then(|(_, args)| self.env.node.scripts.cache.named(args.get(1)));
+        parts.permit = parts.is_split_write().then(|| self.env.node.split_writes.permit());
         self.replies.await_parts(parts).is_suppressed = self.state.skips_reply();
         self.state.disposition = self.request.disposition();
     }

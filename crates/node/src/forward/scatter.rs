@@ -31,6 +31,7 @@ use super::multi_step::MultiStepCommand;
 use super::scripts;
 use super::split::{Route, Subject};
 use crate::input::footprint::Kind;
+use crate::split_writes::Permit;
 use crate::timeouts::{DEFERRAL_TIMEOUT, RETRY_INTERVAL};
 
 pub(crate) use part::{FAILOVER_GRACE, Part, SendContext, number_of};
@@ -65,7 +66,8 @@ fn new_members_max(parts: &[Part], merge: &Merge) -> usize {
 #[derive(Debug)]
 pub(crate) struct RunningCommand {
     pub(crate) command: MultiStepCommand,
-    /// Index of the client's connection.
+    /// The permit for all rounds of a write.
+    pub(crate) permit: Option<Permit>,
     /// Whether the client has turned replies off.
     pub(crate) is_suppressed: bool,
 }
@@ -103,6 +105,8 @@ pub(crate) struct Scatter {
     /// For `EVALSHA`, the script to supply if the primary lacks it.
     pub(crate) script: Option<Arc<Script>>,
     groups: Option<Box<KeyGroups>>,
+    /// The permit of a client's split write, until all parts are finished.
+    pub(crate) permit: Option<Permit>,
 }
 
 impl Scatter {
@@ -126,6 +130,7 @@ impl Scatter {
             broadcast_at: None,
             script: None,
             groups: None,
+            permit: None,
         }
     }
 
@@ -238,6 +243,7 @@ impl Scatter {
     fn move_window(&mut self) {
         self.finished_count +=
             self.parts[self.finished_count..].iter().take_while(|part| part.is_finished()).count();
+        self.permit.take_if(|_| self.finished_count == self.parts.len());
     }
 
     /// Returns whether the replies exceed the maximum reply length. A round is exempt, because it

@@ -240,6 +240,8 @@ pub(crate) enum Subject {
     Node,
     /// The member's settings, which matter even while it holds no slots.
     Settings,
+    /// The requests of the member's clients. A dead member is skipped, with a null.
+    Clients,
 }
 
 #[cfg(test)]

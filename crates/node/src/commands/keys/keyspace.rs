@@ -23,6 +23,7 @@ use ringhold_types::time::Now;
 use ringhold_wire::resp::encode::Encoder;
 
 use super::kind_name;
+use crate::commands::atomic::LockScope;
 use crate::commands::{Call, CommandResult};
 use crate::connection::long_read::Progress;
 
@@ -348,6 +349,11 @@ pub(crate) fn flush(call: &mut Call<'_, '_>) -> CommandResult {
     let namespaces = flushed_namespaces(call.args, call.state.namespace)?;
     if let Some(home) = Extent::of(call).slot.filter(|_| namespaces.len() == 1) {
         call.access.write(home, |shard, _| shard.clear(NamespaceId(own), home, now));
+    } else if call.access.is_standalone() {
+        // A backup must not begin between two shards.
+        call.atomically(LockScope::AllShards, |call| {
+            clear_namespaces(call.access, namespaces.clone(), now);
+        });
     } else {
         clear_namespaces(call.access, namespaces.clone(), now);
     }

@@ -9,12 +9,12 @@
 //!      └───────────────────────────▶ Aborting
 //! ```
 //!
-//! With a command on all keys, `Awaiting` precedes the first `Surveying`, which alternates with
-//! `Preparing`, and `Unfencing` precedes the decision.
+//! A command on all keys adds the phases of [`fencing`].
 //!
 //! The clients get their replies after `Resolving`, so that their next requests find no lock, and
 //! an acknowledged write no longer depends on the anchor.
 
+mod fencing;
 mod read_only;
 
 use ringhold_cluster::codec::Encode;
@@ -30,12 +30,11 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 use ringhold_wire::resp::table::CommandId;
 
-use super::round::{Replies, Requests, Round};
+use super::round::{Replies, Requests};
 use super::{Context, Submission};
 use crate::cross_slot::message::{Draft, Header, INCOMPLETE, Parsed, YIELD, decode_reply};
 use crate::cross_slot::program::add_locks;
 use crate::cross_slot::replay::Replay;
-use crate::cross_slot::survey::{Findings, Step};
 use crate::encoding::error;
 use crate::stats::Counter;
 
@@ -70,9 +69,11 @@ enum Phase {
     Validating,
     Preparing,
     Awaiting,
+    Pausing,
     Surveying,
     /// Checking the fences, in order to commit this many programs.
     Unfencing(usize),
+    Resuming(usize),
     Querying,
     /// Resolving the slots that a key leaves, so that its notification precedes that of its
     /// arrival.
@@ -111,6 +112,8 @@ pub(super) struct Attempt {
     /// The token of each primary, or `None` if the attempt has asked for no fence.
     fences: Option<Vec<FenceToken>>,
     fenced_at: Option<Instant>,
+    /// Each member's number of split writes, or `None` if the attempt has not paused those.
+    write_counts: Option<Vec<Vec<u8>>>,
     positions: read_only::Positions,
     round_count: u32,
     spent_ns: u64,
@@ -155,6 +158,7 @@ impl Attempt {
             is_grouped: false,
             fences: None,
             fenced_at: None,
+            write_counts: None,
             positions: read_only::Positions::new(),
             round_count: 0,
             spent_ns: 0,
@@ -202,12 +206,11 @@ impl Attempt {
             }
             Phase::Reading | Phase::Validating => self.on_readings(replies, ctx),
             Phase::Preparing => Some(self.on_drafts(replies, ctx)),
-            // The fences of the others would block writes while one primary does not respond.
-            Phase::Awaiting if replies.bytes.iter().any(|it| Fault::from_reply(it).is_some()) => {
-                Some(self.abort(None, ctx))
-            }
-            Phase::Awaiting => Some(self.survey(ctx)),
-            Phase::Surveying | Phase::Unfencing(_) => Some(self.on_findings(&replies.bytes, ctx)),
+            Phase::Awaiting
+            | Phase::Pausing
+            | Phase::Surveying
+            | Phase::Unfencing(_)
+            | Phase::Resuming(_) => Some(self.on_surveyed(replies.bytes, ctx)),
             Phase::Querying => self.on_status(decode_reply(replies.bytes.first()?), ctx),
             Phase::ResolvingSources | Phase::Resolving => self.on_resolved(&replies, ctx),
             Phase::Aborting(Some(Conflict::Fence)) if !self.group[0].is_late(ctx) => {
@@ -271,31 +274,6 @@ impl Attempt {
             Ok(()) if has_fault => self.abort(None, ctx),
             Ok(()) => self.run(ctx),
             Err(failure) => self.on_limit(&failure, ctx),
-        }
-    }
-
-    #[expect(clippy::wildcard_enum_match_arm, reason = "only two phases get findings")]
-    fn on_findings(&mut self, replies: &[Vec<u8>], ctx: &mut Context<'_>) -> Requests {
-        if let Some(refusal) = replies.iter().find(|it| is_refusal(it)) {
-            return self.on_limit(&Failure::limit(error_text(refusal)), ctx);
-        }
-        let findings = Findings::of_all(replies).unwrap_or_default();
-        let tokens = Vec::from_iter(findings.iter().map(|it| it.token));
-        let has_held = self.fences.as_ref().is_some_and(|it| it.is_empty() || *it == tokens)
-            && !tokens.is_empty();
-        match self.phase {
-            Phase::Unfencing(count) if has_held || without(Rule::FenceToken) => {
-                mark("transaction.surveyed");
-                self.fences = None;
-                self.decide(count, ctx)
-            }
-            Phase::Surveying if has_held => {
-                self.fences = Some(tokens);
-                self.fenced_at.get_or_insert(ctx.now.instant);
-                self.replay.add_findings(&findings);
-                self.run(ctx)
-            }
-            _ => self.abort(Some(Conflict::Fence), ctx),
         }
     }
 
@@ -365,26 +343,6 @@ impl Attempt {
         ctx.counts.add(Counter::TransactionRounds, 1);
     }
 
-    fn survey(&mut self, ctx: &mut Context<'_>) -> Requests {
-        let (id, since_us) = (self.id, self.group[0].arrival.unix_micros);
-        let is_alone = self.round_count == 0;
-        if self.fences.is_none() {
-            (self.phase, self.fences) = (Phase::Awaiting, Some(Vec::new()));
-            return Requests::ToPrimaries(Step::Await { id, since_us, is_alone }.request(&[]));
-        }
-        self.begin_round(Phase::Surveying, ctx);
-        let step = Step::Read { id, since_us, is_alone };
-        Requests::ToPrimaries(step.request(&self.replay.open_queries()))
-    }
-
-    /// Lowers the fences without waiting. A primary that misses this finds its fence overdue.
-    fn cancel_fences(&mut self, ctx: &mut Context<'_>) {
-        if self.fences.take().is_some() {
-            let requests = Requests::ToPrimaries(Step::Cancel { id: self.id }.request(&[]));
-            Round::new(&requests, ctx).1.poll(ctx);
-        }
-    }
-
     fn prepare(&mut self, slots: &[Slot], ctx: &mut Context<'_>) -> Requests {
         let is_alone = self.round_count == 0 && slots.len() == 1;
         self.begin_round(Phase::Preparing, ctx);
@@ -413,10 +371,10 @@ impl Attempt {
     /// Commits the first `count` programs. If that is none, the first has failed, and its error is
     /// recorded instead, so that no other send of it can take effect.
     fn decide(&mut self, count: usize, ctx: &mut Context<'_>) -> Requests {
-        if count > 0 && self.fences.is_some() {
-            // The attempt has all its locks by now, so it may release those for reading.
-            self.phase = Phase::Unfencing(count);
-            return Requests::ToPrimaries(Step::Finish { id: self.id }.request(&[]));
+        if count > 0
+            && let Some(requests) = self.unfence(count)
+        {
+            return requests;
         }
         self.cancel_fences(ctx);
         self.postponed.extend(self.group.drain(count.max(1)..));

@@ -28,6 +28,8 @@ pub(super) enum Requests {
     Reads(Vec<(Slot, Vec<u8>)>),
     /// A round of a survey, for all primaries under one map.
     ToPrimaries(Vec<u8>),
+    /// The same for all live members that can have clients.
+    ToMembers(Vec<u8>),
 }
 
 /// The replies of a round, or the errors for their absence.
@@ -55,6 +57,11 @@ impl Round {
         let (slots, parts) = match requests {
             Requests::ToSlots(all) | Requests::Reads(all) => {
                 all.iter().map(|(slot, bytes)| (*slot, part(bytes, Route::Slot(*slot)))).unzip()
+            }
+            Requests::ToMembers(bytes) => {
+                let nodes = ctx.view.map.nodes().filter(|(_, it)| !it.announced.is_witness);
+                let routes = nodes.map(|(id, it)| Route::Member(it.member(id), Subject::Clients));
+                (Vec::new(), routes.map(|to| part(bytes, to)).collect())
             }
             Requests::ToPrimaries(bytes) => {
                 let routes =

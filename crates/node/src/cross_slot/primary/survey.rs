@@ -17,7 +17,17 @@ pub(crate) fn run(step: Step, call: &mut Call<'_, '_>) -> CommandResult {
     let (Step::Await { id, .. }
     | Step::Read { id, .. }
     | Step::Finish { id }
-    | Step::Cancel { id }) = step;
+    | Step::Cancel { id }) = step
+    else {
+        match call.node.split_writes.count_if_idle() {
+            Some(count) => call.reply().bulk(&count.to_bytes()),
+            None => call.out.bytes.extend_from_slice(YIELD),
+        }
+        if let Step::Resume { id } = step {
+            call.node.split_writes.resume(id);
+        }
+        return Ok(());
+    };
     if let Step::Finish { .. } = step {
         Slot::all().for_each(|slot| _ = call.access.visit(slot, |_| ()));
     }

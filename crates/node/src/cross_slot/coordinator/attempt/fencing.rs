@@ -1,0 +1,119 @@
+//! The rounds of a program with a command on all keys.
+//!
+//! ```text
+//! Awaiting ─▶ (Pausing) ─▶ Surveying ⇄ Preparing ─▶ Unfencing ─▶ (Resuming) ─▶ decision
+//! ```
+//!
+//! Only a backup has the phases in parentheses, for the [split writes](crate::split_writes). Those
+//! must end before any fence goes up, because a fence would block their remaining parts.
+
+use ringhold_cluster::testing::coverage::mark;
+use ringhold_cluster::testing::mutants::{Rule, without};
+use ringhold_request::error::{Failure, Fault};
+use ringhold_types::time::Duration;
+
+use super::{Attempt, Conflict, Phase, error_text, is_refusal};
+use crate::cross_slot::coordinator::Context;
+use crate::cross_slot::coordinator::round::{Requests, Round};
+use crate::cross_slot::survey::{Findings, Step};
+use crate::snapshot::cut::is_cut;
+
+/// How long split writes stay paused if the coordinator is lost. The age of the program is added,
+/// so that a later attempt outlasts a slow link.
+const PAUSE_TIME_MIN: Duration = Duration::from_secs(1);
+
+impl Attempt {
+    /// Returns the requests that lead to the replies to the open queries.
+    pub(super) fn survey(&mut self, ctx: &mut Context<'_>) -> Requests {
+        let id = self.id;
+        let since_us = self.group[0].arrival.unix_micros;
+        let is_alone = self.round_count == 0;
+        if self.fences.is_none() {
+            (self.phase, self.fences) = (Phase::Awaiting, Some(Vec::new()));
+            return Requests::ToPrimaries(Step::Await { id, since_us, is_alone }.request(&[]));
+        }
+        if self.write_counts.is_none()
+            && self.group[0].program.commands.iter().any(|(id, args)| is_cut(id, args))
+        {
+            (self.phase, self.write_counts) = (Phase::Pausing, Some(Vec::new()));
+            let length = PAUSE_TIME_MIN + ctx.now.instant.since(self.group[0].arrival.instant);
+            let length_ms = u16::try_from(length.as_millis()).unwrap_or(u16::MAX);
+            return Requests::ToMembers(Step::Pause { id, length_ms }.request(&[]));
+        }
+        self.begin_round(Phase::Surveying, ctx);
+        let step = Step::Read { id, since_us, is_alone };
+        Requests::ToPrimaries(step.request(&self.replay.open_queries()))
+    }
+
+    /// Takes the replies of any of the phases above.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other phases have no such replies")]
+    pub(super) fn on_surveyed(&mut self, replies: Vec<Vec<u8>>, ctx: &mut Context<'_>) -> Requests {
+        match self.phase {
+            // The fences of the others would block writes while one primary does not respond.
+            Phase::Awaiting if replies.iter().any(|it| Fault::from_reply(it).is_some()) => {
+                self.abort(None, ctx)
+            }
+            Phase::Awaiting => self.survey(ctx),
+            Phase::Pausing if replies.iter().all(|it| it.starts_with(b"$")) => {
+                self.write_counts = Some(replies);
+                self.survey(ctx)
+            }
+            Phase::Resuming(count) if self.write_counts.as_ref() == Some(&replies) => {
+                self.write_counts = None;
+                self.decide(count, ctx)
+            }
+            Phase::Pausing | Phase::Resuming(_) => self.abort(Some(Conflict::Fence), ctx),
+            _ => self.on_findings(&replies, ctx),
+        }
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "only two phases get findings")]
+    fn on_findings(&mut self, replies: &[Vec<u8>], ctx: &mut Context<'_>) -> Requests {
+        if let Some(refusal) = replies.iter().find(|it| is_refusal(it)) {
+            return self.on_limit(&Failure::limit(error_text(refusal)), ctx);
+        }
+        let findings = Findings::of_all(replies).unwrap_or_default();
+        let tokens = Vec::from_iter(findings.iter().map(|it| it.token));
+        let has_held = self.fences.as_ref().is_some_and(|it| it.is_empty() || *it == tokens)
+            && !tokens.is_empty();
+        match self.phase {
+            Phase::Unfencing(count) if has_held || without(Rule::FenceToken) => {
+                mark("transaction.surveyed");
+                self.fences = None;
+                self.decide(count, ctx)
+            }
+            Phase::Surveying if has_held => {
+                self.fences = Some(tokens);
+                self.fenced_at.get_or_insert(ctx.now.instant);
+                self.replay.add_findings(&findings);
+                self.run(ctx)
+            }
+            _ => self.abort(Some(Conflict::Fence), ctx),
+        }
+    }
+
+    /// Returns the next check that must precede the commit of `count` programs, if any.
+    pub(super) fn unfence(&mut self, count: usize) -> Option<Requests> {
+        let id = self.id;
+        if self.fences.is_some() {
+            // The attempt has all its locks by now, so it may release those for reading.
+            self.phase = Phase::Unfencing(count);
+            return Some(Requests::ToPrimaries(Step::Finish { id }.request(&[])));
+        }
+        self.write_counts.is_some().then(|| {
+            self.phase = Phase::Resuming(count);
+            Requests::ToMembers(Step::Resume { id }.request(&[]))
+        })
+    }
+
+    /// Lowers the fences without waiting. A primary that misses this finds its fence overdue.
+    pub(super) fn cancel_fences(&mut self, ctx: &mut Context<'_>) {
+        let id = self.id;
+        if self.fences.take().is_some() {
+            Round::new(&Requests::ToPrimaries(Step::Cancel { id }.request(&[])), ctx).1.poll(ctx);
+        }
+        if self.write_counts.take().is_some() {
+            Round::new(&Requests::ToMembers(Step::Resume { id }.request(&[])), ctx).1.poll(ctx);
+        }
+    }
+}
