@@ -226,6 +226,8 @@ pub(crate) enum BudgetClass {
 pub struct Budget {
     limit: AtomicU64,
     allowance: Allowance,
+    /// Bytes by which open transactions have raised the limit, to evict only when they commit.
+    loans: AtomicU64,
     used: AtomicU64,
     /// Bytes of large values that are not committed yet. Included in `used`.
     writing: AtomicU64,
@@ -252,6 +254,8 @@ pub struct Budget {
     committed: AtomicU64,
     /// Bytes of backup slots, which only their primaries evict. Excludes `shard_protected`.
     pub(crate) backup_bytes: PerShard,
+    /// Bytes of large primary slots that count for the node, but not for their shard.
+    pub(crate) skew: PerShard,
     /// The number of each shard's primary slots, but at least 1.
     pub(crate) weights: PerShard,
     pub(crate) quotas: Accounts,
@@ -274,6 +278,7 @@ impl Budget {
         Arc::new(Self {
             limit: AtomicU64::new(geometry.limit),
             allowance: Allowance::default(),
+            loans: AtomicU64::new(0),
             used: AtomicU64::new(0),
             writing: AtomicU64::new(0),
             pinned: AtomicU64::new(0),
@@ -287,6 +292,7 @@ impl Budget {
             spared: AtomicU64::new(0),
             committed: AtomicU64::new(0),
             backup_bytes: PerShard::new(geometry.shards, 0),
+            skew: PerShard::new(geometry.shards, 0),
             weights: PerShard::new(geometry.shards, geometry.slots_per_shard() as u64),
             quotas: Accounts::new(geometry.shards),
             captured: CaptureTotals::default(),
@@ -419,15 +425,21 @@ impl Budget {
         }
     }
 
-    /// Returns the bytes of `shard` without spared collections and backup slots.
+    /// Returns the bytes of `shard` without spared collections, backup slots and skew.
     fn shard_bytes_unspared(&self, shard: usize) -> u64 {
         let spared = self.shard_spared.get(shard).map_or(0, |bytes| bytes.load(Relaxed));
-        self.shard_bytes(shard).saturating_sub(spared + self.backup_bytes.of(shard))
+        self.shard_bytes(shard)
+            .saturating_sub(spared + self.backup_bytes.of(shard) + self.skew.of(shard))
     }
 
     /// Returns the total usage, in bytes, up to which allocations of the given class succeed.
     pub(crate) fn ceiling(&self, budget_class: BudgetClass) -> u64 {
-        self.base_ceiling(budget_class) + self.allowance()
+        self.base_ceiling(budget_class) + self.allowance() + self.loans.load(Relaxed)
+    }
+
+    /// Replaces a loan of `before` bytes with one of `now`.
+    pub(crate) fn change_loans(&self, before: u64, now: u64) {
+        self.loans.fetch_add(now.wrapping_sub(before), Relaxed);
     }
 
     /// Sets whether the node's backup slots are only passing, and not worth evicting for a reserve.
@@ -472,7 +484,8 @@ impl Budget {
     /// Returns whether `bytes` more of entries that may not be evicted leave `headroom` bytes free.
     pub(crate) fn can_commit(&self, bytes: u64, headroom: u64) -> bool {
         let committed = self.committed.load(Relaxed).saturating_add(bytes);
-        committed.saturating_add(headroom) <= self.ceiling(BudgetClass::Normal)
+        committed.saturating_add(headroom)
+            <= self.base_ceiling(BudgetClass::Normal) + self.allowance()
     }
 
     /// Returns whether `shard` holds at least its fair share less `slack` bytes.
@@ -482,6 +495,7 @@ impl Budget {
         let taken = self.in_flight()
             + self.spared()
             + self.backup_bytes.total()
+            + self.skew.total()
             + self.fragmented.load(Relaxed);
         let shared = self.ceiling(BudgetClass::Normal).saturating_sub(taken);
         self.shard_bytes_unspared(shard).saturating_add(slack) >= self.share_of(shard, shared)

@@ -137,7 +137,8 @@ impl Collection {
 
     /// Returns the earliest deadline of a hash field.
     #[inline]
-    pub(crate) fn next_deadline(&self) -> Option<UnixTime> {
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<UnixTime> {
         if self.kind == Kind::Hash { self.by_order.first_key().map(UnixTime) } else { None }
     }
 

@@ -1,9 +1,10 @@
 //! Eviction by segment evacuation: each entry of a segment is copied forward or dropped, and the
 //! segment is then freed.
 //!
-//! The policy is S3-FIFO (Yang et al., SOSP 2023) with three changes:
+//! The policy is S3-FIFO (Yang et al., SOSP 2023) with four changes:
 //!
 //! - Small entries receive credits, starting with their first write.
+//! - An entry that looks like a job survives Small unread, because its first read may come late.
 //! - Small's share of the memory adapts to the workload ([`crate::adapt`]).
 //! - Main is kept populated. While it is well below its share, it adopts the oldest segments of
 //!   Small unchanged. Plain S3-FIFO admits an entry to Main only if it is reused while still
@@ -19,7 +20,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 
 use crate::budget::BudgetClass;
-use crate::entry::{Change, Eviction, Log, Role};
+use crate::entry::{Change, Eviction, KIND_BYTES, Log, Role};
 use crate::hash::KeyHash;
 use crate::item::{self, Item};
 use crate::namespace::{NamespaceStore, SEG_CHARGE, SEGS_MAX, SPARE_BUFFERS, ShardContext};
@@ -213,17 +214,28 @@ impl NamespaceStore {
         ids.front().copied()
     }
 
-    /// Moves the oldest segments of Small to Main while Main is below its minimum share. No item is
-    /// copied.
+    /// Moves the oldest segments of Small to Main while Main is below its minimum share, or while
+    /// they are due and start with a job. No item is copied.
     fn fill_main(&mut self, context: &ShardContext) {
         for _ in 0..ADOPTED_MAX {
             let [small, main] = self.evictable_bytes(context);
-            if small <= self.small_share.of(small + main) + (small + main) / ADOPTION_GAP_DIVISOR {
+            let Some(excess) = small.checked_sub(self.small_share.of(small + main)) else { return };
+            let Some(id) = self.front(Queue::Small) else { return };
+            // A run of jobs would use up the evacuations of a call, and the last would drop some.
+            let has_jobs = || {
+                self.segs[id as usize].len > 0 && self.is_like_job(self.item(Location::new(id, 0)))
+            };
+            if excess <= (small + main) / ADOPTION_GAP_DIVISOR && !has_jobs() {
                 return;
             }
-            let Some(id) = self.front(Queue::Small) else { return };
             self.adopt(id);
         }
+    }
+
+    /// Returns whether an entry has no TTL, and is a collection or unlike most of its neighbors.
+    fn is_like_job(&self, item: Item<'_>) -> bool {
+        item.hard().is_none()
+            && (item.kind() != KIND_BYTES || 2 * self.expiring.count > self.entries)
     }
 
     /// Moves a sealed segment from Small to the end of Main.
@@ -527,6 +539,9 @@ impl NamespaceStore {
         match left.checked_sub(1) {
             Some(credit) => {
                 Verdict::Copy(Survivor { queue: Queue::Main, freq: freq_after, credit })
+            }
+            None if queue != Queue::Main && self.is_like_job(item) => {
+                Verdict::Copy(Survivor { queue: Queue::Main, freq: 0, credit: 0 })
             }
             None => Verdict::Evict,
         }

@@ -129,6 +129,12 @@ impl Handles {
         self.blocks.iter().flat_map(|block| block.iter().flatten())
     }
 
+    /// Iterates over the entries among at most `count` evenly spaced handles.
+    pub(crate) fn sample(&self, count: usize) -> impl Iterator<Item = &LargeEntry> {
+        let len = self.blocks.len() * BLOCK_LEN;
+        (0..len).step_by(len / count + 1).filter_map(|it| self.get(u32::try_from(it).ok()?))
+    }
+
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut LargeEntry> {
         self.blocks.iter_mut().flat_map(|block| block.iter_mut().flatten())
     }

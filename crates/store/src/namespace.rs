@@ -28,7 +28,7 @@ use crate::pins::Pins;
 use crate::quota::Quota;
 use crate::segment::{Queue, Segment, SegmentKind, SegmentState, TTL_CLASSES};
 use crate::shard::capture::Captures;
-use crate::shard::{EVACUATIONS_MAX, RoleUsage, Stats};
+use crate::shard::{EVACUATIONS_MAX, Loan, RoleUsage, Skew, Stats};
 use crate::sizing::Estimator;
 use crate::spare::Spared;
 use crate::table::{Location, Table, TableEntry};
@@ -69,6 +69,7 @@ pub(crate) struct ShardContext {
     pub(crate) garbage: Garbage,
     pub(crate) pins: Pins,
     pub(crate) journal: Journal,
+    pub(crate) loan: Loan,
     pub(crate) captures: Captures,
     /// Whether allocations succeed even past the limit and the quotas.
     pub(crate) may_overdraw: bool,
@@ -305,6 +306,7 @@ pub(crate) struct NamespaceStore {
     /// The newest segment at the last promotion. No later one of the Backup queue has such bytes.
     pub(crate) promoted_seq: u64,
     pub(crate) by_role: RoleUsage,
+    pub(crate) skew: Skew,
     pub(crate) quota: Option<Quota>,
     pub(crate) eviction: Eviction,
     /// Position at which the paused eviction of each queue resumes: the segment's sequence number
@@ -369,6 +371,7 @@ impl NamespaceStore {
             sweep_left: 0,
             compact_cursor: 0,
             offer_cursor: (0, 0),
+            skew: Skew::default(),
         }
     }
 

@@ -65,6 +65,7 @@ struct Account {
     ns: AtomicU16,
     used: AtomicU64,
     spared: AtomicU64,
+    evictable: AtomicU64,
     /// The sum of the [`Reservation`]s.
     reserved: Arc<AtomicU64>,
     /// See [`Quota::ceiling`].
@@ -85,6 +86,7 @@ impl Accounts {
                 reserved,
                 inherited,
                 excess,
+                evictable: AtomicU64::new(0),
                 freeable: PerShard::new(shards, 0),
             })
         };
@@ -112,6 +114,8 @@ pub(crate) struct Report {
     /// The part of it that eviction [spares](crate::spare).
     pub(crate) spared: u64,
     /// The part of it that eviction or compaction may be able to free.
+    pub(crate) evictable: u64,
+    /// The same with its large slots spread over all shards.
     pub(crate) freeable: u64,
 }
 
@@ -157,6 +161,7 @@ impl Quota {
         if now != before {
             account.used.fetch_add(now.used.wrapping_sub(before.used), Relaxed);
             account.spared.fetch_add(now.spared.wrapping_sub(before.spared), Relaxed);
+            account.evictable.fetch_add(now.evictable.wrapping_sub(before.evictable), Relaxed);
             account.freeable.set(self.shard, now.freeable);
         }
     }
@@ -176,6 +181,10 @@ impl Quota {
 
     pub(crate) fn spared_elsewhere(&self) -> u64 {
         self.account.spared.load(Relaxed) - self.reported.spared
+    }
+
+    pub(crate) fn evictable(&self) -> u64 {
+        self.account.evictable.load(Relaxed)
     }
 
     pub(crate) fn freeable(&self) -> &PerShard {

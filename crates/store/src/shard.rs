@@ -8,6 +8,7 @@ mod backup_memory;
 pub mod capture;
 mod collections;
 mod headroom;
+mod loan;
 mod ops;
 mod patches;
 mod probe;
@@ -15,6 +16,7 @@ mod quotas;
 mod roles;
 mod sampling;
 mod scan;
+mod skew;
 mod stats;
 #[cfg(test)]
 mod tests;
@@ -26,6 +28,8 @@ use alloc::vec::Vec;
 
 pub use backup_memory::UsageByRole;
 pub use collections::DueHash;
+pub(crate) use loan::Loan;
+pub use loan::{Debt, Repayment};
 pub use ops::Target;
 pub use patches::PatchLog;
 pub use probe::{Probe, Search};
@@ -36,6 +40,7 @@ use ringhold_types::prng::Prng;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 pub(crate) use roles::RoleUsage;
+pub(crate) use skew::Skew;
 pub use stats::Stats;
 
 use crate::budget::{Budget, BudgetClass, Geometry};
@@ -138,6 +143,7 @@ impl Shard {
             garbage: Garbage::default(),
             pins: Pins::default(),
             journal: Journal::default(),
+            loan: Loan::default(),
             captures: capture::Captures::default(),
             may_overdraw: false,
             roles,
@@ -427,7 +433,7 @@ impl Shard {
         log: &mut dyn Log,
     ) {
         let context = &self.normal;
-        if context.pool.len() > SPARE_BUFFERS {
+        if context.pool.len() > SPARE_BUFFERS || self.may_borrow() {
             return;
         }
         let Some(idx) = self.stores.iter().position(|store| store.ns == ns) else { return };
@@ -461,6 +467,7 @@ impl Shard {
         let store = self.stores.swap_remove(at);
         store.release_all(&mut self.normal);
         self.report_protected();
+        self.report_skew();
         true
     }
 
@@ -562,6 +569,9 @@ impl Shard {
             };
             self.quota_shortage = None;
             let only = store_idx.filter(|_| matches!(shortage, Shortage::Quota));
+            if self.borrow(only) {
+                continue;
+            }
             let elsewhere = match only {
                 Some(idx)
                     if self.stores[idx].has_quota_share(&self.normal, self.normal.seg_bytes()) =>
@@ -578,6 +588,12 @@ impl Shard {
             is_first = false;
             let left = self.normal.evacuations_left().saturating_sub(limits.kept);
             let applies_policy = left > limits.forced && self.normal.may_apply_policy();
+            if !applies_policy
+                && only.is_none()
+                && let Some(shard) = self.shard_to_spare_large_slot()
+            {
+                return Err(UpdateError::NeedRoom { shard });
+            }
             let mode = if applies_policy { self.evacuation_mode() } else { EvacuationMode::Force };
             let before = self.normal.work.evacuations;
             if left > 0 && self.evict_from(only, now, log, mode) {
@@ -614,6 +630,7 @@ impl Shard {
         log: &mut dyn Log,
         mode: EvacuationMode,
     ) -> bool {
+        self.report_skew();
         if let Some(idx) = only {
             let is_freed = self.stores[idx].evict_segment(&mut self.normal, log, now, mode);
             self.stores[idx].recount_quota(&self.normal);
@@ -628,8 +645,11 @@ impl Shard {
             let candidates = self.stores.iter().enumerate();
             // Namespaces with eviction disabled are included, because they can still be compacted.
             let candidates = candidates.filter(|(idx, _)| tried >> idx & 1 == 0);
-            let kept =
-                |it: &NamespaceStore| it.spared_bytes() + it.unprotected_backup_bytes(&self.normal);
+            let kept = |it: &NamespaceStore| {
+                it.spared_bytes()
+                    + it.skew.primary_bytes
+                    + it.unprotected_backup_bytes(&self.normal)
+            };
             let Some((idx, _)) =
                 candidates.max_by_key(|(_, it)| it.charged_bytes.saturating_sub(kept(it)))
             else {

@@ -61,7 +61,7 @@ impl<'c> Call<'_, 'c> {
             if is_outermost {
                 call.access.begin();
             }
-            let result = body(call);
+            let result = body(call).and_then(|it| call.admit_growth().map(|()| it));
             match &result {
                 _ if !is_outermost => {}
                 Err(failure) if failure.is_limit() => call.roll_back(),
@@ -107,7 +107,17 @@ impl<'c> Call<'_, 'c> {
         timing::run_timed(id, self).map_err(|failure| self.without_futile_retry(failure))?;
         let Some(transaction) = &self.access.transaction else { return Ok(()) };
         self.limits().admit_operation(transaction.operation_len)?;
-        self.limits().admit_scratch(transaction.undo_len)
+        self.limits().admit_scratch(transaction.undo_len)?;
+        self.admit_growth()
+    }
+
+    fn admit_growth(&self) -> CommandResult {
+        self.access
+            .transaction
+            .as_ref()
+            .is_none_or(|it| it.fits())
+            .then_some(())
+            .ok_or(DOES_NOT_FIT)
     }
 
     /// A transaction's keys cannot be evicted. If they are what fills the memory, a retry would

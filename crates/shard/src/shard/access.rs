@@ -278,7 +278,7 @@ impl<'c> Access<'c> {
     }
 
     #[inline]
-    fn write_shard<R>(
+    pub(super) fn write_shard<R>(
         &mut self,
         idx: usize,
         slot: Option<Slot>,
@@ -293,7 +293,7 @@ impl<'c> Access<'c> {
                 let (own, after) = rest.split_at_mut(1);
                 let others =
                     HeldShards { shards: self.shards, held: RefCell::new([before, after]) };
-                if let Some(transaction) = &self.transaction {
+                if let Some(transaction) = &mut self.transaction {
                     transaction.enter(&mut own[0].1);
                 }
                 let result = write(&mut own[0].1, &others);

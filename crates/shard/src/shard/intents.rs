@@ -162,11 +162,13 @@ struct Dated<T> {
     at: Instant,
     /// The quota for the writes of an intent. Only the primary that has drafted them holds it.
     reservations: Vec<Reservation>,
+    /// Whether the memory limit counts it.
+    is_charged: bool,
 }
 
 impl<T> Dated<T> {
     fn new(value: T, at: Instant) -> Self {
-        Self { value, at, reservations: Vec::new() }
+        Self { value, at, reservations: Vec::new(), is_charged: true }
     }
 }
 
@@ -223,7 +225,13 @@ impl Intents {
     }
 
     pub(super) fn apply(&mut self, slot: Slot, transition: Transition, store: &Shard, at: Instant) {
-        let charge_of = |it: &Decision| (INTENT_OVERHEAD_LEN + ITEM_OVERHEAD_LEN * it.len()) as u64;
+        let charge_of =
+            |it: &Decision| [(INTENT_OVERHEAD_LEN + ITEM_OVERHEAD_LEN * it.len()) as u64; 2];
+        // The bytes for the intents' share, and those for the memory limit.
+        let lens_of = |it: &Dated<Intent>| {
+            let len = it.value.charge();
+            [len, if it.is_charged { len } else { 0 }]
+        };
         let (added, removed) = match transition {
             Transition::Publish { publication } => {
                 return self.add_publication(slot, publication, store);
@@ -232,10 +240,16 @@ impl Intents {
                 return self.drop_publications(slot, version, store);
             }
             Transition::Prepare { id, intent: value } => {
-                let intents = self.by_slot.entry(slot).or_default();
+                // Writes that may be evicted need no reservation, which would evict before the decision.
+                let is_charged = value.writes.is_empty()
+                    || value
+                        .writes
+                        .iter()
+                        .any(|it| store.eviction(it.namespace) != entry::Eviction::All);
+                let new = Dated { is_charged, ..Dated::new(value, at) };
                 (
-                    value.charge(),
-                    intents.insert(id, Dated::new(value, at)).map(|it| it.value.charge()),
+                    lens_of(&new),
+                    self.by_slot.entry(slot).or_default().insert(id, new).as_ref().map(lens_of),
                 )
             }
             Transition::Resolve { id } => {
@@ -243,7 +257,7 @@ impl Intents {
                 if self.of(slot).next().is_none() {
                     self.by_slot.remove(&slot);
                 }
-                (0, old.map(|it| it.value.charge()))
+                ([0; 2], old.as_ref().map(lens_of))
             }
             Transition::Decide { id, decision: value } => {
                 let added = charge_of(&value);
@@ -253,11 +267,12 @@ impl Intents {
                 )
             }
             Transition::Forget { id } => {
-                (0, self.decisions.remove(&id).map(|it| charge_of(&it.value)))
+                ([0; 2], self.decisions.remove(&id).map(|it| charge_of(&it.value)))
             }
         };
-        self.node.len.fetch_add(added.wrapping_sub(removed.unwrap_or(0)), Relaxed);
-        store.update_charge(removed.unwrap_or(0), added);
+        let removed = removed.unwrap_or_default();
+        self.node.len.fetch_add(added[0].wrapping_sub(removed[0]), Relaxed);
+        store.update_charge(removed[1], added[1]);
     }
 
     /// Returns the transitions that give an empty replica the state of `slot`.

@@ -3,22 +3,27 @@
 //! The store of each shard keeps an undo journal, and replication collects the changes in its open
 //! atomic batches. Everything else that a change causes is held back here as a [`Notice`], in one
 //! order for all shards. Evictions and expiries are not part of a transaction: they concern keys
-//! that it has not written, so they count as having happened before it.
+//! that it has not written, so they count as having happened before it. The evictions that make
+//! space for it wait for its commit.
 
 use std::collections::BTreeSet;
 
 use ringhold_store::collection::Kind;
 use ringhold_store::hash::KeyHash;
+use ringhold_store::shard::{Debt, Repayment};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
-use super::access::Access;
+use super::access::{Access, OtherShards};
 use super::collections::exchange_trees;
 use super::observer::KeyUpdate;
 use super::{Key, ShardState};
 use crate::messaging::events::Event;
 use crate::messaging::{Message, Party};
+
+/// A commit evicts at most this many segments, and one more for each KiB that it adds.
+const EVICTIONS_MIN: u64 = 64;
 
 #[derive(Debug)]
 pub struct OwnedKey {
@@ -98,6 +103,9 @@ pub struct Transaction {
     pub spent_ns: u64,
     /// The ids of the namespaces that were flushed, even if they were empty.
     pub flushed: BTreeSet<u16>,
+    debt: Debt,
+    /// Bytes by which the shards have grown.
+    growth: i64,
 }
 
 impl Transaction {
@@ -107,8 +115,16 @@ impl Transaction {
         self.notices.push(notice);
     }
 
+    /// Returns whether evictions can make space for all that has been written.
+    #[must_use]
+    pub fn fits(&self) -> bool {
+        self.debt.growth_max.is_none_or(|max| self.growth <= max.cast_signed())
+    }
+
     /// Prepares `shard` for a write access.
-    pub(super) fn enter(&self, shard: &mut ShardState) {
+    pub(super) fn enter(&mut self, shard: &mut ShardState) {
+        self.growth -= shard.store.budget().shard_bytes(shard.idx).cast_signed();
+        shard.store.swap_debt(Some(self.debt));
         if shard.log.participation.is_none() {
             let count = shard.log.deletions.recorded.len();
             shard.log.participation.get_or_insert_default().deletion_count = count;
@@ -121,12 +137,28 @@ impl Transaction {
 
     /// Collects the results of a write access to `slot`, or to any slots of `shard`.
     pub(super) fn leave(&mut self, shard: &mut ShardState, slot: Option<Slot>) {
+        self.growth += shard.store.budget().shard_bytes(shard.idx).cast_signed();
+        self.debt = shard.store.swap_debt(None).expect("the shard has entered");
         self.operation_len = self.operation_len.max(slot.map_or(0, |slot| shard.batch_len(slot)));
         let part = shard.log.participation.as_mut().expect("the shard has entered");
         self.has_effects |= part.has_effects;
         self.undo_len += shard.store.journal_len() - part.counted_len;
         part.counted_len = shard.store.journal_len();
         part.notices.drain(..).for_each(|notice| self.defer(notice));
+    }
+}
+
+impl ShardState {
+    /// Evicts one segment for a commit. Returns false if that is unnecessary or impossible.
+    fn repay(&mut self, others: &dyn OtherShards, now: Now) -> bool {
+        let Some(Repayment { shard, quota }) = self.store.next_repayment() else { return false };
+        let evict = |idx| others.evict_from(idx, quota, now) == Some(true);
+        self.log.begin(now);
+        shard.is_some_and(evict)
+            || match quota {
+                Some(shortage) => self.store.free_quota(shortage, now.unix(), &mut self.log),
+                None => self.evict_one(now) || self.store.fullest_other().is_some_and(evict),
+            }
     }
 }
 
@@ -141,6 +173,16 @@ impl Access<'_> {
     /// [`Transaction::flushed`].
     pub fn commit(&mut self, now: Now, publish: &mut dyn FnMut(Message)) -> BTreeSet<u16> {
         let transaction = self.transaction.take().expect("a transaction is open");
+        let ended = |it: &mut ShardState| {
+            (it.log.participation.is_some() && it.store.end_loan()).then_some(it.idx)
+        };
+        // The transaction's keys are still pinned.
+        for idx in Vec::from_iter(self.held_mut().filter_map(ended)) {
+            let count_max = EVICTIONS_MIN + transaction.growth.max(0).cast_unsigned() / 1024;
+            self.write_shard(idx, None, |shard, others| {
+                (0..count_max).all(|_| shard.repay(others, now))
+            });
+        }
         for shard in self.held_mut() {
             if shard.log.participation.take().is_some() {
                 shard.store.commit();
@@ -179,6 +221,9 @@ impl Access<'_> {
             if let Some(part) = shard.log.participation.take() {
                 shard.log.deletions.roll_back(part.deletion_count);
                 shard.store.roll_back(now.unix());
+                if shard.store.end_loan() {
+                    shard.store.free_removed_data();
+                }
                 shard.roll_back_batches();
                 shard.log.observer.capture.iter_mut().for_each(|it| it.outcomes.clear());
             }

@@ -20,8 +20,8 @@ const RELIEF_DIVISOR: u64 = 64;
 /// The quota that a write lacks, and that another shard should free.
 #[derive(Clone, Copy, Debug)]
 pub struct QuotaShortage {
-    ns: NamespaceId,
-    bytes: u64,
+    pub(super) ns: NamespaceId,
+    pub(super) bytes: u64,
 }
 
 impl NamespaceStore {
@@ -33,7 +33,8 @@ impl NamespaceStore {
     /// Returns this shard's bytes that count toward the quota.
     pub(crate) fn quota_bytes(&self, context: &ShardContext) -> u64 {
         let cleared = context.journal.cleared_bytes.get(&self.ns).copied().unwrap_or(0);
-        self.charged_bytes.saturating_sub(self.backup_bytes(context) + cleared)
+        let borrowed = context.loan.quota_bytes.get(&self.ns).copied().unwrap_or(0);
+        self.charged_bytes.saturating_sub(self.backup_bytes(context) + cleared + borrowed)
     }
 
     /// Returns whether the namespace exceeds its quota and can evict in this shard.
@@ -54,6 +55,14 @@ impl NamespaceStore {
         })
     }
 
+    /// Returns the other shard that can free the most of the quota.
+    pub(super) fn fullest_in_quota(&self, context: &ShardContext) -> Option<usize> {
+        let freeable = self.quota.as_ref()?.freeable();
+        let others =
+            (0..context.geometry.shards).filter(|&it| it != context.idx && freeable.of(it) > 0);
+        others.max_by_key(|&it| context.budget.weighted(it, freeable.of(it)))
+    }
+
     /// Reports this shard's usage to the other shards.
     pub(super) fn report_quota(&mut self, context: &ShardContext) {
         let Some(quota) = &self.quota else { return };
@@ -67,8 +76,14 @@ impl NamespaceStore {
         let spared = self.spared_bytes();
         let is_kept = spared + quota.spared_elsewhere() <= spared_max(quota.limit);
         let kept = self.unprotected_backup_bytes(context) + if is_kept { spared } else { 0 };
-        let (used, freeable) = (self.quota_bytes(context), freeable.saturating_sub(kept));
-        self.quota.iter_mut().for_each(|quota| quota.report(Report { used, spared, freeable }));
+        let used = self.quota_bytes(context);
+        let evictable = freeable.saturating_sub(kept);
+        let freeable = evictable
+            .saturating_sub(self.skew.primary_bytes)
+            .max(evictable / context.geometry.shards as u64);
+        self.quota
+            .iter_mut()
+            .for_each(|quota| quota.report(Report { used, spared, evictable, freeable }));
     }
 
     /// Like [`Self::report_quota`], after work that may have moved or removed misplaced items.
@@ -137,10 +152,7 @@ impl Shard {
     /// or `None` if no other shard can.
     pub(super) fn request_quota(&mut self, idx: usize) -> Option<UpdateError> {
         let (store, context) = (&self.stores[idx], &self.normal);
-        let freeable = store.quota.as_ref()?.freeable();
-        let others =
-            (0..context.geometry.shards).filter(|&it| it != context.idx && freeable.of(it) > 0);
-        let shard = others.max_by_key(|&it| context.budget.weighted(it, freeable.of(it)))?;
+        let shard = store.fullest_in_quota(context)?;
         self.quota_shortage = Some(QuotaShortage { ns: store.ns, bytes: context.incoming_charge });
         Some(UpdateError::NeedRoom { shard })
     }

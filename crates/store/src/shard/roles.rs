@@ -9,7 +9,7 @@ use core::mem;
 
 use ringhold_types::slot::Slot;
 
-use super::Shard;
+use super::{Shard, Skew};
 use crate::entry::{Eviction, Role};
 use crate::namespace::{NamespaceStore, ShardContext};
 use crate::quota::Quota;
@@ -72,6 +72,7 @@ impl Shard {
             bytes += store.unprotected_backup_bytes(&self.normal);
         }
         self.normal.budget.backup_bytes.set(self.normal.idx, bytes);
+        self.report_skew();
     }
 }
 
@@ -157,6 +158,7 @@ impl NamespaceStore {
             }
         }
         self.by_role = RoleUsage { backup_large_bytes, misplaced_bytes: Some(0), is_stale: false };
+        self.skew = Skew::default();
         self.recount_quota(context);
         self.quota.iter().for_each(Quota::tolerate_usage);
     }

@@ -189,7 +189,8 @@ impl ShardState {
         if mem::replace(&mut replication.evicted, evicted) == evicted && !is_under_pressure {
             return;
         }
-        let halves = self.store.usage_by_role();
+        let mut halves = self.store.usage_by_role();
+        halves.backup_bytes = halves.backup_bytes.saturating_sub(self.store.backup_skew_bytes());
         let Some(replication) = self.replication_mut() else { return };
         let map = Arc::clone(&replication.replicas.view().map);
         let (primary_slots, backup_slots) = replication.slot_counts.1;
