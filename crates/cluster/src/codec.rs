@@ -101,6 +101,22 @@ pub trait Decode: Sized {
     }
 }
 
+/// The last field of a message, which older releases lack. `None` takes no bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct Extension<T>(pub Option<T>);
+
+impl<T: Encode> Encode for Extension<T> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.0.iter().for_each(|it| it.encode(out));
+    }
+}
+
+impl<T: Decode> Decode for Extension<T> {
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        (!reader.rest.is_empty()).then(|| T::decode(reader)).transpose().map(Self)
+    }
+}
+
 /// A cursor that decodes values from a byte slice.
 #[derive(Clone, Debug)]
 pub struct Reader<'a> {

@@ -19,6 +19,7 @@ mod role;
 mod survey;
 #[cfg(test)]
 pub(crate) mod tests;
+mod time;
 
 pub(crate) use program::anchor_with_id;
 pub(crate) use requests::{CommitMessage, Submitted, is_needed, resubmit, submit};

@@ -78,6 +78,11 @@ pub trait Host {
         None
     }
 
+    /// Returns whether a reply so far was made up. The script then gets little time between calls.
+    fn is_guessing(&self) -> bool {
+        false
+    }
+
     /// Executes a command, writes its whole reply or error to the bytes of the empty `reply`, and
     /// returns the work done.
     ///

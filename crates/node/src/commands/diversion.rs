@@ -20,6 +20,9 @@ pub(crate) trait Diversion {
     /// Returns whether the commands run away from their entries, on the replies of primaries.
     fn is_replayed(&self) -> bool;
 
+    /// Returns whether a replay has got a guessed reply, so that this run will not count.
+    fn has_guessed(&self) -> bool;
+
     /// Returns whether all writes of this member wait for the transaction.
     fn is_fenced(&self) -> bool;
 

@@ -2,6 +2,7 @@
 
 use ringhold_cluster::codec::Decode;
 use ringhold_request::args::Args;
+use ringhold_shard::intents::NamespaceSet;
 use ringhold_shard::watch::Token;
 use ringhold_store::hash::KeyHash;
 use ringhold_types::id::NamespaceId;
@@ -73,6 +74,20 @@ impl<'a> Locator<'a> {
             }
             (id, args, self)
         })
+    }
+
+    /// Returns the databases of a command's keys.
+    pub(crate) fn namespaces(
+        self,
+        id: CommandId,
+        args: Args<'_>,
+    ) -> impl Iterator<Item = NamespaceId> + use<> {
+        self.foreign_key(id, args).map(|it| it.0).into_iter().chain([self.namespace])
+    }
+
+    /// Like [`Self::namespaces`], for a transaction.
+    pub(crate) fn namespaces_of_all(self, queue: &Queue) -> NamespaceSet {
+        self.through(queue).flat_map(|(id, args, it)| it.namespaces(id, args)).collect()
     }
 
     /// Returns the database and the argument index of a key whose database the command names.

@@ -75,7 +75,7 @@ impl Composite<'_> {
         match self.id {
             C::LMove | C::BLMove | C::RPopLPush | C::BRPopLPush => self.move_element(),
             C::SMove => self.move_member(),
-            C::Move => self.run_steps(),
+            C::Move | C::SortRo => self.run_steps(),
             _ => match self.id.command().routing {
                 Routing::SameSlot => self.pop_first(),
                 Routing::MultiStep(Steps::ConditionalSet) => self.set_pairs(),

@@ -1,8 +1,9 @@
 //! Decides whether a request must wait for the key locks or the fence of a transaction.
 
+use ringhold_cluster::codec::Decode;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_shard::access::Access;
-use ringhold_shard::intents::{AttemptId, Contention, Locks, Mode};
+use ringhold_shard::intents::{AttemptId, Contention, Locks, Mode, NamespaceSet};
 use ringhold_shard::locks::Shards;
 use ringhold_shard::messaging::caller::PriorityLock;
 use ringhold_store::hash::HashSeed;
@@ -11,11 +12,12 @@ use ringhold_types::time::{Duration, Now};
 use ringhold_wire::resp::table::{Command, CommandId};
 
 use super::CommitMessage;
-use super::message::Header;
+use super::message::{Header, SlotCall};
 use super::program::add_locks;
-use super::survey::Step;
+use super::survey::{Query, Step};
 use crate::commands::collections::blocking::locks::locks_for_pop;
 use crate::connection::ConnectionState;
+use crate::connection::locator::Locator;
 use crate::input::request::{Footprint, Request};
 
 /// The locks that a request needs in each of its slots.
@@ -49,7 +51,8 @@ pub(crate) fn must_wait(
             if !shard.has_locks(slot) {
                 return;
             }
-            let contention = shard.contention(slot, &locks, rank, now.instant);
+            let of_fence = shard.fence_contention(&locks, rank, || namespaces_of(request, state));
+            let contention = shard.contention(slot, &locks, rank, now.instant).max(of_fence);
             if contention == Contention::Wait || contention == Contention::Yield && may_wait {
                 must_wait = true;
                 shard.await_locks(slot, &locks, rank, now.instant);
@@ -73,7 +76,18 @@ pub(crate) fn awaits_fence(request: &Request<'_>, shards: &Shards, map: MapIdx) 
         return (0..shards.count()).any(|idx| shards.read(idx).is_fence_early(rank, now));
     }
     let Some(Step::Read { id, since_us, is_alone }) = step else { return false };
-    match Access::holding(shards, 0..shards.count()).raise_fence((since_us, id), map, now) {
+    let queries = request.command.and_then(|it| Vec::<Query>::from_bytes(it.1.get(3)).ok());
+    let namespaces = queries
+        .iter()
+        .flatten()
+        .map(Query::namespaces)
+        .fold(NamespaceSet::default(), NamespaceSet::union);
+    match Access::holding(shards, 0..shards.count()).raise_fence(
+        (since_us, id),
+        namespaces,
+        map,
+        now,
+    ) {
         Contention::Free => false,
         Contention::Yield => is_alone,
         Contention::Wait => true,
@@ -96,6 +110,26 @@ pub(crate) fn of_transaction(
     locks
 }
 
+/// Returns the namespaces that a request is known to use.
+#[cold]
+fn namespaces_of(request: &Request<'_>, state: &ConnectionState) -> NamespaceSet {
+    let locator = Locator::of(request.node, state);
+    match (request.command, &state.transaction) {
+        (Some((_, args)), _)
+            if CommitMessage::of(request).is_some_and(CommitMessage::is_prepare) =>
+        {
+            Vec::<SlotCall>::from_bytes(args.get(4))
+                .iter()
+                .flatten()
+                .map(|it| it.namespace)
+                .collect()
+        }
+        (Some(_), Some(queue)) => locator.namespaces_of_all(queue),
+        (Some((id, args)), None) => locator.namespaces(id, args).collect(),
+        (None, _) => request.namespace(state).map_or(NamespaceSet::ALL, NamespaceSet::of),
+    }
+}
+
 fn locks_of(request: &Request<'_>, state: &ConnectionState) -> Locks {
     let (mut locks, seed) = (Locks::default(), request.node.hash_seed);
     match request.command {
@@ -116,10 +150,10 @@ impl LockRequest {
 
     fn of_message(header: Header) -> Option<Self> {
         match header {
-            Header::Prepare { id, since_us, locks, is_alone } => {
+            Header::Prepare { id, since_us, locks, is_alone, .. } => {
                 Some(Self { locks, rank: Some((since_us, id)), may_wait: is_alone })
             }
-            Header::Read { locks } if !without(Rule::ReadOnlyWaits) => Some(Self::plain(locks)),
+            Header::Read { locks, .. } if !without(Rule::ReadOnlyWaits) => Some(Self::plain(locks)),
             // It probably needs no other slot, and must not get the limits of those that do.
             Header::Begin { is_confined: true, .. } => Some(Self::plain(Locks::exclusive())),
             Header::Begin { .. }

@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use ringhold_cluster::codec::{Decode, Encode};
+use ringhold_cluster::codec::{Decode, Encode, Extension};
 use ringhold_cluster::{encoded_enum, encoded_struct};
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
@@ -40,13 +40,15 @@ pub(crate) enum Header {
         /// Whether it declares keys, and all of them are in the anchor.
         is_confined: bool,
     },
-    /// Makes the [`SlotCall`]s in the body the attempt's intent. The reply is their [`Draft`].
+    /// Makes the [`SlotCall`]s in the body the attempt's intent. The reply is [`Prepared`].
     Prepare {
         id: AttemptId,
         since_us: u64,
         locks: Locks,
         /// Whether the attempt neither holds nor requests other locks.
         is_alone: bool,
+        /// The [time](super::time) that the coordinator proposes.
+        time_us: Extension<u64>,
     },
     /// Asks the anchor for the attempt's status.
     Query { id: AttemptId },
@@ -54,14 +56,14 @@ pub(crate) enum Header {
     Resolve { id: AttemptId, count: u64 },
     /// Runs the reads in the body, if any, once they could have `locks`. The reply is a
     /// [`Reading`].
-    Read { locks: Locks },
+    Read { locks: Locks, wants_timing: Extension<bool> },
 }
 encoded_enum!(Header, "transaction header" {
     1 => Begin { is_multi, is_confined },
-    2 => Prepare { id, since_us, locks, is_alone },
+    2 => Prepare { id, since_us, locks, is_alone, time_us },
     3 => Query { id },
     4 => Resolve { id, count },
-    5 => Read { locks },
+    5 => Read { locks, wants_timing },
 });
 
 impl Header {
@@ -118,6 +120,23 @@ pub(crate) struct Draft {
 }
 encoded_struct!(Draft { replies, limit, charge });
 
+/// When the calls to a slot ran, and how long their result holds.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Timing {
+    pub(super) clock_us: u64,
+    /// The earliest time at which one of their entries expires, or they would write another one.
+    pub(super) valid_until_ms: u64,
+}
+encoded_struct!(Timing { clock_us, valid_until_ms });
+
+/// The replies of calls that have an intent.
+#[derive(Debug)]
+pub(crate) struct Prepared {
+    pub(crate) draft: Draft,
+    pub(crate) timing: Extension<Timing>,
+}
+encoded_struct!(Prepared { draft, timing });
+
 /// The replies of calls that have taken no lock.
 #[derive(Debug)]
 pub(crate) struct Reading {
@@ -125,9 +144,10 @@ pub(crate) struct Reading {
     pub(crate) epoch: Epoch,
     /// The slot's last version, which any write or intent changes.
     pub(crate) version: u64,
+    pub(crate) timing: Extension<Timing>,
 }
 
-encoded_struct!(Reading { draft, epoch, version });
+encoded_struct!(Reading { draft, epoch, version, timing });
 
 /// The first command in some RESP bytes.
 pub(crate) struct Parsed<'a> {
@@ -150,6 +170,10 @@ impl<'a> Parsed<'a> {
 
     pub(crate) fn args(&self) -> Args<'_> {
         Args { input: self.input, ranges: &self.ranges }
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.args().keys(self.id.resolve(self.args().get(1)))
     }
 
     /// Returns the bytes after the command.

@@ -34,10 +34,14 @@ pub(super) fn run(call: &mut Call<'_, '_>) -> Result<Option<Program>, Failure> {
         Header::Begin { is_multi, .. } => {
             return begin(Program::decode(slot, is_multi, call.args.get(4))?, call);
         }
-        Header::Prepare { id, since_us, locks, .. } => {
-            participant::prepare(slot, (since_us, id), locks, call)?;
+        Header::Prepare { id, since_us, locks, time_us, .. } => {
+            participant::prepare(slot, (since_us, id), locks, time_us.0, call)?;
         }
-        Header::Read { .. } => participant::read(slot, call)?,
+        Header::Read { wants_timing, .. } => {
+            let mut reading = participant::read(slot, call)?;
+            reading.timing.0.take_if(|_| wants_timing.0 != Some(true));
+            call.reply().bulk(&reading.to_bytes());
+        }
         Header::Resolve { id, count } => participant::resolve(slot, id, count, call),
         Header::Query { id } => {
             let status = call.access.read(slot, |shard| shard.status_of(id));
@@ -59,6 +63,12 @@ fn begin(program: Program, call: &mut Call<'_, '_>) -> Result<Option<Program>, F
     if footprint::scope_of_queue(&program.commands, [anchor].into_iter(), call.locator())
         == Scope::Slot(anchor)
         && program.guards.len() == 0
+        && call
+            .access
+            .read(anchor, |it| {
+                it.fence_over(|| call.locator().namespaces_of_all(&program.commands))
+            })
+            .is_none()
         && call
             .access
             .read(anchor, |it| it.contention(anchor, &Locks::exclusive(), None, call.now.instant))

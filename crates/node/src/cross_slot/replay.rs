@@ -17,7 +17,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
-use super::message::{Draft, Listener, Parsed, SlotCall};
+use super::message::{Draft, Listener, Parsed, SlotCall, Timing};
 use super::survey::{Findings, Query};
 use crate::input::footprint;
 
@@ -27,6 +27,12 @@ const OUT_OF_GUESSES: Failure = Failure::limit_text("TRYAGAIN the run needs anot
 /// What the first call to a slot and each further one count for besides their bytes.
 const SLOT_OVERHEAD_LEN: usize = 640;
 const CALL_OVERHEAD_LEN: usize = 96;
+
+/// Guesses that a run earns for each call by which its first guess has moved on.
+const GUESSES_PER_EXACT_CALL: usize = 4;
+/// How often the time of an attempt may advance. A script that names its keys after the time would
+/// otherwise never finish beside other writers.
+const DELAYS_MAX: u32 = 16;
 
 const LISTED_KEY_LEN_MIN: usize = "$1\r\nk\r\n".len();
 
@@ -42,6 +48,12 @@ pub(crate) struct Replay {
     program_idx: usize,
     guesses_left: usize,
     has_guessed: bool,
+    /// The calls before the first guess, in this run and in the last.
+    exact_count: usize,
+    last_exact_count: usize,
+    /// The [time](super::time) of the attempt, on the cluster's clock.
+    pub(crate) time_us: u64,
+    delay_count: u32,
     /// Bytes of the calls and the replies of the current run.
     len: usize,
     /// The client of the running program, if it listens.
@@ -60,6 +72,8 @@ struct Share {
     /// The calls of the slot's intent, and their replies.
     sent: Vec<SlotCall>,
     draft: Draft,
+    /// The time from which the draft is outdated.
+    valid_until_ms: Option<u64>,
     /// The calls of the current run, each with its program.
     made: Vec<(usize, SlotCall)>,
     has_diverged: bool,
@@ -101,10 +115,11 @@ impl Replay {
     pub(crate) fn begin_run(&mut self) {
         (self.has_guessed, self.len) = (false, 0);
         self.queries.clear();
+        self.last_exact_count = std::mem::take(&mut self.exact_count);
         for share in self.shares.values_mut() {
             share.made.clear();
             share.unused.clear();
-            share.has_diverged = false;
+            share.has_diverged = share.valid_until_ms.is_some_and(|it| it <= self.time_us / 1000);
         }
     }
 
@@ -159,6 +174,11 @@ impl Replay {
         self.len += if idx == 0 { SLOT_OVERHEAD_LEN } else { CALL_OVERHEAD_LEN };
         self.len += call.command.len() + reply.len();
         share.made.push((self.program_idx, call));
+        if !self.has_guessed {
+            self.exact_count += 1;
+            self.guesses_left +=
+                usize::from(self.exact_count > self.last_exact_count) * GUESSES_PER_EXACT_CALL;
+        }
         if self.guesses_left == 0 { Err(OUT_OF_GUESSES) } else { Ok(reply) }
     }
 
@@ -216,6 +236,7 @@ impl Replay {
         let send = |(slot, share): (&Slot, &mut Share)| {
             share.sent = share.made.drain(..).map(|(_, call)| call).collect();
             share.draft = Draft::default();
+            share.valid_until_ms = None;
             *slot
         };
         diverged.map(send).collect()
@@ -237,6 +258,25 @@ impl Replay {
         let share = self.shares.entry(slot).or_default();
         draft.replies.truncate(share.sent.len());
         share.draft = draft;
+    }
+
+    /// Takes the timings of a round, and advances the time to the latest, up to `time_max_us`.
+    pub(crate) fn set_timings(&mut self, timings: &[(Slot, Timing)], time_max_us: u64) {
+        for (slot, timing) in timings {
+            // A slot whose clock is behind would not do better if it got the same proposal again.
+            let until_ms = timing.valid_until_ms.max(self.time_us / 1000 + 1);
+            self.shares.entry(*slot).or_default().valid_until_ms = Some(until_ms);
+        }
+        let latest_us = timings.iter().map(|it| it.1.clock_us.min(time_max_us)).max().unwrap_or(0);
+        if latest_us > self.time_us && self.delay_count < DELAYS_MAX {
+            self.time_us = latest_us;
+            self.delay_count += 1;
+        }
+    }
+
+    /// Returns whether the attempt's fences have covered `namespace` since an earlier round.
+    pub(crate) fn is_fenced(&self, namespace: NamespaceId) -> bool {
+        self.findings.keys().any(|it| it.namespace == namespace)
     }
 
     /// Returns the decision that commits the first `program_count` programs of the last run.

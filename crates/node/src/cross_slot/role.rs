@@ -74,6 +74,10 @@ impl Diversion for Role {
         matches!(self, Self::Replay(_))
     }
 
+    fn has_guessed(&self) -> bool {
+        matches!(self, Self::Replay(it) if it.has_guessed())
+    }
+
     fn is_fenced(&self) -> bool {
         matches!(self, Self::Survey)
     }

@@ -8,13 +8,14 @@ use std::sync::Arc;
 use ringhold_cluster::codec::{Decode, Encode};
 use ringhold_cluster::{encoded_enum, encoded_struct};
 use ringhold_request::args::Args;
-use ringhold_shard::intents::{AttemptId, FenceToken};
+use ringhold_shard::intents::{AttemptId, FenceToken, NamespaceSet};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
-use super::message::decode_reply;
+use super::message::{Parsed, decode_reply};
 use crate::encoding::encode_args;
+use crate::snapshot::cut::is_cut;
 
 /// Stands for the reply of a member that is not a primary.
 pub(crate) const NO_SLOTS: &[u8] = b"$-1\r\n";
@@ -76,6 +77,16 @@ pub(crate) struct Query {
 }
 
 encoded_struct!(Query { namespace, command, skipped, nonce });
+
+impl Query {
+    /// Returns the namespaces that must be fenced.
+    pub(crate) fn namespaces(&self) -> NamespaceSet {
+        match Parsed::of(&self.command).is_ok_and(|it| is_cut(it.id, it.args())) {
+            true => NamespaceSet::ALL,
+            false => NamespaceSet::of(self.namespace),
+        }
+    }
+}
 
 /// One member's reply to each query.
 #[derive(Debug)]

@@ -165,12 +165,13 @@ impl MultiStepCommand {
         state: &ConnectionState,
         locator: Locator<'_>,
     ) -> Result<(Self, Next), Failure> {
-        // Without filters, the sources of a set operation are all read in one round.
+        let feature_version =
+            locator.node.latest_view.get().map_or(3, |it| it.map.feature_version());
         Self::begin_batches(
             id,
             args,
             state,
-            Placement { locator, primary_of: &|_| None, feature_version: 2 },
+            Placement { locator, primary_of: &|_| None, feature_version },
         )
     }
 
@@ -181,7 +182,7 @@ impl MultiStepCommand {
         placement: Placement<'_>,
     ) -> Result<(Self, Next), Failure> {
         let routing = id.command().routing;
-        if routing == Routing::MultiStep(Steps::Gather) {
+        if routing == Routing::MultiStep(Steps::Gather) || id == CommandId::SortRo {
             return Ok(gather::begin(id, args, state, placement));
         }
         if routing == Routing::MultiStep(Steps::ReadStreams) {

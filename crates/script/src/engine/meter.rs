@@ -22,6 +22,9 @@ pub(super) const VALUE_WORK: usize = 40;
 const ALLOCATION_WORK: usize = 40;
 /// Time from which `SCRIPT KILL` stops a script, so that it never hits an ordinary one.
 const BUSY_WORK_MIN: u64 = 100_000_000;
+/// Time that a script gets for its next call after a guessed reply, on which a loop may never end.
+/// The CPU clock is too coarse for less.
+const SPECULATION_WORK: u64 = 10_000_000;
 /// Work after which a library function reads the CPU time, per instruction of the check interval.
 const POLL_WORK: u64 = 128;
 /// Maximum number of instructions between two checks.
@@ -46,6 +49,8 @@ pub(super) struct Meter {
     /// The time until the last check, plus the work since.
     work: Cell<u64>,
     work_max: Cell<u64>,
+    /// The real `work_max`, while that is lowered after a guessed reply.
+    work_limit: Cell<u64>,
     /// The work at which the limits are checked next.
     poll_at: Cell<u64>,
     /// The first reading of the CPU time. A short script never takes one.
@@ -73,6 +78,7 @@ impl Meter {
     pub(super) fn begin(&self, limits: Limits) {
         self.work.set(0);
         self.work_max.set(limits.work_max);
+        self.work_limit.set(limits.work_max);
         self.started.set(None);
         self.polled_work.set(0);
         self.heap_len_max.set(limits.heap_len_max);
@@ -80,6 +86,15 @@ impl Meter {
         self.abort.take();
         self.is_too_deep.set(false);
         self.schedule_poll();
+    }
+
+    /// Lowers the time limit until [`Self::end_speculation`].
+    pub(super) fn limit_speculation(&self) {
+        self.work_max.set(self.work_limit.get().min(self.work() + SPECULATION_WORK));
+    }
+
+    pub(super) fn end_speculation(&self) {
+        self.work_max.set(self.work_limit.get());
     }
 
     /// Ends a compilation or a run.

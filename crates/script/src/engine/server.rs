@@ -75,10 +75,14 @@ fn execute_with(
     }
     lua.meter().charge(COMMAND_WORK + ranges.len() * VALUE_WORK)?;
     let protocol = lua.run_state().protocol();
+    lua.meter().end_speculation();
     let work = lua.host().call(Args { input, ranges }, protocol, reply);
     lua.meter().record(work.map_err(|cause| lua.meter().abort(cause))?)?;
     lua.meter().charge(reply.bytes.len() / 2)?;
     replies::push_reply(lua, &reply.bytes)?;
+    if lua.host().is_guessing() {
+        lua.meter().limit_speculation();
+    }
     Ok(!reply.bytes.starts_with(b"-"))
 }
 

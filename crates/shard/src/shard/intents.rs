@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-pub use fence::FenceToken;
+pub use fence::{FenceToken, NamespaceSet};
 pub use locks::{Contention, Locks, Mode};
 pub use publications::Publication;
 use ringhold_cluster::codec::Encode;
@@ -93,6 +93,10 @@ pub struct Intent {
 encoded_struct!(Intent { since_us, time, locks, writes, growth });
 
 impl Intent {
+    fn written(&self) -> NamespaceSet {
+        self.writes.iter().map(|it| it.namespace).collect()
+    }
+
     /// Returns the memory that the intent takes now or its writes will take, in bytes.
     #[must_use]
     pub fn charge(&self) -> u64 {
@@ -389,16 +393,24 @@ impl ShardState {
     pub fn transition(&mut self, slot: Slot, transition: Transition, now: Now) {
         // The calls of an intent remove expired entries without a new version.
         *self.last_version_mut(slot) += 1;
-        let version = *self.last_version_mut(slot);
-        let stamp = Stamp { clock_us: self.log.now_of(slot, now).unix_micros, version };
+        let clock_us = self.log.now_of(slot, now).unix_micros;
+        if let Transition::Resolve { .. } = transition
+            && !without(Rule::VersionClock)
+        {
+            // The next transaction in this slot must not take an earlier time.
+            *self.last_version_mut(slot) = clock_us.max(*self.last_version_mut(slot));
+        }
+        let stamp = Stamp { clock_us, version: *self.last_version_mut(slot) };
         if let OrderingMode::Replicated(replication) = &mut self.log.mode
             && !(without(Rule::ReplicateIntents)
                 && matches!(transition, Transition::Prepare { .. }))
         {
             replication.append_record(slot, stamp, |it| it.transition(&transition.to_bytes()));
         }
-        if let Transition::Prepare { id, .. } = transition {
-            self.log.intents.lower_fence_if(now.instant, |it| it != id);
+        if let Transition::Prepare { id, intent } = &transition
+            && self.fenced_by() != Some(*id)
+        {
+            self.break_fence(intent.written(), now.instant);
         }
         self.log.intents.apply(slot, transition, &self.store, now.instant);
         self.wake_waiters(slot);

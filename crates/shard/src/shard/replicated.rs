@@ -452,8 +452,7 @@ impl ShardState {
         let old = self.replicas().map(|replicas| Arc::clone(&replicas.view().map));
         let new = Arc::clone(&view);
         self.log.records.count_view();
-        let is_new_map = old.as_ref().is_none_or(|it| it.idx != new.map.idx);
-        self.log.intents.lower_fence_if(now.instant, |_| is_new_map);
+        old.iter().for_each(|old| self.check_fence(old, &new, now.instant));
         self.log.client_records.downgrade(&new.map, &self.store, now);
         self.with_replication(now, |replicas, store, out| {
             replicas.set_view(now.instant, view, store, out);

@@ -66,6 +66,14 @@ pub(crate) fn destination_idx(id: CommandId, args: Args<'_>) -> Option<usize> {
     }
 }
 
+/// Returns whether the command stores a result that depends on only one collection.
+pub(crate) fn stores_part_of_source(id: CommandId, args: Args<'_>) -> bool {
+    (id == CommandId::ZRangeStore
+        || id.command().group == Group::Geo
+        || id == CommandId::Sort && !sort_has_patterns(args))
+        && destination_idx(id, args).is_some()
+}
+
 /// Returns the type of the command's result.
 pub(crate) fn result_kind(id: CommandId) -> Kind {
     let kinds = [

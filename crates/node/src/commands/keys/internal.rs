@@ -147,7 +147,7 @@ pub(crate) fn run(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// `CLUSTER KEY-EXPORT key [MAX count | SET members | ZSET members]`
+/// `CLUSTER KEY-EXPORT key [MAX count | SET members | ZSET members | RESULT command…]`
 fn export(call: &mut Call<'_, '_>) -> CommandResult {
     let (key, now, protocol) = (call.key(2), call.now, call.state.protocol);
     let (contents, count) = match gather::select(call, key, call.args.from(3))? {

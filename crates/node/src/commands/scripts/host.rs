@@ -4,6 +4,7 @@ use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_request::output::{Output, copy_inserts};
 use ringhold_script::{Host, Script, Shebang};
+use ringhold_shard::intents::NamespaceSet;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::table::{Command, CommandId, Flags, Group, Traits, find};
@@ -68,6 +69,10 @@ impl Host for ScriptHost<'_, '_, '_> {
 
     fn fixed_seed(&mut self) -> Option<u64> {
         self.call.diversion.as_mut()?.next_seed(self.call.node.hash_seed)
+    }
+
+    fn is_guessing(&self) -> bool {
+        self.call.diversion.as_ref().is_some_and(|it| it.has_guessed())
     }
 
     fn call(
@@ -136,6 +141,14 @@ impl Rules {
         let scope = footprint::scope(id, call.args, call.locator());
         if call.diversion.is_none() {
             self.check_scope(id, &scope, call)?;
+        }
+        if let Scope::Slot(slot) = scope
+            && command.is_write()
+            && call.access.held(slot).is_some_and(|it| it.fenced_by().is_some())
+        {
+            // The script has waited only for a fence over the database in which it started.
+            let written = NamespaceSet::from_iter(call.locator().namespaces(id, call.args));
+            call.access.write(slot, |shard, _| shard.break_fence(written, call.now.instant));
         }
         if !command.flags.has(Flags::ADMIN) {
             show_to_monitors(id, call);

@@ -17,7 +17,7 @@
 mod fencing;
 mod read_only;
 
-use ringhold_cluster::codec::Encode;
+use ringhold_cluster::codec::{Encode, Extension};
 use ringhold_cluster::replication::Admission;
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
@@ -32,9 +32,12 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::round::{Replies, Requests};
 use super::{Context, Submission};
-use crate::cross_slot::message::{Draft, Header, INCOMPLETE, Parsed, YIELD, decode_reply};
+use crate::cross_slot::message::{
+    Draft, Header, INCOMPLETE, Parsed, Prepared, YIELD, decode_reply,
+};
 use crate::cross_slot::program::add_locks;
 use crate::cross_slot::replay::Replay;
+use crate::cross_slot::time::SKEW_MAX_US;
 use crate::encoding::error;
 use crate::stats::Counter;
 
@@ -58,9 +61,12 @@ const PARTLY_APPLIED: &str = "INDOUBT a node could not apply all writes of the t
     its keys, and give all nodes the same limits";
 /// Maximum number of slots of an attempt whose notifications are ordered.
 const ORDERED_SLOTS_MAX: usize = 256;
-/// Number of guesses that a program gets in the first round. It doubles with each round.
-const GUESSES_MIN: usize = 256;
-const GUESS_DOUBLINGS_MAX: u32 = 8;
+/// Number of guesses that a program gets in its first round and in later ones, besides those that
+/// it earns with correct guesses.
+const GUESSES_FIRST: usize = 256;
+const GUESSES_LATER: usize = 32;
+/// A program that runs out of time after this many rounds would do so again.
+const SLOW_ROUNDS_MIN: u32 = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
@@ -166,7 +172,8 @@ impl Attempt {
         }
     }
 
-    fn of(group: Vec<Submission>, replay: Replay, ctx: &mut Context<'_>) -> Self {
+    fn of(group: Vec<Submission>, mut replay: Replay, ctx: &mut Context<'_>) -> Self {
+        replay.time_us = ctx.now.unix_micros;
         let anchor = group[0].program.anchor;
         let number = ctx.take_numbers(1);
         let id = AttemptId { anchor, coordinator: ctx.origin, number, pop_epoch: None };
@@ -264,11 +271,15 @@ impl Attempt {
             return self.release(Phase::Splitting, ctx);
         }
         let mut has_fault = false;
+        let mut timings = Vec::new();
         for (slot, reply) in replies.slots.into_iter().zip(replies.bytes) {
             has_fault |= Fault::from_reply(&reply).is_some_and(|it| it != Fault::TooFewReplicas);
             let refusal = || Draft { limit: Some(error_text(&reply).into()), ..Draft::default() };
-            self.replay.set_draft(slot, decode_reply(&reply).unwrap_or_else(refusal));
+            let prepared = decode_reply::<Prepared>(&reply);
+            timings.extend(prepared.as_ref().and_then(|it| Some((slot, it.timing.0?))));
+            self.replay.set_draft(slot, prepared.map_or_else(refusal, |it| it.draft));
         }
+        self.replay.set_timings(&timings, ctx.now.unix_micros + SKEW_MAX_US);
         // The attempt's own intents may be the cause of a fault, which a retry would only repeat.
         match self.group[0].admit(self.replay.charge(), ctx.node) {
             Ok(()) if has_fault => self.abort(None, ctx),
@@ -291,14 +302,11 @@ impl Attempt {
         let scripts = &ctx.node.scripts;
         let (started_ns, time_limit_ns) = (scripts.clock_ns(0), scripts.timeout_ns());
         let elapsed_ns = || scripts.clock_ns(0).saturating_sub(started_ns);
-        let guesses_max = GUESSES_MIN << self.round_count.min(GUESS_DOUBLINGS_MAX);
+        let guesses_max = if self.round_count == 0 { GUESSES_FIRST } else { GUESSES_LATER };
         let mut exact_count = 0;
         self.replay.begin_run();
         for (idx, submission) in self.group.iter_mut().enumerate() {
-            // A guess can make a script spin, so after a long run each round makes only one.
-            let guesses_max =
-                if self.spent_ns < time_limit_ns { guesses_max + submission.arg_count } else { 1 };
-            self.replay.begin_program(idx, guesses_max);
+            self.replay.begin_program(idx, guesses_max + submission.arg_count);
             let is_complete = submission.run(&mut self.replay, ctx);
             exact_count += usize::from(is_complete && !self.replay.has_guessed());
             if !is_complete || elapsed_ns() >= time_limit_ns {
@@ -315,11 +323,14 @@ impl Attempt {
         if !self.replay.has_guessed() || is_long && exact_count > 0 {
             return self.decide(exact_count, ctx);
         }
-        if self.round_count >= ROUNDS_MAX || self.spent_ns / TIME_LIMITS_MAX >= time_limit_ns {
+        let is_late = self.group[0].is_late(ctx);
+        if self.round_count >= if is_late { SLOW_ROUNDS_MIN } else { ROUNDS_MAX }
+            || self.spent_ns / TIME_LIMITS_MAX >= time_limit_ns
+        {
             self.group[0].fail(&TOO_MANY_ROUNDS);
             return self.decide(0, ctx);
         }
-        if self.group[0].is_late(ctx) {
+        if is_late {
             return self.abort(None, ctx);
         }
         if is_long {
@@ -347,9 +358,11 @@ impl Attempt {
         let is_alone = self.round_count == 0 && slots.len() == 1;
         self.begin_round(Phase::Preparing, ctx);
         let (id, since_us) = (self.id, self.group[0].arrival.unix_micros);
+        let time_us =
+            Extension((ctx.view.map.feature_version() >= 4).then_some(self.replay.time_us));
         let request = |&slot: &Slot| {
             let (locks, calls) = self.sent_to(slot, ctx);
-            (slot, Header::Prepare { id, since_us, locks, is_alone }.request(slot, &calls))
+            (slot, Header::Prepare { id, since_us, locks, is_alone, time_us }.request(slot, &calls))
         };
         Requests::ToSlots(slots.iter().map(request).collect())
     }
@@ -357,7 +370,16 @@ impl Attempt {
     /// Returns the locks and the encoding of the calls to `slot`.
     fn sent_to(&self, slot: Slot, ctx: &Context<'_>) -> (Locks, Vec<u8>) {
         let (calls, mut locks) = (self.replay.sent(slot).to_vec(), Locks::default());
-        for call in calls.iter().flat_map(|it| Parsed::of(&it.command)) {
+        for made in &calls {
+            let Ok(call) = Parsed::of(&made.command) else { continue };
+            // A lock on the whole slot would also stop the writes to other namespaces.
+            if matches!(
+                call.id,
+                CommandId::Scan | CommandId::Keys | CommandId::DbSize | CommandId::RandomKey
+            ) && self.replay.is_fenced(made.namespace)
+            {
+                continue;
+            }
             if !without(Rule::ReadLocks)
                 || call.id.command().is_write()
                 || self.phase == Phase::Reading

@@ -44,7 +44,7 @@ pub(crate) struct Submission {
     echo: (Ticket, MapIdx),
     state: Box<ConnectionState>,
     listener: Option<Listener>,
-    /// The time that every run sees, and the program's age in a conflict.
+    /// The program's age in a conflict.
     pub(crate) arrival: Now,
     /// The hashes of the declared keys.
     pub(super) keys: Vec<u64>,
@@ -112,13 +112,14 @@ impl Submission {
     pub(crate) fn run(&mut self, replay: &mut Replay, ctx: &mut Context<'_>) -> bool {
         replay.listener = self.listener;
         replay.seed = self.arrival.unix_micros.rotate_left(32) ^ self.echo.0.0;
+        let now = Now { unix_micros: replay.time_us, ..self.arrival };
         let mut role = Role::Replay(std::mem::take(replay));
         let mut out = Output::default();
         let mut call = Call {
             node: ctx.node,
             state: &mut self.state,
             access: &mut Access::each(ctx.shards),
-            now: self.arrival,
+            now,
             args: Args { input: &[], ranges: &[] },
             large: &mut [],
             diversion: Some(&mut role),

@@ -7,7 +7,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use ringhold_cluster::codec::{Decode, Encode};
+use ringhold_cluster::codec::{Decode, Encode, Extension};
 use ringhold_request::error::{Failure, Fault};
 use ringhold_request::output::copy_inserts;
 use ringhold_shard::intents::{
@@ -28,16 +28,24 @@ use smallvec::SmallVec;
 use crate::commands::atomic::LockScope;
 use crate::commands::diversion::CallContext;
 use crate::commands::{Call, CommandResult, fault_text};
-use crate::cross_slot::message::{Draft, INCOMPLETE, Listener, Parsed, Reading, SlotCall, YIELD};
+use crate::cross_slot::message::{
+    Draft, INCOMPLETE, Listener, Parsed, Prepared, Reading, SlotCall, Timing, YIELD,
+};
 use crate::cross_slot::primary::CHANGED;
 use crate::cross_slot::program::is_guard;
 use crate::cross_slot::role::Role;
+use crate::cross_slot::time;
 use crate::encoding::{elements, encode_args, error, head};
 use crate::input::footprint::{self, Scope};
 use crate::stats::Counter;
 
-/// Bytes by which the calls to a slot make the values of each namespace grow.
-type Growths = SmallVec<[(NamespaceId, u64); 1]>;
+/// The outcome of executing the calls to a slot.
+struct Drafted {
+    draft: Draft,
+    timing: Timing,
+    /// Bytes by which the values of each namespace grow.
+    growths: SmallVec<[(NamespaceId, u64); 1]>,
+}
 
 /// Makes the coordinator give up its attempt, so that the program is sent again.
 fn not_served() -> Failure {
@@ -49,23 +57,40 @@ pub(super) fn prepare(
     slot: Slot,
     rank @ (since_us, id): (u64, AttemptId),
     locks: Locks,
+    proposed_us: Option<u64>,
     call: &mut Call<'_, '_>,
 ) -> CommandResult {
     let (shard, now) = (call.access.held(slot).ok_or(Failure::SYNTAX)?, call.now);
-    if shard.contention(slot, &locks, Some(rank), now.instant) != Contention::Free {
+    let calls = Vec::<SlotCall>::from_bytes(call.args.get(4)).map_err(|_| Failure::SYNTAX)?;
+    if shard.contention(slot, &locks, Some(rank), now.instant) != Contention::Free
+        || shard
+            .fence_over(|| calls.iter().map(|it| it.namespace).collect())
+            .is_some_and(|it| it < rank)
+    {
         call.out.bytes.extend_from_slice(YIELD);
         return Ok(());
     }
-    let earlier = shard.intent(slot, id).map(|it| it.writes.clone()).unwrap_or_default();
-    let time = match shard.intent(slot, id) {
-        Some(intent) => intent.time,
-        None if !shard.admits_intent(since_us) => return Err(not_served()),
-        None => current_time(slot, call),
+    let known = shard.intent(slot, id);
+    if known.is_none() && !shard.admits_intent(since_us) {
+        return Err(not_served());
+    }
+    let mut earlier = known.map(|it| it.writes.clone()).unwrap_or_default();
+    let has_new_keys = !known.is_some_and(|it| it.locks.covers(&locks));
+    let before = known.map(|it| it.time);
+    let wanted_us = match proposed_us {
+        Some(us) if has_new_keys => us.max(time::earliest_us(slot, &calls, call)),
+        Some(us) => us,
+        None => before.map_or(u64::MAX, |it| it.clock_us),
     };
-    let calls = Vec::<SlotCall>::from_bytes(call.args.get(4)).map_err(|_| Failure::SYNTAX)?;
+    let wanted = time::at_most(wanted_us, slot, call);
+    let time = before.filter(|it| it.clock_us / 1000 >= wanted.clock_us / 1000).unwrap_or(wanted);
+    if Some(time) != before {
+        // At another time, the same writes would get other versions than those set aside for them.
+        earlier.clear();
+    }
     let mut intent = Intent { since_us, time, locks, ..Intent::default() };
     call.access.write(slot, |shard, _| shard.hold_quota(slot, id, &[]));
-    let (draft, growths) = at_fixed_time(slot, time, call, |call| {
+    let Drafted { draft, timing, growths } = at_fixed_time(slot, time, call, |call| {
         call.access.begin();
         let draft = draft(slot, &calls, &earlier, &mut intent, call);
         call.roll_back();
@@ -76,28 +101,26 @@ pub(super) fn prepare(
         shard.transition(slot, Transition::Prepare { id, intent }, now);
         shard.hold_quota(slot, id, &growths);
     });
-    call.reply().bulk(&draft.to_bytes());
+    call.reply()
+        .bulk(&Prepared { draft, timing: Extension(proposed_us.map(|_| timing)) }.to_bytes());
     Ok(())
 }
 
-fn current_time(slot: Slot, call: &Call<'_, '_>) -> FixedTime {
-    let clock = call.access.read(slot, |shard| shard.clock(slot, call.now));
-    let wall_ms = call.wall_time().to_unix(clock.0.cast_signed(), clock).cast_unsigned();
-    FixedTime { clock_us: clock.0 * 1000 + call.now.unix_micros % 1000, wall_ms }
-}
-
 /// Executes the reads in the body of the request, without an intent.
-pub(super) fn read(slot: Slot, call: &mut Call<'_, '_>) -> CommandResult {
+pub(super) fn read(slot: Slot, call: &mut Call<'_, '_>) -> Result<Reading, Failure> {
     let calls = Vec::<SlotCall>::from_bytes(call.args.get(4)).map_err(|_| Failure::SYNTAX)?;
     let mut draft = Draft::default();
+    let mut timing = Extension(None);
     if !calls.is_empty() {
-        let mut unused = Intent { time: current_time(slot, call), ..Intent::default() };
+        let mut unused = Intent { time: time::at_most(u64::MAX, slot, call), ..Intent::default() };
         let before = (call.state.namespace, call.state.protocol);
         let result = call.transact(LockScope::Slot(slot), |call| {
             self::draft(slot, &calls, &[], &mut unused, call)
         });
         (call.state.namespace, call.state.protocol) = before;
-        draft = result?.0;
+        let drafted = result?;
+        draft = drafted.draft;
+        timing.0 = Some(drafted.timing);
     }
     calls.iter().zip(&draft.replies).try_for_each(|(made, reply)| register(made, reply, call))?;
     let epoch = call
@@ -105,21 +128,21 @@ pub(super) fn read(slot: Slot, call: &mut Call<'_, '_>) -> CommandResult {
         .read(slot, |shard| Some(shard.replicas()?.epoch(slot)))
         .ok_or(Failure::SYNTAX)?;
     let version = call.access.write(slot, |shard, _| *shard.last_version_mut(slot));
-    call.reply().bulk(&Reading { draft, epoch, version }.to_bytes());
-    Ok(())
+    Ok(Reading { draft, epoch, version, timing })
 }
 
 /// Executes `calls` up to the first that reaches a limit, and adds their writes to `intent`. Those
-/// that repeat the `earlier` round get the same versions. Also returns the growth in each
-/// namespace.
+/// that repeat the `earlier` round get the same versions.
 fn draft(
     slot: Slot,
     calls: &[SlotCall],
     mut earlier: &[PendingWrite],
     intent: &mut Intent,
     call: &mut Call<'_, '_>,
-) -> Result<(Draft, Growths), Failure> {
-    let (mut draft, mut replies_len, mut growths) = (Draft::default(), 0, Growths::new());
+) -> Result<Drafted, Failure> {
+    let (mut draft, mut replies_len) = (Draft::default(), 0);
+    let mut growths = SmallVec::<[(NamespaceId, u64); 1]>::new();
+    let mut valid_until_ms = u64::MAX;
     for (number, made) in (0..).zip(calls) {
         let (parsed, namespace) = (Parsed::of(&made.command)?, made.namespace);
         call.state.namespace = namespace;
@@ -132,6 +155,7 @@ fn draft(
             .iter_mut()
             .for_each(|it| it.may_use_headroom = Some(made.may_use_headroom));
         let len_before = stored_len(slot, &parsed, call);
+        valid_until_ms = valid_until_ms.min(time::valid_until_ms(slot, &parsed, call));
         let is_same = |it: &&PendingWrite| {
             (it.number, it.namespace) == (number, namespace)
                 && it.command.starts_with(&made.command)
@@ -154,6 +178,7 @@ fn draft(
                     None => growths.push((namespace, growth)),
                 }
                 if let Some(command) = to_repeat(made, &parsed, &reply, call) {
+                    valid_until_ms = valid_until_ms.min(time::valid_until_ms(slot, &parsed, call));
                     earlier = if kept.is_some() { &earlier[1..] } else { &[] };
                     intent.writes.push(PendingWrite {
                         number,
@@ -171,7 +196,8 @@ fn draft(
             Err(failure) => draft.replies.push(error(&failure.text).into()),
         }
     }
-    Ok((Draft { charge: intent.charge(), ..draft }, growths))
+    let timing = Timing { clock_us: intent.time.clock_us, valid_until_ms };
+    Ok(Drafted { draft: Draft { charge: intent.charge(), ..draft }, timing, growths })
 }
 
 /// Runs `body` with the versions after `from`, or else with new ones. Returns the last version

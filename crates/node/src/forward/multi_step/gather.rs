@@ -7,6 +7,7 @@
 //!
 //! An intersection fetches one small source, and a difference its first. That *filter* then goes to
 //! the primaries of the larger sources, which return only the members that they share with it.
+//! A command that stores a part of one source, such as `ZRANGESTORE`, runs on that source's primary.
 
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
@@ -64,6 +65,8 @@ pub(crate) struct Gathering {
     result_kind: Kind,
     /// Whether sources are filtered on their primaries, which needs feature version 3.
     is_filtered: bool,
+    /// Whether the primary of the only source computes the result, which needs feature version 4.
+    is_delegated: bool,
     /// The keys that are yet to be requested, last first.
     unread: Vec<Vec<u8>>,
     /// The sizes and keys of the sources that were too large to fetch.
@@ -127,6 +130,7 @@ pub(super) fn begin(
         result_kind: gather::result_kind(id),
         is_filtered: placement.feature_version >= 3
             && operation.is_some_and(|it| it != Operation::Union),
+        is_delegated: placement.feature_version >= 4 && gather::stores_part_of_source(id, args),
         unread: Vec::new(),
         deferred: BTreeSet::new(),
         filter: None,
@@ -214,6 +218,9 @@ impl Gathering {
         self.fetched_len += value.len();
         let value = match kind_of_header(header) {
             None => Value::String(value.to_vec()),
+            Some(_) if self.is_delegated => {
+                Value::Members(Delta::parse(self.result_kind, value)?.into(), 0)
+            }
             Some(kind) if self.operation.is_some() => {
                 let members = Delta::parse(kind, value)?;
                 let count = match rest.first().and_then(|count| head(count)) {
@@ -276,6 +283,10 @@ impl Gathering {
         let mut args = vec![b"CLUSTER", &b"KEY-EXPORT"[..], &key];
         let digits = &mut itoa::Buffer::new();
         match self.filter() {
+            _ if self.is_delegated => {
+                args.push(b"RESULT");
+                args.extend(self.command.iter().flat_map(|it| it.1.values()));
+            }
             Some(filter) if filter.bytes().len() > VALUE_LEN_CEILING => {
                 return Next::Refusal(Failure::limit_text(TOO_LARGE));
             }
@@ -303,6 +314,12 @@ impl Gathering {
             let computed = gather::strings::compute(id, args, self)?;
             (string, reply) = (computed.value, computed.reply);
             (KIND_BYTES, &string[..])
+        } else if self.is_delegated
+            && let Some(Fetched { value: Value::Members(result, _), .. }) =
+                self.sources.values().next()
+        {
+            reply = format!(":{}\r\n", result.delta().edit_count()).into_bytes();
+            (self.result_kind as u8, result.delta().bytes())
         } else {
             let kind = self.result_kind;
             let mut task = Task::new(kind, &mut reply, self.protocol, self.limits);

@@ -1,17 +1,19 @@
-//! The lock on all keys of a member, for a program with a command such as `KEYS`.
+//! The lock on a member's keys in some namespaces, for a program with a command such as `KEYS`.
 //!
-//! A fence blocks plain writes and younger attempts. It is not replicated: a new map or an
-//! older attempt simply removes it. Its attempt commits only if every member then returns the
+//! A fence blocks plain writes and younger attempts. It is not replicated: a change of primary or
+//! an older attempt simply removes it. Its attempt commits only if every member then returns the
 //! [`FenceToken`] that it gave at first.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringhold_cluster::encoded_struct;
+use ringhold_cluster::map::Map;
+use ringhold_cluster::map::view::View;
 use ringhold_cluster::testing::mutants::{Rule, without};
-use ringhold_types::id::MapIdx;
+use ringhold_types::id::{MapIdx, NamespaceId};
 use ringhold_types::time::{Duration, Instant};
 
-use super::{AttemptId, Contention, Intents, OVERDUE_TIME};
+use super::{AttemptId, Contention, Intents, Locks, OVERDUE_TIME};
 use crate::shard::ShardState;
 use crate::shard::access::Access;
 
@@ -19,6 +21,35 @@ use crate::shard::access::Access;
 /// one exceeds the interval at which they are retried.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// A set of namespaces, by their ids modulo 64. A collision merely fences too much.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NamespaceSet(u64);
+
+impl NamespaceSet {
+    pub const ALL: Self = Self(u64::MAX);
+
+    #[must_use]
+    pub fn of(namespace: NamespaceId) -> Self {
+        Self(1 << (namespace.0 % 64))
+    }
+
+    #[must_use]
+    pub fn union(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+
+    #[must_use]
+    pub fn intersects(self, other: Self) -> bool {
+        self.0 & other.0 != 0
+    }
+}
+
+impl FromIterator<NamespaceId> for NamespaceSet {
+    fn from_iter<I: IntoIterator<Item = NamespaceId>>(all: I) -> Self {
+        all.into_iter().map(Self::of).fold(Self::default(), Self::union)
+    }
+}
 
 /// Identifies one uninterrupted fence of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,8 +63,9 @@ encoded_struct!(FenceToken { map, number });
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Fence {
     /// The arrival time and the id of its attempt.
-    pub(super) rank: (u64, AttemptId),
-    pub(super) has_delayed_writes: bool,
+    rank: (u64, AttemptId),
+    has_delayed_writes: bool,
+    namespaces: NamespaceSet,
     token: FenceToken,
     since: Instant,
 }
@@ -48,11 +80,7 @@ pub(super) struct Fencing {
 
 impl Intents {
     /// Removes the fence if `predicate` holds for its attempt.
-    pub(in crate::shard) fn lower_fence_if(
-        &mut self,
-        now: Instant,
-        predicate: impl FnOnce(AttemptId) -> bool,
-    ) {
+    fn lower_fence_if(&mut self, now: Instant, predicate: impl FnOnce(AttemptId) -> bool) {
         let Some(fence) = self.fencing.current.take_if(|it| predicate(it.rank.1)) else { return };
         self.node.len.fetch_sub(1, Relaxed);
         if fence.has_delayed_writes {
@@ -65,7 +93,16 @@ impl Intents {
         let Fencing { current, raised_count, .. } = &mut self.fencing;
         *raised_count += 1;
         let token = FenceToken { map, number: *raised_count };
-        if current.replace(Fence { rank, has_delayed_writes: false, token, since: now }).is_none() {
+        if current
+            .replace(Fence {
+                rank,
+                has_delayed_writes: false,
+                namespaces: NamespaceSet::default(),
+                token,
+                since: now,
+            })
+            .is_none()
+        {
             // The search for overdue attempts runs only while this count is positive.
             self.node.len.fetch_add(1, Relaxed);
         }
@@ -105,30 +142,83 @@ impl ShardState {
         self.log.intents.lower_fence_if(now, |it| it == id);
     }
 
-    /// Removes the fence, for a write of an older attempt.
-    pub fn break_fence(&mut self, now: Instant) {
-        self.log.intents.lower_fence_if(now, |_| true);
+    /// Removes the fence if it covers one of `written`, for a write that does not wait for it.
+    pub fn break_fence(&mut self, written: NamespaceSet, now: Instant) {
+        let is_covered = self.fence_over(|| written).is_some();
+        self.log.intents.lower_fence_if(now, |_| is_covered);
     }
 
-    /// Returns the rank of each attempt that has a fence or an intent in this member's slots.
-    fn lock_holders(&self) -> impl Iterator<Item = (u64, AttemptId)> {
+    /// Removes the fence if this member has gained or lost a slot since the `old` map.
+    pub(in crate::shard) fn check_fence(&mut self, old: &Map, new: &View, now: Instant) {
+        let tenure = |map: &Map, slot| {
+            let config = map.slot(slot);
+            (config.primary == Some(new.me)).then_some((config.epoch, config.generation))
+        };
+        if self.fenced_by().is_some()
+            && self.slots().any(|it| tenure(old, it) != tenure(&new.map, it))
+        {
+            self.break_fence(NamespaceSet::ALL, now);
+        }
+    }
+
+    /// Returns the rank of the fence if it covers one of the namespaces that a request has `used`.
+    #[inline]
+    pub fn fence_over(&self, used: impl FnOnce() -> NamespaceSet) -> Option<(u64, AttemptId)> {
+        let fence = self.log.intents.fencing.current.as_ref()?;
+        fence.namespaces.intersects(used()).then_some(fence.rank)
+    }
+
+    /// Like [`Self::contention`], for the fence. A plain write that must wait earns a pause.
+    pub fn fence_contention(
+        &mut self,
+        locks: &Locks,
+        rank: Option<(u64, AttemptId)>,
+        used: impl FnOnce() -> NamespaceSet,
+    ) -> Contention {
+        match (self.fence_over(used), rank) {
+            (Some(fence), Some(rank)) if rank > fence => Contention::Yield,
+            (Some(_), None) if locks.has_write() => {
+                self.log
+                    .intents
+                    .fencing
+                    .current
+                    .iter_mut()
+                    .for_each(|it| it.has_delayed_writes = true);
+                Contention::Wait
+            }
+            _ => Contention::Free,
+        }
+    }
+
+    /// Returns the rank of each attempt that has a fence, or a pending write to `namespaces` in this
+    /// member's slots.
+    fn lock_holders(&self, namespaces: NamespaceSet) -> impl Iterator<Item = (u64, AttemptId)> {
         let Intents { by_slot, fencing, .. } = &self.log.intents;
         let served = by_slot
             .iter()
             .filter(|(slot, _)| self.is_primary(**slot) && !without(Rule::FenceDrains));
-        let ranks = served.flat_map(|(_, all)| all).map(|(id, it)| (it.value.since_us, *id));
+        let ranks = served
+            .flat_map(|(_, all)| all)
+            .filter(move |(_, it)| it.value.written().intersects(namespaces))
+            .map(|(id, it)| (it.value.since_us, *id));
         ranks.chain(fencing.current.map(|it| it.rank))
     }
 }
 
 impl Access<'_> {
-    /// Fences all shards, which must be locked, for the attempt with `rank`. The result is
-    /// [`Contention::Free`] once no other attempt has an intent in this member's slots.
-    pub fn raise_fence(&mut self, rank: (u64, AttemptId), map: MapIdx, now: Instant) -> Contention {
+    /// Adds `namespaces` to the fence of the attempt with `rank` in all shards, which must be locked.
+    /// The result is [`Contention::Free`] once no other attempt has a pending write to them here.
+    pub fn raise_fence(
+        &mut self,
+        rank: (u64, AttemptId),
+        namespaces: NamespaceSet,
+        map: MapIdx,
+        now: Instant,
+    ) -> Contention {
         let is_raised = self.fence_token(rank.1).is_some();
         let (mut oldest, mut may_raise) = (rank, true);
         for shard in self.held_mut() {
-            oldest = shard.lock_holders().fold(oldest, Ord::min);
+            oldest = shard.lock_holders(namespaces).fold(oldest, Ord::min);
             may_raise &= shard.replicas().is_some_and(|it| it.view().map.idx == map);
         }
         if oldest < rank {
@@ -142,7 +232,11 @@ impl Access<'_> {
             }
             (true, _) => {}
         }
-        let is_drained = self.held_mut().all(|shard| shard.lock_holders().all(|it| it == rank));
+        for fence in self.held_mut().flat_map(|it| &mut it.log.intents.fencing.current) {
+            fence.namespaces = fence.namespaces.union(namespaces);
+        }
+        let is_drained =
+            self.held_mut().all(|shard| shard.lock_holders(namespaces).all(|it| it == rank));
         if is_drained { Contention::Free } else { Contention::Wait }
     }
 

@@ -51,6 +51,16 @@ impl Locks {
         self.by_hash.len()
     }
 
+    pub(super) fn has_write(&self) -> bool {
+        self.excludes(ALL_KEYS, Mode::Read)
+    }
+
+    /// Returns whether these locks cover every key of `other`, in any mode.
+    #[must_use]
+    pub fn covers(&self, other: &Self) -> bool {
+        other.by_hash.keys().all(|it| self.by_hash.contains_key(it))
+    }
+
     pub(super) fn excludes(&self, hash: u64, mode: Mode) -> bool {
         let held = match hash {
             ALL_KEYS => self.by_hash.values().max(),
@@ -103,7 +113,7 @@ impl Intents {
 }
 
 impl ShardState {
-    /// Decides whether the request with `rank` can have `locks` in `slot`.
+    /// Decides whether the request with `rank` can have `locks` in `slot`, apart from a fence.
     #[must_use]
     pub fn contention(&self, slot: Slot, locks: &Locks, rank: Rank, now: Instant) -> Contention {
         let intents = &self.log.intents;
@@ -121,18 +131,12 @@ impl ShardState {
             None if intents.has(slot) => Contention::Yield,
             None => Contention::Wait,
         };
-        let of_fence = intents.fencing.current.map_or(Contention::Free, |fence| match rank {
-            Some(rank) if rank > fence.rank => Contention::Yield,
-            None if locks.excludes(ALL_KEYS, Mode::Read) => Contention::Wait,
-            Some(_) | None => Contention::Free,
-        });
-        locks.by_hash.iter().map(of_key).fold(of_fence, Ord::max)
+        locks.by_hash.iter().map(of_key).fold(Contention::Free, Ord::max)
     }
 
     /// Reserves those of `locks` that others hold for a request that waits.
     pub fn await_locks(&mut self, slot: Slot, locks: &Locks, rank: Rank, now: Instant) {
         let intents = &mut self.log.intents;
-        intents.fencing.current.iter_mut().for_each(|it| it.has_delayed_writes |= rank.is_none());
         for (&hash, &mode) in &locks.by_hash {
             if intents.holder(slot, (hash, mode), rank).is_some()
                 && !intents.waiters.has_older((slot, hash), rank, now)

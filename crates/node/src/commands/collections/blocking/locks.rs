@@ -7,7 +7,7 @@
 
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
-use ringhold_shard::intents::{Contention, Intent, Locks, Mode, Status, Transition};
+use ringhold_shard::intents::{Contention, Intent, Locks, Mode, NamespaceSet, Status, Transition};
 use ringhold_shard::messaging::caller::PriorityLock;
 use ringhold_shard::{Key, ShardState};
 use ringhold_store::entry::Lookup;
@@ -67,11 +67,13 @@ fn may_pop_second(key: Key<'_>, lock: PriorityLock, call: &mut Call<'_, '_>) -> 
     let (slot, now) = (key.at.slot, call.now);
     call.access.write(slot, |shard, _| {
         let (locks, mode) = locks_for_pop(&[key], shard, now);
+        let used = NamespaceSet::of(key.namespace);
         let may_pop = shard.status_of(lock.id) == Status::Running
+            && shard.fence_contention(&locks, Some(lock.rank()), || used) == Contention::Free
             && shard.contention(slot, &locks, Some(lock.rank()), now.instant) == Contention::Free;
         if may_pop && mode == Mode::Write {
             mark("blocking.popped-second");
-            shard.break_fence(now.instant);
+            shard.break_fence(used, now.instant);
         }
         may_pop
     })

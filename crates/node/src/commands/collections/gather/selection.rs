@@ -1,9 +1,10 @@
-//! Selects the members of a source that another node needs for a set operation.
+//! Selects the members of a source that another node needs for its command.
 
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_shard::Key;
 use ringhold_store::collection::{Delta, DeltaWriter, Element, Kind, Operand};
+use ringhold_wire::resp::table::find;
 
 use crate::commands::Call;
 use crate::commands::collections::Task;
@@ -23,6 +24,8 @@ pub(crate) fn select(
 ) -> Result<Selection, Failure> {
     if options.len() == 0 {
         return Ok(Selection::All);
+    } else if options.is(0, "result") {
+        return compute(options.from(1), call);
     }
     let view = call.locked_entry(key)?.and_then(|(_, view)| view);
     let Some(view) = view.filter(|it| matches!(it.kind(), Kind::Set | Kind::SortedSet)) else {
@@ -51,4 +54,18 @@ pub(crate) fn select(
     )?;
     call.access.add_work(task.work());
     Ok(Selection::Some { members: task.into_edits(), count })
+}
+
+/// Returns what the command `args` would store.
+fn compute(args: Args<'_>, call: &mut Call<'_, '_>) -> Result<Selection, Failure> {
+    let id = find(args.get(0))
+        .filter(|&id| {
+            id.command().accepts_arity(args.len()) && super::stores_part_of_source(id, args)
+        })
+        .ok_or(Failure::SYNTAX)?;
+    let no_reply = &mut Vec::new();
+    let mut task = Task::new(super::result_kind(id), no_reply, call.state.protocol, call.limits());
+    super::compute(id, args, call, &mut task)?;
+    call.access.add_work(task.work());
+    Ok(Selection::Some { members: task.into_edits(), count: 0 })
 }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use ringhold_cluster::codec::Encode;
+use ringhold_cluster::codec::{Encode, Extension};
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::error::Failure;
@@ -12,10 +12,11 @@ use ringhold_shard::intents::Locks;
 use ringhold_types::id::Epoch;
 use ringhold_types::slot::Slot;
 
-use super::{Attempt, GROUP_ROUNDS_MAX, GUESSES_MIN, Phase, error_text, is_refusal};
+use super::{Attempt, GROUP_ROUNDS_MAX, GUESSES_FIRST, Phase, error_text, is_refusal};
 use crate::cross_slot::coordinator::Context;
 use crate::cross_slot::coordinator::round::{Replies, Requests};
 use crate::cross_slot::message::{Header, Reading, SlotCall, decode_reply};
+use crate::cross_slot::time::SKEW_MAX_US;
 use crate::stats::Counter;
 
 /// The epoch and the last version of each slot when it was read.
@@ -25,12 +26,14 @@ impl Attempt {
     /// Runs the program. Returns the reads that it lacks, or else the checks.
     pub(super) fn read(&mut self, ctx: &mut Context<'_>) -> Requests {
         self.replay.begin_run();
-        self.replay.begin_program(0, GUESSES_MIN + self.group[0].arg_count);
+        self.replay.begin_program(0, GUESSES_FIRST + self.group[0].arg_count);
         self.group[0].run(&mut self.replay, ctx);
         if !self.replay.has_guessed() {
             self.phase = Phase::Validating;
-            let (header, no_calls) =
-                (Header::Read { locks: Locks::default() }, Vec::<SlotCall>::new().to_bytes());
+            let (header, no_calls) = (
+                Header::Read { locks: Locks::default(), wants_timing: Extension(None) },
+                Vec::<SlotCall>::new().to_bytes(),
+            );
             return Requests::Reads(
                 self.positions
                     .keys()
@@ -42,7 +45,8 @@ impl Attempt {
         let slots = self.replay.take_diverged();
         let request = |slot| {
             let (locks, calls) = self.sent_to(slot, ctx);
-            (slot, Header::Read { locks }.request(slot, &calls))
+            let wants_timing = Extension((ctx.view.map.feature_version() >= 4).then_some(true));
+            (slot, Header::Read { locks, wants_timing }.request(slot, &calls))
         };
         Requests::Reads(slots.into_iter().map(request).collect())
     }
@@ -57,16 +61,19 @@ impl Attempt {
             self.group.pop()?.finish(replies.slots.len(), ctx);
             return None;
         }
+        let mut timings = Vec::new();
         let is_valid = replies.slots.into_iter().zip(replies.bytes).all(|(slot, reply)| {
-            let Some(Reading { draft, epoch, version }) = decode_reply(&reply) else {
+            let Some(Reading { draft, epoch, version, timing }) = decode_reply(&reply) else {
                 return false;
             };
+            timings.extend(timing.0.map(|it| (slot, it)));
             let earlier = self.positions.insert(slot, (epoch, version));
             self.replay.set_draft(slot, draft);
             self.phase == Phase::Reading
                 || earlier == Some((epoch, version))
                 || without(Rule::ValidateReads)
         });
+        self.replay.set_timings(&timings, ctx.now.unix_micros + SKEW_MAX_US);
         if !is_valid || self.round_count >= GROUP_ROUNDS_MAX {
             self.group[0].is_optimistic = false;
             self.postponed.append(&mut self.group);
