@@ -82,6 +82,10 @@ struct SetArgs {
     /// atomically. split is cheaper, but atomic only within each slot, and refuses such scripts
     #[arg(long, value_name = "RULE", value_parser = ["allow", "split", "refuse"])]
     cross_slot_transactions: Option<String>,
+    /// full makes MSET, MGET, DEL and their relatives atomic across slots, and runs a pipeline in
+    /// order. slot is cheaper, and promises both only within each slot
+    #[arg(long, value_name = "LEVEL", value_parser = ["slot", "full"])]
+    isolation: Option<String>,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -148,9 +152,11 @@ fn put(args: &SetArgs, current: Option<&Namespace>) -> anyhow::Result<Exit> {
         "eviction": if sets_eviction { Some(args.eviction) } else { current.map(|it| it.eviction) },
     });
     // These keep their values if omitted, and nodes of an older release reject them.
-    for (name, value) in
-        [("layout", &args.layout), ("cross_slot_transactions", &args.cross_slot_transactions)]
-    {
+    for (name, value) in [
+        ("layout", &args.layout),
+        ("cross_slot_transactions", &args.cross_slot_transactions),
+        ("isolation", &args.isolation),
+    ] {
         if let Some(value) = value {
             body[name] = value.as_str().into();
         }
@@ -189,6 +195,7 @@ fn table(row: &Namespace) -> String {
         ("ack", row.ack.clone()),
         ("layout", text_or(&row.layout, "sharded")),
         ("cross_slot", text_or(&row.cross_slot_transactions, "allow")),
+        ("isolation", row.isolation.as_deref().unwrap_or("slot").to_owned()),
         ("entries", row.entries.map_or_else(|| "none".to_owned(), |it| it.to_string())),
         ("used_bytes", size(row.used_bytes)),
     ];

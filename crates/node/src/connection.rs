@@ -24,6 +24,7 @@ use ringhold_shard::watch::Token;
 use ringhold_store::hash::KeyHash;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::VALUE_LEN_CEILING;
+use ringhold_types::slot::Slot;
 use ringhold_types::time::{Instant, Now};
 use ringhold_wire::rdb::writer::Format;
 use ringhold_wire::resp::Protocol;
@@ -91,6 +92,8 @@ pub struct ConnectionState {
     pub(crate) is_monitored: bool,
     /// Whether the current request flushes a database, so that its reply waits for a backup.
     pub(crate) has_flushed: bool,
+    /// The only slot of the last request to a namespace with full isolation.
+    pub(crate) isolated_slot: Option<Slot>,
     /// The numbers of bytes received and of requests executed.
     pub(crate) totals: [u64; 2],
     /// The transaction opened by `MULTI`.
@@ -207,6 +210,7 @@ impl ConnectionState {
             rdb_request: None,
             is_monitored: false,
             has_flushed: false,
+            isolated_slot: None,
             totals: [0; 2],
             transaction: None,
             watched: BTreeMap::new(),

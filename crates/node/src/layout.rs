@@ -23,6 +23,7 @@ const FROZEN: u8 = 1 << 1;
 const REFUSES_CROSS_SLOT: u8 = 1 << 2;
 const NEEDS_SINGLE: u8 = 1 << 3;
 const SPLITS_CROSS_SLOT: u8 = 1 << 4;
+const ISOLATED: u8 = 1 << 5;
 
 /// Whether the cluster accepts the commands that nodes of an older release cannot replicate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -97,7 +98,8 @@ impl Layouts {
             let flags = (u8::from(new.is_single) * SINGLE)
                 | (u8::from(new.is_frozen) * FROZEN)
                 | (u8::from(new.cross_slot == CrossSlotRule::Refuse) * REFUSES_CROSS_SLOT)
-                | (u8::from(new.cross_slot == CrossSlotRule::Split) * SPLITS_CROSS_SLOT);
+                | (u8::from(new.cross_slot == CrossSlotRule::Split) * SPLITS_CROSS_SLOT)
+                | (u8::from(new.cross_slot == CrossSlotRule::Isolate) * ISOLATED);
             let kept = if new.is_single { 0 } else { self.flags(id).load(Relaxed) & NEEDS_SINGLE };
             self.flags(id).store(flags | kept, Release);
             any |= flags;
@@ -174,6 +176,22 @@ impl Layouts {
     pub(crate) fn is_atomic(&self, namespace: NamespaceId) -> bool {
         self.has_transactions.load(Acquire)
             && !self.has(namespace, REFUSES_CROSS_SLOT | SPLITS_CROSS_SLOT)
+    }
+
+    /// Returns whether a cluster runs a command such as `RENAME` as a transaction across slots.
+    pub(crate) fn has_atomic_commands(&self, namespace: NamespaceId) -> bool {
+        self.has_transactions.load(Acquire) && !self.has(namespace, SPLITS_CROSS_SLOT)
+    }
+
+    /// Returns whether the namespace's batches are atomic, and its pipelines run in order.
+    #[inline]
+    pub(crate) fn is_isolated(&self, namespace: NamespaceId) -> bool {
+        self.has(namespace, ISOLATED)
+    }
+
+    #[inline]
+    pub(crate) fn is_any_isolated(&self) -> bool {
+        self.any.load(Acquire) & ISOLATED != 0
     }
 
     /// Records that this standalone node ran a command in `namespace` that a cluster runs only as

@@ -253,6 +253,10 @@ impl Command {
             | Self::SetSlow { .. }
             | Self::MarkProtected { .. }
             | Self::SetImports { .. }
+            | Self::Layout {
+                change: LayoutChange::CrossSlot { rule: CrossSlotRule::Isolate },
+                ..
+            }
             | Self::Stop { scope: StopScope::Restart, .. } => 4,
             Self::EnableVersion3
             | Self::Stop { .. }

@@ -4,7 +4,7 @@
 //! |--:|---|
 //! | 2 | [Layouts](super::layout), collections, scripts, users and snapshots |
 //! | 3 | [Planned stops](super::stops), stored settings, scheduled backups, completion records and libraries |
-//! | 4 | [Retained replicas](super::retention), probes of links, [marks on members](super::marks), [imports](super::imports), replicated messages and claims of idempotency keys |
+//! | 4 | [Retained replicas](super::retention), probes of links, [marks on members](super::marks), [imports](super::imports), replicated messages, claims of idempotency keys, full isolation and one time for a transaction |
 //!
 //! The first command of a version enables it, if every live member supports it. An older process
 //! can then no longer register.

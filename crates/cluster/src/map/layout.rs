@@ -49,9 +49,12 @@ pub enum CrossSlotRule {
     Refuse,
     /// A `MULTI` is atomic only within each slot. Setting this enables feature version 3.
     Split,
+    /// Like [`Self::Allow`], and also for batches such as `MSET`. A pipeline runs in order. Setting
+    /// this enables feature version 4.
+    Isolate,
 }
 
-encoded_enum!(CrossSlotRule, "cross-slot rule" { 0 => Allow, 1 => Refuse, 2 => Split });
+encoded_enum!(CrossSlotRule, "cross-slot rule" { 0 => Allow, 1 => Refuse, 2 => Split, 3 => Isolate });
 
 /// The members that have found a namespace empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -150,6 +153,12 @@ impl Map {
         let Some(record) = self.changed_layout(record, change).filter(|_| exists) else { return };
         if record.cross_slot == CrossSlotRule::Split && self.enable_version_3().is_none() {
             return;
+        }
+        if record.cross_slot == CrossSlotRule::Isolate {
+            self.enable_version_4();
+            if self.feature_version() < 4 {
+                return;
+            }
         }
         self.upgrade();
         if let Some(layouts) = &mut self.layouts {

@@ -66,7 +66,11 @@ pub(crate) fn cross_slot(node: &NodeState, namespace: NamespaceId) -> Failure {
 /// Returns the change of settings that lets a request use any keys of `namespace`.
 pub(super) fn remedy(node: &NodeState, namespace: NamespaceId) -> String {
     let name = node.namespaces.name_of(namespace);
-    if node.namespaces.get(&name).is_some_and(|it| it.cross_slot != CrossSlotRule::Allow) {
+    if node
+        .namespaces
+        .get(&name)
+        .is_some_and(|it| matches!(it.cross_slot, CrossSlotRule::Refuse | CrossSlotRule::Split))
+    {
         return format!("run `ringhold ns update {name} --cross-slot-transactions allow`");
     }
     format!(

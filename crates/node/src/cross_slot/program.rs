@@ -65,10 +65,33 @@ pub(crate) fn is_guard(id: CommandId, args: Args<'_>) -> bool {
 }
 
 /// Returns whether a command outside `MULTI` is a program if its keys are in several slots.
-/// Batches and reads keep their single round trip.
-pub(crate) fn is_indivisible(id: CommandId, args: Args<'_>) -> bool {
-    id.runs_script()
-        || footprint::is_write(id, args) && !matches!(id.command().routing, Routing::PerSlot(_))
+/// Without full isolation, batches and reads keep their single round trip.
+pub(crate) fn is_indivisible(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> bool {
+    let layouts = locator.node.layouts();
+    let routing = id.command().routing;
+    if layouts.is_isolated(locator.namespace) {
+        id != CommandId::Watch
+    } else if routing == Routing::SameSlot {
+        locator.is_atomic()
+    } else {
+        layouts.has_atomic_commands(locator.namespace)
+            && footprint::is_write(id, args)
+            && !matches!(routing, Routing::PerSlot(_))
+    }
+}
+
+/// Returns whether a command on all slots is a program outside `MULTI`.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the others promise no single state")]
+pub(crate) fn needs_fence(id: CommandId, locator: Locator<'_>) -> bool {
+    use CommandId as C;
+    locator.is_atomic()
+        && match id {
+            C::SwapDb => true,
+            C::FlushDb | C::FlushAll | C::Keys | C::DbSize => {
+                locator.node.layouts().is_isolated(locator.namespace)
+            }
+            _ => false,
+        }
 }
 
 #[inline]

@@ -32,19 +32,18 @@ pub(crate) fn is_needed(request: &Request<'_>, state: &ConnectionState) -> bool 
         return true;
     }
     let is_multi = state.transaction.is_some();
-    (is_multi
-        || program::may_compute_keys(id)
-        || id == CommandId::SwapDb
-        || scope.slots().len() > 1)
+    (is_multi || program::may_compute_keys(id) || scope.spans_slots())
         && state.incoming.is_none()
         && !state.transaction.as_ref().is_some_and(|it| it.has_error)
-        && request.runs_any(state, |id, args, locator| {
-            locator.is_atomic()
-                && match scope {
-                    Scope::AllSlots => is_multi || id == CommandId::SwapDb,
-                    Scope::Slots(_) => is_multi || program::is_indivisible(id, args),
-                    Scope::Session | Scope::Slot(_) => program::may_stray(id, args, locator),
-                }
+        && request.runs_any(state, |id, args, locator| match scope {
+            Scope::Session | Scope::Slot(_) => {
+                locator.is_atomic() && program::may_stray(id, args, locator)
+            }
+            _ if is_multi => locator.is_atomic(),
+            Scope::AllSlots => {
+                (id == CommandId::SwapDb || state.is_client()) && program::needs_fence(id, locator)
+            }
+            Scope::Slots(_) => !state.is_cluster_view && program::is_indivisible(id, args, locator),
         })
 }
 

@@ -18,9 +18,10 @@ use super::order::ArrivalOrder;
 use super::stop::{Flow, Stop};
 use crate::connection::ConnectionState;
 use crate::connection::locator::Locator;
+use crate::cross_slot;
 use crate::forward::replies::{Pending, Replies};
 use crate::input::decoded::Body;
-use crate::input::footprint;
+use crate::input::footprint::{self, Scope};
 use crate::input::request::Request;
 use crate::layout::Features;
 use crate::memcache::access;
@@ -109,10 +110,36 @@ fn check_order(
         Wait::EarlierReplies.when(pending.is_any)?;
         state.has_flushed = true;
     }
+    if request.node.layouts().is_any_isolated() && !state.is_peer() {
+        check_isolation(request, state, pending)?;
+    }
     if !order.is_empty() && ArrivalOrder::applies_to(request, state) {
         let first = order.waiting_for(request.footprint(state).scope.slots()).next();
         Wait::OlderRequest.when(first.is_some_and(|it| it != replies.connection))?;
     }
+    Ok(())
+}
+
+/// With full isolation, requests are in flight together only if one slot keeps them in order.
+#[inline(never)]
+fn check_isolation(
+    request: &Request<'_>,
+    state: &mut ConnectionState,
+    pending: Pending<'_>,
+) -> Flow {
+    let is_isolated = |id| request.node.layouts().is_isolated(id);
+    if !request.namespace(state).is_some_and(is_isolated)
+        && !request.runs_any(state, |id, args, it| it.namespaces(id, args).any(is_isolated))
+    {
+        return Ok(());
+    }
+    let slot = match request.footprint(state).scope {
+        Scope::Session if !request.runs_any(state, |id, _, _| id.runs_script()) => return Ok(()),
+        Scope::Slot(slot) if !cross_slot::is_needed(request, state) => Some(slot),
+        Scope::Session | Scope::Slot(_) | Scope::Slots(_) | Scope::AllSlots => None,
+    };
+    Wait::EarlierReplies.when(pending.is_any && (slot.is_none() || slot != state.isolated_slot))?;
+    state.isolated_slot = slot;
     Ok(())
 }
 

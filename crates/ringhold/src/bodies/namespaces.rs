@@ -22,6 +22,9 @@ pub struct Namespace {
     pub ack: String,
     pub layout: String,
     pub cross_slot_transactions: String,
+    /// Absent if it is `slot`, so that a node of an older release accepts these settings.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub isolation: Option<String>,
     /// The keys in the whole cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub entries: Option<u64>,

@@ -31,11 +31,22 @@ pub(super) enum CrossSlot {
     Split,
 }
 
+/// The JSON form of the extent within which batches are atomic and pipelines are in order.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(inline)]
+pub(super) enum Isolation {
+    #[default]
+    Slot,
+    Full,
+}
+
 /// The settings of a namespace that its layout record holds.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct LayoutSettings {
     pub(super) layout: Layout,
     pub(super) cross_slot: CrossSlot,
+    pub(super) isolation: Isolation,
 }
 
 impl LayoutSettings {
@@ -45,7 +56,12 @@ impl LayoutSettings {
             cross_slot: match namespace.cross_slot {
                 CrossSlotRule::Refuse => CrossSlot::Refuse,
                 CrossSlotRule::Split => CrossSlot::Split,
-                CrossSlotRule::Allow => CrossSlot::Allow,
+                CrossSlotRule::Allow | CrossSlotRule::Isolate => CrossSlot::Allow,
+            },
+            isolation: if namespace.cross_slot == CrossSlotRule::Isolate {
+                Isolation::Full
+            } else {
+                Isolation::Slot
             },
         }
     }
@@ -62,14 +78,23 @@ impl State {
             );
             return Some(self.problem(409, "upgrade-needed", &detail));
         }
+        let version = match (wanted.isolation, wanted.cross_slot) {
+            (Isolation::Slot, CrossSlot::Allow | CrossSlot::Refuse) => 1,
+            (Isolation::Slot, CrossSlot::Split) => 3,
+            (Isolation::Full, CrossSlot::Allow) => 4,
+            (Isolation::Full, CrossSlot::Split | CrossSlot::Refuse) => {
+                let detail = "full isolation needs transactions across slots: set \
+                    cross_slot_transactions to allow, or isolation to slot";
+                return Some(self.problem(400, "bad-parameter", detail));
+            }
+        };
         // Enabling the version here would end the rollback of an upgrade by surprise.
-        if wanted.cross_slot == CrossSlot::Split
-            && view.map.feature_version() < 3
-            && view.map.members().nth(1).is_some()
-        {
-            let detail = "this setting needs feature version 3: upgrade every node, and run \
-                 `ringhold cluster set feature_version=3`";
-            return Some(self.problem(409, "upgrade-needed", detail));
+        if view.map.feature_version() < version && view.map.members().nth(1).is_some() {
+            let detail = format!(
+                "this setting needs feature version {version}: upgrade every node, and run \
+                 `ringhold cluster set feature_version={version}`"
+            );
+            return Some(self.problem(409, "upgrade-needed", &detail));
         }
         // Failover and rebalancing can put the home slot on any data node.
         let quota = quota.filter(|_| wanted.layout == Layout::Single)?;
@@ -94,13 +119,14 @@ impl State {
             self.change_layout(&namespace).await?;
         }
         let rule = match wanted.cross_slot {
+            CrossSlot::Allow if wanted.isolation == Isolation::Full => CrossSlotRule::Isolate,
             CrossSlot::Allow => CrossSlotRule::Allow,
             CrossSlot::Refuse => CrossSlotRule::Refuse,
             CrossSlot::Split => CrossSlotRule::Split,
         };
         let command = Command::Layout { namespace: id, change: LayoutChange::CrossSlot { rule } };
         let is_done = |map: &Map| map.layout(id).is_some_and(|it| it.cross_slot == rule);
-        if wanted.cross_slot != current.cross_slot && !self.propose(&command, is_done).await {
+        if rule != namespace.cross_slot && !self.propose(&command, is_done).await {
             return Err(self.commit_timed_out());
         }
         Ok(())

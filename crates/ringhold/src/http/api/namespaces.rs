@@ -20,7 +20,7 @@ use ringhold_wire::http::routes::decode_name;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::layouts::{CrossSlot, Layout, LayoutSettings};
+use super::layouts::{CrossSlot, Isolation, Layout, LayoutSettings};
 use crate::bodies::{self, variant_name};
 use crate::http::request_body::{JsonDuration, JsonSize, SETTINGS_LEN_MAX, parse_json};
 use crate::http::routes::{Reply, State, json_reply};
@@ -45,6 +45,8 @@ pub(super) struct SettingsBody {
     layout: Option<Layout>,
     /// Unchanged if omitted.
     cross_slot_transactions: Option<CrossSlot>,
+    /// Unchanged if omitted.
+    isolation: Option<Isolation>,
     /// Must equal the name in the path.
     name: Option<String>,
     /// Read-only, and ignored.
@@ -172,6 +174,7 @@ impl State {
         let wanted = LayoutSettings {
             layout: settings.layout.unwrap_or(current.layout),
             cross_slot: settings.cross_slot_transactions.unwrap_or(current.cross_slot),
+            isolation: settings.isolation.unwrap_or(current.isolation),
         };
         let policy = self.parse_policy(name, settings, wanted.layout).map_err(|it| *it)?;
         namespaces.check_create(name).map_err(|error| self.namespace_problem(error))?;
@@ -346,7 +349,7 @@ impl State {
 
 pub(crate) fn settings_body(namespace: &Namespace) -> bodies::Namespace {
     let NamespacePolicy { quota, default_ttl, is_evicted, ack } = namespace.policy;
-    let LayoutSettings { layout, cross_slot } = LayoutSettings::of(namespace);
+    let LayoutSettings { layout, cross_slot, isolation } = LayoutSettings::of(namespace);
     bodies::Namespace {
         name: namespace.name.to_string(),
         id: namespace.id.0,
@@ -356,6 +359,7 @@ pub(crate) fn settings_body(namespace: &Namespace) -> bodies::Namespace {
         ack: variant_name(Ack::from(ack)),
         layout: variant_name(layout),
         cross_slot_transactions: variant_name(cross_slot),
+        isolation: (isolation != Isolation::default()).then(|| variant_name(isolation)),
         ..bodies::Namespace::default()
     }
 }
