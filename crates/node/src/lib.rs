@@ -31,7 +31,7 @@ mod memcache;
 pub mod namespaces;
 pub mod session;
 pub mod snapshot;
-mod split_writes;
+pub mod split_writes;
 pub mod state;
 pub mod stats;
 pub mod telemetry;

@@ -20,7 +20,7 @@ struct State {
 
 /// The split writes of one node.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SplitWrites(Arc<Mutex<State>>);
+pub struct SplitWrites(Arc<Mutex<State>>);
 
 impl SplitWrites {
     fn lock(&self) -> MutexGuard<'_, State> {

@@ -101,7 +101,8 @@ pub struct NodeState {
     pub loading: Loading,
     /// The backups that are being read.
     pub cuts: Cuts,
-    pub(crate) split_writes: SplitWrites,
+    /// The writes that a backup must not cut in two.
+    pub split_writes: SplitWrites,
 }
 
 /// The latest view of the cluster, for reporting. Whether a request is served depends on each

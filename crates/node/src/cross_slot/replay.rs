@@ -15,10 +15,12 @@ use ringhold_shard::intents::Decision;
 use ringhold_store::hash::HashSeed;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
+use ringhold_types::time::Now;
 use ringhold_wire::resp::table::CommandId;
 
 use super::message::{Draft, Listener, Parsed, SlotCall, Timing};
 use super::survey::{Findings, Query};
+use super::time::SKEW_MAX_US;
 use crate::input::footprint;
 
 /// Ends a run that may be looping on a guess. No client sees it.
@@ -53,7 +55,13 @@ pub(crate) struct Replay {
     last_exact_count: usize,
     /// The [time](super::time) of the attempt, on the cluster's clock.
     pub(crate) time_us: u64,
+    /// The latest time at which a slot has run its calls.
+    latest_us: u64,
     delay_count: u32,
+    /// Whether a script has called `TIME`.
+    pub(crate) is_time_used: bool,
+    /// The guesses for repeating the calls of the last run at a later time.
+    repeated_count: usize,
     /// Bytes of the calls and the replies of the current run.
     len: usize,
     /// The client of the running program, if it listens.
@@ -83,6 +91,10 @@ struct Share {
 }
 
 impl Share {
+    fn is_outdated(&self, time_us: u64) -> bool {
+        self.valid_until_ms.is_some_and(|it| it <= time_us / 1000)
+    }
+
     /// Returns a likely reply to `call`, which is at position `idx` of the current run.
     fn guess(&mut self, call: &SlotCall, idx: usize) -> Result<Arc<[u8]>, Failure> {
         if let Some(reply) = self.reply_to_repetition(&call.command, idx) {
@@ -119,11 +131,12 @@ impl Replay {
         for share in self.shares.values_mut() {
             share.made.clear();
             share.unused.clear();
-            share.has_diverged = share.valid_until_ms.is_some_and(|it| it <= self.time_us / 1000);
+            share.has_diverged = share.is_outdated(self.time_us);
         }
     }
 
     pub(crate) fn begin_program(&mut self, idx: usize, guesses_max: usize) {
+        let guesses_max = guesses_max + std::mem::take(&mut self.repeated_count);
         (self.program_idx, self.guesses_left, self.publisher) = (idx, guesses_max, None);
     }
 
@@ -260,18 +273,22 @@ impl Replay {
         share.draft = draft;
     }
 
-    /// Takes the timings of a round, and advances the time to the latest, up to `time_max_us`.
-    pub(crate) fn set_timings(&mut self, timings: &[(Slot, Timing)], time_max_us: u64) {
-        for (slot, timing) in timings {
-            // A slot whose clock is behind would not do better if it got the same proposal again.
-            let until_ms = timing.valid_until_ms.max(self.time_us / 1000 + 1);
-            self.shares.entry(*slot).or_default().valid_until_ms = Some(until_ms);
+    pub(crate) fn set_timing(&mut self, slot: Slot, timing: Timing, now: Now) {
+        // A slot whose clock is behind would not do better if it got the same proposal again.
+        let until_ms = timing.valid_until_ms.max(self.time_us / 1000 + 1);
+        self.shares.entry(slot).or_default().valid_until_ms = Some(until_ms);
+        self.latest_us = self.latest_us.max(timing.clock_us.min(now.unix_micros + SKEW_MAX_US));
+    }
+
+    /// Adopts the latest time of any slot. Returns whether the last run must be repeated for that.
+    pub(crate) fn advance_time(&mut self) -> bool {
+        if self.latest_us <= self.time_us || self.delay_count == DELAYS_MAX {
+            return false;
         }
-        let latest_us = timings.iter().map(|it| it.1.clock_us.min(time_max_us)).max().unwrap_or(0);
-        if latest_us > self.time_us && self.delay_count < DELAYS_MAX {
-            self.time_us = latest_us;
-            self.delay_count += 1;
-        }
+        self.time_us = self.latest_us;
+        self.delay_count += 1;
+        self.repeated_count = self.exact_count;
+        self.is_time_used || self.shares.values().any(|it| it.is_outdated(self.time_us))
     }
 
     /// Returns whether the attempt's fences have covered `namespace` since an earlier round.

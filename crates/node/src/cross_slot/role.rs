@@ -41,6 +41,10 @@ impl Diversion for Role {
             Self::Message(program) => return Some(primary::run(call).map(|it| *program = it)),
             Self::Strayed | Self::Participant(_) | Self::Survey => return None,
             _ if id.runs_script() || id == CommandId::SwapDb => return None,
+            Self::Replay(replay) if id == CommandId::Time => {
+                replay.is_time_used = true;
+                return None;
+            }
             Self::Replay(replay) if id.publishes() => {
                 Scope::Slot(*replay.publisher.get_or_insert_with(|| Slot::of_key(args.get(1))))
             }

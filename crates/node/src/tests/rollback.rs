@@ -247,7 +247,7 @@ fn full_backup_applies_an_operation_that_replaces_data() {
 }
 
 #[test]
-fn backup_gets_only_the_evictions_of_a_stopped_request() {
+fn backup_gets_nothing_of_a_stopped_request() {
     let (prng, mut replicate) = (&mut Prng::new(1), replicator());
     for _ in 0..4 {
         replicate(&|world| {
@@ -268,7 +268,7 @@ fn backup_gets_only_the_evictions_of_a_stopped_request() {
         assert!(world.request(reload("SET {t}kept new", 100_000)).starts_with('-'));
         assert_eq!(world.lines("MGET {t}kept {t}1"), ["old"]);
     });
-    assert!(evicted_count > 0);
+    assert_eq!(evicted_count, 0);
 }
 
 #[test]
@@ -335,4 +335,24 @@ fn data_that_a_transaction_removes_makes_space_in_the_quota() {
 fn request_that_can_never_fit_is_not_to_be_retried() {
     let reply = small_node(None, Eviction::All).request(reload("PING", 20_000));
     assert!(reply.starts_with("-OOM") && reply.contains("split it"), "{reply}");
+}
+
+#[test]
+fn transaction_evicts_only_if_it_commits() {
+    for quota in [None, Some(4 << 20)] {
+        let world = &mut small_node(quota, Eviction::All);
+        (0..12_000).for_each(|it| drop(world.lines(&format!("SET {{k}}old{it} {}", kilobyte()))));
+        let sets =
+            |count| Vec::from_iter((0..count).map(|it| format!("SET {{k}}{it} {}", kilobyte())));
+        let before = world.entries();
+        for refused in [transaction(&sets(2000), OVERSIZED), transaction(&sets(12_000), "")] {
+            assert!(world.request(refused).contains("-EXECABORT"));
+            assert!(world.entries() == before, "{quota:?}");
+        }
+        world.request(transaction(&sets(2000), ""));
+        let after = world.entries();
+        assert_eq!(after.keys().filter(|it| !before.contains_key(it)).count(), 2000);
+        assert!(after.len() < before.len() + 200, "{quota:?}");
+        assert!(world.node.budget.used() <= world.node.budget.limit());
+    }
 }

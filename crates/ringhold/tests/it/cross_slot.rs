@@ -29,6 +29,11 @@ const CASES: &[&str] = &[
     "SET a 1; SADD b 1 2; SADD c 2; MULTI; MGET a b; SINTER b c; LLEN a; TTL d; EXEC",
     "MSET a1 1 a2 2 b 3; EVAL \"return redis.call('del', unpack(redis.call('keys', 'a*')))\" 0; KEYS *",
     "RPUSH a 1 2 3; MSET w1 9 w2 8; HSET h2 f x; SORT a BY w* GET h*->f GET h*; SORT a BY w* LIMIT 0 2 STORE b; LRANGE b 0 9",
+    "RPUSH a 1 2 3; MSET w1 9 w2 8; HSET h2 f x; SORT_RO a BY w* GET h*->f GET #; SORT_RO a BY w* STORE b",
+    "ZADD a 1 x 2 y 3 z; ZRANGESTORE b a 0 1 REV; ZRANGE b 0 9 WITHSCORES; ZRANGESTORE b a x 1; ZRANGESTORE b c 0 1; EXISTS b; SET c 1; ZRANGESTORE b c 0 1; ZRANGESTORE c a 7 9; EXISTS c",
+    "GEOADD a 13 52 x 14 52 y; GEOSEARCHSTORE b a FROMMEMBER x BYRADIUS 99 km STOREDIST; ZRANGE b 0 9 WITHSCORES; GEORADIUS a 13 52 1 km STORE c; ZRANGE c 0 9; GEORADIUSBYMEMBER a z 1 km STORE c; SORT a ALPHA DESC STORE d; LRANGE d 0 9",
+    "SADD a 1 2 3; ZADD b 5 2 6 3 7 4; SADD c 3 4; ZINTERSTORE d 3 a b c; ZRANGE d 0 9 WITHSCORES; SDIFFSTORE c c a; SMEMBERS c; SINTERSTORE a a b",
+    "MSET a 400 b 60; EVAL \"local n, step = 0, redis.call('get', 'b') or 0 while n < 99 do n = n + step end return redis.call('incrby', 'a', n)\" 0",
     "RPUSH c 1; ZADD e 1 m; BLPOP a b c 1; BZPOPMIN a e 1; BLMPOP 0.01 2 a b LEFT; SET b 1; BLPOP a b 1",
     "RPUSH b 1 2 3; BLPOP a b 1; RPUSH a 4; BLMPOP 1 2 a b LEFT COUNT 2; BRPOP a b 1; SET c 1; BLPOP a c 1; BLPOP b c 1; BLPOP a b 0.01; RPUSH a 5",
     "EVAL \"redis.call('set', 'a', 1) redis.call('set', 'b', redis.call('exget', 'a')[2])\" 0; EVAL \"return redis.call('excad', 'a', redis.call('get', 'b'))\" 0",
@@ -140,4 +145,65 @@ fn long_replies_and_scans_of_many_keys_finish() {
     let clear = "local c, n = '0', 0 repeat local r = redis.call('scan', c, 'count', 1) c = r[1] \
                  for _, k in ipairs(r[2]) do n = n + redis.call('del', k) end until c == '0' return n";
     eval(clear, ":5100");
+}
+
+/// Runs `check` repeatedly, while another thread repeats `write` through `node`.
+fn beside_writer(node: &Node, write: impl Fn(&mut Client, u64) + Sync, mut check: impl FnMut()) {
+    let mut client = resp(node);
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| (1..=150).for_each(|number| write(&mut client, number)));
+        while !writer.is_finished() {
+            check();
+        }
+    });
+}
+
+#[test]
+fn transaction_has_one_time_which_follows_the_serial_order() {
+    const SCRIPT: &str = "EVAL \"local t = redis.call('time') t = t[1] * 1000 + math.floor(t[2] / 1000) \
+        local last = redis.call('getset', 'a', string.format('%d', t)) or t \
+        for i = 1, 6 do redis.call('set', i, 1, 'px', 99999) end \
+        local all = {} for i = 1, 6 do all[i] = redis.call('pexpiretime', i) end \
+        return {last - t, math.max(unpack(all)) - math.min(unpack(all))}\" 0";
+    let nodes = trio();
+    let run = |client: &mut Client| {
+        let reply = client.request(SCRIPT);
+        // Each node rounds its own offset from the wall clock.
+        assert!((0..2).all(|idx| reply[idx].as_i64().is_some_and(|it| it <= 2)), "{reply}");
+    };
+    let client = &mut resp(&nodes[1]);
+    beside_writer(&nodes[0], |client, _| run(client), || run(client));
+}
+
+#[test]
+fn full_isolation_makes_batches_atomic_and_keeps_a_pipeline_in_order() {
+    let (alone, nodes) = (start("alone", &[]), trio());
+    configure(&nodes, r#"{"isolation":"full"}"#, "full");
+    let reader = &mut resp(&nodes[1]);
+    let write = |client: &mut Client, n| {
+        check(client, &format!("MSET a {n} b {n} c {n} d {n}; DEL a b c d"), "+OK; :4");
+        check(client, "INCR w; INCR x; INCR y; INCR z", &vec![format!(":{n}"); 4].join("; "));
+    };
+    beside_writer(&nodes[0], write, || {
+        let values = reader.request("MGET a b c d");
+        assert!((1..4).all(|idx| values[idx] == values[0]) && values.is_array(), "{values}");
+        reader.send("INCRBY z 0\r\nINCRBY y 0\r\nINCRBY x 0\r\nINCRBY w 0\r\n");
+        let counts = [(); 4].map(|()| reader.line()[1..].parse::<u64>().unwrap());
+        assert!(counts.is_sorted(), "{counts:?}");
+    });
+    let batches = "MSET a xy b y; MSET a 1 b; EXISTS a b c a; TOUCH a c; LCS a b; UNLINK a c; DBSIZE; \
+        SADD c 1; SUNION c d; XADD e 1 f v; XREAD STREAMS e f 0 0; PFADD g 1; PFCOUNT g h; FLUSHDB; KEYS *";
+    for case in CASES.iter().chain([&batches]) {
+        let case = format!("FLUSHALL; {case}");
+        assert_eq!(replies(&nodes[2], &case), replies(&alone, &case), "{case}");
+    }
+
+    let split = r#"{"cross_slot_transactions":"split"}"#;
+    assert_eq!(send(&mut http(&nodes[0]), "PUT /v1/ns/default", "", split).0, 400);
+    configure(&nodes, r#"{"isolation":"slot","cross_slot_transactions":"refuse"}"#, "refuse");
+    check(reader, "CONFIG SET slowlog-log-slower-than 0; MSETNX a 1 b 2", "+OK; :1");
+    assert!(
+        replies(&nodes[1], "SLOWLOG GET 100")
+            .contains("MSETNX\r\n$1\r\na\r\n$1\r\n1\r\n$1\r\nb\r\n$1\r\n2\r\n$30\r\n(slots=2")
+    );
 }

@@ -98,7 +98,7 @@ impl Deletions {
                     Subject::Command | Subject::Element { .. } | Subject::Trimmed
                 ) =>
             {
-                omitted.elements = version
+                omitted.elements = version;
             }
             Some(omitted) => omitted.keys = version,
             None => {}

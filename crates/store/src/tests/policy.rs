@@ -1,9 +1,12 @@
 //! Tests of the eviction policy.
 
 use alloc::format;
+use alloc::string::String;
 
-use super::{MultiShard, NS, START};
-use crate::entry::Lookup;
+use ringhold_types::time::UnixTime;
+
+use super::{MultiShard, NS, START, plain};
+use crate::entry::{Decision, Eviction, Lookup};
 use crate::evict::{credit, credit_new};
 
 const LIMIT: u64 = 8 << 20;
@@ -123,4 +126,66 @@ fn new_keys_survive_until_their_first_read_without_write_back() {
         hits += u64::from(is_hit && n >= keys);
     }
     assert!(hits * 10 > keys * 9, "{hits} of the last {keys} first reads hit");
+}
+
+/// Returns the percentage of some jobs that remain after `rounds` of cache writes, each of which is
+/// a quarter of the memory and is followed by a read of every job.
+fn surviving_jobs(prefix: &str, len: u64, quota: Option<u64>, rounds: u32) -> u64 {
+    let memory = 4 * LIMIT;
+    let mut engine = MultiShard::new(if quota.is_some() { 2 * memory } else { memory });
+    for shard in &mut engine.shards {
+        shard.configure(NS, quota, Eviction::All, START, &mut engine.log).expect("it is empty");
+    }
+    let value = alloc::vec![1; usize::try_from(len).expect("short")];
+    let mut numbers = 0..;
+    let mut write_cache = |engine: &mut MultiShard, bytes: u64| {
+        for (_, number) in (0..bytes / len).zip(&mut numbers) {
+            let key = format!("page:{number}");
+            let at = engine.seed.key(key.as_bytes());
+            let put = || Decision::Put(plain(&value, Some(UnixTime(START.0 + 9_000_000))));
+            let idx = at.slot.index() % engine.shards.len();
+            engine
+                .with_eviction(idx, |it, log| {
+                    it.update(NS, key.as_bytes(), at, START, log, |_| put())
+                })
+                .expect("it evicts");
+        }
+    };
+    write_cache(&mut engine, 3 * memory / 2);
+    let count = memory / 6 / len;
+    let jobs = || (0..count).map(|number| format!("{prefix}{number}"));
+    jobs().for_each(|key| drop(engine.put(&key, &value).expect("it evicts")));
+    let mut hits = 0;
+    for _ in 0..rounds {
+        write_cache(&mut engine, memory / 4);
+        let is_hit = |key: &String| {
+            let at = engine.seed.key(key.as_bytes());
+            let shard = &engine.shards[at.slot.index() % engine.shards.len()];
+            matches!(shard.lookup(NS, key.as_bytes(), at, START), Lookup::Hit(_))
+        };
+        hits = jobs().filter(is_hit).count() as u64;
+    }
+    100 * hits / count
+}
+
+#[test]
+fn jobs_stay_beside_a_full_cache_with_or_without_a_hash_tag() {
+    let mut percents = alloc::vec::Vec::new();
+    for prefix in ["job:", "{queue}:job:"] {
+        for (len, quota) in [(1000, None), (1000, Some(4 * LIMIT)), (9000, None)] {
+            percents.push([1, 8].map(|rounds| surviving_jobs(prefix, len, quota, rounds)));
+        }
+    }
+    assert!(percents.as_flattened().iter().all(|it| *it >= 95), "{percents:?}");
+}
+
+#[test]
+fn cold_writes_under_one_hash_tag_leave_the_hot_entries_of_other_slots() {
+    let mut engine = MultiShard::new(4 * LIMIT);
+    let (count, mut hits) = (LIMIT / 1000, 0);
+    for round in 0..12 {
+        hits = engine.access_loop(count, &[1; 1000]);
+        (0..count).for_each(|n| _ = engine.get(&format!("{{cold}}{round}:{n}"), &[2; 1000]));
+    }
+    assert!(hits * 10 > count * 8, "{hits} of {count}");
 }

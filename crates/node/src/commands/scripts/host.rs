@@ -32,6 +32,7 @@ pub(super) struct ScriptHost<'h, 'a, 'c> {
 }
 
 /// The limits on the commands of a script.
+#[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
 pub(super) struct Rules {
     /// The home slot of the database, or else the slot of the first declared key.
     slot: Option<Slot>,

@@ -37,7 +37,6 @@ use crate::cross_slot::message::{
 };
 use crate::cross_slot::program::add_locks;
 use crate::cross_slot::replay::Replay;
-use crate::cross_slot::time::SKEW_MAX_US;
 use crate::encoding::error;
 use crate::stats::Counter;
 
@@ -271,15 +270,19 @@ impl Attempt {
             return self.release(Phase::Splitting, ctx);
         }
         let mut has_fault = false;
-        let mut timings = Vec::new();
         for (slot, reply) in replies.slots.into_iter().zip(replies.bytes) {
             has_fault |= Fault::from_reply(&reply).is_some_and(|it| it != Fault::TooFewReplicas);
             let refusal = || Draft { limit: Some(error_text(&reply).into()), ..Draft::default() };
             let prepared = decode_reply::<Prepared>(&reply);
-            timings.extend(prepared.as_ref().and_then(|it| Some((slot, it.timing.0?))));
+            if let Some(timing) = prepared.as_ref().and_then(|it| it.timing.0) {
+                self.replay.set_timing(slot, timing, ctx.now);
+            }
             self.replay.set_draft(slot, prepared.map_or_else(refusal, |it| it.draft));
         }
-        self.replay.set_timings(&timings, ctx.now.unix_micros + SKEW_MAX_US);
+        // Later, a new time waits for an exact run, so that a long program need not start over.
+        if self.round_count == 1 {
+            self.replay.advance_time();
+        }
         // The attempt's own intents may be the cause of a fault, which a retry would only repeat.
         match self.group[0].admit(self.replay.charge(), ctx.node) {
             Ok(()) if has_fault => self.abort(None, ctx),
@@ -321,7 +324,11 @@ impl Attempt {
         }
         let is_long = self.round_count >= GROUP_ROUNDS_MAX;
         if !self.replay.has_guessed() || is_long && exact_count > 0 {
-            return self.decide(exact_count, ctx);
+            return if self.replay.advance_time() {
+                self.run(ctx)
+            } else {
+                self.decide(exact_count, ctx)
+            };
         }
         let is_late = self.group[0].is_late(ctx);
         if self.round_count >= if is_late { SLOW_ROUNDS_MIN } else { ROUNDS_MAX }

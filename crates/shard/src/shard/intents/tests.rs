@@ -8,6 +8,8 @@ use ringhold_types::entry::{ContentType, Deadlines};
 use ringhold_types::id::MapIdx;
 
 use super::*;
+use crate::access::Access;
+use crate::locks::{NoPeers, Shards};
 use crate::testing::{hash_seed, later, pair, view_of, with_newcomer};
 
 const SLOT: Slot = Slot::MIN;
@@ -160,4 +162,37 @@ fn attempt_cannot_be_decided_after_its_anchor_has_had_another_primary() {
 #[test]
 fn each_rule_for_decisions_is_needed() {
     ringhold_cluster::testing::mutants::fails_within(10, Rule::DecideInEpoch, regain_anchor);
+}
+
+#[test]
+fn fence_covers_only_its_namespaces_and_outlasts_a_map_that_moves_no_primary() {
+    let [fenced, other] = [0, 1].map(NamespaceId);
+    let prepare = |namespace| {
+        let write = PendingWrite { number: 0, namespace, version: 0, command: [7].into() };
+        Transition::Prepare {
+            id: id(1),
+            intent: Intent { writes: vec![write], ..Intent::default() },
+        }
+    };
+    let mut shard = pair().0;
+    let mut map = (*shard.replicas().unwrap().view().map).clone();
+    apply(&mut shard, prepare(other));
+    let shards = Shards::new([shard], NoPeers);
+    let raised = Access::holding(&shards, [0]).raise_fence(
+        (5, id(5)),
+        NamespaceSet::of(fenced),
+        map.idx,
+        Instant(0),
+    );
+    assert_eq!(raised, Contention::Free);
+
+    let shard = &mut *shards.write(0);
+    apply(shard, prepare(other));
+    map.apply(MapIdx(map.idx.0 + 1), 1, &[]);
+    shard.set_view(later(Duration::ZERO), view_of(&map, FIRST_MEMBER));
+    let found = [fenced, other]
+        .map(|it| shard.fence_contention(&Locks::exclusive(), None, || NamespaceSet::of(it)));
+    assert_eq!(found, [Contention::Wait, Contention::Free]);
+    apply(shard, prepare(fenced));
+    assert_eq!(shard.fenced_by(), None, "an older attempt has written");
 }

@@ -363,7 +363,7 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
     {
         name: "cluster|key-export", arity: -3, since: "8.2.0", flags: ADMIN, keys: INSPECT_SECOND,
         traits: Traits::INTERNAL,
-        syntax: "key [MAX count | SET members | ZSET members]",
+        syntax: "key [MAX count | SET members | ZSET members | RESULT arg [arg ...]]",
         summary: "Internal: returns an entry with its metadata.",
     }
     {

@@ -16,7 +16,6 @@ use super::{Attempt, GROUP_ROUNDS_MAX, GUESSES_FIRST, Phase, error_text, is_refu
 use crate::cross_slot::coordinator::Context;
 use crate::cross_slot::coordinator::round::{Replies, Requests};
 use crate::cross_slot::message::{Header, Reading, SlotCall, decode_reply};
-use crate::cross_slot::time::SKEW_MAX_US;
 use crate::stats::Counter;
 
 /// The epoch and the last version of each slot when it was read.
@@ -61,19 +60,18 @@ impl Attempt {
             self.group.pop()?.finish(replies.slots.len(), ctx);
             return None;
         }
-        let mut timings = Vec::new();
         let is_valid = replies.slots.into_iter().zip(replies.bytes).all(|(slot, reply)| {
             let Some(Reading { draft, epoch, version, timing }) = decode_reply(&reply) else {
                 return false;
             };
-            timings.extend(timing.0.map(|it| (slot, it)));
+            timing.0.into_iter().for_each(|it| self.replay.set_timing(slot, it, ctx.now));
             let earlier = self.positions.insert(slot, (epoch, version));
             self.replay.set_draft(slot, draft);
             self.phase == Phase::Reading
                 || earlier == Some((epoch, version))
                 || without(Rule::ValidateReads)
         });
-        self.replay.set_timings(&timings, ctx.now.unix_micros + SKEW_MAX_US);
+        self.replay.advance_time();
         if !is_valid || self.round_count >= GROUP_ROUNDS_MAX {
             self.group[0].is_optimistic = false;
             self.postponed.append(&mut self.group);
