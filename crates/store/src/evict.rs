@@ -185,9 +185,10 @@ impl NamespaceStore {
     }
 
     /// Returns the bytes of Small and Main that eviction applies to, counting whole segments and
-    /// large values.
+    /// large values. A large slot that only sits in Main is left out.
     fn evictable_bytes(&self, context: &ShardContext) -> [u64; 2] {
-        let spared = self.spared_bytes_by_queue();
+        let mut spared = self.spared_bytes_by_queue();
+        spared[Queue::Main.idx()] += self.skew.settled_bytes;
         [Queue::Small, Queue::Main].map(|queue| {
             let usage = match self.eviction {
                 Eviction::Volatile => self.usage.queue_with_ttl(queue),
@@ -235,7 +236,9 @@ impl NamespaceStore {
     /// Returns whether an entry has no TTL, and is a collection or unlike most of its neighbors.
     fn is_like_job(&self, item: Item<'_>) -> bool {
         item.hard().is_none()
-            && (item.kind() != KIND_BYTES || 2 * self.expiring.count > self.entries)
+            && (item.kind() != KIND_BYTES
+                || 2 * self.expiring.count
+                    > self.entries.saturating_sub(self.skew.persistent_count))
     }
 
     /// Moves a sealed segment from Small to the end of Main.

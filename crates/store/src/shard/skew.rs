@@ -8,14 +8,14 @@
 use super::Shard;
 use crate::entry::{Eviction, Role};
 use crate::namespace::{NamespaceStore, ShardContext};
-use crate::table::Table;
+use crate::segment::Queue;
+use crate::table::{Location, Table};
 
 /// A slot is large if it has this many times the entries of a typical one, and this many more.
 const LARGE_FACTOR: u64 = 4;
 const LARGE_EXCESS: u64 = 32;
-/// A large slot brings its bytes divided by this for its part of the Small queue. Otherwise Small
-/// would stay below its share, and every eviction would go to Main.
-const SMALL_DIVISOR: u64 = 8;
+/// Number of Small's newest segments that show how much is written to the large slots.
+const RECENT_COUNT: usize = 8;
 /// The slots are measured again after this many segments were opened or evacuated, or once the
 /// memory has changed by its size divided by this.
 const PERIOD: u64 = 64;
@@ -27,6 +27,10 @@ const SAMPLE_COUNT: usize = 256;
 pub(crate) struct Skew {
     pub(super) primary_bytes: u64,
     backup_bytes: u64,
+    /// The part of `primary_bytes` that gets no new entries, and so needs no share of Small.
+    pub(crate) settled_bytes: u64,
+    /// The entries without a TTL in the large slots.
+    pub(crate) persistent_count: u64,
     /// The namespace's memory and the shard's work at the last measurement.
     charged_bytes: u64,
     work: u64,
@@ -41,17 +45,14 @@ impl NamespaceStore {
         if work - self.skew.work >= PERIOD
             || change > 4 * context.seg_bytes() + self.charged_bytes / PERIOD
         {
-            self.skew = Skew {
-                primary_bytes: self.discount(Role::Primary, context),
-                backup_bytes: self.discount(Role::Backup, context),
-                charged_bytes: self.charged_bytes,
-                work,
-            };
+            self.skew = Skew { charged_bytes: self.charged_bytes, work, ..Skew::default() };
+            self.measure_skew(Role::Primary, context);
+            self.measure_skew(Role::Backup, context);
         }
     }
 
     #[inline(never)]
-    fn discount(&self, role: Role, context: &ShardContext) -> u64 {
+    fn measure_skew(&mut self, role: Role, context: &ShardContext) {
         let count = |table: &Table| match self.eviction {
             Eviction::All => table.len() as u64,
             Eviction::Volatile => table.expiring_count(),
@@ -67,23 +68,35 @@ impl NamespaceStore {
         let typical = (sum - max) / context.budget.weights.of(context.idx).max(1);
         let count_min = LARGE_FACTOR * typical + LARGE_EXCESS;
         if max < count_min {
-            return 0;
+            return;
         }
-        // Both are indexed by whether the slot is large.
-        let (mut bytes, mut sampled) = ([0; 2], [0; 2]);
-        for table in tables.filter(|it| it.len() > 0) {
-            let mean = table.item_bytes() / table.len() as u64;
-            bytes[usize::from(count(table) >= count_min)] += mean * count(table);
+        let is_large = |slot| count(&self.tables[context.table_idx(slot)]) >= count_min;
+        let mut bytes = 0;
+        for table in tables.filter(|it| count(it) >= count_min) {
+            bytes += table.item_bytes() / table.len() as u64 * count(table);
+            self.skew.persistent_count += table.len() as u64 - table.expiring_count();
         }
+        let (mut sampled, mut sampled_large) = (1, 0);
         for entry in self.handles.sample(SAMPLE_COUNT).filter(|it| it.role == role) {
-            let table = &self.tables[context.table_idx(entry.slot)];
-            sampled[usize::from(count(table) >= count_min)] += entry.charge() >> 8;
+            sampled += entry.charge();
+            sampled_large += entry.charge() * u64::from(is_large(entry.slot));
         }
-        let outside_log = self.evictable_large_bytes(role);
-        let all = bytes[0] + bytes[1] + outside_log;
-        let large =
-            bytes[1] + outside_log / 256 * (256 * sampled[1] / (sampled[0] + sampled[1]).max(1));
-        (large + large / SMALL_DIVISOR).min(all) - large / context.geometry.shards as u64
+        bytes += self.evictable_large_bytes(role) / 1024 * (1024 * sampled_large / sampled);
+        bytes -= bytes / context.geometry.shards as u64;
+        if role == Role::Backup {
+            self.skew.backup_bytes = bytes;
+            return;
+        }
+        let recent = self.queues[Queue::Small.idx()].iter().rev().take(RECENT_COUNT);
+        let is_ordinary = |id: &&u32| {
+            self.segs[**id as usize].len > 0
+                && self
+                    .key_hash_of(context, Location::new(**id, 0))
+                    .is_some_and(|it| !is_large(it.slot))
+        };
+        self.skew.settled_bytes =
+            bytes / recent.len().max(1) as u64 * recent.filter(is_ordinary).count() as u64;
+        self.skew.primary_bytes = bytes;
     }
 
     fn evictable_large_bytes(&self, role: Role) -> u64 {

@@ -154,7 +154,7 @@ fn surviving_jobs(prefix: &str, len: u64, quota: Option<u64>, rounds: u32) -> u6
     write_cache(&mut engine, 3 * memory / 2);
     let count = memory / 6 / len;
     let jobs = || (0..count).map(|number| format!("{prefix}{number}"));
-    jobs().for_each(|key| drop(engine.put(&key, &value).expect("it evicts")));
+    jobs().for_each(|key| _ = engine.put(&key, &value).expect("it evicts"));
     let mut hits = 0;
     for _ in 0..rounds {
         write_cache(&mut engine, memory / 4);
@@ -188,4 +188,13 @@ fn cold_writes_under_one_hash_tag_leave_the_hot_entries_of_other_slots() {
         (0..count).for_each(|n| _ = engine.get(&format!("{{cold}}{round}:{n}"), &[2; 1000]));
     }
     assert!(hits * 10 > count * 8, "{hits} of {count}");
+}
+
+#[test]
+fn large_slot_that_is_no_longer_read_gives_way_to_a_new_hot_set() {
+    let mut engine = MultiShard::new(8 * LIMIT);
+    (0..3 * LIMIT / 1000).for_each(|n| _ = engine.get(&format!("{{cold}}{n}"), &[2; 1000]));
+    let count = 6 * LIMIT / 1000;
+    let hits = (0..6).map(|_| engine.access_loop(count, &[1; 1000])).last().expect("it has run");
+    assert!(hits * 20 > count * 19, "{hits} of {count}");
 }

@@ -1,7 +1,7 @@
 //! Tests a primary's part in pops from two slots, and its answers to probes.
 
-use ringhold_cluster::codec::Extension;
 use ringhold_cluster::codec::Encode;
+use ringhold_cluster::codec::Extension;
 use ringhold_request::settled::Settled;
 use ringhold_shard::intents::{AttemptId, Locks, Mode, Status};
 use ringhold_shard::messaging::caller::{self, Attempt, Caller, PriorityLock};
@@ -119,7 +119,8 @@ fn pop_yields_to_an_older_transaction_and_shares_an_absent_key_with_other_pops()
     locks.add(None, Mode::Write);
     let id = AttemptId { number: 7, pop_epoch: None, ..lock };
     fixture.shards.write(0).begin_attempt(id);
-    let prepare = Header::Prepare { id, since_us: 1, locks, is_alone: false, time_us: Extension(None) };
+    let prepare =
+        Header::Prepare { id, since_us: 1, locks, is_alone: false, time_us: Extension(None) };
     assert!(fixture.reply_to(8, &prepare.request(lock.anchor, &[0])).unwrap().starts_with('$'));
     assert_eq!(fixture.attempt(9, "low", lock).unwrap(), "+YIELD\r\n");
 }
