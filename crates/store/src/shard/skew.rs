@@ -2,8 +2,8 @@
 //!
 //! The fullest shard evicts first, which would always be the one with a large slot. The shards are
 //! therefore compared as if that slot were spread over all of them. Their other entries then leave
-//! at the same rate everywhere, and the slot competes with those under the ordinary policy, until
-//! it has about half of the memory.
+//! at the same rate everywhere, and the slot competes with those under the ordinary policy. What
+//! it has beyond half of the memory counts for its shard alone.
 
 use super::Shard;
 use crate::entry::{Eviction, Role};
@@ -82,6 +82,10 @@ impl NamespaceStore {
             sampled_large += entry.charge() * u64::from(is_large(entry.slot));
         }
         bytes += self.evictable_large_bytes(role) / 1024 * (1024 * sampled_large / sampled);
+        let memory = context.budget.limit().saturating_sub(context.budget.backup_bytes.total());
+        let half = memory.min(self.quota_limit().unwrap_or(u64::MAX)) / 2;
+        let is_dominant = bytes > half;
+        bytes = bytes.min(half);
         bytes -= bytes / context.geometry.shards as u64;
         if role == Role::Backup {
             self.skew.backup_bytes = bytes;
@@ -94,8 +98,10 @@ impl NamespaceStore {
                     .key_hash_of(context, Location::new(**id, 0))
                     .is_some_and(|it| !is_large(it.slot))
         };
-        self.skew.settled_bytes =
-            bytes / recent.len().max(1) as u64 * recent.filter(is_ordinary).count() as u64;
+        if !is_dominant {
+            self.skew.settled_bytes =
+                bytes / recent.len().max(1) as u64 * recent.filter(is_ordinary).count() as u64;
+        }
         self.skew.primary_bytes = bytes;
     }
 

@@ -191,10 +191,11 @@ fn cold_writes_under_one_hash_tag_leave_the_hot_entries_of_other_slots() {
 }
 
 #[test]
-fn large_slot_that_is_no_longer_read_gives_way_to_a_new_hot_set() {
-    let mut engine = MultiShard::new(8 * LIMIT);
-    (0..3 * LIMIT / 1000).for_each(|n| _ = engine.get(&format!("{{cold}}{n}"), &[2; 1000]));
-    let count = 6 * LIMIT / 1000;
-    let hits = (0..6).map(|_| engine.access_loop(count, &[1; 1000])).last().expect("it has run");
-    assert!(hits * 20 > count * 19, "{hits} of {count}");
+fn large_slot_that_is_no_longer_read_gives_way_like_other_entries() {
+    let [spread, tagged] = ["cold", "{cold}"].map(|prefix| {
+        let mut engine = MultiShard::new(8 * LIMIT);
+        (0..3 * LIMIT / 1000).for_each(|n| _ = engine.get(&format!("{prefix}{n}"), &[2; 1000]));
+        (0..6).map(|_| engine.access_loop(6 * LIMIT / 1000, &[1; 1000])).sum::<u64>()
+    });
+    assert!(tagged * 20 > spread * 19, "{tagged} hits against {spread}");
 }
