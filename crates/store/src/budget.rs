@@ -9,8 +9,8 @@ pub(crate) mod allowance;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use core::fmt;
-use core::sync::atomic::AtomicBool;
 use core::sync::atomic::Ordering::Relaxed;
+use core::sync::atomic::{AtomicBool, AtomicUsize};
 
 use ringhold_types::limits::{VALUE_LEN_CEILING, VALUE_LEN_DEFAULT};
 use ringhold_types::size::ByteSize;
@@ -256,6 +256,8 @@ pub struct Budget {
     pub(crate) backup_bytes: PerShard,
     /// Bytes of large primary slots that count for the node, but not for their shard.
     pub(crate) skew: PerShard,
+    /// The fullest shard with such slots, which a random sample of the shards would rarely find.
+    pub(crate) skewed_idx: AtomicUsize,
     /// The number of each shard's primary slots, but at least 1.
     pub(crate) weights: PerShard,
     pub(crate) quotas: Accounts,
@@ -293,6 +295,7 @@ impl Budget {
             committed: AtomicU64::new(0),
             backup_bytes: PerShard::new(geometry.shards, 0),
             skew: PerShard::new(geometry.shards, 0),
+            skewed_idx: AtomicUsize::new(0),
             weights: PerShard::new(geometry.shards, geometry.slots_per_shard() as u64),
             quotas: Accounts::new(geometry.shards),
             captured: CaptureTotals::default(),

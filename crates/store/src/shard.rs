@@ -451,7 +451,8 @@ impl Shard {
             !store.is_within_quota(context, seg_bytes) && store.has_quota_share(context, seg_bytes);
         if !is_over
             && (context.budget.has_capacity(2 * seg_bytes)
-                || !context.budget.has_fair_share(context.idx, seg_bytes))
+                || !context.budget.has_fair_share(context.idx, seg_bytes)
+                || self.overfull_shard().is_some())
         {
             return;
         }
@@ -673,18 +674,19 @@ impl Shard {
     }
 
     /// Returns the shard that should evict in place of this one, if this one is below its fair
-    /// share: the fullest of four random shards, if it can free more.
+    /// share: the fullest of four random shards, if it can free more. A shard that is overfull
+    /// with a large slot is always a candidate.
     pub fn fuller_shard(&mut self) -> Option<usize> {
         let budget = &self.normal.budget;
+        let overfull = self.overfull_shard();
         if budget.has_fair_share(self.normal.idx, self.normal.seg_bytes()) {
-            return None;
+            return overfull;
         }
         let shards = u64::try_from(self.normal.geometry.shards).unwrap_or(1);
-        let mut best = self.normal.idx;
+        let mut best = overfull.unwrap_or(self.normal.idx);
         for _ in 0..4 {
             let drawn = usize::try_from(self.prng.below(shards)).unwrap_or(0);
-            let freeable = |idx| budget.weighted(idx, budget.shard_bytes_freeable(idx));
-            if freeable(drawn) > freeable(best) {
+            if self.fullness(drawn) > self.fullness(best) {
                 best = drawn;
             }
         }

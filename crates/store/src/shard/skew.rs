@@ -5,6 +5,8 @@
 //! at the same rate everywhere, and the slot competes with those under the ordinary policy. What
 //! it has beyond half of the memory counts for its shard alone.
 
+use core::sync::atomic::Ordering::Relaxed;
+
 use super::Shard;
 use crate::entry::{Eviction, Role};
 use crate::namespace::{NamespaceStore, ShardContext};
@@ -124,7 +126,27 @@ impl Shard {
     pub(super) fn report_skew(&mut self) {
         self.stores.iter_mut().for_each(|it| it.update_skew(&self.normal));
         let bytes = self.stores.iter().map(|it| it.skew.primary_bytes).sum();
-        self.normal.budget.skew.set(self.normal.idx, bytes);
+        let ShardContext { budget, idx, .. } = &self.normal;
+        budget.skew.set(*idx, bytes);
+        if bytes > 0 && self.skewed_shard().is_none_or(|it| self.fullness(it) < self.fullness(*idx))
+        {
+            budget.skewed_idx.store(*idx, Relaxed);
+        }
+    }
+
+    fn skewed_shard(&self) -> Option<usize> {
+        let budget = &self.normal.budget;
+        Some(budget.skewed_idx.load(Relaxed)).filter(|&it| budget.skew.of(it) > 0)
+    }
+
+    /// Returns the measure by which shard `idx` is chosen for eviction.
+    pub(super) fn fullness(&self, idx: usize) -> u64 {
+        self.normal.budget.weighted(idx, self.normal.budget.shard_bytes_freeable(idx))
+    }
+
+    /// Returns a shard with a large slot that is fuller than this one by an eighth.
+    pub(super) fn overfull_shard(&self) -> Option<usize> {
+        self.skewed_shard().filter(|&it| self.fullness(it) / 9 > self.fullness(self.normal.idx) / 8)
     }
 
     /// Returns the bytes of the large backup slots that exceed this shard's part of them.
