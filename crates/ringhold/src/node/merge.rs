@@ -8,13 +8,14 @@
 //! | A sorted set | The same members |
 //! | Deleted a key, a prefix or a namespace's keys | The same keys |
 //! | Removed, popped or expired elements | The same elements |
-//! | Expired or evicted an entry | The same key |
+//! | Expired an entry | The same key |
+//! | Evicted an entry | A string, or a hash that may be evicted |
 //! | Deleted more keys than it has recorded | All strings and hashes that may be evicted |
 //!
 //! Other elements stay, because one push to the wrong cluster must not cost a whole queue. So does
 //! an entry that is newer than the merge or, if it may not be evicted, than the dropped write.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -125,8 +126,9 @@ impl Target<'_> {
         if omitted_at > since && self.is_evictable {
             self.sweep(b"", &[STRING_BEFORE, HASH_BEFORE], omitted_at)?;
         }
-        for key in &self.suspects {
-            self.is_in_doubt = self.is_in_doubt || self.test(&[b"EXISTS", key])?;
+        for keys in Vec::from_iter(self.suspects.iter().map(|it| &it[..])).chunks(BATCH_COUNT) {
+            self.is_in_doubt =
+                self.is_in_doubt || self.test(&[&[&b"EXISTS"[..]], keys].concat())?;
         }
         Ok(())
     }
@@ -149,7 +151,8 @@ impl Target<'_> {
         for Deletion { subject, bytes, version, .. } in deletions {
             match subject {
                 Subject::Key => self.add_key(&bytes, ENTRY_BEFORE, version),
-                Subject::ReclaimedKey => self.add_reclaimed(&bytes, version),
+                Subject::ExpiredKey => self.add_expired(&bytes, version),
+                Subject::EvictedKey => self.add_evicted(&bytes, version),
                 Subject::Element { kind, key_len } => {
                     let (key, name) = bytes.split_at(key_len);
                     self.add_element(kind, key, name, version);
@@ -160,8 +163,9 @@ impl Target<'_> {
             }
         }
         // A removal changes the version of its collection, so all tests come first.
+        let mut tested = BTreeMap::new();
         for (removal, version) in std::mem::take(&mut self.removals) {
-            match self.is_evictable || self.is_unchanged(&removal, version)? {
+            match self.is_evictable || self.is_unchanged(&removal, version, &mut tested)? {
                 true => self.commands.push(removal),
                 false => self.is_in_doubt = true,
             }
@@ -169,22 +173,34 @@ impl Target<'_> {
         self.send()
     }
 
-    /// Returns whether the key of `command` has not been written since `version`.
-    fn is_unchanged(&self, command: &[u8], version: Version) -> io::Result<bool> {
+    /// Returns whether the key of `command` has not been written since `version`. `tested` has the
+    /// last result for each key, so that its other elements cost no round trip.
+    fn is_unchanged(
+        &self,
+        command: &[u8],
+        version: Version,
+        tested: &mut BTreeMap<Vec<u8>, (Version, bool)>,
+    ) -> io::Result<bool> {
         let limits = Limits { bulk_len_max: usize::MAX, elements_max: usize::MAX };
         let decoded = Decoder::new(limits).decode(command).ok().flatten();
         let Some(Item::Bulk(key)) = decoded.and_then(|it| it.items().nth(2)) else {
             return Ok(false);
         };
+        if let Some(&(known, result)) = tested.get(key)
+            && (known == version || result == (known < version))
+        {
+            return Ok(result);
+        }
         let test = [&[TEST_BEFORE], &version.to_bytes()[..]].concat();
         self.test(&[b"CLUSTER", b"KEY-DELETE", key, &test])
+            .inspect(|&it| _ = tested.insert(key.into(), (version, it)))
     }
 
-    /// Runs a command that replies with 0 or 1.
+    /// Returns whether a command replies with a positive count.
     fn test(&self, args: &[&[u8]]) -> io::Result<bool> {
         self.retry(async || {
             let reply = self.node.command(self.namespace, args).await;
-            reply.strip_prefix(b":").map(|it| it.starts_with(b"1"))
+            reply.strip_prefix(b":").map(|it| !it.starts_with(b"0"))
         })
     }
 
@@ -198,7 +214,7 @@ impl Target<'_> {
             }
             _ if version <= self.created_at => return,
             _ if entry.deadlines().is_expired(UnixTime(self.merged_at.0 / 1000)) => {
-                return self.add_reclaimed(key, version);
+                return self.add_expired(key, version);
             }
             // Most elements may be those of the backup.
             _ if self.restored_at > Version(0) => return self.suspects.extend([key.into()]),
@@ -223,13 +239,20 @@ impl Target<'_> {
         self.removals.push((bytes, version));
     }
 
-    /// Deletes a key that has expired or was evicted.
-    fn add_reclaimed(&mut self, key: &[u8], version: Version) {
-        if self.is_evictable || self.restored_at == Version(0) {
-            return self.add_key(key, ENTRY_BEFORE, version);
+    fn add_expired(&mut self, key: &[u8], version: Version) {
+        // The deadline may be that of a backup, and the remaining cluster may have extended it.
+        if self.restored_at == Version(0) {
+            let expected = [&[ENTRY_BEFORE], &version.to_bytes()[..]].concat();
+            self.add(&[b"CLUSTER", b"KEY-DELETE", key, &expected]);
         }
-        // The deadline may be that of the backup, and the remaining cluster may have extended it.
+        self.add_evicted(key, version);
+    }
+
+    fn add_evicted(&mut self, key: &[u8], version: Version) {
         self.add_key(key, STRING_BEFORE, version);
+        if self.is_evictable {
+            self.add_key(key, HASH_BEFORE, version);
+        }
         self.suspects.insert(key.into());
     }
 

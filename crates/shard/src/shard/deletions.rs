@@ -15,7 +15,8 @@ use ringhold_types::time::{Now, UnixTime};
 
 use super::{Key, ShardState};
 
-/// The record may take a shard's memory divided by this.
+/// The keys may take a shard's memory divided by this, and so may the elements. A busy queue must
+/// not displace the keys, whose omission makes a merge delete much more.
 const MEMORY_DIVISOR: u64 = 1024;
 /// Memory of a deletion apart from its bytes.
 const OVERHEAD_LEN: u64 = 64;
@@ -25,14 +26,17 @@ const OVERHEAD_LEN: u64 = 64;
 pub enum Subject {
     /// A key that a client has deleted or replaced, whatever it held.
     Key,
-    /// The key of an entry that has expired or was evicted.
-    ReclaimedKey,
+    ExpiredKey,
+    EvictedKey,
     /// The prefix of keys that a client has deleted.
     Prefix,
     /// A RESP command that removes elements.
     Command,
     /// A key of `key_len` bytes, and then the name of an element that its collection has lost.
-    Element { kind: Kind, key_len: usize },
+    Element {
+        kind: Kind,
+        key_len: usize,
+    },
     /// The key of a collection from which a client has removed elements without naming them.
     Trimmed,
 }
@@ -52,8 +56,8 @@ pub struct Deletion {
 pub struct Deletions {
     /// Oldest first.
     pub recorded: Vec<Deletion>,
-    /// The remaining bytes, or `None` once a deletion has been omitted.
-    free_len: Option<u64>,
+    /// The remaining bytes for keys and for elements, or `None` once one has been omitted.
+    free_lens: [Option<u64>; 2],
     /// By namespace id.
     omitted: Vec<Omitted>,
 }
@@ -68,14 +72,14 @@ pub struct Omitted {
 impl Deletions {
     pub(super) fn new(geometry: &Geometry) -> Self {
         let free_len = Some(geometry.limit / geometry.shards as u64 / MEMORY_DIVISOR);
-        Self { recorded: Vec::new(), free_len, omitted: Vec::new() }
+        Self { recorded: Vec::new(), free_lens: [free_len; 2], omitted: Vec::new() }
     }
 
-    /// Returns whether the bytes of further deletions are ignored.
+    /// Returns whether the bytes of further elements are ignored.
     #[inline]
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.free_len.is_none()
+        self.free_lens[1].is_none()
     }
 
     /// Returns what the record lacks of `namespace`.
@@ -85,40 +89,35 @@ impl Deletions {
     }
 
     /// Records a deletion, or only its time if the record is full.
-    #[inline]
     pub fn note(&mut self, namespace: NamespaceId, subject: Subject, bytes: &[u8], now: Now) {
         let version = Version(now.unix_micros);
-        if self.omitted.len() <= namespace.0.into() {
-            self.insert(Deletion { namespace, subject, bytes: bytes.into(), version });
+        let is_element =
+            matches!(subject, Subject::Command | Subject::Element { .. } | Subject::Trimmed);
+        let free_len = &mut self.free_lens[usize::from(is_element)];
+        *free_len = free_len.and_then(|it| it.checked_sub(OVERHEAD_LEN + bytes.len() as u64));
+        if free_len.is_some() {
+            return self.recorded.push(Deletion {
+                namespace,
+                subject,
+                bytes: bytes.into(),
+                version,
+            });
         }
-        match self.omitted.get_mut(usize::from(namespace.0)) {
-            Some(omitted)
-                if matches!(
-                    subject,
-                    Subject::Command | Subject::Element { .. } | Subject::Trimmed
-                ) =>
-            {
-                omitted.elements = version;
-            }
-            Some(omitted) => omitted.keys = version,
-            None => {}
+        let idx = usize::from(namespace.0);
+        if self.omitted.len() <= idx {
+            self.omitted.resize(idx + 1, Omitted::default());
         }
-    }
-
-    #[cold]
-    fn insert(&mut self, deletion: Deletion) {
-        let len = OVERHEAD_LEN + deletion.bytes.len() as u64;
-        self.free_len = self.free_len.and_then(|it| it.checked_sub(len));
-        if self.is_full() {
-            self.omitted.resize(usize::from(deletion.namespace.0) + 1, Omitted::default());
-        } else {
-            self.recorded.push(deletion);
-        }
+        let Omitted { keys, elements } = &mut self.omitted[idx];
+        *(if is_element { elements } else { keys }) = version;
     }
 
     /// Forgets the deletions after the first `count`. A rollback undoes no eviction or expiry.
     pub(super) fn roll_back(&mut self, count: usize) {
-        self.recorded.extract_if(count.., |it| it.subject != Subject::ReclaimedKey).for_each(drop);
+        self.recorded
+            .extract_if(count.., |it| {
+                !matches!(it.subject, Subject::ExpiredKey | Subject::EvictedKey)
+            })
+            .for_each(drop);
     }
 }
 

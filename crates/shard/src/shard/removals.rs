@@ -128,7 +128,9 @@ impl ShardLog {
         self.removed.expired += u64::from(cause == Cause::Expired);
         self.removed.evicted += u64::from(cause == Cause::Evicted);
         if cause != Cause::Deleted {
-            self.deletions.note(ns, Subject::ReclaimedKey, key, self.now);
+            let subject =
+                if cause == Cause::Expired { Subject::ExpiredKey } else { Subject::EvictedKey };
+            self.deletions.note(ns, subject, key, self.now);
         }
         let seed = &self.seed;
         if let Some(removals) = &mut self.removals {
