@@ -10,12 +10,24 @@ use ringhold_types::time::{Duration, Instant};
 /// How long an expired pause is remembered, so that a repeated request does not renew it.
 const RETENTION_TIME: Duration = Duration::from_secs(60);
 
+/// The first attempt of a backup waits this long for the running writes, and its pause lasts this
+/// long if its coordinator is lost. Both grow with the backup's age, to outlast a slow link.
+const DRAIN_TIME_MIN: Duration = Duration::from_millis(50);
+const PAUSE_TIME_MIN: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug)]
+struct Pause {
+    start: Instant,
+    end: Instant,
+}
+
 #[derive(Debug, Default)]
 struct State {
     started_count: u64,
     running_count: usize,
-    /// When each pause ends if its coordinator is lost.
-    pauses: BTreeMap<AttemptId, Instant>,
+    pauses: BTreeMap<AttemptId, Pause>,
+    /// The writes get as much time as the last pause took.
+    free_until: Instant,
 }
 
 /// The split writes of one node.
@@ -32,16 +44,26 @@ impl SplitWrites {
         Permit { all: self.clone(), is_running: false }
     }
 
-    /// Keeps writes from starting for `length`. Returns whether to wait for those that are running.
-    pub(crate) fn pause(&self, id: AttemptId, length: Duration, now: Instant) -> bool {
-        let mut state = self.lock();
-        state.pauses.retain(|_, end| now.since(*end) < RETENTION_TIME);
-        now < *state.pauses.entry(id).or_insert_with(|| now.after(length))
-            && state.running_count > 0
+    /// Returns whether it is too early for another pause.
+    pub(crate) fn is_catching_up(&self, now: Instant) -> bool {
+        now < self.lock().free_until
     }
 
-    pub(crate) fn resume(&self, id: AttemptId) {
-        self.lock().pauses.remove(&id);
+    /// Keeps writes from starting, for a backup of this `age`. Returns whether to wait for those
+    /// that are running.
+    pub(crate) fn pause(&self, id: AttemptId, age: Duration, now: Instant) -> bool {
+        let mut state = self.lock();
+        state.pauses.retain(|_, it| now.since(it.end) < RETENTION_TIME);
+        let new = Pause { start: now, end: now.after(PAUSE_TIME_MIN + age) };
+        let Pause { start, .. } = *state.pauses.entry(id).or_insert(new);
+        state.running_count > 0 && now.since(start) < DRAIN_TIME_MIN + age / 2
+    }
+
+    pub(crate) fn resume(&self, id: AttemptId, now: Instant) {
+        let mut state = self.lock();
+        if let Some(Pause { start, .. }) = state.pauses.remove(&id) {
+            state.free_until = now.after(now.since(start).min(PAUSE_TIME_MIN / 2));
+        }
     }
 
     /// Returns the number of writes so far, or `None` while one is running. Two equal numbers prove
@@ -64,7 +86,7 @@ impl Permit {
     pub(crate) fn try_start(&mut self, now: Instant) -> bool {
         if !self.is_running {
             let mut state = self.all.lock();
-            self.is_running = state.pauses.values().all(|end| *end <= now);
+            self.is_running = state.pauses.values().all(|it| it.end <= now);
             state.started_count += u64::from(self.is_running);
             state.running_count += usize::from(self.is_running);
         }

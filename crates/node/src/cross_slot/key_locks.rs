@@ -68,12 +68,13 @@ pub(crate) fn must_wait(
 pub(crate) fn awaits_fence(request: &Request<'_>, shards: &Shards, map: MapIdx) -> bool {
     let (step, now) =
         (request.command.and_then(|(id, args)| Step::of(id, args)), request.now.instant);
-    if let Some(Step::Pause { id, length_ms }) = step {
-        return request.node.split_writes.pause(id, Duration::from_millis(length_ms.into()), now);
+    if let Some(Step::Pause { id, age_ms }) = step {
+        return request.node.split_writes.pause(id, Duration::from_millis(age_ms.into()), now);
     }
     if let Some(Step::Await { id, since_us, is_alone }) = step {
         let rank = is_alone.then_some((since_us, id));
-        return (0..shards.count()).any(|idx| shards.read(idx).is_fence_early(rank, now));
+        return request.node.split_writes.is_catching_up(now)
+            || (0..shards.count()).any(|idx| shards.read(idx).is_fence_early(rank, now));
     }
     let Some(Step::Read { id, since_us, is_alone }) = step else { return false };
     let queries = request.command.and_then(|it| Vec::<Query>::from_bytes(it.1.get(3)).ok());

@@ -39,7 +39,7 @@ pub(crate) enum Step {
     Cancel { id: AttemptId },
     /// Pauses the member's [split writes](crate::split_writes), and waits for the running ones. The
     /// reply is their number so far, or `YIELD` if one is running.
-    Pause { id: AttemptId, length_ms: u16 },
+    Pause { id: AttemptId, age_ms: u16 },
     /// Ends that pause, with the same reply.
     Resume { id: AttemptId },
 }
@@ -49,7 +49,7 @@ encoded_enum!(Step, "survey step" {
     2 => Finish { id },
     3 => Cancel { id },
     4 => Await { id, since_us, is_alone },
-    5 => Pause { id, length_ms },
+    5 => Pause { id, age_ms },
     6 => Resume { id },
 });
 

@@ -24,7 +24,7 @@ pub(crate) fn run(step: Step, call: &mut Call<'_, '_>) -> CommandResult {
             None => call.out.bytes.extend_from_slice(YIELD),
         }
         if let Step::Resume { id } = step {
-            call.node.split_writes.resume(id);
+            call.node.split_writes.resume(id, call.now.instant);
         }
         return Ok(());
     };

@@ -79,6 +79,7 @@ impl ReplyQueue {
         }
         self.promote(at);
         let reply = &mut self.replies[at];
+        reply.pending_reply.dependency.scatter_mut().into_iter().for_each(|it| it.permit = None);
         let is_write = match &reply.pending_reply.dependency {
             Dependency::EarlierReplies | Dependency::Direct(_) | Dependency::Writes { .. } => false,
             Dependency::Commits { is_write, .. } => *is_write,

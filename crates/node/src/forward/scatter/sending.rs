@@ -172,6 +172,7 @@ impl Scatter {
                 break;
             }
         }
+        self.permit.take_if(|_| self.finished_count == self.parts.len());
         replies_len - self.replies_len
     }
 }

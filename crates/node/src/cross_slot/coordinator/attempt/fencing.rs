@@ -10,17 +10,12 @@
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::error::{Failure, Fault};
-use ringhold_types::time::Duration;
 
 use super::{Attempt, Conflict, Phase, error_text, is_refusal};
 use crate::cross_slot::coordinator::Context;
 use crate::cross_slot::coordinator::round::{Requests, Round};
 use crate::cross_slot::survey::{Findings, Step};
 use crate::snapshot::cut::is_cut;
-
-/// How long split writes stay paused if the coordinator is lost. The age of the program is added,
-/// so that a later attempt outlasts a slow link.
-const PAUSE_TIME_MIN: Duration = Duration::from_secs(1);
 
 impl Attempt {
     /// Returns the requests that lead to the replies to the open queries.
@@ -36,9 +31,9 @@ impl Attempt {
             && self.group[0].program.commands.iter().any(|(id, args)| is_cut(id, args))
         {
             (self.phase, self.write_counts) = (Phase::Pausing, Some(Vec::new()));
-            let length = PAUSE_TIME_MIN + ctx.now.instant.since(self.group[0].arrival.instant);
-            let length_ms = u16::try_from(length.as_millis()).unwrap_or(u16::MAX);
-            return Requests::ToMembers(Step::Pause { id, length_ms }.request(&[]));
+            let age = ctx.now.instant.since(self.group[0].arrival.instant);
+            let age_ms = u16::try_from(age.as_millis()).unwrap_or(u16::MAX);
+            return Requests::ToMembers(Step::Pause { id, age_ms }.request(&[]));
         }
         self.begin_round(Phase::Surveying, ctx);
         let step = Step::Read { id, since_us, is_alone };
