@@ -185,8 +185,10 @@ impl Log for ShardLog {
             *last = last.next(if without(Rule::VersionClock) { 0 } else { micros });
         }
         let version = *last;
-        // A read-only transaction detects every change by the slot's last version.
-        last.0 += u64::from(matches!(change, Change::Touch { .. }));
+        // A transaction detects every change, and its time, by the slot's last version.
+        if let Change::Touch { .. } = change {
+            *last = last.next(if without(Rule::VersionClock) { 0 } else { micros });
+        }
         if let OrderingMode::Replicated(replication) = &mut self.mode {
             let stamp = Stamp { clock_us: micros, version: version.0 };
             replication.append(namespace, slot, &change, stamp, self.seed);

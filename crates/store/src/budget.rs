@@ -440,6 +440,10 @@ impl Budget {
         self.base_ceiling(budget_class) + self.allowance() + self.loans.load(Relaxed)
     }
 
+    pub(crate) fn loans(&self) -> u64 {
+        self.loans.load(Relaxed)
+    }
+
     /// Replaces a loan of `before` bytes with one of `now`.
     pub(crate) fn change_loans(&self, before: u64, now: u64) {
         self.loans.fetch_add(now.wrapping_sub(before), Relaxed);

@@ -65,12 +65,6 @@ fn begin(program: Program, call: &mut Call<'_, '_>) -> Result<Option<Program>, F
         && program.guards.len() == 0
         && call
             .access
-            .read(anchor, |it| {
-                it.fence_over(|| call.locator().namespaces_of_all(&program.commands))
-            })
-            .is_none()
-        && call
-            .access
             .read(anchor, |it| it.contention(anchor, &Locks::exclusive(), None, call.now.instant))
             == Contention::Free
     {

@@ -82,6 +82,9 @@ struct Share {
     draft: Draft,
     /// The time from which the draft is outdated.
     valid_until_ms: Option<u64>,
+    /// The slot's time, and how often that has advanced.
+    clock_us: u64,
+    delay_count: u32,
     /// The calls of the current run, each with its program.
     made: Vec<(usize, SlotCall)>,
     has_diverged: bool,
@@ -162,6 +165,11 @@ impl Replay {
     /// Returns the memory that the intents have reserved, in bytes.
     pub(crate) fn charge(&self) -> u64 {
         self.shares.values().fold(0, |sum, it| sum.saturating_add(it.draft.charge))
+    }
+
+    /// Like [`Self::charge`], without the fixed cost of each intent.
+    pub(crate) fn data_charge(&self) -> u64 {
+        self.charge().saturating_sub((self.shares.len() * SLOT_OVERHEAD_LEN) as u64)
     }
 
     /// Returns the reply to `call`, or a guess.
@@ -273,10 +281,18 @@ impl Replay {
         share.draft = draft;
     }
 
+    /// Returns the time for `slot`, or `None` if it is to keep the one that it has.
+    pub(crate) fn proposal(&self, slot: Slot) -> Option<u64> {
+        self.shares.get(&slot).is_none_or(|it| it.delay_count < DELAYS_MAX).then_some(self.time_us)
+    }
+
     pub(crate) fn set_timing(&mut self, slot: Slot, timing: Timing, now: Now) {
         // A slot whose clock is behind would not do better if it got the same proposal again.
         let until_ms = timing.valid_until_ms.max(self.time_us / 1000 + 1);
-        self.shares.entry(slot).or_default().valid_until_ms = Some(until_ms);
+        let share = self.shares.entry(slot).or_default();
+        share.valid_until_ms = Some(until_ms);
+        share.delay_count +=
+            u32::from(std::mem::replace(&mut share.clock_us, timing.clock_us) < timing.clock_us);
         self.latest_us = self.latest_us.max(timing.clock_us.min(now.unix_micros + SKEW_MAX_US));
     }
 

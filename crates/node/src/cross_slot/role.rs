@@ -56,7 +56,11 @@ impl Diversion for Role {
         if let Self::Trial(slot) = self
             && (scope != Scope::Slot(*slot)
                 || may_stray(id, args, locator)
-                || call.node.layouts().is_any_frozen())
+                || call.node.layouts().is_any_frozen()
+                || call
+                    .access
+                    .read(*slot, |it| it.fence_over(|| locator.namespaces(id, args).collect()))
+                    .is_some())
         {
             *self = Self::Strayed;
             return Some(Err(STRAYED));

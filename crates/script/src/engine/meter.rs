@@ -23,7 +23,7 @@ const ALLOCATION_WORK: usize = 40;
 /// Time from which `SCRIPT KILL` stops a script, so that it never hits an ordinary one.
 const BUSY_WORK_MIN: u64 = 100_000_000;
 /// Time that a script gets for its next call after a guessed reply, on which a loop may never end.
-/// The CPU clock is too coarse for less.
+/// The CPU clock is too coarse for less. Its time before the first guess is added.
 const SPECULATION_WORK: u64 = 10_000_000;
 /// Work after which a library function reads the CPU time, per instruction of the check interval.
 const POLL_WORK: u64 = 128;
@@ -51,6 +51,8 @@ pub(super) struct Meter {
     work_max: Cell<u64>,
     /// The real `work_max`, while that is lowered after a guessed reply.
     work_limit: Cell<u64>,
+    /// The time until the first guessed reply.
+    exact_work: Cell<Option<u64>>,
     /// The work at which the limits are checked next.
     poll_at: Cell<u64>,
     /// The first reading of the CPU time. A short script never takes one.
@@ -79,6 +81,7 @@ impl Meter {
         self.work.set(0);
         self.work_max.set(limits.work_max);
         self.work_limit.set(limits.work_max);
+        self.exact_work.set(None);
         self.started.set(None);
         self.polled_work.set(0);
         self.heap_len_max.set(limits.heap_len_max);
@@ -90,7 +93,9 @@ impl Meter {
 
     /// Lowers the time limit until [`Self::end_speculation`].
     pub(super) fn limit_speculation(&self) {
-        self.work_max.set(self.work_limit.get().min(self.work() + SPECULATION_WORK));
+        let exact_work = self.exact_work.get().unwrap_or_else(|| self.work());
+        self.exact_work.set(Some(exact_work));
+        self.work_max.set(self.work_limit.get().min(self.work() + SPECULATION_WORK + exact_work));
     }
 
     pub(super) fn end_speculation(&self) {

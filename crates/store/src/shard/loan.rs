@@ -13,6 +13,13 @@ use crate::budget::BudgetClass;
 use crate::namespace::NamespaceStore;
 use crate::spare::spared_max;
 
+/// A transaction is refused once it has borrowed the limit divided by this, which is also the most
+/// for the heap of a script. While others have borrowed half of that, it evicts at once.
+const MEMORY_DIVISOR: u64 = 2;
+/// A quota limits a transaction's growth once that has borrowed the quota divided by this. Until
+/// then, the growth may be that of other namespaces.
+const QUOTA_DIVISOR: u64 = 32;
+
 /// What a transaction has borrowed in all its shards.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Debt {
@@ -65,14 +72,20 @@ impl Shard {
                 }
                 debt.quota_bytes += bytes;
                 *context.loan.quota_bytes.entry(store.ns).or_default() += bytes;
-                quota.limit
+                if debt.quota_bytes > quota.limit / QUOTA_DIVISOR {
+                    quota.limit
+                } else {
+                    budget.limit()
+                }
             } else {
+                let loans_max = budget.limit() / MEMORY_DIVISOR;
                 let ceiling = budget.ceiling(BudgetClass::Normal);
                 let freeable: u64 =
                     (0..context.geometry.shards).map(|it| budget.shard_bytes_freeable(it)).sum();
                 if !self.stores.iter().any(NamespaceStore::can_evict)
                 || debt.memory_bytes + bytes > freeable + budget.skew.total()
-                // Loans must not add to an excess that commits have failed to evict.
+                || budget.loans() - debt.memory_bytes > loans_max / 2
+// Loans must not add to an excess that commits have failed to evict.
                 || budget.used() > ceiling + budget.headroom()
                 {
                     return false;
@@ -80,7 +93,11 @@ impl Shard {
                 debt.memory_bytes += bytes;
                 context.loan.memory_bytes += bytes;
                 budget.change_loans(0, bytes);
-                budget.limit().saturating_sub(budget.backup_bytes.total())
+                if debt.memory_bytes > loans_max {
+                    0
+                } else {
+                    budget.limit().saturating_sub(budget.backup_bytes.total())
+                }
             };
         debt.growth_max = Some(debt.growth_max.unwrap_or(u64::MAX).min(spared_max(capacity)));
         true

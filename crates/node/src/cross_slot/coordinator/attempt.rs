@@ -284,7 +284,7 @@ impl Attempt {
             self.replay.advance_time();
         }
         // The attempt's own intents may be the cause of a fault, which a retry would only repeat.
-        match self.group[0].admit(self.replay.charge(), ctx.node) {
+        match self.group[0].admit(&self.replay, ctx.node) {
             Ok(()) if has_fault => self.abort(None, ctx),
             Ok(()) => self.run(ctx),
             Err(failure) => self.on_limit(&failure, ctx),
@@ -365,9 +365,10 @@ impl Attempt {
         let is_alone = self.round_count == 0 && slots.len() == 1;
         self.begin_round(Phase::Preparing, ctx);
         let (id, since_us) = (self.id, self.group[0].arrival.unix_micros);
-        let time_us =
-            Extension((ctx.view.map.feature_version() >= 4).then_some(self.replay.time_us));
         let request = |&slot: &Slot| {
+            let time_us = Extension(
+                self.replay.proposal(slot).filter(|_| ctx.view.map.feature_version() >= 4),
+            );
             let (locks, calls) = self.sent_to(slot, ctx);
             (slot, Header::Prepare { id, since_us, locks, is_alone, time_us }.request(slot, &calls))
         };

@@ -143,13 +143,14 @@ impl Submission {
         self.reply = error(&primary::failure_of(&self.program, failure).text);
     }
 
-    /// Fails if the program may not reserve `charge` bytes. Each slot has checked only its own
-    /// writes against the quota.
-    pub(crate) fn admit(&self, charge: u64, node: &NodeState) -> Result<(), Failure> {
+    /// Fails if the program may not reserve what its intents have. Each slot has checked only its
+    /// own writes against the quota.
+    pub(crate) fn admit(&self, replay: &Replay, node: &NodeState) -> Result<(), Failure> {
+        let charge = replay.charge();
         Limits::of(node).admit_across_slots(usize::try_from(charge).unwrap_or(usize::MAX))?;
         let quota =
             || node.namespaces.get(&node.namespaces.name_of(self.state.namespace))?.policy.quota;
-        if charge > UNCHECKED_CHARGE_MAX && quota().is_some_and(|it| charge > it) {
+        if charge > UNCHECKED_CHARGE_MAX && quota().is_some_and(|it| replay.data_charge() > it) {
             return Err(DOES_NOT_FIT);
         }
         Ok(())
