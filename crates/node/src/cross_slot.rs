@@ -16,10 +16,11 @@ mod program;
 mod replay;
 mod requests;
 mod role;
+mod slot_hint;
 mod survey;
 #[cfg(test)]
 pub(crate) mod tests;
 mod time;
 
 pub(crate) use program::anchor_with_id;
-pub(crate) use requests::{CommitMessage, Submitted, is_needed, resubmit, submit};
+pub(crate) use requests::{CommitMessage, Submitted, is_needed, likely_scope, resubmit, submit};

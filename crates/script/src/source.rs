@@ -1,7 +1,7 @@
 //! The source of a script, its digest, and the flags of its shebang line.
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
@@ -72,6 +72,8 @@ pub struct Script {
     pub keeps_to_keys: bool,
     pub may_publish: bool,
     pub may_flush: bool,
+    /// The host's note on where the script last ran, or 0.
+    pub slot_hint: AtomicU32,
     shebang_len: usize,
     /// Whether the cache holds this instance. Engines check this instead of locking the cache.
     pub(super) is_cached: AtomicBool,
@@ -136,6 +138,7 @@ impl Script {
             may_publish: Self::mentions_publish(source),
             may_flush: Self::mentions_flush(source),
             keeps_to_keys: false,
+            slot_hint: AtomicU32::new(0),
             shebang_len,
             is_cached: AtomicBool::new(false),
             is_used: AtomicBool::new(false),

@@ -37,7 +37,7 @@ pub(crate) enum Header {
     /// Runs the RESP commands in the body as a program. The reply is the client's.
     Begin {
         is_multi: bool,
-        /// Whether it declares keys, and all of them are in the anchor.
+        /// Whether its declared keys, or its earlier runs, suggest that it stays in the anchor.
         is_confined: bool,
     },
     /// Makes the [`SlotCall`]s in the body the attempt's intent. The reply is [`Prepared`].

@@ -8,6 +8,7 @@ use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_script::NO_SCRIPT;
 use ringhold_shard::intents::{Contention, Locks};
+use ringhold_shard::watch::Token;
 use ringhold_wire::resp::table::CommandId;
 
 use super::message::Header;
@@ -16,6 +17,7 @@ use super::role::Role;
 use super::survey::Step;
 use crate::commands::atomic::LockScope;
 use crate::commands::connection::transactions;
+use crate::commands::keys::internal::guards_hold;
 use crate::commands::{Call, CommandResult, check_keys};
 use crate::input::footprint::{self, Scope, addressed_slot};
 
@@ -31,8 +33,16 @@ pub(super) fn run(call: &mut Call<'_, '_>) -> Result<Option<Program>, Failure> {
     let slot = addressed_slot(CommandId::Cluster, call.args).ok_or(Failure::SYNTAX)?;
     let header = Header::of(call.args).filter(|_| call.access.is_replicated());
     match header.ok_or(Failure::SYNTAX)? {
-        Header::Begin { is_multi, .. } => {
-            return begin(Program::decode(slot, is_multi, call.args.get(4))?, call);
+        Header::Begin { is_multi, is_confined } => {
+            let program = Program::decode(slot, is_multi, call.args.get(4))?;
+            check_script(&program, call)?;
+            let declared =
+                || footprint::scope_of_queue(&program.commands, [slot].into_iter(), call.locator());
+            return if is_confined || declared() == Scope::Slot(slot) {
+                try_in_anchor(program, call)
+            } else {
+                Ok(Some(program))
+            };
         }
         Header::Prepare { id, since_us, locks, time_us, .. } => {
             participant::prepare(slot, (since_us, id), locks, time_us.0, call)?;
@@ -51,27 +61,30 @@ pub(super) fn run(call: &mut Call<'_, '_>) -> Result<Option<Program>, Failure> {
     Ok(None)
 }
 
-/// Runs a program as one operation if it stays in its anchor, and otherwise returns it.
-fn begin(program: Program, call: &mut Call<'_, '_>) -> Result<Option<Program>, Failure> {
+fn check_script(program: &Program, call: &Call<'_, '_>) -> CommandResult {
     let is_missing = |(id, args): (CommandId, Args<'_>)| {
         id.with_source().is_some() && call.node.scripts.cache.named(args.get(1)).is_none()
     };
     if !program.is_multi && program.commands.iter().any(is_missing) {
         return Err(Failure::text(NO_SCRIPT));
     }
+    Ok(())
+}
+
+/// Runs a program as one operation if it stays in its anchor, and otherwise returns it.
+fn try_in_anchor(program: Program, call: &mut Call<'_, '_>) -> Result<Option<Program>, Failure> {
     let (anchor, from) = (program.anchor, call.out.position());
-    if footprint::scope_of_queue(&program.commands, [anchor].into_iter(), call.locator())
-        == Scope::Slot(anchor)
-        && program.guards.len() == 0
-        && call
-            .access
-            .read(anchor, |it| it.contention(anchor, &Locks::exclusive(), None, call.now.instant))
-            == Contention::Free
+    if call
+        .access
+        .read(anchor, |it| it.contention(anchor, &Locks::exclusive(), None, call.now.instant))
+        == Contention::Free
     {
         let mut role = Role::Trial(anchor);
         let result =
             run_program(&program, &mut Call { diversion: Some(&mut role), ..call.reborrow() });
         if !matches!(role, Role::Strayed) {
+            // The trial has checked the watches, and this ends them.
+            guards_hold(&program.guards, call);
             return result.map(|()| None).map_err(|failure| failure_of(&program, &failure));
         }
         call.out.truncate(from.bytes, from.inserts);
@@ -101,6 +114,16 @@ pub(crate) fn run_program(program: &Program, call: &mut Call<'_, '_>) -> Command
     });
     (call.state.namespace, call.state.protocol) = before;
     result
+}
+
+/// Returns the reply to a guard on `key`, whose watch goes on.
+pub(super) fn check_guard(key: &[u8], token: Token, call: &mut Call<'_, '_>) -> &'static [u8] {
+    let key = call.key_in(token.namespace, key);
+    let is_changed = call.access.write(key.at.slot, |shard, _| {
+        shard.remove_if_expired(key, call.now);
+        shard.is_changed(key.at, token)
+    });
+    if is_changed { CHANGED } else { b"+OK\r\n" }
 }
 
 /// Returns the error that the client of a failed program gets.

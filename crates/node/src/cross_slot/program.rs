@@ -1,5 +1,7 @@
 //! Decides which requests are programs, and what each command locks.
 
+use std::sync::Arc;
+
 use ringhold_cluster::codec::Encode;
 use ringhold_cluster::map::view::View;
 use ringhold_request::args::{Args, sort};
@@ -17,6 +19,7 @@ use crate::connection::locator::Locator;
 use crate::connection::transaction::Queue;
 use crate::encoding::{append_command, encode_args, encode_command};
 use crate::input::footprint::{self, Scope};
+use crate::state::NodeState;
 
 /// Commands that take effect together.
 #[derive(Debug)]
@@ -109,12 +112,22 @@ pub(crate) fn may_stray(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> 
         // This node may know another version of the library than the one that runs it.
         return true;
     }
-    let (cache, text) = (&locator.node.scripts.cache, args.get(1));
-    let script = match id.with_source() {
-        Some(_) => cache.named(text),
-        None => cache.get(Digest::of(text)).or_else(|| Some(Script::new(text).ok()?.into())),
-    };
-    script.is_none_or(|it| !it.keeps_to_keys)
+    let parsed =
+        || id.with_source().is_none().then(|| Script::new(args.get(1)).ok().map(Arc::new))?;
+    cached_script(id, args, locator.node).or_else(parsed).is_none_or(|it| !it.keeps_to_keys)
+}
+
+/// Returns the script of an `EVAL` or `EVALSHA`, if this node has it.
+pub(super) fn cached_script(
+    id: CommandId,
+    args: Args<'_>,
+    node: &NodeState,
+) -> Option<Arc<Script>> {
+    match id.with_source() {
+        _ if !id.runs_script() || id.calls_function() => None,
+        Some(_) => node.scripts.cache.named(args.get(1)),
+        None => node.scripts.cache.get(Digest::of(args.get(1))),
+    }
 }
 
 /// Returns the slot that decides a program on `scope`. The programs of a node share one of its own

@@ -9,6 +9,7 @@ use ringhold_wire::resp::table::CommandId;
 use super::message::{Header, RECORDED_DRAFT_LEN_MAX, YIELD};
 use super::program::{self, Program};
 use super::role::Role;
+use super::slot_hint;
 use crate::commands::{self, Call, MustWait};
 use crate::connection::ConnectionState;
 use crate::forward::client_context::ClientContext;
@@ -45,6 +46,13 @@ pub(crate) fn is_needed(request: &Request<'_>, state: &ConnectionState) -> bool 
             }
             Scope::Slots(_) => !state.is_cluster_view && program::is_indivisible(id, args, locator),
         })
+}
+
+/// Returns the one slot that a script is likely to use, if its keys do not show that.
+pub(crate) fn likely_scope(request: &Request<'_>, state: &ConnectionState) -> Option<Scope> {
+    let is_confined = matches!(request.footprint(state).scope, Scope::Slot(_));
+    let (id, args) = request.command.filter(|_| !is_confined && request.id.is_none())?;
+    slot_hint::take(id, args, request.node).map(Scope::Slot)
 }
 
 /// Returns the part that submits the connection's transaction, or else the command `args`.

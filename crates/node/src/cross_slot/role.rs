@@ -1,6 +1,8 @@
 //! Diverts the commands of a transaction across slots, according to this node's part in it.
 
+use ringhold_cluster::codec::Decode;
 use ringhold_request::error::Failure;
+use ringhold_shard::watch::Token;
 use ringhold_store::hash::HashSeed;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
@@ -8,7 +10,7 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::composite::Composite;
 use super::primary;
-use super::program::{Program, may_stray};
+use super::program::{Program, is_guard, may_stray};
 use super::replay::Replay;
 use crate::commands::diversion::{CallContext, Diversion};
 use crate::commands::{Call, CommandResult};
@@ -65,7 +67,12 @@ impl Diversion for Role {
             *self = Self::Strayed;
             return Some(Err(STRAYED));
         }
-        let Self::Replay(replay) = self else { return None };
+        let Self::Replay(replay) = self else {
+            let token = is_guard(id, args).then(|| Token::from_bytes(args.get(3)).ok())??;
+            let reply = primary::check_guard(args.get(2), token, call);
+            call.out.bytes.extend_from_slice(reply);
+            return Some(Ok(()));
+        };
         let transaction = call.access.transaction.as_ref();
         let may_use_headroom = transaction.is_some_and(|it| it.may_use_headroom == Some(true));
         let state = &mut *call.state;

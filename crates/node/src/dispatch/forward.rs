@@ -51,7 +51,9 @@ impl<'a> Forwarder<'a, '_> {
                 let parts = cross_slot::submit(
                     self.command().1,
                     request.id,
-                    self.scope(),
+                    cross_slot::likely_scope(request, self.state)
+                        .as_ref()
+                        .unwrap_or_else(|| self.scope()),
                     self.state,
                     env.cluster(),
                 );

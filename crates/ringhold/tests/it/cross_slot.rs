@@ -207,3 +207,26 @@ fn full_isolation_makes_batches_atomic_and_keeps_a_pipeline_in_order() {
             .contains("MSETNX\r\n$1\r\na\r\n$1\r\n1\r\n$1\r\nb\r\n$1\r\n2\r\n$30\r\n(slots=2")
     );
 }
+
+#[test]
+fn script_that_stays_in_one_slot_needs_two_phases_at_most_once() {
+    let nodes = trio();
+    let client = &mut resp(&nodes[0]);
+    let computed = "EVAL \"return redis.call('incr', KEYS[1] .. 1)\" 1 {w}";
+    check(client, "CONFIG SET slowlog-log-slower-than 0", "+OK");
+    for n in 1..=4 {
+        check(client, "EVAL \"return redis.call('incr', 'a')\" 0", &format!(":{n}"));
+        check(client, &format!("EVAL \"return redis.call('incr', KEYS[2])\" 2 unused k{n}"), ":1");
+        check(
+            client,
+            &format!("WATCH w; MULTI; {computed}; EXEC"),
+            &format!("+OK; +OK; +QUEUED; *1; :{n}"),
+        );
+    }
+    check(
+        client,
+        &format!("WATCH w; SET w 1; MULTI; {computed}; EXEC"),
+        "+OK; +OK; +OK; +QUEUED; *-1",
+    );
+    assert_eq!(replies(&nodes[0], "SLOWLOG GET 500").matches("(slots=").count(), 2);
+}

@@ -37,6 +37,7 @@ use crate::cross_slot::message::{
 };
 use crate::cross_slot::program::add_locks;
 use crate::cross_slot::replay::Replay;
+use crate::cross_slot::slot_hint;
 use crate::encoding::error;
 use crate::stats::Counter;
 
@@ -435,6 +436,10 @@ impl Attempt {
             self.sources = decision.keys().copied().filter(is_source).collect();
         }
         self.prepared = decision.keys().copied().collect();
+        if let (&[slot], 1) = (&self.prepared[..], count) {
+            let commands = self.group[0].program.commands.iter();
+            commands.for_each(|(id, args)| slot_hint::record(id, args, slot, ctx.node));
+        }
         shard.begin_batch(anchor);
         shard.transition(anchor, Transition::Decide { id, decision: decision.clone() }, now);
         if !without(Rule::RecordWithDecision) {

@@ -31,7 +31,7 @@ use crate::commands::{Call, CommandResult, fault_text};
 use crate::cross_slot::message::{
     Draft, INCOMPLETE, Listener, Parsed, Prepared, Reading, SlotCall, Timing, YIELD,
 };
-use crate::cross_slot::primary::CHANGED;
+use crate::cross_slot::primary::check_guard;
 use crate::cross_slot::program::is_guard;
 use crate::cross_slot::role::Role;
 use crate::cross_slot::time;
@@ -361,12 +361,7 @@ fn execute(
     call: &mut Call<'_, '_>,
 ) -> Result<Vec<u8>, Failure> {
     if let Some(token) = guard_token(parsed) {
-        let key = call.key_in(token.namespace, parsed.args().get(2));
-        let is_changed = call.access.write(key.at.slot, |shard, _| {
-            shard.remove_if_expired(key, call.now);
-            shard.is_changed(key.at, token)
-        });
-        return Ok(if is_changed { CHANGED } else { b"+OK\r\n" }.to_vec());
+        return Ok(check_guard(parsed.args().get(2), token, call).to_vec());
     }
     let (from, mut reply) = (call.out.position(), Vec::new());
     let mut role = Role::Participant(context);
