@@ -35,6 +35,8 @@ const SEND_INTERVAL_SHARED: Duration = Duration::from_millis(250);
 /// Clocks that differ by at most this many milliseconds count as equal. Clocks that NTP keeps in
 /// sync are therefore never adjusted, and a deadline reads back exactly as it was set.
 const TOLERANCE_MS: u64 = 50;
+/// A clock that was set from a message catches up to within this, in microseconds.
+const LAG_MAX_US: u64 = 500;
 /// A change of the wall time by at most this many milliseconds may be caused by a delayed reading.
 /// In a cluster, it applies only after it has lasted for [`SMALL_CHANGE_DELAY`].
 const SMALL_CHANGE_MS: u64 = 1000;
@@ -57,6 +59,8 @@ pub struct ClockSync {
     system: Now,
     /// The origin of this node's timeline, or `None` until it starts or adopts one.
     origin_us: Option<u64>,
+    /// Whether the clock was set from a message, so that it may lag by that message's delay.
+    is_estimated: bool,
     peers: BTreeMap<Member, Peer>,
     /// The peers that get heartbeats only on demand.
     on_demand: BTreeSet<Member>,
@@ -200,7 +204,8 @@ impl ClockSync {
         self.peers.values_mut().for_each(|peer| peer.send_at = Instant(0));
     }
 
-    fn step_to(&self, unix_micros: u64) {
+    fn step_to(&mut self, unix_micros: u64) {
+        self.is_estimated = true;
         self.clock.set(Now { unix_micros, ..self.system });
     }
 
@@ -226,6 +231,15 @@ impl ClockSync {
             self.peers.values_mut().for_each(|peer| peer.offset_ms = None);
             self.absent.clear();
             self.send_soon();
+        }
+        // If the system clocks agree, their difference is the reading's delay.
+        let delay_us = self.system.unix_micros.wrapping_sub(system_us).cast_signed();
+        let sender_us = clock_us.saturating_add_signed(delay_us);
+        if self.is_estimated
+            && delay_us.unsigned_abs() <= 1000 * TOLERANCE_MS
+            && sender_us > self.now().unix_micros + LAG_MAX_US
+        {
+            self.step_to(sender_us);
         }
         if let Some(peer) = self.peers.get_mut(&from) {
             peer.offset_ms = Some(millis_between(clock_us, system_us));

@@ -197,3 +197,12 @@ fn invalid_readings_and_strangers_are_ignored() {
         hosts.check(0, 0);
     }
 }
+
+#[test]
+fn clock_that_a_late_message_has_set_catches_up() {
+    let mut hosts = Hosts::new(&[0, 0]).connect();
+    let late_us = hosts.true_us() - 35_000;
+    hosts.all[1].sync.step_to(late_us);
+    hosts.run(1000);
+    hosts.check(0, 0);
+}
