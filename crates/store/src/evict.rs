@@ -534,7 +534,12 @@ impl NamespaceStore {
         }
         let size = self.size(item);
         let is_kept = is_worth_keeping(freq, self.size_mean, size);
-        let freq_after = if queue == Queue::Main { freq.saturating_sub(1) } else { 0 };
+        // Main passes quickly over a large slot, which frees nothing while it is in use.
+        let freq_after = if queue == Queue::Main || self.skew.settled_bytes > 0 {
+            freq.saturating_sub(1)
+        } else {
+            0
+        };
         if is_kept {
             let credit = credit(self.size_mean, size);
             return Verdict::Copy(Survivor { queue: Queue::Main, freq: freq_after, credit });

@@ -288,7 +288,7 @@ fn consumers_drain_a_queue_that_has_filled_the_memory() {
     let moved = format!("MULTI\r\nLPOP jobs\r\nRPUSH taken {job}\r\nEXEC");
     for consume in [reserve, "LMOVE jobs taken LEFT RIGHT", &moved] {
         let (world, mut ids) = (&mut small_node(None, Eviction::Off), 0..);
-        world.fill("RPUSH jobs", &job, 0..12_000);
+        world.fill("RPUSH jobs", &job, 0..18_000);
         for _ in 0..50 {
             ids.find(|id| world.lines(&format!("RPUSH jobs {job}{id}"))[0].starts_with("-OOM"));
             let reply = world.lines(consume);
@@ -341,11 +341,11 @@ fn request_that_can_never_fit_is_not_to_be_retried() {
 fn transaction_evicts_only_if_it_commits() {
     for quota in [None, Some(4 << 20)] {
         let world = &mut small_node(quota, Eviction::All);
-        (0..12_000).for_each(|it| drop(world.lines(&format!("SET {{k}}old{it} {}", kilobyte()))));
+        (0..18_000).for_each(|it| drop(world.lines(&format!("SET {{k}}old{it} {}", kilobyte()))));
         let sets =
             |count| Vec::from_iter((0..count).map(|it| format!("SET {{k}}{it} {}", kilobyte())));
         let before = world.entries();
-        for refused in [transaction(&sets(2000), OVERSIZED), transaction(&sets(12_000), "")] {
+        for refused in [transaction(&sets(2000), OVERSIZED), transaction(&sets(18_000), "")] {
             assert!(world.request(refused).contains("-EXECABORT"));
             assert!(world.entries() == before, "{quota:?}");
         }

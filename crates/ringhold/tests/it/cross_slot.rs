@@ -166,9 +166,19 @@ fn transaction_has_one_time_which_follows_the_serial_order() {
         local all = {} for i = 1, 6 do all[i] = redis.call('pexpiretime', i) end \
         return {last - t, math.max(unpack(all)) - math.min(unpack(all))}\" 0";
     let nodes = trio();
+    let mut clients = nodes.each_ref().map(resp);
+    eventually("the clocks of the new nodes have caught up", || {
+        let times = Vec::from_iter((0..300).map(|idx| {
+            let time = clients[idx % 3].request("TIME");
+            let [seconds, micros] =
+                [0, 1].map(|it| time[it].as_str().unwrap().parse::<u64>().unwrap());
+            1_000_000 * seconds + micros
+        }));
+        times.is_sorted_by(|earlier, later| *earlier <= later + 500)
+    });
     let run = |client: &mut Client| {
         let reply = client.request(SCRIPT);
-        // Each node rounds its own offset from the wall clock.
+        // The clocks agree to a millisecond, and the replies are rounded to one.
         assert!((0..2).all(|idx| reply[idx].as_i64().is_some_and(|it| it <= 2)), "{reply}");
     };
     let client = &mut resp(&nodes[1]);

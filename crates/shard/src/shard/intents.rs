@@ -244,7 +244,7 @@ impl Intents {
                 return self.drop_publications(slot, version, store);
             }
             Transition::Prepare { id, intent: value } => {
-                // Writes that may be evicted need no reservation, which would evict before the decision.
+                // Evictable writes need no reservation, which would evict before the decision.
                 let is_charged = value.writes.is_empty()
                     || value
                         .writes

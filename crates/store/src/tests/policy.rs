@@ -199,3 +199,13 @@ fn large_slot_that_is_no_longer_read_gives_way_like_other_entries() {
     });
     assert!(tagged * 20 > spread * 19, "{tagged} hits against {spread}");
 }
+
+#[test]
+fn large_slot_that_is_in_use_stays_when_the_memory_first_fills() {
+    let mut engine = MultiShard::new(4 * LIMIT);
+    for round in 0..8 {
+        let hits = (0..10_000).filter(|n| engine.get(&format!("{{hot}}{n}"), &[1; 900])).count();
+        assert!(round == 0 || hits > 9800, "{hits} in round {round}");
+        (0..6000).for_each(|n| _ = engine.get(&format!("{round}:{n}"), &[2; 1000]));
+    }
+}

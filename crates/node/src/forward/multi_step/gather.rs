@@ -7,7 +7,7 @@
 //!
 //! An intersection fetches one small source, and a difference its first. That *filter* then goes to
 //! the primaries of the larger sources, which return only the members that they share with it.
-//! A command that stores a part of one source, such as `ZRANGESTORE`, runs on that source's primary.
+//! A command that stores a part of one source, such as `ZRANGESTORE`, runs on its primary.
 
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};

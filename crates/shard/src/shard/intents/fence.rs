@@ -190,8 +190,8 @@ impl ShardState {
         }
     }
 
-    /// Returns the rank of each attempt that has a fence, or a pending write to `namespaces` in this
-    /// member's slots.
+    /// Returns the rank of each attempt that has a fence, or a pending write to `namespaces` in
+    /// this member's slots.
     fn lock_holders(&self, namespaces: NamespaceSet) -> impl Iterator<Item = (u64, AttemptId)> {
         let Intents { by_slot, fencing, .. } = &self.log.intents;
         let served = by_slot
@@ -206,7 +206,7 @@ impl ShardState {
 }
 
 impl Access<'_> {
-    /// Adds `namespaces` to the fence of the attempt with `rank` in all shards, which must be locked.
+    /// Adds `namespaces` to the fence of the attempt with `rank`. All shards must be locked.
     /// The result is [`Contention::Free`] once no other attempt has a pending write to them here.
     pub fn raise_fence(
         &mut self,
