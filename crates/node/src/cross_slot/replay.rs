@@ -267,6 +267,13 @@ impl Replay {
         self.shares.get(&slot).map_or(&[], |it| &it.sent)
     }
 
+    /// Starts an attempt whose first round waits for the fences that this one has needed.
+    pub(crate) fn fencing_again(&self) -> Self {
+        let mut seen = BTreeSet::new();
+        let queries = self.queries.iter().filter(|it| seen.insert(it.namespace)).cloned().collect();
+        Self { queries, ..Self::default() }
+    }
+
     /// Starts an attempt whose first round is `calls`.
     pub(crate) fn starting_with(slot: Slot, calls: Vec<SlotCall>) -> Self {
         Self {

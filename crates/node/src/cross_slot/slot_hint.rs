@@ -25,7 +25,7 @@ pub(super) fn record(id: CommandId, args: Args<'_>, slot: Slot, node: &NodeState
     let Some(script) = cached_script(id, args, node) else { return };
     let mut idxs = (FIRST_ARG_IDX..SLOTS).take_while(|&idx| usize::from(idx) < args.len());
     let idx = idxs.find(|&idx| Slot::of_key(args.get(idx.into())) == slot);
-    let place = idx.map_or(slot.number(), |idx| SLOTS + idx);
+    let place = idx.map_or_else(|| slot.number(), |idx| SLOTS + idx);
     // A script that has changed its place will probably do so again.
     let before = script.slot_hint.load(Relaxed);
     let is_steady = before == 0 || before % ONE_USE == u32::from(place);

@@ -13,13 +13,15 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
 use crate::shard::ShardState;
+use crate::shard::intents::NamespaceSet;
 
 /// The state of one command as it visits the slots.
 #[derive(Debug)]
 pub struct SlotWalk<'a> {
     view: &'a View,
     now: Now,
-    is_write: bool,
+    /// The namespaces that the command may change, or `None` if it only reads.
+    written: Option<NamespaceSet>,
     /// The slots that the walk leaves out, in ascending order.
     pub skipped: Vec<Slot>,
     /// The reason why a slot was rejected, if one was.
@@ -30,8 +32,8 @@ pub struct SlotWalk<'a> {
 
 impl<'a> SlotWalk<'a> {
     /// Starts a walk over the slots whose primary in `view` is this member.
-    pub fn new(view: &'a View, now: Now, is_write: bool) -> Self {
-        Self { view, now, is_write, skipped: Vec::new(), refused: None, commit_points: Vec::new() }
+    pub fn new(view: &'a View, now: Now, written: Option<NamespaceSet>) -> Self {
+        Self { view, now, written, skipped: Vec::new(), refused: None, commit_points: Vec::new() }
     }
 
     /// Returns whether the walk should visit `slot`.
@@ -47,10 +49,10 @@ impl<'a> SlotWalk<'a> {
         if !self.includes(slot) {
             return false;
         }
-        let may_write = match self.is_write {
-            true if shard.fenced_by().is_some() => Err(Admission::Wait),
-            true => shard.may_write(slot, self.now),
-            false => Ok(()),
+        let may_write = match self.written {
+            Some(written) if shard.fence_over(|| written).is_some() => Err(Admission::Wait),
+            Some(_) => shard.may_write(slot, self.now),
+            None => Ok(()),
         };
         self.refused = may_write.and_then(|()| shard.may_read(slot, None, self.now)).err();
         self.refused.is_none()

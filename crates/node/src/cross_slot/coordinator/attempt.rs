@@ -221,7 +221,7 @@ impl Attempt {
             Phase::Querying => self.on_status(decode_reply(replies.bytes.first()?), ctx),
             Phase::ResolvingSources | Phase::Resolving => self.on_resolved(&replies, ctx),
             Phase::Aborting(Some(Conflict::Fence)) if !self.group[0].is_late(ctx) => {
-                *self = Self::of(std::mem::take(&mut self.group), Replay::default(), ctx);
+                *self = Self::of(std::mem::take(&mut self.group), self.replay.fencing_again(), ctx);
                 Some(self.survey(ctx))
             }
             Phase::Aborting(Some(Conflict::Keys(slot))) if !self.group[0].is_late(ctx) => {

@@ -4,7 +4,7 @@
 use ringhold_cluster::replication::Admission;
 use ringhold_request::error::Fault;
 use ringhold_shard::access::Access;
-use ringhold_shard::intents::Contention;
+use ringhold_shard::intents::{Contention, NamespaceSet};
 use ringhold_shard::slot_walk::SlotWalk;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
@@ -27,7 +27,11 @@ impl Executor<'_, '_> {
         if is_write {
             (0..shards.count()).for_each(|idx| shards.write(idx).suspend_hot_key_leases(now));
         }
-        let new_walk = || SlotWalk::new(view, now, is_write);
+        let written = match self.request.is(CommandId::FlushDb) {
+            true => NamespaceSet::of(self.state.namespace),
+            false => NamespaceSet::ALL,
+        };
+        let new_walk = || SlotWalk::new(view, now, is_write.then_some(written));
         // A handover can interrupt a walk. A member that forwarded the write repeats it, but a
         // Redis Cluster client would get an error.
         if self.request.is(CommandId::Exec) || is_write && !self.state.is_peer() {
