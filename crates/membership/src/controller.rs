@@ -47,9 +47,7 @@ use ringhold_cluster::failover::detector::{HeartbeatMessage, Heartbeats, LocalSt
 use ringhold_cluster::failover::monitoring::{Monitoring, Reason};
 use ringhold_cluster::failover::neighbors;
 use ringhold_cluster::failover::overload::Overload;
-use ringhold_cluster::failover::proposer::{
-    FailoverProposer, PROPOSAL_RETRY_INTERVAL, REPORT_WINDOW,
-};
+use ringhold_cluster::failover::proposer::{FailoverProposer, PROPOSAL_RETRY_INTERVAL};
 use ringhold_cluster::leader::MigrationOrder;
 use ringhold_cluster::map::command::{Batch, Command};
 use ringhold_cluster::map::node::{NodeName, Registration};
@@ -263,6 +261,8 @@ pub struct Controller {
     meta_sent_at: Instant,
     /// Send time of the latest metadata heartbeat that the leader acknowledged.
     meta_acked_at: Instant,
+    /// How much longer than a heartbeat period those acknowledgments steadily take.
+    meta_delay: Duration,
     reported_suspects: BTreeSet<Member>,
     /// The members that this node reaches through a relay.
     relayed: Vec<Member>,
@@ -378,6 +378,7 @@ impl Controller {
             meta_sent: VecDeque::new(),
             meta_sent_at: Instant(0),
             meta_acked_at: Instant(0),
+            meta_delay: Duration::ZERO,
             reported_suspects: BTreeSet::new(),
             relayed: Vec::new(),
             is_voter: true,
@@ -498,7 +499,7 @@ impl Controller {
             Some(me) => {
                 self.send_meta_heartbeat(now, me, out);
                 let suspects = self.failed_peers(now);
-                let right_until = self.meta_acked_at.after(REPORT_WINDOW + self.slack());
+                let right_until = self.meta_acked_at.after(self.report_window());
                 let map = Arc::clone(&self.view.map);
                 let failure_reports =
                     self.failover.report_failures(now, me, &map, suspects.into_iter(), right_until);

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use ringhold_cluster::control_message::Control;
-use ringhold_cluster::failover::proposer::REPORT_WINDOW;
 use ringhold_cluster::failover::{FailureReport, Suspicions};
 use ringhold_cluster::leader::{Leader, LeaderOutput};
 use ringhold_cluster::map::command::Command;
@@ -177,7 +176,7 @@ impl Controller {
         if self.log_timers.is_stalled(now) && self.map.is_alive(member) {
             self.caretaker.waiting.insert(member.node, (member, id));
         }
-        let slack = self.slack();
+        let report_window = self.report_window();
         let Some(leading) = &mut self.leading else {
             if self.leader() != Some(member) {
                 self.send_leader(Destination::Member(member), out);
@@ -188,7 +187,7 @@ impl Controller {
         // A leader without a quorum must not influence what its successor may commit, so it ignores
         // its own suspicions.
         let confirmed_at = self.meta_acked_at.max(leading.lead.elected_at());
-        if Some(member) != self.me || now < confirmed_at.after(REPORT_WINDOW + slack) {
+        if Some(member) != self.me || now < confirmed_at.after(report_window) {
             leading.lead.on_heartbeat(now, member, suspicions, &self.map, &mut lead_out);
         }
         leading.removals.confirm(member, map_idx);

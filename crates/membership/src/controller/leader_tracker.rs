@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use ringhold_cluster::control_message::Control;
 use ringhold_cluster::failover::monitoring::Reason;
+use ringhold_cluster::failover::proposer::REPORT_WINDOW;
 use ringhold_cluster::failover::{Suspicions, neighbors};
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::timing::{HEARTBEAT_PERIOD, META_LEASE};
@@ -111,12 +112,21 @@ impl Controller {
         self.learn_leader(term, from);
         self.is_voter = is_voter;
         self.meta_acked_at = self.meta_acked_at.max(sent_at);
+        // It grows slowly, so that the late replies after a stall do not count as a long link.
+        let delay = now.since(sent_at).saturating_sub(HEARTBEAT_PERIOD);
+        self.meta_delay = delay.min(self.meta_delay + HEARTBEAT_PERIOD / 4);
         // A slow member loses its replicas although it is in contact.
         if !self.map.is_slow(self.view.me) {
             self.exits.note_leader_reply(now, self.meta_acked_at);
             self.pair.note_leader_reply(now, self.meta_acked_at, &self.map);
         }
         self.view.leases.hold_meta(sent_at.after(META_LEASE));
+    }
+
+    /// Returns how long after an acknowledged heartbeat this node may report a failure. An
+    /// acknowledgment takes two round trips, so a fixed time would never be met between regions.
+    pub(super) fn report_window(&self) -> Duration {
+        REPORT_WINDOW + self.slack().max(self.meta_delay)
     }
 
     /// Records `leader` as the leader of `term`, unless a newer leader is known or the map lists it

@@ -57,6 +57,8 @@ struct World {
     waiting: Vec<(usize, Event)>,
     /// A sync completes on average once in this many ticks.
     sync_ticks_mean: u64,
+    /// The time that every message takes in addition.
+    delay_ms: u64,
     /// Number of processes that learned that they were declared dead.
     superseded: usize,
     /// Views and migration orders for each host's shards. `None` unless [`shards`] simulates them.
@@ -91,6 +93,7 @@ impl World {
             paused: None,
             waiting: Vec::new(),
             sync_ticks_mean: 4,
+            delay_ms: 0,
             superseded: 0,
             last_delivery: BTreeMap::new(),
         };
@@ -287,7 +290,9 @@ impl World {
             Destination::Unregistered(to) => (stranger, usize::try_from(to).ok()),
         };
         let Some(to) = to else { return };
-        let soonest = self.now.after(Duration::from_nanos(MS / 10 + self.prng.below(MS)));
+        let soonest = self
+            .now
+            .after(Duration::from_nanos(self.delay_ms * MS + MS / 10 + self.prng.below(MS)));
         let at = self.last_delivery.entry((host, to)).or_default();
         *at = soonest.max(*at);
         let delay = u64::try_from(at.since(self.now).as_nanos()).expect("the delay fits in a u64");
@@ -614,6 +619,19 @@ fn partial_failure_then_death_loses_no_slot() {
     (0..30).for_each(follower_stops_receiving_then_dies);
     (0..30).for_each(leader_loses_links_one_by_one);
     (0..30).for_each(leader_dies_during_detection);
+}
+
+#[test]
+fn silent_node_fails_over_when_all_links_are_long() {
+    for (seed, delay_ms) in (0..).zip([30, 50, 70, 90].repeat(3)) {
+        let mut world = World::new(seed, 3);
+        world.delay_ms = delay_ms;
+        world.run(3000);
+        let victim = world.below(3);
+        let dead = world.hosts[victim].controller.me().expect("the host is registered");
+        world.kill(victim, false);
+        world.assert_recovers_without(dead);
+    }
 }
 
 #[test]
