@@ -153,6 +153,15 @@ fn backup_has_all_of_a_plain_write_across_slots_or_none() {
 }
 
 #[test]
+fn backup_does_not_need_a_frozen_node_to_be_declared_dead() {
+    let (nodes, folder) = (three_nodes(&[]), Folder::default());
+    assert_eq!(ringhold(&nodes[0], &["cluster", "set", "auto_reset=false"]).0, Some(0));
+    nodes[2].freeze();
+    let (code, text) = ringhold(&nodes[0], &["backup", &folder.arg("backup")]);
+    assert_eq!(code, Some(0), "{text}");
+}
+
+#[test]
 fn large_values_appear_whole_and_reach_the_backups() {
     const READS: [&str; 5] =
         ["STRLEN string", "LLEN list", "HLEN hash", "ZCARD zset", "XLEN stream"];

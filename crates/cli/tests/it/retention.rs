@@ -128,6 +128,7 @@ fn flush_of_a_cluster_is_in_a_backup_before_its_reply() {
         (&["MULTI", "SELECT 0", "FLUSHDB", "EXEC"], json!(["+OK", "+OK"])),
         (&["EVAL return(redis.call([[FlushDB]])) 0"], json!("+OK")),
         (&["EVAL return(redis.call(ARGV[1])) 0 flushdb"], json!("+OK")),
+        (&["EVAL redis.call([[flushdb]])return(redis.error_reply([[x]])) 0"], json!("-ERR x")),
     ] {
         assert!(client.request("SET k v") == "+OK" && client.request("SAVE") == "+OK");
         let before = newest();

@@ -2,6 +2,7 @@
 //! automatic restore would undo until a backup has them.
 
 use ringhold_request::args::Args;
+use ringhold_request::error::Fault;
 use ringhold_wire::resp::table::CommandId;
 
 use super::env::Env;
@@ -10,6 +11,7 @@ use crate::commands::server::proposal;
 use crate::commands::server::save::FLUSH_UNSAVED;
 use crate::connection::ConnectionState;
 use crate::forward::replies::Replies;
+use crate::forward::scripts;
 use crate::input::request::Request;
 use crate::session::continuation::{Continuation, Work};
 use crate::session::wait::Wait;
@@ -37,6 +39,7 @@ pub(super) fn change(
 /// Requests a backup for a flush that has its reply, and writes that reply after the backup.
 #[cold]
 pub(super) fn save_flush(
+    request: &Request<'_>,
     state: &ConnectionState,
     replies: &mut Replies<'_>,
     continuation: &mut Continuation,
@@ -47,8 +50,12 @@ pub(super) fn save_flush(
     };
     let args = Args { input: &[], ranges: &[] };
     let save = || proposal::advance(&mut progress, state, CommandId::Save, args, env.batch());
-    // An error promises nothing.
-    match (!reply.starts_with(b"-")).then(save) {
+    // A script keeps the writes before its own error. Any other error promises nothing.
+    let has_run = !reply.starts_with(b"-")
+        || request.command.is_some_and(|it| it.0.runs_script())
+            && Fault::from_reply(&reply).is_none()
+            && !scripts::is_missing(&reply);
+    match has_run.then(save) {
         Some(Ok(None)) => {
             continuation.begin(Work::Flush(progress), Some(reply));
             return Err(Stop::Wait(Wait::Proposal));

@@ -59,7 +59,9 @@ pub(super) fn serve(
             route(request, state, replies.pending(), continuation.work(), env.view, tried);
         // Execute or forward.
         result = destination.and_then(|destination| match *tried.insert(destination) {
-            Destination::SaveFlush => propose::save_flush(state, replies, continuation, env),
+            Destination::SaveFlush => {
+                propose::save_flush(request, state, replies, continuation, env)
+            }
             Destination::MetadataLog => propose::change(request, state, continuation, env),
             Destination::Block => {
                 let locks = &mut coordinator.priority_locks;

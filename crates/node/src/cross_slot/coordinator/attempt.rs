@@ -120,6 +120,8 @@ pub(super) struct Attempt {
     fenced_at: Option<Instant>,
     /// Each member's number of split writes, or `None` if the attempt has not paused those.
     write_counts: Option<Vec<Vec<u8>>>,
+    /// The age of the program at that pause.
+    pause_age: Duration,
     positions: read_only::Positions,
     round_count: u32,
     spent_ns: u64,
@@ -165,6 +167,7 @@ impl Attempt {
             fences: None,
             fenced_at: None,
             write_counts: None,
+            pause_age: Duration::ZERO,
             positions: read_only::Positions::new(),
             round_count: 0,
             spent_ns: 0,

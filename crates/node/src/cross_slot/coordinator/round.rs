@@ -1,9 +1,11 @@
 //! The requests that a coordinator sends at one time.
 
+use ringhold_cluster::failover::neighbors;
 use ringhold_request::buffer_budget::{BufferBudget, FREE_LEN_MAX};
 use ringhold_request::forward_frame::{ClientProtocol, PEER_SESSION_FIRST, SHORT_LEN_MAX, ticket};
+use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
-use ringhold_types::time::Instant;
+use ringhold_types::time::{Duration, Instant};
 
 use crate::cross_slot::coordinator::Context;
 use crate::cross_slot::survey::NO_SLOTS;
@@ -20,6 +22,10 @@ use crate::timeouts::Timeouts;
 /// The connection index in a coordinator's tickets. No session has it.
 pub(crate) const CONNECTION: usize = 2 * PEER_SESSION_FIRST - 1;
 
+/// A member without replicas has failed if its last read lease ended this long ago. It may never be
+/// declared dead.
+const SILENCE_TIME: Duration = Duration::from_secs(2);
+
 #[derive(Debug)]
 pub(super) enum Requests {
     /// An exactly-once write to each of some slots.
@@ -28,8 +34,8 @@ pub(super) enum Requests {
     Reads(Vec<(Slot, Vec<u8>)>),
     /// A round of a survey, for all primaries under one map.
     ToPrimaries(Vec<u8>),
-    /// The same for all live members that can have clients.
-    ToMembers(Vec<u8>),
+    /// The same for all members that serve clients, for a program of this age.
+    ToMembers(Vec<u8>, Duration),
 }
 
 /// The replies of a round, or the errors for their absence.
@@ -58,9 +64,11 @@ impl Round {
             Requests::ToSlots(all) | Requests::Reads(all) => {
                 all.iter().map(|(slot, bytes)| (*slot, part(bytes, Route::Slot(*slot)))).unzip()
             }
-            Requests::ToMembers(bytes) => {
+            Requests::ToMembers(bytes, age) => {
                 let nodes = ctx.view.map.nodes().filter(|(_, it)| !it.announced.is_witness);
-                let routes = nodes.map(|(id, it)| Route::Member(it.member(id), Subject::Clients));
+                let members =
+                    nodes.map(|(id, it)| it.member(id)).filter(|&it| !has_failed(it, *age, ctx));
+                let routes = members.map(|it| Route::Member(it, Subject::Clients));
                 (Vec::new(), routes.map(|to| part(bytes, to)).collect())
             }
             Requests::ToPrimaries(bytes) => {
@@ -70,6 +78,10 @@ impl Round {
             }
         };
         let mut parts = Scatter::new(parts, Merge::Each);
+        if let Requests::ToMembers(_, age) = requests {
+            // The next attempt leaves out a member that has failed meanwhile.
+            parts.broadcast_at = Some(ctx.now.instant.after(*age));
+        }
         let first = ctx.take_numbers(parts.tickets().max(1));
         let low = u32::try_from(first & u64::from(u32::MAX)).expect("the mask has 32 bits");
         parts.set_tickets(ticket(ctx.origin.worker.into(), CONNECTION, low));
@@ -112,4 +124,12 @@ impl Round {
         let formatter = FaultFormatter::of_peer(ClientProtocol::Resp2, ctx.node);
         Replies { slots: self.slots, bytes: self.parts.into_part_replies(&formatter) }
     }
+}
+
+fn has_failed(member: Member, age: Duration, Context { view, now, .. }: &Context<'_>) -> bool {
+    member != view.me
+        && now.instant.since(view.leases.held_until(member)) > SILENCE_TIME
+        && view.map.configs().all(|(config, _)| !config.isr.contains(&member))
+        // Another member gets no regular heartbeats, so it first has time to answer.
+        && (age > SILENCE_TIME || neighbors::permanent_peers(&view.map, view.me).contains(&member))
 }

@@ -32,8 +32,9 @@ impl Attempt {
         {
             (self.phase, self.write_counts) = (Phase::Pausing, Some(Vec::new()));
             let age = ctx.now.instant.since(self.group[0].arrival.instant);
+            self.pause_age = age;
             let age_ms = u16::try_from(age.as_millis()).unwrap_or(u16::MAX);
-            return Requests::ToMembers(Step::Pause { id, age_ms }.request(&[]));
+            return Requests::ToMembers(Step::Pause { id, age_ms }.request(&[]), age);
         }
         self.begin_round(Phase::Surveying, ctx);
         let step = Step::Read { id, since_us, is_alone };
@@ -97,7 +98,7 @@ impl Attempt {
         }
         self.write_counts.is_some().then(|| {
             self.phase = Phase::Resuming(count);
-            Requests::ToMembers(Step::Resume { id }.request(&[]))
+            Requests::ToMembers(Step::Resume { id }.request(&[]), self.pause_age)
         })
     }
 
@@ -108,7 +109,9 @@ impl Attempt {
             Round::new(&Requests::ToPrimaries(Step::Cancel { id }.request(&[])), ctx).1.poll(ctx);
         }
         if self.write_counts.take().is_some() {
-            Round::new(&Requests::ToMembers(Step::Resume { id }.request(&[])), ctx).1.poll(ctx);
+            Round::new(&Requests::ToMembers(Step::Resume { id }.request(&[]), self.pause_age), ctx)
+                .1
+                .poll(ctx);
         }
     }
 }
