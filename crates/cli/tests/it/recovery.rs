@@ -189,7 +189,7 @@ fn merge_brings_back_no_element_that_was_popped_or_has_expired() {
     nodes[0]
         .request_until("PUT /v1/ns/default", r#"{"eviction":false}"#, |status, _| status == 200);
     run(&nodes[0], "ZADD due 1 a 2 b 3 c 4 d 5 kept; SADD set a b kept; HSET hash a 1 b 1 kept 1");
-    run(&nodes[0], "ZADD brief 1 a; SELECT 1; RPUSH trimmed a b");
+    run(&nodes[0], "ZADD brief 1 a; ZADD from 1 a; ZADD to 1 b; SELECT 1; RPUSH trimmed a b");
     let id = await_one_cluster(&nodes);
     nodes[1..].iter().for_each(|node| node.freeze());
     nodes[0].restart();
@@ -198,14 +198,15 @@ fn merge_brings_back_no_element_that_was_popped_or_has_expired() {
         "ZADD due 6 a 7 b 8 c 9 d; ZPOPMIN due; BZPOPMAX due 1; ZMPOP 1 due MIN COUNT 9",
     );
     run(&nodes[0], "SADD set a b; SMOVE set other a; SPOP set; ZADD brief 2 a; PEXPIRE brief 1");
+    run(&nodes[0], "HSETEX hash PXAT 1 FIELDS 1 c 2");
     run(&nodes[0], "HSET hash a 2 b 2; HPEXPIRE hash 0 FIELDS 1 a; HPEXPIRE hash 1 FIELDS 1 b");
-    run(&nodes[0], "SELECT 1; LTRIM trimmed 0 0");
+    run(&nodes[0], "ZADD from 2 a; RENAME from to; SELECT 1; LTRIM trimmed 0 0");
     eventually("both expire", || run(&nodes[0], "HLEN hash; ZCARD brief") == json!([0, 0]));
     nodes[1..].iter().for_each(|node| node.signal(Signal::CONT));
     assert_eq!(await_one_cluster(&nodes), id);
     eventually("the node serves", || nodes[0].command("ZSCORE due kept") == "5");
     assert_eq!(
-        run(&nodes[0], "ZRANGE due 0 -1; SMEMBERS set; HKEYS hash; ZCARD brief"),
+        run(&nodes[0], "ZRANGE due 0 -1; SMEMBERS set; HKEYS hash; EXISTS brief from to"),
         json!([["kept"], ["kept"], ["kept"], 0])
     );
     nodes[0].await_line("in db1, entries were kept");

@@ -243,11 +243,12 @@ impl Editor<'_> {
         let (entry, view) = view_of(lookup, kind, task.clock)?;
         decide(view, task)?;
         let (delta, before) = (task.delta(), view.len());
-        let after = if task.is_cleared() {
+        // Deleting a missing key would make a merge delete the other cluster's whole collection.
+        let after = if task.is_cleared() && entry.is_some() {
             self.note_removal(kind, None);
             self.shard.update(key, now, |_| Decision::Delete)?;
             Some(0)
-        } else if delta.edit_count() == 0 {
+        } else if delta.edit_count() == 0 || entry.is_none() && !delta.adds() {
             if matches!(lookup, Lookup::Expired) || view.expired_count() > 0 {
                 log_expiry(self.shard, key, now);
             }

@@ -111,7 +111,7 @@ pub(super) fn move_to_database(call: &mut Call<'_, '_>) -> CommandResult {
     if call.state.is_cluster_view {
         return Err(Failure::text("ERR MOVE is not allowed in cluster mode"));
     }
-    let (source, now) = (call.key(1), call.now);
+    let source = call.key(1);
     let target = call.key_in(parse_database(call.args.get(2))?, source.bytes);
     if source.namespace == target.namespace {
         return Err(Failure::text("ERR source and destination objects are the same"));
@@ -119,9 +119,7 @@ pub(super) fn move_to_database(call: &mut Call<'_, '_>) -> CommandResult {
     let is_moved = call.atomically(LockScope::Command(CommandId::Move), |call| {
         let is_copied = copy_entry(call, target, false, Source::Removed)?;
         if is_copied {
-            call.access.write(source.at.slot, |shard, _| {
-                shard.update(source, now, |_| Decision::Delete)
-            })?;
+            remove_source(call, source)?;
         }
         Ok::<_, Failure>(is_copied)
     })?;
@@ -154,6 +152,7 @@ fn write_copy(
     fate: Source,
 ) -> CommandResult {
     let (now, deadlines) = (call.now, content.deadlines);
+    call.access.write(target.at.slot, |shard, _| shard.note_deletion(target, now));
     let Some(kind) = content.trees else {
         call.access.write(target.at.slot, |shard, shards| {
             with_eviction(shards, shard, now, |shard| {
@@ -174,10 +173,17 @@ fn write_copy(
     call.transact(LockScope::Slot(target.at.slot), |call| {
         // Removing the source first leaves its memory to the target.
         if let Source::Removed = fate {
-            call.access
-                .write(source.at.slot, |it, _| it.update(source, now, |_| Decision::Delete))?;
+            remove_source(call, source)?;
         }
         call.with_editor(target, |editor| editor.replace(contents.delta(), deadlines, fate))
+    })
+}
+
+fn remove_source(call: &mut Call<'_, '_>, source: Key<'_>) -> CommandResult {
+    call.access.write(source.at.slot, |shard, _| {
+        shard.update(source, call.now, |_| Decision::Delete)?;
+        shard.note_deletion(source, call.now);
+        Ok(())
     })
 }
 
@@ -255,7 +261,6 @@ pub(super) fn move_between(
     target: Key<'_>,
     may_replace: bool,
 ) -> Result<bool, Failure> {
-    let now = call.now;
     let content = content_of(call, source).ok_or(Failure::text("ERR no such key"))?;
     if !may_replace && is_present(call, target) {
         return Ok(false);
@@ -264,8 +269,7 @@ pub(super) fn move_between(
         return Ok(true);
     }
     write_copy(call, source, target, &content, Source::Removed)?;
-    call.access
-        .write(source.at.slot, |shard, _| shard.update(source, now, |_| Decision::Delete))?;
+    remove_source(call, source)?;
     Ok(true)
 }
 

@@ -39,8 +39,9 @@ use crate::clock::boot_time;
 use crate::http::LocalDispatcher;
 use crate::shared::Shared;
 
-/// Number of commands that are sent together.
+/// Number of commands that are sent together, and of the names of up to this length in one.
 const BATCH_COUNT: usize = 256;
+const BATCHED_NAME_LEN_MAX: usize = 1024;
 /// Time after which a command is repeated, and how often. Together they cover any failover.
 const ATTEMPT_TIME: Duration = Duration::from_secs(1);
 const ATTEMPTS_MAX: usize = 30;
@@ -155,7 +156,7 @@ impl Target<'_> {
                 Subject::EvictedKey => self.add_evicted(&bytes, version),
                 Subject::Element { kind, key_len } => {
                     let (key, name) = bytes.split_at(key_len);
-                    self.add_element(kind, key, name, version);
+                    self.add_elements(kind, key, &[name], version);
                 }
                 Subject::Trimmed => _ = self.suspects.insert(bytes),
                 Subject::Prefix => self.sweep(&bytes, &[ENTRY_BEFORE], version)?,
@@ -222,12 +223,18 @@ impl Target<'_> {
             Some(_) => return,
         };
         let Some(view) = entry.collection(UnixTime(0)) else { return };
-        for element in view.range(0..view.stored_len()) {
-            self.add_element(kind, key, &element.name, version);
+        for start in (0..view.stored_len()).step_by(BATCH_COUNT) {
+            let elements =
+                Vec::from_iter(view.range(start..view.stored_len().min(start + BATCH_COUNT)));
+            let names = Vec::from_iter(elements.iter().map(|it| &it.name[..]));
+            let is_short = names.iter().all(|it| it.len() <= BATCHED_NAME_LEN_MAX);
+            for names in names.chunks(if is_short { BATCH_COUNT } else { 1 }) {
+                self.add_elements(kind, key, names, version);
+            }
         }
     }
 
-    fn add_element(&mut self, kind: Kind, key: &[u8], name: &[u8], version: Version) {
+    fn add_elements(&mut self, kind: Kind, key: &[u8], names: &[&[u8]], version: Version) {
         let removal = match kind {
             Kind::Hash => b"HDEL",
             Kind::Set => b"SREM",
@@ -235,7 +242,7 @@ impl Target<'_> {
             Kind::List | Kind::Stream => return,
         };
         let mut bytes = Vec::new();
-        command(&mut bytes, &[removal, key, name]);
+        command(&mut bytes, &[&[removal, key], names].concat());
         self.removals.push((bytes, version));
     }
 
