@@ -59,8 +59,9 @@ pub struct ClockSync {
     system: Now,
     /// The origin of this node's timeline, or `None` until it starts or adopts one.
     origin_us: Option<u64>,
-    /// Whether the clock was set from a message, so that it may lag by that message's delay.
-    is_estimated: bool,
+    /// How much more the clock may catch up on the delay of the message that set it. Without a
+    /// bound, members whose system clocks differ would push each other ahead for good.
+    correction_left_us: u64,
     peers: BTreeMap<Member, Peer>,
     /// The peers that get heartbeats only on demand.
     on_demand: BTreeSet<Member>,
@@ -204,8 +205,13 @@ impl ClockSync {
         self.peers.values_mut().for_each(|peer| peer.send_at = Instant(0));
     }
 
-    fn step_to(&mut self, unix_micros: u64) {
-        self.is_estimated = true;
+    /// Takes the time of another timeline.
+    fn adopt(&mut self, unix_micros: u64) {
+        self.step_to(unix_micros);
+        self.correction_left_us = 2 * 1000 * TOLERANCE_MS;
+    }
+
+    fn step_to(&self, unix_micros: u64) {
         self.clock.set(Now { unix_micros, ..self.system });
     }
 
@@ -225,7 +231,7 @@ impl ClockSync {
             }
             self.origin_us = Some(origin_us);
             if is_apart {
-                self.step_to(clock_us);
+                self.adopt(clock_us);
             }
             self.clock.set_wall_offset_ms(millis_between(clock_us, wall_us));
             self.peers.values_mut().for_each(|peer| peer.offset_ms = None);
@@ -235,10 +241,11 @@ impl ClockSync {
         // If the system clocks agree, their difference is the reading's delay.
         let delay_us = self.system.unix_micros.wrapping_sub(system_us).cast_signed();
         let sender_us = clock_us.saturating_add_signed(delay_us);
-        if self.is_estimated
-            && delay_us.unsigned_abs() <= 1000 * TOLERANCE_MS
-            && sender_us > self.now().unix_micros + LAG_MAX_US
+        let lag_us = sender_us.saturating_sub(self.now().unix_micros);
+        if delay_us.unsigned_abs() <= 1000 * TOLERANCE_MS
+            && (LAG_MAX_US..=self.correction_left_us).contains(&lag_us)
         {
+            self.correction_left_us -= lag_us;
             self.step_to(sender_us);
         }
         if let Some(peer) = self.peers.get_mut(&from) {
@@ -253,7 +260,7 @@ impl ClockSync {
             // If no reading will follow, nothing would correct the delay of this stamp.
             let tolerance = if sends_readings { 1000 * TOLERANCE_MS } else { STAMP_DELAY_MAX_US };
             if clock_us.abs_diff(self.now().unix_micros) > tolerance {
-                self.step_to(clock_us);
+                self.adopt(clock_us);
                 self.clock.set_wall_offset_ms(0);
             }
             self.start_timeline();

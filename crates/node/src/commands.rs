@@ -205,7 +205,11 @@ fn validate_and_run(
         return Ok(Disposition::Open);
     }
     let start = call.out.bytes.len();
-    timing::run_timed(id, call).inspect_err(|failure| {
+    let result = match call.node.layouts().is_isolated(call.state.namespace) {
+        true => call.run_isolated(id),
+        false => timing::run_timed(id, call),
+    };
+    result.inspect_err(|failure| {
         if !failure.must_wait() {
             call.counts.failed(counted);
         }

@@ -202,7 +202,19 @@ fn invalid_readings_and_strangers_are_ignored() {
 fn clock_that_a_late_message_has_set_catches_up() {
     let mut hosts = Hosts::new(&[0, 0]).connect();
     let late_us = hosts.true_us() - 35_000;
-    hosts.all[1].sync.step_to(late_us);
+    hosts.all[1].sync.adopt(late_us);
     hosts.run(1000);
     hosts.check(0, 0);
+}
+
+#[test]
+fn members_with_different_system_clocks_do_not_push_each_other_ahead() {
+    let mut hosts = Hosts::new(&[0, 30, 60]).connect();
+    let true_us = hosts.true_us();
+    hosts.all.iter_mut().for_each(|it| it.sync.adopt(true_us));
+    let errors = [(); 2].map(|()| {
+        hosts.run(30_000);
+        millis_between(hosts.true_us(), hosts.all[2].sync.now().unix_micros)
+    });
+    assert!(errors[0] == errors[1] && errors[0] <= 200, "{errors:?}");
 }

@@ -6,7 +6,7 @@ use ringhold_shard::access::Access;
 use ringhold_store::hash::KeyHash;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
-use ringhold_wire::resp::table::{CommandId, Flags};
+use ringhold_wire::resp::table::{CommandId, Flags, Routing, Steps};
 
 use super::event_names::moves_list_element;
 use super::{Call, CommandResult, timing};
@@ -69,6 +69,23 @@ impl<'c> Call<'_, 'c> {
             }
             result
         })
+    }
+
+    /// Runs a command in a namespace with full isolation. A standalone node would otherwise lock
+    /// the keys of a read one at a time.
+    #[inline(never)]
+    pub(super) fn run_isolated(&mut self, id: CommandId) -> CommandResult {
+        let command = id.command();
+        let has_keys = matches!(
+            command.routing,
+            Routing::PerSlot(_) | Routing::Gather | Routing::MultiStep(Steps::ReadStreams)
+        );
+        let reads_all = matches!(id, CommandId::Keys | CommandId::DbSize);
+        if command.is_write() || !has_keys && !reads_all || !self.access.is_standalone() {
+            return timing::run_timed(id, self);
+        }
+        let scope = if reads_all { LockScope::AllShards } else { LockScope::Command(id) };
+        self.transact(scope, |call| timing::run_timed(id, call))
     }
 
     /// Records that `namespaces` have been flushed, once an open transaction commits.

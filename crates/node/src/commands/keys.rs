@@ -32,6 +32,14 @@ use crate::databases::{copy_options, parse_database};
 
 /// `DEL key [key …]` and `UNLINK key [key …]`
 pub(super) fn del(call: &mut Call<'_, '_>) -> CommandResult {
+    // A backup must not begin between two keys.
+    match call.args.len() {
+        2 => delete_each(call),
+        _ => call.atomically(LockScope::Command(CommandId::Del), delete_each),
+    }
+}
+
+fn delete_each(call: &mut Call<'_, '_>) -> CommandResult {
     let mut deleted = 0;
     for idx in 1..call.args.len() {
         let found = ops::delete(call.access, call.target(idx, ValueType::Any), |_| true)?;
@@ -152,7 +160,7 @@ fn write_copy(
     fate: Source,
 ) -> CommandResult {
     let (now, deadlines) = (call.now, content.deadlines);
-    call.access.write(target.at.slot, |shard, _| shard.note_deletion(target, now));
+    note_deletion(call, target);
     let Some(kind) = content.trees else {
         call.access.write(target.at.slot, |shard, shards| {
             with_eviction(shards, shard, now, |shard| {
@@ -180,11 +188,16 @@ fn write_copy(
 }
 
 fn remove_source(call: &mut Call<'_, '_>, source: Key<'_>) -> CommandResult {
-    call.access.write(source.at.slot, |shard, _| {
-        shard.update(source, call.now, |_| Decision::Delete)?;
-        shard.note_deletion(source, call.now);
-        Ok(())
-    })
+    call.access.write(source.at.slot, |it, _| it.update(source, call.now, |_| Decision::Delete))?;
+    note_deletion(call, source);
+    Ok(())
+}
+
+/// Records that `key` loses its value, unless a conversion is only moving that to another slot.
+fn note_deletion(call: &mut Call<'_, '_>, key: Key<'_>) {
+    if !call.node.layouts().is_frozen(key.namespace) {
+        call.access.write(key.at.slot, |shard, _| shard.note_deletion(key, call.now));
+    }
 }
 
 /// What happens to the source after an entry is written to another key.

@@ -106,7 +106,11 @@ fn check_order(
             Wait::Congestion.when(is_congested || !view.map.is_alive(view.me))?;
         }
     }
-    if state.is_client() && request.node.must_save_flush() && request.runs_any(state, may_flush) {
+    if state.is_client()
+        && request.node.must_save_flush()
+        && (request.runs_any(state, may_flush)
+            || request.is(CommandId::Exec) && request.runs_any(state, loads_flush))
+    {
         Wait::EarlierReplies.when(pending.is_any)?;
         state.has_flushed = true;
     }
@@ -235,4 +239,9 @@ fn may_flush(id: CommandId, args: Args<'_>, Locator { node, .. }: Locator<'_>) -
         || id == CommandId::Eval && Script::mentions_flush(text)
         || id == CommandId::EvalSha && node.scripts.cache.named(text).is_some_and(|it| it.may_flush)
         || id == CommandId::FCall && node.functions.get(text).is_some_and(|it| it.library.may_flush)
+}
+
+/// Returns whether a command loads a script with which a later one of its transaction may flush.
+fn loads_flush(id: CommandId, args: Args<'_>, _: Locator<'_>) -> bool {
+    id == CommandId::Script && args.is(1, "load") && Script::mentions_flush(args.get(2))
 }

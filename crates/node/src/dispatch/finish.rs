@@ -247,6 +247,7 @@ impl Finisher<'_, '_> {
     /// Does for a rejected request what its handler would have: ends the transaction and applies
     /// `CLIENT REPLY`.
     fn end_rejected(&mut self) {
+        self.state.has_flushed = false;
         self.state.transaction = None;
         self.state.disposition = self.request.disposition();
         if self.request.is(CommandId::Exec) {

@@ -7,6 +7,7 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::env::Env;
 use super::stop::{Flow, Stop};
+use crate::commands::fault_text;
 use crate::commands::server::proposal;
 use crate::commands::server::save::FLUSH_UNSAVED;
 use crate::connection::ConnectionState;
@@ -53,7 +54,8 @@ pub(super) fn save_flush(
     // A script keeps the writes before its own error. Any other error promises nothing.
     let has_run = !reply.starts_with(b"-")
         || request.command.is_some_and(|it| it.0.runs_script())
-            && Fault::from_reply(&reply).is_none()
+            && Fault::from_reply(&reply)
+                .is_none_or(|it| !reply[1..].starts_with(fault_text(it).as_bytes()))
             && !scripts::is_missing(&reply);
     match has_run.then(save) {
         Some(Ok(None)) => {

@@ -288,7 +288,7 @@ fn consumers_drain_a_queue_that_has_filled_the_memory() {
     let moved = format!("MULTI\r\nLPOP jobs\r\nRPUSH taken {job}\r\nEXEC");
     for consume in [reserve, "LMOVE jobs taken LEFT RIGHT", &moved] {
         let (world, mut ids) = (&mut small_node(None, Eviction::Off), 0..);
-        world.fill("RPUSH jobs", &job, 0..18_000);
+        world.fill("RPUSH jobs", &job, 0..12_000);
         for _ in 0..50 {
             ids.find(|id| world.lines(&format!("RPUSH jobs {job}{id}"))[0].starts_with("-OOM"));
             let reply = world.lines(consume);

@@ -166,19 +166,20 @@ fn transaction_has_one_time_which_follows_the_serial_order() {
         local all = {} for i = 1, 6 do all[i] = redis.call('pexpiretime', i) end \
         return {last - t, math.max(unpack(all)) - math.min(unpack(all))}\" 0";
     let nodes = trio();
-    let mut clients = nodes.each_ref().map(resp);
-    eventually("the clocks of the new nodes have caught up", || {
-        let times = Vec::from_iter((0..300).map(|idx| {
-            let time = clients[idx % 3].request("TIME");
-            let [seconds, micros] =
-                [0, 1].map(|it| time[it].as_str().unwrap().parse::<u64>().unwrap());
-            1_000_000 * seconds + micros
-        }));
-        times.is_sorted_by(|earlier, later| *earlier <= later + 500)
-    });
+    for mut client in nodes.each_ref().map(resp) {
+        eventually("the clock of a new node has caught up", || {
+            (0..100).any(|_| {
+                let time = client.request("TIME");
+                let true_us = std::time::UNIX_EPOCH.elapsed().unwrap().as_micros();
+                let [seconds, micros] =
+                    [0, 1].map(|it| time[it].as_str().unwrap().parse::<u128>().unwrap());
+                true_us < 1_000_000 * seconds + micros + 1500
+            })
+        });
+    }
     let run = |client: &mut Client| {
         let reply = client.request(SCRIPT);
-        // The clocks agree to a millisecond, and the replies are rounded to one.
+        // The clocks agree to 1.5 ms, and the replies are rounded.
         assert!((0..2).all(|idx| reply[idx].as_i64().is_some_and(|it| it <= 2)), "{reply}");
     };
     let client = &mut resp(&nodes[1]);
@@ -189,6 +190,19 @@ fn transaction_has_one_time_which_follows_the_serial_order() {
 fn full_isolation_makes_batches_atomic_and_keeps_a_pipeline_in_order() {
     let (alone, nodes) = (start("alone", &[]), trio());
     configure(&nodes, r#"{"isolation":"full"}"#, "full");
+    configure(std::slice::from_ref(&alone), r#"{"isolation":"full"}"#, "full");
+    let keys = String::from_iter((0..300).map(|idx| format!(" k{idx}")));
+    let writes =
+        format!("MSET{}; DEL{keys}", String::from_iter((0..300).map(|idx| format!(" k{idx} v"))));
+    let reader = &mut resp(&alone);
+    beside_writer(
+        &alone,
+        |client, _| check(client, &writes, "+OK; :300"),
+        || {
+            let counts = [format!("EXISTS{keys}"), "DBSIZE".into()].map(|it| reader.request(&it));
+            assert!(counts.iter().all(|it| it == 0 || it == 300), "{counts:?}");
+        },
+    );
     let reader = &mut resp(&nodes[1]);
     let write = |client: &mut Client, n| {
         check(client, &format!("MSET a {n} b {n} c {n} d {n}; DEL a b c d"), "+OK; :4");

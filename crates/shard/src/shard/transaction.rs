@@ -123,7 +123,7 @@ impl Transaction {
 
     /// Prepares `shard` for a write access.
     pub(super) fn enter(&mut self, shard: &mut ShardState) {
-        self.growth -= shard.store.budget().shard_bytes(shard.idx).cast_signed();
+        self.growth -= shard.store.occupied_bytes().cast_signed();
         shard.store.swap_debt(Some(self.debt));
         if shard.log.participation.is_none() {
             let count = shard.log.deletions.recorded.len();
@@ -137,7 +137,7 @@ impl Transaction {
 
     /// Collects the results of a write access to `slot`, or to any slots of `shard`.
     pub(super) fn leave(&mut self, shard: &mut ShardState, slot: Option<Slot>) {
-        self.growth += shard.store.budget().shard_bytes(shard.idx).cast_signed();
+        self.growth += shard.store.occupied_bytes().cast_signed();
         self.debt = shard.store.swap_debt(None).expect("the shard has entered");
         self.operation_len = self.operation_len.max(slot.map_or(0, |slot| shard.batch_len(slot)));
         let part = shard.log.participation.as_mut().expect("the shard has entered");

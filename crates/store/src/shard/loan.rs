@@ -47,6 +47,17 @@ pub struct Repayment {
 }
 
 impl Shard {
+    /// Returns the shard's memory without its empty buffers.
+    #[inline]
+    #[must_use]
+    pub fn occupied_bytes(&self) -> u64 {
+        let context = &self.normal;
+        context
+            .budget
+            .shard_bytes(context.idx)
+            .saturating_sub(context.pool.len() as u64 * context.seg_bytes())
+    }
+
     /// Lets writes add to `debt`, or makes them evict again. Returns the debt until now.
     #[inline]
     pub fn swap_debt(&mut self, debt: Option<Debt>) -> Option<Debt> {

@@ -118,10 +118,7 @@ pub(super) struct Attempt {
     /// The token of each primary, or `None` if the attempt has asked for no fence.
     fences: Option<Vec<FenceToken>>,
     fenced_at: Option<Instant>,
-    /// Each member's number of split writes, or `None` if the attempt has not paused those.
-    write_counts: Option<Vec<Vec<u8>>>,
-    /// The age of the program at that pause.
-    pause_age: Duration,
+    pause: Option<fencing::Pause>,
     positions: read_only::Positions,
     round_count: u32,
     spent_ns: u64,
@@ -166,8 +163,7 @@ impl Attempt {
             is_grouped: false,
             fences: None,
             fenced_at: None,
-            write_counts: None,
-            pause_age: Duration::ZERO,
+            pause: None,
             positions: read_only::Positions::new(),
             round_count: 0,
             spent_ns: 0,

@@ -1,6 +1,5 @@
 //! The requests that a coordinator sends at one time.
 
-use ringhold_cluster::failover::neighbors;
 use ringhold_request::buffer_budget::{BufferBudget, FREE_LEN_MAX};
 use ringhold_request::forward_frame::{ClientProtocol, PEER_SESSION_FIRST, SHORT_LEN_MAX, ticket};
 use ringhold_types::id::Member;
@@ -22,10 +21,6 @@ use crate::timeouts::Timeouts;
 /// The connection index in a coordinator's tickets. No session has it.
 pub(crate) const CONNECTION: usize = 2 * PEER_SESSION_FIRST - 1;
 
-/// A member without replicas has failed if its last read lease ended this long ago. It may never be
-/// declared dead.
-const SILENCE_TIME: Duration = Duration::from_secs(2);
-
 #[derive(Debug)]
 pub(super) enum Requests {
     /// An exactly-once write to each of some slots.
@@ -34,8 +29,8 @@ pub(super) enum Requests {
     Reads(Vec<(Slot, Vec<u8>)>),
     /// A round of a survey, for all primaries under one map.
     ToPrimaries(Vec<u8>),
-    /// The same for all members that serve clients, for a program of this age.
-    ToMembers(Vec<u8>, Duration),
+    /// The same for some members, which get this much more time than for a broadcast.
+    ToMembers(Vec<u8>, Vec<Member>, Duration),
 }
 
 /// The replies of a round, or the errors for their absence.
@@ -64,11 +59,8 @@ impl Round {
             Requests::ToSlots(all) | Requests::Reads(all) => {
                 all.iter().map(|(slot, bytes)| (*slot, part(bytes, Route::Slot(*slot)))).unzip()
             }
-            Requests::ToMembers(bytes, age) => {
-                let nodes = ctx.view.map.nodes().filter(|(_, it)| !it.announced.is_witness);
-                let members =
-                    nodes.map(|(id, it)| it.member(id)).filter(|&it| !has_failed(it, *age, ctx));
-                let routes = members.map(|it| Route::Member(it, Subject::Clients));
+            Requests::ToMembers(bytes, members, _) => {
+                let routes = members.iter().map(|&it| Route::Member(it, Subject::Clients));
                 (Vec::new(), routes.map(|to| part(bytes, to)).collect())
             }
             Requests::ToPrimaries(bytes) => {
@@ -78,9 +70,9 @@ impl Round {
             }
         };
         let mut parts = Scatter::new(parts, Merge::Each);
-        if let Requests::ToMembers(_, age) = requests {
+        if let Requests::ToMembers(.., time) = requests {
             // The next attempt leaves out a member that has failed meanwhile.
-            parts.broadcast_at = Some(ctx.now.instant.after(*age));
+            parts.broadcast_at = Some(ctx.now.instant.after(*time));
         }
         let first = ctx.take_numbers(parts.tickets().max(1));
         let low = u32::try_from(first & u64::from(u32::MAX)).expect("the mask has 32 bits");
@@ -124,12 +116,4 @@ impl Round {
         let formatter = FaultFormatter::of_peer(ClientProtocol::Resp2, ctx.node);
         Replies { slots: self.slots, bytes: self.parts.into_part_replies(&formatter) }
     }
-}
-
-fn has_failed(member: Member, age: Duration, Context { view, now, .. }: &Context<'_>) -> bool {
-    member != view.me
-        && now.instant.since(view.leases.held_until(member)) > SILENCE_TIME
-        && view.map.configs().all(|(config, _)| !config.isr.contains(&member))
-        // Another member gets no regular heartbeats, so it first has time to answer.
-        && (age > SILENCE_TIME || neighbors::permanent_peers(&view.map, view.me).contains(&member))
 }

@@ -11,7 +11,7 @@ use ringhold_shard::client_records::Finding;
 use ringhold_shard::effect::Record;
 use ringhold_shard::messaging::caller::BLOCKED;
 use ringhold_shard::records::{RequestId, UNRECORDED, Verdict};
-use ringhold_types::id::{MapIdx, NamespaceId};
+use ringhold_types::id::{MapIdx, Member, NamespaceId};
 use ringhold_types::time::Now;
 use ringhold_wire::resp::reply::Item;
 
@@ -62,6 +62,8 @@ pub(crate) struct Submission {
     /// The totals of all its attempts.
     pub(crate) round_count: u32,
     pub(crate) conflict_count: u32,
+    /// The members that have not replied when a backup paused their writes.
+    pub(super) silent: Vec<Member>,
 }
 
 impl Submission {
@@ -104,6 +106,7 @@ impl Submission {
             is_large: false,
             is_optimistic: program.is_read_only(),
             conflict_count: 0,
+            silent: Vec::new(),
             program,
         })
     }

@@ -7,9 +7,12 @@
 //! Only a backup has the phases in parentheses, for the [split writes](crate::split_writes). Those
 //! must end before any fence goes up, because a fence would block their remaining parts.
 
+use ringhold_cluster::failover::neighbors;
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::error::{Failure, Fault};
+use ringhold_types::id::Member;
+use ringhold_types::time::Duration;
 
 use super::{Attempt, Conflict, Phase, error_text, is_refusal};
 use crate::cross_slot::coordinator::Context;
@@ -17,7 +20,39 @@ use crate::cross_slot::coordinator::round::{Requests, Round};
 use crate::cross_slot::survey::{Findings, Step};
 use crate::snapshot::cut::is_cut;
 
+/// A member without replicas has failed if its last read lease ended this long ago. It may never be
+/// declared dead.
+const SILENCE_TIME: Duration = Duration::from_secs(2);
+
+/// The pause of the split writes for one attempt of a backup.
+#[derive(Debug)]
+pub(super) struct Pause {
+    members: Vec<Member>,
+    /// Each member's number of writes at the start.
+    counts: Vec<Vec<u8>>,
+    /// The backup's age at the start. The timeouts grow with it, to outlast a slow link.
+    age: Duration,
+}
+
+impl Pause {
+    fn requests(&self, step: Step) -> Requests {
+        Requests::ToMembers(step.request(&[]), self.members.clone(), self.age)
+    }
+}
+
 impl Attempt {
+    /// Returns the members that may be serving clients.
+    fn serving_members(&self, Context { view, now, .. }: &Context<'_>) -> Vec<Member> {
+        let monitored = neighbors::permanent_peers(&view.map, view.me);
+        let has_failed = |member: &Member| {
+            (monitored.contains(member) || self.group[0].silent.contains(member))
+                && now.instant.since(view.leases.held_until(*member)) > SILENCE_TIME
+                && view.map.configs().all(|(config, _)| !config.isr.contains(member))
+        };
+        let nodes = view.map.nodes().filter(|(_, it)| it.is_alive && !it.announced.is_witness);
+        nodes.map(|(id, it)| it.member(id)).filter(|it| *it == view.me || !has_failed(it)).collect()
+    }
+
     /// Returns the requests that lead to the replies to the open queries.
     pub(super) fn survey(&mut self, ctx: &mut Context<'_>) -> Requests {
         let id = self.id;
@@ -27,14 +62,14 @@ impl Attempt {
             (self.phase, self.fences) = (Phase::Awaiting, Some(Vec::new()));
             return Requests::ToPrimaries(Step::Await { id, since_us, is_alone }.request(&[]));
         }
-        if self.write_counts.is_none()
+        if self.pause.is_none()
             && self.group[0].program.commands.iter().any(|(id, args)| is_cut(id, args))
         {
-            (self.phase, self.write_counts) = (Phase::Pausing, Some(Vec::new()));
+            self.phase = Phase::Pausing;
             let age = ctx.now.instant.since(self.group[0].arrival.instant);
-            self.pause_age = age;
             let age_ms = u16::try_from(age.as_millis()).unwrap_or(u16::MAX);
-            return Requests::ToMembers(Step::Pause { id, age_ms }.request(&[]), age);
+            let pause = Pause { members: self.serving_members(ctx), counts: Vec::new(), age };
+            return self.pause.insert(pause).requests(Step::Pause { id, age_ms });
         }
         self.begin_round(Phase::Surveying, ctx);
         let step = Step::Read { id, since_us, is_alone };
@@ -51,14 +86,24 @@ impl Attempt {
             }
             Phase::Awaiting => self.survey(ctx),
             Phase::Pausing if replies.iter().all(|it| it.starts_with(b"$")) => {
-                self.write_counts = Some(replies);
+                self.pause.as_mut().expect("the attempt has paused").counts = replies;
                 self.survey(ctx)
             }
-            Phase::Resuming(count) if self.write_counts.as_ref() == Some(&replies) => {
-                self.write_counts = None;
+            Phase::Resuming(count)
+                if self.pause.as_ref().is_some_and(|it| {
+                    it.counts == replies && it.members == self.serving_members(ctx)
+                }) =>
+            {
+                self.pause = None;
                 self.decide(count, ctx)
             }
-            Phase::Pausing | Phase::Resuming(_) => self.abort(Some(Conflict::Fence), ctx),
+            Phase::Pausing | Phase::Resuming(_) => {
+                let asked = self.pause.iter().flat_map(|it| &it.members).zip(&replies);
+                self.group[0]
+                    .silent
+                    .extend(asked.filter(|it| it.1.starts_with(b"-")).map(|it| it.0));
+                self.abort(Some(Conflict::Fence), ctx)
+            }
             _ => self.on_findings(&replies, ctx),
         }
     }
@@ -96,10 +141,9 @@ impl Attempt {
             self.phase = Phase::Unfencing(count);
             return Some(Requests::ToPrimaries(Step::Finish { id }.request(&[])));
         }
-        self.write_counts.is_some().then(|| {
-            self.phase = Phase::Resuming(count);
-            Requests::ToMembers(Step::Resume { id }.request(&[]), self.pause_age)
-        })
+        let requests = self.pause.as_ref()?.requests(Step::Resume { id });
+        self.phase = Phase::Resuming(count);
+        Some(requests)
     }
 
     /// Lowers the fences without waiting. A primary that misses this finds its fence overdue.
@@ -108,10 +152,8 @@ impl Attempt {
         if self.fences.take().is_some() {
             Round::new(&Requests::ToPrimaries(Step::Cancel { id }.request(&[])), ctx).1.poll(ctx);
         }
-        if self.write_counts.take().is_some() {
-            Round::new(&Requests::ToMembers(Step::Resume { id }.request(&[]), self.pause_age), ctx)
-                .1
-                .poll(ctx);
+        if let Some(pause) = self.pause.take() {
+            Round::new(&pause.requests(Step::Resume { id }), ctx).1.poll(ctx);
         }
     }
 }
