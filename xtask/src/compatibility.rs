@@ -46,9 +46,9 @@ A client that sends a request too slowly gets an error, and its connection is th
 - `WAITAOF` replies as a Redis without an append-only file does. `SYNC` serves only `redis-cli --rdb`.
 - `INCRBYFLOAT` uses 80-bit floats on every platform, as Redis does on x86.
 - `LCS` fails if the product of the two lengths exceeds about 160 million.
-- `MSET` becomes visible to other clients atomically. `MGET`, `DEL` and `EXISTS` process one key at
-  a time. An `MSET` that runs out of memory partway returns `INDOUBT` with the number of keys
-  written.
+- On one node, `MSET` and `DEL` become visible to other clients atomically. `MGET` and `EXISTS`
+  process one key at a time, unless the namespace has
+  [full isolation](guide/transactions.md#full-isolation).
 - `APPEND` and `SETRANGE` change a large value in place. In a cluster that still accepts nodes of an
   [older release](design/layouts.md#mixed-releases) they rewrite it, which takes a few milliseconds
   for 8 MiB.
