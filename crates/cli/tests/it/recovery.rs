@@ -108,9 +108,7 @@ fn first_node_that_accepted_writes_alone_returns_to_its_cluster() {
     for write in ["RPUSH {own}jobs job", "HSET {own}user name old", "SADD {own}session token"] {
         nodes[0].command(write);
     }
-    let id = await_one_cluster(&nodes);
-    nodes[1..].iter().for_each(|node| node.freeze());
-    nodes[0].restart();
+    let id = split_off_first(&mut nodes);
     nodes[0].put("own", "mine");
     for write in ["RPUSH {own}jobs a", "LPOP {own}jobs", "SET {own}jobs string"] {
         nodes[0].command(write);
@@ -146,6 +144,33 @@ fn run(node: &Server, lines: &str) -> Value {
     Value::from_iter(lines.split("; ").map(|line| client.request(line)))
 }
 
+/// Makes the first node start a cluster of its own. Returns the id of the others' cluster.
+fn split_off_first(nodes: &mut [Server]) -> Value {
+    let id = await_one_cluster(nodes);
+    nodes[1..].iter().for_each(|node| node.freeze());
+    nodes[0].restart();
+    id
+}
+
+#[test]
+fn merge_sets_aside_a_collection_that_lost_more_elements_than_were_recorded() {
+    let mut nodes = three_nodes();
+    run(&nodes[0], "SELECT 1; SET kept 1");
+    nodes[0].request_until("PUT /v1/ns/db1", r#"{"eviction":false}"#, |status, _| status == 200);
+    let fill = String::from_iter((0..2000).map(|it| format!("ZADD big 1 {it:01000}; ")));
+    run(&nodes[0], &format!("{fill}ZADD other 1 a; SELECT 1; {fill}ZADD other 1 a"));
+    let id = split_off_first(&mut nodes);
+    run(&nodes[0], &format!("{fill}ZPOPMIN big 2000; SELECT 1; {fill}ZPOPMIN big 2000"));
+    nodes[1..].iter().for_each(|node| node.signal(Signal::CONT));
+    assert_eq!(await_one_cluster(&nodes), id);
+    eventually("the node serves", || nodes[0].command("ZCARD other") == 1);
+    for db in 0..2 {
+        let replies = run(&nodes[0], &format!("SELECT {db}; EXISTS big other; KEYS *:unmerged-*"));
+        assert_eq!(replies[1], 1);
+        assert!(replies[2][0].as_str().unwrap().starts_with("{big}:"), "{replies}");
+    }
+}
+
 #[test]
 fn merge_repeats_flushes_and_removals_before_the_node_serves_again() {
     let mut nodes = three_nodes();
@@ -154,13 +179,8 @@ fn merge_repeats_flushes_and_removals_before_the_node_serves_again() {
     run(&nodes[0], "SELECT 1; RPUSH flushed a; SELECT 2; SET unrecorded old; RPUSH jobs a");
     nodes[0].request_until("PUT /v1/ns/db3", r#"{"eviction":false}"#, |status, _| status == 200);
     run(&nodes[0], "SELECT 3; HSET record a old b old");
-    let id = await_one_cluster(&nodes);
-    nodes[1..].iter().for_each(|node| node.freeze());
-    nodes[0].restart();
-    run(
-        &nodes[0],
-        "SREM set a; ZREM zset a; ZREMRANGEBYSCORE zset 0 9; ZADD zset 9 b; LREM list 0 a",
-    );
+    let id = split_off_first(&mut nodes);
+    run(&nodes[0], "SREM set a; ZREM zset a; ZADD zset 9 b; LREM list 0 a");
     run(&nodes[0], "HDEL hash a; SADD new x; SUNIONSTORE stored new");
     run(&nodes[0], "SELECT 1; MULTI; FLUSHDB; EXEC; SELECT 3; HSET record a new; SREM later a");
     nodes[0].request_until("DELETE /v1/keys?prefix=page:", "", |status, _| status == 200);
@@ -177,8 +197,8 @@ fn merge_repeats_flushes_and_removals_before_the_node_serves_again() {
         json!([["b"], ["c"], ["b"], ["b"]])
     );
     assert_eq!(
-        run(&nodes[0], "EXISTS stored page:1; SELECT 1; DBSIZE; SELECT 2; KEYS *"),
-        json!([0, "+OK", 0, "+OK", ["jobs"]])
+        run(&nodes[0], "EXISTS stored page:1; SELECT 1; DBSIZE; SELECT 2; EXISTS unrecorded jobs"),
+        json!([0, "+OK", 0, "+OK", 1])
     );
     assert_eq!(run(&nodes[0], "SELECT 3; HKEYS record; SCARD later"), json!(["+OK", ["b"], 1]));
 }
@@ -190,9 +210,7 @@ fn merge_brings_back_no_element_that_was_popped_or_has_expired() {
         .request_until("PUT /v1/ns/default", r#"{"eviction":false}"#, |status, _| status == 200);
     run(&nodes[0], "ZADD due 1 a 2 b 3 c 4 d 5 kept; SADD set a b kept; HSET hash a 1 b 1 kept 1");
     run(&nodes[0], "ZADD brief 1 a; ZADD from 1 a; ZADD to 1 b; SELECT 1; RPUSH trimmed a b");
-    let id = await_one_cluster(&nodes);
-    nodes[1..].iter().for_each(|node| node.freeze());
-    nodes[0].restart();
+    let id = split_off_first(&mut nodes);
     run(
         &nodes[0],
         "ZADD due 6 a 7 b 8 c 9 d; ZPOPMIN due; BZPOPMAX due 1; ZMPOP 1 due MIN COUNT 9",
@@ -209,7 +227,8 @@ fn merge_brings_back_no_element_that_was_popped_or_has_expired() {
         run(&nodes[0], "ZRANGE due 0 -1; SMEMBERS set; HKEYS hash; EXISTS brief from to"),
         json!([["kept"], ["kept"], ["kept"], 0])
     );
-    nodes[0].await_line("in db1, entries were kept");
+    assert_eq!(run(&nodes[0], "SELECT 1; EXISTS trimmed; DBSIZE"), json!(["+OK", 0, 1]));
+    nodes[0].await_line("collections may be outdated");
 }
 
 #[test]

@@ -12,10 +12,13 @@
 //! | Evicted an entry | A string, or a hash that may be evicted |
 //! | Deleted more keys than it has recorded | All strings and hashes that may be evicted |
 //!
+//! A collection that has lost unknown elements is *set aside* under another name, so that clients
+//! see a miss and no job is erased.
+//!
 //! Other elements stay, because one push to the wrong cluster must not cost a whole queue. So does
 //! an entry that is newer than the merge or, if it may not be evicted, than the dropped write.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +33,7 @@ use ringhold_store::collection::Kind;
 use ringhold_store::entry::{EntryRef, Eviction};
 use ringhold_types::entry::Version;
 use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::hash_tag;
 use ringhold_types::time::UnixTime;
 use ringhold_wire::resp::command::command;
 use ringhold_wire::resp::reply::{Decoder, Item, Limits};
@@ -45,6 +49,9 @@ const BATCHED_NAME_LEN_MAX: usize = 1024;
 /// Time after which a command is repeated, and how often. Together they cover any failover.
 const ATTEMPT_TIME: Duration = Duration::from_secs(1);
 const ATTEMPTS_MAX: usize = 30;
+
+/// Follows the name of a collection that is set aside, and precedes the time in seconds.
+const ASIDE_INFIX: &str = ":unmerged-";
 
 /// Deletes what the stopped instance `old` has superseded, through the one that has replaced it.
 ///
@@ -73,7 +80,8 @@ pub(super) fn invalidate(
             merged_at,
             commands: Vec::new(),
             removals: Vec::new(),
-            suspects: BTreeSet::new(),
+            suspects: BTreeMap::new(),
+            set_aside_count: 0,
             is_in_doubt: false,
         };
         if let Some(version) = old.node.last_flush(&namespace.name) {
@@ -81,6 +89,14 @@ pub(super) fn invalidate(
         }
         let Some(source) = old.node.namespaces.id_of(&namespace.name) else { continue };
         target.repeat_all(old, source)?;
+        if target.set_aside_count > 0 {
+            tracing::error!(
+                "{} collections may be outdated in {}, and were renamed to *{ASIDE_INFIX}*: \
+                 copy what you need from them, and delete them",
+                target.set_aside_count,
+                namespace.name
+            );
+        }
         doubtful.extend(target.is_in_doubt.then_some(namespace.name));
     }
     match doubtful.is_empty() {
@@ -108,8 +124,9 @@ struct Target<'a> {
     commands: Vec<Vec<u8>>,
     /// The commands that remove elements, each with the version of the dropped write.
     removals: Vec<(Vec<u8>, Version)>,
-    /// The keys that are in doubt if they remain.
-    suspects: BTreeSet<Box<[u8]>>,
+    /// The keys to set aside if they remain, each with the version of the dropped write.
+    suspects: BTreeMap<Box<[u8]>, Version>,
+    set_aside_count: usize,
     /// Whether an entry was kept that may be outdated.
     is_in_doubt: bool,
 }
@@ -117,20 +134,46 @@ struct Target<'a> {
 impl Target<'_> {
     fn repeat_all(&mut self, old: &Shared, source: NamespaceId) -> io::Result<()> {
         let since = self.created_at.max(self.restored_at);
-        let mut omitted_at = since;
+        let (mut omitted_at, mut unknown_at) = (since, since);
         for idx in 0..old.shards.count() {
-            self.repeat_shard(old, idx, source)?;
             let omitted = old.shards.write(idx).deletions().omitted(source);
-            omitted_at = omitted_at.max(omitted.keys);
-            self.is_in_doubt |= omitted.keys.max(omitted.elements) > since;
+            unknown_at = unknown_at.max(omitted.unknown);
+            omitted_at = omitted_at.max(omitted.keys).max(unknown_at);
+            self.suspects.extend(omitted.suspects.into_iter().filter(|it| it.1 > since));
+            self.repeat_shard(old, idx, source)?;
         }
         if omitted_at > since && self.is_evictable {
             self.sweep(b"", &[STRING_BEFORE, HASH_BEFORE], omitted_at)?;
         }
-        for keys in Vec::from_iter(self.suspects.iter().map(|it| &it[..])).chunks(BATCH_COUNT) {
-            self.is_in_doubt =
-                self.is_in_doubt || self.test(&[&[&b"EXISTS"[..]], keys].concat())?;
+        if unknown_at > since && self.is_evictable {
+            self.for_each_page(b"", |target, keys| {
+                target.suspects.extend(keys.into_iter().map(|key| (key.into(), unknown_at)));
+                target.set_suspects_aside()
+            })?;
         }
+        self.is_in_doubt |= omitted_at > since && !self.is_evictable;
+        Ok(())
+    }
+
+    fn set_suspects_aside(&mut self) -> io::Result<()> {
+        let mut suspects = std::mem::take(&mut self.suspects);
+        suspects.retain(|key, _| !String::from_utf8_lossy(key).contains(ASIDE_INFIX));
+        for (key, &version) in &suspects {
+            self.add_key(key, TEST_BEFORE, version);
+        }
+        let suffix = format!("{ASIDE_INFIX}{}", self.merged_at.0 / 1_000_000);
+        for (key, is_older) in suspects.keys().zip(self.send()?) {
+            // The hash tag keeps the collection in its slot, so its size does not matter.
+            let name = match hash_tag(key).len() < key.len() {
+                true => [key, suffix.as_bytes()].concat(),
+                false => [b"{", &key[..], b"}", suffix.as_bytes()].concat(),
+            };
+            match is_older {
+                true => self.add(&[b"RENAMENX", key, &name]),
+                false => self.is_in_doubt = true,
+            }
+        }
+        self.set_aside_count += self.send()?.into_iter().filter(|it| *it).count();
         Ok(())
     }
 
@@ -158,12 +201,14 @@ impl Target<'_> {
                     let (key, name) = bytes.split_at(key_len);
                     self.add_elements(kind, key, &[name], version);
                 }
-                Subject::Trimmed => _ = self.suspects.insert(bytes),
+
                 Subject::Prefix => self.sweep(&bytes, &[ENTRY_BEFORE], version)?,
                 Subject::Command => self.removals.push((bytes.into(), version)),
             }
         }
         // A removal changes the version of its collection, so all tests come first.
+        self.send()?;
+        self.set_suspects_aside()?;
         let mut tested = BTreeMap::new();
         for (removal, version) in std::mem::take(&mut self.removals) {
             match self.is_evictable || self.is_unchanged(&removal, version, &mut tested)? {
@@ -171,7 +216,7 @@ impl Target<'_> {
                 false => self.is_in_doubt = true,
             }
         }
-        self.send()
+        self.send().map(drop)
     }
 
     /// Returns whether the key of `command` has not been written since `version`. `tested` has the
@@ -218,7 +263,9 @@ impl Target<'_> {
                 return self.add_expired(key, version);
             }
             // Most elements may be those of the backup.
-            _ if self.restored_at > Version(0) => return self.suspects.extend([key.into()]),
+            _ if self.restored_at > Version(0) => {
+                return self.suspects.extend([(key.into(), version)]);
+            }
             Some(kind @ (Kind::Hash | Kind::SortedSet)) => kind,
             Some(_) => return,
         };
@@ -260,7 +307,7 @@ impl Target<'_> {
         if self.is_evictable {
             self.add_key(key, HASH_BEFORE, version);
         }
-        self.suspects.insert(key.into());
+        self.suspects.insert(key.into(), version);
     }
 
     /// Deletes `key` if it is of `class`, such as [`STRING_BEFORE`], and may be outdated by a write
@@ -279,37 +326,58 @@ impl Target<'_> {
 
     /// Deletes the keys with `prefix` that are of one of `classes` and older than `version`.
     fn sweep(&mut self, prefix: &[u8], classes: &[u8], version: Version) -> io::Result<()> {
-        let mut next = (version > self.created_at).then_some(ScanPosition::START);
+        if version <= self.created_at {
+            return Ok(());
+        }
+        self.for_each_page(prefix, |target, keys| {
+            for class in classes {
+                let expected = [&[*class], &version.to_bytes()[..]].concat();
+                keys.iter()
+                    .for_each(|key| target.add(&[b"CLUSTER", b"KEY-DELETE", key, &expected]));
+            }
+            target.send().map(drop)
+        })
+    }
+
+    fn for_each_page(
+        &mut self,
+        prefix: &[u8],
+        mut visit: impl FnMut(&mut Self, Vec<Vec<u8>>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut next = Some(ScanPosition::START);
         while let Some(from) = next {
             let scan =
                 async || self.node.scan(self.namespace, from, prefix, BATCH_COUNT as u64).await;
             let (keys, rest) = self.retry(scan)?;
-            for class in classes {
-                let expected = [&[*class], &version.to_bytes()[..]].concat();
-                keys.iter().for_each(|key| self.add(&[b"CLUSTER", b"KEY-DELETE", key, &expected]));
-            }
-            self.send()?;
+            visit(self, keys)?;
             next = rest;
         }
         Ok(())
     }
 
-    /// Sends the collected commands. One that has succeeded is not repeated.
-    fn send(&mut self) -> io::Result<()> {
+    /// Sends the collected commands, and returns for each whether it replied 1. One that has
+    /// succeeded is not repeated.
+    fn send(&mut self) -> io::Result<Vec<bool>> {
+        let mut results = Vec::new();
         let start =
             |bytes: &[u8]| self.node.serve(self.node.own_session(self.namespace), [bytes, &[]]);
-        let is_done = |reply: &[u8]| !reply.starts_with(b"-") || reply.starts_with(b"-WRONGTYPE");
+        let is_done = |reply: &[u8]| {
+            !reply.starts_with(b"-")
+                || reply.starts_with(b"-WRONGTYPE")
+                || reply.starts_with(b"-ERR no such key")
+        };
         for batch in self.commands.chunks(BATCH_COUNT) {
             for (bytes, first) in Vec::from_iter(batch.iter().map(|it| (it, start(it)))) {
                 let mut first = Some(first);
-                self.retry(async || {
+                results.push(self.retry(async || {
                     let request = first.take().unwrap_or_else(|| start(bytes));
-                    is_done(&request.response().await.bytes).then_some(())
-                })?;
+                    let reply = request.response().await.bytes;
+                    is_done(&reply).then(|| reply.starts_with(b":1\r"))
+                })?);
             }
         }
         self.commands.clear();
-        Ok(())
+        Ok(results)
     }
 
     /// Runs `attempt` until it succeeds. A failure takes [`ATTEMPT_TIME`].

@@ -3,7 +3,9 @@
 //!
 //! If the node turns out to be in a cluster that was formed by accident, the other cluster may
 //! still have them. Such a cluster is young, so the record keeps its oldest deletions. Once it is
-//! full, it keeps only a time for each namespace.
+//! full, it keeps only which keys have lost something, and finally a time for each namespace.
+
+use std::collections::BTreeMap;
 
 use ringhold_store::budget::Geometry;
 use ringhold_store::collection::{Delta, Kind};
@@ -15,8 +17,8 @@ use ringhold_types::time::{Now, UnixTime};
 
 use super::{Key, ShardState};
 
-/// The keys may take a shard's memory divided by this, and so may the elements. A busy queue must
-/// not displace the keys, whose omission makes a merge delete much more.
+/// The keys, the elements and the suspects may each take a shard's memory divided by this. A busy
+/// queue must not displace the keys, whose omission makes a merge delete much more.
 const MEMORY_DIVISOR: u64 = 1024;
 /// Memory of a deletion apart from its bytes.
 const OVERHEAD_LEN: u64 = 64;
@@ -37,8 +39,6 @@ pub enum Subject {
         kind: Kind,
         key_len: usize,
     },
-    /// The key of a collection from which a client has removed elements without naming them.
-    Trimmed,
 }
 
 /// One recorded deletion.
@@ -58,21 +58,31 @@ pub struct Deletions {
     pub recorded: Vec<Deletion>,
     /// The remaining bytes for keys and for elements, or `None` once one has been omitted.
     free_lens: [Option<u64>; 2],
+    suspects_free_len: Option<u64>,
     /// By namespace id.
     omitted: Vec<Omitted>,
 }
 
-/// The times of the last deletions that did not fit the record, or 0.
-#[derive(Clone, Copy, Debug, Default)]
+/// The deletions of one namespace that the record lacks. A time is that of the last one, or 0.
+#[derive(Clone, Debug, Default)]
 pub struct Omitted {
+    /// Deletions of whole keys, including evictions.
     pub keys: Version,
-    pub elements: Version,
+    /// The keys from which clients have removed something unknown.
+    pub suspects: BTreeMap<Box<[u8]>, Version>,
+    /// Removals whose keys are not among the suspects.
+    pub unknown: Version,
 }
 
 impl Deletions {
     pub(super) fn new(geometry: &Geometry) -> Self {
         let free_len = Some(geometry.limit / geometry.shards as u64 / MEMORY_DIVISOR);
-        Self { recorded: Vec::new(), free_lens: [free_len; 2], omitted: Vec::new() }
+        Self {
+            recorded: Vec::new(),
+            free_lens: [free_len; 2],
+            suspects_free_len: free_len,
+            omitted: Vec::new(),
+        }
     }
 
     /// Returns whether the bytes of further elements are ignored.
@@ -85,14 +95,13 @@ impl Deletions {
     /// Returns what the record lacks of `namespace`.
     #[must_use]
     pub fn omitted(&self, namespace: NamespaceId) -> Omitted {
-        self.omitted.get(usize::from(namespace.0)).copied().unwrap_or_default()
+        self.omitted.get(usize::from(namespace.0)).cloned().unwrap_or_default()
     }
 
-    /// Records a deletion, or only its time if the record is full.
+    /// Records a deletion. After an element, the caller must check [`Self::is_full`].
     pub fn note(&mut self, namespace: NamespaceId, subject: Subject, bytes: &[u8], now: Now) {
         let version = Version(now.unix_micros);
-        let is_element =
-            matches!(subject, Subject::Command | Subject::Element { .. } | Subject::Trimmed);
+        let is_element = matches!(subject, Subject::Command | Subject::Element { .. });
         let free_len = &mut self.free_lens[usize::from(is_element)];
         *free_len = free_len.and_then(|it| it.checked_sub(OVERHEAD_LEN + bytes.len() as u64));
         if free_len.is_some() {
@@ -103,12 +112,40 @@ impl Deletions {
                 version,
             });
         }
+        if !is_element {
+            self.omitted_mut(namespace).keys = version;
+        }
+        if subject == Subject::Key {
+            self.suspect(namespace, bytes, now);
+        } else if subject == Subject::Prefix {
+            self.omitted_mut(namespace).unknown = version;
+        }
+    }
+
+    /// Records that a client has removed unknown elements of `key`.
+    pub fn suspect(&mut self, namespace: NamespaceId, key: &[u8], now: Now) {
+        let (version, free_len) = (Version(now.unix_micros), self.suspects_free_len);
+        let omitted = self.omitted_mut(namespace);
+        if free_len.is_some()
+            && let Some(known) = omitted.suspects.get_mut(key)
+        {
+            *known = version;
+            return;
+        }
+        let free_len = free_len.and_then(|it| it.checked_sub(OVERHEAD_LEN + key.len() as u64));
+        match free_len {
+            Some(_) => _ = omitted.suspects.insert(key.into(), version),
+            None => omitted.unknown = version,
+        }
+        self.suspects_free_len = free_len;
+    }
+
+    fn omitted_mut(&mut self, namespace: NamespaceId) -> &mut Omitted {
         let idx = usize::from(namespace.0);
         if self.omitted.len() <= idx {
             self.omitted.resize(idx + 1, Omitted::default());
         }
-        let Omitted { keys, elements } = &mut self.omitted[idx];
-        *(if is_element { elements } else { keys }) = version;
+        &mut self.omitted[idx]
     }
 
     /// Forgets the deletions after the first `count`. A rollback undoes no eviction or expiry.
@@ -135,7 +172,7 @@ impl ShardState {
         let Target { ns, key_hash, now: clock, .. } = self.target_of(key, now);
         let deletions = &mut self.log.deletions;
         if deletions.is_full() {
-            return deletions.note(ns, Subject::Trimmed, &[], now);
+            return deletions.suspect(ns, key.bytes, now);
         }
         let mut note = |kind, name: &[u8]| {
             let subject = Subject::Element { kind, key_len: key.bytes.len() };
@@ -148,6 +185,9 @@ impl ShardState {
             && let Some(view) = entry.collection(UnixTime(0))
         {
             view.range(0..view.stored_len()).all(|it| note(view.kind(), &it.name));
+        }
+        if deletions.is_full() {
+            deletions.suspect(ns, key.bytes, now);
         }
     }
 

@@ -30,7 +30,7 @@ impl Call<'_, '_> {
     fn record_trim(&mut self) {
         let key = self.key(1);
         self.access.write(key.at.slot, |shard, _| {
-            shard.deletions().note(key.namespace, Subject::Trimmed, key.bytes, self.now);
+            shard.deletions().suspect(key.namespace, key.bytes, self.now);
         });
     }
 
@@ -39,11 +39,14 @@ impl Call<'_, '_> {
         let key = self.key(1);
         self.access.write(key.at.slot, |shard, _| {
             let deletions = shard.deletions();
-            let mut bytes = Vec::new();
             if !deletions.is_full() {
+                let mut bytes = Vec::new();
                 command(&mut bytes, &Vec::from_iter(self.args.values()));
+                deletions.note(key.namespace, Subject::Command, &bytes, self.now);
             }
-            deletions.note(key.namespace, Subject::Command, &bytes, self.now);
+            if deletions.is_full() {
+                deletions.suspect(key.namespace, key.bytes, self.now);
+            }
         });
     }
 }
@@ -56,7 +59,7 @@ impl Editor<'_> {
             self.shard.note_removed_elements(key, delta, now);
         } else if self.node.loading.restored_us() > 0 {
             // Only through a backup can two clusters have the same element of a queue.
-            self.shard.deletions().note(key.namespace, Subject::Trimmed, key.bytes, now);
+            self.shard.deletions().suspect(key.namespace, key.bytes, now);
         }
     }
 }
