@@ -69,7 +69,7 @@ pub(crate) enum Command {
     /// Load a backup into a serving cluster of any size
     Restore(RestoreArgs),
     /// List, create, change, empty and delete namespaces
-    Ns(NamespacesArgs),
+    Ns(Box<NamespacesArgs>),
     /// List, create, change and delete users
     User(UsersArgs),
     /// List, add, change, drain and remove cluster nodes

@@ -11,6 +11,7 @@ mod bench;
 mod client;
 mod clients;
 mod cluster;
+mod colocation;
 mod config;
 mod confirm;
 mod dev;

@@ -38,6 +38,7 @@ fn explanation(body: &Explanation) -> String {
         ("summary", escaped(&body.summary)),
         ("advice", escaped(body.advice.as_deref().unwrap_or_default())),
         ("slot", format!("{} on {}", body.slot, escaped(&body.node))),
+        ("rule", body.rule.as_ref().map(crate::colocation::rule_line).unwrap_or_default()),
     ];
     let lines = lines.iter().filter(|(_, value)| !value.is_empty());
     lines.map(|(name, value)| format!("{name:<9}{value}\n")).collect()

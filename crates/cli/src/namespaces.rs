@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::Exit;
 use crate::client::{Client, ClientArgs, Effect, encoded, get_and_print, send_and_print};
+use crate::colocation::{self, ColocationArgs};
 use crate::confirm::{ConfirmArgs, Preview};
 use crate::format::{duration, text_or};
 use crate::operation::change;
@@ -27,6 +28,8 @@ enum Action {
     List(ClientArgs),
     /// Show a namespace's settings and usage
     Get(NameArgs),
+    /// Show which keys are kept together on one node, why, and their size
+    Colocation(ClientArgs),
     /// Create a namespace or replace all its settings
     Set(SetArgs),
     /// Change the given settings of a namespace and keep the others
@@ -87,6 +90,8 @@ struct SetArgs {
     #[arg(long, value_name = "LEVEL", value_parser = ["slot", "full"])]
     isolation: Option<String>,
     #[command(flatten)]
+    colocation: ColocationArgs,
+    #[command(flatten)]
     client: ClientArgs,
 }
 
@@ -99,6 +104,9 @@ pub(crate) fn run(args: &NamespacesArgs) -> anyhow::Result<Exit> {
         Action::Get(args) => {
             let path = format!("/v1/ns/{}", encoded(&args.name));
             get_and_print(&args.client, &path, table)
+        }
+        Action::Colocation(client) => {
+            get_and_print(client, "/v1/cluster/colocation", colocation::listing)
         }
         Action::Set(args) => put(args, None),
         Action::Update(args) => {
@@ -161,6 +169,9 @@ fn put(args: &SetArgs, current: Option<&Namespace>) -> anyhow::Result<Exit> {
             body[name] = value.as_str().into();
         }
     }
+    if let Some(settings) = args.colocation.apply(current.and_then(|it| it.colocation.clone()))? {
+        body["colocation"] = json!(settings);
+    }
     let body = body.to_string();
     let path = format!("/v1/ns/{}", encoded(&args.name));
     send_and_print(&args.client, Effect::Write, "PUT", &path, body.as_bytes(), table)
@@ -196,6 +207,7 @@ fn table(row: &Namespace) -> String {
         ("layout", text_or(&row.layout, "sharded")),
         ("cross_slot", text_or(&row.cross_slot_transactions, "allow")),
         ("isolation", row.isolation.as_deref().unwrap_or("slot").to_owned()),
+        ("colocation", colocation::settings_line(&row.colocation.clone().unwrap_or_default())),
         ("entries", row.entries.map_or_else(|| "none".to_owned(), |it| it.to_string())),
         ("used_bytes", size(row.used_bytes)),
     ];

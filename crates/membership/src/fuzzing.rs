@@ -75,7 +75,7 @@ pub fn effects(bytes: &[u8]) -> bool {
         match *effect {
             Effect::Collection(effect) => writer.collection(&effect),
             Effect::Patch(effect) => writer.patch(&effect),
-            Effect::ClientEntry { id, reply } => writer.client_record(id, reply),
+            Effect::ClientEntry { id, record } => writer.client_record(id, record),
             Effect::Staging(bytes) => writer.staging(bytes),
             Effect::Transition(bytes) => writer.transition(bytes),
             Effect::Record(record) => writer.record(record),

@@ -299,6 +299,8 @@ fn check_slots(command: &Command, call: &Call<'_, '_>) -> CommandResult {
     }
     let view = call.state.transaction.as_ref().and_then(|_| call.node.latest_view.get());
     let slot = home.unwrap_or(first);
+    // A rule may keep these keys in the home. Any node forwards such a transaction.
+    let view = view.filter(|_| call.args.keys(command).all(|it| call.key_of(it).at.slot == slot));
     match view.filter(|view| view.map.slot(slot).primary != Some(view.me)) {
         Some(view) => Err(cluster::moved(&view.map, slot, first)),
         None => Ok(()),

@@ -22,5 +22,6 @@ mod survey;
 pub(crate) mod tests;
 mod time;
 
-pub(crate) use program::anchor_with_id;
-pub(crate) use requests::{CommitMessage, Submitted, is_needed, likely_scope, resubmit, submit};
+pub(crate) use requests::{
+    CommitMessage, Submitted, anchor_with_id, is_needed, key_of_id, likely_scope, resubmit, submit,
+};

@@ -57,6 +57,10 @@ impl Cuts {
         all.len() < CUTS_MAX && all.insert(id, share.into()).is_none()
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.lock().values().all(|it| it.account.strong_count() == 0)
+    }
+
     pub(crate) fn get(&self, id: u128) -> Option<Arc<Share>> {
         self.lock().get(&id).cloned()
     }

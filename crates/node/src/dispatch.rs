@@ -24,6 +24,7 @@ mod fast;
 mod finish;
 mod forward;
 pub mod forwarded;
+mod key_samples;
 mod meters;
 mod monitor;
 mod order;
@@ -109,7 +110,7 @@ impl RequestBatch {
             outputs: Vec::new(),
             parts: Parts::default(),
             meters: Meters::new(node, worker),
-            settlement: Settlement::new(number_next),
+            settlement: Settlement::new(number_next, node.drains.register()),
             peers: PeerBatch::default(),
         }
     }
@@ -224,7 +225,7 @@ impl RequestBatch {
             }
             let rest = pass.serve(read, connection, session);
             pass.leave(read, rest, from, connection, session);
-            if session.awaits_replies() {
+            if session.awaits_replies() || env.view.is_some() && session.is_between_steps() {
                 self.settlement.watch(connection);
             }
             self.outputs.push((connection, from..pass.buffer.output.position()));
@@ -265,7 +266,7 @@ impl RequestBatch {
     #[inline]
     #[must_use]
     pub fn coordinate_at(&self) -> Option<Instant> {
-        self.parts.coordinator.poll_at()
+        self.parts.coordinator.poll_at().into_iter().chain(self.parts.mover.poll_at()).min()
     }
 
     /// Returns the number of connections that have output, which may be empty.

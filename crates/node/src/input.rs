@@ -6,6 +6,7 @@ mod decode;
 pub(crate) mod decoded;
 pub(crate) mod footprint;
 pub(crate) mod memcache;
+pub(crate) mod moving;
 pub(crate) mod request;
 pub(crate) mod unread;
 
@@ -170,6 +171,9 @@ impl Input {
     /// decoder ignores them.
     pub(crate) fn apply_layouts(&mut self, node: &NodeState) {
         let layouts = node.layouts();
+        if layouts.has_any_rules() {
+            self.apply_rules(node);
+        }
         if layouts.is_all_plain() {
             return;
         }
@@ -186,6 +190,34 @@ impl Input {
                 } else if matches!(request.kind, EntryKind::Resp { .. }) {
                     // All commands of a read are decoded for the same database.
                     break;
+                }
+            }
+        }
+    }
+
+    /// Like [`Self::apply_layouts`], for the keys that rules keep in a home or are moving.
+    #[inline(never)]
+    fn apply_rules(&mut self, node: &NodeState) {
+        let all = node.layouts().colocations();
+        let mut last = (NamespaceId::DEFAULT, all.namespaces.get(&NamespaceId::DEFAULT));
+        for read in &self.reads {
+            for idx in read.requests.clone() {
+                let decoded = self.get(read, idx);
+                let id = decoded.selected().or_else(|| decoded.http()?.namespace(node));
+                let (Some(id), Some(at)) = (id, decoded.key_hash()) else { continue };
+                if last.0 != id {
+                    last = (id, all.namespaces.get(&id));
+                }
+                let Some((record, key)) = last.1.and_then(|it| Some((it, decoded.first_key()?)))
+                else {
+                    continue;
+                };
+                let is_moving = all.round.as_ref().is_some_and(|it| it.moves(id, &key));
+                if record.rule_of(&key, at.slot).is_some() {
+                    self.requests[idx].relocate(Some(Slot::home_of(id)));
+                }
+                if is_moving {
+                    self.requests[idx].relocate(None);
                 }
             }
         }

@@ -1,17 +1,22 @@
 //! The layouts of a node's namespaces, which determine the slot of each key.
 //!
-//! A `sharded` namespace spreads its keys over all slots. A `single` namespace keeps them in its
-//! [home slot](Slot::home_of). While a namespace changes its layout it is *frozen*, and its
-//! requests wait. See docs/design/layouts.md.
+//! A `sharded` namespace spreads its keys over all slots, except those that a colocation rule keeps
+//! in its [home slot](Slot::home_of). A `single` namespace has all keys there. While a namespace
+//! changes its layout it is *frozen*, and its requests wait. See docs/design/layouts.md.
 //!
 //! Invariant: the [`Rules`] change only while no batch is executing, so a request sees the same
 //! rules from routing to its reply.
 
+mod finder;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU8};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
+use arc_swap::{ArcSwap, Guard};
+pub use finder::SlotFinder;
+use ringhold_cluster::map::colocation::{Colocations, Round};
 use ringhold_cluster::map::layout::CrossSlotRule;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
@@ -24,6 +29,8 @@ const REFUSES_CROSS_SLOT: u8 = 1 << 2;
 const NEEDS_SINGLE: u8 = 1 << 3;
 const SPLITS_CROSS_SLOT: u8 = 1 << 4;
 const ISOLATED: u8 = 1 << 5;
+const COLOCATED: u8 = 1 << 6;
+const MOVING: u8 = 1 << 7;
 
 /// Whether the cluster accepts the commands that nodes of an older release cannot replicate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,6 +62,7 @@ pub struct Rules {
     pub features: Features,
     /// Whether the cluster has the feature version of transactions across slots, or is about to.
     pub has_transactions: bool,
+    pub colocations: Arc<Colocations>,
 }
 
 /// The current [`Rules`] in a lock-free form, and the needs that requests report.
@@ -66,6 +74,7 @@ pub struct Layouts {
     features: AtomicU8,
     are_features_wanted: AtomicBool,
     has_transactions: AtomicBool,
+    colocations: ArcSwap<Colocations>,
     rules: Mutex<Rules>,
 }
 
@@ -83,6 +92,7 @@ impl Default for Layouts {
             features: AtomicU8::new(Features::Enabled as u8),
             are_features_wanted: AtomicBool::new(false),
             has_transactions: AtomicBool::new(false),
+            colocations: ArcSwap::default(),
             rules: Mutex::default(),
         }
     }
@@ -93,13 +103,17 @@ impl Layouts {
     pub fn set(&self, rules: Rules) {
         let mut current = self.rules.lock().unwrap_or_else(PoisonError::into_inner);
         let mut any = 0;
+        self.colocations.store(Arc::clone(&rules.colocations));
+        let Colocations { namespaces: records, round, .. } = &*rules.colocations;
         for &id in current.namespaces.keys().chain(rules.namespaces.keys()) {
             let new = rules.namespaces.get(&id).copied().unwrap_or_default();
             let flags = (u8::from(new.is_single) * SINGLE)
                 | (u8::from(new.is_frozen) * FROZEN)
                 | (u8::from(new.cross_slot == CrossSlotRule::Refuse) * REFUSES_CROSS_SLOT)
                 | (u8::from(new.cross_slot == CrossSlotRule::Split) * SPLITS_CROSS_SLOT)
-                | (u8::from(new.cross_slot == CrossSlotRule::Isolate) * ISOLATED);
+                | (u8::from(new.cross_slot == CrossSlotRule::Isolate) * ISOLATED)
+                | (u8::from(records.get(&id).is_some_and(|it| it.has_rules())) * COLOCATED)
+                | (u8::from(round.as_ref().is_some_and(|it| it.namespace == id)) * MOVING);
             let kept = if new.is_single { 0 } else { self.flags(id).load(Relaxed) & NEEDS_SINGLE };
             self.flags(id).store(flags | kept, Release);
             any |= flags;
@@ -120,14 +134,57 @@ impl Layouts {
     #[inline]
     #[must_use]
     pub fn slot_of(&self, namespace: NamespaceId, key: &[u8]) -> Slot {
-        self.home(namespace).unwrap_or_else(|| Slot::of_key(key))
+        match self.flags(namespace).load(Acquire) & (SINGLE | COLOCATED) {
+            0 => Slot::of_key(key),
+            COLOCATED => self.colocated_slot_of(namespace, key),
+            _ => Slot::home_of(namespace),
+        }
     }
 
-    /// Returns whether `slot` is the home slot of a `single` namespace.
+    #[inline(never)]
+    fn colocated_slot_of(&self, namespace: NamespaceId, key: &[u8]) -> Slot {
+        let (all, hashed) = (self.colocations(), Slot::of_key(key));
+        let rule = all.namespaces.get(&namespace).and_then(|it| it.rule_of(key, hashed));
+        rule.map_or(hashed, |_| Slot::home_of(namespace))
+    }
+
+    #[must_use]
+    pub fn finder(&self, namespace: NamespaceId) -> SlotFinder {
+        let colocations = Some(self.colocations.load_full());
+        SlotFinder { namespace, is_single: self.has(namespace, SINGLE), colocations }
+    }
+
+    #[inline]
+    pub fn colocations(&self) -> Guard<Arc<Colocations>> {
+        self.colocations.load()
+    }
+
+    /// Returns whether rules put keys of `namespace` in its home, or are moving some.
+    #[inline]
+    pub(crate) fn has_rules(&self, namespace: NamespaceId) -> bool {
+        self.has(namespace, COLOCATED | MOVING)
+    }
+
+    #[inline]
+    pub fn has_any_rules(&self) -> bool {
+        self.any.load(Acquire) & (COLOCATED | MOVING) != 0
+    }
+
+    /// Returns whether keys are moving, in a round for which `predicate` holds.
+    #[inline]
+    pub fn round_is(&self, predicate: impl FnOnce(&Round) -> bool) -> bool {
+        self.any.load(Acquire) & MOVING != 0
+            && self.colocations().round.as_ref().is_some_and(predicate)
+    }
+
+    /// Returns whether `slot` is a home that a layout or a rule uses.
     pub(crate) fn is_home(&self, slot: Slot) -> bool {
-        !self.is_all_plain() && {
+        self.any.load(Acquire) & (SINGLE | COLOCATED) != 0 && {
             let rules = self.rules.lock().unwrap_or_else(PoisonError::into_inner);
-            rules.namespaces.keys().any(|&id| self.home(id) == Some(slot))
+            rules
+                .namespaces
+                .keys()
+                .any(|&id| Slot::home_of(id) == slot && self.has(id, SINGLE | COLOCATED))
         }
     }
 

@@ -13,6 +13,7 @@
 pub mod auth;
 pub mod authorize;
 pub mod call_id;
+pub mod colocation;
 pub mod commands;
 pub mod connection;
 mod cross_slot;
@@ -28,6 +29,7 @@ pub mod lifecycle;
 pub mod load;
 pub mod loading;
 mod memcache;
+mod mover;
 pub mod namespaces;
 pub mod session;
 pub mod snapshot;

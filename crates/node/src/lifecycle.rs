@@ -314,7 +314,10 @@ impl Lifecycle {
     /// Leaves [`Mode::Restarting`] if `view` shows how the node continues.
     fn finish_restart(&mut self, view: &View, ctx: &mut Context<'_>) -> Option<()> {
         let (map, shards, mut pause) = (&view.map, ctx.shards, ctx.try_pause()?);
-        if map.nodes().count() > 1 || map.settings.insync_min > 1 {
+        if map.nodes().count() > 1
+            || map.settings.insync_min > 1
+            || map.colocations().round.is_some()
+        {
             mark("lifecycle.restarted-in-cluster");
             replicate_without_slots(ctx.node, shards, &mut pause);
             self.layouts.start_in_cluster(map, ctx.node);

@@ -255,6 +255,14 @@ impl Session {
             && !self.awaits_replies()
     }
 
+    /// Returns whether a request has begun, and takes further steps on the slots that it has found.
+    pub(crate) fn is_between_steps(&self) -> bool {
+        self.state.incoming.is_some()
+            || self.state.long_read.is_some()
+            || matches!(self.continuation.work(), Some(Work::Attempt))
+            || self.reply_queue.as_ref().is_some_and(|it| it.has_round())
+    }
+
     /// Returns whether no bytes of a request are buffered.
     #[must_use]
     pub fn is_between_requests(&self) -> bool {

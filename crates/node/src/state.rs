@@ -25,6 +25,8 @@ use ringhold_wire::resp::table::{COMMANDS, CommandId};
 
 use self::unsaved::Unsaved;
 use crate::auth::Users;
+use crate::colocation::drain::Drains;
+use crate::colocation::samples::Samples;
 use crate::cuts::Cuts;
 use crate::functions::Functions;
 use crate::layout::Layouts;
@@ -103,6 +105,10 @@ pub struct NodeState {
     pub cuts: Cuts,
     /// The writes that a backup must not cut in two.
     pub split_writes: SplitWrites,
+    /// The keys that requests use together.
+    pub samples: Samples,
+    /// The requests that a move of keys waits for.
+    pub drains: Drains,
 }
 
 /// The latest view of the cluster, for reporting. Whether a request is served depends on each
@@ -347,6 +353,8 @@ impl NodeState {
             loading: Loading::default(),
             cuts: Cuts::default(),
             split_writes: SplitWrites::default(),
+            samples: Samples::default(),
+            drains: Drains::default(),
         }
     }
 
@@ -372,6 +380,13 @@ impl NodeState {
     #[must_use]
     pub fn layouts(&self) -> &Layouts {
         &self.namespaces.layouts
+    }
+
+    /// Returns the bytes that `namespace` may use on this node.
+    pub(crate) fn memory_of(&self, namespace: NamespaceId) -> u64 {
+        let quota =
+            self.namespaces.get(&self.namespaces.name_of(namespace)).and_then(|it| it.policy.quota);
+        self.budget.limit().min(quota.unwrap_or(u64::MAX))
     }
 
     /// Returns the time since the node started.

@@ -66,6 +66,7 @@ use parking_lot::RwLock;
 use pool::Sent;
 use request::{Op, Request};
 use response::Response;
+use ringhold_cluster::map::colocation::RuleSet;
 use ringhold_request::client_policy::{
     AttemptOutcome, Call, Effect, HotKeySet, Lanes, RetryBudget, RetryDecision, RoutingTable,
     WriteGuard,
@@ -73,6 +74,7 @@ use ringhold_request::client_policy::{
 use ringhold_request::client_request::KnownMap;
 use ringhold_ring::owners::NodeIdx;
 use ringhold_types::prng::Prng;
+use ringhold_types::slot::hash_tag;
 use ringhold_types::slot::{SLOTS, Slot};
 pub use servers::{HashFunc, Servers};
 pub use set::{Always, Conditional, Set};
@@ -189,6 +191,9 @@ struct Routes {
     endpoints: Vec<Arc<Endpoint>>,
     /// The path prefix and the slot of each `single` namespace.
     homes: Vec<(String, Slot)>,
+    /// The same for each namespace with colocation rules, and the version of all those.
+    rules: Vec<(String, Slot, RuleSet)>,
+    rules_version: Option<u64>,
 }
 
 impl Routes {
@@ -197,9 +202,19 @@ impl Routes {
         self.homes.iter().find(|(of, _)| of == path).map(|(_, slot)| *slot)
     }
 
+    /// Returns the home slot that `key` is in, or is moving to or from.
+    fn home_of(&self, path: &str, key: Option<&[u8]>) -> Option<Slot> {
+        self.home(path).or_else(|| {
+            let (_, slot, rules) = self.rules.iter().find(|it| it.0 == path)?;
+            rules.matches(hash_tag(key?)).then_some(*slot)
+        })
+    }
+
     /// Returns the slot by which `request` is routed.
     fn slot_of(&self, request: &Request<'_>) -> Slot {
-        self.home(request.path).or_else(|| request.slot()).unwrap_or_else(random_slot)
+        self.home_of(request.path, request.key)
+            .or_else(|| request.slot())
+            .unwrap_or_else(random_slot)
     }
 
     /// Builds the error for a request that reached no node. Lists every node that is down, and
@@ -292,12 +307,14 @@ impl Client {
     /// client's map. The list is empty until the client has received a map.
     #[must_use]
     pub fn locate(&self, key: impl AsRef<[u8]>) -> Vec<String> {
-        let slot = Slot::of_key(key.as_ref());
+        let key = key.as_ref();
         if let Some(local) = &self.inner.local {
-            return local::locate(local, &self.path, slot);
+            return local::locate(local, &self.path, key);
         }
         let routes = self.inner.routes();
-        let owners = routes.table.owners(routes.home(&self.path).unwrap_or(slot));
+        let owners = routes
+            .table
+            .owners(routes.home_of(&self.path, Some(key)).unwrap_or_else(|| Slot::of_key(key)));
         owners.iter().map(|node| routes.endpoints[node.index()].authority.to_string()).collect()
     }
 }
@@ -338,8 +355,8 @@ impl Inner {
         }
         let key = request.key.filter(|_| matches!(request.op, Op::Value | Op::ValueAndHotFlag));
         let is_hot = key.is_some_and(|key| self.hot_keys.contains(key, boot_time));
-        // Only its primary serves a `single` namespace, however hot a key is.
-        if !is_hot || self.routes().home(request.path).is_some() {
+        // Only its primary serves a home slot, however hot a key is.
+        if !is_hot || self.routes().home_of(request.path, key).is_some() {
             return call;
         }
         call.via_any_node(usize::try_from(random_number()).unwrap_or(0))

@@ -128,8 +128,10 @@ pub fn last_saved(config: &NodeConfig) -> Option<SystemTime> {
 }
 
 fn saved_namespaces(shared: &Shared) -> Vec<SavedNamespace> {
-    let saved =
-        |it| SavedNamespace { json: json!(settings_body(&it)).to_string().into(), id: it.id };
+    let saved = |it| SavedNamespace {
+        json: json!(settings_body(&it, &shared.node)).to_string().into(),
+        id: it.id,
+    };
     let mut namespaces = shared.node.namespaces.all();
     // If memory runs out during the load, the evictable entries are the ones left out.
     namespaces.sort_by_key(|namespace| namespace.policy.is_evicted);

@@ -21,6 +21,7 @@ pub mod intents;
 pub mod invalidation;
 pub mod locks;
 pub mod member;
+pub mod moves;
 pub mod observer;
 mod patches;
 pub mod prefetch;
@@ -120,6 +121,7 @@ struct ShardLog {
     client_records: ClientRecords,
     intents: intents::Intents,
     staging: staging::Staging,
+    switch_counts: moves::SwitchCounts,
     /// `Some` while the shard takes part in a transaction.
     participation: Option<transaction::Participation>,
     /// Recent changes for near cache invalidation, or `None` if no client is requesting them.
@@ -307,6 +309,7 @@ impl ShardState {
                 client_records: ClientRecords::default(),
                 intents: intents::Intents::default(),
                 staging: staging::Staging::default(),
+                switch_counts: moves::SwitchCounts::default(),
                 participation: None,
                 marks: None,
                 last_transfer_id: 0,

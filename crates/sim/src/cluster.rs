@@ -18,6 +18,7 @@ mod limits;
 pub(crate) mod map_changes;
 pub mod memory;
 mod messaging;
+mod moves;
 pub mod node;
 pub(crate) mod operator;
 mod partial;
@@ -358,6 +359,7 @@ impl Cluster {
     fn configure(&mut self, world: &mut World, mix: &Mix) {
         self.mode = Some(mix.mode);
         self.configure_limits(mix);
+        self.conditions.moves.replace(moves::Moves::of(mix));
         // A sole backup never has uncommitted operations.
         if mix.values == Values::ReplicaReads && mix.seed % 4 < 2 {
             self.conditions.settings.set(Some(Settings { replicas: 3, ..Settings::DEFAULT }));
@@ -604,7 +606,8 @@ impl System for Cluster {
     fn build(&mut self, world: &mut World, mix: &Mix) {
         self.configure(world, mix);
         let hosts = mix.nodes;
-        let slots_min = if self.variant == Variant::Single { votes::SLOTS_MIN } else { SLOTS_FEW };
+        let has_homes = self.variant == Variant::Single || self.conditions.moves.borrow().is_some();
+        let slots_min = if has_homes { votes::SLOTS_MIN } else { SLOTS_FEW };
         // Give each node enough slots to share some with nodes other than its neighbors.
         let slots_min = slots_min.max(u16::try_from(hosts * SLOTS_PER_NODE_MIN).unwrap_or(SLOTS));
         let slots = if mix.seed.is_multiple_of(SEEDS_PER_FULL) { SLOTS } else { slots_min };
@@ -713,7 +716,9 @@ impl System for Cluster {
     }
 
     fn needs_more_time(&self, world: &World) -> bool {
-        self.awaits_messaging_checks(world) || self.drain_transactions(world)
+        self.awaits_messaging_checks(world)
+            || self.drain_transactions(world)
+            || self.awaits_moves(world)
     }
 
     fn preferred_victim(&self, world: &World) -> Option<HostId> {
@@ -761,6 +766,7 @@ impl System for Cluster {
         self.check_messaging(world)?;
         self.check_pipelines(world)?;
         self.check_cross_slot(world)?;
+        self.check_moves(world, map)?;
         let doomed = &self.faults.takeover.resettable;
         let reset = Slot::all()
             .find(|&slot| map.slot(slot).generation.0 > 1 + u64::from(doomed.contains(slot)));

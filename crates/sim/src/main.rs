@@ -20,6 +20,7 @@ use ringhold_sim::coverage::CoverageSummary;
 use ringhold_sim::faults::KindSet;
 use ringhold_sim::minimize::{flags, minimize};
 use ringhold_sim::runner::{Report, run};
+use ringhold_sim::swarm::Rules;
 use ringhold_sim::swarm::{Mode, Overrides, Values};
 use ringhold_sim::system::SystemEntry;
 use ringhold_sim::{cluster, seeds, selftest};
@@ -48,7 +49,7 @@ struct Args {
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seed", "seeds"])]
     kept: Option<PathBuf>,
     /// Number of seeds to run in parallel
-    #[arg(long, default_value_t = 1)]
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     jobs: u32,
     /// Run each seed twice and check that both runs are identical
     #[arg(long)]
@@ -85,6 +86,9 @@ struct Args {
     /// What the clients of a cluster store
     #[arg(long, value_enum, default_value_t)]
     values: Values,
+    /// Which keys a cluster keeps together
+    #[arg(long, value_enum, default_value_t)]
+    rules: Rules,
     /// Number of nodes, instead of a random number from the system's range
     #[arg(long, value_parser = clap::value_parser!(u32).range(3..=1000))]
     nodes: Option<u32>,
@@ -159,17 +163,23 @@ fn run_regression_seeds(path: &PathBuf, args: &Args) -> anyhow::Result<bool> {
         Ok(kept) => kept,
         Err((line, reason)) => bail!("{}:{line}: {reason}", path.display()),
     };
-    let mut is_success = true;
-    for one in &kept {
-        let entry = entry_of(&one.system)?;
-        let report = run(&entry, one.seed, &one.overrides, args.trace);
-        report.trace.iter().for_each(|line| println!("{line}"));
-        if report.anomaly.is_none() != entry.is_correct {
-            is_success = false;
-            println!("regression seed {} of {}: unexpected result", one.seed, one.system);
-            print_anomaly(&entry, one.seed, &one.overrides, &report);
+    let entries = kept.iter().map(|it| entry_of(&it.system)).collect::<Result<Vec<_>, _>>()?;
+    let (queue, is_success) = (Mutex::new(kept.iter().zip(&entries)), Mutex::new(true));
+    let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
+    let work = || {
+        while let Some((one, entry)) = next() {
+            let report = run(entry, one.seed, &one.overrides, args.trace);
+            let mut is_success = is_success.lock().unwrap_or_else(PoisonError::into_inner);
+            report.trace.iter().for_each(|line| println!("{line}"));
+            if report.anomaly.is_none() != entry.is_correct {
+                *is_success = false;
+                println!("regression seed {} of {}: unexpected result", one.seed, one.system);
+                print_anomaly(entry, one.seed, &one.overrides, &report);
+            }
         }
-    }
+    };
+    std::thread::scope(|scope| (0..args.jobs).for_each(|_| drop(scope.spawn(work))));
+    let is_success = is_success.into_inner().unwrap_or_else(PoisonError::into_inner);
     println!(
         "{} regression seeds, {}",
         kept.len(),
@@ -236,6 +246,7 @@ fn overrides_of(args: &Args) -> Overrides {
         nodes: args.nodes,
         clients: args.clients,
         values: args.values,
+        rules: args.rules,
         mode: args.mode,
     }
 }
@@ -299,6 +310,7 @@ fn run_range(args: &Args) -> anyhow::Result<bool> {
     let totals = totals.into_inner().unwrap_or_else(PoisonError::into_inner);
     print_totals(&entry, &totals, begin.elapsed().as_secs_f64());
     let missed = totals.coverage.unmet(match args.values {
+        _ if args.rules == Rules::Random => cluster::coverage::MINIMUMS_MOVES,
         Values::Strings => (entry.make)().minimums(),
         Values::ReplicaReads => cluster::coverage::MINIMUMS_REPLICA_READS,
         Values::Transactions => cluster::cross_slot::MINIMUMS,

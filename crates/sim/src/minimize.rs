@@ -9,6 +9,7 @@ use core::fmt::Write;
 
 use crate::faults::KindSet;
 use crate::runner;
+use crate::swarm::Rules;
 use crate::swarm::{Mix, Overrides, Values};
 use crate::system::SystemEntry;
 
@@ -77,6 +78,9 @@ pub fn flags(overrides: &Overrides) -> String {
         Values::Transactions => " --values transactions",
         Values::Messaging => " --values messaging",
     });
+    if overrides.rules == Rules::Random {
+        flags.push_str(" --rules random");
+    }
     if let Some(nodes) = overrides.nodes {
         write!(flags, " --nodes {nodes}").expect("writing to a string cannot fail");
     }

@@ -53,6 +53,7 @@ fn apply_flag(overrides: &mut Overrides, flag: &str, value: &str) -> Option<()> 
         "--without" => overrides.without = kinds(value)?,
         "--duration-ms" => overrides.duration_ms = Some(value.parse().ok()?),
         "--values" => overrides.values = clap::ValueEnum::from_str(value, false).ok()?,
+        "--rules" => overrides.rules = clap::ValueEnum::from_str(value, false).ok()?,
         "--nodes" => overrides.nodes = Some(value.parse().ok()?),
         "--clients" => overrides.clients = Some(value.parse().ok()?),
         "--mode" => overrides.mode = Some(mode(value)?),

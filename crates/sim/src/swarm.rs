@@ -37,6 +37,16 @@ pub enum Values {
     Transactions,
 }
 
+/// The colocation rules of a cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum Rules {
+    /// Every key stays in its hashed slot.
+    #[default]
+    None,
+    /// The rules keep changing.
+    Random,
+}
+
 /// The ranges from which the mixes of a system are drawn.
 #[derive(Clone, Copy, Debug)]
 pub struct Profile {
@@ -73,6 +83,7 @@ pub struct Overrides {
     pub clients: Option<u32>,
     /// What the clients of a cluster store.
     pub values: Values,
+    pub rules: Rules,
     /// Fault mode.
     pub mode: Option<Mode>,
 }
@@ -102,6 +113,7 @@ pub struct Mix {
     pub keys: u32,
     /// What the clients of a cluster store.
     pub values: Values,
+    pub rules: Rules,
     /// Mean time between two operations of one client.
     pub think: Duration,
     /// Whether host clocks start with a random drift of up to ±4% instead of none.
@@ -155,6 +167,7 @@ impl Mix {
             clients,
             keys,
             values: overrides.values,
+            rules: overrides.rules,
             think,
             has_clock_drift,
             world,

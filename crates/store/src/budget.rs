@@ -483,6 +483,12 @@ impl Budget {
         }
     }
 
+    /// Returns whether entries that may not be evicted take three quarters of the limit.
+    #[must_use]
+    pub fn is_mostly_protected(&self) -> bool {
+        self.committed.load(Relaxed) > self.limit() / 4 * 3
+    }
+
     /// Returns the bytes that are kept free of entries that may not be evicted.
     pub(crate) fn headroom(&self) -> u64 {
         self.limit() / HEADROOM_DIVISOR

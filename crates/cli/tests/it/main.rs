@@ -8,6 +8,7 @@ mod backups;
 mod balancer;
 mod bodies;
 mod cluster;
+mod colocation;
 mod copies;
 mod dev;
 mod disks;

@@ -7,7 +7,7 @@ use crate::server::{Server, ringhold, ringhold_at};
 
 /// Runs a command line that must succeed, and returns its output.
 #[track_caller]
-fn output(node: &Server, line: &str) -> String {
+pub(crate) fn output(node: &Server, line: &str) -> String {
     let (code, text) = ringhold(node, &Vec::from_iter(line.split(' ')));
     assert_eq!(code, Some(0), "{line}: {text}");
     text

@@ -18,6 +18,7 @@ use ringhold_types::node::Weight;
 use ringhold_types::slot::Slot;
 
 use super::backups::BackupChange;
+use super::colocation::ColocationChange;
 use super::config::ConfigValues;
 use super::imports::Imports;
 use super::libraries::LibraryChange;
@@ -200,6 +201,8 @@ pub enum Command {
     MarkProtected { by: Member },
     /// Replaces the imports with their next version. Implies [`Command::EnableVersion4`].
     SetImports { imports: Imports },
+    /// Changes the [rules](super::colocation) of a namespace, or advances the move of its keys.
+    Colocate { namespace: NamespaceId, change: ColocationChange },
 }
 
 encoded_enum!(Command, "command" {
@@ -239,6 +242,7 @@ encoded_enum!(Command, "command" {
     34 => SetSlow { member, is_slow },
     35 => MarkProtected { by },
     36 => SetImports { imports },
+    37 => Colocate { namespace, change },
 });
 
 impl Command {
@@ -252,6 +256,7 @@ impl Command {
             | Self::AdoptRetained { .. }
             | Self::SetSlow { .. }
             | Self::MarkProtected { .. }
+            | Self::Colocate { .. }
             | Self::SetImports { .. }
             | Self::Layout {
                 change: LayoutChange::CrossSlot { rule: CrossSlotRule::Isolate },
@@ -291,6 +296,7 @@ impl Command {
             | Self::MarkProtected { by }
             | Self::Leased { by, .. } => Some(*by),
             Self::Layout { change, .. } => change.by(),
+            Self::Colocate { change, .. } => change.by(),
             Self::Register { .. }
             | Self::Upgrade
             | Self::EnableVersion3
@@ -336,6 +342,7 @@ impl Map {
         self.settle_retentions();
         self.settle_marks();
         self.settle_restore();
+        self.settle_round();
     }
 
     /// Returns whether `command` would change the map if it were committed next, in `term`.
@@ -485,6 +492,7 @@ impl Map {
                         self.layouts.as_mut().filter(|_| namespace.0 >= DATABASES)
                     {
                         Arc::make_mut(layouts).remove(namespace);
+                        self.drop_colocation(*namespace);
                     }
                 }
             }
@@ -492,6 +500,7 @@ impl Map {
             Command::Upgrade => self.upgrade(),
             Command::Snapshot { by, change } => self.change_snapshots(*by, change),
             Command::Layout { namespace, change } => self.change_layout(*namespace, *change),
+            Command::Colocate { namespace, change } => self.change_colocation(*namespace, change),
             Command::SetAck { ack } => self.ack = *ack,
             Command::SetMemory { memory } => self.set_memory(*memory),
             Command::SetBalancer { tuning } => {

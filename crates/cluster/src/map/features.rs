@@ -4,7 +4,7 @@
 //! |--:|---|
 //! | 2 | [Layouts](super::layout), collections, scripts, users and snapshots |
 //! | 3 | [Planned stops](super::stops), stored settings, scheduled backups, completion records and libraries |
-//! | 4 | [Retained replicas](super::retention), probes of links, [marks on members](super::marks), [imports](super::imports), replicated messages, claims of idempotency keys, full isolation and one time for a transaction |
+//! | 4 | [Retained replicas](super::retention), probes of links, [marks on members](super::marks), [imports](super::imports), replicated messages, claims of idempotency keys, [colocation](super::colocation), full isolation and one time for a transaction |
 //!
 //! The first command of a version enables it, if every live member supports it. An older process
 //! can then no longer register.
@@ -20,6 +20,7 @@ use ringhold_types::slot::Slot;
 
 use super::assignments::Assignment;
 use super::backups::Backups;
+use super::colocation::Colocations;
 use super::config::Config;
 use super::imports::Imports;
 use super::libraries::LibraryTable;
@@ -52,8 +53,9 @@ pub(super) struct Version4 {
     pub(super) retentions: BTreeMap<NodeId, Retention>,
     pub(super) marks: Marks,
     pub(super) imports: Imports,
+    pub(super) colocations: Colocations,
 }
-encoded_struct!(Version4 { retentions, marks, imports });
+encoded_struct!(Version4 { retentions, marks, imports, colocations });
 
 impl Map {
     /// Returns the highest feature version that is enabled.
@@ -116,9 +118,10 @@ impl Map {
         self.version_3_mut()
     }
 
+    #[inline]
     pub(super) fn version_4(&self) -> &Version4 {
         static DISABLED: LazyLock<Version4> = LazyLock::new(Version4::default);
-        self.version_4.as_deref().unwrap_or(&DISABLED)
+        self.version_4.as_deref().unwrap_or_else(|| &DISABLED)
     }
 
     /// Returns the state to change, or `None` if the version is not enabled.

@@ -123,10 +123,11 @@ impl Map {
         self.layouts.iter().flat_map(|all| all.iter()).map(|(&id, record)| (id, record))
     }
 
-    /// Returns whether every namespace has the same layout in both maps.
+    /// Returns whether every key has the same slot in both maps.
     #[must_use]
     pub fn has_layouts_of(&self, other: &Self) -> bool {
         self.layouts().chain(other.layouts()).all(|(id, _)| self.home(id) == other.home(id))
+            && self.colocations().switch_count == other.colocations().switch_count
     }
 
     /// Returns the layout record of a namespace, if it has one.
@@ -171,8 +172,10 @@ impl Map {
         let settled = LayoutRecord { ver: self.idx, vote: None, ..record };
         let new_round = Some(Vote { round: self.idx, members: Vec::new() });
         match change {
-            LayoutChange::Begin { as_of } => (record.ver <= as_of && record.vote.is_none())
-                .then_some(LayoutRecord { vote: new_round, ..settled }),
+            LayoutChange::Begin { as_of } => {
+                (record.ver <= as_of && record.vote.is_none() && self.colocations().round.is_none())
+                    .then_some(LayoutRecord { vote: new_round, ..settled })
+            }
             LayoutChange::Abort { as_of } => {
                 (record.ver <= as_of && record.vote.is_some()).then_some(settled)
             }

@@ -51,6 +51,7 @@ impl Map {
             config.is_clean = false;
             true
         });
+        map.settle_round();
         map
     }
 

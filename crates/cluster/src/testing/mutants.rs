@@ -40,6 +40,36 @@ rules! {
     PendingAdditions,
     /// A reply waits until the state that it reveals is on every required member.
     OutputGate,
+    /// A member holds its clients' requests on moving keys.
+    HoldMovingKeys,
+    /// A primary refuses moving keys once it copies them.
+    RefuseMovingKeys,
+    /// A request that was sent before a switch is refused.
+    RequestSwitchCount,
+    /// A source waits for its earlier intents before it copies.
+    CopyAfterIntents,
+    /// The client records of a key move with it.
+    CopyClientRecords,
+    /// A target takes a copy only in the phase that the copy names.
+    CopyPhase,
+    /// Every member votes on the end of a drain.
+    AllMembersDrain,
+    /// A member votes once its earlier requests have finished.
+    VoteAfterDrain,
+    /// A member votes once its copies are committed.
+    VoteAfterCopies,
+    /// A vote on a move counts only for the phase that it names.
+    MoveVotePhase,
+    /// A change of any slot's configuration aborts a move.
+    FailoverAbortsMove,
+    /// A slot counts as copied or swept once its operations are committed.
+    WalkCommitGate,
+    /// The new primary of a slot continues its sweep.
+    SweepAfterFailover,
+    /// A round begins after the sweep of the last one.
+    SweepBeforeNextMove,
+    /// Commands on all keys wait for the end of a round.
+    HoldAllKeys,
     /// A read that observed an eviction or an expiry waits until that removal is replicated.
     EvictionGate,
     /// A slot is not modified while a hot-key lease on it is outstanding.

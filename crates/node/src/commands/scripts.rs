@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use ringhold_request::error::Failure;
 use ringhold_script::{Digest, Engine, Invocation, Limits, NO_SCRIPT, Script, Shebang};
-use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
 use self::host::{Rules, ScriptHost};
@@ -110,7 +109,7 @@ fn run(
 ) -> CommandResult {
     check_shebang(id, shebang, call)?;
     let (home, keeps_to_keys) = (call.home_slot(), engine.script(idx).keeps_to_keys);
-    let slot = home.or_else(|| (key_count > 0).then(|| Slot::of_key(call.args.get(3))));
+    let slot = home.or_else(|| (key_count > 0).then(|| call.key(3).at.slot));
     // In a cluster the execute stage has already locked the script's slot, if it has one.
     let scope = match slot {
         Some(slot) if home.is_some() || keeps_to_keys && key_count == 1 => LockScope::Slot(slot),

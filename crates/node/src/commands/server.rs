@@ -5,6 +5,7 @@
 pub(super) mod acl;
 pub(crate) mod backup;
 pub(crate) mod cluster;
+mod colocation;
 pub(super) mod command;
 pub(super) mod config;
 pub(super) mod diagnostics;

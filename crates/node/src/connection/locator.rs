@@ -48,13 +48,22 @@ impl<'a> Locator<'a> {
 
     /// Returns the slot of each key of a command, with repeats.
     pub(crate) fn slots(self, id: CommandId, args: Args<'_>) -> impl Iterator<Item = Slot> {
+        self.keys(id, args).map(move |(namespace, key)| self.node.layouts().slot_of(namespace, key))
+    }
+
+    /// Returns each key of a command with its database.
+    pub(crate) fn keys(
+        self,
+        id: CommandId,
+        args: Args<'_>,
+    ) -> impl Iterator<Item = (NamespaceId, &[u8])> {
         let foreign = self.foreign_key(id, args);
         // The key of `MOVE` is in both databases.
         let is_own =
             move |idx: &usize| id == CommandId::Move || foreign.is_none_or(|(_, at)| at != *idx);
         let own = args.key_idxs(id.resolve(args.get(1))).filter(is_own);
         let keys = own.map(move |idx| (self.namespace, idx)).chain(foreign);
-        keys.map(move |(namespace, idx)| self.node.layouts().slot_of(namespace, args.get(idx)))
+        keys.map(move |(namespace, idx)| (namespace, args.get(idx)))
     }
 
     /// Returns whether the keys of a command are in more than one slot.
@@ -74,6 +83,11 @@ impl<'a> Locator<'a> {
             }
             (id, args, self)
         })
+    }
+
+    /// Like [`Self::keys`], for a transaction.
+    pub(crate) fn keys_of_all(self, queue: &Queue) -> impl Iterator<Item = (NamespaceId, &[u8])> {
+        self.through(queue).flat_map(|(id, args, it)| it.keys(id, args))
     }
 
     /// Returns the databases of a command's keys.

@@ -21,7 +21,7 @@ use super::program::may_stray;
 use super::replay::Replay;
 use super::survey::Query;
 use crate::commands::collections::elements::MultiPop;
-use crate::commands::keys::keyspace::{ScanPosition, flushed_namespaces};
+use crate::commands::keys::keyspace::{ScanCursor, flushed_namespaces};
 use crate::commands::{ANY_HEADER, Pairs};
 use crate::connection::ConnectionState;
 use crate::connection::locator::Locator;
@@ -146,7 +146,8 @@ impl Composite<'_> {
     fn widened_scan(&self) -> Option<(Slot, Vec<u8>)> {
         let args = Some(self.args)
             .filter(|it| self.id == CommandId::Scan && it.len().is_multiple_of(2))?;
-        let from = ScanPosition::of_cursor(number::parse_u64(args.get(1))?)?;
+        let from = ScanCursor::of_number(number::parse_u64(args.get(1))?)?
+            .resume(&self.locator.node.layouts().finder(self.locator.namespace));
         let given = (2..args.len())
             .step_by(2)
             .rfind(|&idx| args.is(idx, "count"))

@@ -4,8 +4,9 @@
 //! keys then run as a group, with one set of rounds and one decision.
 
 mod attempt;
+mod parking;
 pub(crate) mod priority_locks;
-mod round;
+pub(crate) mod round;
 mod submission;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,7 +58,7 @@ impl<'a> Context<'a> {
         std::mem::replace(self.number_next, *self.number_next + u64::from(count))
     }
 
-    fn shard_of(&self, slot: Slot) -> WriteGuard<'a> {
+    pub(crate) fn shard_of(&self, slot: Slot) -> WriteGuard<'a> {
         self.shards.write(self.shards.shard_of(slot))
     }
 
@@ -75,6 +76,8 @@ impl<'a> Context<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct Coordinator {
     waiting: Vec<Submission>,
+    /// The programs that wait for a move.
+    parked: Vec<Submission>,
     /// Whether a waiting program may have become able to start.
     has_changed: bool,
     /// The attempts, by the number of the first request of their current round.
@@ -149,7 +152,7 @@ impl Coordinator {
     pub(crate) fn sends(&self) -> impl Iterator<Item = SendId> {
         let running =
             self.attempts.values().flat_map(|(it, _)| it.group.iter().chain(&it.postponed));
-        running.chain(&self.waiting).map(Submission::send_id)
+        running.chain(&self.waiting).chain(&self.parked).map(Submission::send_id)
     }
 
     /// Returns when [`Self::poll`] has work to do, apart from recovery.
@@ -158,7 +161,7 @@ impl Coordinator {
         if self.has_changed || !self.due.is_empty() || self.priority_locks.has_released() {
             return Some(Instant(0));
         }
-        (!self.attempts.is_empty()).then_some(self.retry_at)
+        (!self.attempts.is_empty() || !self.parked.is_empty()).then_some(self.retry_at)
     }
 
     #[inline]
@@ -171,6 +174,10 @@ impl Coordinator {
         if ctx.now.instant >= self.retry_at {
             self.retry_at = ctx.now.instant.after(RETRY_INTERVAL);
             self.due.extend(self.attempts.keys());
+            let is_over = |it: &mut Submission| {
+                it.parking.as_ref().is_none_or(|wait| wait.poll(it.namespace(), ctx))
+            };
+            self.parked.extract_if(.., is_over).for_each(|it| it.send_back(ctx));
         }
         while let Some((id, slot)) = self.priority_locks.pop_released() {
             self.begin_round(Attempt::unlock(id, slot), ctx);
@@ -219,6 +226,7 @@ impl Coordinator {
         if let Some(requests) = requests {
             self.begin_round((attempt, requests), ctx);
         } else {
+            self.parked.extend(attempt.postponed.extract_if(.., |it| it.parking.is_some()));
             self.waiting.append(&mut attempt.postponed);
         }
     }

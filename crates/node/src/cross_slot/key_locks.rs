@@ -1,6 +1,7 @@
 //! Decides whether a request must wait for the key locks or the fence of a transaction.
 
 use ringhold_cluster::codec::Decode;
+use ringhold_cluster::map::colocation::Phase;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_shard::access::Access;
 use ringhold_shard::intents::{AttemptId, Contention, Locks, Mode, NamespaceSet};
@@ -41,6 +42,12 @@ pub(crate) fn must_wait(
     let Footprint { scope, is_write, .. } = request.footprint(state);
     let LockRequest { locks, rank, may_wait } = match CommitMessage::of(request) {
         Some(message) => LockRequest::of_message(message.header()?)?,
+        None if request
+            .command
+            .is_some_and(|(id, args)| id == CommandId::Cluster && args.is(1, "home")) =>
+        {
+            return None;
+        }
         None if without(if *is_write { Rule::WritesWait } else { Rule::ReadsWait }) => return None,
         None => LockRequest::of_pop(request, state, access, now)
             .unwrap_or_else(|| LockRequest::plain(locks_of(request, state))),
@@ -74,6 +81,9 @@ pub(crate) fn awaits_fence(request: &Request<'_>, shards: &Shards, map: MapIdx) 
     if let Some(Step::Await { id, since_us, is_alone }) = step {
         let rank = is_alone.then_some((since_us, id));
         return request.node.split_writes.is_catching_up(now)
+            || is_alone
+                && request.node.layouts().round_is(|it| it.phase != Phase::Drain)
+                && !without(Rule::HoldAllKeys)
             || (0..shards.count()).any(|idx| shards.read(idx).is_fence_early(rank, now));
     }
     let Some(Step::Read { id, since_us, is_alone }) = step else { return false };

@@ -39,6 +39,8 @@ pub(crate) enum Header {
         is_multi: bool,
         /// Whether its declared keys, or its earlier runs, suggest that it stays in the anchor.
         is_confined: bool,
+        /// Set if its sender follows a [redirect](crate::forward::scatter::redirect) to the home.
+        is_portable: Extension<bool>,
     },
     /// Makes the [`SlotCall`]s in the body the attempt's intent. The reply is [`Prepared`].
     Prepare {
@@ -59,7 +61,7 @@ pub(crate) enum Header {
     Read { locks: Locks, wants_timing: Extension<bool> },
 }
 encoded_enum!(Header, "transaction header" {
-    1 => Begin { is_multi, is_confined },
+    1 => Begin { is_multi, is_confined, is_portable },
     2 => Prepare { id, since_us, locks, is_alone, time_us },
     3 => Query { id },
     4 => Resolve { id, count },
@@ -172,8 +174,9 @@ impl<'a> Parsed<'a> {
         Args { input: self.input, ranges: &self.ranges }
     }
 
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        self.args().keys(self.id.resolve(self.args().get(1)))
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &'a [u8]> {
+        let idxs = self.args().key_idxs(self.id.resolve(self.args().get(1)));
+        idxs.filter_map(|idx| self.input.get(self.ranges.get(idx)?.clone()))
     }
 
     /// Returns the bytes after the command.

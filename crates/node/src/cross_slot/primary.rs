@@ -9,18 +9,23 @@ use ringhold_request::error::Failure;
 use ringhold_script::NO_SCRIPT;
 use ringhold_shard::intents::{Contention, Locks};
 use ringhold_shard::watch::Token;
+use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
 use super::message::Header;
 use super::program::Program;
 use super::role::Role;
 use super::survey::Step;
+use crate::colocation::samples::{Kind, Sample, tags_of};
 use crate::commands::atomic::LockScope;
 use crate::commands::connection::transactions;
 use crate::commands::keys::internal::guards_hold;
 use crate::commands::{Call, CommandResult, check_keys};
+use crate::forward::scatter::redirect;
 use crate::input::footprint::{self, Scope, addressed_slot};
 
+/// The learner gets one in this many of the programs that stay in a home.
+const SAMPLE_WEIGHT: u64 = 17;
 /// The reply to a guard whose key has changed.
 const CHANGED: &[u8] = b"+CHANGED\r\n";
 
@@ -33,16 +38,26 @@ pub(super) fn run(call: &mut Call<'_, '_>) -> Result<Option<Program>, Failure> {
     let slot = addressed_slot(CommandId::Cluster, call.args).ok_or(Failure::SYNTAX)?;
     let header = Header::of(call.args).filter(|_| call.access.is_replicated());
     match header.ok_or(Failure::SYNTAX)? {
-        Header::Begin { is_multi, is_confined } => {
-            let program = Program::decode(slot, is_multi, call.args.get(4))?;
+        Header::Begin { is_multi, is_confined, is_portable } => {
+            let program = Program {
+                is_portable: is_portable.0.is_some(),
+                ..Program::decode(slot, is_multi, call.args.get(4))?
+            };
             check_script(&program, call)?;
             let declared =
-                || footprint::scope_of_queue(&program.commands, [slot].into_iter(), call.locator());
-            return if is_confined || declared() == Scope::Slot(slot) {
-                try_in_anchor(program, call)
+                || footprint::scope_of_queue(&program.commands, [].into_iter(), call.locator());
+            let home = Slot::home_of(call.state.namespace);
+            let may_have_moved = program.is_portable
+                && slot != home
+                && program.guards.len() == 0
+                && call.node.layouts().has_rules(call.state.namespace);
+            if may_have_moved && declared() == Scope::Slot(home) {
+                call.out.bytes.extend(redirect::reply(home));
+            } else if is_confined || [Scope::Session, Scope::Slot(slot)].contains(&declared()) {
+                return try_in_anchor(program, call);
             } else {
-                Ok(Some(program))
-            };
+                return Ok(Some(program));
+            }
         }
         Header::Prepare { id, since_us, locks, time_us, .. } => {
             participant::prepare(slot, (since_us, id), locks, time_us.0, call)?;
@@ -79,10 +94,23 @@ fn try_in_anchor(program: Program, call: &mut Call<'_, '_>) -> Result<Option<Pro
         .read(anchor, |it| it.contention(anchor, &Locks::exclusive(), None, call.now.instant))
         == Contention::Free
     {
-        let mut role = Role::Trial(anchor);
+        let namespace = call.state.namespace;
+        let is_sampled = anchor == Slot::home_of(namespace)
+            && call.node.layouts().has_rules(namespace)
+            && call.now.unix_micros.is_multiple_of(SAMPLE_WEIGHT);
+        let mut role = Role::Trial { slot: anchor, sampled: is_sampled.then(Vec::new) };
         let result =
             run_program(&program, &mut Call { diversion: Some(&mut role), ..call.reborrow() });
-        if !matches!(role, Role::Strayed) {
+        if let Role::Trial { sampled, .. } = role {
+            if let (Some(keys), Some(peer)) = (sampled, call.state.peer()) {
+                let sample = Sample {
+                    kind: Kind::Local,
+                    weight: SAMPLE_WEIGHT,
+                    origin: peer.from.node,
+                    tags: Vec::new(),
+                };
+                call.node.samples.offer(namespace, sample, || tags_of(keys.iter().map(|it| &**it)));
+            }
             // The trial has checked the watches, and this ends them.
             guards_hold(&program.guards, call);
             return result.map(|()| None).map_err(|failure| failure_of(&program, &failure));

@@ -10,6 +10,7 @@ use ringhold_request::error::Failure;
 use ringhold_script::{Digest, Script};
 use ringhold_shard::intents::{Locks, Mode};
 use ringhold_store::hash::HashSeed;
+use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::{CommandId, Flags, Routing};
 
@@ -32,6 +33,8 @@ pub(crate) struct Program {
     pub(crate) commands: Queue,
     /// The id under which its client may send it again, through any node.
     pub(crate) client_id: Option<ClientRequestId>,
+    /// Whether it can be redirected to the home, so that moves do not wait for it.
+    pub(crate) is_portable: bool,
 }
 
 impl Program {
@@ -45,7 +48,7 @@ impl Program {
             queue.push_unchecked(parsed.id, parsed.args());
             body = parsed.rest();
         }
-        Ok(Self { anchor, is_multi, guards, commands, client_id: None })
+        Ok(Self { anchor, is_multi, guards, commands, client_id: None, is_portable: false })
     }
 
     /// Returns whether the program only reads keys that it names.
@@ -139,23 +142,33 @@ pub(crate) fn anchor_of(scope: &Scope, view: &View) -> Slot {
     Slot::all().find(|&it| view.map.slot(it).primary == Some(view.me)).unwrap_or(Slot::MIN)
 }
 
-/// Like [`anchor_of`], for a program with a client's id. Every node must choose the same slot,
-/// which has its record.
-pub(crate) fn anchor_with_id(scope: &Scope) -> Slot {
-    scope.slots().first().copied().unwrap_or(Slot::MIN)
+/// Returns the key whose slot has the record of a client's id. Every node chooses the same one,
+/// whatever the rules are.
+pub(crate) fn key_of_id<K: AsRef<[u8]>>(
+    keys: impl IntoIterator<Item = (NamespaceId, K)>,
+    node: &NodeState,
+) -> Option<(NamespaceId, K)> {
+    keys.into_iter().min_by_key(|(id, key)| {
+        node.layouts().home(*id).unwrap_or_else(|| Slot::of_key(key.as_ref()))
+    })
+}
+
+/// Returns a [`Header::Begin`] request with `home` as its anchor.
+pub(super) fn readdress(request: &[u8], home: Slot) -> Vec<u8> {
+    let parsed = Parsed::of(request).expect("the first anchor has decoded the request");
+    let Some(Header::Begin { is_multi, is_portable, .. }) = Header::of(parsed.args()) else {
+        unreachable!("only a program is redirected")
+    };
+    Header::Begin { is_multi, is_confined: true, is_portable }.request(home, parsed.args().get(4))
 }
 
 /// Encodes the request that runs the connection's transaction, or else the command `args`.
 pub(crate) fn request(
     anchor: Slot,
-    scope: &Scope,
+    header: &Header,
     args: Args<'_>,
     state: &ConnectionState,
 ) -> Vec<u8> {
-    let header = Header::Begin {
-        is_multi: state.transaction.is_some(),
-        is_confined: *scope == Scope::Slot(anchor),
-    };
     let Some(queue) = &state.transaction else {
         return header.request(anchor, &encode_command(args));
     };

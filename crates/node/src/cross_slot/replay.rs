@@ -319,6 +319,20 @@ impl Replay {
         self.findings.keys().any(|it| it.namespace == namespace)
     }
 
+    /// Returns whether the last run had a command on all keys.
+    pub(crate) fn has_queries(&self) -> bool {
+        !self.queries.is_empty()
+    }
+
+    /// Returns the keys in `namespace` that program `idx` has used in the last run, with repeats.
+    pub(crate) fn keys(&self, idx: usize, namespace: NamespaceId) -> Vec<&[u8]> {
+        let made = self.shares.values().flat_map(|it| &it.made);
+        let own = made.filter(|(of, call)| *of == idx && call.namespace == namespace);
+        let mut keys = Vec::new();
+        own.flat_map(|(_, call)| Parsed::of(&call.command)).for_each(|it| keys.extend(it.keys()));
+        keys
+    }
+
     /// Returns the decision that commits the first `program_count` programs of the last run.
     pub(crate) fn decision(&self, program_count: usize) -> Decision {
         let count = |it: &Share| it.made.partition_point(|(idx, _)| *idx < program_count) as u64;

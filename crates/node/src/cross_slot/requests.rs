@@ -1,8 +1,12 @@
 //! The request path's interface to programs and to the messages of their commit.
 
+use std::borrow::Cow;
+
+use ringhold_cluster::codec::Extension;
 use ringhold_cluster::map::view::View;
 use ringhold_request::args::Args;
 use ringhold_request::client_request::SentId;
+use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
@@ -12,11 +16,13 @@ use super::role::Role;
 use super::slot_hint;
 use crate::commands::{self, Call, MustWait};
 use crate::connection::ConnectionState;
+use crate::connection::locator::Locator;
 use crate::forward::client_context::ClientContext;
 use crate::forward::merge::Merge;
+use crate::forward::scatter::redirect::Redirect;
 use crate::forward::scatter::{Part, Scatter};
 use crate::forward::split::Route;
-use crate::input::footprint::{Kind, Scope, addressed_slot};
+use crate::input::footprint::{Kind, Scope, addressed_slot, is_transaction_step};
 use crate::input::request::Request;
 use crate::snapshot::cut::is_cut;
 
@@ -40,6 +46,10 @@ pub(crate) fn is_needed(request: &Request<'_>, state: &ConnectionState) -> bool 
             Scope::Session | Scope::Slot(_) => {
                 locator.is_atomic() && program::may_stray(id, args, locator)
             }
+            Scope::Slots(_) if state.is_cluster_view && !request.is_redirectable(state) => {
+                // Keys of one hashed slot, of which a rule has moved only some.
+                id != CommandId::Watch
+            }
             _ if is_multi => locator.is_atomic(),
             Scope::AllSlots => {
                 (id == CommandId::SwapDb || state.is_client()) && program::needs_fence(id, locator)
@@ -57,24 +67,64 @@ pub(crate) fn likely_scope(request: &Request<'_>, state: &ConnectionState) -> Op
 
 /// Returns the part that submits the connection's transaction, or else the command `args`.
 pub(crate) fn submit(
+    request: &Request<'_>,
     args: Args<'_>,
-    id: Option<SentId>,
     scope: &Scope,
     state: &ConnectionState,
     view: &View,
 ) -> Scatter {
-    let anchor = match id {
-        Some(_) => program::anchor_with_id(scope),
-        None => program::anchor_of(scope, view),
+    let id = request.id;
+    let anchor =
+        id.map_or_else(|| program::anchor_of(scope, view), |_| anchor_with_id(request, state));
+    // A program without locks would not notice a move, and the record of an id must stay in place.
+    let is_portable = view.map.feature_version() >= 4
+        && id.is_none()
+        && request.runs_any(state, |id, _, _| id.runs_script() || id.command().is_write());
+    let header = Header::Begin {
+        is_multi: state.transaction.is_some(),
+        is_confined: *scope == Scope::Slot(anchor),
+        is_portable: Extension(is_portable.then_some(true)),
     };
-    let mut request = program::request(anchor, scope, args, state);
+    let mut request = program::request(anchor, &header, args, state);
     id.inspect(|it| it.wrap_command(&mut request, 0));
     let frame = ClientContext::of(state).frame_for(state, &request, false);
     let mut parts =
         Scatter::new(vec![Part::new(frame, Route::Slot(anchor), Kind::Write)], Merge::One);
     // It may use any key, so no other request of the connection runs beside it.
     parts.is_barrier = true;
+    if is_portable {
+        parts
+            .allow_redirect(Redirect { command_len: request.len(), readdress: program::readdress });
+    }
     parts
+}
+
+/// Returns the slot that has the record of the id that its client has given `request`.
+pub(crate) fn anchor_with_id(request: &Request<'_>, state: &ConnectionState) -> Slot {
+    match &request.footprint(state).scope {
+        Scope::Slots(_)
+            if let Some((id, key)) = key_of_id(request, state)
+                && request.node.layouts().has_any_rules() =>
+        {
+            request.node.layouts().slot_of(id, &key)
+        }
+        scope @ (Scope::Session | Scope::Slot(_) | Scope::Slots(_) | Scope::AllSlots) => {
+            scope.slots().first().copied().unwrap_or(Slot::MIN)
+        }
+    }
+}
+
+/// Returns the key with which that record moves.
+pub(crate) fn key_of_id<'a>(
+    request: &Request<'a>,
+    state: &ConnectionState,
+) -> Option<(NamespaceId, Cow<'a, [u8]>)> {
+    let Some(CommitMessage(args)) = CommitMessage::of(request) else {
+        return program::key_of_id(request.keys(state), request.node);
+    };
+    let Program { commands, .. } = Program::decode(Slot::MIN, false, args.get(4)).ok()?;
+    let keys = Locator::of(request.node, state).keys_of_all(&commands);
+    program::key_of_id(keys, request.node).map(|(id, key)| (id, key.to_vec().into()))
 }
 
 /// Returns the frame that runs the transaction which `request` ends on the next primary of `slot`.
@@ -89,7 +139,8 @@ pub(crate) fn resubmit(
             && state.watched.is_empty()
             && request.id.is_none();
     let (_, args) = request.command.filter(|_| is_portable)?;
-    let request = program::request(slot, &Scope::Slot(slot), args, state);
+    let header = Header::Begin { is_multi: true, is_confined: true, is_portable: Extension(None) };
+    let request = program::request(slot, &header, args, state);
     Some(ClientContext::of(state).frame_for(state, &request, false))
 }
 
@@ -101,7 +152,7 @@ impl<'a> CommitMessage<'a> {
     #[inline]
     pub(crate) fn of(request: &Request<'a>) -> Option<Self> {
         let (id, args) = request.command.filter(|it| it.0 == CommandId::Cluster)?;
-        (addressed_slot(id, args).is_some() || args.is(1, "survey")).then_some(Self(args))
+        (is_transaction_step(id, args) || args.is(1, "survey")).then_some(Self(args))
     }
 
     /// Returns the header of a message for one slot.

@@ -15,7 +15,9 @@ use super::replay::Replay;
 use crate::commands::diversion::{CallContext, Diversion};
 use crate::commands::{Call, CommandResult};
 use crate::input::footprint::{self, Scope};
+use crate::input::moving;
 
+const SAMPLED_KEYS_MAX: usize = 64;
 /// Ends a trial. No client sees it.
 const STRAYED: Failure = Failure::limit_text("TRYAGAIN the request needs other slots");
 
@@ -25,7 +27,11 @@ pub(super) enum Role {
     /// It is a message of the commit protocol, which may leave a program for the coordinator.
     Message(Option<Program>),
     /// It runs a program in the hope that this slot is all that it needs.
-    Trial(Slot),
+    Trial {
+        slot: Slot,
+        /// The keys of its calls, if the learner is to get them.
+        sampled: Option<Vec<Box<[u8]>>>,
+    },
     /// That program has called on another slot, and is being rolled back.
     Strayed,
     /// It runs a program on the coordinator, without access to any entry.
@@ -50,15 +56,20 @@ impl Diversion for Role {
             Self::Replay(replay) if id.publishes() => {
                 Scope::Slot(*replay.publisher.get_or_insert_with(|| Slot::of_key(args.get(1))))
             }
-            Self::Trial(_) | Self::Replay(_) => footprint::scope(id, args, locator),
+            Self::Trial { .. } | Self::Replay(_) => footprint::scope(id, args, locator),
         };
         if scope == Scope::Session {
             return None;
         }
-        if let Self::Trial(slot) = self
+        if let Self::Trial { sampled: Some(keys), .. } = self {
+            let free_count = SAMPLED_KEYS_MAX - keys.len();
+            keys.extend(locator.keys(id, args).take(free_count).map(|(_, key)| key.into()));
+        }
+        if let Self::Trial { slot, .. } = self
             && (scope != Scope::Slot(*slot)
                 || may_stray(id, args, locator)
                 || call.node.layouts().is_any_frozen()
+                || moving::is_refused(id, args, locator)
                 || call
                     .access
                     .read(*slot, |it| it.fence_over(|| locator.namespaces(id, args).collect()))

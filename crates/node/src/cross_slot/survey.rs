@@ -6,6 +6,8 @@
 use std::sync::Arc;
 
 use ringhold_cluster::codec::{Decode, Encode};
+use ringhold_cluster::map::colocation::Phase;
+use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_cluster::{encoded_enum, encoded_struct};
 use ringhold_request::args::Args;
 use ringhold_shard::intents::{AttemptId, FenceToken, NamespaceSet};
@@ -16,6 +18,7 @@ use ringhold_wire::resp::table::CommandId;
 use super::message::{Parsed, decode_reply};
 use crate::encoding::encode_args;
 use crate::snapshot::cut::is_cut;
+use crate::state::NodeState;
 
 /// Stands for the reply of a member that is not a primary.
 pub(crate) const NO_SLOTS: &[u8] = b"$-1\r\n";
@@ -79,6 +82,13 @@ pub(crate) struct Query {
 encoded_struct!(Query { namespace, command, skipped, nonce });
 
 impl Query {
+    /// Returns whether the query could find an entry in the wrong slot.
+    pub(crate) fn meets_move(&self, node: &NodeState) -> bool {
+        node.layouts().round_is(|it| {
+            it.phase != Phase::Drain && self.namespaces().intersects(NamespaceSet::of(it.namespace))
+        }) && !without(Rule::HoldAllKeys)
+    }
+
     /// Returns the namespaces that must be fenced.
     pub(crate) fn namespaces(&self) -> NamespaceSet {
         match Parsed::of(&self.command).is_ok_and(|it| is_cut(it.id, it.args())) {

@@ -8,6 +8,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use ringhold_cluster::codec::Extension;
 use ringhold_cluster::map::command::{Batch, Command};
 use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::map::{FIRST_MEMBER, Map};
@@ -123,7 +124,8 @@ impl Fixture {
     pub(crate) fn transaction(&mut self, number: u32, commands: &str) {
         let encode = |it: &str| encode_args(&Vec::from_iter(it.split(' ').map(str::as_bytes)));
         let body = Vec::from_iter(commands.split("; ").flat_map(encode));
-        let header = Header::Begin { is_multi: true, is_confined: false };
+        let header =
+            Header::Begin { is_multi: true, is_confined: false, is_portable: Extension(None) };
         self.request(number, &header.request(Slot::MIN, &body));
     }
 

@@ -67,6 +67,9 @@ pub(super) fn admit(
             monitor::show(request, state);
         }
     }
+    if !state.watched.is_empty() && env.view.is_some() && request.is(CommandId::Exec) {
+        end_moved_watches(state, env);
+    }
     if let Some(text) = request.id_text() {
         request.id = Some(request_id::check(text, request, state, env.view)?);
     }
@@ -77,6 +80,20 @@ pub(super) fn admit(
         state.set_caller(Some(id));
     }
     env.view.map_or(Ok(()), |view| check_order(request, state, replies, order, view))
+}
+
+/// Makes the watch of a key that has moved fail in the key's new slot.
+fn end_moved_watches(state: &mut ConnectionState, &Env { shards, node, .. }: &Env<'_>) {
+    for (&(namespace, _), watched) in &mut state.watched {
+        let slot = node.layouts().slot_of(namespace, &watched.key);
+        if slot != watched.at.slot {
+            if !std::mem::replace(&mut watched.is_detached, true) {
+                shards.write(shards.shard_of(watched.at.slot)).unwatch(namespace, watched.at);
+            }
+            watched.at.slot = slot;
+            watched.token.issuer = None;
+        }
+    }
 }
 
 /// Checks that the request overtakes nothing in a cluster.

@@ -68,7 +68,7 @@ pub(super) fn run(
         let next = blocked.on_reply(reply, env.now.instant);
         blocked.take_unused_lock(&next).inspect(|lock| locks.end(lock.id, locked_slot));
         next
-    } else if env.view.is_some() && is_refused(pop, state, locator) {
+    } else if env.view.is_some() && is_refused(pop, request, state) {
         return Err(Stop::PassOn);
     } else if state.blocked().is_some() {
         Next::Sleep
@@ -98,7 +98,7 @@ pub(super) fn run(
             }
             // Clients reconnect after a close, whereas few expect a timeout that is early.
             Next::Sleep if env.node.process.is_draining.load(Relaxed) => Next::Close,
-            Next::Sleep => wake(state, plan, env.batch()).ok_or(Stop::Wait(Wait::Blocked))?,
+            Next::Sleep => wake(request, state, plan).ok_or(Stop::Wait(Wait::Blocked))?,
             Next::Close => return Err(Stop::Close),
             Next::Fail(fault) => Next::Reply(error(commands::fault_text(fault))),
             Next::Reply(reply) => {
@@ -165,7 +165,10 @@ fn attempt_parts(
     let is_repeated = blocked.attempt.is_repeated;
     let not_before = blocked.failing_since.map(|_| request.now.instant.after(RETRY_INTERVAL));
     let command = prepare_attempt(pop, state);
-    if state.is_cluster_view && view.map.slot(slot).primary != Some(view.me) && !is_repeated {
+    if request.is_redirectable(state)
+        && view.map.slot(slot).primary != Some(view.me)
+        && !is_repeated
+    {
         return Err(Next::Reply(error(&cluster::redirect(request, slot, &view.map).text)));
     }
     let (id, args) = command.iter().next().expect("an attempt is one command");
@@ -173,7 +176,7 @@ fn attempt_parts(
         // A transaction across slots leaves no receipt, and its completion record is gone.
         return match is_repeated {
             true => Err(Next::Reply(error(commands::fault_text(Fault::InDoubt)))),
-            false => Ok(cross_slot::submit(args, None, &scope, state, view)),
+            false => Ok(cross_slot::submit(request, args, &scope, state, view)),
         };
     }
     let frame = ClientContext::of(state).frame_for(state, &encode_command(args), false);
@@ -200,8 +203,9 @@ fn blocked_of(state: &mut ConnectionState) -> &mut Blocked {
 }
 
 /// Returns whether ordinary routing must reject the command.
-fn is_refused(pop: &Pop<'_>, state: &ConnectionState, locator: Locator<'_>) -> bool {
-    let must_be_atomic = pop.is_move() && !locator.is_atomic() || state.is_cluster_view;
+fn is_refused(pop: &Pop<'_>, request: &Request<'_>, state: &ConnectionState) -> bool {
+    let locator = Locator::of(request.node, state);
+    let must_be_atomic = pop.is_move() && !locator.is_atomic() || request.is_redirectable(state);
     locator.node.layouts().has_features(Features::Lacking)
         || must_be_atomic && locator.spans_slots(pop.id, pop.args)
 }
@@ -230,8 +234,8 @@ fn begin<'s>(
 }
 
 /// Returns how a sleeping command continues, or `None` if it sleeps on.
-fn wake(state: &mut ConnectionState, plan: Plan, batch: BatchContext<'_>) -> Option<Next> {
-    if state.record.is_unblocked() || blocked_of(state).is_expired(batch.now.instant) {
+fn wake(request: &Request<'_>, state: &mut ConnectionState, plan: Plan) -> Option<Next> {
+    if state.record.is_unblocked() || blocked_of(state).is_expired(request.now.instant) {
         let mut reply = Vec::new();
         let mut encoder = Encoder::new(&mut reply, state.protocol);
         match state.record.end_wait() {
@@ -240,7 +244,7 @@ fn wake(state: &mut ConnectionState, plan: Plan, batch: BatchContext<'_>) -> Opt
         }
         return Some(Next::Reply(reply));
     }
-    state.record.inbox.is_woken().then(|| {
+    (state.record.inbox.is_woken() && !request.is_held(state)).then(|| {
         state.record.inbox.set_woken(false);
         blocked_of(state).begin_round(plan);
         Next::Attempt

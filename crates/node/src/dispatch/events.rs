@@ -115,6 +115,13 @@ impl<S: Sessions> Events<'_, S> {
         let (idx, number) = connection_and_number_of(ticket);
         if idx == coordinator::CONNECTION {
             let number = number_of(number, self.batch.buffer.tickets.number_next);
+            if let Some((first, parts)) = self.batch.parts.mover.in_flight() {
+                parts.on_reply(
+                    number.wrapping_sub(first).try_into().unwrap_or(usize::MAX),
+                    map,
+                    outcome,
+                );
+            }
             self.batch.parts.coordinator.on_reply(number, map, outcome, &self.node.buffer_budget);
         }
         let session = self.sessions.session(idx)?;
@@ -138,6 +145,9 @@ impl<S: Sessions> Events<'_, S> {
         let (idx, number) = connection_and_number_of(ticket);
         if idx == coordinator::CONNECTION {
             let number = number_of(number, self.batch.buffer.tickets.number_next);
+            if let Some((first, parts)) = self.batch.parts.mover.in_flight() {
+                parts.on_send_failed(number.wrapping_sub(first).try_into().unwrap_or(usize::MAX));
+            }
             self.batch.parts.coordinator.on_unsent(number);
         }
         self.sessions.session(idx)?.on_send_failed(number).then_some(idx)
@@ -146,6 +156,9 @@ impl<S: Sessions> Events<'_, S> {
     /// Tells the client sessions below index `end` that their requests to `to` may have been lost.
     pub fn on_lost(&mut self, to: Member, end: usize) -> Vec<usize> {
         self.batch.parts.coordinator.on_lost(to);
+        if let Some((_, parts)) = self.batch.parts.mover.in_flight() {
+            parts.mark_lost(to);
+        }
         let clients = &mut self.sessions.clients;
         (0..end).filter(|&idx| clients.session(idx).is_some_and(|it| it.on_peer_lost(to))).collect()
     }

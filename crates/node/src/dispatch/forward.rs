@@ -49,8 +49,8 @@ impl<'a> Forwarder<'a, '_> {
             Way::CrossSlot => {
                 let Self { request, env, .. } = self;
                 let parts = cross_slot::submit(
+                    request,
                     self.command().1,
-                    request.id,
                     cross_slot::likely_scope(request, self.state)
                         .as_ref()
                         .unwrap_or_else(|| self.scope()),

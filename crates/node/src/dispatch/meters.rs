@@ -4,11 +4,14 @@ use std::sync::atomic::Ordering;
 
 use ringhold_cluster::map::view::View;
 use ringhold_request::output::OutputPosition;
+use ringhold_types::id::NamespaceId;
 use ringhold_types::time::{Instant, Now};
 use ringhold_wire::resp::table::{CommandId, Group};
 
 use super::env::Env;
+use super::key_samples;
 use crate::call_id::CallId;
+use crate::colocation::samples::Sample;
 use crate::connection::ConnectionState;
 use crate::forward::replies::ReplyBuffer;
 use crate::forward::reply_queue::{Dependency, ReplyQueue};
@@ -35,6 +38,8 @@ pub(super) struct Meters {
     ticket_first: u32,
     /// The samples whose replies are in this batch's output.
     released: Vec<OpenSample>,
+    /// What the learner gets once the sampled request has run.
+    keys: Option<(NamespaceId, Sample)>,
 }
 
 impl Meters {
@@ -46,6 +51,7 @@ impl Meters {
             waiting_since: None,
             ticket_first: 0,
             released: Vec::new(),
+            keys: None,
         }
     }
 
@@ -73,7 +79,7 @@ impl Meters {
         decoded: Decoded<'_>,
         session: &Session,
         buffer: &mut ReplyBuffer,
-        &Env { node, now, .. }: &Env<'_>,
+        &Env { node, now, view, .. }: &Env<'_>,
     ) {
         let state = &session.state;
         let request = Request::resolve(decoded, node, now);
@@ -82,6 +88,7 @@ impl Meters {
         if !sample.slots.is_empty() {
             sample.keys_len = add_keys(&request, state, &mut sample.keys);
         }
+        self.keys = view.and_then(|it| key_samples::of(&request, state, it, self.sampler.weight()));
         sample.is_forwarded = state.is_peer();
         sample.out_len = buffer.output.len_since(OutputPosition::default());
         sample.misses = buffer.counts.count(Counter::Misses);
@@ -114,6 +121,9 @@ impl Meters {
         &Env { node, now, view, .. }: &Env<'_>,
     ) {
         let Some((mut sample, cpu)) = self.sampler.end(&node.load) else { return };
+        if let Some((namespace, keys)) = self.keys.take() {
+            node.samples.add(namespace, keys);
+        }
         self.follow_reply(class_of(request, sample.is_write), session, buffer, now);
         let is_remote = view.is_some_and(|view| {
             sample.slots.iter().any(|&slot| view.map.slot(slot).primary != Some(view.me))

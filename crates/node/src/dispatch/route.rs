@@ -3,8 +3,10 @@
 #[cfg(test)]
 mod tests;
 
+use ringhold_cluster::codec::Decode;
 use ringhold_cluster::map::SlotConfig;
 use ringhold_cluster::map::view::View;
+use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::error::Fault;
 use ringhold_request::forward_frame::Outcome;
 use ringhold_store::collection;
@@ -108,6 +110,7 @@ pub(super) fn route(
     if !is_placed {
         Wait::MapChange
             .when(request.node.layouts().is_any_frozen() && is_frozen(request, state))?;
+        check_moves(request, state)?;
         Wait::WokenClient.when(would_overtake_waiter(request, state))?;
     }
     let Some(view) = view else {
@@ -116,7 +119,9 @@ pub(super) fn route(
         return Ok(Destination::Here(Place::Node));
     };
     let footprint = request.footprint(state);
-    Router { request, state, footprint, pending, view }.route(tried.filter(|_| is_placed))
+    let is_redirectable = request.is_redirectable(state);
+    Router { request, state, footprint, pending, view, is_redirectable }
+        .route(tried.filter(|_| is_placed))
 }
 
 /// Returns the destination that a request continues at, or that it needs before its slots matter.
@@ -159,6 +164,24 @@ fn preparation(
     Ok(Some(destination))
 }
 
+/// Holds a request on moving keys, and lets a copy pass only in the phase that it names.
+#[inline]
+fn check_moves(request: &Request<'_>, state: &ConnectionState) -> Flow {
+    let is_held = match request.command {
+        Some((CommandId::Cluster, args)) if state.is_peer() && args.is(1, "move-page") => {
+            let phase_id = MapIdx::from_bytes(args.get(3));
+            !request.node.layouts().round_is(|it| Ok(it.phase_id) == phase_id)
+                && !without(Rule::CopyPhase)
+        }
+        Some(_) | None => request.is_held(state),
+    };
+    // Its sender has another map or has given up, and nothing should wait behind it.
+    if is_held && state.is_peer() {
+        return Err(Stop::Return(Outcome::NotPrimary(MapIdx(0))));
+    }
+    Wait::Move.when(is_held)
+}
+
 /// Routes a request in a cluster.
 struct Router<'a> {
     request: &'a Request<'a>,
@@ -166,11 +189,12 @@ struct Router<'a> {
     footprint: &'a Footprint,
     pending: Pending<'a>,
     view: &'a View,
+    is_redirectable: bool,
 }
 
 impl Router<'_> {
     fn route(&self, tried: Option<Destination>) -> Flow<Destination> {
-        let Self { request, state, footprint: Footprint { scope, .. }, pending, view } = *self;
+        let Self { request, state, footprint: Footprint { scope, .. }, pending, view, .. } = *self;
         if tried.is_none() {
             self.check_namespaces()?;
         }
@@ -181,7 +205,7 @@ impl Router<'_> {
             return Ok(Destination::Here(place));
         }
         let is_sent = matches!(tried, Some(Destination::Elsewhere(_)));
-        if state.transaction.is_some() && !state.is_cluster_view && !is_sent {
+        if state.transaction.is_some() && !self.is_redirectable && !is_sent {
             return Ok(Destination::Elsewhere(Way::Transaction));
         }
         // The requests in flight may still be rerouted, so one that runs alone could overtake them.
@@ -189,14 +213,14 @@ impl Router<'_> {
             .when(pending.has_forwarded() && (is_cross_slot || self.runs_alone()))?;
         Ok(Destination::Elsewhere(if is_cross_slot {
             Way::CrossSlot
-        } else if !state.is_cluster_view && self.is_multi_step() {
+        } else if !self.is_redirectable && self.is_multi_step() {
             Way::MultiStep
         } else if !is_sent
             && is_cacheable(**request, state, request.node)
             && !pending.uses_any(scope.slots())
         {
             Way::HotKey
-        } else if state.is_cluster_view && !self.is_replica_read() {
+        } else if self.is_redirectable && !self.is_replica_read() {
             let is_early = !are_primaries_current(view, scope.slots());
             Wait::RedirectTarget.when(is_early && !request.has_waited(REDIRECT_DELAY_MAX))?;
             Way::Redirect
@@ -231,8 +255,14 @@ impl Router<'_> {
     /// Returns where the request can run on this member, or `None` if it is to be sent on.
     #[inline]
     fn place(&self, tried: Option<Destination>) -> Flow<Option<Place>> {
-        let Self { request, state, footprint: Footprint { scope, is_write, .. }, pending, view } =
-            *self;
+        let Self {
+            request,
+            state,
+            footprint: Footprint { scope, is_write, .. },
+            pending,
+            view,
+            ..
+        } = *self;
         match tried {
             None => {
                 let is_behind = pending
@@ -240,7 +270,7 @@ impl Router<'_> {
                     .is_some_and(|it| it.would_overtake(scope.slots(), request.ordering(state)));
                 // Other requests get in line by being forwarded, which these two cannot be.
                 Wait::EarlierReplies
-                    .when(is_behind && (state.incoming.is_some() || state.is_cluster_view))?;
+                    .when(is_behind && (state.incoming.is_some() || self.is_redirectable))?;
                 if *scope == Scope::Session {
                     return Ok(Some(Place::Node));
                 } else if !is_behind && self.is_primary() {
@@ -258,7 +288,7 @@ impl Router<'_> {
         }
         // Without a current map, the member that is listed as primary may be gone too.
         Wait::MetadataLease
-            .when(state.is_cluster_view && !view.has_meta_lease(request.now.instant))?;
+            .when(self.is_redirectable && !view.has_meta_lease(request.now.instant))?;
         // Without a leader, this member would not learn that it is no longer in sync.
         let may_be_eventual = request.http().is_some_and(|it| {
             it.plain.is_none()
@@ -282,14 +312,14 @@ impl Router<'_> {
         let needs_records = footprint.is_write
             && slots.len() > 1
             && state.incoming.is_none()
-            && !state.is_cluster_view
+            && !self.is_redirectable
             && map.has_records()
             && request
                 .command
                 .is_some_and(|it| matches!(it.0.command().routing, Routing::PerSlot(_)))
             && slots.iter().any(|&slot| map.slot(slot).isr.len() > 1);
         match slots {
-            [] => state.is_cluster_view,
+            [] => self.is_redirectable,
             // The shards pass the request on if another member has one of the later slots.
             [first, ..] => !needs_records && map.slot(*first).primary == Some(*me),
         }
@@ -335,14 +365,13 @@ impl Router<'_> {
     }
 }
 
-/// Returns whether a blocking command can continue. A new round in a frozen namespace would be
+/// Returns whether a blocking command can continue. A new round on frozen or moving keys would be
 /// routed by a layout that is about to change, whereas ending the wait touches no entry.
 fn may_attempt(request: &Request<'_>, state: &ConnectionState) -> bool {
-    !request.node.layouts().is_any_frozen()
+    !(request.node.layouts().is_any_frozen() && is_frozen(request, state) || request.is_held(state))
         || state.record.is_unblocked()
         || state.blocked().is_some_and(|it| it.is_expired(request.now.instant))
         || state.is_asleep()
-        || !is_frozen(request, state)
 }
 
 /// Returns whether the request may use the entries of a namespace that is changing its layout.

@@ -3,16 +3,22 @@
 //!
 //! A report can be lost, and a new member has missed the earlier ones. The last report is therefore
 //! repeated at growing intervals.
+//!
+//! A [move](crate::mover) waits for the same requests.
 
 use ringhold_cluster::codec::Encode;
+use ringhold_cluster::map::colocation::Phase;
 use ringhold_request::forward_frame::{Frame, PEER_SESSION_FIRST, ticket};
 use ringhold_request::settled::Settled;
+use ringhold_types::id::MapIdx;
 use ringhold_types::time::{Duration, Instant, Now};
 
 use super::env::Env;
+use super::stages::Parts;
 use super::{RequestBatch, Sessions};
+use crate::colocation::drain::DrainProgress;
 use crate::connection::source::origin_of;
-use crate::cross_slot::coordinator::Coordinator;
+
 use crate::forward::replies::Tickets;
 
 /// Bounds on the interval between two reports. The first applies while they differ.
@@ -27,19 +33,39 @@ pub(super) struct Settlement {
     last: Settled,
     /// When the last report is repeated, and the interval before that.
     repetition: Option<(Instant, Duration)>,
+    drain: Option<Drain>,
+    progress: DrainProgress,
+}
+
+/// The requests that were unfinished when this worker learned of a move.
+#[derive(Debug)]
+struct Drain {
+    phase_id: MapIdx,
+    /// The number of the first later request.
+    number_end: u64,
+    /// Their connections, each with its count of started requests.
+    connections: Vec<(usize, u64)>,
 }
 
 impl Settlement {
     /// Starts for a worker whose first request has number `first`.
-    pub(super) fn new(first: u64) -> Self {
+    pub(super) fn new(first: u64, progress: DrainProgress) -> Self {
         let last = Settled::new(first, Vec::new());
-        Self { connections: Vec::new(), check_at: Instant(0), last, repetition: None }
+        Self {
+            connections: Vec::new(),
+            check_at: Instant(0),
+            last,
+            repetition: None,
+            drain: None,
+            progress,
+        }
     }
 
-    /// Notes that a client's connection has pending replies.
+    /// Notes that a client's connection has an unfinished request.
     #[inline]
     pub(super) fn watch(&mut self, connection: usize) {
         if connection < PEER_SESSION_FIRST {
+            self.progress.note_busy();
             if connection / 64 >= self.connections.len() {
                 self.connections.resize(connection / 64 + 1, 0);
             }
@@ -47,23 +73,55 @@ impl Settlement {
         }
     }
 
-    fn collect(
-        &mut self,
-        sessions: &mut impl Sessions,
-        coordinator: &Coordinator,
-        next: u64,
-    ) -> Settled {
-        let mut open = Vec::from_iter(coordinator.open_numbers().filter(|it| !it.is_empty()));
+    fn collect(&mut self, sessions: &mut impl Sessions, parts: &Parts, next: u64) -> Settled {
+        let mut open = Vec::from_iter(
+            parts
+                .coordinator
+                .open_numbers()
+                .chain(parts.mover.open_numbers())
+                .filter(|it| !it.is_empty()),
+        );
         for (idx, word) in self.connections.iter_mut().enumerate().filter(|(_, word)| **word != 0) {
             let bits = *word;
             for bit in (0..64).filter(|bit| bits >> bit & 1 == 1) {
-                match sessions.session(64 * idx + bit).and_then(|it| it.reply_queue.as_ref()) {
-                    Some(queue) => open.extend(queue.open_numbers(next)),
+                match sessions
+                    .session(64 * idx + bit)
+                    .filter(|it| it.awaits_replies() || it.is_between_steps())
+                {
+                    Some(it) => {
+                        open.extend(it.reply_queue.iter().flat_map(|it| it.open_numbers(next)));
+                    }
                     None => *word &= !(1 << bit),
                 }
             }
         }
+        if self.connections.iter().all(|word| *word == 0) {
+            self.progress.note_idle();
+        }
         Settled::new(next, open)
+    }
+
+    fn drain(&mut self, sessions: &mut impl Sessions, phase_id: MapIdx, next: u64) {
+        self.drain.take_if(|it| it.phase_id != phase_id);
+        let Drain { number_end, connections, .. } = self.drain.get_or_insert_with(|| {
+            let watched = (0..64 * self.connections.len())
+                .filter(|idx| self.connections[idx / 64] >> (idx % 64) & 1 == 1);
+            let counted =
+                watched.filter_map(|idx| Some((idx, sessions.session(idx)?.state.totals[1])));
+            Drain { phase_id, number_end: next, connections: counted.collect() }
+        });
+        connections.retain(|&(idx, count)| {
+            sessions.session(idx).is_some_and(|session| {
+                session.is_between_steps() && session.state.totals[1] == count
+                    || session
+                        .reply_queue
+                        .as_ref()
+                        .is_some_and(|it| it.has_open_below(*number_end, next))
+            })
+        });
+        if connections.is_empty() {
+            self.progress.note_done(phase_id);
+        }
     }
 }
 
@@ -71,6 +129,10 @@ impl RequestBatch {
     #[inline]
     pub(super) fn settle(&mut self, sessions: &mut impl Sessions, env: &Env<'_>) {
         let Env { shards, node, now: Now { instant: now, .. }, view, .. } = *env;
+        let round = view.and_then(|it| it.map.colocations().round.as_ref());
+        if let Some(round) = round.filter(|it| it.phase == Phase::Drain) {
+            self.settlement.drain(sessions, round.phase_id, self.buffer.tickets.number_next);
+        }
         let Some(view) = view.filter(|it| now >= self.settlement.check_at && it.map.has_records())
         else {
             return;
@@ -79,7 +141,7 @@ impl RequestBatch {
         let state = &mut self.settlement;
         state.check_at = now.after(INTERVAL_MIN);
         self.parts.coordinator.priority_locks.expire(now);
-        let settled = state.collect(sessions, &self.parts.coordinator, number_next);
+        let settled = state.collect(sessions, &self.parts, number_next);
         let interval = match state.repetition {
             _ if settled != state.last => INTERVAL_MIN,
             Some((at, interval)) if at <= now => (2 * interval).min(INTERVAL_MAX),

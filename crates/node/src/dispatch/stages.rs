@@ -18,6 +18,7 @@ use crate::forward::hot_key_cache::HotKeyCache;
 use crate::forward::replies::ReplyBuffer;
 use crate::input::decoded::Decoded;
 use crate::input::request::Request;
+use crate::mover::Mover;
 use crate::session::Session;
 
 /// The state of a worker that outlasts its batches.
@@ -27,6 +28,7 @@ pub(super) struct Parts {
     pub(super) order: ArrivalOrder,
     pub(super) hot_keys: HotKeyCache,
     pub(super) coordinator: Coordinator,
+    pub(super) mover: Mover,
 }
 
 /// Takes a request as far as it can go now. Afterward it is done, unless the session has a wait.
@@ -40,7 +42,7 @@ pub(super) fn serve(
     env: &Env<'_>,
 ) {
     let Session { state, reply_queue, wait, continuation, .. } = session;
-    let Parts { effects, order, hot_keys, coordinator } = parts;
+    let Parts { effects, order, hot_keys, coordinator, .. } = parts;
     let replies = &mut buffer.of(connection, reply_queue);
     let start = replies.start();
 

@@ -11,8 +11,9 @@ use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::reply::Item;
 
 use crate::commands::LcsOptions;
-use crate::commands::keys::keyspace::ScanPosition;
+use crate::commands::keys::keyspace::{ScanCursor, ScanPosition};
 use crate::encoding::{elements, elements_in, head, replies_in};
+use crate::layout::SlotFinder;
 
 /// The rule for combining the replies to a request's parts.
 #[derive(Clone, Debug)]
@@ -32,7 +33,7 @@ pub(crate) enum Merge {
     Concatenate,
     /// Merges `SCAN` pages up to the smallest cursor. Keys beyond that cursor are returned again by
     /// a later call.
-    Pages(HashSeed),
+    Pages(SlotFinder, HashSeed),
     /// Takes the first non-null reply.
     FirstNonNull,
     /// Builds an array of the parts' replies, including their errors.
@@ -153,7 +154,7 @@ pub(crate) fn merge(rule: &Merge, part_replies: &[Vec<u8>], protocol: Protocol, 
             Encoder::new(out, protocol).array(all.len());
             all.iter().for_each(|element| out.extend_from_slice(element));
         }
-        Merge::Pages(seed) => merge_pages(part_replies, *seed, protocol, out),
+        Merge::Pages(finder, seed) => merge_pages(part_replies, finder, *seed, protocol, out),
         Merge::FirstNonNull => {
             let some = part_replies.iter().find(|reply| !matches!(head(reply), Some(Item::Null)));
             match some {
@@ -177,13 +178,20 @@ fn merge_lcs(options: LcsOptions, values: &[Vec<u8>], protocol: Protocol, out: &
 
 /// Merges `SCAN` pages. Each member returns its keys in cursor order along with its next cursor, so
 /// the merged page is complete up to the smallest of those cursors.
-fn merge_pages(part_replies: &[Vec<u8>], seed: HashSeed, protocol: Protocol, out: &mut Vec<u8>) {
+fn merge_pages(
+    part_replies: &[Vec<u8>],
+    finder: &SlotFinder,
+    seed: HashSeed,
+    protocol: Protocol,
+    out: &mut Vec<u8>,
+) {
     let mut next = None::<ScanPosition>;
     let mut keys = Vec::new();
     for reply in part_replies {
         let [cursor, page] = elements(reply)[..] else { continue };
         if let Some(Item::Bulk(cursor)) = head(cursor)
-            && let Some(place) = number::parse_u64(cursor).and_then(ScanPosition::of_cursor)
+            && let Some(place) =
+                number::parse_u64(cursor).and_then(ScanCursor::of_number).map(|it| it.position)
             && place != ScanPosition::START
         {
             next = Some(next.map_or(place, |least| least.min(place)));
@@ -192,12 +200,12 @@ fn merge_pages(part_replies: &[Vec<u8>], seed: HashSeed, protocol: Protocol, out
     }
     if let Some(next) = next {
         keys.retain(
-            |key| matches!(head(key), Some(Item::Bulk(key)) if ScanPosition::of_key(key, seed) < next),
+            |key| matches!(head(key), Some(Item::Bulk(key)) if ScanPosition::of_key(key, finder, seed) < next),
         );
     }
     let mut reply = Encoder::new(out, protocol);
     reply.array(2);
-    reply.bulk(next.map_or(0, ScanPosition::cursor).to_string().as_bytes());
+    reply.bulk(next.map_or(0, |it| ScanCursor::at(it, finder).number()).to_string().as_bytes());
     reply.array(keys.len());
     keys.iter().for_each(|key| out.extend_from_slice(key));
 }
@@ -244,9 +252,9 @@ mod tests {
     fn scan_pages_are_merged_up_to_the_smallest_cursor() {
         let seed = HashSeed::new(7);
         let mut keys = ["a", "b", "c"];
-        keys.sort_by_key(|key| ScanPosition::of_key(key.as_bytes(), seed));
+        keys.sort_by_key(|key| ScanPosition::of_key(key.as_bytes(), &SlotFinder::default(), seed));
         let [first, second, third] = keys;
-        let ends = ScanPosition::of_key(second.as_bytes(), seed).cursor();
+        let ends = ScanPosition::of_key(second.as_bytes(), &SlotFinder::default(), seed).cursor();
         let page = |cursor: u64, keys: &[&str]| {
             let cursor = cursor.to_string();
             let keys: String = keys.iter().map(|key| format!("$1\r\n{key}\r\n")).collect();
@@ -255,13 +263,17 @@ mod tests {
         };
         let pages = [page(ends, &[first]), page(0, &[third])];
         check(
-            &Merge::Pages(seed),
+            &Merge::Pages(SlotFinder::default(), seed),
             &pages.each_ref().map(|page| page.as_str()),
             &page(ends, &[first]),
         );
         let pages = [page(0, &[first, second]), page(0, &[third])];
         let whole = page(0, &[first, second, third]);
-        check(&Merge::Pages(seed), &pages.each_ref().map(|page| page.as_str()), &whole);
+        check(
+            &Merge::Pages(SlotFinder::default(), seed),
+            &pages.each_ref().map(|page| page.as_str()),
+            &whole,
+        );
     }
 
     #[test]

@@ -186,7 +186,7 @@ impl MultiStepCommand {
             return Ok(gather::begin(id, args, state, placement));
         }
         if routing == Routing::MultiStep(Steps::ReadStreams) {
-            return streams::begin(id, args, state);
+            return streams::begin(id, args, state, placement.locator);
         }
         copy::begin(id, args, state.namespace, placement.locator)
     }

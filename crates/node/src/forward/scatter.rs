@@ -8,6 +8,7 @@
 
 mod key_groups;
 mod part;
+pub(crate) mod redirect;
 mod sending;
 
 use std::sync::Arc;
@@ -105,6 +106,7 @@ pub(crate) struct Scatter {
     /// For `EVALSHA`, the script to supply if the primary lacks it.
     pub(crate) script: Option<Arc<Script>>,
     groups: Option<Box<KeyGroups>>,
+    redirect: Option<redirect::Redirect>,
     /// The permit of a client's split write, until all parts are finished.
     pub(crate) permit: Option<Permit>,
 }
@@ -130,6 +132,7 @@ impl Scatter {
             broadcast_at: None,
             script: None,
             groups: None,
+            redirect: None,
             permit: None,
         }
     }
@@ -185,7 +188,7 @@ impl Scatter {
 
     /// Returns whether this is a write with several parts, which can be partially applied.
     pub(crate) fn is_split_write(&self) -> bool {
-        self.parts.len() > 1 && self.has_writes()
+        self.parts.len() > 1 && !self.is_portable() && self.has_writes()
     }
 
     /// Returns the bytes retained for resending or for later rounds.
@@ -308,7 +311,9 @@ impl Scatter {
     pub(crate) fn on_reply(&mut self, number: usize, map: MapIdx, outcome: Outcome<'_>) -> bool {
         // In a split command, a fault in one part affects the whole reply. The commands of a
         // transaction fail independently.
-        let is_split = self.parts.len() > 1 && !matches!(self.merge, Merge::PerCommand(_));
+        let is_split = self.parts.len() > 1
+            && !self.is_portable()
+            && !matches!(self.merge, Merge::PerCommand(_));
         let is_full = self.is_full();
         let Some(&Part { state: State::Sent(_, map_idx, at), .. }) = self.parts.get(number) else {
             return false;
@@ -318,6 +323,11 @@ impl Scatter {
         }
         if outcome == Outcome::Unknown {
             self.parts[number].mark_lost();
+            return true;
+        }
+        if let Outcome::Done(bytes) = outcome
+            && self.follow_redirect(bytes).is_some()
+        {
             return true;
         }
         let is_served = matches!(outcome, Outcome::Done(bytes) if !bytes.starts_with(b"-"));

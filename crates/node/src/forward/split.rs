@@ -107,7 +107,9 @@ fn merge_of(
         Combine::AllOk => Merge::AllOk,
         Combine::InKeyOrder => Merge::Interleave(part_order),
         Combine::Concatenate => Merge::Concatenate,
-        Combine::ScanPages => Merge::Pages(locator.node.hash_seed),
+        Combine::ScanPages => {
+            Merge::Pages(locator.node.layouts().finder(locator.namespace), locator.node.hash_seed)
+        }
         Combine::FirstNonNull => Merge::FirstNonNull,
     };
     if command.is_write() { Merge::Written(merge.into()) } else { merge }

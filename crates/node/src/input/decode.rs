@@ -178,10 +178,11 @@ fn push_with_id(
 /// or of an HTTP request from a member. Such parts run even if the command is disabled.
 #[cold]
 fn is_internal_step(id: CommandId, state: &ConnectionState, node: &NodeState) -> bool {
-    use CommandId::{Cluster, DbSize, Exists, Scan, Unlink};
+    use CommandId::{Cluster, DbSize, Exists, RenameNx, Scan, Unlink};
     // While the clients wait, the node loads its entries with ordinary commands.
     state.record.is_internal()
-        && (matches!(id, Cluster | DbSize | Exists | Scan | Unlink) || node.loading.is_blocking())
+        && (matches!(id, Cluster | DbSize | Exists | RenameNx | Scan | Unlink)
+            || node.loading.is_blocking())
 }
 
 /// Returns the slot and hash of `key`, or `None` if the key is too long. There is nothing to

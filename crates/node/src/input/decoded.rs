@@ -1,5 +1,6 @@
 //! A view of one decoded request in the [`Input`].
 
+use std::borrow::Cow;
 use std::ops::Range;
 
 use ringhold_request::args::Args;
@@ -232,6 +233,17 @@ impl<'a> Decoded<'a> {
     #[inline(always)]
     pub(crate) fn key_hash(self) -> Option<KeyHash> {
         self.entry.key()
+    }
+
+    /// Returns the key of an HTTP or memcached request, or the first argument of a command.
+    #[inline(always)]
+    pub(crate) fn first_key(self) -> Option<Cow<'a, [u8]>> {
+        if let Some((_, args)) = self.command() {
+            return Some(args.get(1).into());
+        } else if let Some(http) = self.http() {
+            return http.plain_key().map(|it| it.bytes.into()).or_else(|| Some(http.parse()?.key));
+        }
+        self.memcache().filter(|it| it.request.operation.is_keyed()).map(super::memcache::key_of)
     }
 
     /// Returns the namespace that was selected when a RESP or memcached request was decoded.

@@ -80,6 +80,10 @@ pub(crate) fn scope(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> Scop
     if let Some(slot) = addressed_slot(id, args) {
         return Scope::Slot(slot);
     }
+    if id == CommandId::Cluster && args.is(1, "key-backup") {
+        // Its key stands for a slot, whatever rule it matches.
+        return Scope::Slot(locator.home().unwrap_or_else(|| Slot::of_key(args.get(2))));
+    }
     let command = id.resolve(args.get(1));
     if let Some(home) = locator.home().filter(|_| is_confined_to_database(id, command)) {
         return Scope::Slot(home);
@@ -88,7 +92,9 @@ pub(crate) fn scope(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> Scop
         return Scope::AllSlots;
     }
     if let (Routing::PerSlot(_), [KeySpec { step, .. }]) = (command.routing, command.keys) {
-        let slots = (1..args.len()).step_by(*step).map(|idx| Slot::of_key(args.get(idx)));
+        let slots = (1..args.len())
+            .step_by(*step)
+            .map(|idx| locator.node.layouts().slot_of(locator.namespace, args.get(idx)));
         return locator.home().map_or_else(|| Scope::of_slots(slots.collect()), Scope::Slot);
     }
     let mut slots = locator.slots(id, args);
@@ -156,10 +162,16 @@ pub(crate) fn needs_single(id: CommandId, args: Args<'_>, locator: Locator<'_>) 
     matches!(id.command().routing, Routing::SameSlot) && locator.spans_slots(id, args)
 }
 
-/// Returns the slot of a command if it is a request of this protocol.
+/// Returns whether a command is a step of a transaction across slots.
+#[inline]
+pub(crate) fn is_transaction_step(id: CommandId, args: Args<'_>) -> bool {
+    id == CommandId::Cluster && (args.is(1, "transaction") || args.is(1, "transaction-read"))
+}
+
+/// Returns the slot of an internal command that names one instead of keys.
 #[inline]
 pub(crate) fn addressed_slot(id: CommandId, args: Args<'_>) -> Option<Slot> {
-    let is_request =
-        id == CommandId::Cluster && (args.is(1, "transaction") || args.is(1, "transaction-read"));
+    let is_request = is_transaction_step(id, args)
+        || id == CommandId::Cluster && (args.is(1, "move-page") || args.is(1, "home"));
     is_request.then(|| Slot::from_bytes(args.get(2)).ok())?
 }

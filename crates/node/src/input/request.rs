@@ -9,9 +9,11 @@ use ringhold_request::client_request::SentId;
 use ringhold_shard::Key;
 use ringhold_store::hash::KeyHash;
 use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 use ringhold_wire::http::decode::Decoder;
 use ringhold_wire::resp::table::{CommandId, Flags, Traits};
+use smallvec::SmallVec;
 
 use super::decoded::Decoded;
 use super::footprint::{self, Kind, Scope, is_refused_in_cluster};
@@ -35,6 +37,8 @@ pub(crate) struct Request<'a> {
     pub(crate) now: Now,
     footprint: OnceCell<Footprint>,
 }
+
+pub(crate) type Keys<'a> = SmallVec<[(NamespaceId, Cow<'a, [u8]>); 2]>;
 
 /// The entries that a request touches.
 #[derive(Debug)]
@@ -118,6 +122,46 @@ impl<'a> Request<'a> {
             Some(_) => false,
             None => predicate(id, args, locator),
         }
+    }
+
+    /// Returns the keys that the request names, with their namespaces. Those of an open transaction
+    /// are copied, so that they outlast it.
+    pub(crate) fn keys(&self, state: &ConnectionState) -> Keys<'a> {
+        let locator = Locator::of(self.node, state);
+        match (self.command, &state.transaction) {
+            (None, _) => self.namespace(state).zip(self.first_key()).into_iter().collect(),
+            (Some((id, args)), None) => {
+                locator.keys(id, args).map(|(id, key)| (id, key.into())).collect()
+            }
+            (Some(_), Some(queue)) => {
+                let watched = state.watched.iter().map(|((id, _), it)| (*id, &*it.key));
+                locator
+                    .keys_of_all(queue)
+                    .chain(watched)
+                    .map(|(id, key)| (id, key.to_vec().into()))
+                    .collect()
+            }
+        }
+    }
+
+    /// Returns whether the rules of Redis Cluster apply. Its clients know only hashed slots, so a
+    /// valid request with a key that a rule has moved is forwarded like that of any other client.
+    #[inline]
+    pub(crate) fn is_redirectable(&self, state: &ConnectionState) -> bool {
+        let layouts = self.node.layouts();
+        let uses_home = || {
+            let slots = self.footprint(state).scope.slots();
+            slots.contains(&Slot::home_of(state.namespace))
+                && layouts.home(state.namespace).is_none()
+                && {
+                    let keys = self.keys(state);
+                    let hashed = keys.first().map(|it| Slot::of_key(&it.1));
+                    slots != hashed.as_slice()
+                        && keys.iter().all(|it| Some(Slot::of_key(&it.1)) == hashed)
+                        && !self.runs_any(state, |id, _, _| id == CommandId::Select)
+                }
+        };
+        state.is_cluster_view && !(layouts.has_rules(state.namespace) && uses_home())
     }
 
     /// Returns the kind of the request as far as its order in a pipeline depends on it.

@@ -188,11 +188,8 @@ fn begin_streaming(
         Dialect::Resp if state.is_authenticated && state.transaction.is_none() => {
             let awaited = state.pending_arg(rest, VALUE_LEN_CEILING)?;
             let (id, key) = value_awaited(rest, &awaited)?;
-            let arg = awaited.args.len();
-            let len = awaited.len;
-            let bytes = rest.get(key)?;
-            let start = awaited.start;
-            let line = awaited.line;
+            let (arg, len, start) = (awaited.args.len(), awaited.len, awaited.start);
+            let (bytes, line) = (rest.get(key)?, awaited.line);
             let mut incoming = if len > value_len_max {
                 StreamedValue::too_long(arg, len, value_len_max)
             } else if !state.may_write(id, bytes, node) {
@@ -200,7 +197,9 @@ fn begin_streaming(
                 StreamedValue::discarded(arg, len)
             } else {
                 let at = node.locate(state.namespace, bytes);
-                if !is_streamed_locally(shards, at.slot, has_many_values(id)) {
+                if !is_streamed_locally(shards, at.slot, has_many_values(id))
+                    || node.layouts().round_is(|it| it.moves(state.namespace, bytes))
+                {
                     return None;
                 }
                 StreamedValue::begin(
@@ -230,8 +229,12 @@ fn begin_streaming(
             let is_authorized = http.access.authorize(&request, node).is_ok();
             let namespace = namespace_of(&request, node);
             let at = node.locate(namespace.unwrap_or_default(), &request.key);
+            let is_moving =
+                node.layouts().round_is(|it| it.moves(namespace.unwrap_or_default(), &request.key));
             if is_authorized
-                && !(request.method.has_value() && is_streamed_locally(shards, at.slot, false))
+                && !(request.method.has_value()
+                    && !is_moving
+                    && is_streamed_locally(shards, at.slot, false))
             {
                 return None;
             }

@@ -6,6 +6,7 @@
 //! keep their last standalone view, so that they send no data.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::layout::LayoutChange;
@@ -148,11 +149,13 @@ impl LayoutDriver {
                 // Ignored: writes to the namespace will also run out of memory and report that.
             }
         }
-        let single = all.iter().filter(|namespace| namespace.is_single);
+        let single = all.iter().filter(|it| it.is_single || node.layouts().has_rules(it.id));
         let homes: BTreeSet<_> = single.map(|it| shards.shard_of(Slot::home_of(it.id))).collect();
         for idx in 0..shards.count() {
             let divisor = if homes.contains(&idx) { homes.len() } else { shards.count() };
-            shards.write(idx).share_limits(divisor);
+            let mut shard = shards.write(idx);
+            shard.share_limits(divisor);
+            shard.follow_switches(&self.rules.colocations);
         }
     }
 
@@ -236,7 +239,12 @@ impl LayoutDriver {
         };
         let has_transactions = map.has_records()
             || (self.is_new_cluster || map.is_new_cluster()) && map.node_below(3).is_none();
-        Rules { namespaces, features, has_transactions }
+        let colocations = match map.colocations() {
+            same if *same == *self.rules.colocations => Arc::clone(&self.rules.colocations),
+            changed => Arc::new(changed.clone()),
+        };
+        colocations.namespaces.keys().for_each(|&id| _ = namespaces.entry(id).or_default());
+        Rules { namespaces, features, has_transactions, colocations }
     }
 }
 

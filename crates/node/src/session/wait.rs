@@ -29,6 +29,8 @@ pub(crate) enum Wait {
     Restore,
     /// The namespace is changing its layout, or the cluster its feature version.
     MapChange,
+    /// Its keys are moving to or from their home.
+    Move,
     /// The links between the brokers take no more messages.
     Congestion,
     /// A backup must read the old values that have piled up.
@@ -125,7 +127,9 @@ impl Wait {
             Self::Users | Self::Restore | Self::MapChange => retry(Timeout::Election),
             Self::Congestion => Policy { keeps_turn: false, ..retry(Timeout::Election) },
             Self::BackupReader => event(Wake::Retry, Timer::Restarts),
-            Self::OlderRequest | Self::Primary | Self::KeyLock => retry(Timeout::Failover),
+            Self::Move | Self::OlderRequest | Self::Primary | Self::KeyLock => {
+                retry(Timeout::Failover)
+            }
             Self::MetadataLease => retry(Timeout::Short(Fault::Down)),
             Self::Replicas => retry(Timeout::Short(Fault::TooFewReplicas)),
             Self::ReplicationLog => {

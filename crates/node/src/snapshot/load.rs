@@ -14,6 +14,7 @@ use ringhold_shard::{Key, SavedSlot};
 use ringhold_store::entry::{Decision, UpdateError};
 use ringhold_store::shard::Shard;
 use ringhold_types::id::{Member, NamespaceId};
+use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
 use super::file::{Block, FileReader, ReadError, SavedTransition};
@@ -208,10 +209,15 @@ fn load_page(
         Purpose::Resync => Import::verbatim(node, now),
     };
     let mut is_loading = shard.is_loading(slot);
+    // A move leaves copies in the wrong slot until its sweep, and a replica may have missed moves.
+    let has_moves =
+        node.layouts().has_rules(namespace) || node.layouts().finder(namespace).switch_count() > 0;
     for (idx, record) in page.records().enumerate() {
         let record = record.map_err(ReadError::Invalid)?;
-        let key = Key { namespace, bytes: record.key, at: node.locate(namespace, record.key) };
-        if std::mem::replace(&mut slot, key.at.slot) != slot {
+        let mut key = Key { namespace, bytes: record.key, at: node.locate(namespace, record.key) };
+        if has_moves && (slot == Slot::home_of(namespace) || slot == Slot::of_key(record.key)) {
+            key.at.slot = slot;
+        } else if std::mem::replace(&mut slot, key.at.slot) != slot {
             // Only the sole holder of all slots converts a layout, so it loads all of them.
             drop(shard);
             shard = shards.write(shards.shard_of(slot));

@@ -10,7 +10,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringhold_cluster::codec::{Decode, Encode, Malformed, encoded_struct};
 use ringhold_request::client_request::ClientRequestId;
+use ringhold_shard::client_records::{ClientRecord, RecordKey};
 use ringhold_shard::locks::Shards;
+use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
@@ -27,12 +29,31 @@ pub struct SavedRecord {
     /// The wall time of the snapshot.
     pub(super) wall_ms: u64,
     pub(super) id: ClientRequestId,
-    pub(super) reply: Arc<[u8]>,
+    reply: Arc<[u8]>,
+    namespace: Option<NamespaceId>,
+    key: Arc<[u8]>,
 }
-
-encoded_struct!(SavedRecord { slot, wall_ms, id, reply });
+encoded_struct!(SavedRecord { slot, wall_ms, id, reply, namespace, key });
 
 impl SavedRecord {
+    pub(super) fn new(
+        slot: Slot,
+        wall_ms: u64,
+        id: ClientRequestId,
+        record: ClientRecord<'_>,
+    ) -> Self {
+        let (namespace, key) = record.key.map(|it| (it.namespace, it.bytes.into())).unzip();
+        Self {
+            slot,
+            wall_ms,
+            id,
+            reply: record.reply.into(),
+            namespace,
+            key: key.unwrap_or_default(),
+        }
+    }
+
+    /// Returns the record in the form of a manifest.
     pub(super) fn to_manifest(&self) -> Vec<u8> {
         [START, STANDARD.encode(self.to_bytes()).as_bytes(), END].concat()
     }
@@ -47,7 +68,13 @@ impl SavedRecord {
     pub(super) fn load(&self, shards: &Shards, node: &NodeState, now: Now) {
         if node.clock.wall(now).unix().0.saturating_sub(self.wall_ms) <= STOP_MS_MAX {
             let mut shard = shards.write(shards.shard_of(self.slot));
-            shard.load_client_record(self.slot, self.id, &self.reply, now);
+            let key = self.namespace.map(|namespace| RecordKey { namespace, bytes: &self.key });
+            shard.load_client_record(
+                self.slot,
+                self.id,
+                ClientRecord { reply: &self.reply, key },
+                now,
+            );
         }
     }
 }

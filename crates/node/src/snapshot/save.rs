@@ -94,9 +94,9 @@ impl<'a> FinalState<'a> {
         file.origin(&self.origin)?;
         let wall_ms = self.node.clock.wall(now).unix().0;
         // The records precede the manifest, because the previous release uses the last one.
-        for (slot, id, reply) in self.shards.iter().flat_map(|it| it.client_records()) {
+        for (slot, id, record) in self.shards.iter().flat_map(|it| it.client_records()) {
             if self.has_records || id.has_fingerprint() {
-                let record = SavedRecord { slot, wall_ms, id, reply: reply.into() };
+                let record = SavedRecord::new(slot, wall_ms, id, record);
                 file.block(MANIFEST, &record.to_manifest())?;
             }
         }

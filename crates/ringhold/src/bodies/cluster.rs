@@ -26,6 +26,8 @@ pub struct Cluster {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub home_slots: Option<BTreeMap<String, u16>>,
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    pub rules: Option<super::RoutingRules>,
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     pub slots: Option<Vec<SlotRange>>,
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     pub packed: Option<PackedSlots>,

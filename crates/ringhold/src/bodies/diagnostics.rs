@@ -17,6 +17,9 @@ pub struct Explanation {
     pub time_ms: Option<u64>,
     pub summary: String,
     pub advice: Option<String>,
+    /// Present if a rule keeps the key together with others.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rule: Option<super::ColocationRule>,
 }
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]

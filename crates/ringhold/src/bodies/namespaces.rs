@@ -25,6 +25,9 @@ pub struct Namespace {
     /// Absent if it is `slot`, so that a node of an older release accepts these settings.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub isolation: Option<String>,
+    /// Absent if it has the defaults.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub colocation: Option<super::ColocationSettings>,
     /// The keys in the whole cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub entries: Option<u64>,

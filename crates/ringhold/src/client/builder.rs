@@ -332,6 +332,8 @@ impl ClientBuilder {
         let seeds = vec![Arc::new(endpoint)];
         let routes = Routes {
             homes: Vec::new(),
+            rules: Vec::new(),
+            rules_version: None,
             cluster: String::new(),
             idx: 0,
             for_ids: None,

@@ -15,6 +15,7 @@ use ringhold_types::slot::Slot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Inner;
+use super::Routes;
 use super::endpoint::Endpoint;
 use super::pool::Sent;
 use super::request::Request;
@@ -83,7 +84,7 @@ async fn poll_node(client: Weak<Inner>, endpoint: Arc<Endpoint>) {
         // Other tasks fetch the map and reconnect to nodes, so just wait.
         let can_poll =
             endpoint.is_up(&Request::read(PATH, "")) && !inner.routes().cluster.is_empty();
-        let query = query_of(since, &inner.routes().homes);
+        let query = query_of(since, &inner.routes());
         drop(inner);
         if !can_poll {
             sleep(period.max(RETRY_DELAY)).await;
@@ -114,12 +115,20 @@ fn is_known(inner: &Inner, endpoint: &Arc<Endpoint>) -> bool {
 }
 
 /// Builds the query for the invalidations after position `since`.
-fn query_of(since: Option<Position>, homes: &[(String, Slot)]) -> String {
+fn query_of(since: Option<Position>, Routes { homes, rules_version, .. }: &Routes) -> String {
     let slots: Vec<_> = homes.iter().map(|(_, slot)| slot.number().to_string()).collect();
     // Nodes of an older release reject the parameter, but they have no `single` namespaces.
     let homes = (!slots.is_empty()).then(|| format!("home_slots={}", slots.join(",")));
-    let parameters = since.map(|since| format!("since={since}")).into_iter().chain(homes);
-    ["?", "&"].into_iter().zip(parameters).flat_map(|(sign, it)| [sign.to_owned(), it]).collect()
+    let parameters = since
+        .map(|since| format!("since={since}"))
+        .into_iter()
+        .chain(homes)
+        .chain(rules_version.map(|it| format!("rules={it}")));
+    ["?", "&", "&"]
+        .into_iter()
+        .zip(parameters)
+        .flat_map(|(sign, it)| [sign.to_owned(), it])
+        .collect()
 }
 
 /// Fetches the invalidations from a node.

@@ -121,8 +121,10 @@ impl Client {
         let ttl_s = response.ttl_s();
         let value = value_of(response)?;
         let reading = match ttl_s {
-            // Polls do not cover a `single` namespace, so they must not extend the value's life.
-            _ if self.inner.routes().home(&self.path).is_some() => reading.with_ttl(Duration::ZERO),
+            // Polls do not cover a home slot, so they must not extend the value's life.
+            _ if self.inner.routes().home_of(&self.path, Some(key)).is_some() => {
+                reading.with_ttl(Duration::ZERO)
+            }
             Some(ttl_s) => reading.with_ttl(secs(ttl_s)),
             None => reading,
         };

@@ -41,14 +41,16 @@ pub(super) fn read_now(node: &LocalNode, key: &[u8]) -> Option<Option<Bytes>> {
         return None;
     }
     let (layouts, namespace) = (node.layouts(), NamespaceId::DEFAULT);
-    let home = layouts.home(namespace);
-    let slot = home.unwrap_or_else(|| Slot::of_key(key));
+    let slot = layouts.slot_of(namespace, key);
     let at = KeyHash { slot, hash: node.hash_seed.hash(key) };
     let key = Key { namespace, bytes: key, at };
     let now = local.now();
     let shard = shards.read(shards.shard_of(at.slot));
     // This read is not part of a batch, so the layout may have changed before it got the lock.
-    if layouts.is_frozen(namespace) || layouts.home(namespace) != home {
+    if layouts.is_frozen(namespace)
+        || layouts.round_is(|it| it.moves(namespace, key.bytes))
+        || layouts.slot_of(namespace, key.bytes) != slot
+    {
         return None;
     }
     let value = match shard.try_lookup(key, now)? {
@@ -70,11 +72,12 @@ pub(super) fn read_now(node: &LocalNode, key: &[u8]) -> Option<Option<Bytes>> {
 }
 
 /// Returns the HTTP addresses of a key's owners, primary first. `path` is the prefix of its
-/// namespace, and `slot` its slot if that is sharded.
-pub(super) fn locate(node: &LocalNode, path: &str, slot: Slot) -> Vec<String> {
+/// namespace.
+pub(super) fn locate(node: &LocalNode, path: &str, key: &[u8]) -> Vec<String> {
     let Some(view) = node.dispatcher().shared.status.view() else { return Vec::new() };
-    let home = namespace_at(path, &node.dispatcher()).and_then(|id| view.map.home(id));
-    let config = view.map.slot(home.unwrap_or(slot));
+    let local = node.dispatcher();
+    let slot = namespace_at(path, &local).map(|id| local.shared.node.layouts().slot_of(id, key));
+    let config = view.map.slot(slot.unwrap_or_else(|| Slot::of_key(key)));
     let backups = config.isr.iter().copied().filter(|member| Some(*member) != config.primary);
     let owners = config.primary.into_iter().chain(backups);
     let address = |member: Member| {

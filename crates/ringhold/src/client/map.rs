@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ringhold_cluster::codec::{Decode, Reader};
+use ringhold_cluster::map::colocation::RuleSet;
 use ringhold_request::client_policy::RoutingTable;
 use ringhold_request::client_request::KnownMap;
 use ringhold_ring::owners::{NodeIdx, Owners};
@@ -154,7 +156,20 @@ fn routes_of(
     let has_ids = map["feature_version"].as_u64() >= Some(3) && nodes.len() > 1;
     let id = u128::from_str_radix(&cluster, 16).ok().filter(|_| has_ids);
     let for_ids = id.map(|cluster| KnownMap { cluster, idx: MapIdx(idx) });
-    Ok(Routes { cluster, idx, for_ids, table, endpoints, homes })
+    let (rules, rules_version) = rules_of(&map["rules"])
+        .map(|it| (it, map["rules"]["version"].as_u64()))
+        .unwrap_or_default();
+    Ok(Routes { cluster, idx, for_ids, table, endpoints, homes, rules, rules_version })
+}
+
+/// Returns `None` unless all rules can be decoded.
+fn rules_of(body: &Value) -> Option<Vec<(String, Slot, RuleSet)>> {
+    let decode = |(name, text): (&String, &Value)| {
+        let bytes = STANDARD.decode(text.as_str()?).ok()?;
+        let reader = &mut Reader::new(&bytes);
+        Some((path_of(name), Slot::decode(reader).ok()?, RuleSet::decode(reader).ok()?))
+    };
+    body["namespaces"].as_object()?.iter().map(decode).collect()
 }
 
 /// Keeps a client's routes up to date until the client is dropped, by long-polling the nodes in
@@ -195,7 +210,9 @@ pub(super) async fn follow_map(client: Weak<Inner>) {
             has_responded = true;
             if is_newer {
                 let mut current = inner.routes.write();
-                if let Some(near) = inner.near.as_ref().filter(|_| found.homes != current.homes) {
+                if let Some(near) = inner.near.as_ref().filter(|_| {
+                    found.homes != current.homes || found.rules_version != current.rules_version
+                }) {
                     near.clear();
                 }
                 *current = Arc::new(found);

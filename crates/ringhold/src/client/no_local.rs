@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringhold_types::slot::Slot;
 
 use super::oneshot::ResponseReceiver;
 use super::request::Request;
@@ -15,7 +14,7 @@ pub(super) fn read_now(node: &LocalNode, _: &[u8]) -> Option<Option<Bytes>> {
     match *node {}
 }
 
-pub(super) fn locate(node: &LocalNode, _: &str, _: Slot) -> Vec<String> {
+pub(super) fn locate(node: &LocalNode, _: &str, _: &[u8]) -> Vec<String> {
     match *node {}
 }
 

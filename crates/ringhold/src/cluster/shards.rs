@@ -244,6 +244,16 @@ fn publish(shared: &Shared, now: Now, view: &Arc<View>) {
     if shared.status.view().is_none() && view.map.is_removed(view.me.node) {
         tracing::warn!("this node was removed, so it takes no slots until `ringhold node add`");
     }
+    for (&id, record) in &view.map.colocations().namespaces {
+        let before = shared.status.view().and_then(|it| Some(it.map.colocation(id)?.wanted()));
+        // The patterns stay out of the log, because they are parts of keys.
+        if before.unwrap_or_default() != record.wanted() {
+            tracing::info!(
+                "namespace {} has changed which keys it keeps together: see `ringhold ns colocation`",
+                shared.node.namespaces.name_of(id)
+            );
+        }
+    }
     shared.status.publish(view);
     if view.map.is_told_to_stop(view.me) {
         shared.status.note_cluster_stop(now.instant);

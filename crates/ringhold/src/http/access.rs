@@ -113,6 +113,7 @@ fn permission_for(resource: Resource<'_>, method: &Method) -> Option<Permission>
         | Resource::Balancer(_)
         | Resource::Load { is_by_key: false }
         | Resource::Sizing
+        | Resource::Colocation
         | Resource::Operations
         | Resource::Operation(_)
         | Resource::Node

@@ -8,6 +8,7 @@ mod clients;
 pub(crate) mod cluster;
 pub(crate) mod cluster_change;
 pub(crate) mod cluster_keys;
+mod colocation;
 mod commands;
 mod cut;
 mod diagnostics;

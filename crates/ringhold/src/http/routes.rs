@@ -318,6 +318,7 @@ impl State {
             Resource::Load { is_by_key } if is_read => self.load(is_by_key, parts, query).await,
             Resource::Locate(key) if is_read => self.locate(key, query),
             Resource::Explain(key) if is_read => self.explain(key, query).await,
+            Resource::Colocation => self.colocation(parts).await,
             Resource::Sizing if is_read => self.sizing(parts).await,
             Resource::Memory(name) => self.memory(name, parts, query).await,
             Resource::Permissions => self.permissions(parts, query),

@@ -330,6 +330,7 @@ pub(super) fn state(
 /// Builds the state shared by the workers, with empty shards.
 pub(super) fn shared(settings: &NodeConfig, node: NodeState) -> Shared {
     node.broker.preset_events(settings.event_classes().expect("the settings were checked"));
+    node.samples.is_enabled.store(true, Ordering::Relaxed);
     let shard_states = node.new_shards().map(ShardState::with_diagnostics);
     let mut shards = Shards::new(shard_states, SharedOutbox::default());
     shards.outbox.broker = Arc::clone(&node.broker);

@@ -27,12 +27,13 @@ use ringhold_cluster::codec::Encode;
 use ringhold_node::commands::keys::internal::{
     ENTRY_BEFORE, HASH_BEFORE, STRING_BEFORE, TEST_BEFORE,
 };
-use ringhold_node::commands::keys::keyspace::ScanPosition;
+use ringhold_node::commands::keys::keyspace::ScanCursor;
 use ringhold_shard::deletions::{Deletion, Subject};
 use ringhold_store::collection::Kind;
 use ringhold_store::entry::{EntryRef, Eviction};
 use ringhold_types::entry::Version;
 use ringhold_types::id::NamespaceId;
+use ringhold_types::limits::KEY_LEN_MAX;
 use ringhold_types::slot::hash_tag;
 use ringhold_types::time::UnixTime;
 use ringhold_wire::resp::command::command;
@@ -168,7 +169,7 @@ impl Target<'_> {
                 true => [key, suffix.as_bytes()].concat(),
                 false => [b"{", &key[..], b"}", suffix.as_bytes()].concat(),
             };
-            match is_older {
+            match is_older && name.len() <= KEY_LEN_MAX {
                 true => self.add(&[b"RENAMENX", key, &name]),
                 false => self.is_in_doubt = true,
             }
@@ -344,7 +345,7 @@ impl Target<'_> {
         prefix: &[u8],
         mut visit: impl FnMut(&mut Self, Vec<Vec<u8>>) -> io::Result<()>,
     ) -> io::Result<()> {
-        let mut next = Some(ScanPosition::START);
+        let mut next = Some(ScanCursor::START);
         while let Some(from) = next {
             let scan =
                 async || self.node.scan(self.namespace, from, prefix, BATCH_COUNT as u64).await;

@@ -108,6 +108,9 @@ pub struct Manifest {
     pub resets: u64,
     /// The same for each slot. Null if the node has an older release.
     pub slot_resets: Option<SlotResets>,
+    /// The id of each namespace whose keys have moved to or from their home, and how often.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub moves: Vec<(u16, u32)>,
     /// Whether a node wrote the backup between two scheduled ones, so that it is deleted first.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_extra: bool,

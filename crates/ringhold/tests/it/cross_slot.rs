@@ -6,10 +6,10 @@ use ringhold_testkit::{Client, eventually, is_error, send};
 use crate::cluster::{await_all, poll_until, replicated, start};
 use crate::layouts::SUM;
 use crate::multi_step::check;
-use crate::routing::{http, resp, trio};
+use crate::routing::{self, http, resp};
 
 /// Each line starts with empty databases. Every letter is in a slot of its own.
-const CASES: &[&str] = &[
+pub(crate) const CASES: &[&str] = &[
     "MULTI; MSET a 1 b 2; INCR a; LPUSH b x; RENAME a c; MGET a b c; DEL b c d; EXEC",
     "MULTI; SET a 1; SELECT 1; SET b 2; COPY b c DB 0; CLIENT SETNAME x; EXEC; SELECT 0; MGET a b c",
     "SET b 1; MSETNX a 1 b 2; MSETNX a 1 c 3; RENAMENX a b; RENAME a b; RENAME a b; MGET a b c",
@@ -39,7 +39,7 @@ const CASES: &[&str] = &[
     "EVAL \"redis.call('set', 'a', 1) redis.call('set', 'b', redis.call('exget', 'a')[2])\" 0; EVAL \"return redis.call('excad', 'a', redis.call('get', 'b'))\" 0",
 ];
 
-fn configure(nodes: &[Node], settings: &str, expected: &str) {
+pub(crate) fn configure(nodes: &[Node], settings: &str, expected: &str) {
     eventually("the setting", || {
         send(&mut http(&nodes[0]), "PUT /v1/ns/default", "", settings).0 == 200
     });
@@ -48,13 +48,20 @@ fn configure(nodes: &[Node], settings: &str, expected: &str) {
     }
 }
 
+/// Starts three nodes whose keys stay spread, so that transactions need the two-phase commit.
+pub(crate) fn trio() -> [Node; 3] {
+    let nodes = routing::trio();
+    configure(&nodes, r#"{"colocation":{"learning":false}}"#, r#""learning":false"#);
+    nodes
+}
+
 /// Gives the default database the rules of a cluster that lacks feature version 3.
 pub(crate) fn split<const N: usize>(nodes: [Node; N]) -> [Node; N] {
     configure(&nodes, r#"{"cross_slot_transactions":"split"}"#, "split");
     nodes
 }
 
-fn replies(node: &Node, commands: &str) -> String {
+pub(crate) fn replies(node: &Node, commands: &str) -> String {
     let mut client = resp(node);
     client.send(format!("{commands}; QUIT; ").replace("; ", "\r\n"));
     client.rest()

@@ -6,6 +6,7 @@ mod any_command;
 mod authority;
 mod client;
 mod cluster;
+mod colocation;
 mod commands;
 mod cross_slot;
 mod fill_leases;

@@ -12,6 +12,7 @@ use ringhold_cluster::map::Map;
 use ringhold_cluster::replication::message::Stamp;
 use ringhold_request::client_request::{ClientRequestId, RELEASED, RETENTION, Tenant};
 use ringhold_store::shard::Shard;
+use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Instant, Now};
 pub(super) use usage::Usage;
@@ -31,12 +32,30 @@ fn name_of(slot: Slot, id: ClientRequestId) -> Name {
     (id.has_fingerprint().then_some(slot), id.name, id.tenant)
 }
 
+/// The key with which a record moves to another slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecordKey<'a> {
+    pub namespace: NamespaceId,
+    pub bytes: &'a [u8],
+}
+
+/// What is kept under a client's id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClientRecord<'a> {
+    pub reply: &'a [u8],
+    /// `None` for a keyless script, and before feature version 4.
+    pub key: Option<RecordKey<'a>>,
+}
+
 #[derive(Debug)]
 struct Record {
     number: u64,
     slot: Slot,
     at: Instant,
-    reply: Box<[u8]>,
+    /// The reply, and then the key.
+    bytes: Box<[u8]>,
+    reply_len: usize,
+    namespace: Option<NamespaceId>,
 }
 
 impl Record {
@@ -45,7 +64,12 @@ impl Record {
     }
 
     fn len(&self) -> u64 {
-        OVERHEAD_LEN + self.reply.len() as u64
+        OVERHEAD_LEN + self.bytes.len() as u64
+    }
+
+    fn contents(&self) -> ClientRecord<'_> {
+        let (reply, bytes) = self.bytes.split_at(self.reply_len);
+        ClientRecord { reply, key: self.namespace.map(|namespace| RecordKey { namespace, bytes }) }
     }
 }
 
@@ -78,18 +102,29 @@ impl ClientRecords {
         &mut self,
         slot: Slot,
         id: ClientRequestId,
-        reply: &[u8],
+        ClientRecord { reply, key }: ClientRecord<'_>,
         store: &Shard,
         now: Now,
     ) {
-        let name = name_of(slot, id);
+        let mut name = name_of(slot, id);
+        // The copy for a move must not replace its original, because the move may abort.
+        if self.by_name.get(&name).is_some_and(|it| it.number == id.number && it.slot != slot) {
+            name.0 = Some(slot);
+        }
         match self.by_name.get(&name) {
             // The operations of different slots arrive in any order.
             Some(old) if !id.has_fingerprint() && old.number > id.number => return,
             Some(_) => self.remove(name),
             None => self.checks.push_back((now.instant, name)),
         }
-        let record = Record { number: id.number, slot, at: now.instant, reply: reply.into() };
+        let record = Record {
+            number: id.number,
+            slot,
+            at: now.instant,
+            bytes: [reply, key.map_or(&[], |it| it.bytes)].concat().into(),
+            reply_len: reply.len(),
+            namespace: key.map(|it| it.namespace),
+        };
         self.count(name, record.len().cast_signed());
         self.by_name.insert(name, record);
         if self.len > self.charged_len + UNCHARGED_LEN_MAX {
@@ -118,7 +153,15 @@ impl ClientRecords {
     /// Returns the latest record under the name of `id`. A request may be repeated while a cluster
     /// enables tenants, so a missing tenant matches any.
     fn get(&self, slot: Slot, id: ClientRequestId) -> Option<&Record> {
-        let (slot, name, tenant) = name_of(slot, id);
+        let latest = self.latest(name_of(slot, id));
+        if latest.is_some_and(|it| it.slot == slot && it.number >= id.number) {
+            return latest;
+        }
+        let copy = self.latest((Some(slot), id.name, id.tenant));
+        latest.into_iter().chain(copy).max_by_key(|it| it.number)
+    }
+
+    fn latest(&self, (slot, name, tenant): Name) -> Option<&Record> {
         let named = self
             .by_name
             .range((slot, name, None)..)
@@ -127,15 +170,21 @@ impl ClientRecords {
         own.map(|(_, record)| record).max_by_key(|record| record.number)
     }
 
-    pub(super) fn of_slot(&self, slot: Slot) -> impl Iterator<Item = (ClientRequestId, &[u8])> {
+    pub(super) fn of_slot(
+        &self,
+        slot: Slot,
+    ) -> impl Iterator<Item = (ClientRequestId, ClientRecord<'_>)> {
+        self.rows_of(slot).map(|(name, it)| (it.id(*name), it.contents()))
+    }
+
+    fn rows_of(&self, slot: Slot) -> impl Iterator<Item = (&Name, &Record)> {
         let under =
             |first| self.by_name.range((first, 0, None)..).take_while(move |(it, _)| it.0 == first);
-        let own = under(None).chain(under(Some(slot))).filter(move |(_, it)| it.slot == slot);
-        own.map(|(name, it)| (it.id(*name), &*it.reply))
+        under(None).chain(under(Some(slot))).filter(move |(_, it)| it.slot == slot)
     }
 
     pub(super) fn clear(&mut self, slot: Slot) {
-        let names = Vec::from_iter(self.of_slot(slot).map(|(id, _)| name_of(slot, id)));
+        let names = Vec::from_iter(self.rows_of(slot).map(|(name, _)| *name));
         names.into_iter().for_each(|name| self.remove(name));
     }
 
@@ -152,7 +201,7 @@ impl ClientRecords {
             self.count(name, -record.len().cast_signed());
             if has_records {
                 let id = ClientRequestId { tenant: None, ..record.id(name) };
-                self.insert(record.slot, id, &record.reply, store, now);
+                self.insert(record.slot, id, record.contents(), store, now);
             }
         }
     }
@@ -180,8 +229,10 @@ impl ShardState {
     /// Looks up a client's write to `slot`, which this member must be serving.
     #[must_use]
     pub fn find_client_record(&self, slot: Slot, id: ClientRequestId) -> Finding<'_> {
-        match self.log.client_records.get(slot, id).filter(|it| *it.reply != *RELEASED) {
-            Some(it) if (it.number, it.slot) == (id.number, slot) => Finding::Executed(&it.reply),
+        match self.log.client_records.get(slot, id).filter(|it| it.contents().reply != RELEASED) {
+            Some(it) if (it.number, it.slot) == (id.number, slot) => {
+                Finding::Executed(it.contents().reply)
+            }
             Some(it) if id.has_fingerprint() || it.number >= id.number => Finding::Reused,
             Some(_) | None => Finding::Missing,
         }
@@ -194,24 +245,42 @@ impl ShardState {
     }
 
     /// Returns the records of all slots, for a snapshot.
-    pub fn client_records(&self) -> impl Iterator<Item = (Slot, ClientRequestId, &[u8])> {
-        self.log.client_records.by_name.iter().map(|(name, it)| (it.slot, it.id(*name), &*it.reply))
+    pub fn client_records(
+        &self,
+    ) -> impl Iterator<Item = (Slot, ClientRequestId, ClientRecord<'_>)> {
+        self.log
+            .client_records
+            .by_name
+            .iter()
+            .map(|(name, it)| (it.slot, it.id(*name), it.contents()))
     }
 
     /// Adds a record from a snapshot, unless the load of `slot` has been canceled.
-    pub fn load_client_record(&mut self, slot: Slot, id: ClientRequestId, reply: &[u8], now: Now) {
+    pub fn load_client_record(
+        &mut self,
+        slot: Slot,
+        id: ClientRequestId,
+        record: ClientRecord<'_>,
+        now: Now,
+    ) {
         if self.is_loading(slot) {
-            self.log.client_records.insert(slot, id, reply, &self.store, now);
+            self.log.client_records.insert(slot, id, record, &self.store, now);
         }
     }
 
     /// Records the reply to a client's write. In a cluster, `slot` must have an atomic batch.
-    pub fn add_client_record(&mut self, slot: Slot, id: ClientRequestId, reply: &[u8], now: Now) {
+    pub fn add_client_record(
+        &mut self,
+        slot: Slot,
+        id: ClientRequestId,
+        record: ClientRecord<'_>,
+        now: Now,
+    ) {
         let version = self.log.versions[slot.index() >> self.log.shards_log2].0;
         let stamp = Stamp { clock_us: self.log.now_of(slot, now).unix_micros, version };
         if let OrderingMode::Replicated(replication) = &mut self.log.mode {
-            replication.append_record(slot, stamp, |writer| writer.client_record(id, reply));
+            replication.append_record(slot, stamp, |writer| writer.client_record(id, record));
         }
-        self.log.client_records.insert(slot, id, reply, &self.store, now);
+        self.log.client_records.insert(slot, id, record, &self.store, now);
     }
 }

@@ -30,7 +30,7 @@
 //!         | 15 0 member worker number reply connection
 //!                                               like 13, and the origin takes the reply from it
 //!         | 16 0 bytes                          a transition of a transaction across slots
-//!         | 17 0 name number tenant reply       like 14, for one user and namespace
+//!         | 17 0 name number tenant reply key   like 14, for one user and namespace
 //!         | 18 0 bytes                          a change to a staged value
 //! ```
 //!
@@ -51,14 +51,17 @@ use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader, encode_bytes};
 use ringhold_cluster::replication::effect_buffer::{EffectBuffer, EffectBytes};
 use ringhold_request::client_request::ClientRequestId;
 use ringhold_store::collection::Collection;
+use ringhold_store::collection::{Kind, is_valid_packed};
 use ringhold_store::entry::{Change, ChangeValue, EntryRef, KIND_BYTES, KIND_MAX, ValueRef};
 use ringhold_store::hash::HashSeed;
 use ringhold_types::entry::{ContentType, Deadlines, Version};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::{KEY_LEN_MAX, VALUE_LEN_CEILING};
+use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, UnixTime};
 use smallvec::SmallVec;
 
+use crate::shard::client_records::{ClientRecord, RecordKey};
 use crate::shard::content_types::{self, ContentTypes};
 use crate::shard::fill_leases::Grant;
 use crate::shard::receipts::ReceiptId;
@@ -213,12 +216,21 @@ impl Writer {
     }
 
     /// Appends the reply to a request with a client's id.
-    pub fn client_record(&mut self, id: ClientRequestId, reply: &[u8]) {
+    pub fn client_record(
+        &mut self,
+        id: ClientRequestId,
+        ClientRecord { reply, key }: ClientRecord<'_>,
+    ) {
         self.begin(id.tenant.map_or(CLIENT_RECORD, |_| TENANT_RECORD), NamespaceId::DEFAULT);
-        id.name.encode(&mut self.buffer.bytes);
-        id.number.encode(&mut self.buffer.bytes);
-        id.tenant.inspect(|it| it.encode(&mut self.buffer.bytes));
-        encode_bytes(reply, &mut self.buffer.bytes);
+        let out = &mut self.buffer.bytes;
+        id.name.encode(out);
+        id.number.encode(out);
+        id.tenant.inspect(|it| it.encode(out));
+        encode_bytes(reply, out);
+        if id.tenant.is_some() {
+            key.map(|it| it.namespace).encode(out);
+            key.inspect(|it| encode_bytes(it.bytes, out));
+        }
     }
 
     /// Appends an encoded change to a [staged value](super::staging).
@@ -423,7 +435,7 @@ pub enum Effect<'a> {
     /// Records the reply to a request.
     Record(Record<'a>),
     /// Records the reply to a request with a client's id.
-    ClientEntry { id: ClientRequestId, reply: &'a [u8] },
+    ClientEntry { id: ClientRequestId, record: ClientRecord<'a> },
     /// Applies an encoded [`Transition`](super::intents::Transition).
     Transition(&'a [u8]),
     /// Applies an encoded change to a [staged value](super::staging).
@@ -440,6 +452,17 @@ pub enum Effect<'a> {
 }
 
 impl Effect<'_> {
+    /// Returns false for a key that cannot be in `slot`, and for an invalid packed collection.
+    #[inline]
+    pub(super) fn is_valid_in(&self, slot: Slot) -> bool {
+        // This member may not know the primary's layout yet, so a home slot accepts every key.
+        let is_here = self
+            .key()
+            .is_none_or(|(id, key)| Slot::home_of(id) == slot || Slot::of_key(key) == slot);
+        let Self::Put { kind, value, .. } = self else { return is_here };
+        is_here && Kind::of(*kind).is_none_or(|kind| is_valid_packed(kind, value))
+    }
+
     /// Returns the changed key and its namespace, or `None` if the change names no single key.
     #[must_use]
     pub fn key(&self) -> Option<(NamespaceId, &[u8])> {
@@ -513,6 +536,18 @@ fn record<'a>(tag: u8, reader: &mut Reader<'a>) -> Result<Record<'a>, Malformed>
     let reply = reader.bytes()?;
     let connection = (tag == DELEGATED_RECORD).then(|| u32::decode(reader)).transpose()?;
     Ok(Record { id: RequestId { origin, number }, reply, connection })
+}
+
+fn client_record<'a>(tag: u8, reader: &mut Reader<'a>) -> Result<Effect<'a>, Malformed> {
+    let (name, number) = (Decode::decode(reader)?, Decode::decode(reader)?);
+    let tenant = (tag == TENANT_RECORD).then(|| Decode::decode(reader)).transpose()?;
+    let mut record = ClientRecord { reply: reader.bytes()?, key: None };
+    if tenant.is_some()
+        && let Some(namespace) = Option::decode(reader)?
+    {
+        record.key = Some(RecordKey { namespace, bytes: reader.bytes()? });
+    }
+    Ok(Effect::ClientEntry { id: ClientRequestId { name, number, tenant }, record })
 }
 
 /// Decodes the changes of an effect one by one, up to the first error.
@@ -623,14 +658,7 @@ fn effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, Malformed> {
         REMOVE => Effect::Remove { namespace, key: bytes(reader, "key", KEY_LEN_MAX)? },
         RESERVE => Effect::Reserve { namespace, entries: u64::decode(reader)? },
         CLEAR => Effect::Clear { namespace },
-        CLIENT_RECORD | TENANT_RECORD => {
-            let (name, number) = (Decode::decode(reader)?, Decode::decode(reader)?);
-            let tenant = (tag == TENANT_RECORD).then(|| Decode::decode(reader)).transpose()?;
-            Effect::ClientEntry {
-                id: ClientRequestId { name, number, tenant },
-                reply: reader.bytes()?,
-            }
-        }
+        CLIENT_RECORD | TENANT_RECORD => client_record(tag, reader)?,
         STAGING => Effect::Staging(reader.bytes()?),
         TRANSITION => Effect::Transition(reader.bytes()?),
         RECEIPT => Effect::Receipt { id: ReceiptId::decode(reader)?, reply: reader.bytes()? },

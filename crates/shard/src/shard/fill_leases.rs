@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Waker;
 
+use ringhold_cluster::map::colocation::SlotRange;
 use ringhold_store::budget::Budget;
 use ringhold_store::hash::KeyHash;
 use ringhold_types::id::NamespaceId;
@@ -113,8 +114,7 @@ impl Leases {
         duration: Duration,
         ttl: Option<Duration>,
     ) -> Claim {
-        let row = (namespace, at.hash);
-        let held = self.rows.get(&row).map(|lease| lease.grant.end);
+        let held = self.get(namespace, at).map(|lease| lease.grant.end);
         if let Some(end) = held.filter(|&end| end > now.unix()) {
             return Claim::Held(end);
         }
@@ -135,6 +135,11 @@ impl Leases {
         let lease = Lease { grant, slot: at.slot, waiting: Vec::new() };
         self.rows.insert((namespace, at.hash), lease);
         true
+    }
+
+    /// A lease ends when its key moves to another slot.
+    fn get(&self, namespace: NamespaceId, at: KeyHash) -> Option<&Lease> {
+        self.rows.get(&(namespace, at.hash)).filter(|it| it.slot == at.slot)
     }
 
     /// Returns whether any key in `namespace` has a lease.
@@ -168,7 +173,7 @@ impl Leases {
         number: u64,
         now: Now,
     ) -> Result<Option<Duration>, LeaseLost> {
-        let lease = self.rows.get(&(namespace, at.hash)).ok_or(LeaseLost)?;
+        let lease = self.get(namespace, at).ok_or(LeaseLost)?;
         let Grant { number: held, end, ttl } = lease.grant;
         if held == number && end > now.unix() { Ok(ttl) } else { Err(LeaseLost) }
     }
@@ -185,7 +190,7 @@ impl Leases {
         now: Now,
         waker: &Waker,
     ) -> Option<UnixTime> {
-        let lease = self.rows.get_mut(&(namespace, at.hash))?;
+        let lease = self.rows.get_mut(&(namespace, at.hash)).filter(|it| it.slot == at.slot)?;
         let end = Some(lease.grant.end).filter(|&end| end > now.unix())?;
         if !lease.waiting.iter().any(|waiting| waiting.will_wake(waker)) {
             if self.waiting >= WAITING_MAX {
@@ -204,7 +209,11 @@ impl Leases {
 
     /// Ends a namespace's leases in a slot that was cleared.
     pub(crate) fn end_slot(&mut self, namespace: NamespaceId, slot: Slot) {
-        self.retain(|&(of, _), lease| of != namespace || lease.slot != slot);
+        self.end_slots(namespace, SlotRange::of(slot));
+    }
+
+    pub(crate) fn end_slots(&mut self, namespace: NamespaceId, slots: SlotRange) {
+        self.retain(|&(of, _), lease| of != namespace || !slots.contains(lease.slot));
     }
 
     /// Ends all leases of a slot whose local state is no longer valid.
@@ -252,7 +261,7 @@ impl ShardState {
     /// Returns the fill lease on `key`, unless it has ended.
     #[inline]
     pub fn fill_lease(&self, key: Key<'_>, now: Now) -> Option<Grant> {
-        let lease = self.log.leases.rows.get(&(key.namespace, key.at.hash))?;
+        let lease = self.log.leases.get(key.namespace, key.at)?;
         Some(lease.grant).filter(|grant| grant.end > self.clock(key.at.slot, now))
     }
 }

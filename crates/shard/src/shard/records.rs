@@ -19,6 +19,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use ringhold_cluster::codec::encoded_struct;
 use ringhold_cluster::map::Map;
+use ringhold_cluster::map::colocation::epoch_after;
 use ringhold_cluster::replication::message::Stamp;
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
@@ -314,9 +315,11 @@ impl ShardState {
         let Some(replicas) = self.replicas() else { return Verdict::Refused };
         // A transfer omits settled records. Those were settled before this epoch began, and so
         // before any send that names it.
-        if replicas.epoch(slot) != sequence.epoch && !without(Rule::RequestEpoch)
-            || is_dead(&replicas.view().map, origin.member)
-        {
+        let difference =
+            epoch_after(replicas.epoch(slot), self.log.switch_counts.total).0 ^ sequence.epoch.0;
+        let is_ignored = without(Rule::RequestEpoch)
+            || without(Rule::RequestSwitchCount) && difference << u32::BITS == 0;
+        if difference != 0 && !is_ignored || is_dead(&replicas.view().map, origin.member) {
             return Verdict::Refused;
         }
         self.log.records.check(origin, sequence)

@@ -14,6 +14,7 @@
 use std::collections::BTreeMap;
 
 use ringhold_cluster::codec::encoded_struct;
+use ringhold_cluster::map::colocation::SlotRange;
 use ringhold_store::hash::KeyHash;
 use ringhold_types::id::{Epoch, Member, NamespaceId};
 use ringhold_types::slot::Slot;
@@ -86,6 +87,8 @@ impl Watches {
             is_present,
         });
         row.watchers += 1;
+        // The key may have moved within this shard since the first watch.
+        row.slot = at.slot;
         // The row may be shared with another key that has the same hash.
         row.is_present |= is_present;
         self.stamp
@@ -150,6 +153,15 @@ impl Watches {
                 row.changed = self.stamp;
                 row.is_present = false;
             }
+        }
+    }
+
+    /// Makes the keys of a namespace in `slots` count as changed.
+    pub(crate) fn invalidate(&mut self, namespace: NamespaceId, slots: SlotRange) {
+        self.stamp += 1;
+        let rows = self.rows.range_mut((namespace, 0)..=(namespace, u64::MAX)).map(|it| it.1);
+        for row in rows.filter(|it| slots.contains(it.slot)) {
+            row.changed = self.stamp;
         }
     }
 

@@ -1,6 +1,7 @@
 //! The shard's interface to watched keys ([`crate::shard::watch`]). A token is valid only as long
 //! as its slot keeps the same primary.
 
+use ringhold_cluster::map::colocation::epoch_after;
 use ringhold_store::entry::Lookup;
 use ringhold_store::hash::KeyHash;
 use ringhold_types::id::NamespaceId;
@@ -15,7 +16,7 @@ impl ShardState {
     pub fn watch(&mut self, key: Key<'_>, now: Now) -> Token {
         let is_present = matches!(self.peek(key, now), Lookup::Hit(_));
         let stamp = self.log.watches.add(key.namespace, key.at, is_present);
-        Token { namespace: key.namespace, issuer: self.issuer(key.at.slot), stamp }
+        Token { namespace: key.namespace, issuer: self.issuer(key.namespace, key.at.slot), stamp }
     }
 
     /// Ends a watch that is not detached.
@@ -31,7 +32,7 @@ impl ShardState {
 
     /// Ends a detached watch, if this shard has it.
     pub fn end_detached_watch(&mut self, at: KeyHash, token: Token) {
-        if token.issuer == self.issuer(at.slot) {
+        if token.issuer == self.issuer(token.namespace, at.slot) {
             self.log.watches.end_detached(token.stamp);
         }
     }
@@ -40,7 +41,7 @@ impl ShardState {
     /// change once the entry has been removed.
     #[must_use]
     pub fn is_changed(&self, at: KeyHash, token: Token) -> bool {
-        token.issuer != self.issuer(at.slot)
+        token.issuer != self.issuer(token.namespace, at.slot)
             || self.log.watches.is_changed(token.namespace, at, token.stamp)
     }
 
@@ -50,8 +51,11 @@ impl ShardState {
         self.log.watches.len()
     }
 
-    fn issuer(&self, slot: Slot) -> Option<Issuer> {
+    /// A token of a home is valid in no hashed slot, and the reverse.
+    fn issuer(&self, namespace: NamespaceId, slot: Slot) -> Option<Issuer> {
         let view = self.replicas()?.view();
-        Some(Issuer { member: view.me, epoch: view.map.slot(slot).epoch })
+        let count = self.log.switch_counts.by_namespace.get(&namespace);
+        let count = count.filter(|_| slot == Slot::home_of(namespace)).copied().unwrap_or(0);
+        Some(Issuer { member: view.me, epoch: epoch_after(view.map.slot(slot).epoch, count) })
     }
 }

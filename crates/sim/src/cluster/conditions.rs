@@ -78,6 +78,8 @@ pub struct Conditions {
     pub(super) pipelines: RefCell<super::pipelines::Observations>,
     /// The observations of the clients whose transactions span slots.
     pub(super) cross_slot: RefCell<super::cross_slot::Observations>,
+    /// Present if the run changes its colocation rules.
+    pub(super) moves: RefCell<Option<super::moves::Moves>>,
     /// For each slot, the member that received a corrupted message. Its replica may be invalidated.
     corrupted: RefCell<BTreeMap<Slot, Member>>,
 }
@@ -116,6 +118,7 @@ impl Conditions {
 
     /// Updates the deficit from the number of operations invoked so far.
     pub(crate) fn measure(&self, world: &World) {
+        self.moves.borrow_mut().iter_mut().for_each(|it| it.advance_to(world.now()));
         let due = world.now().0 * u64::from(RATE) / SECOND;
         self.deficit.set(due.saturating_sub(world.history().records().len() as u64));
     }

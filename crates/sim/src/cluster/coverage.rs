@@ -212,3 +212,11 @@ pub const MINIMUMS_MESSAGING: &[Minimum] = &[
     minimum("link.down", 25),
     minimum("link.resent", 25),
 ];
+
+/// Coverage required of runs with random rules.
+pub const MINIMUMS_MOVES: &[Minimum] = &[
+    minimum("move.entered", 75),
+    minimum("move.left", 50),
+    minimum("move.copied", 75),
+    minimum("move.aborted", 25),
+];

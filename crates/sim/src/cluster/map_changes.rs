@@ -1,6 +1,8 @@
 //! Reports how a map change affected the slots that hold keys, for the history and for coverage.
 
 use ringhold_cluster::map::{Map, SlotConfig};
+use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::Slot;
 
 use crate::cluster::conditions::Conditions;
 use crate::cluster::{KEYS_MAX, votes};
@@ -16,20 +18,23 @@ pub(crate) fn report(before: &Map, after: &Map, conditions: &Conditions, out: &m
     }
     for (_, slot) in layout.groups() {
         let (old, new) = (before.slot(slot), after.slot(slot));
-        if old.ver == new.ver {
-            continue;
-        }
         let event = slot_event(old, new).filter(|_| old.generation.0 > 0);
         event.into_iter().for_each(|event| out.cover(event));
-        if new.generation > old.generation && new.generation.0 > 1 {
+        // A key that moves may be lost with either of its slots.
+        let home = conditions.moves.borrow().as_ref().map(|_| Slot::home_of(NamespaceId::DEFAULT));
+        let resets = |map: &Map| -> u64 {
+            home.into_iter().chain([slot]).map(|it| map.slot(it).generation.resets()).sum()
+        };
+        if resets(after) > resets(before) {
             for key in (0..KEYS_MAX).filter(|&key| layout.slot_of(key) == slot) {
-                out.push(Output::Reset { key: Key(key), generation: new.generation.0 });
+                out.push(Output::Reset { key: Key(key), generation: 1 + resets(after) });
             }
         }
     }
     if layout == Layout::Single || conditions.is_growing.get() {
         votes::report(before, after, out);
     }
+    super::moves::report(before, after, out);
     if before.idx.0 > 0 {
         cluster_events(before, after).for_each(|event| out.cover(event));
     }

@@ -65,7 +65,8 @@ impl Object {
 
     /// Returns the elements or the value on the object's primary.
     fn contents(self, world: &World) -> Vec<String> {
-        let (name, slot) = (self.name(), world.history().layout.slot_of(self.group_key()));
+        let name = self.name();
+        let slot = super::moves::current_slot(world, self.group_key());
         let primary = newest_map(world).and_then(|map| map.slot(slot).primary);
         let Some(node) = nodes(world).find(|it| it.controller().me() == primary) else {
             return Vec::new();
@@ -230,9 +231,8 @@ impl Cluster {
         ledger.queues.check_delivered_once()?;
         ledger.queues.check_priority()?;
         let slot_of = |number| world.history().layout.slot_of(number * GROUP_LEN);
-        let was_never_reset = |it: &u32| {
-            newest_map(world).is_some_and(|map| map.slot(slot_of(*it)).generation.0 <= 1)
-        };
+        let was_never_reset =
+            |it: &u32| newest_map(world).is_some_and(|map| !self.may_have_lost(slot_of(*it), map));
         let is_intact = world.history().evictable_from(history::Key(0)) > world.now();
         let until = if is_intact { Tick::MAX } else { ledger.intact_until };
         for number in (0..KEYS).filter(was_never_reset) {

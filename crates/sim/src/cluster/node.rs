@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use ringhold_cluster::codec::Encode as _;
 use ringhold_cluster::map::node::{Addresses, Registration};
+use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::map::takeover::Replicas;
 use ringhold_cluster::map::{AckMode, BootstrapParams, ClusterId, Settings};
 use ringhold_cluster::meta::Durability;
@@ -423,7 +424,12 @@ impl Node {
         let since = std::str::from_utf8(since).ok().and_then(|since| since.parse().ok());
         let mut bytes = out.buffer();
         let cluster = self.controller().map().cluster;
-        self.questions.poll(&self.shards, cluster, since, now).encode(&mut bytes);
+        let mut invalidations = self.questions.poll(&self.shards, cluster, since, now);
+        // The simulated clients know no rules.
+        if self.worker.node().layouts().has_any_rules() {
+            invalidations.served = SlotSet::default();
+        }
+        invalidations.encode(&mut bytes);
         out.send(conn, bytes);
     }
 

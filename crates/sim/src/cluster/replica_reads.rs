@@ -75,10 +75,10 @@ impl Cluster {
             return Ok(());
         };
         let Some(map) = newest_map(world) else { return Ok(()) };
-        let config = map.slot(world.history().layout.slot_of(counter * GROUP_LEN));
+        let config = map.slot(super::moves::current_slot(world, counter * GROUP_LEN));
         // Each of these may undo acknowledged increments.
         if matches!(self.variant, Variant::Relaxed | Variant::Takeover)
-            || config.generation.0 > 1
+            || self.may_have_lost(world.history().layout.slot_of(counter * GROUP_LEN), map)
             || world.history().evictable_from(Key(0)) <= world.now()
         {
             return Ok(());

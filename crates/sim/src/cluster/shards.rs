@@ -6,6 +6,7 @@ use std::cell::{Cell, RefCell, RefMut};
 use std::ops::Deref;
 use std::rc::Rc;
 
+use ringhold_cluster::map::command::Command;
 use ringhold_cluster::replication::message::Message;
 use ringhold_cluster::replication::{Event, Phase, Release, Replicas, Role, Ticket};
 use ringhold_membership::peers::Frames;
@@ -38,6 +39,8 @@ pub struct ShardOutbox {
     pub received: Vec<(Member, Vec<u8>)>,
     /// Replies that were waiting for a commit and can now be sent.
     pub released: Vec<(Ticket, Release)>,
+    /// Commands for the metadata leader, which the next tick proposes.
+    pub commands: Vec<Command>,
     /// Whether waiting requests can be retried.
     pub is_ready: bool,
     /// Slots whose replica was invalidated, each with the name of the failed check.
@@ -212,6 +215,10 @@ impl Delivery for Collector {
 
     fn send_request(&self, to: Member, frame: Vec<u8>) {
         self.outbox.borrow_mut().requests.push((to, frame));
+    }
+
+    fn propose(&self, command: Command) {
+        self.outbox.borrow_mut().commands.push(command);
     }
 
     fn send_to_self(&self, me: Member, frame: Vec<u8>) {

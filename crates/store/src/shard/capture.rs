@@ -74,7 +74,7 @@ impl Piece<'_> {
 pub struct Moment {
     /// Entries that have expired at this time are left out.
     pub clock: UnixTime,
-    /// No entry has a higher version, and every later write does.
+    /// No entry has a higher version, and every later write does unless it is a move.
     pub version: Version,
 }
 
@@ -140,7 +140,7 @@ pub struct Capture {
     slots: BTreeMap<Slot, Moment>,
     /// Where the scan continues. `None` at its end.
     next: Option<Position>,
-    /// The entries ahead of the scan that have been copied, and may still have their old version.
+    /// The entries ahead of the scan that have been copied or moved in, and may have an old version.
     copied: BTreeSet<Name>,
     /// The slots that have been copied whole. Their later contents can have any version.
     detached: BTreeSet<(NamespaceId, Slot)>,

@@ -136,7 +136,12 @@ impl Shard {
             Decision::Put(put) | Decision::Move(put) => {
                 let created = found.is_none() || is_expired;
                 self.preserve(target, current, Intent::Replace);
-                self.put(target, current, put, log).map(|version| Outcome::Put { version, created })
+                self.put(target, current, put, log).map(|version| {
+                    if !self.normal.captures.is_empty() {
+                        self.normal.captures.hide_if_moved(target, version);
+                    }
+                    Outcome::Put { version, created }
+                })
             }
         };
         // A larger cache may still hold a key that is missing here, so every delete counts.

@@ -79,6 +79,8 @@ pub enum Resource<'p> {
     Explain(&'p str),
     /// A pub/sub channel, percent-encoded.
     Channel(&'p str),
+    /// The keys that are kept together.
+    Colocation,
     /// Hit-ratio estimates for other memory sizes.
     Sizing,
     /// All running and recent operations.
@@ -152,6 +154,7 @@ pub fn resource(path: &str) -> Option<Resource<'_>> {
         "/v1/cluster/backup" => Some(Resource::ClusterBackup),
         "/v1/cluster/manifest" => Some(Resource::Manifest),
         "/v1/cluster/settings" => Some(Resource::Settings),
+        "/v1/cluster/colocation" => Some(Resource::Colocation),
         "/v1/cluster/sizing" => Some(Resource::Sizing),
         "/v1/cluster/nodes" => Some(Resource::ClusterNodes),
         "/v1/cluster/events" => Some(Resource::Events),
@@ -584,6 +587,7 @@ const OTHER_ROUTES: [Route; 14] = [
                 Kind::Text,
                 "the home slots of the single namespaces that the client knows, separated by commas",
             ),
+            query("rules", Kind::Integer, "the version of the routing rules that the client knows"),
         ],
         problems: &[503],
         ..read(

@@ -1,6 +1,7 @@
 //! Tests of each map command: its effect and every precondition that blocks it.
 
 mod layouts;
+mod moves;
 
 use ringhold_types::id::{Generation, Incarnation, MapIdx, Member, NodeId};
 use ringhold_types::limits::{NODES_DEAD_MAX, NODES_MAX};

@@ -5,7 +5,7 @@ use ringhold_request::client_request::{CLAIMED, ClientRequestId, FULL, REUSED, S
 use ringhold_request::error::Failure;
 use ringhold_request::error::class::classify;
 use ringhold_request::output::Output;
-use ringhold_shard::client_records::Finding;
+use ringhold_shard::client_records::{ClientRecord, Finding, RecordKey};
 use ringhold_store::hash::KeyHash;
 use ringhold_types::id::NamespaceId;
 use ringhold_wire::http::decode::Request;
@@ -65,7 +65,8 @@ pub(crate) fn claim(call: &mut Call<'_, '_>) -> CommandResult {
             Finding::Missing if shard.may_add_client_record(id) => CLAIMED,
             Finding::Missing => return Err(Failure::text(FULL)),
         };
-        shard.add_client_record(slot, id, state, now);
+        let key = Some(RecordKey { namespace: call.state.namespace, bytes: args.get(2) });
+        shard.add_client_record(slot, id, ClientRecord { reply: state, key }, now);
         reply.null();
         Ok(())
     })

@@ -4,6 +4,9 @@
 //! encodes a position in that order: the slot in the upper bits and 26 bits of the hash in the
 //! lower bits. A cursor is therefore valid on every node and after a failover. A key that exists
 //! for the whole scan is returned regardless of concurrent writes.
+//!
+//! Above the slot, the cursor counts the switches of the namespace's rules. A key may have moved
+//! behind the cursor if there has been another, so the scan then starts over.
 #![expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
 
 use std::ops::Range;
@@ -26,6 +29,7 @@ use super::kind_name;
 use crate::commands::atomic::LockScope;
 use crate::commands::{Call, CommandResult};
 use crate::connection::long_read::Progress;
+use crate::layout::SlotFinder;
 
 /// Number of cursor bits that hold the hash fragment.
 pub const FRAGMENT_BITS: u32 = 26;
@@ -55,9 +59,8 @@ impl ScanPosition {
     pub const START: Self = Self { slot: Slot::MIN, fragment: 0 };
 
     #[must_use]
-    pub fn of_key(key: &[u8], seed: HashSeed) -> Self {
-        let at = seed.key(key);
-        Self { slot: at.slot, fragment: at.fragment() }
+    pub fn of_key(key: &[u8], finder: &SlotFinder, seed: HashSeed) -> Self {
+        Self { slot: finder.slot_of(key), fragment: seed.key(key).fragment() }
     }
 
     /// Encodes the position as a cursor. Cursor 0 is the start.
@@ -72,6 +75,48 @@ impl ScanPosition {
         let slot = u16::try_from(cursor >> FRAGMENT_BITS).ok()?;
         let fragment = u32::try_from(cursor & ((1 << FRAGMENT_BITS) - 1)).ok()?;
         Slot::new(slot).map(|slot| Self { slot, fragment })
+    }
+}
+
+/// A client's position in a scan.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ScanCursor {
+    pub position: ScanPosition,
+    switch_count: u32,
+}
+
+impl ScanCursor {
+    pub const START: Self = Self { position: ScanPosition::START, switch_count: 0 };
+    const POSITION_BITS: u32 = FRAGMENT_BITS + SLOTS.ilog2();
+    /// Some clients keep a cursor in a double, which has 53 bits.
+    const SWITCH_MODULUS: u32 = 1 << (53 - Self::POSITION_BITS);
+
+    #[must_use]
+    pub fn at(position: ScanPosition, finder: &SlotFinder) -> Self {
+        Self { position, switch_count: finder.switch_count() % Self::SWITCH_MODULUS }
+    }
+
+    /// Returns `None` if no cursor has this number.
+    #[must_use]
+    pub fn of_number(number: u64) -> Option<Self> {
+        let switch_count = u32::try_from(number >> Self::POSITION_BITS)
+            .ok()
+            .filter(|it| *it < Self::SWITCH_MODULUS)?;
+        Some(Self {
+            position: ScanPosition::of_cursor(number % (1 << Self::POSITION_BITS))?,
+            switch_count,
+        })
+    }
+
+    #[must_use]
+    pub fn number(self) -> u64 {
+        u64::from(self.switch_count) << Self::POSITION_BITS | self.position.cursor()
+    }
+
+    /// Returns where the scan continues under the current rules.
+    #[must_use]
+    pub fn resume(self, finder: &SlotFinder) -> ScanPosition {
+        if self == Self::at(self.position, finder) { self.position } else { ScanPosition::START }
     }
 }
 
@@ -187,8 +232,9 @@ fn walk_database(
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
 pub(crate) fn scan(call: &mut Call<'_, '_>) -> CommandResult {
     let cursor = number::parse_u64(call.args.get(1)).ok_or(Failure::text("ERR invalid cursor"))?;
+    let finder = call.node.layouts().finder(call.state.namespace);
     // A cursor of another server, which a client has kept through a migration, starts over.
-    let from = ScanPosition::of_cursor(cursor).unwrap_or(ScanPosition::START);
+    let from = ScanCursor::of_number(cursor).unwrap_or(ScanCursor::START).resume(&finder);
     let (mut pattern, mut kind) = (None, None);
     let mut count = COUNT_DEFAULT;
     let mut idx = 2;
@@ -215,9 +261,13 @@ pub(crate) fn scan(call: &mut Call<'_, '_>) -> CommandResult {
             && pattern.is_none_or(|pattern| pattern.matches(entry.key()))
     };
     let found = list(call, from, (count.min(COUNT_MAX), PAGE_LEN_MAX), is_listed)?;
+    let next = found.cursor.and_then(ScanPosition::of_cursor);
+    if next.is_some() {
+        call.node.samples.scanned_at.set(call.now.instant);
+    }
     let mut reply = call.reply();
     reply.array(2);
-    reply.bulk(found.cursor.unwrap_or(0).to_string().as_bytes());
+    reply.bulk(next.map_or(0, |it| ScanCursor::at(it, &finder).number()).to_string().as_bytes());
     reply.array(found.key_count);
     call.out.bytes.extend_from_slice(&found.reply);
     Ok(())

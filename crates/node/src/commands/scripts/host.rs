@@ -14,6 +14,7 @@ use crate::call_id::CallId;
 use crate::commands::{Call, CommandResult, Limits, admit, layout};
 use crate::connection::login::record_command;
 use crate::input::footprint::{self, Scope};
+use crate::input::moving;
 use crate::stats::Counter;
 use crate::telemetry::slow_log::abbreviated;
 use crate::telemetry::{monitor, redacted};
@@ -212,6 +213,11 @@ impl Rules {
                     "ERR the script uses a database whose layout is changing: wait until that is done",
                 ));
             }
+        }
+        if moving::is_refused(id, call.args, call.locator()) {
+            return Err(Failure::limit_text(
+                "TRYAGAIN the script uses a moving key that it has not declared, and had no effect",
+            ));
         }
         let is_locked = match scope {
             Scope::Session => return Ok(()),

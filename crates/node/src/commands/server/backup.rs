@@ -12,6 +12,7 @@ use ringhold_shard::{Key, ShardState};
 use ringhold_store::budget::Refill;
 use ringhold_store::entry::{Decision, Lookup, UpdateError};
 use ringhold_store::shard::capture::Account;
+use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 use ringhold_wire::resp::table::CommandId;
 
@@ -78,7 +79,8 @@ fn read_cut(cursor: &cut::Cursor, call: &mut Call<'_, '_>) {
 
 /// `CLUSTER KEY-BACKUP key cursor`
 pub(crate) fn read(call: &mut Call<'_, '_>) -> CommandResult {
-    let (key, cursor, node, now) = (call.key(2), call.args.get(3), call.node, call.now);
+    let (mut key, cursor, node, now) = (call.key(2), call.args.get(3), call.node, call.now);
+    key.at.slot = call.home_slot().unwrap_or_else(|| Slot::of_key(key.bytes));
     let (next, pages) =
         call.access.write(key.at.slot, |shard, _| read_page(shard, key, cursor, node, now))?;
     call.access.record_copy(pages.len());

@@ -23,7 +23,7 @@ use sha2::{Digest, Sha256};
 use super::{command, load, reports};
 use crate::commands::keys::internal;
 use crate::commands::{Call, CommandResult};
-use crate::input::footprint::addressed_slot;
+use crate::input::footprint::is_transaction_step;
 use crate::input::request::Request;
 use crate::state::NodeState;
 
@@ -35,11 +35,17 @@ pub(crate) fn cluster(call: &mut Call<'_, '_>) -> CommandResult {
     if internal::is_step(CommandId::Cluster, call.args) {
         return internal::run(call);
     }
-    if addressed_slot(CommandId::Cluster, call.args).is_some() || call.args.is(1, "survey") {
+    if is_transaction_step(CommandId::Cluster, call.args) || call.args.is(1, "survey") {
         return call.divert(CommandId::Cluster).unwrap_or(Err(Failure::SYNTAX));
     }
     if let Some(result) = super::backup::run_keyless(call) {
         return result;
+    }
+    if call.args.is(1, "move-page") {
+        return super::colocation::move_page(call);
+    }
+    if call.args.is(1, "home") {
+        return super::colocation::home(call);
     }
     if call.args.is(1, "as-client") {
         return crate::commands::observed::as_client(call);

@@ -9,6 +9,7 @@ use ringhold_cluster::map::Map;
 use ringhold_cluster::map::view::View;
 use ringhold_request::error::Failure;
 use ringhold_types::id::{Member, NamespaceId};
+use ringhold_types::slot::Slot;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 
@@ -20,7 +21,7 @@ const NO_QUORUM: Failure =
     Failure::text("NOQUORUM this node cannot reach a quorum of voters: ask another node");
 
 /// A member that clients can connect to.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Server<'a> {
     member: Member,
     pub(crate) host: &'a str,
@@ -37,10 +38,19 @@ fn servers(map: &Map) -> impl Iterator<Item = Server<'_>> {
 
 /// Returns the server that each service names.
 pub(crate) fn targets<'a>(map: &'a Map, node: &NodeState) -> BTreeMap<String, Server<'a>> {
+    targets_by(map, node, |id| map.used_home(id))
+}
+
+/// Like [`targets`], but prefers the primaries of the given homes.
+pub(crate) fn targets_by<'a>(
+    map: &'a Map,
+    node: &NodeState,
+    home_of: impl Fn(NamespaceId) -> Option<Slot>,
+) -> BTreeMap<String, Server<'a>> {
     // A member that hangs or is cut off loses its slots long before it is declared dead.
     let primaries = BTreeSet::from_iter(map.configs().filter_map(|(config, _)| config.primary));
     let choose = |namespace: NamespaceId| {
-        let home = map.home(namespace).and_then(|slot| map.slot(slot).primary);
+        let home = home_of(namespace).and_then(|slot| map.slot(slot).primary);
         servers(map).min_by_key(|&Server { member, .. }| {
             let is_leaving = map.node(member.node).is_some_and(|it| it.state.is_draining());
             // A restart raises the incarnation, so clients do not move back to that node.

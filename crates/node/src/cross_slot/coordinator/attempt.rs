@@ -15,6 +15,7 @@
 //! an acknowledged write no longer depends on the anchor.
 
 mod fencing;
+mod homing;
 mod read_only;
 
 use ringhold_cluster::codec::{Encode, Extension};
@@ -91,6 +92,8 @@ enum Phase {
     Splitting,
     /// Aborting for lack of memory for the replies. The programs queue again.
     Deferring,
+    /// Aborting to wait for a move of the keys.
+    Parking,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,8 +133,12 @@ impl Attempt {
     /// Starts to run `group`, whose programs share their anchor. Returns the first requests.
     pub(super) fn start(group: Vec<Submission>, ctx: &mut Context<'_>) -> (Self, Requests) {
         let mut attempt = Self::of(group, Replay::default(), ctx);
-        let requests =
-            if attempt.group[0].is_optimistic { attempt.read(ctx) } else { attempt.run(ctx) };
+        let requests = if attempt.group[0].is_optimistic {
+            attempt.sample(1, ctx);
+            attempt.read(ctx)
+        } else {
+            attempt.leave_if_bulk(ctx).unwrap_or_else(|| attempt.run(ctx))
+        };
         (attempt, requests)
     }
 
@@ -208,6 +215,10 @@ impl Attempt {
             Phase::Deferring => {
                 self.group.iter_mut().for_each(|it| (it.is_large, it.reply) = (true, Vec::new()));
                 self.postponed.splice(..0, self.group.drain(..));
+                None
+            }
+            Phase::Parking => {
+                self.postponed.append(&mut self.group);
                 None
             }
             Phase::Reading | Phase::Validating => self.on_readings(replies, ctx),
@@ -343,6 +354,12 @@ impl Attempt {
         if is_long {
             self.postponed.extend(self.group.drain(1..));
         }
+        if is_long
+            && self.round_count.is_power_of_two()
+            && let Some(requests) = self.leave_for_home(ctx)
+        {
+            return requests;
+        }
         if !self.replay.open_queries().is_empty() {
             let (time_limit, now) = (Duration::from_nanos(time_limit_ns), ctx.now.instant);
             if self.fenced_at.is_some_and(|at| ctx.view.busy().has_passed(time_limit, at, now)) {
@@ -408,6 +425,7 @@ impl Attempt {
         }
         self.cancel_fences(ctx);
         self.postponed.extend(self.group.drain(count.max(1)..));
+        self.sample(count, ctx);
         let (id, anchor, now) = (self.id, self.id.anchor, ctx.node.clock.catch_up(ctx.now));
         let mut shard = ctx.shard_of(anchor);
         let may_decide = shard.end_attempt(id) && may_append(&shard, anchor, now);
@@ -442,7 +460,7 @@ impl Attempt {
         shard.begin_batch(anchor);
         shard.transition(anchor, Transition::Decide { id, decision: decision.clone() }, now);
         if !without(Rule::RecordWithDecision) {
-            self.group.iter().for_each(|it| it.record(&mut shard, now));
+            self.group.iter().for_each(|it| it.record(&mut shard, ctx.node, now));
         }
         shard.end_batches();
         ctx.shards.flush(&mut shard, now);

@@ -22,7 +22,7 @@ use crate::timeouts::Timeouts;
 pub(crate) const CONNECTION: usize = 2 * PEER_SESSION_FIRST - 1;
 
 #[derive(Debug)]
-pub(super) enum Requests {
+pub(crate) enum Requests {
     /// An exactly-once write to each of some slots.
     ToSlots(Vec<(Slot, Vec<u8>)>),
     /// A read of each of some slots.
@@ -35,16 +35,16 @@ pub(super) enum Requests {
 
 /// The replies of a round, or the errors for their absence.
 #[derive(Debug)]
-pub(super) struct Replies {
+pub(crate) struct Replies {
     /// The slot of each reply. A survey has none.
-    pub(super) slots: Vec<Slot>,
-    pub(super) bytes: Vec<Vec<u8>>,
+    pub(crate) slots: Vec<Slot>,
+    pub(crate) bytes: Vec<Vec<u8>>,
 }
 
 #[derive(Debug)]
-pub(super) struct Round {
+pub(crate) struct Round {
     slots: Vec<Slot>,
-    pub(super) parts: Scatter,
+    pub(crate) parts: Scatter,
     since: Instant,
     /// The bytes of the attempt that the buffer budget knows of.
     charged_len: usize,
@@ -52,7 +52,7 @@ pub(super) struct Round {
 
 impl Round {
     /// Returns the number of the first request, and the unsent round.
-    pub(super) fn new(requests: &Requests, ctx: &mut Context<'_>) -> (u64, Self) {
+    pub(crate) fn new(requests: &Requests, ctx: &mut Context<'_>) -> (u64, Self) {
         let kind = Kind::of(matches!(requests, Requests::ToSlots(_)));
         let part = |bytes, to| Part::new(ClientContext::RESP.frame(bytes, false), to, kind);
         let (slots, parts) = match requests {
@@ -81,7 +81,7 @@ impl Round {
     }
 
     /// Sends the requests that are due. Returns whether all have a reply or have timed out.
-    pub(super) fn poll(&mut self, ctx: &Context<'_>) -> bool {
+    pub(crate) fn poll(&mut self, ctx: &Context<'_>) -> bool {
         let (now, view, number_next) = (ctx.now.instant, ctx.view, *ctx.number_next);
         let timeouts = Timeouts::of(ctx.node, view, now);
         let sending = SendContext { now, view, timeouts, number_next, has_deferred: false };
@@ -98,20 +98,20 @@ impl Round {
     }
 
     /// Charges the replies so far, and `attempt_len` more bytes, to `budget`.
-    pub(super) fn charge(&mut self, attempt_len: usize, budget: &BufferBudget) {
+    pub(crate) fn charge(&mut self, attempt_len: usize, budget: &BufferBudget) {
         let len = attempt_len + self.parts.replies_len;
         budget.change(std::mem::replace(&mut self.charged_len, len), len);
     }
 
     /// Returns whether a reply of `len` bytes can be kept.
-    pub(super) fn has_capacity(&self, len: usize, budget: &BufferBudget) -> bool {
+    pub(crate) fn has_capacity(&self, len: usize, budget: &BufferBudget) -> bool {
         // A program that only writes much gets short replies, and need not start over for them.
         len <= SHORT_LEN_MAX && self.parts.replies_len <= FREE_LEN_MAX
             || self.charged_len + len <= FREE_LEN_MAX
             || !budget.is_full()
     }
 
-    pub(super) fn into_replies(self, ctx: &Context<'_>) -> Replies {
+    pub(crate) fn into_replies(self, ctx: &Context<'_>) -> Replies {
         ctx.node.buffer_budget.change(self.charged_len, 0);
         let formatter = FaultFormatter::of_peer(ClientProtocol::Resp2, ctx.node);
         Replies { slots: self.slots, bytes: self.parts.into_part_replies(&formatter) }

@@ -7,7 +7,7 @@ use ringhold_request::forward_frame::{Frame, Outcome, Sequence};
 use ringhold_request::output::Output;
 use ringhold_shard::ShardState;
 use ringhold_shard::access::Access;
-use ringhold_shard::client_records::Finding;
+use ringhold_shard::client_records::{ClientRecord, Finding, RecordKey};
 use ringhold_shard::effect::Record;
 use ringhold_shard::messaging::caller::BLOCKED;
 use ringhold_shard::records::{RequestId, UNRECORDED, Verdict};
@@ -16,10 +16,12 @@ use ringhold_types::time::Now;
 use ringhold_wire::resp::reply::Item;
 
 use super::Context;
+use super::parking::Parking;
 use crate::commands::{Call, DOES_NOT_FIT, Limits};
 use crate::connection::ConnectionState;
+use crate::connection::locator::Locator;
 use crate::cross_slot::message::Listener;
-use crate::cross_slot::program::Program;
+use crate::cross_slot::program::{Program, key_of_id};
 use crate::cross_slot::replay::Replay;
 use crate::cross_slot::role::Role;
 use crate::cross_slot::{Submitted, primary};
@@ -64,6 +66,7 @@ pub(crate) struct Submission {
     pub(crate) conflict_count: u32,
     /// The members that have not replied when a backup paused their writes.
     pub(super) silent: Vec<Member>,
+    pub(super) parking: Option<Parking>,
 }
 
 impl Submission {
@@ -107,6 +110,7 @@ impl Submission {
             is_optimistic: program.is_read_only(),
             conflict_count: 0,
             silent: Vec::new(),
+            parking: None,
             program,
         })
     }
@@ -159,6 +163,11 @@ impl Submission {
         Ok(())
     }
 
+    /// Returns the database in which the program starts.
+    pub(super) fn namespace(&self) -> NamespaceId {
+        self.state.namespace
+    }
+
     pub(crate) fn send_id(&self) -> SendId {
         (self.id.origin.member, self.echo.0, self.echo.1)
     }
@@ -177,7 +186,7 @@ impl Submission {
     }
 
     /// Records the reply in the atomic batch of the anchor.
-    pub(crate) fn record(&self, shard: &mut ShardState, now: Now) {
+    pub(crate) fn record(&self, shard: &mut ShardState, node: &NodeState, now: Now) {
         let Program { anchor, client_id, .. } = self.program;
         let reply = Some(&self.reply[..]).filter(|it| it.len() <= shard.record_len_max());
         shard.record_reply(
@@ -186,7 +195,15 @@ impl Submission {
             now,
         );
         if let Some(id) = client_id {
-            shard.add_client_record(anchor, id, reply.unwrap_or_default(), now);
+            let keys = Locator::of(node, &self.state).keys_of_all(&self.program.commands);
+            let key =
+                key_of_id(keys, node).map(|(namespace, bytes)| RecordKey { namespace, bytes });
+            shard.add_client_record(
+                anchor,
+                id,
+                ClientRecord { reply: reply.unwrap_or_default(), key },
+                now,
+            );
         }
     }
 

@@ -37,6 +37,7 @@ use crate::cross_slot::role::Role;
 use crate::cross_slot::time;
 use crate::encoding::{elements, encode_args, error, head};
 use crate::input::footprint::{self, Scope};
+use crate::input::moving;
 use crate::stats::Counter;
 
 /// The outcome of executing the calls to a slot.
@@ -147,7 +148,10 @@ fn draft(
         let (parsed, namespace) = (Parsed::of(&made.command)?, made.namespace);
         call.state.namespace = namespace;
         call.state.protocol = if made.is_resp3 { Protocol::Three } else { Protocol::Two };
-        if !belongs_to(slot, &parsed, call) || call.node.layouts().is_frozen(namespace) {
+        if !belongs_to(slot, &parsed, call)
+            || call.node.layouts().is_frozen(namespace)
+            || moving::is_refused(parsed.id, parsed.args(), call.locator())
+        {
             return Err(not_served());
         }
         call.access

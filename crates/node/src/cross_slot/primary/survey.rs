@@ -36,7 +36,7 @@ pub(crate) fn run(step: Step, call: &mut Call<'_, '_>) -> CommandResult {
     if is_served && matches!(step, Step::Finish { .. } | Step::Cancel { .. }) {
         call.access.shards().write_each().for_each(|mut it| it.lower_fence(id, call.now.instant));
     }
-    let Some(token) = token else {
+    let Some(token) = token.filter(|_| !queries.iter().any(|it| it.meets_move(call.node))) else {
         call.out.bytes.extend_from_slice(YIELD);
         return Ok(());
     };

@@ -1,4 +1,4 @@
-//! The work of a worker between batches: coordinating transactions, and reporting settled requests.
+//! The work of a worker between batches: transactions, moves of keys, and settled requests.
 
 use ringhold_types::time::Now;
 
@@ -7,6 +7,7 @@ use crate::connection::source::origin_of;
 use crate::cross_slot::coordinator::Context;
 use crate::dispatch::Sessions;
 use crate::dispatch::env::Env;
+use crate::dispatch::stages::Parts;
 use crate::forward::replies::{ReplyBuffer, Tickets};
 
 impl<S: Sessions> Events<'_, S> {
@@ -14,10 +15,16 @@ impl<S: Sessions> Events<'_, S> {
     /// few times per second.
     #[inline]
     pub fn coordinate(&mut self, now: Now) {
-        let coordinator = &self.batch.parts.coordinator;
         let recovers = self.batch.buffer.tickets.worker == 0
-            && coordinator.is_recovery_due(self.node, now.instant);
+            && self.batch.parts.coordinator.is_recovery_due(self.node, now.instant);
+        if self.node.layouts().round_is(|_| true) {
+            self.report_settled(now);
+        }
+        let Parts { coordinator, mover, .. } = &self.batch.parts;
         if recovers
+            || self.batch.buffer.tickets.worker == 0
+                && self.shards.is_routed()
+                && mover.is_due(self.node, now.instant)
             || !self.sessions.peers.submissions.is_empty()
             || coordinator.poll_at().is_some_and(|at| at <= now.instant)
         {
@@ -31,7 +38,7 @@ impl<S: Sessions> Events<'_, S> {
         let routes = shards.routes();
         let ReplyBuffer { counts, tickets: Tickets { worker, number_next }, .. } =
             &mut self.batch.buffer;
-        let coordinator = &mut self.batch.parts.coordinator;
+        let Parts { coordinator, mover, .. } = &mut self.batch.parts;
         let Some(view) = routes.as_deref() else { return };
         let origin = origin_of(view.me, *worker);
         let ctx = &mut Context { shards, node, view, now, origin, number_next, counts };
@@ -40,6 +47,9 @@ impl<S: Sessions> Events<'_, S> {
             coordinator.recover(ctx);
         }
         coordinator.poll(ctx);
+        if *worker == 0 && mover.is_due(node, now.instant) {
+            mover.poll(ctx);
+        }
         if coordinator.poll_at().is_none() {
             // No further batch may follow to publish the counters.
             node.stats.take(*worker, counts);

@@ -9,7 +9,7 @@ use ringhold_request::client_request::{FULL, KnownMap, REUSED, SentId};
 use ringhold_request::error::class::classify;
 use ringhold_request::output::OutputPosition;
 use ringhold_shard::access::Access;
-use ringhold_shard::client_records::Finding;
+use ringhold_shard::client_records::{ClientRecord, Finding, RecordKey};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
@@ -38,7 +38,7 @@ impl Executor<'_, '_> {
             return self.run(&mut Access::each(shards), now);
         };
         // A cluster that this node grows into looks for the record in the same slot.
-        let slot = cross_slot::anchor_with_id(scope);
+        let slot = cross_slot::anchor_with_id(request, self.state);
         // Here a script or a pattern may reach any key.
         let mut access =
             match request.command.is_none() || request.is_self_contained(self.state, node) {
@@ -79,11 +79,15 @@ impl Executor<'_, '_> {
         }
         let from = self.replies.output.position();
         let len_max = shard.record_len_max();
+        let key = cross_slot::key_of_id(self.request, self.state);
         self.run(access, now)?;
         if self.continuation.work().is_none()
             && let Some(reply) = self.reply_to_record(from, len_max)
         {
-            access.write(slot, |shard, _| shard.add_client_record(slot, id, &reply, now));
+            let key = key.as_ref().map(|(id, bytes)| RecordKey { namespace: *id, bytes });
+            access.write(slot, |shard, _| {
+                shard.add_client_record(slot, id, ClientRecord { reply: &reply, key }, now);
+            });
         }
         Ok(())
     }

@@ -31,7 +31,7 @@ impl Run<'_, '_> {
         {
             return None;
         }
-        let epoch = view.map.slot(target.slot).epoch;
+        let epoch = view.map.request_epoch(target.slot);
         let plain = Sequence { number: 0, predecessor: 0, epoch, may_be_applied: false };
         let sequence = match pending.predecessor(target.slot) {
             last if target.is_recorded => Some(Sequence {
@@ -70,6 +70,7 @@ impl Run<'_, '_> {
         if self.state.is_peer()
             || self.state.is_cluster_view
             || self.env.node.layouts().is_any_frozen()
+            || self.state.is_http() && self.env.node.layouts().round_is(|_| true)
             || self.replies.pending().blocks_all()
             || !self.check_permissions()
         {

@@ -20,7 +20,6 @@ use ringhold_store::entry::{KIND_BYTES, ValueRef};
 use ringhold_store::hash::HashSeed;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::VALUE_LEN_CEILING;
-use ringhold_types::slot::Slot;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::CommandId;
@@ -36,6 +35,7 @@ use crate::connection::ConnectionState;
 use crate::connection::locator::Locator;
 use crate::connection::transaction::Queue;
 use crate::encoding::{elements, error, head};
+use crate::layout::SlotFinder;
 
 const TOO_LARGE: &str = "ERR the keys are on several nodes and too large to bring together: give \
     them one hash tag, as in {user1}:a and {user1}:b";
@@ -51,6 +51,7 @@ const REFERENCE_OVERHEAD_LEN: usize = 96;
 pub(crate) struct Gathering {
     /// The command, as the only element.
     command: Queue,
+    finder: SlotFinder,
     namespace: NamespaceId,
     protocol: Protocol,
     seed: HashSeed,
@@ -116,6 +117,7 @@ pub(super) fn begin(
     let operation = Operation::of(id);
     let mut gathering = Box::new(Gathering {
         command: Queue::default(),
+        finder: node.layouts().finder(namespace),
         namespace,
         protocol: state.protocol,
         seed: node.hash_seed,
@@ -171,8 +173,10 @@ impl Gathering {
     /// Returns the reads of the references that the last computation has lacked, if there are any.
     fn read_references(&self) -> Option<Next> {
         let read = |(key, field): &Reference| match field {
-            Some(field) => Request::read(Slot::of_key(key), self.namespace, &[b"HGET", key, field]),
-            None => Request::read(Slot::of_key(key), self.namespace, &[b"GET", key]),
+            Some(field) => {
+                Request::read(self.finder.slot_of(key), self.namespace, &[b"HGET", key, field])
+            }
+            None => Request::read(self.finder.slot_of(key), self.namespace, &[b"GET", key]),
         };
         let requests = Vec::from_iter(self.unfollowed.borrow().iter().map(read));
         (!requests.is_empty()).then_some(Next::Round(requests))
@@ -300,7 +304,7 @@ impl Gathering {
                 args.extend([b"MAX", digits.format(count_max).as_bytes()]);
             }
         }
-        let request = Request::read(Slot::of_key(&key), self.namespace, &args);
+        let request = Request::read(self.finder.slot_of(&key), self.namespace, &args);
         self.state = State::Reading(key);
         Next::Round(vec![request])
     }
@@ -339,7 +343,7 @@ impl Gathering {
         let kept = keeps_ttl.then(|| header_for_import(expected, id)).flatten();
         let header = &kept.unwrap_or_else(|| header_for_result(kind, id));
         let import = [b"CLUSTER", &b"KEY-IMPORT"[..], key, expected, header, value];
-        let request = Request::write(Slot::of_key(key), self.namespace, &import);
+        let request = Request::write(self.finder.slot_of(key), self.namespace, &import);
         self.sources.clear();
         (self.filter, self.fetched_len) = (None, 0);
         self.attempts += 1;

@@ -18,6 +18,7 @@ use ringhold_wire::resp::table::CommandId;
 use super::{MultiStepCommand, Next, Request, StepError};
 use crate::commands::collections::streams::read::{no_group, write_read_head};
 use crate::connection::ConnectionState;
+use crate::connection::locator::Locator;
 use crate::connection::transaction::Queue;
 use crate::encoding::{elements, error, head};
 use crate::forward::merge::write_in_doubt;
@@ -39,6 +40,7 @@ pub(super) fn begin(
     id: CommandId,
     args: Args<'_>,
     state: &ConnectionState,
+    locator: Locator<'_>,
 ) -> Result<(MultiStepCommand, Next), Failure> {
     let request = ReadRequest::parse(args)?;
     let namespace = state.namespace;
@@ -53,7 +55,7 @@ pub(super) fn begin(
     let mut checks = Vec::new();
     for idx in request.key_idxs {
         let key = args.get(idx);
-        let slot = Slot::of_key(args.get(idx));
+        let slot = locator.key(key).slot;
         reading.slots.entry(slot).or_default().push(idx);
         if let Some(group) = request.group {
             checks.push(Request::read(

@@ -115,6 +115,17 @@ impl ReplyQueue {
         pending.next()?.pending_reply.dependency.scatter_mut()?.take_probe(now)
     }
 
+    /// Returns whether a request below `number` may yet be sent to a slot that its keys have left.
+    pub(crate) fn has_open_below(&self, number: u64, next: u64) -> bool {
+        // Such a request runs alone.
+        let is_portable = self.scatter().any(|it| it.is_portable() && !it.is_finished());
+        self.open_numbers(next).filter(|it| it.start < number).count() > usize::from(is_portable)
+    }
+
+    pub(crate) fn has_round(&self) -> bool {
+        self.scatter().any(Scatter::is_round)
+    }
+
     /// Returns the numbers of the requests that may yet be sent, or sent again.
     pub(crate) fn open_numbers(&self, next: u64) -> impl Iterator<Item = Range<u64>> {
         let open = self.replies.iter().filter(|reply| match &reply.pending_reply.dependency {

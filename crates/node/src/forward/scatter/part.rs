@@ -361,7 +361,7 @@ impl Part {
                 self.recorded_since =
                     self.recorded_since.or_else(|| is_recorded.then_some(map.idx));
                 let number = if is_recorded { self.number(ctx.number_next) } else { 0 };
-                let epoch = map.slot(slot).epoch;
+                let epoch = map.request_epoch(slot);
                 let may_be_applied = self.may_be_applied;
                 add_sequence(
                     &mut self.frame,

@@ -13,10 +13,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hyper::header::{CACHE_CONTROL, HeaderValue};
 use hyper::http::request::Parts;
+use ringhold_cluster::codec::Extension;
 use ringhold_cluster::codec::{Decode, Encode, Malformed, encoded_struct};
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::command::Command;
-use ringhold_node::commands::keys::keyspace::ScanPosition;
+use ringhold_node::commands::keys::keyspace::{ScanCursor, ScanPosition};
 use ringhold_node::snapshot::import::Tally;
 use ringhold_node::snapshot::page::{self, Page};
 use ringhold_node::stats::Counter;
@@ -64,8 +65,10 @@ struct Cursor {
     next: Option<Slot>,
     /// The number of slots in the next round.
     window: u8,
+    /// Present if rules have moved keys.
+    switch_count: Extension<u32>,
 }
-encoded_struct!(Cursor { cluster, namespace, home, open, next, window });
+encoded_struct!(Cursor { cluster, namespace, home, open, next, window, switch_count });
 
 struct OpenSlot {
     slot: Slot,
@@ -73,6 +76,12 @@ struct OpenSlot {
     within: Vec<u8>,
 }
 encoded_struct!(OpenSlot { slot, within });
+
+/// A page whose keys have one slot.
+struct SlotPage<'a> {
+    first_key: &'a [u8],
+    bytes: Vec<u8>,
+}
 
 impl Cursor {
     fn is_done(&self) -> bool {
@@ -130,8 +139,18 @@ impl State {
     ) -> Result<Reply, Reply> {
         let current_home = || self.shared.node.layouts().home(namespace);
         let home = current_home();
-        let start =
-            Cursor { cluster, namespace, home, open: Vec::new(), next: Some(Slot::MIN), window: 0 };
+        let switch_count = || {
+            Some(self.shared.node.layouts().finder(namespace).switch_count()).filter(|it| *it > 0)
+        };
+        let start = Cursor {
+            cluster,
+            namespace,
+            home,
+            open: Vec::new(),
+            next: Some(Slot::MIN),
+            window: 0,
+            switch_count: Extension(switch_count()),
+        };
         let parse = |text| Cursor::from_bytes(&URL_SAFE_NO_PAD.decode(text).ok()?).ok();
         let Some(mut cursor) = cursor.map_or(Some(start), parse) else {
             return Err(self.problem(400, "bad-parameter", INVALID_CURSOR));
@@ -155,7 +174,7 @@ impl State {
                 Err(_) => break,
             }
         }
-        if !is_current || current_home() != home {
+        if !is_current || current_home() != home || cursor.switch_count.0 != switch_count() {
             let detail = "the namespace was replaced or changed its layout: start the backup again";
             return Err(self.problem(409, "namespace-changed", detail));
         }
@@ -179,8 +198,9 @@ impl State {
         pages: &mut Vec<u8>,
     ) -> Result<(), Reply> {
         let (round, start, mut result) = (cursor.take_round(), pages.len(), Ok(()));
-        let commands =
-            Vec::from_iter(round.iter().map(|it| step(b"KEY-BACKUP", it.slot, &it.within)));
+        let commands = Vec::from_iter(
+            round.iter().map(|it| step(b"KEY-BACKUP", &KEYS[it.slot.index()], &it.within)),
+        );
         let (replies, count) = (self.commands(cursor.namespace, &commands).await, round.len());
         let mut rest = &replies[..];
         for open in round {
@@ -202,11 +222,15 @@ impl State {
             .unwrap_or(u8::MAX);
         if let Some(slot) = cursor.next.filter(|_| len == 0) {
             // The namespace is sparse, so ask all nodes for the next slot with entries.
-            let found =
-                self.local.scan(cursor.namespace, ScanPosition { slot, fragment: 0 }, b"", 1).await;
+            let finder = self.shared.node.layouts().finder(cursor.namespace);
+            let from = ScanCursor::at(ScanPosition { slot, fragment: 0 }, &finder);
+            let found = self.local.scan(cursor.namespace, from, b"", 1).await;
             let (keys, rest) = found.ok_or_else(|| self.not_served())?;
-            cursor.next =
-                keys.iter().map(|key| Slot::of_key(key)).chain(rest.map(|it| it.slot)).min();
+            cursor.next = keys
+                .iter()
+                .map(|key| finder.slot_of(key))
+                .chain(rest.map(|it| it.position.slot))
+                .min();
         }
         Ok(())
     }
@@ -276,7 +300,7 @@ impl State {
             let mut slots = BTreeSet::new();
             let round =
                 unsent.iter().take(*WINDOW.end()).take_while(|(slot, _)| slots.insert(*slot));
-            let commands = Vec::from_iter(round.map(|(slot, page)| step(name, *slot, page)));
+            let commands = Vec::from_iter(round.map(|(_, it)| step(name, it.first_key, &it.bytes)));
             let replies = match parts.map(|it| it.to_bytes()) {
                 Some(parts) => {
                     self.command(namespace, &[&commands[0][..], &[&parts]].concat()).await
@@ -296,18 +320,19 @@ impl State {
     }
 
     /// Validates a list of pages, and splits those whose namespace had another layout.
-    fn split_by_slot(
+    fn split_by_slot<'a>(
         &self,
         namespace: NamespaceId,
-        list: &[u8],
-    ) -> Result<Vec<(Slot, Vec<u8>)>, Malformed> {
+        list: &'a [u8],
+    ) -> Result<Vec<(Slot, SlotPage<'a>)>, Malformed> {
         let mut pages = Vec::new();
         for page in Page::list(list) {
             let (page, mut by_slot) = (page?, BTreeMap::new());
             for record in page.records() {
                 let record = record?;
                 let slot = self.shared.node.layouts().slot_of(namespace, record.key);
-                record.encode(by_slot.entry(slot).or_insert_with(|| page.header.to_bytes()));
+                let new = || SlotPage { first_key: record.key, bytes: page.header.to_bytes() };
+                record.encode(&mut by_slot.entry(slot).or_insert_with(new).bytes);
             }
             pages.extend(by_slot);
         }
@@ -339,9 +364,9 @@ pub(super) fn pages_reply(pages: Vec<u8>, cursor: Option<String>) -> Reply {
     reply
 }
 
-/// Returns the internal command `name` for a slot.
-fn step<'a>(name: &'a [u8], slot: Slot, arg: &'a [u8]) -> [&'a [u8]; 4] {
-    [b"CLUSTER", name, &KEYS[slot.index()], arg]
+/// Returns the internal command `name` for the slot of `key`.
+fn step<'a>(name: &'a [u8], key: &'a [u8], arg: &'a [u8]) -> [&'a [u8]; 4] {
+    [b"CLUSTER", name, key, arg]
 }
 
 /// Removes the first reply from `rest`, and returns its bytes and items. Both are empty at the end.

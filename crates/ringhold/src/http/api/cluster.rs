@@ -70,6 +70,7 @@ impl State {
                 slots: has_ranges.then(|| ranges(&view.map)),
                 packed: is_packed.then(|| packed(&view.map)),
                 feature_version: Some(view.map.feature_version()),
+                rules: is_packed.then(|| self.routing_rules(&view.map, parts)).flatten(),
                 home_slots: Some(self.home_slots(&view.map, parts)),
                 ..cluster_body(&view.map, &self.shared.status)
             })
@@ -195,6 +196,7 @@ fn cluster_body(map: &Map, status: &MemberStatus) -> Cluster {
         nodes: listed.map(|(id, record)| cluster_node(map, id, record).into()).collect(),
         feature_version: None,
         home_slots: None,
+        rules: None,
         slots: None,
         packed: None,
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringhold_node::commands::http::not_served;
-use ringhold_node::commands::keys::keyspace::ScanPosition;
+use ringhold_node::commands::keys::keyspace::{ScanCursor, ScanPosition};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::SLOTS;
 use ringhold_wire::resp::reply::{Decoder, Item, Limits};
@@ -27,15 +27,14 @@ impl State {
         &self,
         namespace: NamespaceId,
         params: &KeysQuery,
-    ) -> Option<(Vec<Vec<u8>>, Option<ScanPosition>)> {
-        let from = ScanPosition::of_cursor(params.cursor)?;
+    ) -> Option<(Vec<Vec<u8>>, Option<ScanCursor>)> {
+        let from = ScanCursor::of_number(params.cursor)?;
+        // If keys move during the scan, a cursor from these rules starts over.
+        let finder = self.shared.node.layouts().finder(namespace);
         let found = self.local.scan(namespace, from, &params.prefix, params.limit).await?;
         let (mut keys, mut next) = found;
-        let (seed, home) = (self.shared.node.hash_seed, self.shared.node.layouts().home(namespace));
-        let position_of = |key: &[u8]| {
-            let sharded = ScanPosition::of_key(key, seed);
-            ScanPosition { slot: home.unwrap_or(sharded.slot), ..sharded }
-        };
+        let position_of =
+            |key: &[u8]| ScanPosition::of_key(key, &finder, self.shared.node.hash_seed);
         keys.sort_by_cached_key(|key| position_of(key));
         let limit = usize::try_from(params.limit).unwrap_or(usize::MAX);
         if let Some(key) = keys.get(limit) {
@@ -45,7 +44,7 @@ impl State {
             let end = keys.partition_point(|key| position_of(key) < place);
             if end > 0 {
                 keys.truncate(end);
-                next = Some(place);
+                next = Some(ScanCursor::at(place, &finder));
             }
         }
         Some((keys, next))
@@ -64,7 +63,7 @@ impl State {
         namespace: NamespaceId,
         prefix: &[u8],
     ) -> bool {
-        let mut place = Some(ScanPosition::START);
+        let mut place = Some(ScanCursor::START);
         while let Some(from) = place.filter(|_| !operation.is_cancelled()) {
             let page = self.local.scan(namespace, from, prefix, STEP_KEYS).await;
             let Some((keys, next)) = page else {
@@ -80,7 +79,9 @@ impl State {
                 let Item::Integer(deleted) = reply.head else { continue };
                 operation.deleted.fetch_add(u64::try_from(deleted).unwrap_or(0), Relaxed);
             }
-            operation.slots_done.store(next.map_or(SLOTS, |next| next.slot.number()), Relaxed);
+            operation
+                .slots_done
+                .store(next.map_or(SLOTS, |next| next.position.slot.number()), Relaxed);
             place = next;
         }
         place.is_none()
@@ -93,11 +94,11 @@ impl LocalDispatcher {
     pub(crate) async fn scan(
         self: &Arc<Self>,
         namespace: NamespaceId,
-        from: ScanPosition,
+        from: ScanCursor,
         prefix: &[u8],
         count: u64,
-    ) -> Option<(Vec<Vec<u8>>, Option<ScanPosition>)> {
-        let (cursor, count) = (from.cursor().to_string(), count.to_string());
+    ) -> Option<(Vec<Vec<u8>>, Option<ScanCursor>)> {
+        let (cursor, count) = (from.number().to_string(), count.to_string());
         let pattern = prefix_pattern(prefix);
         let args =
             [&b"SCAN"[..], cursor.as_bytes(), b"MATCH", &pattern, b"COUNT", count.as_bytes()];
@@ -110,10 +111,7 @@ impl LocalDispatcher {
         let cursor: u64 = std::str::from_utf8(cursor).ok()?.parse().ok()?;
         let keys = items
             .filter_map(|item| if let Item::Bulk(key) = item { Some(key.to_vec()) } else { None });
-        Some((
-            keys.collect(),
-            ScanPosition::of_cursor(cursor).filter(|place| *place != ScanPosition::START),
-        ))
+        Some((keys.collect(), ScanCursor::of_number(cursor).filter(|it| *it != ScanCursor::START)))
     }
 }
 

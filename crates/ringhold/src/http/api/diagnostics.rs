@@ -55,6 +55,7 @@ impl State {
             time_ms: age_ms.map(|age_ms| now_ms.saturating_sub(age_ms)),
             summary,
             advice: advice.map(str::to_owned),
+            rule: self.rule_of(namespace, &key).await,
         })
     }
 

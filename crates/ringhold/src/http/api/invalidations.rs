@@ -20,11 +20,14 @@ impl State {
         let now = self.local.now();
         let mut invalidations =
             self.invalidation_polls.poll(&self.shared.shards, view.map.cluster, since, now);
-        // A client that takes a `single` namespace for sharded would wait for its changes in the
+        // A client that does not know which keys are in a home would wait for their changes in the
         // wrong slots, so nothing is confirmed to it.
         let known = query.text("home_slots").unwrap_or_default();
         let is_known = |id| known.split(',').any(|it| it.parse() == Ok(Slot::home_of(id).number()));
-        if !self.shared.node.layouts().not_plain().into_iter().all(is_known) {
+        let layouts = self.shared.node.layouts();
+        let lacks_rules = layouts.has_any_rules()
+            && query.parsed("rules").ok().flatten() != Some(layouts.colocations().wanted_ver.0);
+        if lacks_rules || !layouts.not_plain().into_iter().all(is_known) {
             invalidations.served = SlotSet::default();
         }
         let mut body = ResponseBody::default();

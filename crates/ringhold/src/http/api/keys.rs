@@ -9,7 +9,7 @@ use std::time::Duration;
 use hyper::header::{HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
-use ringhold_node::commands::keys::keyspace::{ScanPosition, walk};
+use ringhold_node::commands::keys::keyspace::{ScanCursor, ScanPosition, walk};
 use ringhold_shard::Key;
 use ringhold_shard::access::Access;
 use ringhold_shard::deletions;
@@ -133,7 +133,7 @@ impl State {
                 "limit must be 1 to 1000, and cursor the next field of the previous page",
             );
         };
-        let Some(from) = ScanPosition::of_cursor(params.cursor) else {
+        let Some(from) = ScanCursor::of_number(params.cursor) else {
             return self.problem(
                 400,
                 "bad-cursor",
@@ -151,13 +151,15 @@ impl State {
         }
         let mut access = Access::each(&self.shared.shards);
         let mut keys = Vec::new();
+        let finder = self.shared.node.layouts().finder(namespace);
+        let from = from.resume(&finder);
         let next = walk(&mut access, namespace, from, SCAN_ENTRIES_MAX, self.now(), |entry| {
             if entry.key().starts_with(&params.prefix) {
                 keys.push(entry.key().to_vec());
             }
             keys.len() as u64 >= params.limit
         });
-        page(&keys, next)
+        page(&keys, next.map(|it| ScanCursor::at(it, &finder)))
     }
 
     /// Deletes all keys of a namespace, or those with a prefix. Works in steps so that other
@@ -221,9 +223,9 @@ impl State {
 }
 
 /// Builds the response for a page of keys, with the cursor of the next page.
-fn page(keys: &[Vec<u8>], next: Option<ScanPosition>) -> Reply {
+fn page(keys: &[Vec<u8>], next: Option<ScanCursor>) -> Reply {
     let keys = keys.iter().map(|key| KeyField::of(key).into()).collect();
-    let next = next.map(|place| place.cursor().to_string());
+    let next = next.map(|place| place.number().to_string());
     json_reply(&KeyPage { keys, next })
 }
 

@@ -88,13 +88,8 @@ impl State {
                 return Some(self.problem(400, "bad-parameter", detail));
             }
         };
-        // Enabling the version here would end the rollback of an upgrade by surprise.
-        if view.map.feature_version() < version && view.map.members().nth(1).is_some() {
-            let detail = format!(
-                "this setting needs feature version {version}: upgrade every node, and run \
-                 `ringhold cluster set feature_version={version}`"
-            );
-            return Some(self.problem(409, "upgrade-needed", &detail));
+        if let Some(refusal) = self.refuse_below(version) {
+            return Some(refusal);
         }
         // Failover and rebalancing can put the home slot on any data node.
         let quota = quota.filter(|_| wanted.layout == Layout::Single)?;
@@ -109,6 +104,18 @@ impl State {
             ByteSize(least)
         );
         (quota > least).then(|| self.problem(400, "bad-quota", &detail))
+    }
+
+    /// Returns the error response if a setting would enable feature `version`, and so end the
+    /// rollback of an upgrade by surprise.
+    pub(super) fn refuse_below(&self, version: u16) -> Option<Reply> {
+        let map = &self.shared.status.view()?.map;
+        let detail = format!(
+            "this setting needs feature version {version}: upgrade every node, and run \
+             `ringhold cluster set feature_version={version}`"
+        );
+        (map.feature_version() < version && map.members().nth(1).is_some())
+            .then(|| self.problem(409, "upgrade-needed", &detail))
     }
 
     /// Gives the namespace called `name` the `wanted` settings, if it exists.

@@ -115,8 +115,9 @@ impl State {
     /// Returns the slot of `key` in the namespace called `name`.
     pub(super) fn slot_of(&self, name: &str, key: &[u8]) -> Slot {
         let node = &self.shared.node;
-        let home = node.namespaces.id_of(name).and_then(|id| node.layouts().home(id));
-        home.unwrap_or_else(|| Slot::of_key(key))
+        node.namespaces
+            .id_of(name)
+            .map_or_else(|| Slot::of_key(key), |id| node.layouts().slot_of(id, key))
     }
 
     fn hot_key(&self, name: &QualifiedKey, [rate, error]: [f64; 2]) -> bodies::HotKey {

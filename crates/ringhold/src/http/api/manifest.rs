@@ -184,7 +184,12 @@ pub(crate) fn local_manifest(node: &NodeState, map: &Map, now: Now) -> Manifest 
         atomic: map.node_below(4).is_none(),
         resets: SlotCounts::of(map).resets,
         slot_resets: Some(SlotResets::of(map.slots().map(|it| (it, map.slot(it).generation)))),
-        namespaces: rows.iter().map(|it| json!(namespaces::settings_body(it))).collect(),
+        namespaces: rows.iter().map(|it| json!(namespaces::settings_body(it, node))).collect(),
+        moves: rows
+            .iter()
+            .map(|it| (it.id.0, map.switch_count(it.id)))
+            .filter(|it| it.1 > 0)
+            .collect(),
         settings: Some(json!(settings_body(map))),
         libraries: Some(Manifest::encode_libraries(map.libraries())),
         users: Some(users.collect()),

@@ -10,6 +10,7 @@ use ringhold_cluster::map::{AckMode, Map, NamespaceRecord};
 use ringhold_node::namespaces::{
     Namespace, NamespaceError, NamespacePolicy, Namespaces, configure, drop_from,
 };
+use ringhold_node::state::NodeState;
 use ringhold_shard::access::Access;
 use ringhold_store::entry::UpdateError;
 use ringhold_types::id::NamespaceId;
@@ -47,6 +48,8 @@ pub(super) struct SettingsBody {
     cross_slot_transactions: Option<CrossSlot>,
     /// Unchanged if omitted.
     isolation: Option<Isolation>,
+    /// Unchanged if omitted.
+    colocation: Option<bodies::ColocationSettings>,
     /// Must equal the name in the path.
     name: Option<String>,
     /// Read-only, and ignored.
@@ -98,7 +101,8 @@ impl State {
     pub(crate) fn namespaces(&self, parts: &Parts) -> Reply {
         let mut rows = self.shared.node.namespaces.all();
         rows.retain(|it| self.shows_namespace(&it.name, parts));
-        let namespaces = rows.iter().map(|it| settings_body(it).into()).collect();
+        let namespaces =
+            rows.iter().map(|it| settings_body(it, &self.shared.node).into()).collect();
         json_reply(&bodies::Namespaces { namespaces })
     }
 
@@ -123,7 +127,7 @@ impl State {
             entries: Some(entries.unwrap_or(own_entries)),
             entries_partial: entries.is_none(),
             used_bytes: Some(bytes),
-            ..settings_body(namespace)
+            ..settings_body(namespace, &self.shared.node)
         }
     }
 
@@ -181,6 +185,8 @@ impl State {
         if let Some(refusal) = self.check_layout(wanted, policy.quota) {
             return Err(refusal);
         }
+        let preferences =
+            self.check_colocation(name, settings.colocation.as_ref()).map_err(|it| *it)?;
         // The layout goes first, so that nothing else changes if it is refused.
         if wanted != current {
             self.put_layout(name, wanted).await?;
@@ -196,6 +202,9 @@ impl State {
         }
         // A concurrent request may already have deleted the namespace.
         let namespace = namespaces.get(name).ok_or_else(|| self.no_such_namespace())?;
+        if let Some(preferences) = preferences {
+            self.put_colocation(namespace.id, preferences).await?;
+        }
         if !(is_new && policy == NamespacePolicy::default()) {
             // Keep the namespace: it may already be in use on other nodes.
             self.configure_shards(&namespace).await.map_err(|error| self.out_of_memory(error))?;
@@ -347,7 +356,7 @@ impl State {
     }
 }
 
-pub(crate) fn settings_body(namespace: &Namespace) -> bodies::Namespace {
+pub(crate) fn settings_body(namespace: &Namespace, node: &NodeState) -> bodies::Namespace {
     let NamespacePolicy { quota, default_ttl, is_evicted, ack } = namespace.policy;
     let LayoutSettings { layout, cross_slot, isolation } = LayoutSettings::of(namespace);
     bodies::Namespace {
@@ -360,6 +369,7 @@ pub(crate) fn settings_body(namespace: &Namespace) -> bodies::Namespace {
         layout: variant_name(layout),
         cross_slot_transactions: variant_name(cross_slot),
         isolation: (isolation != Isolation::default()).then(|| variant_name(isolation)),
+        colocation: super::colocation::settings_of(namespace.id, node),
         ..bodies::Namespace::default()
     }
 }

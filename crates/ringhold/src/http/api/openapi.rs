@@ -131,6 +131,7 @@ fn response_schemas() -> Map<String, Value> {
     generator.subschema_for::<bodies::BatchResults>();
     generator.subschema_for::<bodies::Clients>();
     generator.subschema_for::<bodies::Cluster>();
+    generator.subschema_for::<bodies::Colocation>();
     generator.subschema_for::<bodies::CollectionPage>();
     generator.subschema_for::<bodies::CommandResult>();
     generator.subschema_for::<bodies::Decisions>();

@@ -23,7 +23,13 @@ import { nodesPanel } from "./nodes.js";
 import { ringPanel } from "./ring.js";
 import { changes, localNode, map, may, permissions, redraw, update } from "./store.js";
 import { button } from "./widgets.js";
-import { hotKeysPanel, namespacesPanel, sizingPanel, slowLogPanel } from "./workload.js";
+import {
+  colocationPanel,
+  hotKeysPanel,
+  namespacesPanel,
+  sizingPanel,
+  slowLogPanel,
+} from "./workload.js";
 
 const TICK_MS = 250;
 const THEME = "ringhold-theme";
@@ -43,6 +49,7 @@ const PAGES = {
   ],
   workload: () => [
     columns(hotKeysPanel(), stack(namespacesPanel(), sizingPanel())),
+    colocationPanel(),
     slowLogPanel(),
   ],
   keys: () => columns(keysPanel(), detailsPanel()),

@@ -1,4 +1,4 @@
-// Namespaces, memory sizing, hot keys and the slow log.
+// Namespaces, memory sizing, colocation, hot keys and the slow log.
 
 import { confirmAction } from "./actions.js";
 import { send } from "./api.js";
@@ -13,6 +13,7 @@ const ARGUMENT_LEN_MAX = 160;
 const hotKeys = polled("hotkeys", 2000, "hotkeys|get");
 const slowLog = polled("slowlog?limit=100", 3000, "slowlog|get");
 const sizing = polled("cluster/sizing", 5000);
+const colocation = polled("cluster/colocation", 5000);
 const state = { ranking: "Requests" };
 
 export function namespacesPanel() {
@@ -54,6 +55,30 @@ export function sizingPanel() {
     ]);
   };
   return panel("Estimated hit ratio by memory", null, loaded(sizing, view));
+}
+
+export function colocationPanel() {
+  const progress = (rule) => {
+    const done = rule.state === "leaving" ? 1 - rule.share : rule.share;
+    return rule.state === "together" ? rule.state : `${rule.state}, ${format.percent(done)}`;
+  };
+  const view = ({ namespaces: homes }) => {
+    const rows = homes.flatMap((home) => home.rules.map((rule) => ({ ...rule, home })));
+    if (rows.length === 0) return empty("Prefixes appear once transactions use them together.");
+    return [
+      table(rows, [
+        ["Pattern", (row) => h("code", {}, row.pattern), "text"],
+        ["Namespace", (row) => row.home.name, "wide"],
+        ["Node", (row) => (row.home.node ? nodeName(row.home.node) : "–"), "wide"],
+        ["Reason", (row) => row.reason],
+        ["State", progress, "wide"],
+        ["Keys", (row) => format.compact(row.keys), "number"],
+        ["Memory", (row) => format.bytes(row.bytes), "number"],
+      ]),
+      ...homes.filter((it) => it.obstacle).map((it) => note(`${it.name}: ${it.obstacle}`)),
+    ];
+  };
+  return panel("Colocated prefixes", null, loaded(colocation, view));
 }
 
 export function hotKeysPanel() {

@@ -54,10 +54,14 @@ impl Contents {
         for saved in self.namespaces.values().filter(|it| it.entry_count > 0) {
             let name = name_of(&saved.settings);
             // The keys may have been in other slots when they were lost.
-            if row_of(name).is_some_and(|it| it["layout"] != saved.settings["layout"]) {
+            let moves =
+                |of: &Manifest| of.moves.iter().copied().find(|it| saved.settings["id"] == it.0);
+            if row_of(name).is_some_and(|it| it["layout"] != saved.settings["layout"])
+                || moves(&current) != moves(&self.manifest)
+            {
                 return Err(BackupError::Cluster(format!(
-                    "namespace {name:?} has changed its layout since the backup: select another \
-                     with --namespace, or {REMEDY}"
+                    "namespace {name:?} has changed its layout or its colocation rules since the \
+                     backup: select another with --namespace, or {REMEDY}"
                 )));
             }
         }

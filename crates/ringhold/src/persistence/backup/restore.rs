@@ -113,7 +113,7 @@ impl Restore<'_> {
     pub fn namespaces(&self) -> Result<Vec<String>, BackupError> {
         let defaults = json!({
             "quota": null, "default_ttl": null, "eviction": true, "ack": "strict", "layout": "sharded",
-            "cross_slot_transactions": "allow", "isolation": null,
+            "cross_slot_transactions": "allow", "isolation": null, "colocation": null,
         });
         let fields = || defaults.as_object().into_iter().flat_map(|it| it.keys());
         let (existing, mut warnings) = (self.cluster.manifest()?.namespaces, Vec::new());

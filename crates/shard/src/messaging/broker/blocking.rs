@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use ringhold_cluster::map::Map;
 use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
@@ -22,6 +23,14 @@ pub struct Sleeper {
     pub slots: Vec<Slot>,
 }
 
+impl Sleeper {
+    /// Returns the slots in which its keys may be.
+    pub(super) fn slots_in(&self, map: &Map) -> impl Iterator<Item = Slot> {
+        let hashed = if map.home(self.namespace).is_some() { &[] } else { &self.slots[..] };
+        hashed.iter().copied().chain(map.used_home(self.namespace))
+    }
+}
+
 impl Broker {
     /// Registers a blocking command before its first attempt, and returns its waiter ID.
     pub fn add_sleeper(&self, sleeper: Sleeper) -> u64 {
@@ -39,9 +48,8 @@ impl Broker {
         };
         state.remove_waiter(Party { member: None, id: waiter }, &BTreeSet::new());
         let Some(view) = &state.view else { return };
-        let home = view.map.home(sleeper.namespace);
-        let primary = |slot: &Slot| view.map.slot(home.unwrap_or(*slot)).primary;
-        for member in BTreeSet::from_iter(sleeper.slots.iter().filter_map(primary)) {
+        let primary = |slot| view.map.slot(slot).primary;
+        for member in BTreeSet::from_iter(sleeper.slots_in(&view.map).filter_map(primary)) {
             state.send(member, &Record::Cancel { waiter });
         }
     }

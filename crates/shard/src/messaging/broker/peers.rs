@@ -346,9 +346,9 @@ impl State {
             return;
         }
         self.wake_sleepers(|sleeper| {
-            let home = new.home(sleeper.namespace);
-            home != old.home(sleeper.namespace)
-                || sleeper.slots.iter().any(|slot| has_moved(home.unwrap_or(*slot)))
+            let layout =
+                |map: &Map| (map.home(sleeper.namespace), map.switch_count(sleeper.namespace));
+            layout(new) != layout(old) || sleeper.slots_in(new).any(has_moved)
         });
     }
 }

@@ -3,6 +3,7 @@
 use ringhold_request::client_request::{ClientRequestId, RETENTION, Tenant};
 
 use super::*;
+use crate::client_records::ClientRecord;
 use crate::shard::client_records::Finding;
 use crate::testing::{later, pair, with_newcomer};
 
@@ -39,7 +40,13 @@ fn client_record_lasts_a_minute_from_its_own_write() {
     let [first, second] = [1, 2].map(|number| ClientRequestId { name: 7, number, tenant: None });
     for (id, halves) in [(first, 0), (second, 1), (first, 1)] {
         let now = later(RETENTION / 2 * halves);
-        shard.log.client_records.insert(slot, id, b"+", &shard.store, now);
+        shard.log.client_records.insert(
+            slot,
+            id,
+            ClientRecord { reply: b"+", key: None },
+            &shard.store,
+            now,
+        );
     }
     for (halves, finding) in [(2, Finding::Executed(b"+")), (4, Finding::Missing)] {
         shard.log.client_records.tick(&shard.store, &shard.log.mode, later(RETENTION / 2 * halves));
@@ -60,7 +67,7 @@ fn each_user_gets_a_share_of_the_records_up_to_a_hard_limit() {
                 shard.log.client_records.insert(
                     Slot::MIN,
                     *id,
-                    &[0; 8000],
+                    ClientRecord { reply: &[0; 8000], key: None },
                     &shard.store,
                     later(RETENTION),
                 );

@@ -135,8 +135,8 @@ impl ReplicaStore<'_, '_> {
             writer.transition(&transition.to_bytes());
             emit(writer.finish());
         }
-        for (id, reply) in self.log.client_records.of_slot(slot) {
-            part.get_or_insert_with(|| Writer::new(clock)).client_record(id, reply);
+        for (id, record) in self.log.client_records.of_slot(slot) {
+            part.get_or_insert_with(|| Writer::new(clock)).client_record(id, record);
             part.take_if(|it| it.len() >= PART_LEN).into_iter().for_each(|it| emit(it.finish()));
         }
         part.into_iter().for_each(|it| emit(it.finish()));

@@ -7,7 +7,7 @@ use ringhold_cluster::replication::message::{ScanRange, Stamp};
 use ringhold_cluster::replication::{ApplyError, Digest, SlotStore, StoreRole};
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
-use ringhold_store::collection::{Built, Collection, DeltaWriter, Kind, imported, is_valid_packed};
+use ringhold_store::collection::{Built, Collection, DeltaWriter, imported};
 use ringhold_store::entry::{Change, Decision, Log, Lookup, Outcome, Put, Role, Value};
 use ringhold_store::hash::KeyHash;
 use ringhold_store::shard::{Probe, Shard, Target};
@@ -105,10 +105,7 @@ impl ReplicaStore<'_, '_> {
         holding: Holding,
     ) -> Result<(), ApplyError> {
         let (clock, changes) = effect::read(effect).map_err(|_| ApplyError::Malformed)?;
-        // This member may not know the primary's layout yet, so a home slot accepts every key.
-        let is_here = |(id, key)| Slot::of_key(key) == slot || Slot::home_of(id) == slot;
-        if !changes.iter().all(|change| change.key().is_none_or(is_here) && has_valid_value(change))
-        {
+        if !changes.iter().all(|change| change.is_valid_in(slot)) {
             return Err(ApplyError::Malformed);
         }
         let mut need = self.memory_needed(slot, &changes, effect.len());
@@ -236,8 +233,8 @@ impl ReplicaStore<'_, '_> {
     fn keep_reply(&mut self, slot: Slot, change: &Effect<'_>) {
         if let Effect::Record(record) = *change {
             self.keep_record(slot, record);
-        } else if let Effect::ClientEntry { id, reply } = *change {
-            self.log.client_records.insert(slot, id, reply, self.shard, self.log.now);
+        } else if let Effect::ClientEntry { id, record } = *change {
+            self.log.client_records.insert(slot, id, record, self.shard, self.log.now);
         } else if let Effect::Receipt { id, reply } = *change {
             self.log.receipts.insert(slot, id, reply, self.shard, self.log.now);
         }
@@ -480,10 +477,4 @@ impl SlotStore for ReplicaStore<'_, '_> {
         *last = Version(stamp.version).min(VERSION_MAX).max(*last);
         self.clocks.observe(slot, stamp.clock_us.min(VERSION_MAX.0), self.log.now);
     }
-}
-
-/// Returns false for a put of a packed collection that is invalid.
-fn has_valid_value(change: &Effect<'_>) -> bool {
-    let Effect::Put { kind, value, .. } = change else { return true };
-    Kind::of(*kind).is_none_or(|kind| is_valid_packed(kind, value))
 }

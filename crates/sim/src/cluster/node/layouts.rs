@@ -1,11 +1,14 @@
 //! Proposes a node's layout commands: those of its driver and, in `cluster-single`, those of an
 //! operator who changes layouts.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::layout::{CrossSlotRule, LayoutChange};
 use ringhold_membership::Input as MemberInput;
 use ringhold_node::lifecycle::Lifecycle;
 use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
 use super::Node;
@@ -21,6 +24,10 @@ impl Node {
     /// Returns whether this node holds the requests to `namespace`.
     pub(crate) fn is_frozen(&self, namespace: NamespaceId) -> bool {
         self.worker.node().layouts().is_frozen(namespace)
+    }
+
+    pub(crate) fn slot_of(&self, namespace: NamespaceId, key: &[u8]) -> Slot {
+        self.worker.node().layouts().slot_of(namespace, key)
     }
 
     /// Has the effect of a script that uses several slots of `namespace` on a standalone node.
@@ -43,6 +50,11 @@ impl Node {
             commands.push(Command::Layout { namespace, change });
         }
         commands.extend(self.configure_transactions());
+        commands.append(&mut self.shards.pending().commands);
+        if let Some(moves) = &mut *self.conditions.moves.borrow_mut() {
+            self.worker.node().samples.is_enabled.store(moves.is_learning, Relaxed);
+            commands.extend(moves.commands(self.controller().map()));
+        }
         for command in commands {
             self.step_machine(now, MemberInput::Operate { command }, out);
         }

@@ -89,6 +89,27 @@ impl Captures {
         });
     }
 
+    /// Hides a new entry that has come from another slot with its old `version`.
+    #[cold]
+    pub(crate) fn hide_if_moved(
+        &mut self,
+        Target { ns, key, key_hash, .. }: Target<'_>,
+        version: Version,
+    ) {
+        let at = Position { ns, slot: key_hash.slot, fragment: key_hash.fragment() };
+        self.0.retain_mut(|kept| {
+            let capture = &mut kept.capture;
+            if capture.is_ahead(at)
+                && capture.needs(at)
+                && version <= capture.slots[&at.slot].version
+            {
+                let name = Name { at, key: key.into() };
+                capture.len += name.len() * usize::from(capture.copied.insert(name));
+            }
+            kept.settle()
+        });
+    }
+
     /// Follows a rollback of the entry at `key` to `version`.
     pub(crate) fn rewind(&mut self, ns: NamespaceId, at: KeyHash, key: &[u8], version: Version) {
         for Kept { capture, .. } in &mut self.0 {

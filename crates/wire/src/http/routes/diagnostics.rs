@@ -1,8 +1,17 @@
-//! The routes that explain misses, memory use and refusals.
+//! The routes that explain placement, misses, memory use and refusals.
 
 use super::{Body, KEY, Kind, NAMESPACE, PREFIX, Route, query, read};
 
-pub(super) const ROUTES: [Route; 4] = [
+pub(super) const ROUTES: [Route; 5] = [
+    Route {
+        problems: &[503],
+        ..read(
+            "/v1/cluster/colocation",
+            "getColocation",
+            "Reads which keys are kept together on one node, why, and their size.",
+            &[(200, "the rules of each namespace", Body::Json("Colocation"))],
+        )
+    },
     Route {
         parameters: &[KEY, query("ns", Kind::Text, "the namespace of the key (default: default)")],
         problems: &[404, 414, 501, 503],

@@ -327,6 +327,12 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
         summary: "Lists the subcommands.",
     }
     {
+        name: "cluster|home", arity: -4, since: "8.2.0", flags: ADMIN,
+        traits: Traits::INTERNAL,
+        syntax: "slot namespace [samples]",
+        summary: "Internal: reports transactions to a home's primary, or measures its rules.",
+    }
+    {
         name: "cluster|hot-keys", arity: 3, since: "8.2.0", flags: ADMIN, tips: ALL_SHARDS,
         routing: Routing::AllNodes, traits: Traits::INTERNAL,
         syntax: "count",
@@ -409,6 +415,12 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
         routing: Routing::AllNodes, traits: Traits::INTERNAL,
         complexity: O_SLOTS,
         summary: "Internal: returns each node's per-slot load in the peer encoding.",
+    }
+    {
+        name: "cluster|move-page", arity: 6, since: "8.2.0", flags: ADMIN.and(WM),
+        traits: Traits::INTERNAL,
+        syntax: "slot phase changes frequencies",
+        summary: "Internal: stores entries that move to a slot.",
     }
     {
         name: "cluster|myid", arity: 2, since: "3.0.0", flags: LS,

@@ -33,7 +33,7 @@ impl Log {
         self.apply(Command::Register { name: name(text), after: Incarnation(0), announced })
     }
 
-    fn start_transfer(&mut self) {
+    pub(super) fn start_transfer(&mut self) {
         let batch = Batch { slots: Slot::all().take(1).collect(), as_of: self.map.idx };
         let members = vec![member(2)];
         assert!(self.apply(Command::SetTransferTargets { batch, members, term: TERM }));

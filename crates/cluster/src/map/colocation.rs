@@ -1,0 +1,351 @@
+//! The rules that keep keys together in their namespace's home slot (docs/design/colocation.md).
+//!
+//! Operators and the learner set the *wanted* rules. The rules *in force* follow in [rounds](Round),
+//! one range of hashed slots at a time.
+
+mod round;
+mod rules;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ringhold_types::id::{Epoch, MapIdx, Member, NamespaceId, NodeId};
+use ringhold_types::limits::DATABASES;
+use ringhold_types::slot::{SLOTS, Slot, hash_tag};
+pub use round::{Obstacle, Phase, Round, SlotRange, Switch};
+pub use rules::{PREFIX_LEN_MAX, Rest, Rule, RuleSet};
+
+use super::Map;
+use super::slot_set::SlotSet;
+use crate::codec::{encoded_enum, encoded_struct};
+
+/// Maximum number of a namespace's pinned, of its excluded and of its learned rules.
+pub const RULES_MAX: usize = 64;
+
+/// What an operator has chosen for a namespace.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Preferences {
+    pub is_learning_off: bool,
+    pub pinned: RuleSet,
+    /// No learned rule overlaps these.
+    pub excluded: RuleSet,
+}
+encoded_struct!(Preferences { is_learning_off, pinned, excluded });
+
+/// Why the cluster has added a rule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reason {
+    /// Transactions across slots had cost more than the move.
+    Transactions,
+    /// A transaction needed many rounds.
+    LongTransaction,
+    /// A key is too large to leave the home.
+    LargeKey,
+}
+encoded_enum!(Reason, "reason" { 0 => Transactions, 1 => LongTransaction, 2 => LargeKey });
+
+/// The colocation state of one namespace.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Colocation {
+    /// Log index of the last change.
+    pub ver: MapIdx,
+    pub preferences: Preferences,
+    pub learned: BTreeMap<Rule, Reason>,
+    /// The rules in force, each from its hashed slot to the next one's. Neighbors differ.
+    segments: Vec<Segment>,
+    pub switch: Switch,
+    /// What has ended the last round, if that has failed.
+    pub obstacle: Option<Obstacle>,
+    /// Number of rounds that have failed in a row.
+    pub failure_count: u32,
+}
+encoded_struct!(Colocation {
+    ver,
+    preferences,
+    learned,
+    segments,
+    switch,
+    obstacle,
+    failure_count
+});
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Segment {
+    start: u16,
+    rules: RuleSet,
+}
+encoded_struct!(Segment { start, rules });
+
+/// A change of the rules in force for some hashed slots. It only adds keys or only removes them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Step {
+    pub range: SlotRange,
+    pub from: RuleSet,
+    pub to: RuleSet,
+}
+encoded_struct!(Step { range, from, to });
+
+impl Step {
+    /// Returns whether keys move into the home.
+    #[must_use]
+    pub fn is_inbound(&self) -> bool {
+        self.to.covers_all(&self.from)
+    }
+
+    /// Returns whether `key` enters or leaves the rules.
+    #[must_use]
+    pub fn affects(&self, key: &[u8]) -> bool {
+        let tag = hash_tag(key);
+        self.from.matches(tag) != self.to.matches(tag) && self.range.contains(Slot::of_key(key))
+    }
+}
+
+impl Colocation {
+    /// Returns whether any rule is in force.
+    #[must_use]
+    pub fn has_rules(&self) -> bool {
+        !self.segments.is_empty()
+    }
+
+    /// Returns the rule that keeps `key`, whose hashed slot is `hashed`, in the home.
+    #[inline]
+    #[must_use]
+    pub fn rule_of(&self, key: &[u8], hashed: Slot) -> Option<&Rule> {
+        self.rules_at(hashed.number())?.find(hash_tag(key))
+    }
+
+    #[inline]
+    fn rules_at(&self, number: u16) -> Option<&RuleSet> {
+        self.segments.iter().rfind(|it| it.start <= number).map(|it| &it.rules)
+    }
+
+    #[must_use]
+    pub fn wanted(&self) -> RuleSet {
+        self.preferences.pinned.iter().chain(self.learned.keys()).cloned().collect()
+    }
+
+    /// Returns the rules that are in force for any slot, with repeats.
+    pub fn in_force(&self) -> impl Iterator<Item = &Rule> {
+        self.segments.iter().flat_map(|it| it.rules.iter())
+    }
+
+    /// Returns the number of hashed slots for which `rule` is in force.
+    #[must_use]
+    pub fn slot_count(&self, rule: &Rule) -> u16 {
+        self.ranges().filter(|it| it.1.covers(rule)).map(|it| it.0.count()).sum()
+    }
+
+    fn ranges(&self) -> impl Iterator<Item = (SlotRange, RuleSet)> {
+        let starts = self.segments.iter().map(|it| it.start).filter(|it| *it > 0);
+        [0].into_iter().chain(starts.clone()).zip(starts.chain([SLOTS])).map(|(start, end)| {
+            (SlotRange { start, end }, self.rules_at(start).cloned().unwrap_or_default())
+        })
+    }
+
+    /// Returns the widest next step toward the wanted rules. Keys leave before others enter, so
+    /// that a rule which cannot enter keeps none from leaving.
+    #[must_use]
+    pub fn next_step(&self) -> Option<Step> {
+        let wanted = self.wanted();
+        if let Some((range, from)) = self.ranges().find(|it| !wanted.covers_all(&it.1)) {
+            return Some(Step { range, to: from.intersection(&wanted), from });
+        }
+        let (range, from) = self.ranges().find(|it| it.1 != wanted)?;
+        Some(Step { range, from, to: wanted })
+    }
+
+    fn take_step(&mut self, Step { range, to, .. }: &Step) {
+        let mut starts = BTreeMap::from_iter(self.ranges().map(|(it, rules)| (it.start, rules)));
+        starts.insert(range.end, self.rules_at(range.end).cloned().unwrap_or_default());
+        starts.insert(range.start, to.clone());
+        starts.remove(&SLOTS);
+        let segments = starts.into_iter().skip_while(|it| it.1.is_empty());
+        self.segments = segments.map(|(start, rules)| Segment { start, rules }).collect();
+        self.segments.dedup_by(|next, last| next.rules == last.rules);
+    }
+}
+
+/// The colocation state of a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Colocations {
+    pub namespaces: BTreeMap<NamespaceId, Colocation>,
+    /// One namespace moves keys at a time.
+    pub round: Option<Round>,
+    /// Number of switches in all namespaces.
+    pub switch_count: u32,
+    /// Log index at which the wanted rules of a namespace last changed.
+    pub wanted_ver: MapIdx,
+}
+encoded_struct!(Colocations { namespaces, round, switch_count, wanted_ver });
+
+impl Colocations {
+    /// Returns the rules of the keys that may be in a home before [`Self::wanted_ver`] changes.
+    #[must_use]
+    pub fn possible_rules(&self, namespace: NamespaceId) -> RuleSet {
+        let Some(record) = self.namespaces.get(&namespace) else { return RuleSet::default() };
+        let round = self.round.iter().filter(|it| it.namespace == namespace);
+        let entering = round.flat_map(|it| it.step.to.iter());
+        let current = record.preferences.pinned.iter().chain(record.learned.keys());
+        current.chain(record.in_force()).chain(entering).cloned().collect()
+    }
+}
+
+/// A requested change to a [`Colocation`]. One with `as_of` has no effect on a newer record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ColocationChange {
+    Configure {
+        preferences: Box<Preferences>,
+    },
+    Learn {
+        as_of: MapIdx,
+        learned: BTreeMap<Rule, Reason>,
+    },
+    /// Starts a round for the first `slot_count` slots of the [next step](Colocation::next_step).
+    Begin {
+        as_of: MapIdx,
+        slot_count: u16,
+    },
+    /// Reports that a member has finished a phase. `version` is the highest of its source slots.
+    Vote {
+        by: Member,
+        phase_id: MapIdx,
+        version: u64,
+    },
+    /// Ends a phase without the missing votes.
+    GiveUp {
+        phase_id: MapIdx,
+        obstacle: Obstacle,
+    },
+    /// Reports slots in which no replica has an entry of another slot.
+    Swept {
+        phase_id: MapIdx,
+        slots: SlotSet,
+    },
+    /// Makes `node` the primary of the home.
+    Place {
+        as_of: MapIdx,
+        node: NodeId,
+    },
+}
+encoded_enum!(ColocationChange, "colocation change" {
+    1 => Configure { preferences },
+    2 => Learn { as_of, learned },
+    3 => Begin { as_of, slot_count },
+    4 => Vote { by, phase_id, version },
+    5 => GiveUp { phase_id, obstacle },
+    6 => Swept { phase_id, slots },
+    7 => Place { as_of, node },
+});
+
+impl ColocationChange {
+    pub(super) fn by(&self) -> Option<Member> {
+        if let Self::Vote { by, .. } = self { Some(*by) } else { None }
+    }
+}
+
+/// Returns a value that differs for each epoch of a slot and each number of switches.
+#[inline]
+#[must_use]
+pub fn epoch_after(Epoch(epoch): Epoch, switch_count: u32) -> Epoch {
+    Epoch(epoch.wrapping_add(u64::from(switch_count) << u32::BITS))
+}
+
+impl Map {
+    #[inline]
+    #[must_use]
+    pub fn colocations(&self) -> &Colocations {
+        &self.version_4().colocations
+    }
+
+    #[must_use]
+    pub fn colocation(&self, namespace: NamespaceId) -> Option<&Colocation> {
+        self.colocations().namespaces.get(&namespace)
+    }
+
+    /// Returns the home slot of `namespace` if its layout or a rule puts keys there.
+    #[must_use]
+    pub fn used_home(&self, namespace: NamespaceId) -> Option<Slot> {
+        let has_rules = self.colocation(namespace).is_some_and(Colocation::has_rules);
+        self.home(namespace).or_else(|| has_rules.then(|| Slot::home_of(namespace)))
+    }
+
+    /// Returns the number of times that rules have moved keys of `namespace`.
+    #[must_use]
+    pub fn switch_count(&self, namespace: NamespaceId) -> u32 {
+        self.colocation(namespace).map_or(0, |it| it.switch.count)
+    }
+
+    /// Returns the epoch that a request to `slot` names. A send from before a switch is refused,
+    /// because its completion record may be in another slot.
+    #[inline]
+    #[must_use]
+    pub fn request_epoch(&self, slot: Slot) -> Epoch {
+        epoch_after(self.slot(slot).epoch, self.colocations().switch_count)
+    }
+
+    pub(super) fn change_colocation(&mut self, namespace: NamespaceId, change: &ColocationChange) {
+        if namespace.0 >= DATABASES && !self.namespaces.contains_key(&namespace) {
+            return;
+        }
+        let mut record = self.colocation(namespace).cloned().unwrap_or_default();
+        match *change {
+            ColocationChange::Learn { as_of, .. } | ColocationChange::Begin { as_of, .. }
+                if record.ver > as_of => {}
+            ColocationChange::Configure { ref preferences } => {
+                self.enable_version_4();
+                record.preferences = Preferences::clone(preferences);
+                self.want(namespace, record);
+            }
+            ColocationChange::Learn { ref learned, .. } => {
+                self.want(namespace, Colocation { learned: learned.clone(), ..record });
+            }
+            ColocationChange::Begin { slot_count, .. } => {
+                self.begin_round(namespace, &record, slot_count);
+            }
+            ColocationChange::Vote { by, phase_id, version } => {
+                self.count_vote(by, phase_id, version);
+            }
+            ColocationChange::GiveUp { phase_id, ref obstacle } => self.give_up(phase_id, obstacle),
+            ColocationChange::Swept { phase_id, ref slots } => self.note_swept(phase_id, slots),
+            ColocationChange::Place { as_of, node } => self.place_home(namespace, as_of, node),
+        }
+    }
+
+    fn want(&mut self, namespace: NamespaceId, mut record: Colocation) {
+        let Preferences { is_learning_off, excluded, .. } = &record.preferences;
+        record.learned.retain(|rule, reason| {
+            *reason == Reason::LargeKey || !is_learning_off && !excluded.overlaps(rule)
+        });
+        let idx = self.idx;
+        if record != self.colocation(namespace).cloned().unwrap_or_default()
+            && let Some(all) = self.colocations_mut()
+        {
+            let record = Colocation { ver: idx, obstacle: None, failure_count: 0, ..record };
+            all.namespaces.insert(namespace, record);
+            all.wanted_ver = idx;
+        }
+    }
+
+    fn place_home(&mut self, namespace: NamespaceId, as_of: MapIdx, node: NodeId) {
+        let home = Slot::home_of(namespace);
+        let config = self.slot(home);
+        if let Some(old) = config.primary.filter(|it| it.node != node && config.ver <= as_of) {
+            let owners = [node, old.node].into_iter().take(self.settings.replicas.into());
+            let slots = SlotSet::from_iter([home]);
+            Arc::make_mut(&mut self.balancing).set_override(&slots, &Vec::from_iter(owners));
+        }
+    }
+
+    pub(super) fn drop_colocation(&mut self, namespace: NamespaceId) {
+        if let Some(all) = self.colocations_mut() {
+            all.namespaces.remove(&namespace);
+            all.round.take_if(|it| it.namespace == namespace);
+        }
+    }
+
+    fn colocations_mut(&mut self) -> Option<&mut Colocations> {
+        Some(&mut self.version_4_mut()?.colocations)
+    }
+}

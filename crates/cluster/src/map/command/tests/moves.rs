@@ -1,0 +1,79 @@
+//! Tests of the rounds in which keys move.
+
+use ringhold_types::id::NamespaceId;
+
+use super::*;
+use crate::map::colocation::{ColocationChange, Obstacle, Phase, Preferences, Rule};
+
+impl Log {
+    fn moving() -> Self {
+        let (mut log, pinned) = (Self::of(2), [Rule::starting_with(b"q:")].into_iter().collect());
+        log.colocate(ColocationChange::Configure {
+            preferences: Box::new(Preferences { pinned, ..Preferences::default() }),
+        });
+        log.colocate(ColocationChange::Begin { as_of: log.map.idx, slot_count: u16::MAX });
+        log
+    }
+
+    fn colocate(&mut self, change: ColocationChange) -> Option<Phase> {
+        self.apply(Command::Colocate { namespace: NamespaceId::DEFAULT, change });
+        self.map.colocations().round.as_ref().map(|it| it.phase)
+    }
+
+    fn phase_id(&self) -> MapIdx {
+        self.map.colocations().round.as_ref().unwrap().phase_id
+    }
+
+    fn finish(&mut self, node: u32, phase_id: MapIdx) -> Option<Phase> {
+        self.colocate(ColocationChange::Vote { by: member(node), phase_id, version: node.into() })
+    }
+}
+
+#[test]
+fn each_phase_needs_its_own_vote_of_every_member() {
+    let (mut log, mut earlier) = (Log::moving(), MapIdx(0));
+    for phase in [Phase::Drain, Phase::Copy, Phase::Confirm] {
+        let id = log.phase_id();
+        assert_eq!(
+            [log.finish(2, id), log.finish(2, id), log.finish(1, earlier)],
+            [Some(phase); 3]
+        );
+        assert_eq!(log.map.switch_count(NamespaceId::DEFAULT), 0);
+        log.finish(1, id);
+        earlier = id;
+    }
+    let switch = log.map.colocation(NamespaceId::DEFAULT).unwrap().switch;
+    assert_eq!((switch.count, switch.version), (1, 2));
+    let phase_id = log.phase_id();
+    assert_eq!(
+        log.colocate(ColocationChange::Swept { phase_id, slots: Slot::all().skip(1).collect() }),
+        Some(Phase::Sweep)
+    );
+    assert_eq!(
+        log.colocate(ColocationChange::Swept { phase_id, slots: Slot::all().take(1).collect() }),
+        None
+    );
+}
+
+#[test]
+fn interrupted_round_switches_only_if_its_copies_are_complete() {
+    for (finished_count, is_timeout) in (0..3).flat_map(|it| [(it, false), (it, true)]) {
+        let mut log = Log::moving();
+        for node in [1, 2].repeat(finished_count) {
+            log.finish(node, log.phase_id());
+        }
+        if is_timeout {
+            log.colocate(ColocationChange::GiveUp {
+                phase_id: log.phase_id(),
+                obstacle: Obstacle::Timeout,
+            });
+        } else {
+            log.start_transfer();
+        }
+        assert_eq!(log.map.switch_count(NamespaceId::DEFAULT), u32::from(finished_count == 2));
+        assert_eq!(
+            log.colocate(ColocationChange::Begin { as_of: log.map.idx, slot_count: 1 }),
+            Some(Phase::Sweep)
+        );
+    }
+}

@@ -1,0 +1,82 @@
+//! The internal commands through which members move keys and learn rules. The formats are in
+//! docs/protocol/peer.md.
+
+use std::collections::BTreeMap;
+
+use ringhold_cluster::codec::{Decode, Encode};
+use ringhold_request::error::Failure;
+use ringhold_shard::access::with_eviction;
+use ringhold_shard::{Key, ShardState, effect};
+use ringhold_store::hash::KeyHash;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::{Slot, hash_tag};
+
+use crate::colocation::samples::Sample;
+use crate::colocation::size::{self, Size};
+use crate::commands::{Call, CommandResult};
+
+const HOME_IS_FULL: Failure = Failure::text("OOM the home would exceed half of the node's memory");
+const INCOMPLETE: Failure = Failure::text("OOM a collection was evicted while it moved");
+
+fn decoded<T: Decode>(idx: usize, call: &Call<'_, '_>) -> Result<T, Failure> {
+    T::from_bytes(call.args.get(idx)).map_err(|_| Failure::SYNTAX)
+}
+
+/// `CLUSTER MOVE-PAGE slot phase changes frequencies`. The router has checked the phase. After a
+/// failure the round aborts, and its sweep deletes what has been written.
+pub(super) fn move_page(call: &mut Call<'_, '_>) -> CommandResult {
+    let (slot, node, now) = (decoded::<Slot>(2, call)?, call.node, call.now);
+    let (_, changes) = effect::read(call.args.get(4)).map_err(|_| Failure::SYNTAX)?;
+    let shard = call.access.held(slot).ok_or(Failure::SYNTAX)?;
+    if let Some((namespace, _)) = changes.iter().find_map(|it| it.key())
+        && slot == Slot::home_of(namespace)
+        && let len_max = node.memory_of(namespace) / 2
+        && shard.store().namespace_stats(namespace).charged_bytes > len_max
+        && Size::of_slot(shard, namespace, slot).len > len_max
+    {
+        return Err(HOME_IS_FULL);
+    }
+    call.access.record_copy(call.args.get(4).len());
+    call.access.write(slot, |shard, shards| {
+        for (change, &frequency) in changes.iter().zip(call.args.get(5)) {
+            let import =
+                |it: &mut ShardState| it.import_moved(slot, change, &node.content_types, now);
+            with_eviction(shards, shard, now, import)?.then_some(()).ok_or(INCOMPLETE)?;
+            if let (Some((namespace, bytes)), 1..) = (change.key(), frequency) {
+                let key = Key {
+                    namespace,
+                    bytes,
+                    at: KeyHash { slot, hash: node.hash_seed.hash(bytes) },
+                };
+                (0..frequency).for_each(|_| _ = shard.lookup(key, now));
+            }
+        }
+        CommandResult::Ok(())
+    })?;
+    call.reply().ok();
+    Ok(())
+}
+
+/// `CLUSTER HOME slot namespace [samples]`. Without samples, replies with the size of each rule.
+pub(super) fn home(call: &mut Call<'_, '_>) -> CommandResult {
+    let (slot, namespace) = (decoded::<Slot>(2, call)?, decoded::<NamespaceId>(3, call)?);
+    if call.args.len() > 4 {
+        decoded::<Vec<Sample>>(4, call)?
+            .into_iter()
+            .for_each(|it| call.node.samples.add(namespace, it));
+        call.reply().ok();
+        return Ok(());
+    }
+    let record =
+        call.node.layouts().colocations().namespaces.get(&namespace).cloned().unwrap_or_default();
+    let mut sizes = BTreeMap::new();
+    call.access.read(slot, |shard| {
+        for rule in record.wanted().iter().chain(record.in_force()) {
+            let estimate =
+                || size::in_slot(shard, namespace, slot, &|key| rule.matches(hash_tag(key)));
+            sizes.entry(rule.clone()).or_insert_with(estimate);
+        }
+    });
+    call.reply().bulk(&sizes.to_bytes());
+    Ok(())
+}

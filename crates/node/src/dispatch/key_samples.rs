@@ -1,0 +1,53 @@
+//! Turns a request that the load statistics have sampled into a [sample](crate::colocation) for the
+//! learner. Transactions that go through their anchor are sampled there, with their computed keys.
+
+use ringhold_cluster::map::view::View;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::Slot;
+use ringhold_wire::resp::table::{CommandId, Routing};
+
+use crate::colocation::samples::{Kind, Sample, tags_of};
+use crate::connection::ConnectionState;
+use crate::cross_slot;
+use crate::input::request::Request;
+
+/// Returns `None` if the learner does not need the request, or gets it from another place.
+pub(super) fn of(
+    request: &Request<'_>,
+    state: &ConnectionState,
+    View { map, me, .. }: &View,
+    weight: u64,
+) -> Option<(NamespaceId, Sample)> {
+    let (node, slots) = (request.node, request.footprint(state).scope.slots());
+    let first = *slots.first().filter(|_| !request.is(CommandId::Cluster))?;
+    let namespace =
+        request.namespace(state).filter(|&it| node.samples.are_wanted(it, node.layouts(), map))?;
+    let is_batch = |id: CommandId| {
+        id == CommandId::Watch
+            || matches!(id.command().routing, Routing::PerSlot(_))
+                && !node.layouts().is_isolated(namespace)
+    };
+    let is_atomic = request.command.is_some_and(|it| !is_batch(it.0));
+    let home = Slot::home_of(namespace);
+    let is_own = |slot: &Slot| map.slot(*slot).primary == Some(*me);
+    let (kind, factor) =
+        if is_atomic && slots.len() > 1 && !state.is_peer() && !state.is_cluster_view {
+            (Kind::Spread, 1)
+        } else if is_own(&home)
+            && slots.iter().all(is_own)
+            && (state.is_peer() || request.blocking().is_none())
+        {
+            // The other members serve as much again.
+            (Kind::Local, if first == home { 1 } else { map.data_node_count() as u64 })
+        } else {
+            return None;
+        };
+    if request.blocking().is_none() && cross_slot::is_needed(request, state) {
+        return None;
+    }
+    let keys = request.keys(state);
+    let tags = tags_of(keys.iter().filter(|it| it.0 == namespace).map(|it| &*it.1));
+    let kind = if is_atomic && tags.len() > 1 { kind } else { Kind::Plain };
+    let origin = state.peer().map_or(me.node, |it| it.from.node);
+    Some((namespace, Sample { kind, weight: weight * factor, origin, tags }))
+}

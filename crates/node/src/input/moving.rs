@@ -1,0 +1,66 @@
+//! Determines whether a request uses keys that are changing their slot.
+
+use ringhold_cluster::map::colocation::{Phase, Round};
+use ringhold_cluster::testing::mutants::{Rule, without};
+use ringhold_request::args::Args;
+use ringhold_wire::resp::table::CommandId;
+
+use super::request::Request;
+use crate::connection::ConnectionState;
+use crate::connection::locator::Locator;
+
+/// Returns whether a command names a moving key, or could find an entry in the wrong slot.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other commands name their keys")]
+fn is_affected(round: &Round, id: CommandId, args: Args<'_>, locator: Locator<'_>) -> bool {
+    use CommandId as C;
+    let is_own = locator.namespace == round.namespace;
+    match id {
+        C::DbSize | C::FlushDb | C::Keys | C::RandomKey | C::Scan => {
+            is_own && !without(Rule::HoldAllKeys)
+        }
+        C::FlushAll | C::SwapDb => true,
+        C::Cluster if args.is(1, "cut") => true,
+        C::Cluster
+            if ["key-backup", "key-restore", "key-restorenx"].iter().any(|it| args.is(1, it)) =>
+        {
+            is_own
+        }
+        _ => locator.keys(id, args).any(|(namespace, key)| round.moves(namespace, key)),
+    }
+}
+
+/// Returns whether primaries now refuse a command, because they copy or sweep its entries.
+#[inline]
+pub(crate) fn is_refused(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> bool {
+    locator.node.layouts().round_is(|it| {
+        it.phase != Phase::Drain
+            && is_affected(it, id, args, locator)
+            && !without(Rule::RefuseMovingKeys)
+    })
+}
+
+impl Request<'_> {
+    /// Returns whether the request may not run until a move has advanced.
+    #[inline]
+    pub(crate) fn is_held(&self, state: &ConnectionState) -> bool {
+        self.node.layouts().round_is(|round| {
+            let has_begun =
+                state.is_peer() || state.incoming.is_some() || state.long_read.is_some();
+            let rule = if state.is_peer() { Rule::RefuseMovingKeys } else { Rule::HoldMovingKeys };
+            !(has_begun && round.phase == Phase::Drain || without(rule))
+                && self.is_affected(round, state)
+        })
+    }
+
+    fn is_affected(&self, round: &Round, state: &ConnectionState) -> bool {
+        if self.command.is_none() {
+            return self
+                .namespace(state)
+                .zip(self.first_key())
+                .is_some_and(|(id, key)| round.moves(id, &key));
+        }
+        self.runs_any(state, |id, args, locator| is_affected(round, id, args, locator))
+            || self.is(CommandId::Exec)
+                && state.watched.iter().any(|((id, _), it)| round.moves(*id, &it.key))
+    }
+}

@@ -1,0 +1,126 @@
+//! Sends the moving entries and client records of this member's slots to their target slots.
+
+use ringhold_cluster::codec::Encode;
+use ringhold_cluster::map::colocation::{Obstacle, Round};
+use ringhold_cluster::testing::coverage::mark;
+use ringhold_cluster::testing::mutants::{Rule, without};
+use ringhold_request::error::Fault;
+use ringhold_shard::intents::AttemptId;
+use ringhold_shard::moves::{Page, Pages};
+use ringhold_types::slot::Slot;
+
+use super::walk::Walk;
+use crate::cross_slot::coordinator::{Context, round};
+use crate::encoding::encode_args;
+
+/// Bytes and pages that are in flight together. The scan stays as many bytes ahead.
+const WINDOW_LEN: usize = 512 << 10;
+const WINDOW_COUNT: usize = 512;
+
+#[derive(Debug)]
+pub(super) struct Copy {
+    /// The intents from before this phase. Only they can have locked a moving key.
+    intents: Vec<(Slot, AttemptId)>,
+    walk: Walk,
+    /// Whether `pages` has got everything.
+    is_exported: bool,
+    pages: Pages,
+    /// The requests and the number of the first.
+    pub(super) in_flight: Option<(u64, round::Round)>,
+    /// The highest version of the source slots.
+    pub(super) version: u64,
+}
+
+impl Copy {
+    pub(super) fn new(round: &Round, ctx: &Context<'_>) -> Self {
+        let sources = round.sources();
+        let mut intents = Vec::new();
+        for shard in ctx.shards.read_each().filter(|_| !without(Rule::CopyAfterIntents)) {
+            let open = shard.open_attempts().map(|(id, slot, _)| (slot, id));
+            intents.extend(open.filter(|&(slot, _)| sources.contains(slot)));
+        }
+        let mut walk = Walk::default();
+        walk.follow(
+            sources.slots().filter(|&it| it != round.home() || !round.step.is_inbound()),
+            ctx.view,
+        );
+        Self {
+            intents,
+            walk,
+            is_exported: false,
+            pages: Pages::default(),
+            in_flight: None,
+            version: 0,
+        }
+    }
+
+    /// Returns whether every copy is committed.
+    pub(super) fn is_finished(&self) -> bool {
+        self.is_exported && (self.in_flight.is_none() || without(Rule::VoteAfterCopies))
+    }
+
+    /// Does a bounded amount of work. Returns whether more can be done at once.
+    pub(super) fn advance(
+        &mut self,
+        round: &Round,
+        ctx: &mut Context<'_>,
+    ) -> Result<bool, Obstacle> {
+        self.intents.retain(|&(slot, id)| ctx.shard_of(slot).intent(slot, id).is_some());
+        if !self.intents.is_empty() {
+            mark("move.awaited-intent");
+            return Ok(false);
+        }
+        if let Some((_, requests)) = self.in_flight.take_if(|it| it.1.poll(ctx))
+            && let Some(error) =
+                requests.into_replies(ctx).bytes.iter().find(|it| !it.starts_with(b"+"))
+        {
+            return Err(Fault::from_reply(error).map_or(Obstacle::Memory, |_| Obstacle::Timeout));
+        }
+        let is_busy = !self.is_exported
+            && self.pages.encoded_len() < WINDOW_LEN
+            && self.export(round, ctx)?;
+        if self.in_flight.is_none() && (self.is_exported || self.pages.encoded_len() >= WINDOW_LEN)
+        {
+            self.send(round, ctx);
+        }
+        Ok(is_busy)
+    }
+
+    fn export(&mut self, round: &Round, ctx: &Context<'_>) -> Result<bool, Obstacle> {
+        let is_busy = self.walk.advance(round.namespace, ctx, &mut |shard, slot, fragment| {
+            self.version = self.version.max(*shard.last_version_mut(slot));
+            self.pages.add_entries(shard, round, slot, fragment, &ctx.node.content_types)
+        })?;
+        self.is_exported = self.walk.is_finished();
+        if self.is_exported && !without(Rule::CopyClientRecords) {
+            ctx.shards.read_each().for_each(|shard| self.pages.add_records(&shard, round));
+        }
+        Ok(is_busy)
+    }
+
+    fn send(&mut self, round: &Round, ctx: &mut Context<'_>) {
+        let (mut requests, mut len) = (Vec::new(), 0);
+        while len < WINDOW_LEN
+            && requests.len() < WINDOW_COUNT
+            && let Some(Page { slot, changes, frequencies }) = self.pages.pop()
+        {
+            len += changes.len();
+            let args = [
+                b"CLUSTER",
+                &b"MOVE-PAGE"[..],
+                &slot.to_bytes(),
+                &round.phase_id.to_bytes(),
+                &changes.finish(),
+                &frequencies,
+            ];
+            requests.push((slot, encode_args(&args)));
+        }
+        if !requests.is_empty() {
+            mark("move.copied");
+            self.in_flight
+                .insert(round::Round::new(&round::Requests::ToSlots(requests), ctx))
+                .1
+                .poll(ctx);
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! Decides when a namespace's next round begins, how wide it is, and which node serves its home.
+//!
+//! The home's primary plans, because it knows the home's size and load. Its state is only a hint,
+//! so a successor starts anew.
+
+use ringhold_cluster::map::colocation::{
+    Colocation, ColocationChange, Obstacle, Rule, SlotRange, Step,
+};
+use ringhold_types::id::{MapIdx, NamespaceId, NodeId};
+use ringhold_types::slot::{SLOTS, Slot, hash_tag};
+use ringhold_types::time::{Duration, Instant};
+
+use super::RESEND_INTERVAL;
+use super::policy::{Census, Policy, move_cost};
+use crate::colocation::samples::Sample;
+use crate::colocation::size::{self, Size};
+use crate::cross_slot::coordinator::Context;
+
+/// The CPU time that one round aims for.
+const ROUND_COST: Duration = Duration::from_millis(200);
+/// A round covers at least this many slots, unless rounds have failed.
+const SLOTS_MIN: u16 = SLOTS / 256;
+/// The least time between two rounds, in which the held commands on all keys run.
+const PAUSE_MIN: Duration = Duration::from_millis(30);
+/// The pause after a failed round doubles up to this many times, from one second.
+const DOUBLINGS_MAX: u32 = 9;
+/// A switch restarts scans, so a move waits while one has continued this recently, up to a limit.
+const SCAN_IDLE_TIME: Duration = Duration::from_secs(1);
+const SCAN_WAIT_MAX: Duration = Duration::from_secs(60);
+/// The learned rules of a home may have this much, and a quarter of the smallest node's memory.
+const HOME_SIZE_MAX: Size = Size { key_count: 1_000_000, len: 1 << 30 };
+/// The home goes to a node whose clients have sent this share and rate of its requests for so long.
+const CLIENT_SHARE_MIN: f64 = 0.75;
+const CLIENT_RATE_MIN: f64 = 200.0;
+const CLIENT_TIME_MIN: Duration = Duration::from_secs(20);
+
+#[derive(Debug, Default)]
+pub(super) struct Planner {
+    policy: Policy,
+    /// The proposal that the record with this version does not show yet.
+    proposal: Option<(MapIdx, ColocationChange)>,
+    propose_at: Instant,
+    /// When the last round of any namespace was seen open.
+    busy_at: Instant,
+    /// Since when the rules in force have differed from the wanted ones.
+    unsettled_since: Option<Instant>,
+    /// The other node with most of the home's clients, and since when.
+    favorite: Option<(NodeId, Instant)>,
+}
+
+impl Planner {
+    pub(super) fn observe(&mut self, samples: Vec<Sample>, now: Instant) {
+        self.policy.observe(samples, now);
+    }
+
+    /// Returns the change to propose now.
+    pub(super) fn poll(
+        &mut self,
+        namespace: NamespaceId,
+        ctx: &Context<'_>,
+    ) -> Option<ColocationChange> {
+        let (map, now, unused) = (&ctx.view.map, ctx.now.instant, Colocation::default());
+        let record = map.colocation(namespace).unwrap_or(&unused);
+        if !map.may_move_keys(namespace) {
+            self.proposal = None;
+            self.busy_at = now;
+            return None;
+        }
+        self.proposal.take_if(|(ver, _)| *ver != record.ver);
+        if self.proposal.is_none() {
+            let home = &Home { namespace, ctx };
+            let Some(change) = self.next_change(record, home) else {
+                return self.follow_clients(record, home);
+            };
+            self.proposal = Some((record.ver, change));
+        } else if now < self.propose_at {
+            return None;
+        }
+        self.propose_at = now.after(RESEND_INTERVAL);
+        self.proposal.clone().map(|(_, change)| change)
+    }
+
+    fn next_change(&mut self, record: &Colocation, home: &Home<'_>) -> Option<ColocationChange> {
+        let (as_of, now) = (record.ver, home.ctx.now.instant);
+        if let Some(learned) =
+            self.policy.revise(record, home, now).filter(|it| *it != record.learned)
+        {
+            return Some(ColocationChange::Learn { as_of, learned });
+        }
+        let Some(step) = record.next_step() else {
+            self.unsettled_since = None;
+            return None;
+        };
+        let age = now.since(*self.unsettled_since.get_or_insert(now));
+        let scanned_at = home.ctx.node.samples.scanned_at.get();
+        let is_scanned = scanned_at > Instant(0) && now.since(scanned_at) < SCAN_IDLE_TIME;
+        // A backup would have to copy each entry that moves.
+        let awaits_scan = (is_scanned || !home.ctx.node.cuts.is_empty())
+            && age < SCAN_WAIT_MAX
+            && !self.policy.is_urgent(now);
+        let pause = match record.obstacle {
+            None | Some(Obstacle::Reconfiguration) => PAUSE_MIN,
+            Some(_) => {
+                Duration::from_secs(1 << record.failure_count.saturating_sub(1).min(DOUBLINGS_MAX))
+            }
+        };
+        let halvings = if record.obstacle == Some(Obstacle::Timeout) {
+            record.failure_count.min(4)
+        } else {
+            0
+        };
+        (!awaits_scan && now.since(self.busy_at) >= pause && !home.ctx.node.loading.is_active())
+            .then(|| ColocationChange::Begin {
+                as_of,
+                slot_count: home.slots_per_round(&step) >> halvings,
+            })
+    }
+
+    fn follow_clients(&mut self, record: &Colocation, home: &Home<'_>) -> Option<ColocationChange> {
+        let (view, now) = (home.ctx.view, home.ctx.now.instant);
+        if now < self.propose_at || !record.has_rules() {
+            return None;
+        }
+        self.propose_at = now.after(CLIENT_TIME_MIN / 10);
+        let rates = self.policy.learner(now).rates_by_origin(&record.wanted());
+        let rate_min = CLIENT_RATE_MIN.max(CLIENT_SHARE_MIN * rates.values().sum::<f64>());
+        let node =
+            rates.into_iter().find(|it| it.1 >= rate_min && it.0 != view.me.node).map(|it| it.0);
+        self.favorite.take_if(|it| Some(it.0) != node);
+        let (node, since) = *self.favorite.get_or_insert((node?, now));
+        let (map, slot) = (&view.map, Slot::home_of(home.namespace));
+        // The balancer has the last word, and alone knows whether a large copy fits.
+        let is_allowed = map.balancing.tuning.is_enabled
+            && !map.balancing.decisions.iter().any(|it| it.has_moved(slot))
+            && map.node(node).is_some_and(|it| it.is_live_data_node())
+            && (map.slot(slot).isr.iter().any(|it| it.node == node)
+                || !home.size().exceeds(home.limit().scaled(1, 8)));
+        (is_allowed && now.since(since) >= CLIENT_TIME_MIN)
+            .then_some(ColocationChange::Place { as_of: map.idx, node })
+    }
+}
+
+/// A namespace whose home this member serves.
+struct Home<'a> {
+    namespace: NamespaceId,
+    ctx: &'a Context<'a>,
+}
+
+impl Home<'_> {
+    fn slots_per_round(&self, step: &Step) -> u16 {
+        let is_moving = &|key: &[u8]| step.affects(key);
+        let (moving, scanned) = match step.is_inbound() {
+            true => (self.in_range(step.range, is_moving), self.in_range(step.range, &|_| true)),
+            // Every round scans the whole home, however narrow it is.
+            false => (self.in_home(is_moving), Size::default()),
+        };
+        // The moving entries exist twice.
+        let for_memory = moving.len / (self.memory() / 32).max(1);
+        let for_time = move_cost(moving, scanned).as_micros() / ROUND_COST.as_micros();
+        let round_count = u16::try_from(1 + for_time.max(for_memory.into())).unwrap_or(u16::MAX);
+        step.range.count().div_ceil(round_count).max(SLOTS_MIN)
+    }
+
+    fn in_range(&self, range: SlotRange, is_selected: &dyn Fn(&[u8]) -> bool) -> Size {
+        size::in_range(self.ctx.shards, self.namespace, range, is_selected)
+    }
+
+    fn in_home(&self, is_selected: &dyn Fn(&[u8]) -> bool) -> Size {
+        let slot = Slot::home_of(self.namespace);
+        size::in_slot(&self.ctx.shard_of(slot), self.namespace, slot, is_selected)
+    }
+
+    /// Returns what the namespace may use on the smallest node, which may have to take the home.
+    fn memory(&self) -> u64 {
+        let Context { node, view, .. } = self.ctx;
+        let others =
+            view.map.nodes().filter(|(id, it)| *id != view.me.node && it.is_live_data_node());
+        let limits =
+            others.map(|(_, it)| it.announced.memory.max(view.map.memory)).filter(|it| *it > 0);
+        limits.fold(node.memory_of(self.namespace), u64::min)
+    }
+}
+
+impl Census for Home<'_> {
+    fn is_learning(&self) -> bool {
+        let Context { node, view, .. } = self.ctx;
+        node.samples.are_wanted(self.namespace, node.layouts(), &view.map)
+    }
+
+    fn size(&self) -> Size {
+        let slot = Slot::home_of(self.namespace);
+        Size::of_slot(&self.ctx.shard_of(slot), self.namespace, slot)
+    }
+
+    fn limit(&self) -> Size {
+        // The keys spread out before their node refuses writes that the others could take.
+        let divisor = if self.ctx.node.budget.is_mostly_protected() { 64 } else { 4 };
+        Size { len: HOME_SIZE_MAX.len.min(self.memory() / divisor), ..HOME_SIZE_MAX }
+    }
+
+    fn inside(&self, rule: &Rule) -> Size {
+        self.in_home(&|key| rule.matches(hash_tag(key)))
+    }
+
+    fn outside(&self, rule: &Rule) -> Size {
+        self.in_range(SlotRange { start: 0, end: SLOTS }, &|key| rule.matches(hash_tag(key)))
+    }
+}

@@ -1,0 +1,241 @@
+//! Decides when a learned rule enters the home, and when it leaves.
+//!
+//! A rule enters once its transactions have cost as much as its move. It leaves if it holds a cache
+//! or the home is too large, and is then barred for a time that doubles with each reversal.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use ringhold_cluster::map::colocation::{Colocation, Obstacle, RULES_MAX, Reason, Rule, RuleSet};
+use ringhold_types::slot::SLOTS;
+use ringhold_types::time::{Duration, Instant};
+
+use crate::colocation::learner::{CacheTest, Learner};
+use crate::colocation::samples::{Kind, Sample};
+use crate::colocation::size::Size;
+
+/// CPU time of a move apart from its entries.
+const FIXED_COST: Duration = Duration::from_millis(40);
+/// A rule needs this many samples, so that a key which is used once gets none.
+const SAMPLES_MIN: u32 = 4;
+/// A transaction that waits is exempt from that if it needs no more than this many rules.
+const WAITED_RULES_MAX: usize = 8;
+/// Least intervals between two searches for new rules, and between two for caches.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
+const REVIEW_INTERVAL: Duration = Duration::from_secs(5);
+const COOLDOWN_MIN: Duration = Duration::from_secs(60);
+const COOLDOWN_MAX: Duration = Duration::from_hours(24);
+/// For this long after a wait or an overflow, a move does not give way to scans.
+const URGENT_TIME: Duration = Duration::from_secs(30);
+/// A rule with fewer transactions per second makes room for a new one.
+const IDLE_RATE: f64 = 0.01;
+
+type Learned = BTreeMap<Rule, Reason>;
+
+/// Measurements of one namespace. Each may examine a few thousand entries.
+pub(super) trait Census {
+    fn is_learning(&self) -> bool;
+    /// The home's size, and its limit.
+    fn size(&self) -> Size;
+    fn limit(&self) -> Size;
+    /// A rule's keys in the home, and in all other slots.
+    fn inside(&self, rule: &Rule) -> Size;
+    fn outside(&self, rule: &Rule) -> Size;
+}
+
+/// Returns the CPU time to find `moving` among `scanned`, to copy it and to sweep.
+pub(super) fn move_cost(moving: Size, scanned: Size) -> Duration {
+    Duration::from_nanos(12_000 * moving.key_count + 10 * moving.len + 500 * scanned.key_count)
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Cooldown {
+    end: Instant,
+    length: Duration,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Policy {
+    learner: Learner,
+    cooldowns: BTreeMap<Rule, Cooldown>,
+    /// Whether a transaction across slots has been seen since the last search.
+    has_news: bool,
+    search_at: Instant,
+    review_at: Instant,
+    urgent_until: Instant,
+}
+
+impl Policy {
+    pub(super) fn observe(&mut self, samples: Vec<Sample>, now: Instant) {
+        self.has_news |= samples.iter().any(|it| it.kind >= Kind::Spread);
+        if samples.iter().any(|it| it.kind == Kind::Waiting) {
+            self.search_at = now;
+            self.urgent_until = now.after(URGENT_TIME);
+        }
+        self.learner.observe(samples, now);
+    }
+
+    /// Returns the learner, with its rates as of `now`.
+    pub(super) fn learner(&mut self, now: Instant) -> &Learner {
+        self.learner.observe(Vec::new(), now);
+        &self.learner
+    }
+
+    pub(super) fn is_urgent(&self, now: Instant) -> bool {
+        now < self.urgent_until
+    }
+
+    /// Returns the learned rules that `record` should have, or `None` if it keeps its own.
+    pub(super) fn revise(
+        &mut self,
+        record: &Colocation,
+        census: &dyn Census,
+        now: Instant,
+    ) -> Option<Learned> {
+        let step = record.next_step();
+        let own = record.learned.iter().filter(|it| *it.1 != Reason::LargeKey).map(|it| it.0);
+        if step.as_ref().is_some_and(|it| !it.is_inbound()) {
+            return None;
+        }
+        let leaving = match &record.obstacle {
+            _ if record.learned.is_empty() => Vec::new(),
+            _ if !census.is_learning() => own.collect(),
+            Some(Obstacle::LargeKey { rule }) if own.clone().any(|it| it.covers(rule)) => {
+                own.filter(|it| it.covers(rule)).collect()
+            }
+            _ if census.size().exceeds(census.limit()) => {
+                self.urgent_until = now.after(URGENT_TIME);
+                Vec::from_iter(self.least_useful(own, census))
+            }
+            Some(Obstacle::Memory) => own.filter(|it| record.slot_count(it) < SLOTS).collect(),
+            _ => Vec::new(),
+        };
+        if !leaving.is_empty() {
+            let mut learned = record.learned.clone();
+            leaving.into_iter().for_each(|rule| self.drop_rule(rule, &mut learned, now));
+            return Some(learned);
+        }
+        if now >= self.review_at && !record.learned.is_empty() {
+            self.review_at = now.after(REVIEW_INTERVAL);
+            return Some(self.review(record, census, now));
+        }
+        let may_search = step.is_none() && now >= self.search_at && census.is_learning();
+        (may_search && std::mem::take(&mut self.has_news))
+            .then(|| self.search(record, census, now))?
+    }
+
+    /// Returns the rule that saves least per byte, among those whose removal would help.
+    fn least_useful<'r>(
+        &self,
+        rules: impl Iterator<Item = &'r Rule>,
+        census: &dyn Census,
+    ) -> Option<&'r Rule> {
+        let worth = |rule| {
+            let kib = u32::try_from(census.inside(rule).len >> 10).unwrap_or(u32::MAX);
+            (rule, (self.learner.rate(rule) + IDLE_RATE) / f64::from(kib))
+        };
+        rules.map(worth).min_by(|one, other| one.1.total_cmp(&other.1)).map(|it| it.0)
+    }
+
+    fn drop_rule(&mut self, rule: &Rule, learned: &mut Learned, now: Instant) {
+        learned.remove(rule);
+        self.learner.close_accounts(rule);
+        self.bar(rule, now);
+    }
+
+    fn bar(&mut self, rule: &Rule, now: Instant) {
+        self.cooldowns.retain(|_, it| now < it.end.after(COOLDOWN_MAX.min(16 * it.length)));
+        let length =
+            self.cooldowns.get(rule).map_or(COOLDOWN_MIN, |it| COOLDOWN_MAX.min(2 * it.length));
+        self.cooldowns.insert(rule.clone(), Cooldown { end: now.after(length), length });
+    }
+
+    /// Narrows the rules that hold a cache, and releases the large keys that have shrunk.
+    fn review(&mut self, record: &Colocation, census: &dyn Census, now: Instant) -> Learned {
+        let mut learned = record.learned.clone();
+        let tree = self.learner(now).tree();
+        let has_cache = |(rule, reason): (_, &Reason)| {
+            let branch = tree.branch(rule).filter(|it| it.has_cache(CacheTest::TO_STAY))?;
+            (*reason != Reason::LargeKey)
+                .then(|| (rule, branch.pick(CacheTest::TO_STAY, &|_| false)))
+        };
+        for (rule, parts) in Vec::from_iter(record.learned.iter().filter_map(has_cache)) {
+            self.drop_rule(rule, &mut learned, now);
+            let kept =
+                RuleSet::from_iter(learned.keys().chain(record.preferences.pinned.iter()).cloned());
+            let parts = self.learner.useful(&parts.into_iter().collect(), &kept);
+            let parts = parts.iter().take(RULES_MAX.saturating_sub(learned.len()));
+            learned.extend(parts.map(|it| (it.clone(), Reason::Transactions)));
+        }
+        let is_large = census.size().len >= ringhold_shard::moves::ENTRY_LEN_MAX as u64 / 2;
+        learned.retain(|_, reason| *reason != Reason::LargeKey || is_large);
+        learned
+    }
+
+    /// Adds the rules that have paid for their move, and fit.
+    fn search(
+        &mut self,
+        record: &Colocation,
+        census: &dyn Census,
+        now: Instant,
+    ) -> Option<Learned> {
+        self.search_at = now.after(SEARCH_INTERVAL);
+        let (old, limit) = (record.wanted(), census.limit().scaled(1, 2));
+        let (mut size, mut paid) = (census.size(), Vec::new());
+        for rule in self.candidates(record, now).iter().take(RULES_MAX) {
+            let moving = census.outside(rule);
+            if moving.exceeds(limit) {
+                // A part of it may fit.
+                self.bar(rule, now);
+                self.has_news = true;
+            } else if !(size + moving).exceeds(limit)
+                && self.learner.account(rule).cost >= move_cost(moving, Size::default())
+            {
+                size = size + moving;
+                paid.push(rule.clone());
+            }
+        }
+        let new = Some(self.learner.useful(&paid.into_iter().collect(), &old))
+            .filter(|it| !it.is_empty())?;
+        let scan_cost = move_cost(Size::default(), census.outside(&Rule::starting_with(b"")));
+        if new.iter().map(|it| self.learner.account(it).cost).sum::<Duration>()
+            < FIXED_COST + scan_cost
+        {
+            return None;
+        }
+        let mut learned = record.learned.clone();
+        learned.retain(|rule, _| !new.covers(rule));
+        if learned.len() + new.iter().count() > RULES_MAX {
+            learned.retain(|rule, reason| {
+                *reason == Reason::LargeKey || self.learner.rate(rule) >= IDLE_RATE
+            });
+        }
+        for rule in new.iter() {
+            let has_waited = self.learner.account(rule).has_waited;
+            learned.insert(
+                rule.clone(),
+                if has_waited { Reason::LongTransaction } else { Reason::Transactions },
+            );
+        }
+        Some(learned).filter(|it| it.len() <= RULES_MAX)
+    }
+
+    fn candidates(&self, record: &Colocation, now: Instant) -> RuleSet {
+        let is_barred = |rule: &Rule| {
+            record.preferences.excluded.overlaps(rule)
+                || self.cooldowns.iter().any(|(barred, it)| now < it.end && rule.covers(barred))
+        };
+        let old = record.wanted();
+        let mut picked = self.learner.tree().pick(CacheTest::TO_ENTER, &is_barred);
+        picked.retain(|it| !old.covers(it));
+        let waited_count = picked.iter().filter(|it| self.learner.account(it).has_waited).count();
+        picked.retain(|rule| {
+            let account = self.learner.account(rule);
+            account.sample_count >= SAMPLES_MIN
+                || account.has_waited && waited_count <= WAITED_RULES_MAX
+        });
+        self.learner.useful(&picked.into_iter().collect(), &old)
+    }
+}

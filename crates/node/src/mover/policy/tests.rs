@@ -1,0 +1,115 @@
+//! Runs workloads against the sampler, the learner and the policy, in simulated time.
+
+use ringhold_types::id::{NamespaceId, NodeId};
+
+use super::*;
+use crate::colocation::samples::{Samples, tags_of};
+
+/// Every rule has the same number of keys, and the home takes a thousand.
+struct Sizes(u64);
+
+impl Census for Sizes {
+    fn is_learning(&self) -> bool {
+        true
+    }
+
+    fn size(&self) -> Size {
+        Size { key_count: self.0, len: 100 * self.0 }
+    }
+
+    fn limit(&self) -> Size {
+        Size { key_count: 1000, len: u64::MAX }
+    }
+
+    fn inside(&self, _: &Rule) -> Size {
+        self.size()
+    }
+
+    fn outside(&self, _: &Rule) -> Size {
+        self.size()
+    }
+}
+
+#[derive(Default)]
+struct Run {
+    policy: Policy,
+    record: Colocation,
+    now: Instant,
+    key_count: u64,
+    request_count: u64,
+}
+
+impl Run {
+    /// Runs each request at its rate per second, with a new number for `#`. Returns the rules.
+    fn serve(&mut self, secs: u64, requests: &[(&str, u32)]) -> String {
+        let samples = Samples::default();
+        for _ in 0..secs {
+            for &(keys, rate) in requests {
+                for _ in 0..rate {
+                    self.request_count += 1;
+                    let keys = keys.replace('#', &self.request_count.to_string());
+                    let tags = tags_of(keys.split(' ').map(str::as_bytes));
+                    let kind = if tags.len() > 1 { Kind::Spread } else { Kind::Plain };
+                    samples.add(
+                        NamespaceId::DEFAULT,
+                        Sample { kind, weight: 1, origin: NodeId(1), tags },
+                    );
+                }
+            }
+            self.now = self.now.after(Duration::from_secs(1));
+            self.policy.observe(samples.take().into_values().flatten().collect(), self.now);
+            if let Some(learned) =
+                self.policy.revise(&self.record, &Sizes(self.key_count), self.now)
+            {
+                self.record.learned = learned;
+            }
+        }
+        Vec::from_iter(self.record.learned.keys().map(Rule::to_string)).join(" ")
+    }
+}
+
+const QUEUE: (&str, u32) = ("app:q:wait app:q:job:#", 200);
+const CACHE: (&str, u32) = ("app:page:#", 2000);
+
+#[test]
+fn shortest_prefixes_without_a_cache_are_learned() {
+    for (requests, rules) in [
+        (&[QUEUE][..], "app:*"),
+        (&[QUEUE, CACHE], "app:q:*"),
+        (&[("todo job#", 200), CACHE], "job[0-9]* todo"),
+        (&[("{u:#}a {all}b", 200)], "all u:*"),
+        (&[("{u:#}a {u:#}b", 200)], ""),
+        (&[("app:page:# index", 100), CACHE], ""),
+        (&[(QUEUE.0, 1)], ""),
+    ] {
+        assert_eq!(Run::default().serve(20, requests), rules, "{requests:?}");
+    }
+}
+
+#[test]
+fn rule_narrows_when_a_cache_appears_and_stays_when_idle() {
+    let mut run = Run::default();
+    assert_eq!(run.serve(10, &[QUEUE]), "app:*");
+    assert_eq!(run.serve(15, &[QUEUE, CACHE]), "app:q:*");
+    assert_eq!(run.serve(300, &[("app:q:job:#", 20)]), "app:q:*");
+}
+
+#[test]
+fn excluded_prefix_is_never_covered() {
+    for (prefix, rules) in [("app:page:", "app:q:*"), ("app:q:job:", ""), ("a", "")] {
+        let mut run = Run::default();
+        run.record.preferences.excluded =
+            [Rule::starting_with(prefix.as_bytes())].into_iter().collect();
+        assert_eq!(run.serve(20, &[QUEUE]), rules);
+    }
+}
+
+#[test]
+fn rule_leaves_a_full_home_and_does_not_return_while_it_is_large() {
+    let mut run = Run::default();
+    assert_eq!(run.serve(10, &[QUEUE]), "app:*");
+    run.key_count = 1001;
+    assert_eq!(run.serve(1, &[QUEUE]), "");
+    run.key_count = 900;
+    (0..100).for_each(|_| assert_eq!(run.serve(1, &[QUEUE]), ""));
+}

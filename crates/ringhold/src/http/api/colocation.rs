@@ -1,0 +1,219 @@
+//! `/v1/cluster/colocation`, and the `colocation` setting of a namespace.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use hyper::http::request::Parts;
+use ringhold_cluster::codec::{Decode, Encode};
+use ringhold_cluster::map::Map;
+use ringhold_cluster::map::colocation::{
+    Colocation, ColocationChange, Obstacle, PREFIX_LEN_MAX, Preferences, RULES_MAX, Reason, Rule,
+    RuleSet,
+};
+use ringhold_cluster::map::command::Command;
+use ringhold_node::auth::{KeyAccess, Permission, Target};
+use ringhold_node::colocation::size::Size;
+use ringhold_node::state::NodeState;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::{SLOTS, Slot};
+use ringhold_wire::resp::reply::{Decoder, Item};
+use ringhold_wire::resp::table::CommandId;
+use tokio::time::{Instant, timeout_at};
+
+use super::cluster_keys::LIMITS;
+use crate::bodies::{self, ColocationRule, ColocationSettings, Home, RoutingRules};
+use crate::http::access::principal;
+use crate::http::routes::{Reply, State, json_reply};
+
+/// How long a request waits for the sizes of the rules.
+const SIZES_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl State {
+    pub(crate) async fn colocation(&self, parts: &Parts) -> Reply {
+        let Some(view) = self.shared.status.view() else { return self.not_joined() };
+        let (map, deadline) = (&view.map, Instant::now() + SIZES_TIMEOUT);
+        let mut namespaces = Vec::new();
+        for (&id, record) in &map.colocations().namespaces {
+            let rules =
+                BTreeSet::from_iter(record.wanted().iter().chain(record.in_force()).cloned());
+            if rules.is_empty() || map.home(id).is_some() || !may_list(id, parts) {
+                continue;
+            }
+            let (slot, sizes) =
+                (Slot::home_of(id), self.rule_sizes(id, deadline).await.unwrap_or_default());
+            namespaces.push(Home {
+                name: self.shared.node.namespaces.name_of(id),
+                slot: slot.number(),
+                node: map
+                    .slot(slot)
+                    .primary
+                    .and_then(|it| Some(map.node(it.node)?.name.to_string())),
+                rules: rules.iter().map(|it| rule_body(it, record, &sizes)).collect(),
+                obstacle: record.obstacle.as_ref().map(describe),
+            });
+        }
+        json_reply(&bodies::Colocation { namespaces })
+    }
+
+    /// Describes the rule that keeps `key` in its home.
+    pub(super) async fn rule_of(&self, id: NamespaceId, key: &[u8]) -> Option<ColocationRule> {
+        let finder = self.shared.node.layouts().finder(id);
+        let (rule, record) = finder.rule_of(key).zip(finder.record())?;
+        let sizes = self.rule_sizes(id, Instant::now() + SIZES_TIMEOUT).await;
+        Some(rule_body(rule, record, &sizes.unwrap_or_default()))
+    }
+
+    async fn rule_sizes(&self, id: NamespaceId, deadline: Instant) -> Option<BTreeMap<Rule, Size>> {
+        let args = [b"CLUSTER", &b"HOME"[..], &Slot::home_of(id).to_bytes(), &id.to_bytes()];
+        let reply = timeout_at(deadline, self.command(id, &args)).await.ok()?;
+        let Item::Bulk(sizes) = Decoder::new(LIMITS).decode(&reply).ok()??.head else {
+            return None;
+        };
+        Decode::from_bytes(sizes).ok()
+    }
+
+    pub(super) fn routing_rules(&self, map: &Map, parts: &Parts) -> Option<RoutingRules> {
+        let all = Some(map.colocations()).filter(|it| !it.namespaces.is_empty())?;
+        let mut body =
+            RoutingRules { version: Some(all.wanted_ver.0), namespaces: BTreeMap::new() };
+        for &id in all.namespaces.keys() {
+            let (name, rules) = (self.shared.node.namespaces.name_of(id), all.possible_rules(id));
+            if rules.is_empty() || !self.shows_namespace(&name, parts) {
+                continue;
+            }
+            if may_list(id, parts) {
+                body.namespaces.insert(
+                    name,
+                    STANDARD.encode([Slot::home_of(id).to_bytes(), rules.to_bytes()].concat()),
+                );
+            } else {
+                body.version = None;
+            }
+        }
+        Some(body)
+    }
+
+    /// Returns the preferences that `settings` ask for, unless the namespace has them already.
+    pub(super) fn check_colocation(
+        &self,
+        name: &str,
+        settings: Option<&ColocationSettings>,
+    ) -> Result<Option<Preferences>, Box<Reply>> {
+        let wanted = settings
+            .map(parse)
+            .transpose()
+            .map_err(|why| self.problem(400, "bad-parameter", &why))?;
+        let node = &self.shared.node;
+        let current =
+            node.namespaces.id_of(name).map(|id| preferences_of(id, node)).unwrap_or_default();
+        let Some(wanted) = wanted.filter(|it| *it != current) else { return Ok(None) };
+        self.refuse_below(4).map_or(Ok(Some(wanted)), |refusal| Err(Box::new(refusal)))
+    }
+
+    pub(super) async fn put_colocation(
+        &self,
+        namespace: NamespaceId,
+        wanted: Preferences,
+    ) -> Result<(), Reply> {
+        let change = ColocationChange::Configure { preferences: Box::new(wanted.clone()) };
+        let is_done =
+            |map: &Map| map.colocation(namespace).is_some_and(|it| it.preferences == wanted);
+        let is_committed = self.propose(&Command::Colocate { namespace, change }, is_done).await;
+        is_committed.then_some(()).ok_or_else(|| self.commit_timed_out())
+    }
+}
+
+/// A learned rule is a part of some key, or all of it.
+fn may_list(id: NamespaceId, parts: &Parts) -> bool {
+    let target = Target::AllKeys(id, KeyAccess::Inspect);
+    principal(parts).user.check(Permission::of(CommandId::Scan, b""), target).is_ok()
+}
+
+fn preferences_of(id: NamespaceId, node: &NodeState) -> Preferences {
+    node.layouts().finder(id).record().map(|it| it.preferences.clone()).unwrap_or_default()
+}
+
+/// Returns `None` for the default settings.
+pub(super) fn settings_of(id: NamespaceId, node: &NodeState) -> Option<ColocationSettings> {
+    let chosen = Some(preferences_of(id, node)).filter(|it| *it != Preferences::default())?;
+    let texts = |rules: RuleSet| {
+        rules.iter().map(|it| String::from_utf8_lossy(&it.prefix).into_owned()).collect()
+    };
+    Some(ColocationSettings {
+        learning: !chosen.is_learning_off,
+        pinned: texts(chosen.pinned),
+        excluded: texts(chosen.excluded),
+    })
+}
+
+fn parse(settings: &ColocationSettings) -> Result<Preferences, String> {
+    let (pinned, excluded) =
+        (parse_prefixes(&settings.pinned)?, parse_prefixes(&settings.excluded)?);
+    // A pin within an exclusion is an exception to it, but the reverse would have no effect.
+    if let Some(rule) = excluded.iter().find(|it| pinned.covers(it)) {
+        return Err(format!(
+            "{rule} is both pinned and excluded: remove one, or pin longer prefixes"
+        ));
+    }
+    Ok(Preferences { is_learning_off: !settings.learning, pinned, excluded })
+}
+
+fn parse_prefixes(prefixes: &[String]) -> Result<RuleSet, String> {
+    if prefixes.len() > RULES_MAX || prefixes.iter().any(|it| it.len() > PREFIX_LEN_MAX) {
+        return Err(format!(
+            "a list has at most {RULES_MAX} prefixes of {PREFIX_LEN_MAX} bytes: use shorter ones"
+        ));
+    }
+    let parse_one = |prefix: &String| {
+        if prefix.ends_with('*') {
+            Err(format!("{prefix:?} is a pattern: give the prefix without the *"))
+        } else if prefix.contains('{') {
+            Err(format!("{prefix:?} has a hash tag: give the start of the text between the braces"))
+        } else {
+            Ok(Rule::starting_with(prefix.as_bytes()))
+        }
+    };
+    prefixes.iter().map(parse_one).collect()
+}
+
+fn rule_body(rule: &Rule, record: &Colocation, sizes: &BTreeMap<Rule, Size>) -> ColocationRule {
+    let reason = match record.learned.iter().find(|it| it.0.covers(rule)).map(|it| it.1) {
+        _ if record.preferences.pinned.covers(rule) => Some("pinned"),
+        Some(Reason::Transactions) => Some("transactions"),
+        Some(Reason::LongTransaction) => Some("long-transaction"),
+        Some(Reason::LargeKey) => Some("large-key"),
+        None => None,
+    };
+    let state = match (reason, record.slot_count(rule)) {
+        (None, _) => "leaving",
+        (Some(_), SLOTS) => "together",
+        (Some(_), _) => "entering",
+    };
+    ColocationRule {
+        pattern: rule.to_string(),
+        reason: reason.unwrap_or("none").to_owned(),
+        state: state.to_owned(),
+        share: f64::from(record.slot_count(rule)) / f64::from(SLOTS),
+        keys: sizes.get(rule).map(|it| it.key_count),
+        bytes: sizes.get(rule).map(|it| it.len),
+    }
+}
+
+fn describe(obstacle: &Obstacle) -> String {
+    match obstacle {
+        Obstacle::Reconfiguration => {
+            "slots have changed their replicas: the move continues once they are stable".into()
+        }
+        Obstacle::Timeout => {
+            "a node or a request has taken too long: check `ringhold status`".into()
+        }
+        Obstacle::Memory => {
+            "the keys do not fit on their new node: add memory, or pin fewer keys".into()
+        }
+        Obstacle::LargeKey { rule } => {
+            format!("a key that matches {rule} is too large to move: shrink it, or remove its pin")
+        }
+    }
+}

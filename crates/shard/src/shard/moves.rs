@@ -1,0 +1,188 @@
+//! Copies entries between their hashed slot and their home, and deletes the copy that is left over
+//! (docs/design/colocation.md).
+//!
+//! Both are replicated writes. They keep each entry's version, and no observer hears of them.
+
+mod export;
+
+use std::collections::BTreeMap;
+
+pub use export::{ENTRY_LEN_MAX, Page, Pages};
+use ringhold_cluster::map::colocation::{Colocations, Switch};
+use ringhold_cluster::replication::message::Stamp;
+use ringhold_store::collection::{Built, Collection, imported};
+use ringhold_store::entry::{Change, Decision, Log, Put, UpdateError, Value};
+use ringhold_store::hash::KeyHash;
+use ringhold_types::entry::Version;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::Slot;
+use ringhold_types::time::{Now, UnixTime};
+
+use super::collections::NewCollection;
+use super::content_types::ContentTypes;
+use super::effect::{Base, CollectionEffect, Effect, VERSION_MAX};
+use super::{Key, OrderingMode, ShardLog, ShardState};
+
+/// Bytes of entries that one step of a scan examines.
+const STEP_LEN: usize = 64 << 10;
+
+/// The numbers of switches that the node's layouts reflect. The shard's view may be behind them.
+#[derive(Debug, Default)]
+pub(super) struct SwitchCounts {
+    pub(super) total: u32,
+    pub(super) by_namespace: BTreeMap<NamespaceId, u32>,
+}
+
+/// A log that only replicates the changes to one key.
+struct MoveLog<'a> {
+    log: &'a mut ShardLog,
+    version: Version,
+}
+
+impl Log for MoveLog<'_> {
+    fn append(&mut self, namespace: NamespaceId, slot: Slot, change: Change<'_>) -> Version {
+        let log = &mut *self.log;
+        let (
+            Change::Put { .. } | Change::Edit { .. } | Change::Delete { .. },
+            OrderingMode::Replicated(replication),
+        ) = (&change, &mut log.mode)
+        else {
+            return log.append(namespace, slot, change);
+        };
+        let last = &mut log.versions[slot.index() >> log.shards_log2];
+        *last = self.version.max(*last);
+        let stamp =
+            Stamp { clock_us: replication.clock_of(slot, log.now), version: self.version.0 };
+        replication.append(namespace, slot, &change, stamp, log.seed);
+        self.version
+    }
+
+    fn may_remove(&self, slot: Slot) -> bool {
+        self.log.may_remove(slot)
+    }
+
+    fn may_evict(&self, at: KeyHash) -> bool {
+        self.log.may_evict(at)
+    }
+}
+
+impl ShardState {
+    /// Writes one change of a [`Page`] to the atomic batch of `slot`. Returns false if it is
+    /// invalid, or continues a collection that has been evicted.
+    ///
+    /// # Errors
+    ///
+    /// [`UpdateError`] if this member or a backup lacks the memory.
+    pub fn import_moved(
+        &mut self,
+        slot: Slot,
+        change: &Effect<'_>,
+        types: &ContentTypes,
+        now: Now,
+    ) -> Result<bool, UpdateError> {
+        if let Effect::ClientEntry { id, record } = *change {
+            self.add_client_record(slot, id, record, now);
+            return Ok(true);
+        }
+        let Some((namespace, bytes)) = change.key().filter(|_| change.is_valid_in(slot)) else {
+            return Ok(false);
+        };
+        let key = Key { namespace, bytes, at: KeyHash { slot, hash: self.log.seed.hash(bytes) } };
+        self.log.begin(now);
+        if let Effect::Put { version, kind, client_flags, deadlines, content_type, value, .. } =
+            *change
+        {
+            let (own_type, value) = (types.intern_text(content_type), imported(kind, value));
+            let put = Put {
+                value: Value::Bytes(&value),
+                kind,
+                deadlines,
+                client_flags,
+                content_type: own_type.borrow(),
+            };
+            return self.put_moved(key, put, version).map(|()| true);
+        }
+        let Effect::Collection(CollectionEffect { version, base, delta, .. }) = *change else {
+            return Ok(false);
+        };
+        if let Base::Empty(deadlines) = base {
+            let trees = Built::Trees(Collection::of(delta, &self.log.seed));
+            let mut new = NewCollection::new(delta.kind(), trees);
+            return self.put_moved(key, new.put(deadlines), version).map(|()| true);
+        } else if self.would_overfill_backup(key, now) {
+            return Err(UpdateError::Full { retry: false });
+        }
+        let target = self.target_of(key, now);
+        let log = &mut MoveLog { log: &mut self.log, version };
+        Ok(self.store.edit_collection(target, delta, log)?.is_some())
+    }
+
+    fn put_moved(
+        &mut self,
+        key: Key<'_>,
+        put: Put<'_>,
+        version: Version,
+    ) -> Result<(), UpdateError> {
+        if let OrderingMode::Replicated(replication) = &self.log.mode
+            && replication.is_replica_low_on_memory(key.at.slot)
+            && !self.store.eviction(key.namespace).applies_to(put.deadlines.hard)
+        {
+            return Err(UpdateError::Full { retry: false });
+        }
+        let clock = self.clock(key.at.slot, self.log.now);
+        let log = &mut MoveLog { log: &mut self.log, version };
+        self.store
+            .update(key.namespace, key.bytes, key.at, clock, log, |_| Decision::Put(put))
+            .map(drop)
+    }
+
+    /// Deletes the next entries of `slot` for which `is_stray` holds. Returns the fragment at which
+    /// the slot continues.
+    pub fn sweep_moved(
+        &mut self,
+        namespace: NamespaceId,
+        slot: Slot,
+        fragment: u32,
+        is_stray: &dyn Fn(&[u8]) -> bool,
+        now: Now,
+    ) -> Option<u32> {
+        let mut strays = Vec::new();
+        let next = self.store.scan_range(namespace, slot, fragment..u32::MAX, STEP_LEN, |entry| {
+            strays.extend(is_stray(entry.key()).then(|| entry.key().to_vec()));
+        });
+        self.log.begin(now);
+        self.begin_batch(slot);
+        let version = Version(*self.last_version_mut(slot));
+        for key in strays {
+            let at = KeyHash { slot, hash: self.log.seed.hash(&key) };
+            let log = &mut MoveLog { log: &mut self.log, version };
+            // Nothing has expired at time 0, so no client hears of an expiry of this copy.
+            let deleted =
+                self.store.update(namespace, &key, at, UnixTime(0), log, |_| Decision::Delete);
+            assert!(deleted.is_ok(), "a deletion needs no memory");
+        }
+        self.end_batches();
+        next
+    }
+
+    /// Prepares the slots that have gained keys. No request may have used them under `all` yet.
+    pub fn follow_switches(&mut self, all: &Colocations) {
+        let by_namespace = all.namespaces.iter().map(|(id, it)| (*id, it.switch.count)).collect();
+        let new = SwitchCounts { total: all.switch_count, by_namespace };
+        let old = std::mem::replace(&mut self.log.switch_counts, new);
+        for (&namespace, record) in &all.namespaces {
+            let Switch { count, targets, version } = record.switch;
+            if old.by_namespace.get(&namespace).copied().unwrap_or(0) == count {
+                continue;
+            }
+            for slot in self.slots().filter(|&it| targets.contains(it)) {
+                let last = self.last_version_mut(slot);
+                *last = version.min(VERSION_MAX.0).max(*last);
+            }
+            // A key may have returned, and these have missed its changes in the other slot.
+            self.log.watches.invalidate(namespace, targets);
+            self.log.leases.end_slots(namespace, targets);
+            self.log.marks.iter_mut().for_each(|it| it.mark_all());
+        }
+    }
+}

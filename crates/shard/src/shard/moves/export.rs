@@ -1,0 +1,147 @@
+//! Encodes the moving entries of a source slot for their target slots.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use ringhold_cluster::map::colocation::{Obstacle, Round, Rule};
+use ringhold_store::collection::{Collection, DeltaWriter};
+use ringhold_store::entry::EntryRef;
+use ringhold_types::entry::Version;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::{Slot, hash_tag};
+use ringhold_types::time::UnixTime;
+
+use super::STEP_LEN;
+use crate::shard::ShardState;
+use crate::shard::content_types::ContentTypes;
+use crate::shard::effect::{Base, CollectionEffect, Writer};
+
+/// A larger entry does not move. Its clients would wait too long, and a string must fit a request.
+pub const ENTRY_LEN_MAX: usize = 60 << 20;
+/// Bytes at which a page is complete, and a collection is split.
+const PAGE_LEN: usize = 32 << 10;
+/// The version of an incomplete collection. A resync must not take it for the whole one.
+const INCOMPLETE: Version = Version(1);
+
+/// Changes for one target slot.
+#[derive(Debug)]
+pub struct Page {
+    pub slot: Slot,
+    pub changes: Writer,
+    /// For each change, the eviction frequency of its entry.
+    pub frequencies: Vec<u8>,
+}
+
+/// The pages that have yet to be sent. Those of one slot are in order.
+#[derive(Debug, Default)]
+pub struct Pages {
+    complete: VecDeque<Page>,
+    open: BTreeMap<Slot, Page>,
+    len: usize,
+}
+
+impl Pages {
+    /// Returns the bytes of all pages.
+    #[must_use]
+    pub fn encoded_len(&self) -> usize {
+        self.len
+    }
+
+    pub fn pop(&mut self) -> Option<Page> {
+        let page = self.complete.pop_front().or_else(|| Some(self.open.pop_first()?.1))?;
+        self.len -= page.changes.len();
+        Some(page)
+    }
+
+    fn add(&mut self, slot: Slot, frequency: u8, write: impl FnOnce(&mut Writer)) {
+        let new = || Page { slot, changes: Writer::new(UnixTime(0)), frequencies: Vec::new() };
+        let page =
+            self.open.entry(slot).and_modify(|it| self.len -= it.changes.len()).or_insert_with(new);
+        write(&mut page.changes);
+        page.frequencies.push(frequency);
+        self.len += page.changes.len();
+        if page.changes.len() >= PAGE_LEN {
+            self.complete.extend(self.open.remove(&slot));
+        }
+    }
+
+    fn add_collection(
+        &mut self,
+        slot: Slot,
+        namespace: NamespaceId,
+        entry: &EntryRef<'_>,
+        trees: &Collection,
+    ) {
+        let view = trees.view(UnixTime(0));
+        let mut base = Base::Empty(entry.deadlines());
+        let mut add = |chunk: &DeltaWriter, version| {
+            let base = std::mem::replace(&mut base, Base::Version(INCOMPLETE));
+            let change = CollectionEffect {
+                namespace,
+                key: entry.key(),
+                version,
+                base,
+                delta: chunk.delta(),
+            };
+            self.add(slot, entry.freq(), |it| it.collection(&change));
+        };
+        let mut chunk = DeltaWriter::new(trees.kind());
+        for item in view.iter() {
+            if chunk.delta().bytes().len() >= PAGE_LEN {
+                add(&std::mem::replace(&mut chunk, DeltaWriter::new(trees.kind())), INCOMPLETE);
+            }
+            chunk.put(item.element());
+        }
+        add(&chunk, entry.version());
+    }
+}
+
+/// Returns the slot to which `round` moves a key that `source` has.
+fn target_of(round: &Round, source: Slot, key: &[u8]) -> Slot {
+    if source == round.home() { Slot::of_key(key) } else { round.home() }
+}
+
+impl Pages {
+    /// Adds the next moving entries of `slot`. Returns the fragment at which the slot continues.
+    ///
+    /// # Errors
+    ///
+    /// [`Obstacle::LargeKey`] for an entry above [`ENTRY_LEN_MAX`].
+    pub fn add_entries(
+        &mut self,
+        shard: &ShardState,
+        round: &Round,
+        slot: Slot,
+        fragment: u32,
+        types: &ContentTypes,
+    ) -> Result<Option<u32>, Obstacle> {
+        let (namespace, mut result) = (round.namespace, Ok(()));
+        // Expired entries move too, so that their expiry is announced.
+        let next = shard.store.scan_range(namespace, slot, fragment..u32::MAX, STEP_LEN, |entry| {
+            if !round.moves(namespace, entry.key()) {
+                return;
+            }
+            let target = target_of(round, slot, entry.key());
+            match entry.trees() {
+                _ if entry.stored_len() > ENTRY_LEN_MAX => {
+                    result = Err(Obstacle::LargeKey { rule: Rule::only(hash_tag(entry.key())) });
+                }
+                Some(trees) => self.add_collection(target, namespace, &entry, trees),
+                None => self.add(target, entry.freq(), |it| it.entry(namespace, &entry, types)),
+            }
+        });
+        result.map(|()| next)
+    }
+
+    /// Adds the client records of the moving keys that this member serves in `shard`.
+    pub fn add_records(&mut self, shard: &ShardState, round: &Round) {
+        let is_inbound = round.step.is_inbound();
+        for (slot, id, record) in shard.client_records() {
+            if let Some(key) = record.key.filter(|it| round.moves(it.namespace, it.bytes))
+                && shard.is_primary(slot)
+                && is_inbound != (slot == round.home())
+            {
+                self.add(target_of(round, slot, key.bytes), 0, |it| it.client_record(id, record));
+            }
+        }
+    }
+}
