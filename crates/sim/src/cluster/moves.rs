@@ -144,13 +144,12 @@ impl Cluster {
                 let shard = node.shards().read(node.shards().shard_of(slot));
                 for id in NAMESPACES {
                     shard.store().scan(id, slot, 0, usize::MAX, UnixTime(0), |entry| {
-                        if node.slot_of(id, entry.key()) != slot {
+                        // A replica may keep an expired entry that its primary has never received.
+                        if entry.deadlines().hard.is_none() && node.slot_of(id, entry.key()) != slot
+                        {
                             strays.push(format!(
-                                "{me:?}, as {:?} of {slot:?}, has {}: {:?} {:?}",
-                                node.role(slot),
-                                entry.key().escape_ascii(),
-                                entry.version(),
-                                entry.deadlines()
+                                "{me:?} has {} in {slot:?}",
+                                entry.key().escape_ascii()
                             ));
                         }
                     });
