@@ -10,7 +10,7 @@
 mod composite;
 pub(crate) mod coordinator;
 pub(crate) mod key_locks;
-mod message;
+pub(crate) mod message;
 mod primary;
 mod program;
 mod replay;

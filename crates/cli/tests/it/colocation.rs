@@ -36,6 +36,21 @@ fn pinned_keys_are_shown_and_survive_a_kill_and_a_restore() {
 }
 
 #[test]
+fn full_home_without_eviction_can_be_released() {
+    let [a, _b, _c] = crate::server::three_nodes(&["--memory", "16MiB"]);
+    eventually("the pin", || {
+        ringhold(&a, &["ns", "update", "default", "--no-eviction", "--pin", "q:"]).0 == Some(0)
+    });
+    await_listing(&a, "together  ");
+    a.pipeline(8000, |idx| format!("SETRANGE q:{idx} 2500 x"));
+    let count = a.command("DBSIZE");
+    assert!((2000..8000).contains(&count.as_u64().unwrap()), "{count}");
+    output(&a, "ns update default --release q:");
+    await_listing(&a, "no keys");
+    assert_eq!(a.command("DBSIZE"), count);
+}
+
+#[test]
 fn refused_settings_name_their_remedy_and_change_nothing() {
     let node = Server::start("a", &[]);
     let before = output(&node, "ns update default --pin q: --exclude page: --learning off");

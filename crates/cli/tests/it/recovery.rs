@@ -157,10 +157,15 @@ fn merge_sets_aside_a_collection_that_lost_more_elements_than_were_recorded() {
     let mut nodes = three_nodes();
     run(&nodes[0], "SELECT 1; SET kept 1");
     nodes[0].request_until("PUT /v1/ns/db1", r#"{"eviction":false}"#, |status, _| status == 200);
+    // These exhaust the part of the record that all namespaces share.
+    let deletions = String::from_iter((0..2000).map(|it| format!("DEL {it:0300} {it}; ")));
     let fill = String::from_iter((0..2000).map(|it| format!("ZADD big 1 {it:01000}; ")));
     run(&nodes[0], &format!("{fill}ZADD other 1 a; SELECT 1; {fill}ZADD other 1 a"));
     let id = split_off_first(&mut nodes);
-    run(&nodes[0], &format!("{fill}ZPOPMIN big 2000; SELECT 1; {fill}ZPOPMIN big 2000"));
+    run(
+        &nodes[0],
+        &format!("{fill}ZPOPMIN big 2000; SELECT 2; {deletions}SELECT 1; {fill}ZPOPMIN big 2000"),
+    );
     nodes[1..].iter().for_each(|node| node.signal(Signal::CONT));
     assert_eq!(await_one_cluster(&nodes), id);
     eventually("the node serves", || nodes[0].command("ZCARD other") == 1);

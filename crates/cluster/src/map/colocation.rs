@@ -152,6 +152,18 @@ impl Colocation {
         if let Some((range, from)) = self.ranges().find(|it| !wanted.covers_all(&it.1)) {
             return Some(Step { range, to: from.intersection(&wanted), from });
         }
+        // Nor may such a rule keep others from entering.
+        if let Some(Obstacle::LargeKey { rule }) = &self.obstacle
+            && let others =
+                wanted.iter().filter(|it| !it.covers(rule)).cloned().collect::<RuleSet>()
+            && let Some((range, from)) = self.ranges().find(|it| !it.1.covers_all(&others))
+        {
+            return Some(Step {
+                range,
+                to: from.iter().chain(others.iter()).cloned().collect(),
+                from,
+            });
+        }
         let (range, from) = self.ranges().find(|it| it.1 != wanted)?;
         Some(Step { range, from, to: wanted })
     }

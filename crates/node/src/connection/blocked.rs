@@ -233,14 +233,18 @@ impl Blocked {
                 (0..request.keys.start).chain(positions.clone().map(|at| request.keys.start + at));
             return idxs.map(|idx| request.args.get(idx)).chain(positions.map(id_at)).collect();
         }
-        let Some(key) = self.key else { return request.args.values().collect() };
-        let idxs = (0..request.keys.start)
-            .chain([request.keys.start + key])
-            .chain(request.keys.end..request.args.len());
-        let mut argv = Vec::from_iter(idxs.map(|idx| request.args.get(idx)));
-        if matches!(request.id, CommandId::BLMPop | CommandId::BZMPop) {
-            argv[2] = b"1";
-        }
-        argv
+        self.key.map_or_else(|| request.args.values().collect(), |key| argv_for_key(request, key))
     }
+}
+
+/// Returns the arguments of a pop with only its key at position `key`.
+pub(crate) fn argv_for_key<'b>(request: &Request<'b>, key: usize) -> Vec<&'b [u8]> {
+    let idxs = (0..request.keys.start)
+        .chain([request.keys.start + key])
+        .chain(request.keys.end..request.args.len());
+    let mut argv = Vec::from_iter(idxs.map(|idx| request.args.get(idx)));
+    if matches!(request.id, CommandId::BLMPop | CommandId::BZMPop) {
+        argv[2] = b"1";
+    }
+    argv
 }

@@ -7,7 +7,7 @@
 //! A [move](crate::mover) waits for the same requests.
 
 use ringhold_cluster::codec::Encode;
-use ringhold_cluster::map::colocation::Phase;
+use ringhold_cluster::map::colocation::{Phase, Round};
 use ringhold_request::forward_frame::{Frame, PEER_SESSION_FIRST, ticket};
 use ringhold_request::settled::Settled;
 use ringhold_types::id::MapIdx;
@@ -18,6 +18,8 @@ use super::stages::Parts;
 use super::{RequestBatch, Sessions};
 use crate::colocation::drain::DrainProgress;
 use crate::connection::source::origin_of;
+use crate::cross_slot::message::Parsed;
+use crate::input::footprint::is_transaction_step;
 
 use crate::forward::replies::Tickets;
 
@@ -101,7 +103,8 @@ impl Settlement {
         Settled::new(next, open)
     }
 
-    fn drain(&mut self, sessions: &mut impl Sessions, phase_id: MapIdx, next: u64) {
+    fn drain(&mut self, sessions: &mut impl Sessions, round: &Round, next: u64) {
+        let phase_id = round.phase_id;
         self.drain.take_if(|it| it.phase_id != phase_id);
         let Drain { number_end, connections, .. } = self.drain.get_or_insert_with(|| {
             let watched = (0..64 * self.connections.len())
@@ -112,11 +115,14 @@ impl Settlement {
         });
         connections.retain(|&(idx, count)| {
             sessions.session(idx).is_some_and(|session| {
-                session.is_between_steps() && session.state.totals[1] == count
-                    || session
-                        .reply_queue
-                        .as_ref()
-                        .is_some_and(|it| it.has_open_below(*number_end, next))
+                let state = &session.state;
+                let is_elsewhere = (state.incoming.is_some() || state.long_read.is_some())
+                    && !state.is_http()
+                    && state.namespace != round.namespace;
+                session.is_between_steps() && state.totals[1] == count && !is_elsewhere
+                    || session.reply_queue.as_ref().is_some_and(|it| {
+                        it.needs_drain(*number_end, next, |frame| is_unrelated(frame, round))
+                    })
             })
         });
         if connections.is_empty() {
@@ -131,7 +137,7 @@ impl RequestBatch {
         let Env { shards, node, now: Now { instant: now, .. }, view, .. } = *env;
         let round = view.and_then(|it| it.map.colocations().round.as_ref());
         if let Some(round) = round.filter(|it| it.phase == Phase::Drain) {
-            self.settlement.drain(sessions, round.phase_id, self.buffer.tickets.number_next);
+            self.settlement.drain(sessions, round, self.buffer.tickets.number_next);
         }
         let Some(view) = view.filter(|it| now >= self.settlement.check_at && it.map.has_records())
         else {
@@ -158,4 +164,19 @@ impl RequestBatch {
         node.settlements.report(origin_of(view.me, worker), settled.clone(), &view.map);
         state.last = settled;
     }
+}
+
+/// Returns whether a forwarded request to a slot is known to use no key that `round` moves.
+fn is_unrelated(frame: &[u8], round: &Round) -> bool {
+    let Ok(Frame::ForwardedRequest(request)) = Frame::from_bytes(frame) else { return false };
+    let mut rest = request.bytes;
+    while rest.starts_with(b"*")
+        && let Ok(command) = Parsed::of(rest)
+        && !command.id.runs_script()
+        && !is_transaction_step(command.id, command.args())
+        && !command.keys().any(|it| round.step.affects(it))
+    {
+        rest = command.rest();
+    }
+    rest.is_empty()
 }

@@ -102,7 +102,7 @@ impl Copy {
         let (mut requests, mut len) = (Vec::new(), 0);
         while len < WINDOW_LEN
             && requests.len() < WINDOW_COUNT
-            && let Some(Page { slot, changes, frequencies }) = self.pages.pop()
+            && let Some(Page { slot, changes }) = self.pages.pop()
         {
             len += changes.len();
             let args = [
@@ -111,7 +111,6 @@ impl Copy {
                 &slot.to_bytes(),
                 &round.phase_id.to_bytes(),
                 &changes.finish(),
-                &frequencies,
             ];
             requests.push((slot, encode_args(&args)));
         }

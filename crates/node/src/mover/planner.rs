@@ -98,13 +98,15 @@ impl Planner {
         let awaits_scan = (is_scanned || !home.ctx.node.cuts.is_empty())
             && age < SCAN_WAIT_MAX
             && !self.policy.is_urgent(now);
+        // A home may be growing while it waits for keys to leave.
+        let doublings_max = if step.is_inbound() { DOUBLINGS_MAX } else { DOUBLINGS_MAX / 3 };
         let pause = match record.obstacle {
             None | Some(Obstacle::Reconfiguration) => PAUSE_MIN,
             Some(_) => {
-                Duration::from_secs(1 << record.failure_count.saturating_sub(1).min(DOUBLINGS_MAX))
+                Duration::from_secs(1 << record.failure_count.saturating_sub(1).min(doublings_max))
             }
         };
-        let halvings = if record.obstacle == Some(Obstacle::Timeout) {
+        let halvings = if matches!(record.obstacle, Some(Obstacle::Timeout | Obstacle::Memory)) {
             record.failure_count.min(4)
         } else {
             0
@@ -154,8 +156,9 @@ impl Home<'_> {
             // Every round scans the whole home, however narrow it is.
             false => (self.in_home(is_moving), Size::default()),
         };
-        // The moving entries exist twice.
-        let for_memory = moving.len / (self.memory() / 32).max(1);
+        // The moving entries exist twice, and a full node has only its reserve for that.
+        let divisor = if self.ctx.node.budget.is_mostly_protected() { 128 } else { 32 };
+        let for_memory = moving.len / (self.memory() / divisor).max(1);
         let for_time = move_cost(moving, scanned).as_micros() / ROUND_COST.as_micros();
         let round_count = u16::try_from(1 + for_time.max(for_memory.into())).unwrap_or(u16::MAX);
         step.range.count().div_ceil(round_count).max(SLOTS_MIN)

@@ -121,7 +121,10 @@ impl Policy {
             self.review_at = now.after(REVIEW_INTERVAL);
             return Some(self.review(record, census, now));
         }
-        let may_search = step.is_none() && now >= self.search_at && census.is_learning();
+        let may_search = (step.is_none()
+            || matches!(record.obstacle, Some(Obstacle::LargeKey { .. })))
+            && now >= self.search_at
+            && census.is_learning();
         (may_search && std::mem::take(&mut self.has_news))
             .then(|| self.search(record, census, now))?
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ringhold::{Client, Node};
-use ringhold_testkit::{eventually, send};
+use ringhold_testkit::{command, eventually, send};
 use serde_json::{Value, json};
 
 use crate::client::{next_poll, run, text};
@@ -65,6 +65,17 @@ fn moves_keep_values_versions_deadlines_and_waiting_clients() {
         waiter.expect("*2\r\n$6\r\nq:list\r\n$1\r\nx\r\n");
         watcher.check("MULTI\r\nDEL q:s\r\nEXEC\r\n", "+OK\r\n+QUEUED\r\n*-1\r\n");
     }
+}
+
+#[test]
+fn client_that_reads_no_replies_delays_no_move_of_other_keys() {
+    let nodes = trio();
+    let mut stalled = resp(&nodes[0]);
+    (0..8)
+        .for_each(|idx| assert_eq!(stalled.request(&format!("SETRANGE k{idx} 900000 x")), 900_001));
+    (0..80).for_each(|idx| stalled.send(command(&["GET", &format!("k{}", idx % 8)])));
+    pin(&nodes, &["q:"]);
+    (0..80).for_each(|_| assert_eq!(stalled.bulk().len(), 900_001));
 }
 
 #[test]

@@ -112,6 +112,31 @@ fn costly_pattern_disconnects_only_its_subscriber() {
 }
 
 #[test]
+fn waiter_on_several_keys_of_a_slot_gets_the_first_push() {
+    let (alone, nodes) = (crate::start(), crate::routing::trio());
+    for node in [&alone, &nodes[0]] {
+        let [mut waiter, mut other] = [node; 2].map(resp);
+        for pop in ["BLPOP {q}a {q}b 0", "BLMPOP 0 2 {q}a {q}b LEFT"] {
+            // A pop that has yet to reach its primary rightly starts with the first key.
+            ringhold_testkit::eventually(pop, || {
+                call(&mut waiter, &format!("PING\r\n{pop}"), "+PONG");
+                other.await_info("blocked_clients:1");
+                call(
+                    &mut other,
+                    "MULTI\r\nRPUSH {q}b x\r\nRPUSH {q}a x\r\nEXEC",
+                    "+OK +QUEUED +QUEUED :1 :1",
+                );
+                waiter.expect("*2\r\n");
+                let first = waiter.bulk();
+                expect(&mut waiter, "x");
+                call(&mut other, "DEL {q}a {q}b", ":1");
+                first == "{q}b"
+            });
+        }
+    }
+}
+
+#[test]
 fn invalidation_does_not_wait_for_a_failing_pop() {
     let a = start("a", &[]);
     let (b, c) = (start("b", &[&a]), start("c", &[&a]));

@@ -433,6 +433,10 @@ fn irreversible_operation_cannot_be_canceled() {
         ("POST /v1/cluster/rebalance", "automatically"),
     ] {
         let cancel = begin_change(&mut http(&first), line, "");
+        // The response may precede the commit, until which any operation can be canceled.
+        crate::cluster::poll_until(&mut http(&first), &cancel.replace("DELETE", "GET"), |it| {
+            !it.contains("deciding")
+        });
         for node in [&first, &second] {
             let (status, problem) = send_json(&mut http(node), &cancel, "");
             assert_eq!((status, &problem["code"]), (409, &"cannot-cancel".into()), "{problem}");

@@ -50,6 +50,8 @@ struct Waiter {
     since_us: u64,
     line: Line,
     keys: BTreeSet<KeyId>,
+    /// The key that has changed first since its last attempt.
+    preferred: Option<KeyId>,
 }
 
 #[derive(Debug)]
@@ -75,8 +77,9 @@ impl Waiters {
 
     /// Records that `party` has found `key` empty.
     pub(super) fn register(&mut self, party: Party, since_us: u64, line: Line, key: KeyId) {
-        let waiter = Waiter { since_us, line, keys: BTreeSet::new() };
+        let waiter = Waiter { since_us, line, keys: BTreeSet::new(), preferred: None };
         let waiter = self.waiters.entry(party).or_insert(waiter);
+        waiter.preferred = None;
         if waiter.keys.insert(key) {
             self.filter.add(key);
         }
@@ -84,6 +87,14 @@ impl Waiters {
         waiting.woken.remove(&(waiter.since_us, party));
         waiting.asleep.insert((waiter.since_us, party));
         self.woken_at.remove(&(party, key));
+    }
+
+    pub(super) fn preferred_key(&self, party: Party) -> Option<KeyId> {
+        self.waiters.get(&party)?.preferred
+    }
+
+    pub(super) fn prefer(&mut self, party: Party, key: KeyId) {
+        self.waiters.entry(party).and_modify(|it| it.preferred = Some(key));
     }
 
     /// Returns whether the waiters ahead of `place` need all `len` elements of `key`, and one of
@@ -109,6 +120,7 @@ impl Waiters {
             while let Some(place @ (_, party)) = waiting.asleep.pop_first() {
                 waiting.woken.insert(place);
                 self.woken_at.insert((party, key), now);
+                self.waiters.entry(party).and_modify(|it| _ = it.preferred.get_or_insert(key));
                 self.due.push(party);
                 if *line != Line::Read {
                     break;
@@ -119,7 +131,7 @@ impl Waiters {
 
     /// Removes a waiter, and passes its wake-ups on, except for keys that are known to be empty.
     pub(super) fn remove(&mut self, party: Party, empty_keys: &BTreeSet<KeyId>, now: Instant) {
-        let Some(Waiter { since_us, line, keys }) = self.waiters.remove(&party) else { return };
+        let Some(Waiter { since_us, line, keys, .. }) = self.waiters.remove(&party) else { return };
         for key in keys {
             self.filter.remove(key);
             self.woken_at.remove(&(party, key));

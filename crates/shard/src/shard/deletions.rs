@@ -20,6 +20,8 @@ use super::{Key, ShardState};
 /// The keys, the elements and the suspects may each take a shard's memory divided by this. A busy
 /// queue must not displace the keys, whose omission makes a merge delete much more.
 const MEMORY_DIVISOR: u64 = 1024;
+/// The bytes of suspects that each namespace has for itself, however many the others have.
+const RESERVED_LEN: u64 = 4096;
 /// Memory of a deletion apart from its bytes.
 const OVERHEAD_LEN: u64 = 64;
 
@@ -72,6 +74,7 @@ pub struct Omitted {
     pub suspects: BTreeMap<Box<[u8]>, Version>,
     /// Removals whose keys are not among the suspects.
     pub unknown: Version,
+    reserve_used: u64,
 }
 
 impl Deletions {
@@ -126,13 +129,19 @@ impl Deletions {
     pub fn suspect(&mut self, namespace: NamespaceId, key: &[u8], now: Now) {
         let (version, free_len) = (Version(now.unix_micros), self.suspects_free_len);
         let omitted = self.omitted_mut(namespace);
-        if free_len.is_some()
+        if omitted.unknown == Version(0)
             && let Some(known) = omitted.suspects.get_mut(key)
         {
             *known = version;
             return;
         }
-        let free_len = free_len.and_then(|it| it.checked_sub(OVERHEAD_LEN + key.len() as u64));
+        let len = OVERHEAD_LEN + key.len() as u64;
+        if omitted.reserve_used + len <= RESERVED_LEN {
+            omitted.reserve_used += len;
+            omitted.suspects.insert(key.into(), version);
+            return;
+        }
+        let free_len = free_len.and_then(|it| it.checked_sub(len));
         match free_len {
             Some(_) => _ = omitted.suspects.insert(key.into(), version),
             None => omitted.unknown = version,

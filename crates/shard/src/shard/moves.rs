@@ -109,7 +109,7 @@ impl ShardState {
             let trees = Built::Trees(Collection::of(delta, &self.log.seed));
             let mut new = NewCollection::new(delta.kind(), trees);
             return self.put_moved(key, new.put(deadlines), version).map(|()| true);
-        } else if self.would_overfill_backup(key, now) {
+        } else if slot == Slot::home_of(namespace) && self.would_overfill_backup(key, now) {
             return Err(UpdateError::Full { retry: false });
         }
         let target = self.target_of(key, now);
@@ -123,7 +123,10 @@ impl ShardState {
         put: Put<'_>,
         version: Version,
     ) -> Result<(), UpdateError> {
-        if let OrderingMode::Replicated(replication) = &self.log.mode
+        // Like a rename, the way out of a full home may use the memory that new keys leave free.
+        let is_inbound = key.at.slot == Slot::home_of(key.namespace);
+        if is_inbound
+            && let OrderingMode::Replicated(replication) = &self.log.mode
             && replication.is_replica_low_on_memory(key.at.slot)
             && !self.store.eviction(key.namespace).applies_to(put.deadlines.hard)
         {
@@ -132,7 +135,9 @@ impl ShardState {
         let clock = self.clock(key.at.slot, self.log.now);
         let log = &mut MoveLog { log: &mut self.log, version };
         self.store
-            .update(key.namespace, key.bytes, key.at, clock, log, |_| Decision::Put(put))
+            .update(key.namespace, key.bytes, key.at, clock, log, |_| {
+                if is_inbound { Decision::Put(put) } else { Decision::Move(put) }
+            })
             .map(drop)
     }
 

@@ -61,3 +61,14 @@ fn steps_have_one_direction_and_reach_rules_that_change_on_the_way() {
     assert!(tags.iter().all(|it| is_home(&record, it) == record.wanted().matches(it)));
     assert!(record.segments.len() <= 1);
 }
+
+#[test]
+fn rule_with_a_large_key_lets_the_others_enter() {
+    let mut record = Colocation {
+        obstacle: Some(Obstacle::LargeKey { rule: Rule::only(b"a1") }),
+        ..Colocation::default()
+    };
+    record.preferences.pinned = [b"a", b"b"].iter().map(|it| Rule::starting_with(*it)).collect();
+    let step = record.next_step().unwrap();
+    assert!(step.affects(b"b1") && !step.affects(b"a1"));
+}

@@ -26,6 +26,8 @@ use ringhold_wire::resp::table::CommandId;
 use super::streams::read::last_id;
 use super::{elements, lists};
 use crate::commands::{Call, CommandResult, fault_text};
+use crate::connection::blocked::argv_for_key;
+use crate::connection::transaction::Queue;
 
 /// `BLPOP key [key …] timeout`
 pub(crate) fn blpop(call: &mut Call<'_, '_>) -> CommandResult {
@@ -160,7 +162,8 @@ fn pop_or_register(
             return Ok(false);
         }
     }
-    let result = if is_pointless { Ok(()) } else { crate::commands::run(request.id, call) };
+    let result =
+        if is_pointless { Ok(()) } else { run_in_order_of_pushes(request, attempt, &keys, call) };
     if result.is_err()
         || !matches!(&call.out.bytes[start..], b"" | b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
     {
@@ -192,6 +195,28 @@ fn pop_or_register(
     }
     call.out.bytes.extend_from_slice(b"\r\n");
     Ok(false)
+}
+
+/// Runs the command. A woken pop takes the first push, even if an earlier key has got one since.
+fn run_in_order_of_pushes(
+    request: &Request<'_>,
+    attempt: Attempt,
+    keys: &[Key<'_>],
+    call: &mut Call<'_, '_>,
+) -> CommandResult {
+    if attempt.has_slept
+        && keys.len() > 1
+        && !request.is_stream_read()
+        && let Some(preferred) =
+            call.node.broker.preferred_key(call.state.messaging().party(attempt.id.waiter))
+        && let Some(idx) = keys.iter().position(|it| it.id() == preferred)
+        && call.kind_of(keys[idx]) == Some(request.kind() as u8)
+    {
+        let command = Queue::of(request.id, &argv_for_key(request, idx));
+        let (id, args) = command.iter().next().expect("an attempt is one command");
+        return crate::commands::run(id, &mut call.with_args(args));
+    }
+    crate::commands::run(request.id, call)
 }
 
 /// Returns the number of elements of the collection at `key`.

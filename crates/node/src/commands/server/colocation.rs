@@ -15,6 +15,8 @@ use crate::colocation::samples::Sample;
 use crate::colocation::size::{self, Size};
 use crate::commands::{Call, CommandResult};
 
+/// A copy counts as read this often. As a new entry, it would be evicted for the next copies.
+const ARRIVAL_READS: u8 = 3;
 const HOME_IS_FULL: Failure = Failure::text("OOM the home would exceed half of the node's memory");
 const INCOMPLETE: Failure = Failure::text("OOM a collection was evicted while it moved");
 
@@ -22,7 +24,7 @@ fn decoded<T: Decode>(idx: usize, call: &Call<'_, '_>) -> Result<T, Failure> {
     T::from_bytes(call.args.get(idx)).map_err(|_| Failure::SYNTAX)
 }
 
-/// `CLUSTER MOVE-PAGE slot phase changes frequencies`. The router has checked the phase. After a
+/// `CLUSTER MOVE-PAGE slot phase changes`. The router has checked the phase. After a
 /// failure the round aborts, and its sweep deletes what has been written.
 pub(super) fn move_page(call: &mut Call<'_, '_>) -> CommandResult {
     let (slot, node, now) = (decoded::<Slot>(2, call)?, call.node, call.now);
@@ -38,17 +40,17 @@ pub(super) fn move_page(call: &mut Call<'_, '_>) -> CommandResult {
     }
     call.access.record_copy(call.args.get(4).len());
     call.access.write(slot, |shard, shards| {
-        for (change, &frequency) in changes.iter().zip(call.args.get(5)) {
+        for change in &changes {
             let import =
                 |it: &mut ShardState| it.import_moved(slot, change, &node.content_types, now);
             with_eviction(shards, shard, now, import)?.then_some(()).ok_or(INCOMPLETE)?;
-            if let (Some((namespace, bytes)), 1..) = (change.key(), frequency) {
+            if let Some((namespace, bytes)) = change.key() {
                 let key = Key {
                     namespace,
                     bytes,
                     at: KeyHash { slot, hash: node.hash_seed.hash(bytes) },
                 };
-                (0..frequency).for_each(|_| _ = shard.lookup(key, now));
+                (0..ARRIVAL_READS).for_each(|_| _ = shard.lookup(key, now));
             }
         }
         CommandResult::Ok(())

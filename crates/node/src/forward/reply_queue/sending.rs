@@ -116,19 +116,27 @@ impl ReplyQueue {
     }
 
     /// Returns whether a request below `number` may yet be sent to a slot that its keys have left.
-    pub(crate) fn has_open_below(&self, number: u64, next: u64) -> bool {
-        // Such a request runs alone.
-        let is_portable = self.scatter().any(|it| it.is_portable() && !it.is_finished());
-        self.open_numbers(next).filter(|it| it.start < number).count() > usize::from(is_portable)
+    pub(crate) fn needs_drain(
+        &self,
+        number: u64,
+        next: u64,
+        is_unrelated: impl Fn(&[u8]) -> bool,
+    ) -> bool {
+        let mut earlier =
+            self.open().filter(|it| number_of(it.pending_reply.first_ticket, next) < number);
+        earlier.any(|reply| match reply.direct() {
+            Some(direct) => !is_unrelated(&self.directs.buffer[direct.frame.clone()]),
+            None => reply.scatter().is_some_and(|it| it.needs_drain(&is_unrelated)),
+        })
     }
 
     pub(crate) fn has_round(&self) -> bool {
         self.scatter().any(Scatter::is_round)
     }
 
-    /// Returns the numbers of the requests that may yet be sent, or sent again.
-    pub(crate) fn open_numbers(&self, next: u64) -> impl Iterator<Item = Range<u64>> {
-        let open = self.replies.iter().filter(|reply| match &reply.pending_reply.dependency {
+    /// Returns the requests that may yet be sent, or sent again.
+    fn open(&self) -> impl Iterator<Item = &super::Reply> {
+        self.replies.iter().filter(|reply| match &reply.pending_reply.dependency {
             _ if reply.fault.is_some() => false,
             Dependency::Direct(direct) => {
                 direct.is_provisional || matches!(direct.stage, Stage::Sent | Stage::Committing)
@@ -137,8 +145,11 @@ impl ReplyQueue {
             Dependency::EarlierReplies | Dependency::Commits { .. } | Dependency::Writes { .. } => {
                 false
             }
-        });
-        open.map(move |reply| {
+        })
+    }
+
+    pub(crate) fn open_numbers(&self, next: u64) -> impl Iterator<Item = Range<u64>> {
+        self.open().map(move |reply| {
             let first = number_of(reply.pending_reply.first_ticket, next);
             first..first + u64::from(reply.tickets)
         })

@@ -40,6 +40,12 @@ impl Scatter {
         self.redirect.is_some()
     }
 
+    /// Returns whether the request could go wrong if keys moved before its end.
+    pub(crate) fn needs_drain(&self, is_unrelated: impl Fn(&[u8]) -> bool) -> bool {
+        let is_safe = |part: &Part| matches!(part.to, Route::Slot(_)) && is_unrelated(&part.frame);
+        !self.is_portable() && (self.is_round() || !self.parts.iter().all(is_safe))
+    }
+
     /// Returns `None` unless `reply` is a redirect.
     pub(super) fn follow_redirect(&mut self, reply: &[u8]) -> Option<()> {
         let Redirect { command_len, readdress } = self.redirect?;

@@ -51,7 +51,11 @@ impl State {
                     .primary
                     .and_then(|it| Some(map.node(it.node)?.name.to_string())),
                 rules: rules.iter().map(|it| rule_body(it, record, &sizes)).collect(),
-                obstacle: record.obstacle.as_ref().map(describe),
+                obstacle: match record.next_step() {
+None => None,
+Some(_) if !self.shared.shards.is_routed() => Some("a lone node has all keys together: the rules apply once another node joins".into()),
+Some(_) => record.obstacle.as_ref().map(describe),
+},
             });
         }
         json_reply(&bodies::Colocation { namespaces })
@@ -207,7 +211,7 @@ fn describe(obstacle: &Obstacle) -> String {
             "slots have changed their replicas: the move continues once they are stable".into()
         }
         Obstacle::Timeout => {
-            "a node or a request has taken too long: check `ringhold status`".into()
+            "a node is slow, or a client has stalled within a request: check `ringhold status` and CLIENT LIST".into()
         }
         Obstacle::Memory => {
             "the keys do not fit on their new node: add memory, or pin fewer keys".into()

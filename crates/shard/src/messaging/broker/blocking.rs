@@ -98,6 +98,8 @@ impl Broker {
             });
         if must_wait {
             keys.iter().for_each(|(key, _)| state.waiters.register(party, since_us, line, *key));
+            // The claimed elements are older than any later push, so the order of the keys decides.
+            state.waiters.prefer(party, keys[0].0);
         }
         must_wait
     }
@@ -120,6 +122,12 @@ impl Broker {
     /// Returns whether a waiter that pops from `key` was woken and has not answered.
     pub fn awaits_pop(&self, key: KeyId, kind: u8) -> bool {
         self.may_have_waiter(key) && self.lock().waiters.is_claimed(key, Line::Pop(kind), 1, None)
+    }
+
+    /// Returns the key whose change has woken `party` first.
+    pub fn preferred_key(&self, party: Party) -> Option<KeyId> {
+        let state = self.lock();
+        state.waiters.preferred_key(state.resolve(party))
     }
 
     fn may_have_waiter(&self, key: KeyId) -> bool {

@@ -27,8 +27,6 @@ const INCOMPLETE: Version = Version(1);
 pub struct Page {
     pub slot: Slot,
     pub changes: Writer,
-    /// For each change, the eviction frequency of its entry.
-    pub frequencies: Vec<u8>,
 }
 
 /// The pages that have yet to be sent. Those of one slot are in order.
@@ -52,12 +50,12 @@ impl Pages {
         Some(page)
     }
 
-    fn add(&mut self, slot: Slot, frequency: u8, write: impl FnOnce(&mut Writer)) {
-        let new = || Page { slot, changes: Writer::new(UnixTime(0)), frequencies: Vec::new() };
+    fn add(&mut self, slot: Slot, write: impl FnOnce(&mut Writer)) {
+        let new = || Page { slot, changes: Writer::new(UnixTime(0)) };
         let page =
             self.open.entry(slot).and_modify(|it| self.len -= it.changes.len()).or_insert_with(new);
         write(&mut page.changes);
-        page.frequencies.push(frequency);
+
         self.len += page.changes.len();
         if page.changes.len() >= PAGE_LEN {
             self.complete.extend(self.open.remove(&slot));
@@ -82,7 +80,7 @@ impl Pages {
                 base,
                 delta: chunk.delta(),
             };
-            self.add(slot, entry.freq(), |it| it.collection(&change));
+            self.add(slot, |it| it.collection(&change));
         };
         let mut chunk = DeltaWriter::new(trees.kind());
         for item in view.iter() {
@@ -126,7 +124,7 @@ impl Pages {
                     result = Err(Obstacle::LargeKey { rule: Rule::only(hash_tag(entry.key())) });
                 }
                 Some(trees) => self.add_collection(target, namespace, &entry, trees),
-                None => self.add(target, entry.freq(), |it| it.entry(namespace, &entry, types)),
+                None => self.add(target, |it| it.entry(namespace, &entry, types)),
             }
         });
         result.map(|()| next)
@@ -140,7 +138,7 @@ impl Pages {
                 && shard.is_primary(slot)
                 && is_inbound != (slot == round.home())
             {
-                self.add(target_of(round, slot, key.bytes), 0, |it| it.client_record(id, record));
+                self.add(target_of(round, slot, key.bytes), |it| it.client_record(id, record));
             }
         }
     }

@@ -417,7 +417,7 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
         summary: "Internal: returns each node's per-slot load in the peer encoding.",
     }
     {
-        name: "cluster|move-page", arity: 6, since: "8.2.0", flags: ADMIN.and(WM),
+        name: "cluster|move-page", arity: 5, since: "8.2.0", flags: ADMIN.and(WM),
         traits: Traits::INTERNAL,
         syntax: "slot phase changes frequencies",
         summary: "Internal: stores entries that move to a slot.",
