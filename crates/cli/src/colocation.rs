@@ -8,7 +8,7 @@ use crate::format::{bytes, count, escaped, percent, table};
 
 #[derive(Args, Clone, Debug, Default, PartialEq)]
 pub(crate) struct ColocationArgs {
-    /// Whether the cluster finds the keys that transactions use together, and keeps them on one node
+    /// Whether the cluster finds the keys that transactions use together, and colocates them
     #[arg(long, value_name = "STATE", value_parser = ["on", "off"])]
     learning: Option<String>,
     /// Keep the keys with this prefix together. Can be repeated

@@ -80,7 +80,7 @@ impl Mover {
         self.task.as_ref().map(|it| it.poll_at)
     }
 
-    /// Returns the copies in flight and the number of the first, for an event that may concern them.
+    /// Returns the copies in flight and the number of the first, for an event on them.
     pub(crate) fn in_flight(&mut self) -> Option<(u64, &mut Scatter)> {
         let Some(Task { work: Work::Copy(copy), poll_at, .. }) = &mut self.task else {
             return None;

@@ -260,7 +260,7 @@ impl Session {
         self.state.incoming.is_some()
             || self.state.long_read.is_some()
             || matches!(self.continuation.work(), Some(Work::Attempt))
-            || self.reply_queue.as_ref().is_some_and(|it| it.has_round())
+            || self.reply_queue.as_ref().is_some_and(|it| it.open().has_round())
     }
 
     /// Returns whether no bytes of a request are buffered.

@@ -1,6 +1,6 @@
 //! The rules that keep keys together in their namespace's home slot (docs/design/colocation.md).
 //!
-//! Operators and the learner set the *wanted* rules. The rules *in force* follow in [rounds](Round),
+//! Pins and the learner set the *wanted* rules. The rules *in force* follow in [rounds](Round),
 //! one range of hashed slots at a time.
 
 mod round;

@@ -18,7 +18,8 @@ pub(super) fn of(
     View { map, me, .. }: &View,
     weight: u64,
 ) -> Option<(NamespaceId, Sample)> {
-    let (node, slots) = (request.node, request.footprint(state).scope.slots());
+    let node = request.node;
+    let slots = request.footprint(state).scope.slots();
     let first = *slots.first().filter(|_| !request.is(CommandId::Cluster))?;
     let namespace =
         request.namespace(state).filter(|&it| node.samples.are_wanted(it, node.layouts(), map))?;

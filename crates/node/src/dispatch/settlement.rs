@@ -91,7 +91,7 @@ impl Settlement {
                     .filter(|it| it.awaits_replies() || it.is_between_steps())
                 {
                     Some(it) => {
-                        open.extend(it.reply_queue.iter().flat_map(|it| it.open_numbers(next)));
+                        open.extend(it.reply_queue.iter().flat_map(|it| it.open().numbers(next)));
                     }
                     None => *word &= !(1 << bit),
                 }
@@ -121,7 +121,7 @@ impl Settlement {
                     && state.namespace != round.namespace;
                 session.is_between_steps() && state.totals[1] == count && !is_elsewhere
                     || session.reply_queue.as_ref().is_some_and(|it| {
-                        it.needs_drain(*number_end, next, |frame| is_unrelated(frame, round))
+                        it.open().needs_drain(*number_end, next, |frame| is_unrelated(frame, round))
                     })
             })
         });

@@ -15,6 +15,7 @@
 
 pub(crate) mod direct;
 mod entries;
+mod open;
 pub(crate) mod pool;
 pub(crate) mod reservation;
 mod sending;

@@ -188,8 +188,11 @@ fn begin_streaming(
         Dialect::Resp if state.is_authenticated && state.transaction.is_none() => {
             let awaited = state.pending_arg(rest, VALUE_LEN_CEILING)?;
             let (id, key) = value_awaited(rest, &awaited)?;
-            let (arg, len, start) = (awaited.args.len(), awaited.len, awaited.start);
-            let (bytes, line) = (rest.get(key)?, awaited.line);
+            let arg = awaited.args.len();
+            let len = awaited.len;
+            let bytes = rest.get(key)?;
+            let start = awaited.start;
+            let line = awaited.line;
             let mut incoming = if len > value_len_max {
                 StreamedValue::too_long(arg, len, value_len_max)
             } else if !state.may_write(id, bytes, node) {
@@ -202,13 +205,8 @@ fn begin_streaming(
                 {
                     return None;
                 }
-                StreamedValue::begin(
-                    shards,
-                    Key { namespace: state.namespace, bytes, at },
-                    arg,
-                    len,
-                    now,
-                )
+                let key = Key { namespace: state.namespace, bytes, at };
+                StreamedValue::begin(shards, key, arg, len, now)
             };
             if incoming.is_temporarily_full() && start + len <= COMMAND_LEN_MAX {
                 return None;

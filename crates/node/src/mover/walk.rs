@@ -1,4 +1,4 @@
-//! Scans this member's slots in steps, and waits until what each scan has seen or done is committed.
+//! Scans this member's slots in steps, and waits until what it has seen or done is committed.
 
 use std::collections::VecDeque;
 

@@ -140,7 +140,7 @@ pub struct Capture {
     slots: BTreeMap<Slot, Moment>,
     /// Where the scan continues. `None` at its end.
     next: Option<Position>,
-    /// The entries ahead of the scan that have been copied or moved in, and may have an old version.
+    /// The entries ahead of the scan that were copied or moved in, and may have an old version.
     copied: BTreeSet<Name>,
     /// The slots that have been copied whole. Their later contents can have any version.
     detached: BTreeSet<(NamespaceId, Slot)>,

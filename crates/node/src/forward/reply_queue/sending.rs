@@ -1,16 +1,13 @@
 //! Sends a connection's forwarded requests in [slot order](crate::forward::slot_order), and ends
 //! the waits that have timed out.
 
-use std::ops::Range;
-
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::error::Fault;
 use ringhold_types::id::Member;
 use ringhold_types::time::Instant;
 
-use super::direct::Stage;
 use super::{Dependency, ReplyQueue};
-use crate::forward::scatter::{FAILOVER_GRACE, Scatter, SendContext, number_of};
+use crate::forward::scatter::{FAILOVER_GRACE, Scatter, SendContext};
 use crate::forward::slot_order::SlotOrder;
 use crate::timeouts::RETRY_INTERVAL;
 
@@ -113,45 +110,5 @@ impl ReplyQueue {
     pub(crate) fn take_probe(&mut self, now: Instant) -> Option<(Member, Vec<u8>)> {
         let mut pending = self.replies.iter_mut().filter(|reply| !reply.is_finished());
         pending.next()?.pending_reply.dependency.scatter_mut()?.take_probe(now)
-    }
-
-    /// Returns whether a request below `number` may yet be sent to a slot that its keys have left.
-    pub(crate) fn needs_drain(
-        &self,
-        number: u64,
-        next: u64,
-        is_unrelated: impl Fn(&[u8]) -> bool,
-    ) -> bool {
-        let mut earlier =
-            self.open().filter(|it| number_of(it.pending_reply.first_ticket, next) < number);
-        earlier.any(|reply| match reply.direct() {
-            Some(direct) => !is_unrelated(&self.directs.buffer[direct.frame.clone()]),
-            None => reply.scatter().is_some_and(|it| it.needs_drain(&is_unrelated)),
-        })
-    }
-
-    pub(crate) fn has_round(&self) -> bool {
-        self.scatter().any(Scatter::is_round)
-    }
-
-    /// Returns the requests that may yet be sent, or sent again.
-    fn open(&self) -> impl Iterator<Item = &super::Reply> {
-        self.replies.iter().filter(|reply| match &reply.pending_reply.dependency {
-            _ if reply.fault.is_some() => false,
-            Dependency::Direct(direct) => {
-                direct.is_provisional || matches!(direct.stage, Stage::Sent | Stage::Committing)
-            }
-            Dependency::Peers(parts) => !parts.is_finished() || parts.has_repeatable(),
-            Dependency::EarlierReplies | Dependency::Commits { .. } | Dependency::Writes { .. } => {
-                false
-            }
-        })
-    }
-
-    pub(crate) fn open_numbers(&self, next: u64) -> impl Iterator<Item = Range<u64>> {
-        self.open().map(move |reply| {
-            let first = number_of(reply.pending_reply.first_ticket, next);
-            first..first + u64::from(reply.tickets)
-        })
     }
 }

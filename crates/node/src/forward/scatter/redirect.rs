@@ -55,8 +55,8 @@ impl Scatter {
             unreachable!("a part is a forwarded request")
         };
         let (context, command) = request.bytes.split_at(request.bytes.len() - command_len);
-        let (ticket, bytes) =
-            (ticket_after(request.ticket, 1), &[context, &readdress(command, home)].concat());
+        let ticket = ticket_after(request.ticket, 1);
+        let bytes = &[context, &readdress(command, home)].concat();
         let frame = Frame::ForwardedRequest(ForwardedRequest { ticket, bytes, ..request });
         let new = Part::new(frame.to_bytes(), Route::Slot(home), old.kind);
         (old.state, old.frame) = (State::Replied(Vec::new()), Vec::new());
