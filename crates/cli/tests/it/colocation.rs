@@ -37,16 +37,20 @@ fn pinned_keys_are_shown_and_survive_a_kill_and_a_restore() {
 
 #[test]
 fn full_home_without_eviction_can_be_released() {
-    let [a, _b, _c] = crate::server::three_nodes(&["--memory", "16MiB"]);
+    let [a, _b, _c] = three_nodes();
     eventually("the pin", || {
         ringhold(&a, &["ns", "update", "default", "--no-eviction", "--pin", "q:"]).0 == Some(0)
     });
     await_listing(&a, "together  ");
-    a.pipeline(8000, |idx| format!("SETRANGE q:{idx} 2500 x"));
+    a.pipeline(8000, |idx| format!("SETRANGE q:{idx} 10000 x"));
     let count = a.command("DBSIZE");
     assert!((2000..8000).contains(&count.as_u64().unwrap()), "{count}");
     output(&a, "ns update default --release q:");
-    await_listing(&a, "no keys");
+    // Full nodes take over a hundred small rounds.
+    let share = || a.json("/v1/cluster/colocation")["namespaces"][0]["rules"][0]["share"].as_f64();
+    while let before @ Some(_) = share() {
+        eventually("more keys have left", || share() < before);
+    }
     assert_eq!(a.command("DBSIZE"), count);
 }
 
