@@ -419,7 +419,7 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
     {
         name: "cluster|move-page", arity: 5, since: "8.2.0", flags: ADMIN.and(WM),
         traits: Traits::INTERNAL,
-        syntax: "slot phase changes frequencies",
+        syntax: "slot phase changes",
         summary: "Internal: stores entries that move to a slot.",
     }
     {
