@@ -1,7 +1,7 @@
 //! Decides when a namespace's next round begins, how wide it is, and which node serves its home.
 //!
 //! The home's primary plans, because it knows the home's size and load. Its state is only a hint,
-//! so a successor starts anew.
+//! so a successor starts over.
 
 use ringhold_cluster::map::colocation::{
     Colocation, ColocationChange, Obstacle, Rule, SlotRange, Step,
