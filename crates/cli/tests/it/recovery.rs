@@ -177,6 +177,23 @@ fn merge_sets_aside_a_collection_that_lost_more_elements_than_were_recorded() {
 }
 
 #[test]
+fn merge_without_eviction_sets_older_keys_aside_after_unrecorded_deletions() {
+    let mut nodes = three_nodes();
+    nodes[0]
+        .request_until("PUT /v1/ns/default", r#"{"eviction":false}"#, |status, _| status == 200);
+    run(&nodes[0], "SET deleted old; RPUSH jobs a");
+    let id = split_off_first(&mut nodes);
+    let deletions = String::from_iter((0..2000).map(|it| format!("DEL {{deleted}}{it}; ")));
+    run(&nodes[0], &format!("{deletions}DEL deleted"));
+    nodes[1..].iter().for_each(|node| node.signal(Signal::CONT));
+    assert_eq!(await_one_cluster(&nodes), id);
+    eventually("the node serves", || nodes[0].command("DBSIZE") == 2);
+    assert_eq!(nodes[0].command("EXISTS deleted jobs"), 0);
+    let aside = nodes[0].command("KEYS {jobs}:unmerged-*");
+    assert_eq!(nodes[0].command(&format!("LPOP {}", aside[0].as_str().unwrap())), "a");
+}
+
+#[test]
 fn merge_repeats_flushes_and_removals_before_the_node_serves_again() {
     let mut nodes = three_nodes();
     run(&nodes[0], "SADD set a b; ZADD zset 1 a 2 b 3 c; RPUSH list a b; HSET hash a 1 b 2");
@@ -233,7 +250,7 @@ fn merge_brings_back_no_element_that_was_popped_or_has_expired() {
         json!([["kept"], ["kept"], ["kept"], 0])
     );
     assert_eq!(run(&nodes[0], "SELECT 1; EXISTS trimmed; DBSIZE"), json!(["+OK", 0, 1]));
-    nodes[0].await_line("collections may be outdated");
+    nodes[0].await_line("entries may be outdated");
 }
 
 #[test]

@@ -13,7 +13,7 @@
 //! | Deleted more keys than it has recorded | All strings and hashes that may be evicted |
 //!
 //! A collection that has lost unknown elements is *set aside* under another name, so that clients
-//! see a miss and no job is erased.
+//! see a miss and no job is erased. If the record lacks even the keys, so is every older entry.
 //!
 //! Other elements stay, because one push to the wrong cluster must not cost a whole queue. So does
 //! an entry that is newer than the merge or, if it may not be evicted, than the dropped write.
@@ -92,7 +92,7 @@ pub(super) fn invalidate(
         target.repeat_all(old, source)?;
         if target.set_aside_count > 0 {
             tracing::error!(
-                "{} collections may be outdated in {}, and were renamed to *{ASIDE_INFIX}*: \
+                "{} entries may be outdated in {}, and were renamed to *{ASIDE_INFIX}*: \
                  copy what you need from them, and delete them",
                 target.set_aside_count,
                 namespace.name
@@ -139,6 +139,10 @@ impl Target<'_> {
         for idx in 0..old.shards.count() {
             let omitted = old.shards.write(idx).deletions().omitted(source);
             unknown_at = unknown_at.max(omitted.unknown);
+            if !self.is_evictable {
+                unknown_at = unknown_at.max(omitted.lapses.unknown);
+                self.suspects.extend(omitted.lapses.keys.into_iter().filter(|it| it.1 > since));
+            }
             omitted_at = omitted_at.max(omitted.keys).max(unknown_at);
             self.suspects.extend(omitted.suspects.into_iter().filter(|it| it.1 > since));
             self.repeat_shard(old, idx, source)?;
@@ -146,13 +150,12 @@ impl Target<'_> {
         if omitted_at > since && self.is_evictable {
             self.sweep(b"", &[STRING_BEFORE, HASH_BEFORE], omitted_at)?;
         }
-        if unknown_at > since && self.is_evictable {
+        if unknown_at > since {
             self.for_each_page(b"", |target, keys| {
                 target.suspects.extend(keys.into_iter().map(|key| (key.into(), unknown_at)));
                 target.set_suspects_aside()
             })?;
         }
-        self.is_in_doubt |= omitted_at > since && !self.is_evictable;
         Ok(())
     }
 

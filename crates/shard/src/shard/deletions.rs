@@ -74,7 +74,28 @@ pub struct Omitted {
     pub suspects: BTreeMap<Box<[u8]>, Version>,
     /// Removals whose keys are not among the suspects.
     pub unknown: Version,
+    pub lapses: Lapses,
     reserve_used: u64,
+}
+
+/// The first omitted keys that have expired or been evicted. A cache has no need for them, so they
+/// must not displace its suspects.
+#[derive(Clone, Debug, Default)]
+pub struct Lapses {
+    pub keys: Vec<(Box<[u8]>, Version)>,
+    /// The time of the last one that is not among them.
+    pub unknown: Version,
+    len: u64,
+}
+
+impl Lapses {
+    fn add(&mut self, key: &[u8], version: Version) {
+        self.len += OVERHEAD_LEN + key.len() as u64;
+        match self.len <= RESERVED_LEN {
+            true => self.keys.push((key.into(), version)),
+            false => self.unknown = version,
+        }
+    }
 }
 
 impl Deletions {
@@ -122,6 +143,8 @@ impl Deletions {
             self.suspect(namespace, bytes, now);
         } else if subject == Subject::Prefix {
             self.omitted_mut(namespace).unknown = version;
+        } else if !is_element {
+            self.omitted_mut(namespace).lapses.add(bytes, version);
         }
     }
 
