@@ -11,6 +11,7 @@ mod composite;
 pub(crate) mod coordinator;
 pub(crate) mod key_locks;
 pub(crate) mod message;
+mod pops;
 mod primary;
 mod program;
 mod replay;

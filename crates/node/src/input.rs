@@ -212,11 +212,13 @@ impl Input {
                 else {
                     continue;
                 };
-                let is_moving = all.round.as_ref().is_some_and(|it| it.moves(id, &key));
-                if record.rule_of(&key, at.slot).is_some() {
+                let is_home = record.rule_of(&key, at.slot).is_some();
+                let may_wait = is_home && record.is_throttled
+                    || all.round.as_ref().is_some_and(|it| it.moves(id, &key));
+                if is_home {
                     self.requests[idx].relocate(Some(Slot::home_of(id)));
                 }
-                if is_moving {
+                if may_wait {
                     self.requests[idx].relocate(None);
                 }
             }

@@ -74,6 +74,7 @@ pub struct Layouts {
     features: AtomicU8,
     are_features_wanted: AtomicBool,
     has_transactions: AtomicBool,
+    is_any_throttled: AtomicBool,
     colocations: ArcSwap<Colocations>,
     rules: Mutex<Rules>,
 }
@@ -92,6 +93,7 @@ impl Default for Layouts {
             features: AtomicU8::new(Features::Enabled as u8),
             are_features_wanted: AtomicBool::new(false),
             has_transactions: AtomicBool::new(false),
+            is_any_throttled: AtomicBool::new(false),
             colocations: ArcSwap::default(),
             rules: Mutex::default(),
         }
@@ -119,6 +121,7 @@ impl Layouts {
             any |= flags;
         }
         self.any.store(any, Release);
+        self.is_any_throttled.store(records.values().any(|it| it.is_throttled), Release);
         self.features.store(rules.features as u8, Release);
         self.has_transactions.store(rules.has_transactions, Release);
         *current = rules;
@@ -236,8 +239,14 @@ impl Layouts {
     }
 
     /// Returns whether a cluster runs a command such as `RENAME` as a transaction across slots.
-    pub(crate) fn has_atomic_commands(&self, namespace: NamespaceId) -> bool {
-        self.has_transactions.load(Acquire) && !self.has(namespace, SPLITS_CROSS_SLOT)
+    pub(crate) fn has_transactions(&self) -> bool {
+        self.has_transactions.load(Acquire)
+    }
+
+    /// Returns whether the writes to some home are held back.
+    #[inline]
+    pub fn is_any_throttled(&self) -> bool {
+        self.is_any_throttled.load(Acquire)
     }
 
     /// Returns whether the namespace's batches are atomic, and its pipelines run in order.

@@ -144,7 +144,9 @@ impl Mover {
             self.planners.entry(id).or_default();
         }
         for (&namespace, planner) in &mut self.planners {
-            if let Some(change) = planner.poll(namespace, ctx) {
+            for change in
+                planner.poll(namespace, ctx).into_iter().chain(planner.throttle(namespace, ctx))
+            {
                 ctx.shards.outbox.propose(Command::Colocate { namespace, change });
             }
         }
@@ -158,6 +160,15 @@ fn serves_home(namespace: NamespaceId, ctx: &Context<'_>) -> bool {
 impl Task {
     fn new(round: &Round, ctx: &Context<'_>) -> Self {
         let work = match round.phase {
+            Phase::Drain
+                if round.namespace == NamespaceId::DEFAULT
+                    && ctx.now.instant < ctx.node.samples.no_moves_until.get() =>
+            {
+                Work::Done(ColocationChange::GiveUp {
+                    phase_id: round.phase_id,
+                    obstacle: Obstacle::Timeout,
+                })
+            }
             Phase::Drain => Work::Drain,
             Phase::Copy => Work::Copy(Box::new(Copy::new(round, ctx))),
             Phase::Confirm => Work::Done(vote(round, 0, ctx)),

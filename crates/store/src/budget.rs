@@ -489,6 +489,12 @@ impl Budget {
         self.committed.load(Relaxed) > self.limit() / 4 * 3
     }
 
+    /// Returns the part of the limit that entries which may not be evicted leave.
+    #[must_use]
+    pub fn unprotected_bytes(&self) -> u64 {
+        self.limit().saturating_sub(self.committed.load(Relaxed))
+    }
+
     /// Returns the bytes that are kept free of entries that may not be evicted.
     pub(crate) fn headroom(&self) -> u64 {
         self.limit() / HEADROOM_DIVISOR

@@ -6,6 +6,10 @@ use crate::cluster::three_nodes;
 use crate::namespaces::output;
 use crate::server::{Server, ringhold};
 
+fn small_nodes() -> [Server; 3] {
+    crate::server::three_nodes(&["--memory", "16MiB"])
+}
+
 fn await_listing(node: &Server, part: &str) {
     eventually(part, || output(node, "ns colocation").contains(part));
 }
@@ -37,21 +41,47 @@ fn pinned_keys_are_shown_and_survive_a_kill_and_a_restore() {
 
 #[test]
 fn full_home_without_eviction_can_be_released() {
-    let [a, _b, _c] = three_nodes();
+    let [a, _b, _c] = small_nodes();
     eventually("the pin", || {
         ringhold(&a, &["ns", "update", "default", "--no-eviction", "--pin", "q:"]).0 == Some(0)
     });
     await_listing(&a, "together  ");
-    a.pipeline(8000, |idx| format!("SETRANGE q:{idx} 10000 x"));
+    a.pipeline(16_000, |idx| format!("SETRANGE q:{idx} 1000 x"));
     let count = a.command("DBSIZE");
-    assert!((2000..8000).contains(&count.as_u64().unwrap()), "{count}");
+    assert!((4000..16_000).contains(&count.as_u64().unwrap()), "{count}");
     output(&a, "ns update default --release q:");
-    // Full nodes take over a hundred small rounds.
-    let share = || a.json("/v1/cluster/colocation")["namespaces"][0]["rules"][0]["share"].as_f64();
-    while let before @ Some(_) = share() {
-        eventually("more keys have left", || share() < before);
-    }
+    await_listing(&a, "no keys");
     assert_eq!(a.command("DBSIZE"), count);
+}
+
+#[test]
+fn learned_home_spreads_before_it_refuses_a_write() {
+    let [a, _b, _c] = small_nodes();
+    output(&a, "ns update default --no-eviction");
+    eventually("the rule", || {
+        a.pipeline(300, |_| "MSETNX q:a 1 q:b 1".to_owned());
+        output(&a, "ns colocation").contains("together  ")
+    });
+    // This is more than one node holds.
+    assert_eq!(a.pipeline(1700, |idx| format!("SETRANGE q:{idx} 10000 x")), 1700);
+}
+
+#[test]
+fn full_cache_loses_nothing_to_a_move_or_a_refused_script() {
+    let [a, _b, _c] = small_nodes();
+    a.pipeline(30_000, |idx| {
+        format!("SETRANGE {}:{idx} 1000 x", if idx % 12 == 0 { "q" } else { "page" })
+    });
+    let count = || a.command("DBSIZE").as_u64().unwrap();
+    // Ticks still evict a little for the last writes.
+    let count_min = count() * 99 / 100;
+    let script =
+        "local v = ('x'):rep(10000) for i = 1, 900 do redis.call('set', 'new' .. i, v) end";
+    assert_eq!(a.pipeline(1, |_| format!("EVAL \"{script}\" 0")), 0);
+    assert!(count() >= count_min, "{} < {count_min}", count());
+    output(&a, "ns update default --pin q:");
+    await_listing(&a, "together  ");
+    assert!(count() >= count_min, "{} < {count_min}", count());
 }
 
 #[test]

@@ -60,6 +60,8 @@ pub struct Colocation {
     pub obstacle: Option<Obstacle>,
     /// Number of rounds that have failed in a row.
     pub failure_count: u32,
+    /// Whether members delay their clients' writes to the home, which grows faster than keys leave.
+    pub is_throttled: bool,
 }
 encoded_struct!(Colocation {
     ver,
@@ -68,7 +70,8 @@ encoded_struct!(Colocation {
     segments,
     switch,
     obstacle,
-    failure_count
+    failure_count,
+    is_throttled
 });
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -240,6 +243,9 @@ pub enum ColocationChange {
         as_of: MapIdx,
         node: NodeId,
     },
+    Throttle {
+        is_on: bool,
+    },
 }
 encoded_enum!(ColocationChange, "colocation change" {
     1 => Configure { preferences },
@@ -249,6 +255,7 @@ encoded_enum!(ColocationChange, "colocation change" {
     5 => GiveUp { phase_id, obstacle },
     6 => Swept { phase_id, slots },
     7 => Place { as_of, node },
+    8 => Throttle { is_on },
 });
 
 impl ColocationChange {
@@ -322,6 +329,7 @@ impl Map {
             ColocationChange::GiveUp { phase_id, ref obstacle } => self.give_up(phase_id, obstacle),
             ColocationChange::Swept { phase_id, ref slots } => self.note_swept(phase_id, slots),
             ColocationChange::Place { as_of, node } => self.place_home(namespace, as_of, node),
+            ColocationChange::Throttle { is_on } => self.throttle(namespace, is_on),
         }
     }
 
@@ -337,6 +345,14 @@ impl Map {
             let record = Colocation { ver: idx, obstacle: None, failure_count: 0, ..record };
             all.namespaces.insert(namespace, record);
             all.wanted_ver = idx;
+        }
+    }
+
+    fn throttle(&mut self, namespace: NamespaceId, is_on: bool) {
+        if let Some(record) =
+            self.colocations_mut().and_then(|it| it.namespaces.get_mut(&namespace))
+        {
+            record.is_throttled = is_on;
         }
     }
 

@@ -236,8 +236,6 @@ rules! {
     ReadOnlyWaits,
     /// A read-only transaction checks that its slots are unchanged.
     ValidateReads,
-    /// A pop from the second of two slots keeps the first key absent.
-    PriorityLock,
     /// A settled request is refused.
     RefuseSettled,
     /// A request that names another epoch of its slot is refused.

@@ -76,6 +76,8 @@ pub struct Samples {
     has_waiting: AtomicBool,
     /// Until then no transaction waits for a move, because the last one has waited in vain.
     pub(crate) no_waits_until: SharedInstant,
+    /// Until then a Redis Cluster client may be flushing the other nodes, as it has this one.
+    pub(crate) no_moves_until: SharedInstant,
     /// When a `SCAN` last returned a cursor.
     pub(crate) scanned_at: SharedInstant,
 }

@@ -138,6 +138,11 @@ impl Call<'_, '_> {
             }
         });
         self.access.add_work(task.work());
+        if result.as_ref().is_ok_and(|it| it.after < it.before)
+            && self.context().is_none_or(|it| it.is_committed)
+        {
+            node.broker.forget_push(key.id());
+        }
         result
     }
 

@@ -12,19 +12,15 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_request::args::blocking::Request;
 use ringhold_request::error::Fault;
-use ringhold_shard::messaging::caller::{Attempt, BLOCKED, PriorityLock, RECEIPT_LOST};
+use ringhold_shard::messaging::caller::{Attempt, BLOCKED, RECEIPT_LOST};
 use ringhold_shard::receipts::RECEIPT_TTL;
 use ringhold_types::time::Instant;
 use ringhold_wire::resp::table::CommandId;
-
-/// The reply to an attempt that cannot take or use its priority lock.
-pub(crate) const CONTENDED: &[u8] = b"+YIELD\r\n";
 
 /// A round reads no further stream once it has this many bytes.
 const RESULTS_LEN_MAX: usize = 8 << 20;
@@ -55,8 +51,6 @@ pub(crate) struct Blocked {
     pub(crate) reads_all: bool,
     /// The replies that such a round has got so far.
     results: Vec<Vec<u8>>,
-    /// Its priority locks end when this is dropped.
-    pub(crate) lock_owner: Arc<()>,
 }
 
 /// The attempts of a round.
@@ -65,9 +59,8 @@ pub(crate) enum Plan {
     /// One for all keys, which share a slot.
     Together,
     EachKey,
-    /// One for each of two keys, with a [priority lock](Attempt::lock) on the first.
-    Coupled,
-    /// One for the first key, which needs no locks, and then a transaction on all keys.
+    /// One for the first key, which needs no locks, and then a transaction on all keys. A woken
+    /// command starts with that, because a later key may have got the first push.
     FirstThenAll,
 }
 
@@ -98,7 +91,6 @@ impl Blocked {
             last_ids,
             reads_all,
             results,
-            lock_owner: Arc::default(),
         }
     }
 
@@ -107,8 +99,13 @@ impl Blocked {
     }
 
     pub(crate) fn begin_round(&mut self, plan: Plan) {
-        (self.is_asleep, self.plan, self.key) =
-            (false, plan, (plan != Plan::Together).then_some(0));
+        self.is_asleep = false;
+        self.plan = plan;
+        self.key = match plan {
+            Plan::Together => None,
+            Plan::FirstThenAll if self.attempt.has_slept => None,
+            Plan::EachKey | Plan::FirstThenAll => Some(0),
+        };
     }
 
     /// Returns the step that takes the place of `next` once the client has closed its side. A later
@@ -121,16 +118,6 @@ impl Blocked {
             Next::Attempt | Next::Sleep => Next::Close,
             Next::Reply(_) | Next::Fail(_) | Next::Close => next,
         }
-    }
-
-    /// Returns whether the current attempt needs a new priority lock.
-    pub(crate) fn lacks_lock(&self) -> bool {
-        self.plan == Plan::Coupled && self.attempt.lock.is_none()
-    }
-
-    /// Takes the priority lock, unless the `next` step needs it.
-    pub(crate) fn take_unused_lock(&mut self, next: &Next) -> Option<PriorityLock> {
-        self.attempt.lock.take_if(|_| *next != Next::Attempt || self.plan != Plan::Coupled)
     }
 
     pub(crate) fn on_reply(&mut self, reply: Vec<u8>, now: Instant) -> Next {
@@ -172,10 +159,6 @@ impl Blocked {
         {
             // A key that gets another type must not end the wait.
             self.begin_round(Plan::EachKey);
-            return Next::Attempt;
-        }
-        if self.plan == Plan::Coupled && reply == CONTENDED {
-            (self.plan, self.key, self.may_be_registered) = (Plan::FirstThenAll, None, true);
             return Next::Attempt;
         }
         if !reply.starts_with(BLOCKED.as_bytes()) {

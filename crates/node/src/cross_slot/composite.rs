@@ -14,9 +14,10 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::reply::Item;
-use ringhold_wire::resp::table::{CommandId, Routing, Steps};
+use ringhold_wire::resp::table::{CommandId, Flags, Group, Routing, Steps};
 
-use super::message::{Parsed, SlotCall};
+use super::message::{Listener, Parsed, SlotCall};
+use super::pops::{self, Subject};
 use super::program::may_stray;
 use super::replay::Replay;
 use super::survey::Query;
@@ -90,6 +91,10 @@ impl Composite<'_> {
     }
 
     fn call_in(&mut self, namespace: NamespaceId, slot: Slot, command: Vec<u8>) -> Reply {
+        let own = self.id.command();
+        if own.flags.has(Flags::DENYOOM) && matches!(own.group, Group::List | Group::SortedSet) {
+            self.replay.expect_push(slot);
+        }
         let call = SlotCall {
             namespace,
             is_resp3: self.state.protocol == Protocol::Three,
@@ -231,8 +236,16 @@ impl Composite<'_> {
         if is_counted {
             argv[keys.start - 1] = b"1";
         }
-        let mut reply = Arc::default();
-        for key in keys.clone().map(|idx| args.get(idx)) {
+        let report = |idx| {
+            let Listener::Blocking { member, waiter, .. } = self.replay.listener? else {
+                return None;
+            };
+            let hash = self.locator.node.hash_seed.hash(args.get(idx));
+            self.replay.reports.get(&Subject { member, waiter, hash }).copied()
+        };
+        let order = pops::order(&Vec::from_iter(keys.clone().map(report)));
+        let mut reply = b"*-1\r\n"[..].into();
+        for key in order.into_iter().map(|idx| args.get(keys.start + idx)) {
             argv[keys.start] = key;
             reply = unless_error(self.call(self.locator.key(key).slot, encode_args(&argv))?)?;
             if let Some(Item::Array(_)) = head(&reply) {

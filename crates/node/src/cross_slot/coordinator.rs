@@ -5,7 +5,6 @@
 
 mod attempt;
 mod parking;
-pub(crate) mod priority_locks;
 pub(crate) mod round;
 mod submission;
 
@@ -23,7 +22,6 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 
 use self::attempt::Attempt;
-use self::priority_locks::PriorityLocks;
 use self::round::{Requests, Round};
 use super::message::YIELD;
 use crate::forward::probes::SendId;
@@ -86,7 +84,6 @@ pub(crate) struct Coordinator {
     due: BTreeSet<u64>,
     retry_at: Instant,
     recover_at: Instant,
-    pub(crate) priority_locks: PriorityLocks,
 }
 
 impl Coordinator {
@@ -142,10 +139,9 @@ impl Coordinator {
 
     /// Returns the numbers of the requests that may yet be sent, or sent again.
     pub(crate) fn open_numbers(&self) -> impl Iterator<Item = Range<u64>> {
-        let rounds = self.attempts.iter().map(|(&first, (_, it))| {
+        self.attempts.iter().map(|(&first, (_, it))| {
             first + it.parts.finished_count()..first + u64::from(it.parts.tickets())
-        });
-        rounds.chain(self.priority_locks.open_numbers())
+        })
     }
 
     /// Returns the programs that have yet to be answered.
@@ -158,7 +154,7 @@ impl Coordinator {
     /// Returns when [`Self::poll`] has work to do, apart from recovery.
     #[inline]
     pub(crate) fn poll_at(&self) -> Option<Instant> {
-        if self.has_changed || !self.due.is_empty() || self.priority_locks.has_released() {
+        if self.has_changed || !self.due.is_empty() {
             return Some(Instant(0));
         }
         (!self.attempts.is_empty() || !self.parked.is_empty()).then_some(self.retry_at)
@@ -178,9 +174,6 @@ impl Coordinator {
                 it.parking.as_ref().is_none_or(|wait| wait.poll(it.namespace(), ctx))
             };
             self.parked.extract_if(.., is_over).for_each(|it| it.send_back(ctx));
-        }
-        while let Some((id, slot)) = self.priority_locks.pop_released() {
-            self.begin_round(Attempt::unlock(id, slot), ctx);
         }
         loop {
             if let Some(first) = self.due.pop_first() {

@@ -6,17 +6,18 @@ use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_shard::access::Access;
 use ringhold_shard::intents::{AttemptId, Contention, Locks, Mode, NamespaceSet};
 use ringhold_shard::locks::Shards;
-use ringhold_shard::messaging::caller::PriorityLock;
+use ringhold_store::entry::Lookup;
 use ringhold_store::hash::HashSeed;
 use ringhold_types::id::MapIdx;
+use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Now};
 use ringhold_wire::resp::table::{Command, CommandId};
 
 use super::CommitMessage;
 use super::message::{Header, SlotCall};
-use super::program::add_locks;
+use super::program::{add_locks, cached_script};
 use super::survey::{Query, Step};
-use crate::commands::collections::blocking::locks::locks_for_pop;
+use crate::commands::Call;
 use crate::connection::ConnectionState;
 use crate::connection::locator::Locator;
 use crate::input::request::{Footprint, Request};
@@ -41,6 +42,17 @@ pub(crate) fn must_wait(
 ) -> Option<bool> {
     let Footprint { scope, is_write, .. } = request.footprint(state);
     let LockRequest { locks, rank, may_wait } = match CommitMessage::of(request) {
+        // A program first runs beside the locks. It waits for all only once it has met one.
+        Some(message)
+            if request.waiting_since.is_none()
+                && message.is_submission()
+                && !scope
+                    .slots()
+                    .iter()
+                    .any(|&slot| access.read(slot, |it| it.fenced_by().is_some())) =>
+        {
+            return None;
+        }
         Some(message) => LockRequest::of_message(message.header()?)?,
         None if request
             .command
@@ -49,8 +61,9 @@ pub(crate) fn must_wait(
             return None;
         }
         None if without(if *is_write { Rule::WritesWait } else { Rule::ReadsWait }) => return None,
-        None => LockRequest::of_pop(request, state, access, now)
-            .unwrap_or_else(|| LockRequest::plain(locks_of(request, state))),
+        None => LockRequest::plain(
+            of_empty_pop(request, state, access, now).unwrap_or_else(|| locks_of(request, state)),
+        ),
     };
     let mut must_wait = false;
     for &slot in scope.slots() {
@@ -69,6 +82,17 @@ pub(crate) fn must_wait(
         });
     }
     Some(must_wait)
+}
+
+/// Returns whether an attempt has locked a key of the command that `call` is about to run.
+pub(super) fn is_locked(id: CommandId, slot: Slot, call: &Call<'_, '_>) -> bool {
+    call.access.read(slot, |shard| {
+        shard.has_locks(slot) && {
+            let mut locks = Locks::default();
+            add_locks(id, call.args, call.node.hash_seed, &mut locks);
+            shard.contention(slot, &locks, None, call.now.instant) != Contention::Free
+        }
+    })
 }
 
 /// Raises the fence that `request` asks for, if any. Returns whether it must wait.
@@ -145,6 +169,13 @@ fn locks_of(request: &Request<'_>, state: &ConnectionState) -> Locks {
     let (mut locks, seed) = (Locks::default(), request.node.hash_seed);
     match request.command {
         Some((CommandId::Exec, _)) => return of_transaction(state, seed, |_| true),
+        Some((id, args))
+            if cached_script(id, args, request.node).is_some_and(|it| it.keeps_to_keys)
+                && args.keys(id.command()).next().is_some() =>
+        {
+            let mode = if id.command().is_write() { Mode::Write } else { Mode::Read };
+            args.keys(id.command()).for_each(|key| locks.add(Some(seed.hash(key)), mode));
+        }
         Some((id, args)) => add_locks(id, args, seed, &mut locks),
         None => {
             let mode = if request.footprint(state).is_write { Mode::Write } else { Mode::Read };
@@ -173,21 +204,23 @@ impl LockRequest {
             | Header::Resolve { .. } => None,
         }
     }
+}
 
-    /// Returns `None` unless `request` is a blocking pop that differs from a plain write.
-    fn of_pop(
-        request: &Request<'_>,
-        state: &ConnectionState,
-        access: &Access<'_>,
-        now: Now,
-    ) -> Option<Self> {
-        let (attempt, pop) = (state.caller()?.attempt?, request.blocking()?);
-        let keys =
-            Vec::from_iter(pop.keys.clone().map(|idx| request.locate(state, pop.args.get(idx))));
-        let slot = keys.first().filter(|_| !pop.is_stream_read())?.at.slot;
-        let is_second = attempt.lock.is_some_and(|lock| lock.id.anchor == slot);
-        let (locks, mode) = access.read(slot, |shard| locks_for_pop(&keys, shard, now));
-        let rank = attempt.lock.map(PriorityLock::rank);
-        (mode == Mode::Read || is_second).then_some(Self { locks, rank, may_wait: !is_second })
+/// Returns the locks of a blocking pop whose keys are all absent. It only reads them.
+fn of_empty_pop(
+    request: &Request<'_>,
+    state: &ConnectionState,
+    access: &Access<'_>,
+    now: Now,
+) -> Option<Locks> {
+    state.caller()?.attempt?;
+    let pop = request.blocking().filter(|it| !it.is_stream_read())?;
+    let mut locks = Locks::default();
+    for key in pop.keys.clone().map(|idx| request.locate(state, pop.args.get(idx))) {
+        if access.read(key.at.slot, |it| matches!(it.peek(key, now), Lookup::Hit(_))) {
+            return None;
+        }
+        locks.add(Some(key.at.hash), Mode::Read);
     }
+    Some(locks)
 }

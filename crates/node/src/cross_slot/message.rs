@@ -18,6 +18,7 @@ use ringhold_wire::resp::decode::{Decoded, Decoder, limits};
 use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::{CommandId, find};
 
+use super::pops::Reports;
 use crate::encoding::{encode_args, head};
 
 /// The reply to a [`Header::Prepare`] that must give way to an older attempt.
@@ -54,7 +55,8 @@ pub(crate) enum Header {
     },
     /// Asks the anchor for the attempt's status.
     Query { id: AttemptId },
-    /// Executes the writes among the first `count` calls, and drops the intent.
+    /// Executes the writes among the first `count` calls, and drops the intent. The body, if any,
+    /// maps the numbers of the calls that may push to their positions among those of all slots.
     Resolve { id: AttemptId, count: u64 },
     /// Runs the reads in the body, if any, once they could have `locks`. The reply is a
     /// [`Reading`].
@@ -136,8 +138,10 @@ encoded_struct!(Timing { clock_us, valid_until_ms });
 pub(crate) struct Prepared {
     pub(crate) draft: Draft,
     pub(crate) timing: Extension<Timing>,
+    /// Present only together with `timing`.
+    pub(crate) reports: Extension<Reports>,
 }
-encoded_struct!(Prepared { draft, timing });
+encoded_struct!(Prepared { draft, timing, reports });
 
 /// The replies of calls that have taken no lock.
 #[derive(Debug)]

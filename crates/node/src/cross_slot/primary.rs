@@ -7,7 +7,7 @@ use ringhold_cluster::codec::Encode;
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_script::NO_SCRIPT;
-use ringhold_shard::intents::{Contention, Locks};
+use ringhold_shard::intents::Locks;
 use ringhold_shard::watch::Token;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
@@ -54,7 +54,14 @@ pub(super) fn run(call: &mut Call<'_, '_>) -> Result<Option<Program>, Failure> {
             if may_have_moved && declared() == Scope::Slot(home) {
                 call.out.bytes.extend(redirect::reply(home));
             } else if is_confined || [Scope::Session, Scope::Slot(slot)].contains(&declared()) {
-                return try_in_anchor(program, call);
+                let Some(mut program) = try_in_anchor(program, call)? else { return Ok(None) };
+                program.awaits_lock &= is_confined;
+                if program.awaits_lock {
+                    call.access.write(slot, |it, _| {
+                        it.await_locks(slot, &Locks::exclusive(), None, call.now.instant);
+                    });
+                }
+                return Ok(Some(program));
             } else {
                 return Ok(Some(program));
             }
@@ -89,35 +96,28 @@ fn check_script(program: &Program, call: &Call<'_, '_>) -> CommandResult {
 /// Runs a program as one operation if it stays in its anchor, and otherwise returns it.
 fn try_in_anchor(program: Program, call: &mut Call<'_, '_>) -> Result<Option<Program>, Failure> {
     let (anchor, from) = (program.anchor, call.out.position());
-    if call
-        .access
-        .read(anchor, |it| it.contention(anchor, &Locks::exclusive(), None, call.now.instant))
-        == Contention::Free
-    {
-        let namespace = call.state.namespace;
-        let is_sampled = anchor == Slot::home_of(namespace)
-            && call.node.layouts().has_rules(namespace)
-            && call.now.unix_micros.is_multiple_of(SAMPLE_WEIGHT);
-        let mut role = Role::Trial { slot: anchor, sampled: is_sampled.then(Vec::new) };
-        let result =
-            run_program(&program, &mut Call { diversion: Some(&mut role), ..call.reborrow() });
-        if let Role::Trial { sampled, .. } = role {
-            if let (Some(keys), Some(peer)) = (sampled, call.state.peer()) {
-                let sample = Sample {
-                    kind: Kind::Local,
-                    weight: SAMPLE_WEIGHT,
-                    origin: peer.from.node,
-                    tags: Vec::new(),
-                };
-                call.node.samples.offer(namespace, sample, || tags_of(keys.iter().map(|it| &**it)));
-            }
-            // The trial has checked the watches, and this ends them.
-            guards_hold(&program.guards, call);
-            return result.map(|()| None).map_err(|failure| failure_of(&program, &failure));
+    let namespace = call.state.namespace;
+    let is_sampled = anchor == Slot::home_of(namespace)
+        && call.node.layouts().has_rules(namespace)
+        && call.now.unix_micros.is_multiple_of(SAMPLE_WEIGHT);
+    let mut role = Role::Trial { slot: anchor, sampled: is_sampled.then(Vec::new) };
+    let result = run_program(&program, &mut Call { diversion: Some(&mut role), ..call.reborrow() });
+    if let Role::Trial { sampled, .. } = role {
+        if let (Some(keys), Some(peer)) = (sampled, call.state.peer()) {
+            let sample = Sample {
+                kind: Kind::Local,
+                weight: SAMPLE_WEIGHT,
+                origin: peer.from.node,
+                tags: Vec::new(),
+            };
+            call.node.samples.offer(namespace, sample, || tags_of(keys.iter().map(|it| &**it)));
         }
-        call.out.truncate(from.bytes, from.inserts);
+        // The trial has checked the watches, and this ends them.
+        guards_hold(&program.guards, call);
+        return result.map(|()| None).map_err(|failure| failure_of(&program, &failure));
     }
-    Ok(Some(program))
+    call.out.truncate(from.bytes, from.inserts);
+    Ok(Some(Program { awaits_lock: matches!(role, Role::Blocked), ..program }))
 }
 
 /// Runs a program and appends its reply. The connection keeps its options.

@@ -24,6 +24,7 @@ use crate::state::NodeState;
 
 /// Commands that take effect together.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
 pub(crate) struct Program {
     pub(crate) anchor: Slot,
     /// Whether the reply is that of `EXEC`. Otherwise there is one command.
@@ -35,6 +36,7 @@ pub(crate) struct Program {
     pub(crate) client_id: Option<ClientRequestId>,
     /// Whether it can be redirected to the home, so that moves do not wait for it.
     pub(crate) is_portable: bool,
+    pub(super) awaits_lock: bool,
 }
 
 impl Program {
@@ -48,7 +50,15 @@ impl Program {
             queue.push_unchecked(parsed.id, parsed.args());
             body = parsed.rest();
         }
-        Ok(Self { anchor, is_multi, guards, commands, client_id: None, is_portable: false })
+        Ok(Self {
+            anchor,
+            is_multi,
+            guards,
+            commands,
+            client_id: None,
+            is_portable: false,
+            awaits_lock: false,
+        })
     }
 
     /// Returns whether the program only reads keys that it names.
@@ -80,7 +90,7 @@ pub(crate) fn is_indivisible(id: CommandId, args: Args<'_>, locator: Locator<'_>
     } else if routing == Routing::SameSlot {
         locator.is_atomic()
     } else {
-        layouts.has_atomic_commands(locator.namespace)
+        layouts.has_transactions()
             && footprint::is_write(id, args)
             && !matches!(routing, Routing::PerSlot(_))
     }

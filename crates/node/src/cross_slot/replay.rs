@@ -10,6 +10,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use ringhold_cluster::codec::Encode;
 use ringhold_request::error::Failure;
 use ringhold_shard::intents::Decision;
 use ringhold_store::hash::HashSeed;
@@ -19,6 +20,7 @@ use ringhold_types::time::Now;
 use ringhold_wire::resp::table::CommandId;
 
 use super::message::{Draft, Listener, Parsed, SlotCall, Timing};
+use super::pops::Reports;
 use super::survey::{Findings, Query};
 use super::time::SKEW_MAX_US;
 use crate::input::footprint;
@@ -66,6 +68,9 @@ pub(crate) struct Replay {
     len: usize,
     /// The client of the running program, if it listens.
     pub(crate) listener: Option<Listener>,
+    pub(crate) reports: Reports,
+    /// The calls of the current run that may create a queue: the slot, and the call's number in it.
+    pushes: Vec<(Slot, u64)>,
     /// The source of the random seeds of its scripts.
     pub(crate) seed: u64,
     /// The slot of its first channel, which sends all its messages so that they stay in order.
@@ -130,6 +135,7 @@ impl Replay {
     pub(crate) fn begin_run(&mut self) {
         (self.has_guessed, self.len) = (false, 0);
         self.queries.clear();
+        self.pushes.clear();
         self.last_exact_count = std::mem::take(&mut self.exact_count);
         for share in self.shares.values_mut() {
             share.made.clear();
@@ -170,6 +176,20 @@ impl Replay {
     /// Like [`Self::charge`], without the fixed cost of each intent.
     pub(crate) fn data_charge(&self) -> u64 {
         self.charge().saturating_sub((self.shares.len() * SLOT_OVERHEAD_LEN) as u64)
+    }
+
+    /// Notes that the next call to `slot` may wake a waiter.
+    pub(crate) fn expect_push(&mut self, slot: Slot) {
+        self.pushes.push((slot, self.shares.get(&slot).map_or(0, |it| it.made.len() as u64)));
+    }
+
+    /// Returns the encoded position of each such call in the last run, by its slot and its number.
+    pub(crate) fn push_positions(&self) -> BTreeMap<Slot, Vec<u8>> {
+        let mut all = BTreeMap::<_, BTreeMap<u64, u64>>::new();
+        for (position, &(slot, number)) in (0..).zip(&self.pushes) {
+            all.entry(slot).or_default().insert(number, position);
+        }
+        all.into_iter().map(|(slot, it)| (slot, it.to_bytes())).collect()
     }
 
     /// Returns the reply to `call`, or a guess.

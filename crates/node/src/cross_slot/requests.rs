@@ -30,6 +30,13 @@ use crate::snapshot::cut::is_cut;
 #[derive(Debug)]
 pub(crate) struct Submitted(pub(super) Program);
 
+impl Submitted {
+    /// Returns whether it has met a locked key in its anchor, and is to try there again instead.
+    pub(crate) fn awaits_lock(&self) -> bool {
+        self.0.awaits_lock
+    }
+}
+
 /// Returns whether a cluster runs `request` as a program.
 #[inline]
 pub(crate) fn is_needed(request: &Request<'_>, state: &ConnectionState) -> bool {
@@ -50,7 +57,8 @@ pub(crate) fn is_needed(request: &Request<'_>, state: &ConnectionState) -> bool 
                 // Keys of one hashed slot, of which a rule has moved only some.
                 id != CommandId::Watch
             }
-            _ if is_multi => locator.is_atomic(),
+            _ if is_multi && state.watched.is_empty() => locator.is_atomic(),
+            _ if is_multi => !state.is_cluster_view && locator.node.layouts().has_transactions(),
             Scope::AllSlots => {
                 (id == CommandId::SwapDb || state.is_client()) && program::needs_fence(id, locator)
             }

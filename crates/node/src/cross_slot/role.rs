@@ -9,9 +9,9 @@ use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
 use super::composite::Composite;
-use super::primary;
 use super::program::{Program, is_guard, may_stray};
 use super::replay::Replay;
+use super::{key_locks, primary};
 use crate::commands::diversion::{CallContext, Diversion};
 use crate::commands::{Call, CommandResult};
 use crate::input::footprint::{self, Scope};
@@ -34,6 +34,8 @@ pub(super) enum Role {
     },
     /// That program has called on another slot, and is being rolled back.
     Strayed,
+    /// The same, because it has called on a locked key.
+    Blocked,
     /// It runs a program on the coordinator, without access to any entry.
     Replay(Replay),
     /// It runs a call of an intent.
@@ -47,7 +49,7 @@ impl Diversion for Role {
         let (args, locator) = (call.args, call.locator());
         let scope = match self {
             Self::Message(program) => return Some(primary::run(call).map(|it| *program = it)),
-            Self::Strayed | Self::Participant(_) | Self::Survey => return None,
+            Self::Strayed | Self::Blocked | Self::Participant(_) | Self::Survey => return None,
             _ if id.runs_script() || id == CommandId::SwapDb => return None,
             Self::Replay(replay) if id == CommandId::Time => {
                 replay.is_time_used = true;
@@ -76,6 +78,10 @@ impl Diversion for Role {
                     .is_some())
         {
             *self = Self::Strayed;
+            return Some(Err(STRAYED));
+        }
+        if matches!(self, Self::Trial { slot, .. } if key_locks::is_locked(id, *slot, call)) {
+            *self = Self::Blocked;
             return Some(Err(STRAYED));
         }
         let Self::Replay(replay) = self else {

@@ -2,6 +2,7 @@
 //! commit. The faults of the simulator rarely fall into these intervals.
 
 mod messages;
+mod moves;
 mod pops;
 
 use std::cell::RefCell;
@@ -37,6 +38,7 @@ use crate::tests::{World, replicated_map};
 struct Frames {
     to_self: Vec<Vec<u8>>,
     to_backup: Vec<Vec<u8>>,
+    proposals: Vec<Command>,
 }
 
 #[derive(Debug)]
@@ -53,6 +55,10 @@ impl Delivery for Recorder {
 
     fn send_to_self(&self, _: Member, frame: Vec<u8>) {
         self.0.borrow_mut().to_self.push(frame);
+    }
+
+    fn propose(&self, command: Command) {
+        self.0.borrow_mut().proposals.push(command);
     }
 
     fn undelivered_len(&self, _: Member, _: Member, _: SizeClass) -> usize {

@@ -12,10 +12,8 @@ use ringhold_request::args::blocking::Request as Pop;
 use ringhold_request::error::Fault;
 use ringhold_shard::access::Access;
 use ringhold_shard::client_registry::Unblocked;
-use ringhold_shard::intents;
 use ringhold_shard::messaging::Sleeper;
-use ringhold_shard::messaging::caller::{Attempt, AttemptId, Caller, PriorityLock};
-use ringhold_shard::records::RequestId;
+use ringhold_shard::messaging::caller::{Attempt, AttemptId, Caller};
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::encode::Encoder;
 
@@ -28,11 +26,10 @@ use crate::connection::locator::Locator;
 use crate::connection::transaction::Queue;
 use crate::connection::{ConnectionState, ReplyMode};
 use crate::cross_slot;
-use crate::cross_slot::coordinator::priority_locks::PriorityLocks;
 use crate::encoding::{encode_command, error};
 use crate::forward::client_context::ClientContext;
 use crate::forward::merge::Merge;
-use crate::forward::replies::{Replies, Tickets};
+use crate::forward::replies::Replies;
 use crate::forward::scatter::{Part, Scatter};
 use crate::forward::split::Route;
 use crate::input::footprint::{self, Kind, Scope};
@@ -50,24 +47,15 @@ pub(super) fn run(
     state: &mut ConnectionState,
     replies: &mut Replies<'_>,
     continuation: &mut Continuation,
-    locks: &mut PriorityLocks,
     env: &Env<'_>,
 ) -> Flow {
     let pop = &request.blocking().expect("the command blocks");
     let locator = Locator::of(env.node, state);
-    let plan = match env.view.map_or(Plan::Together, |_| plan_of(pop, locator)) {
-        // Until the client has read the earlier replies, the second attempt may not be sent.
-        Plan::Coupled if !request.is_first() => Plan::FirstThenAll,
-        plan @ (Plan::Together | Plan::EachKey | Plan::Coupled | Plan::FirstThenAll) => plan,
-    };
+    let plan = env.view.map_or(Plan::Together, |_| plan_of(pop, locator));
     Wait::MapChange
         .when(plan != Plan::Together && !env.cluster().map.has_records() && locator.is_atomic())?;
     let mut next = if let Some((_, reply)) = continuation.take() {
-        let blocked = blocked_of(state);
-        let locked_slot = (blocked.key == Some(1)).then(|| slot_of(pop, 0, locator));
-        let next = blocked.on_reply(reply, env.now.instant);
-        blocked.take_unused_lock(&next).inspect(|lock| locks.end(lock.id, locked_slot));
-        next
+        blocked_of(state).on_reply(reply, env.now.instant)
     } else if env.view.is_some() && is_refused(pop, request, state) {
         return Err(Stop::PassOn);
     } else if state.blocked().is_some() {
@@ -84,18 +72,15 @@ pub(super) fn run(
         }
         next = match next {
             Next::Attempt if env.view.is_none() => attempt_here(pop, state, replies, env),
-            Next::Attempt => {
-                match attempt_parts(request, pop, state, &mut replies.tickets, locks, env.cluster())
-                {
-                    Ok(parts) => {
-                        replies.release();
-                        replies.await_parts(parts);
-                        continuation.begin(Work::Attempt, None);
-                        return Err(Stop::Wait(Wait::PeerReplies));
-                    }
-                    Err(next) => next,
+            Next::Attempt => match attempt_parts(request, pop, state, env.cluster()) {
+                Ok(parts) => {
+                    replies.release();
+                    replies.await_parts(parts);
+                    continuation.begin(Work::Attempt, None);
+                    return Err(Stop::Wait(Wait::PeerReplies));
                 }
-            }
+                Err(next) => next,
+            },
             // Clients reconnect after a close, whereas few expect a timeout that is early.
             Next::Sleep if env.node.process.is_draining.load(Relaxed) => Next::Close,
             Next::Sleep => wake(request, state, plan).ok_or(Stop::Wait(Wait::Blocked))?,
@@ -146,21 +131,10 @@ fn attempt_parts(
     request: &Request<'_>,
     pop: &Pop<'_>,
     state: &mut ConnectionState,
-    tickets: &mut Tickets,
-    locks: &mut PriorityLocks,
     view: &View,
 ) -> Result<Scatter, Next> {
     let locator = Locator::of(request.node, state);
     let blocked = blocked_of(state);
-    if blocked.lacks_lock() {
-        let anchor = slot_of(pop, 1, locator);
-        let RequestId { origin: coordinator, number } = tickets.next_id(view.me);
-        tickets.take(1);
-        let pop_epoch = Some(view.map.slot(anchor).epoch);
-        let id = intents::AttemptId { anchor, coordinator, number, pop_epoch };
-        locks.begin(id, &blocked.lock_owner, request.now.instant);
-        blocked.attempt.lock = Some(PriorityLock { id, since_us: request.now.unix_micros });
-    }
     let slot = slot_of(pop, blocked.key.unwrap_or(0), locator);
     let is_repeated = blocked.attempt.is_repeated;
     let not_before = blocked.failing_since.map(|_| request.now.instant.after(RETRY_INTERVAL));
@@ -193,7 +167,6 @@ fn plan_of(pop: &Pop<'_>, locator: Locator<'_>) -> Plan {
     match locator.spans_slots(pop.id, pop.args) {
         false => Plan::Together,
         true if pop.is_move() || pop.is_stream_read() || !locator.is_atomic() => Plan::EachKey,
-        true if pop.keys.len() == 2 => Plan::Coupled,
         true => Plan::FirstThenAll,
     }
 }

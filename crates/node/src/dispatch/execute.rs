@@ -89,7 +89,9 @@ impl<'a> Executor<'a, '_> {
             .map_or_else(|| request.body(), |(id, args)| Body::Resp(Some(id), args))
         {
             Body::Resp(..) if let Some(message) = CommitMessage::of(request) => {
-                message.serve(request.id, call).map(|submitted| {
+                let served = message.serve(request.id, call);
+                Wait::KeyLock.when(matches!(&served, Ok(Some(it)) if it.awaits_lock()))?;
+                served.map(|submitted| {
                     submitted.into_iter().for_each(|it| {
                         self.continuation.begin(Work::CrossSlot(it), Some(Vec::new()));
                     });

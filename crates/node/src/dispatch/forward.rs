@@ -5,7 +5,9 @@ use ringhold_request::buffer_budget::FREE_LEN_MAX;
 use ringhold_request::error::Failure;
 use ringhold_request::forward_frame::RequestMode;
 use ringhold_shard::access::Access;
+use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
+use std::sync::Arc;
 
 use super::env::Env;
 use super::route::Way;
@@ -227,7 +229,18 @@ impl<'a> Forwarder<'a, '_> {
         let members = Vec::from_iter(nodes.map(|(node, record)| record.member(node)));
         let Some(queue) = self.state.transaction.take() else {
             let (id, args) = self.command();
-            let (parts, merge) = split::split(id, args, locator, &members)?;
+            let (mut parts, mut merge) = split::split(id, args, locator, &members)?;
+            if self.state.is_cluster_view && matches!(id, CommandId::Scan | CommandId::Keys) {
+                let me = self.env.cluster().me;
+                let holders = [Some(me), map.slot(Slot::home_of(locator.namespace)).primary];
+                // Without a live primary, the home's keys may turn up on any member.
+                if holders.iter().all(|it| it.is_some_and(|it| members.contains(&it))) {
+                    parts.retain(
+                        |it| matches!(it.0, Route::Member(to, _) if holders.contains(&Some(to))),
+                    );
+                }
+                merge = Merge::HashedTo(me, Arc::clone(map), merge.into());
+            }
             return Ok(SplitRequest::new(parts, merge));
         };
         match *slots {

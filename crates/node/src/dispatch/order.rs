@@ -18,7 +18,7 @@ impl ArrivalOrder {
         let attempt = || state.caller().and_then(|it| it.attempt);
         state.is_peer()
             && CommitMessage::of(request).is_none()
-            && !attempt().is_some_and(|it| it.has_slept || it.lock.is_some())
+            && !attempt().is_some_and(|it| it.has_slept)
     }
 
     #[inline]

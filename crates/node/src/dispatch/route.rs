@@ -34,6 +34,8 @@ use crate::session::wait::Wait;
 
 /// The longest time that a pop waits for a woken client, whose node may have failed.
 const WOKEN_TIME_MAX: Duration = Duration::from_millis(250);
+/// The longest time that a write waits for keys to leave an overflowing home.
+const THROTTLE_TIME_MAX: Duration = Duration::from_secs(1);
 /// Maximum time to delay a redirect to a member that may not yet know that it owns the slot. That
 /// member would redirect the client back, and clients follow only a few redirects. Members report
 /// their current map to each other every 50 ms. A redirect to a process that has exited waits
@@ -179,7 +181,12 @@ fn check_moves(request: &Request<'_>, state: &ConnectionState) -> Flow {
     if is_held && state.is_peer() {
         return Err(Stop::Return(Outcome::NotPrimary(MapIdx(0))));
     }
-    Wait::Move.when(is_held)
+    Wait::Move.when(is_held)?;
+    Wait::FullHome.when(
+        request.node.layouts().is_any_throttled()
+            && request.is_throttled(state)
+            && !request.has_waited(THROTTLE_TIME_MAX),
+    )
 }
 
 /// Routes a request in a cluster.

@@ -146,7 +146,6 @@ impl RequestBatch {
         let Tickets { worker, number_next } = self.buffer.tickets;
         let state = &mut self.settlement;
         state.check_at = now.after(INTERVAL_MIN);
-        self.parts.coordinator.priority_locks.expire(now);
         let settled = state.collect(sessions, &self.parts, number_next);
         let interval = match state.repetition {
             _ if settled != state.last => INTERVAL_MIN,

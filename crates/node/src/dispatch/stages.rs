@@ -42,7 +42,7 @@ pub(super) fn serve(
     env: &Env<'_>,
 ) {
     let Session { state, reply_queue, wait, continuation, .. } = session;
-    let Parts { effects, order, hot_keys, coordinator, .. } = parts;
+    let Parts { effects, order, hot_keys, .. } = parts;
     let replies = &mut buffer.of(connection, reply_queue);
     let start = replies.start();
 
@@ -65,10 +65,7 @@ pub(super) fn serve(
                 propose::save_flush(request, state, replies, continuation, env)
             }
             Destination::MetadataLog => propose::change(request, state, continuation, env),
-            Destination::Block => {
-                let locks = &mut coordinator.priority_locks;
-                blocking::run(request, state, replies, continuation, locks, env)
-            }
+            Destination::Block => blocking::run(request, state, replies, continuation, env),
             Destination::Here(place) => {
                 Executor { request, state, replies, continuation, effects, order, env }
                     .execute(place)

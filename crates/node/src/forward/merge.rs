@@ -3,12 +3,16 @@
 //! A command with keys on several members is split into one command per part
 //! ([`crate::forward::split`]). The merged reply is the one that a single node would have returned.
 
+use ringhold_cluster::map::Map;
 use ringhold_request::error::{Failure, Fault};
 use ringhold_request::number;
 use ringhold_store::hash::HashSeed;
+use ringhold_types::id::Member;
+use ringhold_types::slot::Slot;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::reply::Item;
+use std::sync::Arc;
 
 use crate::commands::LcsOptions;
 use crate::commands::keys::keyspace::{ScanCursor, ScanPosition};
@@ -34,6 +38,9 @@ pub(crate) enum Merge {
     /// Merges `SCAN` pages up to the smallest cursor. Keys beyond that cursor are returned again by
     /// a later call.
     Pages(SlotFinder, HashSeed),
+    /// Applies the inner rule to those listed keys that hash to a member's slots. A Redis Cluster
+    /// client thus finds each key on the same node, whatever the colocation rules are.
+    HashedTo(Member, Arc<Map>, Box<Self>),
     /// Takes the first non-null reply.
     FirstNonNull,
     /// Builds an array of the parts' replies, including their errors.
@@ -123,6 +130,10 @@ pub(crate) fn merge(rule: &Merge, part_replies: &[Vec<u8>], protocol: Protocol, 
             Encoder::new(out, protocol).error(text);
         }
         Merge::Written(rule) => merge(rule, part_replies, protocol, out),
+        Merge::HashedTo(member, map, rule) => {
+            let own = part_replies.iter().map(|it| hashed_to(*member, map, it, rule));
+            merge(rule, &Vec::from_iter(own), protocol, out);
+        }
         Merge::Last => {
             let last = part_replies.last().and_then(|reply| replies_in(reply).last());
             out.extend_from_slice(last.unwrap_or_default());
@@ -135,16 +146,7 @@ pub(crate) fn merge(rule: &Merge, part_replies: &[Vec<u8>], protocol: Protocol, 
             Encoder::new(out, protocol).integer(part_replies.iter().map(count).sum());
         }
         Merge::AllOk => Encoder::new(out, protocol).ok(),
-        Merge::Interleave(part_order) => {
-            let mut lists: Vec<_> = part_replies.iter().map(|reply| elements_in(reply)).collect();
-            Encoder::new(out, protocol).array(part_order.len());
-            for &part in part_order {
-                match lists.get_mut(part).and_then(Iterator::next) {
-                    Some(element) => out.extend_from_slice(element),
-                    None => Encoder::new(out, protocol).null(),
-                }
-            }
-        }
+        Merge::Interleave(part_order) => interleave(part_order, part_replies, protocol, out),
         Merge::Concatenate => {
             let is_null = |reply: &Vec<u8>| matches!(head(reply), Some(Item::Null));
             if part_replies.iter().all(is_null) {
@@ -163,6 +165,37 @@ pub(crate) fn merge(rule: &Merge, part_replies: &[Vec<u8>], protocol: Protocol, 
             }
         }
     }
+}
+
+fn interleave(
+    part_order: &[usize],
+    part_replies: &[Vec<u8>],
+    protocol: Protocol,
+    out: &mut Vec<u8>,
+) {
+    let mut lists: Vec<_> = part_replies.iter().map(|reply| elements_in(reply)).collect();
+    Encoder::new(out, protocol).array(part_order.len());
+    for &part in part_order {
+        match lists.get_mut(part).and_then(Iterator::next) {
+            Some(element) => out.extend_from_slice(element),
+            None => Encoder::new(out, protocol).null(),
+        }
+    }
+}
+
+/// Returns a reply to `SCAN` or `KEYS` with only the keys that hash to the slots of `member`.
+fn hashed_to(member: Member, map: &Map, reply: &[u8], rule: &Merge) -> Vec<u8> {
+    let mut keys = elements(reply);
+    let mut out = Vec::new();
+    if let (Merge::Pages(..), &[cursor, page]) = (rule, &keys[..]) {
+        out = [b"*2\r\n", cursor].concat();
+        keys = elements(page);
+    }
+    let is_own = |key| map.slot(Slot::of_key(key)).primary == Some(member);
+    keys.retain(|it| matches!(head(it), Some(Item::Bulk(key)) if is_own(key)));
+    Encoder::new(&mut out, Protocol::Two).array(keys.len());
+    out.extend(keys.concat());
+    out
 }
 
 fn merge_lcs(options: LcsOptions, values: &[Vec<u8>], protocol: Protocol, out: &mut Vec<u8>) {

@@ -59,6 +59,9 @@ fn too_long() -> State {
 /// Returns how many parts may be added for members that join later. A transaction allows none,
 /// because each of its commands has a fixed number of parts.
 fn new_members_max(parts: &[Part], merge: &Merge) -> usize {
+    if let Merge::HashedTo(_, map, _) = merge {
+        return map.members().count() + NEW_MEMBERS_MAX;
+    }
     let has_member_parts = parts.iter().any(|part| matches!(part.to, Route::Member(..)));
     if has_member_parts && !matches!(merge, Merge::PerCommand(_)) { NEW_MEMBERS_MAX } else { 0 }
 }

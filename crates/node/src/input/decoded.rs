@@ -103,11 +103,6 @@ impl<'a> Decoded<'a> {
         self.run(usize::MAX).skip(1)
     }
 
-    /// Returns whether it is the connection's first request in this batch.
-    pub(crate) fn is_first(self) -> bool {
-        self.idx == self.read.requests.start
-    }
-
     /// Returns whether a write or an incomplete request follows.
     pub(crate) fn may_precede_write(self) -> bool {
         self.read.decoded < self.read.bytes.end || self.later().any(Self::writes_or_publishes)

@@ -3,7 +3,8 @@
 use ringhold_cluster::map::colocation::{Phase, Round};
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::args::Args;
-use ringhold_wire::resp::table::CommandId;
+use ringhold_types::slot::Slot;
+use ringhold_wire::resp::table::{CommandId, Flags};
 
 use super::request::Request;
 use crate::connection::ConnectionState;
@@ -50,6 +51,24 @@ impl Request<'_> {
             !(has_begun && round.phase == Phase::Drain || without(rule))
                 && self.is_affected(round, state)
         })
+    }
+
+    /// Returns whether a client's request may add data to a home that is overflowing.
+    #[inline(never)]
+    pub(crate) fn is_throttled(&self, state: &ConnectionState) -> bool {
+        let footprint = self.footprint(state);
+        let is_full = |id| {
+            self.node.layouts().colocations().namespaces.get(&id).is_some_and(|it| it.is_throttled)
+                && (footprint.scope.slots().is_empty()
+                    || footprint.scope.slots().contains(&Slot::home_of(id)))
+        };
+        footprint.is_write
+            && !state.is_peer()
+            && self.namespace(state).is_some_and(is_full)
+            && (self.command.is_none()
+                || self.runs_any(state, |id, _, _| {
+                    id.runs_script() || id.command().flags.has(Flags::DENYOOM)
+                }))
     }
 
     fn is_affected(&self, round: &Round, state: &ConnectionState) -> bool {

@@ -151,6 +151,9 @@ impl<'a> Request<'a> {
         let layouts = self.node.layouts();
         let uses_home = || {
             let slots = self.footprint(state).scope.slots();
+            if slots.is_empty() {
+                return self.is(CommandId::Scan) || self.is(CommandId::Keys);
+            }
             slots.contains(&Slot::home_of(state.namespace))
                 && layouts.home(state.namespace).is_none()
                 && {

@@ -19,6 +19,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct RefillTracker {
     own: Condition,
     peer: Condition,
+    moving: Condition,
     receiving: Condition,
     reported_count: u64,
     reported_at: Instant,
@@ -46,6 +47,7 @@ impl RefillTracker {
         let (is_any_moving, is_sending) =
             (moving.peek().is_some(), moving.any(|it| it.0.primary == Some(*me)));
         self.peer.holds = !map.claims().is_empty();
+        self.moving.holds = map.colocations().round.is_some();
         // A sender needs memory too, and its first eviction would revoke the whole allowance.
         self.own.holds = map.loading_nodes().any(|it| it == me.node)
             || map.retention_to_load(*me).is_some()
@@ -72,6 +74,7 @@ impl RefillTracker {
         let parts = [
             node.loading.is_refilling(now).then_some(Refill::Restore),
             self.own.is_recent(now, REFILL_LINGER).then_some(Refill::Own),
+            self.moving.is_recent(now, REFILL_LINGER).then_some(Refill::Move),
             self.peer.is_recent(now, REFILL_LINGER).then_some(Refill::Peer),
         ];
         node.budget.set_refill(parts.into_iter().flatten().max().unwrap_or_default());

@@ -18,6 +18,8 @@ use crate::cross_slot::coordinator::Context;
 
 /// The CPU time that one round aims for.
 const ROUND_COST: Duration = Duration::from_millis(200);
+/// The entries of a round exist twice. They may take a node's memory divided by this.
+const ROUND_MEMORY_DIVISOR: u64 = 32;
 /// A round covers at least this many slots, unless rounds have failed.
 const SLOTS_MIN: u16 = SLOTS / 256;
 /// The least time between two rounds, in which the held commands on all keys run.
@@ -78,6 +80,22 @@ impl Planner {
         }
         self.propose_at = now.after(RESEND_INTERVAL);
         self.proposal.clone().map(|(_, change)| change)
+    }
+
+    /// Returns the change that starts or ends backpressure on an overflowing home, if one is due.
+    pub(super) fn throttle(
+        &self,
+        namespace: NamespaceId,
+        ctx: &Context<'_>,
+    ) -> Option<ColocationChange> {
+        let map = &ctx.view.map;
+        let record = map.colocation(namespace)?;
+        let is_on = self.policy.has_overflowed
+            && record.failure_count <= 1
+            && record.next_step().is_some_and(|it| !it.is_inbound())
+            && (map.colocations().round.is_some() || map.may_move_keys(namespace))
+            && Home { namespace, ctx }.is_crowded();
+        (is_on != record.is_throttled).then_some(ColocationChange::Throttle { is_on })
     }
 
     fn next_change(&mut self, record: &Colocation, home: &Home<'_>) -> Option<ColocationChange> {
@@ -156,12 +174,15 @@ impl Home<'_> {
             // Every round scans the whole home, however narrow it is.
             false => (self.in_home(is_moving), Size::default()),
         };
-        // The moving entries exist twice, and a full node has only its reserve for that.
-        let divisor = if self.ctx.node.budget.is_mostly_protected() { 128 } else { 32 };
-        let for_memory = moving.len / (self.memory() / divisor).max(1);
+        let for_memory = moving.len / (self.memory() / ROUND_MEMORY_DIVISOR).max(1);
         let for_time = move_cost(moving, scanned).as_micros() / ROUND_COST.as_micros();
         let round_count = u16::try_from(1 + for_time.max(for_memory.into())).unwrap_or(u16::MAX);
         step.range.count().div_ceil(round_count).max(SLOTS_MIN)
+    }
+
+    /// Returns whether further writes would soon fill this node while others have space.
+    fn is_crowded(&self) -> bool {
+        self.size().len > (self.memory() / 3).min(self.ctx.node.budget.unprotected_bytes() / 2)
     }
 
     fn in_range(&self, range: SlotRange, is_selected: &dyn Fn(&[u8]) -> bool) -> Size {

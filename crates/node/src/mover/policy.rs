@@ -27,7 +27,7 @@ const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 const REVIEW_INTERVAL: Duration = Duration::from_secs(5);
 const COOLDOWN_MIN: Duration = Duration::from_secs(60);
 const COOLDOWN_MAX: Duration = Duration::from_hours(24);
-/// For this long after a wait or an overflow, a move does not give way to scans.
+/// For this long after a wait, a move does not give way to scans.
 const URGENT_TIME: Duration = Duration::from_secs(30);
 /// A rule with fewer transactions per second makes room for a new one.
 const IDLE_RATE: f64 = 0.01;
@@ -65,6 +65,8 @@ pub(super) struct Policy {
     search_at: Instant,
     review_at: Instant,
     urgent_until: Instant,
+    /// Whether the keys that are leaving have outgrown the home.
+    pub(super) has_overflowed: bool,
 }
 
 impl Policy {
@@ -84,7 +86,7 @@ impl Policy {
     }
 
     pub(super) fn is_urgent(&self, now: Instant) -> bool {
-        now < self.urgent_until
+        now < self.urgent_until || self.has_overflowed
     }
 
     /// Returns the learned rules that `record` should have, or `None` if it keeps its own.
@@ -99,6 +101,7 @@ impl Policy {
         if step.as_ref().is_some_and(|it| !it.is_inbound()) {
             return None;
         }
+        self.has_overflowed = false;
         let leaving = match &record.obstacle {
             _ if record.learned.is_empty() => Vec::new(),
             _ if !census.is_learning() => own.collect(),
@@ -106,7 +109,7 @@ impl Policy {
                 own.filter(|it| it.covers(rule)).collect()
             }
             _ if census.size().exceeds(census.limit()) => {
-                self.urgent_until = now.after(URGENT_TIME);
+                self.has_overflowed = true;
                 Vec::from_iter(self.least_useful(own, census))
             }
             Some(Obstacle::Memory) => own.filter(|it| record.slot_count(it) < SLOTS).collect(),

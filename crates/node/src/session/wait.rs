@@ -31,6 +31,8 @@ pub(crate) enum Wait {
     MapChange,
     /// Its keys are moving to or from their home.
     Move,
+    /// It would add to a home that grows faster than its keys leave.
+    FullHome,
     /// The links between the brokers take no more messages.
     Congestion,
     /// A backup must read the old values that have piled up.
@@ -123,7 +125,9 @@ impl Wait {
             }
             Self::Blocked => event(Wake::Broker, Timer::Stops),
             Self::Acknowledgments => event(Wake::Tick, Timer::Stops),
-            Self::Proposal | Self::WokenClient | Self::RedirectTarget => retry(Timeout::Never),
+            Self::Proposal | Self::FullHome | Self::WokenClient | Self::RedirectTarget => {
+                retry(Timeout::Never)
+            }
             Self::Users | Self::Restore | Self::MapChange => retry(Timeout::Election),
             Self::Congestion => Policy { keeps_turn: false, ..retry(Timeout::Election) },
             Self::BackupReader => event(Wake::Retry, Timer::Restarts),

@@ -48,6 +48,7 @@ pub(super) fn read_now(node: &LocalNode, key: &[u8]) -> Option<Option<Bytes>> {
     let shard = shards.read(shards.shard_of(at.slot));
     // This read is not part of a batch, so the layout may have changed before it got the lock.
     if layouts.is_frozen(namespace)
+        || layouts.is_any_throttled()
         || layouts.round_is(|it| it.moves(namespace, key.bytes))
         || layouts.slot_of(namespace, key.bytes) != slot
     {

@@ -99,6 +99,29 @@ fn scan_across_a_move_misses_no_key() {
 }
 
 #[test]
+fn cluster_client_finds_each_key_on_one_node_wherever_it_moves() {
+    let nodes = trio();
+    let mut client = resp(&nodes[0]);
+    (0..300).for_each(|idx| assert_eq!(client.request(&format!("INCR q:{idx}")), 1));
+    let names =
+        |keys: &Value| BTreeSet::from_iter(keys.as_array().unwrap().iter().map(Value::to_string));
+    let mut all = Vec::new();
+    for (node, prefixes) in nodes.iter().zip([&["q:"][..], &[], &["q:"]]) {
+        pin(&nodes, prefixes);
+        let mut client = ringhold_testkit::Client::connect(&node.resp_cluster()[0]);
+        let (mut found, mut cursor) = (BTreeSet::new(), "00".to_owned());
+        while cursor != "0" {
+            let page = client.request(&format!("SCAN {cursor} COUNT 20"));
+            found.extend(names(&page[1]));
+            page[0].as_str().unwrap().clone_into(&mut cursor);
+        }
+        assert_eq!(names(&client.request("KEYS *")), found);
+        all.extend(found);
+    }
+    assert_eq!((all.len(), BTreeSet::from_iter(all).len()), (300, 300));
+}
+
+#[test]
 fn idempotency_key_follows_its_key() {
     let nodes = trio();
     for prefixes in [&[][..], &["q"], &[]] {

@@ -55,7 +55,7 @@ pub(crate) fn trio() -> [Node; 3] {
     nodes
 }
 
-/// Gives the default database the rules of a cluster that lacks feature version 3.
+/// Makes the default database split a `MULTI` across slots, and refuse such scripts.
 pub(crate) fn split<const N: usize>(nodes: [Node; N]) -> [Node; N] {
     configure(&nodes, r#"{"cross_slot_transactions":"split"}"#, "split");
     nodes

@@ -112,26 +112,29 @@ fn costly_pattern_disconnects_only_its_subscriber() {
 }
 
 #[test]
-fn waiter_on_several_keys_of_a_slot_gets_the_first_push() {
-    let (alone, nodes) = (crate::start(), crate::routing::trio());
-    for node in [&alone, &nodes[0]] {
+fn waiter_on_several_keys_gets_the_first_push() {
+    let (alone, nodes) = (crate::start(), crate::cross_slot::trio());
+    for (node, tag) in [(&alone, ""), (&nodes[0], "{q}"), (&nodes[0], ""), (&nodes[1], "")] {
         let [mut waiter, mut other] = [node; 2].map(resp);
-        for pop in ["BLPOP {q}a {q}b 0", "BLMPOP 0 2 {q}a {q}b LEFT"] {
-            // A pop that has yet to reach its primary rightly starts with the first key.
-            ringhold_testkit::eventually(pop, || {
-                call(&mut waiter, &format!("PING\r\n{pop}"), "+PONG");
-                other.await_info("blocked_clients:1");
-                call(
-                    &mut other,
-                    "MULTI\r\nRPUSH {q}b x\r\nRPUSH {q}a x\r\nEXEC",
-                    "+OK +QUEUED +QUEUED :1 :1",
-                );
-                waiter.expect("*2\r\n");
-                let first = waiter.bulk();
-                expect(&mut waiter, "x");
-                call(&mut other, "DEL {q}a {q}b", ":1");
-                first == "{q}b"
-            });
+        let tagged = |text: &str| text.replace('@', tag).replace("; ", "\r\n");
+        for pop in ["BLPOP @a @b 0", "BLMPOP 0 3 @a @c @b LEFT"] {
+            for (pushes, replies) in [
+                ("MULTI; RPUSH @b x; RPUSH @a x; EXEC", "+OK +QUEUED +QUEUED :1 :1"),
+                ("RPUSH @b x; RPUSH @a x", ":1 :1"),
+            ] {
+                // A pop that has yet to reach its primaries rightly starts with the first key.
+                ringhold_testkit::eventually(pop, || {
+                    call(&mut waiter, &tagged(&format!("PING; {pop}")), "+PONG");
+                    other.await_info("blocked_clients:1");
+                    (0..3).for_each(|_| call(&mut other, &tagged("DEL @a @b"), ":0"));
+                    call(&mut other, &tagged(pushes), replies);
+                    waiter.expect("*2\r\n");
+                    let first = waiter.bulk();
+                    expect(&mut waiter, "x");
+                    call(&mut other, &tagged("DEL @a @b"), ":1");
+                    first == tagged("@b")
+                });
+            }
         }
     }
 }

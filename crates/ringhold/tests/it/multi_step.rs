@@ -223,7 +223,11 @@ fn an_mset_without_its_last_value_writes_nothing() {
     let refusal = "-ERR wrong number of arguments for 'mset' command";
     check(client, &mset, refusal);
     check(client, &format!("MULTI; {mset}; EXEC"), &format!("{queued}; {refusal}"));
-    check(client, &format!("WATCH {a}; MULTI; {mset}; EXEC"), &format!("+OK; {queued}; {refusal}"));
+    check(
+        client,
+        &format!("WATCH {a}; MULTI; {mset}; EXEC"),
+        &format!("+OK; {queued}; *1; {refusal}"),
+    );
     check(client, &format!("EXISTS {a} {b}"), ":0");
     nodes.into_iter().for_each(Node::stop);
 }

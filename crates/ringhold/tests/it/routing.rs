@@ -431,12 +431,14 @@ fn rejected_transaction_unwatches_its_keys() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
     await_all(&[&first, &second], "two replicas of every slot", |cluster| replicated(cluster, 2));
-    let [first, second] = crate::cross_slot::split([first, second]);
+    let nodes = [first, second];
+    crate::cross_slot::configure(&nodes, r#"{"cross_slot_transactions":"refuse"}"#, "refuse");
+    let [first, second] = nodes;
     let [own, remote] = local_and_remote_keys(&mut Client::connect(&first.resp_cluster()[0]));
     let mut client = resp(&first);
-    client.check(&format!("WATCH {own}\r\nMULTI\r\nDBSIZE\r\n"), "+OK\r\n+OK\r\n+QUEUED\r\n");
+    client.check(&format!("WATCH {own}\r\nMULTI\r\nGET {remote}\r\n"), "+OK\r\n+OK\r\n+QUEUED\r\n");
     client.send("EXEC\r\n");
-    assert!(client.line().starts_with("-ERR 'dbsize' cannot be in a transaction with watched"));
+    assert!(client.line().starts_with("-CROSSSLOT"));
     client.check(&format!("SET {own} v\r\n"), "+OK\r\n");
     let again = format!("MULTI\r\nSET {remote} v\r\nEXEC\r\n");
     client.check(&again, "+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n");

@@ -29,6 +29,7 @@ pub use tracking::Redirect;
 use super::events::EventClasses;
 use super::key_filter::KeyFilter;
 use super::link::Link;
+use super::push_order::Push;
 use super::readers::Readers;
 use super::topics::Topics;
 use super::waiters::{Line, Waiters};
@@ -70,6 +71,7 @@ pub(crate) struct KeyChange<'a> {
     pub(crate) key: &'a [u8],
     /// Returns whether the change may end the wait of a line.
     pub(crate) affects: &'a dyn Fn(Line) -> bool,
+    pub(crate) is_deletion: bool,
     /// The writer, if it does not want an invalidation.
     pub(crate) skipped: Option<Party>,
 }
@@ -115,6 +117,8 @@ struct State {
     /// The blocked commands of this node's clients, by waiter ID.
     sleepers: BTreeMap<u64, Sleeper>,
     last_waiter: u64,
+    /// Numbers the changes that may wake a waiter.
+    change_count: u64,
     /// The version and value of `notify-keyspace-events`.
     events: (u64, EventClasses),
     delivery: delivery::Delivery,
@@ -149,6 +153,7 @@ impl Default for Broker {
             waiters: Waiters::new(filter.clone()),
             sleepers: BTreeMap::new(),
             last_waiter: 0,
+            change_count: 0,
             events: Default::default(),
             delivery: delivery::Delivery::default(),
             released: Vec::new(),
@@ -194,14 +199,23 @@ impl Broker {
     /// Wakes and invalidates after a change. The caller holds the key's shard.
     ///
     /// Neither waits for the commit. The request that follows does, and a change that is lost
-    /// only makes that request unnecessary.
-    pub(crate) fn key_changed(&self, change: KeyChange<'_>, now: Instant) {
-        if self.filter.may_contain(change.id) || self.summary.has_prefixes.load(Relaxed) {
-            let mut state = self.lock_at(now);
-            state.waiters.wake(change.id, change.affects, now);
-            state.send_wake_ups();
-            state.invalidate_change(change);
+    /// only makes that request unnecessary. Returns whether the change is a [`Push`].
+    pub(crate) fn key_changed(&self, change: KeyChange<'_>, now: Instant) -> bool {
+        if !self.filter.may_contain(change.id) && !self.summary.has_prefixes.load(Relaxed) {
+            return false;
         }
+        let mut state = self.lock_at(now);
+        state.change_count += 1;
+        let primary = state.view.as_ref().map(|it| it.me).unwrap_or_default();
+        let push = Push { primary, number: state.change_count, source: None };
+        if change.is_deletion {
+            state.waiters.pushes(change.id).for_each(|it| *it = None);
+        }
+        let is_push = state.waiters.note_push(change.id, change.affects, push);
+        state.waiters.wake(change.id, change.affects, now);
+        state.send_wake_ups();
+        state.invalidate_change(change);
+        is_push
     }
 
     /// Records that a slot was cleared. The slots of one command are reported together.

@@ -31,8 +31,7 @@ pub struct Attempt {
     pub is_repeated: bool,
     /// Whether the command has already waited. A key of another type then counts as empty.
     pub has_slept: bool,
-    /// The priority lock that the attempt takes if its key is absent or, in the lock's anchor,
-    /// relies on. It needs feature version 3.
+    /// Only release 0.2.0 sends this. The attempt is declined, and its sender runs a transaction.
     pub lock: Option<PriorityLock>,
 }
 
@@ -40,20 +39,10 @@ pub struct Attempt {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PriorityLock {
     pub id: intents::AttemptId,
-    /// When the round began. With the age of its command, every pop that has slept would go before
-    /// a waiting transaction.
     pub since_us: u64,
 }
 
 encoded_struct!(PriorityLock { id, since_us });
-
-impl PriorityLock {
-    /// Returns the lock's rank in a conflict.
-    #[must_use]
-    pub fn rank(self) -> (u64, intents::AttemptId) {
-        (self.since_us, self.id)
-    }
-}
 
 // An attempt ends its caller, so one without a lock keeps the encoding of release 0.1.0.
 impl Encode for Attempt {

@@ -20,6 +20,7 @@ use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_types::time::Instant;
 
 use super::key_filter::KeyFilter;
+use super::push_order::Push;
 use super::{KeyId, Party};
 
 /// Time after which an unanswered wake-up passes to the next waiter.
@@ -43,6 +44,8 @@ type Place = (u64, Party);
 struct Waiting {
     asleep: BTreeSet<Place>,
     woken: BTreeSet<Place>,
+    /// The push that has created the key, with the waiter that it has woken.
+    push: Option<(Party, Push)>,
 }
 
 #[derive(Debug)]
@@ -50,8 +53,6 @@ struct Waiter {
     since_us: u64,
     line: Line,
     keys: BTreeSet<KeyId>,
-    /// The key that has changed first since its last attempt.
-    preferred: Option<KeyId>,
 }
 
 #[derive(Debug)]
@@ -77,24 +78,41 @@ impl Waiters {
 
     /// Records that `party` has found `key` empty.
     pub(super) fn register(&mut self, party: Party, since_us: u64, line: Line, key: KeyId) {
-        let waiter = Waiter { since_us, line, keys: BTreeSet::new(), preferred: None };
+        let waiter = Waiter { since_us, line, keys: BTreeSet::new() };
         let waiter = self.waiters.entry(party).or_insert(waiter);
-        waiter.preferred = None;
         if waiter.keys.insert(key) {
             self.filter.add(key);
         }
         let waiting = self.lines.entry((key, waiter.line)).or_default();
         waiting.woken.remove(&(waiter.since_us, party));
         waiting.asleep.insert((waiter.since_us, party));
+        waiting.push.take_if(|it| it.0 == party);
         self.woken_at.remove(&(party, key));
     }
 
-    pub(super) fn preferred_key(&self, party: Party) -> Option<KeyId> {
-        self.waiters.get(&party)?.preferred
+    /// Returns the push of each line of `key`.
+    pub(super) fn pushes(
+        &mut self,
+        key: KeyId,
+    ) -> impl Iterator<Item = &mut Option<(Party, Push)>> {
+        self.lines.range_mut((key, Line::Pop(0))..=(key, Line::Read)).map(|it| &mut it.1.push)
     }
 
-    pub(super) fn prefer(&mut self, party: Party, key: KeyId) {
-        self.waiters.entry(party).and_modify(|it| it.preferred = Some(key));
+    /// Records a change before its wake-up. Returns whether it was the first for a waiter that has
+    /// found `key` empty.
+    pub(super) fn note_push(
+        &mut self,
+        key: KeyId,
+        is_affected: impl Fn(Line) -> bool,
+        push: Push,
+    ) -> bool {
+        let mut lines = self.lines.range_mut((key, Line::Pop(0))..=(key, Line::Pop(u8::MAX)));
+        let Some((_, waiting)) = lines.find(|it| is_affected(it.0.1) && it.1.woken.is_empty())
+        else {
+            return false;
+        };
+        waiting.push = waiting.asleep.first().map(|&(_, party)| (party, push));
+        true
     }
 
     /// Returns whether the waiters ahead of `place` need all `len` elements of `key`, and one of
@@ -106,7 +124,9 @@ impl Waiters {
         len: usize,
         place: Option<Place>,
     ) -> bool {
-        let Some(Waiting { asleep, woken }) = self.lines.get(&(key, line)) else { return false };
+        let Some(Waiting { asleep, woken, .. }) = self.lines.get(&(key, line)) else {
+            return false;
+        };
         let is_ahead = |other: &&Place| place.is_none_or(|place| **other < place);
         let [asleep, woken] =
             [asleep, woken].map(|it| it.iter().take_while(is_ahead).take(len).count());
@@ -120,7 +140,6 @@ impl Waiters {
             while let Some(place @ (_, party)) = waiting.asleep.pop_first() {
                 waiting.woken.insert(place);
                 self.woken_at.insert((party, key), now);
-                self.waiters.entry(party).and_modify(|it| _ = it.preferred.get_or_insert(key));
                 self.due.push(party);
                 if *line != Line::Read {
                     break;
@@ -131,12 +150,13 @@ impl Waiters {
 
     /// Removes a waiter, and passes its wake-ups on, except for keys that are known to be empty.
     pub(super) fn remove(&mut self, party: Party, empty_keys: &BTreeSet<KeyId>, now: Instant) {
-        let Some(Waiter { since_us, line, keys, .. }) = self.waiters.remove(&party) else { return };
+        let Some(Waiter { since_us, line, keys }) = self.waiters.remove(&party) else { return };
         for key in keys {
             self.filter.remove(key);
             self.woken_at.remove(&(party, key));
             let waiting = self.lines.get_mut(&(key, line)).expect("a waiter is in its lines");
             waiting.asleep.remove(&(since_us, party));
+            waiting.push.take_if(|it| it.0 == party);
             let was_woken = waiting.woken.remove(&(since_us, party));
             if !waiting.woken.is_empty() {
                 continue;

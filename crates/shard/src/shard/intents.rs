@@ -13,7 +13,6 @@ mod publications;
 #[cfg(test)]
 mod tests;
 
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -33,7 +32,7 @@ use ringhold_types::id::{Epoch, NamespaceId};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 
-use super::records::{Origin, RequestId};
+use super::records::Origin;
 use super::{Key, OrderingMode, ShardState};
 
 /// Intents may take the node's memory divided by this.
@@ -51,8 +50,8 @@ pub struct AttemptId {
     pub anchor: Slot,
     pub coordinator: Origin,
     pub number: u64,
-    /// Set for a *priority lock*, which only keeps a key absent until an ordinary request has
-    /// popped from the anchor. That request must run in this epoch of the anchor.
+    /// Set for a *priority lock*, with which release 0.2.0 keeps a key absent during a pop. This
+    /// release takes none, but may inherit one in a rolling upgrade.
     pub pop_epoch: Option<Epoch>,
 }
 encoded_struct!(AttemptId { anchor, coordinator, number, pop_epoch });
@@ -189,6 +188,8 @@ pub(super) struct Intents {
     fencing: fence::Fencing,
     /// Set while a key that no intent writes is checked for expiry.
     is_key_free: bool,
+    /// The bytes of the intents that the memory limit does not count.
+    pub(super) uncharged_len: u64,
     pub(super) node: Arc<NodeUsage>,
 }
 
@@ -276,6 +277,7 @@ impl Intents {
         };
         let removed = removed.unwrap_or_default();
         self.node.len.fetch_add(added[0].wrapping_sub(removed[0]), Relaxed);
+        self.uncharged_len = self.uncharged_len + (added[0] - added[1]) - (removed[0] - removed[1]);
         store.update_charge(removed[1], added[1]);
     }
 
@@ -460,9 +462,6 @@ impl ShardState {
     /// Returns the status of `id`. It is final once the anchor's log has committed up to here.
     #[must_use]
     pub fn status_of(&self, id: AttemptId) -> Status {
-        if let Some(epoch) = id.pop_epoch {
-            return self.status_of_priority_lock(id, epoch);
-        }
         let Intents { decisions, running, .. } = &self.log.intents;
         let is_current = |epoch: &Epoch| {
             self.replicas().is_some_and(|it| it.epoch(id.anchor) == *epoch)
@@ -473,18 +472,6 @@ impl ShardState {
             None if running.get(&id).is_some_and(is_current) => Status::Running,
             None => Status::Over,
         }
-    }
-
-    /// A priority lock ends with the request that has its number. Another primary may not know that
-    /// the request is settled, so the lock also ends with the `epoch`.
-    fn status_of_priority_lock(&self, id: AttemptId, epoch: Epoch) -> Status {
-        let request = RequestId { origin: id.coordinator, number: id.number };
-        let is_running = self.replicas().is_some_and(|it| match it.epoch(id.anchor).cmp(&epoch) {
-            Ordering::Less => true,
-            Ordering::Equal => self.log.records.is_open(request, &it.view().map),
-            Ordering::Greater => false,
-        });
-        if is_running { Status::Running } else { Status::Over }
     }
 
     /// Returns whether `anchor` has a decision from `time` or earlier that is yet to be resolved.

@@ -24,6 +24,7 @@ use ringhold_types::time::Now;
 use super::transaction::{Notice, OwnedKey};
 use super::{Key, OrderingMode, ShardLog, ShardState};
 use crate::messaging::events::{DEL, EXPIRE, Event, PERSIST, SET};
+use crate::messaging::push_order::Source;
 use crate::messaging::waiters::Line;
 use crate::messaging::{Awaited, Broker, KeyChange, KeyId, Message, Party};
 
@@ -39,6 +40,8 @@ pub(super) struct Observer {
     /// Messages that wait for a commit, by ticket.
     uncommitted: BTreeMap<u64, Uncommitted>,
     ticket_next: u32,
+    /// The keys whose pushes in the open atomic batch have woken a waiter, and lack their source.
+    pub(super) pushed: Vec<KeyId>,
     pub(super) expiry_cursor: Option<super::expiry_scan::Cursor>,
     /// The namespace whose entries are only moving to other slots.
     muted: Option<NamespaceId>,
@@ -233,8 +236,13 @@ impl ShardLog {
             Line::Read => !is_quiet && kind.is_some(),
         };
         if let Some(broker) = self.observer.active_broker() {
-            let change = KeyChange { id: key.id(), key: key.bytes, affects, skipped };
-            broker.key_changed(change, self.now.instant);
+            let is_deletion = outcome == KeyOutcome::Deleted;
+            let change = KeyChange { id: key.id(), key: key.bytes, affects, is_deletion, skipped };
+            if broker.key_changed(change, self.now.instant)
+                && matches!(self.mode, OrderingMode::Replicated(_))
+            {
+                self.observer.pushed.push(key.id());
+            }
         }
     }
 
@@ -279,6 +287,14 @@ impl ShardState {
     pub fn set_broker(&mut self, broker: &Arc<Broker>) {
         self.log.observer.broker = Some(Arc::clone(broker));
         self.log.receipts.node_len = Arc::clone(&broker.receipts_len);
+    }
+
+    /// Attributes the pushes since the last call, or since the atomic batch began, to `source`.
+    #[inline]
+    pub fn set_push_source(&mut self, source: Source) {
+        while let Some(key) = self.log.observer.pushed.pop() {
+            self.log.observer.broker.iter().for_each(|it| it.set_push_source(key, source));
+        }
     }
 
     /// Suppresses the events for the writes of a layout conversion, or ends that.

@@ -32,6 +32,7 @@ use ringhold_types::time::Now;
 use smallvec::SmallVec;
 
 use super::{OrderingMode, ShardState, effect};
+use crate::messaging::push_order::Source;
 
 /// Stands for a reply that is too long to be recorded. No reply of any protocol is this byte.
 pub const UNRECORDED: &[u8] = &[0];
@@ -227,12 +228,6 @@ impl Records {
         }
     }
 
-    /// Returns whether the origin of a request is alive and has not reported it as settled.
-    pub(super) fn is_open(&self, RequestId { origin, number }: RequestId, map: &Map) -> bool {
-        !is_dead(map, origin.member)
-            && self.settlements.of(origin).is_none_or(|settled| !settled.contains(number))
-    }
-
     pub(super) fn count_view(&self) {
         self.settlements.view_count.fetch_add(1, Relaxed);
     }
@@ -350,6 +345,8 @@ impl ShardState {
     /// Stores `record`, as a part of the atomic batch of `slot`.
     #[inline]
     pub fn record_reply(&mut self, slot: Slot, record: effect::Record<'_>, now: Now) {
+        let RequestId { origin, number } = record.id;
+        self.set_push_source(Source { origin, request_number: number, position: 0 });
         if without(Rule::RecordUnchanged) && self.batch_len(slot) == 0 {
             return;
         }

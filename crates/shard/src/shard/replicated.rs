@@ -404,6 +404,7 @@ impl ShardState {
     /// Begins an atomic batch. All changes to `slot` until [`ShardState::end_batches`] form one
     /// operation. Batches for several slots must begin in ascending order.
     pub fn begin_batch(&mut self, slot: Slot) {
+        self.log.observer.pushed.clear();
         if let Some(Replication { steps, .. }) = self.replication_mut() {
             assert!(steps.last().is_none_or(|last| last.slot < slot), "steps begin in slot order");
             steps.push(AtomicBatch::new(slot));
@@ -527,7 +528,9 @@ impl ShardState {
     pub fn flush(&mut self, now: Now) {
         let OrderingMode::Replicated(replication) = &mut self.log.mode else { return };
         replication.replicas.flush(now.instant, &mut replication.out);
-        let len = replication.replicas.logs_len() as u64;
+        // A transaction may still be refused, so its pending writes must not cause evictions.
+        let len =
+            (replication.replicas.logs_len() as u64).saturating_sub(self.log.intents.uncharged_len);
         if len != replication.log_len {
             self.store.update_charge(mem::replace(&mut replication.log_len, len), len);
         }

@@ -10,6 +10,7 @@ mod backup;
 mod client;
 mod graph;
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use client::Client;
@@ -22,13 +23,13 @@ use crate::check::Anomaly;
 use crate::coverage::{Minimum, minimum};
 use crate::history;
 use crate::host::HostKind;
-use crate::machine::{Machine, StartContext};
+use crate::machine::{HostId, Machine, StartContext};
 use crate::swarm::Mix;
 use crate::time::Moment;
 use crate::world::World;
 
 /// The database of the clients.
-const DATABASE: NamespaceId = NamespaceId(7);
+pub(super) const DATABASE: NamespaceId = NamespaceId(7);
 const CLIENTS: u32 = 8;
 
 /// What the runs with these clients must cover.
@@ -54,6 +55,8 @@ pub(super) struct Observations {
     pub(super) is_running: bool,
     /// Whether some node has the feature version of transactions.
     pub(super) is_enabled: bool,
+    /// Whether each node knows that the database has full isolation.
+    pub(super) is_isolated: BTreeMap<HostId, bool>,
     /// A namespace that the first node sets to refuse them.
     pub(super) refusing: Option<NamespaceId>,
     /// The answered requests, in the order of their replies.

@@ -38,7 +38,7 @@ const SETTLE_TIME: Duration = Duration::from_millis(2500);
 /// Time within which a calm cluster must deliver a wake-up or an invalidation.
 const DELIVERY_TIME: Duration = Duration::from_millis(500);
 
-/// Time within which a calm cluster must serve a pop from three slots. Each of its attempts is a
+/// Time within which a calm cluster must serve a pop from two slots. Each of its attempts is a
 /// transaction, and other consumers may take the element meanwhile.
 const CONTENDED_TIME: Duration = Duration::from_millis(1500);
 
@@ -129,7 +129,7 @@ impl Ledger {
     fn check_beliefs(&mut self, world: &World) -> Result<(), Anomaly> {
         for (connection, beliefs) in &mut self.beliefs {
             let is_transaction =
-                beliefs.keys().filter(|it| matches!(it, Object::Queue(_))).count() > 2;
+                beliefs.keys().filter(|it| matches!(it, Object::Queue(_))).count() > 1;
             for (object, belief) in beliefs {
                 let contents = self.is_calm.then(|| object.contents(world));
                 let Some(contents) = contents.filter(|it| *it != belief.contents) else {

@@ -7,12 +7,12 @@ use ringhold_cluster::map::command::Command;
 use ringhold_types::id::{MapIdx, NamespaceId};
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::Slot;
-use ringhold_types::time::UnixTime;
+use ringhold_types::time::{Duration, UnixTime};
 
 use super::{Cluster, KEYS_MAX, SLOTS_FEW, name_of, newest_map, nodes, tag_of, votes};
 use crate::check::Anomaly;
 use crate::machine::Outputs;
-use crate::swarm::{Mix, Rules};
+use crate::swarm::{Mix, Rules, Values};
 use crate::time::Moment;
 use crate::world::World;
 
@@ -22,9 +22,12 @@ const TICKS_PER_CHANGE: u64 = 40;
 
 /// The source of a run's rules.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
 pub(super) struct Moves {
     prng: Prng,
     pub(super) is_learning: bool,
+    /// Whether the database of the transactions gets full isolation.
+    pub(super) is_isolating: bool,
     /// The end of the changes, until it has passed.
     until: Option<Moment>,
     /// Whether the healed cluster has been without a round since then.
@@ -38,9 +41,15 @@ impl Moves {
         (mix.rules == Rules::Random).then_some(Self {
             prng,
             is_learning,
+            is_isolating: mix.values == Values::Transactions && mix.seed % 2 == 1,
             until,
             has_settled: false,
         })
+    }
+
+    /// Makes the changes go on, for a system whose faults outlast the run's duration.
+    pub(super) fn prolong(&mut self, now: Moment) {
+        self.until = Some(now.after(Duration::from_secs(1)));
     }
 
     pub(super) fn advance_to(&mut self, now: Moment) {

@@ -23,6 +23,7 @@ use ringhold_types::time::Duration;
 
 use super::deployment::{Deployment, Disks, JoinStyle};
 use super::faults::random_index;
+use super::moves::Moves;
 use super::node::{Node, NodeConfig, Successor};
 use super::{Cluster, KEYS_MAX, SLOTS_FEW, WEIGHTS, newest_map, nodes, replicas, votes};
 use crate::check::Anomaly;
@@ -387,6 +388,10 @@ impl System for Restarts {
         if !self.has_snapshots() {
             world.report_hang_ups();
         }
+        // The check of a full cache looks for its entries in their hashed slots.
+        let moves = Moves::of(mix).filter(|_| self.full.is_none());
+        let slots = if moves.is_some() { slots.max(votes::SLOTS_MIN) } else { slots };
+        self.cluster.conditions.moves.replace(moves);
         let deployment = Rc::new(Deployment::new(hosts, style, disks));
         let design = NodeConfig {
             hosts,
@@ -442,7 +447,7 @@ impl System for Restarts {
     }
 
     fn needs_more_time(&self, world: &World) -> bool {
-        self.cluster.drain_transactions(world)
+        self.cluster.drain_transactions(world) || self.cluster.awaits_moves(world)
     }
 
     fn sample(&mut self, world: &mut World, _: bool) -> Result<(), Anomaly> {
@@ -454,6 +459,14 @@ impl System for Restarts {
         self.finish_stops(world);
         let is_healthy = self.is_healthy(world);
         self.full.iter_mut().for_each(|it| it.note_health(is_healthy, world.now()));
+        if self.scenarios_left > 0 || !self.actions.is_empty() {
+            self.cluster
+                .conditions
+                .moves
+                .borrow_mut()
+                .iter_mut()
+                .for_each(|it| it.prolong(world.now()));
+        }
         self.cluster.conditions.measure(world);
         self.check_single_leadership(world)?;
         self.disks.check(world)?;
@@ -499,6 +512,7 @@ impl System for Restarts {
         {
             return Err(Anomaly { kind: "lost-in-planned-stop", text: format!("{config:?}") });
         }
+        self.cluster.check_moves(world, map)?;
         self.full.iter().try_for_each(|it| it.check(world))?;
         replicas::compare(&nodes(world).collect::<Vec<_>>(), map)
     }

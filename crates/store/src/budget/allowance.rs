@@ -27,6 +27,8 @@ pub enum Refill {
     Off,
     /// Another node has stopped or is returning.
     Peer,
+    /// Keys are moving to or from their home.
+    Move,
     /// This node is getting its own slots back.
     Own,
     /// A backup of a cluster of the same size is being restored.
@@ -63,7 +65,7 @@ impl Budget {
             }
             // A restore consists of ordinary writes, which do not ask for an allowance.
             Refill::Restore if self.is_intact() => bytes.store(limit / ALLOWANCE_DIVISOR, Relaxed),
-            Refill::Own | Refill::Restore => {}
+            Refill::Move | Refill::Own | Refill::Restore => {}
         }
     }
 
@@ -71,10 +73,25 @@ impl Budget {
     pub fn stretch(&self, need: u64) {
         if self.is_refilling(Refill::Peer) && self.is_intact() {
             let divisor =
-                if self.is_refilling(Refill::Own) { ALLOWANCE_DIVISOR } else { SENDER_DIVISOR };
+                if self.is_refilling(Refill::Move) { ALLOWANCE_DIVISOR } else { SENDER_DIVISOR };
             let wanted = self.excess(need).max(self.committed_excess());
             self.allowance.bytes.fetch_max(wanted.min(self.limit() / divisor), Relaxed);
         }
+    }
+
+    /// Like [`Self::stretch`], for the primary to which keys move. Returns whether they fit. It
+    /// stops at half of the allowance, so that its backups can follow.
+    #[must_use]
+    pub fn stretch_for_move(&self, need: u64) -> bool {
+        if self.excess(need) <= self.limit() / ALLOWANCE_DIVISOR / 2 {
+            self.stretch(need);
+        }
+        self.has_capacity(need)
+    }
+
+    /// Returns the allowance that is only for moving keys, and not for the writes of clients.
+    pub(crate) fn move_allowance(&self) -> u64 {
+        if self.allowance.refill.load(Relaxed) == Refill::Move as u8 { self.allowance() } else { 0 }
     }
 
     /// Like [`Self::can_commit`], for a client's write. Only a restore may use the allowance for

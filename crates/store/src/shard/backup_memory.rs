@@ -147,7 +147,7 @@ impl Shard {
         let [context, all] = [BudgetClass::Normal, BudgetClass::Backup]
             .map(|budget_class| budget.ceiling(budget_class));
         let is_low = budget.used() > context + (all - context) / 2
-            || !budget.can_commit(0, budget.headroom() / 4 * 3);
+            || !budget.can_commit(0, budget.headroom() / 4 * 3 + budget.move_allowance());
         is_low && all > context
     }
 

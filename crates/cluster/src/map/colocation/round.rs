@@ -123,7 +123,8 @@ impl Round {
         if self.step.is_inbound() { self.step.range } else { SlotRange::of(self.home()) }
     }
 
-    fn targets(&self) -> SlotRange {
+    #[must_use]
+    pub fn targets(&self) -> SlotRange {
         if self.step.is_inbound() { SlotRange::of(self.home()) } else { self.step.range }
     }
 }

@@ -4,8 +4,6 @@
 //! happens inside a transaction or a script. Otherwise the client's node runs the command as a
 //! series of [attempts](crate::connection::blocked).
 
-pub(crate) mod locks;
-
 use std::collections::BTreeSet;
 
 use ringhold_cluster::testing::coverage::mark;
@@ -15,6 +13,7 @@ use ringhold_request::args::collection::End;
 use ringhold_request::args::stream_read::ReadRequest;
 use ringhold_request::error::{Failure, Fault};
 use ringhold_shard::messaging::caller::{Attempt, BLOCKED, RECEIPT_LOST};
+use ringhold_shard::messaging::push_order::{Readiness, first_pushed};
 use ringhold_shard::messaging::waiters::Line;
 use ringhold_shard::receipts::ReceiptId;
 use ringhold_shard::{Key, ShardState};
@@ -104,9 +103,12 @@ pub(crate) fn run_attempt(
     let request = Request::parse(id, call.args).ok_or(Failure::SYNTAX)?;
     let (key, start) = (call.key(request.keys.start), call.out.bytes.len());
     let slot = key.at.slot;
-    let run = |call: &mut Call<'_, '_>| match attempt.lock {
-        Some(lock) => locks::run(key, lock, call, |it| pop_or_register(&request, attempt, it)),
-        None => pop_or_register(&request, attempt, call),
+    let run = |call: &mut Call<'_, '_>| {
+        if attempt.lock.is_some() {
+            call.out.bytes.extend_from_slice(b"+YIELD\r\n");
+            return Ok(false);
+        }
+        pop_or_register(&request, attempt, call)
     };
     let member = call.state.messaging().caller_member;
     let Some(member) = member.filter(|_| id.command().is_write() && !without(Rule::Receipts))
@@ -204,13 +206,15 @@ fn run_in_order_of_pushes(
     keys: &[Key<'_>],
     call: &mut Call<'_, '_>,
 ) -> CommandResult {
+    let party = call.state.messaging().party(attempt.id.waiter);
+    let readiness = |key: &Key<'_>| match call.kind_of(*key) == Some(request.kind() as u8) {
+        true => Readiness::Ready { push: call.node.broker.push_for(party, key.id()) },
+        false => Readiness::Empty,
+    };
     if attempt.has_slept
         && keys.len() > 1
         && !request.is_stream_read()
-        && let Some(preferred) =
-            call.node.broker.preferred_key(call.state.messaging().party(attempt.id.waiter))
-        && let Some(idx) = keys.iter().position(|it| it.id() == preferred)
-        && call.kind_of(keys[idx]) == Some(request.kind() as u8)
+        && let Some(idx) = first_pushed(keys.iter().map(readiness))
     {
         let command = Queue::of(request.id, &argv_for_key(request, idx));
         let (id, args) = command.iter().next().expect("an attempt is one command");

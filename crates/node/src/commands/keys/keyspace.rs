@@ -10,6 +10,7 @@
 #![expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
 
 use std::ops::Range;
+use std::time::Duration;
 
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
@@ -44,6 +45,10 @@ const EMPTY_MAX: u64 = 2048;
 const RANDOM_ATTEMPTS_MAX: usize = 16;
 /// Maximum total length of the keys in one `SCAN` reply, in bytes. The call ends early beyond it.
 const PAGE_LEN_MAX: usize = 16 * 1024 * 1024;
+
+/// The time that a Redis Cluster client gets to flush all nodes. A key would survive if it moved to
+/// one that has been flushed.
+const CLUSTER_FLUSH_TIME: Duration = Duration::from_secs(5);
 
 /// A position in a scan over all keys of a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -406,6 +411,9 @@ pub(crate) fn flush(call: &mut Call<'_, '_>) -> CommandResult {
         });
     } else {
         clear_namespaces(call.access, namespaces.clone(), now);
+    }
+    if call.state.is_cluster_view {
+        call.node.samples.no_moves_until.set(now.instant.after(CLUSTER_FLUSH_TIME));
     }
     call.note_flush(namespaces);
     call.reply().ok();

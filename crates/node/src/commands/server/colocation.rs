@@ -7,6 +7,7 @@ use ringhold_cluster::codec::{Decode, Encode};
 use ringhold_request::error::Failure;
 use ringhold_shard::access::with_eviction;
 use ringhold_shard::{Key, ShardState, effect};
+use ringhold_store::entry::Eviction;
 use ringhold_store::hash::KeyHash;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::{Slot, hash_tag};
@@ -30,7 +31,8 @@ pub(super) fn move_page(call: &mut Call<'_, '_>) -> CommandResult {
     let (slot, node, now) = (decoded::<Slot>(2, call)?, call.node, call.now);
     let (_, changes) = effect::read(call.args.get(4)).map_err(|_| Failure::SYNTAX)?;
     let shard = call.access.held(slot).ok_or(Failure::SYNTAX)?;
-    if let Some((namespace, _)) = changes.iter().find_map(|it| it.key())
+    let namespace = changes.iter().find_map(|it| it.key()).map(|it| it.0);
+    if let Some(namespace) = namespace
         && slot == Slot::home_of(namespace)
         && let len_max = node.memory_of(namespace) / 2
         && shard.store().namespace_stats(namespace).charged_bytes > len_max
@@ -38,12 +40,21 @@ pub(super) fn move_page(call: &mut Call<'_, '_>) -> CommandResult {
     {
         return Err(HOME_IS_FULL);
     }
+    let need = shard.store().backup_bytes_needed(slot, changes.len(), call.args.get(4).len());
+    // Nothing else may be able to make space for the way out of a full home.
+    let may_overdraw = node.budget.stretch_for_move(need)
+        && namespace.is_some_and(|it| {
+            slot != Slot::home_of(it) && shard.store().eviction(it) != Eviction::All
+        });
     call.access.record_copy(call.args.get(4).len());
     call.access.write(slot, |shard, shards| {
         for change in &changes {
             let import =
                 |it: &mut ShardState| it.import_moved(slot, change, &node.content_types, now);
-            with_eviction(shards, shard, now, import)?.then_some(()).ok_or(INCOMPLETE)?;
+            shard.store_mut().set_overdraft(may_overdraw);
+            let imported = with_eviction(shards, shard, now, import);
+            shard.store_mut().set_overdraft(false);
+            imported?.then_some(()).ok_or(INCOMPLETE)?;
             if let Some((namespace, bytes)) = change.key() {
                 let key = Key {
                     namespace,

@@ -30,6 +30,7 @@ use ringhold_shard::intents::{AttemptId, Decision, FenceToken, Locks, Status, Tr
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 use ringhold_wire::resp::table::CommandId;
+use std::collections::BTreeMap;
 
 use super::round::{Replies, Requests};
 use super::{Context, Submission};
@@ -49,8 +50,9 @@ const GROUP_ROUNDS_MAX: u32 = 8;
 const ROUNDS_MAX: u32 = 1024;
 const TIME_LIMITS_MAX: u64 = 10;
 const TOO_MANY_ROUNDS: Failure = Failure::limit_text(
-    "ERR too many calls across slots depend on earlier replies, and the request had no effect: \
-     process less per call, or give the keys one hash tag, as in {user1}:a and {user1}:b",
+    "ERR too many calls across slots depend on earlier replies (at most 1024, or fewer if they \
+     are slow), and the request had no effect: process less per call, or keep its keys together \
+     with `ringhold ns update NAME --pin PREFIX`",
 );
 const FENCED_TOO_LONG: Failure = Failure::limit_text(
     "ERR the request kept all keys locked for longer than --script-timeout, and had no effect: \
@@ -118,6 +120,8 @@ pub(super) struct Attempt {
     /// The slots to resolve first, and then the part of the decision that follows them.
     sources: Vec<Slot>,
     rest: Decision,
+    /// The bodies of the [`Header::Resolve`] requests that have one.
+    push_positions: BTreeMap<Slot, Vec<u8>>,
     /// The token of each primary, or `None` if the attempt has asked for no fence.
     fences: Option<Vec<FenceToken>>,
     fenced_at: Option<Instant>,
@@ -149,13 +153,6 @@ impl Attempt {
         (attempt, requests)
     }
 
-    /// Starts to release the priority lock `id` in `slot`.
-    pub(super) fn unlock(id: AttemptId, slot: Slot) -> (Self, Requests) {
-        let mut attempt = Self::new(id);
-        let requests = attempt.resolve(Phase::Aborting(None), [(slot, 0)].into());
-        (attempt, requests)
-    }
-
     fn new(id: AttemptId) -> Self {
         let (group, postponed, replay, prepared) = Default::default();
         Self {
@@ -167,6 +164,7 @@ impl Attempt {
             prepared,
             sources: Vec::new(),
             rest: Decision::default(),
+            push_positions: BTreeMap::new(),
             is_grouped: false,
             fences: None,
             fenced_at: None,
@@ -284,7 +282,10 @@ impl Attempt {
         for (slot, reply) in replies.slots.into_iter().zip(replies.bytes) {
             has_fault |= Fault::from_reply(&reply).is_some_and(|it| it != Fault::TooFewReplicas);
             let refusal = || Draft { limit: Some(error_text(&reply).into()), ..Draft::default() };
-            let prepared = decode_reply::<Prepared>(&reply);
+            let mut prepared = decode_reply::<Prepared>(&reply);
+            self.replay
+                .reports
+                .extend(prepared.iter_mut().filter_map(|it| it.reports.0.take()).flatten());
             if let Some(timing) = prepared.as_ref().and_then(|it| it.timing.0) {
                 self.replay.set_timing(slot, timing, ctx.now);
             }
@@ -453,6 +454,7 @@ impl Attempt {
             self.sources = decision.keys().copied().filter(is_source).collect();
         }
         self.prepared = decision.keys().copied().collect();
+        self.push_positions = replay.push_positions();
         if let (&[slot], 1) = (&self.prepared[..], count) {
             let commands = self.group[0].program.commands.iter();
             commands.for_each(|(id, args)| slot_hint::record(id, args, slot, ctx.node));
@@ -518,8 +520,10 @@ impl Attempt {
 
     fn resolve(&mut self, phase: Phase, decision: Decision) -> Requests {
         self.phase = phase;
-        let request =
-            |(slot, count)| (slot, Header::Resolve { id: self.id, count }.request(slot, &[]));
+        let request = |(slot, count)| {
+            let positions = self.push_positions.get(&slot).map_or(&[][..], Vec::as_slice);
+            (slot, Header::Resolve { id: self.id, count }.request(slot, positions))
+        };
         Requests::ToSlots(decision.into_iter().map(request).collect())
     }
 

@@ -4,6 +4,7 @@
 //! they fit. Resolving executes the writes again, so they notify and replicate like any others.
 //! Both give the same result, because the keys are locked and the time is fixed.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -14,6 +15,7 @@ use ringhold_shard::intents::{
     AttemptId, Contention, FixedTime, Intent, Locks, PendingWrite, Transition,
 };
 use ringhold_shard::messaging::Party;
+use ringhold_shard::messaging::push_order::Source;
 use ringhold_shard::messaging::waiters::Line;
 use ringhold_shard::watch::Token;
 use ringhold_store::collection::Kind;
@@ -31,6 +33,7 @@ use crate::commands::{Call, CommandResult, fault_text};
 use crate::cross_slot::message::{
     Draft, INCOMPLETE, Listener, Parsed, Prepared, Reading, SlotCall, Timing, YIELD,
 };
+use crate::cross_slot::pops::{self, Reports};
 use crate::cross_slot::primary::check_guard;
 use crate::cross_slot::program::is_guard;
 use crate::cross_slot::role::Role;
@@ -97,13 +100,19 @@ pub(super) fn prepare(
         call.roll_back();
         draft
     })?;
+    let mut reports = Reports::new();
+    for (made, reply) in calls.iter().zip(&draft.replies).filter(|_| proposed_us.is_some()) {
+        pops::report(made, reply, &mut reports, call);
+    }
+    let reports = Extension(Some(reports).filter(|it| !it.is_empty()));
     calls.iter().zip(&draft.replies).try_for_each(|(made, reply)| register(made, reply, call))?;
     call.access.write(slot, |shard, _| {
         shard.transition(slot, Transition::Prepare { id, intent }, now);
         shard.hold_quota(slot, id, &growths);
     });
-    call.reply()
-        .bulk(&Prepared { draft, timing: Extension(proposed_us.map(|_| timing)) }.to_bytes());
+    call.reply().bulk(
+        &Prepared { draft, timing: Extension(proposed_us.map(|_| timing)), reports }.to_bytes(),
+    );
     Ok(())
 }
 
@@ -306,12 +315,18 @@ pub(super) fn resolve(slot: Slot, id: AttemptId, count: u64, call: &mut Call<'_,
         call.access.write(slot, |shard, _| shard.store_mut().set_overdraft(true));
         at_fixed_time(slot, time, call, |call| {
             let mut last = 0;
+            let positions = BTreeMap::<u64, u64>::from_bytes(call.args.get(4)).unwrap_or_default();
             for write in writes.iter().take_while(|it| it.number < count) {
                 let (versions, result) =
                     with_versions(slot, Some(write.version.max(last)), call, |call| {
                         repeat(slot, write, time, call)
                     });
                 last = versions.end;
+                if let Some(&position) = positions.get(&write.number) {
+                    let source =
+                        Source { origin: id.coordinator, request_number: id.number, position };
+                    call.access.write(slot, |shard, _| shard.set_push_source(source));
+                }
                 if result.is_err() {
                     reply = INCOMPLETE;
                     call.counts.add(Counter::TransactionWritesLost, 1);

@@ -1,16 +1,11 @@
-//! Tests a primary's part in pops from two slots, and its answers to probes.
+//! Tests how a primary treats key locks and the pops of release 0.2.0, and its answers to probes.
 
-use ringhold_cluster::codec::Encode;
-use ringhold_cluster::codec::Extension;
-use ringhold_request::settled::Settled;
+use ringhold_cluster::codec::{Encode, Extension};
 use ringhold_shard::intents::{AttemptId, Locks, Mode, Status};
 use ringhold_shard::messaging::caller::{self, Attempt, Caller, PriorityLock};
 use ringhold_shard::records::Origin;
-use ringhold_types::id::Epoch;
 
 use crate::cross_slot::tests::*;
-
-const POPPED: &str = "*2\r\n$3\r\nlow\r\n$1\r\nx\r\n";
 
 fn encode(command: &str) -> Vec<u8> {
     encode_args(&Vec::from_iter(command.split(' ').map(str::as_bytes)))
@@ -54,7 +49,6 @@ impl Fixture {
 
     fn attempt(&mut self, number: u32, key: &str, lock: AttemptId) -> Option<String> {
         let id = caller::AttemptId { waiter: lock.number, number: number.into() };
-        // The command is older than any transaction, and its round is younger.
         let lock = Some(PriorityLock { id: lock, since_us: u64::MAX });
         let attempt = Attempt { id, since_us: 0, lock, ..Attempt::default() };
         let caller = Caller { attempt: Some(attempt), ..Caller::default() }.to_bytes();
@@ -74,73 +68,37 @@ impl Fixture {
     }
 }
 
-fn push_during_pop(_: u64) {
+#[test]
+fn attempt_with_a_priority_lock_is_declined() {
     let (mut fixture, lock) = Fixture::for_pop();
-    assert_eq!(fixture.attempt(3, "high", lock).unwrap(), "+BLOCKED\r\n");
-    assert_eq!(fixture.reply_to(4, &encode("RPUSH high y")), None);
-    assert_eq!(fixture.attempt(5, "low", lock).unwrap(), POPPED);
-    fixture.request(6, &Header::Resolve { id: lock, count: 0 }.request(Slot::of_key(b"high"), &[]));
-    assert_eq!(fixture.reply(4).unwrap(), ":1\r\n");
-}
-
-#[test]
-fn first_key_stays_absent_until_the_second_is_popped() {
-    push_during_pop(0);
-}
-
-#[cfg(ringhold_mutants)]
-#[test]
-fn each_rule_for_pops_is_needed() {
-    use ringhold_cluster::testing::mutants::{Rule, fails_within};
-
-    fails_within(1, Rule::PriorityLock, push_during_pop);
-}
-
-#[test]
-fn second_key_is_not_popped_once_the_lock_may_have_been_released() {
-    let (mut fixture, lock) = Fixture::for_pop();
-    let earlier = AttemptId { pop_epoch: lock.pop_epoch.map(|it| Epoch(it.0 - 1)), ..lock };
-    assert_eq!(fixture.attempt(3, "low", earlier).unwrap(), "+YIELD\r\n");
-    assert_eq!(fixture.shards.read(0).status_of(lock), Status::Running);
-    fixture.world.node.settlements.report(lock.coordinator, Settled::new(3, vec![]), &fixture.map);
-    assert_eq!(fixture.shards.read(0).status_of(lock), Status::Over);
-    assert_eq!(fixture.attempt(4, "low", lock).unwrap(), "+YIELD\r\n");
-    assert_eq!(fixture.attempt(6, "low", AttemptId { number: 5, ..lock }).unwrap(), POPPED);
-}
-
-#[test]
-fn pop_yields_to_an_older_transaction_and_shares_an_absent_key_with_other_pops() {
-    let (mut fixture, lock) = Fixture::for_pop();
-    for number in [3, 5] {
-        let lock = AttemptId { number: number.into(), ..lock };
-        assert_eq!(fixture.attempt(number + 1, "high", lock).unwrap(), "+BLOCKED\r\n");
+    for (number, key) in [(3, "high"), (4, "low")] {
+        assert_eq!(fixture.attempt(number, key, lock).unwrap(), "+YIELD\r\n");
     }
-    let mut locks = Locks::default();
-    locks.add(None, Mode::Write);
-    let id = AttemptId { number: 7, pop_epoch: None, ..lock };
+    assert_eq!(fixture.shards.read(0).status_of(lock), Status::Over);
+    assert_eq!(fixture.reply_to(5, &encode("LLEN low")).unwrap(), ":1\r\n");
+}
+
+#[test]
+fn script_in_one_slot_waits_only_for_the_keys_that_it_uses() {
+    let (mut fixture, lock) = Fixture::for_pop();
+    let (id, mut locks) = (AttemptId { pop_epoch: None, ..lock }, Locks::default());
+    locks.add(Some(fixture.world.node.hash_seed.hash(b"low")), Mode::Write);
     fixture.shards.write(0).begin_attempt(id);
     let prepare =
         Header::Prepare { id, since_us: 1, locks, is_alone: false, time_us: Extension(None) };
-    assert!(fixture.reply_to(8, &prepare.request(lock.anchor, &[0])).unwrap().starts_with('$'));
-    assert_eq!(fixture.attempt(9, "low", lock).unwrap(), "+YIELD\r\n");
-}
-
-#[test]
-fn waiting_transaction_goes_before_the_next_round_of_an_older_pop() {
-    let (mut fixture, lock) = Fixture::for_pop();
-    assert_eq!(fixture.attempt(3, "high", lock).unwrap(), "+BLOCKED\r\n");
-    fixture.transaction(4, "SET job 1; RPUSH high y");
-    assert_eq!(fixture.reply(4), None);
-    assert_eq!(fixture.attempt(6, "high", AttemptId { number: 5, ..lock }), None);
-}
-
-#[test]
-fn snapshot_has_no_priority_lock() {
-    let (mut fixture, lock) = Fixture::for_pop();
-    fixture.attempt(3, "high", lock);
-    let (shard, slot) = (fixture.shards.read(0), Slot::of_key(b"high"));
-    assert!(shard.intent(slot, lock).is_some());
-    assert_eq!(shard.saved_transitions(slot).count(), 0);
+    fixture.reply_to(3, &prepare.request(id.anchor, &[0])).unwrap();
+    let script = |key| {
+        let header =
+            Header::Begin { is_multi: false, is_confined: true, is_portable: Extension(None) };
+        header.request(
+            id.anchor,
+            &encode(&format!("EVAL return(redis.call('rpush',ARGV[1],1)) 0 {key}")),
+        )
+    };
+    assert_eq!(fixture.reply_to(4, &script("{low}other")).unwrap(), ":1\r\n");
+    assert_eq!(fixture.reply_to(5, &script("low")), None);
+    fixture.request(6, &Header::Resolve { id, count: 0 }.request(id.anchor, &[]));
+    assert_eq!(fixture.reply(5).unwrap(), ":2\r\n");
 }
 
 #[test]

@@ -14,8 +14,7 @@ use ringhold_request::forward_frame::Sequence;
 use ringhold_request::output::OutputPosition;
 use ringhold_shard::access::Access;
 use ringhold_shard::effect::Record;
-use ringhold_shard::messaging::waiters::Line;
-use ringhold_shard::messaging::{Awaited, Message, Party};
+use ringhold_shard::messaging::{Awaited, Message};
 use ringhold_shard::observer::HeldMessages;
 use ringhold_shard::records::{Origin, RequestId, UNRECORDED, Verdict};
 use ringhold_shard::{Key, ShardState};
@@ -28,7 +27,6 @@ use ringhold_wire::resp::table::{CommandId, Traits};
 use smallvec::SmallVec;
 
 use super::Executor;
-use crate::commands::collections::blocking::len_of;
 use crate::connection::source::HotKeyLease;
 use crate::cross_slot::{self, CommitMessage, key_locks};
 use crate::dispatch::completion::Completion;
@@ -45,7 +43,6 @@ use crate::input::footprint;
 use crate::input::request::Footprint;
 use crate::session::wait::Wait;
 use crate::stats::Counter;
-use crate::timeouts::WAIT_TIMEOUT;
 
 /// Minimum remaining time to live of an entry for a hot-key lease to be granted.
 const LEASED_TTL_MIN: Duration = Duration::from_secs(1);
@@ -239,24 +236,7 @@ impl<'a> Executor<'a, '_> {
             }
             Wait::KeyLock.when(must_wait)?;
         }
-        Wait::KeyLock.when(self.state.messaging.is_some() && self.is_claimed(locked))
-    }
-
-    /// Returns whether the request is the first attempt under a priority lock, and older waiters
-    /// are about to take all elements of its key. It can then neither pop nor lock.
-    #[inline(never)]
-    fn is_claimed(&self, locked: &Locked<'_>) -> bool {
-        let attempt = self.state.caller().and_then(|it| it.attempt);
-        let Some((attempt, pop)) = attempt.zip(self.request.blocking()) else { return false };
-        let Some(lock) = attempt.lock.filter(|_| pop.keys.len() == 1) else { return false };
-        let key = self.request.locate(self.state, pop.args.get(pop.keys.start));
-        let len = locked.access.read(key.at.slot, |shard| len_of(key, shard, locked.now));
-        let party = Party { member: self.state.peer().map(|it| it.from), id: attempt.id.waiter };
-        let line = Line::Pop(pop.kind() as u8);
-        lock.id.anchor != key.at.slot
-            && len > 0
-            && !self.request.has_waited(WAIT_TIMEOUT / 2)
-            && self.env.node.broker.is_claimed(party, attempt.since_us, line, key.id(), len)
+        Ok(())
     }
 
     /// Adds a completion record, under `id` if the request was forwarded with one, or else if it

@@ -67,10 +67,12 @@ impl Run<'_, '_> {
     #[inline]
     fn target(&mut self, View { map, me, .. }: &View) -> Option<Target> {
         let slot = self.first.key_hash()?.slot;
+        let node = self.env.node;
         if self.state.is_peer()
             || self.state.is_cluster_view
             || self.env.node.layouts().is_any_frozen()
-            || self.state.is_http() && self.env.node.layouts().round_is(|_| true)
+            || self.state.is_http()
+                && (node.layouts().round_is(|_| true) || node.layouts().is_any_throttled())
             || self.replies.pending().blocks_all()
             || !self.check_permissions()
         {

@@ -10,6 +10,7 @@ use ringhold_types::time::Instant;
 
 use super::{Broker, State};
 use crate::client_registry::ClientEntry;
+use crate::messaging::push_order::{Push, Source};
 use crate::messaging::record::Record;
 use crate::messaging::waiters::Line;
 use crate::messaging::{KeyId, Party};
@@ -98,25 +99,8 @@ impl Broker {
             });
         if must_wait {
             keys.iter().for_each(|(key, _)| state.waiters.register(party, since_us, line, *key));
-            // The claimed elements are older than any later push, so the order of the keys decides.
-            state.waiters.prefer(party, keys[0].0);
         }
         must_wait
-    }
-
-    /// Returns whether waiters older than `party` have claimed all `len` elements of `key`.
-    pub fn is_claimed(
-        &self,
-        party: Party,
-        since_us: u64,
-        line: Line,
-        key: KeyId,
-        len: usize,
-    ) -> bool {
-        self.may_have_waiter(key) && {
-            let state = self.lock();
-            state.waiters.is_claimed(key, line, len, Some((since_us, state.resolve(party))))
-        }
     }
 
     /// Returns whether a waiter that pops from `key` was woken and has not answered.
@@ -124,10 +108,23 @@ impl Broker {
         self.may_have_waiter(key) && self.lock().waiters.is_claimed(key, Line::Pop(kind), 1, None)
     }
 
-    /// Returns the key whose change has woken `party` first.
-    pub fn preferred_key(&self, party: Party) -> Option<KeyId> {
-        let state = self.lock();
-        state.waiters.preferred_key(state.resolve(party))
+    /// Returns the push to `key` if that has woken `party`.
+    pub fn push_for(&self, party: Party, key: KeyId) -> Option<Push> {
+        let mut state = self.lock();
+        let party = state.resolve(party);
+        state.waiters.pushes(key).flatten().find(|it| it.0 == party).map(|it| it.1)
+    }
+
+    pub(crate) fn set_push_source(&self, key: KeyId, source: Source) {
+        self.lock().waiters.pushes(key).flatten().for_each(|it| it.1.source = Some(source));
+    }
+
+    /// Records that `key` has lost elements, so that the others may be from later pushes.
+    #[inline]
+    pub fn forget_push(&self, key: KeyId) {
+        if self.is_observing() && self.may_have_waiter(key) {
+            self.lock().waiters.pushes(key).for_each(|it| *it = None);
+        }
     }
 
     fn may_have_waiter(&self, key: KeyId) -> bool {

@@ -117,11 +117,8 @@ impl ShardState {
     #[must_use]
     pub fn contention(&self, slot: Slot, locks: &Locks, rank: Rank, now: Instant) -> Contention {
         let intents = &self.log.intents;
-        // The waiters of a slot may be waiting for this very attempt. A pop under a priority lock
-        // takes no lock here, so it cannot starve them.
-        let is_new = rank.is_none_or(|(_, id)| {
-            self.intent(slot, id).is_none() && (id.pop_epoch.is_none() || id.anchor != slot)
-        });
+        // The waiters of a slot may be waiting for this very attempt.
+        let is_new = rank.is_none_or(|(_, id)| self.intent(slot, id).is_none());
         let is_reserved = |hash| intents.waiters.has_older((slot, hash), rank, now);
         let of_key = |(&hash, &mode)| match intents.holder(slot, (hash, mode), rank) {
             holder @ Some(_) if holder < rank && !without(Rule::YieldToOlder) => Contention::Yield,

@@ -111,7 +111,12 @@ impl ShardState {
         let need = need.max(
             self.replication_mut().map_or(0, |replication| mem::take(&mut replication.needed_len)),
         );
-        if matches!(message.body, Body::TransferPart { .. }) {
+        let round = self.replicas().and_then(|it| it.view().map.colocations().round.as_ref());
+        if matches!(message.body, Body::TransferPart { .. })
+            || round.is_some_and(|it| {
+                it.targets().contains(message.slot) || it.sources().contains(message.slot)
+            })
+        {
             self.store.budget().stretch(need);
         }
         for _ in 0..EVICTIONS_MIN + (need + self.store.overdrawn_bytes()) / EVICTED_LEN_MIN {

@@ -161,6 +161,13 @@ impl Client {
                 self.prng.below(u64::MAX)
             ),
             Request::Census => format!("EVAL \"{CENSUS}\" 0 k7"),
+            Request::Audit
+                if self.conditions.cross_slot.borrow().is_isolated.get(&self.host)
+                    == Some(&true) =>
+            {
+                out.cover("transaction.isolated");
+                "MGET k0 k1 k2 k3 k4 k5".to_owned()
+            }
             Request::Audit => "MULTI;MGET k0 k1 k2 k3 k4 k5;EXEC".to_owned(),
             Request::Multi([a, b, c]) => {
                 format!("MULTI;GET k{c};INCR k{a};INCR k{b};INCR {own};EXEC")

@@ -207,8 +207,8 @@ impl Client {
                 (Request::Move, format!("BLMOVE {from} {to} LEFT RIGHT {timeout}"))
             }
             Role::Consumer(own) => {
-                // A pop from three slots is a transaction, which can take a dozen round trips.
-                let count_max = if self.conditions.is_far.get() { 2 } else { 3 };
+                // A pop across slots is a transaction, which can take a dozen round trips.
+                let count_max = if self.conditions.is_far.get() { 1 } else { 3 };
                 let last = if ledger.is_draining { own } else { own + self.below(count_max) };
                 let queues = Vec::from_iter((own..=last).map(|it| it % KEYS));
                 queues.iter().for_each(|it| {

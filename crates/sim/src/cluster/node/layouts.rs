@@ -12,7 +12,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
 use super::Node;
-use crate::cluster::votes;
+use crate::cluster::{cross_slot, votes};
 use crate::history::Layout;
 use crate::machine::Outputs;
 
@@ -54,6 +54,7 @@ impl Node {
         if let Some(moves) = &mut *self.conditions.moves.borrow_mut() {
             self.worker.node().samples.is_enabled.store(moves.is_learning, Relaxed);
             commands.extend(moves.commands(self.controller().map()));
+            commands.extend(moves.is_isolating.then(|| self.isolate()).flatten());
         }
         for command in commands {
             self.step_machine(now, MemberInput::Operate { command }, out);
@@ -75,6 +76,15 @@ impl Node {
         let is_wanted = self.worker.node().hash_seed.hash(b"split").is_multiple_of(3)
             && map.layout(namespace).is_none_or(|it| it.cross_slot != rule);
         (is_wanted && map.has_records() && self.ticks.is_multiple_of(10))
+            .then_some(Command::Layout { namespace, change: LayoutChange::CrossSlot { rule } })
+    }
+
+    fn isolate(&self) -> Option<Command> {
+        let (namespace, rule, map) =
+            (cross_slot::DATABASE, CrossSlotRule::Isolate, self.controller().map());
+        let is_set = map.layout(namespace).is_some_and(|it| it.cross_slot == rule);
+        self.conditions.cross_slot.borrow_mut().is_isolated.insert(self.host, is_set);
+        (!is_set && map.feature_version() >= 4 && self.ticks.is_multiple_of(10))
             .then_some(Command::Layout { namespace, change: LayoutChange::CrossSlot { rule } })
     }
 

@@ -1,0 +1,171 @@
+//! Moves one key to the home, with a fault or a late message at a chosen point of the round.
+
+use ringhold_cluster::codec::Encode;
+use ringhold_cluster::map::colocation::{ColocationChange, Obstacle, Preferences, Round, Rule};
+use ringhold_request::client_request::ClientRequestId;
+use ringhold_shard::client_records::{ClientRecord, RecordKey};
+use ringhold_shard::moves::Pages;
+use ringhold_types::slot::SLOTS;
+
+use super::*;
+use crate::lifecycle::layout_driver::LayoutDriver;
+
+const NAMESPACE: NamespaceId = NamespaceId::DEFAULT;
+
+struct Move {
+    fixture: Fixture,
+    driver: LayoutDriver,
+    key: Vec<u8>,
+}
+
+impl Move {
+    /// Writes the key, and starts to drain it.
+    fn begin(seed: u64) -> Self {
+        let key = format!("q{seed}").into_bytes();
+        let mut fixture = Fixture::with_request(&encode_args(&[b"INCR", &key]));
+        fixture.acknowledge();
+        let mut it = Self { fixture, driver: LayoutDriver::default(), key };
+        let pinned = [Rule::starting_with(b"q")].into_iter().collect();
+        let preferences = Box::new(Preferences { pinned, ..Preferences::default() });
+        it.change(ColocationChange::Configure { preferences });
+        it.change(ColocationChange::Begin { as_of: MapIdx(u64::MAX), slot_count: SLOTS });
+        it
+    }
+
+    fn apply(&mut self, commands: &[Command]) {
+        let Fixture { map, world, shards, .. } = &mut self.fixture;
+        map.apply(MapIdx(map.idx.0 + 1), 1, commands);
+        self.driver.apply(map, &world.node, shards, now());
+        world.node.latest_view.set(view_of(map, FIRST_MEMBER));
+        self.fixture.publish();
+    }
+
+    fn change(&mut self, change: ColocationChange) {
+        self.apply(&[Command::Colocate { namespace: NAMESPACE, change }]);
+    }
+
+    fn round(&self) -> Round {
+        self.fixture.map.colocations().round.clone().unwrap()
+    }
+
+    fn vote(&mut self, by: Member) {
+        self.change(ColocationChange::Vote { by, phase_id: self.round().phase_id, version: 0 });
+    }
+
+    fn end_phase(&mut self) {
+        self.vote(self.fixture.backup.1);
+        self.vote(FIRST_MEMBER);
+    }
+
+    /// Lets the mover work, with `step` between its turns. Returns whether it has voted.
+    fn work(&mut self, step: fn(&mut Fixture)) -> bool {
+        self.fixture.frames.borrow_mut().proposals.clear();
+        for _ in 0..40 {
+            self.apply(&[]);
+            step(&mut self.fixture);
+        }
+        let is_vote = |it: &Command| {
+            matches!(it, Command::Colocate { change: ColocationChange::Vote { .. }, .. })
+        };
+        self.fixture.frames.borrow().proposals.iter().any(is_vote)
+    }
+
+    fn switch(&mut self) {
+        self.end_phase();
+        assert!(self.work(Fixture::acknowledge));
+        (0..2).for_each(|_| self.end_phase());
+        assert_eq!(self.count_at_home(), 1);
+    }
+
+    fn count_at_home(&self) -> u64 {
+        self.fixture.shards.read(0).store().slot_stats(NAMESPACE, Slot::home_of(NAMESPACE)).entries
+    }
+}
+
+/// Its completion record, if it has run, is in the other slot.
+fn request_from_before_the_switch(seed: u64) {
+    let mut it = Move::begin(seed);
+    it.switch();
+    it.fixture.request(2, &encode_args(&[b"DEL", &it.key]));
+    assert_eq!(it.count_at_home(), 1);
+}
+
+fn client_record_of_a_moving_key(seed: u64) {
+    let mut it = Move::begin(seed);
+    let (slot, mut shard) = (Slot::of_key(&it.key), it.fixture.shards.write(0));
+    let key = Some(RecordKey { namespace: NAMESPACE, bytes: &it.key });
+    shard.begin_batch(slot);
+    shard.add_client_record(
+        slot,
+        ClientRequestId::default(),
+        ClientRecord { reply: b":1\r\n", key },
+        now(),
+    );
+    shard.end_batches();
+    drop(shard);
+    it.switch();
+    assert!(it.fixture.shards.read(0).client_records().any(|it| it.0 == Slot::home_of(NAMESPACE)));
+}
+
+fn copy_from_an_aborted_round(seed: u64) {
+    let (mut it, mut pages) = (Move::begin(seed), Pages::default());
+    it.end_phase();
+    let (round, types) = (it.round(), &it.fixture.world.node.content_types);
+    pages.add_entries(&it.fixture.shards.read(0), &round, Slot::of_key(&it.key), 0, types).unwrap();
+    it.change(ColocationChange::GiveUp { phase_id: round.phase_id, obstacle: Obstacle::Timeout });
+    it.work(Fixture::acknowledge);
+    let page = pages.pop().unwrap();
+    let [slot, phase] = [page.slot.to_bytes(), round.phase_id.to_bytes()];
+    it.fixture.request(
+        2,
+        &encode_args(&[b"CLUSTER", b"MOVE-PAGE", &slot, &phase, &page.changes.finish()]),
+    );
+    assert_eq!(it.count_at_home(), 0);
+}
+
+/// A failover would bring the key back in a slot that has been copied.
+fn uncommitted_deletion_in_a_source(seed: u64) {
+    let mut it = Move::begin(seed);
+    it.fixture.request(2, &encode_args(&[b"DEL", &it.key]));
+    it.end_phase();
+    assert!(!it.work(Fixture::run));
+    assert!(it.work(Fixture::acknowledge));
+}
+
+/// The successor has voted before it had the slot, so nobody would copy the key.
+fn handover_during_the_copy(seed: u64) {
+    let mut it = Move::begin(seed);
+    let to = it.fixture.backup.1;
+    it.end_phase();
+    it.vote(to);
+    let batch =
+        Batch { slots: SlotSet::from_iter([Slot::of_key(&it.key)]), as_of: it.fixture.map.idx };
+    it.apply(&[Command::HandOver { batch, by: FIRST_MEMBER, to }]);
+    it.vote(FIRST_MEMBER);
+    it.end_phase();
+    assert_eq!(it.fixture.map.switch_count(NAMESPACE), 0);
+}
+
+#[test]
+fn late_messages_have_no_effect_after_a_round() {
+    request_from_before_the_switch(0);
+    copy_from_an_aborted_round(0);
+}
+
+#[test]
+fn switch_needs_a_complete_and_committed_copy() {
+    client_record_of_a_moving_key(0);
+    uncommitted_deletion_in_a_source(0);
+    handover_during_the_copy(0);
+}
+
+#[cfg(ringhold_mutants)]
+#[test]
+fn each_rule_for_moves_is_needed() {
+    use ringhold_cluster::testing::mutants::{Rule, fails_within};
+    fails_within(10, Rule::RequestSwitchCount, request_from_before_the_switch);
+    fails_within(10, Rule::CopyClientRecords, client_record_of_a_moving_key);
+    fails_within(10, Rule::CopyPhase, copy_from_an_aborted_round);
+    fails_within(10, Rule::WalkCommitGate, uncommitted_deletion_in_a_source);
+    fails_within(10, Rule::FailoverAbortsMove, handover_during_the_copy);
+}
