@@ -83,6 +83,13 @@ pub struct Membership {
 encoded_struct!(Membership { voters, learners, outgoing, learners_next });
 
 impl Membership {
+    /// Returns whether the selected voters can elect a leader. A change needs both majorities.
+    #[must_use]
+    pub fn is_quorum(&self, is_selected: impl Fn(RaftId) -> bool) -> bool {
+        let is_majority =
+            |ids: &[RaftId]| ids.iter().filter(|it| is_selected(**it)).count() > ids.len() / 2;
+        is_majority(&self.voters) && (self.outgoing.is_empty() || is_majority(&self.outgoing))
+    }
     #[must_use]
     pub(crate) fn single_voter(id: RaftId) -> Self {
         Self { voters: vec![id], ..Self::default() }
@@ -192,5 +199,21 @@ impl Membership {
         let present = lists.into_iter().flatten().copied();
         let together: BTreeSet<RaftId> = present.chain(changes.iter().map(Change::id)).collect();
         together.len() <= MEMBERS_MAX
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quorum_of_a_change_includes_the_outgoing_voters() {
+        let settled = Membership {
+            voters: [1, 2, 3].map(RaftId).into(),
+            ..Membership::single_voter(RaftId(1))
+        };
+        assert!(settled.is_quorum(|it| it.0 != 1) && !settled.is_quorum(|it| it.0 == 1));
+        let changing = Membership { outgoing: vec![RaftId(1)], ..settled };
+        assert!(!changing.is_quorum(|it| it.0 != 1) && changing.is_quorum(|it| it.0 != 2));
     }
 }

@@ -17,6 +17,8 @@ use super::{Controller, Destination, Output, member_of, send};
 /// How long a node without a working link delays its failure reports. If it took its peers'
 /// slots, their entries could not leave it again.
 const ISOLATION_WAIT: Duration = Duration::from_secs(5);
+/// The time that the healthy voters get to elect a leader among themselves.
+const SHUNNING_PERIOD: Duration = Duration::from_secs(5);
 
 /// What a node knows about the progress of its peers.
 #[derive(Debug, Default)]
@@ -102,17 +104,18 @@ impl Controller {
     /// that member is faulty and the other voters can form a quorum.
     ///
     /// Raft's heartbeats are small, so they would keep a leader in office that gets no report
-    /// through.
+    /// through. The others may still fail to elect one, as when a disk is full, so the voter is
+    /// heard again in every second [`SHUNNING_PERIOD`] without a leader.
     pub(super) fn shuns_voter(&self, now: Instant, id: RaftId) -> bool {
         let Some(log) = self.log.as_ref().filter(|log| !log.is_leader()) else { return false };
         let is_faulty =
             |it: Member| self.heartbeats.is_suspect(now, it) || self.progress.links.is_stalled(it);
-        let voters = &log.membership().voters;
-        let healthy =
-            voters.iter().filter_map(|it| member_of(&self.map, *it)).filter(|it| !is_faulty(*it));
+        let is_healthy = |it| member_of(&self.map, it).is_some_and(|it| !is_faulty(it));
+        let period_count = now.since(self.meta_acked_at).as_secs() / SHUNNING_PERIOD.as_secs();
         self.map.feature_version() >= 4
             && member_of(&self.map, id).is_some_and(is_faulty)
-            && healthy.count() > voters.len() / 2
+            && log.membership().is_quorum(is_healthy)
+            && period_count.is_multiple_of(2)
     }
 
     /// Returns the peers whose slots this node should take: the suspects, and the slow members.
