@@ -194,6 +194,24 @@ fn merge_without_eviction_sets_older_keys_aside_after_unrecorded_deletions() {
 }
 
 #[test]
+fn merge_without_eviction_keeps_the_keys_that_are_unlike_the_expired_ones() {
+    let mut nodes = three_nodes();
+    nodes[0]
+        .request_until("PUT /v1/ns/default", r#"{"eviction":false}"#, |status, _| status == 200);
+    run(&nodes[0], "SET {lock}1999 old; RPUSH jobs a");
+    let id = split_off_first(&mut nodes);
+    run(
+        &nodes[0],
+        &Vec::from_iter((0..2000).map(|it| format!("SET {{lock}}{it} 1 PX 1"))).join("; "),
+    );
+    eventually("the locks expire", || nodes[0].command("DBSIZE") == 0);
+    nodes[1..].iter().for_each(|node| node.signal(Signal::CONT));
+    assert_eq!(await_one_cluster(&nodes), id);
+    eventually("the node serves", || nodes[0].command("LLEN jobs") == 1);
+    assert_eq!(nodes[0].command("EXISTS {lock}1999"), 0);
+}
+
+#[test]
 fn merge_repeats_flushes_and_removals_before_the_node_serves_again() {
     let mut nodes = three_nodes();
     run(&nodes[0], "SADD set a b; ZADD zset 1 a 2 b 3 c; RPUSH list a b; HSET hash a 1 b 2");

@@ -28,7 +28,7 @@ use ringhold_node::commands::keys::internal::{
     ENTRY_BEFORE, HASH_BEFORE, STRING_BEFORE, TEST_BEFORE,
 };
 use ringhold_node::commands::keys::keyspace::ScanCursor;
-use ringhold_shard::deletions::{Deletion, Subject};
+use ringhold_shard::deletions::{Deletion, Lapses, Subject};
 use ringhold_store::collection::Kind;
 use ringhold_store::entry::{EntryRef, Eviction};
 use ringhold_types::entry::Version;
@@ -135,12 +135,14 @@ struct Target<'a> {
 impl Target<'_> {
     fn repeat_all(&mut self, old: &Shared, source: NamespaceId) -> io::Result<()> {
         let since = self.created_at.max(self.restored_at);
-        let (mut omitted_at, mut unknown_at) = (since, since);
+        let [mut omitted_at, mut unknown_at, mut lapsed_at] = [since; 3];
+        let mut stems = std::collections::BTreeSet::new();
         for idx in 0..old.shards.count() {
             let omitted = old.shards.write(idx).deletions().omitted(source);
             unknown_at = unknown_at.max(omitted.unknown);
             if !self.is_evictable {
-                unknown_at = unknown_at.max(omitted.lapses.unknown);
+                lapsed_at = lapsed_at.max(omitted.lapses.unknown);
+                stems.extend(omitted.lapses.stems.iter());
                 self.suspects.extend(omitted.lapses.keys.into_iter().filter(|it| it.1 > since));
             }
             omitted_at = omitted_at.max(omitted.keys).max(unknown_at);
@@ -150,9 +152,14 @@ impl Target<'_> {
         if omitted_at > since && self.is_evictable {
             self.sweep(b"", &[STRING_BEFORE, HASH_BEFORE], omitted_at)?;
         }
-        if unknown_at > since {
+        let time_of = |key: &[u8]| match stems.contains(&Lapses::stem_of(key)) {
+            true => unknown_at.max(lapsed_at),
+            false => unknown_at,
+        };
+        if unknown_at.max(lapsed_at) > since {
             self.for_each_page(b"", |target, keys| {
-                target.suspects.extend(keys.into_iter().map(|key| (key.into(), unknown_at)));
+                let timed = keys.iter().map(|key| (key[..].into(), time_of(key)));
+                target.suspects.extend(timed.filter(|it| it.1 > since));
                 target.set_suspects_aside()
             })?;
         }

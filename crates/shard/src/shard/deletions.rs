@@ -7,12 +7,14 @@
 
 use std::collections::BTreeMap;
 
+use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_store::budget::Geometry;
 use ringhold_store::collection::{Delta, Kind};
 use ringhold_store::entry::Lookup;
 use ringhold_store::shard::Target;
 use ringhold_types::entry::Version;
 use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::Slot;
 use ringhold_types::time::{Now, UnixTime};
 
 use super::{Key, ShardState};
@@ -85,16 +87,24 @@ pub struct Lapses {
     pub keys: Vec<(Box<[u8]>, Version)>,
     /// The time of the last one that is not among them.
     pub unknown: Version,
+    /// The hashes of the others' [stems](Self::stem_of).
+    pub stems: SlotSet,
     len: u64,
 }
 
 impl Lapses {
+    /// Hashes the text before the first digit, which tells a lock from an account.
+    #[must_use]
+    pub fn stem_of(key: &[u8]) -> Slot {
+        Slot::of_key(key.split(u8::is_ascii_digit).next().unwrap_or_default())
+    }
     fn add(&mut self, key: &[u8], version: Version) {
         self.len += OVERHEAD_LEN + key.len() as u64;
-        match self.len <= RESERVED_LEN {
-            true => self.keys.push((key.into(), version)),
-            false => self.unknown = version,
+        if self.len <= RESERVED_LEN {
+            return self.keys.push((key.into(), version));
         }
+        self.unknown = version;
+        self.stems.insert(Self::stem_of(key));
     }
 }
 
