@@ -94,7 +94,7 @@ impl Planner {
             && record.failure_count <= 1
             && record.next_step().is_some_and(|it| !it.is_inbound())
             && (map.colocations().round.is_some() || map.may_move_keys(namespace))
-            && Home { namespace, ctx }.is_crowded();
+            && Home { namespace, ctx }.is_crowded(record.is_throttled);
         (is_on != record.is_throttled).then_some(ColocationChange::Throttle { is_on })
     }
 
@@ -181,8 +181,11 @@ impl Home<'_> {
     }
 
     /// Returns whether further writes would soon fill this node while others have space.
-    fn is_crowded(&self) -> bool {
-        self.size().len > (self.memory() / 3).min(self.ctx.node.budget.unprotected_bytes() / 2)
+    fn is_crowded(&self, was_crowded: bool) -> bool {
+        // Held writes return faster than backpressure can, and a backup may have less space.
+        let divisor = if was_crowded { 16 } else { 3 };
+        self.size().len
+            > (self.memory() / 3).min(self.ctx.node.budget.unprotected_bytes() / divisor)
     }
 
     fn in_range(&self, range: SlotRange, is_selected: &dyn Fn(&[u8]) -> bool) -> Size {

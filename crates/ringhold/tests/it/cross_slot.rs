@@ -98,7 +98,7 @@ fn three_nodes_reply_like_one_and_notify_their_clients() {
 
     blocked.send("BZPOPMIN e f g 0\r\n");
     resp(&nodes[1]).await_info("blocked_clients:1");
-    check(writer, "MULTI; ZADD g 1 x; ZADD f 1 y; EXEC", "+OK; +QUEUED; +QUEUED; *2; :1; :1");
+    check(writer, "MULTI; ZADD f 1 y; ZADD g 1 x; EXEC", "+OK; +QUEUED; +QUEUED; *2; :1; :1");
     check(blocked, "ZCARD g", "*3; $1; f; $1; y; $1; 1; :1");
 
     check(writer, "CONFIG SET slowlog-log-slower-than 0; RENAME x z", "+OK; +OK");

@@ -211,7 +211,7 @@ fn describe(obstacle: &Obstacle) -> String {
             "slots have changed their replicas: the move continues once they are stable".into()
         }
         Obstacle::Timeout => {
-            "a node is slow, or a client has stalled within a request: check `ringhold status` and CLIENT LIST".into()
+            "a node is slow, or a client is flushing or has stalled within a request: check `ringhold status` and CLIENT LIST".into()
         }
         Obstacle::Memory => {
             "the keys do not fit on their new node: add memory, or pin fewer keys".into()
