@@ -22,6 +22,7 @@
 //! before `commit`; only a primary has followers, transfers and waiting replies.
 
 mod admission;
+mod all_slots;
 mod backup;
 mod dispatch;
 pub mod effect_buffer;
@@ -89,6 +90,10 @@ pub(crate) const LAG_MAX: Duration = Duration::from_millis(10);
 /// Maximum bytes of unacknowledged writes per slot in relaxed mode. Beyond it, replies wait for the
 /// commit.
 pub(crate) const LAG_LEN_MAX: usize = 1 << 20;
+
+/// Maximum number of a shard's slots that are checked on every tick for their waiting replies. More
+/// than this wait for a slow backup rather than for a lost message, and are only polled.
+const WATCHED_MAX: usize = 8;
 
 /// The members whose acknowledgments and read leases a primary needs.
 pub(crate) type Required = ArrayVec<Member, { ISR_MAX + TRANSFER_TARGETS_MAX }>;
@@ -234,6 +239,8 @@ pub struct Replicas {
     shards_log2: u32,
     /// Indexed by slot number / shard count. Grows on demand; slots beyond the end are idle.
     slots: Vec<Replica>,
+    /// Number of slots whose primary is this member.
+    primary_count: usize,
     /// The state of every slot beyond the end of `slots`.
     idle: Replica,
     /// Pooled allocations for slots with writes in flight.
@@ -281,6 +288,7 @@ impl Replicas {
             shard,
             shards_log2: shards.trailing_zeros(),
             slots: Vec::new(),
+            primary_count: 0,
             idle: Replica::default(),
             spares: Spares::default(),
             sid: 0,
@@ -314,6 +322,7 @@ impl Replicas {
                 "a standalone member is the primary and only replica of every slot"
             );
             *replicas.replica_mut(slot) = Replica::standalone(config.epoch, config.generation);
+            replicas.primary_count += 1;
             replicas.wake(slot);
         }
         replicas
@@ -533,6 +542,7 @@ impl Replicas {
         self.ack_latencies.classify(now);
         self.ack_latencies.report_progress(&self.view.leases);
         self.hot_key_leases.tick(now);
+        let mut watched = 0..WATCHED_MAX;
         for idx in self.scheduler.due(now) {
             let slot = self.slot_at(idx);
             if self.replica(slot).is_invalid {
@@ -551,7 +561,9 @@ impl Replicas {
                         false => NextCheck::OnWake,
                         // Only waiting replies need every tick. Other work advances on a reply, a
                         // new map or the end of a fence.
-                        true if replica.log.has_waiting() => NextCheck::Tick,
+                        true if replica.log.has_waiting() && watched.next().is_some() => {
+                            NextCheck::Tick
+                        }
                         true => NextCheck::Poll,
                     };
                     self.scheduler.reschedule(idx, next);
@@ -610,6 +622,7 @@ impl Replicas {
     ///
     /// Panics if an invariant is violated.
     pub fn check_invariants(&self) {
+        self.check_idle_primaries();
         let mut log_sizes = LogSizes::default();
         for slot in Slot::all().filter(|&slot| self.has(slot)) {
             let replica = self.replica(slot);

@@ -28,7 +28,7 @@ use std::sync::Arc;
 
 use early_replies::EarlyReplies;
 use frames::messages_of;
-pub use frames::{Channel, Frames, messages_in};
+pub use frames::{Channel, Frames, STRIPES_MAX, messages_in, stripe_mask};
 use hello::Hello;
 pub use hello::{Lane, PEER_VERSION, map_request, parse_version_mismatch, version_mismatch_reply};
 use link::Link;
@@ -508,7 +508,10 @@ impl Peers {
         {
             out.push(PeerOutput::ChannelOpen { to, lane, connection });
         }
-        if was_lost && let Target::Member(member, Lane::Data | Lane::Transfers) = target {
+        if was_lost
+            && let Target::Member(member, Lane::Data | Lane::Stripe { .. } | Lane::Transfers) =
+                target
+        {
             out.push(PeerOutput::Reopened { member });
         }
     }
@@ -725,6 +728,7 @@ fn on_frame(
         }
         (
             Lane::Data
+            | Lane::Stripe { .. }
             | Lane::Transfers
             | Lane::Requests
             | Lane::Probe

@@ -110,6 +110,8 @@ pub struct ConnectionState {
     pub(crate) wait_command: Option<WaitCommand>,
     /// The state of a read that has yielded to other clients.
     pub(crate) long_read: Option<Box<Progress>>,
+    /// The function that a peer has sent along with its call.
+    pub(crate) supplied_function: Option<Box<crate::functions::Callable>>,
     /// The number of users or settings that the proposal of the current request has changed.
     pub(crate) changed_count: Option<usize>,
     /// The other nodes' replies for the next request, if they were asked.
@@ -219,6 +221,7 @@ impl ConnectionState {
             subcommand: u8::MAX,
             wait_command: None,
             long_read: None,
+            supplied_function: None,
             changed_count: None,
             broadcast: None,
             messaging: None,

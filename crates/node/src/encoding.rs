@@ -1,5 +1,8 @@
 //! Encodes the RESP commands that a node sends, and takes their replies apart.
 
+mod parsed;
+
+pub(crate) use parsed::Parsed;
 use ringhold_request::args::Args;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::command::command;

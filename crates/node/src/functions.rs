@@ -8,7 +8,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::libraries::LibraryTable;
-use ringhold_script::{Script, Shebang};
+use ringhold_script::Script;
 
 /// A function that can be called.
 #[derive(Clone, Debug)]
@@ -16,7 +16,10 @@ pub(crate) struct Callable {
     pub(crate) library: Arc<Script>,
     /// The number of functions that the library registers before this one.
     pub(crate) position: usize,
-    pub(crate) flags: Shebang,
+    /// A bit for each of the [`ringhold_script::FUNCTION_FLAGS`].
+    pub(crate) flags: u8,
+    /// Whether it is routed by its declared keys, because its source proves that it uses no others.
+    pub(crate) keeps_to_keys: bool,
 }
 
 /// The libraries of a node.
@@ -27,6 +30,8 @@ pub struct Functions(RwLock<Index>);
 struct Index {
     table: Arc<LibraryTable>,
     scripts: BTreeMap<Arc<str>, Arc<Script>>,
+    /// Whether a primary that has another version of a function accepts that of this node.
+    can_supply: bool,
     /// By name, in lowercase.
     functions: BTreeMap<Vec<u8>, Callable>,
 }
@@ -45,7 +50,9 @@ impl Functions {
     }
 
     pub(crate) fn is_current(&self, map: &Map) -> bool {
-        self.index().table == *map.libraries()
+        let Index { table, can_supply, functions, .. } = &*self.index();
+        table == map.libraries()
+            && (functions.is_empty() || *can_supply == (map.feature_version() >= 4))
     }
 
     /// Adopts the libraries of `map`. No batch may be executing.
@@ -53,14 +60,22 @@ impl Functions {
         let mut index = self.0.write().unwrap_or_else(PoisonError::into_inner);
         let mut old = std::mem::take(&mut *index).scripts;
         index.table = Arc::clone(map.libraries());
+        index.can_supply = map.feature_version() >= 4;
         for (name, library) in &map.libraries().libraries {
             let is_unchanged = old.get(name).is_some_and(|it| *it.source == *library.source);
             let kept = is_unchanged.then(|| old.remove(name)).flatten();
             let script = kept.unwrap_or_else(|| Arc::new(Script::of_library(&library.source)));
             script.set_current(true);
+            let straying = index.can_supply.then(|| script.straying_functions()).flatten();
             for (position, function) in library.functions.iter().enumerate() {
-                let flags = Shebang::of_function(function.flags);
-                let callable = Callable { library: Arc::clone(&script), position, flags };
+                let keeps_to_keys =
+                    straying.as_ref().is_some_and(|it| !it.contains(function.name.as_bytes()));
+                let callable = Callable {
+                    library: Arc::clone(&script),
+                    position,
+                    flags: function.flags,
+                    keeps_to_keys,
+                };
                 index.functions.insert(function.name.to_ascii_lowercase().into(), callable);
             }
             index.scripts.insert(Arc::clone(name), script);

@@ -14,6 +14,7 @@ use crate::settings::{Drain, IoUring, NodeConfig};
 use crate::shards::Shards;
 use crate::tls::server::Acceptor;
 use crate::watchdog::Watchdog;
+use crate::worker::apply_queues::ApplyQueues;
 use crate::worker::backlog::BacklogBudget;
 
 /// Maximum number of HTTP connections that are accepted beyond the connection limit, so that health
@@ -70,6 +71,7 @@ pub(crate) struct Shared {
     pub(crate) stall_timeout: Duration,
     /// The memory for commands that were read ahead of their execution.
     pub(crate) backlog_budget: Arc<BacklogBudget>,
+    pub(crate) apply_queues: ApplyQueues,
     /// How long a shutdown waits for control plane requests.
     pub(crate) drain_timeout: Duration,
     /// Which data other nodes must take over before this node leaves.

@@ -1,6 +1,7 @@
 //! Client I/O: listeners, connections and the workers' event loops.
 
 mod accept;
+pub(crate) mod apply_queues;
 pub(crate) mod backlog;
 mod closing;
 pub(crate) mod connection;

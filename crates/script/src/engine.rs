@@ -18,7 +18,7 @@ mod strings;
 mod vm;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -48,7 +48,13 @@ const ERROR_HANDLER: usize = 2;
 const INDEX_FUNCTION: usize = 3;
 const DEFINE: usize = 4;
 const CALLBACK: usize = 5;
-const FIRST_SCRIPT: usize = 6;
+const CALLBACKS: usize = 6;
+const FIRST_SCRIPT: usize = 7;
+
+/// Returns the position of the compiled script `idx`. A loaded library has its functions next.
+fn position_of(idx: usize) -> usize {
+    FIRST_SCRIPT + 2 * idx
+}
 
 /// The functions of a library, by name.
 type Library = &'static [(&'static str, Native)];
@@ -58,6 +64,8 @@ pub struct Engine {
     vm: Vm,
     scripts: Vec<Arc<Script>>,
     idxs: BTreeMap<(Kind, Digest), usize>,
+    /// The libraries whose top-level code has run.
+    loaded: BTreeSet<usize>,
     sources_len: usize,
     /// The number of `scripts` that had left the cache when they were last counted.
     evicted_count: usize,
@@ -111,6 +119,7 @@ impl Engine {
             vm,
             scripts: Vec::new(),
             idxs: BTreeMap::new(),
+            loaded: BTreeSet::new(),
             sources_len: 0,
             evicted_count: 0,
             run_count: 0,
@@ -150,7 +159,7 @@ impl Engine {
         };
         self.vm.enter(limits, None, |lua| {
             lua.load(script.code(), name).map_err(|error| failure_of(lua, error, context))?;
-            lua.register(FIRST_SCRIPT + idx);
+            lua.register(position_of(idx));
             Ok::<(), Failure>(())
         })?;
         if idx.is_multiple_of(EVICTED_COUNT_MAX) {
@@ -173,7 +182,8 @@ impl Engine {
         let listed = self.vm.enter(limits, None, |lua| {
             lua.run_state().reset(Kind::Library, 0);
             let registry = Registry::Listing { functions: Vec::new(), len: 0 };
-            registration::define(lua, idx, registry).map_err(|error| failure_of(lua, error, ""))
+            registration::define(lua, idx, registry, &mut self.loaded)
+                .map_err(|error| failure_of(lua, error, ""))
         });
         let listed = listed.map_err(|failure| {
             let text =
@@ -200,11 +210,21 @@ impl Engine {
         self.run_count += 1;
         // All requests of a batch have the same time, and so the same seed.
         let seed = invocation.seed ^ self.run_count.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let seed = host.fixed_seed().unwrap_or(seed);
+        let fixed_seed = host.fixed_seed();
         let kind = self.scripts[idx].kind;
         self.vm.enter(invocation.limits, Some(host), |lua| {
-            lua.run_state().reset(kind, seed);
-            invoke(lua, idx, invocation, out).map_err(|error| failure_of(lua, error, ""))
+            lua.run_state().reset(kind, fixed_seed.unwrap_or(seed));
+            let push_code = |lua: &mut Frame<'_>| match (invocation.function_position, fixed_seed) {
+                (None, _) => lua.push_registered(position_of(idx)),
+                (Some(at), None) => registration::push_loaded(lua, idx, at, &mut self.loaded),
+                (Some(at), Some(_)) => registration::push_fresh(lua, idx, at, &mut self.loaded),
+            };
+            let result = invoke(lua, push_code, invocation, out);
+            if lua.meter().is_aborted() {
+                // The run may have stopped between two assignments to the library's variables.
+                self.loaded.remove(&idx);
+            }
+            result.map_err(|error| failure_of(lua, error, ""))
         })
     }
 
@@ -257,7 +277,7 @@ fn install(lua: &mut Frame<'_>) -> LuaResult<()> {
 
 fn invoke(
     lua: &mut Frame<'_>,
-    idx: usize,
+    push_code: impl FnOnce(&mut Frame<'_>) -> LuaResult<()>,
     invocation: &Invocation<'_>,
     out: &mut Vec<u8>,
 ) -> LuaResult<()> {
@@ -274,19 +294,12 @@ fn invoke(
         }
         lua.set_pair()?;
     }
+    push_code(lua)?;
     if function_position.is_some() {
-        let registry = registration::define(lua, idx, Registry::Selecting(function_position))?;
-        if !matches!(registry, Registry::Selecting(None)) {
-            return Err("the library no longer registers the function: load it again".into());
-        }
-        lua.push_registered(CALLBACK)?;
-        // The registry must not keep the state of this call alive.
-        lua.push_nil().map(|()| lua.register(CALLBACK))?;
         push_args(lua, args, keys)?;
         push_args(lua, args, others)?;
         lua.call(2, 1, Some(1))?;
     } else {
-        lua.push_registered(FIRST_SCRIPT + idx)?;
         lua.call(0, 1, Some(1))?;
     }
     replies::write_result(lua, invocation.protocol, invocation.reply_len_max, out)

@@ -41,6 +41,12 @@ impl Script {
         Self::of_kind(Kind::Library, source, line_len)
     }
 
+    /// Returns the functions of a library that may touch undeclared keys, or `None` if any may.
+    #[must_use]
+    pub fn straying_functions(&self) -> Option<std::collections::BTreeSet<Box<[u8]>>> {
+        crate::key_analysis::straying_functions(self.code())
+    }
+
     /// Sets whether engines may keep this library compiled.
     pub fn set_current(&self, is_current: bool) {
         self.is_cached.store(is_current, Ordering::Relaxed);

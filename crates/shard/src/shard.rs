@@ -343,16 +343,15 @@ impl ShardState {
     #[must_use]
     pub fn entries(&self, namespace: NamespaceId) -> u64 {
         if self.is_standalone() {
-            return self.store.namespace_stats(namespace).entries;
+            return self.store.entry_count(namespace);
         }
-        let primary_slots = self.slots().filter(|&slot| self.is_primary(slot));
-        primary_slots.map(|slot| self.store.slot_stats(namespace, slot).entries).sum()
+        self.store.primary_entry_count(namespace)
     }
 
     /// Returns expiry statistics for the entries that [`Self::entries`] counts. The count is exact.
     #[must_use]
     pub fn expiring(&self, namespace: NamespaceId) -> TtlStats {
-        self.store.ttl_stats(namespace, self.slots().filter(|&slot| self.is_primary(slot)))
+        self.store.ttl_stats(namespace)
     }
 
     /// Estimates how many of the entries that [`Self::entries`] counts are hashes with field TTLs.
@@ -521,7 +520,8 @@ impl ShardState {
     /// Returns the time at which to evaluate a read of the probed key, or `None` if the read cannot
     /// be served immediately.
     #[inline(always)]
-    fn read_clock(&self, probe: &Probe, now: Now) -> Option<UnixTime> {
+    #[must_use]
+    pub fn read_clock(&self, probe: &Probe, now: Now) -> Option<UnixTime> {
         match &self.log.mode {
             OrderingMode::Standalone => Some(now.unix()),
             OrderingMode::Replicated(replication)

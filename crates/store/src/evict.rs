@@ -221,7 +221,7 @@ impl NamespaceStore {
         for _ in 0..ADOPTED_MAX {
             let [small, main] = self.evictable_bytes(context);
             let Some(excess) = small.checked_sub(self.small_share.of(small + main)) else { return };
-            let Some(id) = self.front(Queue::Small) else { return };
+            let Some(id) = self.oldest(Queue::Small) else { return };
             // A run of jobs would use up the evacuations of a call, and the last would drop some.
             let has_jobs = || {
                 self.segs[id as usize].len > 0 && self.is_like_job(self.item(Location::new(id, 0)))
@@ -323,6 +323,9 @@ impl NamespaceStore {
             (_, Some(open)) => {
                 let class = self.segs[open as usize].class;
                 self.seal(queue, class);
+                // A segment of large values is evacuated in steps, and stays the oldest meanwhile.
+                let ids = &mut self.queues[queue.idx()];
+                ids.rotate_right(usize::from(ids.back() == Some(&open)));
                 Some(open)
             }
             (None, None) => None,
@@ -612,8 +615,8 @@ impl NamespaceStore {
             context.captures.preserve(self.ns, key_hash.slot, entry, Intent::Replace);
         }
         log.append(self.ns, key_hash.slot, change(entry.key()));
-        self.record_deadline(table_idx, deadline, None);
-        self.unlink(table_idx, idx, len);
+        self.record_deadline(context, table_idx, deadline, None);
+        self.unlink(context, table_idx, idx, len);
         self.mark_dead(context, table_entry.location());
     }
 

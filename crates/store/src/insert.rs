@@ -143,13 +143,14 @@ impl NamespaceStore {
         if let Some((idx, table_entry)) = old {
             let item = self.item(table_entry.location());
             let (before, deadline_before) = (item.len(), item.hard());
-            self.record_deadline(table_idx, deadline_before, deadline);
+            self.record_deadline(context, table_idx, deadline_before, deadline);
             let table = &mut self.tables[table_idx];
             table.set(
                 idx,
                 TableEntry::new(key_hash.fragment(), table_entry.with_hit().freq(), location),
             );
             table.record_len(before, len);
+            self.totals.of_mut(context.roles[table_idx]).record_len(before, len);
             self.mark_dead(context, table_entry.location());
         } else {
             let table = &mut self.tables[table_idx];
@@ -158,8 +159,9 @@ impl NamespaceStore {
                 "the caller reserved table capacity"
             );
             table.record_len(0, len);
+            self.totals.of_mut(context.roles[table_idx]).record_len(0, len);
             self.entries += 1;
-            self.record_deadline(table_idx, None, deadline);
+            self.record_deadline(context, table_idx, None, deadline);
         }
     }
 }

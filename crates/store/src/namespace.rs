@@ -28,6 +28,7 @@ use crate::pins::Pins;
 use crate::quota::Quota;
 use crate::segment::{Queue, Segment, SegmentKind, SegmentState, TTL_CLASSES};
 use crate::shard::capture::Captures;
+use crate::shard::totals::RoleTotals;
 use crate::shard::{EVACUATIONS_MAX, Loan, RoleUsage, Skew, Stats};
 use crate::sizing::Estimator;
 use crate::spare::Spared;
@@ -306,6 +307,7 @@ pub(crate) struct NamespaceStore {
     /// The newest segment at the last promotion. No later one of the Backup queue has such bytes.
     pub(crate) promoted_seq: u64,
     pub(crate) by_role: RoleUsage,
+    pub(crate) totals: RoleTotals,
     pub(crate) skew: Skew,
     pub(crate) quota: Option<Quota>,
     pub(crate) eviction: Eviction,
@@ -364,6 +366,7 @@ impl NamespaceStore {
             promoted: 0,
             promoted_seq: 0,
             by_role: RoleUsage::default(),
+            totals: RoleTotals::default(),
             quota: None,
             eviction: Eviction::All,
             evict_cursors: [(0, 0); 3],
@@ -465,12 +468,15 @@ impl NamespaceStore {
     #[inline]
     pub(crate) fn record_deadline(
         &mut self,
+        context: &ShardContext,
         table_idx: usize,
         before: Option<UnixTime>,
         after: Option<UnixTime>,
     ) {
         if before.is_some() || after.is_some() {
             self.expiring.record_change(before, after);
+            let count = &mut self.totals.of_mut(context.roles[table_idx]).expiring;
+            *count = *count + u64::from(after.is_some()) - u64::from(before.is_some());
             self.tables[table_idx].record_deadline(before, after);
         }
     }
@@ -630,11 +636,18 @@ impl NamespaceStore {
 
     /// Removes the table entry at `idx` and updates the counters. The caller must still mark the
     /// item as dead.
-    pub(crate) fn unlink(&mut self, table_idx: usize, idx: usize, item_len: usize) {
+    pub(crate) fn unlink(
+        &mut self,
+        context: &ShardContext,
+        table_idx: usize,
+        idx: usize,
+        item_len: usize,
+    ) {
         let table = &mut self.tables[table_idx];
         table.remove(idx);
         table.record_len(item_len, 0);
         self.entries -= 1;
+        self.totals.of_mut(context.roles[table_idx]).record_len(item_len, 0);
     }
 
     /// Moves the accounting for the large value of the item at `location` to `kind`.
@@ -647,13 +660,16 @@ impl NamespaceStore {
 
     /// Returns the namespace's entry count and memory usage.
     pub(crate) fn stats(&self) -> Stats {
-        let in_log: u64 = self.tables.iter().map(Table::item_bytes).sum();
         Stats {
             entries: self.entries,
-            item_bytes: in_log + self.usage.total().large_bytes,
+            item_bytes: self.item_bytes(),
             table_bytes: self.tables.iter().map(Table::charge).sum(),
             charged_bytes: self.charged_bytes,
         }
+    }
+
+    pub(crate) fn item_bytes(&self) -> u64 {
+        self.totals.item_bytes() + self.usage.total().large_bytes
     }
 
     /// Asserts the invariants of the namespace's tables, segments and memory accounting.

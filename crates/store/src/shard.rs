@@ -20,6 +20,7 @@ mod skew;
 mod stats;
 #[cfg(test)]
 mod tests;
+pub(crate) mod totals;
 mod transaction;
 
 use alloc::boxed::Box;
@@ -242,6 +243,7 @@ impl Shard {
         self.normal.creation_seq += 1;
         store.expiring = store.expiring.subset(store.expiring.count - table.expiring_count());
         store.entries -= table.len() as u64;
+        store.totals.of_mut(self.normal.roles[table_idx]).remove(&table);
         store.cleared_entries += table.len() as u64;
         store.detached.push_back(DetachedTable {
             table,
@@ -487,6 +489,7 @@ impl Shard {
     pub fn check_invariants(&self) {
         for store in &self.stores {
             store.check_invariants();
+            store.totals.check(&store.tables, &self.normal.roles);
         }
         let reserve = u64::try_from(self.normal.pool.len()).unwrap_or(0) * self.normal.seg_bytes();
         let held: u64 = self.stores.iter().map(|store| store.charged_bytes).sum();

@@ -128,7 +128,8 @@ impl Replicas {
         replica.follows = None;
         replica.full_since = None;
         replica.role = Role::Primary(Phase::Fence);
-        replica.primary = Some(Box::default());
+        let is_new = replica.primary.replace(Box::default()).is_none();
+        self.primary_count += usize::from(is_new);
         self.cache_required(slot);
         store.set_role(slot, StoreRole::Primary);
         self.wake(slot);
@@ -187,10 +188,11 @@ impl Replicas {
     /// Stops acting as primary. Unacknowledged writes are released as in doubt, and requests
     /// without effect are rerouted.
     pub(super) fn step_down(&mut self, slot: Slot, out: &mut Outbox) {
-        let replica = self.replica_mut(slot);
-        if replica.primary.take().is_none() {
+        if self.replica_mut(slot).primary.take().is_none() {
             return;
         }
+        self.primary_count -= 1;
+        let replica = self.replica_mut(slot);
         replica.role = Role::Backup;
         replica.required_set = RequiredSet::ByMap;
         replica.follows = None;

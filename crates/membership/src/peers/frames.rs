@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader};
+use ringhold_cluster::map::Map;
 use ringhold_cluster::replication::message::Message;
 use ringhold_types::id::Member;
 
@@ -35,21 +36,36 @@ impl Channel {
     }
 }
 
-fn channel_of(to: Member, message: &Message) -> Channel {
-    let lane = if message.body.is_transfer() { Lane::Transfers } else { Lane::Data };
-    Channel { to, lane }
+/// Maximum number of connections for the operations to one member.
+pub const STRIPES_MAX: u8 = 8;
+
+/// Returns the bits of a slot's number that choose its connection, so that about two workers share
+/// one. A change may reorder a slot's messages, which costs a retransmission.
+#[must_use]
+pub fn stripe_mask(worker_count: usize, map: &Map) -> u8 {
+    let peer_count = map.nodes().skip(1).take(worker_count).count().max(2);
+    let count = if map.feature_version() >= 4 { worker_count / (2 * peer_count) } else { 1 };
+    (1 << count.clamp(1, STRIPES_MAX.into()).ilog2()) - 1
 }
 
 /// Outgoing replication messages, packed into as few frames as possible. A map change or a burst of
 /// writes produces thousands of messages at once.
 #[derive(Debug, Default)]
 pub struct Frames {
+    /// See [`stripe_mask`].
+    pub stripe_mask: u8,
     full: Vec<(Channel, Vec<u8>)>,
     /// The last frame of each channel, to which messages are appended.
     open: Vec<(Channel, Vec<u8>)>,
 }
 
 impl Frames {
+    fn channel_of(&self, to: Member, message: &Message) -> Channel {
+        let stripe = message.slot.number().to_le_bytes()[0] & self.stripe_mask;
+        let lane =
+            if message.body.is_transfer() { Lane::Transfers } else { Lane::of_stripe(stripe) };
+        Channel { to, lane }
+    }
     /// Returns whether a message is large enough for its own frame ([`Frames::push_frame`]), and is
     /// therefore slow to encode.
     #[must_use]
@@ -62,7 +78,7 @@ impl Frames {
 
     /// Appends the already encoded `frame` of `message` to its channel.
     pub fn push_frame(&mut self, to: Member, message: &Message, frame: Vec<u8>) {
-        let to = channel_of(to, message);
+        let to = self.channel_of(to, message);
         self.full.extend(self.open.extract_if(.., |(channel, _)| *channel == to));
         self.open.push((to, frame));
     }
@@ -72,7 +88,7 @@ impl Frames {
         if Self::is_long(message) {
             return self.push_frame(to, message, message.to_bytes());
         }
-        let to = channel_of(to, message);
+        let to = self.channel_of(to, message);
         // Transfer frames always fill up and overflow. Allocate enough to avoid a copy when they
         // do.
         let len = if to.lane == Lane::Transfers {
@@ -108,15 +124,15 @@ impl Frames {
 
     /// Removes and returns the frames for `channel`, in message order.
     pub fn take_for(&mut self, channel: Channel) -> Vec<Vec<u8>> {
-        let Self { full, open } = self;
+        let Self { full, open, .. } = self;
         let is_for_channel = |(to, _): &mut (Channel, Vec<u8>)| *to == channel;
         let of_full = full.extract_if(.., is_for_channel);
         of_full.chain(open.extract_if(.., is_for_channel)).map(|(_, frame)| frame).collect()
     }
 
-    /// Moves the frames for `channel` from `other` to `self`, which must not have any for that
-    /// channel.
-    pub fn put_back(&mut self, channel: Channel, other: &mut Self) {
+    /// Moves the frames for `channel` from `other` to `self`, which must not have earlier messages
+    /// of their slots.
+    pub fn take_from(&mut self, channel: Channel, other: &mut Self) {
         let is_for_channel = |(to, _): &mut (Channel, Vec<u8>)| *to == channel;
         self.full.extend(other.full.extract_if(.., is_for_channel));
         self.open.extend(other.open.extract_if(.., is_for_channel));

@@ -32,6 +32,24 @@ pub enum Lane {
     Transfers,
     /// Frames relayed to or from a member whose direct link is cut.
     Relay,
+    /// A further [`Lane::Data`] for some of the slots, from feature version 4. Only its sender
+    /// tells the two apart.
+    Stripe {
+        /// From 1 on.
+        number: u8,
+    },
+}
+
+impl Lane {
+    /// Returns the lane as its recipient sees it.
+    #[must_use]
+    pub fn unstriped(self) -> Self {
+        if let Self::Stripe { .. } = self { Self::Data } else { self }
+    }
+
+    pub(super) fn of_stripe(number: u8) -> Self {
+        if number == 0 { Self::Data } else { Self::Stripe { number } }
+    }
 }
 
 ringhold_cluster::encoded_enum!(Lane, "connection" {
@@ -42,7 +60,7 @@ ringhold_cluster::encoded_enum!(Lane, "connection" {
     4 => Requests,
     5 => Recall,
     6 => Transfers,
-    7 => Relay,
+    7 => Relay, 8 => Stripe { number },
 });
 
 /// The first frame of a connection.
@@ -131,12 +149,14 @@ impl Peers {
             return Err(Malformed::OutOfRange { field: "version" });
         }
         let mut reader = Reader::new(frame);
-        let hello = Hello::decode(&mut reader)?;
+        let mut hello = Hello::decode(&mut reader)?;
+        hello.lane = hello.lane.unstriped();
         let is_ours = hello.cluster == 0 || self.cluster.0 == 0 || hello.cluster == self.cluster.0;
         let is_me = match hello.lane {
             Lane::Raft => hello.to_voter == self.raft_id && hello.from_voter != RaftId(0),
             Lane::Control
             | Lane::Data
+            | Lane::Stripe { .. }
             | Lane::Transfers
             | Lane::Probe
             | Lane::Requests

@@ -369,7 +369,8 @@ impl Peers {
                 Ok(())
             }
             Some(contact) if contact.is_relayed => {
-                let envelope = Envelope { to, lane, sequence: Sequence::default() };
+                let envelope =
+                    Envelope { to, lane: lane.unstriped(), sequence: Sequence::default() };
                 self.send_via_relay(now, envelope, &frame, map, out);
                 Ok(())
             }
@@ -543,7 +544,7 @@ impl Peers {
         let is_old = |it: &Accepted| it.from == Sender::Member(member) && lanes.contains(&it.lane);
         let old = self.accepted.extract_if(.., |_, accepted| accepted.as_ref().is_some_and(is_old));
         out.extend(old.map(|(connection, _)| PeerOutput::Close { connection }));
-        for lane in lanes {
+        for lane in lanes.into_iter().chain((1..super::STRIPES_MAX).map(Lane::of_stripe)) {
             let Some(mut link) = self.links.remove(&Target::Member(member, lane)) else { continue };
             if let Some(connection) = link.connection {
                 self.outbound.remove(&connection);

@@ -13,10 +13,15 @@ use super::{Call, CommandResult, timing};
 use crate::connection::locator::Locator;
 use crate::connection::transaction::Queue;
 use crate::input::footprint;
+use crate::input::footprint::Scope;
 
 pub(crate) const DOES_NOT_FIT: Failure = Failure::limit_text(
     "OOM the request's writes do not fit together: split it, or raise --memory or the quota",
 );
+
+/// Makes a script start over. No client sees it.
+pub(super) const SHARD_BUSY: Failure =
+    Failure::limit_text("TRYAGAIN the script needs a locked shard");
 
 /// The keys that [`Call::atomically`] locks.
 #[derive(Clone, Copy, Debug)]
@@ -69,6 +74,36 @@ impl<'c> Call<'_, 'c> {
             }
             result
         })
+    }
+
+    /// Like [`Self::transact`], for a script, which may [lock more](Self::lock_more) on a
+    /// standalone node. If it cannot, it is rolled back and runs again with all shards locked.
+    pub(super) fn transact_script(
+        &mut self,
+        scope: LockScope<'_>,
+        mut body: impl FnMut(&mut Call<'_, 'c>) -> CommandResult,
+    ) -> CommandResult {
+        // A monitor would see the commands of both runs.
+        if !self.node.telemetry.monitors.is_active() || !self.access.is_standalone() {
+            let result = self.transact(scope, &mut body);
+            if !result
+                .as_ref()
+                .is_err_and(|it| it.is_limit() && it.text.starts_with(&*SHARD_BUSY.text))
+            {
+                return result;
+            }
+        }
+        self.transact(LockScope::AllShards, body)
+    }
+
+    /// Adds the shards of `scope` to those that are locked.
+    pub(super) fn lock_more(&mut self, scope: &Scope) -> CommandResult {
+        let (shards, now) = (self.access.shards(), self.now);
+        let is_locked = match *scope == Scope::AllSlots {
+            true => (0..shards.count()).all(|idx| self.access.try_hold(idx, now)),
+            false => scope.slots().iter().all(|&it| self.access.try_hold(shards.shard_of(it), now)),
+        };
+        if is_locked { Ok(()) } else { Err(SHARD_BUSY) }
     }
 
     /// Runs a command in a namespace with full isolation. A standalone node would otherwise lock

@@ -8,12 +8,14 @@ use std::sync::Arc;
 
 use ringhold_request::error::Failure;
 use ringhold_script::{Digest, Engine, Invocation, Limits, NO_SCRIPT, Script, Shebang};
+use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
 use self::host::{Rules, ScriptHost};
 use super::atomic::LockScope;
 use super::{Call, CommandResult};
 use crate::commands::server::command::help;
+use crate::functions::Callable;
 use crate::state::NodeState;
 
 /// Lower bound of the limit on a script's heap, in bytes. Above it, that is half the node's memory.
@@ -71,8 +73,7 @@ fn evaluate(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
 
 fn call_function(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
     let (scripts, args) = (&call.node.scripts, call.args);
-    let function = call.node.functions.get(args.get(1));
-    let function = function.ok_or(Failure::text("ERR Function not found"))?;
+    let function = find_function(call)?;
     let key_count = call.integer(2).map_err(|_| Failure::text("ERR Bad number of keys provided"));
     let key_count = admit(key_count?, call)?;
     scripts.with_engine(|engine| {
@@ -80,10 +81,38 @@ fn call_function(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
             Some(idx) => idx,
             None => compile(&function.library, engine, call)?,
         };
-        let (function_position, shebang) = (Some(function.position), Some(function.flags));
+        let (function_position, shebang) =
+            (Some(function.position), Some(Shebang::of_function(function.flags)));
         let code = Code { idx, function_position, shebang };
         scripts.track_call(args, call.now.instant, || run(id, code, key_count, engine, call))
     })
+}
+
+fn find_function(call: &Call<'_, '_>) -> Result<Callable, Failure> {
+    if let Some(supplied) = call.state.supplied_function.as_deref() {
+        return Ok(supplied.clone());
+    }
+    let function =
+        call.node.functions.get(call.args.get(1)).ok_or(Failure::text("ERR Function not found"))?;
+    // The sender has routed the call by its keys, so it has another version of the library.
+    let is_other_version = !function.keeps_to_keys
+        && call.state.is_peer()
+        && call.access.transaction.is_none()
+        && call.home_slot().is_none()
+        && call.locator().is_atomic();
+    if is_other_version { Err(Failure::text(NO_SCRIPT)) } else { Ok(function) }
+}
+
+/// `CLUSTER AS-FUNCTION library position flags`
+pub(super) fn as_function(call: &mut Call<'_, '_>) -> CommandResult {
+    call.state.supplied_function = Some(Box::new(Callable {
+        library: Arc::new(Script::of_library(call.args.get(2))),
+        position: call.integer(3)?.try_into().map_err(|_| Failure::SYNTAX)?,
+        flags: call.integer(4)?.try_into().map_err(|_| Failure::SYNTAX)?,
+        keeps_to_keys: true,
+    }));
+    call.reply().ok();
+    Ok(())
 }
 
 /// Checks that a script may start, and returns its number of keys.
@@ -108,12 +137,13 @@ fn run(
     call: &mut Call<'_, '_>,
 ) -> CommandResult {
     check_shebang(id, shebang, call)?;
-    let (home, keeps_to_keys) = (call.home_slot(), engine.script(idx).keeps_to_keys);
+    let home = call.home_slot();
     let slot = home.or_else(|| (key_count > 0).then(|| call.key(3).at.slot));
     // In a cluster the execute stage has already locked the script's slot, if it has one.
     let scope = match slot {
-        Some(slot) if home.is_some() || keeps_to_keys && key_count == 1 => LockScope::Slot(slot),
-        _ if !keeps_to_keys && call.access.is_standalone() => LockScope::AllShards,
+        Some(slot) if home.is_some() || key_count == 1 => LockScope::Slot(slot),
+        // Only an access that holds a shard keeps further ones locked.
+        None if call.access.is_standalone() => LockScope::Slot(Slot::of_key(call.args.get(3))),
         _ => LockScope::Command(id),
     };
     let invocation = Invocation {
@@ -126,7 +156,7 @@ fn run(
         limits: limits(call),
     };
     let rules = Rules::new(id, engine.script(idx), shebang, slot, call);
-    let result = call.transact(scope, |call| {
+    let result = call.transact_script(scope, |call| {
         let (namespace, mut out) = (call.state.namespace, std::mem::take(&mut call.out.bytes));
         let (start, mut host) = (out.len(), ScriptHost::new(rules, call));
         let result = engine.run(idx, &invocation, &mut host, &mut out);

@@ -16,7 +16,7 @@ use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::{CommandId, Flags, Group, Routing, Steps};
 
-use super::message::{Listener, Parsed, SlotCall};
+use super::message::{Listener, SlotCall};
 use super::pops::{self, Subject};
 use super::program::may_stray;
 use super::replay::Replay;
@@ -26,7 +26,7 @@ use crate::commands::keys::keyspace::{ScanCursor, flushed_namespaces};
 use crate::commands::{ANY_HEADER, Pairs};
 use crate::connection::ConnectionState;
 use crate::connection::locator::Locator;
-use crate::encoding::{encode_args, encode_command, head};
+use crate::encoding::{Parsed, encode_args, encode_command, head};
 use crate::forward::merge::merge;
 use crate::forward::multi_step::{MultiStepCommand, Next, Request};
 use crate::forward::split::{self, Route};

@@ -3,20 +3,15 @@
 //! Each but [`Header::Read`] is an exactly-once write to one slot. Every reply also proves that the
 //! slot's log has committed up to it.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use ringhold_cluster::codec::{Decode, Encode, Extension};
 use ringhold_cluster::{encoded_enum, encoded_struct};
 use ringhold_request::args::Args;
-use ringhold_request::error::Failure;
 use ringhold_shard::intents::{AttemptId, Locks};
 use ringhold_types::id::{Epoch, Member, NamespaceId};
-use ringhold_types::limits::VALUE_LEN_CEILING;
 use ringhold_types::slot::Slot;
-use ringhold_wire::resp::decode::{Decoded, Decoder, limits};
 use ringhold_wire::resp::reply::Item;
-use ringhold_wire::resp::table::{CommandId, find};
 
 use super::pops::Reports;
 use crate::encoding::{encode_args, head};
@@ -30,8 +25,6 @@ pub(crate) const INCOMPLETE: &[u8] = b"+INCOMPLETE\r\n";
 /// A longer reply to a [`Header::Prepare`] is recorded as [`YIELD`], so its loss restarts the
 /// attempt. Otherwise one round could fill the memory for records, and wait for itself.
 pub(crate) const RECORDED_DRAFT_LEN_MAX: usize = 512;
-
-const ARG_COUNT_TYPICAL: usize = 8;
 
 #[derive(Debug)]
 pub(crate) enum Header {
@@ -154,37 +147,3 @@ pub(crate) struct Reading {
 }
 
 encoded_struct!(Reading { draft, epoch, version, timing });
-
-/// The first command in some RESP bytes.
-pub(crate) struct Parsed<'a> {
-    pub(crate) id: CommandId,
-    input: &'a [u8],
-    ranges: Vec<Range<usize>>,
-}
-
-impl<'a> Parsed<'a> {
-    pub(crate) fn of(input: &'a [u8]) -> Result<Self, Failure> {
-        let mut ranges = Vec::with_capacity(ARG_COUNT_TYPICAL);
-        let decoded = Decoder::new().decode(input, limits(VALUE_LEN_CEILING), &mut ranges);
-        let id = find(Args { input, ranges: &ranges }.get(0))
-            .filter(|id| id.command().accepts_arity(ranges.len()))
-            .filter(|_| decoded.is_ok_and(|it| !matches!(it, Decoded::Incomplete)));
-        let failure =
-            Failure::limit_text("ERR a command is too large to send to another node: split it");
-        Ok(Self { id: id.ok_or(failure)?, input, ranges })
-    }
-
-    pub(crate) fn args(&self) -> Args<'_> {
-        Args { input: self.input, ranges: &self.ranges }
-    }
-
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &'a [u8]> {
-        let idxs = self.args().key_idxs(self.id.resolve(self.args().get(1)));
-        idxs.filter_map(|idx| self.input.get(self.ranges.get(idx)?.clone()))
-    }
-
-    /// Returns the bytes after the command.
-    pub(crate) fn rest(&self) -> &'a [u8] {
-        self.ranges.last().and_then(|last| self.input.get(last.end + 2..)).unwrap_or_default()
-    }
-}

@@ -13,10 +13,10 @@ use ringhold_shard::messaging::waiters::Line;
 use ringhold_types::id::Member;
 use ringhold_wire::resp::reply::Item;
 
-use super::message::{Listener, Parsed, SlotCall};
+use super::message::{Listener, SlotCall};
 use crate::commands::Call;
 use crate::commands::collections::blocking::len_of;
-use crate::encoding::head;
+use crate::encoding::{Parsed, head};
 
 /// A waiter, and the hash of one of its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

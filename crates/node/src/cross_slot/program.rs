@@ -14,11 +14,11 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::{CommandId, Flags, Routing};
 
-use super::message::{Header, Parsed};
+use super::message::Header;
 use crate::connection::ConnectionState;
 use crate::connection::locator::Locator;
 use crate::connection::transaction::Queue;
-use crate::encoding::{append_command, encode_args, encode_command};
+use crate::encoding::{Parsed, append_command, encode_args, encode_command};
 use crate::input::footprint::{self, Scope};
 use crate::state::NodeState;
 
@@ -122,8 +122,7 @@ pub(crate) fn may_stray(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> 
     } else if !id.runs_script() {
         return sort::may_leave_slot(id, args);
     } else if id.calls_function() {
-        // This node may know another version of the library than the one that runs it.
-        return true;
+        return locator.node.functions.get(args.get(1)).is_none_or(|it| !it.keeps_to_keys);
     }
     let parsed =
         || id.with_source().is_none().then(|| Script::new(args.get(1)).ok().map(Arc::new))?;

@@ -19,10 +19,11 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 use ringhold_wire::resp::table::CommandId;
 
-use super::message::{Draft, Listener, Parsed, SlotCall, Timing};
+use super::message::{Draft, Listener, SlotCall, Timing};
 use super::pops::Reports;
 use super::survey::{Findings, Query};
 use super::time::SKEW_MAX_US;
+use crate::encoding::Parsed;
 use crate::input::footprint;
 
 /// Ends a run that may be looping on a guess. No client sees it.

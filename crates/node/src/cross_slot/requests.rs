@@ -51,7 +51,9 @@ pub(crate) fn is_needed(request: &Request<'_>, state: &ConnectionState) -> bool 
         && !state.transaction.as_ref().is_some_and(|it| it.has_error)
         && request.runs_any(state, |id, args, locator| match scope {
             Scope::Session | Scope::Slot(_) => {
-                locator.is_atomic() && program::may_stray(id, args, locator)
+                // A transaction cannot be repeated if its primary has replaced a function.
+                let may_differ = is_multi && id.calls_function() && locator.home().is_none();
+                locator.is_atomic() && (may_differ || program::may_stray(id, args, locator))
             }
             Scope::Slots(_) if state.is_cluster_view && !request.is_redirectable(state) => {
                 // Keys of one hashed slot, of which a rule has moved only some.

@@ -15,8 +15,8 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
-use super::message::{Parsed, decode_reply};
-use crate::encoding::encode_args;
+use super::message::decode_reply;
+use crate::encoding::{Parsed, encode_args};
 use crate::snapshot::cut::is_cut;
 use crate::state::NodeState;
 

@@ -10,8 +10,9 @@ use ringhold_store::collection::Kind;
 use ringhold_store::entry::Lookup;
 use ringhold_types::slot::Slot;
 
-use super::message::{Parsed, SlotCall};
+use super::message::SlotCall;
 use crate::commands::Call;
+use crate::encoding::Parsed;
 
 /// The most by which a slot follows a proposal back, or the coordinator a slot ahead, in
 /// microseconds. It bounds the effect of a wrong clock on a TTL.

@@ -3,8 +3,11 @@
 //! Reads run under the read locks of their block, and writes on entries that it has prefetched. A
 //! loop stops at the first request that is not plain, which then passes the stages.
 
+mod batch;
 mod direct;
 mod memcache;
+
+pub(super) use batch::{is_batch_read, read_batch};
 
 use ringhold_cluster::replication::Admission;
 use ringhold_request::forward_frame::ClientProtocol;
@@ -69,7 +72,8 @@ pub(super) fn is_eligible(
     let has_loop = match request.command() {
         _ if env.view.is_some() && !request.is_prefetched() => true,
         Some((CommandId::Get, _)) | None => true,
-        Some((id, args)) => args.len() == 3 && matches!(id, CommandId::Set | CommandId::MSet),
+        Some((CommandId::Set | CommandId::MSet, args)) => args.len() == 3,
+        Some((id, _)) => is_batch_read(id),
     };
     has_loop
         && state.is_plain()
@@ -110,7 +114,13 @@ impl Run<'_, '_> {
         match self.first.http() {
             _ if !may_read => 0,
             Some(request) => self.http_read(request, block).is_some().into(),
-            None => self.gets(block),
+            None if self.first.command_id().is_none_or(|it| it == CommandId::Get) => {
+                self.gets(block)
+            }
+            None => {
+                block.release();
+                self.batch_read().is_some().into()
+            }
         }
     }
 

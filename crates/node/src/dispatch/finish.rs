@@ -196,7 +196,7 @@ impl Finisher<'_, '_> {
             match &request.footprint(self.state).scope {
                 _ if !reason.policy().keeps_turn => self.order.leave(self.replies.connection),
                 // A group of keys would block all of its slots. Its sender splits it instead.
-                Scope::Slots(_) if request.is(CommandId::MGet) => {
+                Scope::Slots(_) if request.command_id().is_some_and(super::fast::is_batch_read) => {
                     return Err(Stop::Return(Outcome::NotPrimary(view.map.idx)));
                 }
                 scope @ (Scope::Session | Scope::Slot(_) | Scope::Slots(_) | Scope::AllSlots) => {

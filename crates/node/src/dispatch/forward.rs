@@ -4,12 +4,15 @@ use ringhold_request::args::Args;
 use ringhold_request::buffer_budget::FREE_LEN_MAX;
 use ringhold_request::error::Failure;
 use ringhold_request::forward_frame::RequestMode;
+use ringhold_shard::Key;
 use ringhold_shard::access::Access;
+use ringhold_store::hash::KeyHash;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 use std::sync::Arc;
 
 use super::env::Env;
+use super::fast;
 use super::route::Way;
 use super::stop::{Flow, Stop};
 use crate::commands::detach_watched;
@@ -19,7 +22,7 @@ use crate::connection::locator::Locator;
 use crate::connection::transaction::LocalCommands;
 use crate::connection::{ConnectionState, ReplyMode};
 use crate::cross_slot;
-use crate::forward::client_context::ClientContext;
+use crate::forward::client_context::{ClientContext, prefix_of};
 use crate::forward::hot_key_cache::HotKeyCache;
 use crate::forward::local_commands::is_local;
 use crate::forward::merge::Merge;
@@ -172,9 +175,8 @@ impl<'a> Forwarder<'a, '_> {
     }
 
     fn send(&mut self, mut parts: Scatter) {
-        let by_digest = self.request.command.filter(|(id, _)| id.with_source().is_some());
         parts.script =
-            by_digest.and_then(|(_, args)| self.env.node.scripts.cache.named(args.get(1)));
+            self.request.command.and_then(|(id, args)| scripts::Code::of(id, args, self.env.node));
         parts.permit = parts.is_split_write().then(|| self.env.node.split_writes.permit());
         self.replies.await_parts(parts).is_suppressed = self.state.skips_reply();
         self.state.disposition = self.request.disposition();
@@ -184,11 +186,13 @@ impl<'a> Forwarder<'a, '_> {
         let scope = self.scope();
         let client = ClientContext::of(self.state);
         let locator = Locator::of(self.env.node, self.state);
-        if let (Some((CommandId::MGet, args)), Scope::Slots(_)) = (self.request.command, scope)
+        if let (Some((id, args)), Scope::Slots(_)) = (self.request.command, scope)
             && self.state.is_plain()
-            && let Some(parts) =
-                Scatter::of_key_groups(args, client, locator, &self.env.cluster().map)
+            && (fast::is_batch_read(id) || prefix_of(self.state).is_empty())
+            && let Some(mut parts) =
+                Scatter::of_batch(id, args, client, locator, &self.env.cluster().map)
         {
+            self.read_in_place(&mut parts);
             self.send(parts);
             return Ok(());
         }
@@ -209,6 +213,27 @@ impl<'a> Forwarder<'a, '_> {
         parts.is_spanning = !other_slots.is_empty();
         self.send(parts);
         Ok(())
+    }
+
+    /// Answers for the keys of a batch that this member has, if that needs no wait.
+    fn read_in_place(&mut self, parts: &mut Scatter) {
+        let ((id, args), env, namespace) = (self.command(), self.env, self.state.namespace);
+        parts.read_in_place(env.cluster().me, &env.cluster().map, |own| {
+            if !fast::is_enabled(env)
+                || env.node.buffer_budget.is_full()
+                || self.replies.pending().has_forwarded()
+            {
+                return None;
+            }
+            let mut keys = Vec::with_capacity(args.len());
+            keys.extend(own.map(|(idx, slot)| {
+                let bytes = args.get(idx);
+                Key { namespace, bytes, at: KeyHash { slot, hash: env.node.hash_seed.hash(bytes) } }
+            }));
+            let from = self.replies.output.position();
+            fast::read_batch(id, &keys, FREE_LEN_MAX, self.state, self.replies, env)?;
+            Some(self.replies.take_output(from))
+        });
     }
 
     /// Splits the request into the parts that other members execute.

@@ -15,6 +15,7 @@ use ringhold_shard::locks::Shards;
 use ringhold_types::id::{MapIdx, Member, NamespaceId};
 use ringhold_types::time::{Now, UnixTime};
 use ringhold_wire::resp::Protocol;
+use ringhold_wire::resp::table::{CommandId, Routing};
 use smallvec::SmallVec;
 
 use super::env::Env;
@@ -196,12 +197,17 @@ impl RequestBatch {
 #[inline]
 fn is_reusable(request: Decoded<'_>, session: &Session, env: &Env<'_>) -> bool {
     let state = &session.state;
+    let is_stateless =
+        |id: CommandId| id.runs_script() || matches!(id.command().routing, Routing::PerSlot(_));
     let is_message = || CommitMessage::of(&Request::resolve(request, env.node, env.now)).is_some();
     state.disposition == Disposition::Open
         && session.open_samples.is_empty()
         && session.continuation.work().is_none()
         && state.is_plain()
-        && (request.is_self_contained(state, env.node) || state.is_http() || is_message())
+        && (request.is_self_contained(state, env.node)
+            || state.is_http()
+            || request.command_id().is_some_and(is_stateless)
+            || is_message())
 }
 
 impl PeerSessions {

@@ -327,8 +327,7 @@ impl Router<'_> {
             && slots.iter().any(|&slot| map.slot(slot).isr.len() > 1);
         match slots {
             [] => self.is_redirectable,
-            // The shards pass the request on if another member has one of the later slots.
-            [first, ..] => !needs_records && map.slot(*first).primary == Some(*me),
+            _ => !needs_records && slots.iter().all(|&it| map.slot(it).primary == Some(*me)),
         }
     }
 

@@ -18,7 +18,7 @@ use super::stages::Parts;
 use super::{RequestBatch, Sessions};
 use crate::colocation::drain::DrainProgress;
 use crate::connection::source::origin_of;
-use crate::cross_slot::message::Parsed;
+use crate::encoding::Parsed;
 use crate::input::footprint::is_transaction_step;
 
 use crate::forward::replies::Tickets;

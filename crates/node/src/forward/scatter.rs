@@ -6,12 +6,10 @@
 //! A command on all slots needs every primary to serve under the same map, which can take several
 //! attempts while slots move. It is repeated even as a write.
 
-mod key_groups;
+mod batch;
 mod part;
 pub(crate) mod redirect;
 mod sending;
-
-use std::sync::Arc;
 
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::Ticket;
@@ -20,11 +18,10 @@ use ringhold_request::error::Fault;
 use ringhold_request::forward_frame::{Outcome, set_ticket, ticket_after, ticket_of};
 use ringhold_request::limits::{REPLIES_TOO_LONG, REPLY_LEN_MAX};
 use ringhold_request::output::Output;
-use ringhold_script::Script;
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::{Duration, Instant};
 
-use self::key_groups::KeyGroups;
+use self::batch::KeyGroups;
 use self::part::{State, is_primary};
 use super::faults::ReplyFormatter;
 use super::merge::{Merge, merge, write_in_doubt};
@@ -35,6 +32,7 @@ use crate::input::footprint::Kind;
 use crate::split_writes::Permit;
 use crate::timeouts::{DEFERRAL_TIMEOUT, RETRY_INTERVAL};
 
+pub(crate) use batch::GROUPED_KEYS_MAX;
 pub(crate) use part::{FAILOVER_GRACE, Part, SendContext, number_of};
 
 /// Maximum number of members that can be added to a command on all slots while it is in flight. If
@@ -94,6 +92,8 @@ pub(crate) struct Scatter {
     pub(crate) is_barrier: bool,
     /// Whether a part may need several slots on one member, which a failover can end for good.
     pub(crate) is_spanning: bool,
+    /// Whether no two parts share a slot, so that they need no order among themselves.
+    pub(crate) has_distinct_slots: bool,
     /// Whether the parts that wait to be sent fail instead.
     pub(crate) is_abandoned: bool,
     /// Total bytes of the retained replies.
@@ -106,8 +106,8 @@ pub(crate) struct Scatter {
     memory_wait: Option<(Instant, Instant)>,
     /// The start of a broadcast, whose parts fail sooner than usual.
     pub(crate) broadcast_at: Option<Instant>,
-    /// For `EVALSHA`, the script to supply if the primary lacks it.
-    pub(crate) script: Option<Arc<Script>>,
+    /// For `EVALSHA` and `FCALL`, the code to supply if the primary lacks it.
+    pub(crate) script: Option<scripts::Code>,
     groups: Option<Box<KeyGroups>>,
     redirect: Option<redirect::Redirect>,
     /// The permit of a client's split write, until all parts are finished.
@@ -120,6 +120,7 @@ impl Scatter {
         let is_barrier = parts.len() > PIPELINED_PARTS_MAX
             || parts.iter().any(|part| matches!(part.to, Route::Member(..)));
         Self {
+            has_distinct_slots: parts.len() == 1,
             parts,
             merge,
             map_idx: MapIdx(0),
@@ -197,7 +198,7 @@ impl Scatter {
     /// Returns the bytes retained for resending or for later rounds.
     pub(crate) fn buffered_len(&self) -> usize {
         let later = self.running.as_ref().map_or(0, |running| running.command.buffered_len());
-        let keys_len = self.groups.as_ref().map_or(0, |groups| groups.bytes.len());
+        let keys_len = self.groups.as_ref().map_or(0, |groups| groups.buffered_len());
         keys_len + later + self.parts.iter().map(|part| part.frame.len()).sum::<usize>()
     }
 

@@ -15,6 +15,7 @@ use ringhold_wire::resp::table::CommandId;
 use crate::connection::locator::Locator;
 use crate::connection::transaction::Queue;
 use crate::encoding::{elements, encode_args, encode_command, head};
+use crate::functions::Callable;
 use crate::input::footprint;
 use crate::state::NodeState;
 
@@ -70,12 +71,41 @@ pub(crate) fn is_missing(reply: &[u8]) -> bool {
     matches!(reply, [b'-', text @ .., _, _] if text == NO_SCRIPT.as_bytes())
 }
 
-/// Returns a forwarded request that first loads `script`, without an additional reply.
-pub(crate) fn with_load(frame: &[u8], script: &Script) -> Vec<u8> {
+/// The code that a command names, for a primary that lacks it.
+#[derive(Debug)]
+pub(crate) enum Code {
+    Script(Arc<Script>),
+    Function(Callable),
+}
+
+impl Code {
+    pub(crate) fn of(id: CommandId, args: Args<'_>, node: &NodeState) -> Option<Self> {
+        if id.calls_function() {
+            return node.functions.get(args.get(1)).map(Self::Function);
+        }
+        id.with_source().and_then(|_| node.scripts.cache.named(args.get(1))).map(Self::Script)
+    }
+}
+
+/// Returns a forwarded request that first loads `code`, without an additional reply.
+pub(crate) fn with_load(frame: &[u8], code: &Code) -> Vec<u8> {
     let Ok(Frame::ForwardedRequest(request)) = Frame::from_bytes(frame) else {
         unreachable!("a part is a forwarded request")
     };
-    let load = encode_args(&[b"SCRIPT", b"LOAD", &script.source]);
+    let load = match code {
+        Code::Script(script) => encode_args(&[b"SCRIPT", b"LOAD", &script.source]),
+        Code::Function(Callable { library, position, flags, .. }) => {
+            let position = position.to_string();
+            let flags = flags.to_string();
+            encode_args(&[
+                b"CLUSTER",
+                b"AS-FUNCTION",
+                &library.source,
+                position.as_bytes(),
+                flags.as_bytes(),
+            ])
+        }
+    };
     let bytes = &[b"CLIENT REPLY SKIP\r\n", &load[..], request.bytes].concat();
     Frame::ForwardedRequest(ForwardedRequest { bytes, ..request }).to_bytes()
 }

@@ -91,6 +91,10 @@ pub(crate) struct SlotOrder {
 }
 
 impl SlotOrder {
+    /// Prepares a pass over `count` requests.
+    pub(crate) fn over(count: usize) -> Self {
+        Self { is_at_last: count == 1, ..Self::default() }
+    }
     /// Before the pass, notes a write that has yet to be sent.
     pub(crate) fn expect_write(&mut self, slot: Slot) {
         self.state_mut(slot).unsent_write_count += 1;

@@ -200,7 +200,7 @@ impl LayoutDriver {
             let (_, since) = *self.votes.entry(namespace).or_insert((record.ver, now));
             let mut stored = 0;
             access.read_each(|shard| {
-                stored += shard.store().namespace_stats(namespace).entries;
+                stored += shard.store().entry_count(namespace);
                 stored -= shard.retained_entry_count(namespace);
                 stored += shard.pending_write_count(namespace) as u64;
             });

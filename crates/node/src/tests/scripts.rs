@@ -343,6 +343,7 @@ fn script_locks_only_the_shard_that_it_needs() {
     let mut world = World::resp().with_single_db1();
     // A conflicting lock on this shard would panic.
     Box::leak(Box::new(world.shards.read(6)));
+    world.check_eval("return redis.call('mset', 'a', 1, 'b', 2)", "+OK");
     world.check_eval("return redis.call('set', KEYS[1], 1)", "+OK");
     world.check("SELECT 1\r\n", "+OK\r\n");
     let code = "redis.call('mset', 'a', 1, 'b', 2) redis.call('info') \

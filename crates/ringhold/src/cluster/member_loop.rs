@@ -393,7 +393,11 @@ impl MemberLoop {
                 self.shared.status.note(now.instant, notice);
             }
         }
-        self.shared.shards.outbox.review_channels(now.instant, self.machine.controller().view());
+        self.shared.shards.outbox.review_channels(
+            now.instant,
+            self.machine.controller().view(),
+            self.shared.shards.count(),
+        );
         self.step(Input::Activity { activity });
         for _ in 0..self.shared.node.scripts.kill_switch.take_unsent_count() {
             self.step(Input::KillScripts);
@@ -699,7 +703,8 @@ impl MemberLoop {
     /// Makes a worker read an inbound connection.
     fn hand_to_worker(&mut self, connection: u64, link: Link) {
         let number = if link.lane == Lane::Requests {
-            link.from.node.0 as usize
+            // From the last worker down, to keep these apart from the others.
+            self.shared.workers - 1 - link.from.node.0 as usize % self.shared.workers
         } else if link.to.is_some() {
             self.handoff_count += 1;
             self.handoff_count - 1

@@ -24,8 +24,7 @@ use ringhold_node::connection::large_value::Body;
 use ringhold_node::dispatch::events::{AllSessions, Events};
 use ringhold_node::dispatch::forwarded::PeerSessions;
 use ringhold_node::dispatch::{READ_LEN, RequestBatch, Sessions};
-use ringhold_node::session::NextAction;
-use ringhold_node::session::{Progress, Session};
+use ringhold_node::session::{NextAction, Progress, Session};
 use ringhold_request::forward_frame::{Frame, connection_and_number_of};
 use ringhold_request::output::Insert;
 use ringhold_shard::client_registry::ClientEntry;
@@ -215,7 +214,7 @@ impl LocalWorker {
                 }
                 Mail::Unsent { ticket } => woken.extend(events.on_unsent(ticket)),
                 Mail::Lost { to } => woken.extend(events.on_lost(to, end)),
-                Mail::Reader(_) => {}
+                Mail::Apply | Mail::Reader(_) => {}
                 #[cfg(test)]
                 Mail::Hang(_) => {}
                 Mail::Retry | Mail::CloseListeners | Mail::Drain => woken.extend(0..end),

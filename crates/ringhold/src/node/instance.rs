@@ -35,6 +35,7 @@ use crate::settings::{ListenAddress, MemoryBy, NodeConfig};
 use crate::shards::Shards;
 use crate::shared::Shared;
 use crate::watchdog::Watchdog;
+use crate::worker::apply_queues::ApplyQueues;
 use crate::worker::backlog::BacklogBudget;
 use crate::worker::event_loop::{ListenerProtocol, Worker};
 use crate::worker::listen::{Bound, Listener, bind};
@@ -333,6 +334,7 @@ pub(super) fn shared(settings: &NodeConfig, node: NodeState) -> Shared {
     node.samples.is_enabled.store(true, Ordering::Relaxed);
     let shard_states = node.new_shards().map(ShardState::with_diagnostics);
     let mut shards = Shards::new(shard_states, SharedOutbox::default());
+    let shard_count = shards.count();
     shards.outbox.broker = Arc::clone(&node.broker);
     node.loading.set_held(settings.holds_clients);
     node.loading.set_may_restore(settings.restores_backup);
@@ -348,6 +350,7 @@ pub(super) fn shared(settings: &NodeConfig, node: NodeState) -> Shared {
         memory: (settings.memory_by == MemoryBy::Cluster).then_some(settings.memory),
         stall_timeout: STALL_TIMEOUT,
         backlog_budget: BacklogBudget::new(settings.pipeline_len_max),
+        apply_queues: ApplyQueues::new(settings.threads, shard_count),
         drain_timeout: settings.drain_timeout,
         drain: settings.drain,
         io_uring: settings.io_uring,

@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 use std::mem;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use mio::Waker;
@@ -21,7 +21,7 @@ use ringhold_cluster::codec::Encode;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::{Event, Outbox, Release, Ticket};
-use ringhold_membership::peers::{Channel, Frames, Lane};
+use ringhold_membership::peers::{Channel, Frames, Lane, STRIPES_MAX, stripe_mask};
 use ringhold_request::forward_frame::{self, SizeClass};
 use ringhold_shard::ShardState;
 use ringhold_shard::locks::Delivery;
@@ -35,13 +35,18 @@ use super::writer::Flush;
 use crate::cluster::PeerWriter;
 use crate::worker::mailbox::{Mail, Mailbox};
 
+mod buffers;
+
+use buffers::Buffer;
+pub(crate) use buffers::attach_buffer;
+
 /// Capacity, in messages, to which a shard's outbox shrinks after it is drained.
 const OUTBOX_CAPACITY: usize = 256;
 
 /// Outputs for other members and for the cluster thread.
 #[derive(Debug, Default)]
 pub(crate) struct Outgoing {
-    /// Replication messages.
+    /// Replication messages. Only [`SharedOutbox::take`] adds them.
     pub(crate) messages: Frames,
     /// Frames of forwarded requests and their replies, in order for each member.
     pub(crate) requests: Vec<(Member, Packet)>,
@@ -56,41 +61,17 @@ pub(crate) struct Outgoing {
 }
 
 impl Outgoing {
-    /// Returns the channels that have something to send.
-    fn due(&self) -> Vec<Channel> {
-        let mut due: Vec<_> = self.messages.channels().collect();
-        for (to, _) in &self.requests {
-            if !due.contains(&Channel::requests(*to)) {
-                due.push(Channel::requests(*to));
-            }
-        }
-        due
-    }
-
-    /// Takes everything except the frames for the channels that satisfy `is_kept`.
-    fn take_except(&mut self, is_kept: impl Fn(&Channel) -> bool) -> Self {
-        let mut taken = mem::take(self);
-        for channel in taken.messages.channels().filter(&is_kept).collect::<Vec<_>>() {
-            self.messages.put_back(channel, &mut taken.messages);
-        }
-        let is_kept = |(to, _): &mut (Member, _)| is_kept(&Channel::requests(*to));
-        self.requests.extend(taken.requests.extract_if(.., is_kept));
-        taken
-    }
-
     /// Takes the request frames for one member.
     fn take_requests(&mut self, to: Member) -> Vec<Packet> {
         self.requests.extract_if(.., |(member, _)| *member == to).map(|(_, it)| it).collect()
     }
 
-    /// Returns whether nothing is queued.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.messages.is_empty()
-            && self.requests.is_empty()
-            && self.commands.is_empty()
-            && !self.is_takeover_requested
-            && !self.is_flush_due
-            && self.invalidated.is_empty()
+    /// Returns whether there is anything other than frames.
+    fn has_tasks(&self) -> bool {
+        !self.commands.is_empty()
+            || self.is_takeover_requested
+            || self.is_flush_due
+            || !self.invalidated.is_empty()
     }
 }
 
@@ -102,11 +83,24 @@ struct WorkerNotifications {
     is_ready: bool,
 }
 
+/// The replication messages of the shards that share a connection to each member.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+struct Stripe {
+    frames: Mutex<Frames>,
+    /// Whether there may be frames.
+    is_due: AtomicBool,
+}
+
 /// The outbox shared by all threads of a node.
 #[derive(Debug, Default)]
 pub(crate) struct SharedOutbox {
     pub(crate) broker: Arc<Broker>,
     outgoing: Mutex<Outgoing>,
+    stripes: [Stripe; STRIPES_MAX as usize],
+    stripe_mask: AtomicU8,
+    /// One for each worker. Its frames move to `outgoing` when they are due.
+    buffers: OnceLock<Box<[Buffer]>>,
     notifications: Mutex<WorkerNotifications>,
     /// Whether anything has been queued since the last [`SharedOutbox::deliver`].
     is_due: AtomicBool,
@@ -128,7 +122,20 @@ impl SharedOutbox {
     /// Sets the mailboxes of the workers, followed by that of the control plane. Only the first
     /// call has an effect.
     pub(crate) fn connect_workers(&self, workers: Vec<Arc<Mailbox>>) {
+        drop(self.buffers.set((1..workers.len()).map(|_| Buffer::default()).collect()));
         drop(self.workers.set(workers.into()));
+    }
+
+    fn buffers(&self) -> &[Buffer] {
+        self.buffers.get().map_or(&[], |it| it)
+    }
+
+    /// Queues the frames of `buffer` behind those of the other threads.
+    fn publish(&self, buffer: &Buffer) {
+        let mut packets = buffer.0.lock();
+        if !packets.is_empty() {
+            self.outgoing.lock().requests.append(&mut packets);
+        }
     }
 
     /// Drains a shard's outbox. The caller must hold the shard's lock.
@@ -141,18 +148,23 @@ impl SharedOutbox {
     }
 
     fn put(&self, outbox: &mut Outbox) {
-        if !outbox.messages.is_empty() {
-            let mut outgoing = self.outgoing.lock();
+        if let Some((_, first)) = outbox.messages.first() {
+            let mask = self.stripe_mask.load(Ordering::Relaxed);
+            // There are more shards than stripes, so all slots of a shard have the same one.
+            let stripe = &self.stripes[first.slot.index() & usize::from(mask)];
+            let mut frames = stripe.frames.lock();
+            frames.stripe_mask = mask;
             for (to, message) in outbox.messages.drain(..) {
                 if Frames::is_long(&message) {
                     // Encode a large message without the lock, so that other threads do not wait.
-                    let frame = MutexGuard::unlocked(&mut outgoing, || message.to_bytes());
-                    outgoing.messages.push_frame(to, &message, frame);
+                    let frame = MutexGuard::unlocked(&mut frames, || message.to_bytes());
+                    frames.push_frame(to, &message, frame);
                 } else {
-                    outgoing.messages.push(to, &message);
+                    frames.push(to, &message);
                 }
             }
-            drop(outgoing);
+            stripe.is_due.store(true, Ordering::Release);
+            drop(frames);
             // A map change can make every slot send a message, so release the excess capacity.
             outbox.messages.shrink_to(OUTBOX_CAPACITY);
         }
@@ -179,24 +191,41 @@ impl SharedOutbox {
         self.channels.write().insert(channel, writer);
     }
 
-    /// Sends the queued frames for connected members.
-    fn send(&self) {
-        let due = self.outgoing.lock().due();
-        if due.is_empty() {
-            return;
+    /// Sends the queued frames for connected members. Returns whether others have replication
+    /// messages.
+    fn send(&self) -> bool {
+        let (channels, mut has_unsent) = (self.channels.read(), false);
+        let lock = |it| channels.get(&it).map(|writer| writer.lock()).filter(|it| it.is_open());
+        for stripe in self.stripes.iter().filter(|it| it.is_due.load(Ordering::Acquire)) {
+            has_unsent |= !self.send_stripe(stripe, lock);
         }
-        let channels = self.channels.read();
+        let mut members = Vec::from_iter(self.outgoing.lock().requests.iter().map(|it| it.0));
+        members.sort_unstable();
+        members.dedup();
+        for to in members {
+            lock(Channel::requests(to)).into_iter().for_each(|it| self.send_requests(to, it));
+        }
+        has_unsent
+    }
+
+    /// Returns false if a channel with frames is not open.
+    fn send_stripe<'w>(
+        &self,
+        stripe: &Stripe,
+        lock: impl Fn(Channel) -> Option<MutexGuard<'w, PeerWriter>>,
+    ) -> bool {
+        stripe.is_due.store(false, Ordering::Release);
+        let (due, mut is_sent) = (Vec::from_iter(stripe.frames.lock().channels()), true);
         for channel in due {
-            let lock = |it| channels.get(&it).map(|writer| writer.lock()).filter(|it| it.is_open());
-            let Some(mut writer) = lock(channel) else { continue };
-            if channel.lane == Lane::Requests {
-                self.send_requests(channel.to, writer);
+            let Some(mut writer) = lock(channel) else {
+                stripe.is_due.store(true, Ordering::Release);
+                is_sent = false;
                 continue;
-            }
+            };
             // Only here does a thread hold two writers, so there is no other order.
             let mut requests =
                 (channel.lane == Lane::Data).then(|| lock(Channel::requests(channel.to))).flatten();
-            let frames = self.outgoing.lock().messages.take_for(channel);
+            let frames = stripe.frames.lock().take_for(channel);
             for mut frame in frames {
                 let mut shares = |requests: &PeerWriter| {
                     let backlog_len = writer.unsent_len() + requests.unsent_len();
@@ -209,6 +238,7 @@ impl SharedOutbox {
             requests.into_iter().for_each(|requests| self.send_requests(channel.to, requests));
             self.flush_writer(writer);
         }
+        is_sent
     }
 
     fn send_requests(&self, to: Member, mut writer: MutexGuard<'_, PeerWriter>) {
@@ -239,18 +269,24 @@ impl SharedOutbox {
 
     /// Publishes in `view` how long replication messages wait in each member's send queue, and
     /// keeps the connections to busy members open.
-    pub(crate) fn review_channels(&self, now: Instant, view: &View) {
-        let channels = self.channels.read();
+    pub(crate) fn review_channels(&self, now: Instant, view: &View, shard_count: usize) {
+        self.stripe_mask.store(
+            stripe_mask(self.buffers().len().min(shard_count), &view.map),
+            Ordering::Relaxed,
+        );
+        let (channels, mut delays) = (self.channels.read(), BTreeMap::new());
         for (Channel { to, lane }, writer) in
             channels.iter().filter(|it| it.0.lane != Lane::Control)
         {
             let mut writer = writer.lock();
             writer.tolerate_busy_peer(now, view.busy().until(*to));
-            if *lane == Lane::Data {
-                view.leases.set_send_delay(*to, writer.measure_delay(now));
+            if lane.unstriped() == Lane::Data {
+                let delay = delays.entry(*to).or_default();
+                *delay = writer.measure_delay(now).max(*delay);
                 writer.sharing.review(now, &view.map);
             }
         }
+        delays.into_iter().for_each(|(to, delay)| view.leases.set_send_delay(to, delay));
     }
 
     /// Returns the bytes of replies from `from` in the size class `length` that are waiting in
@@ -286,6 +322,7 @@ impl SharedOutbox {
     /// Returns whether [`SharedOutbox::deliver`] has work to do.
     pub(crate) fn is_due(&self) -> bool {
         self.is_due.load(Ordering::Acquire)
+            || buffers::own(self.buffers()).is_some_and(|it| !it.0.lock().is_empty())
     }
 
     /// Notifies the workers, sends to connected members, and wakes the cluster thread if anything
@@ -316,10 +353,17 @@ impl SharedOutbox {
                 }
             }
         }
-        self.send();
-        if !self.outgoing.lock().is_empty() {
+        buffers::own(self.buffers()).inspect(|it| self.publish(it));
+        if self.send() || self.has_work_for_cluster() {
             self.wake_cluster();
         }
+    }
+
+    fn has_work_for_cluster(&self) -> bool {
+        let (channels, outgoing) = (self.channels.read(), self.outgoing.lock());
+        // A frame for a connected member is about to be sent by the thread that has queued it.
+        outgoing.has_tasks()
+            || outgoing.requests.iter().any(|it| !channels.contains_key(&Channel::requests(it.0)))
     }
 
     /// Queues the broker's frames and notifies the workers. Returns the tickets of the worker
@@ -357,8 +401,7 @@ impl SharedOutbox {
         released.extract_if(.., |it| is_own(it)).collect()
     }
 
-    /// Hands the connection in `mail` to the worker at index `number` modulo the worker count,
-    /// which reads it from now on.
+    /// Posts `mail` to the worker at index `number` modulo the worker count.
     pub(crate) fn assign_to_worker(&self, number: usize, mail: Mail) {
         // The last mailbox is the control plane's.
         let workers =
@@ -380,11 +423,23 @@ impl SharedOutbox {
     /// Takes the outputs for unconnected members and for the cluster thread. Only the cluster
     /// thread calls this.
     pub(crate) fn take(&self) -> Outgoing {
+        self.buffers().iter().for_each(|it| self.publish(it));
         self.send();
         let channels = self.channels.read();
         // Frames queued for a connected member since the send must stay here, to keep their order
         // with later frames.
-        self.outgoing.lock().take_except(|channel| channels.contains_key(channel))
+        let mut outgoing = self.outgoing.lock();
+        let mut taken = mem::take(&mut *outgoing);
+        let is_kept = |(to, _): &mut (Member, _)| channels.contains_key(&Channel::requests(*to));
+        outgoing.requests.extend(taken.requests.extract_if(.., is_kept));
+        drop(outgoing);
+        for mut frames in self.stripes.iter().map(|it| it.frames.lock()) {
+            for channel in Vec::from_iter(frames.channels().filter(|it| !channels.contains_key(it)))
+            {
+                taken.messages.take_from(channel, &mut frames);
+            }
+        }
+        taken
     }
 
     /// Removes the channels of closed connections, so that their frames go to the cluster thread.
@@ -440,11 +495,15 @@ impl Delivery for SharedOutbox {
     }
 
     fn send_request(&self, to: Member, frame: Vec<u8>) {
+        buffers::own(self.buffers()).inspect(|it| self.publish(it));
         self.outgoing.lock().requests.push((to, Packet::Single(frame)));
         self.is_due.store(true, Ordering::Release);
     }
 
     fn send_copy(&self, to: Member, frame: &[u8]) {
+        if let Some(buffer) = buffers::own(self.buffers()) {
+            return pack(&mut buffer.0.lock(), to, frame);
+        }
         pack(&mut self.outgoing.lock().requests, to, frame);
         self.is_due.store(true, Ordering::Release);
     }

@@ -14,6 +14,9 @@
 //! Readiness is edge-triggered (`mio`). A connection that may have more data goes to the back of
 //! `ready` and is read again in the next batch.
 
+mod upkeep;
+
+use self::upkeep::Upkeep;
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
@@ -23,8 +26,7 @@ use mio::{Events, Interest, Poll, Token};
 use ringhold_node::dispatch::events::AllSessions;
 use ringhold_node::dispatch::forwarded::PeerSessions;
 use ringhold_node::dispatch::{RequestBatch, Sessions as _};
-use ringhold_node::session::NextAction;
-use ringhold_node::session::Session;
+use ringhold_node::session::{NextAction, Session};
 use ringhold_request::forward_frame::PEER_SESSION_FIRST;
 use ringhold_shard::client_registry::Pause;
 use ringhold_types::time::{Instant, Now};
@@ -56,20 +58,6 @@ const BUDGET_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// several writes. The output is sent when the worker goes idle, or after the first batch that ends
 /// past this time.
 const COALESCE_TIME_MAX: Duration = Duration::from_micros(100);
-/// Maximum number of entries that shard ticks handle before clients are served again, about 0.25 ms
-/// of work.
-const TICK_ITEMS: u64 = 512;
-/// The same limit while no shard has urgent work, about one segment of compaction.
-const TICK_ITEMS_BACKGROUND: u64 = 128;
-/// Pause per entry after a non-urgent step, which spreads compaction evenly over 5% of the worker's
-/// time.
-const REST_PER_ITEM: Duration = Duration::from_micros(12);
-/// Pause per cleared entry, which is cheaper because only its header is read.
-const REST_PER_CLEARED: Duration = Duration::from_micros(1);
-/// How long a tick waits for a shard that another thread's request holds before it skips the shard.
-const TICK_LOCK_WAIT: Duration = Duration::from_millis(2);
-/// Maximum number of shards ticked before clients are served again.
-const SHARDS_PER_STEP: usize = 8;
 /// Interval in ticks between measurements of the process's memory and CPU time.
 const TICKS_PER_MEASURE: u64 = 10;
 /// Length in ticks of the period for peak client buffer sizes. A peak is remembered for five to ten
@@ -93,18 +81,6 @@ impl ListenerProtocol {
     pub(crate) const fn is_http(self) -> bool {
         matches!(self, Self::Http | Self::Admin)
     }
-}
-
-/// The most urgent maintenance work that shard ticks have left.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Upkeep {
-    Done,
-    /// There may be segments to compact.
-    Background,
-    /// There are cleared entries, such as those of migrated slots, whose memory is not needed yet.
-    Cleared,
-    /// There are entries that may have expired or whose memory is needed.
-    Urgent,
 }
 
 /// The state of one worker thread.
@@ -235,6 +211,7 @@ impl Worker {
         let mut events = Events::with_capacity(EVENTS_PER_POLL);
         self.shared.watchdog.attach(self.idx);
         self.mailbox.attach();
+        crate::peer::outbox::attach_buffer(self.idx);
         if self.shared.io_uring == IoUring::Used {
             self.uring = UringBatch::open();
             let threads = &self.shared.node.process.io_uring_threads;
@@ -357,6 +334,7 @@ impl Worker {
                     self.update_broker(now);
                     self.retry_waiting();
                 }
+                Mail::Apply => self.apply_queued(),
                 Mail::Reader(reader) => self.add_reader(reader),
                 Mail::Frames { from, packet } => {
                     packet.frames().for_each(|it| self.take_request(from, it, now));
@@ -671,79 +649,6 @@ impl Worker {
             }
             self.enqueue(idx);
         }
-    }
-
-    /// Runs expiry and compaction on this worker's shards, every 100 ms or sooner while work
-    /// remains. Also checks the clients every 100 ms, regardless of that work.
-    fn tick(&mut self, now: Now) {
-        if now.instant >= self.next_client_check {
-            self.next_client_check = now.instant.after(TICK);
-            self.check_clients(now);
-            self.batch.report_load(&self.shared.node, now);
-            self.events().report_settled(now);
-            // Otherwise a clock jump would go unnoticed until the next request.
-            check_clock(&self.shared.shards, &mut self.clock);
-        }
-        let due = self.upkeep.max(self.upkeep_before);
-        let items_max = if due > Upkeep::Background { TICK_ITEMS } else { TICK_ITEMS_BACKGROUND };
-        let (handled, unneeded) = self.tick_shards(now, items_max);
-        let times = |count| u32::try_from(count).unwrap_or(u32::MAX);
-        let is_over = self.tick_shard >= self.shared.shards.count();
-        // Clients are served between the steps of a pass, and between passes while work remains.
-        let rest = match self.upkeep {
-            Upkeep::Done if is_over => TICK,
-            Upkeep::Background | Upkeep::Cleared if due < Upkeep::Urgent => {
-                REST_PER_ITEM * times(handled - unneeded) + REST_PER_CLEARED * times(unneeded)
-            }
-            Upkeep::Done | Upkeep::Background | Upkeep::Cleared | Upkeep::Urgent => {
-                REST_PER_CLEARED * times(unneeded)
-            }
-        };
-        self.next_tick = now.instant.after(rest.min(TICK));
-        if is_over {
-            self.tick_shard = self.idx;
-            self.upkeep_before = std::mem::replace(&mut self.upkeep, Upkeep::Done);
-        }
-    }
-
-    /// Continues ticking this worker's shards for about `items_max` entries. Returns the number
-    /// handled, and how many of those were cleared entries that could have waited.
-    fn tick_shards(&mut self, now: Now, items_max: u64) -> (u64, u64) {
-        let (mut handled, mut unneeded) = (0, 0);
-        for _ in 0..SHARDS_PER_STEP {
-            if self.tick_shard >= self.shared.shards.count() {
-                break;
-            }
-            let Some(mut shard) =
-                write_within(self.shared.shards.lock_of(self.tick_shard), TICK_LOCK_WAIT)
-            else {
-                self.tick_shard += self.shared.workers;
-                break;
-            };
-            let done = shard.tick(now, items_max - handled);
-            if !shard.is_standalone() {
-                self.shared.shards.flush(&mut shard, now);
-            }
-            let namespaces = &self.shared.node.namespaces;
-            if namespaces.has_deleted() {
-                // A request that was in flight when its namespace was dropped may have written to
-                // it since.
-                shard.drop_unknown_namespaces(|id| !namespaces.is_deleted(id));
-            }
-            drop(shard);
-            if done.has_more {
-                let due = if done.is_urgent { Upkeep::Urgent } else { Upkeep::Cleared };
-                self.upkeep = self.upkeep.max(due);
-            }
-            self.tick_shard += self.shared.workers;
-            handled += done.handled;
-            unneeded += done.deferrable;
-            if handled >= items_max {
-                self.upkeep = self.upkeep.max(Upkeep::Background);
-                break;
-            }
-        }
-        (handled, unneeded)
     }
 
     fn is_client_pause_active(&self, now: Now) -> bool {

@@ -30,6 +30,8 @@ pub(crate) enum Mail {
     Woken(Vec<Ticket>),
     /// The state of some slot has changed, so waiting requests can be retried.
     Retry,
+    /// The worker's [queue](super::apply_queues) has replication messages.
+    Apply,
     /// A peer connection for this worker to read.
     Reader(PeerReader),
     /// Frames of the request lane from a member.

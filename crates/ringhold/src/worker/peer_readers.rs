@@ -21,6 +21,7 @@ use crate::peer::outbox::SharedOutbox;
 use crate::peer::reader::{Link, PeerReader, READS_MAX};
 use crate::peer::request_queue::Packet;
 use crate::peer::writer::HEAD_LEN;
+use crate::shared::Shared;
 
 /// The first token for peer connections, above all client tokens.
 pub(super) const PEER_TOKEN_FIRST: usize = usize::MAX / 2;
@@ -78,7 +79,7 @@ impl Worker {
         let mut readable = std::mem::take(&mut self.peer_readers.readable);
         for _ in 0..READS_MAX {
             readable.retain(|&idx| {
-                let status = self.read_peer(idx);
+                let status = self.read_peer(idx, now);
                 self.peer_readers.all[idx].take_if(|_| status == ReadStatus::Eof);
                 status == ReadStatus::More
             });
@@ -88,7 +89,16 @@ impl Worker {
         self.read_mail(now);
     }
 
-    fn read_peer(&mut self, idx: usize) -> ReadStatus {
+    /// Applies the replication messages that other workers have read for this one.
+    pub(super) fn apply_queued(&self) {
+        if let Some(view) = &*self.shared.shards.routes() {
+            self.shared
+                .apply_queues
+                .drain(self.idx, &|link, messages| apply(link, messages, view.me, &self.shared));
+        }
+    }
+
+    fn read_peer(&mut self, idx: usize, now: Now) -> ReadStatus {
         let PeerReaders { all, buffer, messages, .. } = &mut self.peer_readers;
         let Some(reader) = &all[idx] else { return ReadStatus::Eof };
         let (Link { from, to, lane }, shards) = (reader.link(), &self.shared.shards);
@@ -112,9 +122,13 @@ impl Worker {
         // applied.
         match &*shards.routes() {
             Some(view) if Some(view.me) == to => {
-                let (now, seed) =
-                    (self.shared.node.clock.at(boot_time()), self.shared.node.hash_seed);
-                member::receive(now, from, messages, shards, seed);
+                let apply =
+                    &|link, messages: &[Message]| apply(link, messages, view.me, &self.shared);
+                let queues = &self.shared.apply_queues;
+                for worker in queues.spread(messages, reader.link(), self.idx, now.instant, apply) {
+                    shards.outbox.assign_to_worker(worker, Mail::Apply);
+                }
+                apply(reader.link(), messages);
             }
             Some(_) => is_valid = false,
             // This node still considers itself standalone, so the messages are dropped.
@@ -127,6 +141,12 @@ impl Worker {
             return ReadStatus::Eof;
         }
         status
+    }
+}
+
+fn apply(link: Link, messages: &[Message], me: Member, Shared { shards, node, .. }: &Shared) {
+    if link.to == Some(me) && !messages.is_empty() {
+        member::receive(node.clock.at(boot_time()), link.from, messages, shards, node.hash_seed);
     }
 }
 

@@ -172,3 +172,34 @@ fn libraries_survive_a_restart_and_return_from_a_backup() {
         node.stop();
     }
 }
+
+#[test]
+fn library_keeps_its_variables_until_a_call_is_stopped() {
+    let node = start("a", &[]);
+    let client = &mut resp(&node);
+    load(client, "f", "count = count + 1 while args[1] do end return tonumber(count)");
+    check(client, "FCALL f 0; FCALL f 0; CONFIG SET script-timeout 100", ":1; :2; +OK");
+    assert!(call(client, &["FCALL", "f", "0", "loop"]).contains("time limit"));
+    check(client, "FCALL f 0; FCALL f 0", ":1; :2");
+    assert!(call(client, &["FUNCTION", "LOAD", "#!lua name=g\nfail()"]).contains("ERR"));
+    check(client, "FCALL f 0", ":1");
+}
+
+#[test]
+fn pipelined_calls_stay_in_order_while_their_function_starts_to_stray() {
+    let nodes = crate::cross_slot::trio();
+    let [_, [key], [other]] = nodes.each_ref().map(keys_of);
+    let confined = "return redis.call('incr', keys[1])";
+    let straying = format!("redis.call('get', '{other}') {confined}");
+    let [mut client, mut loader, _] = nodes.each_ref().map(resp);
+    load(&mut loader, "f", confined);
+    std::thread::scope(|scope| {
+        let loading = scope.spawn(|| {
+            [&straying, confined].repeat(15).iter().for_each(|it| load(&mut loader, "f", it));
+        });
+        for first in (1..).step_by(50).take_while(|_| !loading.is_finished()) {
+            let replies = String::from_iter((first..first + 50).map(|it| format!(":{it}\r\n")));
+            client.check(&format!("FCALL f 1 {key}\r\n").repeat(50), &replies);
+        }
+    });
+}

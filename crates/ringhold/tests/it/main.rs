@@ -26,6 +26,7 @@ mod lifecycle;
 mod load_stats;
 mod long_pipelines;
 mod many_clients;
+mod many_workers;
 mod memcached;
 mod memory_pressure;
 mod messaging;

@@ -1,14 +1,17 @@
 //! `redis.register_function`, and the top-level code of a library that calls it.
 //!
-//! That code runs again before every call, so a function always starts from the state that loading
-//! leaves (docs/design/scripts.md). It is deterministic: it sees no key, clock or random number.
+//! That code runs once in each engine (docs/design/scripts.md). It is deterministic: it sees no
+//! key, clock or random number.
 
 use super::vm::{Error, Frame, LuaResult, Value};
-use super::{CALLBACK, DEFINE, FIRST_SCRIPT, Library, numbers, server};
+use super::{CALLBACK, CALLBACKS, DEFINE, Library, numbers, position_of, server};
 use crate::{FUNCTION_FLAGS, Function};
+use std::collections::BTreeSet;
 
 /// Maximum bytes of the names and descriptions that a library registers.
 const REGISTERED_LEN_MAX: usize = 1 << 20;
+
+const UNREGISTERED: &str = "the library no longer registers the function: load it again";
 
 pub(super) const LIBRARY: Library = &[("register_function", register_function)];
 
@@ -20,18 +23,63 @@ pub(super) enum Registry {
     Closed,
     /// They are listed. `len` counts their bytes.
     Listing { functions: Vec<Function>, len: usize },
+    /// They are appended to [`CALLBACKS`], which has this many.
+    Loading(usize),
     /// The one with this number of others before it goes to [`CALLBACK`]. `None` once it has.
     Selecting(Option<usize>),
 }
 
 /// Runs the top-level code of library `idx`, and returns what it has made of `registry`.
-pub(super) fn define(lua: &mut Frame<'_>, idx: usize, registry: Registry) -> LuaResult<Registry> {
+pub(super) fn define(
+    lua: &mut Frame<'_>,
+    idx: usize,
+    registry: Registry,
+    loaded: &mut BTreeSet<usize>,
+) -> LuaResult<Registry> {
     lua.push_registered(DEFINE)?;
-    lua.push_registered(FIRST_SCRIPT + idx)?;
+    lua.push_registered(position_of(idx))?;
     lua.run_state().registry.replace(registry);
     let result = lua.call(1, 0, None);
     let registry = lua.run_state().registry.take();
-    result.map(|()| registry)
+    // After a failure, all libraries see the globals of top-level code until one has loaded.
+    result.inspect_err(|_| loaded.clear()).map(|()| registry)
+}
+
+/// Pushes the function at `position` in library `idx`, which is loaded if necessary.
+pub(super) fn push_loaded(
+    lua: &mut Frame<'_>,
+    idx: usize,
+    position: usize,
+    loaded: &mut BTreeSet<usize>,
+) -> LuaResult<()> {
+    if !loaded.contains(&idx) {
+        lua.push_table(0, 0)?;
+        lua.push_copy(lua.top())?;
+        lua.register(position_of(idx) + 1);
+        lua.register(CALLBACKS);
+        define(lua, idx, Registry::Loading(0), loaded)?;
+        loaded.insert(idx);
+    }
+    lua.push_registered(position_of(idx) + 1)?;
+    let is_found = lua.push_element(lua.top(), position + 1)? == Value::Function;
+    if is_found { Ok(()) } else { Err(UNREGISTERED.into()) }
+}
+
+/// Like [`push_loaded`], with variables of its own. A replayed run must repeat the earlier ones,
+/// and its guessed replies must not reach later calls.
+pub(super) fn push_fresh(
+    lua: &mut Frame<'_>,
+    idx: usize,
+    position: usize,
+    loaded: &mut BTreeSet<usize>,
+) -> LuaResult<()> {
+    let Registry::Selecting(None) = define(lua, idx, Registry::Selecting(Some(position)), loaded)?
+    else {
+        return Err(UNREGISTERED.into());
+    };
+    lua.push_registered(CALLBACK)?;
+    // The registry must not keep the state of this call alive.
+    lua.push_nil().map(|()| lua.register(CALLBACK))
 }
 
 fn register_function(lua: &mut Frame<'_>) -> LuaResult<usize> {
@@ -51,6 +99,13 @@ fn register_function(lua: &mut Frame<'_>) -> LuaResult<usize> {
                 return server::raise(lua, "the names and descriptions exceed 1 MiB: shorten them");
             }
             functions.push(function);
+        }
+        Registry::Loading(count) => {
+            parse(lua)?;
+            *count += 1;
+            lua.push_registered(CALLBACKS)?;
+            lua.push_registered(CALLBACK)?;
+            lua.set_element(*count);
         }
         Registry::Selecting(skipped_count) => {
             if *skipped_count == Some(0) {

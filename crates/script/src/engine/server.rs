@@ -166,7 +166,8 @@ fn log(lua: &mut Frame<'_>) -> LuaResult<usize> {
     };
     let count = &lua.run_state().log_count;
     // The top-level code of a library has logged when it was loaded.
-    let is_repeated = matches!(*lua.run_state().registry.borrow(), Registry::Selecting(_));
+    let is_repeated =
+        matches!(*lua.run_state().registry.borrow(), Registry::Loading(_) | Registry::Selecting(_));
     if is_repeated || count.replace(count.get() + 1) >= LOG_COUNT_MAX {
         return Ok(0);
     }

@@ -92,6 +92,19 @@ impl<'c> Access<'c> {
         Self { shards, held, slot_walk: None, work: 0, transaction: None }
     }
 
+    /// Keeps shard `idx` locked too. Fails if waiting for it could deadlock, or if it has moved on
+    /// from `now`, so that the request would see time run backward.
+    pub fn try_hold(&mut self, idx: usize, now: Now) -> bool {
+        let Err(at) = self.held.binary_search_by_key(&idx, |(held, _)| *held) else { return true };
+        let shard = if at == self.held.len() {
+            Some(self.shards.write(idx))
+        } else {
+            self.shards.try_write(idx)
+        };
+        let current = shard.filter(|it| it.log.now.unix() <= now.unix());
+        current.map(|it| self.held.insert(at, (idx, it))).is_some()
+    }
+
     /// Makes all changes to each of `slots` one replicated operation, until [`Self::end_batches`].
     /// The slots must be in ascending order, and their shards must be locked.
     pub fn begin_batches(&mut self, slots: impl Iterator<Item = Slot>) {
@@ -225,6 +238,24 @@ impl<'c> Access<'c> {
         };
         self.slot_walk = Some(slot_walk);
         found
+    }
+
+    /// Counts the entries of `namespace` that this member serves.
+    pub fn count_entries(&mut self, namespace: NamespaceId) -> u64 {
+        let mut count = 0;
+        let Some(walk) = &mut self.slot_walk else {
+            self.read_each(|shard| count += shard.entries(namespace));
+            return count;
+        };
+        if walk.visit_shards(self.shards, |shard| count += shard.entries(namespace)).is_some() {
+            return count;
+        }
+        self.record_visits(ringhold_types::slot::SLOTS.into());
+        Slot::all()
+            .filter_map(|slot| {
+                self.visit(slot, |it| it.store().slot_stats(namespace, slot).entries)
+            })
+            .sum()
     }
 
     /// Calls `change` for each slot for which this member is the primary, one shard at a time.

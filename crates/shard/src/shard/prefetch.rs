@@ -19,7 +19,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
 use crate::shard::locks::{ReadGuard, Shards};
-use crate::shard::{ShardState, effect};
+use crate::shard::{Key, ShardState, effect};
 
 /// Maximum number of requests in a block: enough to overlap cache misses, but few enough that
 /// prefetched data is still cached when it is used.
@@ -59,6 +59,44 @@ pub fn prefetch_keys(shards: &Shards, keys: impl Iterator<Item = KeyLocation>) {
         let chunk: ArrayVec<_, BLOCK_LEN> = locations.by_ref().take(BLOCK_LEN).collect();
         block.open(shards, 0, chunk.iter().copied());
     }
+}
+
+/// Calls `read` for each of `keys` until it returns `None`, with all their shards locked and their
+/// entries prefetched. The caller must hold no shard lock.
+#[inline]
+pub fn read_keys(
+    shards: &Shards,
+    keys: &[Key<'_>],
+    mut read: impl FnMut(&ShardState, &Probe, &Key<'_>) -> Option<()>,
+) -> Option<()> {
+    let mut shard_set = ShardSet::default();
+    keys.iter().for_each(|key| shard_set.insert(shards.shard_of(key.at.slot)));
+    let (mut locks, mut lock_of) =
+        (smallvec::SmallVec::<[_; BLOCK_LEN]>::new(), [0_u16; SHARDS_MAX as usize]);
+    for (shard_idx, lock) in shard_set.iter().zip(0..) {
+        locks.push(shards.read(shard_idx));
+        lock_of[shard_idx] = lock;
+    }
+    let shard_of = |key: &Key<'_>| &*locks[usize::from(lock_of[shards.shard_of(key.at.slot)])];
+    let mut searches = ArrayVec::<_, BLOCK_LEN>::new();
+    for block in keys.chunks(BLOCK_LEN) {
+        searches.clear();
+        for key in block {
+            shard_of(key).prefetch_replication(key.at.slot, false);
+            searches.push(shard_of(key).store().search(key.namespace, key.at));
+        }
+        searches.iter_mut().flat_map(|it| &mut it.1).for_each(Search::locate_run);
+        searches.iter().flat_map(|it| &it.1).for_each(Search::prefetch);
+        for (probe, search) in &mut searches {
+            search.iter().for_each(|it| it.find(probe));
+            probe.prefetch();
+        }
+        block
+            .iter()
+            .zip(&searches)
+            .try_for_each(|(key, (probe, _))| read(shard_of(key), probe, key))?;
+    }
+    Some(())
 }
 
 /// The information needed to prefetch a request's key.

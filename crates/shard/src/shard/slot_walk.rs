@@ -12,6 +12,7 @@ use ringhold_types::id::Seq;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
+use super::locks::Shards;
 use crate::shard::ShardState;
 use crate::shard::intents::NamespaceSet;
 
@@ -56,6 +57,31 @@ impl<'a> SlotWalk<'a> {
         };
         self.refused = may_write.and_then(|()| shard.may_read(slot, None, self.now)).err();
         self.refused.is_none()
+    }
+
+    /// Reads each shard as a whole. Returns `None` if a slot of this member may not be served, in
+    /// which case the command must visit them one by one.
+    pub(crate) fn visit_shards(
+        &mut self,
+        shards: &Shards,
+        mut read: impl FnMut(&ShardState),
+    ) -> Option<()> {
+        let (View { map, me, leases }, now) = (self.view, self.now.instant);
+        let (mut missing_count, mut commit_points) = (0, Vec::new());
+        for (config, count) in map.configs().filter(|it| it.0.primary == Some(*me)) {
+            let targets = config.transfer_targets.iter().map(|it| &it.member);
+            let is_leased =
+                config.isr.iter().chain(targets).all(|it| it == me || now < leases.held_until(*it));
+            missing_count += is_leased.then_some(usize::from(count))?;
+        }
+        for shard in shards.read_each() {
+            let replicas = shard.replicas().filter(|it| it.view().map.idx == map.idx)?;
+            missing_count =
+                missing_count.checked_sub(replicas.count_served(now, &mut commit_points)?)?;
+            read(&shard);
+        }
+        (missing_count == 0 && self.skipped.is_empty())
+            .then(|| self.commit_points.append(&mut commit_points))
     }
 
     /// Checks admission for all slots of a shard.

@@ -147,6 +147,17 @@ impl Shards {
         for shard in self.write_each() {
             shard.replicas().inspect(|replicas| replicas.check_invariants());
             shard.check_invariants();
+            for id in shard.store().namespaces() {
+                let served = shard
+                    .slots()
+                    .zip(shard.store().slot_lens(id))
+                    .filter(|it| shard.is_primary(it.0));
+                assert_eq!(
+                    shard.entries(id),
+                    served.map(|it| it.1 as u64).sum::<u64>(),
+                    "the store knows the roles"
+                );
+            }
         }
     }
 
@@ -196,8 +207,12 @@ impl Delivery for Collector {
         if let (Some(journal), Some(replicas)) = (&self.journal, shard.replicas()) {
             journal.borrow_mut().record(replicas);
         }
+        // Every third node sends like one with many workers.
+        let view = shard.replicas().map(|it| it.view()).filter(|it| it.me.node.0 % 3 == 2);
+        let stripe_mask = view.map_or(0, |it| ringhold_membership::peers::stripe_mask(12, &it.map));
         let Some(outbox) = shard.outbox() else { return };
         let mut pending = self.outbox.borrow_mut();
+        pending.messages.stripe_mask = stripe_mask;
         for (to, mut message) in outbox.messages.drain(..) {
             if self.conditions.is_corrupting.get() {
                 self.conditions.corrupt(to, &mut message);

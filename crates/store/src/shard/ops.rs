@@ -619,7 +619,12 @@ impl Shard {
         if class != 0 {
             let after = Item::new(bytes).hard();
             store.segs[location.seg()].move_deadline(before, after, draft.len());
-            store.record_deadline(self.normal.table_idx(target.key_hash.slot), before, after);
+            store.record_deadline(
+                &self.normal,
+                self.normal.table_idx(target.key_hash.slot),
+                before,
+                after,
+            );
         }
         store.tables[self.normal.table_idx(target.key_hash.slot)].set(idx, table_entry.with_hit());
         Some(version)
@@ -718,7 +723,12 @@ impl Shard {
             let item = Item::new(bytes);
             let (after, len) = (item.hard(), item.len());
             store.segs[location.seg()].move_deadline(before, after, len);
-            store.record_deadline(self.normal.table_idx(target.key_hash.slot), before, after);
+            store.record_deadline(
+                &self.normal,
+                self.normal.table_idx(target.key_hash.slot),
+                before,
+                after,
+            );
             log.append(target.ns, target.key_hash.slot, change);
             return Ok(Outcome::Touched);
         }

@@ -51,6 +51,8 @@ impl Shard {
         }
         for store in &mut self.stores {
             store.by_role.is_stale |= store.tables[table_idx].len() > 0;
+            store.totals.of_mut(before).remove(&store.tables[table_idx]);
+            store.totals.of_mut(role).add(&store.tables[table_idx]);
         }
     }
 

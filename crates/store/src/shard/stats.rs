@@ -6,6 +6,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 
 use super::Shard;
+use crate::entry::Role;
 use crate::namespace::NamespaceStore;
 use crate::table::Table;
 use crate::ttl_stats::TtlStats;
@@ -51,15 +52,31 @@ impl Shard {
         self.store(ns).map_or((0, 0), |store| (store.entries, store.charged_bytes))
     }
 
-    /// Returns the TTL statistics of one namespace in some of the shard's slots. The count is
-    /// exact, and the mean is that of the whole shard. O(slots).
+    /// Returns the number of entries of one namespace. O(1).
     #[must_use]
-    pub fn ttl_stats(&self, ns: NamespaceId, slots: impl Iterator<Item = Slot>) -> TtlStats {
-        let Some(store) = self.store(ns).filter(|store| store.expiring.count > 0) else {
-            return TtlStats::default();
-        };
-        let counts = slots.map(|slot| store.tables[self.normal.table_idx(slot)].expiring_count());
-        store.expiring.subset(counts.sum())
+    pub fn entry_count(&self, ns: NamespaceId) -> u64 {
+        self.namespace_usage(ns).0
+    }
+
+    /// Like [`Self::entry_count`], without the backup slots.
+    #[must_use]
+    pub fn primary_entry_count(&self, ns: NamespaceId) -> u64 {
+        self.store(ns).map_or(0, |store| store.totals.of(Role::Primary).entries)
+    }
+
+    /// Returns [`Stats::item_bytes`] of all namespaces. O(namespaces).
+    #[must_use]
+    pub fn item_bytes(&self) -> u64 {
+        self.stores.iter().map(NamespaceStore::item_bytes).sum()
+    }
+
+    /// Returns the TTL statistics of one namespace without the backup slots. The count is exact,
+    /// and the mean is that of the whole shard. O(1).
+    #[must_use]
+    pub fn ttl_stats(&self, ns: NamespaceId) -> TtlStats {
+        self.store(ns)
+            .map(|it| it.expiring.subset(it.totals.of(Role::Primary).expiring))
+            .unwrap_or_default()
     }
 
     /// Returns the statistics of one slot in one namespace. O(parts of the slot's table).

@@ -257,6 +257,7 @@ impl Shard {
             store.expiring.record_change(None, store.item(entry.location()).hard());
         }
         store.entries += table.len() as u64;
+        store.totals.of_mut(self.normal.role(slot)).add(&table);
         store.cleared_entries -= table.len() as u64;
         store.tables[self.normal.table_idx(slot)] = table;
     }

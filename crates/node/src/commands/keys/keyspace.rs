@@ -379,11 +379,8 @@ pub(crate) fn dbsize(call: &mut Call<'_, '_>) -> CommandResult {
     let in_slot = |shard: &ShardState, slot| shard.store().slot_stats(namespace, slot).entries;
     let count = if let Some(home) = Extent::of(call).slot {
         call.access.read(home, |shard| in_slot(shard, home))
-    } else if call.access.has_slot_walk() {
-        call.access.record_visits(u64::from(SLOTS));
-        Slot::all().filter_map(|slot| call.access.visit(slot, |shard| in_slot(shard, slot))).sum()
     } else {
-        entries(call.access, namespace)
+        call.access.count_entries(namespace)
     };
     call.reply().integer(i64::try_from(count).unwrap_or(i64::MAX));
     Ok(())
@@ -426,8 +423,8 @@ fn clear_namespaces(access: &mut Access<'_>, namespaces: Range<u16>, now: Now) {
     let is_used = |namespace: &NamespaceId| {
         let mut is_used = false;
         access.read_each(|shard| {
-            is_used |= shard.store().namespace_stats(*namespace).entries > 0
-                || shard.has_fill_leases(*namespace);
+            is_used |=
+                shard.store().entry_count(*namespace) > 0 || shard.has_fill_leases(*namespace);
         });
         is_used
     };

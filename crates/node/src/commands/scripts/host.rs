@@ -11,6 +11,7 @@ use ringhold_wire::resp::table::{Command, CommandId, Flags, Group, Traits, find}
 
 use crate::authorize::audit;
 use crate::call_id::CallId;
+use crate::commands::atomic::SHARD_BUSY;
 use crate::commands::{Call, CommandResult, Limits, admit, layout};
 use crate::connection::login::record_command;
 use crate::input::footprint::{self, Scope};
@@ -33,6 +34,7 @@ pub(super) struct ScriptHost<'h, 'a, 'c> {
 }
 
 /// The limits on the commands of a script.
+#[derive(Clone, Copy)]
 #[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
 pub(super) struct Rules {
     /// The home slot of the database, or else the slot of the first declared key.
@@ -43,6 +45,8 @@ pub(super) struct Rules {
     may_flush: bool,
     /// Whether the script is one of the commands of a `MULTI`.
     is_queued: bool,
+    /// Whether it locks the shards of undeclared keys as it uses them.
+    may_lock_more: bool,
 }
 
 impl<'h, 'a, 'c> ScriptHost<'h, 'a, 'c> {
@@ -92,7 +96,9 @@ impl Host for ScriptHost<'_, '_, '_> {
             // As in Redis, a script can catch a refusal only before its first write. Any later one
             // would let it go on with half of its work done.
             let transaction = call.access.transaction.as_mut().expect("a script is a transaction");
-            if failure.is_limit() && (transaction.has_effects || self.rules.is_queued) {
+            if failure.is_limit()
+                && (transaction.has_effects || self.rules.is_queued || failure == SHARD_BUSY)
+            {
                 call.out.truncate(0, 0);
                 outer.access.add_work(earlier_work);
                 return Err(failure);
@@ -126,7 +132,9 @@ impl Rules {
             || !call.node.must_save_flush()
             || !call.access.shards().is_routed()
             || Script::is_given_flush(call.args);
-        Self { slot, shebang, may_write, may_flush, is_queued: call.access.transaction.is_some() }
+        let is_queued = call.access.transaction.is_some();
+        let may_lock_more = !is_queued && call.home_slot().is_none();
+        Self { slot, shebang, may_write, may_flush, is_queued, may_lock_more }
     }
 
     fn execute(&self, call: &mut Call<'_, '_>) -> CommandResult {
@@ -199,7 +207,7 @@ impl Rules {
         Ok(command)
     }
 
-    fn check_scope(&self, id: CommandId, scope: &Scope, call: &Call<'_, '_>) -> CommandResult {
+    fn check_scope(&self, id: CommandId, scope: &Scope, call: &mut Call<'_, '_>) -> CommandResult {
         let (layouts, namespace) = (call.node.layouts(), call.state.namespace);
         // The router has only checked the database in which the script started.
         if layouts.is_any_frozen() && *scope != Scope::Session {
@@ -219,9 +227,14 @@ impl Rules {
                 "TRYAGAIN the script uses a moving key that it has not declared, and had no effect",
             ));
         }
+        if self.may_lock_more && call.access.is_standalone() {
+            // The patterns of `SORT` are not part of its scope.
+            let locks_all = id.command().traits.has(Traits::LOCKS_ALL_SHARDS);
+            call.lock_more(if locks_all { &Scope::AllSlots } else { scope })?;
+        }
         let is_locked = match scope {
-            Scope::Session => return Ok(()),
             Scope::Slot(slot) if self.slot == Some(*slot) => return Ok(()),
+            Scope::Session => return Ok(()),
             Scope::Slot(_) | Scope::Slots(_) => {
                 scope.slots().iter().all(|&it| call.access.holds(it))
             }

@@ -50,6 +50,9 @@ pub(crate) fn cluster(call: &mut Call<'_, '_>) -> CommandResult {
     if call.args.is(1, "as-client") {
         return crate::commands::observed::as_client(call);
     }
+    if call.args.is(1, "as-function") {
+        return crate::commands::scripts::as_function(call);
+    }
     if call.args.is(1, "as-user") {
         super::acl::as_user(call);
         return Ok(());

@@ -35,7 +35,7 @@ pub(super) fn move_page(call: &mut Call<'_, '_>) -> CommandResult {
     if let Some(namespace) = namespace
         && slot == Slot::home_of(namespace)
         && let len_max = node.memory_of(namespace) / 2
-        && shard.store().namespace_stats(namespace).charged_bytes > len_max
+        && shard.store().namespace_usage(namespace).1 > len_max
         && Size::of_slot(shard, namespace, slot).len > len_max
     {
         return Err(HOME_IS_FULL);

@@ -225,7 +225,7 @@ fn memory(call: &Call<'_, '_>, lines: &mut Lines) {
         lines.add(&format!("{field}_human"), human(bytes));
     }
     let mut item_bytes = 0;
-    call.access.read_each(|shard| item_bytes += shard.store().stats().item_bytes);
+    call.access.read_each(|shard| item_bytes += shard.store().item_bytes());
     lines.add("used_memory_dataset", item_bytes);
     lines.add("used_memory_overhead", used.saturating_sub(item_bytes));
     lines.add("maxmemory_policy", super::config::selected_policy(call));
@@ -427,10 +427,11 @@ fn keyspace(call: &Call<'_, '_>, lines: &mut Lines) {
             (Permission::of(CommandId::Info, b""), Target::Namespace(NamespaceId(database)));
         call.state.login.user().is_none_or(|user| user.check(info, target).is_ok())
     };
+    let local = totals.map_or_else(|| local_counts(call), |_| Default::default());
     for database in (0..DATABASES).filter(is_visible) {
         let counts = match totals {
             Some(totals) => totals.databases.get(&database).copied().unwrap_or_default(),
-            None => local_counts(call, NamespaceId(database)),
+            None => local[usize::from(database)],
         };
         if counts.keys > 0 {
             lines.add(&format!("db{database}"), counts);
@@ -443,22 +444,21 @@ fn keyspace(call: &Call<'_, '_>, lines: &mut Lines) {
     }
 }
 
-fn local_counts(call: &Call<'_, '_>, namespace: NamespaceId) -> KeyCounts {
-    let (mut keys, mut expiring, mut expiring_hashes) = (0, TtlStats::default(), 0);
+fn local_counts(call: &Call<'_, '_>) -> [KeyCounts; DATABASES as usize] {
+    let mut all = [(KeyCounts::default(), TtlStats::default()); DATABASES as usize];
     call.access.read_each(|shard| {
-        if shard.store().namespace_stats(namespace).entries > 0 {
-            keys += shard.entries(namespace);
-            expiring_hashes += shard.expiring_hashes(namespace);
-            expiring = expiring.merge(shard.expiring(namespace));
+        for id in shard.store().namespaces() {
+            let Some((counts, expiring)) = all.get_mut(usize::from(id.0)) else { continue };
+            counts.keys += shard.entries(id);
+            counts.expiring_hashes += shard.expiring_hashes(id);
+            *expiring = expiring.merge(shard.expiring(id));
         }
     });
-    let ttl_mean_ms = u64::try_from(expiring.ttl_mean(call.now.unix()).as_millis());
-    KeyCounts {
-        keys,
-        expiring_hashes,
-        expires: expiring.count,
-        ttl_mean_ms: ttl_mean_ms.unwrap_or(u64::MAX),
-    }
+    all.map(|(counts, expiring)| {
+        let ttl_mean_ms =
+            expiring.ttl_mean(call.now.unix()).as_millis().try_into().unwrap_or(u64::MAX);
+        KeyCounts { expires: expiring.count, ttl_mean_ms, ..counts }
+    })
 }
 
 /// Returns the entries that this node has expired and evicted since it started.

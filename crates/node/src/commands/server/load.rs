@@ -131,7 +131,7 @@ pub fn load_report(
     let (mut ours, mut slots) = (SlotSet::default(), BTreeMap::new());
     let read = |state: &ShardState| {
         let shard = state.store();
-        let is_used = |it: &NamespaceId| shard.namespace_stats(*it).entries > 0;
+        let is_used = |it: &NamespaceId| shard.entry_count(*it) > 0;
         let namespaces: Vec<_> = shard.namespaces().filter(is_used).collect();
         for slot in state.slots().filter(|&slot| state.is_primary(slot)) {
             ours.insert(slot);

@@ -14,8 +14,7 @@ pub(crate) fn reply(call: &mut Call<'_, '_>) {
     call.access.read_each(|shard| {
         let store = shard.store();
         item_bytes += store.stats().item_bytes;
-        key_count +=
-            (0..DATABASES).map(|id| store.namespace_stats(NamespaceId(id)).entries).sum::<u64>();
+        key_count += (0..DATABASES).map(|id| store.entry_count(NamespaceId(id))).sum::<u64>();
     });
     node.clients
         .each(|record| client_bytes += record.memory_len(size_of::<ConnectionState>()) as u64);

@@ -34,13 +34,11 @@ use std::collections::BTreeMap;
 
 use super::round::{Replies, Requests};
 use super::{Context, Submission};
-use crate::cross_slot::message::{
-    Draft, Header, INCOMPLETE, Parsed, Prepared, YIELD, decode_reply,
-};
+use crate::cross_slot::message::{Draft, Header, INCOMPLETE, Prepared, YIELD, decode_reply};
 use crate::cross_slot::program::add_locks;
 use crate::cross_slot::replay::Replay;
 use crate::cross_slot::slot_hint;
-use crate::encoding::error;
+use crate::encoding::{Parsed, error};
 use crate::stats::Counter;
 
 /// From this round on, a group commits the programs that are ready and requeues the others.

@@ -55,7 +55,7 @@ impl Round {
     pub(crate) fn new(requests: &Requests, ctx: &mut Context<'_>) -> (u64, Self) {
         let kind = Kind::of(matches!(requests, Requests::ToSlots(_)));
         let part = |bytes, to| Part::new(ClientContext::RESP.frame(bytes, false), to, kind);
-        let (slots, parts) = match requests {
+        let (slots, parts): (Vec<_>, _) = match requests {
             Requests::ToSlots(all) | Requests::Reads(all) => {
                 all.iter().map(|(slot, bytes)| (*slot, part(bytes, Route::Slot(*slot)))).unzip()
             }
@@ -70,6 +70,7 @@ impl Round {
             }
         };
         let mut parts = Scatter::new(parts, Merge::Each);
+        parts.has_distinct_slots = slots.is_sorted_by(|one, next| one < next);
         if let Requests::ToMembers(.., time) = requests {
             // The next attempt leaves out a member that has failed meanwhile.
             parts.broadcast_at = Some(ctx.now.instant.after(*time));
@@ -88,7 +89,7 @@ impl Round {
         if self.parts.has_deferred() {
             self.parts.resume(now, view, || true);
         }
-        let mut order = SlotOrder::default();
+        let mut order = SlotOrder::over(1);
         if self.parts.prepare(&mut self.since, &mut order, &sending) {
             let send = &mut |to, frame: &[u8]| ctx.send(to, frame);
             self.parts.send_window(&mut self.since, &mut order, &sending, send);

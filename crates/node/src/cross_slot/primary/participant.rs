@@ -31,14 +31,14 @@ use crate::commands::atomic::LockScope;
 use crate::commands::diversion::CallContext;
 use crate::commands::{Call, CommandResult, fault_text};
 use crate::cross_slot::message::{
-    Draft, INCOMPLETE, Listener, Parsed, Prepared, Reading, SlotCall, Timing, YIELD,
+    Draft, INCOMPLETE, Listener, Prepared, Reading, SlotCall, Timing, YIELD,
 };
 use crate::cross_slot::pops::{self, Reports};
 use crate::cross_slot::primary::check_guard;
 use crate::cross_slot::program::is_guard;
 use crate::cross_slot::role::Role;
 use crate::cross_slot::time;
-use crate::encoding::{elements, encode_args, error, head};
+use crate::encoding::{Parsed, elements, encode_args, error, head};
 use crate::input::footprint::{self, Scope};
 use crate::input::moving;
 use crate::stats::Counter;

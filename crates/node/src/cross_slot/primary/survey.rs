@@ -6,10 +6,10 @@ use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
 use crate::commands::{self, Call, CommandResult};
-use crate::cross_slot::message::{Parsed, YIELD};
+use crate::cross_slot::message::YIELD;
 use crate::cross_slot::role::Role;
 use crate::cross_slot::survey::{Findings, Query, Step};
-use crate::encoding::error;
+use crate::encoding::{Parsed, error};
 
 /// Runs `step` in a slot walk. For a read, the execute stage has already tried to raise the fence.
 pub(crate) fn run(step: Step, call: &mut Call<'_, '_>) -> CommandResult {

@@ -30,7 +30,7 @@ impl ReplyQueue {
 
     #[inline(never)]
     fn send_due(&mut self, ctx: &SendContext<'_>, send: &mut dyn FnMut(Member, &[u8])) {
-        let mut order = SlotOrder::default();
+        let mut order = SlotOrder::over(self.replies.len());
         let mut has_unsent = false;
         for reply in self.replies.iter_mut().filter(|reply| reply.fault.is_none()) {
             if let Some(parts) = reply.pending_reply.dependency.scatter_mut() {

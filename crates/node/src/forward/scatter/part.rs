@@ -92,8 +92,8 @@ pub(crate) struct Part {
     /// Whether the part is a write that is being repeated although it may already have been
     /// applied.
     pub(super) may_be_applied: bool,
-    /// Whether other parts have taken its place.
-    pub(super) is_replaced: bool,
+    /// Whether it is never sent again: it was read in place, or other parts have replaced it.
+    is_settled: bool,
     send_count: u64,
     /// When its recipient was last asked about it.
     probed_at: Instant,
@@ -126,7 +126,7 @@ impl Part {
             kind,
             recorded_since: None,
             may_be_applied: false,
-            is_replaced: false,
+            is_settled: false,
             send_count: 0,
             probed_at: Instant(0),
             state: State::Unsent(MapIdx(0), Instant(0)),
@@ -154,6 +154,11 @@ impl Part {
         Self { state: State::Sent(member, MapIdx(0), time), recorded_since, send_count: 1, ..self }
     }
 
+    /// Gives the part a reply that is final.
+    pub(super) fn settle(&mut self, reply: Vec<u8>) {
+        (self.state, self.is_settled) = (State::Replied(reply), true);
+    }
+
     pub(super) fn is_write(&self) -> bool {
         self.kind != Kind::Read
     }
@@ -164,7 +169,7 @@ impl Part {
 
     /// Returns whether the part is a read that runs again if it is sent again.
     pub(super) fn is_repeatable(&self) -> bool {
-        !self.is_write() && !self.is_recorded() && !self.is_replaced
+        !self.is_write() && !self.is_recorded() && !self.is_settled
     }
 
     /// Returns whether the part has never been sent.

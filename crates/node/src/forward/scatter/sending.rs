@@ -91,7 +91,8 @@ impl Scatter {
             if part.is_orphaned(view, now) {
                 part.mark_lost();
             }
-            if part.is_write() && part.is_unsent() {
+            if part.is_write() && part.is_unsent() && !(order.is_at_last && self.has_distinct_slots)
+            {
                 part.slots().for_each(|slot| order.expect_write(slot));
             }
         }
@@ -142,8 +143,7 @@ impl Scatter {
         let is_full = self.is_full();
         let replies_len = self.replies_len;
         let is_transaction = matches!(self.merge, Merge::PerCommand(_));
-        // The groups of a command share no slot, so only a later request can depend on them.
-        let is_followed = !order.is_at_last || self.groups.is_none();
+        let is_followed = !order.is_at_last || !self.has_distinct_slots;
         let first = if self.is_barrier { self.finished_count } else { 0 };
         for number in first..self.parts.len() {
             let is_for_member = matches!(self.parts[number].to, Route::Member(..));
@@ -153,7 +153,7 @@ impl Scatter {
             }
             self.repeat_if_overtaking(number, order);
             let part = &mut self.parts[number];
-            if part.is_write() && part.is_unsent() {
+            if is_followed && part.is_write() && part.is_unsent() {
                 part.slots().for_each(|slot| order.reach_write(slot));
             }
             if is_full && !part.is_write() && matches!(part.state, State::Unsent(..)) {

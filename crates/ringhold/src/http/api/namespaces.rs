@@ -121,7 +121,7 @@ impl State {
         let (mut own_entries, mut bytes) = (0, 0);
         Access::each(&self.shared.shards).read_each(|shard| {
             own_entries += shard.entries(namespace.id);
-            bytes += shard.store().namespace_stats(namespace.id).charged_bytes;
+            bytes += shard.store().namespace_usage(namespace.id).1;
         });
         bodies::Namespace {
             entries: Some(entries.unwrap_or(own_entries)),

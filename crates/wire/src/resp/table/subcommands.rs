@@ -293,6 +293,11 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
         summary: "Internal: names the tracking or blocked client of a forwarded request.",
     }
     {
+        name: "cluster|as-function", arity: 5, since: "8.2.0", flags: ADMIN, traits: Traits::INTERNAL,
+        syntax: "library position flags",
+        summary: "Internal: supplies the version of the function that a forwarded request calls.",
+    }
+    {
         name: "cluster|as-user", arity: 4, since: "8.2.0", flags: ADMIN, traits: Traits::INTERNAL,
         syntax: "username rules",
         summary: "Internal: applies a user's rules to the scripts of a forwarded request.",

@@ -140,7 +140,13 @@ fn check_refused_group(refusal: Outcome<'_>, sent_without_memory: usize) {
     let mut fixture = Fixture::new();
     let args = Args { input: b"MGETab{a}", ranges: &[0..4, 4..5, 5..6, 6..9] };
     let parts = crate::tests::with_locator(|it| {
-        Scatter::of_key_groups(args, ClientContext::RESP, it, &fixture.view.map)
+        Scatter::of_batch(
+            ringhold_wire::resp::table::CommandId::MGet,
+            args,
+            ClientContext::RESP,
+            it,
+            &fixture.view.map,
+        )
     });
     fixture.push(0, Dependency::Peers(Box::new(parts.expect("there are few keys"))), "");
     fixture.look();

@@ -1,0 +1,207 @@
+//! Builds the parts of a batch: a command such as `MGET`, `MSET` or `DEL` on several slots.
+//!
+//! A write has one part per slot, because each slot keeps its own completion record. A read has one
+//! *group* per primary, which serves it only as a whole. If it does not, as when one of the slots
+//! has moved, the group is replaced by one part per slot, and those are retried like any others.
+
+use super::{Part, Scatter, SendContext, State};
+use crate::connection::locator::Locator;
+use crate::encoding::Parsed;
+use crate::forward::client_context::ClientContext;
+use crate::forward::merge::Merge;
+use crate::forward::slot_map::SlotMap;
+use crate::forward::slot_order::SlotOrder;
+use crate::forward::split::{Route, merge_of};
+use crate::input::footprint::Kind;
+use ringhold_cluster::map::Map;
+use ringhold_cluster::testing::coverage::mark;
+use ringhold_request::args::Args;
+use ringhold_request::forward_frame::{Frame, ticket_of};
+use ringhold_types::id::Member;
+use ringhold_types::slot::Slot;
+use ringhold_types::time::Instant;
+use ringhold_wire::resp::Protocol;
+use ringhold_wire::resp::encode::Encoder;
+use ringhold_wire::resp::table::{CommandId, Routing};
+
+/// Maximum number of keys of a read that is grouped. A group locks all of its shards at once.
+pub(crate) const GROUPED_KEYS_MAX: usize = 1024;
+
+/// The keys of a grouped read.
+#[derive(Debug)]
+pub(super) struct KeyGroups {
+    client: ClientContext,
+    keys: Vec<Placed>,
+    /// Number of leading parts that are groups.
+    count: usize,
+    /// Bytes of the reply for the keys of this member.
+    local_len: usize,
+}
+
+/// One key of a batch.
+#[derive(Clone, Copy, Debug)]
+struct Placed {
+    slot: Slot,
+    part: usize,
+    /// The position of the part's next key, or 0 if there is none.
+    next: usize,
+}
+
+/// The positions of the keys of one part.
+struct Chain {
+    first: usize,
+    last: usize,
+    count: usize,
+}
+
+impl KeyGroups {
+    pub(super) fn buffered_len(&self) -> usize {
+        size_of_val(&*self.keys) + self.local_len
+    }
+}
+
+/// Appends the parts of a command whose keys are in `slots`. With a `map` they are groups.
+fn split(
+    id: CommandId,
+    args: Args<'_>,
+    slots: impl Iterator<Item = Slot>,
+    map: Option<&Map>,
+    client: ClientContext,
+    parts: &mut Vec<Part>,
+) -> Vec<Placed> {
+    let step = id.command().keys[0].step;
+    let kind = Kind::of(id.command().is_write());
+    let mut keys = Vec::<Placed>::with_capacity(args.len() / step);
+    let mut chains = Vec::<Chain>::new();
+    let mut by_slot = SlotMap::default();
+    let mut primaries = Vec::new();
+    for (position, slot) in slots.enumerate() {
+        let number = match map.map(|it| it.slot(slot).primary) {
+            Some(primary) => primaries.iter().position(|it| *it == primary).unwrap_or_else(|| {
+                primaries.push(primary);
+                chains.len()
+            }),
+            None => *by_slot.get_or_insert_with(slot, || chains.len()),
+        };
+        keys.push(Placed { slot, part: parts.len() + number, next: 0 });
+        if let Some(chain) = chains.get_mut(number) {
+            keys[std::mem::replace(&mut chain.last, position)].next = position;
+            chain.count += 1;
+        } else {
+            chains.push(Chain { first: position, last: position, count: 1 });
+        }
+    }
+    let mut command = Vec::with_capacity(ringhold_request::forward_frame::SHORT_LEN_MAX);
+    parts.extend(chains.into_iter().map(|Chain { first, count, .. }| {
+        command.clear();
+        let slot = keys[first].slot;
+        let mut other_slots = Vec::with_capacity(map.map_or(0, |_| count - 1));
+        let mut encoder = Encoder::new(&mut command, Protocol::Two);
+        encoder.array(1 + count * step);
+        encoder.bulk(args.get(0));
+        for position in std::iter::successors(Some(first), |&it| Some(keys[it].next)).take(count) {
+            (0..step).for_each(|idx| encoder.bulk(args.get(1 + position * step + idx)));
+            other_slots.extend(Some(keys[position].slot).filter(|it| *it != slot));
+        }
+        Part::new(client.frame(&command, false), Route::Slot(slot), kind)
+            .with_other_slots(other_slots)
+    }));
+    keys
+}
+
+impl Scatter {
+    /// Returns `None` unless the command is a well-formed batch.
+    pub(crate) fn of_batch(
+        id: CommandId,
+        args: Args<'_>,
+        client: ClientContext,
+        locator: Locator<'_>,
+        map: &Map,
+    ) -> Option<Self> {
+        let command = id.command();
+        let Routing::PerSlot(combine) = command.routing else { return None };
+        let step = Some(command.keys[0].step).filter(|it| (args.len() - 1).is_multiple_of(*it))?;
+        let is_grouped = !command.is_write() && args.len() - 1 <= GROUPED_KEYS_MAX;
+        let layouts = locator.node.layouts();
+        let mut parts = Vec::new();
+        let slots = (1..args.len())
+            .step_by(step)
+            .map(|idx| layouts.slot_of(locator.namespace, args.get(idx)));
+        let keys = split(id, args, slots, is_grouped.then_some(map), client, &mut parts);
+        let merge = merge_of(command, combine, keys.iter().map(|it| it.part).collect(), locator);
+        let mut batch = Self { has_distinct_slots: true, ..Self::new(parts, merge) };
+        if is_grouped {
+            batch.tickets += keys.len();
+            batch.is_barrier = keys.len() > super::PIPELINED_PARTS_MAX;
+            batch.groups =
+                Some(Box::new(KeyGroups { client, keys, count: batch.parts.len(), local_len: 0 }));
+        }
+        Some(batch)
+    }
+
+    /// Lets `read` answer the unsent group of `me`. It gets the argument index and the slot of each
+    /// key. No earlier request for those slots may be unfinished.
+    pub(crate) fn read_in_place(
+        &mut self,
+        me: Member,
+        map: &Map,
+        read: impl FnOnce(&mut dyn Iterator<Item = (usize, Slot)>) -> Option<Vec<u8>>,
+    ) -> Option<()> {
+        let groups = self.groups.as_deref_mut()?;
+        let number = groups.keys.iter().find(|it| map.slot(it.slot).primary == Some(me))?.part;
+        let own = (1..).zip(&groups.keys).filter(|(_, it)| it.part == number);
+        let reply = read(&mut own.map(|(idx, it)| (idx, it.slot)))?;
+        groups.local_len = reply.len();
+        self.parts[number].settle(reply);
+        Some(())
+    }
+
+    /// Splits the unsent groups that a write is waiting behind. Only the read of one slot can be
+    /// recorded, and so let the write follow at once.
+    pub(super) fn ungroup_before_writes(&mut self, order: &SlotOrder, ctx: &SendContext<'_>) {
+        let count =
+            self.groups.as_ref().filter(|_| ctx.view.map.has_records()).map_or(0, |it| it.count);
+        for number in 0..count {
+            let part = &self.parts[number];
+            if matches!(part.state, State::Unsent(..))
+                && !part.other_slots.is_empty()
+                && part.slots().any(|slot| order.is_write_waiting(slot))
+            {
+                self.ungroup(number, None);
+            }
+        }
+    }
+
+    /// Replaces part `number` by one part per slot. Returns false if it is not a group.
+    pub(super) fn ungroup(&mut self, number: usize, deferred_until: Option<Instant>) -> bool {
+        // A group of one slot may have been recorded, so it keeps its number.
+        let is_group = self.parts.get(number).is_some_and(|part| !part.other_slots.is_empty());
+        let Some(groups) = self.groups.as_deref_mut().filter(|_| is_group) else { return false };
+        mark("forward.ungrouped");
+        let first = self.parts.len();
+        let frame = self.parts[number].frame.clone();
+        let Ok(Frame::ForwardedRequest(request)) = Frame::from_bytes(&frame) else {
+            unreachable!("a part is a forwarded request")
+        };
+        let command = Parsed::of(request.bytes).expect("a group is one command");
+        let slots = groups.keys.iter().filter(|it| it.part == number).map(|it| it.slot);
+        let placed = split(command.id, command.args(), slots, None, groups.client, &mut self.parts);
+        groups
+            .keys
+            .iter_mut()
+            .filter(|it| it.part == number)
+            .zip(placed)
+            .for_each(|(key, it)| *key = it);
+        if let Merge::Interleave(part_order) = &mut self.merge {
+            *part_order = groups.keys.iter().map(|it| it.part).collect();
+        }
+        if let Some(time) = deferred_until {
+            self.parts[first..].iter_mut().for_each(|part| part.state = State::Deferred(time));
+        }
+        // The new parts get a retry period of their own.
+        self.has_progressed = true;
+        self.parts[number].settle(b"*0\r\n".to_vec());
+        self.set_tickets(ticket_of(&self.parts[0].frame).expect("a part is a request"));
+        true
+    }
+}
