@@ -51,6 +51,7 @@ mod tests {
             "redis.call('get' .. 'del', KEYS[1])",
             "redis.call('keys', KEYS[1])",
             "redis.call('select', 1)",
+            "redis.call('georadius', KEYS[1], 1, 1, 9, 'km', 'store', 'x')",
             "redis.call 'dbsize'",
             "KEYS[1] = 'x' redis.call('get', KEYS[1])",
             "table.insert(KEYS, 1, 'x') redis.call('get', KEYS[1])",

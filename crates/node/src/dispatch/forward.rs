@@ -1,5 +1,7 @@
 //! The stage that sends a request to other members. It leaves a pending reply.
 
+use std::sync::Arc;
+
 use ringhold_request::args::Args;
 use ringhold_request::buffer_budget::FREE_LEN_MAX;
 use ringhold_request::error::Failure;
@@ -9,7 +11,6 @@ use ringhold_shard::access::Access;
 use ringhold_store::hash::KeyHash;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
-use std::sync::Arc;
 
 use super::env::Env;
 use super::fast;

@@ -19,9 +19,8 @@ use super::{RequestBatch, Sessions};
 use crate::colocation::drain::DrainProgress;
 use crate::connection::source::origin_of;
 use crate::encoding::Parsed;
-use crate::input::footprint::is_transaction_step;
-
 use crate::forward::replies::Tickets;
+use crate::input::footprint::is_transaction_step;
 
 /// Bounds on the interval between two reports. The first applies while they differ.
 const INTERVAL_MIN: Duration = Duration::from_millis(50);

@@ -1,12 +1,12 @@
 //! Decodes a command that a node has encoded.
 
-use ringhold_cluster::codec::Decode;
+use std::ops::Range;
+
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_types::limits::VALUE_LEN_CEILING;
 use ringhold_wire::resp::decode::{Decoded, Decoder, limits};
 use ringhold_wire::resp::table::{CommandId, find};
-use std::ops::Range;
 
 const ARG_COUNT_TYPICAL: usize = 8;
 

@@ -3,6 +3,8 @@
 //! A command with keys on several members is split into one command per part
 //! ([`crate::forward::split`]). The merged reply is the one that a single node would have returned.
 
+use std::sync::Arc;
+
 use ringhold_cluster::map::Map;
 use ringhold_request::error::{Failure, Fault};
 use ringhold_request::number;
@@ -12,7 +14,6 @@ use ringhold_types::slot::Slot;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::reply::Item;
-use std::sync::Arc;
 
 use crate::commands::LcsOptions;
 use crate::commands::keys::keyspace::{ScanCursor, ScanPosition};

@@ -10,6 +10,8 @@
 //! promptly. The slot logs limit unacknowledged operations, and large replies to other members are
 //! produced only while few are queued ([`SharedOutbox::unsent_len`]).
 
+mod buffers;
+
 use std::collections::BTreeMap;
 use std::mem;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
@@ -30,15 +32,12 @@ use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Instant, Now};
 
+use self::buffers::Buffer;
+pub(crate) use self::buffers::attach_buffer;
 use super::request_queue::{Packet, pack};
 use super::writer::Flush;
 use crate::cluster::PeerWriter;
 use crate::worker::mailbox::{Mail, Mailbox};
-
-mod buffers;
-
-use buffers::Buffer;
-pub(crate) use buffers::attach_buffer;
 
 /// Capacity, in messages, to which a shard's outbox shrinks after it is drained.
 const OUTBOX_CAPACITY: usize = 256;

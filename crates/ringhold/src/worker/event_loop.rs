@@ -16,7 +16,6 @@
 
 mod upkeep;
 
-use self::upkeep::Upkeep;
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
@@ -31,6 +30,7 @@ use ringhold_request::forward_frame::PEER_SESSION_FIRST;
 use ringhold_shard::client_registry::Pause;
 use ringhold_types::time::{Instant, Now};
 
+use self::upkeep::Upkeep;
 use super::accept::AnyListener;
 use super::connection::{Flushed, Queueing, is_transient};
 use super::connections::Connections;
@@ -42,7 +42,7 @@ use super::uring::UringBatch;
 use crate::clock::Clock;
 use crate::http::ControlPlane;
 use crate::settings::IoUring;
-use crate::shards::{check_clock, write_within};
+use crate::shards::check_clock;
 use crate::shared::Shared;
 use crate::{memory, process};
 

@@ -40,6 +40,9 @@ fn scripts_that_lock_undeclared_keys_in_any_order_are_atomic() {
             let (mut client, command) = (resp(&node), format!("EVAL \"{script}\" 0 {first}"));
             scope.spawn(move || (0..300).for_each(|_| check(&mut client, &command, ":1")));
         }
+        let counts = "EVAL \"return redis.call('info', 'keyspace'):find('keys=[1-7]')\" 0";
+        let client = &mut resp(&node);
+        (0..300).for_each(|_| check(client, counts, "$-1"));
     });
     check(&mut resp(&node), "GET k3", "$4; 2400");
 }

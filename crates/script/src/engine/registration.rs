@@ -3,10 +3,11 @@
 //! That code runs once in each engine (docs/design/scripts.md). It is deterministic: it sees no
 //! key, clock or random number.
 
+use std::collections::BTreeSet;
+
 use super::vm::{Error, Frame, LuaResult, Value};
 use super::{CALLBACK, CALLBACKS, DEFINE, Library, numbers, position_of, server};
 use crate::{FUNCTION_FLAGS, Function};
-use std::collections::BTreeSet;
 
 /// Maximum bytes of the names and descriptions that a library registers.
 const REGISTERED_LEN_MAX: usize = 1 << 20;

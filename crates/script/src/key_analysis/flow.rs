@@ -3,7 +3,7 @@
 //! A value *escapes* if it goes anywhere else. An escaped list may be changed, and an escaped
 //! function may be called from anywhere, with any arguments.
 
-use ringhold_wire::resp::table::{KeySpec, Traits, find};
+use ringhold_wire::resp::table::{Flags, KeySpec, Traits, find};
 
 use super::facts::{Fact, Facts};
 
@@ -205,6 +205,8 @@ fn keys_among<'v, 'a>(args: &'v [Value<'a>]) -> Option<&'v [Value<'a>]> {
         && !command.traits.has(Traits::CROSS_DATABASE);
     match command.keys {
         _ if !is_ordinary => None,
+        // An option such as `STORE` may name a key.
+        _ if command.flags.has(Flags::MOVABLE_KEYS) => Some(args),
         [] => Some(&[]),
         [KeySpec { first: 1, last: 0, is_counted: false, .. }] => args.get(..1),
         _ => Some(args),

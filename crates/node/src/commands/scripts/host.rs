@@ -228,8 +228,9 @@ impl Rules {
             ));
         }
         if self.may_lock_more && call.access.is_standalone() {
-            // The patterns of `SORT` are not part of its scope.
-            let locks_all = id.command().traits.has(Traits::LOCKS_ALL_SHARDS);
+            // Neither the patterns of `SORT` nor the statistics of the shards are part of a scope.
+            let locks_all = id.command().traits.has(Traits::LOCKS_ALL_SHARDS)
+                || *scope == Scope::Session && matches!(id, CommandId::Info | CommandId::Memory);
             call.lock_more(if locks_all { &Scope::AllSlots } else { scope })?;
         }
         let is_locked = match scope {

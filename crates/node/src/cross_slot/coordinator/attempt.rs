@@ -18,6 +18,8 @@ mod fencing;
 mod homing;
 mod read_only;
 
+use std::collections::BTreeMap;
+
 use ringhold_cluster::codec::{Encode, Extension};
 use ringhold_cluster::replication::Admission;
 use ringhold_cluster::testing::coverage::mark;
@@ -30,7 +32,6 @@ use ringhold_shard::intents::{AttemptId, Decision, FenceToken, Locks, Status, Tr
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 use ringhold_wire::resp::table::CommandId;
-use std::collections::BTreeMap;
 
 use super::round::{Replies, Requests};
 use super::{Context, Submission};

@@ -1,8 +1,11 @@
 //! The loop for reads of many keys, such as `MGET` and `EXISTS`: a client's command, a peer's
 //! group, or the local group of a command that is forwarded.
 
+use ringhold_shard::Key;
 use ringhold_shard::prefetch::read_keys;
+use ringhold_store::entry::Lookup;
 use ringhold_types::limits::KEY_LEN_MAX;
+use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::{Combine, CommandId, Routing};
 
 use super::Run;
@@ -13,9 +16,6 @@ use crate::dispatch::env::Env;
 use crate::forward::replies::ReplyBuffer;
 use crate::forward::scatter::GROUPED_KEYS_MAX;
 use crate::stats::Counter;
-use ringhold_shard::Key;
-use ringhold_store::entry::Lookup;
-use ringhold_wire::resp::encode::Encoder;
 
 /// A longer reply is left to the stages, which charge it to the buffer budget.
 const REPLY_LEN_MAX: usize = 256 * 1024;

@@ -4,15 +4,6 @@
 //! *group* per primary, which serves it only as a whole. If it does not, as when one of the slots
 //! has moved, the group is replaced by one part per slot, and those are retried like any others.
 
-use super::{Part, Scatter, SendContext, State};
-use crate::connection::locator::Locator;
-use crate::encoding::Parsed;
-use crate::forward::client_context::ClientContext;
-use crate::forward::merge::Merge;
-use crate::forward::slot_map::SlotMap;
-use crate::forward::slot_order::SlotOrder;
-use crate::forward::split::{Route, merge_of};
-use crate::input::footprint::Kind;
 use ringhold_cluster::map::Map;
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_request::args::Args;
@@ -23,6 +14,16 @@ use ringhold_types::time::Instant;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::{CommandId, Routing};
+
+use super::{Part, Scatter, SendContext, State};
+use crate::connection::locator::Locator;
+use crate::encoding::Parsed;
+use crate::forward::client_context::ClientContext;
+use crate::forward::merge::Merge;
+use crate::forward::slot_map::SlotMap;
+use crate::forward::slot_order::SlotOrder;
+use crate::forward::split::{Route, merge_of};
+use crate::input::footprint::Kind;
 
 /// Maximum number of keys of a read that is grouped. A group locks all of its shards at once.
 pub(crate) const GROUPED_KEYS_MAX: usize = 1024;

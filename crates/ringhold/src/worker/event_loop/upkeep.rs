@@ -1,24 +1,11 @@
 //! Paces the expiry and compaction of a worker's shards between its batches.
 
-use super::{TICK, Worker};
-use crate::clock::Clock;
-use crate::http::ControlPlane;
-use crate::settings::IoUring;
-use crate::shards::{check_clock, write_within};
-use crate::shared::Shared;
-use crate::{memory, process};
-use mio::{Events, Interest, Poll, Token};
-use ringhold_node::dispatch::events::AllSessions;
-use ringhold_node::dispatch::forwarded::PeerSessions;
-use ringhold_node::dispatch::{RequestBatch, Sessions as _};
-use ringhold_node::session::{NextAction, Session};
-use ringhold_request::forward_frame::PEER_SESSION_FIRST;
-use ringhold_shard::client_registry::Pause;
-use ringhold_types::time::{Instant, Now};
-use std::collections::{BTreeSet, VecDeque};
-use std::io;
-use std::sync::Arc;
 use std::time::Duration;
+
+use ringhold_types::time::Now;
+
+use super::{TICK, Worker};
+use crate::shards::{check_clock, write_within};
 
 /// Maximum number of entries that shard ticks handle before clients are served again, about 0.25 ms
 /// of work.

@@ -60,7 +60,7 @@ impl Flags {
     /// The command is allowed before authentication.
     pub const NO_AUTH: Self = Self(1 << 12);
     /// The command's key positions depend on its arguments.
-    pub(crate) const MOVABLE_KEYS: Self = Self(1 << 13);
+    pub const MOVABLE_KEYS: Self = Self(1 << 13);
     /// The command is not allowed inside `MULTI`.
     pub(crate) const NO_MULTI: Self = Self(1 << 14);
     /// The command is allowed while a script is running.
