@@ -178,7 +178,7 @@ fn library_keeps_its_variables_until_a_call_is_stopped() {
     let node = start("a", &[]);
     let client = &mut resp(&node);
     load(client, "f", "count = count + 1 while args[1] do end return tonumber(count)");
-    check(client, "FCALL f 0; FCALL f 0; CONFIG SET script-timeout 100", ":1; :2; +OK");
+    check(client, "FCALL f 0; FCALL f 0; CONFIG SET script-timeout 1", ":1; :2; +OK");
     assert!(call(client, &["FCALL", "f", "0", "loop"]).contains("time limit"));
     check(client, "FCALL f 0; FCALL f 0", ":1; :2");
     assert!(call(client, &["FUNCTION", "LOAD", "#!lua name=g\nfail()"]).contains("ERR"));
