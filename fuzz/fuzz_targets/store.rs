@@ -134,7 +134,7 @@ fuzz_target!(|data: &[u8]| {
             }
             100..=102 => {
                 if let Lookup::Hit(entry) = shard.lookup(ns, &key, at, now)
-                    && let ValueRef::Large(large) = entry.value()
+                    && let Some(ValueRef::Large(large)) = entry.uncompressed()
                 {
                     readers.push(Arc::clone(large));
                 }
@@ -169,7 +169,7 @@ fuzz_target!(|data: &[u8]| {
         let expected = model.entries.get(&(ns, key.clone()));
         match shard.lookup(ns, &key, at, now) {
             Lookup::Hit(entry) => {
-                let value: Vec<u8> = match entry.value() {
+                let value: Vec<u8> = match entry.value().expect("no value is damaged").get() {
                     ValueRef::Bytes(bytes) => bytes.to_vec(),
                     ValueRef::Large(large) => large.chunks().flatten().copied().collect(),
                 };

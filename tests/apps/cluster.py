@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import os
 import re
 import socket
 import subprocess
@@ -42,11 +43,13 @@ def send(port: int, *commands: str) -> str:
 class Node:
     """A server process. Database 2 has the single layout, and the others are sharded."""
 
+    COMMAND = ("serve", "--single-layout", "db2")
+
     def __init__(
         self, exe: str, log: Path, flags: list[str], peer_port: int = 0, resp_port: int = 0
     ) -> None:
         self.log = log
-        args = [exe, "serve", "--node", log.stem, "--memory", "128MiB", "--single-layout", "db2"]
+        args = [exe, *self.COMMAND, "--node", log.stem, "--memory", "128MiB"]
         args += ["--peer", f"{HOST}:{peer_port}", "--resp", f"{HOST}:{resp_port}"]
         for listener in ("--http", "--resp-cluster", "--memcached"):
             args += [listener, f"{HOST}:0"]
@@ -99,6 +102,20 @@ class Node:
         self.process.wait()
 
 
+class StandIn(Node):
+    """A server process with the defaults of Redis."""
+
+    COMMAND = ("redis-server", "--save", "")
+
+
+@contextlib.contextmanager
+def stand_in(exe: str, flags: list[str]) -> Iterator[Node]:
+    with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
+        node = StandIn(exe, Path(folder, "a.log"), flags)
+        stack.callback(node.kill)
+        yield node
+
+
 @contextlib.contextmanager
 def cluster(exe: str, node_count: int) -> Iterator[list[Node]]:
     with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
@@ -112,6 +129,11 @@ def cluster(exe: str, node_count: int) -> Iterator[list[Node]]:
                 "the cluster has settled",
                 lambda: all(node.is_settled(node_count) for node in nodes),
             )
+        if settings := os.environ.get("NAMESPACE_FLAGS", "").split():
+            endpoint = f"--endpoint=http://{HOST}:{nodes[0].port('HTTP')}"
+            for database in "default", "db1", "db2":
+                command = [exe, "ns", "update", database, endpoint, *settings]
+                subprocess.run(command, check=True, capture_output=True)
         yield nodes
 
 

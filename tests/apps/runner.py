@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from cluster import Node, Relay, cluster, wait_until
+from cluster import Node, Relay, cluster, stand_in, wait_until
 
 SCENARIOS = {file.stem: file for file in sorted(Path(__file__).parent.glob("scenarios/*.*"))}
 INTERPRETERS = {
@@ -26,6 +26,9 @@ SCENARIO_SECONDS_MAX = 900
 ALWAYS_KILLED = {"redis-py-retry"}
 # These scenarios store no keys, or take too long, for `run_with_kill`.
 NEVER_KILLED = {"channels-redis-pubsub", "laravel-queue-backlog", "redis-py-pubsub"}
+# These libraries demand an eviction policy, which Redis has with each of these flags.
+POLICY_CHECKERS = {"symfony-cache-tags"}
+POLICY_FLAGS = ["", "--maxmemory 64mb", "--maxmemory-policy volatile-lru"]
 # A node is suspended for this long before it is killed, so that it dies with requests in flight.
 SUSPENSION_SECONDS = 0.05
 # Valkey sends these errors too. Libraries load scripts on demand, and probe for features.
@@ -86,6 +89,9 @@ def results(exe: str, names: list[str], killed: list[str]) -> Iterator[tuple[str
     with cluster(exe, 3) as nodes:
         for name, node in zip(names, itertools.cycle(nodes)):
             yield f"{name}, three nodes", run(name, node)
+    for name, flags in itertools.product(POLICY_CHECKERS.intersection(names), POLICY_FLAGS):
+        with stand_in(exe, flags.split()) as node:
+            yield f"{name}, redis-server {flags}", run(name, node)
     for name in killed:
         with cluster(exe, 3) as nodes:
             yield f"{name}, node killed", run_with_kill(name, nodes)

@@ -1,5 +1,9 @@
 """Searching for keys, viewing their values and changing them."""
 
+import gzip
+import random
+import zlib
+
 import pytest
 from playwright.sync_api import expect
 
@@ -260,3 +264,26 @@ def test_stream_shows_its_groups_consumers_and_pending_entries(ui, node):
     ui.button(f"Delete {MARKUP}").click()
     ui.confirm("Delete")
     expect(ui.details).to_contain_text("no consumer groups")
+
+
+def test_encoded_values_are_decoded_within_a_limit(ui, node):
+    markup = bytes([0xD9, len(MARKUP)]) + MARKUP.encode()
+    packed = b"\x82\xa1n\x94\xcf" + b"\xff" * 8 + b"\xfe\xc0\xd4\x05x\x07" + markup
+    long = b"start " + random.Random(1).randbytes(300_000).hex().encode()
+    cases = [
+        (gzip.compress(b'{"a":1}'), '{ "a": 1 }'),
+        (zlib.compress(packed), f"7: \"{MARKUP[:4]}"),
+        (packed, '"n": [ 18446744073709551615, -2, null, { "extension": 5, "data": "x" } ]'),
+        (zlib.compress(b"bomb\n" * 20_000_000), "zlib: the first 256"),
+        (gzip.compress(long), "start "),
+        (b"x^ is only text", "x^ is only text"),
+        (b"\xdd\xff\xff\xff\xff\x01", "dd ff ff ff ff 01"),
+        (b"\x91" * 100_000, "91 91 91"),
+    ]
+    for idx, (value, _) in enumerate(cases):
+        node.command("SET", f"k:{idx}", binary(value))
+    ui.open(node, "keys")
+    for idx, (_, shown) in enumerate(cases):
+        ui.button(f"k:{idx}").click()
+        expect(ui.details).to_contain_text(shown)
+        expect(ui.page.locator("main img")).to_have_count(0)

@@ -121,6 +121,9 @@ class Servers(contextlib.ExitStack):
 
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         wait_for(lambda: opener.open(f"http://127.0.0.1:{port('HTTP')}/readyz").status)
+        if (settings := os.environ.get("NAMESPACE_FLAGS", "").split()) and "--join" not in flags:
+            update = [program, "ns", "update", "default", f"--endpoint=http://127.0.0.1:{port('HTTP')}"]
+            subprocess.run(update + settings, check=True, capture_output=True)
         return Client(socket.AF_INET, ("127.0.0.1", port("RESP"))), f"127.0.0.1:{port('peer')}"
 
 

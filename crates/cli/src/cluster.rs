@@ -1,4 +1,4 @@
-//! `ringhold cluster`: cluster-wide settings, a planned stop, and recovery from quorum loss.
+//! `ringhold cluster`: settings, resizing, a planned stop, and recovery from quorum loss.
 
 use clap::{Args, Subcommand};
 use ringhold::bodies::{Settings, Stopping};
@@ -11,6 +11,7 @@ use crate::client::{ClientArgs, Effect, encoded, get_and_print, send_and_print};
 use crate::format::{escaped, no_report_from, table, text_or};
 use crate::node_table::NodeTable;
 use crate::operation::change;
+use crate::resize::{self, ResizeArgs};
 
 /// Help text for `cluster set`: each setting with an example value.
 const SETTINGS: &str = "Settings to change, shown here with example values:
@@ -38,6 +39,8 @@ enum Action {
     Set(SetArgs),
     /// Show the cluster-wide settings, and those in which the nodes differ
     Get(ClientArgs),
+    /// Drain the highest of numbered nodes before they stop, as for a smaller Kubernetes release
+    Resize(ResizeArgs),
     /// Make every node save its snapshot and exit
     Stop(StopArgs),
     /// Recover from permanent quorum loss by making this node the sole voter
@@ -76,6 +79,7 @@ pub(crate) fn run(args: &ClusterArgs) -> anyhow::Result<Exit> {
     match &args.action {
         Action::Set(args) => set(args),
         Action::Get(client) => get_and_print(client, "/v1/cluster/settings", table_of_settings),
+        Action::Resize(args) => resize::run(args),
         Action::Stop(args) => {
             let path = format!("/v1/cluster/stop?force={}", args.force);
             send_and_print(&args.client, Effect::Write, "POST", &path, &[], describe_stop)

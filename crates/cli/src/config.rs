@@ -89,10 +89,14 @@ fn security_rows(config: &NodeConfig, file: &ConfigFile) -> Vec<SettingRow> {
     let mut rows = Vec::from(paths.map(|(name, path, in_file)| {
         (name, path.as_ref().map(|it| it.display().to_string()).into(), in_file.is_some())
     }));
-    let admin = config.admin.iter().map(ToString::to_string).collect();
-    rows.push(("admin", admin, file.admin.is_some()));
-    let memcached = config.memcached.iter().map(ToString::to_string).collect();
-    rows.push(("memcached", memcached, file.memcached.is_some()));
+    for (name, addresses, in_file) in [
+        ("admin", &config.admin, &file.admin),
+        ("memcached", &config.memcached, &file.memcached),
+        ("resp-sentinel", &config.resp_sentinel, &file.resp_sentinel),
+        ("resp-replica", &config.resp_replica, &file.resp_replica),
+    ] {
+        rows.push((name, addresses.iter().map(ToString::to_string).collect(), in_file.is_some()));
+    }
     let optional = config.allow_without.iter().map(ToString::to_string).collect();
     rows.push(("allow-without", optional, file.allow_without.is_some()));
     rows.push((

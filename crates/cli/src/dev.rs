@@ -198,16 +198,19 @@ impl Dev {
         bail!("timed out after a minute waiting for the nodes to form a cluster")
     }
 
+    /// Returns whether every node is ready and sees all nodes and replicas. A node that joins is
+    /// ready only when the voters are complete, without which a kill would cost the quorum.
     fn is_healthy(&self) -> bool {
-        let Some(newest) = self.nodes.last() else { return false };
-        let client = Client::of(format!("127.0.0.1:{}", newest.ports[1]));
-        client.get_json("/v1/cluster?slots=false").is_ok_and(
-            |Cluster { nodes, settings, .. }| {
-                let wanted = usize::from(settings.replicas).min(self.nodes.len());
-                nodes.iter().filter(|node| node.alive).count() == self.nodes.len()
-                    && nodes.iter().map(|node| node.copies).sum::<usize>() == wanted * SLOTS
-            },
-        )
+        let is_complete = |Cluster { nodes, settings, .. }| {
+            let wanted = usize::from(settings.replicas).min(self.nodes.len());
+            nodes.iter().filter(|node| node.alive).count() == self.nodes.len()
+                && nodes.iter().map(|node| node.copies).sum::<usize>() == wanted * SLOTS
+        };
+        self.nodes.iter().rev().all(|node| {
+            let client = Client::of(format!("127.0.0.1:{}", node.ports[1]));
+            client.get("/readyz").is_ok()
+                && client.get_json("/v1/cluster?slots=false").is_ok_and(is_complete)
+        })
     }
 
     fn announce(&self) {

@@ -15,13 +15,19 @@ pub(crate) fn without_empty(command: Command) -> Command {
 }
 
 /// Returns a warning for each `RINGHOLD_*` variable that no flag of `command` reads, and for a
-/// password that a node would ignore.
+/// setting that a node would ignore.
 pub(crate) fn warnings(command: &Command, subcommand: Option<&str>) -> Vec<String> {
     let warning = |(name, value): (OsString, OsString)| {
         let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
         let is_set = name.starts_with("RINGHOLD_") && !value.trim().is_empty();
         if is_set && name == "RINGHOLD_PASSWORD" && matches!(subcommand, Some("serve" | "dev")) {
             return Some("ignoring RINGHOLD_PASSWORD: a node reads RINGHOLD_PASSWORD_FILE".into());
+        }
+        if is_set
+            && subcommand == Some("dev")
+            && command.find_subcommand("serve").is_some_and(|it| reads(it, &name))
+        {
+            return Some(format!("ignoring {name}: dev takes only its flags, such as --memory"));
         }
         (is_set && !is_service_link(&name, &value) && !reads(command, &name))
             .then(|| format!("ignoring the unknown variable {}: see --help", name.escape_debug()))

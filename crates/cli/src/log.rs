@@ -1,14 +1,16 @@
-//! The server's log: `tracing` events, written to standard error as text or JSON.
+//! The server's log: `tracing` events, written to standard error or a file as text or JSON.
 //!
 //! A separate thread does the writing. The cluster thread logs too, and if it blocked on a full
 //! pipe it would miss heartbeats and cause a failover. Lines are dropped instead, and counted.
 
 mod repeats;
 
+use std::fs::File;
 use std::io::{self, Write};
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -18,6 +20,7 @@ use tracing::Level;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{Registry, reload};
 
 use crate::bench::clock;
 use repeats::{Repeats, WINDOW};
@@ -26,6 +29,17 @@ use repeats::{Repeats, WINDOW};
 const QUEUED_MAX: usize = 1024;
 /// How long an exiting process waits for its last lines to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The levels by their names in Redis.
+pub(crate) const REDIS_LEVELS: [(&str, Level); 5] = [
+    ("nothing", Level::ERROR),
+    ("warning", Level::WARN),
+    ("notice", Level::INFO),
+    ("debug", Level::DEBUG),
+    ("verbose", Level::DEBUG),
+];
+
+static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 
 /// The logging flags of `serve`.
 #[derive(Args, Clone, Copy, Debug, Default)]
@@ -54,6 +68,10 @@ impl LogArgs {
 
     pub(crate) fn level(self) -> Level {
         self.log_level.unwrap_or(Level::INFO)
+    }
+
+    pub(crate) fn redis_level(self) -> &'static str {
+        REDIS_LEVELS.iter().find(|it| it.1 == self.level()).map_or("debug", |it| it.0)
     }
 
     pub(crate) fn is_json(self) -> bool {
@@ -92,14 +110,20 @@ pub(crate) struct Log(SyncSender<Message>);
 
 impl Log {
     /// Installs the process's subscriber. Events of other crates are not logged.
-    pub(crate) fn install(args: LogArgs) -> anyhow::Result<Self> {
+    pub(crate) fn install(args: LogArgs, path: Option<PathBuf>) -> anyhow::Result<Self> {
+        if let Some(path) = &path {
+            open(path).with_context(|| format!("cannot open the logfile {}", path.display()))?;
+        }
         let (sender, receiver) = sync_channel(QUEUED_MAX);
         let queue = Queue { sender: sender.clone(), dropped: Arc::default() };
         let dropped = Arc::clone(&queue.dropped);
         let thread = std::thread::Builder::new().name("log".to_owned());
-        thread.spawn(move || write_lines(&receiver, &dropped)).context("cannot start the log")?;
+        thread
+            .spawn(move || write_lines(&receiver, &dropped, path.as_deref()))
+            .context("cannot start the log")?;
 
-        let filter = Targets::new().with_target("ringhold", args.level());
+        let (filter, handle) = reload::Layer::new(filter(args.level()));
+        FILTER.get_or_init(|| handle);
         let layer =
             tracing_subscriber::fmt::layer().with_target(false).with_writer(move || queue.clone());
         let registry = tracing_subscriber::registry().with(filter);
@@ -126,7 +150,32 @@ impl Drop for Log {
     }
 }
 
-fn write_lines(receiver: &Receiver<Message>, dropped: &AtomicU64) {
+fn filter(level: Level) -> Targets {
+    Targets::new().with_target("ringhold", level)
+}
+
+/// Changes the level of the installed log to one of [`REDIS_LEVELS`].
+pub(crate) fn set_redis_level(name: &str) {
+    if let Some((handle, (_, level))) =
+        FILTER.get().zip(REDIS_LEVELS.iter().find(|it| it.0 == name))
+    {
+        handle.reload(filter(*level)).expect("the subscriber stays installed");
+    }
+}
+
+fn open(path: &Path) -> io::Result<File> {
+    File::options().create(true).append(true).open(path)
+}
+
+/// Opens the file for each line, because `logrotate` moves that of Redis without sending a signal.
+fn write_line(line: &[u8], path: Option<&Path>) {
+    if path.is_none_or(|path| open(path).and_then(|mut it| it.write_all(line)).is_err()) {
+        // This failure cannot be reported anywhere.
+        drop(io::stderr().write_all(line));
+    }
+}
+
+fn write_lines(receiver: &Receiver<Message>, dropped: &AtomicU64, path: Option<&Path>) {
     let (mut repeats, mut window_start) = (Repeats::default(), clock::now());
     loop {
         let message = receiver.recv_timeout(WINDOW);
@@ -137,8 +186,7 @@ fn write_lines(receiver: &Receiver<Message>, dropped: &AtomicU64) {
             }
         }
         match message {
-            // A failure cannot be reported anywhere.
-            Ok(Message::Line(line)) if repeats.admit(&line) => drop(io::stderr().write_all(&line)),
+            Ok(Message::Line(line)) if repeats.admit(&line) => write_line(&line, path),
             Ok(Message::Line(_)) | Err(RecvTimeoutError::Timeout) => {}
             Ok(Message::Flush(done)) => drop(done.try_send(()).ok()),
             Err(RecvTimeoutError::Disconnected) => return,

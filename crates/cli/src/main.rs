@@ -32,7 +32,9 @@ mod node_table;
 mod operation;
 mod profile;
 mod rebalance;
+mod redis_cli;
 mod redis_server;
+mod resize;
 mod ring;
 mod serve;
 mod slowlog;
@@ -87,6 +89,9 @@ fn main() -> ExitCode {
         // `serve` begins in any case, but only after the flags have been read.
         startup::begin().unwrap_or_else(|error| print_stderr(&format!("warning: {error:#}")));
     }
+    if let Some(args) = redis_cli::parse() {
+        return exit_code(redis_cli::run(&args));
+    }
     let (matches, mut warnings) = match parse() {
         Ok(parsed) => parsed,
         Err(error) => {
@@ -105,7 +110,12 @@ fn main() -> ExitCode {
     if !matches!(command, Command::Serve(_) | Command::Dev(_)) {
         startup::end();
     }
-    match run(command, &matches, &warnings).or_else(client::report_error) {
+    exit_code(run(command, &matches, &warnings).or_else(client::report_error))
+}
+
+/// Also prints the error.
+fn exit_code(result: anyhow::Result<Exit>) -> ExitCode {
+    match result {
         Ok(exit) => exit.into(),
         Err(error) if is_broken_stdout_pipe(&error) => Exit::NotDone.into(),
         Err(error) => {

@@ -120,12 +120,36 @@ fn tables(MemoryPage { report, next, progress }: &MemoryPage, prefix: &[u8]) -> 
     types.sort_by_key(|(_, usage)| Reverse(usage.bytes));
     let types = types.into_iter().map(|(name, usage)| row(escaped(name), *usage));
     [
-        format!("{} in {keys} keys{scope}, without their other replicas\n", ByteSize(bytes)),
+        format!(
+            "{} in {keys} keys{scope}, without their other replicas\n{}",
+            ByteSize(bytes),
+            compression_line(report)
+        ),
         table(head("PREFIX"), prefixes),
         table(head("TYPE"), types),
         table(["MEMORY", "TYPE", "TTL", "KEY"], report.largest.iter().map(key_row)),
     ]
     .join("\n")
+}
+
+/// Returns nothing if compression makes little difference.
+fn compression_line(report: &MemoryReport) -> String {
+    let MemoryReport {
+        compression_saved_bytes: saved, compression_estimated_bytes: estimated, ..
+    } = *report;
+    let raw = report.total.bytes.saturating_add(saved);
+    let amount =
+        |bytes| format!("{} ({})", ByteSize(bytes), percent(Some(bytes as f64 / raw as f64)));
+    if saved > 0 {
+        format!("compression saves {}\n", amount(saved))
+    } else if estimated > raw / 100 {
+        format!(
+            "`ringhold ns update NAME --compression zstd` would save about {}\n",
+            amount(estimated)
+        )
+    } else {
+        String::new()
+    }
 }
 
 fn key_row(KeyMemory { key, kind, bytes, ttl_ms }: &KeyMemory) -> [String; 4] {

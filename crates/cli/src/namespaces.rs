@@ -60,7 +60,7 @@ struct DeleteArgs {
 
 #[derive(Args, Clone, Debug)]
 struct SetArgs {
-    /// Namespace name: lowercase letters, digits, -, _ and .
+    /// Namespace name: lowercase letters, digits, dots, - and _
     name: String,
     /// Memory limit for the namespace on each node, such as 64MiB or 10%, or none
     #[arg(long, value_name = "AMOUNT")]
@@ -89,6 +89,18 @@ struct SetArgs {
     /// order. slot is cheaper, and promises both only within each slot
     #[arg(long, value_name = "LEVEL", value_parser = ["slot", "full"])]
     isolation: Option<String>,
+    /// zstd compresses strings in memory, with a dictionary that each node trains by itself
+    #[arg(long, value_name = "METHOD", value_parser = ["off", "none", "zstd"])]
+    compression: Option<String>,
+    /// nearest reads from the node's own replica, or from one in its zone. Just after a failure or
+    /// a slot move, such a read can be up to 275 ms old
+    #[arg(long, value_name = "REPLICA", value_parser = ["primary", "nearest"])]
+    reads: Option<String>,
+    /// Let one GET miss a frequently read key with one of these prefixes shortly before it expires,
+    /// so that only its client recomputes the value. Replaces the list, and none empties it. Not
+    /// for sessions
+    #[arg(long, value_name = "PREFIX", value_delimiter = ',')]
+    early_refresh: Vec<String>,
     #[command(flatten)]
     colocation: ColocationArgs,
     #[command(flatten)]
@@ -164,6 +176,8 @@ fn put(args: &SetArgs, current: Option<&Namespace>) -> anyhow::Result<Exit> {
         ("layout", &args.layout),
         ("cross_slot_transactions", &args.cross_slot_transactions),
         ("isolation", &args.isolation),
+        ("compression", &args.compression),
+        ("reads", &args.reads),
     ] {
         if let Some(value) = value {
             body[name] = value.as_str().into();
@@ -171,6 +185,17 @@ fn put(args: &SetArgs, current: Option<&Namespace>) -> anyhow::Result<Exit> {
     }
     if let Some(settings) = args.colocation.apply(current.and_then(|it| it.colocation.clone()))? {
         body["colocation"] = json!(settings);
+    }
+    match &args.early_refresh[..] {
+        [] => {}
+        [only] if only == "none" || only == "off" => body["early_refresh"] = json!([]),
+        prefixes => {
+            ensure!(
+                !prefixes.iter().any(String::is_empty),
+                "--early-refresh needs a prefix, or none"
+            );
+            body["early_refresh"] = json!(prefixes);
+        }
     }
     let body = body.to_string();
     let path = format!("/v1/ns/{}", encoded(&args.name));
@@ -208,6 +233,9 @@ fn table(row: &Namespace) -> String {
         ("cross_slot", text_or(&row.cross_slot_transactions, "allow")),
         ("isolation", row.isolation.as_deref().unwrap_or("slot").to_owned()),
         ("colocation", colocation::settings_line(&row.colocation.clone().unwrap_or_default())),
+        ("compression", row.compression.as_deref().unwrap_or("off").to_owned()),
+        ("reads", row.reads.as_deref().unwrap_or("primary").to_owned()),
+        ("early_refresh", text_or(&row.early_refresh.join(","), "none")),
         ("entries", row.entries.map_or_else(|| "none".to_owned(), |it| it.to_string())),
         ("used_bytes", size(row.used_bytes)),
     ];

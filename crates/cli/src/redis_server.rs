@@ -10,6 +10,8 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod translation;
+mod values;
+mod variables;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -18,6 +20,7 @@ use clap::Command;
 use ringhold::settings::NodeConfig;
 
 use directives::Line;
+pub(crate) use directives::split;
 use translation::{Surroundings, Translation};
 
 const PROGRAMS: [&str; 2] = ["redis-server", "valkey-server"];
@@ -69,9 +72,15 @@ fn translate_in(
     else {
         return Ok((words, Vec::new()));
     };
-    let Line { own, directives } = Line::parse(words.split_off(2), subcommand)?;
+    let Line { own, mut directives } = Line::parse(words.split_off(2), subcommand)?;
+    if is_stand_in {
+        directives.splice(..0, variables::directives(variables)?);
+    }
     let surroundings = Surroundings { own: &own, variables, is_stand_in };
-    let Translation { flags, warnings } = Translation::of(&directives, &surroundings)?;
+    let Translation { flags, mut warnings } = Translation::of(&directives, &surroundings)?;
+    for name in FLAG_VARIABLES.into_iter().filter(|it| !is_stand_in && variables(it).is_some()) {
+        warnings.push(format!("ignoring {name}: put its flags on the command line"));
+    }
     Ok(([words, flags, own].concat(), warnings))
 }
 
@@ -86,9 +95,6 @@ pub(crate) fn leftovers(config: &NodeConfig, dump: Option<&Path>) -> Vec<String>
         warnings.push(format!(
             "ignoring {name}, so clients need no password: start the node as `ringhold redis-server`, or use --password-file"
         ));
-    }
-    for name in FLAG_VARIABLES.into_iter().filter(|it| variable(it).is_some()) {
-        warnings.push(format!("ignoring {name}: put its flags on the command line"));
     }
     let mut directories = Vec::from_iter(
         config.snapshot_dir.iter().chain(&config.data_dir).filter_map(|it| it.canonicalize().ok()),

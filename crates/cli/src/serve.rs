@@ -4,6 +4,7 @@ mod banner;
 mod flags;
 mod headings;
 mod memory;
+mod stand_in;
 mod stop;
 mod supervision;
 
@@ -23,6 +24,7 @@ use crate::redis_server::{dump, leftovers};
 use crate::{Exit, startup};
 use banner::{announce, log_start};
 pub(crate) use flags::{ServeArgs, check, settings};
+use stand_in::{PidFile, StandInArgs};
 use stop::leave;
 
 /// The signals that a node handles. `SIGHUP` reloads, and the others stop the node.
@@ -38,13 +40,18 @@ pub(crate) fn run(mut args: ServeArgs, warnings: &[String]) -> anyhow::Result<Ex
     // A file that cannot be read is reported below, in the log format that the flags select.
     args.log = args.log.or_file(&args.read_file().unwrap_or_default());
     let is_json = args.log.is_json();
-    let log = Log::install(args.log)?;
+    let has_file = args.stand_in.logfile.is_some();
+    let log = Log::install(args.log, args.stand_in.logfile.clone())?;
     warnings.iter().for_each(|warning| warn!("{warning}"));
     match serve(args, &log) {
         // Every line of a JSON log must be JSON, including the last.
         Err(failure) if is_json => {
             error!("{failure:#}");
             Ok(Exit::NotDone)
+        }
+        Err(failure) if has_file => {
+            error!("{failure:#}");
+            Err(failure)
         }
         outcome => outcome,
     }
@@ -57,23 +64,27 @@ fn serve(args: ServeArgs, log: &Log) -> anyhow::Result<Exit> {
         supervision::end_with_parent().context("cannot watch the parent process")?;
     }
     let config = args.config().map(Path::to_owned);
-    let (rdb, saves_writes) = (args.load_rdb.clone(), args.save_writes == Some(true));
+    let stand_in = args.stand_in.clone();
     let mut settings = settings(args)?;
-    settings.saves_writes = saves_writes;
+    settings.redis.on_log_level = Some(crate::log::set_redis_level);
+    stand_in.check_password(&settings)?;
     check(&settings, config.as_deref())?;
-    let rdb = rdb.as_deref().filter(|_| settings.join.is_empty());
+    let rdb = stand_in.load_rdb.as_deref().filter(|_| settings.join.is_empty());
     leftovers(&settings, rdb).iter().for_each(|warning| warn!("{warning}"));
     let mut signals = Signals::new(SIGNALS).context("cannot install signal handlers")?;
     raise_open_file_limit(&settings);
-    let node = start(&mut settings, rdb)?;
-    if is_json {
+    let (node, _pid_file) = start(&mut settings, rdb, &stand_in)?;
+    if is_json || stand_in.logfile.is_some() {
         log_start(&node, &settings);
     } else {
         // The banner bypasses the queue, and must not overtake the warnings of the start.
         log.flush();
         announce(&node, &settings);
     }
-    supervision::notify_when_ready(node.membership())?;
+    supervision::notify_when_ready(
+        node.membership(),
+        stand_in.as_redis.map(|_| "Ready to accept connections tcp"),
+    )?;
     if let Some(why) = watch_membership(&node, &settings, &mut signals)? {
         return Err(anyhow!("{why}"));
     }
@@ -96,15 +107,22 @@ fn serve(args: ServeArgs, log: &Log) -> anyhow::Result<Exit> {
 }
 
 /// Starts the node, and loads the file of Redis if that is due.
-fn start(settings: &mut NodeConfig, rdb: Option<&Path>) -> anyhow::Result<Node> {
+fn start(
+    settings: &mut NodeConfig,
+    rdb: Option<&Path>,
+    stand_in: &StandInArgs,
+) -> anyhow::Result<(Node, Option<PidFile>)> {
     let is_due = rdb.map_or(Ok(false), |path| dump::is_due(path, settings))?;
     // Until the startup ends, a signal ends the process without a snapshot.
-    settings.holds_clients = is_due || settings.snapshot_dir.is_some();
+    settings.holds_clients =
+        is_due || settings.snapshot_dir.is_some() || stand_in.pidfile.is_some();
     let node = Node::start_with(settings)?;
+    // A second start has failed by now, and left the file of the first alone.
+    let pid_file = stand_in.write_pid();
     rdb.filter(|_| is_due).map_or(Ok(()), |path| dump::load(path, &node))?;
     startup::end();
     node.admit_clients();
-    Ok(node)
+    Ok((node, pid_file))
 }
 
 /// Waits until the node must stop, and handles `SIGHUP` meanwhile.
@@ -165,7 +183,8 @@ fn raise_open_file_limit(settings: &NodeConfig) {
     let listeners = settings.http.len()
         + settings.resp.len()
         + settings.resp_cluster.len()
-        + settings.memcached.len();
+        + settings.memcached.len()
+        + settings.resp_replica.len();
     // Each worker needs its listeners, an epoll instance, a waker and an `io_uring`.
     let own = settings.threads.saturating_mul(listeners + 3).saturating_add(64);
     let needed = u64::try_from(connections.saturating_add(own)).unwrap_or(u64::MAX);

@@ -12,6 +12,7 @@
 mod assignments;
 pub mod backups;
 pub mod balancing;
+pub mod caching;
 pub mod colocation;
 pub mod command;
 pub mod config;

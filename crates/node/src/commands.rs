@@ -71,7 +71,7 @@ use crate::state::NodeState;
 use crate::stats::{Counter, Counts};
 
 pub(crate) use server::config::shared_config_set;
-pub(crate) use server::info::has_keyspace_section;
+pub(crate) use server::info::needs_totals;
 pub use server::load::{load_report, load_text};
 pub(crate) use strings::lcs::LcsOptions;
 pub(crate) use strings::pairs::{Pairs, SlotPairs};

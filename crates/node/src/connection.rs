@@ -10,6 +10,7 @@ pub(crate) mod login;
 pub(crate) mod long_read;
 pub(crate) mod messaging;
 pub(crate) mod priority;
+mod sentinel;
 pub(crate) mod source;
 pub(crate) mod status;
 pub(crate) mod transaction;
@@ -19,7 +20,7 @@ use std::sync::Arc;
 
 use ringhold_request::client_request::WRAPPER;
 use ringhold_request::limits::COMMAND_LEN_MAX;
-use ringhold_shard::client_registry::{ClientEntry, ClientState};
+use ringhold_shard::client_registry::{ClientEntry, ClientState, ServerRole};
 use ringhold_shard::watch::Token;
 use ringhold_store::hash::KeyHash;
 use ringhold_types::id::NamespaceId;
@@ -81,6 +82,8 @@ pub struct ConnectionState {
     /// Whether the connection uses the Redis Cluster protocol, in which requests for keys on other
     /// nodes are redirected.
     pub is_cluster_view: bool,
+    /// Whether the connection is to the port that is only for Sentinel clients.
+    pub(crate) is_sentinel: bool,
     /// Whether a Redis Cluster client has sent `READONLY`, which lets nodes other than the primary
     /// serve its reads.
     pub(crate) is_read_only: bool,
@@ -190,6 +193,7 @@ impl ConnectionState {
     /// Creates the state of a connection whose commands need no permission.
     pub(crate) fn new(record: Arc<ClientEntry>) -> Self {
         Self {
+            is_sentinel: record.role == ServerRole::Sentinel,
             source: if record.is_internal() { Source::Internal } else { Source::Client },
             record,
             protocol: Protocol::Two,
@@ -228,6 +232,17 @@ impl ConnectionState {
             monitor: None,
             decoder: Decoder::new(),
             repeat: PrefixCache::new(),
+        }
+    }
+
+    /// Returns the kind of server that `INFO` and `HELLO` report.
+    pub(crate) fn mode(&self) -> &'static str {
+        if self.is_sentinel {
+            "sentinel"
+        } else if self.is_cluster_view {
+            "cluster"
+        } else {
+            "standalone"
         }
     }
 
@@ -316,6 +331,7 @@ impl ConnectionState {
             && self.transaction.is_none()
             && self.reply_mode == ReplyMode::On
             && !self.is_no_touch
+            && !self.is_sentinel
             && self.messaging.is_none()
     }
 

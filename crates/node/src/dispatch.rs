@@ -27,6 +27,7 @@ pub mod forwarded;
 mod key_samples;
 mod meters;
 mod monitor;
+mod nearest;
 mod order;
 mod pass;
 mod peer_backpressure;
@@ -209,7 +210,7 @@ impl RequestBatch {
         self.input.apply_layouts(node);
         if let Some(view) = env.view {
             self.parts.effects.undelivered.begin_batch(sessions);
-            self.input.mark_remote(view);
+            self.input.mark_remote(view, node);
         }
         let mut pass =
             Pass::new(&self.input, &mut self.buffer, &mut self.parts, &mut self.meters, env);

@@ -1,5 +1,6 @@
 //! Sends requests to other nodes, merges their replies, and keeps pending replies in order.
 
+pub(crate) mod backup_hits;
 pub(crate) mod broadcast;
 pub(crate) mod client_context;
 pub(crate) mod faults;

@@ -227,9 +227,17 @@ impl Input {
 
     /// Takes the requests for other members' slots off the local fast paths.
     #[inline(never)]
-    pub(crate) fn mark_remote(&mut self, view: &View) {
-        for request in &mut self.requests {
-            request.location.take_if(|it| view.map.slot(it.slot()).primary != Some(view.me));
+    pub(crate) fn mark_remote(&mut self, view: &View, node: &NodeState) {
+        let layouts = Some(node.layouts()).filter(|it| it.has_nearest_reads());
+        for Entry { location, kind, .. } in &mut self.requests {
+            let Some(at) = *location else { continue };
+            let config = view.map.slot(at.slot());
+            let is_read = || matches!(*kind, EntryKind::Resp { command: Some(id), .. } if !id.command().is_write());
+            let is_local = config.primary == Some(view.me)
+                || layouts.is_some_and(|it| it.reads_nearest(at.namespace()))
+                    && (!at.may_write() || is_read())
+                    && config.isr.contains(&view.me);
+            location.take_if(|_| !is_local);
         }
     }
 }

@@ -11,11 +11,12 @@ mod finder;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicU8};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::{ArcSwap, Guard};
 pub use finder::SlotFinder;
+use ringhold_cluster::map::caching::Caching;
 use ringhold_cluster::map::colocation::{Colocations, Round};
 use ringhold_cluster::map::layout::CrossSlotRule;
 use ringhold_types::id::NamespaceId;
@@ -23,14 +24,16 @@ use ringhold_types::limits::DATABASES;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::{Command, Group};
 
-const SINGLE: u8 = 1;
-const FROZEN: u8 = 1 << 1;
-const REFUSES_CROSS_SLOT: u8 = 1 << 2;
-const NEEDS_SINGLE: u8 = 1 << 3;
-const SPLITS_CROSS_SLOT: u8 = 1 << 4;
-const ISOLATED: u8 = 1 << 5;
-const COLOCATED: u8 = 1 << 6;
-const MOVING: u8 = 1 << 7;
+const SINGLE: u16 = 1;
+const FROZEN: u16 = 1 << 1;
+const REFUSES_CROSS_SLOT: u16 = 1 << 2;
+const NEEDS_SINGLE: u16 = 1 << 3;
+const SPLITS_CROSS_SLOT: u16 = 1 << 4;
+const ISOLATED: u16 = 1 << 5;
+const COLOCATED: u16 = 1 << 6;
+const MOVING: u16 = 1 << 7;
+const READS_NEAREST: u16 = 1 << 8;
+const REFRESHES_EARLY: u16 = 1 << 9;
 
 /// Whether the cluster accepts the commands that nodes of an older release cannot replicate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -63,19 +66,21 @@ pub struct Rules {
     /// Whether the cluster has the feature version of transactions across slots, or is about to.
     pub has_transactions: bool,
     pub colocations: Arc<Colocations>,
+    pub caching: BTreeMap<NamespaceId, Caching>,
 }
 
 /// The current [`Rules`] in a lock-free form, and the needs that requests report.
 pub struct Layouts {
     /// The flags of every possible namespace id.
-    flags: Box<[AtomicU8]>,
+    flags: Box<[AtomicU16]>,
     /// The union of the flags that the rules set.
-    any: AtomicU8,
+    any: AtomicU16,
     features: AtomicU8,
     are_features_wanted: AtomicBool,
     has_transactions: AtomicBool,
     is_any_throttled: AtomicBool,
     colocations: ArcSwap<Colocations>,
+    caching: ArcSwap<BTreeMap<NamespaceId, Caching>>,
     rules: Mutex<Rules>,
 }
 
@@ -88,13 +93,14 @@ impl std::fmt::Debug for Layouts {
 impl Default for Layouts {
     fn default() -> Self {
         Self {
-            flags: (0..=u16::MAX).map(|_| AtomicU8::new(0)).collect(),
-            any: AtomicU8::new(0),
+            flags: (0..=u16::MAX).map(|_| AtomicU16::new(0)).collect(),
+            any: AtomicU16::new(0),
             features: AtomicU8::new(Features::Enabled as u8),
             are_features_wanted: AtomicBool::new(false),
             has_transactions: AtomicBool::new(false),
             is_any_throttled: AtomicBool::new(false),
             colocations: ArcSwap::default(),
+            caching: ArcSwap::default(),
             rules: Mutex::default(),
         }
     }
@@ -105,17 +111,22 @@ impl Layouts {
     pub fn set(&self, rules: Rules) {
         let mut current = self.rules.lock().unwrap_or_else(PoisonError::into_inner);
         let mut any = 0;
+        self.caching.store(Arc::new(rules.caching.clone()));
         self.colocations.store(Arc::clone(&rules.colocations));
         let Colocations { namespaces: records, round, .. } = &*rules.colocations;
         for &id in current.namespaces.keys().chain(rules.namespaces.keys()) {
             let new = rules.namespaces.get(&id).copied().unwrap_or_default();
-            let flags = (u8::from(new.is_single) * SINGLE)
-                | (u8::from(new.is_frozen) * FROZEN)
-                | (u8::from(new.cross_slot == CrossSlotRule::Refuse) * REFUSES_CROSS_SLOT)
-                | (u8::from(new.cross_slot == CrossSlotRule::Split) * SPLITS_CROSS_SLOT)
-                | (u8::from(new.cross_slot == CrossSlotRule::Isolate) * ISOLATED)
-                | (u8::from(records.get(&id).is_some_and(|it| it.has_rules())) * COLOCATED)
-                | (u8::from(round.as_ref().is_some_and(|it| it.namespace == id)) * MOVING);
+            let caching = rules.caching.get(&id);
+            let flags = (u16::from(new.is_single) * SINGLE)
+                | (u16::from(caching.is_some_and(|it| it.reads_nearest)) * READS_NEAREST)
+                | (u16::from(caching.is_some_and(|it| !it.early_refresh.is_empty()))
+                    * REFRESHES_EARLY)
+                | (u16::from(new.is_frozen) * FROZEN)
+                | (u16::from(new.cross_slot == CrossSlotRule::Refuse) * REFUSES_CROSS_SLOT)
+                | (u16::from(new.cross_slot == CrossSlotRule::Split) * SPLITS_CROSS_SLOT)
+                | (u16::from(new.cross_slot == CrossSlotRule::Isolate) * ISOLATED)
+                | (u16::from(records.get(&id).is_some_and(|it| it.has_rules())) * COLOCATED)
+                | (u16::from(round.as_ref().is_some_and(|it| it.namespace == id)) * MOVING);
             let kept = if new.is_single { 0 } else { self.flags(id).load(Relaxed) & NEEDS_SINGLE };
             self.flags(id).store(flags | kept, Release);
             any |= flags;
@@ -260,6 +271,30 @@ impl Layouts {
         self.any.load(Acquire) & ISOLATED != 0
     }
 
+    #[must_use]
+    pub fn caching(&self, namespace: NamespaceId) -> Caching {
+        self.caching.load().get(&namespace).cloned().unwrap_or_default()
+    }
+
+    #[inline]
+    pub(crate) fn reads_nearest(&self, namespace: NamespaceId) -> bool {
+        self.has(namespace, READS_NEAREST)
+    }
+
+    #[inline]
+    pub(crate) fn has_nearest_reads(&self) -> bool {
+        self.any.load(Acquire) & READS_NEAREST != 0
+    }
+
+    /// Returns whether `key` has one of the namespace's prefixes for early refresh.
+    #[inline]
+    pub(crate) fn refreshes_early(&self, namespace: NamespaceId, key: &[u8]) -> bool {
+        let is_listed =
+            |it: &Caching| it.early_refresh.iter().any(|it| key.starts_with(it.as_bytes()));
+        self.has(namespace, REFRESHES_EARLY)
+            && self.caching.load().get(&namespace).is_some_and(is_listed)
+    }
+
     /// Records that this standalone node ran a command in `namespace` that a cluster runs only as
     /// a transaction across slots, or in the `single` layout.
     pub fn note_needs_single(&self, namespace: NamespaceId) {
@@ -291,12 +326,12 @@ impl Layouts {
     }
 
     #[inline]
-    fn flags(&self, namespace: NamespaceId) -> &AtomicU8 {
+    fn flags(&self, namespace: NamespaceId) -> &AtomicU16 {
         &self.flags[usize::from(namespace.0)]
     }
 
     #[inline]
-    fn has(&self, namespace: NamespaceId, any_of: u8) -> bool {
+    fn has(&self, namespace: NamespaceId, any_of: u16) -> bool {
         self.flags(namespace).load(Acquire) & any_of != 0
     }
 }

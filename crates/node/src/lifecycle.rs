@@ -75,6 +75,8 @@ pub enum Output {
     PresetIgnored { namespace: NamespaceId },
     /// Warn that this node cannot apply the cluster's memory limit.
     MemoryLimitRefused { why: String },
+    /// Warn that a lone node has restarted with a value other than the stored one, which applies.
+    SettingOverridden { name: &'static str, given: String, stored: String },
     /// Warn that a move or a load of slots has cost this many entries.
     Displaced { count: u64 },
 }
@@ -122,6 +124,7 @@ pub struct Lifecycle {
     level: FeatureLevel,
     refill: RefillTracker,
     settings: StoredSettings,
+    isolation: switches::Isolation,
     /// Emptied once it has been applied or compared with the map.
     preset: Preset,
     memory: Option<u64>,
@@ -174,6 +177,7 @@ impl Lifecycle {
             level,
             refill,
             settings,
+            isolation: switches::Isolation::default(),
             preset,
             memory,
             view: None,
@@ -215,6 +219,7 @@ impl Lifecycle {
     pub fn tick(&mut self, ctx: &mut Context<'_>) -> Vec<Command> {
         let (node, now) = (ctx.node, ctx.now.instant);
         ctx.out.extend(self.refill.tick(node, now).map(|count| Output::Displaced { count }));
+        self.view.iter().for_each(|view| self.isolation.tick(view, node, now));
         let mut commands = self.step_layouts(ctx).unwrap_or_default();
         commands.extend(self.view.as_ref().and_then(|view| self.settings.store(view, node, now)));
         commands.extend(self.view.as_ref().and_then(|view| self.level.poll(&view.map, now)));
@@ -285,6 +290,7 @@ impl Lifecycle {
             set_view(view, ctx)?;
             self.compare_preset(view, ctx.out);
         }
+        self.follow_backups(&view.map, ctx)?;
         ctx.node.loading.follow(view, ctx.now);
         ctx.node.latest_view.set(Arc::clone(view));
         self.apply_memory_limit(&view.map, ctx);
@@ -298,6 +304,14 @@ impl Lifecycle {
         }
         ctx.out.push(Output::Published(Arc::clone(view)));
         Some(())
+    }
+
+    fn follow_backups(&self, map: &Map, ctx: &mut Context<'_>) -> Option<()> {
+        let jobs = |map: &Map| (map.backups().begun_count, map.backups().saved_number);
+        let follow = |shard: &mut ShardState| shard.follow_backups(map.backups());
+        let is_done = self.view.as_ref().map_or((0, 0), |it| jobs(&it.map)) == jobs(map)
+            || (0..ctx.shards.count()).all(|idx| ctx.locking.try_step(ctx.now, idx, &follow));
+        is_done.then_some(())
     }
 
     /// Applies changed layouts and the map's namespaces. A request never sees one without the
@@ -324,6 +338,7 @@ impl Lifecycle {
             self.mode = Mode::Replicated;
         } else if map.configs().all(|(config, _)| config.primary == Some(view.me)) {
             mark("lifecycle.restarted-alone");
+            ctx.out.extend(self.settings.overrides(view, ctx.node));
             shards.write_each().for_each(|mut shard| shard.settle_loads(view));
             // Only an empty database can take on another layout.
             let is_empty = |id: &mut NamespaceId| shards.read_each().all(|it| it.entries(*id) == 0);

@@ -58,7 +58,7 @@ fn run(exchange: Exchange<'_>, call: &mut Call<'_, '_>) -> CommandResult {
         Operation::Noop | Operation::Quit => exchange.acknowledge(out),
         Operation::Version => exchange.message(VERSION, out),
         Operation::ListMechanisms => exchange.message(access::MECHANISM, out),
-        Operation::Stats => stats::report(exchange, call)?,
+        Operation::Stats => stats::report(exchange, call),
         Operation::Invalid(invalid) => {
             call.counts.error("ERR");
             request.format.envelope().refuse(invalid, out);

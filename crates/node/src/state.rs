@@ -27,15 +27,18 @@ use self::unsaved::Unsaved;
 use crate::auth::Users;
 use crate::colocation::drain::Drains;
 use crate::colocation::samples::Samples;
+use crate::compression::Trainers;
 use crate::cuts::Cuts;
+use crate::early_refresh::DueReads;
 use crate::functions::Functions;
 use crate::layout::Layouts;
 use crate::load::Load;
 use crate::loading::Loading;
 use crate::namespaces::Namespaces;
+use crate::output_limits::OutputWatch;
 use crate::split_writes::SplitWrites;
 use crate::stats::Stats;
-use crate::telemetry::Telemetry;
+use crate::telemetry::{Telemetry, lock};
 use crate::unknown_commands::UnknownCommands;
 
 /// The node-wide state that sessions use.
@@ -54,6 +57,8 @@ pub struct NodeState {
     pub clock: Arc<NodeClock>,
     /// The port of the first RESP listener, or 0 if there is none.
     pub resp_port: u16,
+    /// The same for the listener at which Sentinel clients find a replica.
+    pub replica_port: u16,
     pub workers: usize,
     /// The seed of the key hash.
     pub hash_seed: HashSeed,
@@ -103,6 +108,8 @@ pub struct NodeState {
     pub loading: Loading,
     /// The backups that are being read.
     pub cuts: Cuts,
+    pub trainers: Trainers,
+    pub due_reads: DueReads,
     /// The writes that a backup must not cut in two.
     pub split_writes: SplitWrites,
     /// The keys that requests use together.
@@ -196,6 +203,13 @@ pub struct Tunables {
     /// that clients can set and read them, but have no effect, because eviction does not use
     /// sampling.
     pub eviction_hints: [AtomicU64; 2],
+    /// Idle time before a new connection's first keepalive probe, or 0 for none.
+    pub keepalive_secs: AtomicU64,
+    /// The index of the value of `loglevel` among those that it accepts.
+    pub(crate) log_level: AtomicU64,
+    /// Makes the process's log follow `loglevel`.
+    pub on_log_level: OnceLock<fn(&str)>,
+    pub(crate) output: Mutex<OutputWatch>,
     unstored: Mutex<ConfigValues>,
 }
 
@@ -209,6 +223,10 @@ impl Tunables {
             failover_timeout_ms: AtomicU64::new(FAILOVER_TIMEOUT_DEFAULT.as_secs() * 1000),
             connections_max: AtomicUsize::new(connections_max),
             eviction_hints: [AtomicU64::new(5), AtomicU64::new(10)],
+            keepalive_secs: AtomicU64::new(300),
+            log_level: AtomicU64::new(0),
+            on_log_level: OnceLock::new(),
+            output: Mutex::default(),
             unstored: Mutex::default(),
         }
     }
@@ -243,6 +261,8 @@ pub struct Process {
     /// Whether the node will stop soon. Each HTTP connection then closes after its next response,
     /// with `Connection: close`.
     pub is_leaving: AtomicBool,
+    /// Whether the node has been in a minority for a while.
+    pub is_cut_off: AtomicBool,
     /// Whether shutdown has begun.
     pub is_draining: AtomicBool,
     /// Whether the node has passed its readiness check at least once.
@@ -327,6 +347,7 @@ impl NodeState {
             started,
             clock: Arc::default(),
             resp_port: 0,
+            replica_port: 0,
             workers,
             hash_seed,
             geometry,
@@ -352,6 +373,8 @@ impl NodeState {
             latest_view: LatestView::default(),
             loading: Loading::default(),
             cuts: Cuts::default(),
+            trainers: Trainers::default(),
+            due_reads: DueReads::default(),
             split_writes: SplitWrites::default(),
             samples: Samples::default(),
             drains: Drains::default(),
@@ -387,6 +410,11 @@ impl NodeState {
         let quota =
             self.namespaces.get(&self.namespaces.name_of(namespace)).and_then(|it| it.policy.quota);
         self.budget.limit().min(quota.unwrap_or(u64::MAX))
+    }
+
+    /// Disconnects the clients with too much unread output. Call it about every 100 ms.
+    pub fn enforce_output_limits(&self, now: Now) {
+        lock(&self.tunables.output).enforce(&self.clients, &self.broker, now.instant);
     }
 
     /// Returns the time since the node started.

@@ -53,8 +53,10 @@ pub enum Counter {
     LockWaits,
     /// Requests and parts of requests that were sent to other nodes, including retries.
     Forwarded,
-    /// `READONLY` reads that this node served as a backup.
+    /// Reads that this node served as a backup.
     ReplicaReads,
+    /// Reads that missed so that their client would refresh the entry.
+    EarlyRefreshes,
     /// The outcomes of memcached requests other than reads, for its `stats`.
     StoresRefused,
     CasHits,
@@ -416,11 +418,16 @@ impl Stats {
         }
     }
 
+    /// Resets only the count of expired fields, which `INFO` sums over all nodes.
+    pub(crate) fn reset_expired_fields(&self, removed: Removed) {
+        self.removed_base[2].store(removed.expired_fields, Ordering::Relaxed);
+    }
+
     /// Resets all reported totals and rates to zero. `removed` are the shards' current totals.
     pub fn reset(&self, removed: Removed) {
         self.removed_base[0].store(removed.expired, Ordering::Relaxed);
         self.removed_base[1].store(removed.evicted, Ordering::Relaxed);
-        self.removed_base[2].store(removed.expired_fields, Ordering::Relaxed);
+        self.reset_expired_fields(removed);
         self.other_errors().clear();
         for (rate, count) in self.rates() {
             rate.last_count.store(count, Ordering::Relaxed);

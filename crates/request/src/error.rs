@@ -4,6 +4,7 @@ pub mod class;
 
 use std::borrow::Cow;
 
+use ringhold_store::compression::Damaged;
 use ringhold_store::entry::UpdateError;
 use ringhold_types::size::ByteSize;
 use ringhold_wire::rdb::RdbError;
@@ -135,6 +136,12 @@ impl From<UpdateError> for Failure {
                 Self::limit(format!("ERR key of {len} bytes exceeds the limit of {max} bytes"))
             }
         }
+    }
+}
+
+impl From<Damaged> for Failure {
+    fn from(error: Damaged) -> Self {
+        Self::limit(format!("ERR {error}"))
     }
 }
 

@@ -12,6 +12,8 @@
 //!          | 2 ticket map outcome                             reply
 //!          | 7 ticket map bytes                               the worker's settled requests
 //!          | 9 ticket map                                     probe for a late reply
+//!          | 10 ticket map namespace protocol bytes           read that a backup may serve
+//!          | 11 ticket map bytes                              entries that a backup has served
 //! ticket   = 8 bytes, little-endian: identifies the reply's position in the client's reply order
 //! map      = 8 bytes, little-endian: for a request on all slots of a member, the index of the
 //!            map that defines those slots; with a sequence, the number of earlier sends;
@@ -50,6 +52,8 @@ const SETTLED: u8 = 7;
 /// The first byte of a frame of replication messages on the request lane.
 pub const REPLICATION_TAG: u8 = 8;
 const PROBE: u8 = 9;
+const REQUEST_NEAREST: u8 = 10;
+const HITS: u8 = 11;
 
 /// Maximum length of an encoded [`Sequence`], in bytes.
 pub const SEQUENCE_LEN_MAX: usize = 8 + 8 + 10 + 1;
@@ -120,6 +124,8 @@ pub enum RequestMode {
     Chained,
     /// A request that may be sent several times. It needs feature version 3.
     Sequenced(Sequence),
+    /// A read that a backup may serve. It needs feature version 4.
+    Nearest,
 }
 
 /// The place of a request among those of its worker (docs/design/exactly-once.md).
@@ -215,6 +221,13 @@ pub enum Frame<'a> {
         /// An encoded [`Settled`](crate::settled::Settled).
         bytes: &'a [u8],
     },
+    /// The entries that a worker has served as a backup. It needs feature version 4.
+    Hits {
+        /// Any ticket of the worker.
+        ticket: Ticket,
+        /// Eight bytes for each hit.
+        bytes: &'a [u8],
+    },
     /// Asks for [`Outcome::Unknown`] unless a request is still in progress. It needs feature
     /// version 3.
     Probe {
@@ -259,6 +272,7 @@ impl<'a> Frame<'a> {
                     RequestMode::Plain => REQUEST,
                     RequestMode::WantsLease => REQUEST_WITH_LEASE,
                     RequestMode::Chained => REQUEST_CHAINED,
+                    RequestMode::Nearest => REQUEST_NEAREST,
                     RequestMode::Sequenced(_) => REQUEST_SEQUENCED,
                 });
                 out.extend_from_slice(&request.ticket.0.to_le_bytes());
@@ -270,8 +284,8 @@ impl<'a> Frame<'a> {
                     sequence.encode(out);
                 }
             }
-            Self::Settled { ticket, bytes } => {
-                out.push(SETTLED);
+            Self::Settled { ticket, bytes } | Self::Hits { ticket, bytes } => {
+                out.push(if matches!(self, Self::Hits { .. }) { HITS } else { SETTLED });
                 out.extend_from_slice(&ticket.0.to_le_bytes());
                 out.extend_from_slice(&0u64.to_le_bytes());
                 encode_bytes(bytes, out);
@@ -318,7 +332,8 @@ impl<'a> Frame<'a> {
         let ticket = Ticket(u64::from_le_bytes(reader.array()?));
         let map = MapIdx(u64::from_le_bytes(reader.array()?));
         let frame = match tag {
-            REQUEST | REQUEST_WITH_LEASE | REQUEST_CHAINED | REQUEST_SEQUENCED => {
+            REQUEST | REQUEST_WITH_LEASE | REQUEST_CHAINED | REQUEST_SEQUENCED
+            | REQUEST_NEAREST => {
                 let namespace = NamespaceId::decode(&mut reader)?;
                 let protocol = ClientProtocol::decode(&mut reader)?;
                 let bytes = reader.bytes()?;
@@ -326,6 +341,7 @@ impl<'a> Frame<'a> {
                     REQUEST_SEQUENCED => RequestMode::Sequenced(Sequence::decode(&mut reader)?),
                     REQUEST_WITH_LEASE => RequestMode::WantsLease,
                     REQUEST_CHAINED => RequestMode::Chained,
+                    REQUEST_NEAREST => RequestMode::Nearest,
                     _ => RequestMode::Plain,
                 };
                 Self::ForwardedRequest(ForwardedRequest {
@@ -349,6 +365,7 @@ impl<'a> Frame<'a> {
                 Self::Reply { ticket, map, outcome }
             }
             SETTLED => Self::Settled { ticket, bytes: reader.bytes()? },
+            HITS => Self::Hits { ticket, bytes: reader.bytes()? },
             PROBE => Self::Probe { ticket, map },
             tag => return Err(Malformed::Unknown { field: "request", tag }),
         };
@@ -374,9 +391,14 @@ pub fn add_sequence(frames: &mut Vec<u8>, start: usize, sequence: Sequence) {
     sequence.encode(frames);
 }
 
-/// Undoes [`add_sequence`] for the bytes that the request had before.
+/// Gives an encoded request without a sequence [`RequestMode::Nearest`].
+pub fn make_nearest(frame: &mut [u8]) {
+    frame[0] = REQUEST_NEAREST;
+}
+
+/// Undoes [`make_nearest`], or [`add_sequence`] for the bytes that the request had before.
 pub fn make_plain(frame: &mut [u8]) {
-    if let [tag @ REQUEST_SEQUENCED, ..] = frame {
+    if let [tag @ (REQUEST_SEQUENCED | REQUEST_NEAREST), ..] = frame {
         *tag = REQUEST;
     }
 }
@@ -393,8 +415,11 @@ pub fn set_map(frame: &mut [u8], map: MapIdx) {
 pub fn ticket_of(frame: &[u8]) -> Option<Ticket> {
     let (&tag, rest) = frame.split_first()?;
     let ticket = Ticket(u64::from_le_bytes(*rest.first_chunk()?));
-    matches!(tag, REQUEST | REQUEST_WITH_LEASE | REQUEST_CHAINED | REQUEST_SEQUENCED)
-        .then_some(ticket)
+    matches!(
+        tag,
+        REQUEST | REQUEST_WITH_LEASE | REQUEST_CHAINED | REQUEST_SEQUENCED | REQUEST_NEAREST
+    )
+    .then_some(ticket)
 }
 
 /// Size class of a reply longer than [`SHORT_LEN_MAX`]. Each class has its own memory budget, so
@@ -447,9 +472,8 @@ pub fn worker_for(from: Member, frame: &[u8], workers: usize) -> Option<usize> {
     let (&tag, rest) = frame.split_first()?;
     let requester = worker_of(Ticket(u64::from_le_bytes(*rest.first_chunk()?)));
     match tag {
-        REQUEST | REQUEST_WITH_LEASE | REQUEST_CHAINED | REQUEST_SEQUENCED | SETTLED | PROBE => {
-            (requester + from.node.0 as usize).checked_rem(workers)
-        }
+        REQUEST | REQUEST_WITH_LEASE | REQUEST_CHAINED | REQUEST_SEQUENCED | REQUEST_NEAREST
+        | SETTLED | PROBE | HITS => (requester + from.node.0 as usize).checked_rem(workers),
         REPLY => (requester <= workers).then_some(requester),
         _ => None,
     }
@@ -483,6 +507,8 @@ mod tests {
                 ..request
             }),
             Frame::Probe { ticket: request.ticket, map: MapIdx(2) },
+            Frame::ForwardedRequest(ForwardedRequest { mode: RequestMode::Nearest, ..request }),
+            Frame::Hits { ticket: request.ticket, bytes: &[7; 8] },
             Frame::Settled { ticket: request.ticket, bytes: b"\x01\x00" },
             Frame::Reply { ticket: request.ticket, map: MapIdx(2), outcome: Outcome::Unknown },
             Frame::Reply {

@@ -37,6 +37,24 @@ pub fn parse_u64(text: &[u8]) -> Option<u64> {
     })
 }
 
+/// Parses a byte count in `redis.conf` notation: `100mb` is 100 × 2^20, `100m` is 100 × 10^6.
+#[must_use]
+pub fn parse_memory(text: &str) -> Option<u64> {
+    let text = text.to_ascii_lowercase();
+    let digits = text.trim_end_matches(|byte: char| byte.is_ascii_alphabetic());
+    let unit: u64 = match &text[digits.len()..] {
+        "" | "b" => 1,
+        "k" => 1000,
+        "kb" => 1 << 10,
+        "m" => 1_000_000,
+        "mb" => 1 << 20,
+        "g" => 1_000_000_000,
+        "gb" => 1 << 30,
+        _ => return None,
+    };
+    parse_u64(digits.as_bytes())?.checked_mul(unit)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

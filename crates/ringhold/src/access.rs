@@ -48,6 +48,7 @@ pub(crate) fn read_local_users(config: &NodeConfig) -> Result<LocalUsers, StartE
             .map(read_passwords)
             .transpose()?
             .or_else(|| config.password.clone()),
+        is_password_given: config.password.is_some() && config.password_file.is_none(),
         file: config.acl_file.as_deref().map(read_acl_file).transpose()?,
         is_login_optional: config.allow_without.contains(&Safeguard::Password),
     })
@@ -60,7 +61,13 @@ pub(crate) fn reload(node: &NodeState, config: &NodeConfig) -> Result<(), StartE
         let outcome = if local.is_ok() { "ok" } else { "failed" };
         node.audit(&Event { user: "(node)", client: "", action: "reload users", outcome });
     }
-    local.map(|local| node.users.change_local(&node.namespaces, |known| *known = local))
+    let local = local?;
+    node.users.change_local(&node.namespaces, |known| {
+        let passwords =
+            if local.is_password_given { known.passwords.take() } else { local.passwords };
+        *known = LocalUsers { passwords, ..local };
+    });
+    Ok(())
 }
 
 fn read_passwords(path: &Path) -> Result<Passwords, StartError> {

@@ -8,9 +8,7 @@ use ringhold_shard::access::{Access, with_eviction};
 use ringhold_shard::locks::{NoPeers, Shards};
 use ringhold_shard::{Key, ShardState};
 use ringhold_store::budget::{Budget, ConfigError, EngineConfig, Geometry};
-use ringhold_store::entry::{
-    Decision, KIND_BYTES, Lookup, Outcome, Put, UpdateError, Value, ValueRef,
-};
+use ringhold_store::entry::{Decision, KIND_BYTES, Lookup, Outcome, Put, UpdateError, Value};
 use ringhold_store::hash::HashSeed;
 use ringhold_types::entry::{ContentType, Deadlines};
 use ringhold_types::id::NamespaceId;
@@ -115,10 +113,7 @@ impl Cache {
         let (key, now) = (self.key(key.as_ref()), self.now());
         Access::each(&self.shards).read(key.at.slot, |shard| {
             let Lookup::Hit(entry) = shard.lookup(key, now) else { return None };
-            Some(match entry.value() {
-                ValueRef::Bytes(bytes) => read(bytes),
-                ValueRef::Large(large) => read(&large.chunks().collect::<Vec<_>>().concat()),
-            })
+            Some(read(&entry.value().ok()?.into_bytes()))
         })
     }
 

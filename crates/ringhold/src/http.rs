@@ -134,6 +134,7 @@ async fn serve(state: Arc<State>, mut receiver: mpsc::Receiver<HandedOver>, mail
     }));
     drop(tokio::spawn(Arc::clone(&state.local).report_settled()));
     drop(tokio::spawn(Arc::clone(&state).follow_namespaces()));
+    drop(tokio::spawn(Arc::clone(&state).train_dictionaries()));
     drop(tokio::spawn(Arc::clone(&state).follow_startup()));
     drop(tokio::spawn(Recorder::start(Arc::clone(&state.shared))));
     let builder = Arc::new(connection_builder());

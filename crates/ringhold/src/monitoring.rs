@@ -116,7 +116,7 @@ impl Reporter for Recorder {
             b"settings" => serde_json::to_vec(&drift::settings_of(&shared)),
             b"summary" => serde_json::to_vec(&usage::Summary::of(&shared)),
             b"stop-obstacle" => serde_json::to_vec(&match shared.config.snapshot_dir.clone() {
-                Some(path) => SnapshotDir(path).obstacle(shared.node.budget.used(), &shared.config),
+                Some(path) => SnapshotDir(path).obstacle(shared.raw_bytes(), &shared.config),
                 None => Some("it has no --snapshot-dir".to_owned()),
             }),
             b"slow-log" => {

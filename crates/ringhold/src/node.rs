@@ -45,6 +45,8 @@ pub(crate) struct ListenAddresses {
     /// The HTTP listeners for administration, which are not announced.
     pub(crate) admin: Vec<ListenAddress>,
     pub(crate) memcached: Vec<ListenAddress>,
+    pub(crate) sentinel: Vec<ListenAddress>,
+    pub(crate) replica: Vec<ListenAddress>,
 }
 
 /// A running node. It runs until [`Node::leave`], [`Node::stop`] or [`Node::abandon`].
@@ -252,6 +254,18 @@ impl Node {
         &self.addresses.memcached
     }
 
+    /// Returns the bound addresses of [`NodeConfig::resp_sentinel`], with the actual ports.
+    #[must_use]
+    pub fn resp_sentinel(&self) -> &[ListenAddress] {
+        &self.addresses.sentinel
+    }
+
+    /// Returns the bound addresses of [`NodeConfig::resp_replica`], with the actual ports.
+    #[must_use]
+    pub fn resp_replica(&self) -> &[ListenAddress] {
+        &self.addresses.replica
+    }
+
     /// Returns the bound addresses for administration, with the actual ports.
     #[must_use]
     pub fn admin(&self) -> &[ListenAddress] {
@@ -400,8 +414,11 @@ impl Drop for Node {
         drop(self.take_instance());
         // The thread ends promptly: the instance has stopped, or its rejoin is canceled.
         drop(self.thread.take().map(JoinHandle::join));
-        let ListenAddresses { http, resp, resp_cluster, admin, memcached } = &self.addresses;
-        for address in [http, resp, resp_cluster, admin, memcached].into_iter().flatten() {
+        let ListenAddresses { http, resp, resp_cluster, admin, memcached, sentinel, replica } =
+            &self.addresses;
+        for address in
+            [http, resp, resp_cluster, admin, memcached, sentinel, replica].into_iter().flatten()
+        {
             if let ListenAddress::Unix(path) = address {
                 drop(std::fs::remove_file(path));
             }

@@ -65,10 +65,11 @@ pub(crate) fn save(shared: &Shared, dir: &SnapshotDir) -> io::Result<()> {
     let (path, count) = (dir.path_of(&view.map, view.me), state.entry_count());
     tracing::info!("saving the snapshot: ending the process now would discard it");
     let mut progress = Progress::start("saving", count);
+    let mut damaged_count = 0;
     let written = AtomicFile::create(&path).and_then(|mut file| {
         let out = SpaceWriter { file: &mut file, space: dir.space(&shared.config), margin_len: 0 };
         let out = BufWriter::with_capacity(BUFFER_LEN, out);
-        state.write(out, manifest.as_deref(), &namespaces, now, |done| {
+        damaged_count = state.write(out, manifest.as_deref(), &namespaces, now, |done| {
             progress.report(done);
         })?;
         file.commit()
@@ -84,6 +85,12 @@ pub(crate) fn save(shared: &Shared, dir: &SnapshotDir) -> io::Result<()> {
         );
         io::Error::new(error.kind(), text)
     })?;
+    if damaged_count > 0 {
+        return Err(io::Error::other(format!(
+            "the snapshot {path} lacks the damaged values of {damaged_count} slots, and has all \
+             other entries: check the host's memory"
+        )));
+    }
     tracing::info!(
         entries = count,
         "saved {count} entries ({}) to {path} in {took:.2?}",

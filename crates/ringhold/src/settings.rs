@@ -10,6 +10,7 @@ mod bytes;
 mod config;
 mod file;
 mod machine;
+mod redis;
 mod safeguard;
 
 use std::path::PathBuf;
@@ -20,6 +21,8 @@ pub use bytes::ByteCount;
 pub use config::NodeConfig;
 pub use file::{ConfigFile, FileError, SettingsFile};
 pub use machine::machine_memory;
+#[doc(hidden)]
+pub use redis::RedisSettings;
 use ringhold_cluster::map::Settings as Cluster;
 use ringhold_cluster::map::node::{ADDRESS_LEN_MAX, NodeName};
 use ringhold_node::state::DisabledCommands;

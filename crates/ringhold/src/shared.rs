@@ -102,6 +102,11 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    /// Returns the memory that would be in use without compression. Files have raw values.
+    pub(crate) fn raw_bytes(&self) -> u64 {
+        self.node.budget.used() + ringhold_node::compression::saved_bytes(&self.shards, |_| true)
+    }
+
     /// Counts a new connection and returns its id, or `None` if the connection limit is reached.
     pub(crate) fn admit(&self, worker: usize) -> Option<u64> {
         let most = self.node.tunables.connections_max.load(Ordering::Relaxed);

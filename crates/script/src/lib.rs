@@ -133,6 +133,8 @@ pub struct Scripts {
     hooks: Hooks,
     /// The time limit of a script or a transaction, in nanoseconds.
     timeout_ns: AtomicU64,
+    /// `lua-time-limit`. Redis lets a script run on after that time, so it only raises the limit.
+    pub timeout_min_ms: AtomicU64,
     /// Stops long scripts.
     pub kill_switch: Arc<KillSwitch>,
 }
@@ -151,11 +153,26 @@ impl Scripts {
     pub fn new(hooks: Hooks, timeout: Duration) -> Self {
         let engines = (0..ENGINES_MAX).map(|_| PooledEngine::default()).collect();
         let (cache, timeout_ns) = (Cache::default(), AtomicU64::new(nanos(timeout)));
-        Self { cache, engines, hooks, timeout_ns, kill_switch: Arc::default() }
+        Self {
+            cache,
+            engines,
+            hooks,
+            timeout_ns,
+            timeout_min_ms: AtomicU64::new(0),
+            kill_switch: Arc::default(),
+        }
     }
 
+    /// Returns the time limit in effect.
     pub fn timeout_ns(&self) -> u64 {
-        self.timeout_ns.load(Ordering::Relaxed)
+        self.timeout_ns
+            .load(Ordering::Relaxed)
+            .max(self.timeout_min_ms.load(Ordering::Relaxed) * 1_000_000)
+    }
+
+    /// Returns the value of [`Self::set_timeout`].
+    pub fn timeout(&self) -> Duration {
+        Duration::from_nanos(self.timeout_ns.load(Ordering::Relaxed))
     }
 
     pub fn set_timeout(&self, timeout: Duration) {

@@ -19,6 +19,26 @@ use ringhold_wire::resp::table::COMMANDS;
 use crate::messaging::inbox::Inbox;
 use crate::messaging::tracking::{Tracking, TrackingMode, redirect_id};
 
+/// The kind of server that a node appears as on a listener.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ServerRole {
+    Primary,
+    Replica,
+    Sentinel,
+}
+
+impl ServerRole {
+    /// Returns the name in replies.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Primary => "master",
+            Self::Replica => "slave",
+            Self::Sentinel => "sentinel",
+        }
+    }
+}
+
 /// The state of a connection that is visible to other connections.
 #[derive(Debug)]
 pub struct ClientEntry {
@@ -32,6 +52,9 @@ pub struct ClientEntry {
     pub connected_at: UnixTime,
     names: Mutex<Names>,
     pub inbox: Inbox,
+    pub role: ServerRole,
+    /// Whether the client probably finds its node through Sentinel.
+    pub uses_sentinel: AtomicBool,
     messaging: Mutex<MessagingFlags>,
     is_killed: AtomicBool,
     /// Time of the client's last request, in Unix milliseconds.
@@ -216,6 +239,8 @@ impl ClientEntry {
             connected_at,
             names: Mutex::default(),
             inbox: Inbox::default(),
+            role: ServerRole::Primary,
+            uses_sentinel: AtomicBool::new(false),
             messaging: Mutex::default(),
             is_killed: AtomicBool::new(false),
             last_active_ms: AtomicU64::new(connected_at.as_millis()),
@@ -261,6 +286,15 @@ impl ClientEntry {
     #[must_use]
     pub(crate) fn input_len(&self) -> usize {
         self.buffers.input.load(Ordering::Relaxed)
+    }
+
+    /// Returns the bytes of the replies and pushes that the socket has not taken.
+    #[must_use]
+    pub fn unsent_len(&self) -> usize {
+        let Buffers { output, output_large, .. } = &self.buffers;
+        output.load(Ordering::Relaxed)
+            + output_large.load(Ordering::Relaxed)
+            + self.inbox.backlog().1
     }
 
     /// Returns the total memory that the connection owns, in bytes, if its session takes

@@ -24,7 +24,7 @@ pub mod waiters;
 use std::sync::Arc;
 
 pub(crate) use broker::KeyChange;
-pub use broker::{Broker, Census, Outputs, Redirect, Sleeper};
+pub use broker::{Broker, Census, ChangedKey, Outputs, Redirect, Sleeper};
 pub use link::check_link_frame;
 use ringhold_cluster::codec::{encoded_enum, encoded_struct};
 use ringhold_types::id::{Generation, Member, NamespaceId, NodeId};
@@ -39,7 +39,7 @@ pub const CHANNEL_LEN_MAX: usize = KEY_LEN_MAX + 32;
 pub const SWITCH_CHANNEL: &[u8] = b"+switch-master";
 /// Maximum length of a published message, in bytes.
 pub const MESSAGE_LEN_MAX: usize = 16 << 20;
-const _: () = assert!(MESSAGE_LEN_MAX < inbox::INBOX_LEN_MAX, "an inbox can hold any message");
+const _: () = assert!(MESSAGE_LEN_MAX < inbox::INBOX_LEN_DEFAULT, "an inbox can hold any message");
 /// The bits of a client ID from this one up identify the client's node.
 const CLIENT_NODE_SHIFT: u32 = 40;
 /// Number of values for those bits. It keeps IDs below 2^53, so that JavaScript reads them exactly.

@@ -8,6 +8,7 @@
 //! Invariant: the version of a slot never decreases.
 
 pub mod access;
+mod change_count;
 mod change_marks;
 pub mod client_records;
 pub mod collections;
@@ -108,6 +109,7 @@ struct ShardLog {
     /// Base-2 logarithm of the shard count.
     shards_log2: u32,
     removed: Removed,
+    changes: change_count::ChangeCount,
     /// The reasons for recent removals, or `None` if diagnostics are off.
     removals: Option<Box<Removals>>,
     deletions: deletions::Deletions,
@@ -201,6 +203,8 @@ impl Log for ShardLog {
             Change::Delete { key } => self.note_removal(namespace, slot, key, Cause::Deleted),
             Change::Put { .. } | Change::Edit { .. } | Change::Touch { .. } | Change::Clear => {}
         }
+        self.changes.total +=
+            u64::from(!matches!(change, Change::Expire { .. } | Change::Evict { .. }));
         if self.marks.is_some()
             | self.participation.is_some()
             | !self.watches.is_empty()
@@ -297,6 +301,7 @@ impl ShardState {
                 versions: vec![Version::default(); slots].into_boxed_slice(),
                 shards_log2: geometry.shards.trailing_zeros(),
                 removed: Removed::default(),
+                changes: change_count::ChangeCount::default(),
                 removals: None,
                 deletions: deletions::Deletions::new(geometry),
                 seed,
@@ -686,6 +691,7 @@ impl ShardState {
     pub fn clear(&mut self, namespace: NamespaceId, slot: Slot, now: Now) {
         self.log.begin(now);
         self.store.clear(namespace, slot, &mut self.log);
+        self.store.retire_dictionaries(namespace);
         // A transaction has waited for the intents of others.
         if self.log.participation.is_none() {
             self.log.intents.erase(namespace, slot, &self.store, now.instant);

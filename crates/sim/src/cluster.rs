@@ -6,6 +6,7 @@
 
 pub mod balance;
 mod ballast;
+mod caching;
 pub mod client;
 pub mod conditions;
 pub mod coverage;
@@ -19,6 +20,7 @@ pub(crate) mod map_changes;
 pub mod memory;
 mod messaging;
 mod moves;
+mod names;
 pub mod node;
 pub(crate) mod operator;
 mod partial;
@@ -38,9 +40,8 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
-use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::map::{AckMode, Map, Settings};
 use ringhold_cluster::meta::MetaLog;
 use ringhold_cluster::meta::membership::RaftId;
@@ -51,6 +52,8 @@ use ringhold_types::prng::Prng;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::Duration;
 
+use self::names::{groups, tag_of};
+pub(crate) use self::names::{name_of, slot_of};
 use crate::check::Anomaly;
 use crate::cluster::client::Client;
 use crate::cluster::conditions::{Conditions, RATE};
@@ -70,7 +73,7 @@ use crate::machine::{HostId, Machine, StartContext};
 use crate::swarm::{Mix, Mode, Profile, Values};
 use crate::system::{System, SystemEntry};
 use crate::time::{MILLISECOND, Moment, SECOND, nanos};
-use crate::workload::{GROUP_LEN, Weights, Workload};
+use crate::workload::{Weights, Workload};
 use crate::world::World;
 
 /// Number of slots that hold keys in a run. All other slots stay empty.
@@ -89,70 +92,6 @@ const SEEDS_PER_REPLACEMENT: u64 = 4;
 /// Number of voters required before a fault in runs that replace nodes. Replacing a sole voter
 /// would lose the metadata log.
 const REPLACEMENT_VOTERS_MIN: usize = 3;
-
-/// Returns the hash tag and slot of a key's group. Each group has its own slot among the first
-/// [`SLOTS_FEW`].
-fn tag_of(key: u32) -> (u32, Slot) {
-    static TAGS: LazyLock<Vec<(u32, Slot)>> = LazyLock::new(|| {
-        let mut taken = SlotSet::default();
-        let tags = (0..).map(|tag: u32| (tag, Slot::of_key(tag.to_string().as_bytes())));
-        let has_unused_slot = |&(_, slot): &(u32, Slot)| {
-            let is_new = slot.number() < SLOTS_FEW && !taken.contains(slot);
-            taken.insert(slot);
-            is_new
-        };
-        tags.filter(has_unused_slot).take(GROUPS as usize).collect()
-    });
-    TAGS[(key / GROUP_LEN % GROUPS) as usize]
-}
-
-/// Returns the name of a numbered key.
-#[must_use]
-pub(crate) fn name_of(key: u32) -> &'static KeyName {
-    static NAMES: LazyLock<Vec<KeyName>> = LazyLock::new(|| {
-        (0..=votes::KEY.0).map(|key| KeyName(format!("{{{}}}{key}", tag_of(key).0))).collect()
-    });
-    &NAMES[key as usize]
-}
-
-/// The name of a key as sent to the cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct KeyName(String);
-
-impl KeyName {
-    /// Returns the name as bytes.
-    #[must_use]
-    pub(crate) fn as_bytes(&self) -> &[u8] {
-        self.0.as_bytes()
-    }
-}
-
-/// Returns the slot of a numbered key.
-#[must_use]
-pub(crate) fn slot_of(key: u32) -> Slot {
-    tag_of(key).1
-}
-
-/// Returns each key group with its slot.
-fn groups() -> impl Iterator<Item = (u32, Slot)> {
-    Layout::Sharded.groups()
-}
-
-impl Layout {
-    /// Returns the slot of a numbered key.
-    fn slot_of(self, key: u32) -> Slot {
-        match self {
-            Self::Sharded => slot_of(key),
-            Self::Single => Slot::home_of(NamespaceId::DEFAULT),
-        }
-    }
-
-    /// Returns each slot that holds keys, after the number of its first group.
-    fn groups(self) -> impl Iterator<Item = (u32, Slot)> {
-        let count = if self == Self::Single { 1 } else { GROUPS };
-        (0..count).map(move |group| (group, self.slot_of(group * GROUP_LEN)))
-    }
-}
 
 /// The variant of the cluster simulation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -361,7 +300,7 @@ impl Cluster {
         self.configure_limits(mix);
         self.conditions.moves.replace(moves::Moves::of(mix));
         // A sole backup never has uncommitted operations.
-        if mix.values == Values::ReplicaReads && mix.seed % 4 < 2 {
+        if matches!(mix.values, Values::ReplicaReads | Values::Caching) && mix.seed % 4 < 2 {
             self.conditions.settings.set(Some(Settings { replicas: 3, ..Settings::DEFAULT }));
         }
         if mix.values == Values::Collections && mix.seed % 4 < 2 {
@@ -401,6 +340,10 @@ impl Cluster {
         }
         if mix.values == Values::ReplicaReads {
             replica_reads::add_clients(world, mix, &self.conditions);
+        }
+        // The votes of that variant need the database to be empty.
+        if mix.values == Values::Caching && self.variant != Variant::Single {
+            caching::add_clients(world, mix, &self.conditions);
         }
         if mix.values == Values::Transactions {
             cross_slot::add_clients(world, mix, &self.conditions);
@@ -678,6 +621,7 @@ impl System for Cluster {
     fn after_step(&mut self, world: &World, host: HostId) -> Result<(), Anomaly> {
         let Some(node) = world.host(host).machine::<Node>() else {
             self.conditions.pipelines.borrow_mut().after_step(world.now());
+            self.check_documents(world, host)?;
             return self.check_replica_read(world, host);
         };
         let map = node.controller().map();

@@ -312,6 +312,7 @@ fn run_range(args: &Args) -> anyhow::Result<bool> {
     let missed = totals.coverage.unmet(match args.values {
         _ if args.rules == Rules::Random => cluster::coverage::MINIMUMS_MOVES,
         Values::Strings => (entry.make)().minimums(),
+        Values::Caching => cluster::coverage::MINIMUMS_CACHING,
         Values::ReplicaReads => cluster::coverage::MINIMUMS_REPLICA_READS,
         Values::Transactions => cluster::cross_slot::MINIMUMS,
         Values::Messaging => cluster::coverage::MINIMUMS_MESSAGING,

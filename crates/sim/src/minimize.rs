@@ -74,6 +74,7 @@ pub fn flags(overrides: &Overrides) -> String {
     flags.push_str(match overrides.values {
         Values::Strings => "",
         Values::Collections => " --values collections",
+        Values::Caching => " --values caching",
         Values::ReplicaReads => " --values replica-reads",
         Values::Transactions => " --values transactions",
         Values::Messaging => " --values messaging",

@@ -33,6 +33,8 @@ pub enum Values {
     Messaging,
     /// Strings, and in addition counters that `READONLY` clients read from backups.
     ReplicaReads,
+    /// Strings, and in addition compressed documents that are read from the nearest replica.
+    Caching,
     /// Strings, and in addition counters that transactions change across slots.
     Transactions,
 }

@@ -329,7 +329,7 @@ impl Budget {
     }
 
     /// Charges `bytes` that are already allocated, even if that exceeds the limit.
-    pub(crate) fn charge_unchecked(&self, bytes: u64) {
+    pub fn charge_unchecked(&self, bytes: u64) {
         self.used.fetch_add(bytes, Relaxed);
     }
 
@@ -531,7 +531,8 @@ impl Budget {
     }
 
     /// Returns whether `bytes` more could currently be charged for entries of primary slots.
-    pub(crate) fn has_capacity(&self, bytes: u64) -> bool {
+    #[must_use]
+    pub fn has_capacity(&self, bytes: u64) -> bool {
         self.used().saturating_add(bytes) <= self.ceiling(BudgetClass::Normal)
     }
 

@@ -1,5 +1,7 @@
 //! The types in a shard's interface: entries, decisions, changes and errors.
 
+mod value;
+
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use core::fmt;
@@ -11,12 +13,16 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 
 use crate::collection::{Collection, Delta, Kind, View};
+use crate::compression::{Compression, KIND_COMPRESSED};
 use crate::handles::LargeValue;
 use crate::hash::KeyHash;
 use crate::item::Item;
 use crate::large::{Large, LargeWriter};
 
-/// The kind of a plain byte string. Kinds 1 to 4 are [collections](Kind), and 15 is padding.
+pub use self::value::RawValue;
+pub use crate::table::FREQ_MAX;
+
+/// The kind of a byte string, whether or not it is compressed. The others are [collections](Kind).
 pub const KIND_BYTES: u8 = 0;
 /// Highest value kind that a caller may store.
 pub const KIND_MAX: u8 = 14;
@@ -38,6 +44,7 @@ pub enum Lookup<'a> {
 pub struct EntryRef<'a> {
     pub(crate) item: Item<'a>,
     pub(crate) large_entry: Option<&'a crate::handles::LargeEntry>,
+    pub(crate) compression: Option<&'a Compression>,
     pub(crate) freq: u8,
     pub(crate) fragment: u32,
 }
@@ -76,17 +83,6 @@ impl<'a> EntryRef<'a> {
         self.large_entry.map_or_else(|| self.item.key(), |large_entry| &large_entry.key)
     }
 
-    /// Returns the entry's value. It is empty for a collection that has [trees](Self::trees).
-    #[inline]
-    #[must_use]
-    pub fn value(&self) -> ValueRef<'a> {
-        match self.large_entry.map(|large_entry| &large_entry.value) {
-            None => ValueRef::Bytes(self.item.value()),
-            Some(LargeValue::Pages(large)) => ValueRef::Large(large),
-            Some(LargeValue::Collection(_)) => ValueRef::Bytes(&[]),
-        }
-    }
-
     /// Returns the entry's collection as it is at `now`, or `None` for a string.
     #[inline]
     #[must_use]
@@ -115,7 +111,7 @@ impl<'a> EntryRef<'a> {
     #[must_use]
     pub fn stored_len(&self) -> usize {
         let len_of = |it: &Collection| usize::try_from(it.charge()).unwrap_or(usize::MAX);
-        self.trees().map_or_else(|| self.item.value_len(), len_of)
+        self.trees().map_or_else(|| self.value_len(), len_of)
     }
 
     /// Returns the version assigned by the entry's last write.
@@ -149,7 +145,10 @@ impl<'a> EntryRef<'a> {
     /// Returns the value's kind, which is [`KIND_BYTES`] for a plain byte string.
     #[must_use]
     pub fn kind(&self) -> u8 {
-        self.item.kind()
+        match self.item.kind() {
+            KIND_COMPRESSED => KIND_BYTES,
+            kind => kind,
+        }
     }
 
     /// Returns the entry's recent access frequency, from 0 to 3.

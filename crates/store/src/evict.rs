@@ -20,6 +20,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 
 use crate::budget::BudgetClass;
+use crate::compression::KIND_COMPRESSED;
 use crate::entry::{Change, Eviction, KIND_BYTES, Log, Role};
 use crate::hash::KeyHash;
 use crate::item::{self, Item};
@@ -236,7 +237,7 @@ impl NamespaceStore {
     /// Returns whether an entry has no TTL, and is a collection or unlike most of its neighbors.
     fn is_like_job(&self, item: Item<'_>) -> bool {
         item.hard().is_none()
-            && (item.kind() != KIND_BYTES
+            && (!matches!(item.kind(), KIND_BYTES | KIND_COMPRESSED)
                 || 2 * self.expiring.count
                     > self.entries.saturating_sub(self.skew.persistent_count))
     }

@@ -12,6 +12,7 @@ mod adapt;
 mod atomic;
 pub mod budget;
 pub mod collection;
+pub mod compression;
 pub mod entry;
 mod evict;
 mod expiry;

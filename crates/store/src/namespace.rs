@@ -18,6 +18,7 @@ use ringhold_types::time::UnixTime;
 use crate::adapt::SmallShare;
 use crate::budget::{Budget, BudgetClass, Geometry};
 use crate::collection::Garbage;
+use crate::compression::Compression;
 use crate::entry::{EntryRef, Eviction, Role};
 use crate::ghost::Ghosts;
 use crate::handles::{Handles, LargeEntry, LargeValue};
@@ -90,6 +91,11 @@ pub(crate) struct ShardContext {
     /// Whether the current call only changes an entry's deadlines or key, so that the space it
     /// takes is about to be freed elsewhere.
     pub(crate) is_relocating: bool,
+    /// Whether the current put stands for a patch. Its value stays raw, for the patches that
+    /// follow.
+    pub(crate) is_patching: bool,
+    /// The queue and credit of the item that the current put only converts to another form.
+    pub(crate) kept_place: Option<(Queue, u8)>,
     /// Whether the shard has so few segments that it uses a reduced set of TTL classes.
     pub(crate) has_coarse_ttl_classes: bool,
 }
@@ -286,6 +292,7 @@ pub(crate) struct NamespaceStore {
     /// The estimator's threshold at the last tick, or 0 without one. Requests test this copy.
     pub(crate) sample_threshold: u32,
     pub(crate) handles: Handles,
+    pub(crate) compression: Option<Box<Compression>>,
     /// The earliest field deadline and the handle of each hash that has field deadlines.
     pub(crate) field_deadlines: BTreeSet<(UnixTime, u32)>,
     /// The element of `field_deadlines` after which the search for expired fields resumes.
@@ -353,6 +360,7 @@ impl NamespaceStore {
             sample_threshold: 0,
             small_share: SmallShare::default(),
             handles: Handles::default(),
+            compression: None,
             field_deadlines: BTreeSet::new(),
             field_sweep_cursor: None,
             spared: Vec::new(),
@@ -395,7 +403,13 @@ impl NamespaceStore {
     pub(crate) fn entry(&self, table_entry: TableEntry) -> EntryRef<'_> {
         let item = self.item(table_entry.location());
         let large_entry = if item.is_large() { self.handles.get(item.handle()) } else { None };
-        EntryRef { item, large_entry, freq: table_entry.freq(), fragment: table_entry.fragment() }
+        EntryRef {
+            item,
+            large_entry,
+            compression: self.compression.as_deref(),
+            freq: table_entry.freq(),
+            fragment: table_entry.fragment(),
+        }
     }
 
     /// Looks up `key` in table `table_idx` and returns the index and value of its table entry.
@@ -684,6 +698,9 @@ impl NamespaceStore {
             for table_entry in table.iter(0) {
                 let item = self.item(table_entry.location());
                 live[table_entry.location().seg()] += u64::try_from(item.len()).unwrap_or(0);
+                let entry = self.entry(table_entry);
+                let came_damaged = entry.compressed().is_some_and(<[u8]>::is_empty);
+                assert!(came_damaged || entry.value().is_ok(), "every entry has its dictionary");
                 entries += 1;
                 expiring.record_change(None, item.hard());
             }

@@ -7,6 +7,7 @@
 mod backup_memory;
 pub mod capture;
 mod collections;
+mod compression;
 mod headroom;
 mod loan;
 mod ops;
@@ -46,9 +47,11 @@ pub use stats::Stats;
 
 use crate::budget::{Budget, BudgetClass, Geometry};
 use crate::collection::Garbage;
+use crate::compression::Trainer;
 use crate::entry::{Eviction, Log, Lookup, Role, UpdateError};
 use crate::evict::EvacuationMode;
 use crate::expiry::TickBudget;
+use crate::hash::FRAGMENT_BITS;
 use crate::hash::{HashSeed, KeyHash};
 use crate::journal::Journal;
 pub use crate::namespace::WorkCounters;
@@ -76,6 +79,8 @@ pub struct Shard {
     /// The namespaces that protect some or all entries from eviction, whether or not they have
     /// storage in this shard.
     protected: Vec<(NamespaceId, Eviction)>,
+    /// The namespaces that are compressed, likewise.
+    trainers: Vec<(NamespaceId, Arc<dyn Trainer>)>,
     /// This shard's part of the budget's committed bytes.
     committed: u64,
     /// Whether a namespace is protected or has a quota, so that each write must be reported.
@@ -154,6 +159,8 @@ impl Shard {
             incoming_charge: 0,
             growth_moves: 0,
             is_relocating: false,
+            is_patching: false,
+            kept_place: None,
             has_coarse_ttl_classes: geometry.limit / shards < COARSE_TTL_SEGMENTS * seg_bytes,
         };
         for _ in 0..SPARE_BUFFERS {
@@ -164,6 +171,7 @@ impl Shard {
             normal: context,
             stores: Vec::new(),
             protected: Vec::new(),
+            trainers: Vec::new(),
             committed: 0,
             is_reporting: false,
             quota_shortage: None,
@@ -194,6 +202,22 @@ impl Shard {
         }
         self.sample_read(store, key_hash, found, now);
         lookup
+    }
+
+    /// Raises the access frequency of an entry that another replica has served.
+    pub fn record_remote_hit(&self, ns: NamespaceId, slot: Slot, fragment: u32) {
+        let Some(store) = self.store(ns) else { return };
+        let table = &store.tables[self.normal.table_idx(slot)];
+        table
+            .find(fragment % (1 << FRAGMENT_BITS), |_| true)
+            .into_iter()
+            .for_each(|(idx, _)| table.record_hit(idx));
+    }
+
+    /// Returns whether a namespace is close to its quota, or the node to its limit.
+    #[must_use]
+    pub fn is_nearly_full(&self, ns: NamespaceId) -> bool {
+        self.store(ns).is_some_and(|it| it.is_nearly_full(&self.normal))
     }
 
     /// Looks up an entry without changing its access frequency.
@@ -322,6 +346,10 @@ impl Shard {
             let idx = (self.first_store + step) % count;
             if self.stores[idx].quota.is_some() {
                 tick.is_urgent |= !self.evict_to_quota(idx, now, log);
+            }
+            if let Some(done) = self.tick_compression(idx, now, max_items.saturating_sub(walked)) {
+                walked += done.handled;
+                tick.has_more |= done.has_more;
             }
         }
         self.report_protected();
@@ -527,6 +555,7 @@ impl Shard {
         let sample_threshold = estimator.as_ref().map_or(0, |estimator| estimator.threshold);
         let empty = NamespaceStore::new(ns, &self.normal.geometry);
         self.stores.push(NamespaceStore { estimator, sample_threshold, eviction, ..empty });
+        self.attach_trainer(self.stores.len() - 1);
         Some(self.stores.len() - 1)
     }
 

@@ -35,7 +35,7 @@ use part::{PART_CAP_MAX, PART_LEN_MAX, Part};
 const FREQ_SHIFT: u32 = 36;
 const LOCATION_MASK: u64 = (1 << FREQ_SHIFT) - 1;
 /// Maximum access frequency that a table entry can record.
-pub(crate) const FREQ_MAX: u8 = 3;
+pub const FREQ_MAX: u8 = 3;
 
 /// One 64-bit entry of a table: a key's hash fragment, its access frequency and its item's
 /// location.

@@ -168,7 +168,7 @@ impl Fixture {
             let Lookup::Hit(entry) = self.shard.peek(NS, key.as_bytes(), at, self.now) else {
                 panic!("{key} exists")
             };
-            assert!(matches!(entry.value(), ValueRef::Bytes(bytes) if bytes == value));
+            assert!(matches!(entry.stored(), ValueRef::Bytes(bytes) if bytes == value));
         }
         let staged = self.shard.finish(&probe, key.as_bytes(), self.now);
         let direct = self.shard.peek(NS, key.as_bytes(), at, self.now);
@@ -184,7 +184,7 @@ impl Fixture {
         let expected = self.model.entries.get(key.as_bytes());
         match self.shard.lookup(NS, key.as_bytes(), at, self.now) {
             Lookup::Hit(entry) => {
-                let value: Vec<u8> = match entry.value() {
+                let value: Vec<u8> = match entry.stored() {
                     ValueRef::Bytes(bytes) => bytes.to_vec(),
                     ValueRef::Large(large) => large.chunks().flatten().copied().collect(),
                 };

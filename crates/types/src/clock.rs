@@ -50,7 +50,7 @@ impl NodeClock {
         Now { instant, unix_micros: base_us.wrapping_add(instant.0 / 1000) }
     }
 
-    /// Returns `now`, or a later time if a long request has run since `now` was read. This costs
+    /// Returns `now`, or a later time if a worker has noted one since `now` was read. This costs
     /// one load, so it can be called where reading the system's clock would be too slow.
     #[inline]
     #[must_use]
@@ -59,9 +59,9 @@ impl NodeClock {
         if busy_at > now.instant { self.at(busy_at) } else { now }
     }
 
-    /// Records that a long request is running at `now`.
+    /// Records that a worker runs requests at `now`. A preempted worker may note an old time.
     pub fn note_busy(&self, now: Instant) {
-        self.busy_at.store(now.0, Ordering::Relaxed);
+        self.busy_at.fetch_max(now.0, Ordering::Relaxed);
     }
 
     /// Converts a time on the deadline clock to wall time.
@@ -102,6 +102,14 @@ mod tests {
         clock.start(Now { unix_micros: 1_900_000_000_000_000, ..start });
         assert_eq!((clock.at(start.instant), clock.wall(start)), (start, start));
         assert_eq!(clock.at(Instant(7_000)).unix_micros, start.unix_micros + 2);
+    }
+
+    #[test]
+    fn preempted_worker_does_not_turn_the_shared_time_back() {
+        let clock = NodeClock::default();
+        clock.note_busy(Instant(9_000));
+        clock.note_busy(Instant(5_000));
+        assert_eq!(clock.catch_up(clock.at(Instant(7_000))).instant, Instant(9_000));
     }
 
     #[test]

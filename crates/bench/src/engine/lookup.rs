@@ -145,7 +145,7 @@ fn batched(shards: &Shards, keys: &[Key; BATCH], out: &mut Vec<u8>) {
 #[inline]
 fn copy(lookup: Lookup<'_>, out: &mut Vec<u8>) {
     if let Lookup::Hit(entry) = lookup
-        && let ValueRef::Bytes(value) = entry.value()
+        && let Some(ValueRef::Bytes(value)) = entry.uncompressed()
     {
         out.extend_from_slice(value);
     }

@@ -101,7 +101,7 @@ fn time_scan(shards: &Shards, slot: Slot, expected: Option<u32>) -> anyhow::Resu
     let begin = thread_time();
     let rest = shard.scan(NS, slot, 0, usize::MAX, START, |entry| {
         count += 1;
-        bytes += entry.key().len() + entry.value().len();
+        bytes += entry.key().len() + entry.value_len();
     });
     let time = ns(thread_time().saturating_sub(begin)) as f64 / 1000.0;
     ensure!(

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::io::Read as _;
 use std::os::unix::ffi::OsStringExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use clap::Command;
@@ -23,7 +23,7 @@ pub(super) struct Directive {
     /// The name in lowercase.
     pub(super) name: String,
     pub(super) values: Vec<OsString>,
-    /// The file and line, or `None` on the command line.
+    /// The file and line or the variable, or `None` on the command line.
     pub(super) place: Option<String>,
 }
 
@@ -79,7 +79,14 @@ impl Line {
     }
 }
 
-fn read(path: &Path) -> std::io::Result<Vec<u8>> {
+/// Splits a line into words as Redis does. Returns `None` if its quotes are unbalanced.
+pub(crate) fn split(line: &[u8]) -> Option<Vec<OsString>> {
+    let (mut bytes, mut ranges) = (Vec::new(), Vec::new());
+    split_args(line, &mut bytes, &mut ranges).ok()?;
+    Some(ranges.into_iter().map(|range| OsString::from_vec(bytes[range].to_vec())).collect())
+}
+
+pub(super) fn read(path: &Path) -> std::io::Result<Vec<u8>> {
     let mut text = Vec::new();
     std::fs::File::open(path)?.take(FILE_LEN_MAX + 1).read_to_end(&mut text)?;
     Ok(text.strip_prefix("\u{feff}".as_bytes()).map(Vec::from).unwrap_or(text))
@@ -115,10 +122,9 @@ fn read_file(
     let text = read(path).with_context(|| format!("cannot read {name}"))?;
     ensure!(text.len() as u64 <= FILE_LEN_MAX, "{name} exceeds 4 MiB, so it is no redis.conf");
     for (number, line) in lines(&text) {
-        let (place, mut bytes, mut ranges) =
-            (format!("{name}, line {number}"), Vec::new(), Vec::new());
-        ensure!(split_args(line, &mut bytes, &mut ranges).is_ok(), "unbalanced quotes ({place})");
-        let mut words = ranges.into_iter().map(|range| OsString::from_vec(bytes[range].to_vec()));
+        let place = format!("{name}, line {number}");
+        let mut words =
+            split(line).with_context(|| format!("unbalanced quotes ({place})"))?.into_iter();
         let name = words.next().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
         add(
             Directive { name, values: words.collect(), place: Some(place) },
@@ -135,10 +141,25 @@ fn add(
     file_count: &mut usize,
 ) -> anyhow::Result<()> {
     match &directive.values[..] {
-        [path] if directive.name == "include" => read_file(Path::new(path), directives, file_count),
+        [path] if directive.name == "include" => {
+            expand(Path::new(path))?.iter().try_for_each(|it| read_file(it, directives, file_count))
+        }
         _ => {
             directives.push(directive);
             Ok(())
         }
     }
+}
+
+/// Returns the files that a path with wildcards matches, in alphabetical order. There may be none.
+fn expand(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let Some(pattern) = path.to_str().filter(|it| it.contains(['*', '?', '[']) && !path.exists())
+    else {
+        return Ok(vec![path.to_owned()]);
+    };
+    let options =
+        glob::MatchOptions { require_literal_leading_dot: true, ..glob::MatchOptions::new() };
+    let paths = glob::glob_with(pattern, options)
+        .with_context(|| format!("cannot include {}", escaped(pattern)))?;
+    Ok(paths.take(FILES_MAX + 1).collect::<Result<_, _>>()?)
 }

@@ -7,6 +7,11 @@ pub(super) enum Value {
     /// A size in the units of Redis. Zero leaves the default.
     Size,
     LogLevel,
+    LogFormat,
+    /// A file, relative to `dir`.
+    Path,
+    /// Permissions in octal. Zero leaves the default.
+    Mode,
     /// A number of replicas without the primary. Zero leaves the default.
     Replicas,
     /// `no` sets the flag.
@@ -17,32 +22,39 @@ pub(super) enum Value {
 pub(super) enum Rule {
     /// The setting is this flag.
     Flag(&'static str, Value),
+    /// The setting is the initial value of that of `CONFIG SET`.
+    Preset,
     /// Several settings make up some flags together.
     Combined,
-    /// The setting is refused with this explanation, unless it has the harmless value.
-    Refused { unless: Option<&'static str>, why: &'static str },
+    /// The setting is refused with this explanation, unless it has a harmless value.
+    Refused { unless: &'static [&'static str], why: &'static str },
     /// The setting tunes a mechanism that Ringhold lacks, and is named in a warning.
     Ignored,
 }
 
 const fn refused(why: &'static str) -> Rule {
-    Rule::Refused { unless: None, why }
+    Rule::Refused { unless: &[], why }
 }
 
-const fn only(value: &'static str, why: &'static str) -> Rule {
-    Rule::Refused { unless: Some(value), why }
+const fn only(unless: &'static [&'static str], why: &'static str) -> Rule {
+    Rule::Refused { unless, why }
 }
 
 const REPLICA: Rule = only(
-    "no one",
+    &["no one"],
     "nodes form a cluster with --join, and `ringhold import --follow` copies a running Redis",
 );
+const NO_SUCH_FEATURE: Rule = only(&["no", "0", ""], "Ringhold has no such feature: remove it");
+const SHUTDOWN: Rule = only(&["default"], "a stop saves unless `save \"\"` is set: remove it");
 const PASSPHRASE: Rule = refused("decrypt the key with `openssl pkey -in FILE -out new.key`");
 
+/// A name that ends with a hyphen stands for all that start with it.
 const RULES: &[(&str, Rule)] = &[
-    ("aclfile", Rule::Flag("acl-file", Value::Same)),
+    ("aclfile", Rule::Flag("acl-file", Value::Path)),
     ("availability-zone", Rule::Flag("zone", Value::Same)),
     ("io-threads", Rule::Flag("threads", Value::Same)),
+    ("log-format", Rule::Flag("log-format", Value::LogFormat)),
+    ("logfile", Rule::Flag("logfile", Value::Path)),
     ("loglevel", Rule::Flag("log-level", Value::LogLevel)),
     ("maxclients", Rule::Flag("max-connections", Value::Same)),
     ("maxmemory", Rule::Flag("memory", Value::Size)),
@@ -50,53 +62,93 @@ const RULES: &[(&str, Rule)] = &[
     ("min-replicas-to-write", Rule::Flag("min-insync", Value::Replicas)),
     ("min-slaves-to-write", Rule::Flag("min-insync", Value::Replicas)),
     ("notify-keyspace-events", Rule::Flag("notify-keyspace-events", Value::Same)),
+    ("pidfile", Rule::Flag("pidfile", Value::Path)),
     ("protected-mode", Rule::Flag("insecure", Value::No)),
     ("proto-max-bulk-len", Rule::Flag("max-value", Value::Size)),
     ("requirepass", Rule::Flag("requirepass", Value::Same)),
     ("timeout", Rule::Flag("idle-timeout", Value::Same)),
+    ("unixsocketperm", Rule::Flag("socket-mode", Value::Mode)),
+    ("acllog-max-len", Rule::Preset),
+    ("busy-reply-threshold", Rule::Preset),
+    ("client-output-buffer-limit", Rule::Preset),
+    ("commandlog-", Rule::Preset),
+    ("latency-monitor-threshold", Rule::Preset),
+    ("lua-time-limit", Rule::Preset),
+    ("maxmemory-eviction-tenacity", Rule::Preset),
+    ("maxmemory-samples", Rule::Preset),
+    ("slowlog-", Rule::Preset),
+    ("tcp-keepalive", Rule::Preset),
+    ("tracking-table-max-keys", Rule::Preset),
     ("bind", Rule::Combined),
+    ("databases", Rule::Combined),
     ("dbfilename", Rule::Combined),
     ("dir", Rule::Combined),
     ("include", Rule::Combined),
     ("port", Rule::Combined),
     ("rename-command", Rule::Combined),
     ("save", Rule::Combined),
+    ("stop-writes-on-bgsave-error", Rule::Combined),
     ("tls-auth-clients", Rule::Combined),
     ("tls-ca-cert-file", Rule::Combined),
     ("tls-cert-file", Rule::Combined),
+    ("tls-ciphers", Rule::Combined),
+    ("tls-ciphersuites", Rule::Combined),
     ("tls-key-file", Rule::Combined),
     ("tls-port", Rule::Combined),
+    ("tls-protocols", Rule::Combined),
     ("unixsocket", Rule::Combined),
+    ("acl-pubsub-default", only(&["resetchannels"], "add `&*` to the rules of each user instead")),
     (
         "appendonly",
         only(
-            "no",
+            &["no"],
             "Ringhold keeps no log of writes on disk, so a crash of its only node loses the writes \
              since the last backup. Run three nodes to survive a crash, or accept that with \
              `--appendonly no --save 60 1`, which sets --snapshot-dir and --backup-dir",
         ),
     ),
+    ("bind-source-addr", NO_SUCH_FEATURE),
+    ("client-default-resp", only(&["2"], "clients choose their protocol with HELLO")),
+    ("client-query-buffer-limit", only(&["1gb", "1073741824"], "use --max-pipeline instead")),
     (
         "cluster-enabled",
-        only("no", "nodes form a cluster with --join, and serve its clients on --resp-cluster"),
+        only(&["no"], "nodes form a cluster with --join, and serve its clients on --resp-cluster"),
     ),
-    ("daemonize", only("no", "a node stays in the foreground: use systemd, or start it with `&`")),
+    (
+        "daemonize",
+        only(&["no"], "a node stays in the foreground: use systemd, or start it with `&`"),
+    ),
+    ("enable-", NO_SUCH_FEATURE),
+    ("gopher-enabled", NO_SUCH_FEATURE),
+    ("import-mode", NO_SUCH_FEATURE),
+    ("latency-tracking-info-percentiles", only(&["50 99 99.9"], "use LATENCY HISTOGRAM instead")),
     ("loadmodule", refused("Ringhold has no modules")),
+    ("locale-collate", only(&["", "c", "c.utf-8", "posix"], "strings are compared by their bytes")),
+    ("log-timestamp-format", only(&["legacy", "iso8601"], "times are logged as iso8601")),
+    ("lua-enable-", NO_SUCH_FEATURE),
+    ("maxmemory-clients", only(&["0"], "use --max-in-flight instead")),
+    ("oom-score-adj", only(&["no"], "set the score in systemd or in the container's settings")),
     ("primaryof", REPLICA),
     ("replicaof", REPLICA),
     ("sentinel", refused("every node answers Sentinel clients on its --resp port")),
+    ("shutdown-on-", SHUTDOWN),
     ("slaveof", REPLICA),
+    ("socket-mark-id", NO_SUCH_FEATURE),
+    ("supervised", only(&["no", "auto", "systemd"], "a node notifies only systemd")),
+    ("syslog-enabled", only(&["no"], "collect standard error, or set logfile")),
+    ("tls-auth-clients-user", only(&["off"], "clients log in with a password")),
     ("tls-ca-cert-dir", refused("join the certificates in one file for --tls-ca-cert-file")),
     ("tls-key-file-pass", PASSPHRASE),
+    ("unixsocketgroup", only(&[""], "run the node with that group")),
     ("user", refused("move the `user` lines to a file for --acl-file")),
 ];
 
-/// The ignored settings. A name that ends with a hyphen stands for all that start with it.
+/// The names of the ignored settings, in the same form.
 const IGNORED: &str = include_str!("ignored.txt");
 
 pub(super) fn rule_of(name: &str) -> Option<Rule> {
     let matches = |known: &str| name == known || known.ends_with('-') && name.starts_with(known);
-    let rule = RULES.iter().find(|(known, _)| *known == name).map(|(_, rule)| *rule);
+    let rule = RULES.iter().find(|(known, _)| matches(known)).map(|(_, rule)| *rule);
     rule.or_else(|| IGNORED.lines().any(matches).then_some(Rule::Ignored))
 }
 

@@ -11,7 +11,8 @@ use crate::args::Cli;
 /// variables.
 #[track_caller]
 fn check(line: &str, expected: &[&str]) {
-    let (variables, words) = line.split_once("ringhold").unwrap();
+    let line = format!("|{line}");
+    let (variables, words) = line.split_once("|ringhold").unwrap();
     let variable = |name: &str| {
         variables.split('|').find_map(|it| Some(it.strip_prefix(name)?.strip_prefix('=')?.into()))
     };
@@ -107,6 +108,13 @@ fn setting_that_cannot_be_kept_is_refused_with_its_remedy() {
         ("--appendonly|yes", "--snapshot-dir"),
         ("--replicaof|host|1", "--follow"),
         ("--maxmemory|lots", "256mb"),
+        ("--databases|50", "ns set"),
+        ("--unixsocketperm|999", "octal"),
+        ("--slowlog-max-len|-5", "between"),
+        ("--client-output-buffer-limit|other|0|0|0", "pubsub"),
+        ("--acl-pubsub-default|allchannels", "&*"),
+        ("--syslog-enabled|yes", "logfile"),
+        ("--tls-port|1|--tls-protocols|TLSv1.3", "TLS 1.2 and 1.3"),
         ("--save|60", "pairs"),
         ("--port|70000", "number"),
         ("--requirepass", "one value"),
@@ -146,4 +154,39 @@ fn file_is_read_as_redis_reads_it_and_flags_override_it() {
         ),
         &["--config", "!error"],
     );
+}
+
+#[test]
+fn empty_password_opens_only_the_port_of_redis() {
+    let image =
+        "ALLOW_EMPTY_PASSWORD=yes|RINGHOLD_RESP=0.0.0.0:7379|RINGHOLD_HTTP=0.0.0.0:7380|ringhold";
+    check(
+        &format!("{image}|redis-server"),
+        &["--insecure", "0.0.0.0:6379", "--http=127.0.0.1:7380"],
+    );
+    for command in ["serve", "redis-server|--requirepass|p", "redis-server|--join|a:1"] {
+        check(&format!("{image}|{command}"), &["!--insecure", "!--http"]);
+    }
+}
+
+#[test]
+fn variables_of_other_images_apply_unless_a_flag_overrides_them() {
+    let folder = Folder::default();
+    let file = format!(
+        "ALLOW_EMPTY_PASSWORD=yes|REDIS_PASSWORD_FILE={}",
+        folder.write("p", "#p\n").display()
+    );
+    for (variables, expected) in [
+        (&*file, &["--requirepass=#p ", "!--insecure"][..]),
+        (
+            "REDIS_ARGS=--requirepass \"a b\" --timeout 1 --maxmemory-policy volatile-lru",
+            &["=a b ", "timeout=2", "=volatile-lru"],
+        ),
+        ("VALKEY_DISABLE_COMMANDS=FLUSHDB,KEYS|VALKEY_PORT_NUMBER=7", &["=flushdb,keys", ":7 "]),
+        ("REDIS_AOF_ENABLED=yes", &["error", "REDIS_AOF_ENABLED"]),
+        ("REDIS_TLS_ENABLED=yes", &["error", "--tls-port"]),
+        ("REDIS_EXTRA_FLAGS=--requirepas secret", &["error", "!secret"]),
+    ] {
+        check(&format!("{variables}|ringhold|redis-server|--timeout|2"), expected);
+    }
 }

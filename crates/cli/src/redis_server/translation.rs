@@ -3,13 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::fs::{File, TryLockError};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{bail, ensure};
+use ringhold::settings::RedisSettings;
+use ringhold_types::limits::DATABASES;
 
+use super::Variables;
 use super::directives::Directive;
 use super::table::{Rule, Value, rule_of};
-use super::{PASSWORD_VARIABLES, Variables};
+use super::values::converted;
+use super::variables::{is_yes, password};
 use crate::format::escaped;
 use crate::listeners::{NO_LISTENER, confined};
 
@@ -17,6 +22,8 @@ const REDIS_PORT: u16 = 6379;
 const RINGHOLD_PORT: u16 = 7379;
 /// The longest interval of the save points that Redis has by default, in seconds.
 const SAVE_INTERVAL_DEFAULT: u64 = 3600;
+const IMAGE_LISTENERS: [(&str, &str); 2] =
+    [("http", "0.0.0.0:7380"), ("resp-cluster", "0.0.0.0:7389")];
 /// The flags of a node that may be part of a cluster.
 const CLUSTER_FLAGS: [&str; 4] = ["join", "secret-file", "peer-tls-cert-file", "config"];
 
@@ -64,6 +71,8 @@ impl Translation {
         let mut it =
             Translator { directives, surroundings, flags: BTreeMap::new(), warnings: Vec::new() };
         it.apply_rules()?;
+        it.presets()?;
+        it.differences()?;
         let has_tls = it.tls()?;
         it.listeners(has_tls)?;
         it.persistence()?;
@@ -80,34 +89,6 @@ impl Translation {
 /// Compose files often pass the quotes of `save ""` on.
 fn is_empty_quote(word: &str) -> bool {
     matches!(word, "\"\"" | "''")
-}
-
-impl Directive {
-    /// Returns the values, also those that share a quoted argument.
-    fn words(&self) -> Vec<String> {
-        let text = self.values.join(OsStr::new(" "));
-        text.to_string_lossy().split_whitespace().map(str::to_owned).collect()
-    }
-
-    fn value(&self) -> anyhow::Result<&OsStr> {
-        let [value] = &self.values[..] else { return Err(self.error("it takes one value")) };
-        Ok(value)
-    }
-
-    fn text(&self) -> anyhow::Result<String> {
-        self.value().map(|value| value.to_string_lossy().to_ascii_lowercase())
-    }
-
-    fn number<T: std::str::FromStr>(&self) -> anyhow::Result<T> {
-        self.text()?.parse().map_err(|_| self.error("it takes a number within its range"))
-    }
-
-    /// The error repeats no value, which may be a password.
-    fn error(&self, why: &str) -> anyhow::Error {
-        let place = self.place.as_ref().map(|place| format!(" ({place})")).unwrap_or_default();
-        let name = escaped(&String::from_iter(self.name.chars().take(64)));
-        anyhow!("cannot use the Redis setting `{name}`{place}: {why}")
-    }
 }
 
 impl<'a> Translator<'a> {
@@ -138,15 +119,20 @@ impl<'a> Translator<'a> {
             match rule_of(&directive.name)
                 .ok_or_else(|| directive.error("it is unknown: check its spelling"))?
             {
+                Rule::Flag(flag, Value::Path) => {
+                    let path = converted(directive, Value::Path)?
+                        .filter(|it| !is_empty_quote(&it.to_string_lossy()));
+                    self.flags.extend(path.map(|it| (flag, self.in_directory(flag, &it))));
+                }
                 Rule::Flag(flag, value) => {
                     self.flags.extend(converted(directive, value)?.map(|it| (flag, it)));
                 }
                 Rule::Refused { unless, why } => {
                     let value = directive.words().join(" ").to_ascii_lowercase();
-                    ensure!(unless == Some(&value), directive.error(why));
+                    ensure!(unless.contains(&&*value), directive.error(why));
                 }
                 Rule::Ignored => _ = ignored.insert(escaped(&directive.name)),
-                Rule::Combined => {}
+                Rule::Combined | Rule::Preset => {}
             }
         }
         if !ignored.is_empty() {
@@ -154,6 +140,76 @@ impl<'a> Translator<'a> {
             self.warnings.push(format!(
                 "ignoring Redis settings that have no equivalent at startup: {names}"
             ));
+        }
+        Ok(())
+    }
+
+    /// Resolves the path for `flag` against `dir`, in which Redis runs. A file to read may also be
+    /// in the working directory.
+    fn in_directory(&self, flag: &str, path: &OsStr) -> OsString {
+        let directory = self.last("dir").and_then(|it| it.values.first());
+        let is_read = flag.ends_with("-file");
+        let joined = directory.map(|it| Path::new(it).join(path));
+        joined
+            .filter(|it| !is_read || it.exists() || !Path::new(path).exists())
+            .map_or_else(|| path.to_owned(), Into::into)
+    }
+
+    /// Keeps every line, because each `client-output-buffer-limit` sets one class.
+    fn presets(&mut self) -> anyhow::Result<()> {
+        let mut presets = Vec::new();
+        for directive in
+            self.directives.iter().filter(|it| matches!(rule_of(&it.name), Some(Rule::Preset)))
+        {
+            let (name, value) = (&directive.name, directive.words().join(" "));
+            RedisSettings::default().add(name, &value).map_err(|why| directive.error(&why))?;
+            presets.push(format!("{name}={value}"));
+        }
+        self.flags.extend((!presets.is_empty()).then(|| ("presets", presets.join(",").into())));
+        Ok(())
+    }
+
+    /// Warns of common values that make a node refuse less, or save more often, than Redis would.
+    fn differences(&mut self) -> anyhow::Result<()> {
+        if let Some(directive) = self.last("databases") {
+            let count: u32 = directive.number()?;
+            let why =
+                "there are 16: create namespaces with `ringhold ns set`, and bind users to them";
+            ensure!((1..=DATABASES.into()).contains(&count), directive.error(why));
+        }
+        let is = |name, value: &str| {
+            self.last(name).map(|it| it.words().concat().eq_ignore_ascii_case(value))
+        };
+        let has_counts =
+            self.all("save").any(|it| it.words().iter().skip(1).step_by(2).any(|it| it != "1"));
+        let warnings = [
+            (is("databases", "16") == Some(false), "`databases` is always 16"),
+            (has_counts, "`save` uses its shortest interval, whatever the number of changes"),
+            (
+                is("maxmemory-policy", "volatile-ttl") == Some(true),
+                "`volatile-ttl` evicts the least used keys with a TTL, not those that expire first",
+            ),
+            (
+                is("stop-writes-on-bgsave-error", "yes") == Some(true),
+                "`stop-writes-on-bgsave-error` has no effect: watch rdb_last_bgsave_status instead",
+            ),
+        ];
+        self.warnings.extend(warnings.iter().filter(|it| it.0).map(|it| it.1.to_owned()));
+        Ok(())
+    }
+
+    /// Refuses the restrictions of TLS that a node would not enforce.
+    fn check_tls_versions(&self) -> anyhow::Result<()> {
+        for name in ["tls-ciphers", "tls-ciphersuites", "tls-protocols"] {
+            if let Some(directive) = self.last(name) {
+                let words = directive.words();
+                let why =
+                    "a node offers TLS 1.2 and 1.3, with ECDHE and AEAD ciphers only: remove it";
+                ensure!(
+                    words.is_empty() || words.iter().any(|it| it.eq_ignore_ascii_case("TLSv1.2")),
+                    directive.error(why)
+                );
+            }
         }
         Ok(())
     }
@@ -174,9 +230,13 @@ impl<'a> Translator<'a> {
             }
             return Ok(false);
         };
+        self.check_tls_versions()?;
         for flag in ["tls-cert-file", "tls-key-file"] {
             self.flags.extend(
-                self.last(flag).map(Directive::value).transpose()?.map(|it| (flag, it.to_owned())),
+                self.last(flag)
+                    .map(Directive::value)
+                    .transpose()?
+                    .map(|it| (flag, self.in_directory(flag, it))),
             );
             ensure!(
                 self.flags.contains_key(flag) || self.surroundings.has(flag),
@@ -189,7 +249,7 @@ impl<'a> Translator<'a> {
             Some("yes") | None => {
                 let why = "clients need certificates by default: add tls-ca-cert-file, or `tls-auth-clients no`";
                 let file = self.last("tls-ca-cert-file").ok_or_else(|| port.error(why))?;
-                self.set("tls-client-ca-file", file.value()?);
+                self.set("tls-client-ca-file", self.in_directory(&file.name, file.value()?));
             }
             Some(_) => return Err(port.error("tls-auth-clients takes yes, no or optional")),
         }
@@ -232,7 +292,7 @@ impl<'a> Translator<'a> {
         if let Some(path) =
             self.last("unixsocket").map(Directive::value).transpose()?.filter(|it| !it.is_empty())
         {
-            addresses.push(format!("unix:{}", path.to_string_lossy()));
+            addresses.push(format!("unix:{}", self.in_directory("resp", path).display()));
         }
         ensure!(
             !addresses.is_empty(),
@@ -246,7 +306,9 @@ impl<'a> Translator<'a> {
     /// Keeps the listeners that Redis lacks from reaching further than its own `port`.
     fn other_listeners(&mut self, port: u16) {
         let (surroundings, bound) = (self.surroundings, self.last("bind").map(bound_hosts));
-        for flag in ["http", "resp-cluster", "memcached", "admin", "peer"] {
+        for flag in
+            ["http", "resp-cluster", "resp-sentinel", "resp-replica", "memcached", "admin", "peer"]
+        {
             let is_closed = port == 0 && flag != "peer";
             let hosts = if is_closed { Some(&[][..]) } else { bound.as_deref() };
             let preset = surroundings.variable(flag).map(|it| it.to_string_lossy().into_owned());
@@ -293,6 +355,14 @@ impl<'a> Translator<'a> {
         };
         let Some(seconds) = interval else { return Ok(()) };
         let directory = Path::new(directory.unwrap_or_else(|| ".".as_ref()));
+        if is_foreign_volume(directory) && !self.surroundings.has("snapshot-dir") {
+            let (user, path) = (rustix::process::geteuid().as_raw(), directory.canonicalize()?);
+            bail!(
+                "user {user} cannot save to the volume at {}: run `chown -R {user}` on it, run the \
+                 node as its owner, or add --save \"\"",
+                path.display()
+            );
+        }
         if intervals.is_none() && !self.surroundings.has("backup-interval") {
             self.set("save-writes", "true");
         }
@@ -312,7 +382,9 @@ impl<'a> Translator<'a> {
         let mut own = CLUSTER_FLAGS.into_iter().chain(["data-dir", "backup-dir", "witness"]);
         let obstacle = if let Some(flag) = own.find(|it| surroundings.has(it)) {
             format!("--{flag} is set")
-        } else if rustix::fs::access(".", rustix::fs::Access::WRITE_OK).is_err() {
+        } else if rustix::fs::access(".", rustix::fs::Access::WRITE_OK).is_err()
+            && !is_foreign_volume(".".as_ref())
+        {
             "the working directory is not writable".to_owned()
         } else if File::open(".")
             .is_ok_and(|it| matches!(it.try_lock_shared(), Err(TryLockError::WouldBlock)))
@@ -358,6 +430,22 @@ impl<'a> Translator<'a> {
         Ok(())
     }
 
+    /// Opens the port of Redis without a password, but not the others that the image has.
+    fn allow_empty_password(&mut self) {
+        let is_set = |flag| self.flags.contains_key(flag) || self.surroundings.has(flag);
+        if ["insecure", "requirepass", "password-file", "acl-file"].into_iter().any(is_set) {
+            return;
+        }
+        self.set("insecure", "true");
+        for (flag, preset) in IMAGE_LISTENERS {
+            if self.surroundings.variable(flag).is_some_and(|it| it == preset)
+                && self.flags.get(flag).is_none_or(|it| it != NO_LISTENER)
+            {
+                self.set(flag, confined(preset, &[]).concat());
+            }
+        }
+    }
+
     fn defaults(&mut self) -> anyhow::Result<()> {
         let Surroundings { variables, is_stand_in, .. } = *self.surroundings;
         if self.flags.contains_key("requirepass") && self.surroundings.has("password-file") {
@@ -374,11 +462,12 @@ impl<'a> Translator<'a> {
         if !is_stand_in {
             return Ok(());
         }
-        let password = PASSWORD_VARIABLES.into_iter().find_map(variables);
-        if let Some(password) = password.filter(|_| {
-            self.last("requirepass").is_none() && !self.surroundings.has("password-file")
-        }) {
-            self.set("requirepass", password);
+        self.set("as-redis", "true");
+        if self.last("requirepass").is_none() && !self.surroundings.has("password-file") {
+            self.flags.extend(password(variables)?.map(|it| ("requirepass", it)));
+        }
+        if is_alone && variables("ALLOW_EMPTY_PASSWORD").as_ref().is_some_and(is_yes) {
+            self.allow_empty_password();
         }
         let peer = self.surroundings.variable("peer").map(|it| it.to_string_lossy().into_owned());
         if let Some(port) =
@@ -388,6 +477,16 @@ impl<'a> Translator<'a> {
         }
         Ok(())
     }
+}
+
+/// Returns whether a writable file system is mounted here, and this user may not write to it. The
+/// images of Redis start as root, and change its owner.
+fn is_foreign_volume(directory: &Path) -> bool {
+    // A relative path cannot be examined from a directory that this user may not search.
+    let Ok(path) = directory.canonicalize() else { return false };
+    let device = |path: &Path| path.metadata().ok().map(|it| it.dev());
+    rustix::fs::access(&path, rustix::fs::Access::WRITE_OK) == Err(rustix::io::Errno::ACCESS)
+        && path.parent().is_some_and(|parent| device(parent) != device(&path))
 }
 
 /// Returns the hosts of `bind`. Those with a leading `-` are optional, and left out if unavailable.
@@ -404,56 +503,4 @@ fn bound_hosts(directive: &Directive) -> Vec<String> {
         (!word.starts_with('-') || is_available()).then_some(host)
     });
     hosts.collect()
-}
-
-/// Returns the value of the flag, or `None` if the flag keeps its default.
-fn converted(directive: &Directive, value: Value) -> anyhow::Result<Option<OsString>> {
-    let text = match value {
-        Value::Same => return Ok(Some(directive.value()?.to_owned()).filter(|it| !it.is_empty())),
-        Value::Size => {
-            let len = size(&directive.text()?)
-                .with_context(|| directive.error("it takes a size, such as 256mb"))?;
-            (len > 0).then(|| len.to_string())
-        }
-        Value::Replicas => Some(directive.number::<u8>()?)
-            .filter(|it| *it > 0)
-            .map(|it| it.saturating_add(1).to_string()),
-        Value::No => match &*directive.text()? {
-            "no" => Some("true".to_owned()),
-            "yes" => None,
-            _ => return Err(directive.error("it takes yes or no")),
-        },
-        Value::LogLevel => Some(
-            match &*directive.text()? {
-                "debug" | "verbose" => "debug",
-                "notice" => "info",
-                "warning" => "warn",
-                "nothing" => "error",
-                _ => {
-                    return Err(
-                        directive.error("it takes debug, verbose, notice, warning or nothing")
-                    );
-                }
-            }
-            .to_owned(),
-        ),
-    };
-    Ok(text.map(OsString::from))
-}
-
-/// Parses a size in which `k` is 1000 and `kb` is 1024.
-fn size(text: &str) -> Option<u64> {
-    let (digits, unit) =
-        text.split_at(text.find(|it: char| !it.is_ascii_digit()).unwrap_or(text.len()));
-    let units = [
-        ("", 1),
-        ("b", 1),
-        ("k", 1000),
-        ("kb", 1 << 10),
-        ("m", 1_000_000),
-        ("mb", 1 << 20),
-        ("g", 1_000_000_000),
-        ("gb", 1 << 30),
-    ];
-    digits.parse::<u64>().ok()?.checked_mul(units.into_iter().find(|it| it.0 == unit)?.1)
 }

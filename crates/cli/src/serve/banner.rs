@@ -22,6 +22,8 @@ pub(super) fn log_start(node: &Node, settings: &NodeConfig) {
         resp = join(node.resp()),
         resp_cluster = join(node.resp_cluster()),
         memcached = join(node.memcached()),
+        resp_sentinel = join(node.resp_sentinel()),
+        resp_replica = join(node.resp_replica()),
         admin = join(node.admin()),
         tls = settings.tls_cert_file.is_some(),
         peer = %node.peer(),
@@ -43,14 +45,15 @@ pub(super) fn announce(node: &Node, settings: &NodeConfig) {
         print_stderr(&format!("  HTTP  {}", join(node.http())));
     }
     print_stderr(&format!("  RESP  {}", join(node.resp())));
-    if !node.resp_cluster().is_empty() {
-        print_stderr(&format!(
-            "        {} for clients of Redis Cluster",
-            join(node.resp_cluster())
-        ));
-    }
-    if !node.memcached().is_empty() {
-        print_stderr(&format!("        {} for memcached clients", join(node.memcached())));
+    for (addresses, clients) in [
+        (node.resp_cluster(), "clients of Redis Cluster"),
+        (node.memcached(), "memcached clients"),
+        (node.resp_sentinel(), "Sentinel clients"),
+        (node.resp_replica(), "clients of a replica"),
+    ] {
+        if !addresses.is_empty() {
+            print_stderr(&format!("        {} for {clients}", join(addresses)));
+        }
     }
     if !node.admin().is_empty() {
         print_stderr(&format!("  admin {}", join(node.admin())));

@@ -1,6 +1,5 @@
 //! The flags of `serve`, and how they combine with the configuration file and the defaults.
 
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,6 +12,7 @@ use ringhold::settings::{
 use ringhold_types::quantity::{QuantityError, Size, parse_duration};
 
 use super::memory::{BufferLimits, entries_default};
+use super::stand_in::StandInArgs;
 use crate::listeners::NO_LISTENER;
 use crate::log::LogArgs;
 
@@ -34,6 +34,15 @@ pub(crate) struct ServeArgs {
     #[arg(long, env = "RINGHOLD_RESP_CLUSTER", value_delimiter = ',', value_name = "ADDRESS")]
     #[arg(value_parser = listen_address)]
     resp_cluster: Option<Vec<String>>,
+    /// Listen addresses at which the node is only a Redis Sentinel, such as 127.0.0.1:26379
+    /// [default: none]
+    #[arg(long, env = "RINGHOLD_RESP_SENTINEL", value_delimiter = ',', value_name = "ADDRESS")]
+    #[arg(value_parser = listen_address)]
+    resp_sentinel: Option<Vec<String>>,
+    /// Listen addresses like --resp that Sentinel clients are given as a replica [default: none]
+    #[arg(long, env = "RINGHOLD_RESP_REPLICA", value_delimiter = ',', value_name = "ADDRESS")]
+    #[arg(value_parser = listen_address)]
+    resp_replica: Option<Vec<String>>,
     /// Listen addresses for memcached clients, such as 127.0.0.1:11211 [default: none]
     #[arg(long, env = "RINGHOLD_MEMCACHED", value_delimiter = ',', value_name = "ADDRESS")]
     #[arg(value_parser = listen_address)]
@@ -255,15 +264,8 @@ pub(crate) struct ServeArgs {
     /// TOML configuration file, with the flag names as keys
     #[arg(long, env = "RINGHOLD_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
-    /// The password of redis-server's flag. Other users of the machine can read a command line
-    #[arg(long, hide = true, value_name = "PASSWORD", allow_hyphen_values = true)]
-    requirepass: Option<OsString>,
-    /// The RDB file that redis-server would load, if it exists
-    #[arg(long, hide = true, value_name = "FILE")]
-    pub(super) load_rdb: Option<PathBuf>,
-    /// Stand in for the default save points of redis-server
-    #[arg(long, hide = true, value_name = "true|false", value_parser = parse_bool)]
-    pub(super) save_writes: Option<bool>,
+    #[command(flatten)]
+    pub(super) stand_in: StandInArgs,
     /// Stop when the parent process exits, even if it is killed
     #[arg(long, hide = true)]
     pub(super) ends_with_parent: bool,
@@ -273,6 +275,26 @@ impl ServeArgs {
     /// Returns the path of the configuration file, if one was given.
     pub(crate) fn config(&self) -> Option<&Path> {
         self.config.as_deref()
+    }
+
+    /// Reads the configuration file, and replaces its client listeners with those of the flags.
+    fn file_with_listeners(&self) -> anyhow::Result<ConfigFile> {
+        let mut file = self.read_file()?;
+        for (flag, addresses) in [
+            (&self.http, &mut file.http),
+            (&self.resp, &mut file.resp),
+            (&self.resp_cluster, &mut file.resp_cluster),
+            (&self.resp_sentinel, &mut file.resp_sentinel),
+            (&self.resp_replica, &mut file.resp_replica),
+            (&self.admin, &mut file.admin),
+            (&self.memcached, &mut file.memcached),
+        ] {
+            if let Some(texts) = flag {
+                let texts = Vec::from_iter(texts.iter().filter(|it| *it != NO_LISTENER).cloned());
+                *addresses = Some(ListenAddress::parse_list(&texts).map_err(anyhow::Error::msg)?);
+            }
+        }
+        Ok(file)
     }
 
     /// Reads the configuration file. Without one, no key is set.
@@ -319,24 +341,11 @@ fn set_memory(settings: &mut Settings, limit: Option<ByteCount>) {
 
 /// Merges the flags, the environment, the configuration file and the defaults.
 pub(crate) fn settings(args: ServeArgs) -> anyhow::Result<NodeConfig> {
-    let mut file = args.read_file()?;
-    for (flag, addresses) in [
-        (&args.http, &mut file.http),
-        (&args.resp, &mut file.resp),
-        (&args.resp_cluster, &mut file.resp_cluster),
-        (&args.admin, &mut file.admin),
-        (&args.memcached, &mut file.memcached),
-    ] {
-        if let Some(texts) = flag {
-            let texts = Vec::from_iter(texts.iter().filter(|it| *it != NO_LISTENER).cloned());
-            *addresses = Some(ListenAddress::parse_list(&texts).map_err(anyhow::Error::msg)?);
-        }
-    }
+    let file = args.file_with_listeners()?;
     let has_drain_timeout = args.drain_timeout.or(file.drain_timeout).is_some();
     let mut config = NodeConfig::from(basic_settings(args.clone(), file.clone()));
-    if let Some(password) = &args.requirepass {
-        config.set_password(password.as_encoded_bytes());
-    }
+    config.redis.add("loglevel", args.log.redis_level()).map_err(anyhow::Error::msg)?;
+    args.stand_in.apply(&mut config)?;
     let buffers = BufferLimits::new(machine_memory(), config.memory);
     let len_of = |ByteCount(len)| usize::try_from(len).unwrap_or(usize::MAX);
     config.in_flight_len_max =
@@ -362,6 +371,8 @@ pub(crate) fn settings(args: ServeArgs) -> anyhow::Result<NodeConfig> {
     config.tls_client_ca_file = args.tls_client_ca_file.or(file.tls_client_ca_file);
     config.admin = file.admin.unwrap_or_default();
     config.memcached = file.memcached.unwrap_or_default();
+    config.resp_sentinel = file.resp_sentinel.unwrap_or_default();
+    config.resp_replica = file.resp_replica.unwrap_or_default();
     config.acl_file = args.acl_file.or(file.acl_file);
     config.snapshot_dir = args.snapshot_dir.or(file.snapshot_dir);
     // A supervisor that loses patience would kill the node before it has saved its snapshot.

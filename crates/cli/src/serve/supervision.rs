@@ -23,9 +23,12 @@ pub(super) fn abort_on_panic() {
 }
 
 /// Notifies systemd once `/readyz` succeeds, so that `systemctl restart` returns only when the next
-/// node can be restarted.
-pub(super) fn notify_when_ready(membership: Membership) -> io::Result<()> {
-    if std::env::var_os("NOTIFY_SOCKET").is_none() {
+/// node can be restarted. Also logs `line` then.
+pub(super) fn notify_when_ready(
+    membership: Membership,
+    line: Option<&'static str>,
+) -> io::Result<()> {
+    if line.is_none() && std::env::var_os("NOTIFY_SOCKET").is_none() {
         return Ok(());
     }
     notify("STATUS=waiting for slots and replicas\n");
@@ -33,6 +36,7 @@ pub(super) fn notify_when_ready(membership: Membership) -> io::Result<()> {
         while !membership.has_been_ready() {
             park_timeout(POLL_PERIOD);
         }
+        line.inspect(|line| tracing::info!("{line}"));
         notify("READY=1\nSTATUS=serving\n");
     };
     Builder::new().name("readiness".to_owned()).spawn(wait).map(drop)

@@ -115,13 +115,14 @@ fn lone_node_keeps_its_last_backups_and_restores_the_newest_intact_one() {
     let flags =
         ["--backup-dir", &dir, "--backup-keep", "2", "--backup-interval", "0", "--restore-backup"];
     let mut node = Server::start("a", &flags);
-    assert_eq!(node.command("LASTSAVE"), 0);
+    let started = node.command("LASTSAVE").as_u64();
+    assert!(started > Some(0));
     fs::write(format!("{dir}/ringhold-1.backup.0.partial"), "left by a kill").unwrap();
     for value in 1..=3 {
         assert!(node.command("INCR n") == value && node.command("SAVE") == "+OK");
     }
     let files = files_in(&dir);
-    assert!(files.len() == 2 && node.command("LASTSAVE") != 0, "{files:?}");
+    assert!(files.len() == 2 && node.command("LASTSAVE").as_u64() >= started, "{files:?}");
     node.command("INCR n");
     node.restart();
     assert_eq!(node.command("GET n"), "3");

@@ -33,6 +33,8 @@ fn dev_cluster_starts_restarts_killed_nodes_and_stops() {
     let nodes: Vec<String> = ["n1", "n2", "n3"].map(|name| banner_of(&dev, name)).into();
     dev.await_line("Ctrl-C stops all");
     let http = |idx: usize| after(&nodes[idx], "HTTP ");
+    let (status, reason) = try_send(&http(0), "GET /v1/node/safe-to-stop", "").unwrap();
+    assert_eq!(status, 200, "{reason}");
     let put = try_send(&http(0), "PUT /v1/keys/greeting", "hello").unwrap();
     assert_eq!(put.0, 201, "{put:?}");
     let got = try_send(&http(2), "GET /v1/keys/greeting", "").unwrap();

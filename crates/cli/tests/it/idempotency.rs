@@ -191,8 +191,15 @@ fn request_id_is_refused_without_effect_if_it_cannot_protect_the_write() {
     ] {
         assert_eq!(once(args), reply, "{args:.40}");
     }
-    let accepted = (0x100..).take_while(|it| once(&format!("{it:x}.1 INCR m")) != "-IDREFUSED");
-    assert_eq!(accepted.count().to_string(), node.command("GET m"));
+    // Pipelines fill the user's share well within the minute for which a reply is kept.
+    let mut filler = Client::connect(&node.resp);
+    let accepted = (1..).map(|round| {
+        let names = (0..500).map(|idx| format!("{:x}.1", round * 500 + idx));
+        names.for_each(|name| filler.send(command(&["ONCE", &name, "INCR", "m"])));
+        (0..500).filter(|_| !filler.line().starts_with("-IDREFUSED")).count()
+    });
+    let accepted: usize = accepted.take_while(|count| *count > 0).sum();
+    assert_eq!(accepted.to_string(), node.command("GET m"));
     assert_eq!((once("a.2 INCR n"), node.command("GET n")), (":2".into(), "2".into()));
 }
 

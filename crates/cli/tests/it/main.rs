@@ -28,6 +28,7 @@ mod profiles;
 mod recovery;
 mod redis_server;
 mod released;
+mod resize;
 mod restart;
 mod retention;
 mod sentinel;

@@ -1,7 +1,8 @@
-//! The files of a node that stands in for `redis-server`.
+//! The files and settings of a node that stands in for `redis-server`.
 
 use std::fs;
 use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
 use ringhold_testkit::{Client, Folder, Process, any_port, eventually, free_address, is_error};
@@ -118,4 +119,83 @@ fn backups_leave_the_snapshot_its_space() {
     assert!(is_error(&client.request("SAVE"), "ERR"));
     process.await_line("that the snapshot needs");
     stop(process);
+}
+
+/// Returns the exit code and the output of `redis-cli` with these space-separated `words`.
+fn redis_cli(address: &str, words: &str) -> (Option<i32>, String) {
+    let url = format!("redis://{address}");
+    let output = Command::new(EXE)
+        .args(["redis-cli", "-u", &url])
+        .args(words.split(' '))
+        .env_clear()
+        .output()
+        .unwrap();
+    (output.status.code(), String::from_utf8(output.stdout).unwrap())
+}
+
+#[test]
+fn files_for_supervisors_are_in_dir_and_the_log_follows_rotation_and_its_level() {
+    let (folder, address) = (Folder::default(), free_address());
+    fs::create_dir(folder.join("d")).unwrap();
+    folder.write(
+        "d/1.conf",
+        "dir d\npidfile pid\nlogfile log\nslowlog-max-len 7\nunixsocketperm 660",
+    );
+    folder.write("d/2.conf", "slowlog-max-len 8\nloglevel notice");
+    let process = spawn(&folder, &format!("{address},unix:s"), &["--include", "d/*.conf"]);
+    let log = || fs::read_to_string(folder.join("d/log")).unwrap_or_default();
+    eventually("the server is ready", || log().contains("Ready to accept connections"));
+    assert_eq!(fs::metadata(folder.join("s")).unwrap().permissions().mode() & 0o777, 0o660);
+    let run = |words| redis_cli(&address, words).1;
+    assert_eq!(run("config get slowlog-max-len"), "slowlog-max-len\n8\n");
+    let pid = fs::read_to_string(folder.join("d/pid")).unwrap();
+    assert!(run("info server").contains(&format!("process_id:{}\r", pid.trim())));
+
+    fs::remove_file(folder.join("d/log")).unwrap();
+    for words in
+        ["config set loglevel warning", "slowlog reset", "config set loglevel notice timeout 99"]
+    {
+        assert_eq!(run(words), "OK\n");
+    }
+    stop(process);
+    assert!(log().contains("timeout 99") && !log().contains("slowlog reset"), "{}", log());
+    assert!(!folder.join("d/pid").exists());
+    spawn(&folder, &address, &["--dir", "d"])
+        .await_line("timeout is \"99\" from an earlier CONFIG SET");
+}
+
+#[test]
+fn password_of_the_command_line_changes_until_the_stop() {
+    let (folder, address) = (Folder::default(), free_address());
+    let run = |words| redis_cli(&address, words);
+    assert_eq!(run("ping").0, Some(1));
+    for _ in 0..2 {
+        let process = spawn(&folder, &address, &["--requirepass", "old"]);
+        process.await_line("Ready to accept connections");
+        assert_eq!([run("ping").0, run("-e ping").0], [Some(0), Some(1)]);
+        assert!(run("-a old config set requirepass ").1.starts_with("ERR"));
+        assert_eq!(run("-a old config set requirepass new").1, "OK\n");
+        process.signal(Signal::HUP);
+        process.await_line("SIGHUP");
+        assert!(run("-a old ping").1.starts_with("NOAUTH"));
+        assert_eq!(run("--raw --no-auth-warning -a new -n 1 echo -1").1, "-1\n");
+        stop(process);
+    }
+}
+
+#[test]
+fn changes_count_from_the_last_backup() {
+    let (folder, address) = (Folder::default(), free_address());
+    let process = spawn(&folder, &address, &[]);
+    process.await_line("Ready to accept connections");
+    for (command, count) in
+        [("save", 0), ("mset a 1 b 2", 2), ("del a none", 3), ("save", 0), ("incr a", 1)]
+    {
+        redis_cli(&address, command);
+        let (_, info) = redis_cli(&address, "info persistence");
+        assert!(
+            info.contains(&format!("rdb_changes_since_last_save:{count}\r")),
+            "{command}: {info}"
+        );
+    }
 }

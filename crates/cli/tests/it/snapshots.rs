@@ -136,6 +136,7 @@ fn restored_cluster_restarts_warm_and_is_backed_up_into_one_node() {
     stop(&mut nodes);
     nodes.iter_mut().for_each(Server::respawn);
     nodes.iter_mut().for_each(|node| node.await_banner().unwrap());
+    nodes[2].await_ready();
     check_filled(&nodes[2]);
 
     let (file, single) = (folder.arg("backup"), Server::start("d", &[]));

@@ -18,6 +18,7 @@ use ringhold_types::node::Weight;
 use ringhold_types::slot::Slot;
 
 use super::backups::BackupChange;
+use super::caching::Caching;
 use super::colocation::ColocationChange;
 use super::config::ConfigValues;
 use super::imports::Imports;
@@ -203,6 +204,8 @@ pub enum Command {
     SetImports { imports: Imports },
     /// Changes the [rules](super::colocation) of a namespace, or advances the move of its keys.
     Colocate { namespace: NamespaceId, change: ColocationChange },
+    /// Replaces the [caching](super::caching) settings of a namespace.
+    SetCaching { namespace: NamespaceId, caching: Caching },
 }
 
 encoded_enum!(Command, "command" {
@@ -243,6 +246,7 @@ encoded_enum!(Command, "command" {
     35 => MarkProtected { by },
     36 => SetImports { imports },
     37 => Colocate { namespace, change },
+    38 => SetCaching { namespace, caching },
 });
 
 impl Command {
@@ -258,6 +262,7 @@ impl Command {
             | Self::MarkProtected { .. }
             | Self::Colocate { .. }
             | Self::SetImports { .. }
+            | Self::SetCaching { .. }
             | Self::Layout {
                 change: LayoutChange::CrossSlot { rule: CrossSlotRule::Isolate },
                 ..
@@ -307,6 +312,7 @@ impl Command {
             | Self::SetUsers { .. }
             | Self::SetLibraries { .. }
             | Self::SetImports { .. }
+            | Self::SetCaching { .. }
             | Self::DeclareDead { .. }
             | Self::SetTransferTargets { .. }
             | Self::Reset { .. }
@@ -493,6 +499,7 @@ impl Map {
                     {
                         Arc::make_mut(layouts).remove(namespace);
                         self.drop_colocation(*namespace);
+                        self.set_caching(*namespace, &Caching::default());
                     }
                 }
             }
@@ -501,6 +508,7 @@ impl Map {
             Command::Snapshot { by, change } => self.change_snapshots(*by, change),
             Command::Layout { namespace, change } => self.change_layout(*namespace, *change),
             Command::Colocate { namespace, change } => self.change_colocation(*namespace, change),
+            Command::SetCaching { namespace, caching } => self.set_caching(*namespace, caching),
             Command::SetAck { ack } => self.ack = *ack,
             Command::SetMemory { memory } => self.set_memory(*memory),
             Command::SetBalancer { tuning } => {

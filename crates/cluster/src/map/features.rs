@@ -4,7 +4,7 @@
 //! |--:|---|
 //! | 2 | [Layouts](super::layout), collections, scripts, users and snapshots |
 //! | 3 | [Planned stops](super::stops), stored settings, scheduled backups, completion records and libraries |
-//! | 4 | [Retained replicas](super::retention), probes of links, [marks on members](super::marks), [imports](super::imports), replicated messages, claims of idempotency keys, [colocation](super::colocation), full isolation and one time for a transaction |
+//! | 4 | [Retained replicas](super::retention), probes of links, [marks on members](super::marks), [imports](super::imports), replicated messages, claims of idempotency keys, [colocation](super::colocation), [caching](super::caching), full isolation and one time for a transaction |
 //!
 //! The first command of a version enables it, if every live member supports it. An older process
 //! can then no longer register.
@@ -15,11 +15,13 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
+use ringhold_types::id::NamespaceId;
 use ringhold_types::id::{MapIdx, NodeId};
 use ringhold_types::slot::Slot;
 
 use super::assignments::Assignment;
 use super::backups::Backups;
+use super::caching::Caching;
 use super::colocation::Colocations;
 use super::config::Config;
 use super::imports::Imports;
@@ -54,8 +56,9 @@ pub(super) struct Version4 {
     pub(super) marks: Marks,
     pub(super) imports: Imports,
     pub(super) colocations: Colocations,
+    pub(super) caching: BTreeMap<NamespaceId, Caching>,
 }
-encoded_struct!(Version4 { retentions, marks, imports, colocations });
+encoded_struct!(Version4 { retentions, marks, imports, colocations, caching });
 
 impl Map {
     /// Returns the highest feature version that is enabled.

@@ -1,13 +1,19 @@
 //! Admission checks: whether a slot may execute a read or a write now, and whether the reply must
 //! wait.
 
+use ringhold_types::id::Seq;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
 
+use super::Outbox;
+use super::message::{Body, Message, Operations};
 use super::replica::{Phase, RequiredSet, Role};
 use super::{Admission, LAG_LEN_MAX, LAG_MAX, Replicas};
 use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
+
+/// The most bytes of uncommitted operations that a backup searches for the key of a read.
+const SEARCHED_LEN_MAX: usize = 32 << 10;
 
 impl Replicas {
     /// Checks whether a request that may write to `slot` can be executed. `now` must have been read
@@ -92,11 +98,17 @@ impl Replicas {
         self.may_read(slot, now).is_ok() && self.commit_point(slot, &[key]).is_none()
     }
 
-    /// Returns whether this member, as a backup of `slot`, holds only committed operations and
-    /// lacks none that committed more than one lease ago (docs/design/replication.md, section
-    /// 12.1). `now` must have been read after the request was received.
+    /// Returns whether this member, as a backup of `slot`, holds no uncommitted operation that
+    /// `affects_key`, and lacks none that committed more than one lease ago
+    /// (docs/design/replication.md, section 12.1). `now` must have been read after the request was
+    /// received.
     #[must_use]
-    pub fn may_read_as_backup(&self, slot: Slot, now: Instant) -> bool {
+    pub fn may_read_as_backup(
+        &self,
+        slot: Slot,
+        now: Instant,
+        affects_key: impl Fn(&[u8]) -> bool,
+    ) -> bool {
         let (replica, view) = (self.replica(slot), &self.view);
         let config = view.map.slot(slot);
         let is_in_sync = replica.role == Role::Backup
@@ -107,7 +119,13 @@ impl Replicas {
         if !is_in_sync || !self.has_meta_lease(now) {
             return false;
         }
-        if replica.commit != replica.log.last().seq && !without(Rule::BackupReadCommit) {
+        let is_in_the_way = |seq| {
+            replica.log.len() > SEARCHED_LEN_MAX
+                || replica.log.operation(Seq(seq).next()).is_none_or(|it| affects_key(&it.effect))
+        };
+        if (replica.commit.0..replica.log.last().seq.0).any(is_in_the_way)
+            && !without(Rule::BackupReadCommit)
+        {
             mark("replica-read.uncommitted");
             return false;
         }
@@ -117,6 +135,31 @@ impl Replicas {
         let is_leased = others.all(|member| now < view.leases.unextended_until(member));
         mark(if is_leased { "replica-read.admitted" } else { "replica-read.no-lease" });
         is_leased || without(Rule::BackupReadLease)
+    }
+
+    /// Tells the followers of a new commit at once if clients read from them, because until then
+    /// they forward the reads of the written keys. A sole backup knows it already.
+    pub(super) fn announce_commit(&mut self, slot: Slot, out: &mut Outbox) {
+        if self.replica(slot).required_set != RequiredSet::ByMap
+            || !self.view.map.caching().values().any(|it| it.reads_nearest)
+        {
+            return;
+        }
+        let replica = self.replica_mut(slot);
+        let (epoch, commit, stamp) = (replica.promised, replica.commit, replica.log.stamp());
+        let (Some(primary), Some(prev)) = (&mut replica.primary, replica.log.at(commit)) else {
+            return;
+        };
+        for follower in primary
+            .followers
+            .iter_mut()
+            .filter(|it| it.is_synced && it.matched >= commit && it.commit_sent < commit)
+        {
+            follower.commit_sent = commit;
+            let (sid, operations) = (follower.sid, Operations::new());
+            let body = Body::Replicate { epoch, sid, prev, operations, commit, stamp };
+            out.messages.push((follower.member, Message { slot, body }));
+        }
     }
 
     /// Returns whether the unacknowledged writes to `slot` exceed the size or age limit, so that

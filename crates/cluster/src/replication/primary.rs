@@ -437,6 +437,7 @@ impl Replicas {
         if was_full && !replica.is_log_full() {
             out.events.push(Event::Ready { slot });
         }
+        self.announce_commit(slot, out);
     }
 
     /// Handles `SyncAck`, in which a backup accepts the session and reports the end of its log.

@@ -6,6 +6,7 @@ use ringhold_cluster::control_message::Control;
 use ringhold_cluster::failover::backoff::Backoff;
 use ringhold_cluster::failover::detector::{DETECT, HeartbeatMessage};
 use ringhold_cluster::failover::links::{LinkReport, Links, Probe};
+use ringhold_cluster::map::Map;
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_cluster::timing::HEARTBEAT_PERIOD;
@@ -30,6 +31,15 @@ pub(super) struct Progress {
     isolated_since: Option<Instant>,
     /// When this node first saw each slow member marked.
     marked_at: BTreeMap<Member, Instant>,
+}
+
+/// Returns false between a node that holds all slots alone and a standby or drained one. The former
+/// may be standalone, and then drops probes and their replies.
+fn can_probe(map: &Map, ends: [Member; 2]) -> bool {
+    let mut nodes = ends.into_iter().filter_map(|it| map.node(it.node));
+    !nodes.any(|it| it.is_alive && !it.announced.is_witness && !it.is_live_data_node())
+        || map.nodes().filter(|(_, it)| it.is_live_data_node()).count() > 1
+        || map.configs().any(|(it, _)| it.isr.len() > 1 || !it.transfer_targets.is_empty())
 }
 
 impl Controller {
@@ -75,7 +85,9 @@ impl Controller {
         if self.view.leases.is_any_wanted() {
             self.progress.links.note_use(now);
         }
-        let (contacts, slack) = (self.heartbeats.contacts(), self.slack());
+        let (view, slack) = (&self.view, self.slack());
+        let contacts =
+            self.heartbeats.contacts().filter(|it| can_probe(&view.map, [view.me, it.member]));
         for Probe { to, message, is_in_doubt } in
             self.progress.links.tick(now, &self.view, contacts, slack)
         {

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::telemetry::lock;
 
-const ENTRIES_MAX: usize = 128;
+const LEN_DEFAULT: usize = 128;
 /// A refusal is added to an equal entry among this many newest, if that is at most this old.
 const GROUPED_MAX: usize = 10;
 const GROUPING_MS: u64 = 60_000;
@@ -38,6 +38,7 @@ pub(crate) struct Entry {
 pub(crate) struct Denials {
     /// Newest first.
     entries: Mutex<VecDeque<Entry>>,
+    len_max: Mutex<Option<usize>>,
     id_next: AtomicU64,
     counts: [AtomicU64; REASONS.len()],
 }
@@ -56,7 +57,16 @@ impl Denials {
         };
         let address = address.to_owned();
         entries.push_front(Entry { refused, id, count, address, created_ms, updated_ms: now_ms });
-        entries.truncate(ENTRIES_MAX);
+        entries.truncate(self.len_max());
+    }
+
+    pub(crate) fn len_max(&self) -> usize {
+        lock(&self.len_max).unwrap_or(LEN_DEFAULT)
+    }
+
+    pub(crate) fn set_len_max(&self, len_max: usize) {
+        *lock(&self.len_max) = Some(len_max);
+        lock(&self.entries).truncate(len_max);
     }
 
     pub(crate) fn newest(&self, count: usize) -> Vec<Entry> {

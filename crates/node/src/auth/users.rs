@@ -30,6 +30,8 @@ const ANONYMOUS_USER: &str = "default:anonymous";
 pub struct LocalUsers {
     /// The passwords of the default user.
     pub passwords: Option<Passwords>,
+    /// Whether they come from no file, so that `CONFIG SET` may replace them.
+    pub is_password_given: bool,
     /// Whole users.
     pub file: Option<AclFile>,
     /// Whether a client that does not log in keeps the permissions that it has without the files.

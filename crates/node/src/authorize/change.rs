@@ -12,18 +12,37 @@ use crate::auth::LocalUsers;
 use crate::auth::rules::{RuleError, User, parse_name};
 use crate::state::NodeState;
 
-pub(crate) fn plan(args: Args<'_>, map: &Map, node: &NodeState) -> Result<UserChange, Failure> {
+fn check_releases(map: &Map) -> Result<(), Failure> {
     if let Some(outdated) = map.outdated_nodes().next() {
         return Err(Failure::owned(format!(
             "ERR node {} runs an older release, which has no users: upgrade or remove it",
             outdated.name
         )));
     }
-    let (local, as_of) = (node.users.local(), map.users.ver);
+    Ok(())
+}
+
+pub(crate) fn set_user(
+    name: &[u8],
+    rules: &[&[u8]],
+    map: &Map,
+    node: &NodeState,
+) -> Result<UserChange, Failure> {
+    check_releases(map)?;
+    let user = changed_user(name, rules, map, &node.users.local())?;
+    Ok(UserChange {
+        as_of: map.users.ver,
+        rules: Some(user.rules().into()),
+        names: vec![user.name],
+    })
+}
+
+pub(crate) fn plan(args: Args<'_>, map: &Map, node: &NodeState) -> Result<UserChange, Failure> {
     if args.is(1, "setuser") {
-        let user = changed_user(args, map, &local)?;
-        return Ok(UserChange { as_of, rules: Some(user.rules().into()), names: vec![user.name] });
+        return set_user(args.get(2), &Vec::from_iter(args.from(3).values()), map, node);
     }
+    check_releases(map)?;
+    let (local, as_of) = (node.users.local(), map.users.ver);
     let mut names = Vec::new();
     for name in (2..args.len()).filter_map(|idx| parse_name(args.get(idx)).ok()) {
         if name == DEFAULT_USER {
@@ -62,11 +81,16 @@ pub fn check_stored(
     }))
 }
 
-fn changed_user(args: Args<'_>, map: &Map, local: &LocalUsers) -> Result<User, Failure> {
+fn changed_user(
+    name: &[u8],
+    rules: &[&[u8]],
+    map: &Map,
+    local: &LocalUsers,
+) -> Result<User, Failure> {
     let invalid = |error: RuleError| Failure::owned(format!("ERR Error in ACL SETUSER {error}"));
-    let name = parse_name(args.get(2)).map_err(invalid)?;
+    let name = parse_name(name).map_err(invalid)?;
     check_not_in_file(name, local)?;
-    let rules = || (3..args.len()).map(|idx| args.get(idx));
+    let rules = || rules.iter().copied();
     let is_any = |word: &str| rules().any(|rule| rule.eq_ignore_ascii_case(word.as_bytes()));
     let sets_password =
         is_any("resetpass") || rules().any(|it| matches!(it, [b'>' | b'<' | b'#' | b'!', ..]));

@@ -85,15 +85,24 @@ impl<'c> Call<'_, 'c> {
     ) -> CommandResult {
         // A monitor would see the commands of both runs.
         if !self.node.telemetry.monitors.is_active() || !self.access.is_standalone() {
+            let from = self.out.position();
             let result = self.transact(scope, &mut body);
-            if !result
-                .as_ref()
-                .is_err_and(|it| it.is_limit() && it.text.starts_with(&*SHARD_BUSY.text))
-            {
+            let is_busy = |it: &Failure| it.is_limit() && it.text.starts_with(&*SHARD_BUSY.text);
+            // An enclosing transaction starts over as a whole.
+            if !result.as_ref().is_err_and(is_busy) || self.access.transaction.is_some() {
                 return result;
             }
+            self.out.truncate(from.bytes, from.inserts);
         }
         self.transact(LockScope::AllShards, body)
+    }
+
+    /// Returns whether `queue` has scripts, and can start over if one finds a shard locked.
+    pub(super) fn may_lock_on_demand(&self, queue: &Queue) -> bool {
+        self.access.is_standalone()
+            && self.state.watched.is_empty()
+            && queue.iter().any(|(id, _)| id.runs_script())
+            && queue.iter().all(|(id, _)| id.is_keyed() || id.runs_script() || id.publishes())
     }
 
     /// Adds the shards of `scope` to those that are locked.
@@ -234,7 +243,9 @@ impl<'c> Call<'_, 'c> {
             id.runs_script() && locator.home().is_none()
         };
         if queue.locks_all_shards()
-            || locator.through(queue).any(may_use_any_key) && self.access.is_standalone()
+            || locator.through(queue).any(may_use_any_key)
+                && self.access.is_standalone()
+                && !self.may_lock_on_demand(queue)
         {
             return (0..shards.count()).collect();
         }

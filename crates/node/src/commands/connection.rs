@@ -11,6 +11,7 @@ use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_request::limits::{DEFAULT_USER, REDIS_VERSION};
 use ringhold_request::number;
+use ringhold_shard::client_registry::ServerRole;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::table::CommandId;
 
@@ -179,7 +180,12 @@ pub(super) fn hello(call: &mut Call<'_, '_>) -> CommandResult {
         call.state.record.rename(|names| names.name = name);
     }
     let id = i64::try_from(call.state.record.id).unwrap_or(i64::MAX);
-    let mode = if call.state.is_cluster_view { "cluster" } else { "standalone" };
+    let mode = call.state.mode();
+    let role = if super::server::sentinel::reported_role(call) == ServerRole::Replica {
+        "replica"
+    } else {
+        "master"
+    };
     let zone = super::server::cluster::availability_zone(call.node);
     let mut reply = call.reply();
     reply.map(7 + usize::from(zone.is_some()));
@@ -191,7 +197,7 @@ pub(super) fn hello(call: &mut Call<'_, '_>) -> CommandResult {
     reply.integer(if protocol == Protocol::Three { 3 } else { 2 });
     reply.bulk(b"id");
     reply.integer(id);
-    for (field, value) in [("mode", mode), ("role", "master")] {
+    for (field, value) in [("mode", mode), ("role", role)] {
         reply.bulk(field.as_bytes());
         reply.bulk(value.as_bytes());
     }

@@ -9,6 +9,7 @@ use ringhold_request::error::Failure;
 use ringhold_request::output::Output;
 use ringhold_shard::access::{Access, OtherShards, with_eviction};
 use ringhold_shard::{Key, ShardState};
+use ringhold_store::compression::Damaged;
 use ringhold_store::entry::{Decision, EntryRef, KIND_BYTES, Lookup, Outcome, UpdateError};
 use ringhold_types::time::{Now, UnixTime};
 
@@ -46,6 +47,8 @@ pub(super) struct Target<'a> {
 pub(super) enum EntryError {
     /// The key holds a value of another type.
     WrongType,
+    /// The operation needs the old value, which is [`Damaged`].
+    Damaged,
     /// The store rejected the write.
     Store(UpdateError),
 }
@@ -60,6 +63,7 @@ impl From<EntryError> for Failure {
     fn from(error: EntryError) -> Self {
         match error {
             EntryError::WrongType => Self::WRONG_TYPE,
+            EntryError::Damaged => Damaged.into(),
             EntryError::Store(error) => error.into(),
         }
     }

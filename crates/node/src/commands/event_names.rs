@@ -118,6 +118,11 @@ impl Facts<'_> {
             C::Cluster if self.args.is(1, "key-delete") => {
                 (b'g', if self.args.is(4, "move") { "move_from" } else { "rename_from" })
             }
+            C::Expire | C::PExpire | C::ExpireAt | C::PExpireAt | C::GetEx
+                if outcome == KeyOutcome::Deleted =>
+            {
+                (b'x', "expired")
+            }
             _ if !matches!(outcome, KeyOutcome::Written { .. }) => return None,
             C::SetBit | C::BitField => (b'$', "setbit"),
             C::PfAdd | C::PfMerge => (b'$', "pfadd"),

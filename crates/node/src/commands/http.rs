@@ -387,7 +387,7 @@ fn preconditions_hold(request: &Request<'_>, old: Option<Version>) -> bool {
 /// Returns the TTL options that the request specifies.
 fn ttl_options_of(request: &Request<'_>, default_ttl: Option<Duration>) -> TtlOptions {
     let lifetime = request.ttl.map_or(Expiry::Default, Expiry::For);
-    TtlOptions { expiry: lifetime, stale_for: request.stale_for, default_ttl }
+    TtlOptions { stale_for: request.stale_for, ..TtlOptions::of(lifetime, default_ttl) }
 }
 
 /// Returns the content type to store with the body. If it is too long, appends an error response

@@ -143,7 +143,7 @@ fn copy_entry(
     may_replace: bool,
     fate: Source,
 ) -> Result<bool, Failure> {
-    let Some(content) = content_of(call, call.key(1)) else { return Ok(false) };
+    let Some(content) = content_of(call, call.key(1))? else { return Ok(false) };
     if !may_replace && is_present(call, target) {
         return Ok(false);
     }
@@ -243,18 +243,21 @@ impl OwnedValue {
 }
 
 /// Returns a snapshot of the entry at `source`, or `None` if the key does not exist.
-fn content_of(call: &mut Call<'_, '_>, source: Key<'_>) -> Option<OwnedEntry> {
-    call.peek(source, |entry| OwnedEntry {
-        value: match entry.value() {
-            ValueRef::Bytes(bytes) => OwnedValue::Bytes(bytes.to_vec()),
-            ValueRef::Large(large) => OwnedValue::Large(Arc::clone(large)),
-        },
-        trees: entry.trees().map(Collection::kind),
-        kind: entry.kind(),
-        deadlines: entry.deadlines(),
-        client_flags: entry.client_flags(),
-        content_type: OwnedContentType::of(entry.content_type()),
-    })
+fn content_of(call: &mut Call<'_, '_>, source: Key<'_>) -> Result<Option<OwnedEntry>, Failure> {
+    let content = call.peek(source, |entry| {
+        Ok(OwnedEntry {
+            value: match entry.value()?.get() {
+                ValueRef::Bytes(bytes) => OwnedValue::Bytes(bytes.to_vec()),
+                ValueRef::Large(large) => OwnedValue::Large(Arc::clone(large)),
+            },
+            trees: entry.trees().map(Collection::kind),
+            kind: entry.kind(),
+            deadlines: entry.deadlines(),
+            client_flags: entry.client_flags(),
+            content_type: OwnedContentType::of(entry.content_type()),
+        })
+    });
+    content.transpose()
 }
 
 pub(super) fn is_present(call: &mut Call<'_, '_>, key: Key<'_>) -> bool {
@@ -274,7 +277,7 @@ pub(super) fn move_between(
     target: Key<'_>,
     may_replace: bool,
 ) -> Result<bool, Failure> {
-    let content = content_of(call, source).ok_or(Failure::text("ERR no such key"))?;
+    let content = content_of(call, source)?.ok_or(Failure::text("ERR no such key"))?;
     if !may_replace && is_present(call, target) {
         return Ok(false);
     }

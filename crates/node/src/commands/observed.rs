@@ -38,8 +38,13 @@ pub(super) fn run(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
     // A read by a group edits the stream, and must not wake the other readers.
     let is_quiet =
         command.group == Group::Stream && !matches!(id, CommandId::XAdd | CommandId::XGroup);
+    let is_grouped =
+        call.node.broker.has_prefixes() && call.args.key_idxs(command).nth(1).is_some();
     let is_captured = command.is_write()
-        && (is_quiet || classes != EventClasses::default() || caller.skips_own_writes);
+        && (is_quiet
+            || is_grouped
+            || classes != EventClasses::default()
+            || caller.skips_own_writes);
     let is_observed = is_captured
         || caller.attempt.is_some()
         || is_read && (caller.tracks_reads || classes.has(b'm'));
@@ -73,7 +78,7 @@ pub(super) fn run(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
             Some(attempt) => blocking::run_attempt(id, (caller.client, attempt), call),
             None => super::run(id, call),
         };
-        let mut outcomes = BTreeMap::new();
+        let mut outcomes = call.end_captures(&keys);
         let (id, unix_ms) = (call.context().map_or(id, |it| it.id), call.wall_time().unix_ms());
         for &(idx, key) in &keys {
             if let Some(reader) = party.filter(|_| is_read && caller.tracks_reads) {
@@ -82,7 +87,6 @@ pub(super) fn run(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
             let facts =
                 Facts { id, args: call.args, idx, unix_ms, reply: &call.out.bytes[start..] };
             call.access.write(key.at.slot, |shard, _| {
-                outcomes.extend(shard.replace_capture(None).into_iter().flat_map(|it| it.outcomes));
                 let was_missing = missing.remove(&key.id());
                 match outcomes.get(&key.id()) {
                     Some(outcome) => announce(facts, *outcome, was_missing, key, shard),
@@ -116,6 +120,22 @@ impl<'a> Call<'a, '_> {
             keys.reverse();
         }
         keys
+    }
+
+    /// Broadcasts the changes that the shards of `keys` have captured, and returns their outcomes.
+    fn end_captures(&mut self, keys: &[(usize, Key<'_>)]) -> BTreeMap<KeyId, KeyOutcome> {
+        let (mut outcomes, mut unsent) = (BTreeMap::new(), Vec::new());
+        for (_, key) in keys {
+            if let Some(capture) = self.access.write(key.at.slot, |it, _| it.replace_capture(None))
+            {
+                outcomes.extend(capture.outcomes);
+                unsent.extend(capture.unsent);
+            }
+        }
+        if !unsent.is_empty() {
+            self.node.broker.broadcast_changes(unsent, self.now.instant);
+        }
+        outcomes
     }
 
     /// Returns the [count](SideEffect::count_in) of each key that holds a stream.

@@ -13,6 +13,7 @@ use super::entry::{
     EntryError, Target, {self},
 };
 use super::options::Expiry;
+use crate::early_refresh::{self, Refresh};
 
 /// The TTL options of a write.
 #[derive(Clone, Copy, Debug)]
@@ -20,6 +21,8 @@ pub(super) struct TtlOptions {
     pub(super) expiry: Expiry,
     /// How long the entry can be served stale after its TTL ends.
     pub(super) stale_for: Option<Duration>,
+    /// Whether a reader is to refresh the entry shortly before its TTL ends.
+    pub(super) refresh: Refresh,
     /// The namespace's default TTL, used if the write specifies none.
     pub(super) default_ttl: Option<Duration>,
 }
@@ -27,16 +30,24 @@ pub(super) struct TtlOptions {
 impl TtlOptions {
     /// Returns the options of a write without a stale period.
     pub(super) const fn of(expiry: Expiry, default_ttl: Option<Duration>) -> Self {
-        Self { expiry, stale_for: None, default_ttl }
+        Self { expiry, stale_for: None, refresh: Refresh::Never, default_ttl }
     }
 
     /// Returns the entry's deadlines after a write at slot time `clock`.
     pub(super) fn deadlines(&self, old: Option<&EntryRef<'_>>, clock: UnixTime) -> Deadlines {
         let deadlines = self.expiry.deadlines(old, clock, self.default_ttl);
+        let refreshes_early = self.refresh.applies_to(old);
         match (deadlines.hard, self.stale_for) {
             (Some(soft), Some(stale_for)) => {
                 let hard = soft.after(stale_for).as_millis().min(DEADLINE_MAX_MILLIS);
                 Deadlines { hard: Some(UnixTime(hard)), soft: Some(soft) }
+            }
+            (Some(hard), None) if refreshes_early && !matches!(self.expiry, Expiry::Keep) => {
+                Deadlines { soft: Some(early_refresh::start(hard, clock)), ..deadlines }
+            }
+            // A refill that keeps the TTL would otherwise be due again at once.
+            _ if refreshes_early && deadlines.is_stale(clock) => {
+                Deadlines { soft: None, ..deadlines }
             }
             _ => deadlines,
         }
@@ -280,10 +291,11 @@ pub(super) fn put_as<'v>(
 
 impl Increment {
     fn sum(&self, old: Option<&EntryRef<'_>>) -> Result<i64, NotAdded> {
-        let before = match old.map(EntryRef::value) {
+        let before = match old.map(EntryRef::uncompressed) {
             None => return self.initial.ok_or(NotAdded::Overflow),
-            Some(ValueRef::Bytes(bytes)) => number::parse_i64(bytes),
-            Some(ValueRef::Large(_)) => None,
+            Some(Some(ValueRef::Bytes(bytes))) => number::parse_i64(bytes),
+            // A compressed value is too long for an integer as well.
+            Some(Some(ValueRef::Large(_)) | None) => None,
         };
         before.ok_or(NotAdded::NotInteger)?.checked_add(self.by).ok_or(NotAdded::Overflow)
     }

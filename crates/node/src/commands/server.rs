@@ -1,5 +1,5 @@
-//! Commands about the node and its cluster. This file has the small ones: `TIME`, `ROLE`,
-//! `WAIT` and `WAITAOF`.
+//! Commands about the node and its cluster. This file has the small ones: `TIME`, `WAIT` and
+//! `WAITAOF`.
 #![expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
 
 pub(super) mod acl;
@@ -17,6 +17,7 @@ pub(super) mod load;
 pub(super) mod memory_stats;
 pub(crate) mod proposal;
 pub(super) mod reports;
+mod requirepass;
 pub(crate) mod save;
 pub(crate) mod sentinel;
 pub(super) mod sync;
@@ -38,16 +39,6 @@ pub(super) fn time(call: &mut Call<'_, '_>) -> CommandResult {
     reply.array(2);
     reply.bulk((micros / 1_000_000).to_string().as_bytes());
     reply.bulk((micros % 1_000_000).to_string().as_bytes());
-    Ok(())
-}
-
-/// `ROLE`: always reports `master`, because every node accepts writes for every key.
-pub(super) fn role(call: &mut Call<'_, '_>) -> CommandResult {
-    let mut reply = call.reply();
-    reply.array(3);
-    reply.bulk(b"master");
-    reply.integer(0);
-    reply.array(0);
     Ok(())
 }
 
@@ -90,7 +81,9 @@ fn wait_for(
     call: &mut Call<'_, '_>,
 ) -> CommandResult {
     let until = timeout(call, timeout_idx)?.map(|timeout| call.now.instant.after(timeout));
-    if is_met || call.access.is_holding() || call.node.process.is_draining.load(Ordering::Relaxed) {
+    let is_atomic =
+        call.access.is_holding() || call.access.transaction.is_some() || call.is_replayed();
+    if is_met || is_atomic || call.node.process.is_draining.load(Ordering::Relaxed) {
         let backups = call.node.latest_view.backups();
         awaited.reply(backups, &mut call.reply());
     } else {

@@ -7,15 +7,16 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use ringhold_cluster::map::config::{EVICTION_POLICY, NO_EVICTION};
-use ringhold_request::number;
+use ringhold_request::number::{self, parse_memory};
 use ringhold_shard::messaging::events::EventClasses;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
 use ringhold_wire::rdb::writer::Format;
 
 use crate::namespaces::EVICTION_POLICIES;
+use crate::output_limits::OutputLimits;
 use crate::state::NodeState;
-use crate::telemetry::slow_log;
+use crate::telemetry::{lock, slow_log};
 use crate::timeouts::FAILOVER_TIMEOUT_SECONDS;
 
 /// The only setting that applies to one node, because machines differ.
@@ -28,6 +29,9 @@ const INT_MAX: u64 = i32::MAX as u64;
 /// Maximum length of a value, in bytes.
 const TEXT_LEN_MAX: usize = 128;
 
+const OUTPUT_LIMITS: &str = "client-output-buffer-limit";
+/// The values of `loglevel`, starting with the default.
+const LOG_LEVELS: [&str; 5] = ["notice", "debug", "verbose", "warning", "nothing"];
 /// The values of `rdb-format`.
 const RDB_FORMATS: [(&str, Option<Format>); 4] = [
     ("auto", None),
@@ -70,7 +74,8 @@ pub(crate) fn rdb_format(node: &NodeState) -> (&'static str, Option<Format>) {
 }
 
 /// Valkey's other names for settings. Only the second of each pair is stored.
-pub(crate) const ALIASES: [(&str, &str); 2] = [
+pub(crate) const ALIASES: [(&str, &str); 3] = [
+    ("busy-reply-threshold", "lua-time-limit"),
     ("commandlog-execution-slower-than", "slowlog-log-slower-than"),
     ("commandlog-slow-execution-max-len", "slowlog-max-len"),
 ];
@@ -103,7 +108,20 @@ macro_rules! log_len {
 }
 
 pub(crate) const SETTINGS: &[Setting] = &[
+    mutable(
+        "acllog-max-len",
+        |node| node.users.denials.len_max().to_string(),
+        |text| parse_in_range(text, 0..=slow_log::ENTRIES_MAX),
+        |node, count| node.users.denials.set_len_max(count.try_into().unwrap_or(usize::MAX)),
+    ),
     fixed("appendonly", |_| "no".to_owned()),
+    // Its value is no number, so `Change::apply` sets it.
+    mutable(
+        OUTPUT_LIMITS,
+        |node| lock(&node.tunables.output).limits.to_string(),
+        |text| Ok(OutputLimits::default().with(text).map(|_| 0)?),
+        |_, _| {},
+    ),
     fixed("cluster-enabled", |_| "no".to_owned()),
     log_len!("commandlog-large-reply-max-len", large_logs[1]),
     log_len!("commandlog-large-request-max-len", large_logs[0]),
@@ -125,6 +143,22 @@ pub(crate) const SETTINGS: &[Setting] = &[
     ),
     fixed("latency-tracking", |_| "yes".to_owned()),
     fixed("latency-tracking-info-percentiles", |_| "50 99 99.9".to_owned()),
+    mutable(
+        "loglevel",
+        |node| log_level(node).to_owned(),
+        |text| parse_word(text, &LOG_LEVELS),
+        |node, idx| {
+            if node.tunables.log_level.swap(idx, Relaxed) != idx {
+                node.tunables.on_log_level.get().inspect(|it| it(log_level(node)));
+            }
+        },
+    ),
+    mutable(
+        "lua-time-limit",
+        |node| node.scripts.timeout_min_ms.load(Relaxed).to_string(),
+        |text| parse_in_range(text, 0..=ringhold_script::TIMEOUT_MAX.as_secs() * 1000),
+        |node, millis| node.scripts.timeout_min_ms.store(millis, Relaxed),
+    ),
     mutable(
         "maxclients",
         |node| node.tunables.connections_max.load(Relaxed).to_string(),
@@ -148,7 +182,12 @@ pub(crate) const SETTINGS: &[Setting] = &[
         |node, value| node.tunables.eviction_hints[1].store(value, Relaxed),
     ),
     // The callers apply the policy, because that takes the shards.
-    mutable(EVICTION_POLICY, |node| policy(node).to_owned(), parse_policy, |_, _| {}),
+    mutable(
+        EVICTION_POLICY,
+        |node| policy(node).to_owned(),
+        |text| parse_word(text, &EVICTION_POLICIES),
+        |_, _| {},
+    ),
     mutable(
         "maxmemory-samples",
         |node| node.tunables.eviction_hints[0].load(Relaxed).to_string(),
@@ -176,7 +215,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
     fixed("save", save_points),
     mutable(
         "script-timeout",
-        |node| Duration::from_nanos(node.scripts.timeout_ns()).as_secs().to_string(),
+        |node| node.scripts.timeout().as_secs().to_string(),
         |text| parse_in_range(text, 1..=ringhold_script::TIMEOUT_MAX.as_secs()),
         |node, seconds| node.scripts.set_timeout(Duration::from_secs(seconds)),
     ),
@@ -186,10 +225,22 @@ pub(crate) const SETTINGS: &[Setting] = &[
     log_threshold!("slowlog-log-slower-than", slow_log),
     log_len!("slowlog-max-len", slow_log),
     mutable(
+        "tcp-keepalive",
+        |node| node.tunables.keepalive_secs.load(Relaxed).to_string(),
+        |text| parse_in_range(text, 0..=i16::MAX as u64),
+        |node, seconds| node.tunables.keepalive_secs.store(seconds, Relaxed),
+    ),
+    mutable(
         "timeout",
         |node| (node.tunables.idle_timeout_ms.load(Relaxed) / 1000).to_string(),
         |text| parse_in_range(text, 0..=INT_MAX),
         |node, seconds| node.tunables.idle_timeout_ms.store(seconds * 1000, Relaxed),
+    ),
+    mutable(
+        "tracking-table-max-keys",
+        |node| node.broker.tracked_count_max().to_string(),
+        |text| parse_in_range(text, 0..=i64::MAX as u64),
+        |node, count| node.broker.limit_tracked_keys(count),
     ),
 ];
 
@@ -206,6 +257,11 @@ impl Setting {
             };
         };
         let value = parse(&text)?;
+        // The classes that a value does not name keep their limits.
+        let text = match self.name {
+            OUTPUT_LIMITS => lock(&node.tunables.output).limits.with(&text)?.to_string(),
+            _ => text,
+        };
         if text.len() > TEXT_LEN_MAX {
             return Err(format!("argument must be at most {TEXT_LEN_MAX} bytes long"));
         }
@@ -218,8 +274,37 @@ impl Setting {
 
 impl Change {
     pub(crate) fn apply(&self, node: &NodeState) {
+        if self.name == OUTPUT_LIMITS {
+            let limits =
+                OutputLimits::default().with(&self.text).expect("the text has been parsed");
+            lock(&node.tunables.output).set(limits, &node.broker);
+        }
         (self.set)(node, self.value);
     }
+}
+
+/// Validates a value for [`preset`].
+///
+/// # Errors
+///
+/// A message that describes the accepted values.
+pub fn check_preset(name: &str, text: &str) -> Result<(), String> {
+    let (parse, _) = find(name).and_then(|it| it.change).ok_or("it cannot be changed")?;
+    parse(&text.to_ascii_lowercase()).map(drop)
+}
+
+/// Sets the value that a starting node has while the cluster stores none.
+///
+/// # Errors
+///
+/// A message that describes the accepted values.
+pub fn preset(name: &str, text: &str, node: &NodeState) -> Result<(), String> {
+    find(name).ok_or("it is unknown")?.parse(text, node)?.inspect(|it| it.apply(node));
+    Ok(())
+}
+
+fn log_level(node: &NodeState) -> &'static str {
+    LOG_LEVELS[usize::try_from(node.tunables.log_level.load(Relaxed)).unwrap_or(0)]
 }
 
 pub(crate) fn find(name: &str) -> Option<&'static Setting> {
@@ -303,11 +388,10 @@ fn parse_services(text: &str) -> Option<Vec<(String, NamespaceId)>> {
     text.split([',', ' ']).filter(|it| !it.is_empty()).map(parse).collect()
 }
 
-fn parse_policy(text: &str) -> Result<u64, String> {
-    let idx = EVICTION_POLICIES.iter().position(|name| *name == text).map(|idx| idx as u64);
-    idx.ok_or_else(|| {
-        format!("argument(s) must be one of the following: {}", EVICTION_POLICIES.join(", "))
-    })
+/// Returns the index of one of `words`.
+fn parse_word(text: &str, words: &[&str]) -> Result<u64, String> {
+    let idx = words.iter().position(|name| *name == text).map(|idx| idx as u64);
+    idx.ok_or_else(|| format!("argument(s) must be one of the following: {}", words.join(", ")))
 }
 
 /// Parses an integer within `range`. The error messages match those of Redis.
@@ -317,23 +401,6 @@ fn parse_in_range(text: &str, range: RangeInclusive<u64>) -> Result<u64, String>
     u64::try_from(number).ok().filter(|number| range.contains(number)).ok_or_else(|| {
         format!("argument must be between {} and {} inclusive", range.start(), range.end())
     })
-}
-
-/// Parses a byte count in `redis.conf` notation: `100mb` is 100 × 2^20, `100m` is 100 × 10^6.
-fn parse_memory(text: &str) -> Option<u64> {
-    let text = text.to_ascii_lowercase();
-    let digits = text.trim_end_matches(|byte: char| byte.is_ascii_alphabetic());
-    let unit: u64 = match &text[digits.len()..] {
-        "" | "b" => 1,
-        "k" => 1000,
-        "kb" => 1 << 10,
-        "m" => 1_000_000,
-        "mb" => 1 << 20,
-        "g" => 1_000_000_000,
-        "gb" => 1 << 30,
-        _ => return None,
-    };
-    number::parse_u64(digits.as_bytes())?.checked_mul(unit)
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ use ringhold_request::error::Failure;
 use ringhold_request::output::Output;
 use ringhold_shard::access::with_eviction;
 use ringhold_shard::{Key, ShardState};
+use ringhold_store::compression::Damaged;
 use ringhold_store::entry::{Decision, EntryRef, Lookup, Value, ValueRef};
 use ringhold_store::shard::Probe;
 use ringhold_types::entry::{ContentType, Deadlines};
@@ -25,12 +26,14 @@ use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 use smallvec::SmallVec;
 
+use super::atomic::LockScope;
 use crate::call_id::CallId;
 use crate::commands::entry::{self, ValueType};
 use crate::commands::ops::{self, NewValue, TtlOptions, put_as};
 use crate::commands::options::{Base, Expiry, ExpiryOption, Unit};
 use crate::commands::strings::compare::equals;
 use crate::commands::{Call, CommandResult};
+use crate::early_refresh::{self, Refresh};
 use crate::state::BatchContext;
 use crate::stats::{Counter, Counts};
 
@@ -70,8 +73,12 @@ impl SetOptions {
 
 /// Appends a stored value as a bulk string.
 #[inline]
-pub(super) fn bulk_of(entry: &EntryRef<'_>, out: &mut Output, protocol: Protocol) {
-    match entry.value() {
+pub(super) fn bulk_of(
+    entry: &EntryRef<'_>,
+    out: &mut Output,
+    protocol: Protocol,
+) -> Result<(), Damaged> {
+    match entry.value()?.get() {
         ValueRef::Bytes(bytes) => Encoder::new(&mut out.bytes, protocol).bulk(bytes),
         ValueRef::Large(large) => {
             Encoder::new(&mut out.bytes, protocol).bulk_head(large.len());
@@ -79,6 +86,7 @@ pub(super) fn bulk_of(entry: &EntryRef<'_>, out: &mut Output, protocol: Protocol
             out.bytes.extend_from_slice(b"\r\n");
         }
     }
+    Ok(())
 }
 
 /// Appends the reply to a `GET` on the fast path and returns whether it was a hit.
@@ -93,8 +101,7 @@ pub(crate) fn reply_to_get(
 ) -> Option<bool> {
     match lookup {
         Lookup::Hit(entry) if ValueType::String.accepts(&entry) => {
-            bulk_of(&entry, out, protocol);
-            Some(true)
+            bulk_of(&entry, out, protocol).ok().map(|()| true)
         }
         Lookup::Miss => {
             Encoder::new(&mut out.bytes, protocol).null();
@@ -107,10 +114,7 @@ pub(crate) fn reply_to_get(
 /// Appends the string value of `key`, or null.
 fn read(call: &mut Call<'_, '_>, key: Key<'_>) -> CommandResult {
     let protocol = call.state.protocol;
-    read_as(call, key, |_, entry, out| {
-        bulk_of(entry, out, protocol);
-        true
-    })
+    read_as(call, key, |_, entry, out| bulk_of(entry, out, protocol).map(|()| true))
 }
 
 /// Lets `reply` append the reply for the string at `key`, and counts a hit or a miss. Appends null
@@ -123,7 +127,7 @@ fn read(call: &mut Call<'_, '_>, key: Key<'_>) -> CommandResult {
 pub(super) fn read_as(
     call: &mut Call<'_, '_>,
     key: Key<'_>,
-    reply: impl FnOnce(&ShardState, &EntryRef<'_>, &mut Output) -> bool,
+    reply: impl FnOnce(&ShardState, &EntryRef<'_>, &mut Output) -> Result<bool, Damaged>,
 ) -> CommandResult {
     let now = call.now;
     let out = &mut *call.out;
@@ -131,7 +135,7 @@ pub(super) fn read_as(
     let found = call.access.read(key.at.slot, |shard| {
         match if is_no_touch { shard.peek(key, now) } else { shard.lookup(key, now) } {
             Lookup::Hit(entry) if ValueType::String.accepts(&entry) => {
-                Ok(Some(reply(shard, &entry, out)))
+                Ok(Some(reply(shard, &entry, out)?))
             }
             Lookup::Hit(_) => Err(Failure::WRONG_TYPE),
             Lookup::Miss => Ok(Some(false)),
@@ -164,9 +168,16 @@ pub(crate) fn set_plain(
     let is_replaced = default_ttl.is_none() && shard.replace(&probe, key, now, value).is_some();
     if !is_replaced {
         let clock = shard.clock(key.at.slot, now);
-        let deadlines = Expiry::Default.deadlines(None, clock, default_ttl);
+        let refreshes_early = default_ttl.is_some()
+            && id == CommandId::Set
+            && node.layouts().refreshes_early(key.namespace, key.bytes);
+        let refresh = if refreshes_early { Refresh::StartOrRenew } else { Refresh::Never };
+        let ttl_options = TtlOptions { refresh, ..TtlOptions::of(Expiry::Default, default_ttl) };
         let written = with_eviction(&shards, shard, now, |shard| {
-            shard.update(key, now, |_| put_as(Value::Bytes(value), deadlines, ContentType::NONE))
+            shard.update(key, now, |old| {
+                let deadlines = ttl_options.deadlines(old.as_ref(), clock);
+                put_as(Value::Bytes(value), deadlines, ContentType::NONE)
+            })
         });
         if let Err(error) = written {
             let Failure { text, .. } = error.into();
@@ -182,6 +193,12 @@ pub(crate) fn set_plain(
 /// `GET key`
 pub(super) fn get(call: &mut Call<'_, '_>) -> CommandResult {
     let key = call.key(1);
+    if call.node.layouts().refreshes_early(key.namespace, key.bytes) && call.takes_refresh(key) {
+        call.counts.add(Counter::Misses, 1);
+        call.counts.add(Counter::EarlyRefreshes, 1);
+        call.reply().null();
+        return Ok(());
+    }
     read(call, key)
 }
 
@@ -194,8 +211,9 @@ pub(super) fn mget(call: &mut Call<'_, '_>) -> CommandResult {
     for idx in 1..=count {
         let (key, inserts) = (call.key(idx), call.out.inserts.len());
         // As in Redis, a value of another type reads as null.
-        if read(call, key).is_err() {
-            call.reply().null();
+        match read(call, key) {
+            Err(failure) if failure == Failure::WRONG_TYPE => call.reply().null(),
+            result => result?,
         }
         // Check before counting this value, so that a single value may exceed the limit.
         call.check_reply_with(start, copied_len)?;
@@ -293,35 +311,88 @@ fn store(call: &mut Call<'_, '_>, value_idx: usize, options: SetOptions) -> Resu
     let (protocol, args) = (call.state.protocol, call.args);
     let default_ttl = call.node.namespaces.default_ttl(target.key.namespace);
     check_streamed(call)?;
-    let new = new_value(args, call.large, value_idx, TtlOptions::of(options.expiry, default_ttl));
+    let mut ttl_options = TtlOptions::of(options.expiry, default_ttl);
+    if call.node.layouts().refreshes_early(target.key.namespace, target.key.bytes) {
+        if matches!(options.condition, Condition::Always) {
+            ttl_options.refresh =
+                if call.is_in_transaction() { Refresh::Renew } else { Refresh::StartOrRenew };
+        }
+        if let Some(result) = refill(call, value_idx, options) {
+            return result;
+        }
+    }
+    let new = new_value(args, call.large, value_idx, ttl_options);
     let out = &mut *call.out;
     let mark = (out.bytes.len(), out.inserts.len());
-    let mut hits = None;
+    let (mut hits, mut read) = (None, Ok(()));
     let stored = ops::put(call.access, target, new, |old| {
         if options.is_old_wanted {
             // An attempt before an eviction may have appended the old value already.
             out.truncate(mark.0, mark.1);
             hits = Some(old.is_some());
             match old {
-                Some(entry) => bulk_of(entry, out, protocol),
+                Some(entry) => read = bulk_of(entry, out, protocol),
                 None => Encoder::new(&mut out.bytes, protocol).null(),
             }
         }
         match options.condition {
+            _ if read.is_err() => false,
             Condition::Always => true,
             Condition::IfAbsent => old.is_none(),
             Condition::IfPresent => old.is_some(),
             Condition::IfEqual(idx) => {
-                old.is_some_and(|entry| equals(entry.value(), args.get(idx)))
+                let value =
+                    old.and_then(|it| it.value().inspect_err(|&error| read = Err(error)).ok());
+                value.is_some_and(|it| equals(it.get(), args.get(idx)))
             }
         }
     })?;
+    read?;
     match hits {
         Some(true) => call.counts.add(Counter::Hits, 1),
         Some(false) => call.counts.add(Counter::Misses, 1),
         None => {}
     }
     Ok(stored.is_ok())
+}
+
+/// Lets `NX` replace an entry that a `GET` has reported missing. Returns `None` for other writes.
+#[inline(never)]
+fn refill(
+    call: &mut Call<'_, '_>,
+    value_idx: usize,
+    options: SetOptions,
+) -> Option<Result<bool, Failure>> {
+    if !matches!(options.condition, Condition::IfAbsent)
+        || options.is_old_wanted
+        || call.is_in_transaction()
+    {
+        return None;
+    }
+    let key = call.key(1);
+    call.atomically(LockScope::Slot(key.at.slot), |call| {
+        let is_awaited =
+            call.access.read(key.at.slot, |it| early_refresh::is_running(it, key, call.now));
+        is_awaited
+            .then(|| store(call, value_idx, SetOptions { condition: Condition::Always, ..options }))
+    })
+}
+
+impl Call<'_, '_> {
+    /// Returns whether the command is part of a `MULTI` or a script.
+    fn is_in_transaction(&self) -> bool {
+        self.access.transaction.is_some() || self.diversion.is_some()
+    }
+
+    /// Returns whether this `GET` is the one that misses, so that its client refreshes `key`.
+    #[inline(never)]
+    fn takes_refresh(&mut self, key: Key<'_>) -> bool {
+        let (node, now, slot) = (self.node, self.now, key.at.slot);
+        !self.is_in_transaction()
+            && !self.state.is_no_touch
+            && self.access.read(slot, |it| node.due_reads.count(it, key, now))
+            && self.access.write(slot, |it, _| early_refresh::claim(it, key, now))
+    }
 }
 
 /// Fails if the pages for a streamed argument could not be allocated.
@@ -351,7 +422,7 @@ pub(super) fn new_value<'a>(
 /// `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`
 pub(super) fn getex(call: &mut Call<'_, '_>) -> CommandResult {
     if call.args.len() == 2 {
-        return get(call);
+        return read(call, call.key(1));
     }
     let (mut time, mut is_persisted) = (None, false);
     let mut idx = 2;
@@ -366,24 +437,12 @@ pub(super) fn getex(call: &mut Call<'_, '_>) -> CommandResult {
             idx += 2;
         }
     }
-    let expiry = time.map_or(Ok(Expiry::Never), |time| call.parse_expiry(time, "getex"));
-    // As in Redis, an invalid number is not an error if the key does not exist.
-    let mut done = Ok(());
-    get_and_update(call, |entry, clock| {
-        let deadline = match &expiry {
-            Ok(expiry) => expiry.deadline(clock),
-            Err(failure) => {
-                done = Err(failure.clone());
-                return Decision::Keep;
-            }
-        };
-        match deadline {
-            Some(deadline) if deadline <= clock => Decision::Delete,
-            None if entry.deadlines().hard.is_none() => Decision::Keep,
-            hard => Decision::Touch(Deadlines { hard, soft: None }),
-        }
-    })?;
-    done
+    let expiry = time.map_or(Ok(Expiry::Never), |time| call.parse_expiry(time, "getex"))?;
+    get_and_update(call, |entry, clock| match expiry.deadline(clock) {
+        Some(deadline) if deadline <= clock => Decision::Delete,
+        None if entry.deadlines().hard.is_none() => Decision::Keep,
+        hard => Decision::Touch(Deadlines { hard, soft: None }),
+    })
 }
 
 /// `GETDEL key`
@@ -400,14 +459,14 @@ fn get_and_update(
     let (target, protocol) = (call.target(1, ValueType::String), call.state.protocol);
     let (out, counts) = (&mut *call.out, &mut *call.counts);
     let mark = (out.bytes.len(), out.inserts.len());
-    let mut is_hit = false;
+    let (mut is_hit, mut read) = (false, Ok(()));
     entry::edit(call.access, target, |old, clock| {
         out.truncate(mark.0, mark.1);
         is_hit = old.is_some();
         match old {
             Some(entry) => {
-                bulk_of(&entry, out, protocol);
-                decide(&entry, clock)
+                read = bulk_of(&entry, out, protocol);
+                read.map_or(Decision::Keep, |()| decide(&entry, clock))
             }
             None => {
                 Encoder::new(&mut out.bytes, protocol).null();
@@ -415,6 +474,7 @@ fn get_and_update(
             }
         }
     })?;
+    read?;
     counts.add(if is_hit { Counter::Hits } else { Counter::Misses }, 1);
     Ok(())
 }

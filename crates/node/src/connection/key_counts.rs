@@ -42,7 +42,7 @@ impl fmt::Display for KeyCounts {
         write!(f, "keys={},expires={},avg_ttl={}", self.keys, self.expires, self.ttl_mean_ms)?;
         // Older exporters reject a line with a fourth field, so it appears only if it is needed.
         if self.expiring_hashes > 0 {
-            write!(f, ",subexpiry={}", self.expiring_hashes)
+            write!(f, ",subexpiry={0},keys_with_volatile_items={0}", self.expiring_hashes)
         } else {
             Ok(())
         }

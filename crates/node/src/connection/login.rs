@@ -139,6 +139,7 @@ impl ConnectionState {
             return false;
         }
         let is_checked = node.users.has_admin_listener
+            || self.is_sentinel
             || node.users.imports.restricts(login.import)
             || login.user().is_some_and(|it| it.restrictions.is_some() || it.is_anonymous());
         login.generation = generation;
@@ -187,6 +188,7 @@ impl ConnectionState {
         let (permission, key) =
             (Permission::of(id, b""), Target::Key(self.namespace, key, KeyAccess::Write));
         is_known
+            && !self.is_sentinel
             && node.users.imports.admits(self.login.import, self.namespace)
             && self.login.user().is_none_or(|user| user.check(permission, key).is_ok())
     }
@@ -201,6 +203,9 @@ impl ConnectionState {
         node: &NodeState,
     ) -> Result<(), Failure> {
         let Some(user) = self.login.user() else { return Ok(()) };
+        if self.is_sentinel {
+            return super::sentinel::check(id, args, user);
+        }
         if let Err(denial) = user.check_command(id, args, namespace) {
             denial.record(user, context, &self.record.address, node);
             return Err(match denial {

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use ringhold_shard::client_registry::MessagingFlags;
 use ringhold_shard::messaging::caller::Caller;
 use ringhold_shard::messaging::tracking::{Tracking, TrackingMode};
 use ringhold_shard::messaging::{
-    Awaited, Broker, Message, Party, Reach, Subscriber, Topic, TopicKind,
+    Awaited, Broker, Message, Party, Reach, SWITCH_CHANNEL, Subscriber, Topic, TopicKind,
 };
 use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::time::Instant;
@@ -105,6 +106,7 @@ impl ConnectionState {
         broker: &Broker,
         now: Instant,
     ) {
+        self.record.uses_sentinel.fetch_or(name == SWITCH_CHANNEL, Relaxed);
         let name = Arc::<[u8]>::from(name);
         if self.messaging().topics[kind as usize].insert(Arc::clone(&name)) {
             self.record.inbox.bind(self.login.bound());
@@ -115,13 +117,13 @@ impl ConnectionState {
 
     pub(crate) fn unsubscribe(&mut self, kind: TopicKind, name: &[u8], broker: &Broker) {
         if let Some(name) = self.messaging().topics[kind as usize].take(name) {
-            broker.unsubscribe(Topic { kind, name }, self.record.id);
+            broker.unsubscribe(Topic { kind, name }, &self.record);
         }
     }
 
     fn unsubscribe_all(&mut self, kind: TopicKind, broker: &Broker) {
         for name in std::mem::take(&mut self.messaging().topics[kind as usize]) {
-            broker.unsubscribe(Topic { kind, name }, self.record.id);
+            broker.unsubscribe(Topic { kind, name }, &self.record);
         }
     }
 
@@ -198,10 +200,11 @@ impl ConnectionState {
             return true;
         }
         let Some(user) = self.login.user() else { return self.is_authenticated };
-        TopicKind::PUBSUB.into_iter().all(|kind| {
-            let mut needs = messaging.names(kind).iter().map(|name| needed_for(kind, name));
-            needs.all(|(permission, target)| user.check(permission, target).is_ok())
-        })
+        self.is_sentinel
+            || TopicKind::PUBSUB.into_iter().all(|kind| {
+                let mut needs = messaging.names(kind).iter().map(|name| needed_for(kind, name));
+                needs.all(|(permission, target)| user.check(permission, target).is_ok())
+            })
     }
 
     /// Returns whether the client gets a message for `topic`. A keyspace notification names a key,

@@ -80,6 +80,8 @@ pub(crate) struct PeerRequest {
     pub(crate) map: MapIdx,
     /// Set if the request goes back to its sender without a reply.
     pub(crate) returned: Option<Outcome<'static>>,
+    /// Whether a backup may serve it.
+    pub(crate) is_nearest: bool,
     pub(crate) lease: HotKeyLease,
     pub(crate) reply_state: PeerReplyState,
 }
@@ -113,6 +115,7 @@ impl PeerRequest {
         let plain = Self { from, worker: worker_of(request.ticket), ..Self::default() };
         match request.mode {
             RequestMode::Plain | RequestMode::Chained => Self { map: request.map, ..plain },
+            RequestMode::Nearest => Self { is_nearest: true, ..plain },
             RequestMode::WantsLease => Self { lease: HotKeyLease::Requested, ..plain },
             RequestMode::Sequenced(sequence) => {
                 let (connection, _) = connection_and_number_of(request.ticket);

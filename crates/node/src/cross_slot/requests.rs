@@ -1,6 +1,7 @@
 //! The request path's interface to programs and to the messages of their commit.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use ringhold_cluster::codec::Extension;
 use ringhold_cluster::map::view::View;
@@ -59,6 +60,7 @@ pub(crate) fn is_needed(request: &Request<'_>, state: &ConnectionState) -> bool 
                 // Keys of one hashed slot, of which a rule has moved only some.
                 id != CommandId::Watch
             }
+            Scope::AllSlots if is_multi && state.is_cluster_view => !request.is_redirectable(state),
             _ if is_multi && state.watched.is_empty() => locator.is_atomic(),
             _ if is_multi => !state.is_cluster_view && locator.node.layouts().has_transactions(),
             Scope::AllSlots => {
@@ -98,8 +100,15 @@ pub(crate) fn submit(
     let mut request = program::request(anchor, &header, args, state);
     id.inspect(|it| it.wrap_command(&mut request, 0));
     let frame = ClientContext::of(state).frame_for(state, &request, false);
-    let mut parts =
-        Scatter::new(vec![Part::new(frame, Route::Slot(anchor), Kind::Write)], Merge::One);
+    let merge = match &state.transaction {
+        Some(queue) if state.is_cluster_view && *scope == Scope::AllSlots => Merge::EachHashedTo(
+            view.me,
+            Arc::clone(&view.map),
+            queue.iter().map(|it| it.0).collect(),
+        ),
+        Some(_) | None => Merge::One,
+    };
+    let mut parts = Scatter::new(vec![Part::new(frame, Route::Slot(anchor), Kind::Write)], merge);
     // It may use any key, so no other request of the connection runs beside it.
     parts.is_barrier = true;
     if is_portable {

@@ -52,8 +52,8 @@ pub(super) fn run(
     let pop = &request.blocking().expect("the command blocks");
     let locator = Locator::of(env.node, state);
     let plan = env.view.map_or(Plan::Together, |_| plan_of(pop, locator));
-    Wait::MapChange
-        .when(plan != Plan::Together && !env.cluster().map.has_records() && locator.is_atomic())?;
+    let may_span_slots = plan != Plan::Together && env.node.layouts().has_transactions();
+    Wait::MapChange.when(may_span_slots && !env.cluster().map.has_records())?;
     let mut next = if let Some((_, reply)) = continuation.take() {
         blocked_of(state).on_reply(reply, env.now.instant)
     } else if env.view.is_some() && is_refused(pop, request, state) {
@@ -166,8 +166,9 @@ fn slot_of(pop: &Pop<'_>, number: usize, locator: Locator<'_>) -> Slot {
 fn plan_of(pop: &Pop<'_>, locator: Locator<'_>) -> Plan {
     match locator.spans_slots(pop.id, pop.args) {
         false => Plan::Together,
-        true if pop.is_move() || pop.is_stream_read() || !locator.is_atomic() => Plan::EachKey,
-        true => Plan::FirstThenAll,
+        true if pop.is_move() || pop.is_stream_read() => Plan::EachKey,
+        true if locator.node.layouts().has_transactions() => Plan::FirstThenAll,
+        true => Plan::EachKey,
     }
 }
 

@@ -23,6 +23,7 @@ use super::forwarded::PeerSessions;
 use super::{RequestBatch, Sessions};
 use crate::connection::source::origin_of;
 use crate::cross_slot::coordinator;
+use crate::forward::backup_hits;
 use crate::forward::scatter::number_of;
 use crate::session::{Progress, Session};
 use crate::state::NodeState;
@@ -93,6 +94,10 @@ impl<S: Sessions> Events<'_, S> {
                 if let Some(view) = self.node.latest_view.get() {
                     self.node.settlements.report(origin, settled, &view.map);
                 }
+                Received::Nothing
+            }
+            Frame::Hits { bytes, .. } => {
+                backup_hits::receive(bytes, self.shards);
                 Received::Nothing
             }
             Frame::Probe { ticket, map } => {

@@ -5,16 +5,19 @@
 
 mod batch;
 mod direct;
+mod lookup;
 mod memcache;
 
 pub(super) use batch::{is_batch_read, read_batch};
 
+use self::lookup::Lookups;
 use ringhold_cluster::replication::Admission;
 use ringhold_request::forward_frame::ClientProtocol;
 use ringhold_shard::client_registry::Pause;
 use ringhold_shard::prefetch::{Block, ShardSet};
 use ringhold_shard::records::{RequestId, Verdict};
 use ringhold_shard::{Key, ShardState};
+use ringhold_store::entry::EntryRef;
 use ringhold_store::entry::Lookup;
 use ringhold_types::id::MapIdx;
 use ringhold_types::slot::Slot;
@@ -24,12 +27,14 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::completion::Completion;
 use super::env::Env;
+use super::nearest;
 use super::order::ArrivalOrder;
 use crate::auth::{self, KeyAccess, Permission};
 use crate::call_id::CallId;
 use crate::commands::{self, PlainSet, http};
 use crate::connection::ConnectionState;
 use crate::connection::source::HotKeyLease;
+use crate::early_refresh;
 use crate::forward::client_context::ClientContext;
 use crate::forward::hot_key_cache::HotKeyCache;
 use crate::forward::replies::{Replies, ReplyBuffer, Resend};
@@ -171,8 +176,10 @@ impl Run<'_, '_> {
     #[inline(never)]
     fn gets(&mut self, block: &Block<'_>) -> usize {
         let ConnectionState { namespace, protocol, .. } = *self.state;
-        let ReplyBuffer { output: out, counts, .. } = &mut *self.replies;
-        let now = self.env.now;
+        let (pending, ReplyBuffer { output: out, counts, backup_hits, .. }) = self.replies.split();
+        let Env { node, now, .. } = *self.env;
+        let pending = nearest::is_enabled(self.state, namespace, node).then_some(pending);
+        let mut lookups = Lookups { pending, hits: backup_hits, now, backup_count: 0 };
         let mut hits = 0;
         let mut done = 0;
         for (request, probe) in self.first.run(self.count).zip(self.first.probes(block)) {
@@ -184,8 +191,16 @@ impl Run<'_, '_> {
                 Encoder::new(&mut out.bytes, protocol).bulk(value);
                 hits += 1;
             } else {
-                let is_hit = match block.finish(probe, key, now) {
-                    Some(Lookup::Hit(entry)) if entry.value().len() > UNMEASURED_LEN_MAX => None,
+                let Some((shard, probe)) = block.locked(probe) else { break };
+                let key = Key { namespace, bytes: key, at: probe.key_hash() };
+                let needs_stages = |entry: &EntryRef<'_>| {
+                    entry.value_len() > UNMEASURED_LEN_MAX
+                        || entry.deadlines().soft.is_some()
+                            && early_refresh::is_wanted(entry, shard, key, now)
+                            && node.layouts().refreshes_early(namespace, key.bytes)
+                };
+                let is_hit = match lookups.finish(shard, probe, key) {
+                    Some(Lookup::Hit(entry)) if needs_stages(&entry) => None,
                     lookup => lookup.and_then(|it| commands::reply_to_get(it, protocol, out)),
                 };
                 let Some(is_hit) = is_hit else { break };
@@ -196,6 +211,7 @@ impl Run<'_, '_> {
         if done > 0 {
             self.state.set_last_command(CommandId::Get);
             counts.add(Counter::Hits, hits as u64);
+            counts.add(Counter::ReplicaReads, lookups.backup_count);
             counts.add(Counter::Misses, (done - hits) as u64);
             counts.add(Counter::Commands, done as u64);
             counts.call(CallId::plain(CommandId::Get), done as u64);

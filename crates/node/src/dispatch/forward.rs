@@ -14,8 +14,10 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::env::Env;
 use super::fast;
+use super::nearest;
 use super::route::Way;
 use super::stop::{Flow, Stop};
+use crate::call_id::CallId;
 use crate::commands::detach_watched;
 use crate::commands::server::cluster;
 use crate::connection::broadcast::BroadcastResult;
@@ -30,6 +32,7 @@ use crate::forward::merge::Merge;
 use crate::forward::multi_step::{MultiStepCommand, Placement};
 use crate::forward::replies::Replies;
 use crate::forward::scatter::{Part, RunningCommand, Scatter};
+use crate::forward::split::keys::Readers;
 use crate::forward::split::{self, Route, SplitRequest};
 use crate::forward::{broadcast, scripts};
 use crate::input::footprint::{Kind, Scope};
@@ -161,6 +164,8 @@ impl<'a> Forwarder<'a, '_> {
         let is_write = self.request.footprint(self.state).is_write;
         let permit = is_write.then(|| self.env.node.split_writes.permit());
         let (command, next) = MultiStepCommand::begin(id, args, self.state, placement)?;
+        // The primaries get only an internal command.
+        self.replies.counts.call(CallId::plain(id), (id == CommandId::Watch).into());
         self.end_transaction();
         let running =
             Box::new(RunningCommand { command, permit, is_suppressed: self.state.skips_reply() });
@@ -187,11 +192,18 @@ impl<'a> Forwarder<'a, '_> {
         let scope = self.scope();
         let client = ClientContext::of(self.state);
         let locator = Locator::of(self.env.node, self.state);
+        let view = self.env.cluster();
+        let readers = match *scope {
+            // This member's own backup has had its turn.
+            Scope::Slot(slot) if view.map.slot(slot).isr.contains(&view.me) => Readers::Primaries,
+            Scope::Session | Scope::Slot(_) | Scope::Slots(_) | Scope::AllSlots => {
+                nearest::readers(**self.request, self.state, self.env.node)
+            }
+        };
         if let (Some((id, args)), Scope::Slots(_)) = (self.request.command, scope)
             && self.state.is_plain()
             && (fast::is_batch_read(id) || prefix_of(self.state).is_empty())
-            && let Some(mut parts) =
-                Scatter::of_batch(id, args, client, locator, &self.env.cluster().map)
+            && let Some(mut parts) = Scatter::of_batch(id, args, client, locator, readers, view)
         {
             self.read_in_place(&mut parts);
             self.send(parts);
@@ -207,7 +219,9 @@ impl<'a> Forwarder<'a, '_> {
         let parts = parts.into_iter().map(|(to, bytes)| {
             let client = contexts.next().unwrap_or(client);
             let frame = client.frame_for(self.state, &bytes, mode == RequestMode::WantsLease);
-            Part::new(frame, to, kind).with_other_slots(other_slots.to_vec())
+            let mut part = Part::new(frame, to, kind).with_other_slots(other_slots.to_vec());
+            part.readers = readers;
+            part
         });
         let mut parts = Scatter::new(parts.collect(), merge);
         parts.set_kinds(&kinds);
@@ -219,7 +233,7 @@ impl<'a> Forwarder<'a, '_> {
     /// Answers for the keys of a batch that this member has, if that needs no wait.
     fn read_in_place(&mut self, parts: &mut Scatter) {
         let ((id, args), env, namespace) = (self.command(), self.env, self.state.namespace);
-        parts.read_in_place(env.cluster().me, &env.cluster().map, |own| {
+        parts.read_in_place(env.cluster(), |own| {
             if !fast::is_enabled(env)
                 || env.node.buffer_budget.is_full()
                 || self.replies.pending().has_forwarded()

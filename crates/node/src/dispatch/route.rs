@@ -11,10 +11,12 @@ use ringhold_request::error::Fault;
 use ringhold_request::forward_frame::Outcome;
 use ringhold_store::collection;
 use ringhold_types::id::MapIdx;
+use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Duration;
 use ringhold_wire::resp::table::{CommandId, Flags, Routing};
 
+use super::nearest;
 use super::stop::{Flow, Stop};
 use crate::commands::layout::cross_slot as cross_slot_error;
 use crate::commands::server::proposal;
@@ -224,6 +226,7 @@ impl Router<'_> {
             Way::MultiStep
         } else if !is_sent
             && is_cacheable(**request, state, request.node)
+            && self.nearest_backup().is_none()
             && !pending.uses_any(scope.slots())
         {
             Way::HotKey
@@ -285,7 +288,13 @@ impl Router<'_> {
                 }
             }
             Some(Destination::Here(Place::Primary)) => {}
+            Some(_) if state.is_peer() => {
+                return Err(Stop::Return(Outcome::NotPrimary(view.map.idx)));
+            }
             Some(_) => return Ok(None),
+        }
+        if self.nearest_backup() == Some(view.me) && !pending.uses_any(scope.slots()) {
+            return Ok(Some(Place::Replica));
         }
         if state.incoming.is_some() {
             // The slot moved while the value was being received. The request has had no effect.
@@ -304,6 +313,14 @@ impl Router<'_> {
         });
         let may_read = !is_write && (may_be_eventual || self.is_replica_read());
         Ok((may_read && !pending.uses_any(scope.slots())).then_some(Place::Replica))
+    }
+
+    /// Returns the nearest replica for a read of one slot, unless that is the primary.
+    fn nearest_backup(&self) -> Option<Member> {
+        let Scope::Slot(slot) = self.footprint.scope else { return None };
+        let reader =
+            nearest::readers(**self.request, self.state, self.request.node).of(slot, self.view);
+        reader.filter(|it| self.view.map.slot(slot).primary != Some(*it))
     }
 
     /// Returns whether this member is to execute the whole request.

@@ -134,6 +134,9 @@ impl RequestBatch {
     #[inline]
     pub(super) fn settle(&mut self, sessions: &mut impl Sessions, env: &Env<'_>) {
         let Env { shards, node, now: Now { instant: now, .. }, view, .. } = *env;
+        view.inspect(|it| {
+            self.buffer.backup_hits.send_if_due(self.buffer.tickets.worker, it, shards, now);
+        });
         let round = view.and_then(|it| it.map.colocations().round.as_ref());
         if let Some(round) = round.filter(|it| it.phase == Phase::Drain) {
             self.settlement.drain(sessions, round, self.buffer.tickets.number_next);

@@ -37,25 +37,31 @@ pub(crate) fn requests(
     view: &View,
 ) -> Option<Vec<RoutedCommand>> {
     let queue = state.transaction.as_deref();
-    let counts_keys = |(id, args)| id == CommandId::Info && commands::has_keyspace_section(args);
+    let counts_keys = |(id, args)| id == CommandId::Info && commands::needs_totals(args, node);
     let is_pause = id == CommandId::Client && (args.is(1, "pause") || args.is(1, "unpause"));
     let is_query = matches!(id, CommandId::SlowLog | CommandId::CommandLog) && !args.is(1, "help")
         || id == CommandId::Cluster && args.is(1, "each-node") && state.record.is_internal();
     let is_config_set =
         id == CommandId::Config && args.is(1, "set") && view.map.node_below(3).is_some();
     let needs_counts = match queue {
-        _ if state.is_cluster_view => false,
+        _ if state.is_cluster_view || state.is_sentinel => false,
         Some(queue) => id == CommandId::Exec && queue.iter().any(counts_keys),
         None => counts_keys((id, args)),
     };
     let (bytes, subject) = if needs_counts {
-        (encode_args(&[b"INFO", b"keyspace"]), Subject::Slots(b"$0\r\n\r\n"))
+        (encode_args(&[b"INFO", b"keyspace", b"own-totals"]), Subject::Slots(b"$0\r\n\r\n"))
     } else if let Some(bytes) = scripts::broadcast(id, args, queue, node) {
         (bytes, Subject::Settings)
     } else if id == CommandId::Acl && args.is(1, "load") && queue.is_none() {
         (encode_command(args), Subject::Settings)
-    } else if state.is_cluster_view {
+    } else if state.is_cluster_view || state.is_sentinel {
         return None;
+    } else if id == CommandId::Config
+        && args.len() == 2
+        && args.is(1, "resetstat")
+        && queue.is_none()
+    {
+        (encode_args(&[b"INFO", b"reset-totals"]), Subject::Settings)
     } else if id == CommandId::Info && args.is(1, "evictions") && queue.is_none() {
         (encode_args(&[b"INFO", b"server", b"stats"]), Subject::Settings)
     } else if id == CommandId::Info && args.is(1, "writers") && queue.is_none() {

@@ -14,6 +14,7 @@ use ringhold_types::slot::Slot;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::reply::Item;
+use ringhold_wire::resp::table::CommandId;
 
 use crate::commands::LcsOptions;
 use crate::commands::keys::keyspace::{ScanCursor, ScanPosition};
@@ -42,6 +43,8 @@ pub(crate) enum Merge {
     /// Applies the inner rule to those listed keys that hash to a member's slots. A Redis Cluster
     /// client thus finds each key on the same node, whatever the colocation rules are.
     HashedTo(Member, Arc<Map>, Box<Self>),
+    /// Does the same for the listings among these commands, whose `EXEC` is the last part.
+    EachHashedTo(Member, Arc<Map>, Vec<CommandId>),
     /// Takes the first non-null reply.
     FirstNonNull,
     /// Builds an array of the parts' replies, including their errors.
@@ -132,8 +135,11 @@ pub(crate) fn merge(rule: &Merge, part_replies: &[Vec<u8>], protocol: Protocol, 
         }
         Merge::Written(rule) => merge(rule, part_replies, protocol, out),
         Merge::HashedTo(member, map, rule) => {
-            let own = part_replies.iter().map(|it| hashed_to(*member, map, it, rule));
+            let own = part_replies.iter().map(|it| hashed_to(*member, map, it));
             merge(rule, &Vec::from_iter(own), protocol, out);
+        }
+        Merge::EachHashedTo(member, map, commands) => {
+            each_hashed_to(*member, map, commands, &part_replies.concat(), out);
         }
         Merge::Last => {
             let last = part_replies.last().and_then(|reply| replies_in(reply).last());
@@ -184,11 +190,31 @@ fn interleave(
     }
 }
 
+fn each_hashed_to(
+    member: Member,
+    map: &Map,
+    commands: &[CommandId],
+    reply: &[u8],
+    out: &mut Vec<u8>,
+) {
+    let replies = elements(reply);
+    if replies.len() != commands.len() {
+        return out.extend_from_slice(reply);
+    }
+    Encoder::new(out, Protocol::Two).array(replies.len());
+    for (id, reply) in commands.iter().zip(replies) {
+        match matches!(id, CommandId::Scan | CommandId::Keys) && !is_error(reply) {
+            true => out.extend(hashed_to(member, map, reply)),
+            false => out.extend_from_slice(reply),
+        }
+    }
+}
+
 /// Returns a reply to `SCAN` or `KEYS` with only the keys that hash to the slots of `member`.
-fn hashed_to(member: Member, map: &Map, reply: &[u8], rule: &Merge) -> Vec<u8> {
+fn hashed_to(member: Member, map: &Map, reply: &[u8]) -> Vec<u8> {
     let mut keys = elements(reply);
     let mut out = Vec::new();
-    if let (Merge::Pages(..), &[cursor, page]) = (rule, &keys[..]) {
+    if let [cursor, page @ [b'*', ..]] = keys[..] {
         out = [b"*2\r\n", cursor].concat();
         keys = elements(page);
     }

@@ -23,6 +23,7 @@ use super::slot_order::Predecessor;
 use crate::commands::write_error;
 use crate::connection::ConnectionState;
 use crate::connection::source::origin_of;
+use crate::forward::backup_hits::BackupHits;
 use crate::input::footprint::Kind;
 use crate::input::request::Request;
 use crate::stats::Counts;
@@ -34,6 +35,7 @@ pub(crate) struct ReplyBuffer {
     pub(crate) counts: Counts,
     pub(crate) tickets: Tickets,
     pub(crate) pool: QueuePool,
+    pub(crate) backup_hits: BackupHits,
     /// The replies of the current connection that are in the output but cannot be sent yet.
     unready: Vec<Unready>,
     /// The position up to which the current connection's output is final.
@@ -279,6 +281,13 @@ impl Replies<'_> {
     pub(crate) fn pending(&self) -> Pending<'_> {
         let is_any = self.queue.is_some() || !self.unready.is_empty();
         Pending { queue: self.queue.as_deref(), is_any, number_next: self.tickets.number_next }
+    }
+
+    /// Like [`Self::pending`], while the caller appends replies that are ready.
+    #[inline]
+    pub(crate) fn split(&mut self) -> (Pending<'_>, &mut ReplyBuffer) {
+        let Pending { is_any, number_next, .. } = self.pending();
+        (Pending { queue: self.queue.as_deref(), is_any, number_next }, self.buffer)
     }
 
     #[inline]

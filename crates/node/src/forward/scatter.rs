@@ -375,6 +375,9 @@ impl Scatter {
             }
             (Outcome::RetryLater, _) => part.state = State::Deferred(at.after(RETRY_INTERVAL)),
             (Outcome::Unknown, _) => unreachable!("an unknown outcome has been handled"),
+            (Outcome::NotPrimary(_), Route::Slot(_)) if part.is_on_backup() => {
+                part.state = State::Unsent(MapIdx(0), at);
+            }
             (Outcome::NotPrimary(idx), Route::Slot(_)) => part.send_again(idx),
             // The member's map is behind, so retry only this part. If the others were resent under
             // the same map, their first replies would be mistaken for the second.

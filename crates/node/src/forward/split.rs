@@ -3,20 +3,20 @@
 //! Each part is a complete command for one slot, or for all slots of one member.
 //! [`crate::forward::merge`] combines the replies. A split command is atomic only within each slot.
 
+pub(crate) mod keys;
+
 use std::sync::atomic::Ordering;
 
 use ringhold_request::args::Args;
 use ringhold_request::client_request::SentId;
 use ringhold_request::error::Failure;
 use ringhold_types::id::Member;
-use ringhold_types::slot::{SLOTS, Slot};
+use ringhold_types::slot::Slot;
 use ringhold_wire::resp::command::command;
 use ringhold_wire::resp::table::{Combine, Command, CommandId, KeySpec, Routing};
-use smallvec::{SmallVec, smallvec};
 
 use super::client_context::ClientContext;
 use super::merge::Merge;
-use super::slot_map::SlotMap;
 use crate::commands::{LcsOptions, Pairs};
 use crate::connection::locator::Locator;
 use crate::connection::transaction::Queue;
@@ -122,7 +122,10 @@ fn split_by_keys(
 ) -> Result<(Vec<RoutedCommand>, Merge), Failure> {
     let command = id.command();
     if command.routing == Routing::Gather {
-        let read = |key| (Route::Slot(locator.key(key).slot), encode_args(&[b"GET", key]));
+        // A `GET` could be given an early miss.
+        let read = |key| {
+            (Route::Slot(locator.key(key).slot), encode_args(&[b"GETRANGE", key, b"0", b"-1"]))
+        };
         return Ok((args.keys(command).map(read).collect(), Merge::Lcs(LcsOptions::parse(args))));
     }
     if id == CommandId::MSetEx {
@@ -147,22 +150,12 @@ fn split_by_keys(
     if !(args.len() - 1).is_multiple_of(step) {
         return Err(Failure::arity(id.command()));
     }
-    let key_count = (args.len() - 1) / step;
-    let mut parts: Vec<(Slot, SmallVec<[&[u8]; 3]>)> =
-        Vec::with_capacity(key_count.min(SLOTS.into()));
-    let mut part_of = SlotMap::default();
-    let mut part_order = Vec::with_capacity(key_count);
-    for idx in (1..args.len()).step_by(step) {
-        let slot = locator.key(args.get(idx)).slot;
-        let part = *part_of.get_or_insert_with(slot, || {
-            parts.push((slot, smallvec![args.get(0)]));
-            parts.len() - 1
-        });
-        parts[part].1.extend((idx..idx + step).map(|idx| args.get(idx)));
-        part_order.push(part);
-    }
-    let parts = parts.into_iter().map(|(slot, argv)| (Route::Slot(slot), encode_args(&argv)));
-    Ok((parts.collect(), merge_of(command, combine, part_order, locator)))
+    let slots = (1..args.len()).step_by(step).map(|idx| locator.key(args.get(idx)).slot);
+    let mut parts = Vec::new();
+    let placed = keys::divide(args, step, slots, None, |slot, _, bytes| {
+        parts.push((Route::Slot(slot), bytes.to_vec()));
+    });
+    Ok((parts, merge_of(command, combine, placed.iter().map(|it| it.part).collect(), locator)))
 }
 
 /// Splits the commands of a transaction, each of which is then executed independently. Its
@@ -200,7 +193,11 @@ pub(crate) fn split_queue(
             parts.extend(more);
         }
         kinds.resize(parts.len(), footprint::kind(id, args));
-        contexts.resize(parts.len(), client);
+        // The primary does not see the transaction, but gives no early miss to such a read.
+        let is_no_touch = client.is_no_touch
+            || id == CommandId::Get
+                && locator.node.layouts().refreshes_early(locator.namespace, args.get(1));
+        contexts.resize(parts.len(), ClientContext { is_no_touch, ..client });
         client = client.after(id, args);
     }
     Ok(SplitRequest { parts, merge: Merge::PerCommand(commands), kinds, contexts })

@@ -151,20 +151,28 @@ impl<'a> Request<'a> {
         let layouts = self.node.layouts();
         let uses_home = || {
             let slots = self.footprint(state).scope.slots();
-            if slots.is_empty() {
-                return self.is(CommandId::Scan) || self.is(CommandId::Keys);
+            let may_be_moved = match slots {
+                [] => self.lists_keys(state),
+                _ => slots.contains(&Slot::home_of(state.namespace)),
+            };
+            may_be_moved && layouts.home(state.namespace).is_none() && {
+                let keys = self.keys(state);
+                let hashed = keys.first().map(|it| Slot::of_key(&it.1));
+                (slots.is_empty() || slots != hashed.as_slice())
+                    && keys.iter().all(|it| Some(Slot::of_key(&it.1)) == hashed)
+                    && !self.runs_any(state, |id, _, _| id == CommandId::Select)
             }
-            slots.contains(&Slot::home_of(state.namespace))
-                && layouts.home(state.namespace).is_none()
-                && {
-                    let keys = self.keys(state);
-                    let hashed = keys.first().map(|it| Slot::of_key(&it.1));
-                    slots != hashed.as_slice()
-                        && keys.iter().all(|it| Some(Slot::of_key(&it.1)) == hashed)
-                        && !self.runs_any(state, |id, _, _| id == CommandId::Select)
-                }
         };
         state.is_cluster_view && !(layouts.has_rules(state.namespace) && uses_home())
+    }
+
+    /// Returns whether the request has a `SCAN` or `KEYS`, and no other command on all slots.
+    fn lists_keys(&self, state: &ConnectionState) -> bool {
+        let is_listing = |id| matches!(id, CommandId::Scan | CommandId::Keys);
+        self.runs_any(state, |id, _, _| is_listing(id))
+            && !self.runs_any(state, |id, args, locator| {
+                !is_listing(id) && footprint::scope(id, args, locator) == Scope::AllSlots
+            })
     }
 
     /// Returns the kind of the request as far as its order in a pipeline depends on it.

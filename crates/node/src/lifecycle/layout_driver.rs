@@ -143,6 +143,8 @@ impl LayoutDriver {
         let before = node.namespaces.all();
         self.rules = self.rules_of(map);
         node.namespaces.set_rules(self.rules.clone());
+        let compressed = map.caching().iter().filter(|it| it.1.is_compressed).map(|it| *it.0);
+        node.trainers.set(&compressed.collect(), &node.budget, shards);
         let all = node.namespaces.all();
         for (namespace, _) in all.iter().zip(&before).filter(|(new, old)| new != old) {
             if configure(shards, namespace, now).is_err() {
@@ -243,8 +245,13 @@ impl LayoutDriver {
             same if *same == *self.rules.colocations => Arc::clone(&self.rules.colocations),
             changed => Arc::new(changed.clone()),
         };
-        colocations.namespaces.keys().for_each(|&id| _ = namespaces.entry(id).or_default());
-        Rules { namespaces, features, has_transactions, colocations }
+        let caching = map.caching().clone();
+        colocations
+            .namespaces
+            .keys()
+            .chain(caching.keys())
+            .for_each(|&id| _ = namespaces.entry(id).or_default());
+        Rules { namespaces, features, has_transactions, colocations, caching }
     }
 }
 

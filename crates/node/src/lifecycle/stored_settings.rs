@@ -7,9 +7,11 @@ use ringhold_cluster::map::Map;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::config::{Config, EVICTION_POLICY};
 use ringhold_cluster::map::view::View;
+use ringhold_request::limits::DEFAULT_USER;
 use ringhold_types::time::Instant;
 
-use super::Context;
+use super::{Context, Output};
+use crate::auth::User;
 use crate::commands::settings::{self, MEMORY};
 use crate::namespaces::configure;
 use crate::state::NodeState;
@@ -21,6 +23,7 @@ const RESEND_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct StoredSettings {
     /// The values that the node was started with.
     flags: BTreeMap<&'static str, String>,
+    memory_flag: u64,
     applied: Config,
     proposed_at: Instant,
 }
@@ -29,9 +32,34 @@ impl StoredSettings {
     pub(super) fn new(node: &NodeState) -> Self {
         Self {
             flags: settings::shared_values(node),
+            memory_flag: node.budget.limit(),
             applied: Config::default(),
             proposed_at: Instant(0),
         }
+    }
+
+    /// Returns a warning for each stored value that differs from the one given at the start.
+    pub(super) fn overrides(
+        &self,
+        View { map, me, .. }: &View,
+        node: &NodeState,
+    ) -> impl Iterator<Item = Output> {
+        let shared = self.flags.iter().filter_map(|(&name, given)| {
+            Some((name, given.clone(), map.config().values.get(name)?.to_string()))
+        });
+        let memory = map
+            .assigned_memory(me.node)
+            .map(|it| (MEMORY, self.memory_flag.to_string(), it.to_string()));
+        let (local, stored) = (node.users.local(), map.users.rules.get(DEFAULT_USER));
+        let has_password =
+            stored.is_some_and(|it| User::from_stored(DEFAULT_USER, it).passwords.is_some());
+        let password = (has_password && local.passwords.is_none() && local.file.is_none())
+            .then(|| ("requirepass", String::new(), "(redacted)".to_owned()));
+        shared
+            .chain(memory)
+            .chain(password)
+            .filter(|it| it.1 != it.2)
+            .map(|(name, given, stored)| Output::SettingOverridden { name, given, stored })
     }
 
     /// Applies the settings of `map`. Returns `None` if a long request is in the way.

@@ -60,7 +60,8 @@ pub(crate) fn reply_to_lookup(
                     return false;
                 }
             }
-            write_hit(exchange, &hit, entry.value(), out);
+            let Ok(value) = entry.value() else { return false };
+            write_hit(exchange, &hit, value.get(), out);
             counts.add(Counter::Hits, 1);
         }
         Lookup::Miss => {
@@ -87,7 +88,7 @@ pub(crate) fn reply_with_plain_value(
 #[inline(always)]
 fn hit_of(entry: &EntryRef<'_>) -> Hit {
     Hit {
-        len: entry.value().len(),
+        len: entry.value_len(),
         client_flags: entry.client_flags(),
         cas: entry.version().0,
         was_used: entry.freq() > 0,
@@ -159,7 +160,7 @@ impl Editor<'_> {
         let (deadlines, start) = (self.touched(entry.deadlines(), get.touch), self.out.position());
         // The reply comes first, because a time in the past deletes the value.
         let hit = with_deadlines(Hit { filler, ..hit_of(&entry) }, deadlines, clock);
-        write_hit(exchange, &hit, entry.value(), self.out);
+        write_hit(exchange, &hit, entry.value()?.get(), self.out);
         if deadlines != entry.deadlines() {
             let is_expired = deadlines.is_expired(clock);
             self.apply(|| if is_expired { Decision::Delete } else { Decision::Touch(deadlines) })

@@ -4,12 +4,11 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringhold_request::error::Failure;
 use ringhold_shard::Removed;
 use ringhold_wire::memcache::encode::{Exchange, Status};
-use ringhold_wire::memcache::{Arithmetic, Get, Operation, Store};
+use ringhold_wire::memcache::{Arithmetic, Get, Invalid, Operation, Store};
 
-use crate::commands::{Call, CommandResult};
+use crate::commands::Call;
 use crate::input::memcache::value_len_max;
 use crate::stats::{Counter, Counts};
 
@@ -58,7 +57,7 @@ pub(super) fn count_outcome(operation: &Operation, status: Option<Status>, count
 }
 
 /// `stats [group]`
-pub(super) fn report(exchange: Exchange<'_>, call: &mut Call<'_, '_>) -> CommandResult {
+pub(super) fn report(exchange: Exchange<'_>, call: &mut Call<'_, '_>) {
     // Include the earlier requests of this batch.
     call.node.stats.take(0, call.counts);
     let stats = match exchange.key() {
@@ -68,13 +67,13 @@ pub(super) fn report(exchange: Exchange<'_>, call: &mut Call<'_, '_>) -> Command
         }
         b"settings" => settings(call),
         // Exporters ask for these lists of slab classes, of which there are none.
-        b"items" | b"slabs" | b"sizes" => Stats::new(),
+        b"items" | b"slabs" | b"sizes" | b"cachedump" => Stats::new(),
         _ => {
-            return Err(Failure::text("ERR unsupported group: use `stats` or `stats settings`"));
+            exchange.request.envelope().refuse(Invalid::Unknown, &mut call.out.bytes);
+            return;
         }
     };
     exchange.stats(&stats, &mut call.out.bytes);
-    Ok(())
 }
 
 fn process(&Call { node, now, .. }: &Call<'_, '_>) -> Stats {

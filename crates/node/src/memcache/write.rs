@@ -78,7 +78,8 @@ impl Editor<'_> {
             self.reply(if entry.is_some() { Status::Changed } else { Status::NotStored });
             return Ok(());
         };
-        let (old, new) = (entry.value(), ValueRef::Bytes(self.request.exchange.value()));
+        let old = entry.value()?;
+        let (old, new) = (old.get(), ValueRef::Bytes(self.request.exchange.value()));
         if old.len() + new.len() > self.request.node.geometry.value_len_max {
             return Err(errors::TOO_LARGE);
         }
@@ -106,7 +107,11 @@ impl Editor<'_> {
         if let Some(entry) = string(entry.filter(|_| delete.is_invalidating || delete.is_emptying))?
         {
             // Writing the value again gives it a new version, which outdates the fills in flight.
-            let value = if delete.is_emptying { Vec::new() } else { joined(&[entry.value()]) };
+            let value = if delete.is_emptying {
+                Vec::new()
+            } else {
+                entry.value()?.into_bytes().into_owned()
+            };
             let mut metadata = Metadata::of(&entry);
             if delete.is_invalidating {
                 metadata.deadlines = self.touched(metadata.deadlines, delete.touch);
@@ -127,9 +132,10 @@ impl Editor<'_> {
         let entry = string(self.peek())?;
         let was_used = entry.is_some();
         let (number, mut metadata) = match (entry, vivify) {
-            (Some(entry), _) if entry.value().is_empty() => return Err(errors::NOT_NUMERIC),
+            (Some(entry), _) if entry.value_len() == 0 => return Err(errors::NOT_NUMERIC),
             (Some(entry), _) if cas.is_none_or(|cas| cas == entry.version().0) => {
-                let ValueRef::Bytes(text) = entry.value() else { return Err(errors::NOT_NUMERIC) };
+                let value = entry.value()?;
+                let ValueRef::Bytes(text) = value.get() else { return Err(errors::NOT_NUMERIC) };
                 let old = parse_counter(text).ok_or(errors::NOT_NUMERIC)?;
                 let new =
                     if is_decrement { old.saturating_sub(delta) } else { old.wrapping_add(delta) };

@@ -6,9 +6,15 @@
 //!
 //! A push also goes behind all pending replies, so that an invalidation never overtakes the value.
 
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::sync::Arc;
+
 use ringhold_request::buffer_budget::FREE_LEN_MAX;
-use ringhold_shard::messaging::inbox::{Invalidation, Push};
+use ringhold_shard::messaging::TopicKind;
+use ringhold_shard::messaging::inbox::Push;
 use ringhold_shard::messaging::tracking::TrackingMode;
+use ringhold_types::id::NamespaceId;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
@@ -88,8 +94,9 @@ impl Session {
 impl ConnectionState {
     fn write_pushes(&mut self, node: &NodeState, out: &mut Vec<u8>, len_max: usize) {
         let mut feed = std::mem::take(&mut self.messaging().feed);
-        // Consecutive invalidations of a broadcast share one message.
-        let mut keys = Vec::new();
+        // Consecutive invalidations of a broadcast share one message per prefix.
+        let mut keys = BTreeSet::new();
+        let mut is_all_invalid = false;
         let mut keys_len = 0;
         while out.len() + keys_len < len_max && !feed.is_idle() {
             let from = std::mem::take(&mut feed.written_len);
@@ -99,7 +106,7 @@ impl ConnectionState {
                 break;
             };
             if !matches!(entry.push, Push::Invalidation(Some(_))) {
-                self.write_invalidation(&std::mem::take(&mut keys), out);
+                self.invalidate_by_prefix(std::mem::take(&mut keys), node, out);
             }
             match &entry.push {
                 Push::Message { topic, encoded, namespace }
@@ -117,55 +124,67 @@ impl ConnectionState {
                     }
                 }
                 Push::Message { .. } => {}
-                Push::Invalidation(key) if self.route_invalidation(key, node) => {
-                    keys_len += key.as_ref().map_or(0, |(_, key)| key.len()) + KEY_FRAMING_LEN;
-                    keys.push(key.clone());
-                    if key.is_none()
-                        || self.tracking().is_none_or(|it| it.mode != TrackingMode::Broadcast)
-                    {
-                        self.write_invalidation(&std::mem::take(&mut keys), out);
-                        keys_len = 0;
+                Push::Invalidation(Some((namespace, key)))
+                    if self.tracking().is_some_and(|it| it.mode == TrackingMode::Broadcast) =>
+                {
+                    if self.may_know(*namespace, key) && keys.insert(Arc::clone(key)) {
+                        keys_len += key.len() + KEY_FRAMING_LEN;
                     }
                 }
-                Push::Invalidation(_) => {}
-                Push::Redirected(key) => self.write_invalidation(std::slice::from_ref(key), out),
+                Push::Invalidation(Some((_, key))) => {
+                    self.invalidate(std::slice::from_ref(key), node, out);
+                }
+                // Several nodes report the same flush.
+                Push::Invalidation(None) if is_all_invalid => {}
+                Push::Invalidation(None) => {
+                    is_all_invalid = true;
+                    self.invalidate(&[], node, out);
+                }
+                Push::Redirected(keys) => self.write_invalidation(keys, out),
                 Push::RedirectBroken(target) => self.break_redirect(*target, out),
             }
             self.record.inbox.pop();
             feed.left -= 1;
         }
-        self.write_invalidation(&keys, out);
+        self.invalidate_by_prefix(keys, node, out);
         if feed.is_idle() && !feed.has_delayed_requests {
             self.record.inbox.settle();
         }
         self.messaging().feed = feed;
     }
 
-    /// Redirects or drops an invalidation, or returns true if this connection must write it.
-    fn route_invalidation(&self, key: &Invalidation, node: &NodeState) -> bool {
-        let Some(tracking) = self.tracking() else { return false };
-        // A broadcast covers keys that the client has not read, and whose names it may not know.
-        if let (TrackingMode::Broadcast, Some((namespace, key)), Some(user)) =
-            (tracking.mode, key, self.login.user())
-        {
-            let target = Target::Key(*namespace, key, KeyAccess::Inspect);
-            if user.check(Permission::of(CommandId::Client, b"tracking"), target).is_err() {
-                return false;
-            }
-        }
-        let Some(to) = tracking.redirect else { return self.protocol == Protocol::Three };
-        if !node.broker.redirect(self.record.id, to.target, key.clone(), &node.clients) {
-            // Only a lost connection can still make the client drop its cache.
-            node.clients.kill(|it| it.id == self.record.id);
-        }
-        false
+    /// A broadcast covers keys that the client has not read, and whose names it may not know.
+    fn may_know(&self, namespace: NamespaceId, key: &[u8]) -> bool {
+        let permission = Permission::of(CommandId::Client, b"tracking");
+        let target = Target::Key(namespace, key, KeyAccess::Inspect);
+        self.login.user().is_none_or(|it| it.check(permission, target).is_ok())
     }
 
-    /// Writes one message for `keys`, if there are any. `None` must be alone.
-    fn write_invalidation(&self, keys: &[Invalidation], out: &mut Vec<u8>) {
-        if keys.is_empty() {
-            return;
+    fn invalidate_by_prefix(&self, keys: BTreeSet<Arc<[u8]>>, node: &NodeState, out: &mut Vec<u8>) {
+        // A client's prefixes do not overlap, so that of a key is the last one before it.
+        let prefix_of = |key: &[u8]| {
+            let prefixes = self.messaging.as_ref()?.names(TopicKind::Prefix);
+            prefixes.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()
+        };
+        for keys in Vec::from_iter(keys).chunk_by(|a, b| prefix_of(a) == prefix_of(b)) {
+            self.invalidate(keys, node, out);
         }
+    }
+
+    /// Writes or redirects one message for `keys`, or for all keys if there are none.
+    fn invalidate(&self, keys: &[Arc<[u8]>], node: &NodeState, out: &mut Vec<u8>) {
+        let Some(tracking) = self.tracking() else { return };
+        if let Some(to) = tracking.redirect {
+            if !node.broker.redirect(self.record.id, to.target, keys.to_vec(), &node.clients) {
+                // Only a lost connection can still make the client drop its cache.
+                node.clients.kill(|it| it.id == self.record.id);
+            }
+        } else if self.protocol == Protocol::Three {
+            self.write_invalidation(keys, out);
+        }
+    }
+
+    fn write_invalidation(&self, keys: &[Arc<[u8]>], out: &mut Vec<u8>) {
         let mut push = Encoder::new(out, self.protocol);
         if self.protocol == Protocol::Three {
             push.push(2);
@@ -177,11 +196,11 @@ impl ConnectionState {
         } else {
             return;
         }
-        if keys == [None] {
+        if keys.is_empty() {
             return push.null();
         }
         push.array(keys.len());
-        keys.iter().flatten().for_each(|(_, key)| push.bulk(key));
+        keys.iter().for_each(|key| push.bulk(key));
     }
 
     fn break_redirect(&mut self, target: u64, out: &mut Vec<u8>) {

@@ -199,7 +199,7 @@ impl<'a> Import<'a> {
         if entry.kind() != record.value().0 {
             return Ok(false);
         }
-        let len = entry.trees().map_or_else(|| entry.value().len(), Collection::count);
+        let len = entry.trees().map_or_else(|| entry.value_len(), Collection::count);
         if !Kind::of(entry.kind()).is_some_and(is_unordered) && len as u64 != offset {
             let part_len = match record.contents {
                 Contents::Bytes(_, bytes) => bytes.len(),

@@ -77,7 +77,8 @@ impl<'a> FinalState<'a> {
     }
 
     /// Writes any `manifest` and the entries of `namespaces`. Calls `progress` after each page,
-    /// with the number of entries in the finished slots.
+    /// with the number of entries in the finished slots. Returns the number of slots from which it
+    /// had to leave out a damaged value.
     ///
     /// # Errors
     ///
@@ -89,7 +90,8 @@ impl<'a> FinalState<'a> {
         namespaces: &[SavedNamespace],
         now: Now,
         mut progress: impl FnMut(u64),
-    ) -> io::Result<()> {
+    ) -> io::Result<usize> {
+        let mut damaged_count = 0;
         let (mut file, mut page, mut done_count) = (FileWriter::new(out)?, Vec::new(), 0);
         file.origin(&self.origin)?;
         let wall_ms = self.node.clock.wall(now).unix().0;
@@ -115,10 +117,12 @@ impl<'a> FinalState<'a> {
             for &SavedSlot { slot, .. } in &self.origin.slots {
                 let shard = &*self.shards[slot.index() % self.shards.len()];
                 let export = Export { shard, node: self.node, namespace, slot, now };
-                done_count += write_slot(&mut file, export, &mut page, || progress(done_count))?;
+                let is_whole = write_slot(&mut file, export, &mut page, || progress(done_count))?;
+                damaged_count += usize::from(!is_whole);
+                done_count += shard.store().slot_stats(namespace, slot).entries;
             }
         }
-        file.finish().map(drop)
+        file.finish().map(|_| damaged_count)
     }
 }
 
@@ -147,13 +151,13 @@ pub fn write_slots(
     file.finish().map(drop)
 }
 
-/// Writes the pages of one slot through the buffer `page`, and returns its number of entries.
+/// Writes the pages of one slot through the buffer `page`. Returns false if a value is damaged.
 fn write_slot(
     file: &mut FileWriter<impl Write>,
     export @ Export { shard, namespace, slot, now, .. }: Export<'_>,
     page: &mut Vec<u8>,
     mut after_page: impl FnMut(),
-) -> io::Result<u64> {
+) -> io::Result<bool> {
     let count = shard.store().slot_stats(namespace, slot).entries;
     let mut capture = Export { now: shard.before_intents(slot, now), ..export }.begin();
     let mut has_more = count > 0;
@@ -164,5 +168,5 @@ fn write_slot(
         }
         after_page();
     }
-    Ok(count)
+    Ok(!capture.has_damage())
 }

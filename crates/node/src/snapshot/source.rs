@@ -146,7 +146,7 @@ impl Reading<'_> {
         if self.left_len > 0 {
             self.append_pages(&mut capture, shard, stage);
         }
-        let has_more = capture.has_more(stage);
+        let has_more = (!capture.has_damage()).then(|| capture.has_more(stage))?;
         shard.store_mut().keep_capture(id, capture, self.account, self.now.unix());
         Some(has_more)
     }

@@ -124,6 +124,8 @@ fn line(wall: Now, namespace: NamespaceId, source: &str, args: &[Vec<u8>]) -> Ve
         for &byte in arg {
             match byte {
                 b'\'' => line.push(byte),
+                0x07 => line.extend(b"\\a"),
+                0x08 => line.extend(b"\\b"),
                 _ => line.extend(byte.escape_ascii()),
             }
         }

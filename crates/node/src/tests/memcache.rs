@@ -277,3 +277,8 @@ fn stats_reset_zeroes_the_counters() {
     assert!(run(world, "stats").contains("STAT get_misses 1;"));
     assert_eq!(binary_status(&mut connect(false), 0x10, "reset", ""), 0);
 }
+
+#[test]
+fn unknown_group_of_stats_is_an_unknown_command() {
+    check(&mut connect(false), "stats none; stats cachedump 1 10", "ERROR; END");
+}

@@ -49,7 +49,7 @@ fn entries_of(shard: &ShardState) -> Entries {
         let lens = shard.slots().zip(shard.store().slot_lens(namespace));
         for (slot, _) in lens.filter(|(_, len)| *len > 0) {
             shard.store().scan(namespace, slot, 0, usize::MAX, UnixTime(0), |entry| {
-                let value = match (entry.collection(UnixTime(0)), entry.value()) {
+                let value = match (entry.collection(UnixTime(0)), entry.value().unwrap().get()) {
                     (Some(view), _) => view.contents().delta().bytes().to_vec(),
                     (None, ValueRef::Bytes(bytes)) => bytes.to_vec(),
                     (None, ValueRef::Large(large)) => Vec::from_iter(large.chunks()).concat(),

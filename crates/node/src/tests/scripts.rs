@@ -345,6 +345,8 @@ fn script_locks_only_the_shard_that_it_needs() {
     Box::leak(Box::new(world.shards.read(6)));
     world.check_eval("return redis.call('mset', 'a', 1, 'b', 2)", "+OK");
     world.check_eval("return redis.call('set', KEYS[1], 1)", "+OK");
+    let transaction = b"MULTI\r\nINCR a\r\nEVAL \"return redis.call('incr', 'b')\" 0\r\nEXEC\r\n";
+    assert_eq!(world.exchange(transaction), "+OK +QUEUED +QUEUED *2 :2 :3");
     world.check("SELECT 1\r\n", "+OK\r\n");
     let code = "redis.call('mset', 'a', 1, 'b', 2) redis.call('info') \
                 return {#redis.call('keys', '*'), #redis.call('scan', 0)[2]}";

@@ -148,7 +148,7 @@ impl World {
     }
 }
 
-fn first_map() -> Map {
+pub(super) fn first_map() -> Map {
     let params = BootstrapParams {
         cluster: ClusterId(1),
         hash_seed: 7,
@@ -158,7 +158,7 @@ fn first_map() -> Map {
     Map::bootstrap(params, NodeName::new("a").unwrap(), Registration::of(1, 1, "a:1"))
 }
 
-fn view_of(map: &Map) -> View {
+pub(super) fn view_of(map: &Map) -> View {
     View { map: Arc::new(map.clone()), me: map.members().next().unwrap(), leases: Arc::default() }
 }
 

@@ -34,6 +34,12 @@ pub struct MemoryReport {
     pub prefixes_truncated: bool,
     /// The 50 keys with the most memory, largest first.
     pub largest: Vec<KeyMemory>,
+    /// The bytes that the keys would take more without compression.
+    #[serde(default)]
+    pub compression_saved_bytes: u64,
+    /// A low estimate of the bytes that compression would save in the values that are still raw.
+    #[serde(default)]
+    pub compression_estimated_bytes: u64,
 }
 
 /// The size of a set of keys.
@@ -90,6 +96,10 @@ impl MemoryReport {
     /// zero, so the figures of groups are lower bounds once `prefixes_truncated` is set.
     pub fn add(&mut self, other: Self) {
         self.total.add(other.total);
+        self.compression_saved_bytes =
+            self.compression_saved_bytes.saturating_add(other.compression_saved_bytes);
+        self.compression_estimated_bytes =
+            self.compression_estimated_bytes.saturating_add(other.compression_estimated_bytes);
         for (kind, usage) in other.types {
             self.types.entry(kind).or_default().add(usage);
         }

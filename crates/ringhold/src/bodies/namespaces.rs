@@ -28,6 +28,15 @@ pub struct Namespace {
     /// Absent if it has the defaults.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub colocation: Option<super::ColocationSettings>,
+    /// Absent if it is `off`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub compression: Option<String>,
+    /// Absent if it is `primary`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reads: Option<String>,
+    /// The key prefixes with early refresh. Absent if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub early_refresh: Vec<String>,
     /// The keys in the whole cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub entries: Option<u64>,

@@ -58,7 +58,7 @@ pub(super) fn read_now(node: &LocalNode, key: &[u8]) -> Option<Option<Bytes>> {
         Lookup::Hit(entry)
             if entry.kind() == KIND_BYTES && entry.content_type() == ContentType::NONE =>
         {
-            match entry.value() {
+            match entry.value().ok()?.get() {
                 ValueRef::Bytes(bytes) => Some(Bytes::copy_from_slice(bytes)),
                 ValueRef::Large(_) => return None,
             }

@@ -234,6 +234,10 @@ fn perform(shared: &Shared, now: Now, output: Output) {
             "{count} entries were evicted or left out to fit the slots that a node has taken \
              over or loaded: add memory or a node"
         ),
+        Output::SettingOverridden { name, given, stored } => tracing::warn!(
+            "{name} is {stored:?} from an earlier CONFIG SET, which overrides the configured \
+             {given:?}: change it with CONFIG SET"
+        ),
         Output::MemoryLimitRefused { why } => {
             shared.status.note(now.instant, Notice::MemoryStays { why });
         }

@@ -3,6 +3,7 @@
 mod backup;
 pub(crate) mod balancer;
 pub(crate) mod batch;
+mod caching;
 mod channels;
 mod clients;
 pub(crate) mod cluster;

@@ -193,7 +193,7 @@ impl Runner {
         };
         let plan = BackupPlan {
             is_early: self.schedule.is_early(),
-            used_bytes: self.state.shared.node.budget.used(),
+            used_bytes: self.state.shared.raw_bytes(),
         };
         self.set_saved_entries(true);
         let entry_count = self.dir.write(self, plan, has_lost_slots)?;

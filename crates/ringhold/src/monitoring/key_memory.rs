@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use ringhold_node::commands::keys::keyspace::{FRAGMENT_BITS, ScanPosition};
 use ringhold_node::commands::keys::kind_name;
+use ringhold_node::compression::Estimate;
 use ringhold_shard::access::Access;
 use ringhold_store::entry::EntryRef;
 use ringhold_types::id::NamespaceId;
@@ -53,12 +54,14 @@ struct Tally<'a> {
     prefixes: BTreeMap<Vec<u8>, Usage>,
     /// Largest first.
     largest: Vec<KeyMemory>,
+    saved_bytes: u64,
+    estimate: Estimate,
 }
 
 /// Measures the start of the requested range, or all of it.
 pub(super) fn measure(shared: &Shared, request: &Request, now: Now) -> Measurement {
-    let (types, prefixes, largest) = Default::default();
-    let mut tally = Tally { request, steps: 0, types, prefixes, largest };
+    let (types, prefixes, largest, estimate) = Default::default();
+    let mut tally = Tally { request, steps: 0, types, prefixes, largest, saved_bytes: 0, estimate };
     let (mut access, namespace) = (Access::each(&shared.shards), NamespaceId(request.namespace));
     let (mut at, mut slot_count) = (request.range.start, 0);
     while let Some(ScanPosition { slot, fragment }) = ScanPosition::of_cursor(at)
@@ -93,6 +96,8 @@ impl Tally<'_> {
         let (key, bytes, kind) = (entry.key(), entry.charge(), kind_name(entry.kind()));
         self.steps += 1 + key.len() / STEP_LEN;
         let Some(prefix) = self.request.group_of(key) else { return };
+        self.saved_bytes += entry.saved_len() as u64;
+        self.estimate.add(entry);
         let deadline = entry.deadlines().hard;
         let usage = Usage { keys: 1, bytes, expiring_keys: deadline.is_some().into() };
         self.types.entry(kind).or_default().add(usage);
@@ -110,7 +115,12 @@ impl Tally<'_> {
     }
 
     fn into_report(self) -> MemoryReport {
-        let mut report = MemoryReport { largest: self.largest, ..MemoryReport::default() };
+        let mut report = MemoryReport {
+            largest: self.largest,
+            compression_saved_bytes: self.saved_bytes,
+            compression_estimated_bytes: self.estimate.saving(),
+            ..MemoryReport::default()
+        };
         for (kind, usage) in self.types {
             report.total.add(usage);
             report.types.insert(kind.to_owned(), usage);

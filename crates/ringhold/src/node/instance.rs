@@ -119,7 +119,12 @@ impl Instance {
             (ListenerProtocol::RespCluster, bind_all(&settings.resp_cluster, settings.threads)?),
             (ListenerProtocol::Admin, bind_all(&settings.admin, 1)?),
             (ListenerProtocol::Memcached, bind_all(&settings.memcached, settings.threads)?),
+            (ListenerProtocol::RespSentinel, bind_all(&settings.resp_sentinel, 1)?),
+            (ListenerProtocol::RespReplica, bind_all(&settings.resp_replica, settings.threads)?),
         ];
+        if let Some(mode) = settings.redis.socket_mode {
+            bound[1].1.iter().try_for_each(|it| it.set_mode(mode)).map_err(StartError::Listen)?;
+        }
         let listener = PeerListener::bind(&settings.peer).map_err(StartError::Peer)?;
         let peer = listener.address;
         let waiting_room = WaitingRoom::new(&bound, settings);
@@ -127,6 +132,8 @@ impl Instance {
             .map_err(StartError::Cluster)?;
         let state = state(settings, users.clone(), geometry, port_of(&bound[1].1), entry.hash_seed);
         let mut shared = shared(settings, state.map_err(StartError::System)?);
+        shared.node.replica_port = port_of(&bound[6].1);
+        settings.redis.apply(&shared.node).map_err(StartError::Settings)?;
         shared.unix_listeners = std::array::from_fn(|idx| unix_of(&bound[idx].1));
         shared.peer_security = Arc::clone(context.security);
         let shared = Arc::new(shared);
@@ -149,7 +156,7 @@ impl Instance {
     }
 
     fn run(
-        bound: [(ListenerProtocol, Vec<Bound>); 5],
+        bound: [(ListenerProtocol, Vec<Bound>); 7],
         peer: SocketAddr,
         shared: &Arc<Shared>,
     ) -> io::Result<Self> {
@@ -175,6 +182,8 @@ impl Instance {
                 ListenerProtocol::Http => node.addresses.http = addresses,
                 ListenerProtocol::Resp => node.addresses.resp = addresses,
                 ListenerProtocol::RespCluster => node.addresses.resp_cluster = addresses,
+                ListenerProtocol::RespSentinel => node.addresses.sentinel = addresses,
+                ListenerProtocol::RespReplica => node.addresses.replica = addresses,
                 ListenerProtocol::Admin => node.addresses.admin = addresses,
                 ListenerProtocol::Memcached => node.addresses.memcached = addresses,
             }
@@ -208,7 +217,9 @@ impl Instance {
 
     /// Replaces the listen addresses in `settings` with those that this instance has bound.
     pub(super) fn pin_addresses(&self, settings: &mut NodeConfig) {
-        let ListenAddresses { http, resp, resp_cluster, admin, memcached } = self.addresses.clone();
+        let ListenAddresses { http, resp, resp_cluster, admin, memcached, sentinel, replica } =
+            self.addresses.clone();
+        (settings.resp_sentinel, settings.resp_replica) = (sentinel, replica);
         (settings.admin, settings.memcached) = (admin, memcached);
         (settings.http, settings.resp, settings.resp_cluster) = (http, resp, resp_cluster);
         settings.peer = ListenAddress::Tcp(self.peer);

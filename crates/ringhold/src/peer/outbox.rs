@@ -95,6 +95,8 @@ struct Stripe {
 #[derive(Debug, Default)]
 pub(crate) struct SharedOutbox {
     pub(crate) broker: Arc<Broker>,
+    /// The bytes of requests, replies and replication that were sent to each zone.
+    pub(crate) sent_lens: Mutex<BTreeMap<Arc<str>, u64>>,
     outgoing: Mutex<Outgoing>,
     stripes: [Stripe; STRIPES_MAX as usize],
     stripe_mask: AtomicU8,
@@ -278,6 +280,9 @@ impl SharedOutbox {
             channels.iter().filter(|it| it.0.lane != Lane::Control)
         {
             let mut writer = writer.lock();
+            if let (len @ 1.., Some(node)) = (writer.take_sent_len(), view.map.node(to.node)) {
+                *self.sent_lens.lock().entry(Arc::clone(&node.announced.zone)).or_default() += len;
+            }
             writer.tolerate_busy_peer(now, view.busy().until(*to));
             if lane.unstriped() == Lane::Data {
                 let delay = delays.entry(*to).or_default();

@@ -53,6 +53,8 @@ pub(crate) struct PeerWriter {
     unsent_len: usize,
     /// Total bytes that the kernel has accepted.
     taken_len: u64,
+    /// The part of them that the metrics have.
+    counted_len: u64,
     /// The large replies that are not fully sent, oldest first. Each holds the value of `taken_len`
     /// at its end, and its size in bytes.
     replies: VecDeque<(u64, usize)>,
@@ -77,6 +79,7 @@ impl PeerWriter {
             sent: 0,
             unsent_len: 0,
             taken_len: 0,
+            counted_len: 0,
             replies,
             flushed_until: Instant(u64::MAX),
             checkpoint: (Instant(u64::MAX), 0),
@@ -221,6 +224,11 @@ impl PeerWriter {
             Some(piece) if piece.len() + bytes.len() < PIECE_LEN => piece.extend_from_slice(&bytes),
             _ => self.pieces.push_back(bytes),
         }
+    }
+
+    /// Returns the bytes that were sent since the last call.
+    pub(super) fn take_sent_len(&mut self) -> u64 {
+        self.taken_len - std::mem::replace(&mut self.counted_len, self.taken_len)
     }
 
     /// Writes as much queued data as the kernel accepts, up to a limit that bounds how long the

@@ -81,6 +81,13 @@ pub struct NodeConfig {
     pub admin: Vec<ListenAddress>,
     /// Listen addresses for memcached clients. Default: none.
     pub memcached: Vec<ListenAddress>,
+    /// Listen addresses at which the node is only a Redis Sentinel. Default: none.
+    pub resp_sentinel: Vec<ListenAddress>,
+    /// Listen addresses like `resp` that Sentinel clients are given as a replica. Default: none.
+    pub resp_replica: Vec<ListenAddress>,
+    /// The settings of a `redis.conf` that have no field of their own.
+    #[doc(hidden)]
+    pub redis: super::RedisSettings,
     /// File with users and their permissions, in the format of Redis.
     pub acl_file: Option<PathBuf>,
     /// File to which administrative actions and failed logins are appended as JSON lines.
@@ -143,6 +150,9 @@ impl From<Settings> for NodeConfig {
             tls: None,
             admin: Vec::new(),
             memcached: Vec::new(),
+            resp_sentinel: Vec::new(),
+            resp_replica: Vec::new(),
+            redis: super::RedisSettings::default(),
             acl_file: None,
             audit_log: None,
             snapshot_dir: None,
@@ -245,8 +255,7 @@ impl NodeConfig {
         self.check_replica_port()?;
         self.check_tls()?;
         self.check_backups()?;
-        self.check_admin()?;
-        self.check_memcached()?;
+        self.check_further_listeners()?;
         self.check_bootstrap_expect()
     }
 
@@ -304,29 +313,23 @@ impl NodeConfig {
         Err(SettingsError::new(setting, format!("requires {missing}")))
     }
 
-    /// Checks the `admin` addresses as further `http` addresses of the otherwise valid settings.
-    fn check_admin(&self) -> Result<(), SettingsError> {
-        if self.admin.is_empty() {
-            return Ok(());
-        }
+    /// Checks the other listeners as further `http` addresses of the otherwise valid settings.
+    fn check_further_listeners(&self) -> Result<(), SettingsError> {
         let mut merged = self.clone();
-        merged.memcached.clear();
-        merged.settings.http.append(&mut merged.admin);
-        merged.check().map_err(|SettingsError { setting, reason }| {
-            SettingsError::new("admin", reason.replace("`http`", &format!("`{setting}`")))
-        })
-    }
-
-    /// Checks the `memcached` addresses in the same way.
-    fn check_memcached(&self) -> Result<(), SettingsError> {
-        if self.memcached.is_empty() {
-            return Ok(());
+        let further = [
+            ("admin", &mut merged.admin),
+            ("memcached", &mut merged.memcached),
+            ("resp-sentinel", &mut merged.resp_sentinel),
+            ("resp-replica", &mut merged.resp_replica),
+        ]
+        .map(|(name, addresses)| (name, std::mem::take(addresses)));
+        for (name, addresses) in further.into_iter().filter(|it| !it.1.is_empty()) {
+            merged.settings.http.extend(addresses);
+            merged.check().map_err(|SettingsError { setting, reason }| {
+                SettingsError::new(name, reason.replace("`http`", &format!("`{setting}`")))
+            })?;
         }
-        let mut merged = self.clone();
-        merged.settings.http.append(&mut merged.memcached);
-        merged.check().map_err(|SettingsError { setting, reason }| {
-            SettingsError::new("memcached", reason.replace("`http`", &format!("`{setting}`")))
-        })
+        Ok(())
     }
 
     /// Returns the names that HTTP clients may use in `Host`: the configured ones and the announced

@@ -188,6 +188,12 @@ file_with_settings! {
         /// `memcached`: listen addresses for memcached clients.
         #[serde(default, deserialize_with = "addresses")]
         pub memcached: Option<Vec<ListenAddress>>,
+        /// `resp-sentinel`: see [`super::NodeConfig::resp_sentinel`].
+        #[serde(default, deserialize_with = "addresses")]
+        pub resp_sentinel: Option<Vec<ListenAddress>>,
+        /// `resp-replica`: see [`super::NodeConfig::resp_replica`].
+        #[serde(default, deserialize_with = "addresses")]
+        pub resp_replica: Option<Vec<ListenAddress>>,
         /// `acl-file`: see [`super::NodeConfig::acl_file`].
         #[serde(default, deserialize_with = "text")]
         pub acl_file: Option<PathBuf>,

@@ -213,7 +213,9 @@ fn now(ms: u64) -> Now {
 }
 
 fn number_of(entry: &EntryRef<'_>) -> u64 {
-    let ValueRef::Bytes(bytes) = entry.value() else { panic!("unexpected large value") };
+    let Some(ValueRef::Bytes(bytes)) = entry.uncompressed() else {
+        panic!("unexpected large value")
+    };
     let digits = bytes.iter().position(|&byte| byte != b'0').unwrap_or(bytes.len() - 1);
     let number = number::parse_i64(&bytes[digits..]).expect("values are numbers");
     u64::try_from(number).expect("values are not negative")

@@ -2,11 +2,12 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use ringhold_node::commands::http;
 use ringhold_node::session::Session;
 use ringhold_request::output::Output;
-use ringhold_shard::client_registry::ClientEntry;
+use ringhold_shard::client_registry::{ClientEntry, ServerRole};
 use ringhold_types::time::Now;
 
 use super::connection::{Connection, Stream};
@@ -81,31 +82,7 @@ impl Worker {
         let Some(client_id) = self.shared.admit(self.idx) else {
             return self.add_reserved(stream, protocol, now);
         };
-        let session = match protocol {
-            ListenerProtocol::Http | ListenerProtocol::Admin => {
-                Session::http_from(&stream.addresses().0)
-            }
-            ListenerProtocol::Resp
-            | ListenerProtocol::RespCluster
-            | ListenerProtocol::Memcached => {
-                let (address, local) = stream.addresses();
-                let descriptor = stream.descriptor();
-                let record =
-                    ClientEntry::with_descriptor(client_id, address, local, now.unix(), descriptor);
-                let record = Arc::new(record);
-                self.shared.node.clients.add(Arc::clone(&record));
-                let is_password_required = self.shared.node.users.is_login_required();
-                match protocol {
-                    ListenerProtocol::RespCluster => {
-                        Session::resp_cluster(record, is_password_required)
-                    }
-                    ListenerProtocol::Memcached => Session::memcache(record, is_password_required),
-                    ListenerProtocol::Resp | ListenerProtocol::Http | ListenerProtocol::Admin => {
-                        Session::resp(record, is_password_required)
-                    }
-                }
-            }
-        };
+        let session = self.new_session(client_id, &stream, protocol, now);
         let idx = self.connections.insert(Connection::new(stream, session, now.instant));
         self.connections
             .get(idx)
@@ -124,10 +101,43 @@ impl Worker {
         self.enqueue(idx);
     }
 
+    fn new_session(
+        &self,
+        client_id: u64,
+        stream: &Stream,
+        protocol: ListenerProtocol,
+        now: Now,
+    ) -> Session {
+        let (node, (address, local)) = (&self.shared.node, stream.addresses());
+        let (role, new): (_, fn(_, _) -> _) = match protocol {
+            ListenerProtocol::Http | ListenerProtocol::Admin => {
+                return Session::http_from(&address);
+            }
+            ListenerProtocol::Resp => (ServerRole::Primary, Session::resp),
+            ListenerProtocol::RespSentinel => (ServerRole::Sentinel, Session::resp),
+            ListenerProtocol::RespReplica => (ServerRole::Replica, Session::resp),
+            ListenerProtocol::RespCluster => (ServerRole::Primary, Session::resp_cluster),
+            ListenerProtocol::Memcached => (ServerRole::Primary, Session::memcache),
+        };
+        let mut record = ClientEntry::with_descriptor(
+            client_id,
+            address,
+            local,
+            now.unix(),
+            stream.descriptor(),
+        );
+        let uses_sentinel = role != ServerRole::Primary
+            || protocol == ListenerProtocol::Resp && !self.shared.config.resp_sentinel.is_empty();
+        (record.role, record.uses_sentinel) = (role, uses_sentinel.into());
+        let record = Arc::new(record);
+        node.clients.add(Arc::clone(&record));
+        new(record, node.users.is_login_required())
+    }
+
     /// Sets the options of a TCP socket, and starts TLS on it if the node has a certificate.
     fn prepare(&self, stream: Stream, protocol: ListenerProtocol) -> Stream {
         let Stream::Tcp(socket) = stream else { return stream };
-        super::socket::tune(&socket);
+        super::socket::tune(&socket, self.shared.node.tunables.keepalive_secs.load(Relaxed));
         let application = if protocol.is_http() { Application::Http } else { Application::Resp };
         match &self.shared.tls {
             Some(tls) => {
@@ -172,7 +182,10 @@ impl Worker {
             ListenerProtocol::Http | ListenerProtocol::Admin => {
                 http::write_refusal(&http::too_many_connections(), &self.shared.node, &mut reply);
             }
-            ListenerProtocol::Resp | ListenerProtocol::RespCluster => {
+            ListenerProtocol::Resp
+            | ListenerProtocol::RespCluster
+            | ListenerProtocol::RespSentinel
+            | ListenerProtocol::RespReplica => {
                 reply.bytes.extend_from_slice(TOO_MANY_CLIENTS);
             }
             ListenerProtocol::Memcached => {

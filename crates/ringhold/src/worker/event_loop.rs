@@ -14,6 +14,7 @@
 //! Readiness is edge-triggered (`mio`). A connection that may have more data goes to the back of
 //! `ready` and is read again in the next batch.
 
+mod batch_time;
 mod upkeep;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -42,7 +43,6 @@ use super::uring::UringBatch;
 use crate::clock::Clock;
 use crate::http::ControlPlane;
 use crate::settings::IoUring;
-use crate::shards::check_clock;
 use crate::shared::Shared;
 use crate::{memory, process};
 
@@ -72,6 +72,10 @@ pub(crate) enum ListenerProtocol {
     Resp,
     /// RESP with the Redis Cluster protocol.
     RespCluster,
+    /// RESP with only the commands of a Sentinel.
+    RespSentinel,
+    /// Like `Resp`, for Sentinel clients that insist on a replica.
+    RespReplica,
     Memcached,
     /// HTTP for administration, which the control plane serves.
     Admin,
@@ -250,7 +254,9 @@ impl Worker {
             self.end_sleeps(now);
             self.flush_broker();
             self.serve_ready(now);
-            self.events().coordinate(now);
+            // After a long batch, the times in its replies would look like those of a wrong clock.
+            let later = if self.shared.shards.is_routed() { self.clock.now() } else { now };
+            self.events().coordinate(later);
             if self.wait_end.is_some_and(|end| end <= now.instant) {
                 self.end_waits(now);
             }
@@ -348,15 +354,6 @@ impl Worker {
         if self.batch.has_forwarded() {
             self.serve_forwarded();
         }
-    }
-
-    /// Reads the clock for a batch, because no command may see a time from before it was received.
-    #[inline]
-    pub(super) fn time_of_batch(&mut self) -> Now {
-        let now = self.clock.now();
-        // Check before any reply relies on leases that a clock jump has invalidated.
-        check_clock(&self.shared.shards, &mut self.clock);
-        now
     }
 
     /// Reads, executes and replies for all connections that are ready now, in batches that fit the
@@ -675,6 +672,7 @@ impl Worker {
         if self.idx == 0 {
             self.update_broker(now);
             self.shared.node.broker.tick(self.shared.node.users.generation(), now.instant);
+            self.shared.node.enforce_output_limits(now);
             self.shared.node.stats.sample(now.instant);
             let budget = &self.shared.node.budget;
             memory::expect(budget.limit());

@@ -2,7 +2,7 @@
 //! clients among them.
 
 use std::net::{SocketAddr, TcpListener};
-use std::os::unix::fs::FileTypeExt;
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
@@ -30,6 +30,15 @@ pub(crate) struct Bound {
     pub(crate) address: ListenAddress,
     /// One socket per worker, in worker order, for TCP. A single socket for a Unix path.
     pub(crate) sockets: Vec<Listener>,
+}
+
+impl Bound {
+    /// Sets the permissions of a Unix socket.
+    pub(crate) fn set_mode(&self, mode: u32) -> Result<(), ListenError> {
+        let ListenAddress::Unix(path) = &self.address else { return Ok(()) };
+        std::fs::set_permissions(path, PermissionsExt::from_mode(mode))
+            .map_err(|source| ListenError { address: self.address.clone(), source })
+    }
 }
 
 /// The error returned when a node cannot listen on an address.

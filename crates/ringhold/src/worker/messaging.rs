@@ -39,7 +39,7 @@ impl Worker {
             let record = self.connections.get(idx).and_then(|it| it.session.record());
             match record.and_then(|it| Some((&it.address, it.disconnect_reason()?))) {
                 Some((address, reason)) => {
-                    tracing::warn!("disconnected the subscriber at {address}, because {reason}");
+                    tracing::warn!("disconnected the client at {address}, because {reason}");
                     self.close(idx);
                 }
                 None => self.enqueue(idx),

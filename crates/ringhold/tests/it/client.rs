@@ -735,6 +735,10 @@ fn nodes_are_added_and_removed() {
         assert!(matches!(none, Err(ClientError::Refused(Problem { status: 404, .. }))));
         let added = client.add_node(&second.peer().to_string()).await?.end().await?;
         assert_eq!((&*added.state, added.slots_done), ("done", added.slots_total));
+        // Either node may have run the operation, and the map of the other may lag.
+        let views = [&first, &second].map(Node::cluster);
+        assert!(views.iter().any(|it| replicated(it, 2)), "{views:?}");
+        await_all(&[&first, &second], "both have the map", |it| replicated(it, 2));
         let cluster = client.cluster().await?;
         assert!(cluster.nodes.iter().all(|node| node.copies == usize::from(SLOTS)), "{cluster:?}");
         assert!(client.remove_node("none", Removal::Drain).await.is_err());

@@ -116,6 +116,11 @@ fn cluster_client_finds_each_key_on_one_node_wherever_it_moves() {
             page[0].as_str().unwrap().clone_into(&mut cursor);
         }
         assert_eq!(names(&client.request("KEYS *")), found);
+        for command in ["MULTI", "KEYS *", "PING", "SCAN 0 COUNT 1000"] {
+            client.request(command);
+        }
+        let listed = client.request("EXEC");
+        assert_eq!([names(&listed[0]), names(&listed[2][1])], [found.clone(), found.clone()]);
         all.extend(found);
     }
     assert_eq!((all.len(), BTreeSet::from_iter(all).len()), (300, 300));

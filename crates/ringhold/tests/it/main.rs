@@ -4,7 +4,9 @@
 
 mod any_command;
 mod authority;
+mod caching;
 mod client;
+mod client_suites;
 mod cluster;
 mod colocation;
 mod commands;

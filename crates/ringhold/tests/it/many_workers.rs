@@ -38,9 +38,19 @@ fn scripts_that_lock_undeclared_keys_in_any_order_are_atomic() {
     std::thread::scope(|scope| {
         for first in 0..8 {
             let (mut client, command) = (resp(&node), format!("EVAL \"{script}\" 0 {first}"));
-            scope.spawn(move || (0..300).for_each(|_| check(&mut client, &command, ":1")));
+            scope.spawn(move || {
+                for count in 1..=150 {
+                    check(&mut client, &command, ":1");
+                    let transaction = format!("MULTI; INCR own{first}; {command}; EXEC");
+                    check(
+                        &mut client,
+                        &transaction,
+                        &format!("+OK; +QUEUED; +QUEUED; *2; :{count}; :1"),
+                    );
+                }
+            });
         }
-        let counts = "EVAL \"return redis.call('info', 'keyspace'):find('keys=[1-7]')\" 0";
+        let counts = "EVAL \"return redis.call('info', 'keyspace'):find('keys=[1-7],')\" 0";
         let client = &mut resp(&node);
         (0..300).for_each(|_| check(client, counts, "$-1"));
     });

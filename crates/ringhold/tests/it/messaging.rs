@@ -69,6 +69,8 @@ fn client_that_closes_during_its_first_attempt_takes_no_later_element() {
     for idx in 0..60 {
         let mut waiter = resp(&a);
         call(&mut waiter, "PING", "+PONG");
+        // The command and the close share a packet. A second attempt could begin between two.
+        socket2::SockRef::from(&waiter.stream).set_tcp_cork(true).unwrap();
         waiter.send(format!("BLPOP {} q{idx} 0\r\n", ["", "x"][idx % 2]));
         drop(waiter);
         call(&mut resp(&a), &format!("RPUSH q{idx} job"), ":1");
@@ -114,7 +116,11 @@ fn costly_pattern_disconnects_only_its_subscriber() {
 #[test]
 fn waiter_on_several_keys_gets_the_first_push() {
     let (alone, nodes) = (crate::start(), crate::cross_slot::trio());
-    for (node, tag) in [(&alone, ""), (&nodes[0], "{q}"), (&nodes[0], ""), (&nodes[1], "")] {
+    let split = crate::cross_slot::trio();
+    crate::cross_slot::configure(&split, r#"{"cross_slot_transactions":"split"}"#, "split");
+    for (node, tag) in
+        [(&alone, ""), (&nodes[0], "{q}"), (&nodes[0], ""), (&nodes[1], ""), (&split[0], "")]
+    {
         let [mut waiter, mut other] = [node; 2].map(resp);
         let tagged = |text: &str| text.replace('@', tag).replace("; ", "\r\n");
         for pop in ["BLPOP @a @b 0", "BLMPOP 0 3 @a @c @b LEFT"] {

@@ -24,7 +24,7 @@ use ringhold_cluster::replication::Ticket;
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
-pub use tracking::Redirect;
+pub use tracking::{ChangedKey, Redirect};
 
 use super::events::EventClasses;
 use super::key_filter::KeyFilter;
@@ -68,7 +68,6 @@ pub struct Census {
 #[derive(Clone, Copy)]
 pub(crate) struct KeyChange<'a> {
     pub(crate) id: KeyId,
-    pub(crate) key: &'a [u8],
     /// Returns whether the change may end the wait of a line.
     pub(crate) affects: &'a dyn Fn(Line) -> bool,
     pub(crate) is_deletion: bool,
@@ -108,6 +107,8 @@ struct State {
     /// The number of links that each waiting reply depends on, by its ticket.
     barriers: BTreeMap<u64, usize>,
     topics: Topics,
+    /// The subscriptions on the Sentinel port, which get only this node's notices.
+    sentinel_topics: Topics,
     /// The last message that has arrived from the transactions of each slot.
     positions: BTreeMap<Slot, Position>,
     /// The latest time at which one of those messages was sent, on the cluster's clock.
@@ -147,6 +148,7 @@ impl Default for Broker {
             links: BTreeMap::new(),
             barriers: BTreeMap::new(),
             topics: Topics::default(),
+            sentinel_topics: Topics::default(),
             positions: BTreeMap::new(),
             committed_sent_us: 0,
             readers: Readers::new(filter.clone()),
@@ -185,6 +187,12 @@ impl Broker {
         self.summary.is_observing.load(Relaxed)
     }
 
+    /// Returns whether any client tracks keys with `BCAST`.
+    #[inline]
+    pub fn has_prefixes(&self) -> bool {
+        self.summary.has_prefixes.load(Relaxed)
+    }
+
     /// Returns the classes of keyspace notifications that are published.
     #[inline]
     pub fn active_events(&self) -> EventClasses {
@@ -201,7 +209,7 @@ impl Broker {
     /// Neither waits for the commit. The request that follows does, and a change that is lost
     /// only makes that request unnecessary. Returns whether the change is a [`Push`].
     pub(crate) fn key_changed(&self, change: KeyChange<'_>, now: Instant) -> bool {
-        if !self.filter.may_contain(change.id) && !self.summary.has_prefixes.load(Relaxed) {
+        if !self.filter.may_contain(change.id) {
             return false;
         }
         let mut state = self.lock_at(now);
@@ -219,7 +227,7 @@ impl Broker {
     }
 
     /// Records that a slot was cleared. The slots of one command are reported together.
-    pub(crate) fn slot_cleared(&self) {
+    pub fn slot_cleared(&self) {
         self.lock().is_cleared = true;
     }
 

@@ -13,8 +13,8 @@ use ringhold_types::id::NamespaceId;
 
 use super::Topic;
 
-/// Maximum bytes that wait for one client.
-pub(super) const INBOX_LEN_MAX: usize = 32 << 20;
+/// The default limit on the bytes that wait for one client.
+pub const INBOX_LEN_DEFAULT: usize = 32 << 20;
 /// Maximum memory of all inboxes of a node, in bytes. Above it, the fullest inbox is dropped.
 pub(super) const INBOXES_LEN_MAX: usize = 256 << 20;
 /// Memory of a push apart from its content, in bytes.
@@ -32,8 +32,9 @@ pub enum Push {
         namespace: Option<NamespaceId>,
     },
     Invalidation(Invalidation),
-    /// An invalidation that a client with `REDIRECT` has passed on.
-    Redirected(Invalidation),
+    /// The keys of an invalidation that a client with `REDIRECT` has passed on. Without any, all
+    /// keys may have changed.
+    Redirected(Vec<Arc<[u8]>>),
     /// The client with this ID, to which invalidations are redirected, is gone.
     RedirectBroken(u64),
 }
@@ -54,9 +55,10 @@ impl SharedPush {
         let len = PUSH_OVERHEAD_LEN
             + match &push {
                 Push::Message { encoded, .. } => encoded.len(),
-                Push::Invalidation(key) | Push::Redirected(key) => {
-                    key.as_ref().map_or(0, |(_, key)| key.len())
+                Push::Redirected(keys) => {
+                    keys.iter().map(|it| PUSH_OVERHEAD_LEN / 4 + it.len()).sum()
                 }
+                Push::Invalidation(key) => key.as_ref().map_or(0, |(_, key)| key.len()),
                 Push::RedirectBroken(_) => 0,
             };
         total_len.fetch_add(len, Relaxed);
@@ -163,15 +165,15 @@ impl Inbox {
         (queue.entries.len(), queue.len)
     }
 
-    /// Appends a push. Returns false if that exceeds [`INBOX_LEN_MAX`].
-    pub(super) fn add(&self, push: &Arc<SharedPush>) -> bool {
+    /// Appends a push, and returns the bytes of all.
+    pub(super) fn add(&self, push: &Arc<SharedPush>) -> usize {
         let mut queue = self.lock();
         if self.disconnect.get().is_none() {
             push.total_len.fetch_add(ENTRY_LEN, Relaxed);
             queue.entries.push_back(Entry(Arc::clone(push)));
             queue.len += push.len;
         }
-        queue.len <= INBOX_LEN_MAX
+        queue.len
     }
 
     /// Returns the oldest push. It counts toward the limits until [`Self::pop`] removes it.
@@ -194,8 +196,7 @@ impl Inbox {
     pub(crate) fn disconnect_reason(&self) -> Option<&'static str> {
         self.disconnect.get().map(|reason| match reason {
             Disconnect::TooSlow => {
-                "it reads its messages too slowly (the limit is 32 MiB per client and 256 MiB per \
-                 node)"
+                "it reads its messages too slowly (see client-output-buffer-limit)"
             }
             Disconnect::MessagesLost => "it may have missed messages from another node",
             Disconnect::CostlyPattern => {

@@ -31,6 +31,8 @@ impl Tracked {
 
 #[derive(Debug)]
 pub(super) struct Readers {
+    /// Maximum number of keys, or 0 if only their memory counts.
+    pub(super) count_max: u64,
     keys: BTreeMap<KeyId, Tracked>,
     len: usize,
     /// The last evicted key. Eviction goes around in hash order, so every key gets its turn.
@@ -40,7 +42,7 @@ pub(super) struct Readers {
 
 impl Readers {
     pub(super) fn new(filter: KeyFilter) -> Self {
-        Self { keys: BTreeMap::new(), len: 0, hand: None, filter }
+        Self { keys: BTreeMap::new(), len: 0, hand: None, count_max: 0, filter }
     }
 
     pub(super) fn key_count(&self) -> usize {
@@ -75,7 +77,8 @@ impl Readers {
 
     /// Removes and returns an entry if the table is too large for a node with `memory` bytes.
     pub(super) fn evict(&mut self, memory: u64) -> Option<(KeyId, Tracked)> {
-        if self.len as u64 <= TABLE_LEN_MAX.min(memory / MEMORY_DIVISOR) {
+        let has_too_many = (1..self.keys.len() as u64).contains(&self.count_max);
+        if !has_too_many && self.len as u64 <= TABLE_LEN_MAX.min(memory / MEMORY_DIVISOR) {
             return None;
         }
         let next = self.hand.and_then(|hand| self.keys.range(hand..).next());

@@ -54,6 +54,12 @@ pub(super) enum Record {
         target: u64,
         key: Option<Arc<[u8]>>,
     },
+    /// Like `Redirect`, for keys that share a message. Needs feature version 4.
+    RedirectKeys {
+        source: u64,
+        target: u64,
+        keys: Vec<Arc<[u8]>>,
+    },
     /// The reply to a `Redirect` whose target is gone.
     RedirectBroken {
         source: u64,
@@ -106,5 +112,6 @@ encoded_enum!(Record, "record" {
     11 => Monitored { namespace, args },
     12 => Committed { slot, position, deadline_us, message },
     13 => Dated { replied_us, message },
-    14 => Omitted { positions, message }
+    14 => Omitted { positions, message },
+    15 => RedirectKeys { source, target, keys }
 });

@@ -136,6 +136,11 @@ impl ShardState {
         self.store.swap_collection(self.target_of(key, now), other)
     }
 
+    /// Adds to the statistics of removals.
+    pub fn count_expired_fields(&mut self, count: usize) {
+        self.log.removed.expired_fields += count as u64;
+    }
+
     /// Removes some expired fields of the hash at `key`, if this member may, and returns their
     /// number. The operation also tells the backups the slot's time, so no field that is hidden now
     /// can reappear after a failover.
@@ -159,7 +164,7 @@ impl ShardState {
             let edited = self.edit_collection(key, expired.delta(), now);
             self.replace_capture(capture);
             assert!(edited.is_ok(), "removing fields needs no memory");
-            self.log.removed.expired_fields += count as u64;
+            self.count_expired_fields(count);
             if let Lookup::Miss = self.peek(key, now) {
                 self.log.with_removals(|it, now| {
                     it.note_key(key.namespace, key.at, Cause::Expired, now);

@@ -52,6 +52,7 @@ use ringhold_cluster::replication::effect_buffer::{EffectBuffer, EffectBytes};
 use ringhold_request::client_request::ClientRequestId;
 use ringhold_store::collection::Collection;
 use ringhold_store::collection::{Kind, is_valid_packed};
+use ringhold_store::compression::Damaged;
 use ringhold_store::entry::{Change, ChangeValue, EntryRef, KIND_BYTES, KIND_MAX, ValueRef};
 use ringhold_store::hash::HashSeed;
 use ringhold_types::entry::{ContentType, Deadlines, Version};
@@ -270,8 +271,11 @@ impl Writer {
         if let Some(trees) = entry.trees() {
             return self.put_trees(namespace, &put, trees);
         }
+        let Ok(value) = entry.value() else {
+            return self.put(namespace, &Put { kind: Damaged::KIND, ..put }, Chunks::One(&[]));
+        };
         let packed;
-        let chunks = match entry.value() {
+        let chunks = match value.get() {
             value if put.kind != KIND_BYTES => {
                 packed = collection::plain_form(put.kind, value);
                 Chunks::One(&packed)
@@ -460,7 +464,9 @@ impl Effect<'_> {
             .key()
             .is_none_or(|(id, key)| Slot::home_of(id) == slot || Slot::of_key(key) == slot);
         let Self::Put { kind, value, .. } = self else { return is_here };
-        is_here && Kind::of(*kind).is_none_or(|kind| is_valid_packed(kind, value))
+        is_here
+            && (*kind != Damaged::KIND || value.is_empty())
+            && Kind::of(*kind).is_none_or(|kind| is_valid_packed(kind, value))
     }
 
     /// Returns the changed key and its namespace, or `None` if the change names no single key.
@@ -706,7 +712,9 @@ fn version(reader: &mut Reader<'_>) -> Result<Version, Malformed> {
 
 fn kind(reader: &mut Reader<'_>) -> Result<u8, Malformed> {
     let kind = u8::decode(reader)?;
-    if kind > KIND_MAX { Err(Malformed::OutOfRange { field: "kind" }) } else { Ok(kind) }
+    (kind <= KIND_MAX || kind == Damaged::KIND)
+        .then_some(kind)
+        .ok_or(Malformed::OutOfRange { field: "kind" })
 }
 
 fn deadlines(reader: &mut Reader<'_>) -> Result<Deadlines, Malformed> {

@@ -258,6 +258,14 @@ impl Leases {
 }
 
 impl ShardState {
+    /// Evicts a segment if only memory is lacking for another fill lease.
+    pub fn free_memory_for_lease(&mut self, now: Now) {
+        let Leases { rows, budget, .. } = &self.log.leases;
+        if rows.len() < LEASES_MAX && !budget.has_capacity(LEASE_OVERHEAD) {
+            self.evict_one(now);
+        }
+    }
+
     /// Returns the fill lease on `key`, unless it has ended.
     #[inline]
     pub fn fill_lease(&self, key: Key<'_>, now: Now) -> Option<Grant> {

@@ -26,7 +26,7 @@ use super::{Key, OrderingMode, ShardLog, ShardState};
 use crate::messaging::events::{DEL, EXPIRE, Event, PERSIST, SET};
 use crate::messaging::push_order::Source;
 use crate::messaging::waiters::Line;
-use crate::messaging::{Awaited, Broker, KeyChange, KeyId, Message, Party};
+use crate::messaging::{Awaited, Broker, ChangedKey, KeyChange, KeyId, Message, Party};
 
 /// The high bits of the tickets with which messages wait for a commit. No connection has them.
 const TICKET_BASE: u64 = !(u32::MAX as u64);
@@ -63,6 +63,8 @@ pub struct Capture {
     /// Whether the command cannot end the wait of a stream's readers.
     pub is_quiet: bool,
     pub outcomes: BTreeMap<KeyId, KeyOutcome>,
+    /// The changes that the command must [broadcast](Broker::broadcast_changes).
+    pub unsent: Vec<ChangedKey>,
 }
 
 /// The last change to a key.
@@ -97,6 +99,12 @@ pub struct KeyUpdate {
     /// As in [`Capture`].
     skipped: Option<Party>,
     is_quiet: bool,
+}
+
+impl KeyUpdate {
+    pub(super) fn of_key(self, key: Key<'_>) -> ChangedKey {
+        ChangedKey { namespace: key.namespace, key: key.bytes.into(), skipped: self.skipped }
+    }
 }
 
 /// Messages that are published once every slot that holds them has committed.
@@ -216,7 +224,20 @@ impl ShardLog {
             (Change::Edit { .. }, _) => &[(b'h', "hexpired")],
             _ => outcome.events(),
         };
-        self.report_update(key, KeyUpdate { outcome, kind, is_removal, skipped, is_quiet });
+        let update = KeyUpdate { outcome, kind, is_removal, skipped, is_quiet };
+        self.report_update(key, update);
+        // A transaction broadcasts its changes when it commits.
+        if let Some(broker) = self
+            .observer
+            .broker
+            .as_ref()
+            .filter(|it| it.has_prefixes() && self.participation.is_none())
+        {
+            match &mut self.observer.capture {
+                Some(capture) => capture.unsent.push(update.of_key(key)),
+                None => broker.broadcast_changes([update.of_key(key)], self.now.instant),
+            }
+        }
         events.iter().for_each(|event| self.announce(*event, key));
     }
 
@@ -237,7 +258,7 @@ impl ShardLog {
         };
         if let Some(broker) = self.observer.active_broker() {
             let is_deletion = outcome == KeyOutcome::Deleted;
-            let change = KeyChange { id: key.id(), key: key.bytes, affects, is_deletion, skipped };
+            let change = KeyChange { id: key.id(), affects, is_deletion, skipped };
             if broker.key_changed(change, self.now.instant)
                 && matches!(self.mode, OrderingMode::Replicated(_))
             {

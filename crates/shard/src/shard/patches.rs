@@ -47,6 +47,7 @@ impl PatchLog for ShardLog {
         let version = last.next(clock_us);
         *last = version;
         replication.append_patch(target, previous, patch, Stamp { clock_us, version: version.0 });
+        self.changes.total += 1;
         self.notify_observers(target.ns, slot, &put);
         version
     }

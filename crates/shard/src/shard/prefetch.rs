@@ -124,6 +124,16 @@ impl KeyLocation {
         self.slot
     }
 
+    #[must_use]
+    pub fn namespace(self) -> NamespaceId {
+        self.namespace
+    }
+
+    #[must_use]
+    pub fn may_write(self) -> bool {
+        self.may_write
+    }
+
     pub fn in_slot(self, slot: Slot) -> Self {
         Self { slot, ..self }
     }
@@ -230,13 +240,13 @@ impl<'c> Block<'c> {
         probes.iter().for_each(|entry| entry.probe.prefetch());
     }
 
-    /// Returns the block's probes from request `idx` on, in order. See [`Block::finish`].
+    /// Returns the block's probes from request `idx` on, in order.
     #[inline]
     pub fn probes(&self, idx: usize) -> &[LockedProbe] {
         self.probes.get(idx.wrapping_sub(self.first)..self.len).unwrap_or_default()
     }
 
-    /// Fast path of [`Block::finish`]: returns the value of `key` and counts a hit if no further
+    /// Fast path of a lookup: returns the value of `key` and counts a hit if no further
     /// checks are needed.
     #[inline(always)]
     pub fn finish_plain(
@@ -248,18 +258,17 @@ impl<'c> Block<'c> {
         self.locks.get(usize::from(*lock))?.finish_plain(probe, key, now)
     }
 
-    /// Completes the lookup that a request's probe has begun.
+    /// Returns a request's shard and probe, unless the locks have been released.
     #[inline]
-    pub fn finish(
+    #[must_use]
+    pub fn locked<'p>(
         &self,
-        LockedProbe { lock, probe }: &LockedProbe,
-        key: &[u8],
-        now: Now,
-    ) -> Option<Lookup<'_>> {
-        self.locks.get(usize::from(*lock))?.finish(probe, key, now)
+        LockedProbe { lock, probe }: &'p LockedProbe,
+    ) -> Option<(&ShardState, &'p Probe)> {
+        Some((self.locks.get(usize::from(*lock))?, probe))
     }
 
-    /// Like [`Block::finish`], but also returns the request's shard.
+    /// Completes the lookup that a request's probe has begun, and also returns its shard.
     #[inline(always)]
     pub fn finish_with_shard(
         &self,

@@ -39,6 +39,14 @@ pub struct ReceiptId {
 
 encoded_struct!(ReceiptId { member, client, attempt });
 
+impl ReceiptId {
+    /// Returns the id by which a transfer says that its slot has lost a receipt early. No client
+    /// has this id, so an older release keeps it as a receipt that nothing looks up.
+    fn of_loss() -> Self {
+        Self { client: u64::MAX, ..Self::default() }
+    }
+}
+
 type Owner = (Slot, Member, u64);
 
 #[derive(Debug)]
@@ -70,18 +78,26 @@ impl Receipts {
         store: &Shard,
         now: Now,
     ) {
+        if id == ReceiptId::of_loss() {
+            return self.note_loss(slot, now.instant);
+        }
         let owner = (slot, id.member, id.client);
         self.remove(owner, store);
         while self.len > store.limit() / MEMORY_DIVISOR
             && let Some((_, &(at, oldest))) = self.by_age.first_key_value()
         {
-            self.incomplete.insert(oldest.0, at);
+            self.note_loss(oldest.0, at);
             self.remove(oldest, store);
         }
         let number = self.by_age.last_key_value().map_or(0, |(last, _)| last + 1);
         self.by_age.insert(number, (now.instant, owner));
         self.by_owner.insert(owner, Receipt { attempt: id.attempt, reply: reply.into(), number });
         self.resize(self.len + OVERHEAD_LEN + reply.len() as u64, store);
+    }
+
+    fn note_loss(&mut self, slot: Slot, at: Instant) {
+        let last = self.incomplete.entry(slot).or_insert(at);
+        *last = at.max(*last);
     }
 
     fn remove(&mut self, owner: Owner, store: &Shard) {
@@ -96,7 +112,13 @@ impl Receipts {
         store.update_charge(std::mem::replace(&mut self.len, len), len);
     }
 
-    pub(super) fn of_slot(&self, slot: Slot) -> impl Iterator<Item = (ReceiptId, &[u8])> {
+    /// Returns what a new replica of `slot` must [insert](Self::insert).
+    pub(super) fn to_transfer(&self, slot: Slot) -> impl Iterator<Item = (ReceiptId, &[u8])> {
+        let loss = self.incomplete.get(&slot).map(|_| (ReceiptId::of_loss(), [].as_slice()));
+        self.of_slot(slot).chain(loss)
+    }
+
+    fn of_slot(&self, slot: Slot) -> impl Iterator<Item = (ReceiptId, &[u8])> {
         let from = self.by_owner.range((slot, Member::default(), 0)..);
         from.take_while(move |(owner, _)| owner.0 == slot).map(|(&(_, member, client), it)| {
             (ReceiptId { member, client, attempt: it.attempt }, &*it.reply)
@@ -125,7 +147,7 @@ impl Receipts {
                 if !is_full || now.instant.since(at) < RECEIPT_TTL_MIN {
                     return;
                 }
-                self.incomplete.insert(owner.0, at);
+                self.note_loss(owner.0, at);
             }
             self.remove(owner, store);
         }

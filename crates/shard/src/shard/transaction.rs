@@ -188,6 +188,14 @@ impl Access<'_> {
                 shard.store.commit();
             }
         }
+        let broker = self.held_mut().next().and_then(|it| it.log.observer.active_broker());
+        if let Some(broker) = broker.filter(|it| it.has_prefixes()) {
+            let changes = transaction.notices.iter().filter_map(|notice| {
+                let Notice::Updated(key, update) = notice else { return None };
+                Some(update.of_key(key.borrow()))
+            });
+            broker.broadcast_changes(changes, now.instant);
+        }
         for notice in transaction.notices {
             match notice {
                 Notice::Updated(key, update) => {

@@ -130,6 +130,10 @@ impl Watches {
         }
     }
 
+    pub(crate) fn has(&self, namespace: NamespaceId, at: KeyHash) -> bool {
+        self.rows.contains_key(&(namespace, at.hash))
+    }
+
     /// Returns whether a watched key has changed since `stamp`.
     #[must_use]
     pub(crate) fn is_changed(&self, namespace: NamespaceId, at: KeyHash, stamp: u64) -> bool {

@@ -51,6 +51,11 @@ impl ShardState {
         self.log.watches.len()
     }
 
+    #[must_use]
+    pub fn is_watched(&self, key: Key<'_>) -> bool {
+        self.log.watches.has(key.namespace, key.at)
+    }
+
     /// A token of a home is valid in no hashed slot, and the reverse.
     fn issuer(&self, namespace: NamespaceId, slot: Slot) -> Option<Issuer> {
         let view = self.replicas()?.view();

@@ -69,6 +69,7 @@ pub struct Conditions {
     pub(super) holds_consumers: Cell<bool>,
     /// The observations of the replica read clients, if the run has them.
     pub(super) read_log: RefCell<ReadLog>,
+    pub(super) documents: RefCell<super::caching::Documents>,
     /// Whether the run has the clients of [`super::transactions`], and their observations.
     pub(super) has_transactions: Cell<bool>,
     pub(super) transactions: RefCell<Observations>,

@@ -199,6 +199,14 @@ pub const MINIMUMS_REPLICA_READS: &[Minimum] = &[
     minimum("replica-read.uncommitted", 10),
 ];
 
+/// Requirements for `--values caching`.
+pub const MINIMUMS_CACHING: &[Minimum] = &[
+    minimum("dictionary.renewed", 30),
+    minimum("dictionary.trained", 70),
+    minimum("nearest.forwarded", 70),
+    minimum("replica-read.admitted", 70),
+];
+
 /// Requirements for `--values messaging`.
 pub const MINIMUMS_MESSAGING: &[Minimum] = &[
     minimum("forward.chain-refused", 50),

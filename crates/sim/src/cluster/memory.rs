@@ -21,7 +21,9 @@ pub(super) fn geometry() -> Geometry {
 /// Sets the memory limit according to `conditions`. The tight limit cannot hold everything that
 /// clients write.
 pub(super) fn update_limit(budget: &Budget, conditions: &Conditions) {
-    let extra_len = if conditions.cross_slot.borrow().has_clients { NAMESPACE_LEN } else { 0 };
+    let has_second_namespace =
+        conditions.cross_slot.borrow().has_clients || conditions.documents.borrow().has_clients;
+    let extra_len = if has_second_namespace { NAMESPACE_LEN } else { 0 };
     let limit = if conditions.is_tight.get() { LIMIT_TIGHT + extra_len } else { LIMIT };
     budget.set_limit(limit).expect("the limit is large enough for the shards");
 }

@@ -80,7 +80,7 @@ impl Object {
             return Vec::new();
         };
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        match (entry.collection(UnixTime(0)), entry.value()) {
+        match (entry.collection(UnixTime(0)), entry.value().expect("no value is damaged").get()) {
             (Some(list), _) => list.iter().map(|element| text(&element.name)).collect(),
             (None, ValueRef::Bytes(bytes)) => vec![text(bytes)],
             (None, ValueRef::Large(_)) => unreachable!("a counter is short"),

@@ -28,7 +28,7 @@ use crate::world::World;
 /// Number of counters. Each has its own slot, unless the layout is `single`.
 const COUNTERS: u32 = 6;
 /// The bound that the guide promises.
-const STALENESS_MAX: Duration = Duration::from_millis(275);
+pub(super) const STALENESS_MAX: Duration = Duration::from_millis(275);
 
 /// A client's step, which the checker times with the global clock.
 #[derive(Clone, Copy, Debug)]
@@ -79,6 +79,7 @@ impl Cluster {
         // Each of these may undo acknowledged increments.
         if matches!(self.variant, Variant::Relaxed | Variant::Takeover)
             || self.may_have_lost(world.history().layout.slot_of(counter * GROUP_LEN), map)
+            || world.history().unchecked_keys.contains(&Key(0))
             || world.history().evictable_from(Key(0)) <= world.now()
         {
             return Ok(());

@@ -75,7 +75,10 @@ fn replica_of(node: &Node, slot: Slot) -> Option<(Seq, BTreeSet<Entry>)> {
             // may still hold it.
             return;
         }
-        let value = match (entry.collection(UnixTime(0)), entry.value()) {
+        let value = match (
+            entry.collection(UnixTime(0)),
+            entry.value().expect("no value is damaged").get(),
+        ) {
             (Some(view), _) => view.contents().delta().bytes().to_vec(),
             (None, ValueRef::Bytes(bytes)) => bytes.to_vec(),
             (None, ValueRef::Large(large)) => large.chunks().collect::<Vec<_>>().concat(),

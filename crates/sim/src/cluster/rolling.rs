@@ -281,7 +281,7 @@ impl System for Rolling {
         let fill_percent = match mix.values {
             Values::Strings => pick(&mut prng, &FILL_PERCENTS),
             // Queues cannot be used without writes, so their cache is never full.
-            Values::Messaging | Values::ReplicaReads | Values::Transactions => {
+            Values::Caching | Values::Messaging | Values::ReplicaReads | Values::Transactions => {
                 pick(&mut prng, &FILL_PERCENTS_COLLECTIONS[..3])
             }
             Values::Collections => pick(&mut prng, &FILL_PERCENTS_COLLECTIONS),

@@ -112,6 +112,13 @@ impl Budget {
         self.allowance.is_receiving.store(is_receiving, Relaxed);
     }
 
+    /// Returns whether the node is getting entries that have fitted on another node, or on this
+    /// one.
+    #[must_use]
+    pub fn is_being_filled(&self) -> bool {
+        self.is_refilling(Refill::Own) || self.allowance.is_receiving.load(Relaxed)
+    }
+
     /// Returns the number of entries that were evicted or left out because slots moved or were
     /// loaded.
     #[must_use]

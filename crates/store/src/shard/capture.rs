@@ -25,7 +25,9 @@ use super::{Shard, Target};
 use crate::collection::Delta;
 use crate::collection::frozen::NAME_OVERHEAD;
 pub use crate::collection::frozen::PART_LEN;
+use crate::compression::Damaged;
 use crate::entry::EntryRef;
+use crate::entry::RawValue;
 use crate::hash::KeyHash;
 use crate::item::Item;
 
@@ -151,6 +153,7 @@ pub struct Capture {
     /// Bytes of the names and copies, and the most that one copy has had.
     len: usize,
     value_len_max: usize,
+    has_damage: bool,
 }
 
 impl Capture {
@@ -167,6 +170,12 @@ impl Capture {
     #[must_use]
     pub fn covers(&self, ns: NamespaceId, slot: Slot) -> bool {
         self.slots.contains_key(&slot) && self.namespaces.binary_search(&ns).is_ok()
+    }
+
+    /// Returns whether it has left out a [damaged](crate::compression::Damaged) value.
+    #[must_use]
+    pub fn has_damage(&self) -> bool {
+        self.has_damage
     }
 
     /// Returns whether a read up to `stage` may find anything.
@@ -229,7 +238,7 @@ impl Capture {
         let end = if self.detached.contains(&(ns, slot)) { fragment } else { u32::MAX };
         let rest = shard.scan_range(ns, slot, fragment..end, len_max, |entry| {
             let (key, item) = (entry.key(), entry.item);
-            len += item.len();
+            len += item.len() + entry.saved_len();
             if !moment.includes(item)
                 || self.copied.first().is_some_and(|it| (it.at.ns, it.at.slot) == (ns, slot))
                     && self.copied.contains(&Name::of(ns, slot, entry))
@@ -237,9 +246,12 @@ impl Capture {
                 return;
             }
             if item.is_large() {
-                return self.add_copy(Name::of(ns, slot, entry), Copied::of(entry, moment.clock));
+                return self.copy(Name::of(ns, slot, entry), entry, moment.clock);
             }
-            let contents = Contents::Bytes(item.kind(), item.value());
+            let Ok(value) = entry.value().map(RawValue::into_bytes) else {
+                return self.has_damage = true;
+            };
+            let contents = Contents::Bytes(entry.kind(), &value);
             visit(Piece { ns, slot, key, offset: None, contents, has_more: false, item });
         });
         self.next =
@@ -280,7 +292,7 @@ impl Capture {
         if self.is_ahead(at) && moment.includes(entry.item) && self.copied.insert(name()) {
             let name = name();
             self.len += name.len();
-            self.add_copy(name, Copied::of(entry, moment.clock));
+            self.copy(name, entry, moment.clock);
         }
         if entry.item.is_large()
             && let Some((name, mut copy)) = self.shared.remove_entry(&name())
@@ -290,6 +302,13 @@ impl Capture {
             // New elements could otherwise grow the copy without bound.
             self.value_len_max = self.value_len_max.max(copy.len().min(entry.stored_len()));
             self.add_copy(name, copy);
+        }
+    }
+
+    fn copy(&mut self, name: Name, entry: EntryRef<'_>, clock: UnixTime) {
+        match Copied::of(entry, clock) {
+            Ok(copy) => self.add_copy(name, copy),
+            Err(Damaged) => self.has_damage = true,
         }
     }
 

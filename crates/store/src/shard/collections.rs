@@ -184,7 +184,12 @@ impl Shard {
         let total = store.field_deadlines.len();
         let sample = store.field_deadlines.iter().take(EXPIRING_SAMPLE_MAX);
         let hashes = sample.filter_map(|(_, it)| {
-            store.key_hash_of(&self.normal, store.handles.get(*it)?.location)
+            let location = store.handles.get(*it)?.location;
+            let at = store.key_hash_of(&self.normal, location)?;
+            // A cleared entry keeps its deadline until a tick reclaims it.
+            store.tables[self.normal.table_idx(at.slot)]
+                .find(at.fragment(), |it| it.location() == location)
+                .map(|_| at)
         });
         let count = hashes.filter(|it| is_counted(it.slot)).count();
         (count * total).checked_div(total.min(EXPIRING_SAMPLE_MAX)).unwrap_or(0) as u64

@@ -136,7 +136,11 @@ impl Shard {
             Decision::Put(put) | Decision::Move(put) => {
                 let created = found.is_none() || is_expired;
                 self.preserve(target, current, Intent::Replace);
-                self.put(target, current, put, log).map(|version| {
+                let stored = match self.trainers.is_empty() {
+                    true => self.put(target, current, put, log),
+                    false => self.put_compressed(target, current, put, log),
+                };
+                stored.map(|version| {
                     if !self.normal.captures.is_empty() {
                         self.normal.captures.hide_if_moved(target, version);
                     }
@@ -369,6 +373,9 @@ impl Shard {
         found: Option<TableEntry>,
         len: u64,
     ) -> (Queue, u8, bool) {
+        if let Some((queue, credit)) = self.normal.kept_place {
+            return (queue, credit, false);
+        }
         if self.normal.role(target.key_hash.slot) == Role::Backup {
             return (Queue::Backup, 0, found.is_none());
         }
@@ -412,14 +419,14 @@ impl Shard {
         }
         let old = found.map(|found| self.stores[found.store_idx].entry(found.table_entry));
         let growth = match old.filter(|old| !eviction.applies_to(old.item.hard())) {
-            Some(old) => len.saturating_sub(old.stored_len()),
+            Some(old) => len.saturating_sub(old.stored_len() - old.saved_len()),
             None => (target.key.len() + len).max(1),
         };
         let fits = growth == 0 || context.budget.can_admit(growth as u64, context.headroom());
         if fits { Ok(()) } else { Err(UpdateError::Full { retry: false }) }
     }
 
-    fn put(
+    pub(super) fn put(
         &mut self,
         target: Target<'_>,
         found: Option<Found>,
@@ -519,7 +526,10 @@ impl Shard {
         assert!(!self.normal.journal.is_open, "a transaction takes the general path");
         let (idx, _) = probe.found.filter(|_| self.normal.captures.is_empty())?;
         let is_primary = self.normal.role(probe.key_hash.slot) == Role::Primary;
-        let store = self.stores.get_mut(probe.store_idx).filter(|store| store.ns == ns)?;
+        let store = self
+            .stores
+            .get_mut(probe.store_idx)
+            .filter(|it| it.ns == ns && !it.may_compress(value))?;
         let table = &mut store.tables[probe.table_idx];
         // The lock was released since the probe, so read the table entry again.
         let table_entry = table.entry(idx, probe.key_hash.fragment())?;
@@ -571,6 +581,7 @@ impl Shard {
         let (len, table_idx) = (draft.len(), context.table_idx(key_hash.slot));
         let fits = context.role(key_hash.slot) == Role::Backup
             && key.len() <= KEY_LEN_MAX
+            && !store.may_compress(value)
             && context.geometry.is_inline(len)
             && store.fits_open_segment(context, segment, len)
             && store.tables[table_idx].has_capacity(key_hash.fragment());

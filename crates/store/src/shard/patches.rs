@@ -27,10 +27,10 @@ pub trait PatchLog: Log {
 
 impl Shard {
     /// Applies `patch` to the string at `target`, whether or not it has expired. A string that is
-    /// stored in the log and grows is rewritten, and logged as a put.
+    /// compressed, or in the log and growing, is rewritten, and logged as a put.
     ///
     /// Returns false if there is no string that the patch fits, which includes that it was evicted
-    /// to free memory for this patch.
+    /// to free memory for this patch, or is damaged.
     ///
     /// # Errors
     ///
@@ -44,15 +44,16 @@ impl Shard {
         self.normal.begin_call();
         let Some(found) = self.find(target) else { return Ok(false) };
         let entry = self.stores[found.store_idx].entry(found.table_entry);
-        if entry.kind() != KIND_BYTES || !patch.fits(entry.value().len()) {
+        if entry.kind() != KIND_BYTES || !patch.fits(entry.value_len()) {
             return Ok(false);
         }
-        if !entry.item.is_large() && patch.growth > 0 {
+        if entry.compressed().is_some() || !entry.item.is_large() && patch.growth > 0 {
             let location = found.table_entry.location();
             let stored = &self.stores[found.store_idx].bufs[location.seg()][location.offset()..];
             let copy = stored[..entry.item.len()].to_vec();
             let old = Item::new(&copy);
-            let value = patch.applied_to(old.value());
+            let Ok(value) = entry.value() else { return Ok(false) };
+            let value = patch.applied_to(&value.into_bytes());
             let put = Decision::Put(Put {
                 value: Value::Bytes(&value),
                 kind: KIND_BYTES,
@@ -60,8 +61,11 @@ impl Shard {
                 client_flags: old.client_flags(),
                 content_type: old.content_type(),
             });
-            self.update(target.ns, target.key, target.key_hash, target.now, log, |_| put)?;
-            return Ok(true);
+            self.normal.is_patching = true;
+            let outcome =
+                self.update(target.ns, target.key, target.key_hash, target.now, log, |_| put);
+            self.normal.is_patching = false;
+            return outcome.map(|_| true);
         }
         self.preserve(target, Some(found), Intent::Replace);
         if self.normal.journal.is_open {
@@ -92,7 +96,7 @@ impl Shard {
         let entry = self.stores[found.store_idx].entry(found.table_entry);
         // A backup has checked its memory for the whole operation, and must not fail halfway.
         let (ValueRef::Large(large), Role::Primary) =
-            (entry.value(), self.normal.role(target.key_hash.slot))
+            (entry.stored(), self.normal.role(target.key_hash.slot))
         else {
             return Ok(0);
         };

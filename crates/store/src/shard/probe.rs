@@ -179,6 +179,7 @@ impl Shard {
         Lookup::Hit(EntryRef {
             item,
             large_entry: None,
+            compression: store.compression.as_deref(),
             freq: table_entry.freq(),
             fragment: table_entry.fragment(),
         })

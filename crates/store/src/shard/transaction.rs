@@ -24,7 +24,8 @@ use crate::namespace::DetachedTable;
 use crate::table::TableEntry;
 
 /// The log of a rollback, which gives an entry its earlier version and allows no eviction.
-struct Restoring(Version);
+#[derive(Default)]
+pub(super) struct Restoring(pub(super) Version);
 
 impl Log for Restoring {
     fn append(&mut self, _: NamespaceId, _: Slot, _: Change<'_>) -> Version {
@@ -213,7 +214,7 @@ impl Shard {
     pub(super) fn save_for_patch(&mut self, target: Target<'_>, found: Found, patch: Patch<'_>) {
         self.save(target, Some(found));
         let entry = self.stores[found.store_idx].entry(found.table_entry);
-        let (ValueRef::Large(large), Some(saved)) = (entry.value(), self.normal.journal.claimed())
+        let (ValueRef::Large(large), Some(saved)) = (entry.stored(), self.normal.journal.claimed())
         else {
             return;
         };

@@ -420,7 +420,7 @@ impl Harness {
     pub(super) fn read(&mut self, key: &Key) {
         let shard = &self.shards[self.shard_of(key.at.slot)];
         if let Lookup::Hit(entry) = shard.peek(key.ns, &key.bytes, key.at, self.model.now)
-            && let ValueRef::Large(large) = entry.value()
+            && let ValueRef::Large(large) = entry.stored()
         {
             let content = Content::of(&entry);
             self.readers.push((Arc::clone(large), content.value));
@@ -481,8 +481,7 @@ impl Harness {
                 last.is_none_or(|last| last <= entry.fragment()),
                 "entries are in fragment order"
             );
-            (bytes, last) =
-                (bytes + entry.key().len() + entry.value().len(), Some(entry.fragment()));
+            (bytes, last) = (bytes + entry.key().len() + entry.value_len(), Some(entry.fragment()));
             let expected = model.visible(scan.ns, scan.slot, entry.key());
             assert!(expected == Some(&Content::of(&entry)), "a visited entry matches the model");
             assert!(scan.seen.insert(entry.key().to_vec()), "no entry is visited twice");

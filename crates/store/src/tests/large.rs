@@ -50,7 +50,7 @@ fn large_value_stays_charged_until_its_last_reader_drops_it() {
         (entry.client_flags(), entry.content_type()),
         (9, ContentType::Interned(ContentTypeId(3)))
     );
-    let ValueRef::Large(large) = entry.value() else { panic!("the value is stored in pages") };
+    let ValueRef::Large(large) = entry.stored() else { panic!("the value is stored in pages") };
     let reader = Arc::clone(large);
     let with_reader = fixture.budget.used();
     let item_bytes = fixture.shard.stats().item_bytes;

@@ -26,7 +26,7 @@ pub(super) struct Content {
 
 impl Content {
     pub(super) fn of(entry: &EntryRef<'_>) -> Self {
-        let value = match entry.value() {
+        let value = match entry.value().unwrap().get() {
             ValueRef::Bytes(bytes) => bytes.to_vec(),
             ValueRef::Large(large) => large.chunks().flatten().copied().collect(),
         };

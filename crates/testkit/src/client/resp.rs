@@ -51,8 +51,9 @@ impl Client {
         eventually(line, || self.info().lines().any(|found| found == line));
     }
 
+    /// Reads the next reply or push.
     #[track_caller]
-    fn reply(&mut self) -> Value {
+    pub fn reply(&mut self) -> Value {
         let line = self.line();
         match line.split_at(1) {
             (":", number) => number.parse::<i64>().expect("a number").into(),

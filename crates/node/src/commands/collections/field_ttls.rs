@@ -98,7 +98,7 @@ type PerField<'f> =
 /// Replies with an array that has one element per name. A field whose new deadline has passed is
 /// deleted. A repeated name sees the effect of its earlier occurrences.
 fn update_each(call: &mut Call<'_, '_>, names: Args<'_>, update: PerField<'_>) -> CommandResult {
-    call.edit_collection(1, Kind::Hash, &mut |hash, task| {
+    let lengths = call.edit_collection(1, Kind::Hash, &mut |hash, task| {
         let mut changed = BTreeMap::new();
         task.reply().array(names.len());
         for name in names.values() {
@@ -112,7 +112,18 @@ fn update_each(call: &mut Call<'_, '_>, names: Args<'_>, update: PerField<'_>) -
         }
         Ok(())
     })?;
+    if !call.args.is(0, "hgetdel") {
+        count_expired(call, lengths.before.saturating_sub(lengths.after));
+    }
     Ok(())
+}
+
+/// Counts the fields that a command has given a deadline in the past.
+fn count_expired(call: &mut Call<'_, '_>, count: usize) {
+    if count > 0 && call.context().is_none_or(|it| it.is_committed) {
+        let slot = call.key(1).at.slot;
+        call.access.write(slot, |shard, _| shard.count_expired_fields(count));
+    }
 }
 
 /// Stores a field and returns it, or deletes it if its deadline has passed.
@@ -198,7 +209,9 @@ fn get_and_expire(call: &mut Call<'_, '_>, names: Args<'_>, ttl: Ttl) -> Command
 pub(crate) fn hsetex(call: &mut Call<'_, '_>) -> CommandResult {
     let options = Options::parse(call.args, &["nx", "xx", "fnx", "fxx", "keepttl"], 2)?;
     let ttl = options.ttl(call, if options.has("keepttl") { Ttl::Keep } else { Ttl::Remove });
+    let mut expired_count = 0;
     call.edit_collection(1, Kind::Hash, &mut |hash, task| {
+        expired_count = 0;
         if options.has(if hash.is_empty() { "xx" } else { "nx" }) {
             return task.count(0);
         }
@@ -210,10 +223,12 @@ pub(crate) fn hsetex(call: &mut Call<'_, '_>) -> CommandResult {
         }
         for (name, value) in options.fields.pairs() {
             let deadline = ttl.deadline(hash.get(name).and_then(|it| it.deadline), task.clock);
-            write(Element { value, deadline, ..Element::named(name) }, task)?;
+            let stored = write(Element { value, deadline, ..Element::named(name) }, task)?;
+            expired_count += usize::from(stored.is_none());
         }
         task.count(1)
     })?;
+    count_expired(call, expired_count);
     Ok(())
 }
 

@@ -16,7 +16,8 @@ use ringhold_request::args::sort::has_patterns as sort_has_patterns;
 use ringhold_request::error::Failure;
 use ringhold_shard::Key;
 use ringhold_store::collection::{Kind, Operand, View};
-use ringhold_store::entry::{EntryRef, Lookup, ValueRef};
+use ringhold_store::entry::RawValue;
+use ringhold_store::entry::{EntryRef, Lookup};
 use ringhold_store::hash::HashSeed;
 use ringhold_wire::resp::table::{CommandId, Group, find};
 pub(crate) use selection::{Selection, select};
@@ -43,7 +44,7 @@ pub(crate) trait Sources {
     }
 
     /// Like [`Sources::collection`], for a string.
-    fn string(&self, key: &[u8]) -> Result<Option<ValueRef<'_>>, Failure>;
+    fn string(&self, key: &[u8]) -> Result<Option<RawValue<'_>>, Failure>;
 
     /// Returns the string, or the `field` of the hash, at a key that a `SORT` pattern produced.
     fn follow(&self, key: &[u8], field: Option<&[u8]>) -> Result<Option<Cow<'_, [u8]>>, Failure>;
@@ -159,10 +160,10 @@ impl Sources for Call<'_, '_> {
         &self.node.hash_seed
     }
 
-    fn string(&self, key: &[u8]) -> Result<Option<ValueRef<'_>>, Failure> {
+    fn string(&self, key: &[u8]) -> Result<Option<RawValue<'_>>, Failure> {
         match self.locked_entry(self.key_of(key))? {
             Some((_, Some(_))) => Err(Failure::WRONG_TYPE),
-            found => Ok(found.map(|(entry, _)| entry.value())),
+            found => Ok(found.map(|(entry, _)| entry.value()).transpose()?),
         }
     }
 
@@ -178,10 +179,7 @@ impl Sources for Call<'_, '_> {
             self.span_slots(key.namespace)?;
         }
         Ok(match (self.locked_entry(key)?, field) {
-            (Some((entry, None)), None) => Some(match entry.value() {
-                ValueRef::Bytes(bytes) => bytes.into(),
-                ValueRef::Large(large) => large.chunks().collect::<Vec<_>>().concat().into(),
-            }),
+            (Some((entry, None)), None) => Some(entry.value()?.into_bytes()),
             (Some((_, Some(hash))), Some(field)) if hash.kind() == Kind::Hash => {
                 hash.get(field).map(|field| field.value.into())
             }

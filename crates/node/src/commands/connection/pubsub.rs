@@ -67,7 +67,7 @@ pub(crate) fn check_name(kind: TopicKind, name: &[u8]) -> CommandResult {
 fn add(call: &mut Call<'_, '_>, verb: &str, kind: TopicKind) -> CommandResult {
     let (names, broker) = (call.args.from(1), &call.node.broker);
     names.values().try_for_each(|name| check_name(kind, name))?;
-    if !broker.can_subscribe(names.values()) {
+    if !broker.can_subscribe(names.values(), call.state.record.role) {
         return Err(TOO_MANY_SUBSCRIPTIONS);
     }
     for name in names.values() {

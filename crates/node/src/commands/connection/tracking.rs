@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
+use ringhold_shard::client_registry::ServerRole;
 use ringhold_shard::messaging::tracking::{Tracking, TrackingMode, redirect_id};
 use ringhold_shard::messaging::{Redirect, TopicKind};
 
@@ -120,7 +121,7 @@ fn enable(mut options: Options<'_>, call: &mut Call<'_, '_>) -> CommandResult {
         return Err(Failure::text(
             "ERR CLIENT TRACKING ON inside MULTI would miss the transaction's reads: send it first",
         ));
-    } else if !broker.can_subscribe(options.prefixes.iter().copied()) {
+    } else if !broker.can_subscribe(options.prefixes.iter().copied(), ServerRole::Primary) {
         return Err(TOO_MANY_SUBSCRIPTIONS);
     }
     if mode == TrackingMode::Broadcast && options.prefixes.is_empty() {

@@ -136,6 +136,10 @@ pub(crate) fn exec(call: &mut Call<'_, '_>) -> CommandResult {
         return Err(Failure::text("EXECABORT Transaction discarded because of previous errors."));
     }
     layout::admit_queue(&queue, call).map_err(|failure| abort(call, &failure))?;
+    if call.may_lock_on_demand(&queue) {
+        let result = call.transact_script(LockScope::Transaction(&queue), |it| execute(&queue, it));
+        return result.map_err(|failure| abort(call, &failure));
+    }
     call.atomically(LockScope::Transaction(&queue), |call| {
         if !watches_hold(&queue, call) {
             call.reply().null_array();

@@ -2,6 +2,7 @@
 
 use ringhold_request::limits::HOT_KEY_MARKER;
 use ringhold_request::output::Output;
+use ringhold_store::compression::Damaged;
 use ringhold_store::entry::{EntryRef, UpdateError, ValueRef};
 use ringhold_store::hash::KeyHash;
 use ringhold_types::entry::{Deadlines, Version};
@@ -154,7 +155,11 @@ impl<'a> ResponseWriter<'a> {
     }
 
     pub(super) fn failed(&mut self, error: impl Into<EntryError>) {
-        let EntryError::Store(error) = error.into() else {
+        let error = error.into();
+        if let EntryError::Damaged = error {
+            return self.damaged();
+        }
+        let EntryError::Store(error) = error else {
             return self.simple_problem(
                 409,
                 "wrong-type",
@@ -190,6 +195,11 @@ impl<'a> ResponseWriter<'a> {
         }
     }
 
+    #[cold]
+    fn damaged(&mut self) {
+        self.simple_problem(500, "damaged-value", Damaged::TEXT);
+    }
+
     /// Writes a 412 response with the entry's current version as its `ETag`.
     pub(super) fn precondition_failed(&mut self, version: Option<Version>) {
         let detail = "the entry does not match the request's precondition";
@@ -216,7 +226,8 @@ impl<'a> ResponseWriter<'a> {
     }
 
     pub(super) fn value(&mut self, entry: &EntryRef<'_>, clock: UnixTime) {
-        let value = entry.value();
+        let Ok(value) = entry.value() else { return self.damaged() };
+        let value = value.get();
         let freshness = self.freshness(entry, clock);
         self.out.bytes.reserve(512 + value.len());
         let node = self.node;

@@ -37,7 +37,8 @@ fn dump_string(call: &mut Call<'_, '_>) -> CommandResult {
     let (target, limits) = (call.target(1, ValueType::String), call.limits());
     let usage = if call.state.is_no_touch { Usage::Peek } else { Usage::Touch };
     let payload = call.read(target, usage, |entry, _, _| {
-        let value = entry.value();
+        let value = entry.value()?;
+        let value = value.get();
         limits.admit_reply(value.len())?;
         let mut payload = Payload::new(rdb::Kind::String, value.len());
         match value {

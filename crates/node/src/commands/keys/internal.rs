@@ -158,7 +158,10 @@ fn export(call: &mut Call<'_, '_>) -> CommandResult {
     call.access.write(key.at.slot, |shard, _| {
         shard.remove_if_expired(key, now);
         let mut reply = Encoder::new(&mut call.out.bytes, protocol);
-        let Lookup::Hit(entry) = shard.peek(key, now) else { return reply.null() };
+        let Lookup::Hit(entry) = shard.peek(key, now) else {
+            reply.null();
+            return Ok(());
+        };
         reply.array(2 + usize::from(count.is_some()));
         reply.bulk(&Header::bytes_of(Some(entry), call.node));
         match contents {
@@ -166,10 +169,10 @@ fn export(call: &mut Call<'_, '_>) -> CommandResult {
                 reply.bulk(contents.delta().bytes());
                 count.into_iter().for_each(|count| reply.unsigned(count as u64));
             }
-            None => bulk_of(&entry, call.out, protocol),
+            None => bulk_of(&entry, call.out, protocol)?,
         }
-    });
-    Ok(())
+        Ok(())
+    })
 }
 
 /// `CLUSTER KEY-IMPORT key expected header value`

@@ -18,6 +18,7 @@ use ringhold_request::glob::Pattern;
 use ringhold_request::number;
 use ringhold_shard::ShardState;
 use ringhold_shard::access::Access;
+use ringhold_shard::messaging::Broker;
 use ringhold_store::entry::EntryRef;
 use ringhold_store::hash::HashSeed;
 use ringhold_types::id::NamespaceId;
@@ -397,17 +398,17 @@ pub fn entries(access: &Access<'_>, namespace: NamespaceId) -> u64 {
 /// `FLUSHDB [ASYNC | SYNC]`, and `FLUSHALL`, which clears the 16 databases but no other namespace.
 /// Memory is always reclaimed asynchronously.
 pub(crate) fn flush(call: &mut Call<'_, '_>) -> CommandResult {
-    let (NamespaceId(own), now) = (call.state.namespace, call.now);
+    let (NamespaceId(own), broker, now) = (call.state.namespace, &*call.node.broker, call.now);
     let namespaces = flushed_namespaces(call.args, call.state.namespace)?;
     if let Some(home) = Extent::of(call).slot.filter(|_| namespaces.len() == 1) {
         call.access.write(home, |shard, _| shard.clear(NamespaceId(own), home, now));
     } else if call.access.is_standalone() {
         // A backup must not begin between two shards.
         call.atomically(LockScope::AllShards, |call| {
-            clear_namespaces(call.access, namespaces.clone(), now);
+            clear_namespaces(call.access, namespaces.clone(), broker, now);
         });
     } else {
-        clear_namespaces(call.access, namespaces.clone(), now);
+        clear_namespaces(call.access, namespaces.clone(), broker, now);
     }
     if call.state.is_cluster_view {
         call.node.samples.no_moves_until.set(now.instant.after(CLUSTER_FLUSH_TIME));
@@ -418,7 +419,7 @@ pub(crate) fn flush(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 /// Clears the slots that this member serves.
-fn clear_namespaces(access: &mut Access<'_>, namespaces: Range<u16>, now: Now) {
+fn clear_namespaces(access: &mut Access<'_>, namespaces: Range<u16>, broker: &Broker, now: Now) {
     access.record_visits(u64::from(SLOTS));
     let is_used = |namespace: &NamespaceId| {
         let mut is_used = false;
@@ -430,6 +431,10 @@ fn clear_namespaces(access: &mut Access<'_>, namespaces: Range<u16>, now: Now) {
     };
     let used: Vec<NamespaceId> = namespaces.map(NamespaceId).filter(is_used).collect();
     access.change_each(|shard, slot| {
+        // One member reports the flush to tracking clients even if it removes nothing.
+        if slot == Slot::MIN && used.is_empty() {
+            broker.slot_cleared();
+        }
         for &namespace in &used {
             if shard.is_used(namespace, slot) {
                 shard.clear(namespace, slot, now);

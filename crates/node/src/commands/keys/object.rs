@@ -70,7 +70,8 @@ fn encoding(entry: &EntryRef<'_>) -> &'static str {
     if let Some(view) = entry.collection(UnixTime(0)) {
         return collection_encoding(view);
     }
-    match entry.value() {
+    let Some(value) = entry.uncompressed() else { return "raw" };
+    match value {
         ValueRef::Bytes(bytes) if number::parse_i64(bytes).is_some() => "int",
         ValueRef::Bytes(bytes) if bytes.len() <= EMBEDDED_LEN_MAX => "embstr",
         ValueRef::Bytes(_) | ValueRef::Large(_) => "raw",

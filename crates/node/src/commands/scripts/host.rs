@@ -133,7 +133,7 @@ impl Rules {
             || !call.access.shards().is_routed()
             || Script::is_given_flush(call.args);
         let is_queued = call.access.transaction.is_some();
-        let may_lock_more = !is_queued && call.home_slot().is_none();
+        let may_lock_more = call.home_slot().is_none();
         Self { slot, shebang, may_write, may_flush, is_queued, may_lock_more }
     }
 
@@ -170,6 +170,8 @@ impl Rules {
         if id == CommandId::Wait {
             let backups = call.node.latest_view.backups();
             call.reply().integer(backups);
+        } else if id == CommandId::WaitAof {
+            crate::commands::server::waitaof(call)?;
         } else {
             call.run_in_transaction(id).inspect_err(|_| call.counts.failed(counted))?;
         }
@@ -188,7 +190,7 @@ impl Rules {
             return Err(Failure::text("ERR Wrong number of args calling command from script"));
         }
         // A forwarded script runs in a peer's session, which would accept internal commands.
-        if command.flags.has(Flags::NOSCRIPT) && id != CommandId::Wait
+        if command.flags.has(Flags::NOSCRIPT) && !matches!(id, CommandId::Wait | CommandId::WaitAof)
             || command.traits.has(Traits::INTERNAL)
             || command.group == Group::Cluster && command.name != "cluster|keyslot"
         {
@@ -223,9 +225,8 @@ impl Rules {
             }
         }
         if moving::is_refused(id, call.args, call.locator()) {
-            return Err(Failure::limit_text(
-                "TRYAGAIN the script uses a moving key that it has not declared, and had no effect",
-            ));
+            // The key is in another slot than the declared ones, before its move or after it.
+            return Err(outside_slot(id, call));
         }
         if self.may_lock_more && call.access.is_standalone() {
             // Neither the patterns of `SORT` nor the statistics of the shards are part of a scope.
@@ -245,13 +246,17 @@ impl Rules {
         if is_locked && call.span_slots(namespace).is_ok() {
             return Ok(());
         }
-        Err(Failure::limit(format!(
-            "CROSSSLOT the script called '{}' on keys outside its slot: declare its keys and give \
-             them one hash tag, as in {{user1}}:a and {{user1}}:b, or {}",
-            id.command().name,
-            layout::remedy(call.node, namespace)
-        )))
+        Err(outside_slot(id, call))
     }
+}
+
+fn outside_slot(id: CommandId, call: &Call<'_, '_>) -> Failure {
+    Failure::limit(format!(
+        "CROSSSLOT the script called '{}' on keys outside its slot: declare its keys and give them \
+         one hash tag, as in {{user1}}:a and {{user1}}:b, or {}",
+        id.command().name,
+        layout::remedy(call.node, call.state.namespace)
+    ))
 }
 
 /// Shows a call to the monitors of this node, and to those of the client's node.

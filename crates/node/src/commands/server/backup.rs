@@ -10,6 +10,7 @@ use ringhold_shard::access::with_eviction;
 use ringhold_shard::staging::PartId;
 use ringhold_shard::{Key, ShardState};
 use ringhold_store::budget::Refill;
+use ringhold_store::compression::Damaged;
 use ringhold_store::entry::{Decision, Lookup, UpdateError};
 use ringhold_store::shard::capture::Account;
 use ringhold_types::slot::Slot;
@@ -121,6 +122,9 @@ pub(crate) fn read_page(
     }
     let mut capture = kept.unwrap_or_else(|| export.begin());
     let has_more = export.read_page(&mut capture, &mut page);
+    if capture.has_damage() {
+        return Err(Damaged.into());
+    }
     if !page.is_empty() {
         encode_bytes(&page, &mut pages);
     }

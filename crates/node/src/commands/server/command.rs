@@ -271,7 +271,8 @@ fn list(call: &mut Call<'_, '_>) -> CommandResult {
                     .any(|category| category.as_bytes()[1..].eq_ignore_ascii_case(arg))
             }),
             b"pattern" => {
-                let pattern = Pattern::new(arg)?;
+                let text = arg.to_ascii_lowercase();
+                let pattern = Pattern::new(&text)?;
                 names.retain(|command| pattern.matches(command.name.as_bytes()));
             }
             _ => return Err(Failure::SYNTAX),

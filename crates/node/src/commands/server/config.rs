@@ -14,6 +14,7 @@ use ringhold_types::limits::DATABASES;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_wire::resp::table::CommandId;
 
+use super::requirepass;
 use crate::commands::settings::{self, ALIASES, Change, EVENTS, MEMORY, SETTINGS, policy};
 use crate::commands::{Call, CommandResult};
 use crate::namespaces::{EVICTION_POLICIES, Namespace};
@@ -71,6 +72,7 @@ pub(crate) fn config(call: &mut Call<'_, '_>) -> CommandResult {
     let sub = call.args.get(1).to_ascii_lowercase();
     match sub.as_slice() {
         b"get" => get(call)?,
+        b"set" if requirepass::is_set_by(call.args) => requirepass::set(call)?,
         b"set" => set(call)?,
         b"resetstat" => {
             super::info::reset_stats(call);
@@ -83,6 +85,8 @@ pub(crate) fn config(call: &mut Call<'_, '_>) -> CommandResult {
 
 fn get(call: &mut Call<'_, '_>) -> CommandResult {
     let known = SETTINGS.iter().map(|it| it.name).chain(ALIASES.map(|(alias, _)| alias));
+    // Only the digest of a password is known. A client might write a placeholder back.
+    let known = known.chain(call.node.users.is_default_open().then_some(requirepass::NAME));
     let mut requested = BTreeMap::new();
     for arg in call.args.from(2).values() {
         let pattern = arg.to_ascii_lowercase();
@@ -110,7 +114,8 @@ pub(crate) fn shared_config_set(args: Args<'_>) -> Option<Vec<&[u8]>> {
     let names = (2..args.len()).step_by(2).filter(|&idx| !args.is(idx, MEMORY));
     let idxs = [0, 1].into_iter().chain(names.flat_map(|idx| [idx, idx + 1]));
     let shared: Vec<_> = idxs.map(|idx| args.get(idx)).collect();
-    (args.len().is_multiple_of(2) && shared.len() > 2).then_some(shared)
+    (args.len().is_multiple_of(2) && shared.len() > 2 && !requirepass::is_set_by(args))
+        .then_some(shared)
 }
 
 /// Validates a `CONFIG SET`, without any effect.
@@ -122,6 +127,9 @@ fn parse(args: Args<'_>, node: &NodeState) -> Result<Vec<Change>, Failure> {
     for idx in (2..args.len()).step_by(2) {
         let [name, value] = [idx, idx + 1].map(|idx| String::from_utf8_lossy(args.get(idx)));
         let name = name.to_ascii_lowercase();
+        if name == requirepass::NAME {
+            return Err(set_failure(&name, "set it in a command of its own"));
+        }
         let setting = settings::find(&name).ok_or_else(|| {
             Failure::owned(format!(
                 "ERR Unknown option or number of arguments for CONFIG SET - '{name}'"
@@ -178,7 +186,7 @@ fn set(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-fn set_failure(name: &str, reason: &str) -> Failure {
+pub(super) fn set_failure(name: &str, reason: &str) -> Failure {
     Failure::owned(format!(
         "ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}"
     ))

@@ -11,6 +11,7 @@ use ringhold_cluster::map::view::View;
 use ringhold_request::args::Args;
 use ringhold_request::limits::REDIS_VERSION;
 use ringhold_shard::Removed;
+use ringhold_shard::client_registry::ServerRole;
 use ringhold_store::ttl_stats::TtlStats;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
@@ -23,11 +24,23 @@ use crate::commands::{Call, CommandResult};
 use crate::connection::ConnectionState;
 use crate::connection::key_counts::KeyCounts;
 use crate::encoding::head;
+use crate::state::NodeState;
 use crate::stats::{CallStats, Counter};
 use crate::telemetry::micros;
 
 /// A function that writes one section.
 type Section = fn(&Call<'_, '_>, &mut Lines);
+
+/// A field that covers the whole cluster, with the function that counts this node's part.
+type Total = (&'static str, fn(&Call<'_, '_>) -> u64);
+
+const EXPIRED_FIELDS: Total =
+    ("expired_fields", |call| call.node.stats.removed_since_reset(removed(call)).expired_fields);
+const UNSAVED: Total = ("rdb_changes_since_last_save", |call| {
+    let mut count = 0;
+    call.access.read_each(|shard| count += shard.unsaved_count());
+    count
+});
 
 /// The `field:value` lines of a section.
 #[derive(Default)]
@@ -59,7 +72,17 @@ pub(crate) fn info(call: &mut Call<'_, '_>) -> CommandResult {
         ("keyspace", "Keyspace", true, keyspace),
     ];
     let mut text = String::new();
-    if call.args.len() == 2 && call.args.is(1, "evictions") {
+    let of_sentinel = [sections[0], ("sentinel", "Sentinel", true, sentinel)];
+    let mut sections = &sections[..];
+    if call.state.is_sentinel {
+        sections = &of_sentinel;
+    } else if call.args.is(2, "own-totals") {
+        let mut lines = Lines::default();
+        [EXPIRED_FIELDS, UNSAVED].iter().for_each(|(name, count)| lines.add(name, count(call)));
+        text = lines.0;
+    } else if call.args.is(1, "reset-totals") && call.state.is_peer() {
+        call.node.stats.reset_expired_fields(removed(call));
+    } else if call.args.len() == 2 && call.args.is(1, "evictions") {
         text = evictions(call);
     } else if call.args.len() == 2 && (call.args.is(1, "writers") || call.args.is(1, "own-writers"))
     {
@@ -69,7 +92,7 @@ pub(crate) fn info(call: &mut Call<'_, '_>) -> CommandResult {
         super::import::describe(call).iter().for_each(|(name, value)| lines.add(name, value));
         text = lines.0;
     }
-    for (name, heading, is_default, section) in sections {
+    for &(name, heading, is_default, section) in sections {
         if is_requested(call.args, name, is_default) {
             let mut lines = Lines::default();
             section(call, &mut lines);
@@ -130,17 +153,34 @@ fn is_requested(args: Args<'_>, name: &str, is_default: bool) -> bool {
         })
 }
 
-/// Returns whether the arguments of `INFO` select the key counts.
-pub(crate) fn has_keyspace_section(args: Args<'_>) -> bool {
+/// Returns whether the arguments of `INFO` select figures of the whole cluster.
+pub(crate) fn needs_totals(args: Args<'_>, node: &NodeState) -> bool {
+    // A client that waits for a load must not wait for the slots.
     is_requested(args, "keyspace", true)
+        || !node.loading.is_active()
+            && ["stats", "persistence"].iter().any(|it| is_requested(args, it, true))
+}
+
+/// Returns the sum over the nodes that have replied, or this node's part if none was asked.
+fn total(call: &Call<'_, '_>, (name, own): Total) -> u64 {
+    let part = |text: &str| {
+        text.lines().find_map(|it| it.strip_prefix(name)?.strip_prefix(':')?.parse().ok())
+    };
+    texts_of_others(call).filter_map(part).reduce(u64::saturating_add).unwrap_or_else(|| own(call))
+}
+
+fn sentinel(call: &Call<'_, '_>, lines: &mut Lines) {
+    let services = super::sentinel::summaries(call.node);
+    lines.add("sentinel_masters", services.len());
+    lines.add("sentinel_tilt", 0);
+    services.iter().enumerate().for_each(|(idx, it)| lines.add(&format!("master{idx}"), it));
 }
 
 fn server(call: &Call<'_, '_>, lines: &mut Lines) {
     let node = call.node;
     let uptime = node.uptime(call.now).as_secs();
     lines.add("redis_version", REDIS_VERSION);
-    let mode = if call.state.is_cluster_view { "cluster" } else { "standalone" };
-    lines.add("redis_mode", mode);
+    lines.add("redis_mode", call.state.mode());
     lines.add("ringhold_version", env!("CARGO_PKG_VERSION"));
     lines.add("ringhold_node", &node.name);
     lines.add("os", std::env::consts::OS);
@@ -273,10 +313,10 @@ fn persistence(call: &Call<'_, '_>, lines: &mut Lines) {
     lines.add("rdb_bgsave_in_progress", u8::from(is_saving));
     lines.add("rdb_last_save_time", super::save::last_save_time(call.node));
     lines.add("rdb_last_bgsave_status", if backups.has_failed() { "err" } else { "ok" });
+    lines.add(UNSAVED.0, total(call, UNSAVED));
     lines.add("rdb_saves", backups.saved_count);
     for (field, value) in [
         ("async_loading", "0"),
-        ("rdb_changes_since_last_save", "0"),
         ("rdb_last_bgsave_time_sec", "-1"),
         ("rdb_current_bgsave_time_sec", "-1"),
         ("rdb_last_cow_size", "0"),
@@ -309,8 +349,9 @@ fn stats(call: &Call<'_, '_>, lines: &mut Lines) {
     lines.add("rejected_connections", stats.total(Counter::ConnectionsRejected));
     lines.add("expired_keys", removed.expired);
     // The names of Redis and of Valkey.
-    lines.add("expired_subkeys", removed.expired_fields);
-    lines.add("expired_fields", removed.expired_fields);
+    let expired_fields = total(call, EXPIRED_FIELDS);
+    lines.add("expired_subkeys", expired_fields);
+    lines.add(EXPIRED_FIELDS.0, expired_fields);
     lines.add("expired_stale_perc", "0.00");
     lines.add("evicted_keys", removed.evicted);
     lines.add("keyspace_hits", stats.total(Counter::Hits));
@@ -345,7 +386,17 @@ fn stats(call: &Call<'_, '_>, lines: &mut Lines) {
 }
 
 fn replication(call: &Call<'_, '_>, lines: &mut Lines) {
-    lines.add("role", "master");
+    let role = super::sentinel::reported_role(call);
+    lines.add("role", role.name());
+    if role == ServerRole::Replica {
+        let (host, port) = super::sentinel::first_target(call.node);
+        lines.add("master_host", host);
+        lines.add("master_port", port);
+        lines.add(
+            "master_link_status",
+            if call.node.process.is_cut_off.load(Relaxed) { "down" } else { "up" },
+        );
+    }
     lines.add("connected_slaves", 0);
     lines.add("master_failover_state", "no-failover");
     lines.add("master_replid", &call.node.run_id);

@@ -28,7 +28,7 @@ use ringhold_wire::resp::table::CommandId;
 use crate::auth::User;
 use crate::authorize::change;
 use crate::commands::scripts::library_change::LibraryRequest;
-use crate::commands::server::{config, import, save};
+use crate::commands::server::{config, import, requirepass, save};
 use crate::connection::ConnectionState;
 use crate::state::{BatchContext, NodeState};
 
@@ -93,6 +93,10 @@ pub(crate) fn is_needed(id: CommandId, args: Args<'_>, node: &NodeState) -> bool
     id.resolve(args.get(1)).accepts_arity(args.len())
         && (is_refused_in_transaction(id, args) && !args.is(1, "attach")
             || id == CommandId::Acl && (args.is(1, "setuser") || args.is(1, "deluser"))
+            || id == CommandId::Config
+                && requirepass::is_set_by(args)
+                && requirepass::is_stored(node)
+                && node.users.host.get().is_some()
             || matches!(id, CommandId::Save | CommandId::BgSave) && is_supported()
             || id == CommandId::Config
                 && args.is(1, "set")
@@ -111,10 +115,14 @@ pub(crate) fn advance(
     let (node, now, is_cluster_view) = (ctx.node, ctx.now.instant, state.is_cluster_view);
     let view = node.latest_view.get().filter(|view| view.map.is_alive(view.me));
     let view = view.ok_or(Failure::text("CLUSTERDOWN this node has not joined a cluster yet"))?;
-    let user = state.login.user().filter(|_| id == CommandId::Import).cloned();
-    let plan = || match id == CommandId::Import {
-        true => Goal::plan_import(args, user.as_ref(), &view),
-        false => Goal::plan(id, args, is_cluster_view, &view, node, now),
+    let plan = || {
+        if id == CommandId::Import {
+            Goal::plan_import(args, state.login.user(), &view)
+        } else if id == CommandId::Config && requirepass::is_set_by(args) {
+            requirepass::plan(args, state.login.user(), &view.map, node).map(Goal::Users)
+        } else {
+            Goal::plan(id, args, is_cluster_view, &view, node, now)
+        }
     };
     let proposal = match progress {
         Some(proposal) => proposal,

@@ -35,9 +35,11 @@ pub(crate) fn lastsave(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// Returns the Unix time of the last good backup, or 0.
+/// Returns the Unix time of the last good backup, or else that of the node's start.
 pub(super) fn last_save_time(node: &NodeState) -> u64 {
-    node.latest_view.get().map_or(0, |view| view.map.backups().saved_ms / 1000)
+    let saved_ms =
+        node.latest_view.get().map(|view| view.map.backups().saved_ms).filter(|it| *it > 0);
+    saved_ms.unwrap_or_else(|| node.started.unix().0) / 1000
 }
 
 /// Replies to a request that its [proposal](super::proposal) has carried out.

@@ -4,10 +4,12 @@
 //! answer depends only on the map, which makes them agree anyway.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
 
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::view::View;
 use ringhold_request::error::Failure;
+use ringhold_shard::client_registry::ServerRole;
 use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::encode::Encoder;
@@ -64,6 +66,74 @@ pub(crate) fn targets_by<'a>(
     services.filter_map(|(name, namespace)| Some((name, choose(namespace)?))).collect()
 }
 
+/// Returns the server that this node lists as a replica: itself, at its port for that.
+fn replica<'a>(view: &'a View, node: &NodeState) -> Option<Server<'a>> {
+    let own = servers(&view.map).find(|it| it.member == view.me)?;
+    (node.replica_port != 0).then_some(Server { port: node.replica_port, ..own })
+}
+
+/// Returns the address of the first service, which a replica reports as that of its primary.
+pub(super) fn first_target(node: &NodeState) -> (String, u16) {
+    let view = node.latest_view.get().unwrap_or_else(View::of_non_member);
+    targets(&view.map, node)
+        .values()
+        .next()
+        .map_or_else(|| ("?".to_owned(), 0), |it| (it.host.to_owned(), it.port))
+}
+
+/// Returns the services as `INFO` lists them.
+pub(super) fn summaries(node: &NodeState) -> Vec<String> {
+    let view = node.latest_view.get().unwrap_or_else(View::of_non_member);
+    let status = if node.process.is_cut_off.load(Relaxed) { "sdown" } else { "ok" };
+    let (replicas, sentinels) = (replica(&view, node).iter().len(), servers(&view.map).count());
+    let counts = format!("slaves={replicas},sentinels={sentinels}");
+    let line = |(name, Server { host, port, .. })| {
+        format!("name={name},status={status},address={host}:{port},{counts}")
+    };
+    targets(&view.map, node).into_iter().map(line).collect()
+}
+
+/// A node that is cut off claims to be a disconnected replica, so that clients ask again.
+pub(crate) fn reported_role(&Call { node, ref state, .. }: &Call<'_, '_>) -> ServerRole {
+    let is_demoted = state.record.uses_sentinel.load(Relaxed)
+        && !state.is_sentinel
+        && node.process.is_cut_off.load(Relaxed);
+    if is_demoted { ServerRole::Replica } else { state.record.role }
+}
+
+/// `ROLE`
+pub(crate) fn role(call: &mut Call<'_, '_>) -> CommandResult {
+    call.state.record.uses_sentinel.fetch_or(!call.state.is_cluster_view, Relaxed);
+    let (node, role) = (call.node, reported_role(call));
+    let (is_cut_off, mut reply) = (node.process.is_cut_off.load(Relaxed), call.reply());
+    match role {
+        ServerRole::Primary => {
+            reply.array(3);
+            reply.bulk(b"master");
+            reply.integer(0);
+            reply.array(0);
+        }
+        ServerRole::Replica => {
+            let (host, port) = first_target(node);
+            reply.array(5);
+            reply.bulk(b"slave");
+            reply.bulk(host.as_bytes());
+            reply.integer(port.into());
+            reply.bulk(if is_cut_off { b"connect" } else { b"connected" });
+            reply.integer(0);
+        }
+        ServerRole::Sentinel => {
+            let view = node.latest_view.get().unwrap_or_else(View::of_non_member);
+            let targets = targets(&view.map, node);
+            reply.array(2);
+            reply.bulk(b"sentinel");
+            reply.array(targets.len());
+            targets.keys().for_each(|name| reply.bulk(name.as_bytes()));
+        }
+    }
+    Ok(())
+}
+
 /// `SENTINEL subcommand [service]`
 pub(crate) fn sentinel(call: &mut Call<'_, '_>) -> CommandResult {
     let view = call.node.latest_view.get().unwrap_or_else(View::of_non_member);
@@ -75,12 +145,13 @@ pub(crate) fn sentinel(call: &mut Call<'_, '_>) -> CommandResult {
         "ERR No such master with that name: add it with CONFIG SET sentinel-names",
     ));
     let others = Vec::from_iter(servers(map).filter(|it| it.member != view.me));
+    let replica = replica(&view, call.node).filter(|_| is_current);
     let service = |name: &str, server, reply: &mut Encoder<'_>| {
         let fields = [
             ("name", name),
             ("flags", if is_current { "master" } else { "s_down,master" }),
             ("role-reported", "master"),
-            ("num-slaves", "0"),
+            ("num-slaves", if replica.is_some() { "1" } else { "0" }),
             ("num-other-sentinels", &others.len().to_string()),
             ("quorum", &(others.len().div_ceil(2) + 1).to_string()),
             ("config-epoch", &map.idx.0.to_string()),
@@ -101,7 +172,9 @@ pub(crate) fn sentinel(call: &mut Call<'_, '_>) -> CommandResult {
             call.reply().array(targets.len());
             targets.iter().for_each(|(name, server)| service(name, *server, &mut call.reply()));
         }
-        b"replicas" | b"slaves" => target.map(|_| call.reply().array(0))?,
+        b"replicas" | b"slaves" => list_replica(map, replica, target?, &mut call.reply()),
+        // The map has only the data ports, which some clients cannot mix with sentinels.
+        b"sentinels" if call.state.is_sentinel => target.map(|_| call.reply().array(0))?,
         b"sentinels" => {
             target.map(|_| call.reply().array(others.len()))?;
             for server in &others {
@@ -115,6 +188,28 @@ pub(crate) fn sentinel(call: &mut Call<'_, '_>) -> CommandResult {
         _ => super::command::help(call, CommandId::Sentinel),
     }
     Ok(())
+}
+
+fn list_replica(
+    map: &Map,
+    replica: Option<Server<'_>>,
+    primary: Server<'_>,
+    reply: &mut Encoder<'_>,
+) {
+    reply.array(replica.iter().len());
+    let Some(replica) = replica else { return };
+    let fields = [
+        ("name", &*format!("{}:{}", replica.host, replica.port)),
+        ("flags", "slave"),
+        ("role-reported", "slave"),
+        ("master-link-down-time", "0"),
+        ("master-link-status", "ok"),
+        ("master-host", primary.host),
+        ("master-port", &primary.port.to_string()),
+        ("slave-priority", "100"),
+        ("slave-repl-offset", "0"),
+    ];
+    describe(map, replica, &fields, reply);
 }
 
 /// Writes a server's address after the first of `fields`. Some clients read these by position.

@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
+use ringhold_store::entry::RawValue;
 use ringhold_store::entry::ValueRef;
 
 use super::editor::{chunk_at, chunks};
@@ -111,8 +112,11 @@ pub(crate) fn combine(args: Args<'_>, sources: &dyn Sources) -> Result<(Vec<u8>,
         }
         _ => return Err(Failure::SYNTAX),
     };
-    let read = |key| Ok(sources.string(key)?.unwrap_or(ValueRef::Bytes(&[])));
-    let values = args.from(3).values().map(read).collect::<Result<Vec<_>, Failure>>()?;
+    let found =
+        args.from(3).values().map(|key| sources.string(key)).collect::<Result<Vec<_>, _>>()?;
+    let values = Vec::from_iter(
+        found.iter().map(|it| it.as_ref().map_or(ValueRef::Bytes(&[]), RawValue::get)),
+    );
     let lens = || values.iter().map(ValueRef::len);
     crate::commands::request_limits::admit_string_work(lens().sum())?;
     let mut result = vec![0; lens().max().unwrap_or(0)];

@@ -1,5 +1,6 @@
 //! Commands that compare a stored string with a value or a digest.
 
+use std::cell::Cell;
 use std::hash::Hasher as _;
 
 use ringhold_request::error::Failure;
@@ -50,10 +51,10 @@ fn parse_digest(text: &[u8]) -> Result<u64, Failure> {
 pub(crate) fn digest(call: &mut Call<'_, '_>) -> CommandResult {
     let (key, protocol, mut len) = (call.key(1), call.state.protocol, 0);
     read_as(call, key, |_, entry, out| {
-        let text = format!("{:016x}", digest_of(entry.value()));
+        let text = format!("{:016x}", digest_of(entry.value()?.get()));
         Encoder::new(&mut out.bytes, protocol).bulk(text.as_bytes());
-        len = entry.value().len();
-        true
+        len = entry.value_len();
+        Ok(true)
     })?;
     call.access.record_copy(len);
     Ok(())
@@ -93,11 +94,18 @@ fn delete_if(
     condition: impl Fn(ValueRef<'_>) -> bool,
 ) -> CommandResult {
     let target = call.target(1, value_type);
+    let read = Cell::new(Ok(()));
     let found = ops::delete(call.access, target, |old| {
         // Without a condition on the value, deleting a missing key ends its fill lease, as in
         // `DEL`.
-        old.map_or(value_type == ValueType::Any, |entry| condition(entry.value()))
+        old.map_or(value_type == ValueType::Any, |entry| {
+            entry
+                .value()
+                .inspect_err(|&error| read.set(Err(error)))
+                .is_ok_and(|it| condition(it.get()))
+        })
     })?;
+    read.get()?;
     call.reply().integer(i64::from(found.is_deleted && found.version.is_some()));
     Ok(())
 }

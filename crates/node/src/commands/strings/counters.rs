@@ -2,7 +2,7 @@
 
 use ringhold_request::error::Failure;
 use ringhold_request::long_double::{LongDouble, TEXT_LEN_MAX};
-use ringhold_store::entry::{Decision, EntryRef, Value, ValueRef};
+use ringhold_store::entry::{Decision, EntryRef, Value};
 
 use crate::commands::entry::{
     ValueType, {self},
@@ -75,13 +75,12 @@ pub(crate) fn incrbyfloat(call: &mut Call<'_, '_>) -> CommandResult {
 
 /// Returns the decimal text of the entry's value plus `by`. A missing key counts as 0.
 fn float_sum(old: Option<&EntryRef<'_>>, by: LongDouble) -> Result<String, Failure> {
-    let before = match old.map(EntryRef::value) {
+    let before = match old {
         None => Some(LongDouble::ZERO),
-        Some(ValueRef::Bytes(bytes)) => LongDouble::parse(bytes),
-        Some(ValueRef::Large(large)) if large.len() <= TEXT_LEN_MAX => {
-            LongDouble::parse(&large.chunks().collect::<Vec<_>>().concat())
+        Some(entry) if entry.value_len() <= TEXT_LEN_MAX => {
+            LongDouble::parse(&entry.value()?.into_bytes())
         }
-        Some(ValueRef::Large(_)) => None,
+        Some(_) => None,
     };
     let sum = before.ok_or(NOT_FLOAT)?.checked_add(by).ok_or(NOT_FINITE)?;
     Ok(sum.to_string())

@@ -6,6 +6,7 @@ use std::ops::Range;
 use ringhold_request::error::Failure;
 use ringhold_shard::access::{OtherShards, with_eviction};
 use ringhold_shard::{Key, ShardState};
+use ringhold_store::entry::RawValue;
 use ringhold_store::entry::{Decision, Lookup, Value, ValueRef};
 use ringhold_store::large::Patch;
 use ringhold_types::entry::Deadlines;
@@ -43,9 +44,10 @@ impl Call<'_, '_> {
     /// Calls `read` unless the key in argument 1 is missing.
     pub(crate) fn read_string(&mut self, read: Read<'_>) -> CommandResult {
         let usage = if self.state.is_no_touch { Usage::Peek } else { Usage::Touch };
-        let work =
-            self.read(self.target(1, ValueType::String), usage, |it, _, _| read(it.value()))?;
-        self.access.record_copy(work.unwrap_or(0));
+        let work = self.read(self.target(1, ValueType::String), usage, |it, _, _| {
+            it.value().map(|it| read(it.get()))
+        })?;
+        self.access.record_copy(work.transpose()?.unwrap_or(0));
         Ok(())
     }
 
@@ -84,7 +86,8 @@ impl Editor<'_> {
             Lookup::Hit(_) => return Err(Failure::WRONG_TYPE),
             Lookup::Miss | Lookup::Expired => None,
         };
-        let (len, changed) = match (decide(old.map(|it| it.value()))?, old) {
+        let value = old.map(|it| it.value()).transpose()?;
+        let (len, changed) = match (decide(value.as_ref().map(RawValue::get))?, old) {
             (Write::Nothing, None) => {
                 self.shard.remove_if_expired(key, now);
                 return Ok(0);
@@ -97,7 +100,7 @@ impl Editor<'_> {
             (Write::Update(value) | Write::Replace(value), _) => return self.create(&value),
             (Write::Bytes { len, changed }, _) => (len, changed),
         };
-        let growth = len.saturating_sub(old.map_or(0, |it| it.value().len()));
+        let growth = len.saturating_sub(old.map_or(0, |it| it.value_len()));
         if growth == 0 && changed.is_empty() {
             return Ok(0);
         }
@@ -107,7 +110,7 @@ impl Editor<'_> {
         let spans: Vec<_> =
             changed.iter().map(|(at, it)| (*at, std::slice::from_ref(it))).collect();
         let patch = Patch { growth, spans: &spans };
-        let work = match old.map(|it| it.value()) {
+        let work = match value.as_ref().map(RawValue::get) {
             None => return self.create(&patch.applied_to(&[])),
             Some(ValueRef::Bytes(_)) if growth > 0 => len,
             Some(_) => growth + spans.len(),

@@ -72,7 +72,8 @@ pub(crate) fn count(keys: Args<'_>, sources: &dyn Sources) -> Result<u64, Failur
     let mut histogram: Histogram = [0; _];
     if keys.len() > 1 {
         union(keys, sources)?.0.iter().for_each(|it| histogram[usize::from(it.value)] += 1);
-    } else if let Some(sketch) = sources.string(keys.get(0))?.map(Sketch::parse).transpose()? {
+    } else if let Some(value) = sources.string(keys.get(0))? {
+        let sketch = Sketch::parse(value.get())?;
         return sketch.cached_count.map_or_else(|| count_of(sketch, sources.seed()), Ok);
     }
     Ok(estimate(&histogram))
@@ -103,7 +104,8 @@ pub(crate) fn merge(keys: Args<'_>, sources: &dyn Sources) -> Result<Vec<u8>, Fa
 fn union(keys: Args<'_>, sources: &dyn Sources) -> Result<(Vec<Register>, bool), Failure> {
     let (mut values, mut is_dense) = (vec![0; REGISTER_COUNT], false);
     for value in keys.values().filter_map(|key| sources.string(key).transpose()) {
-        let sketch = Sketch::parse(value?)?;
+        let value = value?;
+        let sketch = Sketch::parse(value.get())?;
         is_dense |= sketch.is_dense;
         sketch.visit(|Register { idx, value }| values[idx] = value.max(values[idx]))?;
     }

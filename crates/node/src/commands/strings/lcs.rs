@@ -7,7 +7,6 @@
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_request::number;
-use ringhold_store::entry::ValueRef;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 
@@ -40,17 +39,16 @@ struct Match {
 pub(crate) fn lcs(call: &mut Call<'_, '_>) -> CommandResult {
     let values = call.atomically(LockScope::Command(CommandId::Lcs), |call| {
         [1, 2].map(|idx| {
-            call.read(call.target(idx, ValueType::String), Usage::Touch, |entry, _, _| match entry
-                .value()
-            {
-                ValueRef::Bytes(bytes) => bytes.to_vec(),
-                ValueRef::Large(large) => large.chunks().collect::<Vec<_>>().concat(),
+            call.read(call.target(idx, ValueType::String), Usage::Touch, |entry, _, _| {
+                entry.value().map(|it| it.into_bytes().into_owned())
             })
         })
     });
-    let [Ok(one), Ok(other)] = values.map(|value| value.map(Option::unwrap_or_default)) else {
+    let [Ok(one), Ok(other)] = values else {
         return Err(Failure::text("ERR The specified keys must contain string values"));
     };
+    let (one, other) =
+        (one.transpose()?.unwrap_or_default(), other.transpose()?.unwrap_or_default());
     call.access.record_copy(one.len() + other.len() + one.len().saturating_mul(other.len()) / 8);
     LcsOptions::parse(call.args)?.reply(&one, &other, &mut call.reply())
 }

@@ -32,7 +32,7 @@ const BUFFERED_LEN_MAX: usize = 16 * 1024;
 /// `STRLEN key`
 pub(crate) fn strlen(call: &mut Call<'_, '_>) -> CommandResult {
     let target = call.target(1, ValueType::String);
-    let len = call.read(target, Usage::Peek, |entry, _, _| entry.value().len())?;
+    let len = call.read(target, Usage::Peek, |entry, _, _| entry.value_len())?;
     call.reply().integer(i64::try_from(len.unwrap_or(0)).unwrap_or(i64::MAX));
     Ok(())
 }
@@ -42,9 +42,9 @@ pub(crate) fn getrange(call: &mut Call<'_, '_>) -> CommandResult {
     let (target, protocol) = (call.target(1, ValueType::String), call.state.protocol);
     let (start, end) = (call.integer(2)?, call.integer(3)?);
     let found = call.read(target, Usage::Touch, |entry, _, out| {
-        let range = range(entry.value().len(), start, end);
+        let range = range(entry.value_len(), start, end);
         let mut encoder = Encoder::new(&mut out.bytes, protocol);
-        match entry.value() {
+        match entry.value()?.get() {
             ValueRef::Bytes(bytes) => encoder.bulk(&bytes[range]),
             ValueRef::Large(large) => {
                 encoder.bulk_head(range.len());
@@ -52,8 +52,9 @@ pub(crate) fn getrange(call: &mut Call<'_, '_>) -> CommandResult {
                 out.bytes.extend_from_slice(b"\r\n");
             }
         }
+        CommandResult::Ok(())
     })?;
-    if found.is_none() {
+    if found.transpose()?.is_none() {
         call.reply().bulk(b"");
     }
     Ok(())
@@ -132,10 +133,10 @@ fn patch(
     let mut copied = 0;
     let len = call.access.write(key.at.slot, |shard, shards| {
         let Lookup::Hit(entry) = shard.peek(key, now) else { return Ok(None) };
-        let old_len = entry.value().len();
+        let old_len = entry.value_len();
         let start = offset.unwrap_or(old_len);
         let growth = (start + new.len()).saturating_sub(old_len);
-        let is_in_place = growth == 0 || matches!(entry.value(), ValueRef::Large(_));
+        let is_in_place = growth == 0 || !matches!(entry.uncompressed(), Some(ValueRef::Bytes(_)));
         if !is_in_place || new.len() >= old_len {
             return Ok(None);
         }
@@ -273,7 +274,7 @@ pub(crate) fn rewrite<'p>(
     mut streamed: Option<&mut Option<LargeWriter>>,
     mut parts: impl FnMut(usize, Option<Version>) -> Option<Vec<Segment<'p>>>,
 ) -> Result<Outcome, EntryError> {
-    let (mut copied, mut is_wrong_type) = (0, false);
+    let (mut copied, mut refusal) = (0, None);
     let outcome = access.write(key.at.slot, |shard, shards| {
         let clock = shard.clock(key.at.slot, now);
         with_eviction(shards, shard, now, |shard| {
@@ -281,13 +282,17 @@ pub(crate) fn rewrite<'p>(
             let mut format = ValueFormat::NONE;
             let (old, deadlines) = match shard.peek(key, now) {
                 Lookup::Hit(entry) if !ValueType::String.accepts(&entry) => {
-                    is_wrong_type = true;
+                    refusal = Some(EntryError::WrongType);
                     return Ok(Outcome::Kept);
                 }
                 Lookup::Hit(entry) => {
                     version = Some(entry.version());
                     format = ValueFormat::of(&entry);
-                    let value = match entry.value() {
+                    let Ok(value) = entry.value() else {
+                        refusal = Some(EntryError::Damaged);
+                        return Ok(Outcome::Kept);
+                    };
+                    let value = match value.get() {
                         ValueRef::Bytes(bytes) => Old::Bytes(bytes.to_vec()),
                         ValueRef::Large(large) => Old::Large(Arc::clone(large)),
                     };
@@ -316,7 +321,8 @@ pub(crate) fn rewrite<'p>(
         })
     });
     access.record_copy(copied);
-    if is_wrong_type { Err(EntryError::WrongType) } else { Ok(outcome?) }
+    refusal.map_or(Ok(()), Err)?;
+    Ok(outcome?)
 }
 
 /// A new value, described as segments that may refer to the old value.

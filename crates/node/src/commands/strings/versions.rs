@@ -41,14 +41,14 @@ pub(crate) fn exget(call: &mut Call<'_, '_>) -> CommandResult {
     let is_absence = |entry: &EntryRef<'_>| {
         let has_type = entry.content_type() != ContentType::NONE;
         let text = || node.content_types.text(entry.content_type());
-        entry.value().is_empty() && has_type && *text() == *ABSENT.as_bytes()
+        entry.value_len() == 0 && has_type && *text() == *ABSENT.as_bytes()
     };
     read_as(call, key, |shard, entry, out| {
         if is_absence(entry) {
-            return false;
+            return Ok(false);
         }
         Encoder::new(&mut out.bytes, protocol).array(if is_ttl_wanted { 3 } else { 2 });
-        bulk_of(entry, out, protocol);
+        bulk_of(entry, out, protocol)?;
         let mut reply = Encoder::new(&mut out.bytes, protocol);
         reply.integer(signed(entry.version().0));
         let deadlines = entry.deadlines();
@@ -60,7 +60,7 @@ pub(crate) fn exget(call: &mut Call<'_, '_>) -> CommandResult {
             }
             None => reply.null(),
         }
-        true
+        Ok(true)
     })
 }
 
@@ -158,7 +158,7 @@ impl Options {
     ) -> Result<TtlOptions, Failure> {
         let expiry = self.time.map_or(Ok(fallback), |time| call.parse_expiry(time, command))?;
         let default_ttl = call.node.namespaces.default_ttl(call.state.namespace);
-        Ok(TtlOptions { expiry, stale_for: self.stale_for, default_ttl })
+        Ok(TtlOptions { stale_for: self.stale_for, ..TtlOptions::of(expiry, default_ttl) })
     }
 }
 

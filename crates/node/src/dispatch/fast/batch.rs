@@ -9,10 +9,13 @@ use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::{Combine, CommandId, Routing};
 
 use super::Run;
+use super::lookup::Lookups;
 use crate::call_id::CallId;
 use crate::commands::{self};
 use crate::connection::ConnectionState;
 use crate::dispatch::env::Env;
+use crate::dispatch::nearest;
+use crate::forward::replies::Replies;
 use crate::forward::replies::ReplyBuffer;
 use crate::forward::scatter::GROUPED_KEYS_MAX;
 use crate::stats::Counter;
@@ -32,10 +35,11 @@ impl Run<'_, '_> {
         let namespace = self.state.namespace;
         let (id, args) =
             self.first.command().filter(|it| (2..=GROUPED_KEYS_MAX + 1).contains(&it.1.len()))?;
+        let readers = nearest::readers(self.first, self.state, node);
         let mut keys = Vec::with_capacity(args.len() - 1);
         for bytes in args.from(1).values() {
             let at = node.locate(namespace, bytes);
-            if view.is_some_and(|it| it.map.slot(at.slot).primary != Some(it.me)) {
+            if view.is_some_and(|it| readers.of(at.slot, it) != Some(it.me)) {
                 return None;
             }
             keys.push(Key { namespace, bytes, at });
@@ -52,9 +56,12 @@ pub(in crate::dispatch) fn read_batch(
     keys: &[Key<'_>],
     len_max: usize,
     state: &mut ConnectionState,
-    ReplyBuffer { output: out, counts, .. }: &mut ReplyBuffer,
+    replies: &mut Replies<'_>,
     &Env { shards, node, now, .. }: &Env<'_>,
 ) -> Option<()> {
+    let (pending, ReplyBuffer { output: out, counts, backup_hits, .. }) = replies.split();
+    let pending = nearest::is_enabled(state, state.namespace, node).then_some(pending);
+    let mut lookups = Lookups { pending, hits: backup_hits, now, backup_count: 0 };
     let layouts = node.layouts();
     if state.is_cluster_view
         || counts.timings.is_tracing
@@ -74,15 +81,15 @@ pub(in crate::dispatch) fn read_batch(
     let read = read_keys(shards, keys, |shard, probe, key| {
         let is_hit = if !has_values {
             let lookup = match id == CommandId::Touch {
-                true => shard.finish(probe, key.bytes, now)?,
-                false => shard.read_clock(probe, now).map(|_| shard.peek(*key, now))?,
+                true => lookups.finish(shard, probe, *key)?,
+                false => lookups.peek(shard, probe, *key)?,
             };
             (!matches!(lookup, Lookup::Expired)).then_some(matches!(lookup, Lookup::Hit(_)))?
         } else if let Some(value) = shard.finish_plain(probe, key.bytes, now) {
             Encoder::new(&mut out.bytes, protocol).bulk(value);
             true
         } else {
-            commands::reply_to_get(shard.finish(probe, key.bytes, now)?, protocol, out)?
+            commands::reply_to_get(lookups.finish(shard, probe, *key)?, protocol, out)?
         };
         hit_count += u32::from(is_hit);
         (out.inserts.len() == from.inserts && out.bytes.len() - from.bytes <= len_max).then_some(())
@@ -97,6 +104,7 @@ pub(in crate::dispatch) fn read_batch(
     counts.add(Counter::Hits, hit_count.into());
     counts.add(Counter::Misses, keys.len() as u64 - u64::from(hit_count));
     counts.add(Counter::Commands, 1);
+    counts.add(Counter::ReplicaReads, lookups.backup_count.min(1));
     counts.call(CallId::plain(id), 1);
     Some(())
 }

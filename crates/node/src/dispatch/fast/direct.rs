@@ -7,6 +7,7 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::Run;
 use crate::dispatch::env::Env;
+use crate::dispatch::nearest;
 use crate::forward::client_context::ClientContext;
 use crate::forward::hot_key_cache::{HotKeyCache, is_cacheable};
 use crate::forward::progress::COPIED_LEN_MAX;
@@ -23,7 +24,10 @@ impl Run<'_, '_> {
     pub(super) fn forward(&mut self, hot_keys: &mut HotKeyCache) -> Option<()> {
         let Env { shards, node, now, .. } = *self.env;
         let view = self.env.cluster();
-        let target = self.target(view)?;
+        let mut target = self.target(view)?;
+        let reader = nearest::readers(self.first, self.state, node)
+            .of(target.slot, view)
+            .filter(|it| *it != view.me)?;
         let bytes = Some(self.first.bytes()).filter(|it| it.len() <= COPIED_LEN_MAX)?;
         let pending = self.replies.pending();
         if target.kind == Kind::Enqueue
@@ -50,6 +54,10 @@ impl Run<'_, '_> {
             Predecessor::Recorded(_) | Predecessor::Reads | Predecessor::Blocked => return None,
         };
         let mode = match sequence.is_none() && is_cacheable(self.first, self.state, node) {
+            _ if sequence.is_none() && reader != target.primary => {
+                target.primary = reader;
+                Some(RequestMode::Nearest)
+            }
             true => hot_keys.serve(self.first, self.state, &mut self.replies, view, now.instant),
             false => Some(RequestMode::Plain),
         };

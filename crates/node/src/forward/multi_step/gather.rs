@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringhold_request::args::Args;
 use ringhold_request::error::{Failure, Fault};
 use ringhold_store::collection::{Built, Delta, DeltaWriter, Kind, Operand, View};
+use ringhold_store::entry::RawValue;
 use ringhold_store::entry::{KIND_BYTES, ValueRef};
 use ringhold_store::hash::HashSeed;
 use ringhold_types::id::NamespaceId;
@@ -357,10 +358,10 @@ impl Sources for Gathering {
         &self.seed
     }
 
-    fn string(&self, key: &[u8]) -> Result<Option<ValueRef<'_>>, Failure> {
+    fn string(&self, key: &[u8]) -> Result<Option<RawValue<'_>>, Failure> {
         match self.value_of(key) {
             Value::Missing => Ok(None),
-            Value::String(bytes) => Ok(Some(ValueRef::Bytes(bytes))),
+            Value::String(bytes) => Ok(Some(RawValue::Stored(ValueRef::Bytes(bytes)))),
             Value::Collection(..) | Value::Members(..) => Err(Failure::WRONG_TYPE),
         }
     }

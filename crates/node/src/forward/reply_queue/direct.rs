@@ -10,6 +10,7 @@
 
 use std::ops::Range;
 
+use ringhold_request::forward_frame::RequestMode;
 use ringhold_request::forward_frame::{
     ForwardedRequest, Frame, Sequence, add_sequence, connection_and_number_of, make_plain,
 };
@@ -22,6 +23,7 @@ use crate::forward::merge::Merge;
 use crate::forward::scatter::{Part, Scatter, number_of};
 use crate::forward::slot_order::{Predecessor, WrittenSlots};
 use crate::forward::split::Route;
+use crate::forward::split::keys::Readers;
 use crate::input::footprint::Kind;
 
 /// How long the first replies of a pipeline wait for the rest, so that one system call sends all.
@@ -33,6 +35,7 @@ const FILTER_WORDS: usize = 16;
 /// The destination of a direct request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Target {
+    /// The primary, or the backup that gets a [`RequestMode::Nearest`].
     pub(crate) primary: Member,
     pub(crate) slot: Slot,
     pub(crate) kind: Kind,
@@ -60,6 +63,7 @@ pub(crate) struct Direct {
     /// Whether it is an unrecorded read behind other requests for its slot. It starts over if one
     /// of those does, even if it has its reply.
     pub(super) is_provisional: bool,
+    readers: Readers,
     /// Empty once the request cannot be sent again.
     pub(super) frame: Range<usize>,
     pub(super) reply: Range<usize>,
@@ -78,7 +82,7 @@ impl Direct {
     pub(super) fn predecessor(&self, ticket: u32, number_next: u64) -> Predecessor {
         if self.target.is_recorded {
             Predecessor::Recorded(number_of(ticket, number_next))
-        } else if self.is_repeatable() {
+        } else if self.is_repeatable() && self.readers == Readers::Primaries {
             Predecessor::Reads
         } else {
             Predecessor::Blocked
@@ -115,7 +119,14 @@ impl Directs {
         }
         self.note(target);
         let frame = start..self.buffer.len();
-        let direct = Direct { target, stage, is_provisional: false, frame, reply: 0..0 };
+        let direct = Direct {
+            target,
+            stage,
+            is_provisional: false,
+            readers: Readers::Primaries,
+            frame,
+            reply: 0..0,
+        };
         self.count += 1;
         self.sent_count += usize::from(stage == Stage::Sent);
         if stage == Stage::Committing {
@@ -175,6 +186,8 @@ impl ReplyQueue {
         if let Some(sequence) = sequence {
             add_sequence(&mut self.directs.buffer, start, sequence);
             direct.is_provisional = !target.is_recorded;
+        } else if request.mode == RequestMode::Nearest {
+            direct.readers = Readers::Nearest;
         }
         let (_, number) = connection_and_number_of(request.ticket);
         self.push(PendingReply::new(number, Dependency::Direct(direct)), &[], &[], 0, now);
@@ -287,7 +300,8 @@ impl ReplyQueue {
         let directs = &mut self.directs;
         let mut frame = directs.buffer[direct.frame.clone()].to_vec();
         make_plain(&mut frame);
-        let part = Part::new(frame, Route::Slot(slot), kind);
+        let mut part = Part::new(frame, Route::Slot(slot), kind);
+        part.readers = direct.readers;
         let part = part.sent(primary, reply.since, is_recorded.then_some(map));
         directs.finish(direct);
         directs.count -= 1;

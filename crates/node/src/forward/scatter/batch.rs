@@ -1,18 +1,15 @@
 //! Builds the parts of a batch: a command such as `MGET`, `MSET` or `DEL` on several slots.
 //!
 //! A write has one part per slot, because each slot keeps its own completion record. A read has one
-//! *group* per primary, which serves it only as a whole. If it does not, as when one of the slots
+//! *group* per member, which serves it only as a whole. If it does not, as when one of the slots
 //! has moved, the group is replaced by one part per slot, and those are retried like any others.
 
-use ringhold_cluster::map::Map;
+use ringhold_cluster::map::view::View;
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_request::args::Args;
 use ringhold_request::forward_frame::{Frame, ticket_of};
-use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
-use ringhold_wire::resp::Protocol;
-use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::{CommandId, Routing};
 
 use super::{Part, Scatter, SendContext, State};
@@ -20,8 +17,8 @@ use crate::connection::locator::Locator;
 use crate::encoding::Parsed;
 use crate::forward::client_context::ClientContext;
 use crate::forward::merge::Merge;
-use crate::forward::slot_map::SlotMap;
 use crate::forward::slot_order::SlotOrder;
+use crate::forward::split::keys::{Placed, Readers, divide};
 use crate::forward::split::{Route, merge_of};
 use crate::input::footprint::Kind;
 
@@ -31,6 +28,7 @@ pub(crate) const GROUPED_KEYS_MAX: usize = 1024;
 /// The keys of a grouped read.
 #[derive(Debug)]
 pub(super) struct KeyGroups {
+    readers: Readers,
     client: ClientContext,
     keys: Vec<Placed>,
     /// Number of leading parts that are groups.
@@ -39,75 +37,27 @@ pub(super) struct KeyGroups {
     local_len: usize,
 }
 
-/// One key of a batch.
-#[derive(Clone, Copy, Debug)]
-struct Placed {
-    slot: Slot,
-    part: usize,
-    /// The position of the part's next key, or 0 if there is none.
-    next: usize,
-}
-
-/// The positions of the keys of one part.
-struct Chain {
-    first: usize,
-    last: usize,
-    count: usize,
-}
-
 impl KeyGroups {
     pub(super) fn buffered_len(&self) -> usize {
         size_of_val(&*self.keys) + self.local_len
     }
 }
 
-/// Appends the parts of a command whose keys are in `slots`. With a `map` they are groups.
+/// Appends the parts of a command whose keys are in `slots`. With a `grouping` they are groups.
 fn split(
     id: CommandId,
     args: Args<'_>,
     slots: impl Iterator<Item = Slot>,
-    map: Option<&Map>,
+    grouping: Option<(Readers, &View)>,
     client: ClientContext,
     parts: &mut Vec<Part>,
 ) -> Vec<Placed> {
     let step = id.command().keys[0].step;
     let kind = Kind::of(id.command().is_write());
-    let mut keys = Vec::<Placed>::with_capacity(args.len() / step);
-    let mut chains = Vec::<Chain>::new();
-    let mut by_slot = SlotMap::default();
-    let mut primaries = Vec::new();
-    for (position, slot) in slots.enumerate() {
-        let number = match map.map(|it| it.slot(slot).primary) {
-            Some(primary) => primaries.iter().position(|it| *it == primary).unwrap_or_else(|| {
-                primaries.push(primary);
-                chains.len()
-            }),
-            None => *by_slot.get_or_insert_with(slot, || chains.len()),
-        };
-        keys.push(Placed { slot, part: parts.len() + number, next: 0 });
-        if let Some(chain) = chains.get_mut(number) {
-            keys[std::mem::replace(&mut chain.last, position)].next = position;
-            chain.count += 1;
-        } else {
-            chains.push(Chain { first: position, last: position, count: 1 });
-        }
-    }
-    let mut command = Vec::with_capacity(ringhold_request::forward_frame::SHORT_LEN_MAX);
-    parts.extend(chains.into_iter().map(|Chain { first, count, .. }| {
-        command.clear();
-        let slot = keys[first].slot;
-        let mut other_slots = Vec::with_capacity(map.map_or(0, |_| count - 1));
-        let mut encoder = Encoder::new(&mut command, Protocol::Two);
-        encoder.array(1 + count * step);
-        encoder.bulk(args.get(0));
-        for position in std::iter::successors(Some(first), |&it| Some(keys[it].next)).take(count) {
-            (0..step).for_each(|idx| encoder.bulk(args.get(1 + position * step + idx)));
-            other_slots.extend(Some(keys[position].slot).filter(|it| *it != slot));
-        }
-        Part::new(client.frame(&command, false), Route::Slot(slot), kind)
-            .with_other_slots(other_slots)
-    }));
-    keys
+    divide(args, step, slots, grouping, |slot, other_slots, command| {
+        let part = Part::new(client.frame(command, false), Route::Slot(slot), kind);
+        parts.push(part.with_other_slots(other_slots));
+    })
 }
 
 impl Scatter {
@@ -117,7 +67,8 @@ impl Scatter {
         args: Args<'_>,
         client: ClientContext,
         locator: Locator<'_>,
-        map: &Map,
+        readers: Readers,
+        view: &View,
     ) -> Option<Self> {
         let command = id.command();
         let Routing::PerSlot(combine) = command.routing else { return None };
@@ -128,28 +79,35 @@ impl Scatter {
         let slots = (1..args.len())
             .step_by(step)
             .map(|idx| layouts.slot_of(locator.namespace, args.get(idx)));
-        let keys = split(id, args, slots, is_grouped.then_some(map), client, &mut parts);
+        let keys =
+            split(id, args, slots, is_grouped.then_some((readers, view)), client, &mut parts);
+        parts.iter_mut().for_each(|it| it.readers = readers);
         let merge = merge_of(command, combine, keys.iter().map(|it| it.part).collect(), locator);
         let mut batch = Self { has_distinct_slots: true, ..Self::new(parts, merge) };
         if is_grouped {
             batch.tickets += keys.len();
             batch.is_barrier = keys.len() > super::PIPELINED_PARTS_MAX;
-            batch.groups =
-                Some(Box::new(KeyGroups { client, keys, count: batch.parts.len(), local_len: 0 }));
+            batch.groups = Some(Box::new(KeyGroups {
+                readers,
+                client,
+                keys,
+                count: batch.parts.len(),
+                local_len: 0,
+            }));
         }
         Some(batch)
     }
 
-    /// Lets `read` answer the unsent group of `me`. It gets the argument index and the slot of each
-    /// key. No earlier request for those slots may be unfinished.
+    /// Lets `read` answer this member's unsent group. It gets the argument index and the slot of
+    /// each key. No earlier request for those slots may be unfinished.
     pub(crate) fn read_in_place(
         &mut self,
-        me: Member,
-        map: &Map,
+        view: &View,
         read: impl FnOnce(&mut dyn Iterator<Item = (usize, Slot)>) -> Option<Vec<u8>>,
     ) -> Option<()> {
         let groups = self.groups.as_deref_mut()?;
-        let number = groups.keys.iter().find(|it| map.slot(it.slot).primary == Some(me))?.part;
+        let number =
+            groups.keys.iter().find(|it| groups.readers.of(it.slot, view) == Some(view.me))?.part;
         let own = (1..).zip(&groups.keys).filter(|(_, it)| it.part == number);
         let reply = read(&mut own.map(|(idx, it)| (idx, it.slot)))?;
         groups.local_len = reply.len();
@@ -192,7 +150,8 @@ impl Scatter {
             .iter_mut()
             .filter(|it| it.part == number)
             .zip(placed)
-            .for_each(|(key, it)| *key = it);
+            .for_each(|(key, it)| key.part = first + it.part);
+        self.parts[first..].iter_mut().for_each(|it| it.readers = groups.readers);
         if let Merge::Interleave(part_order) = &mut self.merge {
             *part_order = groups.keys.iter().map(|it| it.part).collect();
         }

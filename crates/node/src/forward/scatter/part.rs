@@ -17,6 +17,7 @@
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_request::error::Fault;
+use ringhold_request::forward_frame::make_nearest;
 use ringhold_request::forward_frame::{
     Frame, Sequence, add_sequence, connection_and_number_of, set_map, ticket_of,
 };
@@ -27,6 +28,7 @@ use ringhold_types::time::{Duration, Instant};
 
 use crate::forward::faults::ReplyFormatter;
 use crate::forward::slot_order::{Predecessor, SlotOrder};
+use crate::forward::split::keys::Readers;
 use crate::forward::split::{Route, Subject};
 use crate::input::footprint::Kind;
 use crate::timeouts::{RETRY_INTERVAL, Timeouts, WAIT_TIMEOUT};
@@ -35,6 +37,8 @@ use crate::timeouts::{RETRY_INTERVAL, Timeouts, WAIT_TIMEOUT};
 /// to send the request would have been reported by then.
 pub(crate) const FAILOVER_GRACE: Duration = Duration::from_millis(100);
 
+/// Time after which a read that a backup has not answered goes to the primary.
+const BACKUP_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time from a send to its first probe. Each probe doubles the time since the send.
 const PROBE_DELAY_MIN: Duration = Duration::from_millis(50);
 
@@ -87,6 +91,8 @@ pub(crate) struct Part {
     /// The further slots of a part that needs them all on one member.
     pub(super) other_slots: Vec<Slot>,
     pub(super) kind: Kind,
+    /// Where its first send goes. Any later one goes to the primary.
+    pub(crate) readers: Readers,
     /// The index of the map under which the part was first sent to be recorded.
     recorded_since: Option<MapIdx>,
     /// Whether the part is a write that is being repeated although it may already have been
@@ -124,6 +130,7 @@ impl Part {
             to,
             other_slots: Vec::new(),
             kind,
+            readers: Readers::Primaries,
             recorded_since: None,
             may_be_applied: false,
             is_settled: false,
@@ -157,6 +164,11 @@ impl Part {
     /// Gives the part a reply that is final.
     pub(super) fn settle(&mut self, reply: Vec<u8>) {
         (self.state, self.is_settled) = (State::Replied(reply), true);
+    }
+
+    /// Returns whether it is in flight to a member that may serve it as a backup.
+    pub(super) fn is_on_backup(&self) -> bool {
+        self.readers == Readers::Nearest && matches!(self.state, State::Sent(..))
     }
 
     pub(super) fn is_write(&self) -> bool {
@@ -202,6 +214,10 @@ impl Part {
             return false;
         }
         let config = view.map.slot(slot);
+        if self.is_on_backup() {
+            // The primary can answer as well, so there is no need to wait for a failover.
+            return now.since(*at) >= BACKUP_TIMEOUT || !config.isr.contains(to);
+        }
         // A handover may have followed the failover.
         let has_failed = !config.is_clean || !config.isr.contains(to) && !view.map.is_alive(*to);
         // A member that was only slow stays alive, so the map may keep no trace of its failure.
@@ -291,6 +307,8 @@ impl Part {
     /// Returns what the part is to the later requests for its slots, if it is unfinished.
     pub(super) fn predecessor(&self, number_next: u64) -> Predecessor {
         match self.state {
+            // A later read on another replica could run first, and see an older value.
+            State::Sent(..) if self.is_on_backup() => Predecessor::Blocked,
             State::Sent(..) if self.is_repeatable() => Predecessor::Reads,
             State::Sent(..) if self.is_recorded() && self.other_slots.is_empty() => {
                 Predecessor::Recorded(self.number(number_next))
@@ -320,7 +338,9 @@ impl Part {
         } else if is_recorded {
             Some((order.predecessor(slot).predecessor().filter(|_| !is_spanning)?, true))
         } else {
-            let may_follow = has_records && !ctx.has_deferred;
+            let may_follow = has_records
+                && !ctx.has_deferred
+                && !(is_spanning && self.readers == Readers::Nearest);
             let is_free = self.slots().all(|slot| order.predecessor(slot) != Predecessor::Blocked);
             (may_follow && is_free).then_some((0, false))
         }
@@ -353,11 +373,17 @@ impl Part {
         };
         let to = to.filter(|to| is_known && is_due && map.is_alive(*to))?;
         let (predecessor, is_recorded) = self.turn(order, ctx)?;
+        let backup = self.choose_backup(order, is_recorded, ctx.view);
+        let to = backup.unwrap_or(to);
         // The sequence differs for each send, so it is removed again below.
         let tag = self.frame[0];
         let len = self.frame.len();
         let echo = match self.to {
             Route::Member(..) => map.idx,
+            Route::Slot(_) if backup.is_some() => {
+                make_nearest(&mut self.frame);
+                MapIdx(0)
+            }
             Route::Slot(slot) if self.has_lost_record(slot, ctx.view) => {
                 self.state = State::Failed(Fault::InDoubt);
                 return None;
@@ -387,6 +413,24 @@ impl Part {
         self.send_count += 1;
         self.state = State::Sent(to, echo, ctx.now);
         Some(to)
+    }
+
+    /// Returns the recipient of this send if that is to read a backup.
+    fn choose_backup(
+        &mut self,
+        order: &SlotOrder,
+        is_recorded: bool,
+        view: &View,
+    ) -> Option<Member> {
+        let readers = std::mem::replace(&mut self.readers, Readers::Primaries);
+        if readers == Readers::Primaries || is_recorded || self.is_sequenced(order) {
+            return None;
+        }
+        let member = readers.of(self.slots().next()?, view)?;
+        self.slots().find(|&it| view.map.slot(it).primary != Some(member))?;
+        mark("nearest.forwarded");
+        self.readers = readers;
+        Some(member)
     }
 
     /// Returns whether an unrecorded read needs a sequence. Without one, it may get a hot-key

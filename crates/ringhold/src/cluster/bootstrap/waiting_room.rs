@@ -136,9 +136,10 @@ impl Client {
         }
         let reply = match self.protocol {
             ListenerProtocol::Http | ListenerProtocol::Admin => http_reply(&self.request, problem),
-            ListenerProtocol::Resp | ListenerProtocol::RespCluster => {
-                resp_reply(&self.request, error)
-            }
+            ListenerProtocol::Resp
+            | ListenerProtocol::RespCluster
+            | ListenerProtocol::RespSentinel
+            | ListenerProtocol::RespReplica => resp_reply(&self.request, error),
             ListenerProtocol::Memcached => format!("SERVER_ERROR {error}\r\n"),
         };
         // The reply fits into an empty socket buffer, so an error means that the client has gone.

@@ -14,6 +14,7 @@ use prometheus_client::encoding::{prometheus_text, text};
 use prometheus_client::registry::Registry;
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::health::{NodeCounts, SlotCounts};
+use ringhold_node::compression::saved_bytes;
 use ringhold_node::state::NodeState;
 use ringhold_node::stats::Counter;
 use ringhold_node::telemetry::Series;
@@ -33,7 +34,7 @@ const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The counters that have no labels: source, name and help text.
 #[rustfmt::skip]
-const COUNTERS: [(Counter, &str, &str); 17] = [
+const COUNTERS: [(Counter, &str, &str); 18] = [
     (Counter::Errors, "request_errors", "RESP commands that returned an error."),
     (Counter::Hits, "hits", "Key lookups that found the key."),
     (Counter::Misses, "misses", "Key lookups that did not find the key."),
@@ -42,7 +43,9 @@ const COUNTERS: [(Counter, &str, &str); 17] = [
     (Counter::LeasedReads, "hot_key_lease_reads",
         "Reads of other nodes' hot keys served locally under a lease."),
     (Counter::LeasedReads, "borrowed_reads", "Deprecated alias of ringhold_hot_key_lease_reads."),
-    (Counter::ReplicaReads, "replica_reads", "READONLY reads that this node served as a replica."),
+    (Counter::ReplicaReads, "replica_reads", "Reads that this node served as a backup."),
+    (Counter::EarlyRefreshes, "early_refreshes",
+        "Reads that missed so that their client would refresh an entry before it expires."),
     (Counter::CrossSlotTransactions, "cross_slot_transactions",
         "Transactions in a cluster whose keys were in several slots."),
     (Counter::AtomicTransactions, "atomic_transactions",
@@ -200,6 +203,15 @@ fn storage(shared: &Shared, out: &mut Families) {
         .set(node.budget.allowance());
     out.counter("displaced_entries", "Entries evicted or left out because slots moved or loaded.")
         .set(node.budget.displaced_count());
+    let dictionaries = &node.trainers.counts;
+    out.counter("compression_dictionaries", "Dictionaries that were trained and adopted.")
+        .set(dictionaries.adopted.load(Relaxed));
+    out.gauge("compression_dictionary_bytes", "Memory of the dictionaries in use.")
+        .set(dictionaries.bytes.load(Relaxed));
+    out.gauge("compression_saved_bytes", "Estimated memory that compression saves on this node.")
+        .set(saved_bytes(&shared.shards, |_| true));
+    out.counter("damaged_values", "Attempts to read a compressed value that was damaged.")
+        .set(dictionaries.damaged.load(Relaxed));
     out.gauge("request_records_bytes", "Replies that are kept for the retries of other nodes.")
         .set(node.settlements.records_len());
     out.gauge(
@@ -297,6 +309,16 @@ fn replication(shared: &Shared, out: &mut Families) {
     out.gauge("replication_lag_operations", "Writes that a replica has not confirmed yet.")
         .set(uncommitted);
     out.gauge("replication_log_bytes", "Memory used by the replication logs.").set(logs_len);
+    let sent = out.counter(
+        "peer_sent_bytes",
+        "Requests, replies and replication sent to the nodes of each zone.",
+    );
+    let view = shared.status.view();
+    let own =
+        view.as_ref().and_then(|it| it.map.node(it.me.node)).map_or("", |it| &it.announced.zone);
+    for (zone, &len) in &*shared.shards.outbox.sent_lens.lock() {
+        sent.with(&[("from_zone", own), ("to_zone", zone)], len);
+    }
     let invalidated = shared.status.invalidated_replicas();
     out.counter(
         "invalidated_replicas",

@@ -21,6 +21,7 @@ use ringhold_wire::http::routes::decode_name;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::caching::{CachingChange, Compression, Reads};
 use super::layouts::{CrossSlot, Isolation, Layout, LayoutSettings};
 use crate::bodies::{self, variant_name};
 use crate::http::request_body::{JsonDuration, JsonSize, SETTINGS_LEN_MAX, parse_json};
@@ -50,6 +51,13 @@ pub(super) struct SettingsBody {
     isolation: Option<Isolation>,
     /// Unchanged if omitted.
     colocation: Option<bodies::ColocationSettings>,
+    /// Unchanged if omitted.
+    compression: Option<Compression>,
+    /// Unchanged if omitted.
+    reads: Option<Reads>,
+    /// The prefixes of the keys that one `GET` misses shortly before they expire. Unchanged if
+    /// omitted.
+    early_refresh: Option<Vec<String>>,
     /// Must equal the name in the path.
     name: Option<String>,
     /// Read-only, and ignored.
@@ -187,6 +195,13 @@ impl State {
         }
         let preferences =
             self.check_colocation(name, settings.colocation.as_ref()).map_err(|it| *it)?;
+        let change = CachingChange {
+            compression: settings.compression,
+            reads: settings.reads,
+            ack: policy.ack,
+            early_refresh: settings.early_refresh.as_deref(),
+        };
+        let caching = self.check_caching(name, change).map_err(|it| *it)?;
         // The layout goes first, so that nothing else changes if it is refused.
         if wanted != current {
             self.put_layout(name, wanted).await?;
@@ -202,6 +217,9 @@ impl State {
         }
         // A concurrent request may already have deleted the namespace.
         let namespace = namespaces.get(name).ok_or_else(|| self.no_such_namespace())?;
+        if let Some(caching) = caching {
+            self.put_caching(namespace.id, caching).await?;
+        }
         if let Some(preferences) = preferences {
             self.put_colocation(namespace.id, preferences).await?;
         }
@@ -359,6 +377,7 @@ impl State {
 pub(crate) fn settings_body(namespace: &Namespace, node: &NodeState) -> bodies::Namespace {
     let NamespacePolicy { quota, default_ttl, is_evicted, ack } = namespace.policy;
     let LayoutSettings { layout, cross_slot, isolation } = LayoutSettings::of(namespace);
+    let caching = node.layouts().caching(namespace.id);
     bodies::Namespace {
         name: namespace.name.to_string(),
         id: namespace.id.0,
@@ -370,6 +389,9 @@ pub(crate) fn settings_body(namespace: &Namespace, node: &NodeState) -> bodies::
         cross_slot_transactions: variant_name(cross_slot),
         isolation: (isolation != Isolation::default()).then(|| variant_name(isolation)),
         colocation: super::colocation::settings_of(namespace.id, node),
+        compression: caching.is_compressed.then(|| variant_name(Compression::Zstd)),
+        reads: caching.reads_nearest.then(|| variant_name(Reads::Nearest)),
+        early_refresh: caching.early_refresh.iter().map(ToString::to_string).collect(),
         ..bodies::Namespace::default()
     }
 }

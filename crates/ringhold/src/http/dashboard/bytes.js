@@ -25,11 +25,15 @@ export const fromHex = (digits) => String.fromCharCode(Number.parseInt(digits, 1
 /** @type {(bytes: Bytes) => boolean} */
 export const isPrintableAscii = (bytes) => !/[^ -~]/.test(bytes);
 
+/** @type {(bytes: Bytes) => Uint8Array} */
+export const toArray = (bytes) => Uint8Array.from(bytes, (byte) => byte.charCodeAt(0));
+
+/** @type {(array: Uint8Array) => Bytes} */
+export const fromArray = (array) => Array.from(array, (byte) => String.fromCharCode(byte)).join("");
+
 /** @type {(text: string) => Bytes} */
 export const fromText = (text) =>
-  isPrintableAscii(text)
-    ? text
-    : Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join("");
+  isPrintableAscii(text) ? text : fromArray(new TextEncoder().encode(text));
 
 /** @type {(json: string | {b64: string}) => Bytes} */
 export const fromJson = (json) => (typeof json === "string" ? fromText(json) : atob(json.b64));
@@ -43,7 +47,7 @@ export const toUrl = (bytes) => bytes.replace(/[^\w-]/g, (byte) => `%${hex(byte)
 /** @type {(bytes: Bytes) => string | null} Returns `null` unless the bytes are UTF-8. */
 export function decode(bytes) {
   try {
-    return decoder.decode(Uint8Array.from(bytes, (byte) => byte.charCodeAt(0)));
+    return decoder.decode(toArray(bytes));
   } catch {
     return null;
   }

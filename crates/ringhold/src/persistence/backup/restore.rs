@@ -114,6 +114,7 @@ impl Restore<'_> {
         let defaults = json!({
             "quota": null, "default_ttl": null, "eviction": true, "ack": "strict", "layout": "sharded",
             "cross_slot_transactions": "allow", "isolation": null, "colocation": null,
+            "compression": null, "reads": null, "early_refresh": null,
         });
         let fields = || defaults.as_object().into_iter().flat_map(|it| it.keys());
         let (existing, mut warnings) = (self.cluster.manifest()?.namespaces, Vec::new());

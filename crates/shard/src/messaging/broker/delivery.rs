@@ -7,16 +7,38 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringhold_cluster::replication::Ticket;
 
+use super::Broker;
 use crate::client_registry::ClientEntry;
-use crate::messaging::inbox::{Disconnect, INBOXES_LEN_MAX, Push, SharedPush};
+use crate::messaging::inbox::{Disconnect, INBOX_LEN_DEFAULT, INBOXES_LEN_MAX, Push, SharedPush};
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Delivery {
+    inbox_len_max: usize,
     pub(super) woken: Vec<Ticket>,
     /// The clients whose inboxes may hold pushes, by ID.
     recipients: BTreeMap<u64, Arc<ClientEntry>>,
     total_len: Arc<AtomicUsize>,
     pub(super) slow_disconnects: u64,
+}
+
+impl Default for Delivery {
+    fn default() -> Self {
+        let (woken, recipients, total_len) = Default::default();
+        Self { inbox_len_max: INBOX_LEN_DEFAULT, woken, recipients, total_len, slow_disconnects: 0 }
+    }
+}
+
+impl Broker {
+    /// Sets the bytes that may wait for one client. The node's limit applies in any case, and grows
+    /// to at least that.
+    pub fn limit_inboxes(&self, len_max: Option<usize>) {
+        self.lock().delivery.inbox_len_max = len_max.unwrap_or(INBOXES_LEN_MAX);
+    }
+
+    /// Disconnects a client that has too much unread output.
+    pub fn disconnect_slow(&self, record: &ClientEntry) {
+        self.lock().delivery.disconnect(record, Disconnect::TooSlow);
+    }
 }
 
 impl Delivery {
@@ -31,14 +53,14 @@ impl Delivery {
     ) {
         let push = SharedPush::new(push, &self.total_len);
         for record in to {
-            if record.inbox.add(&push) {
+            if record.inbox.add(&push) <= self.inbox_len_max {
                 self.signal(record);
             } else {
                 self.disconnect(record, Disconnect::TooSlow);
             }
         }
         drop(push);
-        while self.total_len() > INBOXES_LEN_MAX {
+        while self.total_len() > INBOXES_LEN_MAX.max(self.inbox_len_max) {
             let backlogs = self.recipients.values().map(|it| (it.inbox.backlog().1, it));
             let Some((1.., slowest)) = backlogs.max_by_key(|(len, _)| *len) else { return };
             self.disconnect(&Arc::clone(slowest), Disconnect::TooSlow);

@@ -17,7 +17,7 @@ use ringhold_cluster::map::Map;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::Ticket;
 use ringhold_cluster::testing::mutants::{Rule, without};
-use ringhold_types::id::{Member, NamespaceId};
+use ringhold_types::id::Member;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::{Instant, Now};
 
@@ -252,8 +252,15 @@ impl State {
             Record::Broadcast { writer, namespace, key } => self.broadcast(namespace, &key, writer),
             Record::InvalidateAll => self.invalidate_all(),
             Record::Redirect { source, target, key } => {
-                let key = key.map(|key| (NamespaceId::DEFAULT, key));
-                if !self.deliver_redirected(target, key, clients) {
+                self.apply(
+                    from,
+                    Record::RedirectKeys { source, target, keys: Vec::from_iter(key) },
+                    clients,
+                    now,
+                );
+            }
+            Record::RedirectKeys { source, target, keys } => {
+                if !self.deliver_redirected(target, keys, clients) {
                     self.send(from, &Record::RedirectBroken { source, target });
                 }
             }

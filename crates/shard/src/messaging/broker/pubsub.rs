@@ -7,6 +7,7 @@ use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 
 use super::{Broker, State};
+use crate::client_registry::{ClientEntry, ServerRole};
 use crate::messaging::events::EventClasses;
 use crate::messaging::inbox::{Disconnect, Push};
 use crate::messaging::record::Record;
@@ -15,19 +16,34 @@ use crate::messaging::{Awaited, Message, MessageKind, Reach, Subscriber, Topic, 
 
 impl Broker {
     /// Returns whether this node's clients may add subscriptions with these names.
-    pub fn can_subscribe<'n>(&self, names: impl Iterator<Item = &'n [u8]>) -> bool {
-        self.lock().topics.has_capacity(names)
+    pub fn can_subscribe<'n>(
+        &self,
+        names: impl Iterator<Item = &'n [u8]>,
+        role: ServerRole,
+    ) -> bool {
+        let state = self.lock();
+        let topics =
+            if role == ServerRole::Sentinel { &state.sentinel_topics } else { &state.topics };
+        topics.has_capacity(names)
     }
 
     pub fn subscribe(&self, topic: Topic, subscriber: Subscriber, now: Instant) {
         let mut state = self.lock_at(now);
+        if subscriber.record.role == ServerRole::Sentinel {
+            state.sentinel_topics.subscribe(&topic, subscriber);
+            return;
+        }
         let count = state.topics.subscribe(&topic, subscriber);
         state.send_to_all(&Record::Interest { topic, count });
     }
 
-    pub fn unsubscribe(&self, topic: Topic, client: u64) {
+    pub fn unsubscribe(&self, topic: Topic, client: &ClientEntry) {
         let mut state = self.lock();
-        let count = state.topics.unsubscribe(&topic, client);
+        if client.role == ServerRole::Sentinel {
+            state.sentinel_topics.unsubscribe(&topic, client.id);
+            return;
+        }
+        let count = state.topics.unsubscribe(&topic, client.id);
         state.send_to_all(&Record::Interest { topic, count });
     }
 
@@ -52,15 +68,28 @@ impl Broker {
         count
     }
 
-    /// Sends a notice of this node to its own subscribers of `channel`. Patterns do not match it,
-    /// because they belong to applications that do not expect it.
+    /// Returns whether [`Self::notify_local`] may reach anyone on `channel`.
+    pub fn may_notify(&self, channel: &[u8]) -> bool {
+        let state = self.lock();
+        [&state.topics, &state.sentinel_topics].iter().any(|it| {
+            it.of(TopicKind::Channel).contains_key(channel) || !it.of(TopicKind::Pattern).is_empty()
+        })
+    }
+
+    /// Sends a notice of this node to its own subscribers of `channel`.
     pub fn notify_local(&self, channel: &[u8], payload: &[u8]) {
         let state = &mut *self.lock();
-        let Some(audience) = state.topics.of(TopicKind::Channel).get(channel) else { return };
-        let topic = Topic { kind: TopicKind::Channel, name: channel.into() };
-        let encoded = encode_items(&[b"message", channel, payload]);
-        let to = audience.local.iter().map(|it| &it.record);
-        state.delivery.push(Push::Message { encoded, topic, namespace: None }, to);
+        let message =
+            Message { channel: channel.into(), payload: payload.into(), kind: MessageKind::Plain };
+        let matches =
+            state.topics.matching(&message).chain(state.sentinel_topics.matching(&message));
+        for Match { topic, audience, .. } in matches.filter(|it| it.is_certain) {
+            // Redis Cluster has no Sentinel, so a pattern there is not meant for this.
+            let is_exact = topic.kind == TopicKind::Channel;
+            let to = audience.local.iter().filter(|it| is_exact || it.reach == Reach::Cluster);
+            let push = Push::Message { encoded: encode(&topic, &message), topic, namespace: None };
+            state.delivery.push(push, to.map(|it| &it.record));
+        }
     }
 
     /// Returns the number of subscribers that `message` would reach now.
@@ -152,10 +181,6 @@ fn encode(topic: &Topic, Message { channel, payload, kind }: &Message) -> Vec<u8
         (_, MessageKind::Shard) => &[b"smessage", channel, payload],
         _ => &[b"message", channel, payload],
     };
-    encode_items(items)
-}
-
-fn encode_items(items: &[&[u8]]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(items.iter().map(|item| item.len() + 16).sum());
     let mut encoder = Encoder::new(&mut bytes, Protocol::Two);
     encoder.array(items.len());

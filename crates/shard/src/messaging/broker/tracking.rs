@@ -8,7 +8,7 @@ use ringhold_types::time::Instant;
 
 use super::{Broker, KeyChange, State};
 use crate::client_registry::Clients;
-use crate::messaging::inbox::{Invalidation, Push};
+use crate::messaging::inbox::Push;
 use crate::messaging::readers::Tracked;
 use crate::messaging::record::Record;
 use crate::messaging::{KeyId, Party, Subscriber, is_client_of};
@@ -21,7 +21,35 @@ pub struct Redirect {
     pub is_broken: bool,
 }
 
+/// A change for the clients that track a prefix of its key.
+#[derive(Clone, Debug)]
+pub struct ChangedKey {
+    pub(crate) namespace: NamespaceId,
+    pub(crate) key: Arc<[u8]>,
+    /// The writer, if it does not want an invalidation.
+    pub(crate) skipped: Option<Party>,
+}
+
 impl Broker {
+    /// Reports the changes of one request at once, so that they share their messages. The caller
+    /// holds their shards.
+    pub fn broadcast_changes(&self, changes: impl IntoIterator<Item = ChangedKey>, now: Instant) {
+        let mut state = self.lock_at(now);
+        changes.into_iter().for_each(|it| state.broadcast_change(&it));
+    }
+
+    /// Returns the maximum number of keys whose readers this node remembers, or 0 for no limit.
+    pub fn tracked_count_max(&self) -> u64 {
+        self.lock().readers.count_max
+    }
+
+    /// Sets [`Self::tracked_count_max`], and invalidates the keys beyond it.
+    pub fn limit_tracked_keys(&self, count_max: u64) {
+        let mut state = self.lock();
+        state.readers.count_max = count_max;
+        state.evict_readers(u64::MAX);
+    }
+
     /// Records that `reader` has read `key`. The caller holds the key's shard. `memory` is the
     /// node's memory limit, in bytes.
     pub fn track(&self, reader: Party, id: KeyId, key: &[u8], memory: u64, now: Instant) {
@@ -31,9 +59,7 @@ impl Broker {
         }
         let reader = state.resolve(reader);
         state.readers.add(id, key, reader);
-        while let Some((id, evicted)) = state.readers.evict(memory) {
-            state.invalidate(id.namespace, &evicted, None);
-        }
+        state.evict_readers(memory);
     }
 
     /// Finds the node of the client with ID `id`. A remote client may no longer exist.
@@ -51,18 +77,26 @@ impl Broker {
         &self,
         source: u64,
         target: Party,
-        key: Invalidation,
+        keys: Vec<Arc<[u8]>>,
         clients: &Clients,
     ) -> bool {
         let mut state = self.lock();
         let Some(member) = target.member else {
-            if !state.deliver_redirected(target.id, key, clients) {
+            if !state.deliver_redirected(target.id, keys, clients) {
                 state.push_to_tracker(source, Push::RedirectBroken(target.id));
             }
             return true;
         };
-        let key = key.map(|(_, key)| key);
-        state.send(member, &Record::Redirect { source, target: target.id, key });
+        let target = target.id;
+        if keys.is_empty() {
+            state.send(member, &Record::Redirect { source, target, key: None });
+        } else if state.view.as_ref().is_some_and(|it| it.map.feature_version() >= 4) {
+            state.send(member, &Record::RedirectKeys { source, target, keys });
+        } else {
+            for key in keys {
+                state.send(member, &Record::Redirect { source, target, key: Some(key) });
+            }
+        }
         state.links.get(&member).is_some_and(|link| !link.is_down())
     }
 }
@@ -72,17 +106,26 @@ impl State {
         self.topics.trackers().map_or(&[], |audience| &audience.local)
     }
 
-    pub(super) fn invalidate_change(&mut self, KeyChange { id, key, skipped, .. }: KeyChange<'_>) {
-        let (namespace, skipped) = (id.namespace, skipped.map(|it| self.resolve(it)));
+    pub(super) fn invalidate_change(&mut self, KeyChange { id, skipped, .. }: KeyChange<'_>) {
         if let Some(tracked) = self.readers.take(id) {
-            self.invalidate(namespace, &tracked, skipped);
+            self.invalidate(id.namespace, &tracked, skipped.map(|it| self.resolve(it)));
         }
+    }
+
+    fn evict_readers(&mut self, memory: u64) {
+        while let Some((id, evicted)) = self.readers.evict(memory) {
+            self.invalidate(id.namespace, &evicted, None);
+        }
+    }
+
+    fn broadcast_change(&mut self, &ChangedKey { namespace, ref key, skipped }: &ChangedKey) {
+        let skipped = skipped.map(|it| self.resolve(it));
         let writer_on = |member| skipped.filter(|it| it.member == member).map(|it| it.id);
         self.broadcast(namespace, key, writer_on(None));
         let members = self.topics.prefixes_of(key).flat_map(|audience| &audience.remote);
         for member in BTreeSet::from_iter(members.map(|(member, _)| *member)) {
             let writer = writer_on(Some(member));
-            self.send(member, &Record::Broadcast { writer, namespace, key: key.into() });
+            self.send(member, &Record::Broadcast { writer, namespace, key: Arc::clone(key) });
         }
     }
 
@@ -117,10 +160,10 @@ impl State {
     pub(super) fn deliver_redirected(
         &mut self,
         target: u64,
-        key: Invalidation,
+        keys: Vec<Arc<[u8]>>,
         clients: &Clients,
     ) -> bool {
-        clients.get(target).map(|it| self.delivery.push(Push::Redirected(key), [&it])).is_some()
+        clients.get(target).map(|it| self.delivery.push(Push::Redirected(keys), [&it])).is_some()
     }
 
     /// Makes the local tracking clients drop everything.

@@ -121,7 +121,7 @@ fn malformed_effects_are_rejected() {
     assert_eq!(read(&put(b"a\r\nset-cookie: x", 0, 1)).err(), out_of_range("content type"));
     assert_eq!(read(&put(b"a\nb\nc", 0, 1)).err(), out_of_range("content type"));
     assert_eq!(read(&put(&[b'a'; 256], 0, 1)).err(), out_of_range("content type"));
-    assert_eq!(read(&put(b"", KIND_MAX + 1, 1)).err(), out_of_range("kind"));
+    assert_eq!(read(&put(b"", Damaged::KIND + 1, 1)).err(), out_of_range("kind"));
     assert_eq!(read(&put(b"", 0, VERSION_MAX.0 + 1)).err(), out_of_range("version"));
     assert_eq!(
         read(&[0, 0, 0, 0, 0, 0, 0, 0, 99, 0]),

@@ -41,15 +41,14 @@ impl Replication {
 impl ReplicaStore<'_, '_> {
     /// Estimates the memory that a patch needs.
     pub(super) fn patch_bytes_needed(&self, slot: Slot, effect: &PatchEffect<'_>) -> u64 {
-        if effect.growth == 0 {
-            return 0;
-        }
         let at = KeyHash { slot, hash: self.log.seed.hash(effect.key) };
         // A node with more memory than the primary keeps longer strings in its log.
         if let Lookup::Hit(entry) = self.shard.peek(effect.namespace, effect.key, at, UnixTime(0))
-            && let ValueRef::Bytes(old) = entry.value()
+            && entry
+                .uncompressed()
+                .is_none_or(|it| effect.growth > 0 && matches!(it, ValueRef::Bytes(_)))
         {
-            return (effect.key.len() + old.len() + effect.growth) as u64;
+            return (effect.key.len() + entry.value_len() + effect.growth) as u64;
         }
         effect.growth as u64
     }

@@ -96,11 +96,16 @@ impl ReplicaStore<'_, '_> {
 
     fn hash_entry(&self, namespace: NamespaceId, entry: &EntryRef<'_>) -> u64 {
         let seed = &self.log.seed;
-        let value = match (entry.collection(BEFORE_EXPIRY), entry.value()) {
+        let Ok(value) = entry.value() else { return seed.hash(entry.key()) };
+        let value = match (entry.collection(BEFORE_EXPIRY), value.get()) {
             (Some(view), _) => hash_elements(seed, &view),
             (None, ValueRef::Bytes(bytes)) => seed.hash(bytes),
+            // Another replica may have a value of one page in the log, or compressed.
             (None, ValueRef::Large(large)) => {
-                large.chunks().fold(0, |hash, chunk| combine(seed, [hash, seed.hash(chunk)]))
+                let hashes = large.chunks().map(|it| seed.hash(it));
+                hashes
+                    .reduce(|hash, next| combine(seed, [hash, next]))
+                    .unwrap_or_else(|| seed.hash(&[]))
             }
         };
         let Deadlines { soft, hard } =

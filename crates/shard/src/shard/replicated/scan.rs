@@ -110,7 +110,7 @@ impl ReplicaStore<'_, '_> {
     pub(super) fn emit_records(&self, slot: Slot, emit: &mut dyn FnMut(EffectBytes)) {
         let clock = self.scan_clock(slot);
         self.emit_leases(slot, clock, emit);
-        for (id, reply) in self.log.receipts.of_slot(slot) {
+        for (id, reply) in self.log.receipts.to_transfer(slot) {
             let mut writer = Writer::new(clock);
             writer.receipt(id, reply);
             emit(writer.finish());

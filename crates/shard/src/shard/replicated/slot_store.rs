@@ -276,6 +276,7 @@ impl ReplicaStore<'_, '_> {
             | Effect::Delete { namespace, key }
             | Effect::Remove { namespace, key } => (namespace, key),
             Effect::Clear { namespace } => {
+                self.shard.retire_dictionaries(namespace);
                 self.clear_namespace(namespace, slot);
                 return Ok(());
             }

@@ -51,7 +51,7 @@ fn put<'a>(value: &'a [u8], deadlines: Deadlines, content_type: ContentType<'a>)
 
 fn value_of(lookup: Lookup<'_>) -> Option<(Vec<u8>, Version, Deadlines)> {
     let Lookup::Hit(entry) = lookup else { return None };
-    let bytes = match entry.value() {
+    let bytes = match entry.value().unwrap().get() {
         ValueRef::Bytes(bytes) => bytes.to_vec(),
         ValueRef::Large(large) => large.chunks().collect::<Vec<_>>().concat(),
     };
@@ -726,4 +726,20 @@ fn receipt_that_is_dropped_early_leaves_its_slot_in_doubt() {
     assert_eq!([Slot::MIN, other].map(|it| shard.lacks_receipts(it)), [true, false]);
     shard.log.receipts.tick(&shard.store, &shard.log.mode, later(RECEIPT_TTL));
     assert_eq!([Slot::MIN, other].map(|it| shard.lacks_receipts(it)), [false, false]);
+}
+
+#[test]
+fn new_replica_learns_of_a_receipt_that_was_dropped_early() {
+    let ((mut from, _), (mut to, _)) = (shard(), shard());
+    let (id, slots) = (ReceiptId::default(), [Slot::MIN, Slot::of_key(b"a")]);
+    from.log.receipts.insert(slots[0], id, &vec![0; 1 << 20], &from.store, START);
+    from.log.receipts.insert(slots[1], id, b"+", &from.store, START);
+    for slot in slots {
+        to.with_replication(START, |_, store, _| store.set_role(slot, StoreRole::Backup));
+        from.with_replication(START, |_, store, _| {
+            store.scan_records(slot, &mut |it| assert_eq!(apply(&mut to, slot, &it), Ok(())));
+        });
+    }
+    assert_eq!(slots.map(|it| to.lacks_receipts(it)), [true, false]);
+    assert_eq!(slots.map(|it| to.receipt(it, id)), [None, Some(&b"+"[..])]);
 }

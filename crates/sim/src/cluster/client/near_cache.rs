@@ -179,9 +179,8 @@ impl NearCache {
 impl Poller {
     fn poll(&self, conn: ConnId, out: &mut Outputs) {
         let mut bytes = out.buffer();
-        if let Some(since) = self.since {
-            bytes.extend(since.to_string().bytes());
-        }
+        // An empty frame would mean that the client has closed its side.
+        bytes.extend(self.since.map_or_else(|| "first".to_owned(), |it| it.to_string()).bytes());
         out.send(conn, bytes);
     }
 

@@ -50,6 +50,8 @@ impl Node {
             commands.push(Command::Layout { namespace, change });
         }
         commands.extend(self.configure_transactions());
+        commands.extend(self.conditions.documents.borrow().command(self.controller().map()));
+        self.worker.node().trainers.train();
         commands.append(&mut self.shards.pending().commands);
         if let Some(moves) = &mut *self.conditions.moves.borrow_mut() {
             self.worker.node().samples.is_enabled.store(moves.is_learning, Relaxed);

@@ -98,7 +98,9 @@ impl ShardDriver<'_> {
             Output::Layout { .. } | Output::Displaced { .. } => {
                 self.out.note(|| format!("{output:?}"));
             }
-            Output::PresetIgnored { .. } | Output::MemoryLimitRefused { .. } => {
+            Output::SettingOverridden { .. }
+            | Output::PresetIgnored { .. }
+            | Output::MemoryLimitRefused { .. } => {
                 unreachable!("simulated nodes have no preset, and set their own memory limit")
             }
         }

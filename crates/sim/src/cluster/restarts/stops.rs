@@ -74,7 +74,7 @@ impl FullCache {
         let percent = match mix.values {
             Values::Strings | Values::Collections => pick(prng, &FILL_PERCENTS),
             // These clients cannot work without writes.
-            Values::Messaging | Values::ReplicaReads | Values::Transactions => 65,
+            Values::Caching | Values::Messaging | Values::ReplicaReads | Values::Transactions => 65,
         };
         self.ballast = Ballast::add_writer(world, capacity * percent / 100);
         self.drain_timeout = pick(prng, &DRAIN_TIMEOUTS);

@@ -10,6 +10,7 @@ use ringhold_types::time::UnixTime;
 
 use super::{Contents, Intent, Name, PART_LEN, Piece, Position};
 use crate::collection::frozen::Frozen;
+use crate::compression::Damaged;
 use crate::entry::{EntryRef, ValueRef};
 use crate::item::Item;
 use crate::large::Large;
@@ -18,6 +19,7 @@ use crate::shard::Shard;
 #[derive(Debug)]
 pub(super) struct Copied {
     item: Box<[u8]>,
+    kind: u8,
     value: Value,
     /// As in [`Piece::offset`], for the next part.
     offset: Option<u64>,
@@ -38,14 +40,15 @@ impl Value {
 }
 
 impl Copied {
-    pub(super) fn of(entry: EntryRef<'_>, clock: UnixTime) -> Self {
-        let value = match (entry.trees(), entry.value()) {
+    pub(super) fn of(entry: EntryRef<'_>, clock: UnixTime) -> Result<Self, Damaged> {
+        let value = match (entry.trees(), entry.stored()) {
+            _ if entry.compressed().is_some() => Value::Bytes(entry.value()?.into_bytes().into()),
             (Some(collection), _) => Value::Collection(Box::new(Frozen::of(collection, clock))),
             (None, ValueRef::Bytes(_)) => Value::InItem,
             (None, ValueRef::Large(it)) if it.len() > PART_LEN => Value::Shared(Arc::clone(it)),
             (None, ValueRef::Large(large)) => Value::copy_of(large),
         };
-        Self { item: entry.item.bytes().into(), value, offset: None }
+        Ok(Self { item: entry.item.bytes().into(), kind: entry.kind(), value, offset: None })
     }
 
     /// Returns the bytes outside the budget.
@@ -98,16 +101,16 @@ impl Copied {
         let from = usize::try_from(offset.unwrap_or(0)).expect("an offset is within a value");
         let elements;
         let (contents, has_more) = match &mut self.value {
-            Value::InItem => (Contents::Bytes(item.kind(), item.value()), false),
+            Value::InItem => (Contents::Bytes(self.kind, item.value()), false),
             Value::Bytes(bytes) => {
                 let end = bytes.len().min(from + PART_LEN);
-                (Contents::Bytes(item.kind(), &bytes[from..end]), end < bytes.len())
+                (Contents::Bytes(self.kind, &bytes[from..end]), end < bytes.len())
             }
             Value::Shared(large) => {
                 while bytes.len() < PART_LEN && from + bytes.len() < large.len() {
                     bytes.extend_from_slice(large.chunk_at(from + bytes.len()));
                 }
-                (Contents::Bytes(item.kind(), &bytes), from + bytes.len() < large.len())
+                (Contents::Bytes(self.kind, &bytes), from + bytes.len() < large.len())
             }
             Value::Collection(frozen) => {
                 let stored = name.find(shard).and_then(|it| it.trees());

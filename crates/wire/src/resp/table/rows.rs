@@ -499,10 +499,10 @@ macro_rules! command_rows { ($consumer:ident) => { $crate::with_messaging_rows! 
         routing: Routing::AnyNode,
         summary: "Reads the node's clock.",
     }
-    Role => server::role {
+    Role => sentinel::role {
         name: "role", arity: 1, group: Group::Server, since: "2.8.12",
         flags: LSF.and(Flags::NOSCRIPT).and(DANGER).and(Flags::ADMIN_CATEGORY),
-        summary: "Reports the replication role, which is always master.",
+        summary: "Reports the role that Sentinel clients check.",
     }
     Sentinel => sentinel::sentinel {
         name: "sentinel", arity: -2, group: Group::Server, since: "2.8.4", subcommands: SENTINEL,
@@ -519,7 +519,7 @@ macro_rules! command_rows { ($consumer:ident) => { $crate::with_messaging_rows! 
     LastSave => save::lastsave {
         name: "lastsave", arity: 1, group: Group::Server, since: "1.0.0",
         flags: LSF.and(DANGER).and(Flags::ADMIN_CATEGORY), tips: VOLATILE,
-        summary: "Returns the Unix time of the last good backup.",
+        summary: "Returns the Unix time of the last good backup, or of the start.",
     }
     Command => command::command {
         name: "command", arity: -1, group: Group::Server, since: "2.8.13", flags: LSC,

@@ -145,7 +145,8 @@ fn check_refused_group(refusal: Outcome<'_>, sent_without_memory: usize) {
             args,
             ClientContext::RESP,
             it,
-            &fixture.view.map,
+            crate::forward::split::keys::Readers::Primaries,
+            &fixture.view,
         )
     });
     fixture.push(0, Dependency::Peers(Box::new(parts.expect("there are few keys"))), "");

@@ -22,7 +22,7 @@ import { confirmRemoval } from "./edit-key.js";
 import { KINDS } from "./elements.js";
 import { keyName, TYPES, ttlText } from "./inspection.js";
 import { Pager } from "./pager.js";
-import { resemblesJson, ValueView } from "./value.js";
+import { mayBeEncoded, ValueView } from "./value.js";
 
 /** The rows of a page. There are fewer if so many would have more than `PAGE_LEN` bytes. */
 const PAGE_ROWS = 50;
@@ -140,10 +140,10 @@ export class CollectionViewer {
     return [fields.slice(0, FIELDS_MAX).map(line), rest > 0 && note(`And ${rest} more.`)];
   }
 
-  /** Shows the start of a string. A long one or JSON opens in a dialog. */
+  /** Shows the start of a string. A long or encoded one opens in a dialog. */
   #cell(title, value, load = () => value) {
     const text = h("code", {}, excerpt(headOf(value), CELL_LEN_MAX));
-    if (value.length <= CELL_LEN_MAX && !resemblesJson(value)) return text;
+    if (value.length <= CELL_LEN_MAX && !mayBeEncoded(value)) return text;
     const open = () => this.#attempt(async () => showValue(title, await load()));
     return button(text, open, {
       class: "plain expand",

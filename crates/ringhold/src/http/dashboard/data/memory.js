@@ -57,6 +57,8 @@ class Measurement extends Sweep {
   prefixes = [];
   largest = [];
   isTruncated = false;
+  savedBytes = 0;
+  estimatedBytes = 0;
   prefixPaging = { page: 0, rowsMax: PAGE_ROWS };
   keyPaging = { page: 0, rowsMax: PAGE_ROWS };
 
@@ -70,6 +72,8 @@ class Measurement extends Sweep {
     const path = pathIn(this.namespace, `memory?${query}&cursor=${this.cursor}`);
     const page = await request(path, { signal });
     addUsage(this.total, page.total);
+    this.savedBytes += page.compression_saved_bytes ?? 0;
+    this.estimatedBytes += page.compression_estimated_bytes ?? 0;
     this.types = merged(this.types, Object.entries(page.types));
     const groups = page.prefixes.map((group) => [fromJson(group.prefix), group]);
     this.prefixes = merged(this.prefixes, groups);
@@ -146,7 +150,20 @@ function status(measurement) {
   const summary = `${format.bytes(total.bytes)} in ${format.plural(total.keys, "key")}`;
   const keys = format.compact(Math.round(total.keys / progress));
   const estimate = `This is a random sample of about ${keys} keys. It may lack the largest ones.`;
-  return [measurement.status("Measurement", summary), !isDone && total.keys > 0 && note(estimate)];
+  return [
+    measurement.status("Measurement", summary),
+    !isDone && total.keys > 0 && note(estimate),
+    compressionNote(measurement),
+  ];
+}
+
+function compressionNote({ namespace, total, savedBytes, estimatedBytes }) {
+  const rawBytes = total.bytes + savedBytes;
+  const amount = (bytes) => `${format.bytes(bytes)} (${format.percent(bytes / rawBytes)})`;
+  if (savedBytes > 0) return note(`Compression saves ${amount(savedBytes)}.`);
+  const command = `ringhold ns update ${namespace} --compression zstd`;
+  const advice = `Compression would save about ${amount(estimatedBytes)}: ${command}`;
+  return estimatedBytes > rawBytes / 100 && note(advice);
 }
 
 const usageColumns = (total) => [

@@ -1,9 +1,12 @@
-// Shows bytes as text, as indented JSON or as a hex dump.
+// Shows bytes as text, as an indented document or as a hex dump, decompressed if possible.
 
 import { decode, hex, toText, visible } from "../bytes.js";
 import { h, memoize } from "../dom.js";
+import { bytes as formatLength } from "../format.js";
 import { update } from "../store.js";
-import { choice } from "../widgets.js";
+import { choice, note } from "../widgets.js";
+import { compressionOf, inflate } from "./inflate.js";
+import { messagePackToJson, resemblesMessagePack } from "./msgpack.js";
 
 /** @typedef {import("../bytes.js").Bytes} Bytes */
 
@@ -13,6 +16,7 @@ const INDENT_LEVELS_MAX = 16;
 /** Longer documents are shown without colors, which take an element for each token. */
 const COLORED_TOKENS_MAX = 10_000;
 const HEX_ROW_LEN = 16;
+const STORED = "As stored";
 /** Text that has a larger share of escapes than this is first shown as a hex dump. */
 const ESCAPED_SHARE_MAX = 0.5;
 
@@ -22,26 +26,49 @@ export class ValueView {
   format = null;
   #formatsOf = memoize(formatsOf);
   #render = memoize(render);
+  #inflation = memoize(startInflation);
 
   /**
    * @param {Bytes} bytes
    * @param {{offset?: number, isPart?: boolean, tools?: import("../dom.js").Content}} options
    */
   view(bytes, { offset = 0, isPart = false, tools } = {}) {
-    const { all, best } = this.#formatsOf(bytes, isPart);
-    const format = all.includes(this.format) ? this.format : best;
+    const inflated = offset === 0 && this.#inflation(bytes, isPart).result;
+    const shown = inflated || { bytes, isPart };
+    const { all, best } = this.#formatsOf(shown.bytes, shown.isPart);
+    const formats = inflated ? [...all, STORED] : all;
+    const format = formats.includes(this.format) ? this.format : best;
     const choose = (format) => update(this, { format });
     return [
-      h("div.row.spread", {}, choice("Format", all, format, choose), tools),
-      this.#render(bytes, format, offset),
+      h("div.row.spread", {}, choice("Format", formats, format, choose), tools),
+      inflated && format !== STORED && describeInflation(bytes, inflated),
+      format === STORED ? this.#render(bytes, "Hex", 0) : this.#render(shown.bytes, format, offset),
     ];
   }
 }
 
 /** @type {(bytes: Bytes) => boolean} A quick test that the bytes may be a JSON document. */
-export const resemblesJson = (bytes) => /^\s*[{[]/.test(bytes);
+const resemblesJson = (bytes) => /^\s*[{[]/.test(bytes);
+
+/** @type {(bytes: Bytes) => boolean} A quick test that a view may show more than their text. */
+export const mayBeEncoded = (bytes) =>
+  resemblesJson(bytes) || resemblesMessagePack(bytes) || compressionOf(bytes) !== null;
+
+function startInflation(bytes, isPart) {
+  const state = { result: null };
+  if (compressionOf(bytes)) inflate(bytes, isPart).then((result) => update(state, { result }));
+  return state;
+}
+
+function describeInflation(stored, { bytes, isPart }) {
+  const length = `${isPart ? "the first " : ""}${formatLength(bytes.length)}`;
+  return note(`Decompressed from ${compressionOf(stored)}: ${length}.`);
+}
 
 function formatsOf(bytes, isPart) {
+  if (!isPart && messagePackToJson(bytes) !== null) {
+    return { all: ["MessagePack", "Text", "Hex"], best: "MessagePack" };
+  }
   if (!isPart && resemblesJson(bytes) && isJson(decode(bytes))) {
     return { all: ["JSON", "Text", "Hex"], best: "JSON" };
   }
@@ -61,6 +88,7 @@ function isJson(text) {
 function render(bytes, format, offset) {
   const props = { key: format, tabindex: 0 };
   if (format === "Hex") return h("pre.scroll.hex", props, hexDump(bytes, offset));
+  if (format === "MessagePack") return h("pre.scroll", props, indented(messagePackToJson(bytes)));
   return h("pre.scroll", props, format === "JSON" ? indented(decode(bytes)) : toText(bytes));
 }
 

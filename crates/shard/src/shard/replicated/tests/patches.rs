@@ -92,7 +92,7 @@ fn readers_keep_their_version_and_only_copied_pages_are_charged() {
     store(&mut shard, key, &model);
     for byte in 0..100 {
         let Lookup::Hit(entry) = shard.peek(key, NOW) else { panic!("the entry exists") };
-        if let (ValueRef::Large(large), 0) = (entry.value(), below(2)) {
+        if let (ValueRef::Large(large), 0) = (entry.value().unwrap().get(), below(2)) {
             readers.push((Arc::clone(large), model.clone()));
         }
         let (bytes, growth, before) =

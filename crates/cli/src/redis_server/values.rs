@@ -1,0 +1,95 @@
+//! Parses the values of the settings of Redis.
+
+use std::ffi::{OsStr, OsString};
+
+use anyhow::{Context as _, anyhow};
+
+use super::directives::Directive;
+use super::table::Value;
+use crate::format::escaped;
+use crate::log::REDIS_LEVELS;
+
+impl Directive {
+    /// Returns the values, also those that share a quoted argument.
+    pub(super) fn words(&self) -> Vec<String> {
+        let text = self.values.join(OsStr::new(" "));
+        text.to_string_lossy().split_whitespace().map(str::to_owned).collect()
+    }
+
+    pub(super) fn value(&self) -> anyhow::Result<&OsStr> {
+        let [value] = &self.values[..] else { return Err(self.error("it takes one value")) };
+        Ok(value)
+    }
+
+    pub(super) fn text(&self) -> anyhow::Result<String> {
+        self.value().map(|value| value.to_string_lossy().to_ascii_lowercase())
+    }
+
+    pub(super) fn number<T: std::str::FromStr>(&self) -> anyhow::Result<T> {
+        self.text()?.parse().map_err(|_| self.error("it takes a number within its range"))
+    }
+
+    /// The error repeats no value, which may be a password.
+    pub(super) fn error(&self, why: &str) -> anyhow::Error {
+        let place = self.place.as_ref().map(|place| format!(" ({place})")).unwrap_or_default();
+        let name = escaped(&String::from_iter(self.name.chars().take(64)));
+        anyhow!("cannot use the Redis setting `{name}`{place}: {why}")
+    }
+}
+
+/// Returns the value of the flag, or `None` if the flag keeps its default.
+pub(super) fn converted(directive: &Directive, value: Value) -> anyhow::Result<Option<OsString>> {
+    let text = match value {
+        Value::Same | Value::Path => {
+            return Ok(Some(directive.value()?.to_owned()).filter(|it| !it.is_empty()));
+        }
+        Value::Size => {
+            let len = size(&directive.text()?)
+                .with_context(|| directive.error("it takes a size, such as 256mb"))?;
+            (len > 0).then(|| len.to_string())
+        }
+        Value::Replicas => Some(directive.number::<u8>()?)
+            .filter(|it| *it > 0)
+            .map(|it| it.saturating_add(1).to_string()),
+        Value::No => match &*directive.text()? {
+            "no" => Some("true".to_owned()),
+            "yes" => None,
+            _ => return Err(directive.error("it takes yes or no")),
+        },
+        Value::LogLevel => {
+            let name = directive.text()?;
+            let level = REDIS_LEVELS.iter().find(|it| it.0 == name).map(|it| it.1.to_string());
+            Some(level.ok_or_else(|| {
+                directive.error("it takes debug, verbose, notice, warning or nothing")
+            })?)
+        }
+        Value::LogFormat => match &*directive.text()? {
+            "legacy" => None,
+            "json" => Some("json".to_owned()),
+            _ => return Err(directive.error("it takes legacy or json")),
+        },
+        Value::Mode => match u32::from_str_radix(&directive.text()?, 8) {
+            Ok(0) => None,
+            Ok(mode @ ..=0o777) => Some(mode.to_string()),
+            _ => return Err(directive.error("it takes octal permissions, such as 770")),
+        },
+    };
+    Ok(text.map(OsString::from))
+}
+
+/// Parses a size in which `k` is 1000 and `kb` is 1024.
+fn size(text: &str) -> Option<u64> {
+    let (digits, unit) =
+        text.split_at(text.find(|it: char| !it.is_ascii_digit()).unwrap_or(text.len()));
+    let units = [
+        ("", 1),
+        ("b", 1),
+        ("k", 1000),
+        ("kb", 1 << 10),
+        ("m", 1_000_000),
+        ("mb", 1 << 20),
+        ("g", 1_000_000_000),
+        ("gb", 1 << 30),
+    ];
+    digits.parse::<u64>().ok()?.checked_mul(units.into_iter().find(|it| it.0 == unit)?.1)
+}

@@ -1,0 +1,85 @@
+//! The hidden flags of `serve` that settings of `redis-server` are translated into.
+
+use std::ffi::OsString;
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::{anyhow, ensure};
+use clap::Args;
+use ringhold::settings::NodeConfig;
+
+#[derive(Args, Clone, Debug, Default)]
+pub(super) struct StandInArgs {
+    /// The password of redis-server's flag. Other users of the machine can read a command line
+    #[arg(long, hide = true, value_name = "PASSWORD", allow_hyphen_values = true)]
+    requirepass: Option<OsString>,
+    /// The RDB file that redis-server would load, if it exists
+    #[arg(long, hide = true, value_name = "FILE")]
+    pub(super) load_rdb: Option<PathBuf>,
+    /// Stand in for the default save points of redis-server
+    #[arg(long, hide = true, value_name = "true|false")]
+    save_writes: Option<bool>,
+    /// Set if the node was started as redis-server
+    #[arg(long, hide = true, value_name = "true|false")]
+    pub(super) as_redis: Option<bool>,
+    /// The initial values of settings of CONFIG SET
+    #[arg(long, hide = true, value_name = "NAME=VALUE", value_delimiter = ',')]
+    presets: Vec<String>,
+    /// The permissions of Unix sockets, in decimal
+    #[arg(long, hide = true, value_name = "MODE")]
+    socket_mode: Option<u32>,
+    #[arg(long, hide = true, value_name = "FILE")]
+    pub(super) pidfile: Option<PathBuf>,
+    #[arg(long, hide = true, value_name = "FILE")]
+    pub(super) logfile: Option<PathBuf>,
+}
+
+/// A file with the id of this process. Dropping it removes the file.
+pub(super) struct PidFile(PathBuf);
+
+impl StandInArgs {
+    pub(super) fn apply(&self, config: &mut NodeConfig) -> anyhow::Result<()> {
+        self.requirepass.iter().for_each(|it| config.set_password(it.as_encoded_bytes()));
+        config.saves_writes = self.save_writes == Some(true);
+        config.redis.socket_mode = self.socket_mode;
+        self.presets.iter().try_for_each(|preset| {
+            let (name, value) = preset.split_once('=').unwrap_or((preset, ""));
+            config.redis.add(name, value).map_err(|why| anyhow!("{name}: {why}"))
+        })
+    }
+
+    /// Refuses an open port in the terms of a Compose file for Redis.
+    pub(super) fn check_password(&self, config: &NodeConfig) -> anyhow::Result<()> {
+        let is_exposed = config.resp.iter().any(|it| !it.is_local())
+            && !config.has_passwords()
+            && !config.is_insecure;
+        ensure!(
+            self.as_redis.is_none() || !is_exposed || !config.join.is_empty(),
+            "other machines could connect, and no password is set: add REDIS_PASSWORD=... to the \
+             environment, or ALLOW_EMPTY_PASSWORD=yes on a trusted network (as flags: \
+             --requirepass, or --protected-mode no)"
+        );
+        Ok(())
+    }
+
+    /// A failure is only a warning, as in Redis, whose sample file names a directory of root.
+    pub(super) fn write_pid(&self) -> Option<PidFile> {
+        let path = self.pidfile.clone()?;
+        fs::write(&path, format!("{}\n", std::process::id()))
+            .inspect_err(|error| {
+                tracing::warn!("cannot write the pidfile {}: {error}", path.display());
+            })
+            .ok()
+            .map(|()| PidFile(path))
+    }
+}
+
+impl Drop for PidFile {
+    fn drop(&mut self) {
+        // The path may be a device, or belong to a later process by now.
+        let is_own = self.0.is_file()
+            && fs::read_to_string(&self.0)
+                .is_ok_and(|it| it.trim().parse() == Ok(std::process::id()));
+        drop(is_own.then(|| fs::remove_file(&self.0)));
+    }
+}

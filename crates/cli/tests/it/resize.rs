@@ -1,0 +1,93 @@
+//! `ringhold cluster resize`.
+
+use ringhold_testkit::free_address;
+use rustix::process::Signal;
+
+use crate::server::{Server, await_settled, ringhold, ringhold_at};
+
+/// Starts the nodes `n0`, `n1` and so on, each with 16 MiB.
+fn numbered_nodes(zones: &[&str]) -> Vec<Server> {
+    let mut nodes: Vec<Server> = Vec::new();
+    for zone in zones {
+        let mut flags = vec!["--memory", "16MiB", "--rebuild-delay", "0", "--zone", zone];
+        flags.extend(nodes.iter().take(1).flat_map(|it| ["--join", it.peer.as_str()]));
+        nodes.push(Server::start(&format!("n{}", nodes.len()), &flags));
+    }
+    nodes.iter().for_each(Server::await_ready);
+    nodes
+}
+
+#[track_caller]
+fn check(http: &str, args: &str, expected_code: i32, expected_text: &str) {
+    let line = format!("cluster resize --prefix n {args}");
+    let (code, text) = ringhold_at(http, &Vec::from_iter(line.split(' ')));
+    assert!(code == Some(expected_code) && text.contains(expected_text), "{code:?}: {text}");
+}
+
+#[test]
+fn unreachable_cluster_blocks_only_a_shrink() {
+    let http = free_address();
+    check(&http, "3 --from 5 --wait 0", 1, "must be running");
+    for args in ["3", "3 --from 3", "5 --from 3", "3 --finish 0"] {
+        check(&http, args, 0, "skipped");
+    }
+}
+
+#[test]
+fn shrink_can_be_abandoned_and_repeated_and_keeps_the_entries() {
+    let mut nodes = numbered_nodes(&["a"; 3]);
+    let http = nodes[0].http.clone();
+    (0..50).for_each(|key| nodes[0].put(&format!("k{key}"), "v"));
+    check(&http, "1", 0, "draining n2");
+    check(&http, "3", 0, "adding n2");
+    await_settled(&mut nodes);
+    check(&http, "1 --from 3", 0, "draining n1");
+    check(&http, "1 --from 3", 0, "done");
+    nodes[0].await_cluster(|it| it["nodes"][2]["state"] == "standby");
+    nodes[2].signal(Signal::KILL);
+    nodes[0].await_cluster(|it| it["nodes"][2]["alive"] == false);
+    check(&http, "1 --from 3", 0, "done");
+    check(&http, "2 --finish 60", 0, "done");
+    check(&http, "1 --from 2", 0, "done");
+    nodes[1].stop();
+    check(&http, "1 --finish 60", 0, "done");
+    nodes[0].await_problems(&[]);
+    (0..50).for_each(|key| nodes[0].await_value(&format!("k{key}"), "v"));
+}
+
+#[test]
+fn shrink_is_refused_if_the_only_node_of_a_zone_would_evict() {
+    let nodes = numbered_nodes(&["a", "b", "a", "b"]);
+    (0..800).for_each(|key| nodes[0].put(&format!("k{key}"), &"v".repeat(20_000)));
+    check(&nodes[0].http, "3", 1, "node n1 would need about");
+    assert_eq!(nodes[0].json("/v1/cluster/operations")["operations"].to_string(), "[]");
+    check(&nodes[0].http, "3 --allow-eviction", 0, "done");
+}
+
+#[test]
+fn shrink_is_refused_below_min_insync_and_with_a_dead_node() {
+    let nodes = numbered_nodes(&["a"; 3]);
+    let (code, text) = ringhold(&nodes[0], &["cluster", "resize", "2", "--prefix", "cache-"]);
+    assert!(code == Some(1) && text.contains("check --prefix"), "{code:?}: {text}");
+    assert_eq!(ringhold(&nodes[0], &["cluster", "set", "min_insync=2"]).0, Some(0));
+    check(&nodes[0].http, "1", 1, "min_insync=2");
+    nodes[1].signal(Signal::KILL);
+    nodes[0].await_problems(&["dead-nodes", "missing-voters"]);
+    check(&nodes[0].http, "2 --wait 0", 1, "unhealthy: Node n1 is down");
+    check(&nodes[0].http, "3 --from 3", 0, "done");
+}
+
+#[test]
+fn shrink_that_may_not_evict_is_refused_or_undone() {
+    let nodes = numbered_nodes(&["a"; 3]);
+    assert_eq!(ringhold(&nodes[0], &["ns", "update", "default", "--no-eviction"]).0, Some(0));
+    (0..850).for_each(|key| nodes[0].put(&format!("k{key}"), &"v".repeat(20_000)));
+    check(&nodes[0].http, "2 --allow-eviction", 1, "may not be evicted do not fit");
+
+    let is_accepted = |status, _: &str| status < 300;
+    nodes[0].request_until("PATCH /v1/cluster/nodes/n2", r#"{"drain":true}"#, is_accepted);
+    nodes[0].await_cluster(|it| it["nodes"][2]["state"] == "draining");
+    check(&nodes[0].http, "2 --stall-timeout 2", 1, "the drain was undone: no slot has moved");
+    nodes[0].await_cluster(|it| it["nodes"][2]["state"] == "active");
+    assert_eq!(nodes[0].command("DBSIZE"), 850);
+}

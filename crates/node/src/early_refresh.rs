@@ -1,0 +1,112 @@
+//! Lets one Redis client recompute a popular entry before it expires for all (docs/guide/cost.md).
+//!
+//! An unconditional write to a listed prefix gives its entry a soft deadline, which is replicated
+//! and saved with it. From then on the entry is *due*. A later `GET` takes the key's fill lease and
+//! reports a miss, and the others get the value. The next write ends the lease.
+//!
+//! Locks are created with `NX`, in a transaction or in a script. Those writes set no soft deadline,
+//! and an overwrite only renews one, so a lock is never due, however it is extended.
+
+use std::sync::OnceLock;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringhold_shard::fill_leases::Claim;
+use ringhold_shard::{Key, ShardState};
+use ringhold_store::entry::{EntryRef, KIND_BYTES, Lookup};
+use ringhold_types::prng::Prng;
+use ringhold_types::time::{Now, UnixTime};
+
+/// An entry is due for the last tenth of its TTL, within these bounds and for at most half of it.
+const DUE_MIN_MS: u64 = 1000;
+const DUE_MAX_MS: u64 = 60_000;
+/// The reads of a due entry that still get its value. Fewer would cause no stampede.
+const READ_COUNT_MIN: u64 = 3;
+/// An entry can use any counter of one set.
+const SET_COUNT: usize = 2048;
+const WAY_COUNT: usize = 8;
+
+/// When a write gives its entry a soft deadline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Refresh {
+    Never,
+    /// If the entry that it replaces has one.
+    Renew,
+    /// The same, or if it creates the key.
+    StartOrRenew,
+}
+
+impl Refresh {
+    pub(crate) fn applies_to(self, old: Option<&EntryRef<'_>>) -> bool {
+        self != Self::Never
+            && old.map_or(self == Self::StartOrRenew, |it| it.deadlines().soft.is_some())
+    }
+}
+
+/// Returns the soft deadline of an entry that is written at `clock` and expires at `hard`.
+pub(crate) fn start(hard: UnixTime, clock: UnixTime) -> UnixTime {
+    let ttl_ms = hard.0.saturating_sub(clock.0);
+    UnixTime(hard.0 - (ttl_ms / 10).clamp(DUE_MIN_MS, DUE_MAX_MS).min(ttl_ms / 2))
+}
+
+/// Counts the reads of due entries. In a full set, a new entry takes a random counter.
+#[derive(Debug, Default)]
+pub struct DueReads(OnceLock<Box<[[AtomicU64; WAY_COUNT]]>>);
+
+impl DueReads {
+    /// Counts a read of `key`, and returns whether it should start a refresh.
+    pub(crate) fn count(&self, shard: &ShardState, key: Key<'_>, now: Now) -> bool {
+        let Some(entry) =
+            due_entry(shard, key, now).filter(|_| shard.fill_lease(key, now).is_none())
+        else {
+            return false;
+        };
+        let sets = self.0.get_or_init(|| (0..SET_COUNT).map(|_| Default::default()).collect());
+        let set = &sets[key.at.fragment() as usize % SET_COUNT];
+        let tag = (key.at.hash ^ entry.version().0) << u8::BITS;
+        let own =
+            set.iter().map(|it| (it, it.load(Relaxed) ^ tag)).find(|it| it.1 <= READ_COUNT_MIN);
+        let (counter, count) = own.unwrap_or_else(|| {
+            let [random, ..] = Prng::new(tag ^ now.unix_micros).next_u64().to_le_bytes();
+            let replaced = &set[usize::from(random) % WAY_COUNT];
+            (set.iter().find(|it| it.load(Relaxed) == 0).unwrap_or(replaced), 0)
+        });
+        counter.store(if count == READ_COUNT_MIN { 0 } else { tag | (count + 1) }, Relaxed);
+        count == READ_COUNT_MIN
+    }
+}
+
+fn due_entry<'s>(shard: &'s ShardState, key: Key<'_>, now: Now) -> Option<EntryRef<'s>> {
+    let Lookup::Hit(entry) = shard.peek(key, now) else { return None };
+    Some(entry).filter(|it| {
+        it.kind() == KIND_BYTES && it.deadlines().is_stale(shard.clock(key.at.slot, now))
+    })
+}
+
+/// Returns whether `entry` is due and has no refresh yet, so that its primary must see the read.
+pub(crate) fn is_wanted(entry: &EntryRef<'_>, shard: &ShardState, key: Key<'_>, now: Now) -> bool {
+    entry.deadlines().is_stale(shard.clock(key.at.slot, now))
+        && shard.fill_lease(key, now).is_none()
+}
+
+/// Returns whether a client is recomputing the value of `key`.
+pub(crate) fn is_running(shard: &ShardState, key: Key<'_>, now: Now) -> bool {
+    shard.fill_lease(key, now).is_some() && due_entry(shard, key, now).is_some()
+}
+
+/// Takes the fill lease of a due entry until that expires, and returns whether it has.
+pub(crate) fn claim(shard: &mut ShardState, key: Key<'_>, now: Now) -> bool {
+    let slot = key.at.slot;
+    let Some(hard) = due_entry(shard, key, now).and_then(|it| it.deadlines().hard) else {
+        return false;
+    };
+    // A watching client would commit a transaction that is based on the miss.
+    if shard.is_watched(key) || shard.may_write(slot, now).is_err() {
+        return false;
+    }
+    shard.free_memory_for_lease(now);
+    matches!(
+        shard.claim_lease(key, now, hard.remaining(shard.clock(slot, now)), None),
+        Claim::Granted(_)
+    )
+}

@@ -1,0 +1,87 @@
+//! Tests which reads get an early miss.
+
+use ringhold_cluster::map::caching::Caching;
+use ringhold_types::id::NamespaceId;
+
+use super::World;
+use crate::layout::{NamespaceRules, Rules};
+
+fn world() -> World {
+    let (world, id) = (World::resp(), NamespaceId::DEFAULT);
+    let caching =
+        [(id, Caching { early_refresh: vec!["page:".into()], ..Caching::default() })].into();
+    world.node.layouts().set(Rules {
+        namespaces: [(id, NamespaceRules::default())].into(),
+        caching,
+        ..Rules::default()
+    });
+    world
+}
+
+impl World {
+    /// Lets time pass, and returns how many of 20 runs of `commands` miss.
+    fn misses_after(&mut self, secs: u64, commands: &str) -> usize {
+        self.now.unix_micros += secs * 1_000_000;
+        (0..20).flat_map(|_| commands.split("; ")).filter(|it| self.run(it).contains("$-1")).count()
+    }
+}
+
+#[test]
+fn one_read_misses_before_each_expiry_however_the_key_is_refilled() {
+    let mut world = world();
+    for write in ["SET page:1 v EX 100", "SET page:1 v EX 100 NX", "SETEX page:1 100 v"] {
+        assert_eq!(world.run(write), "+OK");
+        assert_eq!(world.misses_after(89, "GET page:1"), 0);
+        assert_eq!(world.misses_after(2, "SET page:1 v NX"), 20);
+        assert_eq!([world.run("TTL page:1"), world.run("GET page:1")], [":9", "$1 v"]);
+        assert_eq!(world.misses_after(0, "GET page:1"), 1);
+        assert_eq!(world.misses_after(8, "GET page:1"), 0);
+        assert_eq!(world.misses_after(0, "MULTI; SET page:1 v NX; EXEC"), 20);
+    }
+    assert_eq!(world.misses_after(1, "GET page:1"), 20);
+}
+
+#[test]
+fn locks_transactions_and_other_keys_never_miss_early() {
+    for (writes, reads) in [
+        ("SET other v EX 100", "GET other"),
+        ("SET page:1 v EX 100 NX", "GET page:1"),
+        ("SET page:1 v EX 9 NX; SET page:1 v EX 100 XX", "GET page:1"),
+        ("SET page:1 v EX 100 NX; SET page:1 w KEEPTTL", "GET page:1"),
+        ("SET page:1 v EX 9 NX; SET page:1 v EX 100", "GET page:1"),
+        ("SETNX page:1 v; SETEX page:1 100 v", "GET page:1"),
+        ("WATCH page:1; MULTI; SET page:1 v EX 100; EXEC", "GET page:1"),
+        ("EVAL return(redis.call('setex','page:1',100,'v')) 0", "GET page:1"),
+        ("SETNX page:1 v; EXPIRE page:1 100", "GET page:1"),
+        ("SET page:1 v EX 100", "MULTI; GET page:1; EXEC"),
+        ("SET page:1 v EX 100", "WATCH page:1; GET page:1"),
+        ("SET page:1 v EX 100", "EVAL return(redis.call('get','page:1')) 0"),
+        ("SET page:1 v EX 100", "MGET page:1; GETEX page:1"),
+    ] {
+        let mut world = world();
+        writes.split("; ").for_each(|it| drop(world.run(it)));
+        assert_eq!(world.misses_after(95, reads), 0, "{writes}; {reads}");
+    }
+}
+
+#[test]
+fn keys_that_are_read_in_turn_each_miss_once() {
+    let mut world = world();
+    (0..2000).for_each(|it| drop(world.run(&format!("SET page:{it} v EX 100"))));
+    let reads = Vec::from_iter((0..2000).map(|it| format!("GET page:{it}")));
+    assert_eq!(world.misses_after(95, &reads.join("; ")), 2000);
+    assert_eq!(world.run("SET page:1 w KEEPTTL"), "+OK");
+    assert_eq!(world.misses_after(0, "GET page:1"), 0);
+}
+
+#[test]
+fn full_cache_makes_room_for_a_refresh() {
+    let mut world = world();
+    (0..20_000).for_each(|it| drop(world.run(&format!("SET k{it} {it:0500} EX 900"))));
+    world.run("SET page:1 v EX 100");
+    let budget = &world.node.budget;
+    while budget.has_capacity(8) {
+        budget.charge_unchecked(8);
+    }
+    assert_eq!(world.misses_after(95, "GET page:1"), 1);
+}

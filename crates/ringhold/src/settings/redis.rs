@@ -1,0 +1,36 @@
+//! The settings that only a stand-in for `redis-server` takes at its start.
+
+use ringhold_node::commands::settings::{check_preset, preset};
+use ringhold_node::state::NodeState;
+
+use super::SettingsError;
+
+/// Settings under their Redis names.
+#[derive(Clone, Debug, Default)]
+pub struct RedisSettings {
+    values: Vec<(String, String)>,
+    /// The permissions of the Unix sockets in `resp`.
+    pub socket_mode: Option<u32>,
+    /// Takes each later value of `loglevel`.
+    pub on_log_level: Option<fn(&str)>,
+}
+
+impl RedisSettings {
+    /// Adds the initial value of a setting of `CONFIG SET`.
+    ///
+    /// # Errors
+    ///
+    /// A message that describes the accepted values.
+    pub fn add(&mut self, name: &str, value: &str) -> Result<(), String> {
+        check_preset(name, value).map(|()| self.values.push((name.to_owned(), value.to_owned())))
+    }
+
+    pub(crate) fn apply(&self, node: &NodeState) -> Result<(), SettingsError> {
+        for (name, value) in &self.values {
+            preset(name, value, node)
+                .map_err(|why| SettingsError::new("config", format!("{name}: {why}")))?;
+        }
+        self.on_log_level.inspect(|it| _ = node.tunables.on_log_level.get_or_init(|| *it));
+        Ok(())
+    }
+}

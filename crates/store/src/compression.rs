@@ -1,0 +1,226 @@
+//! The compressed form of strings (docs/design/compression.md).
+//!
+//! ```text
+//! dictionary u8 · raw length u16 · frame
+//! ```
+//!
+//! This form never leaves its shard: the log, captures and [`EntryRef::value`] have the raw bytes.
+//! The first byte is an index into the shard's own list of the namespace's dictionaries.
+//!
+//! Invariant: a dictionary stays in that list while an indexed entry uses it.
+//!
+//! [`EntryRef::value`]: crate::entry::EntryRef::value
+
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::fmt;
+use core::ops::RangeInclusive;
+
+use ringhold_types::time::UnixTime;
+
+/// The kind of an item that holds a compressed string.
+pub(crate) const KIND_COMPRESSED: u8 = 15;
+const HEADER_LEN: usize = 3;
+/// The lengths of the strings that are compressed. A shorter one would save a few bytes, and a
+/// longer one would hold its shard's lock for too long.
+const RAW_LENS: RangeInclusive<usize> = 96..=u16::MAX as usize;
+/// A string stays raw unless it shrinks by its length divided by this.
+const SAVING_DIVISOR: usize = 8;
+/// A shard with this many dictionaries in use keeps writing with its last one.
+pub(crate) const DICTIONARIES_MAX: usize = 8;
+/// Raw bytes after which a shard reports its ratio.
+const REPORTED_LEN: usize = 16 * 1024;
+
+/// Compresses the values of one namespace.
+pub trait Dictionary: fmt::Debug + Send + Sync {
+    /// Writes the frame of `raw` and returns its length, or `None` if it does not fit `out`.
+    fn compress(&self, raw: &[u8], out: &mut [u8]) -> Option<usize>;
+    /// Returns whether `frame` has decompressed to exactly the length of `out`.
+    fn decompress(&self, frame: &[u8], out: &mut [u8]) -> bool;
+}
+
+/// Where a sample comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SampleSource {
+    /// A value that is being written.
+    Written,
+    /// A random entry.
+    Stored,
+}
+
+/// Provides the dictionaries of one namespace to all shards of a node.
+pub trait Trainer: fmt::Debug + Send + Sync {
+    /// Returns a number that changes with [`Self::current`].
+    fn generation(&self) -> u64;
+    /// Returns the dictionary for new values.
+    fn current(&self) -> Arc<dyn Dictionary>;
+    /// Returns whether it needs more samples from `source`.
+    fn wants(&self, source: SampleSource) -> bool;
+    /// Takes a sample. An empty one stands for an entry that is no [candidate](is_candidate).
+    fn add_sample(&self, source: SampleSource, value: &[u8]);
+    /// Takes the lengths of recent values before and after compression.
+    fn add_ratio(&self, raw_len: usize, stored_len: usize);
+    /// Discards all that it has learned from the values so far.
+    fn reset(&self);
+}
+
+/// The error for a compressed value that does not decompress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Damaged;
+
+impl Damaged {
+    /// An empty value of this kind stands for a damaged one that is copied to another shard. Its
+    /// key is then an error there too, and no miss.
+    pub const KIND: u8 = KIND_COMPRESSED;
+    /// The message.
+    pub const TEXT: &str =
+        "a compressed value is damaged in memory: write its key again or delete it";
+}
+
+impl fmt::Display for Damaged {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(Self::TEXT)
+    }
+}
+
+impl core::error::Error for Damaged {}
+
+/// Returns whether `value` is worth an attempt to compress it.
+///
+/// Of 64 random bytes about 57 differ, against 41 in base64 and fewer in text. Counting them tells
+/// compressed or encrypted values apart much faster than compressing does.
+#[must_use]
+pub fn is_candidate(value: &[u8]) -> bool {
+    RAW_LENS.contains(&value.len()) && {
+        let mut seen = [0_u64; 4];
+        for byte in value.iter().step_by(value.len() / 64).take(64) {
+            seen[usize::from(byte / 64)] |= 1 << (byte % 64);
+        }
+        seen.iter().map(|it| it.count_ones()).sum::<u32>() <= 50
+    }
+}
+
+/// Returns the length that the [candidate](is_candidate) `raw` would have with `dictionary`.
+#[must_use]
+pub fn stored_len(raw: &[u8], dictionary: &dyn Dictionary) -> usize {
+    encode(raw, 0, dictionary).map_or(raw.len(), |it| it.len())
+}
+
+fn encode(raw: &[u8], idx: u8, dictionary: &dyn Dictionary) -> Option<Vec<u8>> {
+    let [low, high] = u16::try_from(raw.len()).ok()?.to_le_bytes();
+    let mut stored = alloc::vec![0; raw.len() - raw.len() / SAVING_DIVISOR];
+    let (header, frame) = stored.split_first_chunk_mut::<HEADER_LEN>()?;
+    *header = [idx, low, high];
+    let len = dictionary.compress(raw, frame)?;
+    stored.truncate(HEADER_LEN + len);
+    Some(stored)
+}
+
+/// Returns the raw length of a compressed value.
+pub(crate) fn raw_len(stored: &[u8]) -> usize {
+    stored.first_chunk().map_or(0, |&[_, low, high]| u16::from_le_bytes([low, high]).into())
+}
+
+/// The dictionaries of one namespace in one shard.
+#[derive(Debug, Default)]
+pub(crate) struct Compression {
+    /// `None` once compression has been turned off.
+    pub(crate) trainer: Option<Arc<dyn Trainer>>,
+    generation: Option<u64>,
+    dictionaries: [Option<Arc<dyn Dictionary>>; DICTIONARIES_MAX],
+    /// The index of the dictionary for new values.
+    pub(crate) current: Option<u8>,
+    /// The dictionaries that were trained on flushed values.
+    pub(crate) is_flushed: [bool; DICTIONARIES_MAX],
+    pub(crate) upkeep: Upkeep,
+    unreported_raw_len: usize,
+    unreported_stored_len: usize,
+}
+
+/// The background work that follows a change of the current dictionary.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) enum Upkeep {
+    #[default]
+    Done,
+    /// Rewriting items from this position on, unless the segment has been reused since.
+    Rewriting { seg: usize, creation_seq: u64, offset: usize },
+    /// Visiting all entries to find the dictionaries that are still in use.
+    Counting { table_idx: usize, fragment: u32, is_used: [bool; DICTIONARIES_MAX] },
+    /// Some old dictionaries were in use at this time.
+    Resting(UnixTime),
+}
+
+impl Upkeep {
+    pub(crate) const REWRITING: Self = Self::Rewriting { seg: 0, creation_seq: 0, offset: 0 };
+    pub(crate) const COUNTING: Self =
+        Self::Counting { table_idx: 0, fragment: 0, is_used: [false; DICTIONARIES_MAX] };
+}
+
+impl Compression {
+    pub(crate) fn set_trainer(&mut self, trainer: Option<&Arc<dyn Trainer>>) {
+        let address = |it: &Arc<dyn Trainer>| Arc::as_ptr(it).addr();
+        if self.trainer.as_ref().map(address) != trainer.map(address) {
+            self.trainer = trainer.cloned();
+            (self.generation, self.current, self.upkeep) = (None, None, Upkeep::REWRITING);
+        }
+    }
+
+    /// Adopts the trainer's dictionary if that is new.
+    pub(crate) fn follow_trainer(&mut self) -> Option<()> {
+        let trainer = self.trainer.as_ref()?;
+        let generation = Some(trainer.generation()).filter(|it| self.generation != Some(*it))?;
+        let (idx, free) = (0..).zip(&mut self.dictionaries).find(|it| it.1.is_none())?;
+        *free = Some(trainer.current());
+        self.is_flushed[usize::from(idx)] = false;
+        self.generation = Some(generation);
+        (self.current, self.upkeep) = (Some(idx), Upkeep::REWRITING);
+        Some(())
+    }
+
+    /// Like [`Self::compress`] for a value that is being written, from which the trainer learns.
+    pub(crate) fn compress_new(&mut self, raw: &[u8]) -> Option<Vec<u8>> {
+        let trainer = self.trainer.as_ref().filter(|_| is_candidate(raw))?;
+        if trainer.wants(SampleSource::Written) {
+            trainer.add_sample(SampleSource::Written, raw);
+        }
+        if self.unreported_raw_len >= REPORTED_LEN {
+            trainer.add_ratio(self.unreported_raw_len, self.unreported_stored_len);
+            (self.unreported_raw_len, self.unreported_stored_len) = (0, 0);
+        }
+        self.follow_trainer();
+        let stored = self.compress(raw);
+        self.unreported_raw_len += raw.len();
+        self.unreported_stored_len += stored.as_ref().map_or(raw.len(), Vec::len);
+        stored
+    }
+
+    /// Returns the compressed form of a candidate, or `None` if it is to stay raw.
+    pub(crate) fn compress(&self, raw: &[u8]) -> Option<Vec<u8>> {
+        let idx = self.current?;
+        encode(raw, idx, self.dictionaries[usize::from(idx)].as_deref()?)
+    }
+
+    /// Allocates at most 64 KiB, whatever `stored` contains.
+    pub(crate) fn decompress(&self, stored: &[u8]) -> Option<Vec<u8>> {
+        let (&[idx, ..], frame) = stored.split_first_chunk::<HEADER_LEN>()?;
+        let mut raw = alloc::vec![0; raw_len(stored)];
+        self.dictionaries
+            .get(usize::from(idx))?
+            .as_ref()?
+            .decompress(frame, &mut raw)
+            .then_some(raw)
+    }
+
+    /// Returns the indexes of the dictionaries that only older entries may use.
+    pub(crate) fn retired(&self) -> impl Iterator<Item = usize> {
+        let current = self.current.map(usize::from);
+        (0..DICTIONARIES_MAX)
+            .filter(move |&it| self.dictionaries[it].is_some() && current != Some(it))
+    }
+
+    pub(crate) fn drop_unused(&mut self, is_used: [bool; DICTIONARIES_MAX]) {
+        for idx in Vec::from_iter(self.retired().filter(|&it| !is_used[it])) {
+            self.dictionaries[idx] = None;
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Writes strings in their [compressed form](crate::compression).
+
+mod upkeep;
+
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use ringhold_types::entry::Version;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::Slot;
+
+use super::ops::Found;
+use super::{Shard, Target};
+use crate::compression::{KIND_COMPRESSED, Trainer, Upkeep, is_candidate};
+use crate::entry::{Change, ChangeValue, KIND_BYTES, Log, Put, UpdateError, Value};
+use crate::hash::KeyHash;
+use crate::namespace::NamespaceStore;
+
+/// Number of entries from which a shard estimates its saving.
+const ESTIMATE_COUNT: usize = 512;
+
+/// Gives a log the raw bytes of a value that is stored compressed.
+struct RawLog<'a> {
+    raw: &'a [u8],
+    log: &'a mut dyn Log,
+}
+
+impl Log for RawLog<'_> {
+    fn append(&mut self, ns: NamespaceId, slot: Slot, change: Change<'_>) -> Version {
+        let Change::Put { key, deadlines, client_flags, content_type, .. } = change else {
+            return self.log.append(ns, slot, change);
+        };
+        let (value, kind) = (ChangeValue::Bytes(self.raw), KIND_BYTES);
+        self.log.append(
+            ns,
+            slot,
+            Change::Put { key, value, kind, deadlines, client_flags, content_type },
+        )
+    }
+
+    fn may_remove(&self, slot: Slot) -> bool {
+        self.log.may_remove(slot)
+    }
+
+    fn may_evict(&self, at: KeyHash) -> bool {
+        self.log.may_evict(at)
+    }
+}
+
+impl Shard {
+    /// Compresses the strings of these namespaces, and of no others. Ticks convert the entries.
+    pub fn set_trainers(&mut self, trainers: Vec<(NamespaceId, Arc<dyn Trainer>)>) {
+        self.trainers = trainers;
+        (0..self.stores.len()).for_each(|idx| self.attach_trainer(idx));
+    }
+
+    pub(super) fn attach_trainer(&mut self, store_idx: usize) {
+        let store = &mut self.stores[store_idx];
+        let trainer = self.trainers.iter().find(|it| it.0 == store.ns).map(|it| &it.1);
+        if trainer.is_some() || store.compression.is_some() {
+            store.compression.get_or_insert_default().set_trainer(trainer);
+        }
+    }
+
+    /// Retires the dictionaries of a namespace that is being flushed, which hold parts of its
+    /// values.
+    pub fn retire_dictionaries(&mut self, ns: NamespaceId) {
+        let store = self.stores.iter_mut().find(|it| it.ns == ns);
+        if let Some(compression) = store.and_then(|it| it.compression.as_mut()) {
+            compression.trainer.iter().for_each(|it| it.reset());
+            compression.is_flushed.fill(true);
+            compression.upkeep = Upkeep::REWRITING;
+        }
+    }
+
+    /// Estimates how many more bytes the namespace's entries would take without compression.
+    #[must_use]
+    pub fn estimate_saved_bytes(&self, ns: NamespaceId) -> u64 {
+        let Some(store) = self.store(ns).filter(|it| it.compression.is_some()) else { return 0 };
+        let mut saved = 0;
+        let count =
+            ESTIMATE_COUNT.div_ceil(store.tables.iter().filter(|it| it.len() > 0).count().max(1));
+        for table in store.tables.iter().filter(|it| it.len() > 0) {
+            let sum: usize = table.iter(0).take(count).map(|it| store.entry(it).saved_len()).sum();
+            saved += (sum / count.min(table.len())) as u64 * table.len() as u64;
+        }
+        saved
+    }
+
+    /// Like [`Self::put`], but compresses a string if its namespace asks for that.
+    #[inline(never)]
+    pub(super) fn put_compressed(
+        &mut self,
+        target: Target<'_>,
+        found: Option<Found>,
+        put: Put<'_>,
+        log: &mut dyn Log,
+    ) -> Result<Version, UpdateError> {
+        if let (&Value::Bytes(raw), KIND_BYTES) = (&put.value, put.kind)
+            && let Some(stored) = self.compress(target, raw)
+        {
+            let put = Put { value: Value::Bytes(&stored), kind: KIND_COMPRESSED, ..put };
+            return self.put(target, found, put, &mut RawLog { raw, log });
+        }
+        self.put(target, found, put, log)
+    }
+
+    fn compress(&mut self, target: Target<'_>, raw: &[u8]) -> Option<Vec<u8>> {
+        // The limit on values applies to the raw length.
+        if self.normal.is_patching || raw.len() > self.normal.geometry.value_len_max {
+            return None;
+        }
+        self.trainers.iter().find(|it| it.0 == target.ns)?;
+        let idx = self.store_idx(target.ns, self.normal.budget_class(target.key_hash.slot))?;
+        self.stores[idx].compression.as_mut()?.compress_new(raw)
+    }
+}
+
+impl NamespaceStore {
+    #[inline(always)]
+    pub(super) fn may_compress(&self, value: &[u8]) -> bool {
+        self.compression.is_some() && is_candidate(value)
+    }
+}
