@@ -1,16 +1,19 @@
 #!/usr/bin/env python3
-"""Measures every figure of docs/performance.md on the current commit, and draws its plots.
+"""Measures the figures of docs/performance.md on the current commit, and draws its plots.
 
-It needs valkey-server 9.1 with its tools, memcached and nutcracker in PATH, the Python package
-matplotlib, and an otherwise idle machine. The reports are collected in target/bench/figures.
+It needs valkey-server 9.1 with its tools, memcached and nutcracker in PATH, the Python packages
+matplotlib, redis and Django, and an otherwise idle machine. The reports are collected in
+target/bench/figures. RINGHOLD_EXE selects another binary, such as that of another profile.
 """
 
 import argparse
 import importlib
 import json
+import os
 import shutil
 import statistics
 import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -35,6 +38,15 @@ BENCHMARKS = {
     "migration": "cluster --part latency --rate-mib 64 --rounds 3",
     "restart": "snapshot --rounds 3",
 }
+SERVER = os.environ.get("RINGHOLD_EXE", str(ROOT / "target/dist/ringhold"))
+OWN_NETWORK = ("unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && "$@"', "sh")
+# Programs that print their report.
+SCRIPTS = {
+    "transactions": ("env", f"RINGHOLD_EXE={SERVER}", ".ci/apps", "throughput"),
+    "caching": (sys.executable, "bench/caching.py", SERVER),
+    "resync": (*OWN_NETWORK, sys.executable, "bench/resync.py", SERVER),
+    "backup": (*OWN_NETWORK, sys.executable, "bench/backup.py", SERVER),
+}
 OURS, OTHERS = "#0b6bcb", "#8c96a3"
 
 
@@ -44,6 +56,13 @@ def measure(name: str, traces: Path) -> None:
     newest = max(REPORTS.glob("*.json"), key=lambda it: it.stat().st_mtime)
     for suffix in ".json", ".md":
         shutil.move(newest.with_suffix(suffix), FIGURES / f"{name}{suffix}")
+
+
+def run_script(name: str) -> None:
+    if "RINGHOLD_EXE" not in os.environ:
+        subprocess.run(["cargo", "build", "--quiet", "--profile=dist"], cwd=ROOT, check=True)
+    report = subprocess.check_output(SCRIPTS[name], cwd=ROOT)
+    (FIGURES / f"{name}.txt").write_bytes(report)
 
 
 def figures_of(name: str) -> Any:
@@ -105,12 +124,17 @@ def plot() -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("traces", type=Path, help="the folder of traces, see docs/performance.md")
-    parser.add_argument("--only", nargs="*", choices=BENCHMARKS, help="keep the other reports")
+    names = [*BENCHMARKS, *SCRIPTS]
+    parser.add_argument("--only", nargs="*", choices=names, help="keep the other reports")
     args = parser.parse_args()
-    importlib.import_module("matplotlib")
+    for package in "matplotlib", "redis", "django":
+        importlib.import_module(package)
     FIGURES.mkdir(parents=True, exist_ok=True)
-    for name in BENCHMARKS if args.only is None else args.only:
-        measure(name, args.traces.resolve())
+    for name in names if args.only is None else args.only:
+        if name in SCRIPTS:
+            run_script(name)
+        else:
+            measure(name, args.traces.resolve())
     commits = {json.loads(it.read_text())["commit"] for it in FIGURES.glob("*.json")}
     if len(commits) != 1:
         raise SystemExit("the reports are from different commits: run again without --only")

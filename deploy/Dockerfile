@@ -14,7 +14,10 @@ COPY --from=build /out/root /
 COPY --from=build --chown=65532:65532 /out/data /var/lib/ringhold
 # The images of Redis keep their files here.
 COPY --from=build --chown=65532:65532 /out/data /data
+COPY --from=build --chown=65532:65532 /out/data /bitnami/redis/data
+COPY --from=build --chown=65532:65532 /out/data /bitnami/valkey/data
 COPY --from=build --chown=65532:65532 /out/data /tmp
+VOLUME /data
 WORKDIR /data
 USER 65532:65532
 # These addresses need a password and a cluster secret, or RINGHOLD_INSECURE=true.
@@ -24,5 +27,4 @@ ENV RINGHOLD_HTTP=0.0.0.0:7380 \
     RINGHOLD_PEER=0.0.0.0:7381
 EXPOSE 6379 7379 7380 7381 7389
 HEALTHCHECK --interval=2s --timeout=5s --start-period=5m CMD ["ringhold", "node", "ready"]
-ENTRYPOINT ["ringhold"]
-CMD ["serve"]
+ENTRYPOINT ["docker-entrypoint.sh"]

@@ -1,12 +1,33 @@
 #!/bin/sh
-# Lays out the image's files: the binary with its shared libraries, and an empty data directory.
+# Lays out the image's files: the programs with their shared libraries, and an empty data directory.
 #
 #     deploy/rootfs.sh BINARY DIRECTORY
 set -eu
 binary=$1 out=$2
 
-install -D "$binary" "$out/root/usr/local/bin/ringhold"
-ldd "$binary" | grep -o '/[^ ]*' | while read -r library; do
-    install -D "$library" "$out/root$library"
+add() {
+    install -D "$1" "$out/root$2"
+    ldd "$1" | grep -o '/[^ ]*' | while read -r library; do
+        install -D "$library" "$out/root$library"
+    done
+}
+
+add "$binary" /usr/local/bin/ringhold
+for name in redis-cli redis-server valkey-cli valkey-server; do
+    ln -sf ringhold "$out/root/usr/local/bin/$name"
+done
+install "$(dirname "$0")/docker-entrypoint.sh" "$out/root/usr/local/bin"
+
+# For the commands and health checks of Compose files.
+for name in bash cat chmod chown cp cut env grep head hostname ls mkdir rm sed sleep timeout tr; do
+    add "$(command -v "$name")" "/bin/$name"
+done
+# Unlike dash, bash replaces itself with the last command of `sh -c`, which so gets the stop signal.
+ln -sf bash "$out/root/bin/sh"
+mkdir -p "$out/root/usr/bin"
+ln -sf ../../bin/env "$out/root/usr/bin/env"
+for package in bash coreutils grep hostname libc6 sed; do
+    notice=/usr/share/doc/$package/copyright
+    [ ! -f "$notice" ] || install -D -m 644 "$notice" "$out/root$notice"
 done
 mkdir -p "$out/data"

@@ -34,6 +34,8 @@ REQUIRED = [
 PEERS = "ringhold-peers.apps.svc.cluster.local"
 PODS = [f"ringhold-{number}" for number in range(3)]
 SELECTOR = {"app.kubernetes.io/name": "ringhold", "app.kubernetes.io/instance": "ringhold"}
+HOOKS = "resize.enabled=true"
+HOOK_SELECTOR = {**SELECTOR, "app.kubernetes.io/name": "ringhold-resize"}
 PORTS = {"resp": 7379, "http": 7380, "resp-cluster": 7389}
 ALL_PORTS = {**PORTS, "resp-replica": 7390, "sentinel": 26379, "memcached": 11211}
 LISTENERS = "memcached.enabled=true,sentinel.enabled=true,replicaReads.enabled=true"
@@ -57,6 +59,7 @@ REJECTED = [
     (f"{BACKUPS},backups.interval=daily", "interval"),
     (f"{BACKUPS},backups.keep=0", "keep"),
     ("backups.restore=true", "needs backups.enabled"),
+    ("sentinel.dedicated=true", "needs sentinel.enabled"),
     ("sentinel.enabled=true,settings.resp=[::]:7379", "port 26379"),
     ("replicaReads.enabled=true,settings.resp-cluster=[::]:7389", "needs a second port"),
     ("replicaReads.enabled=true,settings.replica-reads=false", "contradicts"),
@@ -211,6 +214,13 @@ def names_are_announced_only_for_tls_or_on_request(_work, _binary):
 
 
 def services_declare_their_protocols(_work, _binary):
+    for values, version, expected in (
+        ("nodes=3", "1.31.0", "PreferClose"),
+        ("nodes=3", "1.30.9", None),
+        ("service.trafficDistribution=", "1.31.0", None),
+    ):
+        spec = render(values, f"--kube-version={version}")["Service"]["spec"]
+        assert spec.get("trafficDistribution") == expected
     for values, protocol in ("nodes=3", "http"), ("tls.secretName=t", "https"):
         objects = render(values)
         ports = objects["Service"]["spec"]["ports"] + objects["Peers"]["spec"]["ports"]
@@ -255,8 +265,45 @@ def pod_has_one_temporary_directory(_work: Path, _binary: Path) -> None:
         assert mount["name"] in [it["name"] for it in pod_of(objects)["volumes"]]
 
 
+def hooks_of(manifest):
+    """Returns the pod templates of the jobs by their events."""
+    jobs = [it for it in yaml.safe_load_all(manifest) if it and it["kind"] == "Job"]
+    return {it["metadata"]["annotations"]["helm.sh/hook"]: it["spec"]["template"] for it in jobs}
+
+
+def hook_env(hook):
+    return {it["name"]: it.get("value") for it in hook["spec"]["containers"][0]["env"]}
+
+
+def hooks_reach_the_first_pod_and_are_no_nodes(_work, _binary):
+    for values, scheme, port in [
+        ("nodes=3", "http", 7380),
+        ("tls.secretName=t", "https", 7380),
+        ("settings.admin=0.0.0.0:7382", "http", 7382),
+        ("resize.podLabels.app\\.kubernetes\\.io/name=ringhold", "http", 7380),
+    ]:
+        hooks = hooks_of(run(*template(f"{HOOKS},{values}")))
+        assert hooks.keys() == {"pre-upgrade,pre-rollback", "post-upgrade,post-rollback"}
+        for hook in hooks.values():
+            assert hook["metadata"]["labels"] == HOOK_SELECTOR
+            assert hook_env(hook)["RINGHOLD_ENDPOINT"] == f"{scheme}://{PODS[0]}.{PEERS}:{port}"
+        policy = render(f"{HOOKS},{values},networkPolicy.enabled=true")["NetworkPolicy"]
+        assert policy["spec"]["ingress"][-1]["ports"] == [{"protocol": "TCP", "port": port}]
+    for values in "resize.enabled=false", "image.tag=0.2.0", "settings.standby=true":
+        assert "Job" not in render(f"{HOOKS},{values}"), values
+    assert "Job" not in render("nodes=3"), "kubectl cannot apply a changed job"
+
+
+def hook_passes_before_an_installation(work, binary):
+    hooks = hooks_of(run(*template(f"{HOOKS},resize.allowEviction=true")))
+    args = hooks["pre-upgrade,pre-rollback"]["spec"]["containers"][0]["args"]
+    assert "--allow-eviction" in args
+    flags = [f"--endpoint=http://127.0.0.1:{free_port()}", f"--password-file={work}/missing"]
+    assert "skipped" in run(binary, *args, *flags)
+
+
 def values_reach_their_objects(_work, _binary):
-    objects, values = render("nodes=3", "-f", FULL), yaml.safe_load(FULL.read_text())
+    objects, values = render(HOOKS, "-f", FULL), yaml.safe_load(FULL.read_text())
     pod, node = pod_of(objects), node_of(objects)
     for field in "priorityClassName", "serviceAccountName", "tolerations", "initContainers":
         assert pod[field] == values[field]
@@ -295,6 +342,7 @@ def values_reach_their_objects(_work, _binary):
         nodes,
         values["networkPolicy"]["clients"],
         values["networkPolicy"]["monitoring"],
+        [{"podSelector": {"matchLabels": HOOK_SELECTOR}}],
     ]
     assert policy["policyTypes"] == ["Ingress", "Egress"] and policy["egress"][0] == {"to": nodes}
 
@@ -375,6 +423,21 @@ def api_server(work):
         yield config
 
 
+def check_upgrade_hooks(env):
+    """Only a change of size has a hook, in a stopped and in a running release of three nodes."""
+    for replicas in 0, 3:
+        run("kubectl", "scale", "statefulset/ringhold", f"--replicas={replicas}", env=env)
+        for nodes in 1, 3:
+            flags = ["--reuse-values", f"--set=nodes={nodes}", "--dry-run=server", "-o=json"]
+            release = json.loads(run("helm", "upgrade", "ringhold", CHART, *flags, env=env))
+            hooks = hooks_of("\n---\n".join(it["manifest"] for it in release["hooks"]))
+            assert hook_env(hooks["pre-rollback"])["RINGHOLD_RESIZE_FROM"] is None
+            if nodes == 3:
+                assert hooks.keys() == {"pre-rollback", "post-rollback"}
+            else:
+                assert int(hook_env(hooks["pre-upgrade"])["RINGHOLD_RESIZE_FROM"]) > nodes
+
+
 def release_upgrades_on_an_api_server(work, _binary):
     with api_server(work) as config:
         env = {**os.environ, "KUBECONFIG": str(config), "KUBECACHEDIR": str(work / "cache")}
@@ -392,8 +455,12 @@ def release_upgrades_on_an_api_server(work, _binary):
             "pod-security.kubernetes.io/enforce=restricted",
             env=env,
         )
+        fresh = run("helm", "install", "ringhold", CHART, *REQUIRED, "--dry-run=server", env=env)
+        assert "pre-rollback" in fresh
         first = upgrade(released_chart(work), "--set=snapshots.enabled=true,storage.className=ssd")
+        check_upgrade_hooks(env)
         upgrade(CHART, "--reuse-values")
+        check_upgrade_hooks(env)
         # The server lacks the operator's resource type.
         full = upgrade(
             CHART, "-f", FULL, "--set=storage.className=ssd,serviceMonitor.enabled=false"
@@ -569,6 +636,8 @@ PARTS = {
             volume_too_small_for_a_snapshot_is_reported,
             snapshots_are_on_by_default_where_they_fit,
             pod_has_one_temporary_directory,
+            hooks_reach_the_first_pod_and_are_no_nodes,
+            hook_passes_before_an_installation,
             values_reach_their_objects,
         ],
     ),

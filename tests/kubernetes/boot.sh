@@ -120,7 +120,7 @@ start kube-apiserver --etcd-servers=http://127.0.0.1:2379 --advertise-address=$g
 await ctr --namespace k8s.io images import /images.tar
 await kubectl get --raw /readyz
 
-controllers=disruption,endpointslice,garbagecollector,persistentvolume-binder,pvc-protection,serviceaccount,statefulset
+controllers=disruption,endpointslice,garbagecollector,job,persistentvolume-binder,pvc-protection,serviceaccount,statefulset
 start kube-controller-manager --kubeconfig="$KUBECONFIG" --leader-elect=false --secure-port=0 --controllers=$controllers
 start kube-scheduler --kubeconfig="$KUBECONFIG" --leader-elect=false --secure-port=0
 start kubelet --kubeconfig="$KUBECONFIG" --config=kubelet.yaml --node-ip=$gateway

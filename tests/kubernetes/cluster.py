@@ -82,7 +82,7 @@ def keep_pod_logs() -> None:
     (LOGS / "ringhold").mkdir(exist_ok=True)
     while True:
         with contextlib.suppress(FileNotFoundError):
-            for log in LOGS.glob("pods/*/ringhold/*.log"):
+            for log in LOGS.glob("pods/*/*/*.log"):
                 if log.stat().st_nlink == 1:
                     pod = log.parts[-3].split("_")[1]
                     (LOGS / f"ringhold/{time.strftime('%H%M%S')}-{pod}.log").hardlink_to(log)
@@ -94,15 +94,31 @@ def get(*what: str) -> Any:
 
 
 def pods() -> dict[str, Any]:
-    return {it["metadata"]["name"]: it for it in get("pods")["items"]}
+    """Returns the pods of the nodes, without those of hooks."""
+    found = get("pods", "--selector=app.kubernetes.io/name=ringhold")["items"]
+    return {it["metadata"]["name"]: it for it in found}
+
+
+def upgrade_command(*values: str) -> list[str]:
+    flags = [f"--set={it}" for it in (f"image.tag={os.environ['IMAGE_TAG']}", *values)]
+    if not succeeds("helm", "status", "ringhold"):
+        flags += ["--install", f"--values={Path(__file__).with_name('values.yaml')}"]
+    chart = str(ROOT / "deploy/helm/ringhold")
+    return ["helm", "upgrade", "ringhold", chart, "--reuse-values", *flags]
 
 
 def helm_upgrade(*values: str) -> None:
     """Installs or upgrades the release, without waiting for its pods."""
-    flags = [f"--set={it}" for it in (f"image.tag={os.environ['IMAGE_TAG']}", *values)]
-    if not succeeds("helm", "status", "ringhold"):
-        flags += ["--install", f"--values={Path(__file__).with_name('values.yaml')}"]
-    run("helm", "upgrade", "ringhold", ROOT / "deploy/helm/ringhold", "--reuse-values", *flags)
+    run(*upgrade_command(*values))
+
+
+def check_failed_upgrade(value: str, message: str, *flags: str) -> None:
+    """Checks that Helm prints the message and leaves the StatefulSet alone."""
+    before = get("statefulset/ringhold")["spec"]
+    args = [*upgrade_command(value), *flags]
+    done = subprocess.run(args, capture_output=True, text=True, check=False)
+    assert done.returncode and message in done.stdout + done.stderr, done
+    assert get("statefulset/ringhold")["spec"] == before
 
 
 def await_rollout() -> None:

@@ -12,6 +12,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor, wait
 
 from harness import run
 
@@ -25,6 +26,7 @@ KEY_COUNT = 4000
 # The defaults of the preStop hook.
 PAUSE_SECONDS = 5
 WAIT_SECONDS = 120
+FAILED_HOOKS = "--field-selector=reason=FailedPreStopHook"
 
 
 def resolves(name: str) -> bool:
@@ -35,6 +37,11 @@ def resolves(name: str) -> bool:
 
 def pod_ids() -> set[str]:
     return {it["metadata"]["uid"] for it in pods().values()}
+
+
+def check_pre_stop_hooks() -> None:
+    failed = cluster.get("events", FAILED_HOOKS)["items"]
+    assert not failed, failed
 
 
 def await_healthy(ledger: Ledger, node_count: int) -> None:
@@ -50,7 +57,8 @@ def await_healthy(ledger: Ledger, node_count: int) -> None:
             announced = {it["resp"][0] for it in status["cluster"]["nodes"] if it["primaries"]}
             if announced != {f"{it['status'].get('podIP')}:7379" for it in pods().values()}:
                 return False
-        is_settled = len(primaries) == node_count and not status["cluster"]["moving"]
+        counts = {len(primaries), len(status["cluster"]["nodes"])}
+        is_settled = counts == {node_count} and not status["cluster"]["moving"]
         return is_settled and status["overview"]["health"]["status"] == "ok"
 
     wait_until("the cluster is healthy", is_healthy)
@@ -106,13 +114,47 @@ def scale_to_five_and_back(ledger: Ledger) -> None:
     with under_load(ledger):
         helm_upgrade("nodes=5")
         await_healthy(ledger, 5)
-        for count in 4, 3:
-            helm_upgrade(f"nodes={count}")
-            await_deletion(f"ringhold-{count}")
-            in_pod(PODS[0], "node", "remove", f"ringhold-{count}", "--dead")
-            run("kubectl", "delete", "persistentvolumeclaim", f"data-ringhold-{count}")
+        helm_upgrade("nodes=3")
+        await_healthy(ledger, 3)
+        # Each rollback returns to the size before the last change.
+        for count in 5, 3:
+            run("helm", "rollback", "ringhold")
             await_healthy(ledger, count)
     assert pod_ids() == before, "scaling restarted a pod"
+
+
+def interrupt_a_shrink(ledger: Ledger) -> None:
+    """Helm times out during the move. The change is first abandoned, and then repeated."""
+    for count in 3, 2:
+        in_pod(PODS[0], "cluster", "set", "transfer_rate=64KiB")
+        cluster.check_failed_upgrade("nodes=2", "pre-upgrade hooks failed", "--timeout=2s")
+        wait_until("the drain begins", lambda: "draining" in in_pod(PODS[0], "node", "list"))
+        with ThreadPoolExecutor() as pool:
+            second = pool.submit(helm_upgrade, f"nodes={count}")
+            wait([second], timeout=4 * PAUSE_SECONDS)
+            in_pod(PODS[0], "cluster", "set", "transfer_rate=64MiB")
+            second.result()
+        await_healthy(ledger, count)
+    # A removed name returns as a standby.
+    in_pod(PODS[0], "node", "remove", PODS[2], "--dead")
+    helm_upgrade("nodes=3")
+    await_healthy(ledger, 3)
+
+
+def scale_to_one_and_back(ledger: Ledger) -> None:
+    with under_load(ledger):
+        helm_upgrade("nodes=1")
+        await_healthy(ledger, 1)
+        helm_upgrade("nodes=3")
+        await_healthy(ledger, 3)
+    check_pre_stop_hooks()
+    # The remaining pod restarts too, so it must first get the others' votes.
+    helm_upgrade("nodes=1,podAnnotations.step=one")
+    await_healthy(ledger, 1)
+    # The stop of a single node never counts as safe.
+    run("kubectl", "delete", "events", f"{FAILED_HOOKS},involvedObject.name={PODS[0]}")
+    helm_upgrade("nodes=3")
+    await_healthy(ledger, 3)
 
 
 def turn_on_tls(ledger: Ledger) -> None:
@@ -166,15 +208,23 @@ def scale_a_full_cache_to_zero(ledger: Ledger) -> None:
     for key in evicted:
         del ledger.values[key]
     ledger.verify()
+    cluster.check_failed_upgrade("nodes=2", "would need about")
     stop_all("kubectl", "scale", "statefulset/ringhold", "--replicas=0")
+    cluster.check_failed_upgrade("nodes=2", "the cluster must be running")
     run("kubectl", "scale", "statefulset/ringhold", "--replicas=3")
+    await_healthy(ledger, 3)
+
+
+def upgrade_a_stopped_cluster(ledger: Ledger) -> None:
+    stop_all("kubectl", "scale", "statefulset/ringhold", "--replicas=0")
+    # Helm 4 does not otherwise take the number of pods back from kubectl.
+    run(*cluster.upgrade_command("podAnnotations.step=stopped"), "--force-conflicts")
     await_healthy(ledger, 3)
 
 
 def uninstall() -> None:
     stop_all("helm", "uninstall", "ringhold")
-    failed = cluster.get("events", "--field-selector=reason=FailedPreStopHook")["items"]
-    assert not failed, failed
+    check_pre_stop_hooks()
 
 
 STEPS: list[Callable[[Ledger], None]] = [
@@ -182,10 +232,13 @@ STEPS: list[Callable[[Ledger], None]] = [
     upgrade,
     upgrade_with_a_pod_down,
     scale_to_five_and_back,
+    interrupt_a_shrink,
     turn_on_tls,
+    scale_to_one_and_back,
     eviction,
     scheduled_backup,
     scale_a_full_cache_to_zero,
+    upgrade_a_stopped_cluster,
 ]
 
 

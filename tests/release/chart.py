@@ -38,14 +38,15 @@ def render(folder: Path, values: str) -> dict[str, Any]:
 
 def check_templates(folder: Path, version: str) -> None:
     assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == version
-    one, five = render(folder, "nodes=1"), render(folder, "nodes=5")
+    one, five = render(folder, "nodes=1"), render(folder, "nodes=5,resize.enabled=true")
     pod = five["StatefulSet"]["spec"]["template"]
     assert pod == one["StatefulSet"]["spec"]["template"], "scaling must restart no pod"
-    assert five["ConfigMap"]["data"] == {"RINGHOLD_BOOTSTRAP_EXPECT": "3"}
+    assert five["ConfigMap"]["data"] == {"RINGHOLD_BOOTSTRAP_EXPECT": "3", "CHART_NODES": "5"}
     assert five["StatefulSet"]["spec"]["serviceName"] == five["Peers"]["metadata"]["name"]
     labels = pod["metadata"]["labels"]
     assert five["Service"]["spec"]["selector"] == five["Peers"]["spec"]["selector"] == labels
     assert five["PodDisruptionBudget"]["spec"]["selector"]["matchLabels"] == labels
+    assert not labels.items() <= five["Job"]["spec"]["template"]["metadata"]["labels"].items()
     for value in "nodes=0", "typo=1", "auth.secretName=", "settings.tls-client-ca-file=ca":
         args = [*TEMPLATE, *REQUIRED, "--set", value]
         done = subprocess.run(args, capture_output=True, text=True, check=False)

@@ -33,7 +33,9 @@ def server(command: str, log: Path) -> Iterator[None]:
         wait_until("it starts", lambda: "try:" in log.read_text() or process.poll() is not None)
         assert process.poll() is None, log.read_text()
         yield
-        process.send_signal(signal.SIGINT)
+        # The pages remove each node that joins, and it then exits by itself.
+        if "--join" not in command:
+            process.send_signal(signal.SIGINT)
         assert process.wait(TIMEOUT_SECONDS) == 0, log.read_text()
     finally:
         process.kill()
@@ -41,7 +43,7 @@ def server(command: str, log: Path) -> Iterator[None]:
 
 def check(page: str, folder: Path) -> None:
     blocks = re.findall(r"```sh\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
-    lines = "".join(blocks).splitlines()
+    lines = "".join(blocks).replace("\\\n", "").splitlines()
     assert any("# prints: " in line for line in lines), f"{page} has no output to check"
     log = folder / "server.log"
     with contextlib.ExitStack() as terminal:
@@ -52,7 +54,9 @@ def check(page: str, folder: Path) -> None:
                 continue
             print(f"{page}: {command}", flush=True)
             if re.match(r"ringhold (serve|dev)\b", command):
-                terminal.close()
+                if "--join" not in command:
+                    terminal.close()
+                log = folder / f"server-{lines.index(line)}.log"
                 terminal.enter_context(server(command, log))
                 continue
             if "PID" in command:

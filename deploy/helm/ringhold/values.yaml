@@ -1,5 +1,21 @@
-# Number of pods. Failover needs at least three. Lower it by one at a time.
+# Number of pods. Failover needs at least three. It may change by any number.
 nodes: 3
+
+# The hooks that move the data off the leaving pods when `nodes` is lowered.
+resize:
+  # `auto` omits them from `helm template`, because `kubectl apply` would run them as plain jobs.
+  # Set `true` for Argo CD.
+  enabled: auto
+  # Shrinks even if the remaining nodes lack the memory for all entries.
+  allowEviction: false
+  # Limits each hook. Helm's own --timeout must also cover the move.
+  timeoutSeconds: 3600
+  # A Secret with the keys `username` and `password`, if the default user is no administrator.
+  secretName: ""
+  podLabels: {}
+  podAnnotations: {}
+  # Defaults to requests of 50m and 64Mi, and limits of 500m and 128Mi.
+  resources: {}
 
 image:
   # Required. Build deploy/Dockerfile and push it to your registry.
@@ -60,6 +76,8 @@ memcached:
 # Port 26379. Port 7379 serves Sentinel clients in any case.
 sentinel:
   enabled: false
+  # Makes that port only a Sentinel, as StackExchange.Redis requires. Otherwise it is like 7379.
+  dedicated: false
 # Lets Redis Cluster clients read from replicas, through port 7390.
 replicaReads:
   enabled: false
@@ -77,6 +95,8 @@ service:
   annotations: {}
   # By port name, such as {resp: 30379}.
   nodePorts: {}
+  # Keeps a client's connections in its zone, from Kubernetes 1.31 on. "" spreads them over all pods.
+  trafficDistribution: PreferClose
   externalTrafficPolicy: ""
   loadBalancerClass: ""
   loadBalancerSourceRanges: []

@@ -25,7 +25,10 @@
 {{- end -}}
 {{- end -}}
 
-{{- if and (.Values.sentinel).enabled $settings.resp -}}
+{{- if and (.Values.sentinel).dedicated (not (.Values.sentinel).enabled) -}}
+{{- fail "sentinel.dedicated needs sentinel.enabled" -}}
+{{- end -}}
+{{- if and (.Values.sentinel).enabled (not (.Values.sentinel).dedicated) $settings.resp -}}
 {{- if not (include "ringhold.portsOf" $settings.resp | fromJsonArray | has "26379") -}}
 {{- fail "sentinel.enabled needs an address with port 26379 in settings.resp: add one or remove that setting" -}}
 {{- end -}}

@@ -24,6 +24,12 @@ labels:
 templates read newer values as `(.Values.a).b`, which accepts a missing `a`, and repeat their defaults.
 */}}
 
+{{- define "ringhold.image" -}}
+{{- $repository := required "set image.repository to an image built from deploy/Dockerfile" .Values.image.repository -}}
+{{- $digest := ternary "" (print "@" .Values.image.digest) (empty .Values.image.digest) -}}
+{{- printf "%s:%s%s" $repository (.Values.image.tag | default .Chart.AppVersion) $digest | quote -}}
+{{- end -}}
+
 {{- define "ringhold.peers" -}}
 {{ include "ringhold.name" . }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end -}}

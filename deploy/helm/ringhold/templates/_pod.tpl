@@ -49,7 +49,10 @@
 {{- else if .Values.ipv6 }}
 - { name: RINGHOLD_RESP_CLUSTER, value: "[::]:7389" }
 {{- end }}
-{{- if (.Values.sentinel).enabled }}
+{{- if (.Values.sentinel).dedicated }}
+- { name: RINGHOLD_RESP_SENTINEL, value: "{{ $any }}:26379" }
+{{- end }}
+{{- if and (.Values.sentinel).enabled (not (.Values.sentinel).dedicated) }}
 - { name: RINGHOLD_RESP, value: "{{ $any }}:7379,{{ $any }}:26379" }
 {{- else if .Values.ipv6 }}
 - { name: RINGHOLD_RESP, value: "[::]:7379" }

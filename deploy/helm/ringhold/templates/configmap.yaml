@@ -1,4 +1,4 @@
-# This setting is outside the pod template, so that scaling restarts no pod.
+# These values are outside the pod template, so that scaling restarts no pod.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -6,3 +6,5 @@ metadata:
   {{- include "ringhold.metadata" (dict "root" .) | nindent 2 }}
 data:
   RINGHOLD_BOOTSTRAP_EXPECT: {{ div .Values.nodes 2 | add1 | quote }}
+  # The hook of the next change reads this, because a stopped cluster cannot report its size.
+  CHART_NODES: {{ .Values.nodes | int | quote }}

@@ -22,6 +22,12 @@ spec:
       ports:
         - { protocol: TCP, port: 7380 }
     {{- end }}
+    {{- if include "ringhold.resizes" . }}
+    - from:
+        - podSelector: { matchLabels: {{ include "ringhold.resizeSelector" . | fromYaml | toJson }} }
+      ports:
+        - { protocol: TCP, port: {{ include "ringhold.adminPort" . }} }
+    {{- end }}
     {{- range $policy.extraIngress }}
     - {{ toJson . }}
     {{- end }}

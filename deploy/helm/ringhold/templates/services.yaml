@@ -12,6 +12,11 @@ spec:
   {{- if .Values.ipv6 }}
   ipFamilies: [IPv6]
   {{- end }}
+  {{- /* Older API servers reject or drop the field. */}}
+  {{- $distribution := dig "trafficDistribution" "PreferClose" $service }}
+  {{- if and $distribution (semverCompare ">=1.31.0-0" .Capabilities.KubeVersion.Version) }}
+  trafficDistribution: {{ quote $distribution }}
+  {{- end }}
   {{- range $field := list "externalTrafficPolicy" "loadBalancerClass" "loadBalancerSourceRanges" }}
   {{- with get $service $field }}
   {{ $field }}: {{ toJson . }}

@@ -72,9 +72,7 @@ spec:
         {{- end }}
       containers:
         - name: ringhold
-          {{- $repository := required "set image.repository to an image built from deploy/Dockerfile" .Values.image.repository }}
-          {{- $digest := ternary "" (print "@" .Values.image.digest) (empty .Values.image.digest) }}
-          image: {{ printf "%s:%s%s" $repository (.Values.image.tag | default .Chart.AppVersion) $digest | quote }}
+          image: {{ include "ringhold.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           # Flags override the variables below.
           args:

@@ -1,0 +1,55 @@
+"""Runs the image in place of that of Redis: python3 deploy/tests/redis_image.py BINARY"""
+
+import os
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from compose import DEPLOY, PROJECT, build_image, run, succeeds
+
+
+def check_refusals(folder):
+    for flags, remedy in [
+        ([], "ALLOW_EMPTY_PASSWORD=yes"),
+        (["-e", "REDIS_PASSWORD=p", "-e", "REDIS_AOF_ENABLED=yes"], "--appendonly no"),
+        (["-e", "REDIS_PASSWORD=p", "-v", f"{folder}:/data"], "chown -R 65532"),
+    ]:
+        words = ["docker", "run", "--rm", "--network=none", *flags, PROJECT]
+        done = subprocess.run(words, capture_output=True, text=True, check=False, timeout=60)
+        assert done.returncode != 0 and remedy in done.stderr, done
+
+
+def check_services(compose):
+    for count in "1", "2":
+        assert run(*compose, "run", "--rm", "-T", "app").split() == [count] * 3
+        client = [*compose, "exec", "-T", "shell", "redis-cli"]
+        assert run(*client, "-h", "variables", "-p", "6380", "ping").startswith("NOAUTH")
+        assert not succeeds(*client, "-h", "plain", "-p", "7389", "ping")
+        run(*compose, "down")
+
+
+def main(binary):
+    commands = [["docker", "compose"], ["docker-compose"]]
+    command = next((it for it in commands if succeeds(*it, "version")), None)
+    if not command or not succeeds("docker", "info"):
+        print("skip: needs a running Docker engine and Compose")
+        return
+    os.environ["IMAGE"] = PROJECT
+    compose = [*command, "-p", PROJECT, "-f", DEPLOY / "tests/redis-compose.yaml"]
+    with tempfile.TemporaryDirectory() as work:
+        build_image(binary, Path(work))
+        try:
+            check_refusals(work)
+            check_services(compose)
+        except AssertionError:
+            print(run(*compose, "logs", "--no-color", "--tail=40"))
+            raise
+        finally:
+            run(*compose, "down", "--volumes", "--timeout=0")
+            run("docker", "rmi", PROJECT)
+    print("ok   the image replaces that of Redis")
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])
