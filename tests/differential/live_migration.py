@@ -4,7 +4,9 @@ failures on both sides, and back again. It starts all servers itself, on loopbac
 
 import argparse
 import contextlib
+import itertools
 import json
+import os
 import random
 import re
 import signal
@@ -51,20 +53,25 @@ def contents(*clients):
     return found
 
 
+def first_difference(*texts):
+    start = max(0, len(os.path.commonprefix(texts)) - 700)
+    return "\n".join(it[start : start + 1500] for it in texts)
+
+
 def check_same(expected, client):
     actual = contents(client)
     for key in expected.keys() | actual.keys():
         one, other = expected.get(key), actual.get(key)
-        assert one == other, f"{key}:\n{one!r:.1500}\n{other!r:.1500}"
+        assert one == other, f"{key}:\n{first_difference(repr(one), repr(other))}"
     assert len(expected) > 20
 
 
-def mixed_commands(rng, families):
+def mixed_commands(rng, families, batch):
     """Returns random commands on a few keys, and some whose keys live only if they are in time."""
     number = rng.randrange(8)
     generator = Generator(rng.choice(families), rng)
     generator.words["key"] = [f"{it}{number}" for it in generator.words["key"]]
-    generator.id_count = int(time.monotonic() * 200)
+    generator.id_count = 10 * batch
     # Valkey does not log the key that a failed BITFIELD creates.
     commands = [it for it in (generator.command() for _ in range(30)) if "FAIL" not in it]
     session = f"session:{rng.randrange(2**32)}"
@@ -92,11 +99,12 @@ def change_by_name_ranges(source, key_count):
 
 
 @contextlib.contextmanager
-def writing(sources, families):
+def writing(sources, families, seed):
     def write():
-        rng, clients = random.Random(1), list(map(connect, sources))
+        rng, clients = random.Random(seed), list(map(connect, sources))
+        batches = itertools.count()
         while not stop.wait(0.01):
-            commands = mixed_commands(rng, families)
+            commands = mixed_commands(rng, families, next(batches))
             for client in clients:
                 client.pipeline(commands)
 
@@ -154,7 +162,7 @@ class LiveMigration(Migration):
     def check_through_failures_and_back(self):
         source = self.valkey_source()
         run_all(source, [["FUNCTION", "LOAD", LIBRARY.format(1)], ["SET", "deleted", 1]])
-        with writing([source], [it for it in FAMILIES if it != "databases"]):
+        with writing([source], [it for it in FAMILIES if it != "databases"], self.seed):
             self.follow(url_of(source), self.entry)
             # With the follower stopped, the source forgets the stream and the keys that it deletes.
             self.processes["follower"].send_signal(signal.SIGSTOP)
@@ -231,7 +239,7 @@ class LiveMigration(Migration):
         run_all(source, [["SELECT", 1], ["XADD", "jobs", "1-1", "a", 1]])
         run_all(source, [["XGROUP", "CREATE", "jobs", "g", 0], ["XGROUP", "CREATECONSUMER", "jobs", "g", "c"]])
         run_all(source, [["SELECT", 0]])
-        with writing([source], ["strings", "hashes", "sets", "lists", "sorted-sets"]):
+        with writing([source], ["strings", "hashes", "sets", "lists", "sorted-sets"], self.seed):
             self.follow(url, self.target)
             run_all(source, [["FLUSHDB"]])
             self.await_line("copying it again")
@@ -248,7 +256,7 @@ class LiveMigration(Migration):
             run_all(node, [["CLUSTER", "ADDSLOTSRANGE", first, first + 8191]])
         run_all(nodes[0], [["CLUSTER", "MEET", HOST, port_of(nodes[1]), buses[1]]])
         wait_for(lambda: all("state:ok" in call(it, "CLUSTER", "INFO") for it in nodes))
-        with writing(nodes, ["strings", "hashes", "lists"]):
+        with writing(nodes, ["strings", "hashes", "lists"], self.seed):
             self.follow(url_of(nodes[0]), self.target)
             client = self.valkey_program.replace("-server", "-cli")
             one, other = (call(it, "CLUSTER", "MYID") for it in nodes)
@@ -351,7 +359,13 @@ class LiveMigration(Migration):
         script = "SET kept v PX 500; HSETEX hash PX 500 FIELDS 2 a 1 b 2; SET gone v PX 500; BGREWRITEAOF"
         run_all(source, [["FUNCTION", "LOAD", LIBRARY.format(3)], *map(str.split, script.split(";"))])
         run_all(source, [["PERSIST", "kept"], ["HPERSIST", "hash", "FIELDS", 1, "a"]])
-        with writing([source], [it for it in FAMILIES if it not in ("databases", "hyperloglog")]):
+        # These come first, while all scores are equal. With unequal scores, Valkey's result depends
+        # on the random levels of its skip list, so even Valkey cannot replay its log exactly.
+        rng = random.Random(self.seed)
+        for batch in range(8):
+            source.pipeline(mixed_commands(rng, ["name-ranges"], batch))
+        excluded = "databases", "hyperloglog", "name-ranges"
+        with writing([source], [it for it in FAMILIES if it not in excluded], self.seed):
             wait_for(lambda: "aof_rewrite_in_progress:0" in call(source, "INFO", "persistence"))
             time.sleep(1)
         run_all(source, [["SELECT", 3], ["DEL", "other"], ["SELECT", 0]])
@@ -365,9 +379,11 @@ def main():
     parser.add_argument("ringhold", help="path of the ringhold binary")
     parser.add_argument("--valkey", default="valkey-server")
     parser.add_argument("--only", default="", help="run the checks whose names have this text")
+    parser.add_argument("--first-seed", type=int, default=1, help="the seed of the writes")
+    parser.add_argument("--seeds", help="ignored, because each check runs once")
     args = parser.parse_args()
     with LiveMigration() as test:
-        test.valkey_program = args.valkey
+        test.valkey_program, test.seed = args.valkey, args.first_seed
         test.start_cluster(args.ringhold)
         for check in (
             test.check_append_only_files,
