@@ -295,9 +295,10 @@ def hooks_reach_the_first_pod_and_are_no_nodes(_work, _binary):
 
 
 def hook_passes_before_an_installation(work, binary):
-    hooks = hooks_of(run(*template(f"{HOOKS},resize.allowEviction=true")))
+    values = f"{HOOKS},resize.allowEviction=true,resize.stallTimeoutSeconds=900"
+    hooks = hooks_of(run(*template(values)))
     args = hooks["pre-upgrade,pre-rollback"]["spec"]["containers"][0]["args"]
-    assert "--allow-eviction" in args
+    assert {"--allow-eviction", "--stall-timeout=900"} <= set(args)
     flags = [f"--endpoint=http://127.0.0.1:{free_port()}", f"--password-file={work}/missing"]
     assert "skipped" in run(binary, *args, *flags)
 

@@ -16,6 +16,7 @@ use clap::Args;
 use ringhold::bodies::{
     Cluster, ClusterNode, HealthStatus, Namespaces, Operations, Overview, Verbatim,
 };
+use ringhold::persistence::backup::Manifest;
 use serde_json::json;
 
 use crate::bench::clock;
@@ -30,6 +31,10 @@ const POLL_PERIOD: Duration = Duration::from_millis(500);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The cluster map without its slots.
 const MAP_PATH: &str = "/v1/cluster?slots=false";
+/// The counts of evictions and lost slots.
+const MANIFEST_PATH: &str = "/v1/cluster/manifest";
+const UNREACHABLE: &str = "the cluster must be running, and accept these TLS settings and password";
+const EVICTION_REMEDY: &str = "--allow-eviction (resize.allowEviction in the Helm chart)";
 /// The health problems that do not endanger a migration.
 const HARMLESS_PROBLEMS: &[&str] = &[
     "backup-failed",
@@ -52,9 +57,12 @@ pub(crate) struct ResizeArgs {
     /// Start of the node names, which end with a number from 0, such as cache- for cache-0
     #[arg(long, value_name = "TEXT")]
     prefix: String,
-    /// Previous number of nodes; an unreachable cluster is an error only if this exceeds COUNT
+    /// Previous number of nodes; an unreachable cluster is only a warning if this is at most COUNT
     #[arg(long, env = "RINGHOLD_RESIZE_FROM", value_name = "NUMBER")]
     from: Option<u16>,
+    /// Without --from, only warn about an unreachable cluster, as before its installation
+    #[arg(long)]
+    if_running: bool,
     /// Drain even if the remaining nodes must evict entries
     #[arg(long)]
     allow_eviction: bool,
@@ -114,14 +122,20 @@ impl ResizeArgs {
     }
 
     fn probe(&self) -> anyhow::Result<Cluster> {
-        Client::new(&self.client)?.with_timeout(PROBE_TIMEOUT).get_json(MAP_PATH)
+        let client = Client::new(&self.client)?.with_timeout(PROBE_TIMEOUT);
+        client.get_json(MAP_PATH).context(UNREACHABLE)
     }
 
     fn is_shrinking(&self) -> anyhow::Result<bool> {
         if self.from > Some(self.count) {
             return Ok(true);
         }
-        let Ok(cluster) = self.probe() else { return Ok(false) };
+        let cluster = if self.from.is_some() || self.if_running {
+            let Ok(cluster) = self.probe() else { return Ok(false) };
+            cluster
+        } else {
+            retry(self.wait, || self.probe())?
+        };
         self.check_prefix(&cluster)?;
         Ok(self.surplus(&cluster).any(|it| it.alive && has_data(it)))
     }
@@ -146,16 +160,15 @@ impl ResizeArgs {
             return Ok(());
         }
         self.check_capacity(&cluster, &overview).with_context(refusal)?;
+        let before = retry(self.wait, || self.complete_manifest()).with_context(refusal)?;
         self.activate_kept(&cluster)?;
-        self.drain_surplus()
+        self.drain_surplus(&before)
     }
 
     /// Returns the state of the cluster if it is healthy enough to shrink.
     fn check_health(&self) -> anyhow::Result<(Verbatim<Cluster>, Overview)> {
         let client = Client::new(&self.client)?;
-        let cluster: Verbatim<Cluster> = client
-            .get_json("/v1/cluster")
-            .context("the cluster must be running, and accept these TLS settings and password")?;
+        let cluster: Verbatim<Cluster> = client.get_json("/v1/cluster").context(UNREACHABLE)?;
         let overview: Overview = client.get_json("/v1/cluster/overview")?;
         self.check_prefix(&cluster)?;
         // If the map is current, nodes that never joined or have died without data can be given up.
@@ -200,14 +213,15 @@ impl ResizeArgs {
             return Ok(());
         }
         let Namespaces { namespaces } = Client::new(&self.client)?.get_json("/v1/ns")?;
-        let is_protected = |name: &str| namespaces.iter().any(|it| it.name == name && !it.eviction);
-        capacity::check(cluster, overview, &remaining, is_protected)
+        let all = Vec::from_iter(namespaces.iter().map(|it| &it.body));
+        let protected = Vec::from_iter(all.iter().copied().filter(|it| !it.eviction));
+        capacity::check(cluster, overview, &remaining, &protected)
             .context("the entries that may not be evicted do not fit")?;
         if self.allow_eviction {
             return Ok(());
         }
-        capacity::check(cluster, overview, &remaining, |_| true)
-            .context("evictions need --allow-eviction (resize.allowEviction in the Helm chart)")
+        capacity::check(cluster, overview, &remaining, &all)
+            .with_context(|| format!("evictions need {EVICTION_REMEDY}"))
     }
 
     /// Adds the kept nodes that were removed earlier, or drained for an abandoned change.
@@ -224,7 +238,7 @@ impl ResizeArgs {
     }
 
     /// Drains the surplus nodes together, so that no slot moves from one of them to another.
-    fn drain_surplus(&self) -> anyhow::Result<()> {
+    fn drain_surplus(&self, before: &Manifest) -> anyhow::Result<()> {
         let client = Client::new(&self.client)?;
         let (mut left, mut moved_at) = (None, clock::now());
         loop {
@@ -236,9 +250,8 @@ impl ResizeArgs {
             }
             let live = || self.surplus(&cluster).filter(|it| it.alive);
             // The check of the capacity counted on every kept node, and was only an estimate.
-            if let Err(error) =
-                self.check_kept(&cluster).and_then(|()| self.check_progress(moved_at))
-            {
+            let outcome = self.check_kept(&cluster).and_then(|()| self.check_losses(before));
+            if let Err(error) = outcome.and_then(|()| self.check_progress(moved_at)) {
                 live().try_for_each(|node| start(&client, node, Change::Add))?;
                 return Err(error.context("the drain was undone"));
             }
@@ -251,6 +264,29 @@ impl ResizeArgs {
             }
             std::thread::park_timeout(POLL_PERIOD);
         }
+    }
+
+    fn complete_manifest(&self) -> anyhow::Result<Manifest> {
+        let manifest: Manifest = Client::new(&self.client)?.get_json(MANIFEST_PATH)?;
+        match manifest.unreported.first() {
+            Some(name) => bail!("node {} does not report its evictions", escaped(name)),
+            None => Ok(manifest),
+        }
+    }
+
+    fn check_losses(&self, before: &Manifest) -> anyhow::Result<()> {
+        let after = retry(self.wait, || self.complete_manifest())?;
+        ensure!(
+            (&after.cluster, after.resets) == (&before.cluster, before.resets),
+            "slots lost all their replicas meanwhile: see `ringhold status`"
+        );
+        let count = after.evictions_since(before);
+        ensure!(
+            count == 0 || self.allow_eviction,
+            "the nodes evicted {count} of their entries meanwhile: raise the memory or the quotas, \
+             keep more nodes, or pass {EVICTION_REMEDY}"
+        );
+        Ok(())
     }
 
     fn check_progress(&self, moved_at: Instant) -> anyhow::Result<()> {

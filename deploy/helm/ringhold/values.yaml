@@ -10,6 +10,8 @@ resize:
   allowEviction: false
   # Limits each hook. Helm's own --timeout must also cover the move.
   timeoutSeconds: 3600
+  # A drain is undone if no slot moves for this long. It must exceed `settings.rebuild-delay`.
+  stallTimeoutSeconds: 300
   # A Secret with the keys `username` and `password`, if the default user is no administrator.
   secretName: ""
   podLabels: {}

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, ensure};
-use ringhold::bodies::{Cluster, ClusterNode, Overview, Verbatim};
+use ringhold::bodies::{Cluster, ClusterNode, Namespace, NamespaceUsage, Overview, Verbatim};
 use ringhold_types::size::ByteSize;
 use ringhold_types::slot::SLOTS;
 use serde_json::Value;
@@ -35,14 +35,15 @@ impl Single {
     }
 }
 
-/// Fails if a node of `remaining` would become too full with the namespaces whose names satisfy
-/// `is_counted`. `cluster` must list its slots.
+/// Fails if a node of `remaining` would become too full, or exceed a quota, with the `counted`
+/// namespaces. `cluster` must list its slots.
 pub(super) fn check(
     cluster: &Verbatim<Cluster>,
     overview: &Overview,
     remaining: &[&ClusterNode],
-    is_counted: impl Fn(&str) -> bool,
+    counted: &[&Namespace],
 ) -> anyhow::Result<()> {
+    let is_counted = |name: &str| counted.iter().any(|it| it.name == name);
     let others = overview.namespaces.iter().filter(|it| !is_counted(&it.name));
     let total_bytes = overview.namespaces.iter().map(|it| it.used_bytes).sum::<u64>().max(1);
     let counted_percent = 100 - others.map(|it| it.used_bytes).sum::<u64>() * 100 / total_bytes;
@@ -52,9 +53,17 @@ pub(super) fn check(
     let sharded_bytes =
         used.sum::<u64>().saturating_sub(singles.iter().map(|it| it.used_bytes).sum());
     let replica_count = nodes(cluster).map(|it| it.copies as u64).sum::<u64>().max(1);
-    singles.retain(|it| remaining.iter().filter(|node| it.is_on(node)).count() < it.owners.len());
-
     let shares = shares(remaining, cluster.settings.replicas.into());
+    let sharded =
+        overview.namespaces.iter().filter(|ns| singles.iter().all(|it| it.name != ns.name));
+    for usage in sharded {
+        if let Some(quota) = counted.iter().find(|it| it.name == usage.name).and_then(|it| it.quota)
+        {
+            check_quota(usage, quota, &shares, replica_count)?;
+        }
+    }
+
+    singles.retain(|it| remaining.iter().filter(|node| it.is_on(node)).count() < it.owners.len());
     for (node, share) in remaining.iter().zip(shares).filter(|(node, share)| *share > node.copies) {
         let name = escaped(&node.name);
         let report = overview.node(&node.name).with_context(|| format!("no report from {name}"))?;
@@ -72,6 +81,28 @@ pub(super) fn check(
             ByteSize(limit_bytes)
         );
     }
+    Ok(())
+}
+
+/// Fails if the node with the largest share would exceed the quota, which counts only its
+/// primaries. The namespace now has its bytes in `replica_count` replicas of slots.
+fn check_quota(
+    namespace: &NamespaceUsage,
+    quota_bytes: u64,
+    shares: &[usize],
+    replica_count: u64,
+) -> anyhow::Result<()> {
+    let share = shares.iter().copied().max().unwrap_or(0);
+    let primary_count = share * usize::from(SLOTS) / shares.iter().sum::<usize>().max(1);
+    let needed_bytes = namespace.used_bytes.saturating_mul(primary_count as u64) / replica_count;
+    ensure!(
+        needed_bytes <= quota_bytes,
+        "a node would need about {} for the namespace {}, which is over its quota of {}: raise \
+         the quota first",
+        ByteSize(needed_bytes),
+        escaped(&namespace.name),
+        ByteSize(quota_bytes)
+    );
     Ok(())
 }
 

@@ -28,7 +28,9 @@ fn check(http: &str, args: &str, expected_code: i32, expected_text: &str) {
 fn unreachable_cluster_blocks_only_a_shrink() {
     let http = free_address();
     check(&http, "3 --from 5 --wait 0", 1, "must be running");
-    for args in ["3", "3 --from 3", "5 --from 3", "3 --finish 0"] {
+    check(&http, "3 --from 5 --wait 0 --if-running", 1, "must be running");
+    check(&http, "3 --wait 0", 1, "must be running");
+    for args in ["3 --if-running", "3 --from 3", "5 --from 3", "3 --finish 0"] {
         check(&http, args, 0, "skipped");
     }
 }
@@ -62,6 +64,32 @@ fn shrink_is_refused_if_the_only_node_of_a_zone_would_evict() {
     check(&nodes[0].http, "3", 1, "node n1 would need about");
     assert_eq!(nodes[0].json("/v1/cluster/operations")["operations"].to_string(), "[]");
     check(&nodes[0].http, "3 --allow-eviction", 0, "done");
+}
+
+#[test]
+fn shrink_is_refused_if_a_quota_would_be_exceeded() {
+    let nodes = numbered_nodes(&["a"; 2]);
+    let set_quota = |it| ringhold(&nodes[0], &["ns", "update", "default", "--quota", it]).0;
+    (0..200).for_each(|key| nodes[0].put(&format!("k{key}"), &"v".repeat(20_000)));
+    assert_eq!(set_quota("3MiB"), Some(0));
+    check(&nodes[0].http, "1", 1, "for the namespace default, which is over its quota");
+    assert_eq!(set_quota("6MiB"), Some(0));
+    check(&nodes[0].http, "1", 0, "done");
+}
+
+#[test]
+fn shrink_is_undone_if_writes_cause_evictions() {
+    let mut nodes = numbered_nodes(&["a"; 3]);
+    await_settled(&mut nodes);
+    let (http, put) = (&nodes[0].http, |key| nodes[0].put(&format!("k{key}"), &"v".repeat(20_000)));
+    (0..400).for_each(put);
+    assert_eq!(ringhold(&nodes[0], &["cluster", "set", "transfer_rate=64KiB"]).0, Some(0));
+    std::thread::scope(|scope| {
+        let resize = scope.spawn(|| check(http, "2", 1, "the drain was undone: the nodes evicted"));
+        nodes[0].await_cluster(|it| it["nodes"][2]["state"] == "draining");
+        (400..).take_while(|_| !resize.is_finished()).for_each(put);
+    });
+    nodes[0].await_cluster(|it| it["nodes"][2]["state"] == "active");
 }
 
 #[test]

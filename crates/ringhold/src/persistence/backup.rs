@@ -256,6 +256,13 @@ impl NamespaceRequest {
 }
 
 impl Manifest {
+    /// Returns the number of entries that the reporting nodes have evicted since `before`.
+    #[must_use]
+    pub fn evictions_since(&self, before: &Self) -> u64 {
+        let earlier = |id| before.evictions.get(id).copied().unwrap_or(0);
+        self.evictions.iter().map(|(id, count)| count.saturating_sub(earlier(id))).sum()
+    }
+
     /// Encodes the value of [`Self::libraries`].
     pub(crate) fn encode_libraries(table: &LibraryTable) -> String {
         STANDARD.encode(rdb::libraries::encode(table.libraries.values().map(|it| &*it.source)))

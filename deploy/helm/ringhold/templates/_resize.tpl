@@ -75,8 +75,12 @@ spec:
             - --prefix={{ $name }}-
             {{- if eq .phase "post" }}
             - --finish=120
-            {{- else if $resize.allowEviction }}
+            {{- else }}
+            - --if-running
+            - --stall-timeout={{ $resize.stallTimeoutSeconds | default 300 | int }}
+            {{- if $resize.allowEviction }}
             - --allow-eviction
+            {{- end }}
             {{- end }}
           env:
             # The first pod is the only one that never leaves.

@@ -203,15 +203,13 @@ impl Restore<'_> {
         if (&after.cluster, after.resets) != (&before.cluster, before.resets) {
             return Err(BackupError::SlotsLost);
         }
-        let evicted = after.evictions.iter().map(|(id, count)| {
-            count.saturating_sub(before.evictions.get(id).copied().unwrap_or(0))
-        });
+        let evicted = after.evictions_since(&before);
         let unexpired = self.contents.entry_count().saturating_sub(restored.expired);
         if existing == Existing::Keep {
             restored.kept = unexpired.saturating_sub(restored.entries);
         }
         let entries = unexpired - restored.kept;
-        Ok(Restored { entries, evicted: evicted.sum(), unreported: after.unreported, ..restored })
+        Ok(Restored { entries, evicted, unreported: after.unreported, ..restored })
     }
 
     /// Stores the users of the backup. This comes last, because it may end the caller's access.
