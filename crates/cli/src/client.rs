@@ -307,7 +307,12 @@ impl Client {
 
     /// Returns whether the node responds to `GET path` with 404.
     pub(crate) fn lacks(&self, path: &str) -> bool {
-        self.exchange("GET", path, &[], &[]).is_ok_and(|response| response.status == 404)
+        self.status_of(path) == Some(404)
+    }
+
+    /// Returns the status of `GET path`, or `None` if there is no response.
+    pub(crate) fn status_of(&self, path: &str) -> Option<u16> {
+        self.exchange("GET", path, &[], &[]).ok().map(|response| response.status)
     }
 
     /// Sends `GET path` and returns the JSON body. An error has no hint and no exit code.

@@ -8,15 +8,15 @@
 //! Every step follows from the cluster map, so the command can be repeated after an interruption.
 
 mod capacity;
+mod drain;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Args;
 use ringhold::bodies::{
     Cluster, ClusterNode, HealthStatus, Namespaces, Operations, Overview, Verbatim,
 };
-use ringhold::persistence::backup::Manifest;
 use serde_json::json;
 
 use crate::bench::clock;
@@ -31,10 +31,8 @@ const POLL_PERIOD: Duration = Duration::from_millis(500);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The cluster map without its slots.
 const MAP_PATH: &str = "/v1/cluster?slots=false";
-/// The counts of evictions and lost slots.
-const MANIFEST_PATH: &str = "/v1/cluster/manifest";
 const UNREACHABLE: &str = "the cluster must be running, and accept these TLS settings and password";
-const EVICTION_REMEDY: &str = "--allow-eviction (resize.allowEviction in the Helm chart)";
+const EVICTION_REMEDY: &str = "or pass --allow-eviction (resize.allowEviction in the Helm chart)";
 /// The health problems that do not endanger a migration.
 const HARMLESS_PROBLEMS: &[&str] = &[
     "backup-failed",
@@ -126,11 +124,17 @@ impl ResizeArgs {
         client.get_json(MAP_PATH).context(UNREACHABLE)
     }
 
+    /// Returns whether a node refuses the credentials, which shows that the cluster runs.
+    fn is_denied(&self) -> bool {
+        let client = Client::new(&self.client).map(|it| it.with_timeout(PROBE_TIMEOUT));
+        client.is_ok_and(|it| matches!(it.status_of(MAP_PATH), Some(401 | 403)))
+    }
+
     fn is_shrinking(&self) -> anyhow::Result<bool> {
         if self.from > Some(self.count) {
             return Ok(true);
         }
-        let cluster = if self.from.is_some() || self.if_running {
+        let cluster = if self.from.is_some() || self.if_running && !self.is_denied() {
             let Ok(cluster) = self.probe() else { return Ok(false) };
             cluster
         } else {
@@ -159,8 +163,19 @@ impl ResizeArgs {
         if self.surplus(&cluster).next().is_none() {
             return Ok(());
         }
-        self.check_capacity(&cluster, &overview).with_context(refusal)?;
-        let before = retry(self.wait, || self.complete_manifest()).with_context(refusal)?;
+        let has_begun = self.surplus(&cluster).all(|it| it.state != "active");
+        if has_begun && !self.allow_eviction {
+            print_stderr(
+                "warning: the drain began earlier: see ringhold_displaced_entries_total for any \
+                 evictions until now",
+            );
+        }
+        match self.check_capacity(&cluster, &overview) {
+            // These drains would continue after a mere refusal.
+            Err(cause) if has_begun => return Err(self.undo(&cluster, cause)),
+            outcome => outcome.with_context(refusal)?,
+        }
+        let before = self.loss_counts(&cluster).with_context(refusal)?;
         self.activate_kept(&cluster)?;
         self.drain_surplus(&before)
     }
@@ -207,9 +222,7 @@ impl ResizeArgs {
             remaining.len() >= usize::from(insync_min),
             "writes would fail with min_insync={insync_min}: lower it with `ringhold cluster set`"
         );
-        // Drains that have all begun would continue after a refusal.
-        let has_begun = self.surplus(cluster).all(|it| it.state != "active");
-        if has_begun || self.is_drained(cluster) {
+        if self.is_drained(cluster) {
             return Ok(());
         }
         let Namespaces { namespaces } = Client::new(&self.client)?.get_json("/v1/ns")?;
@@ -221,7 +234,13 @@ impl ResizeArgs {
             return Ok(());
         }
         capacity::check(cluster, overview, &remaining, &all)
-            .with_context(|| format!("evictions need {EVICTION_REMEDY}"))
+            .map_err(|cause| anyhow!("{cause}, {EVICTION_REMEDY}"))?;
+        // These could not be told apart from the evictions that the drain causes.
+        ensure!(
+            overview.total.figures.evictions_per_s.is_none_or(|rate| rate <= 0.0),
+            "the nodes are already evicting: raise the memory or the quotas, {EVICTION_REMEDY}"
+        );
+        Ok(())
     }
 
     /// Adds the kept nodes that were removed earlier, or drained for an abandoned change.
@@ -234,67 +253,6 @@ impl ResizeArgs {
                 start(&client, node, Change::Add)?;
             }
         }
-        Ok(())
-    }
-
-    /// Drains the surplus nodes together, so that no slot moves from one of them to another.
-    fn drain_surplus(&self, before: &Manifest) -> anyhow::Result<()> {
-        let client = Client::new(&self.client)?;
-        let (mut left, mut moved_at) = (None, clock::now());
-        loop {
-            let cluster: Cluster = client.send_with_retries("GET", MAP_PATH, &[])?.json()?;
-            let counts =
-                (self.surplus(&cluster).map(|it| it.copies).sum::<usize>(), cluster.degraded);
-            if left.replace(counts) != Some(counts) {
-                moved_at = clock::now();
-            }
-            let live = || self.surplus(&cluster).filter(|it| it.alive);
-            // The check of the capacity counted on every kept node, and was only an estimate.
-            let outcome = self.check_kept(&cluster).and_then(|()| self.check_losses(before));
-            if let Err(error) = outcome.and_then(|()| self.check_progress(moved_at)) {
-                live().try_for_each(|node| start(&client, node, Change::Add))?;
-                return Err(error.context("the drain was undone"));
-            }
-            // A node that has restarted is active again.
-            for node in live().filter(|it| it.state == "active") {
-                start(&client, node, Change::Drain)?;
-            }
-            if self.is_drained(&cluster) {
-                return Ok(());
-            }
-            std::thread::park_timeout(POLL_PERIOD);
-        }
-    }
-
-    fn complete_manifest(&self) -> anyhow::Result<Manifest> {
-        let manifest: Manifest = Client::new(&self.client)?.get_json(MANIFEST_PATH)?;
-        match manifest.unreported.first() {
-            Some(name) => bail!("node {} does not report its evictions", escaped(name)),
-            None => Ok(manifest),
-        }
-    }
-
-    fn check_losses(&self, before: &Manifest) -> anyhow::Result<()> {
-        let after = retry(self.wait, || self.complete_manifest())?;
-        ensure!(
-            (&after.cluster, after.resets) == (&before.cluster, before.resets),
-            "slots lost all their replicas meanwhile: see `ringhold status`"
-        );
-        let count = after.evictions_since(before);
-        ensure!(
-            count == 0 || self.allow_eviction,
-            "the nodes evicted {count} of their entries meanwhile: raise the memory or the quotas, \
-             keep more nodes, or pass {EVICTION_REMEDY}"
-        );
-        Ok(())
-    }
-
-    fn check_progress(&self, moved_at: Instant) -> anyhow::Result<()> {
-        ensure!(
-            clock::now() < moved_at + Duration::from_secs(self.stall_timeout.into()),
-            "no slot has moved for {} s: add memory or keep more nodes, or raise --stall-timeout",
-            self.stall_timeout
-        );
         Ok(())
     }
 

@@ -36,6 +36,39 @@ fn unreachable_cluster_blocks_only_a_shrink() {
 }
 
 #[test]
+fn cluster_that_refuses_the_password_is_not_skipped() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "a password for this test").unwrap();
+    let node = Server::start("n0", &["--password-file", file.path().to_str().unwrap()]);
+    node.await_ready();
+    check(&node.http, "1 --if-running --wait 0", 1, "wrong password");
+}
+
+#[test]
+fn stalled_drain_is_undone() {
+    let mut nodes = numbered_nodes(&["a"; 3]);
+    await_settled(&mut nodes);
+    (0..200).for_each(|key| nodes[0].put(&format!("k{key}"), &"v".repeat(20_000)));
+    assert_eq!(ringhold(&nodes[0], &["cluster", "set", "transfer_rate=1KiB"]).0, Some(0));
+    check(&nodes[0].http, "2 --stall-timeout 2", 1, "the drain was undone: no slot has moved");
+    nodes[0].await_cluster(|it| it["nodes"][2]["state"] == "active");
+}
+
+#[test]
+fn shrink_is_refused_while_the_nodes_evict() {
+    let nodes = numbered_nodes(&["a"; 2]);
+    let update = ["ns", "update", "default", "--quota", "2MiB", "--layout", "single", "--eviction"];
+    assert_eq!(ringhold(&nodes[0], &update).0, Some(0));
+    let (http, put) = (&nodes[0].http, |key| nodes[0].put(&format!("k{key}"), &"v".repeat(20_000)));
+    let rate = || nodes[0].json("/v1/cluster/overview")["total"]["evictions_per_s"].as_f64();
+    (0..100_000).take_while(|_| rate() <= Some(0.0)).for_each(put);
+    std::thread::scope(|scope| {
+        let resize = scope.spawn(|| check(http, "1", 1, "changed: the nodes are already evicting"));
+        (100_000..).take_while(|_| !resize.is_finished()).for_each(put);
+    });
+}
+
+#[test]
 fn shrink_can_be_abandoned_and_repeated_and_keeps_the_entries() {
     let mut nodes = numbered_nodes(&["a"; 3]);
     let http = nodes[0].http.clone();
@@ -115,7 +148,7 @@ fn shrink_that_may_not_evict_is_refused_or_undone() {
     let is_accepted = |status, _: &str| status < 300;
     nodes[0].request_until("PATCH /v1/cluster/nodes/n2", r#"{"drain":true}"#, is_accepted);
     nodes[0].await_cluster(|it| it["nodes"][2]["state"] == "draining");
-    check(&nodes[0].http, "2 --stall-timeout 2", 1, "the drain was undone: no slot has moved");
+    check(&nodes[0].http, "2", 1, "the drain was undone: the entries that may not be evicted");
     nodes[0].await_cluster(|it| it["nodes"][2]["state"] == "active");
     assert_eq!(nodes[0].command("DBSIZE"), 850);
 }
