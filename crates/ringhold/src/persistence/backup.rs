@@ -110,6 +110,7 @@ pub struct Manifest {
     pub slot_resets: Option<SlotResets>,
     /// The id of each namespace whose keys have moved to or from their home, and how often.
     #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "Vec<[u32; 2]>")]
     pub moves: Vec<(u16, u32)>,
     /// Whether a node wrote the backup between two scheduled ones, so that it is deleted first.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

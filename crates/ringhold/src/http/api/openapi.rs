@@ -79,7 +79,9 @@ fn parameter(parameter: &Parameter) -> Value {
         Kind::Integer => json!({ "type": "integer", "format": "int64" }),
         Kind::Boolean => json!({ "type": "boolean" }),
         Kind::Enum(values) => json!({ "enum": values }),
-        Kind::Text if parameter.location == Location::Path => {
+        Kind::Text
+            if parameter.location == Location::Path || parameter.name == "Idempotency-Key" =>
+        {
             json!({ "type": "string", "minLength": 1 })
         }
         Kind::Text => json!({ "type": "string" }),

@@ -18,7 +18,7 @@ const REMEDY: &str = "use --keep-existing instead, which adds every missing key"
 /// The slots that have been reset, as ascending ranges: the first slot, the last, and the count.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, schemars::JsonSchema)]
 #[schemars(inline)]
-pub struct SlotResets(Vec<(u16, u16, u64)>);
+pub struct SlotResets(#[schemars(with = "Vec<[u64; 3]>")] Vec<(u16, u16, u64)>);
 
 impl SlotResets {
     /// Takes the generations of ascending slots.
