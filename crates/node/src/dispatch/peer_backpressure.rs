@@ -3,8 +3,8 @@
 //! The reply to a forwarded request is a copy that stays in memory until the peer connection
 //! accepts it, and its length is known only after execution. Over the limit, the reply to a read is
 //! discarded, and a write that may return a value is not started. Both get
-//! [`Outcome::RetryLater`](ringhold_request::forward_frame::Outcome::RetryLater). No request waits
-//! on this node, so short replies are not delayed. See docs/design/forwarding.md.
+//! [`Outcome::RetryLater`]. No request waits on this node, so short replies are not delayed. See
+//! docs/design/forwarding.md.
 //!
 //! Bound per member: three times [`undelivered_len_max`] plus one reply, and the same again for
 //! each additional worker that produces replies at the same moment.

@@ -383,7 +383,7 @@ impl ReplyQueue {
         });
     }
 
-    /// Like [`Self::find`], for a forwarded request. A direct request is promoted.
+    /// Returns the forwarded request with ticket `number`, and its part. Promotes a direct one.
     fn find_scatter(&mut self, number: u32) -> Option<(&mut Scatter, usize)> {
         self.promote_sent(self.replies.entry_idx_of(number)?);
         let (reply, part) = self.replies.find(number)?;
