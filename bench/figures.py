@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Measures the figures of docs/performance.md on the current commit, and draws its plots.
 
-It needs valkey-server 9.1 with its tools, memcached and nutcracker in PATH, the Python packages
-matplotlib, redis and Django, and an otherwise idle machine. The reports are collected in
-target/bench/figures. RINGHOLD_EXE selects another binary, such as that of another profile.
+It needs valkey-server 9.1 with its tools, memcached, nutcracker and micromamba in PATH, the Python
+packages matplotlib, redis and Django, and an otherwise idle machine. The reports are collected in
+target/bench/figures. The server is built as for a release. RINGHOLD_EXE measures another binary.
 """
 
 import argparse
@@ -21,7 +21,9 @@ ROOT = Path(__file__).resolve().parents[1]
 REPORTS = ROOT / "target/bench"
 FIGURES = REPORTS / "figures"
 PLOTS = ROOT / "docs/plots"
-BENCH = ("cargo", "run", "--quiet", "--profile=dist", "--package=ringhold-bench", "--")
+SERVER = os.environ.get("RINGHOLD_EXE", str(ROOT / "target/dist/ringhold"))
+WITH_SERVER = ("env", f"RINGHOLD_EXE={SERVER}")
+BENCH = (*WITH_SERVER, "target/dist/ringhold-bench")
 SINGLE_NODE = ("get-1", "set-1", "get-16", "set-16", "get-16-memcached")
 BENCHMARKS = {
     "node": "shapes --layout node",
@@ -38,11 +40,10 @@ BENCHMARKS = {
     "migration": "cluster --part latency --rate-mib 64 --rounds 3",
     "restart": "snapshot --rounds 3",
 }
-SERVER = os.environ.get("RINGHOLD_EXE", str(ROOT / "target/dist/ringhold"))
 OWN_NETWORK = ("unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && "$@"', "sh")
 # Programs that print their report.
 SCRIPTS = {
-    "transactions": ("env", f"RINGHOLD_EXE={SERVER}", ".ci/apps", "throughput"),
+    "transactions": (*WITH_SERVER, ".ci/apps", "throughput"),
     "caching": (sys.executable, "bench/caching.py", SERVER),
     "resync": (*OWN_NETWORK, sys.executable, "bench/resync.py", SERVER),
     "backup": (*OWN_NETWORK, sys.executable, "bench/backup.py", SERVER),
@@ -59,8 +60,6 @@ def measure(name: str, traces: Path) -> None:
 
 
 def run_script(name: str) -> None:
-    if "RINGHOLD_EXE" not in os.environ:
-        subprocess.run(["cargo", "build", "--quiet", "--profile=dist"], cwd=ROOT, check=True)
     report = subprocess.check_output(SCRIPTS[name], cwd=ROOT)
     (FIGURES / f"{name}.txt").write_bytes(report)
 
@@ -126,9 +125,12 @@ def main() -> None:
     parser.add_argument("traces", type=Path, help="the folder of traces, see docs/performance.md")
     names = [*BENCHMARKS, *SCRIPTS]
     parser.add_argument("--only", nargs="*", choices=names, help="keep the other reports")
+    parser.add_argument("--no-build", action="store_true", help="use the programs in target/dist")
     args = parser.parse_args()
     for package in "matplotlib", "redis", "django":
         importlib.import_module(package)
+    if not args.no_build:
+        subprocess.run([".ci/pgo", "ringhold-bench"], cwd=ROOT, check=True)
     FIGURES.mkdir(parents=True, exist_ok=True)
     for name in names if args.only is None else args.only:
         if name in SCRIPTS:
