@@ -35,7 +35,8 @@ BENCHMARKS = {
     "hit-ratio": "hit-ratio servers --traces TRACES --budget-mib 64 --of whole",
     "failover": "beside",
     "kill": "failover --fault kill --rounds 12",
-    "stop": "failover --fault stop --rounds 6",
+    "stop": "failover --fault stop --rounds 6 --gap-secs 11",
+    "stop-repeated": "failover --fault stop --rounds 6",
     "changes": "operations --rounds 3",
     "migration": "cluster --part latency --rate-mib 64 --rounds 3",
     "restart": "snapshot --rounds 3",
@@ -44,6 +45,7 @@ OWN_NETWORK = ("unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set l
 # Programs that print their report.
 SCRIPTS = {
     "transactions": (*WITH_SERVER, ".ci/apps", "throughput"),
+    "spread": (sys.executable, "bench/spread.py", SERVER),
     "caching": (sys.executable, "bench/caching.py", SERVER),
     "resync": (*OWN_NETWORK, sys.executable, "bench/resync.py", SERVER),
     "backup": (*OWN_NETWORK, sys.executable, "bench/backup.py", SERVER),

@@ -13,6 +13,7 @@ use ringhold_blackbox::cluster::Role;
 use ringhold_blackbox::trial::{Fault, Round, Trial};
 use serde_json::{Value, json};
 
+use crate::clock;
 use crate::report::{self, log_progress, verdict};
 use crate::servers::build;
 
@@ -31,17 +32,20 @@ const PAUSES: u32 = 10;
 pub(crate) struct Plan<'a> {
     rounds: usize,
     fault: &'a str,
+    /// The wait before each round. A recent stall makes the cluster delay its next failover.
+    gap_secs: u64,
 }
 
 impl<'a> Plan<'a> {
     /// Parses the command-line flags.
     pub(crate) fn parse(flags: &[&'a str]) -> anyhow::Result<Self> {
-        let mut plan = Self { rounds: 10, fault: "kill" };
+        let mut plan = Self { rounds: 10, fault: "kill", gap_secs: 0 };
         for pair in flags.chunks(2) {
             match *pair {
                 ["--rounds", number] => plan.rounds = number.parse().context("--rounds")?,
                 ["--fault", fault] => plan.fault = fault,
-                _ => bail!("usage: bench failover [--rounds N] [--fault NAME]"),
+                ["--gap-secs", secs] => plan.gap_secs = secs.parse().context("--gap-secs")?,
+                _ => bail!("usage: bench failover [--rounds N] [--fault NAME] [--gap-secs N]"),
             }
         }
         ensure!(plan.rounds > 0, "--rounds must be at least 1");
@@ -112,6 +116,7 @@ pub(crate) fn run(root: &Path, plan: Plan<'_>) -> anyhow::Result<()> {
     let mut figures = json!({});
     let before = report::cpu_ticks()?;
     for number in 0..plan.rounds {
+        clock::wait(Duration::from_secs(plan.gap_secs));
         let victim = number % 3;
         let round = trial.round(victim, plan.fault(number)?)?;
         let longest = round.waits.iter().map(|waits| waits.during).max().unwrap_or_default();
@@ -120,12 +125,14 @@ pub(crate) fn run(root: &Path, plan: Plan<'_>) -> anyhow::Result<()> {
     }
     let after = report::cpu_ticks()?;
     add(&mut figures, &json!({ "ticks": after[0] - before[0], "stolen": after[1] - before[1] }));
-    let topic = format!("failover-{}", plan.fault);
+    let topic = format!("failover-{}-{}s", plan.fault, plan.gap_secs);
     if let Some(earlier) = report::earlier_figures(root, &topic)? {
         add(&mut figures, &earlier);
     }
-    let command =
-        format!("cargo xtask bench failover --rounds {} --fault {}", figures["rounds"], plan.fault);
+    let command = format!(
+        "cargo xtask bench failover --rounds {} --fault {} --gap-secs {}",
+        figures["rounds"], plan.fault, plan.gap_secs
+    );
     let topic = report::Topic { name: &topic, title: "Failover" };
     report::write(root, topic, &command, &page(plan, &figures)?, &figures)
 }

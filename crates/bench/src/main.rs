@@ -41,6 +41,7 @@ static ALLOCATOR: ringhold::memory::BlockAllocator = ringhold::memory::BlockAllo
 const USAGE: &str = "usage: cargo xtask bench peers [--case NAME] [--rounds N] [--secs N]
        cargo xtask bench engine [--part NAME] [--operations N] [--rounds N]
        cargo xtask bench failover [--rounds N] [--fault kill|stop|pause|vanish|cut|deaf|mute|link]
+                                  [--gap-secs N]
        cargo xtask bench beside
        cargo xtask bench balance [--part load|shift|spread|memory]
        cargo xtask bench cluster [--part forward|set|move|latency|map] [--rounds N] [--rate-mib N]
