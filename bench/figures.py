@@ -7,6 +7,7 @@ target/bench/figures. The server is built as for a release. RINGHOLD_EXE measure
 """
 
 import argparse
+import hashlib
 import importlib
 import json
 import os
@@ -20,6 +21,7 @@ from typing import Any
 ROOT = Path(__file__).resolve().parents[1]
 REPORTS = ROOT / "target/bench"
 FIGURES = REPORTS / "figures"
+DIGEST = FIGURES / "server.sha256"
 PLOTS = ROOT / "docs/plots"
 SERVER = os.environ.get("RINGHOLD_EXE", str(ROOT / "target/dist/ringhold"))
 WITH_SERVER = ("env", f"RINGHOLD_EXE={SERVER}")
@@ -51,6 +53,18 @@ SCRIPTS = {
     "backup": (*OWN_NETWORK, sys.executable, "bench/backup.py", SERVER),
 }
 OURS, OTHERS = "#0b6bcb", "#8c96a3"
+
+
+def server_digest() -> str:
+    return hashlib.sha256((ROOT / SERVER).read_bytes()).hexdigest()
+
+
+def start_run() -> None:
+    """Builds the programs and deletes the earlier reports, so that all are of one binary."""
+    subprocess.run([".ci/pgo", "ringhold-bench"], cwd=ROOT, check=True)
+    shutil.rmtree(FIGURES, ignore_errors=True)
+    FIGURES.mkdir(parents=True)
+    DIGEST.write_text(server_digest())
 
 
 def measure(name: str, traces: Path) -> None:
@@ -113,7 +127,7 @@ def plot() -> None:
     PLOTS.mkdir(exist_ok=True)
     plot_commands()
     waits = {it: statistics.median(of["killed"]) / 1e3 for it, of in figures_of("failover").items()}
-    plot_bars("failover", "Seconds from kill -9 until a write is acknowledged", waits, "%.1f s")
+    plot_bars("failover", "Seconds from kill -9 until a write is acknowledged", waits, "%.2f s")
     traces = [row["runs"] for row in figures_of("hit-ratio")[0]["rows"]]
     means = {
         runs[0]["server"]: statistics.mean(it["hits"] for it in runs)
@@ -126,22 +140,19 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("traces", type=Path, help="the folder of traces, see docs/performance.md")
     names = [*BENCHMARKS, *SCRIPTS]
-    parser.add_argument("--only", nargs="*", choices=names, help="keep the other reports")
-    parser.add_argument("--no-build", action="store_true", help="use the programs in target/dist")
+    parser.add_argument("--only", nargs="*", choices=names, help="keep the build and the other reports")
     args = parser.parse_args()
     for package in "matplotlib", "redis", "django":
         importlib.import_module(package)
-    if not args.no_build:
-        subprocess.run([".ci/pgo", "ringhold-bench"], cwd=ROOT, check=True)
-    FIGURES.mkdir(parents=True, exist_ok=True)
+    if args.only is None:
+        start_run()
+    elif not DIGEST.exists() or DIGEST.read_text() != server_digest():
+        raise SystemExit(f"there are no reports of {SERVER}: run without --only")
     for name in names if args.only is None else args.only:
         if name in SCRIPTS:
             run_script(name)
         else:
             measure(name, args.traces.resolve())
-    commits = {json.loads(it.read_text())["commit"] for it in FIGURES.glob("*.json")}
-    if len(commits) != 1:
-        raise SystemExit("the reports are from different commits: run again without --only")
     plot()
 
 
