@@ -4,6 +4,8 @@ use std::io::{IoSlice, Read as _};
 use std::os::unix::net::UnixStream;
 
 use ringhold_membership::handshake::Secret;
+use rustls::NamedGroup;
+use rustls::crypto::SupportedKxGroup;
 
 use super::*;
 use crate::peer::writer::PeerWriter;
@@ -124,4 +126,18 @@ fn bytes_count_as_unsent_until_the_kernel_has_their_records() {
         assert!((sent_len..sent_len + (64 << 10)).contains(&plain.len()));
     }
     assert!(plain == expected);
+}
+
+#[test]
+fn dialer_gets_x25519_from_a_listener_that_still_accepts_the_first_choice_of_older_releases() {
+    let Configs { client, server, .. } = Configs::of_secret(&secret("a"));
+    let accepted = &server.crypto_provider().kx_groups;
+    assert!(accepted.iter().any(|it| it.name() == NamedGroup::secp384r1));
+    let mut client = ClientConnection::new(client, Ipv4Addr::UNSPECIFIED.into()).expect("valid");
+    let (mut server, mut hello) = (ServerConnection::new(server).expect("valid"), Vec::new());
+    client.write_tls(&mut hello).expect("a vector takes every byte");
+    server.read_tls(&mut hello.as_slice()).expect("the hello fits the buffer");
+    server.process_new_packets().expect("the hello is valid");
+    let group = server.negotiated_key_exchange_group().map(SupportedKxGroup::name);
+    assert_eq!(group, Some(NamedGroup::X25519));
 }

@@ -99,7 +99,11 @@ impl Configs {
         server_key: Arc<dyn ResolvesServerCert>,
     ) -> Self {
         let (provider, trust) = (provider(), Arc::new(trust));
-        let mut client = ClientConfig::builder_with_provider(Arc::clone(&provider))
+        // A listener picks P-384 whenever it is offered, which costs several times as much as the
+        // rest of the handshake. Every release accepts X25519.
+        let kx_groups = vec![ring::kx_group::X25519];
+        let offer = Arc::new(CryptoProvider { kx_groups, ..CryptoProvider::clone(&provider) });
+        let mut client = ClientConfig::builder_with_provider(offer)
             .with_protocol_versions(&[&TLS13])
             .expect("the provider supports TLS 1.3")
             .dangerous()
