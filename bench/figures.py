@@ -3,7 +3,8 @@
 
 It needs valkey-server 9.1 with its tools, memcached, nutcracker and micromamba in PATH, the Python
 packages matplotlib, redis and Django, and an otherwise idle machine. The reports are collected in
-target/bench/figures. The server is built as for a release. RINGHOLD_EXE measures another binary.
+target/bench/figures. The server is built as for a release. RINGHOLD_EXE measures another binary,
+which must be outside target/dist, because the build replaces the programs there.
 """
 
 import argparse
