@@ -277,14 +277,16 @@ fn hot_key_is_served_by_every_node_and_never_stale() {
     let mut cluster_clients = nodes.each_ref().map(|node| Client::connect(&node.resp_cluster()[0]));
     cluster_clients.iter_mut().for_each(|client| client.check("READONLY\r\n", "+OK\r\n"));
     let value = format!("$6\r\n{:06}\r\n", round - 1);
-    eventually("every node serves the key", || {
+    let mut is_served_by_all = || {
         let served = cluster_clients.iter_mut().filter_map(|client| {
             client.send(GET_HOT);
             let line = client.line();
             (line == "$6").then(|| client.check("", &value[4..]))
         });
-        (served.count() == 3).then_some(())
-    });
+        served.count() == 3
+    };
+    // One read per poll would be too few to make the key hot again once it has cooled down.
+    eventually("every node serves the key", || (0..100).any(|_| is_served_by_all()));
     // After `READWRITE`, the client is redirected to the key's primary again.
     let moved = cluster_clients.iter_mut().map(|client| {
         client.check(&format!("READWRITE\r\n{GET_HOT}"), "+OK\r\n");
