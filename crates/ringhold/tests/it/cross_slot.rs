@@ -1,7 +1,9 @@
 //! Tests atomic transactions across slots on whole nodes. The simulator covers faults and races.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use ringhold::Node;
-use ringhold_testkit::{Client, eventually, is_error, send};
+use ringhold_testkit::{Client, eventually, is_error, now, send};
 
 use crate::cluster::{await_all, poll_until, replicated, start};
 use crate::layouts::SUM;
@@ -165,6 +167,28 @@ fn beside_writer(node: &Node, write: impl Fn(&mut Client, u64) + Sync, mut check
     });
 }
 
+/// Returns whether one request shows that the node's time is within 1.5 ms of the system's.
+fn has_true_time(client: &mut Client) -> bool {
+    let true_us = || UNIX_EPOCH.elapsed().unwrap().as_micros();
+    let (before_us, time, after_us) = (true_us(), client.request("TIME"), true_us());
+    let [seconds, micros] = [0, 1].map(|it| time[it].as_str().unwrap().parse::<u128>().unwrap());
+    (after_us - 1500..before_us + 1500).contains(&(1_000_000 * seconds + micros))
+}
+
+/// Waits until the clocks agree and will not change again.
+///
+/// A new node lags by the delay of the message that set its clock. If that lasts for 2 s, the nodes
+/// add it to their wall time, which is then ahead for 2 s once the lag is gone.
+pub(crate) fn await_settled_clocks(nodes: &[Node; 3]) {
+    let (mut clients, mut differed_at) = (nodes.each_ref().map(resp), now());
+    eventually("the clocks have settled", || {
+        if !clients.iter_mut().all(|client| (0..1000).any(|_| has_true_time(client))) {
+            differed_at = now();
+        }
+        now() - differed_at > Duration::from_secs(3)
+    });
+}
+
 #[test]
 fn transaction_has_one_time_which_follows_the_serial_order() {
     const SCRIPT: &str = "EVAL \"local t = redis.call('time') t = t[1] * 1000 + math.floor(t[2] / 1000) \
@@ -173,17 +197,7 @@ fn transaction_has_one_time_which_follows_the_serial_order() {
         local all = {} for i = 1, 6 do all[i] = redis.call('pexpiretime', i) end \
         return {last - t, math.max(unpack(all)) - math.min(unpack(all))}\" 0";
     let nodes = trio();
-    for mut client in nodes.each_ref().map(resp) {
-        eventually("the clock of a new node has caught up", || {
-            (0..100).any(|_| {
-                let time = client.request("TIME");
-                let true_us = std::time::UNIX_EPOCH.elapsed().unwrap().as_micros();
-                let [seconds, micros] =
-                    [0, 1].map(|it| time[it].as_str().unwrap().parse::<u128>().unwrap());
-                true_us < 1_000_000 * seconds + micros + 1500
-            })
-        });
-    }
+    await_settled_clocks(&nodes);
     let run = |client: &mut Client| {
         let reply = client.request(SCRIPT);
         // The clocks agree to 1.5 ms, and the replies are rounded.

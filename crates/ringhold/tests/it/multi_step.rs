@@ -7,7 +7,7 @@ use ringhold::Node;
 use ringhold_testkit::{Client, eventually, send};
 
 use crate::cluster::{await_all, replicated};
-use crate::cross_slot::split;
+use crate::cross_slot::{await_settled_clocks, split};
 use crate::routing::{http, resp, trio, with_lost_slots};
 
 /// Returns `N` keys, in different slots, whose primary is `node`.
@@ -89,6 +89,7 @@ fn cross_node_pipelines_reply_as_a_single_node_would() {
 #[test]
 fn cross_node_rename_keeps_the_deadline_and_content_type() {
     let nodes = trio();
+    await_settled_clocks(&nodes);
     let [[a], [b], [c]] = nodes.each_ref().map(keys_of);
     let (client, web) = (&mut resp(&nodes[0]), &mut http(&nodes[0]));
     let value = "0123456789abcdef".repeat(200_000);
