@@ -25,8 +25,8 @@ pub(crate) fn keys_of<const N: usize>(node: &Node) -> [String; N] {
 #[track_caller]
 pub(crate) fn check(client: &mut Client, commands: &str, lines: &str) {
     client.send(format!("{}\r\n", commands.replace("; ", "\r\n")));
-    for line in lines.split("; ") {
-        assert_eq!(client.line(), line, "{commands}");
+    for (idx, line) in lines.split("; ").enumerate() {
+        assert_eq!(client.line(), line, "line {idx} of the replies to {commands}");
     }
 }
 

@@ -2,7 +2,7 @@
 //! whichever nodes hold the keys.
 
 use ringhold::Node;
-use ringhold_testkit::Client;
+use ringhold_testkit::{Client, eventually};
 
 use crate::multi_step::{check, keys_of};
 use crate::routing::{resp, trio, with_lost_slots};
@@ -39,11 +39,26 @@ fn connection_commands_in_a_transaction_apply_to_the_client() {
         ("WATCH @a; INCR @a; MULTI; SELECT 3; INCR @b", "+OK; :3; +OK; +QUEUED; +QUEUED"),
         ("EXEC; INCR @b", "*-1; :3"),
         ("CLIENT REPLY OFF; MULTI; SELECT 1; INCR @b; EXEC; CLIENT REPLY ON; INCR @b", "+OK; :4"),
-        ("MULTI; CONFIG GET timeout; EXISTS @a; WAIT 9 0", "+OK; +QUEUED; +QUEUED; +QUEUED"),
-        ("EXEC", "*3; *2; $7; timeout; $1; 0; :0; :1"),
+        ("MULTI; CONFIG GET timeout; EXISTS @a; WAITAOF 0 9 0", "+OK; +QUEUED; +QUEUED; +QUEUED"),
+        ("EXEC", "*3; *2; $7; timeout; $1; 0; :0; *2; :0; :0"),
         ("MULTI; SELECT 2; FLUSHDB; EXEC; DBSIZE", "+OK; +QUEUED; +QUEUED; *2; +OK; +OK; :0"),
         ("SELECT 1; DBSIZE; SELECT 0; DBSIZE", "+OK; :1; +OK; :1"),
     ]);
+}
+
+#[test]
+fn wait_in_a_transaction_counts_the_backups_without_blocking() {
+    let nodes = trio();
+    let client = &mut resp(&nodes[0]);
+    for [key] in nodes.each_ref().map(keys_of) {
+        // After a stall of the host, the count is 0 until the replicas are rebuilt.
+        eventually("every slot has one backup", || {
+            let commands = format!("MULTI; EXISTS {key}; WAIT 9 0; EXEC");
+            check(client, &commands, "+OK; +QUEUED; +QUEUED; *2; :0");
+            client.line() == ":1"
+        });
+    }
+    nodes.into_iter().for_each(Node::stop);
 }
 
 #[test]

@@ -182,7 +182,7 @@ fn pipelined_requests_execute_in_order() {
             (format!("DEL k{n} a{n}"), ":2"),
             ("DBSIZE".to_owned(), ":2"),
             (format!("CLIENT REPLY SKIP\r\nSET k{n} 1"), ""),
-            (format!("SET c{n} 1\r\nWAIT 9 1"), "+OK\r\n:1"),
+            (format!("SET c{n} 1\r\nWAITAOF 0 9 1"), "+OK\r\n*2\r\n:0\r\n:0"),
             (format!("GET k{n}"), "$1\r\n1"),
         ];
         let line = |text: &str| if text.is_empty() { String::new() } else { format!("{text}\r\n") };
