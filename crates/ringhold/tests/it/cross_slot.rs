@@ -169,9 +169,10 @@ fn beside_writer(node: &Node, write: impl Fn(&mut Client, u64) + Sync, mut check
 
 /// Returns whether one request shows that the node's time is within 1.5 ms of the system's.
 fn has_true_time(client: &mut Client) -> bool {
-    let true_us = || UNIX_EPOCH.elapsed().unwrap().as_micros();
+    let true_us = || UNIX_EPOCH.elapsed().expect("the clock is set").as_micros();
     let (before_us, time, after_us) = (true_us(), client.request("TIME"), true_us());
-    let [seconds, micros] = [0, 1].map(|it| time[it].as_str().unwrap().parse::<u128>().unwrap());
+    let number = |idx: usize| time[idx].as_str()?.parse::<u128>().ok();
+    let [seconds, micros] = [0, 1].map(|idx| number(idx).expect("TIME returns two numbers"));
     (after_us - 1500..before_us + 1500).contains(&(1_000_000 * seconds + micros))
 }
 
