@@ -181,9 +181,9 @@ def upgrade(cluster: Cluster, old: Path, new: Path, stack: contextlib.ExitStack)
     for node, (command, reply) in zip(itertools.cycle(cluster.nodes), NEW_FEATURES.items()):
         assert node.resp(command) == [reply], command
     a.json("/v1/ns/db2", "PUT", {"layout": "single"})
-    enabled = 3 if cluster.old_version == "0.2.0" else 2
+    enabled = {"0.2.0": 3, "0.3.0": 4}.get(cluster.old_version, 2)
     assert a.json("/v1/cluster/settings")["feature_version"] == enabled
-    for version in range(enabled + 1, 5):
+    for version in range(enabled + 1, 6):
         a.json("/v1/cluster", "PATCH", {"feature_version": version})
         restart(b, new)
         assert b.json("/v1/cluster/settings")["feature_version"] == version

@@ -26,6 +26,7 @@ pub mod libraries;
 mod marks;
 pub mod node;
 pub mod retention;
+pub mod sentinel;
 mod slot_owners;
 pub mod slot_set;
 pub mod snapshots;
@@ -229,6 +230,8 @@ pub struct Map {
     version_3: Option<Arc<features::Version3>>,
     /// `None` until feature version 4 is enabled.
     version_4: Option<Arc<features::Version4>>,
+    /// `None` until feature version 5 is enabled.
+    version_5: Option<Arc<features::Version5>>,
     table: Table,
 }
 
@@ -287,6 +290,7 @@ impl Map {
             saving_nodes: Arc::default(),
             version_3: None,
             version_4: None,
+            version_5: None,
             table: Table::with_first(params.slots, config),
         }
     }
@@ -314,6 +318,7 @@ impl Map {
             saving_nodes: Arc::default(),
             version_3: None,
             version_4: None,
+            version_5: None,
             table: Table::uniform(SlotConfig::default()),
         }
     }

@@ -168,7 +168,7 @@ impl Lifecycle {
             }
         };
         let level = FeatureLevel::new(start != Start::Join);
-        layouts.is_new_cluster = level.is_new_cluster;
+        layouts.is_new_cluster = level.is_new_cluster();
         layouts.apply(&Map::unknown(), node, shards, node.started);
         let (refill, settings) = (RefillTracker::default(), StoredSettings::new(node));
         Self {
@@ -223,7 +223,7 @@ impl Lifecycle {
         let mut commands = self.step_layouts(ctx).unwrap_or_default();
         commands.extend(self.view.as_ref().and_then(|view| self.settings.store(view, node, now)));
         commands.extend(self.view.as_ref().and_then(|view| self.level.poll(&view.map, now)));
-        self.layouts.is_new_cluster = self.level.is_new_cluster;
+        self.layouts.is_new_cluster = self.level.is_new_cluster();
         commands
     }
 

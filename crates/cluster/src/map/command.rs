@@ -23,6 +23,7 @@ use super::colocation::ColocationChange;
 use super::config::ConfigValues;
 use super::imports::Imports;
 use super::libraries::LibraryChange;
+use super::sentinel::SentinelPorts;
 use super::stops::StopScope;
 use crate::codec::{encoded_enum, encoded_struct};
 use crate::map::balancing::{Balancing, Decision, Outcome, Override, Tuning};
@@ -206,6 +207,10 @@ pub enum Command {
     Colocate { namespace: NamespaceId, change: ColocationChange },
     /// Replaces the [caching](super::caching) settings of a namespace.
     SetCaching { namespace: NamespaceId, caching: Caching },
+    /// Enables [feature version](super::features) 5.
+    EnableVersion5,
+    /// Records a member's ports for Sentinel clients, if version 5 is enabled.
+    SetSentinelPorts { by: Member, ports: SentinelPorts },
 }
 
 encoded_enum!(Command, "command" {
@@ -247,6 +252,8 @@ encoded_enum!(Command, "command" {
     36 => SetImports { imports },
     37 => Colocate { namespace, change },
     38 => SetCaching { namespace, caching },
+    39 => EnableVersion5,
+    40 => SetSentinelPorts { by, ports },
 });
 
 impl Command {
@@ -255,6 +262,7 @@ impl Command {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the first release has all other commands")]
     pub fn feature_version(&self) -> u16 {
         match self {
+            Self::EnableVersion5 | Self::SetSentinelPorts { .. } => 5,
             Self::EnableVersion4
             | Self::ReleaseRetained { .. }
             | Self::AdoptRetained { .. }
@@ -299,6 +307,7 @@ impl Command {
             | Self::Backup { by, .. }
             | Self::AdoptRetained { by }
             | Self::MarkProtected { by }
+            | Self::SetSentinelPorts { by, .. }
             | Self::Leased { by, .. } => Some(*by),
             Self::Layout { change, .. } => change.by(),
             Self::Colocate { change, .. } => change.by(),
@@ -306,6 +315,7 @@ impl Command {
             | Self::Upgrade
             | Self::EnableVersion3
             | Self::EnableVersion4
+            | Self::EnableVersion5
             | Self::ReleaseRetained { .. }
             | Self::SetSlow { .. }
             | Self::Configure { .. }
@@ -543,6 +553,8 @@ impl Map {
                 self.enable_version_3();
             }
             Command::EnableVersion4 => self.enable_version_4(),
+            Command::EnableVersion5 => self.enable_version_5(),
+            Command::SetSentinelPorts { by, ports } => self.set_sentinel_ports(*by, *ports),
             Command::ReleaseRetained { node, slots } => self.release(*node, slots),
             Command::AdoptRetained { by } => self.adopt_retention(*by),
             Command::SetSlow { member, is_slow } => {
@@ -636,6 +648,7 @@ impl Map {
         {
             Arc::make_mut(&mut self.nodes).remove(&member.node);
             self.version_3_mut().and_then(|state| state.assignments.remove(&member.node));
+            self.version_5_mut().and_then(|state| state.sentinel_ports.remove(&member.node));
         }
     }
 

@@ -85,6 +85,9 @@ impl Encode for Map {
         if let Some(state) = &self.version_4 {
             state.encode(out);
         }
+        if let Some(state) = &self.version_5 {
+            state.encode(out);
+        }
     }
 }
 
@@ -149,6 +152,9 @@ impl Decode for Map {
         if !reader.is_empty() {
             map.version_4 = Some(Arc::new(Decode::decode(reader)?));
             is_non_default = true;
+        }
+        if !reader.is_empty() {
+            map.version_5 = Some(Arc::new(Decode::decode(reader)?));
         }
         if is_non_default {
             Ok(map)

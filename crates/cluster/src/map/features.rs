@@ -5,6 +5,7 @@
 //! | 2 | [Layouts](super::layout), collections, scripts, users and snapshots |
 //! | 3 | [Planned stops](super::stops), stored settings, scheduled backups, completion records and libraries |
 //! | 4 | [Retained replicas](super::retention), probes of links, [marks on members](super::marks), [imports](super::imports), replicated messages, claims of idempotency keys, [colocation](super::colocation), [caching](super::caching), full isolation and one time for a transaction |
+//! | 5 | [Ports for Sentinel clients](super::sentinel), and the formats behind [`Map::has_version_5`] |
 //!
 //! The first command of a version enables it, if every live member supports it. An older process
 //! can then no longer register.
@@ -23,18 +24,20 @@ use super::assignments::Assignment;
 use super::backups::Backups;
 use super::caching::Caching;
 use super::colocation::Colocations;
+use super::command::Command;
 use super::config::Config;
 use super::imports::Imports;
 use super::libraries::LibraryTable;
 use super::marks::Marks;
 use super::node::NodeRecord;
 use super::retention::Retention;
+use super::sentinel::SentinelPorts;
 use super::stops::Stops;
 use super::{FIRST_MEMBER, Map};
 use crate::codec::encoded_struct;
 
 /// The highest feature version of this release.
-pub const VERSION: u16 = 4;
+pub const VERSION: u16 = 5;
 
 /// The state that version 3 adds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -60,12 +63,45 @@ pub(super) struct Version4 {
 }
 encoded_struct!(Version4 { retentions, marks, imports, colocations, caching });
 
+/// The state that version 5 adds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Version5 {
+    pub(super) sentinel_ports: BTreeMap<NodeId, SentinelPorts>,
+}
+encoded_struct!(Version5 { sentinel_ports });
+
+impl Command {
+    /// Returns the command that enables `version`, from 3 to [`VERSION`], and all earlier ones.
+    #[must_use]
+    pub const fn enabling(version: u16) -> Self {
+        match version {
+            ..=3 => Self::EnableVersion3,
+            4 => Self::EnableVersion4,
+            5.. => Self::EnableVersion5,
+        }
+    }
+}
+
 impl Map {
     /// Returns the highest feature version that is enabled.
     #[must_use]
     pub fn feature_version(&self) -> u16 {
-        let enabled = [self.is_upgraded(), self.version_3.is_some(), self.version_4.is_some()];
+        let enabled = [
+            self.is_upgraded(),
+            self.version_3.is_some(),
+            self.version_4.is_some(),
+            self.has_version_5(),
+        ];
         1 + enabled.into_iter().map(u16::from).sum::<u16>()
+    }
+
+    /// Returns whether the cluster may use formats that release 0.3.0 cannot read.
+    ///
+    /// A node that has always been alone enables no version by itself.
+    #[inline]
+    #[must_use]
+    pub fn has_version_5(&self) -> bool {
+        self.version_5.is_some()
     }
 
     /// Returns a live node that lacks feature `version`. While there is one, no command of that
@@ -75,11 +111,11 @@ impl Map {
         self.nodes.values().find(|node| node.is_alive && node.announced.versions.max < version)
     }
 
-    /// Returns whether a second node has joined, and no member can have been of an older release.
+    /// Returns whether a second node has joined, and no member can have lacked feature `version`.
     #[must_use]
-    pub fn is_new_cluster(&self) -> bool {
+    pub fn is_new_cluster(&self, version: u16) -> bool {
         let is_first_and_current = |node: &NodeRecord| {
-            node.incarnation == FIRST_MEMBER.incarnation && node.announced.versions.max >= VERSION
+            node.incarnation == FIRST_MEMBER.incarnation && node.announced.versions.max >= version
         };
         self.nodes.len() > 1 && self.nodes.values().all(is_first_and_current)
     }
@@ -137,6 +173,19 @@ impl Map {
         if self.node_below(4).is_none() {
             self.enable_version_3();
             self.version_4.get_or_insert_default();
+        }
+    }
+
+    /// Returns the state to change, or `None` if the version is not enabled.
+    pub(super) fn version_5_mut(&mut self) -> Option<&mut Version5> {
+        self.version_5.as_mut().map(Arc::make_mut)
+    }
+
+    /// Enables version 5 and all earlier ones, if every member supports it.
+    pub(super) fn enable_version_5(&mut self) {
+        if self.node_below(5).is_none() {
+            self.enable_version_4();
+            self.version_5.get_or_insert_default();
         }
     }
 }

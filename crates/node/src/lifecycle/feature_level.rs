@@ -14,31 +14,46 @@ const ROLLBACK_TIME: Duration = Duration::from_secs(3600);
 /// Interval at which the command is proposed until the map has it.
 const RESEND_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Each version has its own wait, so that a member that lacks one does not delay the earlier ones.
 #[derive(Debug)]
-pub(super) struct FeatureLevel {
-    /// Whether this process began as the only member or in a new cluster, and has seen no member of
-    /// an older release.
-    pub(super) is_new_cluster: bool,
+pub(super) struct FeatureLevel([Wait; 3]);
+
+#[derive(Debug)]
+struct Wait {
+    version: u16,
+    /// Whether this process began as the only member or in a new cluster, and has seen no member
+    /// that lacks the version.
+    is_new_cluster: bool,
     /// When the command is next proposed. `None` while it cannot be.
     due_at: Option<Instant>,
 }
 
 impl FeatureLevel {
-    pub(super) const fn new(is_alone: bool) -> Self {
-        Self { is_new_cluster: is_alone, due_at: None }
+    pub(super) fn new(is_alone: bool) -> Self {
+        Self([3, 4, VERSION].map(|version| Wait {
+            version,
+            is_new_cluster: is_alone,
+            due_at: None,
+        }))
+    }
+
+    /// Returns whether version 3 is enabled without a wait.
+    pub(super) fn is_new_cluster(&self) -> bool {
+        self.0[0].is_new_cluster
     }
 
     pub(super) fn poll(&mut self, map: &Map, now: Instant) -> Option<Command> {
-        if map.feature_version() == VERSION {
-            return None;
-        }
-        // With a member of version 3, a new cluster must not wait for atomic transactions.
-        let (version, command) = match map.node_below(VERSION) {
-            None => (VERSION, Command::EnableVersion4),
-            Some(_) => (3, Command::EnableVersion3),
-        };
-        let is_blocked = map.node_below(version).is_some() || map.feature_version() >= version;
-        self.is_new_cluster = (self.is_new_cluster || map.is_new_cluster()) && !is_blocked;
+        let disabled = self.0.iter_mut().filter(|it| it.version > map.feature_version());
+        disabled.filter_map(|it| it.poll(map, now)).max().map(Command::enabling)
+    }
+}
+
+impl Wait {
+    /// Returns the version if it is time to propose it.
+    fn poll(&mut self, map: &Map, now: Instant) -> Option<u16> {
+        let is_blocked = map.node_below(self.version).is_some();
+        self.is_new_cluster =
+            (self.is_new_cluster || map.is_new_cluster(self.version)) && !is_blocked;
         // A lone node needs no records, and may yet be joined by an older one.
         if is_blocked || map.members().nth(1).is_none() {
             self.due_at = None;
@@ -48,7 +63,7 @@ impl FeatureLevel {
         let due_at = self.due_at.get_or_insert_with(|| now.after(delay));
         (now >= *due_at).then(|| {
             *due_at = now.after(RESEND_INTERVAL);
-            command
+            self.version
         })
     }
 }
@@ -69,21 +84,36 @@ mod tests {
     }
 
     #[test]
-    fn new_cluster_with_a_member_of_version_3_enables_that_and_can_roll_back_to_it() {
-        let (mut map, mut level, now) = (with_newcomer().1, FeatureLevel::new(true), Instant(1));
+    fn new_cluster_with_an_older_member_enables_its_version_and_can_roll_back_to_it() {
+        for (version, is_alone) in [(3, true), (4, true), (4, false)] {
+            let (mut map, mut level) = (with_newcomer().1, FeatureLevel::new(is_alone));
+            register(&mut map, 0, version);
+            assert_eq!(level.poll(&map, Instant(1)), Some(Command::enabling(version)));
+            map.apply(MapIdx(map.idx.0 + 1), 1, &[Command::enabling(version)]);
+            assert_eq!(map.feature_version(), version);
+            register(&mut map, 1, VERSION);
+            assert_eq!(level.poll(&map, Instant(1).after(RESEND_INTERVAL)), None);
+        }
+    }
+
+    #[test]
+    fn each_version_waits_an_hour_from_the_last_member_that_lacked_it() {
+        let (mut map, mut level) = (with_newcomer().1, FeatureLevel::new(false));
+        let at = |half_hours| Instant(1).after(ROLLBACK_TIME / 2 * half_hours);
         register(&mut map, 0, 3);
-        assert_eq!(level.poll(&map, now), Some(Command::EnableVersion3));
-        map.apply(MapIdx(map.idx.0 + 1), 1, &[Command::EnableVersion3]);
-        assert_eq!(level.poll(&map, now), None);
-        register(&mut map, 1, VERSION);
-        assert_eq!(level.poll(&map, now.after(RESEND_INTERVAL)), None);
+        register(&mut map, 1, 4);
+        assert_eq!(level.poll(&map, at(0)), None);
+        register(&mut map, 2, 5);
+        assert_eq!(level.poll(&map, at(1)), None);
+        assert_eq!(level.poll(&map, at(2)), Some(Command::EnableVersion4));
+        assert_eq!(level.poll(&map, at(3)), Some(Command::EnableVersion5));
     }
 
     #[test]
     fn new_cluster_enables_the_version_at_once_and_an_upgraded_one_after_an_hour() {
         let (mut map, start) = (with_newcomer().1, Instant(1));
-        assert_eq!(FeatureLevel::new(true).poll(&map, start), Some(Command::EnableVersion4));
-        assert_eq!(FeatureLevel::new(false).poll(&map, start), Some(Command::EnableVersion4));
+        assert_eq!(FeatureLevel::new(true).poll(&map, start), Some(Command::EnableVersion5));
+        assert_eq!(FeatureLevel::new(false).poll(&map, start), Some(Command::EnableVersion5));
 
         let (mut level, upgraded) = (FeatureLevel::new(true), start.after(2 * ROLLBACK_TIME));
         register(&mut map, 0, 2);
@@ -91,6 +121,6 @@ mod tests {
         register(&mut map, 1, VERSION);
         assert_eq!(level.poll(&map, upgraded), None);
         assert_eq!(FeatureLevel::new(false).poll(&map, start), None);
-        assert_eq!(level.poll(&map, upgraded.after(ROLLBACK_TIME)), Some(Command::EnableVersion4));
+        assert_eq!(level.poll(&map, upgraded.after(ROLLBACK_TIME)), Some(Command::EnableVersion5));
     }
 }

@@ -240,7 +240,7 @@ impl LayoutDriver {
             false => Features::Ready,
         };
         let has_transactions = map.has_records()
-            || (self.is_new_cluster || map.is_new_cluster()) && map.node_below(3).is_none();
+            || (self.is_new_cluster || map.is_new_cluster(4)) && map.node_below(3).is_none();
         let colocations = match map.colocations() {
             same if *same == *self.rules.colocations => Arc::clone(&self.rules.colocations),
             changed => Arc::new(changed.clone()),

@@ -82,6 +82,20 @@ fn version_4_needs_every_member_and_includes_version_3() {
 }
 
 #[test]
+fn version_5_needs_every_member_and_includes_version_4() {
+    let (mut map, by, _) = pair();
+    let ports = SentinelPorts { sentinel: 1, replica: 2 };
+    start_with(&mut map, "b", |it| it.versions.max = 4);
+    assert!(!map.is_changed_by(1, &Command::EnableVersion5));
+    let upgraded = start_with(&mut map, "b", |_| {});
+    assert!(!map.is_changed_by(1, &Command::SetSentinelPorts { by, ports }));
+    apply(&mut map, Command::EnableVersion5);
+    apply(&mut map, Command::SetSentinelPorts { by, ports });
+    assert_eq!((map.feature_version(), map.sentinel_ports(by.node)), (5, ports));
+    assert_eq!(start_with(&mut map, "b", |it| it.versions.max = 4), upgraded);
+}
+
+#[test]
 fn claim_lasts_until_the_node_has_its_slots_back_or_is_removed() {
     let (mut map, a, b) = pair();
     apply(&mut map, Command::Snapshot { by: b, change: SnapshotChange::Set { is_saving: true } });

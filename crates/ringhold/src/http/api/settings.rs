@@ -89,8 +89,7 @@ impl State {
         self.store_config(&values).await?;
         if let Some(version) = change.feature_version {
             self.upgrade_needed_for(&view.map, version).map_or(Ok(()), Err)?;
-            let enable =
-                if version == 3 { Command::EnableVersion3 } else { Command::EnableVersion4 };
+            let enable = Command::enabling(version);
             if !self.propose(&enable, |map| map.feature_version() >= version).await {
                 return Err(self.commit_timed_out());
             }
@@ -156,7 +155,7 @@ impl ClusterChange {
         }
         if self.feature_version.is_some_and(|version| !(3..=features::VERSION).contains(&version)) {
             return Err(
-                "feature_version can only be raised to 3 or to 4, the newest of this release",
+                "feature_version can only be raised to 3, 4 or 5, the newest of this release",
             );
         }
         if !settings.is_valid() {
