@@ -325,6 +325,33 @@ class LiveMigration(Migration):
         assert call(self.target, "GETDEL", "k") == "new"
         assert "stay read-only" not in self.log.read_text()
 
+    def check_other_databases_stay_in_use(self) -> None:
+        source, app, late = self.valkey_source(), connect(self.target), connect(self.target)
+        run_all(app, [["SELECT", 5], ["SET", "before", 1]])
+        run_all(source, [["SET", "k", 1]])
+        self.follow(url_of(source), self.entry, "--verify")
+        run_all(app, [["SET", "during", 1]])
+        script = "FLUSHALL; SWAPDB 5 6; MSET k 1 m 1; MOVE m 1; SWAPDB 0 2; SELECT 3; SET n 1"
+        run_all(source, map(str.split, script.split(";")))
+        for database, key in enumerate("mkn", 1):
+            call(late, "SELECT", database)
+            wait_for(lambda key=key: call(late, "EXISTS", key) == "1")
+            assert self.is_read_only(late)
+        self.end_follow()
+        assert call(app, "DBSIZE") == "2"
+
+    def check_source_that_reaches_a_used_database(self) -> None:
+        source, app = self.valkey_source(), connect(self.target)
+        run_all(app, [["SELECT", 5], ["SET", "own", 1]])
+        self.follow(url_of(source), self.entry)
+        run_all(source, [["SELECT", 5], ["SET", "k", 1]])
+        assert self.processes["follower"].wait(60) == 1 and "--db" in self.log.read_text()
+        assert not self.is_read_only(app) and call(app, "KEYS", "*") == ["own"]
+        # The next run deletes only what the first may have left.
+        self.follow(url_of(source), self.entry)
+        self.end_follow()
+        assert call(app, "EXISTS", "own", "k") == "2"
+
     def check_sentinel_failover(self) -> None:
         primary, port, config = self.valkey_source(), free_port(), self.folder / "sentinel.conf"
         replica = self.valkey_source("--replicaof", HOST, port_of(primary))
@@ -394,6 +421,8 @@ def main():
             test.check_restarted_source_is_not_copied,
             test.check_clients_write_only_after_the_cut_over,
             test.check_killed_and_stopped_imports,
+            test.check_other_databases_stay_in_use,
+            test.check_source_that_reaches_a_used_database,
             test.check_sentinel_failover,
             test.check_through_failures_and_back,
         ):

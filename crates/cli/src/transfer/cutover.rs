@@ -1,6 +1,6 @@
 //! `ringhold cutover`: ends the imports that follow a server, through their records in Ringhold.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,12 +22,12 @@ pub(super) struct Record {
     pub(super) id: u64,
     pub(super) source: String,
     state: String,
-    databases: Vec<u64>,
+    pub(super) databases: Vec<u64>,
 }
 
 /// A connection that reads and changes the records.
 pub(super) struct Imports {
-    target: Target,
+    pub(super) target: Target,
     pacer: Pacer,
 }
 
@@ -37,6 +37,9 @@ pub(crate) fn run(args: &CutoverArgs) -> anyhow::Result<Exit> {
     // Services append `/0` to every URL.
     databases.extend(server.database.filter(|it| *it > 0 && args.databases.is_empty()));
     let (mut imports, start, mut ended) = (Imports::connect(&server)?, now(), BTreeMap::new());
+    if databases.is_empty() && !args.force {
+        databases = without_tenants(imports.list(&[])?);
+    }
     while let records @ [first, ..] = &imports.list(&databases)?[..] {
         if let Some(failed) = records.iter().find(|it| it.is_stopped() && !args.force) {
             bail!("the import from {} has failed (see its report): {REMEDY}", printable(failed));
@@ -70,14 +73,27 @@ pub(crate) fn run(args: &CutoverArgs) -> anyhow::Result<Exit> {
         "Ringhold lists no such import: check --endpoint and --db. An import of an older release \
          ends with Ctrl-C"
     );
-    for (id, source) in ended {
-        // The reply waits until the other nodes accept writes too.
-        imports.step("END", id)?;
+    // The reply waits until the other nodes accept writes too.
+    ended.keys().try_for_each(|id| imports.step("END", *id))?;
+    // An import changes its id when it gains a database.
+    for source in BTreeSet::from_iter(ended.into_values()) {
         let verb = if args.force { "abandoned" } else { "completed" };
         let line = format!("{verb} the import from {source}: its databases accept writes");
         writeln!(std::io::stdout(), "{line}").context(crate::STDOUT)?;
     }
     Ok(Exit::Done)
+}
+
+/// Returns the databases of the imports that other users, who are limited to some databases, have
+/// not begun. Those users cut over when their own writers have stopped.
+fn without_tenants(records: Vec<Record>) -> Vec<u64> {
+    let (tenants, own): (Vec<_>, Vec<_>) =
+        records.into_iter().partition(|it| it.source.contains(" (user "));
+    for record in tenants.iter().filter(|_| !own.is_empty()) {
+        let (source, database) = (printable(record), record.databases.first().unwrap_or(&0));
+        print_stderr(&format!("leaving the import from {source}: end it with --db {database}"));
+    }
+    own.into_iter().flat_map(|it| it.databases).collect()
 }
 
 fn printable(record: &Record) -> String {

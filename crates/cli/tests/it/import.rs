@@ -1,13 +1,13 @@
 //! Tests of `ringhold import` and `export` with files and another node. `.ci/migration` uses real
 //! servers.
 
-use ringhold_testkit::Folder;
+use ringhold_testkit::{Client, Folder, Process, eventually};
 use ringhold_wire::rdb::encode::Payload;
 use ringhold_wire::rdb::{Element, Kind};
 use ringhold_wire::resp::command::command;
 use serde_json::{Value, json};
 
-use crate::server::{Server, ringhold};
+use crate::server::{Server, ringhold, subcommand};
 
 fn start() -> Server {
     Server::start("a", &["--max-value", "1MiB"])
@@ -204,4 +204,28 @@ fn exported_file_has_every_key_and_a_url_selects_a_database() {
     check(&first, &[path.to_str().unwrap(), "--verify"], 0, &["verified 36 keys"]);
     check(&second, &[&format!("valkey://{}/3", first.resp)], 0, &["imported 1 key "]);
     check(&second, &[path.to_str().unwrap(), "--verify"], 1, &["35 keys: missing from Ringhold"]);
+}
+
+#[test]
+fn import_of_a_tenant_holds_up_neither_a_cutover_nor_the_deletion_of_its_namespace() {
+    let node = start();
+    assert_eq!(ringhold(&node, &["ns", "set", "shop"]).0, Some(0));
+    assert_eq!(node.command("IMPORT BEGIN 9 main:6379 0"), "+OK");
+    for (id, rule, database) in [(1, "db=1", 1), (2, "bind=shop", 0)] {
+        node.command(&format!("ACL SETUSER u{id} on nopass role=read-write {rule}"));
+        let mut tenant = Client::connect(&node.resp);
+        tenant.request(&format!("AUTH u{id} x"));
+        assert_eq!(tenant.request(&format!("IMPORT BEGIN {id} own:1 {database}")), "+OK");
+        let info = tenant.request("INFO imports").to_string();
+        assert!(info.matches("source=").count() == 1 && info.contains("own:1\\r"), "{info}");
+    }
+    let imports = || node.command("INFO imports").to_string();
+    let mut cutover = Process::spawn(subcommand(&node.http).arg("cutover"));
+    eventually("the cut-over has begun", || imports().contains("import_9:state=ending"));
+    assert_eq!(imports().matches("state=following").count(), 2);
+    node.command("IMPORT END 9");
+    let (code, log) = cutover.await_exit();
+    assert!(code == Some(0) && log.contains("(user u1): end it with --db 1"), "{log}");
+    assert_eq!(node.try_request("DELETE /v1/ns/shop", "").unwrap().0, 204);
+    eventually("the record is gone", || !imports().contains("import_2"));
 }

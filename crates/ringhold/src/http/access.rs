@@ -260,9 +260,7 @@ impl State {
         if equivalents(resource, &parts.method).iter().any(|id| node.disabled_commands.has(*id)) {
             return Some(self.access_problem(AccessError::Disabled));
         }
-        let is_drop = matches!(resource, Resource::Namespace(_)) && parts.method == Method::DELETE;
-        if let (Target::AllKeys(id, KeyAccess::Write), _) | (Target::Namespace(id), true) =
-            (target, is_drop)
+        if let Target::AllKeys(id, KeyAccess::Write) = target
             && node.users.imports.protects(id)
         {
             return Some(self.access_problem(AccessError::Importing));

@@ -89,3 +89,16 @@ fn import_needs_valid_arguments_and_access_to_its_databases() {
     check(admin, "INFO imports", "import_8:state=following,databases=3,");
     node.stop();
 }
+
+#[test]
+fn import_that_gains_a_database_keeps_its_phase() {
+    let (node, [ref mut import, ref mut client]) = start();
+    check(import, "IMPORT BEGIN 7 a 0; IMPORT ATTACH 7; IMPORT CUTOVER 7", "OK");
+    check(import, "IMPORT BEGIN 8 a 0 1; IMPORT BEGIN 8 a 0 1; IMPORT ATTACH 8", "OK");
+    check(client, "INFO imports", "import_8:state=ending,databases=0+1,");
+    for step in ["IMPORT STOP 8", "IMPORT END 8"] {
+        check(client, step, "OK");
+        check(import, "IMPORT BEGIN 9 a 0 1 2", "has ended");
+    }
+    node.stop();
+}

@@ -309,7 +309,13 @@ impl Follower {
                 batch.flush(&mut self.ledger, mirror.importer)?;
                 self.apply_global(command, row.id, mirror)?;
             }
-            _ => batch.add(Change { command, row, database, offset }, &mut self.ledger, mirror),
+            _ => {
+                if mirror.is_unused(database) {
+                    batch.flush(&mut self.ledger, mirror.importer)?;
+                    mirror.include(database)?;
+                }
+                batch.add(Change { command, row, database, offset }, &mut self.ledger, mirror);
+            }
         }
         Ok(true)
     }
@@ -350,6 +356,10 @@ impl Follower {
         mirror.check_no_writers()?;
         let pair = [1, 2].map(|idx| command.number(idx).unwrap_or(0));
         self.ledger.distrust(before, Some(pair));
+        if pair.iter().all(|it| mirror.is_unused(*it)) {
+            return Ok(());
+        }
+        pair.into_iter().try_for_each(|it| mirror.include(it))?;
         match pair.map(|it| mirror.database_for(it).map(|it| it.to_string())) {
             [None, None] => {}
             [Some(one), Some(other)] if mirror.foreign.len() == 0 => {

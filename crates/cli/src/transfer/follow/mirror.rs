@@ -39,22 +39,10 @@ impl<'a> Mirror<'a> {
         protection: &'a mut Protection,
     ) -> anyhow::Result<Self> {
         protection.begin(&mut importer.target)?;
-        let (mut foreign, is_used) =
-            (KeySet::default(), protection.leftovers == Leftovers::Disposable);
-        if !is_used {
-            for (_, database) in importer.job.args.database_pairs() {
-                importer.select(database)?;
-                importer.target.scan(&importer.job.pacer, |_, keys| {
-                    keys.into_iter().for_each(|key| _ = foreign.insert(database, key));
-                    Ok(())
-                })?;
-            }
-            if foreign.len() == 0 {
-                protection.claim_all_keys(&mut importer.target)?;
-            }
-        }
-        let (expiring, expiring_fields, deletions) = Default::default();
-        Ok(Self {
+        let is_used = protection.leftovers == Leftovers::Disposable;
+        let unknown = &protection.databases - &protection.disposable;
+        let (foreign, expiring, expiring_fields, deletions) = Default::default();
+        let mut mirror = Self {
             importer,
             is_used,
             protection,
@@ -64,10 +52,56 @@ impl<'a> Mirror<'a> {
             expiring_fields,
             deletions,
             libraries: Libraries::default(),
-        })
+        };
+        mirror.note_foreign_keys(unknown)?;
+        Ok(mirror)
+    }
+
+    /// Records the keys of databases that have just become read-only.
+    fn note_foreign_keys(&mut self, databases: BTreeSet<u64>) -> anyhow::Result<()> {
+        for database in databases {
+            self.importer.select(database)?;
+            self.importer.target.scan(&self.importer.job.pacer, |_, keys| {
+                keys.into_iter().for_each(|key| _ = self.foreign.insert(database, key));
+                Ok(())
+            })?;
+        }
+        if self.foreign.len() == 0 {
+            self.protection.claim_all_keys(&mut self.importer.target)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether a database of the source is selected, but has had no key so far.
+    pub(super) fn is_unused(&self, source_database: u64) -> bool {
+        self.database_for(source_database)
+            .is_some_and(|it| !self.protection.databases.contains(&it))
+    }
+
+    /// Makes an [unused](Self::is_unused) database part of the copy. It has the same number on both
+    /// sides, because all databases of `--db` are in use from the start.
+    pub(super) fn include(&mut self, database: u64) -> anyhow::Result<()> {
+        if !self.is_unused(database) {
+            return Ok(());
+        }
+        self.flush()?;
+        let Importer { target, job: Job { pacer, .. }, .. } = &mut *self.importer;
+        target.select(database, pacer)?;
+        target.scan(pacer, |_, keys| {
+            ensure!(
+                keys.is_empty() || !self.protection.is_active(),
+                "the source has begun to use database {database}, which has other keys in Ringhold: \
+                 name each database to import with --db, or with --db FROM:TO"
+            );
+            Ok(())
+        })?;
+        self.protection.extend(database, target)?;
+        self.note_foreign_keys([database].into())
     }
 
     pub(super) fn finish(mut self) -> anyhow::Result<()> {
+        // `--verify` must not count the keys of other applications as differences.
+        self.importer.job.args.databases = self.database_pairs();
         let what = "keys that Ringhold had before and the source lacks (--verify lists them)";
         self.importer.job.report.warn(what, self.foreign.len());
         let what = "writes of clients that the import may have undone (check with --verify)";
@@ -110,7 +144,7 @@ impl<'a> Mirror<'a> {
     pub(super) fn clear(&mut self, slots: &Slots, only: Option<u64>) -> anyhow::Result<()> {
         self.flush()?;
         self.check_no_writers()?;
-        let pairs = self.importer.job.args.database_pairs();
+        let pairs = self.database_pairs();
         for (_, database) in pairs.into_iter().filter(|it| only.is_none_or(|only| only == it.0)) {
             self.importer.select(database)?;
             let Importer { target, job: Job { pacer, .. }, .. } = &mut *self.importer;
@@ -130,6 +164,9 @@ impl<'a> Mirror<'a> {
 
     /// Deletes the copy of a key, now or with the next batch.
     pub(super) fn delete(&mut self, source_database: u64, key: &[u8]) -> anyhow::Result<()> {
+        if self.is_unused(source_database) {
+            return Ok(());
+        }
         let Some(database) = self.select(source_database)? else { return Ok(()) };
         self.foreign.remove(database, key);
         if let Some(streams) = &mut self.streams {
@@ -142,6 +179,7 @@ impl<'a> Mirror<'a> {
     /// Makes a key equal to `entry`. A key that cannot be written is deleted, and the reason
     /// returned.
     pub(super) fn overwrite(&mut self, entry: &Entry<'_>) -> anyhow::Result<Result<(), Skip>> {
+        self.include(entry.database)?;
         let database = self.select(entry.database)?;
         if entry.deadline_ms.is_some() {
             self.expiring.insert(&entry.key);
@@ -199,6 +237,12 @@ impl<'a> Mirror<'a> {
     pub(super) fn database_for(&self, source_database: u64) -> Option<u64> {
         let database = self.importer.job.args.target_database(source_database)?;
         (database < ringhold_types::limits::DATABASES.into()).then_some(database)
+    }
+
+    /// Returns the databases of the copy, on the source and in Ringhold.
+    fn database_pairs(&self) -> Vec<(u64, u64)> {
+        let pairs = self.importer.job.args.database_pairs();
+        pairs.into_iter().filter(|it| !self.is_unused(it.0)).collect()
     }
 
     fn select(&mut self, source_database: u64) -> anyhow::Result<Option<u64>> {

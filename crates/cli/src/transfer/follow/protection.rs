@@ -3,6 +3,11 @@
 //! The record outlives the process. If the databases hold only keys of the source, the upper half
 //! of its id is the *lineage*, a hash of the source's processes. A later run with the same lineage
 //! may then delete what it finds there. After a restart of the source, that may be the only copy.
+//!
+//! Without `--db`, the record has only the databases in which the source has had keys, because the
+//! others may belong to running applications. It grows by being replaced.
+
+use std::collections::BTreeSet;
 
 use anyhow::{bail, ensure};
 
@@ -13,6 +18,7 @@ use crate::transfer::dialer::Server;
 use crate::transfer::flags::CopyArgs;
 use crate::transfer::key_sets::hash_of;
 use crate::transfer::pacer::now;
+use crate::transfer::servers::key_counts;
 use crate::transfer::target::Target;
 
 const LINEAGE_BITS: u64 = u64::MAX << 32;
@@ -32,7 +38,10 @@ pub(in crate::transfer) struct Protection {
     /// `None` until the record exists, and if Ringhold cannot keep one.
     id: Option<u64>,
     source: String,
-    databases: Vec<u64>,
+    /// The databases of Ringhold that the import may change.
+    pub(super) databases: BTreeSet<u64>,
+    /// Those of them that have only [`Leftovers::Disposable`] keys.
+    pub(super) disposable: BTreeSet<u64>,
     lineage: Option<u64>,
     pub(super) leftovers: Leftovers,
     /// Whether the copy has begun.
@@ -50,17 +59,35 @@ impl Protection {
         let (mut imports, pairs) = (Imports::connect(ringhold)?, args.database_pairs());
         let run_ids: Option<Vec<_>> = infos.iter().map(|it| field(it, "run_id")).collect();
         let lineage = run_ids.map(|ids| hash_of((ids, &pairs)) & LINEAGE_BITS);
-        let databases = Vec::from_iter(pairs.iter().map(|it| it.1));
-        let earlier = imports.list(&databases)?;
-        let (source, leftovers) = match &earlier[..] {
+        let selected = Vec::from_iter(pairs.iter().map(|it| it.1));
+        let (earlier, others): (Vec<_>, Vec<_>) = imports
+            .list(&selected)?
+            .into_iter()
+            .partition(|it| it.source == source || Some(it.id & LINEAGE_BITS) == lineage);
+        let left = BTreeSet::from_iter(earlier.iter().flat_map(|it| it.databases.clone()));
+        let mut databases = BTreeSet::from_iter(selected.iter().copied());
+        if args.databases.is_empty() {
+            databases
+                .retain(|it| left.contains(it) || infos.iter().any(|info| has_keys(info, *it)));
+        }
+        if databases.is_empty() {
+            // The record of an empty source needs a database too.
+            let is_free = |database: &u64| {
+                !has_keys(&imports.target.info, *database)
+                    && others.iter().all(|it| !it.databases.contains(database))
+            };
+            databases.insert(selected.into_iter().find(is_free).unwrap_or(0));
+        }
+        let (source, leftovers, disposable) = match &earlier[..] {
             // The same processes may have been reached under another address.
             [only] if Some(only.id & LINEAGE_BITS) == lineage => {
-                (only.source.clone(), Leftovers::Disposable)
+                (only.source.clone(), Leftovers::Disposable, left)
             }
-            _ if earlier.iter().any(|it| it.source == source) => (source, Leftovers::Doubtful),
-            _ => (source, Leftovers::None),
+            [] => (source, Leftovers::None, BTreeSet::new()),
+            _ => (source, Leftovers::Doubtful, BTreeSet::new()),
         };
-        Ok(Self { imports, id: None, source, databases, lineage, leftovers, has_written: false })
+        let (id, has_written) = (None, false);
+        Ok(Self { imports, id, source, databases, disposable, lineage, leftovers, has_written })
     }
 
     pub(super) fn is_active(&self) -> bool {
@@ -69,14 +96,24 @@ impl Protection {
 
     /// Makes the databases read-only for all connections but `writer`.
     pub(super) fn begin(&mut self, writer: &mut Target) -> anyhow::Result<()> {
-        self.register(self.lineage.filter(|_| self.leftovers == Leftovers::Disposable), writer)?;
+        self.register(self.lineage.filter(|_| self.databases == self.disposable), writer)?;
         if self.is_active() {
-            print_stderr("the imported databases are read-only until `ringhold cutover` or Ctrl-C");
+            let list = Vec::from_iter(self.databases.iter().map(u64::to_string)).join(", ");
+            print_stderr(&format!(
+                "the imported databases are read-only until `ringhold cutover` or Ctrl-C: {list}"
+            ));
         }
         Ok(())
     }
 
-    /// Records that the databases were found empty.
+    /// Adds a database to a running import.
+    pub(super) fn extend(&mut self, database: u64, writer: &mut Target) -> anyhow::Result<()> {
+        self.is_asked_to_end()?;
+        self.databases.insert(database);
+        if self.is_active() { self.begin(writer) } else { Ok(()) }
+    }
+
+    /// Records that the databases have only keys of the source.
     pub(super) fn claim_all_keys(&mut self, writer: &mut Target) -> anyhow::Result<()> {
         if self.is_active() && !self.is_asked_to_end()? {
             self.register(self.lineage, writer)?;
@@ -91,7 +128,11 @@ impl Protection {
         // The record may exist even if no reply arrives.
         let earlier = self.id.replace(id);
         let reply = self.imports.request("BEGIN", id, &rest)?;
-        let Reply::Error(text) = &reply else { return writer.attach(id) };
+        let Reply::Error(text) = &reply else {
+            // Ringhold then refuses to replace this record once it has been stopped.
+            self.imports.target.attach(id)?;
+            return writer.attach(id);
+        };
         self.id = earlier;
         let text = text.split(", with args").next().unwrap_or_default();
         let is_unsupported = reply.has_code(&["ERR unknown command", "ERR node ", "NOPERM"]);
@@ -140,4 +181,10 @@ impl Protection {
             );
         }
     }
+}
+
+/// Returns whether a reply to `INFO` shows keys in `database`. Some services list no databases.
+fn has_keys(info: &str, database: u64) -> bool {
+    let count = key_counts(info, &CopyArgs::default()).remove(&database);
+    count.is_some_and(|it| it > 0 || !info.contains("# Keyspace"))
 }

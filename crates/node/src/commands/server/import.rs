@@ -9,11 +9,13 @@ use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_request::number::parse_u64;
 use ringhold_types::id::NamespaceId;
+use ringhold_types::limits::DATABASES;
 use ringhold_wire::resp::table::CommandId;
 
 use super::proposal::IN_TRANSACTION;
 use crate::auth::{KeyAccess, Permission, Target, User};
 use crate::commands::{Call, CommandResult};
+use crate::connection::ConnectionState;
 use crate::databases::parse_database;
 
 /// Maximum length of the name of a source, in bytes.
@@ -39,24 +41,26 @@ pub(crate) fn import(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// Returns the imports that `map` must have after a command of `user`.
-pub(super) fn plan(args: Args<'_>, user: Option<&User>, map: &Map) -> Result<Imports, Failure> {
+/// Returns the imports that `map` must have after a command.
+pub(super) fn plan(args: Args<'_>, state: &ConnectionState, map: &Map) -> Result<Imports, Failure> {
     if let Some(node) = map.node_below(4) {
         let name = &node.name;
         return Err(Failure::owned(format!("ERR node {name} runs an older release: upgrade it")));
     }
+    let (id, user) = (id_of(args)?, state.login.user());
     let step = match args.get(1).to_ascii_lowercase().as_slice() {
-        b"begin" => Step::Begin(parse(args, user)?),
+        b"begin" => {
+            let phase = first_phase(id, state.login.import, map.imports())?;
+            Step::Begin(with_tenant(parse(args, user, phase)?, user, map.imports()))
+        }
         b"cutover" => Step::Advance(Phase::Ending),
         b"stop" => Step::Advance(Phase::Stopped),
         _ => Step::End,
     };
-    let id = id_of(args)?;
     let after = map.imports().after(id, step);
     check_access(after.by_id.get(&id).or_else(|| map.imports().by_id.get(&id)), args, user)?;
     // An import that starts over deletes the keys that it did not find at first.
-    let own = after.by_id.get(&id).map_or(&[][..], |it| &it.namespaces);
-    let overlaps = |other: &Import| other.namespaces.iter().any(|it| own.contains(it));
+    let overlaps = |other| after.by_id.get(&id).is_some_and(|own| overlap(own, other));
     if let Some((_, other)) = after.by_id.iter().find(|it| *it.0 != id && overlaps(it.1)) {
         return Err(Failure::owned(format!(
             "ERR the import from {} has one of these databases: end it with `ringhold cutover`, or \
@@ -72,12 +76,46 @@ pub(super) fn plan(args: Args<'_>, user: Option<&User>, map: &Map) -> Result<Imp
     Ok(after)
 }
 
-/// Returns the fields of `INFO imports`, with the databases as the client numbers them.
+/// Returns the phase in which import `id` begins: that of the `attached` one, which it continues.
+fn first_phase(id: u64, attached: Option<u64>, imports: &Imports) -> Result<Phase, Failure> {
+    let Some(attached) = attached.filter(|_| !imports.by_id.contains_key(&id)) else {
+        return Ok(Phase::Following);
+    };
+    let phase = imports.by_id.get(&attached).map(|it| it.phase).filter(|it| *it != Phase::Stopped);
+    phase.ok_or(Failure::text("ERR the import of this connection has ended: use a new connection"))
+}
+
+/// Adds the name of a user who is limited to some databases to the source, so that the
+/// `ringhold cutover` of others can leave the import alone.
+fn with_tenant(mut import: Import, user: Option<&User>, imports: &Imports) -> Import {
+    let is_tenant =
+        |user: &&User| (0..DATABASES).any(|it| !may_import(user, b"begin", NamespaceId(it)));
+    // A run replaces only an earlier one whose source is equal.
+    let is_rerun =
+        imports.by_id.values().any(|it| it.source == import.source && overlap(it, &import));
+    if let Some(user) = user.filter(is_tenant).filter(|_| !is_rerun) {
+        import.source = format!("{}{}", import.source, tenant_suffix(user)).into();
+    }
+    import
+}
+
+fn tenant_suffix(user: &User) -> String {
+    format!(" (user {})", user.name)
+}
+
+fn overlap(one: &Import, other: &Import) -> bool {
+    one.namespaces.iter().any(|it| other.namespaces.contains(it))
+}
+
+/// Returns the fields of `INFO imports`, with the user's databases as the client numbers them.
 pub(super) fn describe(call: &Call<'_, '_>) -> Vec<(String, String)> {
-    let bound = call.state.login.bound();
+    let (bound, user) = (call.state.login.bound(), call.state.login.user());
+    let own_suffix = user.map(tenant_suffix).unwrap_or_default();
+    let info = Permission::of(CommandId::Info, b"");
+    let is_visible = |id| user.is_none_or(|it| it.check(info, Target::Namespace(id)).is_ok());
     let name_of = |id: &NamespaceId| match bound {
         Some(bound) => (bound == *id).then(|| "0".to_owned()),
-        None => Some(id.0.to_string()),
+        None => is_visible(*id).then(|| id.0.to_string()),
     };
     let field = |(id, Import { source, namespaces, phase })| {
         let databases = Vec::from_iter(namespaces.iter().filter_map(name_of)).join("+");
@@ -86,6 +124,7 @@ pub(super) fn describe(call: &Call<'_, '_>) -> Vec<(String, String)> {
             Phase::Ending => "ending",
             Phase::Stopped => "stopped",
         };
+        let source = source.strip_suffix(&own_suffix).unwrap_or(&source);
         let value = format!("state={state},databases={databases},source={source}");
         (!databases.is_empty()).then(|| (format!("import_{id}"), value))
     };
@@ -96,7 +135,7 @@ fn id_of(args: Args<'_>) -> Result<u64, Failure> {
     parse_u64(args.get(2)).ok_or(Failure::text("ERR the id of an import must be a number"))
 }
 
-fn parse(args: Args<'_>, user: Option<&User>) -> Result<Import, Failure> {
+fn parse(args: Args<'_>, user: Option<&User>, phase: Phase) -> Result<Import, Failure> {
     let is_valid = |it: &&str| it.len() <= SOURCE_LEN_MAX && !it.contains(char::is_control);
     let source = str::from_utf8(args.get(3)).ok().filter(is_valid).ok_or_else(|| {
         Failure::owned(format!("ERR the source must be text of at most {SOURCE_LEN_MAX} bytes"))
@@ -105,16 +144,19 @@ fn parse(args: Args<'_>, user: Option<&User>) -> Result<Import, Failure> {
     let namespace = |text| parse_database(text).map(|it| bound.unwrap_or(it));
     let namespaces: BTreeSet<_> = args.from(4).values().map(namespace).collect::<Result<_, _>>()?;
     let namespaces = Vec::from_iter(namespaces);
-    Ok(Import { source: source.into(), namespaces, phase: Phase::Following })
+    Ok(Import { source: source.into(), namespaces, phase })
 }
 
 /// Requires the access that emptying the import's namespaces would need.
 fn check_access(import: Option<&Import>, args: Args<'_>, user: Option<&User>) -> CommandResult {
     let Some((import, user)) = import.zip(user) else { return Ok(()) };
-    let permission = Permission::of(CommandId::Import, args.get(1));
-    let check = |id: &NamespaceId| user.check(permission, Target::AllKeys(*id, KeyAccess::Write));
-    if import.namespaces.iter().all(|id| check(id).is_ok()) {
+    if import.namespaces.iter().all(|id| may_import(user, args.get(1), *id)) {
         return Ok(());
     }
     Err(Failure::text("NOPERM the user needs write access to all keys of the imported databases"))
+}
+
+fn may_import(user: &User, subcommand: &[u8], namespace: NamespaceId) -> bool {
+    let permission = Permission::of(CommandId::Import, subcommand);
+    user.check(permission, Target::AllKeys(namespace, KeyAccess::Write)).is_ok()
 }

@@ -25,7 +25,6 @@ use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::Instant;
 use ringhold_wire::resp::table::CommandId;
 
-use crate::auth::User;
 use crate::authorize::change;
 use crate::commands::scripts::library_change::LibraryRequest;
 use crate::commands::server::{config, import, requirepass, save};
@@ -117,7 +116,7 @@ pub(crate) fn advance(
     let view = view.ok_or(Failure::text("CLUSTERDOWN this node has not joined a cluster yet"))?;
     let plan = || {
         if id == CommandId::Import {
-            Goal::plan_import(args, state.login.user(), &view)
+            Goal::plan_import(args, state, &view)
         } else if id == CommandId::Config && requirepass::is_set_by(args) {
             requirepass::plan(args, state.login.user(), &view.map, node).map(Goal::Users)
         } else {
@@ -239,9 +238,9 @@ impl Proposal {
 }
 
 impl Goal {
-    fn plan_import(args: Args<'_>, user: Option<&User>, view: &View) -> Result<Self, Failure> {
+    fn plan_import(args: Args<'_>, state: &ConnectionState, view: &View) -> Result<Self, Failure> {
         let is_strict = args.is(1, "begin") || args.is(1, "stop");
-        Ok(Self::Imports { next: import::plan(args, user, &view.map)?, is_strict })
+        Ok(Self::Imports { next: import::plan(args, state, &view.map)?, is_strict })
     }
 
     fn plan(

@@ -6,6 +6,7 @@ use hyper::StatusCode;
 use hyper::http::request::Parts;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::config::{EVICTION_POLICY, NO_EVICTION};
+use ringhold_cluster::map::imports::Step;
 use ringhold_cluster::map::{AckMode, Map, NamespaceRecord};
 use ringhold_node::namespaces::{
     Namespace, NamespaceError, NamespacePolicy, Namespaces, configure, drop_from,
@@ -275,9 +276,22 @@ impl State {
         drop_from(&self.shared.shards, id);
         self.shared.node.note_flush(id, name.to_owned(), self.now());
         self.save_flush().await?;
+        self.end_import_into(id).await;
         let mut reply = Reply::new(ResponseBody::default());
         *reply.status_mut() = StatusCode::NO_CONTENT;
         Ok(reply)
+    }
+
+    /// Removes the record of an import into a deleted namespace. A record that stays protects
+    /// nothing, because the id of a namespace is never used again.
+    async fn end_import_into(&self, namespace: NamespaceId) {
+        let without_it = |map: &Map| {
+            let (id, _) = map.imports().by_id.iter().find(|it| it.1.namespaces == [namespace])?;
+            Some(map.imports().after(*id, Step::End))
+        };
+        if let Some(imports) = self.shared.status.view().and_then(|it| without_it(&it.map)) {
+            self.propose(&Command::SetImports { imports }, |map| without_it(map).is_none()).await;
+        }
     }
 
     /// Applies the namespace changes of each new map to the shards. Never returns.
