@@ -199,6 +199,8 @@ pub struct Tunables {
     pub rdb_format: AtomicU64,
     /// Maximum number of concurrent connections.
     pub connections_max: AtomicUsize,
+    /// The highest `connections_max` that leaves the node its own file descriptors.
+    pub connections_ceiling: OnceLock<usize>,
     /// The Redis settings `maxmemory-samples` and `maxmemory-eviction-tenacity`. They are stored so
     /// that clients can set and read them, but have no effect, because eviction does not use
     /// sampling.
@@ -222,6 +224,7 @@ impl Tunables {
             rdb_format: AtomicU64::new(0),
             failover_timeout_ms: AtomicU64::new(FAILOVER_TIMEOUT_DEFAULT.as_secs() * 1000),
             connections_max: AtomicUsize::new(connections_max),
+            connections_ceiling: OnceLock::new(),
             eviction_hints: [AtomicU64::new(5), AtomicU64::new(10)],
             keepalive_secs: AtomicU64::new(300),
             log_level: AtomicU64::new(0),

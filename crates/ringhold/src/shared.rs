@@ -146,6 +146,7 @@ impl Shared {
     /// Counts a new connection outside the connection limit. Returns false if too many are open.
     pub(crate) fn admit_reserved(&self, admission: Admission) -> bool {
         self.reserve(admission).is_some_and(|(open, max)| {
+            let max = max.min(self.config.redis.reserve_ceiling.unwrap_or(max));
             let add = |count: usize| (count < max).then_some(count + 1);
             open.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
         })

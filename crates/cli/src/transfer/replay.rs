@@ -103,13 +103,8 @@ fn start_node(socket: &std::path::Path) -> anyhow::Result<Node> {
     config.node = "replay".to_owned();
     (config.http, config.resp_cluster) = (Vec::new(), Vec::new());
     config.resp = vec![ListenAddress::Unix(socket.to_owned())];
-    config.peer = "127.0.0.1:0".parse().map_err(anyhow::Error::msg)?;
-    // Without a secret, another user of this machine could join and read the keys.
-    let secret = socket.with_file_name("secret");
-    let mut random = [0_u8; 32];
-    std::io::Read::read_exact(&mut std::fs::File::open("/dev/urandom")?, &mut random)?;
-    std::fs::write(&secret, random.map(|byte| format!("{byte:02x}")).concat())?;
-    config.secret_file = Some(secret);
+    // Another user of this machine could otherwise join and read the keys.
+    config.redis.has_no_peer_port = true;
     let eighth = usize::try_from(config.memory / 8).unwrap_or(usize::MAX);
     config.value_len_max = Some(eighth.min(VALUE_LEN_CEILING));
     config.maxmemory_policy = "noeviction".to_owned();

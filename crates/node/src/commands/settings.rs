@@ -164,7 +164,10 @@ pub(crate) const SETTINGS: &[Setting] = &[
         |node| node.tunables.connections_max.load(Relaxed).to_string(),
         |text| parse_in_range(text, 1..=u32::MAX.into()),
         |node, count| {
-            node.tunables.connections_max.store(count.try_into().unwrap_or(usize::MAX), Relaxed);
+            // The value is stored for all nodes, whose limits on open files may differ.
+            let ceiling = node.tunables.connections_ceiling.get().copied().unwrap_or(usize::MAX);
+            let count = ceiling.min(count.try_into().unwrap_or(usize::MAX));
+            node.tunables.connections_max.store(count, Relaxed);
         },
     ),
     mutable(

@@ -78,7 +78,7 @@ impl fmt::Display for Unreachable {
 /// system call failed.
 pub(super) fn discover(
     params: DiscoveryParams,
-    listener: &TcpListener,
+    listener: Option<&TcpListener>,
     context: &StartContext<'_>,
     patience: &mut Patience<'_>,
     mut waiting_room: WaitingRoom<'_>,

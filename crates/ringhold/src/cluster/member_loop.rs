@@ -148,7 +148,7 @@ pub(super) struct MemberLoopInit {
     pub(super) shared: Arc<Shared>,
     pub(super) machine: MemberMachine,
     pub(super) shards: ShardDriver,
-    pub(super) listener: TcpListener,
+    pub(super) listener: Option<TcpListener>,
     pub(super) security: Arc<PeerSecurity>,
     pub(super) data: Option<DataDir>,
     /// Whether the node may abandon its own empty cluster to join one that recalls it.

@@ -82,7 +82,8 @@ impl<'a> Patience<'a> {
 /// The bound peer listener.
 #[derive(Debug)]
 pub(crate) struct PeerListener {
-    socket: TcpListener,
+    /// `None` if the port is closed. The port of `address` is then 0.
+    socket: Option<TcpListener>,
     pub(crate) address: SocketAddr,
     /// How long to listen for a recall. No cluster can know a port that the system chose.
     recall_wait: Duration,
@@ -98,7 +99,11 @@ impl PeerListener {
             ListenAddress::Tcp(_) | ListenAddress::Unix(_) => RECALL_WAIT,
         };
         let (socket, address) = bind_peer(address)?;
-        Ok(Self { socket, address, recall_wait })
+        Ok(Self { socket: Some(socket), address, recall_wait })
+    }
+
+    pub(crate) fn closed() -> Self {
+        Self { socket: None, address: ([127, 0, 0, 1], 0).into(), recall_wait: Duration::ZERO }
     }
 }
 
@@ -112,7 +117,7 @@ pub(crate) enum Entered {
 /// The result of cluster discovery, which runs before the rest of the node is created.
 #[derive(Debug)]
 pub(crate) struct Startup {
-    listener: PeerListener,
+    pub(crate) listener: PeerListener,
     security: Arc<PeerSecurity>,
     nonce: u128,
     data: Option<DataDir>,
@@ -133,7 +138,7 @@ impl Startup {
     /// conflicts with the settings.
     pub(crate) fn prepare(
         settings: &NodeConfig,
-        listener: PeerListener,
+        mut listener: PeerListener,
         context: &StartContext<'_>,
         patience: &mut Patience<'_>,
         waiting_room: WaitingRoom<'_>,
@@ -155,6 +160,11 @@ impl Startup {
             }
             is_log_obsolete = true;
         }
+        let logged = recovered.as_ref().and_then(LoggedCluster::of);
+        if listener.socket.is_none() && logged.is_some_and(|it| !it.is_single_node()) {
+            let bound = PeerListener::bind(&settings.peer).map_err(std::io::Error::other);
+            listener = bound.map_err(ClusterError::System)?;
+        }
         let nonce = random_u128().map_err(ClusterError::System)?;
         let mut params =
             discovery_params(settings, nonce, recovered.as_ref(), listener.recall_wait);
@@ -166,7 +176,7 @@ impl Startup {
         }
         context.rejoin.iter().for_each(|rejoin| rejoin.adjust(&mut params));
         let outcome =
-            bootstrap::discover(params, &listener.socket, context, patience, waiting_room)?;
+            bootstrap::discover(params, listener.socket.as_ref(), context, patience, waiting_room)?;
         let found = if let Outcome::Found(found) = outcome { Some(found) } else { None };
         let own = recovered.as_ref().and_then(|recovered| recovered.map.as_ref());
         if let Some((found, own)) = found.as_ref().zip(own) {

@@ -125,8 +125,10 @@ impl Instance {
         if let Some(mode) = settings.redis.socket_mode {
             bound[1].1.iter().try_for_each(|it| it.set_mode(mode)).map_err(StartError::Listen)?;
         }
-        let listener = PeerListener::bind(&settings.peer).map_err(StartError::Peer)?;
-        let peer = listener.address;
+        let listener = match settings.redis.has_no_peer_port {
+            true => PeerListener::closed(),
+            false => PeerListener::bind(&settings.peer).map_err(StartError::Peer)?,
+        };
         let waiting_room = WaitingRoom::new(&bound, settings);
         let entry = Startup::prepare(settings, listener, context, patience, waiting_room)
             .map_err(StartError::Cluster)?;
@@ -139,7 +141,8 @@ impl Instance {
         let shared = Arc::new(shared);
         crate::access::install(&shared, settings)?;
         let shards = entry.shards(&shared, settings);
-        let mut node = Self::run(bound, peer, &shared).map_err(StartError::System)?;
+        let mut node =
+            Self::run(bound, entry.listener.address, &shared).map_err(StartError::System)?;
         let outcome = match entry.enter(settings, &node.addresses, &shared, shards, patience) {
             Ok(Entered::Member(cluster)) => {
                 node.cluster = Some(cluster);

@@ -79,7 +79,7 @@ pub(crate) enum Change {
 /// All connections to other nodes.
 #[derive(Debug)]
 pub(crate) struct Connections {
-    listener: TcpListener,
+    listener: Option<TcpListener>,
     registry: Registry,
     security: Arc<PeerSecurity>,
     unauthenticated: Unauthenticated,
@@ -111,12 +111,14 @@ pub(crate) struct Connections {
 impl Connections {
     /// Starts accepting connections on `listener`.
     pub(crate) fn new(
-        listener: std::net::TcpListener,
+        listener: Option<std::net::TcpListener>,
         registry: Registry,
         security: Arc<PeerSecurity>,
     ) -> io::Result<Self> {
-        let mut listener = TcpListener::from_std(listener);
-        registry.register(&mut listener, LISTENER, Interest::READABLE)?;
+        let mut listener = listener.map(TcpListener::from_std);
+        listener
+            .iter_mut()
+            .try_for_each(|it| registry.register(it, LISTENER, Interest::READABLE))?;
         Ok(Self {
             listener,
             registry,
@@ -279,8 +281,10 @@ impl Connections {
         if self.backlog == Backlog::Empty {
             return;
         }
-        let accepted = (0..ACCEPTS_PER_BATCH)
-            .try_for_each(|_| self.listener.accept().map(|it| self.add_accepted(now, it.0)));
+        let accepted = (0..ACCEPTS_PER_BATCH).try_for_each(|_| {
+            let listener = self.listener.as_ref().ok_or(io::ErrorKind::WouldBlock)?;
+            listener.accept().map(|it| self.add_accepted(now, it.0))
+        });
         self.backlog = match accepted {
             Ok(()) => Backlog::Ready,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Backlog::Empty,

@@ -1,4 +1,4 @@
-//! The settings that only a stand-in for `redis-server` takes at its start.
+//! The settings that only the `ringhold` program passes, mostly as a stand-in for `redis-server`.
 
 use ringhold_node::commands::settings::{check_preset, preset};
 use ringhold_node::state::NodeState;
@@ -11,6 +11,12 @@ pub struct RedisSettings {
     values: Vec<(String, String)>,
     /// The permissions of the Unix sockets in `resp`.
     pub socket_mode: Option<u32>,
+    /// Whether the peer port stays closed, unless the metadata log has other members.
+    pub has_no_peer_port: bool,
+    /// The highest `maxclients` that the limit on open files allows.
+    pub connections_ceiling: Option<usize>,
+    /// The same for each kind of connection that `maxclients` does not count.
+    pub reserve_ceiling: Option<usize>,
     /// Takes each later value of `loglevel`.
     pub on_log_level: Option<fn(&str)>,
 }
@@ -30,6 +36,8 @@ impl RedisSettings {
             preset(name, value, node)
                 .map_err(|why| SettingsError::new("config", format!("{name}: {why}")))?;
         }
+        self.connections_ceiling
+            .inspect(|it| _ = node.tunables.connections_ceiling.get_or_init(|| *it));
         self.on_log_level.inspect(|it| _ = node.tunables.on_log_level.get_or_init(|| *it));
         Ok(())
     }

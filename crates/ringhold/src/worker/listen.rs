@@ -61,11 +61,11 @@ impl fmt::Display for ListenError {
                 self.address
             ),
             io::ErrorKind::PermissionDenied => {
-                write!(
-                    f,
-                    "permission denied to listen on {}: choose a port above 1023",
-                    self.address
-                )
+                let remedy = match self.address {
+                    ListenAddress::Tcp(_) => "a port above 1023",
+                    ListenAddress::Unix(_) => "a directory that this user may write to",
+                };
+                write!(f, "permission denied to listen on {}: choose {remedy}", self.address)
             }
             io::ErrorKind::AddrNotAvailable => {
                 write!(f, "{} is not an address of this machine", self.address)

@@ -26,10 +26,14 @@ pub(crate) struct BootstrapListener {
 
 impl BootstrapListener {
     /// Starts accepting connections on `listener`.
-    pub(crate) fn open(listener: &TcpListener, security: &Arc<PeerSecurity>) -> io::Result<Self> {
+    pub(crate) fn open(
+        listener: Option<&TcpListener>,
+        security: &Arc<PeerSecurity>,
+    ) -> io::Result<Self> {
         let poll = Poll::new()?;
         let registry = poll.registry().try_clone()?;
-        let connections = Connections::new(listener.try_clone()?, registry, Arc::clone(security))?;
+        let listener = listener.map(TcpListener::try_clone).transpose()?;
+        let connections = Connections::new(listener, registry, Arc::clone(security))?;
         let events = Events::with_capacity(EVENTS_PER_POLL);
         let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
         Ok(Self { poll, events, connections, waker, clock: Clock::start() })
@@ -95,7 +99,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a loopback port is free");
         listener.set_nonblocking(true).expect("the socket can be made nonblocking");
         let address = listener.local_addr().expect("the listener has an address");
-        let mut bootstrap_listener = BootstrapListener::open(&listener, &Arc::default())
+        let mut bootstrap_listener = BootstrapListener::open(Some(&listener), &Arc::default())
             .expect("the event queue can be created");
         let (to_main, proved) = sync_channel(1);
         let (go, to_go) = sync_channel(1);

@@ -37,7 +37,7 @@ fn detached() -> Fixture {
     let [poll, worker] = [(); 2].map(|()| Poll::new().expect("an event queue can be created"));
     let waker = Arc::new(Waker::new(poll.registry(), WAKER).expect("a waker can be created"));
     let registry = poll.registry().try_clone().expect("the registry can be cloned");
-    let mut connections = Connections::new(listener, registry, Arc::default())
+    let mut connections = Connections::new(Some(listener), registry, Arc::default())
         .expect("the listener can be registered");
     connections.add_accepted(Instant(0), TcpStream::from_std(stream));
     connections.all.get_mut(&ACCEPTED_FROM).expect("the connection was accepted").stage =
@@ -180,7 +180,7 @@ fn dial(addresses: &[SocketAddr], has_live: bool) -> Change {
     let live = listener.local_addr().ok().filter(|_| has_live);
     let mut poll = Poll::new().expect("an event queue can be created");
     let registry = poll.registry().try_clone().expect("the registry can be cloned");
-    let mut connections = Connections::new(listener, registry, Arc::default())
+    let mut connections = Connections::new(Some(listener), registry, Arc::default())
         .expect("the listener can be registered");
     let deadline = Instant(0).after(DIAL_TIMEOUT);
     connections.dial(deadline, DIALED_FROM, &[addresses, live.as_slice()].concat());
