@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use ringhold_wire::rdb::file::Entry;
-use ringhold_wire::rdb::writer::{Format, Writer, crashes_older_servers};
+use ringhold_wire::rdb::writer::{CLUSTER_PROPERTY, Format, Writer, crashes_older_servers};
 use tempfile::NamedTempFile;
 
 use super::connection::{Connection, field, number};
@@ -39,7 +39,7 @@ pub(crate) fn run(args: &ExportArgs) -> anyhow::Result<Exit> {
     let count = number(&info, "ringhold_named_namespaces").unwrap_or(0);
     job.report.warn("namespaces that are not databases, which only `ringhold backup` saves", count);
     select_permitted(&mut connection, &mut job)?;
-    let Some(server) = server else { return to_file(args, &ringhold, job, Clock::of(&info)) };
+    let Some(server) = server else { return to_file(args, &ringhold, job, &info) };
     ensure!(args.format.is_none(), "--format applies to files: leave it out for a server");
     let target = Target::connect(&server)?;
     ensure!(
@@ -127,7 +127,8 @@ fn report_differences(origin: &mut Target, importer: &mut Importer) -> anyhow::R
 }
 
 /// Writes a temporary file first, so that an incomplete export replaces nothing.
-fn to_file(args: &ExportArgs, ringhold: &Server, job: Job, clock: Clock) -> anyhow::Result<Exit> {
+fn to_file(args: &ExportArgs, ringhold: &Server, job: Job, info: &str) -> anyhow::Result<Exit> {
+    let clock = Clock::of(info);
     job.args.check_distinct_targets()?;
     let path = Path::new(&args.target);
     let is_stream = args.target == "-" || path.metadata().is_ok_and(|it| !it.is_file());
@@ -148,10 +149,15 @@ fn to_file(args: &ExportArgs, ringhold: &Server, job: Job, clock: Clock) -> anyh
     let state = download(ringhold, &job, tempfile::tempfile_in(&directory)?).context(INCOMPLETE)?;
     let mut source = Source { ringhold, reader, state };
     let new_sink = |job, format| {
-        anyhow::Ok(FileSink {
-            is_forced: args.force,
-            ..FileSink::new(job, clock, temporary.reopen()?, format)
-        })
+        let mut sink = FileSink::new(job, clock, temporary.reopen()?, format);
+        if let Some(id) = field(info, "ringhold_cluster_id") {
+            sink.writer.property(
+                CLUSTER_PROPERTY,
+                format!("{id:0>32}").as_bytes(),
+                &mut sink.buffer,
+            );
+        }
+        anyhow::Ok(FileSink { is_forced: args.force, ..sink })
     };
     let mut sink = new_sink(job, format)?;
     let mut result = source.read(&mut sink);

@@ -11,7 +11,7 @@ use ringhold_node::snapshot::cut::{Cursor, Round, StepError};
 use ringhold_wire::rdb::Encoded;
 use ringhold_wire::rdb::file::Entry;
 use ringhold_wire::rdb::sync::MARK_LEN;
-use ringhold_wire::rdb::writer::{Format, Writer, crashes_older_servers};
+use ringhold_wire::rdb::writer::{CLUSTER_PROPERTY, Format, Writer, crashes_older_servers};
 use tokio::time::{sleep, timeout};
 
 use super::routes::State;
@@ -100,6 +100,9 @@ fn start_file(
         .into());
     }
     let mut writer = Writer::new(format, out);
+    if let Some(view) = &view {
+        writer.property(CLUSTER_PROPERTY, format!("{:032x}", view.map.cluster.0).as_bytes(), out);
+    }
     libraries.iter().for_each(|(_, library)| writer.library(&library.source, out));
     Ok(writer)
 }

@@ -13,6 +13,13 @@ const POLL_PERIOD: Duration = Duration::from_millis(10);
 
 #[doc(hidden)]
 impl Node {
+    /// Returns the id of the cluster, as the files that are exported from it have it.
+    #[must_use]
+    pub fn cluster_id(&self) -> String {
+        let view = self.supervisor.local.shared().status.view();
+        format!("{:032x}", view.expect("a started node is a cluster member").map.cluster.0)
+    }
+
     /// Blocks until the node has restored a backup or has gone on without one.
     pub fn await_restore(&self) {
         while self.local().shared().node.loading.awaits_restore() {

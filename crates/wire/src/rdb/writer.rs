@@ -6,6 +6,9 @@ use super::encode::{number, string};
 use super::file::{Checksum, DATABASE, DEADLINE_MS, END, Entry, FUNCTIONS, HEADER_LEN, PROPERTY};
 use super::{Element, Encoded, Kind, Part, RdbError, value};
 
+/// The property with the id of the cluster that a file is a copy of, in 32 hexadecimal digits.
+pub const CLUSTER_PROPERTY: &str = "ringhold-cluster";
+
 /// The servers that a file is for. They differ in the TTLs of hash fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Format {
