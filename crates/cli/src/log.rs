@@ -110,10 +110,12 @@ pub(crate) struct Log(SyncSender<Message>);
 
 impl Log {
     /// Installs the process's subscriber. Events of other crates are not logged.
-    pub(crate) fn install(args: LogArgs, path: Option<PathBuf>) -> anyhow::Result<Self> {
-        if let Some(path) = &path {
-            open(path).with_context(|| format!("cannot open the logfile {}", path.display()))?;
-        }
+    ///
+    /// If `logfile` cannot be opened, it is cleared, and the log goes to standard error.
+    pub(crate) fn install(args: LogArgs, logfile: &mut Option<PathBuf>) -> anyhow::Result<Self> {
+        let error = logfile.as_deref().and_then(|path| open(path).err());
+        let failure = error.and_then(|error| Some((logfile.take()?, error)));
+        let path = logfile.clone();
         let (sender, receiver) = sync_channel(QUEUED_MAX);
         let queue = Queue { sender: sender.clone(), dropped: Arc::default() };
         let dropped = Arc::clone(&queue.dropped);
@@ -131,6 +133,12 @@ impl Log {
             registry.with(layer.json().flatten_event(true).with_span_list(false)).try_init()?;
         } else {
             registry.with(layer).try_init()?;
+        }
+        if let Some((path, error)) = failure {
+            tracing::warn!(
+                "logging here, because the logfile {} cannot be opened: {error}",
+                path.display()
+            );
         }
         Ok(Self(sender))
     }

@@ -3,9 +3,12 @@
 //! Its settings are [read](directives) before the flags are parsed, and [translated](table) into
 //! flags of `serve`. They thus override the environment, as an image's defaults require, and yield
 //! to Ringhold's own flags. A setting is applied, named in a warning, or refused; never dropped.
+//! It is refused only if ignoring it could lose data or weaken access.
 
 mod directives;
 pub(crate) mod dump;
+mod image;
+mod problems;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -21,7 +24,8 @@ use ringhold::settings::NodeConfig;
 
 use directives::Line;
 pub(crate) use directives::split;
-use translation::{Surroundings, Translation};
+use problems::Problems;
+use translation::Surroundings;
 
 const PROGRAMS: [&str; 2] = ["redis-server", "valkey-server"];
 /// The variables in which images of Redis take a password, and further flags.
@@ -73,15 +77,18 @@ fn translate_in(
         return Ok((words, Vec::new()));
     };
     let Line { own, mut directives } = Line::parse(words.split_off(2), subcommand)?;
-    if is_stand_in {
-        directives.splice(..0, variables::directives(variables)?);
-    }
     let surroundings = Surroundings { own: &own, variables, is_stand_in };
-    let Translation { flags, mut warnings } = Translation::of(&directives, &surroundings)?;
-    for name in FLAG_VARIABLES.into_iter().filter(|it| !is_stand_in && variables(it).is_some()) {
-        warnings.push(format!("ignoring {name}: put its flags on the command line"));
+    let mut problems = Problems::default();
+    if is_stand_in {
+        directives = image::directives(directives, variables, &mut problems);
+    } else {
+        image::check_unread(&directives, &surroundings, &mut problems);
     }
-    Ok(([words, flags, own].concat(), warnings))
+    let flags = translation::flags_of(&directives, &surroundings, &mut problems);
+    for name in FLAG_VARIABLES.into_iter().filter(|it| !is_stand_in && variables(it).is_some()) {
+        problems.warn(format!("ignoring {name}: put its flags on the command line"));
+    }
+    Ok(([words, flags, own].concat(), problems.conclude()?))
 }
 
 /// Returns a warning for each thing that a Redis in this place would use and the node does not.

@@ -4,6 +4,7 @@ mod banner;
 mod flags;
 mod headings;
 mod memory;
+mod open_files;
 mod stand_in;
 mod stop;
 mod supervision;
@@ -40,8 +41,8 @@ pub(crate) fn run(mut args: ServeArgs, warnings: &[String]) -> anyhow::Result<Ex
     // A file that cannot be read is reported below, in the log format that the flags select.
     args.log = args.log.or_file(&args.read_file().unwrap_or_default());
     let is_json = args.log.is_json();
+    let log = Log::install(args.log, &mut args.stand_in.logfile)?;
     let has_file = args.stand_in.logfile.is_some();
-    let log = Log::install(args.log, args.stand_in.logfile.clone())?;
     warnings.iter().for_each(|warning| warn!("{warning}"));
     match serve(args, &log) {
         // Every line of a JSON log must be JSON, including the last.
@@ -72,7 +73,8 @@ fn serve(args: ServeArgs, log: &Log) -> anyhow::Result<Exit> {
     let rdb = stand_in.load_rdb.as_deref().filter(|_| settings.join.is_empty());
     leftovers(&settings, rdb).iter().for_each(|warning| warn!("{warning}"));
     let mut signals = Signals::new(SIGNALS).context("cannot install signal handlers")?;
-    raise_open_file_limit(&settings);
+    open_files::fit_connections(&mut settings);
+    stand_in.announce_memory(&settings);
     let (node, _pid_file) = start(&mut settings, rdb, &stand_in)?;
     if is_json || stand_in.logfile.is_some() {
         log_start(&node, &settings);
@@ -119,6 +121,7 @@ fn start(
     let node = Node::start_with(settings)?;
     // A second start has failed by now, and left the file of the first alone.
     let pid_file = stand_in.write_pid();
+    rdb.inspect(|path| dump::remember(path, settings, &node));
     rdb.filter(|_| is_due).map_or(Ok(()), |path| dump::load(path, &node))?;
     startup::end();
     node.admit_clients();
@@ -172,34 +175,5 @@ fn reload(node: &Node, settings: &NodeConfig) {
         (None, _) => info!("received SIGHUP: no passwords to reload without --password-file"),
         (Some(path), Ok(())) => info!("reloaded the passwords from {}", path.display()),
         (Some(_), Err(failure)) => error!("{failure}; keeping the previous passwords"),
-    }
-}
-
-/// Raises the open file limit to cover `--max-connections`, and warns if it cannot.
-fn raise_open_file_limit(settings: &NodeConfig) {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
-    let connections = settings.connections_max;
-    let listeners = settings.http.len()
-        + settings.resp.len()
-        + settings.resp_cluster.len()
-        + settings.memcached.len()
-        + settings.resp_replica.len();
-    // Each worker needs its listeners, an epoll instance, a waker and an `io_uring`.
-    let own = settings.threads.saturating_mul(listeners + 3).saturating_add(64);
-    let needed = u64::try_from(connections.saturating_add(own)).unwrap_or(u64::MAX);
-    let now = getrlimit(Resource::Nofile);
-    if now.current.is_none_or(|limit| limit >= needed) {
-        return;
-    }
-    let wanted =
-        Rlimit { current: Some(needed.min(now.maximum.unwrap_or(needed))), maximum: now.maximum };
-    let is_raised = setrlimit(Resource::Nofile, wanted).is_ok();
-    if !is_raised || now.maximum.is_some_and(|max| max < needed) {
-        let allowed = now.maximum.or(now.current).unwrap_or(0);
-        warn!(
-            "the open file limit is {allowed}, but {connections} connections need \
-             {needed}: raise the limit (ulimit -n {needed}) or lower --max-connections"
-        );
     }
 }

@@ -108,7 +108,7 @@ fn is_redis_file(path: &Path) -> bool {
     words.is_some_and(|(name, rest)| table::is_known(name) && !rest.trim_start().starts_with('='))
 }
 
-fn read_file(
+pub(super) fn read_file(
     path: &Path,
     directives: &mut Vec<Directive>,
     file_count: &mut usize,

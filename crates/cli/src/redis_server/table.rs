@@ -22,12 +22,16 @@ pub(super) enum Value {
 pub(super) enum Rule {
     /// The setting is this flag.
     Flag(&'static str, Value),
+    /// Like `Flag`, but it protects nothing, so a value that the flag lacks is only a warning.
+    Optional(&'static str, Value),
     /// The setting is the initial value of that of `CONFIG SET`.
     Preset,
     /// Several settings make up some flags together.
     Combined,
-    /// The setting is refused with this explanation, unless it has a harmless value.
+    /// Ignoring the setting would lose data or weaken access, unless it has one of these values.
     Refused { unless: &'static [&'static str], why: &'static str },
+    /// The setting gets a warning of its own, unless it has a value that a node meets anyway.
+    Unmet { unless: &'static [&'static str], why: &'static str },
     /// The setting tunes a mechanism that Ringhold lacks, and is named in a warning.
     Ignored,
 }
@@ -40,29 +44,31 @@ const fn only(unless: &'static [&'static str], why: &'static str) -> Rule {
     Rule::Refused { unless, why }
 }
 
+const fn unmet(unless: &'static [&'static str], why: &'static str) -> Rule {
+    Rule::Unmet { unless, why }
+}
+
 const REPLICA: Rule = only(
     &["no one"],
     "nodes form a cluster with --join, and `ringhold import --follow` copies a running Redis",
 );
-const NO_SUCH_FEATURE: Rule = only(&["no", "0", ""], "Ringhold has no such feature: remove it");
-const SHUTDOWN: Rule = only(&["default"], "a stop saves unless `save \"\"` is set: remove it");
-const PASSPHRASE: Rule = refused("decrypt the key with `openssl pkey -in FILE -out new.key`");
+const CIPHERS: Rule = unmet(&[""], "a node offers only ECDHE with AEAD ciphers");
 
 /// A name that ends with a hyphen stands for all that start with it.
 const RULES: &[(&str, Rule)] = &[
     ("aclfile", Rule::Flag("acl-file", Value::Path)),
     ("availability-zone", Rule::Flag("zone", Value::Same)),
     ("io-threads", Rule::Flag("threads", Value::Same)),
-    ("log-format", Rule::Flag("log-format", Value::LogFormat)),
-    ("logfile", Rule::Flag("logfile", Value::Path)),
-    ("loglevel", Rule::Flag("log-level", Value::LogLevel)),
+    ("log-format", Rule::Optional("log-format", Value::LogFormat)),
+    ("logfile", Rule::Optional("logfile", Value::Path)),
+    ("loglevel", Rule::Optional("log-level", Value::LogLevel)),
     ("maxclients", Rule::Flag("max-connections", Value::Same)),
     ("maxmemory", Rule::Flag("memory", Value::Size)),
     ("maxmemory-policy", Rule::Flag("maxmemory-policy", Value::Same)),
     ("min-replicas-to-write", Rule::Flag("min-insync", Value::Replicas)),
     ("min-slaves-to-write", Rule::Flag("min-insync", Value::Replicas)),
     ("notify-keyspace-events", Rule::Flag("notify-keyspace-events", Value::Same)),
-    ("pidfile", Rule::Flag("pidfile", Value::Path)),
+    ("pidfile", Rule::Optional("pidfile", Value::Path)),
     ("protected-mode", Rule::Flag("insecure", Value::No)),
     ("proto-max-bulk-len", Rule::Flag("max-value", Value::Size)),
     ("requirepass", Rule::Flag("requirepass", Value::Same)),
@@ -80,24 +86,19 @@ const RULES: &[(&str, Rule)] = &[
     ("tcp-keepalive", Rule::Preset),
     ("tracking-table-max-keys", Rule::Preset),
     ("bind", Rule::Combined),
-    ("databases", Rule::Combined),
     ("dbfilename", Rule::Combined),
     ("dir", Rule::Combined),
     ("include", Rule::Combined),
     ("port", Rule::Combined),
     ("rename-command", Rule::Combined),
     ("save", Rule::Combined),
-    ("stop-writes-on-bgsave-error", Rule::Combined),
     ("tls-auth-clients", Rule::Combined),
     ("tls-ca-cert-file", Rule::Combined),
     ("tls-cert-file", Rule::Combined),
-    ("tls-ciphers", Rule::Combined),
-    ("tls-ciphersuites", Rule::Combined),
     ("tls-key-file", Rule::Combined),
     ("tls-port", Rule::Combined),
     ("tls-protocols", Rule::Combined),
     ("unixsocket", Rule::Combined),
-    ("acl-pubsub-default", only(&["resetchannels"], "add `&*` to the rules of each user instead")),
     (
         "appendonly",
         only(
@@ -107,40 +108,36 @@ const RULES: &[(&str, Rule)] = &[
              `--appendonly no --save 60 1`, which sets --snapshot-dir and --backup-dir",
         ),
     ),
-    ("bind-source-addr", NO_SUCH_FEATURE),
-    ("client-default-resp", only(&["2"], "clients choose their protocol with HELLO")),
-    ("client-query-buffer-limit", only(&["1gb", "1073741824"], "use --max-pipeline instead")),
     (
         "cluster-enabled",
         only(&["no"], "nodes form a cluster with --join, and serve its clients on --resp-cluster"),
     ),
-    (
-        "daemonize",
-        only(&["no"], "a node stays in the foreground: use systemd, or start it with `&`"),
-    ),
-    ("enable-", NO_SUCH_FEATURE),
-    ("gopher-enabled", NO_SUCH_FEATURE),
-    ("import-mode", NO_SUCH_FEATURE),
-    ("latency-tracking-info-percentiles", only(&["50 99 99.9"], "use LATENCY HISTOGRAM instead")),
-    ("loadmodule", refused("Ringhold has no modules")),
-    ("locale-collate", only(&["", "c", "c.utf-8", "posix"], "strings are compared by their bytes")),
-    ("log-timestamp-format", only(&["legacy", "iso8601"], "times are logged as iso8601")),
-    ("lua-enable-", NO_SUCH_FEATURE),
-    ("maxmemory-clients", only(&["0"], "use --max-in-flight instead")),
-    ("oom-score-adj", only(&["no"], "set the score in systemd or in the container's settings")),
     ("primaryof", REPLICA),
     ("replicaof", REPLICA),
     ("sentinel", refused("every node answers Sentinel clients on its --resp port")),
-    ("shutdown-on-", SHUTDOWN),
     ("slaveof", REPLICA),
-    ("socket-mark-id", NO_SUCH_FEATURE),
-    ("supervised", only(&["no", "auto", "systemd"], "a node notifies only systemd")),
-    ("syslog-enabled", only(&["no"], "collect standard error, or set logfile")),
-    ("tls-auth-clients-user", only(&["off"], "clients log in with a password")),
-    ("tls-ca-cert-dir", refused("join the certificates in one file for --tls-ca-cert-file")),
-    ("tls-key-file-pass", PASSPHRASE),
-    ("unixsocketgroup", only(&[""], "run the node with that group")),
     ("user", refused("move the `user` lines to a file for --acl-file")),
+    ("acl-pubsub-default", unmet(&["resetchannels"], "add `&*` to the rules of each user instead")),
+    ("client-default-resp", unmet(&["2"], "clients choose their protocol with HELLO")),
+    ("client-query-buffer-limit", unmet(&["1gb"], "use --max-pipeline instead")),
+    ("daemonize", unmet(&["no"], "a node stays in the foreground: use systemd, or add `&`")),
+    ("databases", unmet(&["16"], "there are 16, and `ringhold ns set` creates more namespaces")),
+    ("latency-tracking-info-percentiles", unmet(&["50 99 99.9"], "use LATENCY HISTOGRAM instead")),
+    ("loadmodule", unmet(&[], "Ringhold has no modules, so their commands are unknown")),
+    ("locale-collate", unmet(&["", "c", "c.utf-8", "posix"], "strings are compared as bytes")),
+    ("log-timestamp-format", unmet(&["legacy", "iso8601"], "times are logged as iso8601")),
+    ("maxmemory-clients", unmet(&["0"], "use --max-in-flight instead")),
+    ("oom-score-adj", unmet(&["no"], "set the score in systemd or in the container's settings")),
+    ("shutdown-on-", unmet(&["default", "save"], "of its options, only `save` has an effect")),
+    ("stop-writes-on-bgsave-error", unmet(&["no"], "watch rdb_last_bgsave_status instead")),
+    ("supervised", unmet(&["no", "auto", "systemd"], "a node notifies only systemd")),
+    ("syslog-enabled", unmet(&["no"], "collect standard error, or set logfile")),
+    ("tls-auth-clients-user", unmet(&["off"], "clients log in with a password")),
+    ("tls-ca-cert-dir", unmet(&[""], "join the certificates in one file for tls-ca-cert-file")),
+    ("tls-ciphers", CIPHERS),
+    ("tls-ciphersuites", CIPHERS),
+    ("tls-key-file-pass", unmet(&[""], "decrypt the key: `openssl pkey -in FILE -out new.key`")),
+    ("unixsocketgroup", unmet(&[""], "no group gets access: remove it, and run with that group")),
 ];
 
 /// The names of the ignored settings, in the same form.

@@ -108,12 +108,7 @@ fn setting_that_cannot_be_kept_is_refused_with_its_remedy() {
         ("--appendonly|yes", "--snapshot-dir"),
         ("--replicaof|host|1", "--follow"),
         ("--maxmemory|lots", "256mb"),
-        ("--databases|50", "ns set"),
         ("--unixsocketperm|999", "octal"),
-        ("--slowlog-max-len|-5", "between"),
-        ("--client-output-buffer-limit|other|0|0|0", "pubsub"),
-        ("--acl-pubsub-default|allchannels", "&*"),
-        ("--syslog-enabled|yes", "logfile"),
         ("--tls-port|1|--tls-protocols|TLSv1.3", "TLS 1.2 and 1.3"),
         ("--save|60", "pairs"),
         ("--port|70000", "number"),
@@ -183,10 +178,64 @@ fn variables_of_other_images_apply_unless_a_flag_overrides_them() {
             &["=a b ", "timeout=2", "=volatile-lru"],
         ),
         ("VALKEY_DISABLE_COMMANDS=FLUSHDB,KEYS|VALKEY_PORT_NUMBER=7", &["=flushdb,keys", ":7 "]),
+        (&format!("REDIS_PASSWORD=q|{file}"), &["=q ", "ignoring REDIS_PASSWORD_FILE"]),
+        ("RINGHOLD_RESP=0.0.0.0:1|REDIS_ALLOW_REMOTE_CONNECTIONS=no", &["--resp=127.0.0.1:6379"]),
+        ("REDIS_RDB_POLICY=900#1 30#5|REDIS_IO_THREADS=3", &["interval=30 ", "--threads=3"]),
+        ("REDIS_RDB_POLICY_DISABLED=yes|REDIS_AOF_ENABLED=no", &["!--snapshot-dir", "!error"]),
+        ("REDIS_DATA_DIR=missing|REDIS_MASTER_HOST=h", &["!error", "_DATA_DIR", "_MASTER_HOST"]),
+        ("REDIS_DISABLE_COMMANDS_FILE=missing", &["error", "REDIS_DISABLE_COMMANDS_FILE"]),
         ("REDIS_AOF_ENABLED=yes", &["error", "REDIS_AOF_ENABLED"]),
         ("REDIS_TLS_ENABLED=yes", &["error", "--tls-port"]),
         ("REDIS_EXTRA_FLAGS=--requirepas secret", &["error", "!secret"]),
     ] {
         check(&format!("{variables}|ringhold|redis-server|--timeout|2"), expected);
     }
+}
+
+#[test]
+fn setting_that_protects_nothing_is_a_warning() {
+    for (flags, expected) in [
+        ("--databases|50", "ns set"),
+        ("--slowlog-max-len|-5", "slowlog-max-len=0 "),
+        ("--lua-time-limit|120000", "using 60000"),
+        ("--client-output-buffer-limit|other|0|0|0", "pubsub"),
+        ("--acl-pubsub-default|allchannels", "&*"),
+        ("--log-format logfmt", "legacy or json"),
+        ("--unixsocket|s|--unixsocketperm|770|--unixsocketgroup|web", "--socket-mode=448 "),
+        ("--unixsocket|s|--unixsocketperm|777|--unixsocketgroup|web", "--socket-mode=511 "),
+        ("--save||--shutdown-on-sigterm|save", "--snapshot-dir=."),
+    ] {
+        check(&format!("ringhold|serve|{flags}"), &["!error:", expected]);
+    }
+}
+
+#[test]
+fn port_0_closes_the_peer_port_unless_a_setting_expects_peers() {
+    let line = "ringhold|redis-server|--port|0|--unixsocket|s";
+    check(&format!("RINGHOLD_PEER=0.0.0.0:7381|{line}"), &["--no-peer-port"]);
+    check(&format!("RINGHOLD_PEER=127.0.0.1:1|{line}"), &["!--no-peer-port"]);
+    for flags in ["--peer|127.0.0.1:1", "--join|a:1", "--secret-file|s"] {
+        check(&format!("{line}|{flags}"), &["!--no-peer-port", "!error"]);
+    }
+    let tls = "--tls-port|1|--tls-cert-file|c|--tls-key-file|k|--tls-auth-clients|no";
+    check(&format!("{line}|{tls}"), &["--no-peer-port", "--http=none", "--resp-cluster=none"]);
+}
+
+#[test]
+fn mounted_files_override_variables_and_yield_to_flags() {
+    let folder = Folder::default();
+    std::fs::create_dir_all(folder.join("valkey/mounted-etc")).unwrap();
+    folder
+        .write("valkey/mounted-etc/overrides.conf", "requirepass own\nport 2\ntimeout 2\nsave ''");
+    let image = format!(
+        "BITNAMI_ROOT_DIR={}|REDIS_PORT_NUMBER=1|REDIS_EXTRA_FLAGS=--timeout 3|ringhold",
+        folder.arg("")
+    );
+    let line = format!("{image}|redis-server");
+    check(&line, &["=own ", ":2 ", "timeout=3", "append-only", "--snapshot-dir"]);
+    check(&format!("{line}|--appendonly|no"), &["!append-only", "!--snapshot-dir"]);
+    check(&format!("{image}|serve"), &["error", "overrides.conf"]);
+    check(&format!("{image}|serve|--password-file|p"), &["!error", "overrides.conf"]);
+    folder.write("valkey/mounted-etc/valkey.conf", "appendonly yes");
+    check(&line, &["error", "valkey.conf, line 1"]);
 }

@@ -29,12 +29,36 @@ impl Directive {
         self.text()?.parse().map_err(|_| self.error("it takes a number within its range"))
     }
 
-    /// The error repeats no value, which may be a password.
-    pub(super) fn error(&self, why: &str) -> anyhow::Error {
+    pub(super) fn has_word(&self, word: &str) -> bool {
+        self.words().iter().any(|it| it.eq_ignore_ascii_case(word))
+    }
+
+    /// Names the setting and its place, but no value, which may be a password.
+    pub(super) fn label(&self) -> String {
         let place = self.place.as_ref().map(|place| format!(" ({place})")).unwrap_or_default();
         let name = escaped(&String::from_iter(self.name.chars().take(64)));
-        anyhow!("cannot use the Redis setting `{name}`{place}: {why}")
+        format!("the Redis setting `{name}`{place}")
     }
+
+    pub(super) fn error(&self, why: &str) -> anyhow::Error {
+        anyhow!("cannot use {}: {why}", self.label())
+    }
+
+    pub(super) fn warning(&self, why: &str) -> String {
+        format!("ignoring {}: {why}", self.label())
+    }
+}
+
+/// Returns the accepted number that is nearest to a `refused` one. Each range contains 1.
+pub(super) fn clamped(mut refused: i128, is_accepted: impl Fn(i128) -> bool) -> Option<i128> {
+    let mut accepted = Some(1).filter(|it| is_accepted(*it))?;
+    while refused.abs_diff(accepted) > 1 {
+        match refused.midpoint(accepted) {
+            middle if is_accepted(middle) => accepted = middle,
+            middle => refused = middle,
+        }
+    }
+    Some(accepted)
 }
 
 /// Returns the value of the flag, or `None` if the flag keeps its default.

@@ -3,71 +3,124 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use clap::Command;
 
 use super::Variables;
 use super::directives::{Directive, Line, read, split};
+use super::problems::Problems;
 
-/// Returns the full name and the value of a variable under either prefix.
-fn find(suffix: &str, variables: Variables<'_>) -> Option<(String, OsString)> {
-    let mut names = ["REDIS", "VALKEY"].into_iter().map(|prefix| format!("{prefix}_{suffix}"));
-    names.find_map(|name| variables(&name).map(|value| (name, value)))
+/// The variables that stand for a setting, without their prefix.
+const SETTINGS: [(&str, &str); 11] = [
+    ("ACLFILE", "aclfile"),
+    ("ALLOW_REMOTE_CONNECTIONS", "bind"),
+    ("AOF_ENABLED", "appendonly"),
+    ("DATA_DIR", "dir"),
+    ("DISABLE_COMMANDS", "rename-command"),
+    ("IO_THREADS", "io-threads"),
+    ("IO_THREADS_DO_READS", "io-threads-do-reads"),
+    ("PORT_NUMBER", "port"),
+    ("RDB_POLICY_DISABLED", "save"),
+    ("RDB_POLICY", "save"),
+    ("REPLICATION_MODE", "replicaof"),
+];
+/// The variables that mean nothing to a single primary without TLS.
+const IGNORED: &str = "CLUSTER_CREATOR DATABASE MASTER_HOST MASTER_PASSWORD MASTER_PORT_NUMBER \
+    NODES PRIMARY_HOST PRIMARY_PASSWORD PRIMARY_PORT_NUMBER REPLICA_IP REPLICA_PORT SENTINEL_HOST \
+    SENTINEL_MASTER_NAME SENTINEL_PASSWORD SENTINEL_PORT_NUMBER SENTINEL_PRIMARY_NAME \
+    TLS_AUTH_CLIENTS TLS_CA_DIR TLS_CA_FILE TLS_CERT_FILE TLS_DH_PARAMS_FILE TLS_KEY_FILE \
+    TLS_KEY_FILE_PASS TLS_PORT TLS_PORT_NUMBER";
+
+/// The full name and the value of a variable, if it is set.
+type Found = Option<(String, OsString)>;
+
+/// Returns the forms of a variable that are set, in the order of their precedence.
+fn forms(suffix: &str, variables: Variables<'_>) -> Vec<(String, OsString)> {
+    let names =
+        ["", "_FILE"].map(|end| ["REDIS", "VALKEY"].map(|it| format!("{it}_{suffix}{end}")));
+    names.into_iter().flatten().filter_map(|it| variables(&it).map(|value| (it, value))).collect()
 }
 
-pub(super) fn is_yes(value: &OsString) -> bool {
+/// Looks up a variable under either prefix, or in the file that its `_FILE` form names.
+pub(super) fn find(suffix: &str, variables: Variables<'_>) -> anyhow::Result<Found> {
+    let Some((name, value)) = forms(suffix, variables).into_iter().next() else { return Ok(None) };
+    let value = if name.ends_with(suffix) { value } else { contents(&name, &value)? };
+    Ok(Some((name, value)))
+}
+
+fn contents(name: &str, path: &OsString) -> anyhow::Result<OsString> {
+    let text = read(path.as_ref()).with_context(|| format!("cannot read the file in {name}"))?;
+    ensure!(!text.trim_ascii().is_empty(), "the file in {name} is empty");
+    Ok(OsString::from_vec(text.trim_ascii_end().to_vec()))
+}
+
+fn is_yes(value: &OsString) -> bool {
     ["yes", "true", "1"].iter().any(|it| value.eq_ignore_ascii_case(it))
 }
 
 pub(super) fn password(variables: Variables<'_>) -> anyhow::Result<Option<OsString>> {
-    let (None, Some((name, path))) =
-        (find("PASSWORD", variables), find("PASSWORD_FILE", variables))
-    else {
-        return Ok(find("PASSWORD", variables).map(|it| it.1));
-    };
-    let text = read(path.as_ref()).with_context(|| format!("cannot read the file in {name}"))?;
-    ensure!(!text.trim_ascii().is_empty(), "the file in {name} has no password");
-    Ok(Some(OsString::from_vec(text.trim_ascii_end().to_vec())))
+    Ok(find("PASSWORD", variables)?.map(|it| it.1))
 }
 
-/// Returns the settings other than the password. Those of the command line override them.
-pub(super) fn directives(variables: Variables<'_>) -> anyhow::Result<Vec<Directive>> {
+pub(super) fn allows_empty_password(variables: Variables<'_>) -> anyhow::Result<bool> {
+    let name = "ALLOW_EMPTY_PASSWORD_FILE";
+    let from_file = || variables(name).map(|path| contents(name, &path));
+    let value = variables("ALLOW_EMPTY_PASSWORD").map(Ok).or_else(from_file).transpose()?;
+    Ok(value.as_ref().is_some_and(is_yes))
+}
+
+/// Returns the settings other than the password and the [`flags`].
+pub(super) fn directives(variables: Variables<'_>, problems: &mut Problems) -> Vec<Directive> {
     let mut all = Vec::new();
-    let mut add = |name: &str, (place, value)| {
-        all.push(Directive { name: name.to_owned(), values: vec![value], place: Some(place) });
-    };
-    for (name, found) in [
-        ("aclfile", find("ACLFILE", variables)),
-        ("appendonly", find("AOF_ENABLED", variables).filter(|it| is_yes(&it.1))),
-        ("port", find("PORT_NUMBER", variables)),
-        (
-            "replicaof",
-            find("REPLICATION_MODE", variables).filter(|it| it.1 == "slave" || it.1 == "replica"),
-        ),
-    ] {
-        found.into_iter().for_each(|it| add(name, it));
+    for (suffix, name) in SETTINGS {
+        let Some(Some((place, value))) = problems.check(find(suffix, variables)) else { continue };
+        all.extend(lines_of(suffix, value).into_iter().map(|value| Directive {
+            name: name.to_owned(),
+            values: vec![value],
+            place: Some(place.clone()),
+        }));
     }
-    if let Some((place, list)) = find("DISABLE_COMMANDS", variables) {
-        for name in list.to_string_lossy().split([',', ' ']).filter(|it| !it.is_empty()) {
-            add("rename-command", (place.clone(), name.into()));
+    let tls = problems.check(find("TLS_ENABLED", variables)).flatten();
+    if let Some((name, _)) = tls.filter(|it| is_yes(&it.1)) {
+        problems.refuse(&anyhow!(
+            "cannot use {name}: replace it with the flags --tls-port, --tls-cert-file and --tls-key-file"
+        ));
+    }
+    for suffix in SETTINGS.iter().map(|it| it.0).chain(["PASSWORD", "EXTRA_FLAGS"]) {
+        if let [(used, _), (other, _), ..] = &forms(suffix, variables)[..] {
+            problems.warn(format!("ignoring {other}, because {used} is set: keep one"));
         }
     }
-    if let Some((name, value)) = find("TLS_ENABLED", variables) {
-        ensure!(
-            !is_yes(&value),
-            "cannot use {name}: replace it with the flags --tls-port, --tls-cert-file and --tls-key-file"
-        );
+    for (name, _) in IGNORED.split(' ').flat_map(|it| forms(it, variables)) {
+        problems.warn(format!("ignoring {name}, which has no equivalent"));
     }
-    for (name, text) in ["ARGS", "EXTRA_FLAGS"].into_iter().filter_map(|it| find(it, variables)) {
-        let words = split(text.as_encoded_bytes())
-            .with_context(|| format!("{name} has unbalanced quotes"))?;
-        // Some settings are flags of Ringhold too, which a command without flags leaves to Redis.
-        let line = Line::parse(words, &Command::new("redis-server"))?;
-        ensure!(
-            line.own.is_empty(),
-            "{name} has a word that is no setting of Redis: check its spelling"
-        );
-        all.extend(line.directives);
+    all
+}
+
+/// Returns the value of each line of `redis.conf` that a variable stands for.
+fn lines_of(suffix: &str, value: OsString) -> Vec<OsString> {
+    let text = value.to_string_lossy();
+    match suffix {
+        "ALLOW_REMOTE_CONNECTIONS" => Vec::from_iter((!is_yes(&value)).then(|| "127.0.0.1".into())),
+        "AOF_ENABLED" => vec![if is_yes(&value) { "yes" } else { "no" }.into()],
+        "DISABLE_COMMANDS" => text.replace(',', " ").split_whitespace().map(Into::into).collect(),
+        "RDB_POLICY" => vec![text.replace('#', " ").into()],
+        "RDB_POLICY_DISABLED" => Vec::from_iter(is_yes(&value).then(OsString::new)),
+        "REPLICATION_MODE" if text != "slave" && text != "replica" => Vec::new(),
+        _ => vec![value],
     }
-    Ok(all)
+}
+
+/// Returns the settings in a variable that has flags of `redis-server`.
+pub(super) fn flags(suffix: &str, variables: Variables<'_>) -> anyhow::Result<Vec<Directive>> {
+    let Some((name, text)) = find(suffix, variables)? else { return Ok(Vec::new()) };
+    let words =
+        split(text.as_encoded_bytes()).with_context(|| format!("{name} has unbalanced quotes"))?;
+    // Some settings are flags of Ringhold too, which a command without flags leaves to Redis.
+    let line = Line::parse(words, &Command::new("redis-server"))?;
+    ensure!(
+        line.own.is_empty(),
+        "{name} has a word that is no setting of Redis: check its spelling"
+    );
+    Ok(line.directives)
 }

@@ -5,10 +5,15 @@ use ringhold::settings::{ListenAddress, NodeConfig};
 use ringhold_types::size::ByteSize;
 use tracing::info;
 
+use crate::listeners::NO_LISTENER;
 use crate::print_stderr;
 
 fn join(addresses: &[ListenAddress]) -> String {
     addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+fn peer_of(node: &Node) -> String {
+    if node.peer().port() == 0 { NO_LISTENER.to_owned() } else { node.peer().to_string() }
 }
 
 /// Logs the facts of [`announce`] as one event.
@@ -26,7 +31,7 @@ pub(super) fn log_start(node: &Node, settings: &NodeConfig) {
         resp_replica = join(node.resp_replica()),
         admin = join(node.admin()),
         tls = settings.tls_cert_file.is_some(),
-        peer = %node.peer(),
+        peer = %peer_of(node),
         "started"
     );
 }
@@ -61,7 +66,7 @@ pub(super) fn announce(node: &Node, settings: &NodeConfig) {
     if let Some(path) = &settings.tls_cert_file {
         print_stderr(&format!("  TLS   {}", path.display()));
     }
-    print_stderr(&format!("  peer  {}", node.peer()));
+    print_stderr(&format!("  peer  {}", peer_of(node)));
     let others = node.cluster().nodes.len().saturating_sub(1);
     if others > 0 {
         let plural = if others == 1 { "" } else { "s" };

@@ -6,7 +6,10 @@ use std::path::PathBuf;
 
 use anyhow::{anyhow, ensure};
 use clap::Args;
-use ringhold::settings::NodeConfig;
+use ringhold::settings::{MEMORY_MIN, MemoryBy, NodeConfig};
+use ringhold_types::limits::VALUE_LEN_CEILING;
+use ringhold_types::size::ByteSize;
+use tracing::warn;
 
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct StandInArgs {
@@ -22,6 +25,15 @@ pub(super) struct StandInArgs {
     /// Set if the node was started as redis-server
     #[arg(long, hide = true, value_name = "true|false")]
     pub(super) as_redis: Option<bool>,
+    /// Open no port for other nodes
+    #[arg(long, hide = true, value_name = "true|false")]
+    no_peer_port: Option<bool>,
+    /// Raise a --memory that is too low
+    #[arg(long, hide = true, value_name = "true|false")]
+    clamp_memory: Option<bool>,
+    /// Lower a --max-value that is too high
+    #[arg(long, hide = true, value_name = "true|false")]
+    clamp_max_value: Option<bool>,
     /// The initial values of settings of CONFIG SET
     #[arg(long, hide = true, value_name = "NAME=VALUE", value_delimiter = ',')]
     presets: Vec<String>,
@@ -42,10 +54,37 @@ impl StandInArgs {
         self.requirepass.iter().for_each(|it| config.set_password(it.as_encoded_bytes()));
         config.saves_writes = self.save_writes == Some(true);
         config.redis.socket_mode = self.socket_mode;
+        config.redis.has_no_peer_port = self.no_peer_port == Some(true);
+        self.clamp_sizes(config);
         self.presets.iter().try_for_each(|preset| {
             let (name, value) = preset.split_once('=').unwrap_or((preset, ""));
             config.redis.add(name, value).map_err(|why| anyhow!("{name}: {why}"))
         })
+    }
+
+    fn clamp_sizes(&self, config: &mut NodeConfig) {
+        if self.clamp_memory == Some(true) && config.memory < MEMORY_MIN {
+            config.memory = MEMORY_MIN;
+            warn!("using the minimum of {} for maxmemory", ByteSize(MEMORY_MIN));
+        }
+        let max = VALUE_LEN_CEILING.min(usize::try_from(config.memory / 8).unwrap_or(usize::MAX));
+        if self.clamp_max_value == Some(true) && config.value_len_max > Some(max) {
+            config.value_len_max = Some(max);
+            let max = ByteSize::from(max);
+            warn!("using {max} for proto-max-bulk-len: the lower of 512 MiB and 1/8 of maxmemory");
+        }
+    }
+
+    /// Warns of a limit that the node has chosen, where Redis would have none.
+    pub(super) fn announce_memory(&self, config: &NodeConfig) {
+        if self.as_redis.is_some() && config.memory_by == MemoryBy::Cluster {
+            let evicts = config.maxmemory_policy != "noeviction";
+            warn!(
+                "maxmemory is not set, so it defaults to {}, at which the node {}: set --maxmemory",
+                ByteSize(config.memory),
+                if evicts { "evicts keys" } else { "refuses writes" }
+            );
+        }
     }
 
     /// Refuses an open port in the terms of a Compose file for Redis.
@@ -67,7 +106,7 @@ impl StandInArgs {
         let path = self.pidfile.clone()?;
         fs::write(&path, format!("{}\n", std::process::id()))
             .inspect_err(|error| {
-                tracing::warn!("cannot write the pidfile {}: {error}", path.display());
+                warn!("cannot write the pidfile {}: {error}", path.display());
             })
             .ok()
             .map(|()| PidFile(path))

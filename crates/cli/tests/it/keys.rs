@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::os::unix::ffi::OsStrExt as _;
 use std::process::{Command, Output, Stdio};
 
-use ringhold_testkit::{Client, Folder, Process, free_address, now, secs_left};
+use ringhold_testkit::{Folder, free_address, now, secs_left};
 
 use crate::server::{EXE, Server, subcommand};
 
@@ -379,33 +379,4 @@ fn config_file_errors_name_the_file_line_and_valid_values() {
             }
         }
     }
-}
-
-#[test]
-fn low_open_file_limit_is_reported_and_survived() {
-    let serve = format!(
-        "ulimit -n 100; exec {} serve --http 127.0.0.1:0 --resp 127.0.0.1:0 --resp-cluster 127.0.0.1:0 \
-         --peer 127.0.0.1:0 --memory 64MiB --threads 1",
-        EXE
-    );
-    let process = Process::spawn(Command::new("sh").args(["-c", &serve]));
-    let warning = process.lines().next().unwrap();
-    assert!(
-        warning.contains("the open file limit is 100, but 11000 connections need 11070"),
-        "{warning}"
-    );
-    assert!(
-        warning.contains("ulimit -n 11070") && warning.contains("--max-connections"),
-        "{warning}"
-    );
-    let line = process.await_line("  RESP ");
-    let address = line.split_whitespace().nth(1).unwrap();
-    let ping = |client: &mut Client| client.check("PING\r\n", "+PONG\r\n");
-    // Exceed the file limit. The excess connections wait in the listen backlog until others close.
-    let mut clients: Vec<Client> = (0..120).map(|_| Client::connect(address)).collect();
-    clients.iter_mut().take(50).for_each(ping);
-    for _ in 0..60 {
-        drop(clients.remove(0));
-    }
-    clients.iter_mut().for_each(ping);
 }

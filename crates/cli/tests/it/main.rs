@@ -24,6 +24,7 @@ mod memory;
 mod misses;
 mod namespaces;
 mod nodes;
+mod open_files;
 mod profiles;
 mod recovery;
 mod redis_server;

@@ -4,8 +4,10 @@ use std::fs;
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
+use std::time::Duration;
 
 use ringhold_testkit::{Client, Folder, Process, any_port, eventually, free_address, is_error};
+use ringhold_wire::rdb::writer::{Format, Writer};
 use rustix::process::Signal;
 
 use crate::server::{EXE, Server, ringhold};
@@ -66,11 +68,116 @@ fn dump_is_loaded_whole_and_once_before_the_first_reply() {
     stop(check_start(&folder, &["--rename-command", "INFO", ""], 11));
     stop(check_start(&folder, &[], 12));
     assert!(fs::read(&dump).unwrap() == bytes);
+    assert_eq!(source.command("SET later 1"), "+OK");
     assert_eq!(ringhold(&source, &["export", &dump]).0, Some(0));
     check_refusal(&folder, &[], "is newer than");
     // A copy that keeps its time, as by `cp -p`.
     fs::File::open(&dump).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
     check_refusal(&folder, &[], "is newer than");
+}
+
+/// Writes a `dump.rdb` without keys, with a modification time that no snapshot has reached.
+fn write_dump(folder: &Folder, properties: &[(&str, &str)], modified_secs: u64) {
+    let mut bytes = Vec::new();
+    let mut writer = Writer::new(Format::Redis70, &mut bytes);
+    properties.iter().for_each(|(name, value)| writer.property(name, value.as_bytes(), &mut bytes));
+    writer.finish(&mut bytes);
+    let modified = std::time::UNIX_EPOCH + Duration::from_secs(4_000_000_000 + modified_secs);
+    fs::File::open(folder.write("dump.rdb", bytes)).unwrap().set_modified(modified).unwrap();
+}
+
+#[test]
+fn copy_of_its_own_data_does_not_stop_the_start() {
+    let (folder, address) = (Folder::default(), free_address());
+    let process = spawn(&folder, &address, &[]);
+    process.await_line("Ready to accept connections");
+    let export = ["export", &folder.arg("dump.rdb"), "--endpoint", &format!("redis://{address}")];
+    assert!(Command::new(EXE).args(export).env_clear().output().unwrap().status.success());
+    assert_eq!(redis_cli(&address, "incr n").1, "1\n");
+    stop(process);
+    stop(check_start(&folder, &[], 2));
+    // This is how `redis-cli --rdb` gets it from release 0.3.0.
+    write_dump(&folder, &[], 0);
+    check_start(&folder, &[], 3);
+}
+
+#[test]
+fn dump_of_redis_is_recognized_on_a_copied_volume() {
+    let (folder, dump) = (Folder::default(), [("redis-ver", "7.0.0"), ("ctime", "1700000000")]);
+    write_dump(&folder, &dump, 0);
+    stop(check_start(&folder, &[], 1));
+    write_dump(&folder, &dump, 1);
+    stop(check_start(&folder, &[], 2));
+    write_dump(&folder, &[("redis-ver", "7.0.1"), dump[1]], 2);
+    check_refusal(&folder, &[], "was copied in");
+
+    // Release 0.3.0 leaves only this marker.
+    fs::remove_file(folder.join("rdb.known")).unwrap();
+    let len = folder.join("dump.rdb").metadata().unwrap().len();
+    folder.write("rdb.seen", format!("{len} 1700000001"));
+    write_dump(&folder, &[dump[0], ("ctime", "1700000002")], 3);
+    check_refusal(&folder, &[], "was copied in");
+    write_dump(&folder, &dump, 4);
+    check_start(&folder, &[], 3);
+}
+
+#[test]
+fn variable_for_the_directory_does_not_leave_saved_entries_behind() {
+    let (folder, other, address) = (Folder::default(), Folder::default(), free_address());
+    stop(check_start(&folder, &[], 1));
+    let variable = format!("REDIS_DATA_DIR={}", other.arg(""));
+    let process = spawn_with(Command::new("env").args([&variable, EXE]), &folder, &address, &[]);
+    process.await_line("Ready to accept connections");
+    eventually("the entry is loaded", || redis_cli(&address, "get n").1 == "1\n");
+}
+
+#[test]
+fn one_start_names_all_problems() {
+    let flags = "--appendonly yes --replicaof a 1 --port x --save 1 --databases 32";
+    let flags = Vec::from_iter(flags.split(' '));
+    let (code, log) = spawn(&Folder::default(), &free_address(), &flags).await_exit();
+    let mut names = flags.iter().filter_map(|it| it.strip_prefix("--"));
+    assert!(code == Some(2) && names.all(|it| log.contains(&format!("`{it}`"))), "{log}");
+}
+
+#[test]
+fn limits_that_the_node_chooses_are_announced() {
+    for (flags, warning) in [
+        (["--maxmemory", "0"], "at which the node refuses writes"),
+        (["--maxmemory", "2mb"], "for maxmemory"),
+        (["--proto-max-bulk-len", "512mb"], "for proto-max-bulk-len"),
+    ] {
+        let folder = Folder::default();
+        let process = spawn(&folder, &free_address(), &flags);
+        let log = Vec::from_iter(process.lines().take_while(|it| !it.contains("  RESP ")));
+        assert!(log.concat().contains(warning), "{log:?}");
+        process.await_line("Ready to accept connections");
+    }
+}
+
+#[test]
+fn server_with_port_0_has_no_tcp_socket() {
+    let folder = Folder::default();
+    let command = |line: &str| {
+        let mut command = Command::new(EXE);
+        command.args(line.split(' ')).current_dir(folder.arg("")).env_clear();
+        command
+    };
+    let output = |line| command(line).output().unwrap().stdout;
+    for expected in ["1\n", "2\n"] {
+        let line = "redis-server --port 0 --unixsocket s --maxmemory 64mb --io-threads 1";
+        let process = Process::spawn(&mut command(line));
+        process.await_line("Ready to accept connections");
+        assert_eq!(output("redis-cli -s s incr n"), expected.as_bytes());
+        assert_eq!(output("redis-cli -s s save"), b"OK\n");
+        let files = fs::read_dir(format!("/proc/{}/fd", process.id())).unwrap();
+        let files = Vec::from_iter(files.filter_map(|it| it.ok()?.path().read_link().ok()));
+        for line in fs::read_to_string("/proc/net/tcp").unwrap().lines() {
+            let inode = line.split_whitespace().nth(9).unwrap();
+            assert!(!files.contains(&format!("socket:[{inode}]").into()), "{line}");
+        }
+        stop(process);
+    }
 }
 
 #[test]
