@@ -10,13 +10,8 @@ RUN CARGO_PROFILE_DIST_DEBUG=0 cargo build --profile dist --locked -p ringhold-c
 
 FROM scratch
 COPY --from=build /out/root /
-# A named volume takes its owner from this directory.
-COPY --from=build --chown=65532:65532 /out/data /var/lib/ringhold
-# The images of Redis keep their files here.
-COPY --from=build --chown=65532:65532 /out/data /data
-COPY --from=build --chown=65532:65532 /out/data /bitnami/redis/data
-COPY --from=build --chown=65532:65532 /out/data /bitnami/valkey/data
-COPY --from=build --chown=65532:65532 /out/data /tmp
+# A new volume takes its owner and its permissions from these directories.
+COPY --from=build --chown=65532:65532 /out/writable /
 VOLUME /data
 WORKDIR /data
 USER 65532:65532
@@ -25,6 +20,8 @@ ENV RINGHOLD_HTTP=0.0.0.0:7380 \
     RINGHOLD_RESP=0.0.0.0:7379 \
     RINGHOLD_RESP_CLUSTER=0.0.0.0:7389 \
     RINGHOLD_PEER=0.0.0.0:7381
+# `redis-server` reads the configuration files that are mounted below this directory.
+ENV BITNAMI_ROOT_DIR=/opt/bitnami
 EXPOSE 6379 7379 7380 7381 7389
 HEALTHCHECK --interval=2s --timeout=5s --start-period=5m CMD ["ringhold", "node", "ready"]
 ENTRYPOINT ["docker-entrypoint.sh"]

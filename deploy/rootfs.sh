@@ -1,5 +1,5 @@
 #!/bin/sh
-# Lays out the image's files: the programs with their shared libraries, and an empty data directory.
+# Lays out the image's files: the programs with their shared libraries, and the empty directories.
 #
 #     deploy/rootfs.sh BINARY DIRECTORY
 set -eu
@@ -26,8 +26,18 @@ done
 ln -sf bash "$out/root/bin/sh"
 mkdir -p "$out/root/usr/bin"
 ln -sf ../../bin/env "$out/root/usr/bin/env"
-for package in bash coreutils grep hostname libc6 sed; do
+for package in bash ca-certificates coreutils grep hostname libc6 sed; do
     notice=/usr/share/doc/$package/copyright
     [ ! -f "$notice" ] || install -D -m 644 "$notice" "$out/root$notice"
 done
-mkdir -p "$out/data"
+install -D -m 644 /etc/ssl/certs/ca-certificates.crt "$out/root/etc/ssl/certs/ca-certificates.crt"
+
+# The users of the images of Redis and Valkey. They are in group 0, as any id without an entry is.
+printf '%s::/:/bin/sh\n' root:x:0:0 redis:x:999:999 valkey:x:999:999 >"$out/root/etc/passwd"
+printf '%s\n' root:x:0:redis,valkey redis:x:999: valkey:x:999: >"$out/root/etc/group"
+
+# A container may run as any user.
+for directory in data bitnami/redis/data bitnami/valkey/data var/lib/ringhold; do
+    install -d -m 777 "$out/writable/$directory"
+done
+install -d -m 1777 "$out/writable/tmp"

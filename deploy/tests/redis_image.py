@@ -6,7 +6,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from compose import DEPLOY, PROJECT, build_image, run, succeeds
+from compose import DEPLOY, PROJECT, build_image, run, succeeds, until
 
 
 def check_refusals(folder):
@@ -18,6 +18,24 @@ def check_refusals(folder):
         words = ["docker", "run", "--rm", "--network=none", *flags, PROJECT]
         done = subprocess.run(words, capture_output=True, text=True, check=False, timeout=60)
         assert done.returncode != 0 and remedy in done.stderr, done
+
+
+def check_other_users_with_mounted_files(folder: Path) -> None:
+    file = folder / "mounted.conf"
+    file.write_text("requirepass p\nmaxmemory 64mb\nunixsocket /tmp/s\nlogfile /missing/log\n")
+    file.chmod(0o644)
+    inside = ["docker", "exec", PROJECT]
+    client = [*inside, "redis-cli", "-s", "/tmp/s"]
+    for user, name in ("1000:1000", "redis.conf"), ("redis", "overrides.conf"):
+        mount = f"--volume={file}:/opt/bitnami/redis/mounted-etc/{name}:ro"
+        flags = ["--network=none", f"--user={user}", mount, "--env=ALLOW_EMPTY_PASSWORD=yes"]
+        try:
+            run("docker", "run", "--detach", "--name", PROJECT, *flags, PROJECT)
+            until(f"user {user} saves", lambda: succeeds(*client, "-e", "-a", "p", "save"))
+            assert run(*client, "ping").startswith("NOAUTH")
+            run(*inside, "grep", "-q", "CERTIFICATE", "/etc/ssl/certs/ca-certificates.crt")
+        finally:
+            succeeds("docker", "rm", "--force", "--volumes", PROJECT)
 
 
 def check_services(compose):
@@ -41,6 +59,7 @@ def main(binary):
         build_image(binary, Path(work))
         try:
             check_refusals(work)
+            check_other_users_with_mounted_files(Path(work))
             check_services(compose)
         except AssertionError:
             print(run(*compose, "logs", "--no-color", "--tail=40"))
