@@ -1,6 +1,7 @@
 //! Compatibility with released versions: everything recorded in `tests/released` still works.
 
 mod data;
+mod starts;
 mod surface;
 
 use std::collections::{BTreeMap, BTreeSet};
