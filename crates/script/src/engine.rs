@@ -5,6 +5,7 @@
 
 mod base;
 mod bit;
+mod instances;
 mod json;
 mod meter;
 mod msgpack;
@@ -18,7 +19,7 @@ mod strings;
 mod vm;
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,6 +28,7 @@ use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_wire::resp::Protocol;
 
+use self::instances::Instances;
 use self::meter::Meter;
 use self::registration::Registry;
 use self::vm::{Error, Frame, LuaResult, Native, Value, Vm};
@@ -51,9 +53,14 @@ const CALLBACK: usize = 5;
 const CALLBACKS: usize = 6;
 const FIRST_SCRIPT: usize = 7;
 
-/// Returns the position of the compiled script `idx`. A loaded library has its functions next.
+/// Returns the position of the compiled script `idx`.
 fn position_of(idx: usize) -> usize {
     FIRST_SCRIPT + 2 * idx
+}
+
+/// Returns the position of the functions of a library's instance.
+fn position_of_instance(number: usize) -> usize {
+    FIRST_SCRIPT + 2 * number + 1
 }
 
 /// The functions of a library, by name.
@@ -64,8 +71,7 @@ pub struct Engine {
     vm: Vm,
     scripts: Vec<Arc<Script>>,
     idxs: BTreeMap<(Kind, Digest), usize>,
-    /// The libraries whose top-level code has run.
-    loaded: BTreeSet<usize>,
+    loaded: Instances,
     sources_len: usize,
     /// The number of `scripts` that had left the cache when they were last counted.
     evicted_count: usize,
@@ -119,7 +125,7 @@ impl Engine {
             vm,
             scripts: Vec::new(),
             idxs: BTreeMap::new(),
-            loaded: BTreeSet::new(),
+            loaded: Instances::default(),
             sources_len: 0,
             evicted_count: 0,
             run_count: 0,
@@ -216,13 +222,15 @@ impl Engine {
             lua.run_state().reset(kind, fixed_seed.unwrap_or(seed));
             let push_code = |lua: &mut Frame<'_>| match (invocation.function_position, fixed_seed) {
                 (None, _) => lua.push_registered(position_of(idx)),
-                (Some(at), None) => registration::push_loaded(lua, idx, at, &mut self.loaded),
+                (Some(at), None) => {
+                    registration::push_loaded(lua, idx, at, invocation.tenant, &mut self.loaded)
+                }
                 (Some(at), Some(_)) => registration::push_fresh(lua, idx, at, &mut self.loaded),
             };
             let result = invoke(lua, push_code, invocation, out);
             if lua.meter().is_aborted() {
                 // The run may have stopped between two assignments to the library's variables.
-                self.loaded.remove(&idx);
+                self.loaded.remove(idx, invocation.tenant);
             }
             result.map_err(|error| failure_of(lua, error, ""))
         })

@@ -24,6 +24,7 @@ pub use library::{FUNCTION_FLAGS, Function, library_name};
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_request::output::Output;
+use ringhold_types::id::NamespaceId;
 use ringhold_types::time::{Duration, Instant};
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::table::CommandId;
@@ -112,6 +113,7 @@ pub struct Invocation<'a> {
     pub key_count: usize,
     /// In a library, the number of functions that are registered before the one to call.
     pub function_position: Option<usize>,
+    pub tenant: Tenant<'a>,
     /// The protocol of the client, in which the result is encoded.
     pub protocol: Protocol,
     pub reply_len_max: usize,
@@ -124,6 +126,14 @@ impl std::fmt::Debug for Invocation<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Invocation").finish_non_exhaustive()
     }
+}
+
+/// The callers that have access to the same data, and so may share the variables of a library.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Tenant<'a> {
+    pub namespace: NamespaceId,
+    /// The access rules of the user, or empty if they allow everything.
+    pub permissions: &'a str,
 }
 
 /// The scripts and engines of a node.

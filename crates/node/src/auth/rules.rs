@@ -54,7 +54,7 @@ pub struct User {
     /// The generation since which the user has existed and been enabled.
     pub(crate) since: u64,
     /// The rules without the passwords, or `None` if they allow everything. See [`User::resolve`].
-    pub(crate) restrictions: Option<Box<str>>,
+    pub(crate) restrictions: Option<Arc<str>>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -118,7 +118,7 @@ impl User {
             selectors: vec![Selector::default()],
             bound: None,
             since: 0,
-            restrictions: Some(Box::default()),
+            restrictions: Some(Arc::default()),
         }
     }
 

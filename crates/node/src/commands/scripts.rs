@@ -7,7 +7,7 @@ pub(super) mod library_change;
 use std::sync::Arc;
 
 use ringhold_request::error::Failure;
-use ringhold_script::{Digest, Engine, Invocation, Limits, NO_SCRIPT, Script, Shebang};
+use ringhold_script::{Digest, Engine, Invocation, Limits, NO_SCRIPT, Script, Shebang, Tenant};
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
@@ -146,10 +146,13 @@ fn run(
         None if call.access.is_standalone() => LockScope::Slot(Slot::of_key(call.args.get(3))),
         _ => LockScope::Command(id),
     };
+    let permissions = function_position.and_then(|_| call.state.login.user()?.restrictions.clone());
+    let permissions = permissions.as_deref().unwrap_or_default();
     let invocation = Invocation {
         args: call.args.from(3),
         key_count,
         function_position,
+        tenant: Tenant { namespace: call.state.namespace, permissions },
         protocol: call.state.protocol,
         reply_len_max: call.limits().reply_len_max,
         seed: call.now.unix_micros,

@@ -81,6 +81,7 @@ fn run(scripts: &Scripts, code: &str, limits: Limits) -> (String, u64) {
     let (args, mut out, mut work) = (Args { input: &[], ranges: &[] }, Vec::new(), 0);
     let invocation = Invocation {
         function_position: None,
+        tenant: ringhold_script::Tenant::default(),
         args,
         key_count: 0,
         protocol: Protocol::Two,

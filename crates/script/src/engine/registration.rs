@@ -1,13 +1,14 @@
 //! `redis.register_function`, and the top-level code of a library that calls it.
 //!
-//! That code runs once in each engine (docs/design/scripts.md). It is deterministic: it sees no
-//! key, clock or random number.
+//! That code runs once for each [instance](super::instances). It is deterministic: it sees no key,
+//! clock or random number.
 
-use std::collections::BTreeSet;
-
+use super::instances::Instances;
 use super::vm::{Error, Frame, LuaResult, Value};
-use super::{CALLBACK, CALLBACKS, DEFINE, Library, numbers, position_of, server};
-use crate::{FUNCTION_FLAGS, Function};
+use super::{
+    CALLBACK, CALLBACKS, DEFINE, Library, numbers, position_of, position_of_instance, server,
+};
+use crate::{FUNCTION_FLAGS, Function, Tenant};
 
 /// Maximum bytes of the names and descriptions that a library registers.
 const REGISTERED_LEN_MAX: usize = 1 << 20;
@@ -35,7 +36,7 @@ pub(super) fn define(
     lua: &mut Frame<'_>,
     idx: usize,
     registry: Registry,
-    loaded: &mut BTreeSet<usize>,
+    loaded: &mut Instances,
 ) -> LuaResult<Registry> {
     lua.push_registered(DEFINE)?;
     lua.push_registered(position_of(idx))?;
@@ -46,22 +47,28 @@ pub(super) fn define(
     result.inspect_err(|_| loaded.clear()).map(|()| registry)
 }
 
-/// Pushes the function at `position` in library `idx`, which is loaded if necessary.
+/// Pushes the function at `position` in library `idx`, which is loaded for `tenant` if necessary.
 pub(super) fn push_loaded(
     lua: &mut Frame<'_>,
     idx: usize,
     position: usize,
-    loaded: &mut BTreeSet<usize>,
+    tenant: Tenant<'_>,
+    loaded: &mut Instances,
 ) -> LuaResult<()> {
-    if !loaded.contains(&idx) {
-        lua.push_table(0, 0)?;
-        lua.push_copy(lua.top())?;
-        lua.register(position_of(idx) + 1);
-        lua.register(CALLBACKS);
-        define(lua, idx, Registry::Loading(0), loaded)?;
-        loaded.insert(idx);
-    }
-    lua.push_registered(position_of(idx) + 1)?;
+    let number = match loaded.find(idx, tenant) {
+        Some(number) => number,
+        None => {
+            let number = loaded.reserve();
+            lua.push_table(0, 0)?;
+            lua.push_copy(lua.top())?;
+            lua.register(position_of_instance(number));
+            lua.register(CALLBACKS);
+            define(lua, idx, Registry::Loading(0), loaded)?;
+            loaded.insert(idx, tenant, number);
+            number
+        }
+    };
+    lua.push_registered(position_of_instance(number))?;
     let is_found = lua.push_element(lua.top(), position + 1)? == Value::Function;
     if is_found { Ok(()) } else { Err(UNREGISTERED.into()) }
 }
@@ -72,7 +79,7 @@ pub(super) fn push_fresh(
     lua: &mut Frame<'_>,
     idx: usize,
     position: usize,
-    loaded: &mut BTreeSet<usize>,
+    loaded: &mut Instances,
 ) -> LuaResult<()> {
     let Registry::Selecting(None) = define(lua, idx, Registry::Selecting(Some(position)), loaded)?
     else {
