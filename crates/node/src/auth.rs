@@ -21,6 +21,7 @@ mod users;
 pub(crate) use command_set::CATEGORIES;
 pub use command_set::Permission;
 pub use passwords::{Passwords, PasswordsError};
+pub(crate) use permissions::DUMPDB_EQUIVALENTS;
 pub use permissions::{Denial, KeyAccess, Target};
 pub use rules::User;
 pub(crate) use users::LoginError;

@@ -24,7 +24,7 @@ use ringhold_types::time::{Duration, Now};
 use ringhold_wire::resp::table::{COMMANDS, CommandId};
 
 use self::unsaved::Unsaved;
-use crate::auth::Users;
+use crate::auth::{DUMPDB_EQUIVALENTS, Users};
 use crate::colocation::drain::Drains;
 use crate::colocation::samples::Samples;
 use crate::compression::Trainers;
@@ -291,7 +291,8 @@ pub struct Process {
 pub struct DisabledCommands([u64; COMMANDS.len().div_ceil(64)]);
 
 impl DisabledCommands {
-    /// Builds the set from case-insensitive command names.
+    /// Builds the set from case-insensitive command names. `DUMPDB` is disabled together with a
+    /// command that it stands for.
     ///
     /// # Errors
     ///
@@ -299,8 +300,11 @@ impl DisabledCommands {
     pub fn of(names: &[String]) -> Result<Self, &str> {
         let id_of = |name: &str| ringhold_wire::resp::table::find(name.as_bytes());
         names.iter().map(|name| name.trim()).try_fold(Self::default(), |Self(mut set), name| {
-            let idx = id_of(name).ok_or(name)? as usize;
-            set[idx / 64] |= 1 << (idx % 64);
+            let id = id_of(name).ok_or(name)?;
+            let implied = DUMPDB_EQUIVALENTS.contains(&id).then_some(CommandId::DumpDb);
+            for idx in implied.into_iter().chain([id]).map(|it| it as usize) {
+                set[idx / 64] |= 1 << (idx % 64);
+            }
             Ok(Self(set))
         })
     }

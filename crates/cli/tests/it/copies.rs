@@ -242,6 +242,23 @@ fn bound_user_exports_its_namespace_and_no_other() {
 }
 
 #[test]
+fn dumpdb_needs_its_own_rule_or_the_commands_that_it_stands_for() {
+    let node = Server::start("a", &[]);
+    for (rules, reply) in [
+        ("+@read", "$EOF:"),
+        ("+dumpdb", "$EOF:"),
+        ("+@all -scan +dumpdb", "$EOF:"),
+        ("+@read -scan", "-NOPERM"),
+        ("+@all -dump", "-NOPERM"),
+    ] {
+        assert_eq!(node.command(&format!("ACL SETUSER web reset on >pw ~* {rules}")), "+OK");
+        Client::connect(&node.resp).check("AUTH web pw\r\nDUMPDB\r\n", &format!("+OK\r\n{reply}"));
+    }
+    let node = Server::start("b", &["--disable-command", "scan"]);
+    Client::connect(&node.resp).check("DUMPDB\r\n", "-ERR unknown command");
+}
+
+#[test]
 fn abandoned_dumps_hold_up_no_backup() {
     let (node, folder) = (Server::start("a", &[]), Folder::default());
     node.pipeline(40, |idx| format!("SETRANGE k{idx} 1000000 v"));

@@ -132,6 +132,10 @@ impl CommandSet {
         self.is_allowed[permission.idx()]
     }
 
+    pub(crate) fn has_rule(&self, rule: &str) -> bool {
+        self.rules.iter().any(|it| it == rule)
+    }
+
     pub(crate) fn is_full(&self) -> bool {
         !self.is_allowed.contains(&false)
     }

@@ -12,6 +12,9 @@ use super::rules::{Selector, User};
 use crate::call_id::CallId;
 use crate::databases::{copy_options, parse_database};
 
+/// The commands that together reveal as much as `DUMPDB`.
+pub(crate) const DUMPDB_EQUIVALENTS: [CommandId; 2] = [CommandId::Scan, CommandId::Dump];
+
 /// What a request does with a key, or what a key pattern allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyAccess {
@@ -136,7 +139,7 @@ impl User {
         public.filter(is_allowed).map(|(_, row)| row)
     }
 
-    /// Checks that the user may run `FUNCTION RESTORE … REPLACE`.
+    /// Checks that the user may run `FUNCTION RESTORE … REPLACE`, whatever it replaces.
     ///
     /// # Errors
     ///
@@ -144,7 +147,16 @@ impl User {
     pub fn check_library_restore(&self) -> Verdict<'static> {
         let args =
             Args { input: b"function restore replace", ranges: &[0..8, 9..16, 16..16, 17..24] };
-        self.check_command(CommandId::Function, args, NamespaceId::DEFAULT)
+        self.check_library_overwrite(args)
+    }
+
+    /// Checks that the user may replace stored code with the `FUNCTION` command `args`.
+    pub(crate) fn check_library_overwrite<'a>(&self, args: Args<'a>) -> Verdict<'a> {
+        let id = CommandId::Function;
+        self.any_selector(Permission::of(id, args.get(1)), |selector| {
+            each_target(id, args, NamespaceId::DEFAULT, |it| self.check_target(selector, it))?;
+            selector.check_library_overwrite()
+        })
     }
 
     /// Returns whether one selector allows `permission` on all of `targets`.
@@ -165,7 +177,7 @@ impl User {
         }
         self.any_selector(Permission::of(id, args.get(1)), |selector| {
             each_target(id, args, namespace, |target| self.check_target(selector, target))?;
-            if id == CommandId::Function { selector.check_library_change(args) } else { Ok(()) }
+            selector.check_equivalents(id, args)
         })
     }
 
@@ -219,16 +231,32 @@ impl User {
 }
 
 impl Selector {
-    /// Keeps a user who may not flush the libraries from doing so by other means. With access to
-    /// only some keys, such a user also must not replace code that runs on the others.
-    fn check_library_change(&self, args: Args<'_>) -> Verdict<'static> {
-        let flush = Permission::of(CommandId::Function, b"flush");
-        let restores = |policy| args.is(1, "restore") && args.is(3, policy);
-        let replaces =
-            args.is(1, "delete") || args.is(1, "load") && args.len() > 3 || restores("replace");
-        let is_confined = !self.keys.is_empty() && !self.has_all_keys(KeyAccess::ReadWrite);
-        let needs_flush = restores("flush") || replaces && is_confined;
-        if needs_flush && !self.commands.has(flush) { Err(Denial::Command(flush)) } else { Ok(()) }
+    /// Keeps a command from doing what the rules forbid under another name.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the others stand only for themselves")]
+    fn check_equivalents(&self, id: CommandId, args: Args<'_>) -> Verdict<'static> {
+        match id {
+            CommandId::Function if args.is(1, "restore") && args.is(3, "flush") => {
+                self.require(Permission::of(id, b"flush"))
+            }
+            CommandId::Function if args.is(1, "delete") => self.check_library_overwrite(),
+            // Rules that were written for Redis allow it through a category, without meaning to.
+            CommandId::DumpDb if !self.commands.has_rule("+dumpdb") => {
+                DUMPDB_EQUIVALENTS.iter().try_for_each(|it| self.require(Permission::of(*it, b"")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// A user with access to only some keys must not replace code that runs on the others.
+    fn check_library_overwrite(&self) -> Verdict<'static> {
+        if self.keys.is_empty() || self.has_all_keys(KeyAccess::ReadWrite) {
+            return Ok(());
+        }
+        self.require(Permission::of(CommandId::Function, b"flush"))
+    }
+
+    fn require(&self, permission: Permission) -> Verdict<'static> {
+        self.commands.has(permission).then_some(()).ok_or(Denial::Command(permission))
     }
 
     fn check_channel<'a>(&self, name: &'a [u8], allows: impl Fn(&[u8]) -> bool) -> Verdict<'a> {

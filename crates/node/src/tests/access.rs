@@ -68,11 +68,7 @@ fn rules_allow_and_refuse_commands() {
         ("+@all ~* &a*", "PUBLISH a m", "PUBLISH b m; SPUBLISH b m; SUBSCRIBE b; PSUBSCRIBE *"),
         ("role=admin", "PUBLISH switch-master m", "PUBLISH +switch-master m"),
         ("role=read-write", "FUNCTION LIST", "FUNCTION FLUSH; FUNCTION RESTORE x FLUSH"),
-        (
-            "~own:* role=read-write",
-            "FUNCTION LIST",
-            "FUNCTION LOAD REPLACE x; FUNCTION DELETE x; FUNCTION RESTORE x REPLACE",
-        ),
+        ("~own:* role=read-write", "FUNCTION LIST", "FUNCTION DELETE x; FUNCTION RESTORE x FLUSH"),
         ("+@all ~*", "GET k", "PUBLISH a m; SSUBSCRIBE a"),
         ("&a role=read-write", "PUBLISH a m; GET k", "PUBLISH b m"),
         ("~* +get +@json -@search +json.get -ft._list +xdelex", "GET k", "SET k v"),

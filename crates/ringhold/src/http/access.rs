@@ -257,7 +257,12 @@ impl State {
         if let Some(refusal) = self.refuse_unless_permitted(permission, target, parts) {
             return Some(refusal);
         }
-        if equivalents(resource, &parts.method).iter().any(|id| node.disabled_commands.has(*id)) {
+        let has_disabled = |ids: &[CommandId]| ids.iter().any(|id| node.disabled_commands.has(*id));
+        // A client could delete the keys with a prefix one by one instead.
+        let has_other_way = matches!(resource, Resource::Keys { .. })
+            && query.bytes("prefix").is_some_and(|it| !it.is_empty())
+            && !has_disabled(&[CommandId::Scan, CommandId::Del]);
+        if has_disabled(equivalents(resource, &parts.method)) && !has_other_way {
             return Some(self.access_problem(AccessError::Disabled));
         }
         if let Target::AllKeys(id, KeyAccess::Write) = target

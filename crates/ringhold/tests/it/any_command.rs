@@ -64,6 +64,18 @@ fn disabled_command_disables_its_routes() {
 }
 
 #[test]
+fn deletion_by_prefix_needs_either_a_flush_or_a_scan_with_deletions() {
+    for disabled in ["flushdb", "scan", "del"] {
+        let mut settings = crate::cluster::named("a", &[]);
+        settings.disabled_commands = vec![disabled.to_owned()];
+        let node = ringhold::Node::start_with(&settings.into()).expect("the node starts");
+        let status = |line| send(&mut crate::routing::http(&node), line, "", "").0;
+        assert!(status("DELETE /v1/keys?prefix=page:") < 300, "{disabled}");
+        assert_eq!(status("DELETE /v1/keys?prefix=&all=true") == 403, disabled == "flushdb");
+    }
+}
+
+#[test]
 fn collections_are_read_in_pages() {
     let node = start();
     let http = &mut ringhold_testkit::Client::connect(&node.http()[0]);

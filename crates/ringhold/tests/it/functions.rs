@@ -203,3 +203,27 @@ fn pipelined_calls_stay_in_order_while_their_function_starts_to_stray() {
         }
     });
 }
+
+#[test]
+fn variables_are_not_shared_between_namespaces_or_sets_of_permissions() {
+    let node = start("a", &[]);
+    let client = &mut resp(&node);
+    load(client, "f", "seen[1] = seen[1] or args[1] return tonumber(seen[1])");
+    check(client, "FCALL f 0 1; SELECT 1; FCALL f 0 2; SELECT 0", ":1; +OK; :2; +OK");
+    check(client, "ACL SETUSER a on >pw ~a* +@all; ACL SETUSER b on >pw ~b* +@all", "+OK; +OK");
+    check(client, "AUTH a pw; FCALL f 0 3; AUTH b pw; FCALL f 0 4", "+OK; :3; +OK; :4");
+    check(client, "AUTH a pw; FCALL f 0 5", "+OK; :3");
+}
+
+#[test]
+fn user_with_a_key_pattern_loads_a_library_unless_that_changes_stored_code() {
+    let node = start("a", &[]);
+    let (admin, client) = (&mut resp(&node), &mut resp(&node));
+    check(client, "ACL SETUSER app on >pw ~app:* role=read-write; AUTH app pw", "+OK; +OK");
+    load(client, "f", "return 1");
+    load(client, "f", "return 1");
+    let refusal = call(client, &["FUNCTION", "LOAD", "REPLACE", &library("f", "return 2")]);
+    assert!(refusal.starts_with("-NOPERM") && refusal.contains("function|flush"), "{refusal}");
+    check(admin, "FCALL f 0; ACL SETUSER app +function|flush", ":1; +OK");
+    load(client, "f", "return 2");
+}

@@ -13,12 +13,20 @@ use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_script::{Script, library_name};
 use ringhold_wire::rdb::{self, RdbError};
+use ringhold_wire::resp::table::CommandId;
 
 use super::libraries::echo;
+use crate::auth::{Denial, Permission};
+use crate::connection::ConnectionState;
 use crate::state::NodeState;
 
 /// A library has at least this many bytes: a first line, and a call that registers a function.
 const SOURCE_LEN_MIN: usize = 32;
+
+const OTHER_CODE: Failure = Failure::text(
+    "NOPERM the library exists with other code, which all users share: use other names, or give \
+     this user all keys or +function|flush",
+);
 
 /// A parsed request to change the libraries.
 #[derive(Debug)]
@@ -37,6 +45,8 @@ pub(crate) struct LibraryRequest {
 #[derive(Clone, Copy, Debug)]
 enum OnExisting {
     Replace,
+    /// The user may load only the same code again.
+    Keep,
     /// Only the error of `FUNCTION LOAD` quotes the name.
     Fail {
         quote: &'static str,
@@ -49,7 +59,7 @@ impl LibraryRequest {
     pub(crate) fn parse(
         id: ChangeId,
         args: Args<'_>,
-        is_repeatable: bool,
+        state: &ConnectionState,
         node: &NodeState,
     ) -> Result<Self, Failure> {
         let is_restore = args.is(1, "restore");
@@ -73,15 +83,22 @@ impl LibraryRequest {
         };
         let change = LibraryChange { id, as_of: 0, removal, added: define(&sources, node)? };
         let quote = if is_restore { "" } else { "'" };
-        let on_existing =
-            if may_replace { OnExisting::Replace } else { OnExisting::Fail { quote } };
-        Ok(Self { change, verdict: None, on_existing, is_repeatable })
+        let on_existing = match state.login.user() {
+            _ if !may_replace => OnExisting::Fail { quote },
+            Some(user) if user.check_library_overwrite(args).is_err() => OnExisting::Keep,
+            Some(_) | None => OnExisting::Replace,
+        };
+        Ok(Self { change, verdict: None, on_existing, is_repeatable: state.is_cluster_view })
     }
 
     /// Makes the change conditional on the libraries of `map`.
-    pub(crate) fn derive(&mut self, map: &Map) {
+    pub(crate) fn derive(&mut self, map: &Map, state: &ConnectionState, node: &NodeState) {
         self.change.as_of = map.libraries().history.ver;
         self.verdict = self.check(map).map(|alters| (!alters).then_some(())).transpose();
+        if let Some(user) = state.login.user().filter(|_| self.verdict == Some(Err(OTHER_CODE))) {
+            let denial = Denial::Command(Permission::of(CommandId::Function, b"flush"));
+            denial.record(user, "toplevel", &state.record.address, node);
+        }
     }
 
     /// Returns whether the change would alter the libraries of `map`.
@@ -97,6 +114,11 @@ impl LibraryRequest {
         let existing = change.added.keys().find(|name| stored.contains_key(*name));
         if let (Some(name), OnExisting::Fail { quote }) = (existing, self.on_existing) {
             return Err(Failure::owned(format!("ERR Library {quote}{name}{quote} already exists")));
+        }
+        if matches!(self.on_existing, OnExisting::Keep)
+            && stored.iter().any(|(name, library)| changed.get(name) != Some(library))
+        {
+            return Err(OTHER_CODE);
         }
         check_function_names(&changed, &change.added)?;
         check_len(stored_len(&changed))?;

@@ -111,7 +111,7 @@ pub(crate) fn advance(
     args: Args<'_>,
     ctx: BatchContext<'_>,
 ) -> Result<Option<usize>, Failure> {
-    let (node, now, is_cluster_view) = (ctx.node, ctx.now.instant, state.is_cluster_view);
+    let (node, now) = (ctx.node, ctx.now.instant);
     let view = node.latest_view.get().filter(|view| view.map.is_alive(view.me));
     let view = view.ok_or(Failure::text("CLUSTERDOWN this node has not joined a cluster yet"))?;
     let plan = || {
@@ -120,7 +120,7 @@ pub(crate) fn advance(
         } else if id == CommandId::Config && requirepass::is_set_by(args) {
             requirepass::plan(args, state.login.user(), &view.map, node).map(Goal::Users)
         } else {
-            Goal::plan(id, args, is_cluster_view, &view, node, now)
+            Goal::plan(id, args, state, &view, node, now)
         }
     };
     let proposal = match progress {
@@ -140,7 +140,7 @@ pub(crate) fn advance(
             }
             (Fate::Applied, _) => (proposal.committed, proposal.since) = (Some(view.map.idx), now),
             (Fate::Superseded, Goal::Libraries(request)) => {
-                request.derive(&view.map);
+                request.derive(&view.map, state, node);
                 // Another client has made progress, so the cluster is not the obstacle.
                 (proposal.since, proposal.resend_at) = (now, now);
             }
@@ -246,7 +246,7 @@ impl Goal {
     fn plan(
         id: CommandId,
         args: Args<'_>,
-        is_cluster_view: bool,
+        state: &ConnectionState,
         View { map, me, .. }: &View,
         node: &NodeState,
         now: Instant,
@@ -256,8 +256,8 @@ impl Goal {
         } else if id == CommandId::Function {
             let number = node.process.change_count.fetch_add(1, Ordering::Relaxed);
             let change_id = ChangeId { by: *me, number };
-            let mut request = LibraryRequest::parse(change_id, args, is_cluster_view, node)?;
-            request.derive(map);
+            let mut request = LibraryRequest::parse(change_id, args, state, node)?;
+            request.derive(map, state, node);
             Ok(Self::Libraries(request))
         } else if id == CommandId::Config {
             let values = config::shared_values(args, node)?;
