@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 use ringhold_cluster::meta::disk::{self, DiskError, Expected, Recovered};
 use ringhold_membership::Write;
 
+use crate::persistence::sync_directory;
+
 const LOG: &str = "meta";
 /// The name to which a discarded log is renamed.
 const LOG_ASIDE: &str = "meta.aside";
@@ -142,7 +144,7 @@ impl DataDir {
     /// [`DataDirError::Unusable`] if the rename or the fsync fails.
     pub(crate) fn set_aside(&self) -> Result<(), DataDirError> {
         let renamed = std::fs::rename(self.path.join(LOG), self.path.join(LOG_ASIDE));
-        let done = renamed.and_then(|()| self.folder.sync_all());
+        let done = renamed.and_then(|()| sync_directory(&self.folder));
         done.map_err(|source| DataDirError::Unusable { path: self.path.clone(), source })
     }
 
@@ -169,7 +171,7 @@ impl DataDir {
                 next.write_all(&bytes)?;
                 next.sync_all()?;
                 std::fs::rename(&new, self.path.join(LOG))?;
-                self.folder.sync_all()?;
+                sync_directory(&self.folder)?;
                 *file = Some(next);
                 // Claim the old log's space before another program does.
                 drop(open_spare(&self.path, bytes.len()));
@@ -224,7 +226,7 @@ fn make_private(path: &Path) {
 /// Records in the data directory at `path` that its node has joined a cluster.
 pub(super) fn mark_joined(path: &Path) {
     if let Err(error) =
-        create_private(&path.join(JOINED)).and_then(|_| File::open(path)?.sync_all())
+        create_private(&path.join(JOINED)).and_then(|_| sync_directory(&File::open(path)?))
     {
         tracing::warn!(
             "cannot create the file `{JOINED}` in --data-dir ({error}), so this node may bootstrap \

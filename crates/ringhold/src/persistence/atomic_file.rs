@@ -51,8 +51,19 @@ impl AtomicFile {
     pub fn commit(self) -> io::Result<u64> {
         self.file.sync_all()?;
         fs::rename(&self.partial, &self.path)?;
-        self.path.parent().map(|dir| File::open(dir)?.sync_all()).transpose()?;
+        self.path.parent().map(|dir| sync_directory(&File::open(dir)?)).transpose()?;
         Ok(self.file.metadata()?.len())
+    }
+}
+
+/// Makes the names in a directory durable. A file system that lacks this call, as some network and
+/// FUSE ones do, offers no other way to do so, and that is no failure.
+pub(crate) fn sync_directory(dir: &File) -> io::Result<()> {
+    use io::ErrorKind::{InvalidInput, Unsupported};
+
+    match dir.sync_all() {
+        Err(error) if matches!(error.kind(), InvalidInput | Unsupported) => Ok(()),
+        result => result,
     }
 }
 
@@ -89,5 +100,17 @@ impl Drop for AtomicFile {
     fn drop(&mut self) {
         // After a commit there is nothing to remove.
         drop(fs::remove_file(&self.partial));
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directory_that_cannot_be_synced_is_accepted() {
+        let dir = File::open("/proc").unwrap();
+        assert!(dir.sync_all().is_err());
+        sync_directory(&dir).unwrap();
     }
 }

@@ -14,7 +14,7 @@ use ringhold_types::size::ByteSize;
 use tracing::{error, info, warn};
 
 use super::AtomicFile;
-use super::atomic_file::PARTIAL;
+use super::atomic_file::{PARTIAL, sync_directory};
 use super::backup::{self, BackupError, Contents, Manifest, Request, Restore, Transport};
 use super::space::{Space, SpaceWriter, is_same_volume};
 use crate::settings::NodeConfig;
@@ -192,7 +192,7 @@ impl BackupDir {
     pub(super) fn link(&self, snapshot: &Path, time_ms: u64) {
         let time_ms = time_ms.max(self.backups().last().map_or(0, |it| it.0.saturating_add(1)));
         let linked = fs::hard_link(snapshot, self.path.join(format!("ringhold-{time_ms}.backup")));
-        if let Err(error) = linked.and_then(|()| File::open(&self.path)?.sync_all()) {
+        if let Err(error) = linked.and_then(|()| sync_directory(&File::open(&self.path)?)) {
             info!("the snapshot counts as no backup ({error}), so the next start writes one");
         }
     }
