@@ -46,6 +46,9 @@ pub(super) enum PlainText {
 
 type Observer = Box<dyn Fn(usize) + Send + Sync>;
 
+/// Gets a client's first bytes, and may return another connection to process them.
+pub(super) type Selector = Box<dyn FnOnce(&[u8]) -> Option<Connection> + Send + Sync>;
+
 /// One end of a TLS connection.
 pub(crate) struct Channel {
     connection: Connection,
@@ -61,6 +64,8 @@ pub(crate) struct Channel {
     on_plain_text: Option<PlainText>,
     /// Set once the client has been accepted without TLS.
     plain: Option<Observer>,
+    /// `None` on a client, and once input has arrived.
+    pub(super) selector: Option<Selector>,
 }
 
 impl fmt::Debug for Channel {
@@ -82,6 +87,7 @@ impl Channel {
             received_len: 0,
             on_plain_text,
             plain: None,
+            selector: None,
         }
     }
 
@@ -211,6 +217,10 @@ impl Channel {
             observe(ciphertext.len());
             self.unread.extend(ciphertext);
             return Ok(());
+        }
+        if let Some(connection) = self.selector.take().and_then(|select| select(ciphertext)) {
+            self.connection = connection;
+            self.connection.set_buffer_limit(Some(SEALED_LEN_MAX));
         }
         while !ciphertext.is_empty() {
             // rustls accepts no input while it holds a record's worth of plain text.

@@ -19,7 +19,8 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
-    CertificateError, Error, RootCertStore, ServerConfig, ServerConnection, SupportedCipherSuite,
+    CertificateError, Error, NamedGroup, RootCertStore, ServerConfig, ServerConnection,
+    SupportedCipherSuite,
 };
 
 use super::channel::{Channel, PlainText};
@@ -98,10 +99,17 @@ struct Files<T> {
 
 /// The configuration for each [`Application`].
 struct Configs {
-    http: Arc<ServerConfig>,
-    http1: Arc<ServerConfig>,
-    resp: Arc<ServerConfig>,
+    http: Offers,
+    http1: Offers,
+    resp: Offers,
     expiry: Option<UnixTime>,
+}
+
+/// One configuration with two sets of key exchanges. rustls picks P-384 whenever both sides have
+/// it, which takes more CPU time, and a round trip for the key share that most clients omit.
+struct Offers {
+    all: Arc<ServerConfig>,
+    without_p384: Arc<ServerConfig>,
 }
 
 impl Acceptor {
@@ -157,18 +165,23 @@ impl Acceptor {
         client: impl FnOnce() -> Option<SocketAddr>,
     ) -> Box<Channel> {
         let configs = self.configs.load();
-        let (config, reply) = match application {
+        let (offers, reply) = match application {
             Application::Http => (&configs.http, HTTP_NEEDS_TLS),
             Application::Http1 => (&configs.http1, HTTP_NEEDS_TLS),
             Application::Resp => (&configs.resp, RESP_NEEDS_TLS),
         };
-        let connection =
-            ServerConnection::new(Arc::clone(config)).expect("the default fragment size is valid");
+        let connect = |config| {
+            ServerConnection::new(config).expect("the default fragment size is valid").into()
+        };
         let on_plain_text = self.plain_text.clone().map_or(PlainText::Refuse(reply), |usage| {
             let client = client();
             PlainText::Accept(Box::new(move |len| usage.record(len, client)))
         });
-        Box::new(Channel::new(connection.into(), Some(on_plain_text)))
+        let mut channel = Channel::new(connect(Arc::clone(&offers.all)), Some(on_plain_text));
+        let cheaper = Arc::clone(&offers.without_p384);
+        channel.selector =
+            Some(Box::new(move |hello| shares_group(hello, &cheaper).then(|| connect(cheaper))));
+        Box::new(channel)
     }
 }
 
@@ -199,17 +212,24 @@ impl Files<PemFile> {
         let chain = self.chain.certificates()?;
         check_validity(&chain[0]).map_err(|error| self.chain.error(&describe(&error)))?;
         let expiry = expiry_of(&chain);
-        let config = ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(io::Error::other)?
-            .with_client_cert_verifier(verifier)
-            .with_single_cert(chain, self.key.key()?)
-            .map_err(|error| self.chain.pair_error(&self.key, &error))?;
+        let build = |provider| {
+            ServerConfig::builder_with_provider(provider)
+                .with_safe_default_protocol_versions()
+                .map_err(io::Error::other)?
+                .with_client_cert_verifier(Arc::clone(&verifier))
+                .with_single_cert(chain.clone(), self.key.key()?)
+                .map_err(|error| self.chain.pair_error(&self.key, &error))
+        };
+        let mut cheaper = CryptoProvider::clone(&provider);
+        cheaper.kx_groups.retain(|it| it.name() != NamedGroup::secp384r1);
+        let configs = [build(provider)?, build(cheaper.into())?];
         let offering = |protocols: &[&str]| {
-            let mut config = config.clone();
-            config.ignore_client_order = true;
-            config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
-            Arc::new(config)
+            let [all, without_p384] = configs.clone().map(|mut config| {
+                config.ignore_client_order = true;
+                config.alpn_protocols = protocols.iter().map(|it| it.as_bytes().to_vec()).collect();
+                Arc::new(config)
+            });
+            Offers { all, without_p384 }
         };
         Ok(Configs {
             http: offering(&["h2", "http/1.1", "http/1.0"]),
@@ -218,6 +238,16 @@ impl Files<PemFile> {
             expiry,
         })
     }
+}
+
+/// Returns whether `bytes` has a complete `ClientHello` that lists a key exchange of `config`.
+fn shares_group(mut bytes: &[u8], config: &ServerConfig) -> bool {
+    let mut acceptor = rustls::server::Acceptor::default();
+    let accepted = acceptor.read_tls(&mut bytes).ok().and_then(|_| acceptor.accept().ok()?);
+    accepted.is_some_and(|accepted| {
+        let listed = accepted.client_hello().named_groups().unwrap_or_default();
+        config.crypto_provider().kx_groups.iter().any(|it| listed.contains(&it.name()))
+    })
 }
 
 /// Returns the cryptography with the server's order of cipher suites. TLS 1.2 cannot renew its

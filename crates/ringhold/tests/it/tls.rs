@@ -157,6 +157,32 @@ fn client_discovers_a_cluster_over_tls_as_a_named_user() {
 }
 
 #[test]
+#[expect(deprecated, reason = "the node uses this provider")]
+fn p384_is_used_only_with_a_client_that_offers_nothing_cheaper() {
+    use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
+    use rustls::crypto::{CryptoProvider, ring};
+    use rustls::pki_types::CertificateDer;
+    use rustls::pki_types::pem::PemObject as _;
+
+    let certificates = Certificates::new();
+    let node = Node::start_with(&certificates.config()).unwrap();
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(certificates.0.join("ca.pem")).unwrap()).unwrap();
+    for groups in [&[X25519, SECP256R1, SECP384R1][..], &[SECP256R1, SECP384R1], &[SECP384R1]] {
+        let provider = CryptoProvider { kx_groups: groups.to_vec(), ..ring::default_provider() };
+        let config = rustls::ClientConfig::builder_with_provider(provider.into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots.clone())
+            .with_no_client_auth();
+        let name = "cache.test".try_into().unwrap();
+        let mut client = rustls::ClientConnection::new(config.into(), name).unwrap();
+        client.complete_io(&mut Client::connect(&node.resp()[0]).stream).unwrap();
+        assert_eq!(client.negotiated_key_exchange_group().unwrap().name(), groups[0].name());
+    }
+}
+
+#[test]
 fn failed_handshake_names_its_cause() {
     let files = Certificates::new();
     let mut config = files.config();
