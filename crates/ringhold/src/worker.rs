@@ -8,6 +8,7 @@ pub(crate) mod connection;
 mod connections;
 pub(crate) mod event_loop;
 mod forwarded;
+pub(crate) mod linger;
 pub(crate) mod listen;
 pub(crate) mod mailbox;
 mod messaging;

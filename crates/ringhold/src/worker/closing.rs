@@ -5,20 +5,17 @@ use std::sync::atomic::Ordering;
 
 use ringhold_node::session::Abort;
 use ringhold_request::output::Output;
-use ringhold_types::time::{Duration, Now};
+use ringhold_types::time::Now;
 
-use super::connection::{Connection, Flushed, Linger, is_transient};
+use super::connection::{Connection, Flushed, is_transient};
 use super::event_loop::Worker;
+use super::linger::{LINGER_TIME, Linger};
 use crate::http::HandedOver;
 use crate::shared::{Admission, Shared};
 
 /// Number of connections checked for timeouts per tick. This adds no noticeable latency and covers
 /// 10,000 connections in four seconds.
 const IDLE_CHECKS: usize = 256;
-/// How long input is discarded after the last reply before the connection is closed.
-const LINGER_TIME: Duration = Duration::from_secs(1);
-/// Maximum bytes discarded while lingering. The connection is closed at once if more arrive.
-const LINGER_LEN_MAX: usize = 1024 * 1024;
 /// Read size in bytes while lingering.
 const DROPPED_LEN: usize = 16 * 1024;
 
@@ -41,37 +38,35 @@ impl Worker {
         );
     }
 
-    /// Starts a lingering close after the last reply has been sent. Further input is read and
-    /// discarded for a while, because closing a socket with unread data resets it and the client
-    /// may lose the reply (RFC 9112, section 9.6).
+    /// Starts a [lingering close](super::linger) after the last reply has been sent.
     pub(super) fn linger(&mut self, idx: usize, now: Now) {
         let Some(connection) = self.connections.get(idx) else { return };
         if connection.linger.is_some() {
-            return self.drop_input(idx);
+            return self.drop_input(idx, now);
         }
         if connection.is_read_closed || connection.stream.end_writing().is_err() {
             return self.close(idx);
         }
-        let until = now.instant.after(LINGER_TIME);
-        connection.linger = Some(Linger { until, left: LINGER_LEN_MAX });
+        let session = &connection.session;
+        let may_upload =
+            session.record().is_none() && session.state().has_logged_in(&self.shared.node);
+        let start = if may_upload { Linger::for_upload } else { Linger::brief };
+        connection.linger = Some(start(now.instant));
         release_resources(connection, &self.shared);
-        self.lingering.push_back((until, idx));
+        self.lingering.push_back((now.instant.after(LINGER_TIME), idx, connection.client_id));
         if connection.is_readable {
             self.enqueue(idx);
         }
     }
 
     /// Discards the input of a lingering connection, and closes it at EOF or at the limit.
-    fn drop_input(&mut self, idx: usize) {
+    fn drop_input(&mut self, idx: usize, now: Now) {
         let Some(connection) = self.connections.get(idx) else { return };
-        let left = connection.linger.as_ref().map_or(0, |linger| linger.left);
+        let Some(linger) = &mut connection.linger else { return };
         let mut dropped = [0; DROPPED_LEN];
         match connection.stream.read(&mut dropped) {
-            Ok(len) if (1..=left).contains(&len) => {
+            Ok(len) if linger.discard(len, now.instant) => {
                 connection.is_readable = len == dropped.len() || connection.is_eof_pending;
-                if let Some(linger) = &mut connection.linger {
-                    linger.left -= len;
-                }
             }
             Err(error) if is_transient(&error) => {
                 connection.is_readable = error.kind() == std::io::ErrorKind::Interrupted;
@@ -157,13 +152,13 @@ impl Worker {
     /// Closes the connections whose linger time is over, and checks some of the others for
     /// timeouts.
     pub(super) fn close_idle(&mut self, now: Now) {
-        while let Some((until, idx)) =
-            self.lingering.pop_front_if(|(until, _)| *until <= now.instant)
-        {
+        while let Some((_, idx, id)) = self.lingering.pop_front_if(|it| it.0 <= now.instant) {
             // The index may have been reused by another connection.
-            let is_same = |linger: Linger| linger.until == until;
-            if self.connections.get(idx).and_then(|it| it.linger).is_some_and(is_same) {
-                self.close(idx);
+            match self.connections.get(idx).filter(|it| it.client_id == id).and_then(|it| it.linger)
+            {
+                Some(linger) if linger.until <= now.instant || self.is_draining => self.close(idx),
+                Some(_) => self.lingering.push_back((now.instant.after(LINGER_TIME), idx, id)),
+                None => {}
             }
         }
         let count = self.connections.end();

@@ -21,6 +21,7 @@ use ringhold_store::large::Large;
 use ringhold_types::time::{Duration, Instant};
 
 use super::backlog::Backlog;
+use super::linger::Linger;
 use super::read_ahead::Rejection;
 use super::slow_client::{PartialRequest, RequestRate};
 use crate::tls::Channel;
@@ -149,15 +150,6 @@ enum Unsent {
     Large { value: Arc<Large>, at: usize, end: usize },
 }
 
-/// The state of a lingering close; see `Worker::linger`.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Linger {
-    /// The deadline for closing the connection.
-    pub(crate) until: Instant,
-    /// Number of bytes that may still be discarded. The connection is closed if more arrive.
-    pub(crate) left: usize,
-}
-
 /// A connection's state in its worker's ready queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Queueing {
@@ -215,7 +207,8 @@ pub(crate) struct Connection {
     is_waiting_to_write: bool,
     /// Whether a read has returned EOF.
     pub(crate) is_read_closed: bool,
-    /// When bytes were last received or sent.
+    /// Since when the node has been waiting for the client: the last time that it received, sent
+    /// or executed something.
     pub(crate) active_at: Instant,
     /// Tracks how fast the current request is arriving.
     request_rate: RequestRate,
@@ -308,6 +301,18 @@ impl Connection {
             && self.read_stall.is_none()
     }
 
+    /// Returns whether the next step is the server's. Unread replies make it the client's, because
+    /// they use up the buffer budget.
+    fn awaits_server(&self) -> bool {
+        let action = self.session.next_action();
+        !self.is_blocked()
+            && (action.is_waiting()
+                || action == NextAction::Execute
+                || self.session.awaits_replies()
+                || self.is_read_deferred
+                || self.queueing != Queueing::Out)
+    }
+
     /// Returns whether the connection has timed out. That is the case if it has stalled in a
     /// request or reply for longer than `stall_max`, its request is arriving too slowly, or it has
     /// been idle for longer than `idle_max`. Call this periodically.
@@ -317,10 +322,7 @@ impl Connection {
         stall_max: Duration,
         idle_max: Option<Duration>,
     ) -> bool {
-        let is_waiting = self.session.next_action().is_waiting() || self.is_read_deferred;
-        if !self.is_blocked() && is_waiting {
-            // The client is waiting for the server, and has no unread replies that use up the
-            // buffer budget.
+        if self.linger.is_some() || self.awaits_server() {
             self.request_rate = RequestRate::new(now);
             return false;
         }
@@ -334,16 +336,12 @@ impl Connection {
         {
             return true;
         }
-        let partial = (is_mid_request
-            && !self.is_blocked()
-            && self.session.next_action() != NextAction::Execute)
-            .then(|| PartialRequest {
-                batches_served: self.session.batches_served,
-                len: self.session.received_len(),
-            });
+        let partial = (is_mid_request && !self.is_blocked()).then(|| PartialRequest {
+            batches_served: self.session.batches_served,
+            len: self.session.received_len(),
+        });
         self.request_rate.is_too_slow(now, partial, self.active_at, stall_max)
             || idle_max.is_some_and(|most| idle > most)
-                && (self.is_blocked() || !self.session.awaits_replies())
                 && !self.session.state().is_monitor()
                 && !self.session.state().is_subscribed()
     }

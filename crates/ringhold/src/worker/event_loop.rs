@@ -134,8 +134,9 @@ pub(crate) struct Worker {
     wait_end: Option<Instant>,
     /// The timeouts of blocking commands. Some of these commands may have ended.
     pub(super) sleep_deadlines: BTreeSet<(Instant, usize)>,
-    /// Lingering connections with their deadlines, earliest first. Some may already be closed.
-    pub(super) lingering: VecDeque<(Instant, usize)>,
+    /// The next check, the index and the client id of each lingering connection, earliest first.
+    /// Some may already be closed.
+    pub(super) lingering: VecDeque<(Instant, usize, u64)>,
     /// Connections that may not have authenticated yet, oldest first.
     pub(super) unauthenticated: VecDeque<Unauthenticated>,
     /// The registry's kill count when this worker last checked for killed connections.
@@ -512,6 +513,8 @@ impl Worker {
 
     /// Third pass: sends each connection's replies and updates its state.
     fn send_replies(&mut self, now: Now) {
+        // The batch may have taken longer than a timeout.
+        let served_at = self.clock.now().instant;
         for number in 0..self.batch.output_count() {
             let sent = self.uring.sent(&self.batch, number, &mut self.connections);
             let replies = self.batch.output_of(number);
@@ -521,11 +524,14 @@ impl Worker {
                 continue;
             }
             let Some(connection) = self.connections.get(idx) else { continue };
+            if !connection.is_blocked() {
+                connection.active_at = served_at;
+            }
             if replies.from < replies.to || !replies.inserts.is_empty() {
                 let (output, bytes) = (self.batch.output(), replies.from..replies.to);
                 let flushed = match sent {
                     Some(sent) => connection.queue_remainder(&output.bytes[bytes], sent),
-                    None => connection.send(output, bytes, replies.inserts, now.instant),
+                    None => connection.send(output, bytes, replies.inserts, served_at),
                 };
                 if flushed == Flushed::Broken {
                     self.close(idx);

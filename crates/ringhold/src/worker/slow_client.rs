@@ -60,7 +60,7 @@ impl RequestRate {
                 now.since(self.began) > time_max(partial.len, timeout)
             }
             Some(PartialRequest { batches_served, .. }) => {
-                *self = Self { began: now, is_mid_request: true, batches_served };
+                *self = Self { began: now.max(active), is_mid_request: true, batches_served };
                 false
             }
             None => {

@@ -2,6 +2,7 @@
 
 use std::io::Read as _;
 
+use ringhold::settings::Settings;
 use ringhold_testkit::Client;
 
 use super::start;
@@ -58,5 +59,27 @@ fn http2_error_response_does_not_reset_a_stream_still_sending() {
         }
     }
     drop(client);
+    node.stop();
+}
+
+#[test]
+fn client_that_sends_its_whole_body_first_gets_the_refusal() {
+    const CHUNK_LEN: usize = 1 << 20;
+    const CHUNK_COUNT: usize = 40;
+    let settings = Settings { value_len_max: Some(CHUNK_LEN), ..crate::settings() };
+    let node = ringhold::Node::start(&settings).unwrap();
+    let data = "v".repeat(CHUNK_LEN);
+    let sized = (format!("Content-Length: {}", CHUNK_COUNT * CHUNK_LEN), data.clone());
+    let chunked = ("Transfer-Encoding: chunked".to_owned(), format!("{CHUNK_LEN:x}\r\n{data}\r\n"));
+    for (line, status) in [("PUT /v1/keys/k", 413), ("POST /v1/batch", 413), ("PUT /nowhere", 404)]
+    {
+        for (field, chunk) in [&sized, &chunked] {
+            let mut client = Client::connect(&node.http()[0]);
+            client.send(format!("{line} HTTP/1.1\r\nHost: localhost\r\n{field}\r\n\r\n"));
+            (0..CHUNK_COUNT).for_each(|_| client.send(chunk));
+            let head = client.response().0;
+            assert!(head.starts_with(&format!("HTTP/1.1 {status}")), "{line}, {field}: {head}");
+        }
+    }
     node.stop();
 }

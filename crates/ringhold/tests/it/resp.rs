@@ -455,3 +455,22 @@ fn client_buffer_usage_is_reported() {
     drop(stalled);
     node.stop();
 }
+
+#[test]
+fn time_in_which_the_server_owes_a_reply_is_not_idle_time() {
+    const SPIN: &str = "for i = 1, 1e15 do end";
+    let node = start();
+    let mut client = Client::connect(&node.resp()[0]);
+    let scripts = ringhold_testkit::command(&["EVAL", SPIN, "0"]).repeat(4);
+    client.check(&format!("CONFIG SET timeout 1 script-timeout 1\r\n{scripts}"), "+OK\r\n");
+    assert_eq!(client.rest().matches("time limit").count(), 4);
+}
+
+#[test]
+fn idle_time_begins_when_a_blocked_command_ends() {
+    let node = start();
+    let (mut client, sent_at) = (Client::connect(&node.resp()[0]), ringhold_testkit::now());
+    client.send("CONFIG SET timeout 1\r\nBLPOP jobs 1.5\r\n");
+    assert_eq!(client.rest(), "+OK\r\n*-1\r\n");
+    assert!((ringhold_testkit::now() - sent_at).as_millis() >= 2500);
+}

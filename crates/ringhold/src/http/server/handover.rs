@@ -3,8 +3,8 @@
 //!
 //! On HTTP/1.1, hyper receives one message at a time ([`Framer`]). A head that the codec rejects,
 //! or that arrives too slowly, ends the connection. The error response is written once all earlier
-//! responses are flushed. Further input is then discarded for a while, because closing a socket
-//! with unread bytes resets the connection and the client could lose the response (RFC 9112, 9.6).
+//! responses are flushed. A [lingering close](crate::worker::linger) follows, as it does after a
+//! response to a request whose body was not read.
 
 use std::io;
 use std::os::fd::AsFd as _;
@@ -28,6 +28,7 @@ use crate::shared::{Admission, Shared};
 use crate::tls::Transport;
 use crate::tls::server::log_failure;
 use crate::worker::connection::Stream as WorkerStream;
+use crate::worker::linger::{LINGER_TIME, Linger};
 
 /// Limit on unsent bytes in the kernel (`TCP_NOTSENT_LOWAT`). It is small so that the progress of a
 /// slow reader is visible: the socket becomes writable once half of these bytes are sent. Otherwise
@@ -37,9 +38,6 @@ const UNSENT_LEN_MAX: u32 = 64 * 1024;
 
 /// Size in bytes of each read of a head or of discarded input.
 const PIECE_LEN: usize = 8 * 1024;
-/// Maximum number of bytes discarded after a rejected head. Beyond that the connection is closed
-/// immediately.
-const DISCARDED_LEN_MAX: usize = 1024 * 1024;
 
 /// A connection that a worker passes to the control plane.
 #[derive(Debug)]
@@ -67,6 +65,8 @@ pub(crate) struct ReplayStream {
     /// Message framing. `None` on HTTP/2.
     framer: Option<Framer>,
     rejection: Option<Rejection>,
+    /// Set once the sending side has been shut down for a lingering close.
+    linger: Option<Linger>,
     shared: Arc<Shared>,
 }
 
@@ -76,9 +76,6 @@ struct Rejection {
     response: Vec<u8>,
     /// Number of response bytes written.
     sent: usize,
-    is_shut_down: bool,
-    /// Number of input bytes discarded since the rejection.
-    discarded: usize,
 }
 
 #[derive(Debug)]
@@ -157,6 +154,7 @@ impl Opened {
             frames,
             framer,
             rejection: None,
+            linger: None,
             shared,
         }
     }
@@ -332,8 +330,8 @@ impl ReplayStream {
         let mut output = Output::at(clock.wall(clock.at(boot_time())));
         http::write_refusal(&Refusal { used: None, ..*refusal }, &self.shared.node, &mut output);
         let response = output.bytes;
-        self.rejection = Some(Rejection { response, sent: 0, is_shut_down: false, discarded: 0 });
-        self.activity.rejected(self.activity.now_ms());
+        self.rejection = Some(Rejection { response, sent: 0 });
+        self.activity.close_within(LINGER_TIME);
         self.poll_rejection(context)
     }
 
@@ -348,20 +346,26 @@ impl ReplayStream {
             let rest = &rejection.response[rejection.sent..];
             rejection.sent += ready!(self.socket.lock().poll_write(context, rest))?;
         }
-        if !rejection.is_shut_down {
+        self.poll_linger(context)
+    }
+
+    /// Shuts down the sending side, and discards input until the connection should be closed.
+    fn poll_linger(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.linger.is_none() {
             ready!(self.socket.lock().poll_shutdown(context))?;
-            rejection.is_shut_down = true;
         }
-        while rejection.discarded <= DISCARDED_LEN_MAX {
+        let mut linger = self.linger.unwrap_or_else(|| Linger::for_upload(boot_time()));
+        loop {
+            self.linger = Some(linger);
+            self.activity.close_within(linger.until.since(boot_time()));
             let mut piece = [0; PIECE_LEN];
             let mut piece = ReadBuf::new(&mut piece);
-            ready!(self.socket.lock().poll_read(context, &mut piece))?;
-            if piece.filled().is_empty() {
-                break;
+            ready!(self.poll_socket(context, &mut piece))?;
+            let is_stopping = self.shared.node.process.is_draining.load(Relaxed);
+            if is_stopping || !linger.discard(piece.filled().len(), boot_time()) {
+                return Poll::Ready(Ok(()));
             }
-            rejection.discarded += piece.filled().len();
         }
-        Poll::Ready(Ok(()))
     }
 }
 
@@ -416,7 +420,10 @@ impl AsyncWrite for ReplayStream {
         Poll::Ready(Ok(()))
     }
 
-    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.framer.as_ref().is_some_and(Framer::is_in_message) {
+            return self.poll_linger(context);
+        }
         self.socket.lock().poll_shutdown(context)
     }
 }

@@ -24,12 +24,10 @@ use tokio::time::Instant;
 use super::long_uri::LongTarget;
 use crate::http::HEAD_TIMEOUT;
 use crate::shared::Shared;
+use crate::worker::linger::LINGER_TIME;
 
 /// Maximum interval between checks, because the idle timeout can change at run time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-
-/// How long input is discarded after a rejected head before the connection is closed.
-pub(crate) const LINGER_TIME: Duration = Duration::from_secs(1);
 
 /// Marks an unset timestamp.
 const NEVER: u64 = u64::MAX;
@@ -59,8 +57,8 @@ pub(crate) struct Activity {
     is_unflushed: AtomicBool,
     /// Whether the incomplete head has timed out.
     is_head_timed_out: AtomicBool,
-    /// Time at which a head was rejected, in milliseconds after `since`. [`NEVER`] if none was.
-    rejected_ms: AtomicU64,
+    /// End of a lingering close, in milliseconds after `since`. [`NEVER`] until one begins.
+    closing_ms: AtomicU64,
     /// Waker of the reading task, while it waits for this state to change.
     reader: Mutex<Option<Waker>>,
     /// Target of the next request, if it is too long for hyper.
@@ -124,7 +122,7 @@ impl Activity {
             begun: AtomicU64::new(0),
             is_unflushed: AtomicBool::new(false),
             is_head_timed_out: AtomicBool::new(false),
-            rejected_ms: AtomicU64::new(NEVER),
+            closing_ms: AtomicU64::new(NEVER),
             reader: Mutex::new(None),
             target: Mutex::new(None),
         }
@@ -199,9 +197,10 @@ impl Activity {
         is_head_timed_out
     }
 
-    /// Records that the connection is closing with an error response.
-    pub(crate) fn rejected(&self, now_ms: u64) {
-        self.rejected_ms.store(now_ms, Relaxed);
+    /// Records that the connection is closing with an error response, and may take `time` more.
+    pub(crate) fn close_within(&self, time: Duration) {
+        let end = self.since.elapsed() + time;
+        self.closing_ms.store(u64::try_from(end.as_millis()).unwrap_or(0), Relaxed);
     }
 
     fn wake_reader(&self) {
@@ -266,8 +265,8 @@ impl Activity {
         let at = |time: &AtomicU64| {
             Some(time.load(Relaxed)).filter(|ms| *ms < NEVER).map(Duration::from_millis)
         };
-        if let Some(rejected) = at(&self.rejected_ms) {
-            return (rejected + LINGER_TIME).saturating_sub(now);
+        if let Some(end) = at(&self.closing_ms) {
+            return end.saturating_sub(now);
         }
         let (last, blocked) = (at(&self.last_ms).unwrap_or_default(), at(&self.blocked_ms));
         if self.sending.load(Relaxed) > 0 || blocked.is_some() {
@@ -287,7 +286,7 @@ impl Activity {
     fn can_send_timeout(&self) -> bool {
         !self.is_http2
             && !self.is_head_timed_out.load(Relaxed)
-            && self.rejected_ms.load(Relaxed) == NEVER
+            && self.closing_ms.load(Relaxed) == NEVER
             && self.head_ms.load(Relaxed) < NEVER
             && self.in_flight.load(Relaxed) == 0
             && self.blocked_ms.load(Relaxed) == NEVER
@@ -302,7 +301,7 @@ impl Activity {
                 tokio::time::sleep(time_left).await;
             } else if self.can_send_timeout() {
                 // The reading task sends the timeout response.
-                self.rejected(self.now_ms());
+                self.close_within(LINGER_TIME);
                 self.is_head_timed_out.store(true, Relaxed);
                 self.wake_reader();
             } else {

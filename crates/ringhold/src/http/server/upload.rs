@@ -3,12 +3,9 @@
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Bytes, Frame, Incoming, SizeHint};
 use hyper::{Request, Version};
+use tokio::time::timeout;
 
-use super::idle_timeout::LINGER_TIME;
-
-/// Maximum number of bytes read and discarded from the body of a rejected request. This is several
-/// times the 1 MiB flow control window, which bounds the data in flight.
-const DISCARDED_LEN_MAX: usize = 4 * 1024 * 1024;
+use crate::worker::linger::{UPLOAD_PAUSE_MAX, UPLOAD_TIME_MAX};
 
 /// A request body that is drained when dropped.
 ///
@@ -55,17 +52,11 @@ impl Drop for Upload {
     fn drop(&mut self) {
         let is_unread = |body: &Incoming| self.is_http2 && !body.is_end_stream();
         if let Some(body) = self.body.take().filter(is_unread) {
-            drop(tokio::spawn(tokio::time::timeout(LINGER_TIME, discard_rest(body))));
+            drop(tokio::spawn(timeout(UPLOAD_TIME_MAX, discard_rest(body))));
         }
     }
 }
 
-/// Discards the rest of a body, up to [`DISCARDED_LEN_MAX`] bytes.
 async fn discard_rest(mut body: Incoming) {
-    let mut left = DISCARDED_LEN_MAX;
-    while let Some(Ok(frame)) = body.frame().await {
-        let len = frame.data_ref().map_or(0, Bytes::len);
-        let Some(now_left) = left.checked_sub(len) else { return };
-        left = now_left;
-    }
+    while let Ok(Some(Ok(_))) = timeout(UPLOAD_PAUSE_MAX, body.frame()).await {}
 }
