@@ -21,6 +21,7 @@ use serde_json::Value;
 
 use super::access::{Audit, AuditedBody, Caller};
 use super::api::health::is_verbose;
+use super::api::invalidations::HomePositions;
 use super::api::openapi;
 use super::api::operations::{Operation, Operations};
 use super::backup_pace::Pacer;
@@ -46,6 +47,7 @@ pub(super) struct State {
     pub(super) operations: Arc<Operations>,
     /// State of the invalidation polls of near caches.
     pub(super) invalidation_polls: InvalidationPolls,
+    pub(super) home_positions: HomePositions,
     pub(super) readiness: Mutex<Readiness>,
     /// The user and the namespace of the last audited backup, and its time.
     pub(super) audited_backup: Mutex<(String, Instant)>,
@@ -115,6 +117,7 @@ impl State {
             body_budget,
             operations,
             invalidation_polls,
+            home_positions: HomePositions::default(),
             readiness,
             audited_backup,
             refilled_at,
@@ -293,7 +296,7 @@ impl State {
             Resource::Report(report) => self.report(report, parts, query).await,
             Resource::OpenApi if is_read => text_reply("application/json", openapi::text()),
             Resource::Node if is_read => json_reply(&self.node()),
-            Resource::Invalidations if is_read => self.poll_invalidations(query),
+            Resource::Invalidations if is_read => self.poll_invalidations(parts, query).await,
             Resource::Keys { namespace } => self.keys_of(namespace, parts, query).await,
             Resource::Namespaces if is_read => self.namespaces(parts),
             Resource::Namespace(name) if is_read => self.namespace(&decode_name(name)).await,

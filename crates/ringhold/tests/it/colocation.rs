@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ringhold::{Client, Node};
+use ringhold_cluster::codec::Decode as _;
+use ringhold_request::invalidation::{Invalidations, Position, part_of};
 use ringhold_testkit::{command, eventually, send};
+use ringhold_types::slot::Slot;
 use serde_json::{Value, json};
 
 use crate::client::{next_poll, run, text};
@@ -161,6 +164,34 @@ fn near_cache_keeps_its_bound_wherever_the_key_is() {
             }
         }
     });
+}
+
+/// Polls for invalidations as a client that knows no rules.
+fn poll_changes(node: &Node, since: Position) -> Invalidations {
+    let mut client = http(node);
+    client.send(format!("GET /v1/changes?since={since} HTTP/1.1\r\nHost: localhost\r\n\r\n"));
+    Invalidations::from_bytes(&client.response().1).expect("the reply is valid")
+}
+
+#[test]
+fn client_without_the_rules_finds_the_changes_of_a_home_in_the_hashed_slots() {
+    let nodes = trio();
+    pin(&nodes, &["q"]);
+    for key in (0..12).map(|idx| format!("q{idx}")) {
+        let (slot, part) = (Slot::of_key(key.as_bytes()), part_of(key.as_bytes()));
+        let is_changed = |reply: &Invalidations| {
+            reply.changed.iter().any(|it| it.0 == slot && it.1 >> part & 1 == 1)
+        };
+        let confirms = |reply: &Invalidations| reply.served.contains(slot) && !is_changed(reply);
+        let (node, since) = eventually("a node confirms the key", || {
+            nodes.iter().find_map(|node| {
+                let reply = poll_changes(node, poll_changes(node, Position::default()).next);
+                confirms(&reply).then_some((node, reply.next))
+            })
+        });
+        assert_eq!(resp(&nodes[0]).request(&format!("INCR {key}")), 1);
+        assert!(!confirms(&poll_changes(node, since)), "{key}");
+    }
 }
 
 #[test]

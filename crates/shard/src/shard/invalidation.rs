@@ -13,9 +13,11 @@
 //! Changes are tracked only while clients poll. If a client's previous poll is too old or went to
 //! another process, the reply reports a gap, meaning that everything may have changed.
 
+mod homes;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use ringhold_cluster::map::ClusterId;
@@ -25,6 +27,8 @@ use ringhold_store::entry::Change;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 
+use self::homes::HomeLog;
+pub use self::homes::{HomeChanges, HomePoll, HomePosition};
 use crate::shard::locks::Shards;
 
 /// How long changes are tracked after the last poll.
@@ -72,32 +76,41 @@ impl InvalidationPolls {
 pub(crate) struct ChangeMarks {
     /// Number of the latest poll that this shard has seen.
     last: u64,
-    /// Number of the poll with which tracking started.
-    first: u64,
+    /// Number of the poll with which tracking started, or `None` before the first.
+    first: Option<u64>,
     polled_at: Instant,
     /// Mark of each part of each slot, indexed by slot number / shard count.
     parts: Box<[[u64; PARTS]]>,
     /// Highest mark of each slot, so that unchanged slots can be skipped quickly.
     slots: Box<[u64]>,
     shards_log2: u32,
+    /// The homes whose changes other nodes fetch. A change of a whole slot ends its log.
+    homes: BTreeMap<Slot, HomeLog>,
 }
 
 impl ChangeMarks {
-    /// Creates the marks for a shard with `slots` slots. Tracking starts at poll `number`.
-    pub(crate) fn new(slots: usize, shards_log2: u32, number: u64) -> Self {
+    /// Creates the marks for a shard with `slots` slots.
+    pub(crate) fn new(slots: usize, shards_log2: u32) -> Self {
         Self {
-            last: number,
-            first: number,
+            last: 0,
+            first: None,
             polled_at: Instant::default(),
             parts: vec![[0; PARTS]; slots].into_boxed_slice(),
             slots: vec![0; slots].into_boxed_slice(),
             shards_log2,
+            homes: BTreeMap::new(),
         }
     }
 
     pub(crate) fn record_poll(&mut self, number: u64, now: Instant) {
+        self.first.get_or_insert(number);
         self.last = self.last.max(number);
         self.polled_at = now;
+    }
+
+    pub(crate) fn poll_home(&mut self, home: Slot, poll: HomePoll, now: Instant) -> HomeChanges {
+        self.polled_at = now;
+        self.homes.entry(home).or_insert_with(|| HomeLog::new(poll.nonce)).since(poll.since)
     }
 
     /// Returns whether clients have stopped polling.
@@ -107,7 +120,7 @@ impl ChangeMarks {
 
     /// Returns whether changes since poll `since` may have been missed.
     pub(crate) fn is_gap(&self, since: u64) -> bool {
-        since < self.first
+        self.first.is_none_or(|first| since < first)
     }
 
     /// Returns the bit mask of the parts of `slot` that changed since poll `since`.
@@ -135,17 +148,25 @@ impl ChangeMarks {
             | Change::Delete { key }
             | Change::Expire { key }
             | Change::Evict { key } => {
-                let idx = slot.index() >> self.shards_log2;
-                self.parts[idx][part_of(key)] = self.last;
-                self.slots[idx] = self.last;
+                self.mark_part(slot, part_of(key));
+                if let Some(log) = self.homes.get_mut(&slot) {
+                    log.push(key);
+                }
             }
             Change::Clear => self.mark_slot(slot),
         }
     }
 
+    pub(crate) fn mark_part(&mut self, slot: Slot, part: usize) {
+        let idx = slot.index() >> self.shards_log2;
+        self.parts[idx][part % PARTS] = self.last;
+        self.slots[idx] = self.last;
+    }
+
     /// Marks all parts of `slot` as changed.
     pub(crate) fn mark_slot(&mut self, slot: Slot) {
         let idx = slot.index() >> self.shards_log2;
+        self.homes.remove(&slot);
         self.parts[idx] = [self.last; PARTS];
         self.slots[idx] = self.last;
     }
@@ -160,6 +181,12 @@ impl ChangeMarks {
 
     /// Marks all slots as changed.
     pub(crate) fn mark_all(&mut self) {
+        self.homes.clear();
+        self.mark_all_for_clients();
+    }
+
+    /// The same for changes elsewhere, which the readers of this shard's homes need not know.
+    pub(crate) fn mark_all_for_clients(&mut self) {
         self.parts.fill([self.last; PARTS]);
         self.slots.fill(self.last);
     }

@@ -70,9 +70,16 @@ pub(super) fn move_page(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// `CLUSTER HOME slot namespace [samples]`. Without samples, replies with the size of each rule.
+/// `CLUSTER HOME slot namespace [samples | CHANGES poll]`. Without either, replies with the size
+/// of each rule.
 pub(super) fn home(call: &mut Call<'_, '_>) -> CommandResult {
     let (slot, namespace) = (decoded::<Slot>(2, call)?, decoded::<NamespaceId>(3, call)?);
+    if call.args.len() > 5 {
+        let (poll, now) = (decoded(5, call)?, call.now);
+        let changes = call.access.write(slot, |shard, _| shard.poll_home(slot, poll, now));
+        call.reply().bulk(&changes.to_bytes());
+        return Ok(());
+    }
     if call.args.len() > 4 {
         decoded::<Vec<Sample>>(4, call)?
             .into_iter()

@@ -70,12 +70,23 @@ Some(_) => record.obstacle.as_ref().map(describe),
     }
 
     async fn rule_sizes(&self, id: NamespaceId, deadline: Instant) -> Option<BTreeMap<Rule, Size>> {
-        let args = [b"CLUSTER", &b"HOME"[..], &Slot::home_of(id).to_bytes(), &id.to_bytes()];
+        self.ask_home(id, &[], deadline).await
+    }
+
+    /// Sends `CLUSTER HOME` with `more` arguments to the primary of a namespace's home.
+    pub(super) async fn ask_home<T: Decode>(
+        &self,
+        id: NamespaceId,
+        more: &[&[u8]],
+        deadline: Instant,
+    ) -> Option<T> {
+        let first = [b"CLUSTER", &b"HOME"[..], &Slot::home_of(id).to_bytes(), &id.to_bytes()];
+        let args = [&first, more].concat();
         let reply = timeout_at(deadline, self.command(id, &args)).await.ok()?;
-        let Item::Bulk(sizes) = Decoder::new(LIMITS).decode(&reply).ok()??.head else {
+        let Item::Bulk(bytes) = Decoder::new(LIMITS).decode(&reply).ok()??.head else {
             return None;
         };
-        Decode::from_bytes(sizes).ok()
+        Decode::from_bytes(bytes).ok()
     }
 
     pub(super) fn routing_rules(&self, map: &Map, parts: &Parts) -> Option<RoutingRules> {

@@ -237,3 +237,27 @@ fn invalidations_round_trip_and_bad_input_is_rejected() {
         assert_eq!(text.parse::<Position>(), Err(InvalidPosition), "{text}");
     }
 }
+
+#[test]
+fn reader_of_a_home_gets_each_change_or_a_gap() {
+    let (mut marks, mut since, mut nonce) = (ChangeMarks::new(1, 0), HomePosition::default(), 0);
+    let mut count_after = |change: &dyn Fn(&mut ChangeMarks)| {
+        change(&mut marks);
+        nonce += 1;
+        let reply = marks.poll_home(Slot::MIN, HomePoll { since, nonce }, Instant(1));
+        since = reply.next;
+        reply.changed.map(|it| it.len())
+    };
+    let delete = |marks: &mut ChangeMarks, count| {
+        (0..count).for_each(|_| marks.mark_change(Slot::MIN, &Change::Delete { key: b"k" }));
+    };
+    assert_eq!(count_after(&|_| ()), None);
+    for count in [0, 3, homes::CHANGES_MAX] {
+        assert_eq!(count_after(&|it| delete(it, count)), Some(count));
+    }
+    assert_eq!(count_after(&|it| delete(it, homes::CHANGES_MAX + 1)), None);
+    assert_eq!(count_after(&|it| it.mark_change(Slot::MIN, &Change::Clear)), None);
+    assert_eq!(count_after(&|it| it.mark_role_change(Slot::MIN)), None);
+    assert_eq!(count_after(&ChangeMarks::mark_all), None);
+    assert_eq!(count_after(&ChangeMarks::mark_all_for_clients), Some(0));
+}

@@ -334,8 +334,8 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
     {
         name: "cluster|home", arity: -4, since: "8.2.0", flags: ADMIN,
         traits: Traits::INTERNAL,
-        syntax: "slot namespace [samples]",
-        summary: "Internal: reports transactions to a home's primary, or measures its rules.",
+        syntax: "slot namespace [samples | CHANGES poll]",
+        summary: "Internal: reports transactions to a home's primary, or reads its state.",
     }
     {
         name: "cluster|hot-keys", arity: 3, since: "8.2.0", flags: ADMIN, tips: ALL_SHARDS,
