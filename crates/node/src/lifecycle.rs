@@ -35,6 +35,7 @@ use ringhold_types::size::ByteSize;
 use ringhold_types::time::Now;
 
 use self::feature_level::FeatureLevel;
+pub use self::feature_level::SavedFiles;
 use self::layout_driver::{LayoutDriver, Preset, Report};
 use self::refill::RefillTracker;
 use self::stored_settings::StoredSettings;
@@ -183,6 +184,13 @@ impl Lifecycle {
             view: None,
             is_view_postponed: false,
         }
+    }
+
+    /// Lets a lone node enable the feature version that its `files` need.
+    #[must_use]
+    pub fn saving(mut self, files: SavedFiles) -> Self {
+        self.level.set_files(files);
+        self
     }
 
     /// Returns whether the shards have no replication state.

@@ -22,3 +22,4 @@ pub mod restart;
 pub mod save;
 pub mod schedule;
 pub(crate) mod source;
+mod stream;

@@ -22,6 +22,7 @@ pub(crate) use loader::Loader;
 use ringhold_cluster::map::backups::Recovery;
 use ringhold_cluster::map::node::NodeState;
 use ringhold_cluster::map::view::View;
+use ringhold_node::lifecycle::{SavedFiles, Start};
 pub use ringhold_node::snapshot::file::{Block, FileReader, FileWriter, SavedNamespace};
 pub use ringhold_node::snapshot::page::{Page, Part, Parts};
 use ringhold_node::snapshot::save::FinalState;
@@ -133,6 +134,17 @@ pub fn last_saved(config: &NodeConfig) -> Option<SystemTime> {
         BackupDir::of(config).filter(|_| config.restores_backup).and_then(|it| it.newest());
     let paths = snapshots.chain(backup.map(|it| it.path));
     paths.filter_map(|path| path.metadata().ok()?.modified().ok()).max()
+}
+
+/// Returns whether a node saves files, and whether it may have been upgraded.
+pub(crate) fn saved_files(config: &NodeConfig, start: Start) -> SavedFiles {
+    let backups = BackupDir::of(config);
+    if backups.is_none() && config.snapshot_dir.is_none() {
+        return SavedFiles::None;
+    }
+    let is_new = start == Start::Bootstrap
+        && backups.and_then(|it| it.newest()).is_none_or(|it| it.manifest.compressed);
+    if is_new { SavedFiles::New } else { SavedFiles::Inherited }
 }
 
 fn saved_namespaces(shared: &Shared) -> Vec<SavedNamespace> {

@@ -102,7 +102,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// Returns the memory that would be in use without compression. Files have raw values.
+    /// Returns the memory that would be in use without compression. A file takes at most that.
     pub(crate) fn raw_bytes(&self) -> u64 {
         self.node.budget.used() + ringhold_node::compression::saved_bytes(&self.shards, |_| true)
     }

@@ -1,5 +1,7 @@
 //! The backup that is needed survives losses and flushes, and can be found and restored in part.
 
+use std::path::PathBuf;
+
 use ringhold_testkit::{Client, Folder};
 use serde_json::{Value, json};
 
@@ -12,9 +14,14 @@ fn restoring(dir: &str, more: &[&str]) -> Server {
     Server::start("a", &[&flags[..], more].concat())
 }
 
-fn unused_in(dir: &str) -> String {
+fn files_with(dir: &str, extension: &str) -> Vec<PathBuf> {
     let mut files = files_in(dir);
-    files.retain(|it| it.extension().unwrap() == "unused");
+    files.retain(|it| it.extension().is_some_and(|it| it == extension));
+    files
+}
+
+fn unused_in(dir: &str) -> String {
+    let files = files_with(dir, "unused");
     assert_eq!(files.len(), 1, "{files:?}");
     files[0].display().to_string()
 }
@@ -178,4 +185,23 @@ fn check_describes_the_backup() {
     let facts: Value = ringhold(&node, &["restore", &file, "--check", "--json"]).1.parse().unwrap();
     assert_eq!(facts["namespaces"][0], json!({ "name": "default", "entries": 2 }));
     assert!(facts["time_ms"].is_u64() && facts["libraries"] == json!([]), "{facts}");
+}
+
+#[test]
+fn snapshots_and_backups_of_a_new_node_are_compressed() {
+    let folder = Folder::default();
+    let (backups, snapshots) = (folder.arg("backups"), folder.arg("snapshots"));
+    let mut node = restoring(&backups, &["--snapshot-dir", &snapshots]);
+    node.pipeline(40, |idx| format!("SETRANGE k{idx} 99999 v"));
+    assert_eq!(node.command("SAVE"), "+OK");
+    assert_eq!(ringhold(&node, &["backup", &folder.arg("backups/copy.backup")]).0, Some(0));
+    node.stop();
+    let files = [files_with(&backups, "backup"), files_with(&snapshots, "snapshot")].concat();
+    let lens = Vec::from_iter(files.iter().map(|it| it.metadata().unwrap().len()));
+    assert!(lens.len() == 3 && lens.iter().all(|len| *len < 400_000), "{lens:?}");
+    // The first start loads the snapshot, and the second the backup.
+    for _ in 0..2 {
+        node.restart();
+        assert!(node.command("DBSIZE") == 40 && node.command("STRLEN k39") == 100_000);
+    }
 }

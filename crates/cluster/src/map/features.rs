@@ -96,8 +96,6 @@ impl Map {
     }
 
     /// Returns whether the cluster may use formats that release 0.3.0 cannot read.
-    ///
-    /// A node that has always been alone enables no version by itself.
     #[inline]
     #[must_use]
     pub fn has_version_5(&self) -> bool {

@@ -14,6 +14,17 @@ const ROLLBACK_TIME: Duration = Duration::from_secs(3600);
 /// Interval at which the command is proposed until the map has it.
 const RESEND_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The snapshots and backups of a node. They are all that it needs a version for while it is alone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SavedFiles {
+    /// It writes none.
+    None,
+    /// It has started without any state of an earlier release.
+    New,
+    /// An earlier release may have to read them after a rollback.
+    Inherited,
+}
+
 /// Each version has its own wait, so that a member that lacks one does not delay the earlier ones.
 #[derive(Debug)]
 pub(super) struct FeatureLevel([Wait; 3]);
@@ -24,8 +35,10 @@ struct Wait {
     /// Whether this process began as the only member or in a new cluster, and has seen no member
     /// that lacks the version.
     is_new_cluster: bool,
-    /// When the command is next proposed. `None` while it cannot be.
-    due_at: Option<Instant>,
+    files: SavedFiles,
+    /// Since when the version could have been enabled.
+    since: Option<Instant>,
+    resend_at: Instant,
 }
 
 impl FeatureLevel {
@@ -33,8 +46,15 @@ impl FeatureLevel {
         Self([3, 4, VERSION].map(|version| Wait {
             version,
             is_new_cluster: is_alone,
-            due_at: None,
+            files: SavedFiles::None,
+            since: None,
+            resend_at: Instant::default(),
         }))
+    }
+
+    pub(super) fn set_files(&mut self, files: SavedFiles) {
+        let [.., newest] = &mut self.0;
+        newest.files = files;
     }
 
     /// Returns whether version 3 is enabled without a wait.
@@ -54,15 +74,16 @@ impl Wait {
         let is_blocked = map.node_below(self.version).is_some();
         self.is_new_cluster =
             (self.is_new_cluster || map.is_new_cluster(self.version)) && !is_blocked;
-        // A lone node needs no records, and may yet be joined by an older one.
-        if is_blocked || map.members().nth(1).is_none() {
-            self.due_at = None;
+        let is_alone = map.members().nth(1).is_none();
+        // A lone node may yet be joined by an older one.
+        if is_blocked || is_alone && self.files == SavedFiles::None {
+            self.since = None;
             return None;
         }
-        let delay = if self.is_new_cluster { Duration::ZERO } else { ROLLBACK_TIME };
-        let due_at = self.due_at.get_or_insert_with(|| now.after(delay));
-        (now >= *due_at).then(|| {
-            *due_at = now.after(RESEND_INTERVAL);
+        let is_new = self.is_new_cluster && !(is_alone && self.files == SavedFiles::Inherited);
+        let has_waited = now.since(*self.since.get_or_insert(now)) >= ROLLBACK_TIME;
+        ((is_new || has_waited) && now >= self.resend_at).then(|| {
+            self.resend_at = now.after(RESEND_INTERVAL);
             self.version
         })
     }
@@ -81,6 +102,21 @@ mod tests {
         announced.versions.max = version;
         let (name, after) = (NodeName::new("c").unwrap(), Incarnation(after));
         map.apply(MapIdx(map.idx.0 + 1), 1, &[Command::Register { name, after, announced }]);
+    }
+
+    #[test]
+    fn lone_node_enables_the_version_for_its_files_and_waits_if_it_may_roll_back() {
+        let (map, start) = (ringhold_shard::testing::first_map(), Instant(1));
+        for (files, expected) in [
+            (SavedFiles::None, [false, false]),
+            (SavedFiles::New, [true, true]),
+            (SavedFiles::Inherited, [false, true]),
+        ] {
+            let mut level = FeatureLevel::new(true);
+            level.set_files(files);
+            let found = [start, start.after(ROLLBACK_TIME)].map(|now| level.poll(&map, now));
+            assert_eq!(found, expected.map(|it| it.then_some(Command::EnableVersion5)));
+        }
     }
 
     #[test]

@@ -19,12 +19,18 @@ use twox_hash::XxHash3_64;
 
 use super::page::Page;
 use super::records::SavedRecord;
+pub use super::stream::Encoding;
+use super::stream::{Sink, Source};
 
 /// The first bytes. A transfer in text mode changes the line breaks.
 const MAGIC: [u8; 12] = *b"RINGHOLD\r\n\x1a\n";
-/// The format version of snapshots, and that of backups, which adds manifests and withdrawals.
+const HEADER_LEN: u64 = (MAGIC.len() + size_of::<u32>()) as u64;
+/// The format version of plain snapshots, and that of plain backups, which adds manifests and
+/// withdrawals.
 const SNAPSHOT_VERSION: u32 = 1;
-const VERSION: u32 = 2;
+const BACKUP_VERSION: u32 = 2;
+/// The version of both if they are compressed.
+const VERSION: u32 = 3;
 /// Maximum bytes in a block. One element of a collection may be as long as any value.
 const BLOCK_LEN_MAX: usize = VALUE_LEN_CEILING + (16 << 20);
 
@@ -139,46 +145,48 @@ impl From<Malformed> for ReadError {
 /// Writes a file. It is valid only after [`FileWriter::finish`].
 #[derive(Debug)]
 pub struct FileWriter<W> {
-    out: W,
+    sink: Sink<W>,
     checksum: u64,
-    len: u64,
 }
 
 #[expect(clippy::missing_errors_doc, reason = "every error is the writer's")]
 impl<W: Write> FileWriter<W> {
     /// Starts a snapshot. `out` should be buffered.
-    pub fn new(out: W) -> io::Result<Self> {
-        Self::start(out, SNAPSHOT_VERSION)
+    pub fn new(out: W, encoding: Encoding) -> io::Result<Self> {
+        Self::start(out, encoding, SNAPSHOT_VERSION)
     }
 
     /// Starts a backup.
-    pub fn with_manifest(out: W, manifest: &[u8]) -> io::Result<Self> {
-        let mut file = Self::start(out, VERSION)?;
-        file.block(MANIFEST, manifest).map(|()| file)
+    pub fn with_manifest(out: W, encoding: Encoding, manifest: &[u8]) -> io::Result<Self> {
+        let mut file = Self::start(out, encoding, BACKUP_VERSION)?;
+        file.manifest(manifest).map(|()| file)
     }
 
-    fn start(mut out: W, version: u32) -> io::Result<Self> {
+    fn start(mut out: W, encoding: Encoding, plain_version: u32) -> io::Result<Self> {
+        let version = if encoding == Encoding::Plain { plain_version } else { VERSION };
         out.write_all(&MAGIC)?;
         out.write_all(&version.to_le_bytes())?;
-        Ok(Self { out, checksum: 0, len: (MAGIC.len() + size_of::<u32>()) as u64 })
+        Ok(Self { sink: Sink::new(out, encoding)?, checksum: 0 })
     }
 
     pub(super) fn origin(&mut self, origin: &Origin) -> io::Result<()> {
-        self.block(ORIGIN, &origin.to_bytes())
+        self.block(ORIGIN, &origin.to_bytes())?;
+        self.sink.end_section()
     }
 
     /// Appends a manifest, which replaces the earlier ones.
     pub fn manifest(&mut self, json: &[u8]) -> io::Result<()> {
-        self.block(MANIFEST, json)
+        self.block(MANIFEST, json)?;
+        self.sink.end_section()
     }
 
     pub fn out_mut(&mut self) -> &mut W {
-        &mut self.out
+        &mut self.sink.out
     }
 
     /// Abandons the file.
     pub fn into_out(self) -> W {
-        self.out
+        self.sink.out
     }
 
     /// Appends a namespace.
@@ -194,7 +202,7 @@ impl<W: Write> FileWriter<W> {
     /// Ends and flushes the file, and returns its length.
     pub fn finish(mut self) -> io::Result<u64> {
         self.block(END, &[])?;
-        self.out.flush().map(|()| self.len)
+        self.sink.finish().map(|len| HEADER_LEN + len)
     }
 
     pub(super) fn block(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
@@ -202,8 +210,7 @@ impl<W: Write> FileWriter<W> {
         let len = len.ok_or_else(|| io::Error::other("an entry is too large for a snapshot"))?;
         self.checksum = checksum(self.checksum, kind, payload);
         for field in [&[kind][..], &len.to_le_bytes(), payload, &self.checksum.to_le_bytes()] {
-            self.out.write_all(field)?;
-            self.len += field.len() as u64;
+            self.sink.write(field)?;
         }
         Ok(())
     }
@@ -212,7 +219,7 @@ impl<W: Write> FileWriter<W> {
 /// Reads a file, and holds one block at a time.
 #[derive(Debug)]
 pub struct FileReader<R> {
-    input: R,
+    input: Source<R>,
     checksum: u64,
     position: u64,
     buffer: Vec<u8>,
@@ -224,24 +231,27 @@ impl<R: Read> FileReader<R> {
     /// # Errors
     ///
     /// [`ReadError`] if this is not a file of a known version.
-    pub fn new(input: R) -> Result<Self, ReadError> {
-        let mut reader = Self { input, checksum: 0, position: 0, buffer: Vec::new() };
-        reader.fill(MAGIC.len())?;
-        if reader.buffer.starts_with(b"REDIS") || reader.buffer.starts_with(b"VALKEY") {
+    pub fn new(mut input: R) -> Result<Self, ReadError> {
+        let mut header = Vec::new();
+        input.by_ref().take(HEADER_LEN).read_to_end(&mut header).map_err(ReadError::Io)?;
+        let (magic, version) = header.split_at(header.len().min(MAGIC.len()));
+        if magic.starts_with(b"REDIS") || magic.starts_with(b"VALKEY") {
             return Err(ReadError::Rdb);
         }
-        if !MAGIC.starts_with(&reader.buffer) {
+        if !MAGIC.starts_with(magic) {
             return Err(ReadError::Foreign);
         }
-        match u32::from_le_bytes(reader.array()?) {
-            SNAPSHOT_VERSION..=VERSION => {
-                Ok(Self { position: (MAGIC.len() + size_of::<u32>()) as u64, ..reader })
-            }
-            version => Err(ReadError::UnknownVersion(version)),
-        }
+        let version = version.try_into().map_err(|_| ReadError::Truncated(0))?;
+        let encoding = match u32::from_le_bytes(version) {
+            SNAPSHOT_VERSION | BACKUP_VERSION => Encoding::Plain,
+            VERSION => Encoding::Compressed,
+            version => return Err(ReadError::UnknownVersion(version)),
+        };
+        let input = Source::new(input, encoding).map_err(ReadError::Io)?;
+        Ok(Self { input, checksum: 0, position: HEADER_LEN, buffer: Vec::new() })
     }
 
-    /// Returns the number of bytes that have been verified.
+    /// Returns the offset in the file after the last block that has been verified.
     pub fn position(&self) -> u64 {
         self.position
     }
@@ -252,7 +262,7 @@ impl<R: Read> FileReader<R> {
     ///
     /// [`ReadError`] if the file is damaged.
     pub fn next_block(&mut self) -> Result<Option<Block<'_>>, ReadError> {
-        let head @ [kind, len @ ..] = self.array::<5>()?;
+        let [kind, len @ ..] = self.array::<5>()?;
         let len = u32::from_le_bytes(len) as usize;
         if len > BLOCK_LEN_MAX {
             return Err(ReadError::Corrupt(self.position));
@@ -262,7 +272,7 @@ impl<R: Read> FileReader<R> {
         if u64::from_le_bytes(self.array()?) != self.checksum {
             return Err(ReadError::Corrupt(self.position));
         }
-        self.position += (head.len() + len + size_of::<u64>()) as u64;
+        self.position = HEADER_LEN + self.input.position();
         match kind {
             ORIGIN => Ok(Some(Block::Origin(Origin::from_bytes(&self.buffer)?))),
             NAMESPACE => Ok(Some(Block::Namespace(SavedNamespace::from_bytes(&self.buffer)?))),
@@ -293,17 +303,21 @@ impl<R: Read> FileReader<R> {
     /// Reads up to `len` bytes. The buffer grows only by the bytes that the file really has.
     fn fill(&mut self, len: usize) -> Result<usize, ReadError> {
         self.buffer.clear();
-        self.input.by_ref().take(len as u64).read_to_end(&mut self.buffer).map_err(ReadError::Io)
+        let read = self.input.by_ref().take(len as u64).read_to_end(&mut self.buffer);
+        read.map_err(|error| self.classify(error))
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], ReadError> {
         let mut bytes = [0; N];
-        match self.input.read_exact(&mut bytes) {
-            Ok(()) => Ok(bytes),
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                Err(ReadError::Truncated(self.position))
-            }
-            Err(error) => Err(ReadError::Io(error)),
+        self.input.read_exact(&mut bytes).map(|()| bytes).map_err(|error| self.classify(error))
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the others are failures of the disk")]
+    fn classify(&self, error: io::Error) -> ReadError {
+        match error.kind() {
+            io::ErrorKind::UnexpectedEof => ReadError::Truncated(self.position),
+            io::ErrorKind::InvalidData => ReadError::Corrupt(self.position),
+            _ => ReadError::Io(error),
         }
     }
 }

@@ -7,7 +7,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::time::{Instant, Now};
 
 use super::export::Export;
-use super::file::{Block, FileReader, FileWriter};
+use super::file::{Block, Encoding, FileReader, FileWriter};
 use super::import::Import;
 use super::page::{Page, Part};
 use crate::state::NodeState;
@@ -29,7 +29,8 @@ pub fn restore(bytes: &[u8]) -> usize {
     }
     let Some((&kind, payload)) = bytes.split_first() else { return 0 };
     let mut file = Vec::new();
-    let written = FileWriter::new(&mut file).and_then(|mut writer| writer.block(kind, payload));
+    let written = FileWriter::new(&mut file, Encoding::Plain)
+        .and_then(|mut writer| writer.block(kind, payload));
     written.expect("a vector accepts all bytes");
     let mut reader = FileReader::new(&file[..]).expect("the header is valid");
     let Ok(Some(Block::Page(page))) = reader.next_block() else { return 0 };

@@ -14,7 +14,9 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
 use super::export::Export;
-use super::file::{FileWriter, MANIFEST, Origin, SavedNamespace, SavedTransition, TRANSITION};
+use super::file::{
+    Encoding, FileWriter, MANIFEST, Origin, SavedNamespace, SavedTransition, TRANSITION,
+};
 use super::records::SavedRecord;
 use crate::state::NodeState;
 
@@ -29,6 +31,7 @@ pub struct FinalState<'a> {
     /// Whether the node has feature version 3. Without it, the ids that the Rust client adds by
     /// itself are left out, because they would keep release 0.1.0 from reading the file.
     has_records: bool,
+    encoding: Encoding,
 }
 
 impl std::fmt::Debug for FinalState<'_> {
@@ -63,7 +66,13 @@ impl<'a> FinalState<'a> {
                 .filter(|id| node.layouts().needs_single(*id))
                 .collect(),
         };
-        Self { shards, node, origin, has_records: view.map.has_records() }
+        Self {
+            shards,
+            node,
+            origin,
+            has_records: view.map.has_records(),
+            encoding: Encoding::of(&view.map),
+        }
     }
 
     /// Returns the number of entries in the snapshot, including expired ones that it leaves out.
@@ -92,7 +101,8 @@ impl<'a> FinalState<'a> {
         mut progress: impl FnMut(u64),
     ) -> io::Result<usize> {
         let mut damaged_count = 0;
-        let (mut file, mut page, mut done_count) = (FileWriter::new(out)?, Vec::new(), 0);
+        let (mut file, mut page, mut done_count) =
+            (FileWriter::new(out, self.encoding)?, Vec::new(), 0);
         file.origin(&self.origin)?;
         let wall_ms = self.node.clock.wall(now).unix().0;
         // The records precede the manifest, because the previous release uses the last one.
@@ -102,7 +112,7 @@ impl<'a> FinalState<'a> {
                 file.block(MANIFEST, &record.to_manifest())?;
             }
         }
-        manifest.map_or(Ok(()), |json| file.block(MANIFEST, json))?;
+        manifest.map_or(Ok(()), |json| file.manifest(json))?;
         // The intents come first, because they keep the entries of their slots from expiring.
         for &SavedSlot { slot, .. } in &self.origin.slots {
             let shard = &self.shards[slot.index() % self.shards.len()];
@@ -130,16 +140,16 @@ impl<'a> FinalState<'a> {
 ///
 /// # Errors
 ///
-/// The errors of `out`.
+/// The errors of `file`.
 pub fn write_slots(
-    out: impl Write,
+    mut file: FileWriter<impl Write>,
     shards: &Shards,
     node: &NodeState,
     namespaces: &[SavedNamespace],
     slots: &[Slot],
     now: Now,
 ) -> io::Result<()> {
-    let (mut file, mut page) = (FileWriter::new(out)?, Vec::new());
+    let mut page = Vec::new();
     for saved in namespaces {
         file.namespace(saved)?;
         for &slot in slots {

@@ -22,7 +22,9 @@ use ringhold_types::time::Now;
 use super::World;
 use crate::commands::server::backup::read_page;
 use crate::layout::{NamespaceRules, Rules};
-use crate::snapshot::file::{FileReader, FileWriter, PAGE, ReadError, SavedNamespace};
+use crate::snapshot::file::{
+    Block, Encoding, FileReader, FileWriter, PAGE, ReadError, SavedNamespace,
+};
 use crate::snapshot::fuzzing;
 use crate::snapshot::import::Import;
 use crate::snapshot::load::{Load, LoadError, LoadRequest};
@@ -244,7 +246,7 @@ fn every_truncation_and_every_changed_byte_is_detected() {
         Ok(())
     };
     let mut file = Vec::new();
-    let mut writer = FileWriter::new(&mut file).unwrap();
+    let mut writer = FileWriter::new(&mut file, Encoding::Plain).unwrap();
     writer.page(&World::with_every_type(2, 3).export("PING")[0]).unwrap();
     writer.finish().unwrap();
     verify(&file).unwrap();
@@ -255,6 +257,33 @@ fn every_truncation_and_every_changed_byte_is_detected() {
         assert!(verify(&changed).is_err(), "{at}");
     }
     assert!(matches!(verify(&file.repeat(2)), Err(ReadError::Corrupt(_))));
+}
+
+#[test]
+fn compressed_file_gives_its_pages_or_reports_its_damage() {
+    let read = |bytes: &[u8]| -> Result<Vec<Vec<u8>>, ReadError> {
+        let (mut reader, mut pages) = (FileReader::new(bytes)?, Vec::new());
+        while let Some(Block::Page(page)) = reader.next_block()? {
+            pages.push(page.bytes.to_vec());
+        }
+        Ok(pages)
+    };
+    let (pages, mut file) = (World::with_every_type(4, 1000).export("PING"), Vec::new());
+    let mut writer = FileWriter::new(&mut file, Encoding::Compressed).unwrap();
+    pages.iter().for_each(|page| writer.page(page).unwrap());
+    assert_eq!(writer.finish().unwrap(), file.len() as u64);
+    assert!(read(&file).unwrap() == pages && file.len() < pages.concat().len() / 10);
+    for at in 0..file.len() {
+        assert!(matches!(read(&file[..at]), Err(ReadError::Truncated(_))), "{at}");
+        let mut changed = file.clone();
+        changed[at] ^= 1 << (at % 8);
+        // Different streams can have the same contents.
+        match read(&changed) {
+            Ok(found) => assert!(found == pages, "{at}"),
+            Err(error) => assert!(!matches!(error, ReadError::Io(_)), "{at}: {error}"),
+        }
+    }
+    assert!(matches!(read(&file.repeat(2)), Err(ReadError::Corrupt(_))));
 }
 
 #[test]

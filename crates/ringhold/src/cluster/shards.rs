@@ -23,6 +23,7 @@ use super::applier::{Applier, Task};
 use super::notice::Notice;
 use crate::peer::connection::LONG_FRAME_LEN;
 use crate::persistence;
+use crate::persistence::saved_files;
 use crate::shards::write_within;
 use crate::shared::Shared;
 use crate::watchdog::Overdue;
@@ -62,7 +63,8 @@ impl Drop for ShardDriver {
 impl ShardDriver {
     pub(super) fn new(shared: Arc<Shared>, start: Start, preset: Preset) -> Self {
         Self {
-            lifecycle: Lifecycle::new(start, preset, shared.memory, &shared.node, &shared.shards),
+            lifecycle: Lifecycle::new(start, preset, shared.memory, &shared.node, &shared.shards)
+                .saving(saved_files(&shared.config, start)),
             locking: TimedLocking { shared, has_skipped: false, applier: None },
             is_busy: false,
             incarnation: 0,

@@ -104,6 +104,8 @@ pub struct Manifest {
     /// Whether a backup is one state of the cluster, and a restore shows only whole values. Both
     /// need a release after 0.2.0 on every node.
     pub atomic: bool,
+    /// Whether a backup is compressed, which needs feature version 5.
+    pub compressed: bool,
     /// How often a slot has lost all replicas.
     pub resets: u64,
     /// The same for each slot. Null if the node has an older release.

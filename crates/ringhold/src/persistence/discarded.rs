@@ -3,6 +3,7 @@
 
 use std::io::BufWriter;
 
+use ringhold_node::snapshot::file::{Encoding, FileWriter};
 use ringhold_node::snapshot::save::write_slots;
 use ringhold_types::slot::Slot;
 
@@ -24,6 +25,7 @@ pub(crate) fn save_discarded(shared: &Shared) {
     let path = dir.join(format!("discarded-{}-{}.unused", now.unix().0, view.me.node.0));
     let written = AtomicFile::create(&path).and_then(|mut file| {
         let out = BufWriter::with_capacity(BUFFER_LEN, &mut file);
+        let out = FileWriter::new(out, Encoding::of(&view.map))?;
         write_slots(out, shards, node, &saved_namespaces(shared), &slots, now)?;
         file.commit()
     });

@@ -182,6 +182,7 @@ pub(crate) fn local_manifest(node: &NodeState, map: &Map, now: Now) -> Manifest 
         capacity_bytes: node.budget.limit(),
         value_bytes_max: node.geometry.value_len_max as u64,
         atomic: map.node_below(4).is_none(),
+        compressed: map.has_version_5(),
         resets: SlotCounts::of(map).resets,
         slot_resets: Some(SlotResets::of(map.slots().map(|it| (it, map.slot(it).generation)))),
         namespaces: rows.iter().map(|it| json!(namespaces::settings_body(it, node))).collect(),

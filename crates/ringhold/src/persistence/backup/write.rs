@@ -6,7 +6,7 @@ use std::io::{self, BufWriter, Write};
 use std::time::Duration;
 
 use ringhold_cluster::codec::Encode;
-use ringhold_node::snapshot::file::{FileWriter, SavedNamespace};
+use ringhold_node::snapshot::file::{Encoding, FileWriter, SavedNamespace};
 use ringhold_node::snapshot::page::{Page, PageHeader};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
@@ -137,8 +137,9 @@ impl<'a> Output<'a> {
         out: BufWriter<&'a mut dyn Destination>,
         manifest: &Manifest,
     ) -> Result<Self, BackupError> {
-        let file =
-            FileWriter::with_manifest(out, &manifest.to_json()).map_err(BackupError::Write)?;
+        let encoding = if manifest.compressed { Encoding::Compressed } else { Encoding::Plain };
+        let file = FileWriter::with_manifest(out, encoding, &manifest.to_json())
+            .map_err(BackupError::Write)?;
         Self::with_namespaces(file, manifest)
     }
 
