@@ -18,6 +18,7 @@ pub mod command;
 pub mod config;
 mod encoding;
 pub mod features;
+pub mod flushes;
 pub mod health;
 pub mod history;
 pub mod imports;

@@ -13,6 +13,7 @@
 pub mod cut;
 pub(crate) mod export;
 pub mod file;
+pub mod flushes;
 pub mod fuzzing;
 pub mod import;
 pub mod load;

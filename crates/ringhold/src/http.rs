@@ -15,6 +15,7 @@
 mod access;
 pub(crate) mod api;
 mod backup_pace;
+mod backup_transport;
 mod dashboard;
 mod idempotency;
 mod local_dispatch;
@@ -23,6 +24,7 @@ mod query;
 mod rdb_stream;
 mod request_body;
 mod routes;
+mod saved_flushes;
 mod scheduled_backups;
 pub(crate) mod server;
 
@@ -38,6 +40,7 @@ use std::time::Duration;
 
 use access::Caller;
 pub(crate) use api::namespaces::Ack;
+use backup_transport::LocalTransport;
 use hyper::body::Incoming;
 use hyper::header::{CONNECTION, HeaderValue};
 use hyper::service::service_fn;
@@ -92,12 +95,17 @@ impl ControlPlane {
         let local = Arc::new(LocalDispatcher::new(shared));
         let (thread_mailbox, state) =
             (Arc::clone(&mailbox), Arc::new(State::new(Arc::clone(&local), BODIES_LEN_MAX)));
-        let backups = scheduled_backups::start(&state, runtime.handle())?;
+        let cluster =
+            LocalTransport { state: Arc::clone(&state), runtime: runtime.handle().clone() };
+        let writers = [scheduled_backups::start(&cluster)?, saved_flushes::start(&cluster)?];
         let thread = thread.spawn(move || {
             runtime.block_on(serve(state, receiver, thread_mailbox));
-            // This fails a request that the other thread is waiting for.
+            // This fails a request that another thread is waiting for.
             drop(runtime);
-            assert!(backups.is_none_or(|it| it.join().is_ok()), "the backup thread panicked");
+            for writer in writers.into_iter().flatten() {
+                writer.thread().unpark();
+                assert!(writer.join().is_ok(), "a backup thread panicked");
+            }
         })?;
         Ok((Self { sender, mailbox, local }, thread))
     }

@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime};
 
 pub use atomic_file::AtomicFile;
 pub(crate) use atomic_file::sync_directory;
-pub(crate) use backup_dir::{BackupDir, BackupFile, BackupPlan};
+pub(crate) use backup_dir::{BackupDir, BackupFile, BackupPlan, Layers};
 pub(crate) use directory::{SnapshotDir, prepare_directory};
 pub(crate) use discarded::save_discarded;
 pub(crate) use loader::Loader;

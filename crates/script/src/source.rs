@@ -71,7 +71,7 @@ pub struct Script {
     /// Whether the source proves that the script touches only its declared keys.
     pub keeps_to_keys: bool,
     pub may_publish: bool,
-    pub may_flush: bool,
+    pub flush_words: FlushWords,
     /// The host's note on where the script last ran, or 0.
     pub slot_hint: AtomicU32,
     shebang_len: usize,
@@ -81,7 +81,53 @@ pub struct Script {
     pub(super) is_used: AtomicBool,
 }
 
-const FLUSHES: [&[u8]; 3] = [b"flushall", b"flushdb", b"swapdb"];
+/// The command names in a script or its arguments that show which databases it may clear.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct FlushWords {
+    has_flush: bool,
+    /// Whether one of them can reach another database than the caller's.
+    has_other_database: bool,
+}
+
+impl FlushWords {
+    #[must_use]
+    pub fn in_source(source: &[u8]) -> Self {
+        Self::find(|name| mentions(source, name))
+    }
+
+    #[must_use]
+    pub fn in_args(args: Args<'_>) -> Self {
+        Self::find(|name| args.values().any(|arg| arg.eq_ignore_ascii_case(name)))
+    }
+
+    fn find(has: impl Fn(&[u8]) -> bool) -> Self {
+        let has_both = has(b"flushall") || has(b"swapdb");
+        Self {
+            has_flush: has_both || has(b"flushdb"),
+            has_other_database: has_both || has(b"select"),
+        }
+    }
+
+    #[must_use]
+    pub fn union(self, other: Self) -> Self {
+        Self {
+            has_flush: self.has_flush || other.has_flush,
+            has_other_database: self.has_other_database || other.has_other_database,
+        }
+    }
+
+    /// Returns whether the script may clear the caller's database.
+    #[must_use]
+    pub fn may_flush(self) -> bool {
+        self.has_flush
+    }
+
+    /// Returns whether it may clear any database.
+    #[must_use]
+    pub fn may_flush_others(self) -> bool {
+        self.has_flush && self.has_other_database
+    }
+}
 
 /// Returns whether `source` has the lowercase `name` in any case.
 #[inline]
@@ -95,16 +141,6 @@ impl Script {
     /// Returns whether `source` names `PUBLISH` or `SPUBLISH`.
     pub fn mentions_publish(source: &[u8]) -> bool {
         mentions(source, b"publish")
-    }
-
-    /// Returns whether `source` names a command that clears a database.
-    pub fn mentions_flush(source: &[u8]) -> bool {
-        FLUSHES.iter().any(|name| mentions(source, name))
-    }
-
-    /// Returns whether one of `args` is the name of such a command.
-    pub fn is_given_flush(args: Args<'_>) -> bool {
-        args.values().any(|arg| FLUSHES.iter().any(|name| arg.eq_ignore_ascii_case(name)))
     }
 
     /// Checks the length and the shebang line of `source`, but does not compile it.
@@ -136,7 +172,7 @@ impl Script {
             source: source.into(),
             shebang: None,
             may_publish: Self::mentions_publish(source),
-            may_flush: Self::mentions_flush(source),
+            flush_words: FlushWords::in_source(source),
             keeps_to_keys: false,
             slot_hint: AtomicU32::new(0),
             shebang_len,

@@ -113,7 +113,7 @@ fn flushed_keys_stay_away_after_a_crash_and_the_earlier_backup_is_kept() {
 }
 
 #[test]
-fn flush_of_a_cluster_is_in_a_backup_before_its_reply() {
+fn flush_of_a_cluster_is_saved_before_its_reply() {
     let folder = Folder::default();
     let dir = folder.arg("backups");
     let first = restoring(&dir, &[]);
@@ -121,7 +121,7 @@ fn flush_of_a_cluster_is_in_a_backup_before_its_reply() {
     let second = Server::start("b", &["--join", &first.peer]);
     let mut nodes = [first, second];
     await_settled(&mut nodes);
-    let newest = || files_in(&dir).into_iter().rfind(|it| it.extension().unwrap() == "backup");
+    let newest = || files_with(&dir, "flush").pop();
     let mut client = Client::connect(&nodes[1].resp);
     // Only the other node has this script.
     let source = "return(ARGV[1]and(redis.call([[flushall]])))";
@@ -138,15 +138,79 @@ fn flush_of_a_cluster_is_in_a_backup_before_its_reply() {
         (&["EVAL redis.call([[flushdb]])return(redis.error_reply([[x]])) 0"], json!("-ERR x")),
     ] {
         assert!(client.request("SET k v") == "+OK" && client.request("SAVE") == "+OK");
-        let before = newest();
+        let before = files_with(&dir, "backup").pop();
         let replies = Vec::from_iter(lines.iter().map(|line| client.request(line)));
         assert!(newest() > before, "{lines:?}");
+        assert_eq!(files_with(&dir, "backup").pop(), before, "{lines:?}");
         assert_eq!(replies.last(), Some(&expected));
     }
     assert_eq!(client.request("SET k v"), "+OK");
     let hidden = client.request("EVAL redis.call([[DEL]],[[k]])redis.pcall([[flush]]..[[db]]) 0");
     assert!(hidden.as_str().is_some_and(|it| it.contains("computed the name")), "{hidden}");
     assert_eq!(client.request("GET k"), "v");
+}
+
+#[test]
+fn flush_saves_only_its_own_namespaces_and_holds_for_every_earlier_backup() {
+    let folder = Folder::default();
+    let dir = folder.arg("backups");
+    let mut node = restoring(&dir, &[]);
+    let values = |node: &Server| {
+        node.command("DBSIZE");
+        let mut client = Client::connect(&node.resp);
+        json!([0, 1, 2, 3].map(|db| {
+            client.request(&format!("SELECT {db}"));
+            client.request("GET k")
+        }))
+    };
+    node.request_until("PUT /v1/ns/gone", "{}", |status, _| status < 300);
+    for name in ["default", "db1", "db2", "db3", "gone"] {
+        node.request_until(&format!("PUT /v1/ns/{name}/keys/k"), name, |status, _| status < 300);
+    }
+    assert!(node.command("SAVE") == "+OK" && node.command("SAVE") == "+OK");
+    let (backups, mut client) = (files_with(&dir, "backup"), Client::connect(&node.resp));
+    for line in ["SELECT 1", "SET k new", "FLUSHDB", "SWAPDB 2 3"].repeat(3) {
+        assert_eq!(client.request(line), "+OK");
+    }
+    node.request_until("DELETE /v1/ns/gone", "", |status, _| status == 204);
+    assert!(files_with(&dir, "backup") == backups && files_with(&dir, "flush").len() <= 3);
+    for damaged in [None, backups.last()] {
+        node.kill();
+        damaged.inspect(|it| std::fs::write(it, "RINGHOLD").unwrap());
+        node.restart();
+        assert_eq!(values(&node), json!(["default", null, "db3", "db2"]));
+        assert_eq!(node.try_request("GET /v1/ns/gone", "").unwrap().0, 404);
+    }
+    // A later backup counts in full, and the flush files go with the earlier ones.
+    node.request_until("PUT /v1/ns/db1/keys/k", "later", |status, _| status < 300);
+    assert_eq!(node.command("SAVE"), "+OK");
+    node.restart();
+    assert_eq!(values(&node), json!(["default", "later", "db3", "db2"]));
+    assert!(node.command("SAVE") == "+OK" && node.command("SAVE") == "+OK");
+    assert!(files_with(&dir, "flush").is_empty());
+}
+
+#[test]
+fn restore_of_lost_slots_leaves_out_a_namespace_that_was_flushed() {
+    let folder = Folder::default();
+    let dir = folder.arg("backups");
+    let flags = ["--backup-dir", &dir, "--backup-interval", "0", "--restore-backup"];
+    let mut nodes = three_nodes(&[&flags[..], &["--replicas", "1"]].concat());
+    nodes[0].request_until("PATCH /v1/cluster/balancer", r#"{"enabled":false}"#, |it, _| it == 200);
+    nodes[0].await_cluster(|cluster| {
+        cluster["nodes"].as_array().unwrap().iter().all(|it| it["copies"] == it["primaries"])
+    });
+    let key = key_of(&nodes[0], "c");
+    for line in [&format!("SET {key} v"), &format!("COPY {key} {key} DB 1"), "SAVE", "FLUSHDB"] {
+        nodes[0].command(line);
+    }
+    nodes[2].restart();
+    await_settled(&mut nodes);
+    let backup = files_with(&dir, "backup").remove(0);
+    let (code, text) = ringhold(&nodes[0], &["restore", "--lost-slots", backup.to_str().unwrap()]);
+    assert!(code == Some(0) && text.contains("\"default\" is left out"), "{text}");
+    assert_eq!(nodes[0].command("DBSIZE"), 0);
+    assert_eq!(nodes[0].try_request(&format!("GET /v1/ns/db1/keys/{key}"), "").unwrap().1, "v");
 }
 
 #[test]

@@ -21,6 +21,7 @@ use super::backups::BackupChange;
 use super::caching::Caching;
 use super::colocation::ColocationChange;
 use super::config::ConfigValues;
+use super::flushes::FlushChange;
 use super::imports::Imports;
 use super::libraries::LibraryChange;
 use super::sentinel::SentinelPorts;
@@ -211,6 +212,8 @@ pub enum Command {
     EnableVersion5,
     /// Records a member's ports for Sentinel clients, if version 5 is enabled.
     SetSentinelPorts { by: Member, ports: SentinelPorts },
+    /// Records a [flush](super::flushes), or that a node has saved it, if version 5 is enabled.
+    Flush { by: Member, change: FlushChange },
 }
 
 encoded_enum!(Command, "command" {
@@ -254,6 +257,7 @@ encoded_enum!(Command, "command" {
     38 => SetCaching { namespace, caching },
     39 => EnableVersion5,
     40 => SetSentinelPorts { by, ports },
+    41 => Flush { by, change },
 });
 
 impl Command {
@@ -262,7 +266,7 @@ impl Command {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the first release has all other commands")]
     pub fn feature_version(&self) -> u16 {
         match self {
-            Self::EnableVersion5 | Self::SetSentinelPorts { .. } => 5,
+            Self::EnableVersion5 | Self::SetSentinelPorts { .. } | Self::Flush { .. } => 5,
             Self::EnableVersion4
             | Self::ReleaseRetained { .. }
             | Self::AdoptRetained { .. }
@@ -308,6 +312,7 @@ impl Command {
             | Self::AdoptRetained { by }
             | Self::MarkProtected { by }
             | Self::SetSentinelPorts { by, .. }
+            | Self::Flush { by, .. }
             | Self::Leased { by, .. } => Some(*by),
             Self::Layout { change, .. } => change.by(),
             Self::Colocate { change, .. } => change.by(),
@@ -553,6 +558,7 @@ impl Map {
                 self.enable_version_3();
             }
             Command::EnableVersion4 => self.enable_version_4(),
+            Command::Flush { by, change } => self.change_flushes(*by, change),
             Command::EnableVersion5 => self.enable_version_5(),
             Command::SetSentinelPorts { by, ports } => self.set_sentinel_ports(*by, *ports),
             Command::ReleaseRetained { node, slots } => self.release(*node, slots),

@@ -137,11 +137,12 @@ impl<'c> Call<'_, 'c> {
         if let Some(transaction) = &mut self.access.transaction {
             return transaction.flushed.extend(namespaces);
         }
-        self.state.has_flushed |= self.node.must_save_flush()
-            && !self.access.shards().is_routed()
-            && !self.state.record.is_internal();
+        // In a cluster, the client's node has determined the namespaces beforehand.
+        let may_wait = !self.access.shards().is_routed() && !self.state.record.is_internal();
         for id in namespaces.into_iter().map(NamespaceId) {
-            self.node.note_flush(id, self.node.namespaces.name_of(id), self.now);
+            if self.node.note_flush(id, &self.node.namespaces.name_of(id), self.now) && may_wait {
+                self.state.flushed.insert(id);
+            }
         }
     }
 

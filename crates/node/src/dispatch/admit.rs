@@ -1,6 +1,7 @@
 //! Admission: the checks before a request starts. They change only the connection's user and its
 //! monitoring state.
 
+mod flushes;
 mod request_id;
 
 use ringhold_cluster::map::view::View;
@@ -125,11 +126,10 @@ fn check_order(
     }
     if state.is_client()
         && request.node.must_save_flush()
-        && (request.runs_any(state, may_flush)
-            || request.is(CommandId::Exec) && request.runs_any(state, loads_flush))
+        && let Some(flushed) = flushes::of(request, state)
     {
         Wait::EarlierReplies.when(pending.is_any)?;
-        state.has_flushed = true;
+        state.flushed = flushed;
     }
     if request.node.layouts().is_any_isolated() && !state.is_peer() {
         check_isolation(request, state, pending)?;
@@ -245,20 +245,4 @@ fn may_publish(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> bool {
         return locator.node.functions.get(args.get(1)).is_some_and(|it| it.library.may_publish);
     }
     id.publishes() || id == CommandId::Eval && Script::mentions_publish(args.get(1))
-}
-
-/// Returns whether a command may flush. The client's node does not learn what a script has done on
-/// other nodes, so its source and its arguments decide. Any other script is not allowed to flush.
-fn may_flush(id: CommandId, args: Args<'_>, Locator { node, .. }: Locator<'_>) -> bool {
-    let text = args.get(1);
-    matches!(id, CommandId::FlushAll | CommandId::FlushDb | CommandId::SwapDb)
-        || id.runs_script() && id.command().is_write() && Script::is_given_flush(args)
-        || id == CommandId::Eval && Script::mentions_flush(text)
-        || id == CommandId::EvalSha && node.scripts.cache.named(text).is_some_and(|it| it.may_flush)
-        || id == CommandId::FCall && node.functions.get(text).is_some_and(|it| it.library.may_flush)
-}
-
-/// Returns whether a command loads a script with which a later one of its transaction may flush.
-fn loads_flush(id: CommandId, args: Args<'_>, _: Locator<'_>) -> bool {
-    id == CommandId::Script && args.is(1, "load") && Script::mentions_flush(args.get(2))
 }

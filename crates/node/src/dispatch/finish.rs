@@ -30,8 +30,9 @@ use crate::input::decoded::{Body, HttpRequest};
 use crate::input::footprint::Scope;
 use crate::input::request::Request;
 use crate::memcache::errors;
-use crate::session::continuation::{Continuation, Work};
+use crate::session::continuation::{Continuation, FlushSave, Work};
 use crate::session::wait::{Timeout, Wait, Waiting};
+use crate::state::unsaved::FlushedSet;
 use crate::stats::Counter;
 use crate::timeouts::{DEFERRAL_TIMEOUT, LEADERLESS_TIMEOUT, Timeouts, WAIT_TIMEOUT};
 
@@ -88,9 +89,9 @@ impl Finisher<'_, '_> {
         if self.state.messaging.is_some() {
             self.end_messaging();
         }
-        if self.state.has_flushed {
-            self.state.has_flushed = false;
-            self.continuation.begin(Work::Flush(None), None);
+        if !self.state.flushed.is_empty() {
+            let save = FlushSave::Due(std::mem::take(&mut self.state.flushed));
+            self.continuation.begin(Work::Flush(Box::new(save)), None);
             self.withhold_reply(wait);
         } else if let Some(envelope) = self.envelope()
             // A reply that took a ticket is translated when it leaves the queue.
@@ -247,7 +248,7 @@ impl Finisher<'_, '_> {
     /// Does for a rejected request what its handler would have: ends the transaction and applies
     /// `CLIENT REPLY`.
     fn end_rejected(&mut self) {
-        self.state.has_flushed = false;
+        self.state.flushed = FlushedSet::default();
         self.state.transaction = None;
         self.state.disposition = self.request.disposition();
         if self.request.is(CommandId::Exec) {
@@ -270,7 +271,7 @@ impl Finisher<'_, '_> {
             {
                 self.replies.counts.add(Counter::CrossSlotTransactions, 1);
             }
-            if self.continuation.awaits_reply() || self.state.has_flushed {
+            if self.continuation.awaits_reply() || !self.state.flushed.is_empty() {
                 self.replies.release_until(self.start.position);
             }
         } else if !self.order.is_empty() {

@@ -110,7 +110,7 @@ impl<'a> Request<'a> {
     pub(crate) fn runs_any(
         &self,
         state: &ConnectionState,
-        predicate: impl Fn(CommandId, Args<'_>, Locator<'_>) -> bool,
+        mut predicate: impl FnMut(CommandId, Args<'_>, Locator<'_>) -> bool,
     ) -> bool {
         let Some((id, args)) = self.command else { return false };
         let locator = Locator::of(self.node, state);

@@ -21,7 +21,7 @@ pub(crate) enum Wait {
     Blocked,
     /// The previous request was a `WAIT`, which has not ended.
     Acknowledgments,
-    /// The metadata log has yet to carry out the request, or a backup to save its flush.
+    /// The metadata log has yet to carry out the request, or its flush is not saved yet.
     Proposal,
     /// The node does not know the stored users yet.
     Users,

@@ -3,7 +3,8 @@
 //! The nodes take turns, so that the load does not grow with their number and the files end up on
 //! different disks. A restore is due once every slot has been reset since the last backup, or in a
 //! new cluster. It falls to the node with the newest file, and to the next if that file is damaged.
-//! A node that sees a flush does not wait for its turn, so that a restore cannot undo the flush.
+//! A node does not wait for its turn after a load, or after a deletion of many keys that no
+//! [flush file](super::flushes) saves.
 
 #[cfg(test)]
 mod tests;

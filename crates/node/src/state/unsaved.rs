@@ -1,30 +1,80 @@
-//! Reports the changes that need an [early backup](crate::snapshot::schedule), because an automatic
-//! restore would undo them. So would a merge of two clusters, which repeats the flushes.
+//! Reports the changes that need a [flush file](crate::snapshot::flushes) or an
+//! [early backup](crate::snapshot::schedule), because an automatic restore would undo them. So would
+//! a merge of two clusters, which repeats the flushes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use ringhold_cluster::map::flushes::FlushChange;
 use ringhold_types::entry::Version;
 use ringhold_types::id::NamespaceId;
+use ringhold_types::limits::DATABASES;
 use ringhold_types::time::Now;
 use ringhold_wire::resp::table::find;
 
 use super::NodeState;
 
-/// The changes that the backup thread has not taken yet.
+/// The namespaces that one request flushes. Besides the databases, it can reach only the one in
+/// which it starts.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct FlushedSet {
+    /// One bit for each database.
+    databases: u16,
+    other: Option<NamespaceId>,
+}
+
+const _: () = assert!(DATABASES as u32 <= u16::BITS, "each database has a bit");
+
+impl FlushedSet {
+    pub(crate) fn insert(&mut self, id: NamespaceId) {
+        if id.0 < DATABASES {
+            self.databases |= 1 << id.0;
+        } else {
+            self.other = Some(id);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_empty(self) -> bool {
+        self.databases == 0 && self.other.is_none()
+    }
+
+    pub(crate) fn iter(self) -> impl Iterator<Item = NamespaceId> {
+        let databases = (0..DATABASES).filter(move |id| self.databases >> id & 1 == 1);
+        databases.map(NamespaceId).chain(self.other)
+    }
+}
+
+/// The changes that the backup threads have not taken yet.
 #[derive(Debug, Default)]
 pub struct Unsaved {
     is_due: AtomicBool,
     /// Whether a start after a crash may load any entry.
     has_saved_entries: AtomicBool,
+    /// Whether that start would load a file of another program, which no flush file amends.
+    is_preloaded: AtomicBool,
+    flushes: Mutex<Flushes>,
+}
+
+#[derive(Debug, Default)]
+struct Flushes {
     /// The last flush of each namespace, with the name that it had.
-    flushes: Mutex<BTreeMap<NamespaceId, (String, Version)>>,
+    last: BTreeMap<NamespaceId, (String, Version)>,
+    /// The namespaces that have been flushed here. The client's node may fail before it reports that.
+    flushed: BTreeSet<Arc<str>>,
+    /// The number of requests to record a flush in the map, and the last one for each namespace.
+    request_count: u64,
+    requests: BTreeMap<String, u64>,
+    /// The namespaces of a lone node that a restore would leave empty.
+    empty: BTreeSet<Arc<str>>,
+    /// Those that join them if the flush file in progress has no entries.
+    emptying: BTreeSet<Arc<str>>,
 }
 
 impl Unsaved {
-    fn flushes(&self) -> MutexGuard<'_, BTreeMap<NamespaceId, (String, Version)>> {
+    fn flushes(&self) -> MutexGuard<'_, Flushes> {
         self.flushes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -32,6 +82,15 @@ impl Unsaved {
     pub fn note_load(&self) {
         self.set_saved_entries(true);
         self.is_due.store(true, SeqCst);
+    }
+
+    /// Sets whether the entries are from a file of another program, and no backup has them yet.
+    pub fn set_preloaded(&self, is_preloaded: bool) {
+        self.is_preloaded.store(is_preloaded, SeqCst);
+    }
+
+    pub(crate) fn is_preloaded(&self) -> bool {
+        self.is_preloaded.load(SeqCst)
     }
 
     /// Returns whether a backup has become due since the last call.
@@ -43,6 +102,42 @@ impl Unsaved {
     /// reads its first one.
     pub fn set_saved_entries(&self, has_saved_entries: bool) {
         self.has_saved_entries.store(has_saved_entries, SeqCst);
+        let mut flushes = self.flushes();
+        flushes.empty.clear();
+        flushes.emptying.clear();
+    }
+
+    /// Records that a flush file is about to read the namespaces `names`.
+    pub fn begin_flush_file(&self, names: &BTreeSet<Arc<str>>) {
+        let mut flushes = self.flushes();
+        flushes.empty.retain(|name| !names.contains(name));
+        flushes.emptying.clone_from(names);
+    }
+
+    /// Records that this file is durable and has no entries, and that no backup ran when it began.
+    pub fn note_empty_flush_file(&self) {
+        let Flushes { empty, emptying, .. } = &mut *self.flushes();
+        empty.append(emptying);
+    }
+
+    pub(crate) fn take_flushed(&self) -> BTreeSet<Arc<str>> {
+        std::mem::take(&mut self.flushes().flushed)
+    }
+
+    /// Adds a request to record a flush in the map, and returns its number.
+    pub(crate) fn request(&self, names: Vec<String>) -> u64 {
+        let Flushes { request_count, requests, .. } = &mut *self.flushes();
+        *request_count += 1;
+        requests.extend(names.into_iter().map(|name| (name, *request_count)));
+        *request_count
+    }
+
+    /// Returns the change that records all requests after `recorded`.
+    pub(crate) fn requests_after(&self, recorded: u64) -> FlushChange {
+        let mut flushes = self.flushes();
+        flushes.requests.retain(|_, number| *number > recorded);
+        let names = flushes.requests.keys().map(|name| name.as_str().into()).collect();
+        FlushChange::Record { number: flushes.request_count, names }
     }
 }
 
@@ -55,19 +150,32 @@ impl NodeState {
             && !self.loading.is_blocking()
     }
 
-    /// Records that a namespace has been cleared or deleted.
-    pub fn note_flush(&self, id: NamespaceId, name: String, now: Now) {
+    /// Records that a namespace has been cleared or deleted. Returns whether a crash could bring
+    /// its keys back.
+    pub fn note_flush(&self, id: NamespaceId, name: &str, now: Now) -> bool {
         // An automatic restore clears the namespaces too.
-        if !self.loading.is_blocking() {
-            self.process.unsaved.flushes().insert(id, (name, Version(now.unix_micros)));
+        if self.loading.is_blocking() {
+            return false;
         }
-        self.save_soon();
+        let (unsaved, view) = (&self.process.unsaved, self.latest_view.get());
+        let view = view.filter(|it| it.map.has_version_5() && !unsaved.is_preloaded());
+        let mut flushes = unsaved.flushes();
+        flushes.last.insert(id, (name.to_owned(), Version(now.unix_micros)));
+        match view {
+            Some(view) if view.is_standalone() && flushes.empty.contains(name) => return false,
+            Some(_) if unsaved.has_saved_entries.load(SeqCst) => {
+                flushes.flushed.extend([name.into()])
+            }
+            Some(_) => {}
+            None => self.save_soon(),
+        }
+        self.must_save_flush()
     }
 
     /// Returns the version that a write would have had at the last flush of namespace `name`.
     #[must_use]
     pub fn last_flush(&self, name: &str) -> Option<Version> {
-        self.process.unsaved.flushes().values().filter(|it| it.0 == name).map(|it| it.1).max()
+        self.process.unsaved.flushes().last.values().filter(|it| it.0 == name).map(|it| it.1).max()
     }
 
     /// Makes a backup due if a restore could bring deleted keys back.

@@ -46,6 +46,7 @@ impl Node {
             stream.write_all(&session.take().into_bytes(usize::MAX).unwrap_or_default())?;
         }
         if local.shared.config.restores_backup {
+            local.shared.node.process.unsaved.set_preloaded(true);
             local.shared.node.process.unsaved.note_load();
         }
         Ok(())

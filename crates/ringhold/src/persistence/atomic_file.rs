@@ -77,13 +77,15 @@ fn remove_abandoned(path: &Path) {
             && attempt
                 .extension()
                 .is_some_and(|it| it.as_encoded_bytes().iter().all(u8::is_ascii_hexdigit));
-        if is_attempt
-            && partial.is_file()
-            && File::open(&partial).is_ok_and(|it| it.try_lock().is_ok())
-        {
+        if is_attempt && is_abandoned(&partial) {
             drop(fs::remove_file(&partial));
         }
     }
+}
+
+/// Returns whether no process is writing the file at `partial`.
+pub(super) fn is_abandoned(partial: &Path) -> bool {
+    partial.is_file() && File::open(partial).is_ok_and(|it| it.try_lock().is_ok())
 }
 
 impl Write for AtomicFile {

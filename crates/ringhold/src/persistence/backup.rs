@@ -114,6 +114,10 @@ pub struct Manifest {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(with = "Vec<[u32; 2]>")]
     pub moves: Vec<(u16, u32)>,
+    /// The number of the last saved flush of each namespace. In a flush file, these are the
+    /// namespaces that it replaces.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub flushes: BTreeMap<String, u64>,
     /// Whether a node wrote the backup between two scheduled ones, so that it is deleted first.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_extra: bool,
@@ -286,7 +290,7 @@ impl Manifest {
         sources.into_iter().map(named).collect::<Option<_>>().ok_or(BAD_LIBRARIES)
     }
 
-    pub(super) fn to_json(&self) -> Vec<u8> {
+    pub(crate) fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("a manifest has only text keys")
     }
 }

@@ -1,5 +1,7 @@
-//! The files in `--backup-dir`. Each is called `ringhold-TIME.backup`, with a Unix time in
-//! milliseconds. Other files are left alone.
+//! The files in `--backup-dir`. A backup is called `ringhold-TIME.backup`, with a Unix time in
+//! milliseconds. Other files than those and their [`flush_files`] are left alone.
+
+mod flush_files;
 
 use std::fs::{self, File};
 use std::io::{self, BufReader};
@@ -9,13 +11,15 @@ use std::time::Duration;
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::backups::{Backups, Recovery};
 use ringhold_cluster::map::health::SlotCounts;
-use ringhold_node::snapshot::file::{Block, FileReader, ReadError};
+use ringhold_node::snapshot::file::{Block, FileReader};
 use ringhold_types::size::ByteSize;
-use tracing::{error, info, warn};
+use tracing::{info, warn};
 
+use self::flush_files::Layer;
+pub(crate) use self::flush_files::Layers;
 use super::AtomicFile;
 use super::atomic_file::{PARTIAL, sync_directory};
-use super::backup::{self, BackupError, Contents, Manifest, Request, Restore, Transport};
+use super::backup::{self, BackupError, Manifest, Request, Restore, Transport};
 use super::space::{Space, SpaceWriter, is_same_volume};
 use crate::settings::NodeConfig;
 
@@ -74,11 +78,7 @@ impl BackupDir {
     /// Returns the files that are not known to be damaged, newest first.
     pub(crate) fn usable(&self) -> impl Iterator<Item = BackupFile> {
         let usable = self.backups().into_iter().rev().filter(|it| !self.damaged.contains(&it.1));
-        usable.map(|(time_ms, path)| BackupFile {
-            time_ms,
-            manifest: manifest_of(&path).unwrap_or_default(),
-            path,
-        })
+        usable.map(BackupFile::at)
     }
 
     /// Makes `restored` count as the newest file.
@@ -88,7 +88,7 @@ impl BackupDir {
     }
 
     /// Returns the files before the newest, in the order in which they are deleted. Extra ones come
-    /// first, so that a series of flushes cannot displace the scheduled backups.
+    /// first, so that a series of them cannot displace the scheduled backups.
     pub(super) fn older(&self) -> Vec<PathBuf> {
         let newest_ms = self.newest().map_or(0, |it| it.time_ms);
         let older = self.backups().into_iter().filter(|it| it.0 < newest_ms);
@@ -118,12 +118,10 @@ impl BackupDir {
         has_lost_slots: impl Fn() -> bool,
     ) -> Result<u64, BackupError> {
         // A process that was killed has left these. No other node is writing now.
-        remove(self.files(|rest| rest.ends_with(PARTIAL)).into_iter().map(|it| it.1));
+        remove(self.partial_backups().into_iter().map(|it| it.1));
         let mut manifest: Manifest = cluster.json(&Request::Manifest { has_users: true })?;
         manifest.is_extra = plan.is_early && self.has_scheduled_backup(manifest.time_ms);
-        // The names must ascend even if the clock has been set back.
-        let time_ms =
-            manifest.time_ms.max(self.backups().last().map_or(0, |it| it.0.saturating_add(1)));
+        let time_ms = self.next_time_ms(manifest.time_ms);
         let path = self.path.join(format!("ringhold-{time_ms}.backup"));
         let mut file = AtomicFile::create(&path).map_err(BackupError::Write)?;
         let mut out = SpaceWriter {
@@ -145,6 +143,7 @@ impl BackupDir {
             path.display()
         );
         remove(self.older().into_iter().rev().skip(self.keep - 1));
+        self.remove_obsolete_flush_files();
         Space::new(&self.path, self.older()).reserve(snapshot_len);
         Ok(entries)
     }
@@ -174,23 +173,19 @@ impl BackupDir {
         Ok(len)
     }
 
-    /// Opens and checks a file. One that is damaged no longer counts as the newest.
-    pub(crate) fn open(
-        &mut self,
-        BackupFile { path, .. }: &BackupFile,
-    ) -> Option<(File, Contents)> {
-        let file = File::open(path).map_err(|error| BackupError::Read(ReadError::Io(error)));
-        let opened = file.and_then(|file| Contents::of(&file, &mut drop).map(|it| (file, it)));
-        let fail = |why: &BackupError| {
-            error!("cannot restore {}: {why}", path.display());
-            self.damaged.push(path.clone());
+    /// Opens and checks a backup and its flush files. One that is damaged no longer counts as the
+    /// newest.
+    pub(crate) fn open(&mut self, backup: &BackupFile) -> Option<Layers> {
+        let Some(base) = Layer::open(backup) else {
+            self.damaged.push(backup.path.clone());
+            return None;
         };
-        opened.inspect_err(fail).ok()
+        Some(Layers::new(base, &self.flush_files_after(backup.time_ms)))
     }
 
     /// Makes a snapshot the newest backup too, if that takes no space.
     pub(super) fn link(&self, snapshot: &Path, time_ms: u64) {
-        let time_ms = time_ms.max(self.backups().last().map_or(0, |it| it.0.saturating_add(1)));
+        let time_ms = self.next_time_ms(time_ms);
         let linked = fs::hard_link(snapshot, self.path.join(format!("ringhold-{time_ms}.backup")));
         if let Err(error) = linked.and_then(|()| sync_directory(&File::open(&self.path)?)) {
             info!("the snapshot counts as no backup ({error}), so the next start writes one");
@@ -198,15 +193,27 @@ impl BackupDir {
     }
 
     fn backups(&self) -> Vec<(u64, PathBuf)> {
-        self.files(str::is_empty)
+        self.files(|rest| rest == "backup")
     }
 
-    /// Returns the files whose name has a matching rest after `.backup`, oldest first.
+    fn partial_backups(&self) -> Vec<(u64, PathBuf)> {
+        self.files(|rest| rest.starts_with("backup") && rest.ends_with(PARTIAL))
+    }
+
+    /// Returns the time for the name of a new file. The names ascend in the order in which the
+    /// files begin, even if the clock has been set back.
+    fn next_time_ms(&self, now_ms: u64) -> u64 {
+        // One listing could miss a file that is renamed meanwhile.
+        let listings = [self.files(|rest| rest.ends_with(PARTIAL)), self.files(|_| true)];
+        listings.iter().flatten().map(|(time_ms, _)| time_ms + 1).fold(now_ms, u64::max)
+    }
+
+    /// Returns the files whose name has a matching rest after the time, oldest first.
     fn files(&self, is_match: impl Fn(&str) -> bool) -> Vec<(u64, PathBuf)> {
         let entries = fs::read_dir(&self.path).into_iter().flatten().flatten();
         let mut files = Vec::from_iter(entries.filter_map(|entry| {
             let name = entry.file_name().into_string().ok()?;
-            let (time, rest) = name.strip_prefix("ringhold-")?.split_once(".backup")?;
+            let (time, rest) = name.strip_prefix("ringhold-")?.split_once('.')?;
             Some((
                 time.parse().ok().filter(|it| *it <= TIME_MS_MAX && is_match(rest))?,
                 entry.path(),
@@ -218,6 +225,10 @@ impl BackupDir {
 }
 
 impl BackupFile {
+    fn at((time_ms, path): (u64, PathBuf)) -> Self {
+        Self { time_ms, manifest: manifest_of(&path).unwrap_or_default(), path }
+    }
+
     /// Restores the users, libraries and settings if the cluster has none of its own.
     pub(crate) fn restore_metadata(
         restore: Restore<'_>,
@@ -236,8 +247,12 @@ impl BackupFile {
     }
 
     /// Restores the namespaces and their entries.
-    pub(crate) fn restore(&self, restore: Restore<'_>) -> Result<(), BackupError> {
-        let (saved, current) = (&restore.contents.manifest, restore.cluster.manifest()?);
+    pub(crate) fn restore(
+        &self,
+        layers: &Layers,
+        cluster: &dyn Transport,
+    ) -> Result<(), BackupError> {
+        let (saved, current) = (&layers.base(cluster).contents.manifest, cluster.manifest()?);
         let age_seconds = current.time_ms.saturating_sub(saved.time_ms) / 1000;
         warn!(
             age_seconds,
@@ -245,14 +260,18 @@ impl BackupFile {
              were changed or deleted since then get their old values back",
             self.path.display()
         );
-        restore.check_values()?;
-        restore.namespaces()?.iter().for_each(|warning| warn!("{warning}"));
-        let restored = restore.write_entries(&mut drop)?;
-        restored.check()?;
-        info!(
-            entries = restored.entries,
-            "restored {} entries; {} had expired", restored.entries, restored.expired
-        );
+        layers.all(cluster).try_for_each(|it| it.check_values())?;
+        let (mut entries, mut expired, mut result) = (0, 0, Ok(()));
+        for restore in layers.all(cluster) {
+            restore.namespaces()?.iter().for_each(|warning| warn!("{warning}"));
+            if restore.contents.entry_count() > 0 {
+                let restored = restore.write_entries(&mut drop)?;
+                (entries, expired) = (entries + restored.entries, expired + restored.expired);
+                result = result.and_then(|()| restored.check());
+            }
+        }
+        result?;
+        info!(entries, "restored {entries} entries; {expired} had expired");
         Ok(())
     }
 
@@ -300,7 +319,9 @@ impl BackupFile {
 
 fn remove(files: impl IntoIterator<Item = PathBuf>) {
     for path in files {
-        if let Err(error) = fs::remove_file(&path) {
+        if let Err(error) = fs::remove_file(&path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
             warn!("cannot delete {}: {error}", path.display());
         }
     }

@@ -3,8 +3,9 @@
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_request::output::{Output, copy_inserts};
-use ringhold_script::{Host, Script, Shebang};
+use ringhold_script::{FlushWords, Host, Script, Shebang};
 use ringhold_shard::intents::NamespaceSet;
+use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::table::{Command, CommandId, Flags, Group, Traits, find};
@@ -21,8 +22,8 @@ use crate::telemetry::slow_log::abbreviated;
 use crate::telemetry::{monitor, redacted};
 
 const HIDDEN_FLUSH: Failure = Failure::limit_text(
-    "ERR the script computed the name of a flush command, which --restore-backup could undo, and had \
-     no effect: put the whole name in the script or in one argument",
+    "ERR the script computed the name of a flush command or of its SELECT, which --restore-backup \
+     could undo, and had no effect: put the whole name in the script or in one argument",
 );
 
 /// Gives a script access to the shards that its command has locked.
@@ -42,7 +43,10 @@ pub(super) struct Rules {
     shebang: Shebang,
     may_write: bool,
     /// Whether a flush needs no backup, or else the client's node knows that it must wait for one.
-    may_flush: bool,
+    /// All that the client's node knows of the script's flushes, if it must save them.
+    flush_words: Option<FlushWords>,
+    /// The database in which the script started.
+    namespace: NamespaceId,
     /// Whether the script is one of the commands of a `MULTI`.
     is_queued: bool,
     /// Whether it locks the shards of undeclared keys as it uses them.
@@ -128,13 +132,12 @@ impl Rules {
     ) -> Self {
         let shebang = shebang.unwrap_or_default();
         let may_write = id.command().is_write() && !shebang.is_no_writes;
-        let may_flush = script.may_flush
-            || !call.node.must_save_flush()
-            || !call.access.shards().is_routed()
-            || Script::is_given_flush(call.args);
+        let flush_words = (call.node.must_save_flush() && call.access.shards().is_routed())
+            .then(|| script.flush_words.union(FlushWords::in_args(call.args)));
+        let namespace = call.state.namespace;
         let is_queued = call.access.transaction.is_some();
         let may_lock_more = call.home_slot().is_none();
-        Self { slot, shebang, may_write, may_flush, is_queued, may_lock_more }
+        Self { slot, shebang, may_write, flush_words, namespace, is_queued, may_lock_more }
     }
 
     fn execute(&self, call: &mut Call<'_, '_>) -> CommandResult {
@@ -201,10 +204,13 @@ impl Rules {
                 "ERR Write commands are not allowed from read-only scripts.",
             ));
         }
-        if !self.may_flush
+        if let Some(words) = self.flush_words
             && matches!(id, CommandId::FlushAll | CommandId::FlushDb | CommandId::SwapDb)
         {
-            return Err(HIDDEN_FLUSH);
+            let is_own = id == CommandId::FlushDb && call.state.namespace == self.namespace;
+            if !(words.may_flush_others() || is_own && words.may_flush()) {
+                return Err(HIDDEN_FLUSH);
+            }
         }
         Ok(command)
     }

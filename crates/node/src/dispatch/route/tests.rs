@@ -19,6 +19,7 @@ use crate::forward::replies::Pending;
 use crate::input::Input;
 use crate::input::request::Request;
 use crate::layout::Rules;
+use crate::session::continuation::FlushSave;
 use crate::session::continuation::Work;
 use crate::state::NodeState;
 use crate::tests::{new_node, replicated_map};
@@ -134,5 +135,11 @@ fn transaction_leaves_its_local_commands_and_returns_for_them() {
     );
     let work = Work::Transaction(LocalCommands::default(), ReplyMode::On);
     check(On::Other, |_| {}, Some(&work), "EXEC", &[Ok(Here(Place::Connection))]);
-    check(On::Other, |_| {}, Some(&Work::Flush(None)), "EXEC", &[Ok(SaveFlush)]);
+    check(
+        On::Other,
+        |_| {},
+        Some(&Work::Flush(Box::new(FlushSave::Backup(None)))),
+        "EXEC",
+        &[Ok(SaveFlush)],
+    );
 }

@@ -208,8 +208,7 @@ impl State {
         };
         let mut saved = Ok(());
         if is_complete && prefix.is_empty() {
-            node.note_flush(id, node.namespaces.name_of(id), self.now());
-            saved = self.save_flush().await;
+            saved = self.save_flush(id, &node.namespaces.name_of(id)).await;
         } else if is_complete {
             shards.write(0).deletions().note(id, deletions::Subject::Prefix, &prefix, self.now());
             node.save_soon();

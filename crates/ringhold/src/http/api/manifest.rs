@@ -53,6 +53,7 @@ impl State {
             // A backup must fail at a namespace that it cannot read, rather than leave it out.
             if !is_allowed(Permission::Backup) {
                 manifest.namespaces.retain(|it| self.shows_namespace(name_of(it), parts));
+                manifest.flushes.retain(|name, _| self.shows_namespace(name, parts));
             }
             return Ok(json_reply(&manifest));
         }
@@ -191,6 +192,7 @@ pub(crate) fn local_manifest(node: &NodeState, map: &Map, now: Now) -> Manifest 
             .map(|it| (it.id.0, map.switch_count(it.id)))
             .filter(|it| it.1 > 0)
             .collect(),
+        flushes: map.flushes().by_name.iter().map(|(name, it)| (name.to_string(), *it)).collect(),
         settings: Some(json!(settings_body(map))),
         libraries: Some(Manifest::encode_libraries(map.libraries())),
         users: Some(users.collect()),

@@ -274,8 +274,7 @@ impl State {
             return Err(self.commit_timed_out());
         }
         drop_from(&self.shared.shards, id);
-        self.shared.node.note_flush(id, name.to_owned(), self.now());
-        self.save_flush().await?;
+        self.save_flush(id, name).await?;
         self.end_import_into(id).await;
         let mut reply = Reply::new(ResponseBody::default());
         *reply.status_mut() = StatusCode::NO_CONTENT;

@@ -126,6 +126,11 @@ impl Contents {
         !self.namespaces.is_empty()
     }
 
+    /// Keeps only the namespaces for whose name `is_kept` holds.
+    pub(crate) fn retain(&mut self, is_kept: impl Fn(&str) -> bool) {
+        self.namespaces.retain(|_, it| is_kept(name_of(&it.settings)));
+    }
+
     /// Keeps only the entries of `slots`, and no libraries.
     pub(super) fn select_slots(&mut self, slots: SlotSet) {
         self.manifest.libraries = None;

@@ -1,0 +1,116 @@
+//! The flushes that an automatic restore must not undo, and which backup directories have them.
+//!
+//! A flush is recorded after it has taken effect. A node that sees the record can therefore save
+//! the namespace as it is now, in place of the entries in its backups.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
+
+use ringhold_types::id::{Member, NodeId};
+use ringhold_types::limits::NAMESPACES_MAX;
+
+use super::Map;
+use super::history::ChangeId;
+use crate::codec::{encoded_enum, encoded_struct};
+
+/// Maximum number of names. Beyond it, the oldest one is forgotten.
+const NAMES_MAX: usize = 4 * NAMESPACES_MAX;
+
+/// The flushes of a cluster, which are numbered from 1.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Flushes {
+    pub count: u64,
+    /// The last flush of each namespace, including deleted ones.
+    pub by_name: BTreeMap<Arc<str>, u64>,
+    /// The last request of each node.
+    requests: BTreeMap<NodeId, ChangeId>,
+    progress: BTreeMap<NodeId, FlushProgress>,
+}
+encoded_struct!(Flushes { count, by_name, requests, progress });
+
+/// The last flush that a node has saved, and the last that it has failed to.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FlushProgress {
+    pub saved: u64,
+    pub failed: u64,
+}
+encoded_struct!(FlushProgress { saved, failed });
+
+/// A member's report about flushes. A delayed copy has no effect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FlushChange {
+    /// Records the namespaces of all the member's requests up to `number` as one flush.
+    Record { number: u64, names: Vec<Arc<str>> },
+    /// Raises the member's progress.
+    Advance { progress: FlushProgress },
+}
+encoded_enum!(FlushChange, "flush change" { 1 => Record { number, names }, 2 => Advance { progress } });
+
+impl Flushes {
+    /// Returns the number of the last request of `member` that is recorded, or 0.
+    #[must_use]
+    pub fn last_request(&self, member: Member) -> u64 {
+        self.requests.get(&member.node).filter(|it| it.by == member).map_or(0, |it| it.number)
+    }
+
+    #[must_use]
+    pub fn progress_of(&self, node: NodeId) -> FlushProgress {
+        self.progress.get(&node).copied().unwrap_or_default()
+    }
+
+    fn record(&mut self, id: ChangeId, names: &[Arc<str>]) {
+        self.requests.insert(id.by.node, id);
+        self.count = self.count.saturating_add(1);
+        for name in names {
+            self.by_name.insert(Arc::clone(name), self.count);
+            if self.by_name.len() > NAMES_MAX
+                && let Some((oldest, _)) = self.by_name.iter().min_by_key(|it| it.1)
+            {
+                self.by_name.remove(&Arc::clone(oldest));
+            }
+        }
+    }
+}
+
+impl Map {
+    /// Returns the flushes since feature version 5.
+    #[must_use]
+    pub fn flushes(&self) -> &Flushes {
+        static DISABLED: LazyLock<Flushes> = LazyLock::new(Flushes::default);
+        self.version_5.as_ref().map_or_else(|| &*DISABLED, |it| &it.flushes)
+    }
+
+    /// Returns the members whose file a restore could choose: those with the newest backup, and the
+    /// one that writes the next. They may be dead.
+    pub fn restore_sources(&self) -> impl Iterator<Item = Member> {
+        let backups = self.backups();
+        let restoring = backups.directories.iter().filter(|(_, it)| it.is_restoring);
+        let newest_ms = restoring.clone().map(|(_, it)| it.newest_ms).max().filter(|it| *it > 0);
+        let writer = backups.job.map(|job| job.by.node);
+        restoring
+            .filter(move |(by, it)| Some(it.newest_ms) == newest_ms || Some(by.node) == writer)
+            .map(|(by, _)| *by)
+    }
+
+    pub(super) fn change_flushes(&mut self, by: Member, change: &FlushChange) {
+        let (is_alive, nodes) = (self.is_alive(by), Arc::clone(&self.nodes));
+        let Some(state) = self.version_5_mut().filter(|_| is_alive) else { return };
+        let flushes = &mut state.flushes;
+        match *change {
+            FlushChange::Record { number, ref names } if number > flushes.last_request(by) => {
+                flushes.record(ChangeId { by, number }, names);
+                flushes.requests.retain(|id, _| nodes.contains_key(id));
+                flushes.progress.retain(|id, _| nodes.contains_key(id));
+            }
+            // After a takeover, the log may lack flushes that the member has seen.
+            FlushChange::Advance { progress: FlushProgress { saved, failed } }
+                if saved.max(failed) <= flushes.count =>
+            {
+                let own = flushes.progress.entry(by.node).or_default();
+                *own =
+                    FlushProgress { saved: own.saved.max(saved), failed: own.failed.max(failed) };
+            }
+            FlushChange::Record { .. } | FlushChange::Advance { .. } => {}
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Tests which nodes save a flush, and when, on a real map.
+
+use ringhold_cluster::map::FIRST_MEMBER;
+use ringhold_cluster::map::backups::{BackupChange, Directory, JobKind};
+use ringhold_cluster::map::node::Registration;
+use ringhold_shard::testing::{view_of, with_newcomer};
+use ringhold_types::id::{MapIdx, Member};
+
+use super::*;
+
+const START: Instant = Instant(1);
+
+/// Two nodes that restore backups, and the schedule of the first.
+struct World {
+    map: Map,
+    second: Member,
+    schedule: FlushSchedule,
+    unsaved: Unsaved,
+}
+
+impl World {
+    /// Takes the times of the nodes' newest backups.
+    fn new(times_ms: [u64; 2]) -> Self {
+        let map = with_newcomer().1;
+        let second = map.members().nth(1).expect("a second node has joined");
+        let (schedule, unsaved) = Default::default();
+        let mut world = Self { map, second, schedule, unsaved };
+        world.apply(Command::EnableVersion5);
+        for (by, newest_ms) in [FIRST_MEMBER, second].into_iter().zip(times_ms) {
+            let directory = Directory { is_restoring: true, newest_ms, ..Directory::default() };
+            world.apply(Command::Backup { by, change: BackupChange::Announce { directory } });
+        }
+        world
+    }
+
+    fn serving(mut self) -> Self {
+        let change = BackupChange::SkipRestore { after: 0 };
+        self.apply(Command::Backup { by: FIRST_MEMBER, change });
+        self
+    }
+
+    fn apply(&mut self, command: Command) {
+        self.map.apply(MapIdx(self.map.idx.0 + 1), 1, &[command]);
+    }
+
+    fn request(&self, name: &str) -> Command {
+        self.unsaved.request(vec![name.to_owned()]);
+        let change = self.unsaved.requests_after(self.map.flushes().last_request(FIRST_MEMBER));
+        Command::Flush { by: FIRST_MEMBER, change }
+    }
+
+    fn flush(&mut self, name: &str) {
+        self.apply(self.request(name));
+    }
+
+    /// Returns the names that the first node is to save now.
+    fn due(&mut self, now: Instant) -> String {
+        loop {
+            match self.schedule.poll(&view_of(&self.map), &self.unsaved, now) {
+                FlushStep::Wait => return String::new(),
+                FlushStep::Propose(command) => self.apply(command),
+                FlushStep::Write(names) => return Vec::from_iter(names).join(" "),
+            }
+        }
+    }
+}
+
+#[test]
+fn flush_during_a_file_gets_the_next_one_even_if_its_proposal_is_overtaken() {
+    let mut world = World::new([2, 1]).serving();
+    world.flush("a");
+    assert_eq!(world.due(START), "a");
+    let delayed = world.request("b");
+    world.flush("c");
+    world.apply(delayed);
+    world.schedule.saved();
+    assert_eq!((world.due(START).as_str(), world.map.flushes().count), ("b c", 2));
+    assert_eq!(
+        [1, 2].map(|it| durability(it, &world.map)),
+        [Durability::Saved, Durability::Pending]
+    );
+}
+
+#[test]
+fn node_with_an_older_backup_saves_later_unless_it_is_writing_the_next() {
+    let mut world = World::new([1, 2]).serving();
+    world.flush("a");
+    assert_eq!([START, START.after(2 * DELAY_PER_DIRECTORY)].map(|it| world.due(it)), ["", "a"]);
+    world.schedule.saved();
+    let change = BackupChange::Begin { after: 0, kind: JobKind::Backup };
+    world.apply(Command::Backup { by: FIRST_MEMBER, change });
+    world.flush("b");
+    assert_eq!(world.due(START), "b");
+}
+
+#[test]
+fn whole_backup_is_needed_if_the_node_with_the_newest_fails_or_is_gone() {
+    let mut world = World::new([2, 1]).serving();
+    world.flush("a");
+    assert_eq!(world.due(START), "a");
+    world.schedule.failed(START);
+    assert_eq!([START, START.after(RETRY_DELAY)].map(|it| world.due(it)), ["", "a"]);
+    assert_eq!(durability(1, &world.map), Durability::NeedsBackup);
+
+    let mut world = World::new([1, 2]).serving();
+    world.flush("a");
+    assert_eq!(durability(1, &world.map), Durability::Pending);
+    let name = world.map.node(world.second.node).unwrap().name.clone();
+    let announced = Box::new(Registration::of(77, 2, "b:1"));
+    world.apply(Command::Register { name, after: world.second.incarnation, announced });
+    assert_eq!(durability(1, &world.map), Durability::NeedsBackup);
+}
+
+#[test]
+fn nothing_is_written_while_a_restore_is_due() {
+    let mut world = World::new([2, 1]);
+    world.flush("a");
+    assert_eq!(world.due(START), "");
+    assert_eq!(world.serving().due(START), "a");
+}

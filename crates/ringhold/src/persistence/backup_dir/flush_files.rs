@@ -1,0 +1,148 @@
+//! [Flush files](ringhold_node::snapshot::flushes): backups of some namespaces, which replace those
+//! in every earlier file of the directory. Each is called `ringhold-TIME.NODE.flush`.
+//!
+//! A file gets its time before it reads an entry. It therefore has every change that was
+//! acknowledged when a file with an earlier time began, even if the two are written at once.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io;
+
+use ringhold_node::snapshot::file::ReadError;
+use ringhold_types::id::NodeId;
+use tracing::error;
+
+use super::{BackupDir, BackupFile, MARGIN_LEN, manifest_of, remove};
+use crate::persistence::AtomicFile;
+use crate::persistence::atomic_file::{PARTIAL, is_abandoned};
+use crate::persistence::backup::{self, BackupError, Contents, Restore, Transport, name_of};
+use crate::persistence::space::{Space, SpaceWriter};
+
+const SUFFIX: &str = ".flush";
+
+/// A backup and its flush files, each narrowed to the namespaces for which it is the newest.
+#[derive(Debug)]
+pub(crate) struct Layers {
+    base: Layer,
+    flushes: Vec<Layer>,
+    /// Whether a flush file that may be needed is damaged.
+    pub(crate) has_damage: bool,
+}
+
+/// An intact file.
+#[derive(Debug)]
+pub(super) struct Layer {
+    file: File,
+    contents: Contents,
+}
+
+impl Layer {
+    /// Logs the reason if it returns `None`.
+    pub(super) fn open(BackupFile { path, .. }: &BackupFile) -> Option<Self> {
+        let open = || {
+            let file = File::open(path).map_err(ReadError::Io)?;
+            Contents::of(&file, &mut drop).map(|contents| Self { file, contents })
+        };
+        open().inspect_err(|why| error!("cannot restore {}: {why}", path.display())).ok()
+    }
+
+    fn restore<'a>(&'a self, cluster: &'a dyn Transport) -> Restore<'a> {
+        Restore { cluster, file: &self.file, contents: &self.contents }
+    }
+}
+
+impl Layers {
+    /// Takes the flush files after `base`, newest first.
+    pub(super) fn new(mut base: Layer, files: &[BackupFile]) -> Self {
+        let (mut flushes, mut has_damage) = (Vec::new(), false);
+        for file in files {
+            if let Some(mut layer) = Layer::open(file) {
+                layer.contents.retain(|name| base.contents.entry_counts().any(|it| it.0 == name));
+                layer.contents.manifest.capacity_bytes = base.contents.manifest.capacity_bytes;
+                flushes.push(layer);
+            } else {
+                has_damage = true;
+            }
+            base.contents.retain(|name| !file.manifest.flushes.contains_key(name));
+        }
+        Self { base, flushes, has_damage }
+    }
+
+    /// Returns the restore of the backup, which has the users and settings.
+    pub(crate) fn base<'a>(&'a self, cluster: &'a dyn Transport) -> Restore<'a> {
+        self.base.restore(cluster)
+    }
+
+    pub(super) fn all<'a>(
+        &'a self,
+        cluster: &'a dyn Transport,
+    ) -> impl Iterator<Item = Restore<'a>> {
+        [&self.base].into_iter().chain(&self.flushes).map(move |it| it.restore(cluster))
+    }
+}
+
+impl BackupDir {
+    /// Saves the namespaces in the manifest of `cluster`, unless there is no backup that could
+    /// bring their keys back. Returns the number of entries.
+    pub(crate) fn write_flush_file(
+        &self,
+        cluster: &dyn Transport,
+        writer: NodeId,
+    ) -> Result<u64, BackupError> {
+        // A directory that cannot be listed must not pass for an empty one.
+        self.path.read_dir().map_err(BackupError::Write)?;
+        if self.partial_backups().is_empty() && self.backups().is_empty() {
+            return Ok(0);
+        }
+        let manifest = cluster.manifest()?;
+        let name = format!("ringhold-{}.{}{SUFFIX}", self.next_time_ms(manifest.time_ms), writer.0);
+        let mut file = AtomicFile::create(&self.path.join(name)).map_err(BackupError::Write)?;
+        // It must still fit when a backup has filled the disk up to its margin.
+        let (space, margin_len) = (Space::new(&self.path, self.older()), MARGIN_LEN / 2);
+        let mut out = SpaceWriter { file: &mut file, space, margin_len };
+        let (entry_count, _) = backup::write(cluster, &manifest, &mut out, &mut drop)?;
+        file.commit().map_err(BackupError::Write)?;
+        self.remove_obsolete_flush_files();
+        Ok(entry_count)
+    }
+
+    /// Returns the flush files that began after `time_ms`, newest first.
+    pub(super) fn flush_files_after(&self, time_ms: u64) -> Vec<BackupFile> {
+        let files = self.files(|rest| rest.ends_with(SUFFIX)).into_iter().rev();
+        files.filter(|it| it.0 > time_ms).map(BackupFile::at).collect()
+    }
+
+    /// [Protects](BackupFile::protect) the flush files of `backup` that have entries.
+    pub(crate) fn protect_flush_files(&self, backup: &BackupFile) -> io::Result<()> {
+        let mut files = self.flush_files_after(backup.time_ms);
+        files.retain(|it| Layer::open(it).is_none_or(|it| it.contents.entry_count() > 0));
+        files.iter().try_for_each(BackupFile::protect)
+    }
+
+    /// Deletes the flush files that no restore would use.
+    pub(super) fn remove_obsolete_flush_files(&self) {
+        let partial = self.files(|rest| rest.contains(SUFFIX) && rest.ends_with(PARTIAL));
+        remove(partial.into_iter().map(|it| it.1).filter(|it| is_abandoned(it)));
+        // In this order, no listing misses a backup that begins or ends meanwhile.
+        let (files, running, done) =
+            (self.flush_files_after(0), self.partial_backups(), self.backups());
+        let mut replaced = BTreeSet::new();
+        for BackupFile { time_ms, path, manifest } in files {
+            let is_unreadable = manifest.flushes.is_empty();
+            let names = BTreeSet::from_iter(
+                manifest.flushes.into_keys().filter(|it| replaced.insert(it.clone())),
+            );
+            let has_any = |rows: &[_]| rows.iter().any(|it| names.contains(name_of(it)));
+            let mut earlier = done.iter().chain(&running).filter(|it| it.0 < time_ms);
+            let is_needed = earlier.any(|(_, backup)| {
+                is_unreadable
+                    || !names.is_empty()
+                        && manifest_of(backup).is_none_or(|it| has_any(&it.namespaces))
+            });
+            // No backups at all may mean that the listing has failed.
+            if !is_needed && !(done.is_empty() && running.is_empty()) {
+                remove([path]);
+            }
+        }
+    }
+}
