@@ -59,6 +59,7 @@ REJECTED = [
     (f"{BACKUPS},backups.interval=daily", "interval"),
     (f"{BACKUPS},backups.keep=0", "keep"),
     ("backups.restore=true", "needs backups.enabled"),
+    ("sentinel.enabled=true,sentinel.dataPort=true", "needs sentinel.dedicated"),
     ("sentinel.dedicated=true", "needs sentinel.enabled"),
     ("sentinel.enabled=true,settings.resp=[::]:7379", "port 26379"),
     ("replicaReads.enabled=true,settings.resp-cluster=[::]:7389", "needs a second port"),
@@ -169,6 +170,10 @@ def ports_match_the_listeners_of_the_node(work, binary):
     for values, expected in [
         ("nodes=3", PORTS),
         (LISTENERS, ALL_PORTS),
+        (
+            f"{LISTENERS},sentinel.dedicated=true,sentinel.dataPort=true",
+            {**PORTS, "sentinel-data": 7378, **ALL_PORTS},
+        ),
         ("ipv6=true", PORTS),
         (f"{LISTENERS},ipv6=true", ALL_PORTS),
         ("settings.memcached=[::]:11311", {**PORTS, "memcached": 11311}),
@@ -194,7 +199,8 @@ def ports_match_the_listeners_of_the_node(work, binary):
         config = json.loads(
             run(binary, "config", "--json", *files, *node["args"][1:], env=env_of(objects, PODS[0]))
         )
-        addresses = [it for flag in [*PORTS, "memcached"] for it in config[flag]["value"]]
+        flags = [*PORTS, "memcached", "resp-sentinel", "resp-replica"]
+        addresses = [it for flag in flags for it in config[flag]["value"]]
         listening = {int(it.rsplit(":")[-1]) for it in addresses if not it.startswith("127.")}
         assert listening == set(expected.values()), (values, addresses)
         if "ipv6" in values:
@@ -251,6 +257,8 @@ def snapshots_are_on_by_default_where_they_fit(_work: Path, _binary: Path) -> No
     for values, expected in [
         ("nodes=3", True),
         ("snapshots.enabled=false", False),
+        ("extraEnvFrom[0].configMapRef.name=own", True),
+        ("extraEnvFrom[0].configMapRef.name=own,snapshots.enabled=false", False),
         ("resources.limits.memory=16Gi", False),
         ("resources.limits.memory=16Gi,storage.size=10Gi", True),
         ("resources.limits.memory=16Gi,snapshots.enabled=true", True),
@@ -260,9 +268,9 @@ def snapshots_are_on_by_default_where_they_fit(_work: Path, _binary: Path) -> No
 
 def pod_has_one_temporary_directory(_work: Path, _binary: Path) -> None:
     own = "extraVolumes[0].name=t,extraVolumeMounts[0].name=t,extraVolumeMounts[0].mountPath=/tmp"
-    for objects in render(), render(own):
+    for objects, volume in (render(), "data"), (render(own), "t"):
         [mount] = [it for it in node_of(objects)["volumeMounts"] if it["mountPath"] == "/tmp"]
-        assert mount["name"] in [it["name"] for it in pod_of(objects)["volumes"]]
+        assert mount["name"] == volume
 
 
 def hooks_of(manifest):
@@ -407,7 +415,8 @@ def api_server(work):
             f"kube-apiserver --etcd-servers={etcd} --bind-address=127.0.0.1 --advertise-address=127.0.0.1 "
             f"--secure-port={port} --endpoint-reconciler-type=none --cert-dir={work}/certs "
             f"--token-auth-file={work}/tokens --service-account-issuer=test --service-account-key-file={key} "
-            f"--service-account-signing-key-file={key} --service-cluster-ip-range=10.96.0.0/24"
+            f"--service-account-signing-key-file={key} --service-cluster-ip-range=10.96.0.0/24 "
+            "--authorization-mode=RBAC"
         ),
     ]
     with contextlib.ExitStack() as stack:
@@ -534,6 +543,7 @@ class Pods:
         args += [f"--env={name}={value}" for name, value in env_of(self.objects, pod).items()]
         for mount in node["volumeMounts"]:
             source = self.volume(pod if mount["name"] == "data" else mount["name"])
+            source = self.volume(source / mount.get("subPath", ""))
             args.append(f"--volume={source}:{mount['mountPath']}")
         run("docker", "create", *args, node["image"], *node["args"])
 

@@ -176,6 +176,8 @@ def eviction(ledger: Ledger) -> None:
     """Evicts two pods as fast as the disruption budget allows."""
     before = pod_ids()
     with under_load(ledger) as load:
+        drain = ["kubectl", "drain", "machine", "--pod-selector=app.kubernetes.io/name=ringhold"]
+        assert PODS[0] in run(*drain, "--dry-run=client")
         wait_until("the first pod is evicted", lambda: cluster.evict(PODS[0]).returncode == 0)
         assert "disruption budget" in cluster.evict(PODS[1]).stderr
         wait_until("the second pod is evicted", lambda: cluster.evict(PODS[1]).returncode == 0)
@@ -190,6 +192,7 @@ def scheduled_backup(ledger: Ledger) -> None:
     newest = max(set(cluster.BACKUPS.glob("*.backup")) - before)
     report = in_pod(PODS[1], "restore", "--check", "--json", f"/var/backups/ringhold/{newest.name}")
     assert json.loads(report)["entries"] == len(ledger.values), report
+    in_pod(PODS[1], "backup", "/tmp/manual.backup")
 
 
 def stop_all(*command: str) -> None:

@@ -40,7 +40,8 @@ tls:
 
 snapshots:
   # Keeps the entries when all pods stop. One of true, false and auto, which is true unless
-  # storage.size is less than a node's memory for entries.
+  # storage.size is less than a node's memory for entries, or the release was upgraded from the
+  # chart of 0.2.0. `auto` yields to your own RINGHOLD_SNAPSHOT_DIR.
   enabled: auto
 
 # Scheduled backups. Each file holds the whole cluster, and the pods take turns.
@@ -55,7 +56,7 @@ backups:
   # Writes to each pod's own volume instead. storage.size must also hold keep + 1 backups.
   useDataVolume: false
 
-# Each pod's volume, for the metadata log and snapshots.
+# Each pod's volume, for the metadata log, snapshots and /tmp.
 storage:
   size: 1Gi
   className: ""
@@ -80,6 +81,9 @@ sentinel:
   enabled: false
   # Makes that port only a Sentinel, as StackExchange.Redis requires. Otherwise it is like 7379.
   dedicated: false
+  # Sends the clients of that port to port 7378, where only one pod is a primary. StackExchange.Redis
+  # needs this too.
+  dataPort: false
 # Lets Redis Cluster clients read from replicas, through port 7390.
 replicaReads:
   enabled: false
@@ -97,8 +101,9 @@ service:
   annotations: {}
   # By port name, such as {resp: 30379}.
   nodePorts: {}
-  # Keeps a client's connections in its zone, from Kubernetes 1.31 on. "" spreads them over all pods.
-  trafficDistribution: PreferClose
+  # PreferClose keeps a client's connections in its zone, from Kubernetes 1.31 on. "" spreads them.
+  # `auto` is PreferClose, except in a release that was upgraded from the chart of 0.2.0.
+  trafficDistribution: auto
   externalTrafficPolicy: ""
   loadBalancerClass: ""
   loadBalancerSourceRanges: []

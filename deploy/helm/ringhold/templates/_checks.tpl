@@ -25,6 +25,9 @@
 {{- end -}}
 {{- end -}}
 
+{{- if and (.Values.sentinel).dataPort (not (.Values.sentinel).dedicated) -}}
+{{- fail "sentinel.dataPort needs sentinel.dedicated" -}}
+{{- end -}}
 {{- if and (.Values.sentinel).dedicated (not (.Values.sentinel).enabled) -}}
 {{- fail "sentinel.dedicated needs sentinel.enabled" -}}
 {{- end -}}

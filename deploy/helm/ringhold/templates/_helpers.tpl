@@ -54,6 +54,9 @@ templates read newer values as `(.Values.a).b`, which accepts a missing `a`, and
 - { name: resp, port: 7379 }
 - { name: http, port: 7380 }
 - { name: resp-cluster, port: 7389 }
+{{- if (.Values.sentinel).dataPort }}
+- { name: sentinel-data, port: 7378 }
+{{- end }}
 {{- if include "ringhold.replicaReads" . }}
 {{- $ports := get (.Values.settings | default dict) "resp-cluster" | default ":7390" | include "ringhold.portsOf" | fromJsonArray }}
 {{- with without $ports "7389" }}
@@ -100,11 +103,25 @@ templates read newer values as `(.Values.a).b`, which accepts a missing `a`, and
 {{- end -}}
 {{- end -}}
 
-{{/* An upgrade cannot enlarge the volumes, so `auto` leaves snapshots off where they would not fit. */}}
+{{/* Whether a chart before 0.3.0 installed the release. `auto` then keeps that chart's defaults. */}}
+{{- define "ringhold.hasOldDefaults" -}}
+{{- with (lookup "v1" "ConfigMap" .Release.Namespace (include "ringhold.name" .)).data -}}
+{{- if or .CHART_OLD_DEFAULTS (not .CHART_NODES) }}true{{ end -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+The source of RINGHOLD_SNAPSHOT_DIR: `pod`, `extraEnv`, `configMap` (which extraEnvFrom overrides)
+or none. An upgrade cannot enlarge the volumes, so `auto` leaves snapshots off where they would not fit.
+*/}}
 {{- define "ringhold.snapshots" -}}
-{{- if eq (toString .Values.snapshots.enabled) "auto" -}}
-{{- if not (include "ringhold.snapshotMiBIfTooLarge" .) }}true{{ end -}}
-{{- else if .Values.snapshots.enabled }}true{{ end -}}
+{{- if ne (toString .Values.snapshots.enabled) "auto" -}}
+{{- if .Values.snapshots.enabled }}pod{{ end -}}
+{{- else if contains `"name":"RINGHOLD_SNAPSHOT_DIR"` (toJson .Values.extraEnv) -}}
+extraEnv
+{{- else if not (or (include "ringhold.snapshotMiBIfTooLarge" .) (include "ringhold.hasOldDefaults" .)) -}}
+{{- ternary "pod" "configMap" (empty .Values.extraEnvFrom) -}}
+{{- end -}}
 {{- end -}}
 
 {{/* The MiB that a full cluster's backups and a snapshot need on each volume, if that is smaller. */}}

@@ -23,8 +23,12 @@
 - { name: RINGHOLD_SECRET_FILE, value: /etc/ringhold/auth/secret }
 - { name: RINGHOLD_PASSWORD_FILE, value: /etc/ringhold/auth/passwords }
 - { name: RINGHOLD_DATA_DIR, value: /var/lib/ringhold }
-{{- if include "ringhold.snapshots" . }}
+{{- $snapshots := include "ringhold.snapshots" . }}
+{{- if eq $snapshots "pod" }}
 - { name: RINGHOLD_SNAPSHOT_DIR, value: /var/lib/ringhold }
+{{- else if eq $snapshots "configMap" }}
+{{- /* A change of the ConfigMap alone would restart no pod. */}}
+- { name: CHART_SNAPSHOTS, value: auto }
 {{- end }}
 {{- if .Values.tls.secretName }}
 - { name: RINGHOLD_TLS_CERT_FILE, value: /etc/ringhold/tls/tls.crt }
@@ -48,6 +52,9 @@
 - { name: RINGHOLD_RESP_CLUSTER, value: "{{ $any }}:7389,{{ $any }}:7390" }
 {{- else if .Values.ipv6 }}
 - { name: RINGHOLD_RESP_CLUSTER, value: "[::]:7389" }
+{{- end }}
+{{- if (.Values.sentinel).dataPort }}
+- { name: RINGHOLD_RESP_REPLICA, value: "{{ $any }}:7378" }
 {{- end }}
 {{- if (.Values.sentinel).dedicated }}
 - { name: RINGHOLD_RESP_SENTINEL, value: "{{ $any }}:26379" }

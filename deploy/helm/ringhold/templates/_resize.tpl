@@ -1,13 +1,23 @@
 {{/* Parts of the hooks that run `ringhold cluster resize`. */}}
 
+{{/*
+Whether Helm talks to a cluster, and so runs the hooks itself. Even an empty list shows that. It
+comes last, because not every role may read it.
+*/}}
+{{- define "ringhold.isLive" -}}
+{{- if lookup "apps/v1" "StatefulSet" .Release.Namespace (include "ringhold.name" .) }}true
+{{- else if lookup "v1" "ConfigMap" .Release.Namespace "kube-root-ca.crt" }}true
+{{- else if lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}true
+{{- end -}}
+{{- end -}}
+
 {{/* Images before 0.3.0 lack the command. With settings.standby, an operator adds the nodes. */}}
 {{- define "ringhold.resizes" -}}
 {{- $isOld := regexMatch "^v?0\\.[0-2]\\." (.Values.image.tag | default "") -}}
 {{- $isManual := eq (toString (.Values.settings).standby) "true" -}}
 {{- $enabled := toString (.Values.resize).enabled -}}
 {{- if and (ne $enabled "false") (not $isOld) (not $isManual) -}}
-{{- /* Even an empty list shows that Helm talks to a cluster, and so runs the hooks itself. */ -}}
-{{- if or (eq $enabled "true") (lookup "apps/v1" "StatefulSet" .Release.Namespace "") }}true{{ end -}}
+{{- if or (eq $enabled "true") (include "ringhold.isLive" .) }}true{{ end -}}
 {{- end -}}
 {{- end -}}
 
@@ -19,6 +29,22 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 
 {{- define "ringhold.adminPort" -}}
 {{- (.Values.settings).admin | default "" | include "ringhold.portsOf" | fromJsonArray | first | default 7380 -}}
+{{- end -}}
+
+{{/*
+Marks an unfinished change, which may have drained nodes: the first phase leaves this object behind,
+and the second deletes it. Any role that can install the chart can read it, unlike a job.
+*/}}
+{{- define "ringhold.resizeMarker" -}}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "ringhold.name" .root }}-resize
+  {{- include "ringhold.metadata" (dict "root" .root) | nindent 2 }}
+  annotations:
+    helm.sh/hook: {{ .phase }}-{{ join (printf ",%s-" .phase) .events }}
+    helm.sh/hook-weight: "-1"
+    helm.sh/hook-delete-policy: before-hook-creation{{ if eq .phase "post" }},hook-succeeded{{ end }}
 {{- end -}}
 
 {{/*

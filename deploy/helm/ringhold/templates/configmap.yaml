@@ -8,3 +8,9 @@ data:
   RINGHOLD_BOOTSTRAP_EXPECT: {{ div .Values.nodes 2 | add1 | quote }}
   # The hook of the next change reads this, because a stopped cluster cannot report its size.
   CHART_NODES: {{ .Values.nodes | int | quote }}
+  {{- if include "ringhold.hasOldDefaults" . }}
+  CHART_OLD_DEFAULTS: "true"
+  {{- end }}
+  {{- if eq (include "ringhold.snapshots" .) "configMap" }}
+  RINGHOLD_SNAPSHOT_DIR: /var/lib/ringhold
+  {{- end }}

@@ -5,6 +5,7 @@ cluster. In both cases the hooks always run, and the command decides whether it 
 */}}
 {{- if include "ringhold.resizes" . }}
 {{- $name := include "ringhold.name" . }}
+{{- $isLive := include "ringhold.isLive" . }}
 {{- $hooks := list (dict "events" (list "upgrade" "rollback")) }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- $nodes := int $.Values.nodes }}
@@ -15,8 +16,7 @@ cluster. In both cases the hooks always run, and the command decides whether it 
 {{- $from = $data.CHART_NODES | default (sub $data.RINGHOLD_BOOTSTRAP_EXPECT 1 | mul 2 | max $nodes) | int }}
 {{- end }}
 {{- $hooks = list (dict "events" (list "rollback")) }}
-{{- /* A remaining job belongs to an unfinished change, which may have drained nodes. */}}
-{{- if or (ne $from $nodes) (lookup "batch/v1" "Job" $.Release.Namespace (print $name "-resize")) }}
+{{- if or (ne $from $nodes) (lookup "v1" "ConfigMap" $.Release.Namespace (print $name "-resize")) }}
 {{- $hooks = append $hooks (dict "events" (list "upgrade") "from" $from) }}
 {{- end }}
 {{- end }}
@@ -24,6 +24,10 @@ cluster. In both cases the hooks always run, and the command decides whether it 
 {{- range list "pre" "post" }}
 ---
 {{ include "ringhold.resizeJob" (dict "root" $ "phase" . "events" $hook.events "from" $hook.from) }}
+{{- if $isLive }}
+---
+{{ include "ringhold.resizeMarker" (dict "root" $ "phase" . "events" $hook.events) }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}

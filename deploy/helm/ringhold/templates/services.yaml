@@ -12,8 +12,11 @@ spec:
   {{- if .Values.ipv6 }}
   ipFamilies: [IPv6]
   {{- end }}
+  {{- $distribution := dig "trafficDistribution" "auto" $service }}
+  {{- if eq (toString $distribution) "auto" }}
+  {{- $distribution = ternary "PreferClose" "" (empty (include "ringhold.hasOldDefaults" .)) }}
+  {{- end }}
   {{- /* Older API servers reject or drop the field. */}}
-  {{- $distribution := dig "trafficDistribution" "PreferClose" $service }}
   {{- if and $distribution (semverCompare ">=1.31.0-0" .Capabilities.KubeVersion.Version) }}
   trafficDistribution: {{ quote $distribution }}
   {{- end }}

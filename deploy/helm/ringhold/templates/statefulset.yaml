@@ -6,6 +6,8 @@
 {{- range .Values.extraVolumeMounts }}
 {{- if eq (clean (toString .mountPath)) "/tmp" }}{{ $needsTmp = false }}{{ end }}
 {{- end }}
+{{- $mounts := list .Values.extraVolumeMounts .Values.initContainers .Values.extraContainers | toJson }}
+{{- $sharesTmp := and $needsTmp (contains (quote "ringhold-tmp") $mounts) }}
 {{- include "ringhold.check" . }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -122,8 +124,11 @@ spec:
             {{- if $backups.existingClaim }}
             - { name: backups, mountPath: /var/backups/ringhold }
             {{- end }}
-            {{- if $needsTmp }}
+            {{- if $sharesTmp }}
             - { name: ringhold-tmp, mountPath: /tmp }
+            {{- else if $needsTmp }}
+            # `kubectl drain` would refuse a pod with an emptyDir.
+            - { name: data, mountPath: /tmp, subPath: tmp }
             {{- end }}
             {{- range .Values.extraVolumeMounts }}
             - {{ toJson . }}
@@ -146,7 +151,8 @@ spec:
         - name: backups
           persistentVolumeClaim: { claimName: {{ quote . }} }
         {{- end }}
-        {{- if $needsTmp }}
+        {{- /* Values for the chart of 0.3.0 can mount this volume without declaring it. */}}
+        {{- if $sharesTmp }}
         - { name: ringhold-tmp, emptyDir: {} }
         {{- end }}
         {{- range .Values.extraVolumes }}
