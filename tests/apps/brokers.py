@@ -34,7 +34,15 @@ class Ringhold:
         return random.choice(self.ports)
 
     def primary_idx(self) -> int:
-        port = int(send(self.ports[0], "SENTINEL GET-MASTER-ADDR-BY-NAME db2").split()[4])
+        reply: list[str] = []
+
+        def has_address() -> bool:
+            """A node names none during an election."""
+            reply[:] = send(self.ports[0], "SENTINEL GET-MASTER-ADDR-BY-NAME db2").split()
+            return reply[0] == "*2"
+
+        wait_until("a node is named", has_address)
+        port = int(reply[4])
         (idx,) = [idx for idx, node in enumerate(self.nodes) if node.port("RESP") == port]
         return idx
 
@@ -49,11 +57,11 @@ class Ringhold:
         victim.kill()
         wait_until("the node is dead", lambda: not any(node.is_settled(3) for node in others))
 
-    def restart(self, idx: int) -> None:
+    def restart(self, idx: int, *flags: str) -> None:
         victim = self.nodes[idx]
         peers = ",".join(f"{HOST}:{it.port('  peer')}" for it in self.nodes if it is not victim)
         ports = victim.port("  peer"), victim.port("RESP")
-        self.nodes[idx] = Node(self.exe, victim.log, ["--join", peers], *ports)
+        self.nodes[idx] = Node(self.exe, victim.log, ["--join", peers, *flags], *ports)
         self.stack.callback(self.nodes[idx].kill)
         wait_until("the cluster has settled", lambda: all(it.is_settled(3) for it in self.nodes))
         self.ports = [node.port("RESP") for node in self.nodes]

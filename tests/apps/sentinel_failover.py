@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 
 from brokers import Ringhold
-from cluster import send, wait_until
+from cluster import HOST, send, wait_until
 from queue_failover import HERE, LOGS
 from runner import INTERPRETERS
 
@@ -30,12 +30,23 @@ def await_progress(file: Path) -> None:
     wait_until(f"{file} grows", lambda: file.read_text().count("\n") >= goal)
 
 
-def main(stack: contextlib.ExitStack) -> None:
+def listeners(sentinel: int, replica: int) -> list[str]:
+    return [f"--resp-sentinel={HOST}:{sentinel}", f"--resp-replica={HOST}:{replica}"]
+
+
+def main(stack: contextlib.ExitStack, listener: str) -> None:
     broker, folder = Ringhold(stack, sys.argv[1]), LOGS / "sentinel"
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
     (folder / "run").touch()
-    ports = " ".join(map(str, broker.ports))
+    sentinels, flags = list(broker.ports), {}
+    if listener == "--resp-sentinel":
+        for idx in range(len(sentinels)):
+            broker.kill(idx)
+            broker.restart(idx, *listeners(0, 0))
+            sentinels[idx] = broker.nodes[idx].port("Sentinel clients")
+            flags[idx] = listeners(sentinels[idx], broker.nodes[idx].port("of a replica"))
+    ports = " ".join(map(str, sentinels))
     programs = {name: HERE / f"sentinel/writer.{name}" for name in WRITERS}
     programs |= dict.fromkeys(["producer", "worker"], HERE / "queues/celery_app.py")
     for name, program in programs.items():
@@ -55,14 +66,15 @@ def main(stack: contextlib.ExitStack) -> None:
         broker.kill(named)
         for name in [*WRITERS, "run"]:
             await_progress(folder / name)
-        broker.restart(named)
+        broker.restart(named, *flags.get(named, []))
     for name in WRITERS:
         acknowledged = set((folder / name).read_text().split()[:-1])
         stored = set(send(broker.port(), "SELECT 2", f"SMEMBERS {name}").split())
         assert acknowledged <= stored, f"{name} lost {acknowledged - stored}"
-    print(f"redis-py, redis-rb, php-redis and Celery continued through {KILL_COUNT} kills")
+    print(f"{listener}: redis-py, redis-rb, php-redis and Celery survived {KILL_COUNT} kills")
 
 
 if __name__ == "__main__":
-    with contextlib.ExitStack() as resources:
-        main(resources)
+    for flag in "--resp", "--resp-sentinel":
+        with contextlib.ExitStack() as resources:
+            main(resources, flag)

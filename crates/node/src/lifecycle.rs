@@ -126,6 +126,7 @@ pub struct Lifecycle {
     refill: RefillTracker,
     settings: StoredSettings,
     isolation: switches::Isolation,
+    ports: switches::PortRecord,
     /// Emptied once it has been applied or compared with the map.
     preset: Preset,
     memory: Option<u64>,
@@ -179,6 +180,7 @@ impl Lifecycle {
             refill,
             settings,
             isolation: switches::Isolation::default(),
+            ports: switches::PortRecord::default(),
             preset,
             memory,
             view: None,
@@ -231,6 +233,7 @@ impl Lifecycle {
         let mut commands = self.step_layouts(ctx).unwrap_or_default();
         commands.extend(self.view.as_ref().and_then(|view| self.settings.store(view, node, now)));
         commands.extend(self.view.as_ref().and_then(|view| self.level.poll(&view.map, now)));
+        commands.extend(self.view.as_ref().and_then(|view| self.ports.poll(view, node, now)));
         self.layouts.is_new_cluster = self.level.is_new_cluster();
         commands
     }
@@ -301,6 +304,7 @@ impl Lifecycle {
         self.follow_backups(&view.map, ctx)?;
         ctx.node.loading.follow(view, ctx.now);
         ctx.node.latest_view.set(Arc::clone(view));
+        switches::follow_role(view, ctx.node);
         self.apply_memory_limit(&view.map, ctx);
         if let Some(limit) = view.map.assigned_memory(view.me.node).filter(|_| self.view.is_none())
         {
@@ -308,7 +312,7 @@ impl Lifecycle {
             ctx.out.extend(refusal.map(|it| Output::MemoryLimitRefused { why: it.to_string() }));
         }
         if let Some(before) = self.view.replace(Arc::clone(view)) {
-            switches::announce(&before.map, &view.map, ctx.node);
+            switches::announce(&before, view, ctx.node);
         }
         ctx.out.push(Output::Published(Arc::clone(view)));
         Some(())

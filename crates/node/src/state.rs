@@ -3,6 +3,7 @@
 
 pub mod unsaved;
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
@@ -57,8 +58,10 @@ pub struct NodeState {
     pub clock: Arc<NodeClock>,
     /// The port of the first RESP listener, or 0 if there is none.
     pub resp_port: u16,
-    /// The same for the listener at which Sentinel clients find a replica.
-    pub replica_port: u16,
+    /// The bound TCP addresses of `--resp-sentinel`.
+    pub sentinel_addresses: Vec<SocketAddr>,
+    /// The bound TCP addresses of `--resp-replica`.
+    pub replica_addresses: Vec<SocketAddr>,
     pub workers: usize,
     /// The seed of the key hash.
     pub hash_seed: HashSeed,
@@ -266,6 +269,8 @@ pub struct Process {
     pub is_leaving: AtomicBool,
     /// Whether the node has been in a minority for a while.
     pub is_cut_off: AtomicBool,
+    /// Whether the `--resp-replica` port is the primary for Sentinel clients.
+    pub is_promoted: AtomicBool,
     /// Whether shutdown has begun.
     pub is_draining: AtomicBool,
     /// Whether the node has passed its readiness check at least once.
@@ -354,7 +359,8 @@ impl NodeState {
             started,
             clock: Arc::default(),
             resp_port: 0,
-            replica_port: 0,
+            sentinel_addresses: Vec::new(),
+            replica_addresses: Vec::new(),
             workers,
             hash_seed,
             geometry,

@@ -55,6 +55,8 @@ pub struct ClientEntry {
     pub role: ServerRole,
     /// Whether the client probably finds its node through Sentinel.
     pub uses_sentinel: AtomicBool,
+    /// Whether the client has read the role with `ROLE` or `INFO`.
+    pub has_requested_role: AtomicBool,
     messaging: Mutex<MessagingFlags>,
     is_killed: AtomicBool,
     /// Time of the client's last request, in Unix milliseconds.
@@ -241,6 +243,7 @@ impl ClientEntry {
             inbox: Inbox::default(),
             role: ServerRole::Primary,
             uses_sentinel: AtomicBool::new(false),
+            has_requested_role: AtomicBool::new(false),
             messaging: Mutex::default(),
             is_killed: AtomicBool::new(false),
             last_active_ms: AtomicU64::new(connected_at.as_millis()),

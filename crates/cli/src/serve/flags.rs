@@ -39,7 +39,7 @@ pub(crate) struct ServeArgs {
     #[arg(long, env = "RINGHOLD_RESP_SENTINEL", value_delimiter = ',', value_name = "ADDRESS")]
     #[arg(value_parser = listen_address)]
     resp_sentinel: Option<Vec<String>>,
-    /// Listen addresses like --resp that Sentinel clients are given as a replica [default: none]
+    /// Listen addresses like --resp that are a replica unless Sentinel names them [default: none]
     #[arg(long, env = "RINGHOLD_RESP_REPLICA", value_delimiter = ',', value_name = "ADDRESS")]
     #[arg(value_parser = listen_address)]
     resp_replica: Option<Vec<String>>,

@@ -134,7 +134,7 @@ impl Instance {
             .map_err(StartError::Cluster)?;
         let state = state(settings, users.clone(), geometry, port_of(&bound[1].1), entry.hash_seed);
         let mut shared = shared(settings, state.map_err(StartError::System)?);
-        shared.node.replica_port = port_of(&bound[6].1);
+        set_sentinel_addresses(&mut shared.node, &bound[5].1, &bound[6].1);
         settings.redis.apply(&shared.node).map_err(StartError::Settings)?;
         shared.unix_listeners = std::array::from_fn(|idx| unix_of(&bound[idx].1));
         shared.peer_security = Arc::clone(context.security);
@@ -397,11 +397,25 @@ fn unix_of(bound: &[Bound]) -> Vec<String> {
 
 /// Returns the port of the first TCP address, or 0 if there is none.
 fn port_of(bound: &[Bound]) -> u16 {
-    let port = |bound: &Bound| match &bound.address {
-        ListenAddress::Tcp(address) => Some(address.port()),
+    tcp_of(bound).next().map_or(0, |it| it.port())
+}
+
+fn set_sentinel_addresses(node: &mut NodeState, sentinel: &[Bound], replica: &[Bound]) {
+    node.sentinel_addresses = tcp_of(sentinel).collect();
+    node.replica_addresses = tcp_of(replica).collect();
+    if !sentinel.is_empty() && replica.is_empty() {
+        tracing::warn!(
+            "every --resp port reports that it is a primary, so StackExchange.Redis can reorder \
+             pipelined commands after a failover: add --resp-replica on every node"
+        );
+    }
+}
+
+fn tcp_of(bound: &[Bound]) -> impl Iterator<Item = SocketAddr> {
+    bound.iter().filter_map(|it| match it.address {
+        ListenAddress::Tcp(address) => Some(address),
         ListenAddress::Unix(_) => None,
-    };
-    bound.iter().find_map(port).unwrap_or(0)
+    })
 }
 
 /// Generates a random run id of 40 hexadecimal digits.

@@ -83,7 +83,7 @@ pub struct NodeConfig {
     pub memcached: Vec<ListenAddress>,
     /// Listen addresses at which the node is only a Redis Sentinel. Default: none.
     pub resp_sentinel: Vec<ListenAddress>,
-    /// Listen addresses like `resp` that Sentinel clients are given as a replica. Default: none.
+    /// Listen addresses like `resp` that are a replica unless Sentinel names them. Default: none.
     pub resp_replica: Vec<ListenAddress>,
     /// The settings of a `redis.conf` that have no field of their own.
     #[doc(hidden)]

@@ -386,7 +386,7 @@ fn stats(call: &Call<'_, '_>, lines: &mut Lines) {
 }
 
 fn replication(call: &Call<'_, '_>, lines: &mut Lines) {
-    let role = super::sentinel::reported_role(call);
+    let role = super::sentinel::requested_role(call);
     lines.add("role", role.name());
     if role == ServerRole::Replica {
         let (host, port) = super::sentinel::first_target(call.node);

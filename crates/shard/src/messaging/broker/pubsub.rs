@@ -76,13 +76,15 @@ impl Broker {
         })
     }
 
-    /// Sends a notice of this node to its own subscribers of `channel`.
-    pub fn notify_local(&self, channel: &[u8], payload: &[u8]) {
+    /// Sends a notice of this node to its own subscribers of `channel`, either on the Sentinel
+    /// port or on all others.
+    pub fn notify_local(&self, port: ServerRole, channel: &[u8], payload: &[u8]) {
         let state = &mut *self.lock();
         let message =
             Message { channel: channel.into(), payload: payload.into(), kind: MessageKind::Plain };
-        let matches =
-            state.topics.matching(&message).chain(state.sentinel_topics.matching(&message));
+        let topics =
+            if port == ServerRole::Sentinel { &state.sentinel_topics } else { &state.topics };
+        let matches = topics.matching(&message);
         for Match { topic, audience, .. } in matches.filter(|it| it.is_certain) {
             // Redis Cluster has no Sentinel, so a pattern there is not meant for this.
             let is_exact = topic.kind == TopicKind::Channel;

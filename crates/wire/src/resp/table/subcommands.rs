@@ -768,7 +768,7 @@ pub(super) const SENTINEL: &[Command] = subcommands! {
     }
     {
         name: "sentinel|replicas", arity: 3, since: "5.0.0", flags: LSC,
-        syntax: "service", summary: "Returns an empty list, because every node accepts writes.",
+        syntax: "service", summary: "Lists the ports that report the role of a replica.",
     }
     {
         name: "sentinel|sentinels", arity: 3, since: "2.8.4", flags: LSC,
