@@ -57,7 +57,10 @@ class Ringhold:
         victim.kill()
         wait_until("the node is dead", lambda: not any(node.is_settled(3) for node in others))
 
-    def restart(self, idx: int, *flags: str) -> None:
+    def restart(self, idx: int) -> None:
+        self.restart_with(idx)
+
+    def restart_with(self, idx: int, *flags: str) -> None:
         victim = self.nodes[idx]
         peers = ",".join(f"{HOST}:{it.port('  peer')}" for it in self.nodes if it is not victim)
         ports = victim.port("  peer"), victim.port("RESP")

@@ -43,7 +43,7 @@ def main(stack: contextlib.ExitStack, listener: str) -> None:
     if listener == "--resp-sentinel":
         for idx in range(len(sentinels)):
             broker.kill(idx)
-            broker.restart(idx, *listeners(0, 0))
+            broker.restart_with(idx, *listeners(0, 0))
             sentinels[idx] = broker.nodes[idx].port("Sentinel clients")
             flags[idx] = listeners(sentinels[idx], broker.nodes[idx].port("of a replica"))
     ports = " ".join(map(str, sentinels))
@@ -66,7 +66,7 @@ def main(stack: contextlib.ExitStack, listener: str) -> None:
         broker.kill(named)
         for name in [*WRITERS, "run"]:
             await_progress(folder / name)
-        broker.restart(named, *flags.get(named, []))
+        broker.restart_with(named, *flags.get(named, []))
     for name in WRITERS:
         acknowledged = set((folder / name).read_text().split()[:-1])
         stored = set(send(broker.port(), "SELECT 2", f"SMEMBERS {name}").split())
