@@ -62,7 +62,6 @@ impl Kind {
 }
 
 /// A script or a library, shared by its node and the engines that have compiled it.
-#[expect(clippy::struct_excessive_bools, reason = "independent facts about the source")]
 pub struct Script {
     pub(super) kind: Kind,
     pub digest: Digest,

@@ -87,8 +87,8 @@ pub(crate) fn run(args: &CutoverArgs) -> anyhow::Result<Exit> {
 /// Returns the databases of the imports that other users, who are limited to some databases, have
 /// not begun. Those users cut over when their own writers have stopped.
 fn without_tenants(records: Vec<Record>) -> Vec<u64> {
-    let (tenants, own): (Vec<_>, Vec<_>) =
-        records.into_iter().partition(|it| it.source.contains(" (user "));
+    let mut own = records;
+    let tenants = Vec::from_iter(own.extract_if(.., |it| it.source.contains(" (user ")));
     for record in tenants.iter().filter(|_| !own.is_empty()) {
         let (source, database) = (printable(record), record.databases.first().unwrap_or(&0));
         print_stderr(&format!("leaving the import from {source}: end it with --db {database}"));

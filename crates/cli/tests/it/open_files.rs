@@ -38,4 +38,5 @@ fn connections_of_every_protocol_leave_descriptors_for_a_backup() {
         assert!(line.contains(refusal), "{line}");
     }
     check("SAVE", "OK");
+    drop(idle);
 }

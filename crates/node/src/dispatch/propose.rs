@@ -73,7 +73,8 @@ fn advance_flush(
     state: &ConnectionState,
     env: &Env<'_>,
 ) -> Result<bool, Failure> {
-    let (node, now) = (env.node, env.now.instant);
+    let node = env.node;
+    let now = env.now.instant;
     loop {
         *save = match save {
             FlushSave::Due(flushed) => {

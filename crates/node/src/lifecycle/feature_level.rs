@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn lone_node_enables_the_version_for_its_files_and_waits_if_it_may_roll_back() {
-        let (map, start) = (ringhold_shard::testing::first_map(), Instant(1));
+        let (map, start) = (with_newcomer().0, Instant(1));
         for (files, expected) in [
             (SavedFiles::None, [false, false]),
             (SavedFiles::New, [true, true]),

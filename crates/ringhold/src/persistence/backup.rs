@@ -90,6 +90,7 @@ pub trait Transport {
 /// What a backup records besides the entries.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, schemars::JsonSchema)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "fields of the JSON")]
 pub struct Manifest {
     /// The cluster's id.
     pub cluster: String,

@@ -60,10 +60,11 @@ impl Protection {
         let run_ids: Option<Vec<_>> = infos.iter().map(|it| field(it, "run_id")).collect();
         let lineage = run_ids.map(|ids| hash_of((ids, &pairs)) & LINEAGE_BITS);
         let selected = Vec::from_iter(pairs.iter().map(|it| it.1));
-        let (earlier, others): (Vec<_>, Vec<_>) = imports
-            .list(&selected)?
-            .into_iter()
-            .partition(|it| it.source == source || Some(it.id & LINEAGE_BITS) == lineage);
+        let mut others = imports.list(&selected)?;
+        let earlier = Vec::from_iter(
+            others
+                .extract_if(.., |it| it.source == source || Some(it.id & LINEAGE_BITS) == lineage),
+        );
         let left = BTreeSet::from_iter(earlier.iter().flat_map(|it| it.databases.clone()));
         let mut databases = BTreeSet::from_iter(selected.iter().copied());
         if args.databases.is_empty() {

@@ -53,7 +53,7 @@ pub(crate) fn reported_role(&Call { node, ref state, .. }: &Call<'_, '_>) -> Ser
     match state.record.role {
         _ if is_demoted => ServerRole::Replica,
         ServerRole::Replica if node.process.is_promoted.load(SeqCst) => ServerRole::Primary,
-        role => role,
+        role @ (ServerRole::Primary | ServerRole::Replica | ServerRole::Sentinel) => role,
     }
 }
 

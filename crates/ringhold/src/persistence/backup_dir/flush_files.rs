@@ -140,7 +140,7 @@ impl BackupDir {
                         && manifest_of(backup).is_none_or(|it| has_any(&it.namespaces))
             });
             // No backups at all may mean that the listing has failed.
-            if !is_needed && !(done.is_empty() && running.is_empty()) {
+            if !is_needed && done.len() + running.len() > 0 {
                 remove([path]);
             }
         }
