@@ -129,9 +129,9 @@ impl Runner {
         self.protect_after_loss(&view.map);
         match self.schedule.poll(view, directory, shared.node.clock.wall(self.state.now())) {
             ScheduleStep::Wait => {}
-            // The program may have loaded only a part of its entries.
+            // The program may have loaded only a part of its entries, or a restore may be due.
             ScheduleStep::Propose(BackupChange::Begin { kind: JobKind::Backup, .. })
-                if shared.node.loading.is_held() => {}
+                if shared.node.loading.is_blocking() => {}
             ScheduleStep::Propose(change) => {
                 self.proposed = Some(change);
                 shared.shards.outbox.send_command(Command::Backup { by: view.me, change });
