@@ -40,6 +40,7 @@ use self::layout_driver::{LayoutDriver, Preset, Report};
 use self::refill::RefillTracker;
 use self::stored_settings::StoredSettings;
 use crate::commands::settings::MEMORY;
+use crate::snapshot::flushes::LinkReport;
 use crate::state::NodeState;
 
 /// How a process starts.
@@ -127,6 +128,7 @@ pub struct Lifecycle {
     settings: StoredSettings,
     isolation: switches::Isolation,
     ports: switches::PortRecord,
+    links: LinkReport,
     /// Emptied once it has been applied or compared with the map.
     preset: Preset,
     memory: Option<u64>,
@@ -181,6 +183,7 @@ impl Lifecycle {
             settings,
             isolation: switches::Isolation::default(),
             ports: switches::PortRecord::default(),
+            links: LinkReport::default(),
             preset,
             memory,
             view: None,
@@ -234,6 +237,7 @@ impl Lifecycle {
         commands.extend(self.view.as_ref().and_then(|view| self.settings.store(view, node, now)));
         commands.extend(self.view.as_ref().and_then(|view| self.level.poll(&view.map, now)));
         commands.extend(self.view.as_ref().and_then(|view| self.ports.poll(view, node, now)));
+        commands.extend(self.view.as_ref().and_then(|view| self.links.poll(view, node, now)));
         self.layouts.is_new_cluster = self.level.is_new_cluster();
         commands
     }

@@ -138,12 +138,15 @@ struct NamespaceTable {
     next: NamespaceId,
 }
 
+pub(crate) fn database_name(number: u16) -> String {
+    if number == 0 { "default".to_owned() } else { format!("db{number}") }
+}
+
 impl Default for Namespaces {
     fn default() -> Self {
-        let name = |number| if number == 0 { "default".to_owned() } else { format!("db{number}") };
         let namespace = |number| Namespace {
             id: NamespaceId(number),
-            name: name(number),
+            name: database_name(number),
             policy: NamespacePolicy::default(),
             is_single: false,
             cross_slot: CrossSlotRule::Allow,

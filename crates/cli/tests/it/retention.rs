@@ -191,6 +191,20 @@ fn flush_saves_only_its_own_namespaces_and_holds_for_every_earlier_backup() {
 }
 
 #[test]
+fn flush_loses_no_saved_key_that_has_changed_its_database() {
+    for lines in ["MOVE k 1; FLUSHDB", "COPY k k DB 1; FLUSHDB", "SELECT 1; FLUSHDB; SWAPDB 0 1"] {
+        let folder = Folder::default();
+        let mut node = restoring(&folder.arg("backups"), &[]);
+        assert!(node.command("SET k v") == "+OK" && node.command("SAVE") == "+OK");
+        let mut client = Client::connect(&node.resp);
+        lines.split("; ").for_each(|line| drop(client.request(line)));
+        node.restart();
+        assert_eq!(node.command("DBSIZE"), 0, "{lines}");
+        assert_eq!(node.try_request("GET /v1/ns/db1/keys/k", "").unwrap().1, "v", "{lines}");
+    }
+}
+
+#[test]
 fn restore_of_lost_slots_leaves_out_a_namespace_that_was_flushed() {
     let folder = Folder::default();
     let dir = folder.arg("backups");

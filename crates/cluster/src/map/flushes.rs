@@ -22,11 +22,16 @@ pub struct Flushes {
     pub count: u64,
     /// The last flush of each namespace, including deleted ones.
     pub by_name: BTreeMap<Arc<str>, u64>,
+    /// One bit for each database that has exchanged keys with another. Saving only one of them
+    /// could lose a key that was moved, so they are saved together.
+    pub linked: u16,
+    /// The last growth of that set, which counts as a flush without namespaces.
+    pub linked_at: u64,
     /// The last request of each node.
     requests: BTreeMap<NodeId, ChangeId>,
     progress: BTreeMap<NodeId, FlushProgress>,
 }
-encoded_struct!(Flushes { count, by_name, requests, progress });
+encoded_struct!(Flushes { count, by_name, linked, linked_at, requests, progress });
 
 /// The last flush that a node has saved, and the last that it has failed to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,8 +48,14 @@ pub enum FlushChange {
     Record { number: u64, names: Vec<Arc<str>> },
     /// Raises the member's progress.
     Advance { progress: FlushProgress },
+    /// Adds to [`Flushes::linked`].
+    Link { databases: u16 },
 }
-encoded_enum!(FlushChange, "flush change" { 1 => Record { number, names }, 2 => Advance { progress } });
+encoded_enum!(FlushChange, "flush change" {
+    1 => Record { number, names },
+    2 => Advance { progress },
+    3 => Link { databases },
+});
 
 impl Flushes {
     /// Returns the number of the last request of `member` that is recorded, or 0.
@@ -110,7 +121,13 @@ impl Map {
                 *own =
                     FlushProgress { saved: own.saved.max(saved), failed: own.failed.max(failed) };
             }
-            FlushChange::Record { .. } | FlushChange::Advance { .. } => {}
+            FlushChange::Link { databases } if databases & !flushes.linked != 0 => {
+                flushes.linked |= databases;
+                flushes.count = flushes.count.saturating_add(1);
+                flushes.linked_at = flushes.count;
+            }
+            FlushChange::Record { .. } | FlushChange::Advance { .. } | FlushChange::Link { .. } => {
+            }
         }
     }
 }

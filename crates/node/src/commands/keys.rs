@@ -107,6 +107,7 @@ pub(super) fn copy(call: &mut Call<'_, '_>) -> CommandResult {
     if call.key(1).bytes == target.bytes && call.state.namespace == database {
         return Err(Failure::text("ERR source and destination objects are the same"));
     }
+    call.locator().note_link(CommandId::Copy, call.args);
     let is_copied = call.atomically(LockScope::Command(CommandId::Copy), |call| {
         copy_entry(call, target, may_replace, Source::Kept)
     })?;
@@ -124,6 +125,7 @@ pub(super) fn move_to_database(call: &mut Call<'_, '_>) -> CommandResult {
     if source.namespace == target.namespace {
         return Err(Failure::text("ERR source and destination objects are the same"));
     }
+    call.locator().note_link(CommandId::Move, call.args);
     let is_moved = call.atomically(LockScope::Command(CommandId::Move), |call| {
         let is_copied = copy_entry(call, target, false, Source::Removed)?;
         if is_copied {

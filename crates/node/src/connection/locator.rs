@@ -99,6 +99,13 @@ impl<'a> Locator<'a> {
         self.foreign_key(id, args).map(|it| it.0).into_iter().chain([self.namespace])
     }
 
+    /// Records a `MOVE` or `COPY` between databases, whose flushes must then be saved together.
+    pub(crate) fn note_link(self, id: CommandId, args: Args<'_>) {
+        if let Some((other, _)) = self.foreign_key(id, args) {
+            self.node.process.unsaved.note_link(self.namespace, other);
+        }
+    }
+
     /// Like [`Self::namespaces`], for a transaction.
     pub(crate) fn namespaces_of_all(self, queue: &Queue) -> NamespaceSet {
         self.through(queue).flat_map(|(id, args, it)| it.namespaces(id, args)).collect()

@@ -14,10 +14,12 @@ use std::time::Duration;
 
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::command::Command;
-use ringhold_cluster::map::flushes::{FlushChange, FlushProgress};
+use ringhold_cluster::map::flushes::{FlushChange, FlushProgress, Flushes};
 use ringhold_cluster::map::view::View;
+use ringhold_types::limits::DATABASES;
 use ringhold_types::time::Instant;
 
+use crate::namespaces::database_name;
 use crate::state::NodeState;
 use crate::state::unsaved::Unsaved;
 
@@ -64,7 +66,7 @@ impl FlushWait {
         &mut self,
         node: &NodeState,
         now: Instant,
-        propose: impl FnOnce(Command),
+        mut propose: impl FnMut(Command),
     ) -> Durability {
         let unsaved = &node.process.unsaved;
         let view = node.latest_view.get().filter(|it| it.map.has_version_5());
@@ -76,6 +78,7 @@ impl FlushWait {
             self.recorded.get_or_insert(flushes.count);
         } else if now >= self.resend_at {
             self.resend_at = now.after(RESEND_INTERVAL);
+            unreported_links(&view, node).into_iter().for_each(&mut propose);
             propose(Command::Flush {
                 by,
                 change: unsaved.requests_after(flushes.last_request(by)),
@@ -89,6 +92,26 @@ impl FlushWait {
             state @ (Durability::Saved | Durability::Pending | Durability::NeedsBackup) => state,
         }
     }
+}
+
+/// Reports the databases that have exchanged keys through this node.
+#[derive(Debug, Default)]
+pub(crate) struct LinkReport {
+    resend_at: Instant,
+}
+
+impl LinkReport {
+    pub(crate) fn poll(&mut self, view: &View, node: &NodeState, now: Instant) -> Option<Command> {
+        let command = unreported_links(view, node).filter(|_| now >= self.resend_at)?;
+        self.resend_at = now.after(RESEND_INTERVAL);
+        Some(command)
+    }
+}
+
+fn unreported_links(View { map, me, .. }: &View, node: &NodeState) -> Option<Command> {
+    let databases = node.process.unsaved.linked(map);
+    (databases != map.flushes().linked && map.has_version_5() && node.must_save_flush())
+        .then_some(Command::Flush { by: *me, change: FlushChange::Link { databases } })
 }
 
 fn durability(flush: u64, map: &Map) -> Durability {
@@ -144,8 +167,12 @@ impl FlushSchedule {
         let recorded = flushes.by_name.iter().filter(|(_, number)| **number > own.saved);
         self.names.extend(recorded.map(|(name, _)| Arc::clone(name)).chain(unsaved.take_flushed()));
         self.count = flushes.count;
+        self.add_linked(unsaved.linked(map), flushes, own);
+        if self.names.is_empty() && own.saved < self.count {
+            self.saved();
+        }
         // A file from before a restore would hide the entries to restore.
-        if self.names.is_empty() && own.saved == self.count || map.backups().is_all_lost() {
+        if self.names.is_empty() || map.backups().is_all_lost() {
             return FlushStep::Wait;
         }
         let directory_count = map.backup_directories().map(|_| 1).sum::<u32>();
@@ -154,6 +181,20 @@ impl FlushSchedule {
         let is_awaited =
             self.count > own.saved.max(own.failed) && map.restore_sources().any(|it| it == *me);
         if is_awaited || is_due { FlushStep::Write(self.names.clone()) } else { FlushStep::Wait }
+    }
+
+    /// Adds the `linked` databases if one of them is due. So it does after a new link, which the
+    /// flush of a client on another node may have overtaken.
+    fn add_linked(&mut self, linked: u16, flushes: &Flushes, own: FlushProgress) {
+        let numbers = (0..DATABASES).filter(|number| linked >> number & 1 == 1);
+        let names = numbers.map(|number| Arc::<str>::from(database_name(number)));
+        let is_new = flushes.linked_at > own.saved;
+        if names
+            .clone()
+            .any(|it| self.names.contains(&it) || is_new && flushes.by_name.contains_key(&it))
+        {
+            self.names.extend(names);
+        }
     }
 
     /// Records that the file is durable.

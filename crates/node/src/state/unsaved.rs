@@ -1,12 +1,13 @@
 //! Reports the changes that need a [flush file](crate::snapshot::flushes) or an
-//! [early backup](crate::snapshot::schedule), because an automatic restore would undo them. So would
-//! a merge of two clusters, which repeats the flushes.
+//! [early backup](crate::snapshot::schedule), because an automatic restore would undo them. So
+//! would a merge of two clusters, which repeats the flushes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU16};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use ringhold_cluster::map::Map;
 use ringhold_cluster::map::flushes::FlushChange;
 use ringhold_types::entry::Version;
 use ringhold_types::id::NamespaceId;
@@ -26,6 +27,10 @@ pub(crate) struct FlushedSet {
 }
 
 const _: () = assert!(DATABASES as u32 <= u16::BITS, "each database has a bit");
+
+fn bit_of(id: NamespaceId) -> u16 {
+    if id.0 < DATABASES { 1 << id.0 } else { 0 }
+}
 
 impl FlushedSet {
     pub(crate) fn insert(&mut self, id: NamespaceId) {
@@ -55,6 +60,8 @@ pub struct Unsaved {
     has_saved_entries: AtomicBool,
     /// Whether that start would load a file of another program, which no flush file amends.
     is_preloaded: AtomicBool,
+    /// One bit for each database that has exchanged keys with another through this node.
+    linked: AtomicU16,
     flushes: Mutex<Flushes>,
 }
 
@@ -62,7 +69,7 @@ pub struct Unsaved {
 struct Flushes {
     /// The last flush of each namespace, with the name that it had.
     last: BTreeMap<NamespaceId, (String, Version)>,
-    /// The namespaces that have been flushed here. The client's node may fail before it reports that.
+    /// The namespaces that have been flushed here. The client's node may fail to report that.
     flushed: BTreeSet<Arc<str>>,
     /// The number of requests to record a flush in the map, and the last one for each namespace.
     request_count: u64,
@@ -120,6 +127,18 @@ impl Unsaved {
         empty.append(emptying);
     }
 
+    /// Records that keys may pass between two databases. It must precede the change.
+    pub(crate) fn note_link(&self, one: NamespaceId, other: NamespaceId) {
+        if one != other {
+            self.linked.fetch_or(bit_of(one) | bit_of(other), SeqCst);
+        }
+    }
+
+    /// Returns the databases that are saved together, as far as this node and `map` know.
+    pub(crate) fn linked(&self, map: &Map) -> u16 {
+        self.linked.load(SeqCst) | map.flushes().linked
+    }
+
     pub(crate) fn take_flushed(&self) -> BTreeSet<Arc<str>> {
         std::mem::take(&mut self.flushes().flushed)
     }
@@ -162,9 +181,15 @@ impl NodeState {
         let mut flushes = unsaved.flushes();
         flushes.last.insert(id, (name.to_owned(), Version(now.unix_micros)));
         match view {
-            Some(view) if view.is_standalone() && flushes.empty.contains(name) => return false,
+            Some(view)
+                if view.is_standalone()
+                    && flushes.empty.contains(name)
+                    && unsaved.linked(&view.map) & bit_of(id) == 0 =>
+            {
+                return false;
+            }
             Some(_) if unsaved.has_saved_entries.load(SeqCst) => {
-                flushes.flushed.extend([name.into()])
+                flushes.flushed.insert(name.into());
             }
             Some(_) => {}
             None => self.save_soon(),

@@ -151,6 +151,7 @@ impl Rules {
         }
         let id = admit(Some(command.id), call)?;
         call.node.users.imports.check(None, (id, call.args), call.state.namespace)?;
+        call.locator().note_link(id, call.args);
         let scope = footprint::scope(id, call.args, call.locator());
         if call.diversion.is_none() {
             self.check_scope(id, &scope, call)?;

@@ -16,12 +16,14 @@ use crate::input::request::Request;
 use crate::state::NodeState;
 use crate::state::unsaved::FlushedSet;
 
-/// Returns `None` if `request` flushes nothing.
+/// Returns `None` if `request` flushes nothing. Also notes the databases that it links, so that the
+/// next flush through this node finds them.
 pub(super) fn of(request: &Request<'_>, state: &ConnectionState) -> Option<FlushedSet> {
     let mut flushed = FlushedSet::default();
     // A transaction may load the script that it runs.
     let mut loaded = FlushWords::default();
-    request.runs_any(state, |id, args, Locator { node, namespace, .. }| {
+    request.runs_any(state, |id, args, locator @ Locator { node, namespace, .. }| {
+        locator.note_link(id, args);
         let mut reaches_all = id == CommandId::FlushAll;
         if id == CommandId::FlushDb {
             flushed.insert(namespace);

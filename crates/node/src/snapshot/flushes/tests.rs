@@ -21,8 +21,7 @@ struct World {
 impl World {
     /// Takes the times of the nodes' newest backups.
     fn new(times_ms: [u64; 2]) -> Self {
-        let map = with_newcomer().1;
-        let second = map.members().nth(1).expect("a second node has joined");
+        let (_, map, second) = with_newcomer();
         let (schedule, unsaved) = Default::default();
         let mut world = Self { map, second, schedule, unsaved };
         world.apply(Command::EnableVersion5);
@@ -56,7 +55,7 @@ impl World {
     /// Returns the names that the first node is to save now.
     fn due(&mut self, now: Instant) -> String {
         loop {
-            match self.schedule.poll(&view_of(&self.map), &self.unsaved, now) {
+            match self.schedule.poll(&view_of(&self.map, FIRST_MEMBER), &self.unsaved, now) {
                 FlushStep::Wait => return String::new(),
                 FlushStep::Propose(command) => self.apply(command),
                 FlushStep::Write(names) => return Vec::from_iter(names).join(" "),
@@ -117,4 +116,20 @@ fn nothing_is_written_while_a_restore_is_due() {
     world.flush("a");
     assert_eq!(world.due(START), "");
     assert_eq!(world.serving().due(START), "a");
+}
+
+#[test]
+fn linked_databases_are_saved_together_even_if_a_flush_overtakes_the_link() {
+    let mut world = World::new([2, 1]).serving();
+    world.flush("db1");
+    assert_eq!(world.due(START), "db1");
+    world.schedule.saved();
+    world
+        .apply(Command::Flush { by: world.second, change: FlushChange::Link { databases: 0b110 } });
+    assert_eq!(world.due(START), "db1 db2");
+    for (name, expected) in [("db2", "db1 db2"), ("db3", "db3")] {
+        world.schedule.saved();
+        world.flush(name);
+        assert_eq!(world.due(START), expected);
+    }
 }
