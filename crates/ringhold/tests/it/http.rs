@@ -404,7 +404,9 @@ fn error_response_arrives_despite_an_unread_body() {
     client.send(head.to_owned() + &"v".repeat(500_000));
     let refused = client.rest();
     assert!(refused.starts_with("HTTP/1.1 413 "), "{refused}");
-    // The node discards only a limited amount of the body before it closes the connection.
+    node.stop();
+    // Without a login, the node discards only a limited amount before it closes the connection.
+    let node = crate::with_password();
     let mut client = Client::connect(&node.http()[0]);
     client.send(head);
     let part = [b'v'; 65_536];
