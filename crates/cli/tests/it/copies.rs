@@ -72,7 +72,12 @@ fn transfer(node: &Server, login: &str, args: &[&str]) -> (Option<i32>, String) 
 fn copies_under_transactions_kills_and_slot_moves_are_states_that_existed() {
     let (mut nodes, target, folder) =
         (three_nodes(&[]), Server::start("target", &[]), Folder::default());
-    nodes[0].pipeline(BALLAST, |idx| format!("SETRANGE k{idx} 1000 v"));
+    // The values must compress badly, so that the backup is still running at each event.
+    nodes[0].pipeline(BALLAST, |idx| {
+        let mut prng = Prng::new(idx as u64);
+        let words = [(); 63].map(|()| format!("{:016x}", prng.below(u64::MAX)));
+        format!("SET k{idx} {}", words.concat())
+    });
     nodes[0].pipeline(JOBS, |idx| format!("RPUSH queue{} {idx:0100}", idx % KEYS));
     let (acknowledged, mut client) = (Arc::new(AtomicU64::new(0)), Client::connect(&nodes[0].resp));
     let (counter, mut model, file) =

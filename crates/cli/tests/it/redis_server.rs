@@ -7,6 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use ringhold_testkit::{Client, Folder, Process, any_port, eventually, free_address, is_error};
+use ringhold_types::prng::Prng;
 use ringhold_wire::rdb::writer::{Format, Writer};
 use rustix::process::Signal;
 
@@ -218,7 +219,11 @@ fn backups_leave_the_snapshot_its_space() {
     let mut client = Client::connect(&address);
     // The metadata log reserves a quarter of the disk.
     for idx in 0..7 {
-        assert_eq!(client.request(&format!("SETRANGE k{idx} 999999 v")), 1_000_000);
+        // Random bytes take their full length in a compressed file.
+        let mut prng = Prng::new(idx);
+        client.send(format!("*3\r\n$3\r\nSET\r\n$2\r\nk{idx}\r\n$1000000\r\n"));
+        client.send(Vec::from_iter((0..125_000).flat_map(|_| prng.below(u64::MAX).to_le_bytes())));
+        client.check("\r\n", "+OK\r\n");
         if idx == 3 {
             (0..5).for_each(|_| assert_eq!(client.request("SAVE"), "+OK"));
         }
