@@ -92,7 +92,7 @@ fn main() -> ExitCode {
     if let Some(args) = redis_cli::parse() {
         return exit_code(redis_cli::run(&args));
     }
-    let (matches, mut warnings) = match parse() {
+    let (matches, warnings) = match parse_on_own_stack() {
         Ok(parsed) => parsed,
         Err(error) => {
             print_stderr(&format!("error: {error:#}"));
@@ -103,7 +103,6 @@ fn main() -> ExitCode {
         Ok(cli) => cli.command,
         Err(error) => error.exit(),
     };
-    warnings.extend(environment::warnings(&Cli::command(), matches.subcommand_name()));
     if !matches!(command, Command::Serve(_)) {
         warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
     }
@@ -125,12 +124,23 @@ fn exit_code(result: anyhow::Result<Exit>) -> ExitCode {
     }
 }
 
+/// Building the parser takes far more stack than serving does. The main thread would keep those
+/// pages resident for the life of a node, while a thread that ends returns them.
+fn parse_on_own_stack() -> anyhow::Result<(ArgMatches, Vec<String>)> {
+    const STACK_LEN: usize = 8 << 20;
+    match std::thread::Builder::new().stack_size(STACK_LEN).spawn(parse) {
+        Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+        Err(_) => parse(),
+    }
+}
+
 /// Reads the command line, the environment and a profile. Also returns the warnings.
 fn parse() -> anyhow::Result<(ArgMatches, Vec<String>)> {
     let command_line = || environment::without_empty(Cli::command());
     let plain = command_line();
-    let (words, warnings) = redis_server::translate(std::env::args_os().collect(), &plain)?;
+    let (words, mut warnings) = redis_server::translate(std::env::args_os().collect(), &plain)?;
     let matches = plain.get_matches_from(&words);
+    warnings.extend(environment::warnings(&Cli::command(), matches.subcommand_name()));
     Ok(match profile::selected(&matches)? {
         Some(profile) => (profile.apply(command_line()).get_matches_from(&words), warnings),
         None => (matches, warnings),
