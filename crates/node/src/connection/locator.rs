@@ -99,10 +99,22 @@ impl<'a> Locator<'a> {
         self.foreign_key(id, args).map(|it| it.0).into_iter().chain([self.namespace])
     }
 
-    /// Records a `MOVE` or `COPY` between databases, whose flushes must then be saved together.
+    /// Returns the two databases between which a command may pass keys.
+    pub(crate) fn link(self, id: CommandId, args: Args<'_>) -> Option<[NamespaceId; 2]> {
+        let pair = if id == CommandId::SwapDb {
+            [parse_database(args.get(1)).ok()?, parse_database(args.get(2)).ok()?]
+        } else if matches!(id, CommandId::Copy | CommandId::Move) {
+            [self.namespace, self.foreign_key(id, args)?.0]
+        } else {
+            return None;
+        };
+        (pair[0] != pair[1]).then_some(pair)
+    }
+
+    /// Records those databases, whose flushes must then be saved together.
     pub(crate) fn note_link(self, id: CommandId, args: Args<'_>) {
-        if let Some((other, _)) = self.foreign_key(id, args) {
-            self.node.process.unsaved.note_link(self.namespace, other);
+        if let Some([one, other]) = self.link(id, args) {
+            self.node.process.unsaved.note_link(one, other);
         }
     }
 

@@ -124,12 +124,8 @@ fn check_order(
             Wait::Congestion.when(is_congested || !view.map.is_alive(view.me))?;
         }
     }
-    if state.is_client()
-        && request.node.must_save_flush()
-        && let Some(flushed) = flushes::of(request, state)
-    {
-        Wait::EarlierReplies.when(pending.is_any)?;
-        state.flushed = flushed;
+    if request.node.must_save_flush() {
+        flushes::check(request, state, pending, view)?;
     }
     if request.node.layouts().is_any_isolated() && !state.is_peer() {
         check_isolation(request, state, pending)?;

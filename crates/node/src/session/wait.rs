@@ -27,7 +27,7 @@ pub(crate) enum Wait {
     Users,
     /// An automatic restore would overwrite what the request sees.
     Restore,
-    /// The namespace is changing its layout, or the cluster its feature version.
+    /// The namespace is changing its layout, or the map lacks something else that it needs.
     MapChange,
     /// Its keys are moving to or from their home.
     Move,

@@ -109,8 +109,8 @@ impl LinkReport {
 }
 
 fn unreported_links(View { map, me, .. }: &View, node: &NodeState) -> Option<Command> {
-    let databases = node.process.unsaved.linked(map);
-    (databases != map.flushes().linked && map.has_version_5() && node.must_save_flush())
+    let databases = node.process.unsaved.unreported_links(map)?;
+    node.must_save_flush()
         .then_some(Command::Flush { by: *me, change: FlushChange::Link { databases } })
 }
 

@@ -129,14 +129,17 @@ impl Unsaved {
 
     /// Records that keys may pass between two databases. It must precede the change.
     pub(crate) fn note_link(&self, one: NamespaceId, other: NamespaceId) {
-        if one != other {
-            self.linked.fetch_or(bit_of(one) | bit_of(other), SeqCst);
-        }
+        self.linked.fetch_or(bit_of(one) | bit_of(other), SeqCst);
     }
 
     /// Returns the databases that are saved together, as far as this node and `map` know.
     pub(crate) fn linked(&self, map: &Map) -> u16 {
         self.linked.load(SeqCst) | map.flushes().linked
+    }
+
+    /// Returns those databases if `map` lacks one of them, and could record it.
+    pub(crate) fn unreported_links(&self, map: &Map) -> Option<u16> {
+        Some(self.linked(map)).filter(|it| *it != map.flushes().linked && map.has_version_5())
     }
 
     pub(crate) fn take_flushed(&self) -> BTreeSet<Arc<str>> {

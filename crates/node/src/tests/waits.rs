@@ -1,9 +1,11 @@
 //! Reaches every reason to wait, and ends it by its event or by its timeout.
 
 use ringhold_cluster::map::FIRST_MEMBER;
+use ringhold_cluster::map::command::Command;
+use ringhold_cluster::map::flushes::FlushChange;
 use ringhold_request::buffer_budget::{BUFFER_LEN_MAX_DEFAULT, FREE_LEN_MAX};
 use ringhold_shard::testing::view_of;
-use ringhold_types::id::{Member, NamespaceId};
+use ringhold_types::id::{MapIdx, Member, NamespaceId};
 use ringhold_types::time::{Duration, Instant};
 
 use super::World;
@@ -59,6 +61,11 @@ impl Client {
         self.node().namespaces.set_rules(Rules { namespaces, ..Rules::default() });
     }
 
+    fn apply(&mut self, command: Command) {
+        self.0.map.apply(MapIdx(self.0.map.idx.0 + 1), 1, &[command]);
+        self.0.publish();
+    }
+
     fn route_as(&self, me: Member) {
         self.0.shards.pause().route_by(view_of(&self.0.map, me));
     }
@@ -101,6 +108,45 @@ fn wait_for_the_cluster_ends_at_its_timeout() {
         setup(&mut client);
         client.check(lines, reason, timeout_ms, reply);
     }
+}
+
+#[test]
+fn cluster_client_gets_clusterdown_for_a_lost_slot() {
+    let mut client = Client::new();
+    let deaths =
+        [FIRST_MEMBER, client.0.backup.1].map(|member| Command::DeclareDead { member, term: None });
+    client.0.map.apply(MapIdx(client.0.map.idx.0 + 1), 1, &deaths);
+    let observer = Member::default();
+    client.route_as(observer);
+    client.node().latest_view.set(view_of(&client.0.map, observer));
+    client.0.world.one.0.state.is_cluster_view = true;
+    assert_eq!(client.run(0, "GET k"), (None, "-CLUSTERDOWN Hash slot not served\r\n".into()));
+    assert!(client.run(0, "CLUSTER INFO").1.contains("cluster_state:fail"));
+}
+
+#[test]
+fn no_flush_is_saved_before_the_link_of_a_moved_key() {
+    let saving = || {
+        let mut client = Client::new();
+        client.apply(Command::EnableVersion5);
+        client.node().process.unsaved.set_saved_entries(true);
+        client
+    };
+    let link = Command::Flush { by: FIRST_MEMBER, change: FlushChange::Link { databases: 0b11 } };
+    for lines in ["MOVE k 1", "COPY k k DB 1", "SWAPDB 0 1", "MULTI; MOVE k 1; EXEC"] {
+        let mut client = saving();
+        assert_eq!(client.run(0, lines).0, Some(Wait::MapChange), "{lines}");
+        client.apply(link.clone());
+        assert_ne!(client.run(0, "").0, Some(Wait::MapChange), "{lines}");
+    }
+    // Only the primary knows what a script has moved, so it holds its part of the flush.
+    let mut client = saving();
+    client.node().process.unsaved.note_link(NamespaceId(0), NamespaceId(1));
+    assert_eq!(client.run(0, "GET k").0, None);
+    client.0.request(1, &encode_args(&[b"FLUSHDB"]));
+    let Fixture { peers, waiting, .. } = &mut client.0;
+    let wait = peers.session(waiting[0]).unwrap().wait;
+    assert_eq!(wait.map(|it| it.reason), Some(Wait::MapChange));
 }
 
 #[test]

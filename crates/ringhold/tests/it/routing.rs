@@ -523,19 +523,6 @@ fn request_for_an_unserved_slot_fails_after_the_failover_timeout() {
 }
 
 #[test]
-fn cluster_clients_get_clusterdown_for_lost_slots() {
-    let (first, [own, lost]) = with_lost_slots();
-    let (mut client, mut http) = (Client::connect(&first.resp_cluster()[0]), http(&first));
-    let gone = "DELETE /v1/cluster/nodes/b?mode=dead&force=true";
-    assert!(matches!(send(&mut http, gone, "", "").0, 200 | 202));
-    await_reply(&mut client, &lost, "-CLUSTERDOWN Hash slot not served");
-    await_reply(&mut client, &own, "$-1");
-    client.send("CLUSTER INFO\r\n");
-    assert!(client.bulk().starts_with("cluster_state:fail"));
-    first.stop();
-}
-
-#[test]
 fn cluster_topology_commands_list_every_node() {
     let nodes = trio();
     let mut clients = nodes.each_ref().map(|node| Client::connect(&node.resp_cluster()[0]));

@@ -3,6 +3,7 @@
 //! The client's node does not learn what a script has done on other nodes, so its source and its
 //! arguments decide. A script is not allowed to flush more than they show.
 
+use ringhold_cluster::map::view::View;
 use ringhold_request::args::Args;
 use ringhold_script::FlushWords;
 use ringhold_types::id::NamespaceId;
@@ -12,13 +13,40 @@ use ringhold_wire::resp::table::CommandId;
 use crate::connection::ConnectionState;
 use crate::connection::locator::Locator;
 use crate::databases::parse_database;
+use crate::dispatch::stop::Flow;
+use crate::forward::replies::Pending;
+use crate::input::footprint::Scope;
 use crate::input::request::Request;
+use crate::session::wait::Wait;
 use crate::state::NodeState;
 use crate::state::unsaved::FlushedSet;
 
-/// Returns `None` if `request` flushes nothing. Also notes the databases that it links, so that the
-/// next flush through this node finds them.
-pub(super) fn of(request: &Request<'_>, state: &ConnectionState) -> Option<FlushedSet> {
+/// Notes what `request` flushes, so that its reply waits until that is saved.
+///
+/// The node that saves a flush must know which databases have exchanged keys. So a request waits
+/// until the map has its link. A script shows its link only to the node that runs it, which
+/// therefore holds its part of a flush instead.
+pub(super) fn check(
+    request: &Request<'_>,
+    state: &mut ConnectionState,
+    pending: Pending<'_>,
+    view: &View,
+) -> Flow {
+    let flushed = state.is_client().then(|| flushed_by(request, state)).flatten();
+    if request.node.process.unsaved.unreported_links(&view.map).is_some() {
+        let is_link = request.runs_any(state, |id, args, it| it.link(id, args).is_some());
+        let may_flush = flushed.is_some() || request.footprint(state).scope == Scope::AllSlots;
+        Wait::MapChange.when(is_link || may_flush)?;
+    }
+    if let Some(flushed) = flushed {
+        Wait::EarlierReplies.when(pending.is_any)?;
+        state.flushed = flushed;
+    }
+    Ok(())
+}
+
+/// Returns `None` if `request` flushes nothing. Also notes the databases that it links.
+fn flushed_by(request: &Request<'_>, state: &ConnectionState) -> Option<FlushedSet> {
     let mut flushed = FlushedSet::default();
     // A transaction may load the script that it runs.
     let mut loaded = FlushWords::default();
