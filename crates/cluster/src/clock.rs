@@ -30,6 +30,11 @@ use crate::timing::STAMP_DELAY_MAX_US;
 
 /// Interval between two messages to a peer.
 const SEND_INTERVAL: Duration = Duration::from_millis(500);
+/// The first readings for a peer follow each other quickly, because it lags until one is prompt.
+const EARLY_READINGS: u8 = 20;
+const SEND_INTERVAL_EARLY: Duration = Duration::from_millis(50);
+/// How long an adopted clock may still lag by the delay of its readings.
+const SETTLE_TIME: Duration = Duration::from_secs(30);
 /// The peers that get heartbeats only on demand get one message per this interval between them.
 const SEND_INTERVAL_SHARED: Duration = Duration::from_millis(250);
 /// Clocks that differ by at most this many milliseconds count as equal. Clocks that NTP keeps in
@@ -62,6 +67,8 @@ pub struct ClockSync {
     /// How much more the clock may catch up on the delay of the message that set it. Without a
     /// bound, members whose system clocks differ would push each other ahead for good.
     correction_left_us: u64,
+    /// The end of the [`SETTLE_TIME`].
+    settled_at: Instant,
     peers: BTreeMap<Member, Peer>,
     /// The peers that get heartbeats only on demand.
     on_demand: BTreeSet<Member>,
@@ -79,6 +86,7 @@ struct Peer {
     /// The peer's system wall clock minus the deadline clock, if known for this timeline.
     offset_ms: Option<i64>,
     send_at: Instant,
+    reading_count: u8,
 }
 
 impl ClockSync {
@@ -163,16 +171,18 @@ impl ClockSync {
             origin_us,
             clock_us: now.unix_micros,
             wall_us: self.clock.wall(now).unix_micros,
-            system_us: self.system.unix_micros.min(*VALID_MICROS.end()),
+            system_us: self.reported_system_us().min(*VALID_MICROS.end()),
         });
         let due = self.peers.iter_mut().filter(|(_, peer)| peer.send_at <= now.instant);
         let send = |(member, peer): (&Member, &mut Peer)| {
+            let reading = reading.filter(|_| peer.accepts_readings);
+            peer.reading_count = peer.reading_count.saturating_add(reading.is_some().into());
             let interval = match u32::try_from(self.on_demand.len()) {
                 Ok(count) if self.on_demand.contains(member) => SEND_INTERVAL_SHARED * count,
+                _ if (1..=EARLY_READINGS).contains(&peer.reading_count) => SEND_INTERVAL_EARLY,
                 Ok(_) | Err(_) => SEND_INTERVAL,
             };
             peer.send_at = now.instant.after(interval);
-            let reading = reading.filter(|_| peer.accepts_readings);
             let beat = reading.map_or(OFFER, |reading| HeartbeatMessage::Clock { reading });
             (*member, Control::Beat { beat })
         };
@@ -184,7 +194,18 @@ impl ClockSync {
     }
 
     fn system_offset_ms(&self) -> i64 {
-        millis_between(self.now().unix_micros, self.system.unix_micros)
+        millis_between(self.now().unix_micros, self.reported_system_us())
+    }
+
+    /// Returns this node's vote on the wall time: its system's clock, unless a lag could explain
+    /// why that is ahead. Otherwise two nodes that have joined slowly would move everyone's time.
+    fn reported_system_us(&self) -> u64 {
+        let (wall_us, system_us) =
+            (self.clock.wall(self.now()).unix_micros, self.system.unix_micros);
+        let may_be_lag = self.system.instant < self.settled_at
+            && (1000 * TOLERANCE_MS..=STAMP_DELAY_MAX_US)
+                .contains(&system_us.saturating_sub(wall_us));
+        if may_be_lag { wall_us } else { system_us }
     }
 
     fn set_peers(&mut self, members: &BTreeSet<Member>) {
@@ -209,6 +230,7 @@ impl ClockSync {
     fn adopt(&mut self, unix_micros: u64) {
         self.step_to(unix_micros);
         self.correction_left_us = 2 * 1000 * TOLERANCE_MS;
+        self.settled_at = self.system.instant.after(SETTLE_TIME);
     }
 
     fn step_to(&self, unix_micros: u64) {

@@ -1,4 +1,4 @@
-//! Tests of the clock agreement among members whose messages arrive at once.
+//! Tests of the clock agreement.
 
 use ringhold_types::id::{Incarnation, NodeId};
 use ringhold_types::slot::Slot;
@@ -23,16 +23,21 @@ struct Host {
     lost_ms: u64,
 }
 
-/// Members whose messages arrive at once. The first one has started a timeline.
+/// Members of which the first has started a timeline.
+#[derive(Default)]
 struct Hosts {
     all: Vec<Host>,
     elapsed_ms: u64,
+    /// The delay of the messages that are sent from now on.
+    delay_ms: u64,
+    /// Messages with their arrival time, sender and receiver.
+    in_flight: Vec<(u64, Member, Member, Control)>,
 }
 
 impl Hosts {
     fn new(errors_ms: &[i64]) -> Self {
         let host = |&error_ms| Host { error_ms, ..Host::default() };
-        let mut hosts = Self { all: errors_ms.iter().map(host).collect(), elapsed_ms: 0 };
+        let mut hosts = Self { all: errors_ms.iter().map(host).collect(), ..Self::default() };
         hosts.run(10);
         hosts.all[0].sync.start_timeline();
         hosts.run(10);
@@ -64,7 +69,17 @@ impl Hosts {
             for from in 0..self.all.len() {
                 for (to, control) in self.all[from].sync.tick() {
                     let control = Control::from_bytes(&control.to_bytes()).expect("valid message");
-                    assert!(self.all[to.node.0 as usize].sync.receive(member(from), &control));
+                    self.in_flight.push((
+                        self.elapsed_ms + self.delay_ms,
+                        member(from),
+                        to,
+                        control,
+                    ));
+                }
+                for (_, from, to, control) in
+                    self.in_flight.extract_if(.., |it| it.0 <= self.elapsed_ms)
+                {
+                    assert!(self.all[to.node.0 as usize].sync.receive(from, &control));
                 }
             }
         }
@@ -204,6 +219,27 @@ fn clock_that_a_late_message_has_set_catches_up() {
     let late_us = hosts.true_us() - 35_000;
     hosts.all[1].sync.adopt(late_us);
     hosts.run(1000);
+    hosts.check(0, 0);
+}
+
+#[test]
+fn slow_joins_do_not_move_the_wall_time() {
+    for delay_ms in [200, 1500] {
+        let mut hosts = Hosts { delay_ms, ..Hosts::new(&[0; 3]) }.connect();
+        hosts.run(8000);
+        assert!(hosts.all.iter().all(|it| it.sync.clock.wall_offset_ms() == 0), "{delay_ms} ms");
+        hosts.delay_ms = 0;
+        hosts.run(500);
+        hosts.check(0, 0);
+    }
+}
+
+#[test]
+fn late_first_reading_is_soon_followed_by_another() {
+    let mut hosts = Hosts { delay_ms: 200, ..Hosts::new(&[0; 2]) }.connect();
+    hosts.run(350);
+    hosts.delay_ms = 0;
+    hosts.run(50);
     hosts.check(0, 0);
 }
 
