@@ -85,6 +85,7 @@ impl From<Exit> for ExitCode {
 }
 
 fn main() -> ExitCode {
+    abort_on_panic();
     if std::process::id() == 1 {
         // `serve` begins in any case, but only after the flags have been read.
         startup::begin().unwrap_or_else(|error| print_stderr(&format!("warning: {error:#}")));
@@ -110,6 +111,16 @@ fn main() -> ExitCode {
         startup::end();
     }
     exit_code(run(command, &matches, &warnings).or_else(client::report_error))
+}
+
+/// Makes a panic on any thread end the process, so that a node's slots fail over and no command
+/// goes on without one of its threads.
+fn abort_on_panic() {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        report(panic);
+        std::process::abort();
+    }));
 }
 
 /// Also prints the error.

@@ -60,13 +60,14 @@ pub(crate) fn run(mut args: ServeArgs, warnings: &[String]) -> anyhow::Result<Ex
 
 fn serve(args: ServeArgs, log: &Log) -> anyhow::Result<Exit> {
     let is_json = args.log.is_json();
-    supervision::abort_on_panic();
     if args.ends_with_parent {
         supervision::end_with_parent().context("cannot watch the parent process")?;
     }
     let config = args.config().map(Path::to_owned);
     let stand_in = args.stand_in.clone();
+    let stall_allowance = Duration::from_secs(args.stall_allowance.into());
     let mut settings = settings(args)?;
+    settings.stall_allowance = stall_allowance;
     settings.redis.on_log_level = Some(crate::log::set_redis_level);
     stand_in.check_password(&settings)?;
     check(&settings, config.as_deref())?;

@@ -170,6 +170,13 @@ impl Leader {
         self.arbiter.is_fresh(now, member)
     }
 
+    /// Gives a member that has not exited this much longer before it is declared dead.
+    #[must_use]
+    pub fn allowing_stalls(mut self, allowance: Duration) -> Self {
+        self.deaths.stall_allowance = allowance;
+        self
+    }
+
     /// Extends the times after which a member is doubted or absent by `slack`.
     pub fn set_slack(&mut self, slack: Duration) {
         self.slack = slack;

@@ -89,6 +89,8 @@ pub struct Identity {
     pub durability: Durability,
     /// How long this node, as the leader, postpones a rebuild that would evict entries.
     pub rebuild_delay: Duration,
+    /// Time added to the detection of silent and slow peers. It extends no lease.
+    pub stall_allowance: Duration,
 }
 
 /// The sender of a control message.

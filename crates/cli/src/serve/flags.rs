@@ -269,6 +269,9 @@ pub(crate) struct ServeArgs {
     /// Stop when the parent process exits, even if it is killed
     #[arg(long, hide = true)]
     pub(super) ends_with_parent: bool,
+    /// Seconds to add to the detection of silent and slow nodes, for tests on a busy host
+    #[arg(long, hide = true, default_value_t = 0)]
+    pub(super) stall_allowance: u8,
 }
 
 impl ServeArgs {

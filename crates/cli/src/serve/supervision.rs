@@ -11,17 +11,6 @@ use tracing::warn;
 
 const POLL_PERIOD: Duration = Duration::from_millis(100);
 
-/// Makes a panic on any thread end the process, so that its slots fail over and it is restarted.
-///
-/// The workspace's release profile does the same, but a packaged crate is built without it.
-pub(super) fn abort_on_panic() {
-    let report = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
-        report(panic);
-        std::process::abort();
-    }));
-}
-
 /// Notifies systemd once `/readyz` succeeds, so that `systemctl restart` returns only when the next
 /// node can be restarted. Also logs `line` then.
 pub(super) fn notify_when_ready(

@@ -45,6 +45,8 @@ pub(crate) struct DeadNodeDetector {
     claimed_at: BTreeMap<Member, Instant>,
     /// How long a member may be unresponsive if its death would lose entries.
     last_replica_timeout: Duration,
+    /// The time beyond [`META_DEAD`] for any member that may only be stalled.
+    pub(crate) stall_allowance: Duration,
     probed_at: Option<Instant>,
     /// Members that have been unresponsive for [`META_DEAD`] but that only an operator may declare
     /// dead.
@@ -60,6 +62,7 @@ impl DeadNodeDetector {
             mass_failure_at: None,
             claimed_at: BTreeMap::new(),
             last_replica_timeout,
+            stall_allowance: Duration::ZERO,
             probed_at: None,
             undeclared: Vec::new(),
         }
@@ -131,24 +134,27 @@ impl DeadNodeDetector {
             }
         }
         let is_responsive = |member| now.since(since(member)) <= FRESH;
+        let may_be_stalled = |it| !exited.contains(&it) && !self.claimed_at.contains_key(&it);
         // Silence does not prove that the entries are gone.
         let is_irreplaceable = |&mut member: &mut Member| {
             map.has_protected_entries(member)
-                && !exited.contains(&member)
+                && may_be_stalled(member)
                 && !map.is_stopped(member.node)
-                && !self.claimed_at.contains_key(&member)
                 && has_last_replica(map, member, is_responsive)
         };
         let mut spared: Vec<Member> = dead.extract_if(.., is_irreplaceable).collect();
         undeclared.extend(&spared);
         // A cluster with one replica per slot has chosen to lose the evictable entries of a node.
-        let is_spared = |&mut member: &mut Member| {
+        let is_needed = |member| {
             now.since(since(member)) <= self.last_replica_timeout
-                && !exited.contains(&member)
-                && !self.claimed_at.contains_key(&member)
                 && map.settings.replicas > 1
                 && (has_last_replica(map, member, is_responsive)
                     || retains_missing_replica(map, member))
+        };
+        let is_spared = |&mut member: &mut Member| {
+            may_be_stalled(member)
+                && (now.since(since(member)) <= META_DEAD + self.stall_allowance
+                    || is_needed(member))
         };
         spared.extend(dead.extract_if(.., is_spared));
         self.undeclared = undeclared;
@@ -164,6 +170,10 @@ impl DeadNodeDetector {
             });
             commands.extend(declared);
         }
+        self.due_probes(now, spared)
+    }
+
+    fn due_probes(&mut self, now: Instant, spared: Vec<Member>) -> Vec<Member> {
         if spared.is_empty() || self.probed_at.is_some_and(|at| now.since(at) < PROBE_INTERVAL) {
             return Vec::new();
         }

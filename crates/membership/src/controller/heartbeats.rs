@@ -48,7 +48,7 @@ impl Controller {
         out: &mut Vec<Output>,
     ) {
         self.tick_progress(now, out);
-        self.heartbeats.set_slack(self.failover_backoff(now).max(self.pair.slack(now)));
+        self.heartbeats.set_slack(self.detection_slack(now).max(self.pair.slack(now)));
         for (peer, beat) in
             self.monitoring.tick(now, status, &self.view.leases, &mut self.heartbeats)
         {

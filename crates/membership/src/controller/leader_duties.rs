@@ -139,7 +139,8 @@ impl Controller {
         {
             if self.leading.as_ref().is_none_or(|leading| leading.lead.term() != term) {
                 self.leading = Some(LeaderState {
-                    lead: Leader::new(now, me, term, self.identity.rebuild_delay),
+                    lead: Leader::new(now, me, term, self.identity.rebuild_delay)
+                        .allowing_stalls(self.identity.stall_allowance),
                     waiting: Vec::new(),
                     rounds: BTreeMap::new(),
                     claims: BTreeMap::new(),
@@ -354,7 +355,7 @@ impl Controller {
 
     pub(super) fn tick_leading(&mut self, now: Instant, out: &mut Vec<Output>) {
         let Some(log) = self.log.as_ref().filter(|log| !log.is_persisting()) else { return };
-        let slack = self.failover_backoff(now);
+        let slack = self.detection_slack(now);
         let Some(leading) = &mut self.leading else { return };
         leading.lead.set_slack(slack);
         leading.lead.set_proven_exits(self.exits.proven().collect());

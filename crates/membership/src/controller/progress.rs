@@ -67,6 +67,11 @@ impl Controller {
         }
     }
 
+    /// Returns the time that is added to the detection of a silent peer.
+    pub(super) fn detection_slack(&self, now: Instant) -> Duration {
+        self.failover_backoff(now) + self.identity.stall_allowance
+    }
+
     /// Makes the next ticks probe the links to all peers, because data may have been lost.
     pub(crate) fn probe_links(&mut self, now: Instant) {
         self.progress.links.note_doubt(now);
@@ -85,7 +90,7 @@ impl Controller {
         if self.view.leases.is_any_wanted() {
             self.progress.links.note_use(now);
         }
-        let (view, slack) = (&self.view, self.slack());
+        let (view, slack) = (&self.view, self.slack() + self.identity.stall_allowance);
         let contacts =
             self.heartbeats.contacts().filter(|it| can_probe(&view.map, [view.me, it.member]));
         for Probe { to, message, is_in_doubt } in

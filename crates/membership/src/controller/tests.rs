@@ -50,6 +50,7 @@ fn joining(map: &Map) -> Controller {
         seed: 1,
         durability: Durability::Memory,
         rebuild_delay: Duration::ZERO,
+        stall_allowance: Duration::ZERO,
     };
     let mut controller = Controller::join(Instant(0), identity);
     deliver(&mut controller, Control::MapSnapshot { map: Arc::new(map.clone()) });
@@ -362,6 +363,7 @@ fn leading() -> Controller {
         seed: 1,
         durability: Durability::Memory,
         rebuild_delay: Duration::ZERO,
+        stall_allowance: Duration::ZERO,
     };
     let settings = Settings::DEFAULT;
     let bootstrap = BootstrapParams { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };

@@ -236,8 +236,15 @@ impl Startup {
         };
         let durability = if self.data.is_some() { Durability::Disk } else { Durability::Memory };
         let name = name_of(settings);
-        let rebuild_delay = settings.rebuild_delay;
-        Ok(Identity { name, announced, seed: random()?, durability, rebuild_delay })
+        let (rebuild_delay, stall_allowance) = (settings.rebuild_delay, settings.stall_allowance);
+        Ok(Identity {
+            name,
+            announced,
+            seed: random()?,
+            durability,
+            rebuild_delay,
+            stall_allowance,
+        })
     }
 
     /// Returns whether this node bootstraps a new cluster.

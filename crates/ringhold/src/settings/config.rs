@@ -111,6 +111,9 @@ pub struct NodeConfig {
     /// Whether clients wait until `Node::admit_clients`.
     #[doc(hidden)]
     pub holds_clients: bool,
+    /// Time added to the detection of silent and slow nodes, for tests on a busy host.
+    #[doc(hidden)]
+    pub stall_allowance: Duration,
     /// Whether the time limit of [`Node::hand_over`](crate::Node::hand_over) starts again whenever
     /// slots have moved. Default: false.
     pub extends_hand_over: bool,
@@ -162,6 +165,7 @@ impl From<Settings> for NodeConfig {
             restores_backup: false,
             saves_writes: false,
             holds_clients: false,
+            stall_allowance: Duration::ZERO,
             extends_hand_over: false,
             peer_tls_cert_file: None,
             peer_tls_key_file: None,

@@ -597,6 +597,7 @@ fn identity_and_log(
             false => Durability::Memory,
         },
         rebuild_delay: config.conditions.rebuild_delay.get().unwrap_or(REBUILD_DELAY),
+        stall_allowance: Duration::ZERO,
     };
     (identity, recovered)
 }

@@ -410,6 +410,7 @@ fn identity(host: usize, nonce: u128, raft_id: u64, seed: u64) -> Identity {
         seed,
         durability: Durability::Memory,
         rebuild_delay: Duration::ZERO,
+        stall_allowance: Duration::ZERO,
     }
 }
 
