@@ -22,9 +22,7 @@ pub struct Flushes {
     pub count: u64,
     /// The last flush of each namespace, including deleted ones.
     pub by_name: BTreeMap<Arc<str>, u64>,
-    /// One bit for each database that has exchanged keys with another. Saving only one of them
-    /// could lose a key that was moved, so they are saved together.
-    pub linked: u16,
+    pub linked: Links,
     /// The last growth of that set, which counts as a flush without namespaces.
     pub linked_at: u64,
     /// The last request of each node.
@@ -32,6 +30,38 @@ pub struct Flushes {
     progress: BTreeMap<NodeId, FlushProgress>,
 }
 encoded_struct!(Flushes { count, by_name, linked, linked_at, requests, progress });
+
+/// The databases that have exchanged keys. Saving only one of them could lose a key that was moved,
+/// so they are saved together until a backup has the move.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Links {
+    /// One bit for each database.
+    pub databases: u16,
+    /// The number of the first backup that is sure to have all moves.
+    pub until: u64,
+}
+encoded_struct!(Links { databases, until });
+
+impl Links {
+    /// Returns the links for a move under `map`. The next backup may have begun already.
+    #[must_use]
+    pub fn new(databases: u16, map: &Map) -> Self {
+        Self { databases, until: map.backups().begun_count.saturating_add(2) }
+    }
+
+    /// Returns these links, or none if they have ended under `map`.
+    #[must_use]
+    pub fn in_effect(self, map: &Map) -> Self {
+        if self.until > map.backups().saved_number { self } else { Self::default() }
+    }
+
+    /// Returns the links that cover what is in effect of both.
+    #[must_use]
+    pub fn union(self, other: Self, map: &Map) -> Self {
+        let [one, other] = [self, other].map(|it| it.in_effect(map));
+        Self { databases: one.databases | other.databases, until: one.until.max(other.until) }
+    }
+}
 
 /// The last flush that a node has saved, and the last that it has failed to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,12 +79,12 @@ pub enum FlushChange {
     /// Raises the member's progress.
     Advance { progress: FlushProgress },
     /// Adds to [`Flushes::linked`].
-    Link { databases: u16 },
+    Link { links: Links },
 }
 encoded_enum!(FlushChange, "flush change" {
     1 => Record { number, names },
     2 => Advance { progress },
-    3 => Link { databases },
+    3 => Link { links },
 });
 
 impl Flushes {
@@ -105,6 +135,12 @@ impl Map {
 
     pub(super) fn change_flushes(&mut self, by: Member, change: &FlushChange) {
         let (is_alive, nodes) = (self.is_alive(by), Arc::clone(&self.nodes));
+        let before = self.flushes().linked.in_effect(self);
+        let linked = if let FlushChange::Link { links } = change {
+            before.union(*links, self)
+        } else {
+            before
+        };
         let Some(state) = self.version_5_mut().filter(|_| is_alive) else { return };
         let flushes = &mut state.flushes;
         match *change {
@@ -121,13 +157,14 @@ impl Map {
                 *own =
                     FlushProgress { saved: own.saved.max(saved), failed: own.failed.max(failed) };
             }
-            FlushChange::Link { databases } if databases & !flushes.linked != 0 => {
-                flushes.linked |= databases;
-                flushes.count = flushes.count.saturating_add(1);
-                flushes.linked_at = flushes.count;
+            FlushChange::Link { .. } => {
+                flushes.linked = linked;
+                if linked.databases != before.databases {
+                    flushes.count = flushes.count.saturating_add(1);
+                    flushes.linked_at = flushes.count;
+                }
             }
-            FlushChange::Record { .. } | FlushChange::Advance { .. } | FlushChange::Link { .. } => {
-            }
+            FlushChange::Record { .. } | FlushChange::Advance { .. } => {}
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Finds the slots of a connection's commands, which depend on the selected database.
 
 use ringhold_cluster::codec::Decode;
+use ringhold_cluster::map::view::View;
 use ringhold_request::args::Args;
 use ringhold_shard::intents::NamespaceSet;
 use ringhold_shard::watch::Token;
@@ -113,8 +114,9 @@ impl<'a> Locator<'a> {
 
     /// Records those databases, whose flushes must then be saved together.
     pub(crate) fn note_link(self, id: CommandId, args: Args<'_>) {
-        if let Some([one, other]) = self.link(id, args) {
-            self.node.process.unsaved.note_link(one, other);
+        if let Some(pair) = self.link(id, args) {
+            let view = self.node.latest_view.get().unwrap_or_else(View::of_non_member);
+            self.node.process.unsaved.note_link(pair, &view.map);
         }
     }
 

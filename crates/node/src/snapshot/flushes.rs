@@ -109,9 +109,9 @@ impl LinkReport {
 }
 
 fn unreported_links(View { map, me, .. }: &View, node: &NodeState) -> Option<Command> {
-    let databases = node.process.unsaved.unreported_links(map)?;
+    let links = node.process.unsaved.unreported_links(map)?;
     node.must_save_flush()
-        .then_some(Command::Flush { by: *me, change: FlushChange::Link { databases } })
+        .then_some(Command::Flush { by: *me, change: FlushChange::Link { links } })
 }
 
 fn durability(flush: u64, map: &Map) -> Durability {
@@ -167,7 +167,7 @@ impl FlushSchedule {
         let recorded = flushes.by_name.iter().filter(|(_, number)| **number > own.saved);
         self.names.extend(recorded.map(|(name, _)| Arc::clone(name)).chain(unsaved.take_flushed()));
         self.count = flushes.count;
-        self.add_linked(unsaved.linked(map), flushes, own);
+        self.add_linked(unsaved.linked(map).databases, flushes, own);
         if self.names.is_empty() && own.saved < self.count {
             self.saved();
         }

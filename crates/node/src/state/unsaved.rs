@@ -4,11 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicU16};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ringhold_cluster::map::Map;
-use ringhold_cluster::map::flushes::FlushChange;
+use ringhold_cluster::map::flushes::{FlushChange, Links};
 use ringhold_types::entry::Version;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
@@ -60,13 +60,15 @@ pub struct Unsaved {
     has_saved_entries: AtomicBool,
     /// Whether that start would load a file of another program, which no flush file amends.
     is_preloaded: AtomicBool,
-    /// One bit for each database that has exchanged keys with another through this node.
-    linked: AtomicU16,
+    /// The end of [`Flushes::linked`], so that requests need no lock while there is no link.
+    linked_until: AtomicU64,
     flushes: Mutex<Flushes>,
 }
 
 #[derive(Debug, Default)]
 struct Flushes {
+    /// The databases that have exchanged keys through this node.
+    linked: Links,
     /// The last flush of each namespace, with the name that it had.
     last: BTreeMap<NamespaceId, (String, Version)>,
     /// The namespaces that have been flushed here. The client's node may fail to report that.
@@ -128,18 +130,23 @@ impl Unsaved {
     }
 
     /// Records that keys may pass between two databases. It must precede the change.
-    pub(crate) fn note_link(&self, one: NamespaceId, other: NamespaceId) {
-        self.linked.fetch_or(bit_of(one) | bit_of(other), SeqCst);
+    pub(crate) fn note_link(&self, [one, other]: [NamespaceId; 2], map: &Map) {
+        let linked = &mut self.flushes().linked;
+        *linked = linked.union(Links::new(bit_of(one) | bit_of(other), map), map);
+        self.linked_until.store(linked.until, SeqCst);
     }
 
     /// Returns the databases that are saved together, as far as this node and `map` know.
-    pub(crate) fn linked(&self, map: &Map) -> u16 {
-        self.linked.load(SeqCst) | map.flushes().linked
+    pub(crate) fn linked(&self, map: &Map) -> Links {
+        let has_own = self.linked_until.load(SeqCst) > map.backups().saved_number;
+        let own = if has_own { self.flushes().linked } else { Links::default() };
+        own.union(map.flushes().linked, map)
     }
 
     /// Returns those databases if `map` lacks one of them, and could record it.
-    pub(crate) fn unreported_links(&self, map: &Map) -> Option<u16> {
-        Some(self.linked(map)).filter(|it| *it != map.flushes().linked && map.has_version_5())
+    pub(crate) fn unreported_links(&self, map: &Map) -> Option<Links> {
+        Some(self.linked(map))
+            .filter(|it| *it != map.flushes().linked.in_effect(map) && map.has_version_5())
     }
 
     pub(crate) fn take_flushed(&self) -> BTreeSet<Arc<str>> {
@@ -181,13 +188,14 @@ impl NodeState {
         }
         let (unsaved, view) = (&self.process.unsaved, self.latest_view.get());
         let view = view.filter(|it| it.map.has_version_5() && !unsaved.is_preloaded());
+        let linked = view.as_ref().map_or(0, |it| unsaved.linked(&it.map).databases);
         let mut flushes = unsaved.flushes();
         flushes.last.insert(id, (name.to_owned(), Version(now.unix_micros)));
         match view {
             Some(view)
                 if view.is_standalone()
                     && flushes.empty.contains(name)
-                    && unsaved.linked(&view.map) & bit_of(id) == 0 =>
+                    && linked & bit_of(id) == 0 =>
             {
                 return false;
             }

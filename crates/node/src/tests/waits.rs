@@ -2,7 +2,7 @@
 
 use ringhold_cluster::map::FIRST_MEMBER;
 use ringhold_cluster::map::command::Command;
-use ringhold_cluster::map::flushes::FlushChange;
+use ringhold_cluster::map::flushes::{FlushChange, Links};
 use ringhold_request::buffer_budget::{BUFFER_LEN_MAX_DEFAULT, FREE_LEN_MAX};
 use ringhold_shard::testing::view_of;
 use ringhold_types::id::{MapIdx, Member, NamespaceId};
@@ -132,7 +132,8 @@ fn no_flush_is_saved_before_the_link_of_a_moved_key() {
         client.node().process.unsaved.set_saved_entries(true);
         client
     };
-    let link = Command::Flush { by: FIRST_MEMBER, change: FlushChange::Link { databases: 0b11 } };
+    let links = Links { databases: 0b11, until: 2 };
+    let link = Command::Flush { by: FIRST_MEMBER, change: FlushChange::Link { links } };
     for lines in ["MOVE k 1", "COPY k k DB 1", "SWAPDB 0 1", "MULTI; MOVE k 1; EXEC"] {
         let mut client = saving();
         assert_eq!(client.run(0, lines).0, Some(Wait::MapChange), "{lines}");
@@ -141,7 +142,7 @@ fn no_flush_is_saved_before_the_link_of_a_moved_key() {
     }
     // Only the primary knows what a script has moved, so it holds its part of the flush.
     let mut client = saving();
-    client.node().process.unsaved.note_link(NamespaceId(0), NamespaceId(1));
+    client.node().process.unsaved.note_link([0, 1].map(NamespaceId), &client.0.map);
     assert_eq!(client.run(0, "GET k").0, None);
     client.0.request(1, &encode_args(&[b"FLUSHDB"]));
     let Fixture { peers, waiting, .. } = &mut client.0;

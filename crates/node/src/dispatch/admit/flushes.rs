@@ -16,7 +16,7 @@ use crate::databases::parse_database;
 use crate::dispatch::stop::Flow;
 use crate::forward::replies::Pending;
 use crate::input::footprint::Scope;
-use crate::input::request::Request;
+use crate::input::request::{Footprint, Request};
 use crate::session::wait::Wait;
 use crate::state::NodeState;
 use crate::state::unsaved::FlushedSet;
@@ -35,7 +35,9 @@ pub(super) fn check(
     let flushed = state.is_client().then(|| flushed_by(request, state)).flatten();
     if request.node.process.unsaved.unreported_links(&view.map).is_some() {
         let is_link = request.runs_any(state, |id, args, it| it.link(id, args).is_some());
-        let may_flush = flushed.is_some() || request.footprint(state).scope == Scope::AllSlots;
+        let Footprint { scope, is_write, .. } = request.footprint(state);
+        let may_write = *is_write || request.is(CommandId::Cluster);
+        let may_flush = flushed.is_some() || *scope == Scope::AllSlots && may_write;
         Wait::MapChange.when(is_link || may_flush)?;
     }
     if let Some(flushed) = flushed {

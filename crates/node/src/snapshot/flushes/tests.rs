@@ -2,6 +2,7 @@
 
 use ringhold_cluster::map::FIRST_MEMBER;
 use ringhold_cluster::map::backups::{BackupChange, Directory, JobKind};
+use ringhold_cluster::map::flushes::Links;
 use ringhold_cluster::map::node::Registration;
 use ringhold_shard::testing::{view_of, with_newcomer};
 use ringhold_types::id::{MapIdx, Member};
@@ -124,8 +125,8 @@ fn linked_databases_are_saved_together_even_if_a_flush_overtakes_the_link() {
     world.flush("db1");
     assert_eq!(world.due(START), "db1");
     world.schedule.saved();
-    world
-        .apply(Command::Flush { by: world.second, change: FlushChange::Link { databases: 0b110 } });
+    let links = Links::new(0b110, &world.map);
+    world.apply(Command::Flush { by: world.second, change: FlushChange::Link { links } });
     assert_eq!(world.due(START), "db1 db2");
     for (name, expected) in [("db2", "db1 db2"), ("db3", "db3")] {
         world.schedule.saved();
