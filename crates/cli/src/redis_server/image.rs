@@ -7,7 +7,7 @@ use anyhow::anyhow;
 
 use super::directives::{Directive, read_file};
 use super::problems::Problems;
-use super::translation::Surroundings;
+use super::translation::{Surroundings, has_own_files, is_empty_quote};
 use super::{Variables, variables};
 
 /// Returns the image's settings, followed by those of its `command`.
@@ -19,8 +19,9 @@ pub(super) fn directives(
     let mut all = variables::directives(variables, problems);
     let (whole, mut overrides) = mounted_files(variables);
     if let Some(Some((name, path))) = problems.check(variables::find("OVERRIDES_FILE", variables)) {
-        overrides = Vec::from_iter(Some(path.into()).filter(|it: &PathBuf| may_exist(it)));
-        if overrides.is_empty() {
+        if may_exist(path.as_ref()) {
+            overrides = vec![path.into()];
+        } else {
             problems.warn(format!("ignoring {name}, because its file does not exist"));
         }
     }
@@ -33,19 +34,49 @@ pub(super) fn directives(
     }
     let flags = ["ARGS", "EXTRA_FLAGS"].map(|it| problems.check(variables::flags(it, variables)));
     let flags = Vec::from_iter(flags.into_iter().flatten().flatten().chain(command));
+    keep_password(&mut all, variables, problems);
+    keep_saving(&mut all, &flags, problems);
     let is_bitnami = !overrides.is_empty()
         || all.iter().any(|it| it.name == "save")
         || std::env::current_dir().is_ok_and(|it| it.starts_with("/bitnami"));
     if is_bitnami && whole.is_empty() && all.iter().chain(&flags).all(|it| it.name != "appendonly")
     {
         // Without save points, that image still keeps the entries in its append-only file.
-        all.retain(|it| it.name != "save" || !it.words().is_empty());
-        problems.warn(
+        all.retain(|it| !is_saving_off(it));
+        problems.warn(if flags.iter().rfind(|it| it.name == "save").is_some_and(is_saving_off) {
+            "Bitnami's default append-only file is not written, and with --save \"\" a restart loses \
+             every key: remove that flag, or accept that with REDIS_AOF_ENABLED=no"
+        } else {
             "Bitnami's default append-only file is replaced by snapshots and backups, so a crash \
-             loses the latest writes: run three nodes, or accept that with REDIS_AOF_ENABLED=no",
-        );
+             loses the latest writes: run three nodes, or accept that with REDIS_AOF_ENABLED=no"
+        });
     }
     all.into_iter().chain(flags).collect()
+}
+
+/// Keeps a mounted file from silently removing or replacing the password of a variable.
+fn keep_password(all: &mut Vec<Directive>, variables: Variables<'_>, problems: &mut Problems) {
+    let Ok(Some((name, password))) = variables::find("PASSWORD", variables) else { return };
+    let is_removal = |it: &mut Directive| it.name == "requirepass" && it.words().is_empty();
+    for directive in all.extract_if(.., is_removal) {
+        problems.warn(directive.warning(&format!("{name} is set")));
+    }
+    if all.iter().rfind(|it| it.name == "requirepass").is_some_and(|it| it.values != [password]) {
+        problems.warn(format!("ignoring {name}, because a mounted file has another password"));
+    }
+}
+
+/// Keeps the image's settings from hiding the entries that the node has saved.
+fn keep_saving(all: &mut Vec<Directive>, flags: &[Directive], problems: &mut Problems) {
+    let dir = all.iter().chain(flags).rfind(|it| it.name == "dir").and_then(|it| it.values.first());
+    if has_own_files(dir.map_or_else(|| Path::new("."), Path::new)) {
+        let why = "the node has saved entries: delete its files to start empty";
+        all.extract_if(.., |it| is_saving_off(it)).for_each(|it| problems.warn(it.warning(why)));
+    }
+}
+
+fn is_saving_off(directive: &Directive) -> bool {
+    directive.name == "save" && directive.words().iter().all(|it| is_empty_quote(it))
 }
 
 /// Names the mounted files that `serve` does not read. They may have the only password.
@@ -89,9 +120,8 @@ fn may_exist(path: &Path) -> bool {
 /// Returns whether `dir` exists and leaves no entries behind. Release 0.3.0 does not read these
 /// settings, and saves to the working directory.
 fn may_move_to(dir: &Directive) -> bool {
-    let has_files = |path: &Path| path.join("meta").exists();
     dir.values
         .iter()
         .map(Path::new)
-        .all(|it| it.is_dir() && (has_files(it) || !has_files(".".as_ref())))
+        .all(|it| it.is_dir() && (has_own_files(it) || !has_own_files(".".as_ref())))
 }

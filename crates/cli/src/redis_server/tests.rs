@@ -196,6 +196,7 @@ fn variables_of_other_images_apply_unless_a_flag_overrides_them() {
 fn setting_that_protects_nothing_is_a_warning() {
     for (flags, expected) in [
         ("--databases|50", "ns set"),
+        ("--notify-keyspace-events|KEAoc", "events=KEA "),
         ("--slowlog-max-len|-5", "slowlog-max-len=0 "),
         ("--lua-time-limit|120000", "using 60000"),
         ("--client-output-buffer-limit|other|0|0|0", "pubsub"),
@@ -219,6 +220,28 @@ fn port_0_closes_the_peer_port_unless_a_setting_expects_peers() {
     }
     let tls = "--tls-port|1|--tls-cert-file|c|--tls-key-file|k|--tls-auth-clients|no";
     check(&format!("{line}|{tls}"), &["--no-peer-port", "--http=none", "--resp-cluster=none"]);
+}
+
+#[test]
+fn mounted_file_hides_neither_a_password_nor_saved_entries() {
+    let folder = Folder::default();
+    std::fs::create_dir_all(folder.join("redis/mounted-etc")).unwrap();
+    let with = |text: &str, variable: &str, expected: &[&str]| {
+        folder.write("redis/mounted-etc/overrides.conf", text);
+        let root = folder.arg("");
+        check(
+            &format!("BITNAMI_ROOT_DIR={root}|{variable}|ringhold|redis-server|--dir|{root}"),
+            expected,
+        );
+    };
+    with("requirepass ''", "REDIS_PASSWORD=p", &["--requirepass=p ", "REDIS_PASSWORD is set"]);
+    with("requirepass f", "REDIS_PASSWORD=p", &["--requirepass=f ", "ignoring REDIS_PASSWORD"]);
+    with("requirepass f", "REDIS_OVERRIDES_FILE=missing", &["--requirepass=f "]);
+    with("", "REDIS_EXTRA_FLAGS=--save ''", &["loses every key", "!replaced by"]);
+    with("save ''", "REDIS_AOF_ENABLED=no", &["!--snapshot-dir"]);
+    folder.write("meta", "");
+    with("save ''", "REDIS_AOF_ENABLED=no", &["--snapshot-dir", "has saved entries"]);
+    with("", "REDIS_EXTRA_FLAGS=--save ''", &["!--snapshot-dir", "unloaded"]);
 }
 
 #[test]

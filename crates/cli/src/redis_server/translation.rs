@@ -22,6 +22,7 @@ use crate::listeners::{NO_LISTENER, confined};
 
 /// The longest interval of the save points that Redis has by default, in seconds.
 const SAVE_INTERVAL_DEFAULT: u64 = 3600;
+const EVENT_CLASSES: &str = "AKEg$lshzxetmdn";
 const IMAGE_LISTENERS: [(&str, &str); 2] =
     [("http", "0.0.0.0:7380"), ("resp-cluster", "0.0.0.0:7389")];
 /// The flags of a node that may be part of a cluster.
@@ -67,6 +68,7 @@ pub(super) fn flags_of(
     let mut it = Translator { directives, surroundings, flags: BTreeMap::new(), problems };
     it.apply_rules();
     it.presets();
+    it.event_classes();
     it.differences();
     let results = [
         it.tls(),
@@ -88,8 +90,13 @@ pub(super) fn flags_of(
 }
 
 /// Compose files often pass the quotes of `save ""` on.
-fn is_empty_quote(word: &str) -> bool {
+pub(super) fn is_empty_quote(word: &str) -> bool {
     matches!(word, "\"\"" | "''")
+}
+
+/// Returns whether a node has saved to `directory`.
+pub(super) fn has_own_files(directory: &Path) -> bool {
+    directory.join("meta").exists()
 }
 
 impl<'a> Translator<'a> {
@@ -192,6 +199,18 @@ impl<'a> Translator<'a> {
         self.flags.extend((!presets.is_empty()).then(|| ("presets", presets.join(",").into())));
     }
 
+    /// Leaves out the classes of events that only newer releases of Redis have.
+    fn event_classes(&mut self) {
+        let Some(value) = self.flags.get_mut("notify-keyspace-events") else { return };
+        let mut known = Vec::from_iter(value.to_string_lossy().chars());
+        let unknown = String::from_iter(known.extract_if(.., |it| !EVENT_CLASSES.contains(*it)));
+        if !unknown.is_empty() {
+            *value = String::from_iter(known).into();
+            self.problems
+                .warn(format!("ignoring the classes {unknown:?} of notify-keyspace-events"));
+        }
+    }
+
     /// Warns of common values that take effect in another way than in Redis.
     fn differences(&mut self) {
         if self.all("save").any(|it| it.words().iter().skip(1).step_by(2).any(|it| it != "1")) {
@@ -230,10 +249,19 @@ impl<'a> Translator<'a> {
         let saves_at_stop = ["shutdown-on-sigterm", "shutdown-on-sigint"]
             .into_iter()
             .any(|name| self.last(name).is_some_and(|it| it.has_word("save")));
+        let directory = Path::new(directory.unwrap_or_else(|| ".".as_ref()));
         if interval.is_none() && !(saves_at_stop && intervals.is_some()) {
+            if intervals.is_some()
+                && has_own_files(directory)
+                && !self.surroundings.has("snapshot-dir")
+            {
+                self.problems.warn(
+                    "`save \"\"` leaves the saved entries unloaded, and a later start without it \
+                     loads them: remove the setting, or delete the node's files",
+                );
+            }
             return Ok(());
         }
-        let directory = Path::new(directory.unwrap_or_else(|| ".".as_ref()));
         if is_foreign_volume(directory) && !self.surroundings.has("snapshot-dir") {
             let (user, path) = (rustix::process::geteuid().as_raw(), directory.canonicalize()?);
             bail!(
