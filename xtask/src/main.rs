@@ -1,4 +1,4 @@
-//! Development commands: `cargo xtask tidy`, `cargo xtask gen` and `cargo xtask bench`.
+//! Development commands: `cargo xtask tidy`, `gen`, `system` and `bench`.
 
 mod api;
 mod compatibility;
@@ -11,6 +11,7 @@ use anyhow::Context;
 
 const USAGE: &str = "usage: cargo xtask tidy
        cargo xtask gen [--check]
+       cargo xtask system [ARGUMENT OF CARGO TEST...]
        cargo xtask bench [NAME [FLAG...]]";
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -20,6 +21,7 @@ fn main() -> anyhow::Result<ExitCode> {
         ["tidy"] => tidy(),
         ["gen"] => generate(false),
         ["gen", "--check"] => generate(true),
+        ["system", ref args @ ..] => system(args),
         ["bench", ref args @ ..] => bench(args),
         _ => {
             writeln!(std::io::stderr(), "{USAGE}")?;
@@ -28,13 +30,33 @@ fn main() -> anyhow::Result<ExitCode> {
     }
 }
 
+/// Runs the system tests against the release build.
+fn system(args: &[&str]) -> anyhow::Result<ExitCode> {
+    if cargo("build --release", &[])? == ExitCode::FAILURE {
+        return Ok(ExitCode::FAILURE);
+    }
+    // Selecting the server too gives the dependencies the features with which they were just built.
+    let test = "test --release -p ringhold-cli -p ringhold-system --features system";
+    let all = "--test embedded --test processes --test simulated --test stalls";
+    cargo(&format!("{test} {}", if args.contains(&"--test") { "" } else { all }), args)
+}
+
 /// Runs the benchmark crate with the `dist` profile.
 fn bench(args: &[&str]) -> anyhow::Result<ExitCode> {
-    let status = Command::new(env!("CARGO"))
-        .args(["run", "--quiet", "--profile", "dist", "--package", "ringhold-bench", "--"])
-        .args(args)
-        .current_dir(tidy::root())
-        .status()?;
+    cargo("run --quiet --profile dist --package ringhold-bench --", args)
+}
+
+fn cargo(line: &str, args: &[&str]) -> anyhow::Result<ExitCode> {
+    let mut command = Command::new(env!("CARGO"));
+    // `cargo run` sets these, and the build script of `ring` runs again whenever they change.
+    for (name, _) in std::env::vars_os() {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|it| name.to_string_lossy().starts_with(it))
+        {
+            command.env_remove(name);
+        }
+    }
+    let status =
+        command.args(line.split_whitespace()).args(args).current_dir(tidy::root()).status()?;
     Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 

@@ -77,7 +77,7 @@ use crate::workload::{Weights, Workload};
 use crate::world::World;
 
 /// Number of slots that hold keys in a run. All other slots stay empty.
-pub(crate) const GROUPS: u32 = 32;
+pub const GROUPS: u32 = 32;
 /// Maximum number of keys in a run.
 pub(crate) const KEYS_MAX: u32 = 256;
 

@@ -92,7 +92,7 @@ impl FaultKind {
     /// Returns the name of the coverage event. Without the `fault.` prefix, this is the
     /// command-line name.
     #[must_use]
-    pub(crate) fn event(self) -> &'static str {
+    pub fn event(self) -> &'static str {
         match self {
             Self::Kill => "fault.kill",
             Self::Vanish => "fault.vanish",

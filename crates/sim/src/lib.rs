@@ -58,6 +58,7 @@ pub mod network;
 mod queue;
 pub mod runner;
 pub mod scale;
+pub mod scenario;
 pub mod seeds;
 pub mod selftest;
 pub mod swarm;

@@ -1,6 +1,4 @@
 //! Tests of the simulator itself.
 
-mod clocks;
 mod models;
-mod registers;
 mod runs;

@@ -11,6 +11,8 @@ pub const DEADLINE: Duration = Duration::from_secs(55);
 /// Timeout of a wait for an idle connection to close. After 30 s, the control plane would close it
 /// for lack of a request.
 pub const IDLE_DEADLINE: Duration = Duration::from_secs(25);
+/// The longest stall of the host that a test cluster does not take for a failure.
+pub const STALL_ALLOWANCE: Duration = Duration::from_secs(30);
 /// The pause after the first poll. It doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(50);

@@ -3,11 +3,9 @@
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
-use ringhold_testkit::{Client, Process, eventually};
+use ringhold_testkit::server::{Server, ringhold, subcommand};
+use ringhold_testkit::{Client, Cluster, Process, eventually};
 use serde_json::Value;
-
-use crate::cluster::three_nodes;
-use crate::server::{Server, ringhold, subcommand};
 
 /// Starts a `ringhold bench` process that sends Zipf-distributed requests.
 fn load(server: &Server) -> Process {
@@ -26,7 +24,7 @@ fn run_until_success(server: &Server, args: &[&str]) -> String {
 
 #[test]
 fn balancer_moves_load_and_explains_its_decisions() {
-    let servers = three_nodes();
+    let servers = Cluster::of_three().joined(&[]);
     let [a, b, _] = &servers;
     let settings =
         "balancer set busy=0.001 hold_s=0 settle_s=1 cooldown_s=2 threshold=1.02 goal=1.01";

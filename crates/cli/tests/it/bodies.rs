@@ -1,11 +1,11 @@
 //! The types of the HTTP bodies match the text that the server writes and that releases have sent.
 
 use ringhold::bodies::{Cluster, Location, Namespaces, Node, RebalancePlan, Verbatim};
+use ringhold_testkit::server::Server;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::released::recorded;
-use crate::server::Server;
 
 /// Returns whether `value` has the types and the required fields of `schema`, and no other fields.
 fn conforms(value: &Value, schema: &Value, document: &Value) -> bool {

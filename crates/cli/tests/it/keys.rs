@@ -5,9 +5,8 @@ use std::io::{Read, Write};
 use std::os::unix::ffi::OsStrExt as _;
 use std::process::{Command, Output, Stdio};
 
+use ringhold_testkit::server::{Server, exe, subcommand};
 use ringhold_testkit::{Folder, free_address, now, secs_left};
-
-use crate::server::{EXE, Server, subcommand};
 
 impl Server {
     fn run(&self, args: &[&str]) -> Output {
@@ -126,7 +125,7 @@ fn settings_are_shown_with_their_origin() {
     let file = folder.join("config.toml");
     std::fs::write(&file, "threads = 3\nmemory = \"64MiB\"\n").unwrap();
     let path = file.to_str().unwrap();
-    let output = Command::new(EXE)
+    let output = Command::new(exe())
         .args(["config", "--show", "--config", path, "--node", "n1"])
         .env("RINGHOLD_MEMORY", "128MiB")
         .output()
@@ -143,7 +142,7 @@ fn settings_are_shown_with_their_origin() {
     assert_eq!(row("max-value"), "max-value = \"8MiB\" # default");
     // The output must itself be a valid configuration file.
     std::fs::write(&file, &text).unwrap();
-    let again = Command::new(EXE).args(["config", "--config", path]).output().unwrap();
+    let again = Command::new(exe()).args(["config", "--config", path]).output().unwrap();
     let stderr = String::from_utf8_lossy(&again.stderr).into_owned();
     assert!(again.status.success(), "{stderr}");
 }
@@ -151,7 +150,7 @@ fn settings_are_shown_with_their_origin() {
 /// Runs `config --json` with the given flags and environment. Returns each setting's `value` and
 /// `origin`.
 fn config_json(flags: &[&str], variables: &[(&str, &str)]) -> serde_json::Value {
-    let output = Command::new(EXE)
+    let output = Command::new(exe())
         .args(["config", "--json"])
         .args(flags)
         .env_clear()
@@ -234,7 +233,7 @@ fn default_node_names_are_unique_and_stable() {
 fn binary_value_round_trips_through_stdin_and_stdout() {
     let node = Server::start("a", &[]);
     let value: Vec<u8> = (0..300_000_u32).map(|number| (number % 251) as u8).collect();
-    let mut set = Command::new(EXE)
+    let mut set = Command::new(exe())
         .args(["set", "bytes", "--endpoint", &node.http])
         .stdin(Stdio::piped())
         .spawn()
@@ -250,7 +249,7 @@ fn listed_binary_keys_are_accepted_by_every_subcommand() {
     // `node.run` accepts only UTF-8 arguments.
     let run = |args: &[&[u8]]| {
         let args = args.iter().map(|word| OsStr::from_bytes(word));
-        let mut command = Command::new(EXE);
+        let mut command = Command::new(exe());
         let output = command.args(args).env("RINGHOLD_ENDPOINT", &node.http).output().unwrap();
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(output.status.success(), "{stderr}");
@@ -285,7 +284,7 @@ fn listed_binary_keys_are_accepted_by_every_subcommand() {
 #[test]
 fn exit_code_distinguishes_failure_from_unknown_outcome() {
     let run = |args: &[&str], endpoint: &str| {
-        let output = Command::new(EXE)
+        let output = Command::new(exe())
             .args(args)
             .env("RINGHOLD_ENDPOINT", endpoint)
             .stdin(Stdio::null())
@@ -315,7 +314,7 @@ fn exit_code_distinguishes_failure_from_unknown_outcome() {
 }
 
 fn ringhold(args: &[&str]) -> Output {
-    Command::new(EXE).args(args).env_clear().output().unwrap()
+    Command::new(exe()).args(args).env_clear().output().unwrap()
 }
 
 #[test]
@@ -348,7 +347,7 @@ fn broken_stdout_pipe_prints_no_error() {
     for args in [&["completions", "bash"][..], &["version"], &["config"], &["config", "--json"]] {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
-        let mut command = Command::new(EXE);
+        let mut command = Command::new(exe());
         let output = command.args(args).env_clear().stdout(writer).output().unwrap();
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!((output.status.code(), &*stderr), (Some(1), ""), "{args:?}");

@@ -3,40 +3,16 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-mod addresses;
-mod backups;
 mod balancer;
 mod bodies;
-mod cluster;
-mod colocation;
-mod copies;
-mod dev;
-mod disks;
-mod drain;
-mod failover;
-mod health;
-mod idempotency;
-mod import;
 mod keys;
-mod loss;
 mod manual;
-mod memory;
-mod misses;
+mod mission;
 mod namespaces;
-mod nodes;
 mod open_files;
 mod profiles;
-mod recovery;
 mod redis_server;
 mod released;
-mod resize;
-mod restart;
-mod retention;
-mod sentinel;
-mod server;
-mod settings;
-mod snapshots;
-mod stops;
 mod systemd;
 mod users;
 
@@ -45,10 +21,9 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Output};
 use std::thread::Builder;
 
+use ringhold_testkit::server::exe;
 use ringhold_testkit::{Process, any_port, eventually, free_address};
 use rustix::process::Signal;
-
-use crate::server::EXE;
 
 /// The behavior of the mock server.
 #[derive(Clone, Copy)]
@@ -117,7 +92,7 @@ fn serve_connection(stream: &TcpStream, behavior: MockBehavior) -> std::io::Resu
 }
 
 fn bench(flags: &[&str]) -> Output {
-    let program = EXE;
+    let program = exe();
     Command::new(program).arg("bench").args(flags).env_clear().output().unwrap()
 }
 
@@ -195,7 +170,7 @@ fn interrupted_bench_still_prints_its_report() {
     let address = serve(MockBehavior::Correct);
     let (output, stdout) = std::io::pipe().unwrap();
     let mut load = Process::spawn(
-        Command::new(EXE)
+        Command::new(exe())
             .args(["bench", "--protocol", "resp", "--warmup", "10ms", "--json", "--addr", &address])
             .args(["--connections", "1", "--keys", "500", "--preload", "--duration", "1h"])
             .stdout(stdout),

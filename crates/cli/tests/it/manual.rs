@@ -4,11 +4,10 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use ringhold_testkit::Folder;
-
-use crate::server::EXE;
+use ringhold_testkit::server::exe;
 
 fn manual(args: &[&str]) -> Output {
-    let mut command = Command::new(EXE);
+    let mut command = Command::new(exe());
     command.arg("manual").args(args).env_clear().output().unwrap()
 }
 

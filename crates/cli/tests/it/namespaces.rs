@@ -1,18 +1,11 @@
 //! The selection of a namespace on the command line, and the commands that destroy one.
 
+use ringhold_testkit::server::{Server, output, ringhold, ringhold_at};
 use ringhold_testkit::{Client, Folder, eventually, free_address};
 use serde_json::Value;
 
-use crate::server::{Server, ringhold, ringhold_at};
-
 /// Runs a command line that must succeed, and returns its output.
 #[track_caller]
-pub(crate) fn output(node: &Server, line: &str) -> String {
-    let (code, text) = ringhold(node, &Vec::from_iter(line.split(' ')));
-    assert_eq!(code, Some(0), "{line}: {text}");
-    text
-}
-
 #[test]
 fn namespace_flag_is_offered_where_it_has_an_effect_and_accepted_everywhere() {
     let node = Server::start("a", &[]);

@@ -2,10 +2,9 @@
 
 use std::process::Command;
 
+use ringhold_testkit::server::exe;
 use ringhold_testkit::{Client, Folder, Process, any_port, eventually, free_address, send};
 use serde_json::json;
-
-use crate::server::EXE;
 
 #[test]
 fn connections_of_every_protocol_leave_descriptors_for_a_backup() {
@@ -13,7 +12,7 @@ fn connections_of_every_protocol_leave_descriptors_for_a_backup() {
     let [resp, http, admin, memcached] = &addresses;
     let process = Process::spawn(
         Command::new("sh")
-            .args(["-c", r#"ulimit -n 100 && exec "$0" serve "$@""#, EXE])
+            .args(["-c", r#"ulimit -n 100 && exec "$0" serve "$@""#, exe()])
             .args(["--resp", resp, "--http", http, "--admin", admin, "--memcached", memcached])
             .args(["--resp-cluster", "none", "--peer", &any_port(), "--memory", "64MiB"])
             .args(["--threads", "1", "--backup-dir", &folder.arg("")]),

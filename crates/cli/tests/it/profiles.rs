@@ -3,9 +3,8 @@
 use std::fs;
 use std::process::Command;
 
+use ringhold_testkit::server::{Server, exe};
 use ringhold_testkit::{Folder, free_address};
-
-use crate::server::{EXE, Server};
 
 /// A home directory with a file of profiles and a password file beside it.
 struct Home(Folder);
@@ -23,7 +22,7 @@ impl Home {
     }
 
     fn run(&self, line: &str, variables: &[(&str, &str)]) -> (Option<i32>, String) {
-        let mut command = Command::new(EXE);
+        let mut command = Command::new(exe());
         command.args(line.split(' ')).env_clear().env("HOME", self.0.arg("."));
         let output = command.envs(variables.iter().copied()).output().unwrap();
         (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())

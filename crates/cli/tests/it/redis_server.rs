@@ -6,15 +6,14 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 use std::time::Duration;
 
+use ringhold_testkit::server::{Server, exe, ringhold};
 use ringhold_testkit::{Client, Folder, Process, any_port, eventually, free_address, is_error};
 use ringhold_types::prng::Prng;
 use ringhold_wire::rdb::writer::{Format, Writer};
 use rustix::process::Signal;
 
-use crate::server::{EXE, Server, ringhold};
-
 fn spawn(folder: &Folder, address: &str, flags: &[&str]) -> Process {
-    spawn_with(&mut Command::new(EXE), folder, address, flags)
+    spawn_with(&mut Command::new(exe()), folder, address, flags)
 }
 
 fn spawn_with(program: &mut Command, folder: &Folder, address: &str, flags: &[&str]) -> Process {
@@ -93,7 +92,7 @@ fn copy_of_its_own_data_does_not_stop_the_start() {
     let process = spawn(&folder, &address, &[]);
     process.await_line("Ready to accept connections");
     let export = ["export", &folder.arg("dump.rdb"), "--endpoint", &format!("redis://{address}")];
-    assert!(Command::new(EXE).args(export).env_clear().output().unwrap().status.success());
+    assert!(Command::new(exe()).args(export).env_clear().output().unwrap().status.success());
     assert_eq!(redis_cli(&address, "incr n").1, "1\n");
     stop(process);
     stop(check_start(&folder, &[], 2));
@@ -127,7 +126,7 @@ fn variable_for_the_directory_does_not_leave_saved_entries_behind() {
     let (folder, other, address) = (Folder::default(), Folder::default(), free_address());
     stop(check_start(&folder, &[], 1));
     let variable = format!("REDIS_DATA_DIR={}", other.arg(""));
-    let process = spawn_with(Command::new("env").args([&variable, EXE]), &folder, &address, &[]);
+    let process = spawn_with(Command::new("env").args([&variable, exe()]), &folder, &address, &[]);
     process.await_line("Ready to accept connections");
     eventually("the entry is loaded", || redis_cli(&address, "get n").1 == "1\n");
 }
@@ -160,7 +159,7 @@ fn limits_that_the_node_chooses_are_announced() {
 fn server_with_port_0_has_no_tcp_socket() {
     let folder = Folder::default();
     let command = |line: &str| {
-        let mut command = Command::new(EXE);
+        let mut command = Command::new(exe());
         command.args(line.split(' ')).current_dir(folder.arg("")).env_clear();
         command
     };
@@ -212,7 +211,7 @@ fn backups_leave_the_snapshot_its_space() {
     if !on_small_disk("true").output().is_ok_and(|it| it.status.success()) {
         return println!("skipped: this user cannot mount a file system");
     }
-    let process = spawn_with(&mut on_small_disk(EXE), &folder, &address, &[]);
+    let process = spawn_with(&mut on_small_disk(exe()), &folder, &address, &[]);
     eventually("the server is up", || {
         TcpStream::connect(&address).is_ok() && Client::connect(&address).request("DBSIZE") == 0
     });
@@ -236,7 +235,7 @@ fn backups_leave_the_snapshot_its_space() {
 /// Returns the exit code and the output of `redis-cli` with these space-separated `words`.
 fn redis_cli(address: &str, words: &str) -> (Option<i32>, String) {
     let url = format!("redis://{address}");
-    let output = Command::new(EXE)
+    let output = Command::new(exe())
         .args(["redis-cli", "-u", &url])
         .args(words.split(' '))
         .env_clear()

@@ -10,9 +10,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ringhold_testkit::Folder;
+use ringhold_testkit::server::{Server, exe};
 use serde_json::Value;
-
-use crate::server::{EXE, Server};
 
 fn releases() -> Vec<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
@@ -31,11 +30,11 @@ pub(crate) fn recorded(name: &str) -> Vec<PathBuf> {
 
 #[test]
 fn released_flags_routes_fields_metrics_and_commands_exist() {
-    let current = surface::collect(Path::new(EXE));
+    let current = surface::collect(Path::new(exe()));
     for release in releases() {
         let recorded = fs::read_to_string(release.join("surface.txt")).unwrap();
         let is_missing = |line: &&str| {
-            !current.contains(*line) && !surface::is_hidden_alias(Path::new(EXE), line)
+            !current.contains(*line) && !surface::is_hidden_alias(Path::new(exe()), line)
         };
         let missing: Vec<&str> = recorded.lines().filter(is_missing).collect();
         assert!(missing.is_empty(), "lost since {}: {missing:#?}", release.display());
@@ -121,7 +120,7 @@ fn released_config_file_sets_every_key() {
     for release in releases() {
         let (file, directory) = (release.join("config.toml"), Folder::default());
         fs::write(directory.join("secret"), "0123456789abcdef0123\n").unwrap();
-        let mut command = Command::new(EXE);
+        let mut command = Command::new(exe());
         command.args(["config", "--json", "--config"]).arg(&file);
         let output = command.current_dir(&*directory).env_clear().output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

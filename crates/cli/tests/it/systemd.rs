@@ -3,10 +3,9 @@
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
+use ringhold_testkit::server::exe;
 use ringhold_testkit::{DEADLINE, Folder, Process, any_port};
 use rustix::process::Signal;
-
-use crate::server::EXE;
 
 #[test]
 fn node_reports_that_it_is_ready_and_then_stopping() {
@@ -29,7 +28,7 @@ fn check_notifications(socket: &UnixDatagram, name: &std::ffi::OsStr) {
     socket.set_read_timeout(Some(DEADLINE)).expect("the socket works");
     let listeners = ["http", "resp", "resp-cluster", "peer"];
     let mut node = Process::spawn(
-        Command::new(EXE)
+        Command::new(exe())
             .args(["serve", "--ends-with-parent", "--memory", "16MiB"])
             .args(listeners.map(|name| format!("--{name}={}", any_port())))
             .env_clear()

@@ -3,8 +3,7 @@
 use std::io::Write as _;
 
 use ringhold_testkit::Folder;
-
-use crate::server::{Server, ringhold, subcommand};
+use ringhold_testkit::server::{Server, ringhold, subcommand};
 
 #[test]
 fn user_that_cannot_work_yet_is_reported() {

@@ -7,9 +7,8 @@ use std::time::Duration;
 use ringhold::client::{Json, Removal, Transport};
 use ringhold::settings::ListenAddress;
 use ringhold::{Client, ClientError, LoadError, Node, NodeBuilder, StartError, Version};
+use ringhold_testkit::embedded::run;
 use ringhold_testkit::{DEADLINE, Folder};
-
-use crate::client::run;
 
 const SECOND: Duration = Duration::from_secs(1);
 

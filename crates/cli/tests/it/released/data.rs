@@ -4,12 +4,12 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use ringhold_testkit::server::{Server, ringhold};
 use ringhold_testkit::{Client, Folder, send};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{recorded, releases};
-use crate::server::{Server, ringhold};
 
 /// Commands that write every type of value, and commands that read it back. Deadlines are in 2058,
 /// close to the latest that a node stores. `@` stands for more elements than a packed value holds.

@@ -6,12 +6,12 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use ringhold_testkit::server::exe;
 use ringhold_testkit::{
     Client, Folder, Process, any_port, eventually, free_address, send, try_send,
 };
 
 use super::recorded;
-use crate::server::EXE;
 
 /// A running node with one client.
 struct Session {
@@ -24,7 +24,7 @@ struct Session {
 
 impl Session {
     fn start(line: &str, folder: &Folder) -> Self {
-        let exe = std::env::var_os("RINGHOLD_RECORD_EXE").unwrap_or_else(|| EXE.into());
+        let exe = std::env::var_os("RINGHOLD_RECORD_EXE").unwrap_or_else(|| exe().into());
         let (resp, http) = (free_address(), free_address());
         let process = Process::spawn(
             Command::new("sh")

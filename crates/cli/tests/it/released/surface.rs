@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
+use ringhold_testkit::server::Server;
 use ringhold_testkit::{Client, eventually};
 use serde_json::Value;
-
-use crate::server::Server;
 
 type Facts = BTreeSet<String>;
 

@@ -16,7 +16,7 @@ const STUCK_AFTER: Duration = Duration::from_secs(2);
 
 /// The cause of a stall.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stall {
+pub enum Stall {
     /// A request holds the routes, and the shards whose bits are set.
     LongRequest { shard_mask: u64 },
     /// The worker gets no CPU before it has taken any lock, so maps are still applied.

@@ -1,0 +1,141 @@
+//! Tests a cluster under a workload much larger than its memory.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ringhold::settings::{NodeConfig, Settings};
+use ringhold::{ClusterSnapshot, Node};
+use ringhold_testkit::Client;
+use ringhold_testkit::embedded::named;
+use ringhold_types::prng::Prng;
+use ringhold_types::slot::{SLOTS, Slot};
+
+use crate::cluster::{await_all, replicated};
+
+/// Memory limit of each node in bytes.
+const MEMORY: u64 = 8 << 20;
+/// Length of each value in bytes.
+const VALUE_LEN: usize = 2000;
+/// Number of keys: three times as many as all nodes together could hold without replication.
+const KEYS: u64 = 40_000;
+/// Number of requests per pipeline.
+const BATCH: usize = 100;
+
+fn start_small(name: &str, join: &[&Node]) -> Node {
+    let mut config = NodeConfig::from(Settings { memory: MEMORY, ..named(name, join) });
+    // The lost node does not return, and the test is about the rebuild that follows the delay.
+    config.rebuild_delay = Duration::from_secs(1);
+    Node::start_with(&config).expect("the node starts")
+}
+
+/// The results that a client has observed.
+#[derive(Debug, Default)]
+struct Observed {
+    /// The last acknowledged value of each key.
+    written: BTreeMap<u64, u64>,
+    hits: u64,
+    misses: u64,
+    /// Number of requests rejected with `TRYAGAIN`.
+    refused: u64,
+}
+
+/// Sends about `count` random writes and reads. Asserts that each read returns the last
+/// acknowledged value or a miss.
+fn overwrite(client: &mut Client, seen: &mut Observed, prng: &mut Prng, count: u64) {
+    let filler = "x".repeat(VALUE_LEN - 20);
+    for _ in 0..count / BATCH as u64 {
+        // Keys are unique within a batch, so the expected value is known even if a write is
+        // rejected.
+        let keys: BTreeMap<u64, bool> =
+            (0..BATCH).map(|_| (prng.below(KEYS), prng.chance(3, 4))).collect();
+        let number = prng.below(u64::MAX);
+        let requests = keys.iter().map(|(key, is_write)| match is_write {
+            true => format!(
+                "*3\r\n$3\r\nSET\r\n$6\r\n{key:06}\r\n${VALUE_LEN}\r\n{number:020}{filler}\r\n"
+            ),
+            false => format!("*2\r\n$3\r\nGET\r\n$6\r\n{key:06}\r\n"),
+        });
+        client.send(requests.collect::<String>());
+        for (key, is_write) in keys {
+            let line = client.line();
+            match line.as_str() {
+                "+OK" if is_write => drop(seen.written.insert(key, number)),
+                "$-1" if !is_write => seen.misses += u64::from(seen.written.contains_key(&key)),
+                "$2000" if !is_write => {
+                    let mut value = vec![0; VALUE_LEN + 2];
+                    std::io::Read::read_exact(&mut client.stream, &mut value).expect("a value");
+                    let read = std::str::from_utf8(&value[..20]).expect("digits");
+                    let read: u64 = read.parse().expect("a number");
+                    assert_eq!(Some(&read), seen.written.get(&key), "key {key}");
+                    seen.hits += 1;
+                }
+                _ if line.starts_with("-TRYAGAIN") => seen.refused += 1,
+                _ => panic!("key {key}: {line}"),
+            }
+        }
+    }
+}
+
+#[test]
+fn full_cluster_keeps_its_replicas_and_never_serves_stale_values() {
+    let first = start_small("a", &[]);
+    let second = start_small("b", &[&first]);
+    let third = start_small("c", &[&first]);
+    await_all(&[&first, &second, &third], "two replicas of every slot on three nodes", |it| {
+        replicated(it, 3)
+    });
+    let (mut seen, mut prng) = (Observed::default(), Prng::new(1));
+    let mut clients = [&first, &second].map(|node| Client::connect(&node.resp()[0]));
+    // Write ten times as much as the cluster can hold with two replicas.
+    let is_fully_replicated = |it: &ClusterSnapshot| it.slots.replicated == usize::from(SLOTS);
+    for round in 0..60 {
+        overwrite(&mut clients[round % 2], &mut seen, &mut prng, 1000);
+        assert!(
+            is_fully_replicated(&first.cluster()),
+            "a replica was dropped: {:#?}",
+            first.cluster()
+        );
+    }
+    third.abandon();
+    await_all(&[&first, &second], "two replicas of every slot on two nodes", |it| {
+        is_fully_replicated(it) && it.nodes.iter().filter(|node| node.is_alive).count() == 2
+    });
+    (seen.hits, seen.misses) = (0, 0);
+    for round in 0..60 {
+        overwrite(&mut clients[round % 2], &mut seen, &mut prng, 1000);
+        assert!(
+            is_fully_replicated(&first.cluster()),
+            "a replica was dropped: {:#?}",
+            first.cluster()
+        );
+    }
+    // With two replicas of each entry, 16 MiB holds about a tenth of the keys.
+    let Observed { hits, misses, refused, .. } = seen;
+    assert!(hits * 100 > (hits + misses) * 6, "{hits} hits and {misses} misses");
+    assert!(refused * 100 < hits + misses, "{refused} requests were rejected");
+    second.stop();
+    first.stop();
+}
+
+#[test]
+fn pipelined_writes_evict_evenly_from_all_shards() {
+    let first = crate::cluster::start("a", &[]);
+    let second = crate::cluster::start("b", &[&first]);
+    await_all(&[&first, &second], "an even share each", |cluster| replicated(cluster, 2));
+    let client = &mut Client::connect(&first.resp()[0]);
+    let (value, count) = ("x".repeat(4000), 40_000);
+    let mut run = |command: &dyn Fn(usize) -> String| {
+        Vec::from_iter((0..count).step_by(BATCH).flat_map(|from| {
+            client.send(String::from_iter((from..from + BATCH).map(command)));
+            [(); BATCH].map(|()| client.line())
+        }))
+    };
+    run(&|key| format!("*3\r\n$3\r\nSET\r\n$5\r\n{key:05}\r\n$4000\r\n{value}\r\n"));
+    let mut kept = [0; 16];
+    for (key, reply) in run(&|key| format!("EXISTS {key:05}\r\n")).iter().enumerate() {
+        kept[Slot::of_key(format!("{key:05}").as_bytes()).index() % 16] +=
+            usize::from(reply == ":1");
+    }
+    let total: usize = kept.iter().sum();
+    assert!(total < count / 2 && kept.iter().all(|it| 16 * it > total / 4 * 3), "{kept:?}");
+}

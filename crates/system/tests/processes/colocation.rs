@@ -1,0 +1,103 @@
+//! Tests of the commands that show and steer which keys are kept together.
+
+use ringhold_testkit::server::{Server, output, ringhold};
+use ringhold_testkit::{Cluster, Folder, eventually};
+
+fn await_listing(node: &Server, part: &str) {
+    eventually(part, || output(node, "ns colocation").contains(part));
+}
+
+#[test]
+fn pinned_keys_are_shown_and_survive_a_kill_and_a_restore() {
+    let ([a, b, mut c], folder) =
+        (Cluster::of_three().learning().production_timeouts().joined(&[]), Folder::default());
+    a.pipeline(3000, |idx| format!("SET q:{idx} v"));
+    eventually("the pin", || {
+        ringhold(&a, &["ns", "update", "default", "--pin", "q:"]).0 == Some(0)
+    });
+    c.kill();
+    await_listing(&b, "together  ");
+    assert!(output(&b, "explain q:7").contains("q:* (pinned, together)"));
+    assert_eq!(b.command("DBSIZE"), 3000);
+
+    let (file, other) = (folder.arg("backup"), Server::start("other", &[]));
+    output(&a, &format!("backup {file}"));
+    a.command("FLUSHALL");
+    for node in [&a, &other] {
+        output(node, &format!("restore {file}"));
+        assert!(output(node, "ns get default").contains(r#"pinned "q:""#));
+        output(node, "ns update default --release q:");
+        await_listing(node, "no keys");
+        assert_eq!(node.command("DBSIZE"), 3000);
+        assert_eq!(node.command("GET q:7"), "v");
+    }
+}
+
+#[test]
+fn full_home_without_eviction_can_be_released() {
+    let [a, _b, _c] = Cluster::of_three().learning().bootstrapped(&["--memory", "16MiB"]);
+    eventually("the pin", || {
+        ringhold(&a, &["ns", "update", "default", "--no-eviction", "--pin", "q:"]).0 == Some(0)
+    });
+    await_listing(&a, "together  ");
+    a.pipeline(16_000, |idx| format!("SETRANGE q:{idx} 1000 x"));
+    let count = a.command("DBSIZE");
+    assert!((4000..16_000).contains(&count.as_u64().unwrap()), "{count}");
+    output(&a, "ns update default --release q:");
+    await_listing(&a, "no keys");
+    assert_eq!(a.command("DBSIZE"), count);
+}
+
+#[test]
+fn learned_home_spreads_before_it_refuses_a_write() {
+    let [a, _b, _c] = Cluster::of_three().learning().bootstrapped(&["--memory", "16MiB"]);
+    output(&a, "ns update default --no-eviction");
+    eventually("the rule", || {
+        a.pipeline(300, |_| "MSETNX q:a 1 q:b 1".to_owned());
+        output(&a, "ns colocation").contains("together  ")
+    });
+    // This is more than one node holds.
+    assert_eq!(a.pipeline(1700, |idx| format!("SETRANGE q:{idx} 10000 x")), 1700);
+}
+
+#[test]
+fn full_cache_loses_nothing_to_a_move_or_a_refused_script() {
+    let [a, _b, _c] = Cluster::of_three().learning().bootstrapped(&["--memory", "16MiB"]);
+    a.pipeline(30_000, |idx| {
+        format!("SETRANGE {}:{idx} 1000 x", if idx % 12 == 0 { "q" } else { "page" })
+    });
+    let count = || a.command("DBSIZE").as_u64().unwrap();
+    // Ticks still evict a little for the last writes.
+    let mut counts = Vec::new();
+    eventually("a steady count", || {
+        counts.push(count());
+        counts.last_chunk::<15>().is_some_and(|it| it[0] == it[14])
+    });
+    let count_min = count() * 99 / 100;
+    let script =
+        "local v = ('x'):rep(10000) for i = 1, 900 do redis.call('set', 'new' .. i, v) end";
+    assert_eq!(a.pipeline(1, |_| format!("EVAL \"{script}\" 0")), 0);
+    assert!(count() >= count_min, "{} < {count_min}", count());
+    output(&a, "ns update default --pin q:");
+    await_listing(&a, "together  ");
+    assert!(count() >= count_min, "{} < {count_min}", count());
+}
+
+#[test]
+fn refused_settings_name_their_remedy_and_change_nothing() {
+    let node = Server::start("a", &[]);
+    let before = output(&node, "ns update default --pin q: --exclude page: --learning off");
+    assert!(before.contains(r#"learning off, pinned "q:", excluded "page:""#), "{before}");
+    for (flag, prefix, remedy) in [
+        ("--pin", "job:*", "without the *"),
+        ("--pin", "{user", "between the braces"),
+        ("--pin", &"x".repeat(129), "use shorter"),
+        ("--exclude", "q:1", "remove one"),
+        ("--release", "other", "use --exclude"),
+    ] {
+        let (code, text) =
+            ringhold(&node, &["ns", "update", "default", "--default-ttl", "1h", flag, prefix]);
+        assert!(code != Some(0) && text.contains(remedy), "{text}");
+    }
+    assert_eq!(output(&node, "ns get default"), before);
+}

@@ -1,0 +1,173 @@
+//! Warm restarts, backups and restores of real processes.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use ringhold_testkit::server::{Server, ringhold};
+use ringhold_testkit::{Folder, eventually};
+use rustix::process::Signal;
+use serde_json::json;
+
+/// A backup of the data of `fill` in format version 1. Every later release must read it.
+const RELEASED: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../cli/tests/released/format-1.backup");
+
+pub(crate) fn file_in(dir: &str, suffix: &str) -> Option<PathBuf> {
+    fs::read_dir(dir)
+        .unwrap()
+        .map(|it| it.unwrap().path())
+        .find(|it| it.to_str().unwrap().ends_with(suffix))
+}
+
+fn stop(nodes: &mut [Server]) {
+    nodes.iter().for_each(|node| node.signal(Signal::TERM));
+    for (code, log) in nodes.iter_mut().map(|node| node.await_exit()) {
+        assert!(code == Some(0) && log.contains("saved"), "{code:?}: {log}");
+    }
+}
+
+pub(crate) fn fill(node: &Server) {
+    for idx in 0..20 {
+        assert_eq!(node.command(&format!("SET k{idx} {idx}")), "+OK");
+    }
+    for command in [
+        "EXPIREAT k1 2800000000",
+        "SETRANGE long 140000 end",
+        "HSETEX hash EXAT 2800000000 FIELDS 1 f v",
+        "SADD set a",
+        "ZADD ranks 1.5 a",
+        "RPUSH list a b",
+        "XADD stream 1-1 f v",
+    ] {
+        node.command(command);
+    }
+    node.request_until("PUT /v1/ns/jobs", r#"{"layout":"single"}"#, |status, _| status < 300);
+    node.request_until("PUT /v1/ns/jobs/keys/job", "1", |status, _| status < 300);
+}
+
+#[track_caller]
+pub(crate) fn check_filled(node: &Server) {
+    for (command, expected) in [
+        ("DBSIZE", json!(26)),
+        ("MGET k0 k19", json!(["0", "19"])),
+        ("EXPIRETIME k1", json!(2_800_000_000_u64)),
+        ("GETRANGE long 140000 -1", json!("end")),
+        ("HGETALL hash", json!(["f", "v"])),
+        ("SMEMBERS set", json!(["a"])),
+        ("ZSCORE ranks a", json!("1.5")),
+        ("LRANGE list 0 -1", json!(["a", "b"])),
+        ("XRANGE stream - +", json!([["1-1", ["f", "v"]]])),
+    ] {
+        assert_eq!(node.command(command), expected, "{command}");
+    }
+    node.request_until("GET /v1/ns/jobs/keys/job", "", |_, body| body == "1");
+    node.request_until("GET /v1/ns/jobs", "", |_, body| body.contains("single"));
+}
+
+#[test]
+fn planned_restart_is_warm_and_a_crash_brings_nothing_back() {
+    let folder = Folder::default();
+    let dir = folder.arg("one");
+    let mut nodes = [Server::start("a", &["--snapshot-dir", &dir])];
+    fill(&nodes[0]);
+    stop(&mut nodes);
+    let ([node], path) = (&mut nodes, file_in(&dir, ".snapshot").unwrap());
+    let bytes = fs::read(&path).unwrap();
+    node.restart();
+    check_filled(node);
+    if !node.early_log.contains("node a resumed") {
+        node.await_line("node a resumed");
+    }
+    assert_eq!(node.command("DEL k0"), 1);
+    eventually("the used snapshot is deleted", || !path.exists());
+    fs::write(path, bytes).unwrap();
+    node.restart();
+    assert_eq!(node.command("DBSIZE"), 0);
+}
+
+#[test]
+fn damaged_snapshot_is_set_aside_and_a_failed_save_is_reported() {
+    let folder = Folder::default();
+    let (dir, data_dir) = (folder.arg("damaged"), folder.arg("damaged-data"));
+    let mut nodes = [Server::start("a", &["--snapshot-dir", &dir, "--data-dir", &data_dir])];
+    fill(&nodes[0]);
+    stop(&mut nodes);
+    let ([node], path) = (&mut nodes, file_in(&dir, ".snapshot").unwrap());
+    let bytes = fs::read(&path).unwrap();
+    fs::write(path, &bytes[..bytes.len() - 20]).unwrap();
+    node.restart();
+    assert_eq!(node.command("DBSIZE"), 0);
+    eventually("the file is set aside", || file_in(&dir, "unused"));
+    fs::remove_dir_all(&dir).unwrap();
+    node.signal(Signal::TERM);
+    let (code, log) = node.await_exit();
+    assert!(code == Some(1) && log.contains("cannot save the snapshot"), "{code:?}: {log}");
+}
+
+#[test]
+fn entries_that_may_not_be_evicted_wait_for_enough_memory() {
+    let folder = Folder::default();
+    let dir = folder.arg("memory");
+    let flags = ["--snapshot-dir", &dir, "--maxmemory-policy", "noeviction"];
+    let mut nodes = [Server::start("a", &flags)];
+    (0..100).for_each(|idx| drop(nodes[0].command(&format!("SETRANGE k{idx} 200000 v"))));
+    stop(&mut nodes);
+    let small = [&flags[..], &["--memory", "8MiB"]].concat();
+    let (code, log) = Server::start("a", &small).await_exit();
+    assert!(code == Some(1) && log.contains("raise --memory"), "{code:?}: {log}");
+    assert_eq!(Server::start("a", &flags).command("DBSIZE"), 100);
+}
+
+#[test]
+fn restored_cluster_restarts_warm_and_is_backed_up_into_one_node() {
+    let folder = Folder::default();
+    let mut nodes = vec![Server::start("a", &["--snapshot-dir", &folder.arg("a")])];
+    for name in ["b", "c"] {
+        nodes.push(Server::start(
+            name,
+            &["--snapshot-dir", &folder.arg(name), "--join", &nodes[0].peer],
+        ));
+    }
+    nodes.iter().for_each(Server::await_ready);
+    assert_eq!(
+        ringhold(&nodes[1], &["restore", RELEASED]),
+        (Some(0), "restored 27 entries; 0 had expired\n".into())
+    );
+    stop(&mut nodes);
+    nodes.iter_mut().for_each(Server::respawn);
+    nodes.iter_mut().for_each(|node| node.await_banner().unwrap());
+    nodes[2].await_ready();
+    check_filled(&nodes[2]);
+
+    let (file, single) = (folder.arg("backup"), Server::start("d", &[]));
+    assert_eq!(ringhold(&nodes[0], &["backup", &file]).0, Some(0));
+    assert_eq!(ringhold(&single, &["restore", &file]).0, Some(0));
+    check_filled(&single);
+}
+
+#[test]
+fn refused_restore_or_backup_changes_nothing() {
+    let folder = Folder::default();
+    let (node, dir, good) =
+        (Server::start("a", &[]), folder.display().to_string(), fs::read(RELEASED).unwrap());
+    let (file, mut flipped) = (format!("{dir}/file"), good.clone());
+    flipped[good.len() / 2] ^= 1;
+    node.command("SET k0 newer");
+    for (bytes, cause) in [
+        (&good[..good.len() - 1], "truncated"),
+        (&flipped, "corrupt"),
+        (b"REDIS0011", "ringhold import"),
+        (b"\x1f\x8b\x08", "not a Ringhold snapshot"),
+        (&good, "--overwrite"),
+    ] {
+        fs::write(&file, bytes).unwrap();
+        let (code, text) = ringhold(&node, &["restore", &file]);
+        assert!(code == Some(1) && text.contains(cause), "{cause}: {text}");
+        assert_eq!(node.command("MGET k0 k1"), json!(["newer", null]));
+    }
+    assert_eq!(ringhold(&node, &["backup", &file, "--namespace", "jobs"]).0, Some(1));
+    assert_eq!(ringhold(&node, &["backup", &dir]).0, Some(1));
+    assert!(Path::new(&dir).is_dir() && file_in(&dir, ".partial").is_none());
+    assert_eq!(ringhold(&node, &["restore", &file, "--overwrite"]).0, Some(0));
+    check_filled(&node);
+}

@@ -1,0 +1,8 @@
+//! Tests in simulated time.
+
+#![cfg(test)]
+
+mod clocks;
+mod registers;
+mod runs;
+mod stalls;
