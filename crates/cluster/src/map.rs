@@ -25,6 +25,7 @@ pub mod imports;
 pub mod layout;
 pub mod libraries;
 mod marks;
+pub mod namespaces;
 pub mod node;
 pub mod retention;
 pub mod sentinel;

@@ -123,6 +123,8 @@ pub struct Namespaces {
     database_ttl_ms: [AtomicU64; DATABASES as usize],
     /// Whether any namespace was ever deleted, in which case shards may hold leftover entries.
     has_deleted: AtomicBool,
+    /// Whether the policy that the node was started with evicts.
+    pub flag_evicts: bool,
     pub(crate) layouts: Layouts,
 }
 
@@ -130,7 +132,7 @@ pub struct Namespaces {
 struct NamespaceTable {
     /// All namespaces in id order, so the databases come first.
     all: Vec<Namespace>,
-    /// The namespace records of the last applied map.
+    /// The namespace records of the last applied map, with the eviction in effect.
     applied_records: Vec<(NamespaceId, NamespaceRecord)>,
     /// Acknowledgment mode for databases that have no record in the map.
     ack: AckMode,
@@ -162,6 +164,7 @@ impl Default for Namespaces {
             }),
             database_ttl_ms: [const { AtomicU64::new(0) }; DATABASES as usize],
             has_deleted: AtomicBool::new(false),
+            flag_evicts: true,
             layouts: Layouts::default(),
         }
     }
@@ -172,7 +175,7 @@ impl Namespaces {
     /// selects the default.
     #[must_use]
     pub fn with_eviction_policy(name: &str) -> Self {
-        let namespaces = Self::default();
+        let namespaces = Self { flag_evicts: name != NO_EVICTION, ..Self::default() };
         if let Some(name) = EVICTION_POLICIES.into_iter().find(|known| *known == name) {
             for id in (0..DATABASES).map(NamespaceId) {
                 namespaces.set_eviction(id, (name != NO_EVICTION).then_some(name));
@@ -245,17 +248,19 @@ impl Namespaces {
     pub fn apply_map(&self, map: &Map) {
         let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
         let NamespaceTable { all, applied_records, ack, next } = &mut *table;
-        if map.namespaces().eq(applied_records.iter().map(|(id, record)| (*id, record)))
-            && map.namespace_next() == *next
-            && map.ack == *ack
-        {
+        let records = Vec::from_iter(map.namespaces().map(|(id, record)| {
+            (
+                id,
+                NamespaceRecord {
+                    is_evictable: map.evicts(id, self.flag_evicts),
+                    ..record.clone()
+                },
+            )
+        }));
+        if records == *applied_records && map.namespace_next() == *next && map.ack == *ack {
             return;
         }
-        for (id, record) in map.namespaces() {
-            if applied_records.iter().any(|(known, as_before)| *known == id && as_before == record)
-            {
-                continue;
-            }
+        for &(id, ref record) in records.iter().filter(|it| !applied_records.contains(it)) {
             let policy = NamespacePolicy::of(record);
             match all.iter_mut().find(|namespace| namespace.id == id) {
                 Some(namespace) => namespace.policy = policy,
@@ -280,7 +285,7 @@ impl Namespaces {
         all.retain(|namespace| {
             namespace.id.0 < DATABASES || map.namespaces().any(|(id, _)| id == namespace.id)
         });
-        *applied_records = map.namespaces().map(|(id, record)| (id, record.clone())).collect();
+        *applied_records = records;
         (*next, *ack) = (map.namespace_next(), map.ack);
         self.has_deleted.store(all.len() < usize::from(next.0), Ordering::Relaxed);
     }
@@ -323,12 +328,11 @@ impl Namespaces {
         if id.0 < DATABASES { Err(NamespaceError::Database) } else { Ok(id) }
     }
 
-    /// Gives the databases a policy. Whether one with a record in `map` evicts is up to the record.
+    /// Gives the databases a policy. One with its own setting in `map` evicts according to that.
     pub(crate) fn set_database_policy(&self, name: &str, map: &Map) {
         let name = EVICTION_POLICIES.into_iter().find(|it| *it == name && name != NO_EVICTION);
         for id in (0..DATABASES).map(NamespaceId) {
-            let record = map.namespaces().find(|(other, _)| *other == id);
-            let evicts = record.map_or_else(|| name.is_some(), |(_, record)| record.is_evictable);
+            let evicts = map.evicts(id, name.is_some());
             let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
             let database = &mut table.all[usize::from(id.0)];
             (database.policy.is_evicted, database.eviction_name) =

@@ -24,6 +24,7 @@ use super::config::ConfigValues;
 use super::flushes::FlushChange;
 use super::imports::Imports;
 use super::libraries::LibraryChange;
+use super::namespaces::Patch;
 use super::sentinel::SentinelPorts;
 use super::stops::StopScope;
 use crate::codec::{encoded_enum, encoded_struct};
@@ -214,6 +215,9 @@ pub enum Command {
     SetSentinelPorts { by: Member, ports: SentinelPorts },
     /// Records a [flush](super::flushes), or that a node has saved it, if version 5 is enabled.
     Flush { by: Member, change: FlushChange },
+    /// Applies a [patch](super::namespaces) if the map has the stamp `after`, and leaves the random
+    /// `stamp`.
+    PatchNamespace { after: u64, stamp: u64, patch: Box<Patch> },
 }
 
 encoded_enum!(Command, "command" {
@@ -258,6 +262,7 @@ encoded_enum!(Command, "command" {
     39 => EnableVersion5,
     40 => SetSentinelPorts { by, ports },
     41 => Flush { by, change },
+    42 => PatchNamespace { after, stamp, patch },
 });
 
 impl Command {
@@ -266,7 +271,10 @@ impl Command {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the first release has all other commands")]
     pub fn feature_version(&self) -> u16 {
         match self {
-            Self::EnableVersion5 | Self::SetSentinelPorts { .. } | Self::Flush { .. } => 5,
+            Self::EnableVersion5
+            | Self::SetSentinelPorts { .. }
+            | Self::Flush { .. }
+            | Self::PatchNamespace { .. } => 5,
             Self::EnableVersion4
             | Self::ReleaseRetained { .. }
             | Self::AdoptRetained { .. }
@@ -334,6 +342,7 @@ impl Command {
             | Self::SetNode { .. }
             | Self::SetCluster { .. }
             | Self::PutNamespace { .. }
+            | Self::PatchNamespace { .. }
             | Self::DropNamespace { .. }
             | Self::SetZone { .. }
             | Self::SetAck { .. }
@@ -380,7 +389,7 @@ impl Map {
         clippy::too_many_lines,
         reason = "one match arm per command, mirroring the command table"
     )]
-    fn apply_one(&mut self, term: u64, command: &Command) {
+    pub(super) fn apply_one(&mut self, term: u64, command: &Command) {
         match command {
             Command::Register { name, after, announced } => self.register(name, *after, announced),
             Command::DeclareDead { member, term: measured } => {
@@ -506,9 +515,12 @@ impl Map {
                 }
             }
             Command::PutNamespace { record } => self.put_namespace(record),
+            Command::PatchNamespace { after, stamp, patch } => {
+                self.patch_namespace(*after, *stamp, patch);
+            }
             Command::DropNamespace { namespace } => {
                 if self.namespaces.contains_key(namespace) {
-                    Arc::make_mut(&mut self.namespaces).remove(namespace);
+                    self.replace_record(*namespace, None);
                     if let Some(layouts) =
                         self.layouts.as_mut().filter(|_| namespace.0 >= DATABASES)
                     {
@@ -524,7 +536,7 @@ impl Map {
             Command::Layout { namespace, change } => self.change_layout(*namespace, *change),
             Command::Colocate { namespace, change } => self.change_colocation(*namespace, change),
             Command::SetCaching { namespace, caching } => self.set_caching(*namespace, caching),
-            Command::SetAck { ack } => self.ack = *ack,
+            Command::SetAck { ack } => self.set_ack(*ack),
             Command::SetMemory { memory } => self.set_memory(*memory),
             Command::SetBalancer { tuning } => {
                 if tuning.is_valid() {
@@ -664,14 +676,12 @@ impl Map {
         }
     }
 
-    fn put_namespace(&mut self, record: &NamespaceRecord) {
+    pub(super) fn put_namespace(&mut self, record: &NamespaceRecord) {
         if record.name.is_empty() || record.name.len() > NAMESPACE_NAME_LEN_MAX {
             return;
         }
-        let known =
-            self.namespaces().find(|(_, known)| known.name == record.name).map(|(id, _)| id);
         let made = self.namespaces().filter(|(id, _)| id.0 >= DATABASES).count();
-        let id = match known.or_else(|| database(&record.name)) {
+        let id = match self.namespace_id(&record.name) {
             Some(id) => id,
             // The databases always exist, with or without a record.
             None if made + usize::from(DATABASES) >= NAMESPACES_MAX => return,
@@ -679,12 +689,12 @@ impl Map {
         };
         let Some(next) = id.0.checked_add(1) else { return };
         self.namespace_next = self.namespace_next.max(NamespaceId(next));
-        Arc::make_mut(&mut self.namespaces).insert(id, record.clone());
+        self.replace_record(id, Some(record));
     }
 }
 
 /// Returns the id of the database called `name`: `default`, or `db1` to `db15`.
-fn database(name: &str) -> Option<NamespaceId> {
+pub(super) fn database(name: &str) -> Option<NamespaceId> {
     if name == "default" {
         return Some(NamespaceId::DEFAULT);
     }

@@ -5,7 +5,7 @@
 //! | 2 | [Layouts](super::layout), collections, scripts, users and snapshots |
 //! | 3 | [Planned stops](super::stops), stored settings, scheduled backups, completion records and libraries |
 //! | 4 | [Retained replicas](super::retention), probes of links, [marks on members](super::marks), [imports](super::imports), replicated messages, claims of idempotency keys, [colocation](super::colocation), [caching](super::caching), full isolation and one time for a transaction |
-//! | 5 | [Ports for Sentinel clients](super::sentinel), [flushes](super::flushes), and the formats behind [`Map::has_version_5`] |
+//! | 5 | [Ports for Sentinel clients](super::sentinel), [flushes](super::flushes), [patches of namespaces](super::namespaces), and the formats behind [`Map::has_version_5`] |
 //!
 //! The first command of a version enables it, if every live member supports it. An older process
 //! can then no longer register.
@@ -30,6 +30,7 @@ use super::flushes::Flushes;
 use super::imports::Imports;
 use super::libraries::LibraryTable;
 use super::marks::Marks;
+use super::namespaces::Patches;
 use super::node::NodeRecord;
 use super::retention::Retention;
 use super::sentinel::SentinelPorts;
@@ -69,8 +70,9 @@ encoded_struct!(Version4 { retentions, marks, imports, colocations, caching });
 pub(super) struct Version5 {
     pub(super) sentinel_ports: BTreeMap<NodeId, SentinelPorts>,
     pub(super) flushes: Flushes,
+    pub(super) patches: Patches,
 }
-encoded_struct!(Version5 { sentinel_ports, flushes });
+encoded_struct!(Version5 { sentinel_ports, flushes, patches });
 
 impl Command {
     /// Returns the command that enables `version`, from 3 to [`VERSION`], and all earlier ones.

@@ -1,0 +1,205 @@
+//! Changes the settings of a namespace as a whole.
+//!
+//! The settings are spread over four records. A [`Patch`] names those to change, and is a
+//! compare-and-set on one stamp for all namespaces. The checks of its proposer therefore still
+//! hold when it is applied, and a late duplicate has no effect.
+//!
+//! A database can leave its acknowledgment mode and its eviction [unset](Unset), so that they
+//! follow the cluster. Below feature version 5, only a database without a record does.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ringhold_types::id::NamespaceId;
+use ringhold_types::limits::DATABASES;
+
+use super::caching::Caching;
+use super::colocation::{ColocationChange, Preferences};
+use super::command::{Command, database};
+use super::config::{EVICTION_POLICY, NO_EVICTION};
+use super::layout::{CrossSlotRule, LayoutChange};
+use super::{AckMode, Map, NamespaceRecord};
+use crate::codec::encoded_struct;
+
+/// New settings for a namespace, which is created if it is missing. `None` keeps a setting, and
+/// `Some(None)` returns it to its default.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Patch {
+    pub name: Arc<str>,
+    pub quota: Option<Option<u64>>,
+    pub default_ttl_ms: Option<Option<u64>>,
+    pub eviction: Option<Option<bool>>,
+    pub ack: Option<Option<AckMode>>,
+    pub cross_slot: Option<CrossSlotRule>,
+    pub caching: Option<Caching>,
+    pub colocation: Option<Preferences>,
+}
+encoded_struct!(Patch {
+    name,
+    quota,
+    default_ttl_ms,
+    eviction,
+    ack,
+    cross_slot,
+    caching,
+    colocation
+});
+
+/// The settings for which a database has no value of its own.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Unset {
+    pub eviction: bool,
+    pub ack: bool,
+}
+encoded_struct!(Unset { eviction, ack });
+
+impl Unset {
+    const ALL: Self = Self { eviction: true, ack: true };
+}
+
+/// The state that patches add to the map.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Patches {
+    stamp: u64,
+    unset: BTreeMap<NamespaceId, Unset>,
+}
+encoded_struct!(Patches { stamp, unset });
+
+impl Patch {
+    /// Returns the commands for the settings outside the [`NamespaceRecord`].
+    #[must_use]
+    pub fn other_commands(&self, namespace: NamespaceId) -> Vec<Command> {
+        let layout = self.cross_slot.map(|rule| LayoutChange::CrossSlot { rule });
+        let colocation = self
+            .colocation
+            .clone()
+            .map(|it| ColocationChange::Configure { preferences: it.into() });
+        let commands = [
+            layout.map(|change| Command::Layout { namespace, change }),
+            self.caching.clone().map(|caching| Command::SetCaching { namespace, caching }),
+            colocation.map(|change| Command::Colocate { namespace, change }),
+        ];
+        commands.into_iter().flatten().collect()
+    }
+
+    fn unset_after(&self, before: Unset) -> Unset {
+        Unset {
+            eviction: self.eviction.map_or(before.eviction, |it| it.is_none()),
+            ack: self.ack.map_or(before.ack, |it| it.is_none()),
+        }
+    }
+}
+
+impl Map {
+    /// Returns the id of the database or namespace called `name`.
+    #[must_use]
+    pub fn namespace_id(&self, name: &str) -> Option<NamespaceId> {
+        self.namespaces().find(|it| *it.1.name == *name).map(|it| it.0).or_else(|| database(name))
+    }
+
+    /// Returns the stamp that the next patch must name, or `None` below feature version 5.
+    #[must_use]
+    pub fn patch_stamp(&self) -> Option<u64> {
+        self.version_5.as_ref().map(|it| it.patches.stamp)
+    }
+
+    /// Returns the settings in which a namespace follows the cluster.
+    #[must_use]
+    pub fn unset(&self, id: NamespaceId) -> Unset {
+        if id.0 < DATABASES && !self.namespaces.contains_key(&id) {
+            return Unset::ALL;
+        }
+        self.version_5
+            .as_ref()
+            .and_then(|it| it.patches.unset.get(&id))
+            .copied()
+            .unwrap_or_default()
+    }
+
+    /// Returns whether a namespace evicts: by its own setting, else by the cluster's stored policy,
+    /// else by the node's flag.
+    #[must_use]
+    pub fn evicts(&self, id: NamespaceId, flag_evicts: bool) -> bool {
+        let own = self.namespaces.get(&id).filter(|_| !self.unset(id).eviction);
+        own.map_or_else(|| self.policy_evicts(flag_evicts), |it| it.is_evictable)
+    }
+
+    /// Returns whether the databases without a setting of their own evict.
+    #[must_use]
+    pub fn policy_evicts(&self, flag_evicts: bool) -> bool {
+        self.config().values.get(EVICTION_POLICY).map_or(flag_evicts, |it| **it != *NO_EVICTION)
+    }
+
+    /// Returns the record after `patch`, or `None` if there is none to write.
+    #[must_use]
+    pub fn patched_record(&self, patch: &Patch, flag_evicts: bool) -> Option<NamespaceRecord> {
+        let old = self.namespace_id(&patch.name).and_then(|id| self.namespaces.get(&id));
+        let is_database = database(&patch.name).is_some();
+        let quota = patch.quota.unwrap_or_else(|| old?.quota);
+        let default_ttl_ms = patch.default_ttl_ms.unwrap_or_else(|| old?.default_ttl_ms);
+        let eviction = patch.eviction.unwrap_or_else(|| old.map(|it| it.is_evictable));
+        let ack = patch.ack.unwrap_or_else(|| old.map(|it| it.ack));
+        let is_needed = match old {
+            Some(_) => {
+                (patch.quota, patch.default_ttl_ms, patch.eviction, patch.ack)
+                    != (None, None, None, None)
+            }
+            None => {
+                !is_database || (quota, default_ttl_ms, eviction, ack) != (None, None, None, None)
+            }
+        };
+        is_needed.then(|| NamespaceRecord {
+            name: Arc::clone(&patch.name),
+            ack: ack.unwrap_or(self.ack),
+            default_ttl_ms,
+            quota,
+            is_evictable: eviction
+                .unwrap_or_else(|| !is_database || self.policy_evicts(flag_evicts)),
+        })
+    }
+
+    pub(super) fn patch_namespace(&mut self, after: u64, stamp: u64, patch: &Patch) {
+        if self.patch_stamp() != Some(after) || !patch.caching.iter().all(Caching::is_within_limits)
+        {
+            return;
+        }
+        let unset = database(&patch.name).map(|id| (id, patch.unset_after(self.unset(id))));
+        // The flag does not matter here, because no node reads an unset value from the record.
+        if let Some(record) = self.patched_record(patch, true) {
+            self.put_namespace(&record);
+        }
+        let Some(id) = self.namespace_id(&patch.name) else { return };
+        patch.other_commands(id).iter().for_each(|command| self.apply_one(0, command));
+        if let Some(state) = self.version_5_mut() {
+            state.patches.stamp = stamp;
+            state.patches.unset.extend(unset);
+        }
+    }
+
+    /// Replaces or removes a record. The values that change count as set, and the patches in flight
+    /// become outdated.
+    pub(super) fn replace_record(&mut self, id: NamespaceId, new: Option<&NamespaceRecord>) {
+        let records = Arc::make_mut(&mut self.namespaces);
+        let old = records.remove(&id);
+        records.extend(new.map(|it| (id, it.clone())));
+        let Some(state) = self.version_5_mut().filter(|_| old.as_ref() != new) else { return };
+        state.patches.stamp = state.patches.stamp.wrapping_add(1);
+        if let Some(unset) = state.patches.unset.get_mut(&id) {
+            unset.eviction &=
+                old.as_ref().map(|it| it.is_evictable) == new.map(|it| it.is_evictable);
+            unset.ack &= old.map(|it| it.ack) == new.map(|it| it.ack);
+        }
+    }
+
+    /// Sets the cluster's mode, also in the records that follow it.
+    pub(super) fn set_ack(&mut self, ack: AckMode) {
+        self.ack = ack;
+        for id in (0..DATABASES).map(NamespaceId) {
+            if self.unset(id).ack
+                && let Some(record) = Arc::make_mut(&mut self.namespaces).get_mut(&id)
+            {
+                record.ack = ack;
+            }
+        }
+    }
+}
