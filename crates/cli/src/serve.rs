@@ -5,6 +5,7 @@ mod flags;
 mod headings;
 mod memory;
 mod open_files;
+pub(crate) mod rows;
 mod stand_in;
 mod stop;
 mod supervision;
@@ -65,9 +66,10 @@ fn serve(args: ServeArgs, log: &Log) -> anyhow::Result<Exit> {
     }
     let config = args.config().map(Path::to_owned);
     let stand_in = args.stand_in.clone();
-    let stall_allowance = Duration::from_secs(args.stall_allowance.into());
-    let mut settings = settings(args)?;
-    settings.stall_allowance = stall_allowance;
+    let mut settings = settings(&args)?;
+    settings.stall_allowance = Duration::from_secs(args.stall_allowance.into());
+    // The parsed command line is large, and this function runs until the node stops.
+    drop(args);
     settings.redis.on_log_level = Some(crate::log::set_redis_level);
     stand_in.check_password(&settings)?;
     check(&settings, config.as_deref())?;

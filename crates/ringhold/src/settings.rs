@@ -11,6 +11,7 @@ mod config;
 mod file;
 mod machine;
 mod redis;
+mod rows;
 mod safeguard;
 
 use std::path::PathBuf;

@@ -11,233 +11,48 @@ use toml::Value;
 
 use super::{ByteCount, ListenAddress, Safeguard, machine_memory};
 
-/// Defines a struct with the keys of [`Settings`](super::Settings), followed by the given ones.
-/// Flattening one struct into another would lose the line numbers in error messages.
-macro_rules! file_with_settings {
-    ($(#[$attribute:meta])* $name:ident { $($more:tt)* }) => {
-        $(#[$attribute])*
+/// Defines both kinds of file. Flattening one struct into the other would lose the line numbers in
+/// error messages.
+macro_rules! files {
+    ($(
+        $(#[doc = $help:literal])+
+        $name:ident: $type:ty, $syntax:tt, $value_name:literal $(, $basic:ident)? => $target:tt;
+    )*) => {
+        /// A configuration file that has only the keys of [`Settings`](super::Settings). Every key
+        /// is optional. [`ConfigFile`] accepts all keys of `ringhold serve`.
         #[derive(Clone, Debug, Default, Deserialize)]
         #[serde(deny_unknown_fields, rename_all = "kebab-case")]
-        pub struct $name {
-            /// `node`: the node's name.
-            #[serde(default, deserialize_with = "text")]
-            pub node: Option<String>,
-            /// `http`: HTTP listen addresses.
-            #[serde(default, deserialize_with = "addresses")]
-            pub http: Option<Vec<ListenAddress>>,
-            /// `resp`: RESP listen addresses in single-server mode.
-            #[serde(default, deserialize_with = "addresses")]
-            pub resp: Option<Vec<ListenAddress>>,
-            /// `resp-cluster`: listen addresses for Redis Cluster clients.
-            #[serde(default, deserialize_with = "addresses")]
-            pub resp_cluster: Option<Vec<ListenAddress>>,
-            /// `peer`: the listen address for other nodes.
-            #[serde(default, deserialize_with = "address")]
-            pub peer: Option<ListenAddress>,
-            /// `announce-peer`: the `HOST:PORT` that other nodes connect to.
-            #[serde(default, deserialize_with = "text")]
-            pub announce_peer: Option<String>,
-            /// `join`: the peer addresses of nodes to join.
-            #[serde(default, deserialize_with = "texts")]
-            pub join: Option<Vec<String>>,
-            /// `bootstrap`: whether to start a new cluster if no node in `join` has one.
-            #[serde(default, deserialize_with = "switch")]
-            pub bootstrap: Option<bool>,
-            /// `secret-file`: the path of the cluster secret.
-            #[serde(default, deserialize_with = "text")]
-            pub secret_file: Option<PathBuf>,
-            /// `data-dir`: the directory for the metadata log.
-            #[serde(default, deserialize_with = "text")]
-            pub data_dir: Option<PathBuf>,
-            /// `rejoin-empty`: whether to set an unusable log aside and join as a new node.
-            #[serde(default, deserialize_with = "switch")]
-            pub rejoin_empty: Option<bool>,
-            /// `replicas`: the number of replicas per slot.
-            #[serde(default, deserialize_with = "copies")]
-            pub replicas: Option<u8>,
-            /// `min-insync`: the minimum number of in-sync replicas for writes.
-            #[serde(default, deserialize_with = "copies")]
-            pub min_insync: Option<u8>,
-            /// `zone`: the node's failure domain.
-            #[serde(default, deserialize_with = "text")]
-            pub zone: Option<String>,
-            /// `weight`: the node's relative share of the data.
-            #[serde(default, deserialize_with = "number")]
-            pub weight: Option<f64>,
-            /// `witness`: whether the node votes without holding data.
-            #[serde(default, deserialize_with = "switch")]
-            pub witness: Option<bool>,
-            /// `standby`: whether the node holds no data until it is added.
-            #[serde(default, deserialize_with = "switch")]
-            pub standby: Option<bool>,
-            /// `memory`: the memory limit for entries, such as `"1GiB"` or `"80%"`.
-            #[serde(default, deserialize_with = "memory")]
-            pub memory: Option<ByteCount>,
-            /// `max-value`: the maximum value size.
-            #[serde(default, deserialize_with = "amount")]
-            pub max_value: Option<ByteCount>,
-            /// `threads`: the number of worker threads.
-            #[serde(default, deserialize_with = "count")]
-            pub threads: Option<usize>,
-            /// `password-file`: the path of the client passwords.
-            #[serde(default, deserialize_with = "text")]
-            pub password_file: Option<PathBuf>,
-            /// `insecure`: whether to allow non-local addresses without a password or secret.
-            #[serde(default, deserialize_with = "switch")]
-            pub insecure: Option<bool>,
-            /// `disable-command`: RESP commands to reject as unknown.
-            #[serde(default, deserialize_with = "texts")]
-            pub disable_command: Option<Vec<String>>,
-            /// `server-name`: additional host names for HTTP clients.
-            #[serde(default, deserialize_with = "texts")]
-            pub server_name: Option<Vec<String>>,
-            /// `max-connections`: the maximum number of client connections.
-            #[serde(default, deserialize_with = "count")]
-            pub max_connections: Option<usize>,
-            /// `max-in-flight`: the limit on buffered request and reply bytes.
-            #[serde(default, deserialize_with = "amount")]
-            pub max_in_flight: Option<ByteCount>,
-            /// `idle-timeout`: the idle connection timeout, in seconds.
-            #[serde(default, deserialize_with = "seconds")]
-            pub idle_timeout: Option<u64>,
-            /// `drain-timeout`: the graceful stop timeout, in seconds.
-            #[serde(default, deserialize_with = "seconds")]
-            pub drain_timeout: Option<u64>,
-            /// `fast-drain`: whether a graceful stop skips waiting for replacement replicas.
-            #[serde(default, deserialize_with = "switch")]
-            pub fast_drain: Option<bool>,
-            /// `io-uring`: whether to batch socket calls with `io_uring`.
-            #[serde(default, deserialize_with = "switch")]
-            pub io_uring: Option<bool>,
-            $($more)*
+        pub struct SettingsFile {
+            $($(
+                #[doc = concat!("A ", stringify!($basic), " setting:")]
+                #[doc = concat!("see [`ConfigFile::", stringify!($name), "`].")]
+                #[serde(default, deserialize_with = $syntax)]
+                pub $name: Option<$type>,
+            )?)*
         }
 
-        impl $name {
-            /// Reads and parses the file at `path`.
-            ///
-            /// # Errors
-            ///
-            /// - [`FileError::Unreadable`] if the file cannot be read.
-            /// - [`FileError::Invalid`] if it is not valid TOML, or has an unknown key or an
-            ///   invalid value.
-            pub fn read(path: &Path) -> Result<Self, FileError> {
-                parse_file(path)
-            }
+        /// The contents of a configuration file. Every key is optional, and is the name of its
+        /// field with hyphens. Durations are in seconds.
+        #[non_exhaustive]
+        #[derive(Clone, Debug, Default, Deserialize)]
+        #[serde(deny_unknown_fields, rename_all = "kebab-case")]
+        pub struct ConfigFile {
+            $(
+                $(#[doc = $help])+
+                #[serde(default, deserialize_with = $syntax)]
+                pub $name: Option<$type>,
+            )*
+            /// The least severe level to log
+            #[serde(default, deserialize_with = "log_level")]
+            pub log_level: Option<String>,
+            /// The log format: `text` or `json`
+            #[serde(default, deserialize_with = "log_format")]
+            pub log_format: Option<String>,
         }
     };
 }
 
-file_with_settings! {
-    /// A configuration file that has only the keys of [`Settings`](super::Settings). Every key is
-    /// optional. [`ConfigFile`] accepts all keys of `ringhold serve`.
-    SettingsFile {}
-}
-
-file_with_settings! {
-    /// The contents of a configuration file. Every key is optional.
-    #[non_exhaustive]
-    ConfigFile {
-        /// `announce-http`: the `HOST:PORT` that HTTP clients connect to.
-        #[serde(default, deserialize_with = "text")]
-        pub announce_http: Option<String>,
-        /// `announce-resp`: the `HOST:PORT` that RESP clients in single-server mode connect to.
-        #[serde(default, deserialize_with = "text")]
-        pub announce_resp: Option<String>,
-        /// `announce-resp-cluster`: the `HOST:PORT` that Redis Cluster clients connect to.
-        #[serde(default, deserialize_with = "text")]
-        pub announce_resp_cluster: Option<String>,
-        /// `bootstrap-expect`: the number of nodes that must be up before they form a cluster.
-        #[serde(default, deserialize_with = "count")]
-        pub bootstrap_expect: Option<usize>,
-        /// `join-timeout`: how long to try to join a cluster, in seconds; 0 means without end.
-        #[serde(default, deserialize_with = "seconds")]
-        pub join_timeout: Option<u64>,
-        /// `rebuild-delay`: how long the cluster waits for a lost node to return, in seconds.
-        #[serde(default, deserialize_with = "seconds")]
-        pub rebuild_delay: Option<u64>,
-        /// `max-pipeline`: the limit on commands that are read ahead of their replies.
-        #[serde(default, deserialize_with = "amount")]
-        pub max_pipeline: Option<ByteCount>,
-        /// `script-timeout`: the time limit of a script or a transaction, in seconds.
-        #[serde(default, deserialize_with = "seconds")]
-        pub script_timeout: Option<u64>,
-        /// `maxmemory-policy`: the eviction policy of the Redis databases.
-        #[serde(default, deserialize_with = "text")]
-        pub maxmemory_policy: Option<String>,
-        /// `notify-keyspace-events`: see [`super::NodeConfig::notify_keyspace_events`].
-        #[serde(default, deserialize_with = "text")]
-        pub notify_keyspace_events: Option<String>,
-        /// `replica-reads`: see [`super::NodeConfig::has_replica_reads`].
-        #[serde(default, deserialize_with = "switch")]
-        pub replica_reads: Option<bool>,
-        /// `single-layout`: the databases that keep all their keys in one slot.
-        #[serde(default, deserialize_with = "texts")]
-        pub single_layout: Option<Vec<String>>,
-        /// `tls-cert-file`: see [`super::NodeConfig::tls_cert_file`].
-        #[serde(default, deserialize_with = "text")]
-        pub tls_cert_file: Option<PathBuf>,
-        /// `tls-key-file`: see [`super::NodeConfig::tls_key_file`].
-        #[serde(default, deserialize_with = "text")]
-        pub tls_key_file: Option<PathBuf>,
-        /// `tls-client-ca-file`: see [`super::NodeConfig::tls_client_ca_file`].
-        #[serde(default, deserialize_with = "text")]
-        pub tls_client_ca_file: Option<PathBuf>,
-        /// `admin`: HTTP listen addresses for administration.
-        #[serde(default, deserialize_with = "addresses")]
-        pub admin: Option<Vec<ListenAddress>>,
-        /// `memcached`: listen addresses for memcached clients.
-        #[serde(default, deserialize_with = "addresses")]
-        pub memcached: Option<Vec<ListenAddress>>,
-        /// `resp-sentinel`: see [`super::NodeConfig::resp_sentinel`].
-        #[serde(default, deserialize_with = "addresses")]
-        pub resp_sentinel: Option<Vec<ListenAddress>>,
-        /// `resp-replica`: see [`super::NodeConfig::resp_replica`].
-        #[serde(default, deserialize_with = "addresses")]
-        pub resp_replica: Option<Vec<ListenAddress>>,
-        /// `acl-file`: see [`super::NodeConfig::acl_file`].
-        #[serde(default, deserialize_with = "text")]
-        pub acl_file: Option<PathBuf>,
-        /// `audit-log`: see [`super::NodeConfig::audit_log`].
-        #[serde(default, deserialize_with = "text")]
-        pub audit_log: Option<PathBuf>,
-        /// `snapshot-dir`: see [`super::NodeConfig::snapshot_dir`].
-        #[serde(default, deserialize_with = "text")]
-        pub snapshot_dir: Option<PathBuf>,
-        /// `backup-dir`: see [`super::NodeConfig::backup_dir`].
-        #[serde(default, deserialize_with = "text")]
-        pub backup_dir: Option<PathBuf>,
-        /// `backup-interval`: see [`super::NodeConfig::backup_interval`].
-        #[serde(default, deserialize_with = "seconds")]
-        pub backup_interval: Option<u64>,
-        /// `backup-keep`: see [`super::NodeConfig::backup_keep`].
-        #[serde(default, deserialize_with = "count")]
-        pub backup_keep: Option<usize>,
-        /// `restore-backup`: see [`super::NodeConfig::restores_backup`].
-        #[serde(default, deserialize_with = "switch")]
-        pub restore_backup: Option<bool>,
-        /// `peer-tls-cert-file`: see [`super::NodeConfig::peer_tls_cert_file`].
-        #[serde(default, deserialize_with = "text")]
-        pub peer_tls_cert_file: Option<PathBuf>,
-        /// `peer-tls-key-file`: see [`super::NodeConfig::peer_tls_key_file`].
-        #[serde(default, deserialize_with = "text")]
-        pub peer_tls_key_file: Option<PathBuf>,
-        /// `peer-tls-ca-file`: see [`super::NodeConfig::peer_tls_ca_file`].
-        #[serde(default, deserialize_with = "text")]
-        pub peer_tls_ca_file: Option<PathBuf>,
-        /// `allow-plain-peers`: see [`super::NodeConfig::allow_plain_peers`].
-        #[serde(default, deserialize_with = "switch")]
-        pub allow_plain_peers: Option<bool>,
-        /// `allow-without`: see [`super::NodeConfig::allow_without`].
-        #[serde(default, deserialize_with = "safeguards")]
-        pub allow_without: Option<Vec<Safeguard>>,
-        /// `log-level`: the least severe level to log.
-        #[serde(default, deserialize_with = "log_level")]
-        pub log_level: Option<String>,
-        /// `log-format`: `text` or `json`.
-        #[serde(default, deserialize_with = "log_format")]
-        pub log_format: Option<String>,
-    }
-}
+crate::setting_rows!(files);
 
 /// An error from reading a configuration file. The message names the file and, for invalid
 /// contents, the line, the key and the valid values.
@@ -259,7 +74,31 @@ pub enum FileError {
     },
 }
 
+impl ConfigFile {
+    /// Reads and parses the file at `path`.
+    ///
+    /// # Errors
+    ///
+    /// - [`FileError::Unreadable`] if the file cannot be read.
+    /// - [`FileError::Invalid`] if it is not valid TOML, or has an unknown key or an
+    ///   invalid value.
+    pub fn read(path: &Path) -> Result<Self, FileError> {
+        parse_file(path)
+    }
+}
+
 impl SettingsFile {
+    /// Reads and parses the file at `path`.
+    ///
+    /// # Errors
+    ///
+    /// - [`FileError::Unreadable`] if the file cannot be read.
+    /// - [`FileError::Invalid`] if it is not valid TOML, or has an unknown key or an
+    ///   invalid value.
+    pub fn read(path: &Path) -> Result<Self, FileError> {
+        parse_file(path)
+    }
+
     /// Returns the 1-based number of the line that sets `key` in the file at `path`.
     #[must_use]
     pub fn line_of(path: &Path, key: &str) -> Option<usize> {
@@ -296,6 +135,10 @@ where
 /// Deserializes a string.
 fn text<'de, D: Deserializer<'de>, T: From<String>>(from: D) -> Result<Option<T>, D::Error> {
     read(from, "a quoted string", |value| Some(value.as_str()?.to_owned().into()))
+}
+
+fn path<'de, D: Deserializer<'de>>(from: D) -> Result<Option<PathBuf>, D::Error> {
+    text(from)
 }
 
 /// Deserializes one of `words`.
