@@ -6,7 +6,6 @@
 
 use libfuzzer_sys::fuzz_target;
 use ringhold_wire::http::decode::{Decoder, Refusal};
-use ringhold_wire::http::routes::{matching, resource};
 
 fn decode_in_chunks(bytes: &[u8], chunk_len: usize) -> Result<Option<String>, Refusal> {
     let (mut decoder, mut end) = (Decoder::new(), 0);
@@ -29,10 +28,4 @@ fuzz_target!(|data: &[u8]| {
     let Some((&chunk_len, bytes)) = data.split_first() else { return };
     let whole = decode_in_chunks(bytes, bytes.len().max(1));
     assert_eq!(decode_in_chunks(bytes, usize::from(chunk_len).max(1)), whole);
-    if let Ok(path) = core::str::from_utf8(bytes)
-        && resource(path).is_none()
-    {
-        let served: Vec<_> = matching(path).map(|route| route.path).collect();
-        assert!(served.is_empty() || path.contains("//") || path.ends_with('/'), "{served:?}");
-    }
 });

@@ -20,6 +20,7 @@ mod dashboard;
 mod idempotency;
 mod local_dispatch;
 mod pipeline;
+mod problem;
 mod query;
 mod rdb_stream;
 mod request_body;
@@ -27,6 +28,7 @@ mod routes;
 mod saved_flushes;
 mod scheduled_backups;
 pub(crate) mod server;
+mod table;
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -39,7 +41,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use access::Caller;
-pub(crate) use api::namespaces::Ack;
+pub(crate) use api::namespace_settings::Ack;
 use backup_transport::LocalTransport;
 use hyper::body::Incoming;
 use hyper::header::{CONNECTION, HeaderValue};
@@ -141,9 +143,9 @@ async fn serve(state: Arc<State>, mut receiver: mpsc::Receiver<HandedOver>, mail
         }
     }));
     drop(tokio::spawn(Arc::clone(&state.local).report_settled()));
-    drop(tokio::spawn(Arc::clone(&state).follow_namespaces()));
-    drop(tokio::spawn(Arc::clone(&state).train_dictionaries()));
-    drop(tokio::spawn(Arc::clone(&state).follow_startup()));
+    drop(tokio::spawn(api::namespaces::follow_namespaces(Arc::clone(&state))));
+    drop(tokio::spawn(api::caching::train_dictionaries(Arc::clone(&state))));
+    drop(tokio::spawn(api::health::follow_startup(Arc::clone(&state))));
     drop(tokio::spawn(Recorder::start(Arc::clone(&state.shared))));
     let builder = Arc::new(connection_builder());
     let unauthenticated = Arc::new(Unauthenticated::default());
@@ -205,7 +207,7 @@ async fn serve_connection(
             let caller = Arc::clone(&caller);
             async move {
                 let is_multiplexed = request.version() >= Version::HTTP_2;
-                let mut reply = state.handle(request, admission, &caller).await?;
+                let mut reply = state.handle(request, admission, &caller).await;
                 let is_last = admission == Admission::ProbeOnly
                     || state.shared.node.process.is_leaving.load(Relaxed);
                 if !is_multiplexed && is_last {

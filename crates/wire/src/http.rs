@@ -3,9 +3,9 @@
 
 pub mod decode;
 pub mod encode;
+pub mod path;
 pub mod prefix_cache;
 pub mod response;
-pub mod routes;
 mod target;
 
 #[cfg(test)]

@@ -46,6 +46,7 @@ fn send(client: &Client, request: &Request) -> anyhow::Result<Response> {
     };
     match request {
         NamespaceRequest::Configure(json) => send("PUT", &path, json),
+        NamespaceRequest::Update(json) => send("PATCH", &path, json),
         NamespaceRequest::IsEmpty => {
             let page: KeyPage =
                 client.send_with_retries("GET", &format!("{path}/keys?limit=1"), &[])?.json()?;

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use ringhold_request::limits::DEFAULT_USER;
 use ringhold_types::id::NamespaceId;
 use ringhold_wire::http::decode::{Method, Refusal, Request};
-use ringhold_wire::http::routes::decode_name;
+use ringhold_wire::http::path::decode_name;
 use ringhold_wire::resp::table::CommandId;
 use subtle::ConstantTimeEq as _;
 

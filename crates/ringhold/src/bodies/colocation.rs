@@ -23,6 +23,48 @@ impl Default for ColocationSettings {
     }
 }
 
+/// A change of some of a namespace's choices.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ColocationEdit {
+    /// Unchanged if omitted.
+    pub learning: Option<bool>,
+    /// The prefixes to pin.
+    pub pin: Vec<String>,
+    /// The prefixes to exclude.
+    pub exclude: Vec<String>,
+    /// The prefixes whose pin or exclusion is removed.
+    pub release: Vec<String>,
+}
+
+impl ColocationEdit {
+    /// Checks that the edit fits `settings`.
+    ///
+    /// # Errors
+    ///
+    /// A message that names a released prefix that they lack.
+    pub fn check(&self, settings: &ColocationSettings) -> Result<(), String> {
+        let is_known = |it| settings.pinned.contains(it) || settings.excluded.contains(it);
+        let Some(prefix) = self.release.iter().find(|it| !is_known(it)) else { return Ok(()) };
+        Err(format!(
+            "{prefix:?} is neither pinned nor excluded: see `ringhold ns get`, or use --exclude to \
+             spread a learned prefix"
+        ))
+    }
+
+    /// Returns `settings` after the edit.
+    #[must_use]
+    pub fn applied_to(&self, settings: ColocationSettings) -> ColocationSettings {
+        let ColocationSettings { learning, mut pinned, mut excluded } = settings;
+        let named = [&self.pin, &self.exclude, &self.release];
+        for (list, added) in [(&mut pinned, &self.pin), (&mut excluded, &self.exclude)] {
+            list.retain(|prefix| !named.iter().any(|it| it.contains(prefix)));
+            list.extend_from_slice(added);
+        }
+        ColocationSettings { learning: self.learning.unwrap_or(learning), pinned, excluded }
+    }
+}
+
 /// The namespaces that have rules, if the sender may list their keys.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Colocation {

@@ -13,8 +13,8 @@ use ringhold_types::entry::ContentType;
 use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::limits::KEY_LEN_MAX;
 use ringhold_types::slot::Slot;
+use ringhold_wire::http::path::decode_name;
 use ringhold_wire::http::response::{Decoder, RequestMethod};
-use ringhold_wire::http::routes::decode_name;
 use ringhold_wire::resp::command::command;
 use tokio::time::timeout;
 

@@ -3,24 +3,23 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use hyper::header::{AUTHORIZATION, HeaderValue, ORIGIN, WWW_AUTHENTICATE};
+use hyper::StatusCode;
+use hyper::header::{AUTHORIZATION, HeaderValue, ORIGIN};
 use hyper::http::request::Parts;
-use hyper::{Method, StatusCode};
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
-use ringhold_node::auth::Event;
-use ringhold_node::auth::{Denial, KeyAccess, Permission, Target};
+use ringhold_node::auth::{Denial, Event, KeyAccess, Permission, Target};
 use ringhold_node::authorize::http::{
     AccessError, AccessFields, HttpLogin, Principal, UNKNOWN_NAMESPACE,
 };
 use ringhold_node::state::NodeState;
-use ringhold_wire::http::routes::{Report, Resource, resource};
 use ringhold_wire::resp::table::CommandId;
 
 use super::local_dispatch::host_of;
-use super::query::Query;
-use super::routes::{Reply, State};
+use super::problem::Problem;
+use super::routes::{Call, State};
 use super::server::long_uri;
+use super::table::{Audited, Class, Route, Scope, route_of};
 use crate::bodies::{Operation, Verbatim};
 
 /// Characters of a request's target, and of its body, that the audit log keeps.
@@ -66,216 +65,116 @@ pub(super) fn principal(parts: &Parts) -> &Principal {
     parts.extensions.get().expect("only public routes run without a principal")
 }
 
-/// Returns the permission for a route, or `None` if every user may use it.
-fn permission_for(resource: Resource<'_>, method: &Method) -> Option<Permission> {
-    let is_read = matches!(*method, Method::GET | Method::HEAD);
-    let command = |id| Permission::of(id, b"");
-    Some(match resource {
-        Resource::Live | Resource::Ready | Resource::LandingPage | Resource::Permissions => {
-            return None;
-        }
-        // Each operation is checked when it is executed.
-        Resource::Key { .. }
-        | Resource::Batch
-        | Resource::Commands { .. }
-        | Resource::Channel(_) => return None,
-        Resource::Keys { .. } if is_read => command(CommandId::Scan),
-        Resource::Keys { .. } => command(CommandId::FlushDb),
-        Resource::Report(Report::SlowLog) => {
-            Permission::of(CommandId::SlowLog, if is_read { b"get" } else { b"reset" })
-        }
-        Resource::Report(Report::Clients) => Permission::of(CommandId::Client, b"list"),
-        // It also needs `scan`.
-        Resource::Memory(_) => Permission::of(CommandId::Memory, b"usage"),
-        // The route checks the namespaces.
-        Resource::ClusterBackup => Permission::Backup,
-        Resource::Backup(_) if is_read => Permission::Backup,
-        Resource::Backup(_) => Permission::Restore,
-        // Each part of it needs a further permission.
-        Resource::Manifest if !is_read => Permission::Restore,
-        _ if !is_read => Permission::Manage,
-        Resource::Stop
-        | Resource::ForceTakeover
-        | Resource::ClusterNodes
-        | Resource::ClusterNode(_)
-        | Resource::Rebalance => Permission::Manage,
-        // Clients need the map and the invalidations, which name no key.
-        Resource::Cluster | Resource::Invalidations | Resource::OpenApi => return None,
-        Resource::Namespace(_) => command(CommandId::DbSize),
-        Resource::Settings => Permission::of(CommandId::Config, b"get"),
-        Resource::Locate(_) | Resource::Explain(_) => command(CommandId::Exists),
-        Resource::Load { is_by_key: true } | Resource::Balancer("why") => {
-            Permission::of(CommandId::HotKeys, b"get")
-        }
-        Resource::Namespaces
-        | Resource::Events
-        | Resource::Manifest
-        | Resource::Balancer(_)
-        | Resource::Load { is_by_key: false }
-        | Resource::Sizing
-        | Resource::Colocation
-        | Resource::Operations
-        | Resource::Operation(_)
-        | Resource::Node
-        | Resource::SafeToStop
-        | Resource::Report(Report::Health | Report::Overview | Report::History)
-        | Resource::Metrics => command(CommandId::Info),
-    })
-}
-
-/// Returns the commands that a route stands for, each of which disables it. Routes that only borrow
-/// a command's permission, as `/metrics` does that of `INFO`, have none.
-#[expect(clippy::wildcard_enum_match_arm, reason = "most routes have no equivalent")]
-fn equivalents(resource: Resource<'_>, method: &Method) -> &'static [CommandId] {
-    match resource {
-        Resource::Keys { .. } if method.is_safe() => &[CommandId::Scan],
-        Resource::Keys { .. } => &[CommandId::FlushDb],
-        Resource::Report(Report::SlowLog) => &[CommandId::SlowLog],
-        Resource::Report(Report::Clients) => &[CommandId::Client],
-        Resource::Memory(_) => &[CommandId::Memory, CommandId::Scan],
-        Resource::Load { is_by_key: true } => &[CommandId::HotKeys],
-        _ => &[],
-    }
-}
-
 impl State {
-    pub(super) fn access_problem(&self, error: AccessError) -> Reply {
-        let refusal = error.refusal();
-        let mut reply = self.problem(refusal.status, refusal.code, refusal.detail);
-        if error == AccessError::Unauthorized {
-            reply.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
-        }
-        reply
-    }
-
     /// Returns whether a listing may show the sender the name and figures of a namespace: if the
     /// sender has access to its keys, or has the route's permission on it.
     pub(super) fn shows_namespace(&self, name: &str, parts: &Parts) -> bool {
         let id = self.shared.node.namespaces.id_of(name).unwrap_or(UNKNOWN_NAMESPACE);
         let user = &principal(parts).user;
-        let needed = || permission_for(resource(long_uri::path(parts))?, &parts.method);
+        let needed = || route_of(parts)?.needs.permission();
         user.may_use(id) || needed().is_some_and(|it| user.check(it, Target::Namespace(id)).is_ok())
     }
 
-    /// Returns whether an operation is on no namespace, or on one that the sender may be shown.
-    pub(super) fn shows_operation(&self, operation: &Operation, parts: &Parts) -> bool {
-        operation.namespace.as_deref().is_none_or(|it| self.shows_namespace(it, parts))
-    }
-
-    /// Removes the prefix from an operation on a namespace that the sender may not list or clear.
-    pub(super) fn redact_operation(
-        &self,
-        mut operation: Verbatim<Operation>,
-        parts: &Parts,
-    ) -> Verbatim<Operation> {
-        let namespace = self.resolve_namespace(operation.namespace.as_deref());
-        let target = Target::Namespace(namespace.map_or(UNKNOWN_NAMESPACE, |(id, _)| id));
-        let allows = |id| principal(parts).user.check(Permission::of(id, b""), target).is_ok();
-        if !allows(CommandId::Scan) && !allows(CommandId::FlushDb) {
-            operation.body.prefix = None;
-            operation.json.as_object_mut().and_then(|fields| fields.remove("prefix"));
-        }
-        operation
-    }
-
-    /// Returns the response to a request whose sender lacks a further permission.
-    pub(super) fn refuse_without(&self, permission: Permission, parts: &Parts) -> Option<Reply> {
-        self.refuse_unless_permitted(permission, Target::Nothing, parts)
-    }
-
-    pub(super) fn refuse_unless_permitted(
+    /// Fails if the sender lacks a permission.
+    pub(super) fn require(
         &self,
         permission: Permission,
         target: Target<'_>,
         parts: &Parts,
-    ) -> Option<Reply> {
-        principal(parts).user.check(permission, target).err().map(|it| self.deny(it, parts))
+    ) -> Result<(), Problem> {
+        principal(parts).user.check(permission, target).map_err(|it| self.deny(it, parts))
     }
 
-    /// Records a denial, and returns its response.
-    pub(super) fn deny(&self, denial: Denial<'_>, parts: &Parts) -> Reply {
+    /// Records a denial, and returns its problem.
+    pub(super) fn deny(&self, denial: Denial<'_>, parts: &Parts) -> Problem {
         let (Principal { user, address, .. }, node) = (principal(parts), &self.shared.node);
         denial.record(user, "http", address, node);
-        self.problem(403, "forbidden", &denial.message(user, node))
+        Problem::new(403, "forbidden", &denial.message(user, node))
     }
+}
 
-    /// Returns whether a request changes the cluster, deletes many keys, or reads all keys or
-    /// users.
-    pub(super) fn is_audited(&self, resource: Resource<'_>, parts: &Parts, query: &Query) -> bool {
-        if !parts.method.is_safe() {
-            return permission_for(resource, &parts.method).is_some();
-        }
-        let name = if let Resource::Backup(name) = resource {
-            name
-        } else if resource == Resource::ClusterBackup {
+/// Returns whether an operation is on no namespace, or on one that the sender may be shown.
+pub(super) fn shows_operation(state: &State, operation: &Operation, parts: &Parts) -> bool {
+    operation.namespace.as_deref().is_none_or(|it| state.shows_namespace(it, parts))
+}
+
+/// Removes the prefix from an operation on a namespace that the sender may not list or clear.
+pub(super) fn redact_operation(
+    state: &State,
+    mut operation: Verbatim<Operation>,
+    parts: &Parts,
+) -> Verbatim<Operation> {
+    let namespace = state.resolve_namespace(operation.namespace.as_deref());
+    let target = Target::Namespace(namespace.map_or(UNKNOWN_NAMESPACE, |(id, _)| id));
+    let allows = |id| principal(parts).user.check(Permission::of(id, b""), target).is_ok();
+    if !allows(CommandId::Scan) && !allows(CommandId::FlushDb) {
+        operation.body.prefix = None;
+        operation.json.as_object_mut().and_then(|fields| fields.remove("prefix"));
+    }
+    operation
+}
+
+/// Returns whether a request is added to the audit log.
+pub(super) fn is_audited(
+    route: &Route,
+    &Call { state, parts, query, name, .. }: &Call<'_>,
+) -> bool {
+    let name = match route.audited {
+        Audited::IfChange => return !parts.method.is_safe() && route.needs.permission().is_some(),
+        Audited::IfFlag(flag) => return query.flag(flag) == Some(true),
+        Audited::AsBackup if route.scope == Scope::Nothing => {
             query.text("namespace").unwrap_or_default()
-        } else {
-            return resource == Resource::Manifest && query.flag("users") == Some(true);
-        };
-        // A client can make up a cursor, so the first request is not the only one that counts.
-        let (now, mut last) = (self.now().instant, self.audited_backup.lock());
-        let reader = format!("{} {name}", principal(parts).user.name());
-        let is_due = query.text("cursor").is_none()
-            || last.0 != reader
-            || now.since(last.1) >= BACKUP_AUDIT_INTERVAL;
-        if is_due {
-            *last = (reader, now);
         }
-        is_due
+        Audited::AsBackup => name,
+    };
+    // A client can make up a cursor, so the first request is not the only one that counts.
+    let (now, mut last) = (state.now().instant, state.audited_backup.lock());
+    let reader = format!("{} {name}", principal(parts).user.name());
+    let is_due = query.text("cursor").is_none()
+        || last.0 != reader
+        || now.since(last.1) >= BACKUP_AUDIT_INTERVAL;
+    if is_due {
+        *last = (reader, now);
     }
+    is_due
+}
 
-    /// Returns the response to a request that its sender may not make.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the other routes use no entries")]
-    pub(super) fn check_permission(
-        &self,
-        resource: Resource<'_>,
-        parts: &Parts,
-        query: &Query,
-    ) -> Option<Reply> {
-        let permission = permission_for(resource, &parts.method)?;
-        let (Principal { is_on_admin_listener, .. }, node) = (principal(parts), &self.shared.node);
-        let id_of = |name| self.resolve_namespace(name).map_or(UNKNOWN_NAMESPACE, |(id, _)| id);
-        let key: Vec<u8>;
-        let target = match resource {
-            Resource::Keys { namespace } if parts.method == Method::DELETE => {
-                Target::AllKeys(id_of(namespace), KeyAccess::Write)
-            }
-            Resource::Keys { namespace } => Target::Namespace(id_of(namespace)),
-            Resource::Backup(name) => {
-                let access =
-                    if parts.method.is_safe() { KeyAccess::Read } else { KeyAccess::Write };
-                Target::AllKeys(id_of(Some(name)), access)
-            }
-            Resource::Memory(name) => Target::AllKeys(id_of(Some(name)), KeyAccess::Inspect),
-            Resource::Namespace(name) => Target::Namespace(id_of(Some(name))),
-            Resource::Locate(encoded) | Resource::Explain(encoded) => {
-                key = percent_decode_str(encoded).collect();
-                Target::Key(id_of(query.text("ns")), &key, KeyAccess::Inspect)
-            }
-            _ => Target::Nothing,
-        };
-        if let Some(refusal) = self.refuse_unless_permitted(permission, target, parts) {
-            return Some(refusal);
+/// Fails if the sender may not make the request.
+pub(super) fn check_permission(route: &Route, call: &Call<'_>) -> Result<(), Problem> {
+    let Some(permission) = route.needs.permission() else { return Ok(()) };
+    let Call { state, parts, query, name, .. } = *call;
+    let (Principal { is_on_admin_listener, .. }, node) = (principal(parts), &state.shared.node);
+    let id_of = |name| state.resolve_namespace(name).map_or(UNKNOWN_NAMESPACE, |(id, _)| id);
+    let key: Vec<u8>;
+    let target = match route.scope {
+        Scope::Nothing => Target::Nothing,
+        Scope::Namespace => Target::Namespace(id_of(Some(name))),
+        Scope::AllKeys(access) => Target::AllKeys(id_of(Some(name)), access),
+        Scope::Key => {
+            key = percent_decode_str(name).collect();
+            Target::Key(id_of(query.text("ns")), &key, KeyAccess::Inspect)
         }
-        let has_disabled = |ids: &[CommandId]| ids.iter().any(|id| node.disabled_commands.has(*id));
-        // A client could delete the keys with a prefix one by one instead.
-        let has_other_way = matches!(resource, Resource::Keys { .. })
-            && query.bytes("prefix").is_some_and(|it| !it.is_empty())
-            && !has_disabled(&[CommandId::Scan, CommandId::Del]);
-        if has_disabled(equivalents(resource, &parts.method)) && !has_other_way {
-            return Some(self.access_problem(AccessError::Disabled));
-        }
-        if let Target::AllKeys(id, KeyAccess::Write) = target
-            && node.users.imports.protects(id)
-        {
-            return Some(self.access_problem(AccessError::Importing));
-        }
-        let is_administrative =
-            !parts.method.is_safe() && !matches!(resource, Resource::Keys { .. });
-        (is_administrative && node.users.has_admin_listener && !is_on_admin_listener).then(|| {
-            self.problem(403, "admin-only", "this node takes changes only on its --admin listener")
-        })
+    };
+    state.require(permission, target, parts)?;
+    let has_disabled = |ids: &[CommandId]| ids.iter().any(|id| node.disabled_commands.has(*id));
+    // A client could delete the keys with a prefix one by one instead.
+    let has_other_way = route.class == Class::Keys
+        && query.bytes("prefix").is_some_and(|it| !it.is_empty())
+        && !has_disabled(&[CommandId::Scan, CommandId::Del]);
+    if has_disabled(route.equivalents) && !has_other_way {
+        return Err(AccessError::Disabled.into());
     }
+    if let Target::AllKeys(id, KeyAccess::Write) = target
+        && node.users.imports.protects(id)
+    {
+        return Err(AccessError::Importing.into());
+    }
+    let is_administrative = !parts.method.is_safe() && route.class != Class::Keys;
+    if is_administrative && node.users.has_admin_listener && !is_on_admin_listener {
+        let detail = "this node takes changes only on its --admin listener";
+        return Err(Problem::new(403, "admin-only", detail));
+    }
+    Ok(())
 }
 
 /// Receives the body of an audited request when a handler reads it.

@@ -7,8 +7,12 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 
+use super::api::backup::{announce_refill, read_pages, write_pages};
+use super::api::cut::{namespaces_of_cut, read_cut};
+use super::api::manifest::{apply_manifest, bad_manifest, read_manifest};
+use super::api::namespace_settings::{self, Omitted};
+use super::problem::Problem;
 use super::routes::{Reply, State, json_reply};
-use crate::bodies::Problem;
 use crate::persistence::backup::{BackupError, NamespaceRequest, Request, Response, Transport};
 
 /// Interval between attempts at a request.
@@ -34,7 +38,7 @@ impl LocalTransport {
             let id = namespace.id;
             let flush = move |state: Arc<State>| async move {
                 let is_done = state.command(id, &[b"FLUSHDB"]).await == b"+OK\r\n";
-                is_done.then(Reply::default).ok_or_else(|| state.not_served())
+                is_done.then(Reply::default).ok_or_else(Problem::not_served)
             };
             self.repeat(flush).map(drop)
         })
@@ -46,23 +50,24 @@ impl LocalTransport {
         attempt: impl Fn(Arc<State>) -> F,
     ) -> Result<Response, BackupError>
     where
-        F: Future<Output = Result<Reply, Reply>> + Send + 'static,
+        F: Future<Output = Result<Reply, Problem>> + Send + 'static,
     {
         let deadline = self.state.now().instant.after(RETRY_TIME);
         while !self.is_stopping() {
             let (future, (sender, receiver)) =
                 (attempt(Arc::clone(&self.state)), mpsc::sync_channel(1));
             drop(self.runtime.spawn(async move { drop(sender.send(future.await)) }));
-            let Ok(Ok(reply) | Err(reply)) = receiver.recv() else { break };
-            let (head, body) = reply.into_parts();
-            if head.status.is_success() {
-                let cursor = head.headers.get("ringhold-cursor").and_then(|it| it.to_str().ok());
-                return Ok((body.into_bytes(), cursor.map(str::to_owned)));
-            }
-            if !matches!(head.status.as_u16(), 503 | 504) || self.state.now().instant >= deadline {
-                let problem: Problem =
-                    serde_json::from_slice(&body.into_bytes()).unwrap_or_default();
-                return Err(BackupError::Cluster(problem.detail));
+            match receiver.recv() {
+                Ok(Ok(reply)) => {
+                    let (head, body) = reply.into_parts();
+                    let cursor =
+                        head.headers.get("ringhold-cursor").and_then(|it| it.to_str().ok());
+                    return Ok((body.into_bytes(), cursor.map(str::to_owned)));
+                }
+                Ok(Err(Problem { status: 503 | 504, .. }))
+                    if self.state.now().instant < deadline => {}
+                Ok(Err(problem)) => return Err(BackupError::Cluster(problem.detail)),
+                Err(_) => break,
             }
             std::thread::park_timeout(RETRY_INTERVAL);
         }
@@ -74,46 +79,45 @@ impl Transport for LocalTransport {
     fn send(&self, request: &Request) -> Result<Response, BackupError> {
         self.repeat(|state| {
             let request = request.clone();
-            async move { state.execute(request).await }
+            async move { execute(&state, request).await }
         })
     }
 }
 
-impl State {
-    async fn execute(&self, request: Request) -> Result<Reply, Reply> {
-        let (name, request) = match request {
-            Request::Manifest { .. } => return Ok(json_reply(&self.read_manifest().await?)),
-            Request::ApplyManifest(json) => {
-                let manifest =
-                    serde_json::from_slice(&json).map_err(|it| self.bad_manifest(&it))?;
-                return self.apply_manifest(manifest).await;
+async fn execute(state: &State, request: Request) -> Result<Reply, Problem> {
+    let (name, request) = match request {
+        Request::Manifest { .. } => return Ok(json_reply(&read_manifest(state).await?)),
+        Request::ApplyManifest(json) => {
+            let manifest = serde_json::from_slice(&json).map_err(|it| bad_manifest(&it))?;
+            return apply_manifest(state, manifest).await;
+        }
+        Request::ReadCut { only, cursor } => {
+            let namespaces = namespaces_of_cut(state, only.as_deref())?;
+            return read_cut(state, &namespaces, cursor.as_deref()).await;
+        }
+        Request::Namespace(name, request) => (name, request),
+    };
+    let id = state.shared.node.namespaces.id_of(&name).ok_or_else(Problem::no_such_namespace);
+    match request {
+        NamespaceRequest::Configure(json) => {
+            namespace_settings::change(state, &name, &json, Omitted::Reset).await
+        }
+        NamespaceRequest::Update(json) => {
+            namespace_settings::change(state, &name, &json, Omitted::Keep).await
+        }
+        NamespaceRequest::IsEmpty => {
+            let count = state.count_keys(id?).await.ok_or_else(Problem::not_served)?;
+            Ok(json_reply(&(count == 0)))
+        }
+        NamespaceRequest::Read(cursor) => {
+            let cluster = state.view()?.map.cluster;
+            read_pages(state, id?, cluster.0, cursor.as_deref()).await
+        }
+        NamespaceRequest::Write { pages, parts, is_refill, existing } => {
+            if is_refill {
+                announce_refill(state).await;
             }
-            Request::ReadCut { only, cursor } => {
-                let namespaces = self
-                    .namespaces_of_cut(only.as_deref())
-                    .ok_or_else(|| self.no_such_namespace())?;
-                return self.read_cut(&namespaces, cursor.as_deref()).await;
-            }
-            Request::Namespace(name, request) => (name, request),
-        };
-        let id = self.shared.node.namespaces.id_of(&name).ok_or_else(|| self.no_such_namespace());
-        match request {
-            NamespaceRequest::Configure(json) => self.configure_namespace(&name, &json).await,
-            NamespaceRequest::IsEmpty => {
-                let count = self.count_keys(id?).await.ok_or_else(|| self.not_served())?;
-                Ok(json_reply(&(count == 0)))
-            }
-            NamespaceRequest::Read(cursor) => {
-                let cluster =
-                    self.shared.status.view().ok_or_else(|| self.not_joined())?.map.cluster;
-                self.read_pages(id?, cluster.0, cursor.as_deref()).await
-            }
-            NamespaceRequest::Write { pages, parts, is_refill, existing } => {
-                if is_refill {
-                    self.announce_refill().await;
-                }
-                self.write_pages(id?, &pages, parts, existing).await
-            }
+            write_pages(state, id?, &pages, parts, existing).await
         }
     }
 }

@@ -7,7 +7,8 @@ use hyper::Method;
 use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderValue, REFERRER_POLICY};
 use hyper::http::request::Parts;
 
-use super::routes::{Reply, text_reply};
+use super::problem::Problem;
+use super::routes::{Call, Reply, text_reply};
 use super::server::long_uri;
 
 /// Allows no inline code and no other origin. Trusted Types without a policy make the browser
@@ -92,6 +93,10 @@ pub(super) fn file(parts: &Parts) -> Option<Reply> {
     let is_read = matches!(parts.method, Method::GET | Method::HEAD);
     let path = long_uri::path(parts);
     ASSETS.iter().find(|asset| is_read && asset.path == path).map(Asset::reply)
+}
+
+pub(super) async fn page(_: Call<'_>) -> Result<Reply, Problem> {
+    Ok(ASSETS[0].reply())
 }
 
 impl Asset {

@@ -1,7 +1,7 @@
 //! Turns an `Idempotency-Key` into a [request id](ringhold_request::client_request). That happens
 //! on the client's node, because only it knows the user.
 
-mod claim;
+pub(super) mod claim;
 
 use hyper::Method;
 use hyper::header::HeaderValue;
@@ -10,13 +10,13 @@ use ringhold_node::authorize::http::namespace_of;
 use ringhold_node::commands::http::idempotency::request_id_of;
 use ringhold_request::client_request::{HEADER, SentId};
 use ringhold_wire::http::decode::Decoder;
-use ringhold_wire::http::routes::{Resource, resource};
 use tokio::sync::watch;
 
 use super::access::principal;
 use super::routes::{Reply, State};
 use super::server::handover::CloseWatch;
 use super::server::long_uri;
+use super::table::{Class, class_of};
 
 const KEY: &str = "idempotency-key";
 
@@ -46,17 +46,12 @@ pub(super) async fn client_gone(parts: &Parts) {
 pub(super) fn needs_claim(parts: &Parts) -> bool {
     parts.extensions.get::<IdempotencyKey>().is_some()
         && (is_fill_lease(parts)
-            || !matches!(
-                resource(long_uri::path(parts)),
-                Some(Resource::Key { .. } | Resource::Batch | Resource::Commands { .. })
-            ))
+            || !matches!(class_of(parts), Class::Key | Class::Batch | Class::Commands))
 }
 
 fn is_fill_lease(parts: &Parts) -> bool {
     let path = long_uri::path(parts);
-    parts.method == Method::POST
-        && path.ends_with(":fill-lease")
-        && matches!(resource(path), Some(Resource::Key { .. }))
+    parts.method == Method::POST && path.ends_with(":fill-lease") && class_of(parts) == Class::Key
 }
 
 /// Tells the client that its idempotency key or request id has not protected the request.
@@ -76,18 +71,12 @@ impl State {
         if parts.headers.get(HEADER).is_some_and(|it| SentId::parse(it.as_bytes()).is_none()) {
             return Err("a request id is NAME.NUMBER, both in hexadecimal");
         }
-        let (path, has_id) = (long_uri::path(parts), parts.headers.contains_key(HEADER));
+        let (class, has_id) = (class_of(parts), parts.headers.contains_key(HEADER));
         let mut values = parts.headers.get_all(KEY).into_iter().map(HeaderValue::as_bytes);
         let Some(value) = values.next().filter(|_| !parts.method.is_safe()) else {
-            return Ok(has_id
-                && !matches!(
-                    resource(path),
-                    Some(Resource::Key { .. } | Resource::Commands { .. })
-                ));
+            return Ok(has_id && !matches!(class, Class::Key | Class::Commands));
         };
-        // These act when no slot may be able to record a key, and repeating them changes nothing.
-        let is_exempt = matches!(resource(path), Some(Resource::Stop | Resource::ForceTakeover));
-        if is_exempt || !self.has_feature_version(3) {
+        if class == Class::Emergency || !self.has_feature_version(3) {
             return Ok(true);
         }
         let key = if let [b'"', inner @ .., b'"'] = value { inner } else { value };

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 use ringhold_types::quantity::parse_duration;
-use ringhold_wire::http::routes::{Kind, Location, Parameter};
+
+use super::table::{Kind, Location, Parameter};
 
 /// The decoded parameters of a request. Each is known to its route, occurs once and has a value of
 /// its kind.

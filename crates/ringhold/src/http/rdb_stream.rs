@@ -14,6 +14,7 @@ use ringhold_wire::rdb::sync::MARK_LEN;
 use ringhold_wire::rdb::writer::{CLUSTER_PROPERTY, Format, Writer, crashes_older_servers};
 use tokio::time::{sleep, timeout};
 
+use super::api::cut::step_cut;
 use super::routes::State;
 use super::server::handover::{HandedOver, Opened};
 use crate::random::{random_bytes, random_u128};
@@ -37,7 +38,7 @@ pub(super) async fn serve(connection: HandedOver, request: &RdbRequest, state: &
         tracing::warn!("could not send an RDB file: {error}");
     }
     if cursor.cancel() {
-        drop(state.step_cut(&mut cursor, &[]).await);
+        drop(step_cut(state, &mut cursor, &[]).await);
     }
 }
 
@@ -131,7 +132,7 @@ fn append(
 async fn step(cursor: &mut Cursor, request: &RdbRequest, state: &State) -> Result<Round, Failure> {
     let namespaces = Vec::from_iter(request.databases.keys().copied());
     for _ in 0..ATTEMPTS_MAX {
-        match state.step_cut(cursor, &namespaces).await {
+        match step_cut(state, cursor, &namespaces).await {
             Ok(round) => return Ok(round),
             Err(StepError::Unavailable) => sleep(RETRY_DELAY).await,
             Err(StepError::Refused(why)) => return Err(why.into()),

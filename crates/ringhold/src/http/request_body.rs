@@ -12,7 +12,8 @@ use serde::de::{DeserializeOwned, Error, Visitor};
 use serde::{Deserialize, Deserializer};
 
 use super::access::AuditedBody;
-use super::routes::{Reply, State};
+use super::problem::Problem;
+use super::routes::State;
 use super::server::read_body::BufferedBody;
 use super::server::upload::Upload;
 
@@ -32,7 +33,7 @@ impl State {
         parts: &Parts,
         body: Upload,
         len_max: usize,
-    ) -> Result<BufferedBody<'_>, Reply> {
+    ) -> Result<BufferedBody<'_>, Problem> {
         let is_json = parts.headers.get(CONTENT_TYPE).is_none_or(|content_type| {
             let essence = content_type.to_str().unwrap_or_default().split(';').next();
             // `curl --data` sends the second type by default.
@@ -41,16 +42,16 @@ impl State {
                 .any(|known| essence.is_some_and(|e| e.trim().eq_ignore_ascii_case(known)))
         });
         if !is_json {
-            return Err(self.problem(415, "not-json", "send the body as application/json"));
+            return Err(Problem::new(415, "not-json", "send the body as application/json"));
         }
         if parts.headers.contains_key(CONTENT_RANGE) {
             let detail = "partial writes are not supported: send the body without Content-Range";
-            return Err(self.problem(400, "partial-write", detail));
+            return Err(Problem::new(400, "partial-write", detail));
         }
         let body = self.read_buffered(body, len_max).await;
         body.inspect(|body| AuditedBody::note(parts, &body.bytes)).map_err(|error| {
             let detail = format!("the body exceeds the limit of {}", ByteSize::from(len_max));
-            self.body_error(error, "body-too-large", &detail)
+            error.problem("body-too-large", &detail)
         })
     }
 
@@ -60,15 +61,15 @@ impl State {
         parts: &Parts,
         body: Upload,
         example: &str,
-    ) -> Result<T, Reply> {
+    ) -> Result<T, Problem> {
         let body = self.json_body(parts, body, SETTINGS_LEN_MAX).await?;
         parse_json(&body.bytes).map_err(|why| {
-            self.problem(400, "bad-body", &format!("{why}; a valid body is {example}"))
+            Problem::new(400, "bad-body", &format!("{why}; a valid body is {example}"))
         })
     }
 
     /// Checks that the request has no body.
-    pub(super) async fn reject_body(&self, body: &mut Upload) -> Result<(), Reply> {
+    pub(super) async fn reject_body(&self, body: &mut Upload) -> Result<(), Problem> {
         // Of a chunked or HTTP/2 body, only its first frames show whether it is empty.
         let has_content = async {
             while body.size_hint().lower() == 0 {
@@ -84,7 +85,7 @@ impl State {
             return Ok(());
         }
         let detail = "this request takes no body: pass its parameters in the query";
-        Err(self.problem(400, "unexpected-body", detail))
+        Err(Problem::new(400, "unexpected-body", detail))
     }
 }
 

@@ -11,9 +11,11 @@ use ringhold_node::snapshot::flushes::{Durability, FlushSchedule, FlushStep, Flu
 use ringhold_types::id::{NamespaceId, NodeId};
 use tokio::time::timeout;
 
+use super::api::cut::read_cut;
 use super::api::manifest::local_manifest;
 use super::backup_transport::LocalTransport;
-use super::routes::{Reply, State};
+use super::problem::Problem;
+use super::routes::State;
 use crate::persistence::BackupDir;
 use crate::persistence::backup::{BackupError, Manifest, Request, Response, Transport, name_of};
 
@@ -103,7 +105,7 @@ impl Transport for Flushed<'_> {
             Request::ReadCut { cursor, .. } => self.cluster.repeat(|state| {
                 let ids = self.names.iter().filter_map(|it| state.shared.node.namespaces.id_of(it));
                 let (ids, cursor) = (Vec::from_iter(ids), cursor.clone());
-                async move { state.read_cut(&ids, cursor.as_deref()).await }
+                async move { read_cut(&state, &ids, cursor.as_deref()).await }
             }),
             Request::ApplyManifest(_) | Request::Namespace(..) => self.cluster.send(request),
         }
@@ -113,7 +115,7 @@ impl Transport for Flushed<'_> {
 impl State {
     /// Records that a namespace has been cleared or deleted, and waits until an automatic restore
     /// would not undo that.
-    pub(super) async fn save_flush(&self, id: NamespaceId, name: &str) -> Result<(), Reply> {
+    pub(super) async fn save_flush(&self, id: NamespaceId, name: &str) -> Result<(), Problem> {
         let (node, outbox) = (&self.shared.node, &self.shared.shards.outbox);
         // Even a namespace whose saved entries are gone must not return after its deletion.
         let would_return = node.must_save_flush() && node.namespaces.id_of(name).is_none();
@@ -132,7 +134,7 @@ impl State {
         let is_saved = self.command(NamespaceId::DEFAULT, &[b"SAVE"]).await == b"+OK\r\n";
         let detail = "the keys were removed, but a restore would bring them back because no backup \
             was written: send SAVE, and check its error";
-        is_saved.then_some(()).ok_or_else(|| self.problem(504, "in-doubt", detail))
+        is_saved.then_some(()).ok_or_else(|| Problem::new(504, "in-doubt", detail))
     }
 
     fn applied_idx(&self) -> u64 {

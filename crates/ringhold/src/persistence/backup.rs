@@ -57,6 +57,8 @@ pub enum Request {
 pub enum NamespaceRequest {
     /// Creates the namespace or replaces its settings, given as JSON.
     Configure(Vec<u8>),
+    /// Changes only the settings in this JSON.
+    Update(Vec<u8>),
     /// Returns `true` or `false`.
     IsEmpty,
     /// Returns the pages at a cursor.
@@ -128,6 +130,9 @@ pub struct Manifest {
     pub unreported: Vec<String>,
     /// The rows of `GET /v1/ns`.
     pub namespaces: Vec<Value>,
+    /// For each database, the fields of its row that follow the cluster or a flag. Null if the node
+    /// has an older release.
+    pub unset: Option<BTreeMap<String, Vec<String>>>,
     /// A body for `PATCH /v1/cluster`.
     #[schemars(extend("type" = ["object", "null"]))]
     pub settings: Option<Value>,

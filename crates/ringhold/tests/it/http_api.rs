@@ -73,7 +73,7 @@ fn node_routes_return_the_expected_status_and_body() {
         ("GET /v1/cluster?after=0&wait=60s", 200, "\"index\":"),
         ("GET /v1/cluster/locate/foo", 200, "\"slot\":12182"),
         ("GET /v1/cluster/operations/7", 404, "no-such-operation"),
-        ("PATCH /v1/ns/db3", 405, "method-not-allowed"),
+        ("POST /v1/ns/db3", 405, "method-not-allowed"),
     ] {
         let (got, body) = fetch(&mut client, line);
         assert_eq!(got, status, "{line}: {body}");

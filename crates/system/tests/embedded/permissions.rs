@@ -2,7 +2,6 @@
 
 use ringhold::Node;
 use ringhold_testkit::Client;
-use ringhold_wire::http::routes::{self, Route};
 use ringhold_wire::resp::table::{COMMANDS, Command, CommandId, Flags, Group, Traits};
 use serde_json::json;
 
@@ -95,10 +94,28 @@ fn every_command_needs_its_permission_and_those_for_its_keys() {
     assert_eq!(call(admin, &["DBSIZE"]), ":0");
 }
 
+#[derive(Debug)]
+struct Route {
+    method: String,
+    path: String,
+}
+
+/// Returns the routes that a node describes.
+fn routes(node: &Node) -> Vec<Route> {
+    let text = request(&mut http(node), "default", "GET /openapi.json", "").1;
+    let document: serde_json::Value = text.parse().expect("the body is JSON");
+    let mut all = Vec::new();
+    for (path, methods) in document["paths"].as_object().expect("an object") {
+        let methods = methods.as_object().expect("an object").keys();
+        all.extend(methods.map(|it| Route { method: it.clone(), path: path.clone() }));
+    }
+    all
+}
+
 /// Returns the permission that the guide gives for a route.
 fn permission_of(route: &Route) -> Option<&'static str> {
     let path = route.path.replace("/ns/{ns}/", "/");
-    Some(match (route.method, path.trim_start_matches("/v1")) {
+    Some(match (&*route.method, path.trim_start_matches("/v1")) {
         ("get", "/" | "/livez" | "/readyz" | "/cluster" | "/changes") => return None,
         ("post", "/batch" | "/commands") => return None,
         ("get" | "head", "/keys/{key}") => "get",
@@ -150,7 +167,7 @@ fn status_of(node: &Node, user: &str, route: &Route, key: &str) -> u16 {
 fn every_route_needs_its_permission() {
     let cluster = FileCluster::start();
     let (node, keys) = (&cluster.nodes[0], cluster.nodes.each_ref().map(keys_of::<1>));
-    for route in routes::all() {
+    for route in &routes(node) {
         let permission = permission_of(route);
         let is_memory = route.path.ends_with("/memory");
         let further = if is_memory { "scan" } else { "get" };
@@ -161,7 +178,7 @@ fn every_route_needs_its_permission() {
             permission.unwrap_or("ping")
         ));
         let refused_if = |is_refused| if is_refused && permission.is_some() { 403 } else { 200 };
-        let is_public = matches!(route.path, "/" | "/livez" | "/readyz");
+        let is_public = matches!(&*route.path, "/" | "/livez" | "/readyz");
         let has_all_keys =
             permission == Some("flushdb") || route.path.ends_with("/backup") || is_memory;
         let has_key = route.path.contains("{key}") || has_all_keys;
@@ -174,7 +191,7 @@ fn every_route_needs_its_permission() {
             ("other-ns", refused_if(has_namespace)),
         ] {
             for [key] in &keys[usize::from(!has_key)..] {
-                assert_eq!(status_of(node, user, route, key), status, "{user} {}", route.id);
+                assert_eq!(status_of(node, user, route, key), status, "{user} {route:?}");
             }
         }
     }
@@ -189,8 +206,8 @@ fn every_operation_of_a_batch_needs_its_permission() {
     assert_eq!(request(web, "default", "GET /v1/keys/n", "").0, 404, "nothing runs without MULTI");
     assert_eq!(request(web, "deleted", "GET /v1/keys/n", "").0, 401);
     let keys = cluster.nodes.each_ref().map(keys_of::<1>);
-    for route in routes::all().filter(|it| it.path.starts_with("/v1/keys/")) {
-        let op = route.path.split_once(':').map_or(route.method, |(_, verb)| verb);
+    for route in routes(&cluster.nodes[0]).iter().filter(|it| it.path.starts_with("/v1/keys/")) {
+        let op = route.path.split_once(':').map_or(&*route.method, |(_, verb)| verb);
         let permission = permission_of(route).expect("a key route has a permission");
         cluster.set_users(&format!("user u on >pw ~* +@all -{permission} (~mine +{permission})"));
         let operation = |key: &str| match op {

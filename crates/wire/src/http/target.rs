@@ -9,7 +9,7 @@ use ringhold_types::limits::{DATABASES, KEY_LEN_MAX};
 use ringhold_types::quantity::parse_duration;
 
 use super::decode::{DeferredHeaders, Method, Refusal, Request, decimal, for_control, refusal};
-use super::routes::{Resource, decode_name, resource};
+use super::path::{KeyPath, decode_name};
 
 /// Maximum time to live, ten years. An entry that should live longer is stored without one.
 pub const TTL_MAX: Duration = Duration::from_secs(10 * 366 * 24 * 60 * 60);
@@ -18,7 +18,7 @@ pub(super) const FILL_WITHIN_DEFAULT: Duration = Duration::from_secs(5);
 /// Maximum duration of a fill lease.
 pub(super) const FILL_WITHIN_MAX: Duration = Duration::from_secs(300);
 /// Valid values of `consistency=` on a read. The first is the default.
-pub(super) const CONSISTENCIES: &[&str] = &["linearizable", "eventual"];
+pub const CONSISTENCIES: &[&str] = &["linearizable", "eventual"];
 /// Maximum value of `limit=` on a read.
 const PAGE_ELEMENTS_MAX: u16 = 1000;
 /// The `Allow` header of a 405 response for a key.
@@ -104,7 +104,7 @@ fn check_body(deferred: DeferredHeaders<'_>, request: &Request<'_>) -> Result<()
 
 /// Returns the still-encoded key of a path and records its namespace in `request`.
 fn route<'a>(path: &'a str, request: &mut Request<'a>) -> Result<&'a str, Refusal> {
-    let Some(Resource::Key { namespace, key }) = resource(path) else {
+    let Some(KeyPath { namespace, key }) = KeyPath::parse(path) else {
         return Err(for_control(refusal(404, "no-such-route", "keys are at /v1/keys/{key}")));
     };
     if let Some(name) = namespace {

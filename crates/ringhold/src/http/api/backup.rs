@@ -12,9 +12,7 @@ use std::sync::LazyLock;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hyper::header::{CACHE_CONTROL, HeaderValue};
-use hyper::http::request::Parts;
-use ringhold_cluster::codec::Extension;
-use ringhold_cluster::codec::{Decode, Encode, Malformed, encoded_struct};
+use ringhold_cluster::codec::{Decode, Encode, Extension, Malformed, encoded_struct};
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::command::Command;
 use ringhold_node::commands::keys::keyspace::{ScanCursor, ScanPosition};
@@ -28,11 +26,11 @@ use ringhold_types::time::Duration;
 use ringhold_wire::resp::reply::{Decoder, Item};
 
 use super::cluster_keys::LIMITS;
+use super::cut::require_version_4;
 use crate::bodies::Restored;
 use crate::http::backup_pace::Pace;
-use crate::http::query::Query;
-use crate::http::routes::{Reply, State, json_reply, text_reply};
-use crate::http::server::upload::Upload;
+use crate::http::problem::Problem;
+use crate::http::routes::{Call, Reply, State, json_reply, text_reply};
 use crate::persistence::backup::Existing;
 
 pub(super) const INVALID_CURSOR: &str = "invalid cursor: send the last Ringhold-Cursor";
@@ -98,258 +96,232 @@ impl Cursor {
     }
 }
 
-impl State {
-    /// Reads or writes pages.
-    pub(crate) async fn backup(
-        &self,
-        name: &str,
-        parts: &Parts,
-        query: &Query,
-        body: Upload,
-    ) -> Reply {
-        let Some((namespace, _)) = self.resolve_namespace(Some(name)) else {
-            return self.no_such_namespace();
-        };
-        let Some(view) = self.shared.status.view() else { return self.not_joined() };
-        if let Some(node) = view.map.outdated_nodes().next() {
-            let detail = format!(
-                "node {} runs an older release, which has no backups: upgrade or remove it",
-                node.name
-            );
-            return self.problem(409, "upgrade-needed", &detail);
-        }
-        let result = if self.shared.node.loading.is_blocking() {
-            Err(self.not_served())
-        } else if parts.method.is_safe() {
-            self.read_pages(namespace, view.map.cluster.0, query.text("cursor")).await
-        } else if view.map.is_upgraded() || self.propose(&Command::Upgrade, Map::is_upgraded).await
-        {
-            self.receive_pages(namespace, query, body).await
-        } else {
-            Err(self.not_served())
-        };
-        result.unwrap_or_else(|refusal| refusal)
-    }
-
-    pub(crate) async fn read_pages(
-        &self,
-        namespace: NamespaceId,
-        cluster: u128,
-        cursor: Option<&str>,
-    ) -> Result<Reply, Reply> {
-        let current_home = || self.shared.node.layouts().home(namespace);
-        let home = current_home();
-        let switch_count = || {
-            Some(self.shared.node.layouts().finder(namespace).switch_count()).filter(|it| *it > 0)
-        };
-        let start = Cursor {
-            cluster,
-            namespace,
-            home,
-            open: Vec::new(),
-            next: Some(Slot::MIN),
-            window: 0,
-            switch_count: Extension(switch_count()),
-        };
-        let parse = |text| Cursor::from_bytes(&URL_SAFE_NO_PAD.decode(text).ok()?).ok();
-        let Some(mut cursor) = cursor.map_or(Some(start), parse) else {
-            return Err(self.problem(400, "bad-parameter", INVALID_CURSOR));
-        };
-        let is_current =
-            (cursor.cluster, cursor.namespace, cursor.home) == (cluster, namespace, home);
-        let (mut pages, deadline) = (Vec::new(), self.now().instant.after(RESPONSE_TIME));
-        // Every write to a `single` namespace is copied until it is read.
-        let pace = if home.is_some() { Pace::Full } else { self.backup_pace() };
-        while is_current
-            && !cursor.is_done()
-            && pages.len() < pace.response_len()
-            && self.now().instant < deadline
-        {
-            match self.read_round(&mut cursor, pace, &mut pages).await {
-                // The timer rounds up to its next millisecond.
-                Ok(()) if pace == Pace::Yielding => tokio::time::sleep(Duration::ZERO).await,
-                Ok(()) => {}
-                Err(refusal) if pages.is_empty() => return Err(refusal),
-                // A page cannot be read again, so the client gets those that there are.
-                Err(_) => break,
-            }
-        }
-        if !is_current || current_home() != home || cursor.switch_count.0 != switch_count() {
-            let detail = "the namespace was replaced or changed its layout: start the backup again";
-            return Err(self.problem(409, "namespace-changed", detail));
-        }
-        Ok(pages_reply(
-            pages,
-            (!cursor.is_done()).then(|| URL_SAFE_NO_PAD.encode(cursor.to_bytes())),
-        ))
-    }
-
-    pub(super) fn backup_pace(&self) -> Pace {
-        let stats = &self.shared.node.stats;
-        let read_count = stats.total(Counter::Hits) + stats.total(Counter::Misses);
-        self.backup_pacer.lock().pace(self.now().instant, read_count)
-    }
-
-    /// Appends the next page of some slots, and advances `cursor` for those that did not fail.
-    async fn read_round(
-        &self,
-        cursor: &mut Cursor,
-        pace: Pace,
-        pages: &mut Vec<u8>,
-    ) -> Result<(), Reply> {
-        let (round, start, mut result) = (cursor.take_round(), pages.len(), Ok(()));
-        let commands = Vec::from_iter(
-            round.iter().map(|it| step(b"KEY-BACKUP", &KEYS[it.slot.index()], &it.within)),
+/// Returns the namespace called `name`, if its pages can be read and written now.
+fn available_namespace(state: &State, name: &str) -> Result<NamespaceId, Problem> {
+    let (namespace, _) = state.resolve_namespace(Some(name))?;
+    let view = state.view()?;
+    if let Some(node) = view.map.outdated_nodes().next() {
+        let detail = format!(
+            "node {} runs an older release, which has no backups: upgrade or remove it",
+            node.name
         );
-        let (replies, count) = (self.commands(cursor.namespace, &commands).await, round.len());
-        let mut rest = &replies[..];
-        for open in round {
-            let (reply, items) = take_reply(&mut rest);
-            if let [Item::Array(2), Item::Bulk(within), Item::Bulk(read)] = items[..] {
-                pages.extend_from_slice(read);
-                cursor.open.extend(
-                    (!within.is_empty()).then(|| OpenSlot { within: within.to_vec(), ..open }),
-                );
-            } else {
-                cursor.open.push(open);
-                result = Err(reply);
-            }
-        }
-        result.map_err(|reply| self.step_failed(reply))?;
-        let len = pages.len() - start;
-        cursor.window = (count * pace.round_len() / len.max(pace.round_len() / 2))
-            .try_into()
-            .unwrap_or(u8::MAX);
-        if let Some(slot) = cursor.next.filter(|_| len == 0) {
-            // The namespace is sparse, so ask all nodes for the next slot with entries.
-            let finder = self.shared.node.layouts().finder(cursor.namespace);
-            let from = ScanCursor::at(ScanPosition { slot, fragment: 0 }, &finder);
-            let found = self.local.scan(cursor.namespace, from, b"", 1).await;
-            let (keys, rest) = found.ok_or_else(|| self.not_served())?;
-            cursor.next = keys
-                .iter()
-                .map(|key| finder.slot_of(key))
-                .chain(rest.map(|it| it.position.slot))
-                .min();
-        }
-        Ok(())
+        return Err(Problem::new(409, "upgrade-needed", &detail));
     }
+    if state.shared.node.loading.is_blocking() { Err(Problem::not_served()) } else { Ok(namespace) }
+}
 
-    async fn receive_pages(
-        &self,
-        namespace: NamespaceId,
-        query: &Query,
-        body: Upload,
-    ) -> Result<Reply, Reply> {
-        let len_max = BODY_MARGIN_LEN + 2 * self.shared.node.geometry.value_len_max;
-        let body = self.read_buffered(body, len_max).await.map_err(|error| {
-            self.body_error(error, "body-too-large", "the pages are too long: raise --max-value")
-        })?;
-        if query.flag("refill") == Some(true) {
-            self.announce_refill().await;
+pub(crate) async fn send_pages(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, name, query, .. } = call;
+    let namespace = available_namespace(state, name)?;
+    read_pages(state, namespace, state.view()?.map.cluster.0, query.text("cursor")).await
+}
+
+pub(crate) async fn read_pages(
+    state: &State,
+    namespace: NamespaceId,
+    cluster: u128,
+    cursor: Option<&str>,
+) -> Result<Reply, Problem> {
+    let current_home = || state.shared.node.layouts().home(namespace);
+    let home = current_home();
+    let switch_count =
+        || Some(state.shared.node.layouts().finder(namespace).switch_count()).filter(|it| *it > 0);
+    let start = Cursor {
+        cluster,
+        namespace,
+        home,
+        open: Vec::new(),
+        next: Some(Slot::MIN),
+        window: 0,
+        switch_count: Extension(switch_count()),
+    };
+    let parse = |text| Cursor::from_bytes(&URL_SAFE_NO_PAD.decode(text).ok()?).ok();
+    let Some(mut cursor) = cursor.map_or(Some(start), parse) else {
+        return Err(Problem::bad_parameter(INVALID_CURSOR));
+    };
+    let is_current = (cursor.cluster, cursor.namespace, cursor.home) == (cluster, namespace, home);
+    let (mut pages, deadline) = (Vec::new(), state.now().instant.after(RESPONSE_TIME));
+    // Every write to a `single` namespace is copied until it is read.
+    let pace = if home.is_some() { Pace::Full } else { backup_pace(state) };
+    while is_current
+        && !cursor.is_done()
+        && pages.len() < pace.response_len()
+        && state.now().instant < deadline
+    {
+        match read_round(state, &mut cursor, pace, &mut pages).await {
+            // The timer rounds up to its next millisecond.
+            Ok(()) if pace == Pace::Yielding => tokio::time::sleep(Duration::ZERO).await,
+            Ok(()) => {}
+            Err(refusal) if pages.is_empty() => return Err(refusal),
+            // A page cannot be read again, so the client gets those that there are.
+            Err(_) => break,
         }
-        let existing = if query.flag("keep_existing") == Some(true) {
-            Existing::Keep
+    }
+    if !is_current || current_home() != home || cursor.switch_count.0 != switch_count() {
+        let detail = "the namespace was replaced or changed its layout: start the backup again";
+        return Err(Problem::new(409, "namespace-changed", detail));
+    }
+    Ok(pages_reply(pages, (!cursor.is_done()).then(|| URL_SAFE_NO_PAD.encode(cursor.to_bytes()))))
+}
+
+pub(super) fn backup_pace(state: &State) -> Pace {
+    let stats = &state.shared.node.stats;
+    let read_count = stats.total(Counter::Hits) + stats.total(Counter::Misses);
+    state.backup_pacer.lock().pace(state.now().instant, read_count)
+}
+
+/// Appends the next page of some slots, and advances `cursor` for those that did not fail.
+async fn read_round(
+    state: &State,
+    cursor: &mut Cursor,
+    pace: Pace,
+    pages: &mut Vec<u8>,
+) -> Result<(), Problem> {
+    let (round, start, mut result) = (cursor.take_round(), pages.len(), Ok(()));
+    let commands = Vec::from_iter(
+        round.iter().map(|it| step(b"KEY-BACKUP", &KEYS[it.slot.index()], &it.within)),
+    );
+    let (replies, count) = (state.commands(cursor.namespace, &commands).await, round.len());
+    let mut rest = &replies[..];
+    for open in round {
+        let (reply, items) = take_reply(&mut rest);
+        if let [Item::Array(2), Item::Bulk(within), Item::Bulk(read)] = items[..] {
+            pages.extend_from_slice(read);
+            cursor
+                .open
+                .extend((!within.is_empty()).then(|| OpenSlot { within: within.to_vec(), ..open }));
         } else {
-            Existing::Replace
+            cursor.open.push(open);
+            result = Err(reply);
+        }
+    }
+    result.map_err(step_failed)?;
+    let len = pages.len() - start;
+    cursor.window =
+        (count * pace.round_len() / len.max(pace.round_len() / 2)).try_into().unwrap_or(u8::MAX);
+    if let Some(slot) = cursor.next.filter(|_| len == 0) {
+        // The namespace is sparse, so ask all nodes for the next slot with entries.
+        let finder = state.shared.node.layouts().finder(cursor.namespace);
+        let from = ScanCursor::at(ScanPosition { slot, fragment: 0 }, &finder);
+        let found = state.local.scan(cursor.namespace, from, b"", 1).await;
+        let (keys, rest) = found.ok_or_else(Problem::not_served)?;
+        cursor.next =
+            keys.iter().map(|key| finder.slot_of(key)).chain(rest.map(|it| it.position.slot)).min();
+    }
+    Ok(())
+}
+
+pub(crate) async fn receive_pages(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, name, query, body, .. } = call;
+    let namespace = available_namespace(state, name)?;
+    if !state.view()?.map.is_upgraded() {
+        state
+            .propose(&Command::Upgrade, Map::is_upgraded)
+            .await
+            .map_err(|_| Problem::not_served())?;
+    }
+    let len_max = BODY_MARGIN_LEN + 2 * state.shared.node.geometry.value_len_max;
+    let body = state.read_buffered(body, len_max).await.map_err(|error| {
+        error.problem("body-too-large", "the pages are too long: raise --max-value")
+    })?;
+    if query.flag("refill") == Some(true) {
+        announce_refill(state).await;
+    }
+    let existing =
+        if query.flag("keep_existing") == Some(true) { Existing::Keep } else { Existing::Replace };
+    let parse = |text: &str| {
+        let (value, number) = text.split_once('.')?;
+        let first = PartId { value: value.parse().ok()?, number: number.parse().ok()? };
+        Some(page::Parts { first, is_last: query.flag("last") == Some(true) })
+    };
+    match query.text("part").map(parse) {
+        Some(None) => Err(Problem::bad_parameter("part must be ID.NUMBER")),
+        parts => write_pages(state, namespace, &body.bytes, parts.flatten(), existing).await,
+    }
+}
+
+/// Lets all nodes exceed their memory limit for a restore.
+pub(crate) async fn announce_refill(state: &State) {
+    let now = state.now().instant;
+    if state.refilled_at.lock().is_none_or(|at| now.since(at) >= REFILL_INTERVAL) {
+        state.query_each_node(&[b"CLUSTER", b"REFILL"]).await;
+        *state.refilled_at.lock() = Some(now);
+    }
+}
+
+pub(crate) async fn write_pages(
+    state: &State,
+    namespace: NamespaceId,
+    list: &[u8],
+    parts: Option<page::Parts>,
+    existing: Existing,
+) -> Result<Reply, Problem> {
+    let name: &[u8] = match existing {
+        Existing::Replace => b"KEY-RESTORE",
+        Existing::Keep => require_version_4(state).map(|()| b"KEY-RESTORENX")?,
+    };
+    let pages = split_by_slot(state, namespace, list).map_err(|why| {
+        Problem::new(400, "bad-body", &format!("invalid page ({why}): send pages of a backup"))
+    })?;
+    let mut tally = Tally::default();
+    if parts.is_some() {
+        require_version_4(state)?;
+        if pages.len() != 1 {
+            return Err(Problem::new(400, "bad-body", "send the parts of a value in one page"));
+        }
+    }
+    let mut unsent = &pages[..];
+    while !unsent.is_empty() {
+        // A page must not follow one of its slot that may yet fail.
+        let mut slots = BTreeSet::new();
+        let round = unsent.iter().take(*WINDOW.end()).take_while(|(slot, _)| slots.insert(*slot));
+        let commands = Vec::from_iter(round.map(|(_, it)| step(name, it.first_key, &it.bytes)));
+        let replies = match parts.map(|it| it.to_bytes()) {
+            Some(parts) => state.command(namespace, &[&commands[0][..], &[&parts]].concat()).await,
+            None => state.commands(namespace, &commands).await,
         };
-        let parse = |text: &str| {
-            let (value, number) = text.split_once('.')?;
-            let first = PartId { value: value.parse().ok()?, number: number.parse().ok()? };
-            Some(page::Parts { first, is_last: query.flag("last") == Some(true) })
-        };
-        match query.text("part").map(parse) {
-            Some(None) => Err(self.problem(400, "bad-parameter", "part must be ID.NUMBER")),
-            parts => self.write_pages(namespace, &body.bytes, parts.flatten(), existing).await,
+        let mut rest = &replies[..];
+        for _ in &commands {
+            let (reply, items) = take_reply(&mut rest);
+            let [Item::Bulk(counts)] = items[..] else { return Err(step_failed(reply)) };
+            tally += Tally::from_bytes(counts).map_err(|_| Problem::not_served())?;
         }
+        unsent = &unsent[commands.len()..];
     }
+    let Tally { written, expired, orphaned } = tally;
+    Ok(json_reply(&Restored { written, expired, orphaned }))
+}
 
-    /// Lets all nodes exceed their memory limit for a restore.
-    pub(crate) async fn announce_refill(&self) {
-        let now = self.now().instant;
-        if self.refilled_at.lock().is_none_or(|at| now.since(at) >= REFILL_INTERVAL) {
-            self.query_each_node(&[b"CLUSTER", b"REFILL"]).await;
-            *self.refilled_at.lock() = Some(now);
+/// Validates a list of pages, and splits those whose namespace had another layout.
+fn split_by_slot<'a>(
+    state: &State,
+    namespace: NamespaceId,
+    list: &'a [u8],
+) -> Result<Vec<(Slot, SlotPage<'a>)>, Malformed> {
+    let mut pages = Vec::new();
+    for page in Page::list(list) {
+        let (page, mut by_slot) = (page?, BTreeMap::new());
+        for record in page.records() {
+            let record = record?;
+            let slot = state.shared.node.layouts().slot_of(namespace, record.key);
+            let new = || SlotPage { first_key: record.key, bytes: page.header.to_bytes() };
+            record.encode(&mut by_slot.entry(slot).or_insert_with(new).bytes);
         }
+        pages.extend(by_slot);
     }
+    Ok(pages)
+}
 
-    pub(crate) async fn write_pages(
-        &self,
-        namespace: NamespaceId,
-        list: &[u8],
-        parts: Option<page::Parts>,
-        existing: Existing,
-    ) -> Result<Reply, Reply> {
-        let name: &[u8] = match existing {
-            Existing::Replace => b"KEY-RESTORE",
-            Existing::Keep => self.require_version_4().map(|()| b"KEY-RESTORENX")?,
-        };
-        let pages = self.split_by_slot(namespace, list).map_err(|why| {
-            self.problem(400, "bad-body", &format!("invalid page ({why}): send pages of a backup"))
-        })?;
-        let mut tally = Tally::default();
-        if parts.is_some() {
-            self.require_version_4()?;
-            if pages.len() != 1 {
-                return Err(self.problem(400, "bad-body", "send the parts of a value in one page"));
-            }
-        }
-        let mut unsent = &pages[..];
-        while !unsent.is_empty() {
-            // A page must not follow one of its slot that may yet fail.
-            let mut slots = BTreeSet::new();
-            let round =
-                unsent.iter().take(*WINDOW.end()).take_while(|(slot, _)| slots.insert(*slot));
-            let commands = Vec::from_iter(round.map(|(_, it)| step(name, it.first_key, &it.bytes)));
-            let replies = match parts.map(|it| it.to_bytes()) {
-                Some(parts) => {
-                    self.command(namespace, &[&commands[0][..], &[&parts]].concat()).await
-                }
-                None => self.commands(namespace, &commands).await,
-            };
-            let mut rest = &replies[..];
-            for _ in &commands {
-                let (reply, items) = take_reply(&mut rest);
-                let [Item::Bulk(counts)] = items[..] else { return Err(self.step_failed(reply)) };
-                tally += Tally::from_bytes(counts).map_err(|_| self.not_served())?;
-            }
-            unsent = &unsent[commands.len()..];
-        }
-        let Tally { written, expired, orphaned } = tally;
-        Ok(json_reply(&Restored { written, expired, orphaned }))
-    }
-
-    /// Validates a list of pages, and splits those whose namespace had another layout.
-    fn split_by_slot<'a>(
-        &self,
-        namespace: NamespaceId,
-        list: &'a [u8],
-    ) -> Result<Vec<(Slot, SlotPage<'a>)>, Malformed> {
-        let mut pages = Vec::new();
-        for page in Page::list(list) {
-            let (page, mut by_slot) = (page?, BTreeMap::new());
-            for record in page.records() {
-                let record = record?;
-                let slot = self.shared.node.layouts().slot_of(namespace, record.key);
-                let new = || SlotPage { first_key: record.key, bytes: page.header.to_bytes() };
-                record.encode(&mut by_slot.entry(slot).or_insert_with(new).bytes);
-            }
-            pages.extend(by_slot);
-        }
-        Ok(pages)
-    }
-
-    /// Converts the error reply to an internal command. One that is in doubt can be repeated too.
-    fn step_failed(&self, reply: &[u8]) -> Reply {
-        match String::from_utf8_lossy(reply).trim_end().split_once(' ') {
-            Some(("-OOM", _)) => self.problem(
-                507,
-                "out-of-memory",
-                "the entries do not fit and may not be evicted: add memory or raise the quota",
-            ),
-            Some(("-ERR", detail)) => self.problem(400, "command-failed", detail),
-            _ => self.not_served(),
-        }
+/// Converts the error reply to an internal command. One that is in doubt can be repeated too.
+fn step_failed(reply: &[u8]) -> Problem {
+    match String::from_utf8_lossy(reply).trim_end().split_once(' ') {
+        Some(("-OOM", _)) => Problem::new(
+            507,
+            "out-of-memory",
+            "the entries do not fit and may not be evicted: add memory or raise the quota",
+        ),
+        Some(("-ERR", detail)) => Problem::new(400, "command-failed", detail),
+        _ => Problem::not_served(),
     }
 }
 

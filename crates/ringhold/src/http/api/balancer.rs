@@ -7,8 +7,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hyper::Method;
-use hyper::http::request::Parts;
 use ringhold_cluster::balancer::planner::{DecisionStamp, LoadModel};
 use ringhold_cluster::balancer::report::LoadReport;
 use ringhold_cluster::balancer::{backoff_ms, slots_in_cooldown};
@@ -25,11 +23,9 @@ use serde::Deserialize;
 use super::nodes::find;
 use crate::bodies::{Balancer, BalancerPlan, Decisions, NodeLoad, Reason};
 use crate::cluster::{decision_body, describe_decision, describe_level, level_number};
-use crate::http::query::Query;
+use crate::http::problem::Problem;
 use crate::http::request_body::JsonBytes;
-use crate::http::routes::{Reply, State, json_reply};
-use crate::http::server::long_uri;
-use crate::http::server::upload::Upload;
+use crate::http::routes::{Call, Reply, State, json_reply};
 
 /// A partial update of the balancer settings. Omitted fields keep their values.
 #[derive(Deserialize, JsonSchema)]
@@ -136,204 +132,182 @@ struct Assessment {
     waits_ms: u64,
 }
 
-impl State {
-    /// Handles a balancer request. `part` is the last segment of the path.
-    pub(crate) async fn balancer(
-        &self,
-        part: &str,
-        parts: &Parts,
-        query: &Query,
-        body: Upload,
-    ) -> Result<Reply, Reply> {
-        let Some(view) = self.shared.status.view() else { return Err(self.not_joined()) };
-        let map = &view.map;
-        Ok(match part {
-            "" if parts.method == Method::PATCH => {
-                let example = r#"{"enabled":false} or {"threshold":1.2}"#;
-                self.update_balancer(map, &self.parse_body(parts, body, example).await?).await
-            }
-            _ if !matches!(parts.method, Method::GET | Method::HEAD) => {
-                self.not_allowed(long_uri::path(parts))
-            }
-            "" => json_reply(&balancer_body(map)),
-            "log" => {
-                let decisions = map.balancing.decisions.iter();
-                let reported = decisions.map(|decision| decision_body(map, decision));
-                json_reply(&Decisions { decisions: reported.collect() })
-            }
-            _ => {
-                let assessment = self.assessment(map).await.map_err(|why| {
-                    let detail =
-                        format!("{why}: load balancing is suspended until all nodes report");
-                    self.problem(503, "not-told", &detail)
-                })?;
-                match part {
-                    "plan" => json_reply(&self.balancer_plan(map, &assessment).await),
-                    _ => self.why(map, &assessment, query).await,
-                }
-            }
-        })
-    }
+/// Returns the settings.
+pub(crate) async fn balancer(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, .. } = call;
+    Ok(json_reply(&balancer_body(&state.view()?.map)))
+}
 
-    async fn update_balancer(&self, map: &Map, change: &BalancerChange) -> Reply {
-        let tuning = match change.applied_to(map.balancing.tuning) {
-            Ok(tuning) => tuning,
-            Err(rule) => return self.problem(400, "bad-setting", rule),
+pub(crate) async fn decisions(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, .. } = call;
+    let map = &state.view()?.map;
+    let reported = map.balancing.decisions.iter().map(|decision| decision_body(map, decision));
+    Ok(json_reply(&Decisions { decisions: reported.collect() }))
+}
+
+pub(crate) async fn update_balancer(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, parts, body, .. } = call;
+    let current = state.view()?.map.balancing.tuning;
+    let example = r#"{"enabled":false} or {"threshold":1.2}"#;
+    let change: BalancerChange = state.parse_body(parts, body, example).await?;
+    let tuning =
+        change.applied_to(current).map_err(|rule| Problem::new(400, "bad-setting", rule))?;
+    let is_done = |map: &Map| map.balancing.tuning == tuning;
+    state.propose(&Command::SetBalancer { tuning }, is_done).await?;
+    Ok(json_reply(&balancer_body(&state.view()?.map)))
+}
+
+/// Collects load reports from all nodes and evaluates them.
+///
+/// # Errors
+///
+/// If a node's load report is missing or implausible.
+async fn assess(state: &State, map: &Map) -> Result<Assessment, Problem> {
+    let suspended = |why: &str| {
+        let detail = format!("{why}: load balancing is suspended until all nodes report");
+        Problem::new(503, "not-told", &detail)
+    };
+    let reported = state.query_all_nodes(&[b"CLUSTER", b"LOAD-REPORT"]).await;
+    let reported = reported.ok_or_else(|| suspended("a node did not report its load"))?;
+    let report = |bytes: &Vec<u8>| {
+        let mut reader = Reader::new(bytes);
+        let member = Member::decode(&mut reader).ok()?;
+        Some((member, LoadReport::decode(&mut reader).ok()?))
+    };
+    let reports: BTreeMap<Member, LoadReport> = reported.iter().filter_map(report).collect();
+    let plausible = reports.iter().filter(|(_, report)| report.is_plausible());
+    let reports = plausible.map(|(member, report)| (*member, report)).collect();
+    let now_ms = state.shared.node.clock.wall(state.now()).unix().as_millis();
+    let model = LoadModel::new(map, &reports, &slots_in_cooldown(&map.balancing, now_ms));
+    let model = model.map_err(|node| {
+        let name = map.node(node).map_or("a node", |record| record.name.as_str());
+        suspended(&format!("the load report of {name} is missing or implausible"))
+    })?;
+    let waits_ms = |cause| backoff_ms(&map.balancing, cause, model.load_level_max(), now_ms);
+    // Prefer a cause that the leader would act on now over one that is in backoff.
+    let first = model.causes().min_by_key(|cause| waits_ms(*cause) > 0);
+    let next = DecisionStamp { number: map.balancing.next_number(), at_ms: now_ms };
+    let (decision, _) = model.decide(first.unwrap_or(Cause::Load), next);
+    let (is_due, waits_ms) = (first.is_some(), waits_ms(decision.cause));
+    Ok(Assessment { model, decision, is_due, waits_ms })
+}
+
+pub(crate) async fn balancer_plan(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, .. } = call;
+    let map = &state.view()?.map;
+    let assessment = &assess(state, map).await?;
+    let name = |node: NodeId| map.node(node).map(|record| record.name.to_string());
+    let nodes = assessment
+        .model
+        .levels()
+        .map(|(node, level)| NodeLoad { node: name(node), load: level_number(level) });
+    Ok(json_reply(&BalancerPlan {
+        enabled: map.balancing.tuning.is_enabled,
+        due: assessment.is_due,
+        imbalance: level_number(assessment.model.load_level_max()),
+        nodes: nodes.collect(),
+        decision: decision_body(map, &assessment.decision),
+        why: explain_state(state, map, assessment).await,
+    }))
+}
+
+/// Explains why the balancer is or is not moving slots.
+async fn explain_state(state: &State, map: &Map, assessment: &Assessment) -> String {
+    let tuning = map.balancing.tuning;
+    let is_measuring = map.balancing.decisions.last().is_some_and(|last| last.outcome.is_none());
+    let from = level_number(tuning.threshold);
+    if !tuning.is_enabled {
+        "The balancer is paused.".to_owned()
+    } else if is_measuring {
+        "Slots were moved recently. Their load is measured again before the next decision."
+            .to_owned()
+    } else if !assessment.is_due && !assessment.model.is_busy() {
+        "No node is busy enough to need load balancing.".to_owned()
+    } else if !assessment.is_due {
+        format!("Slots are moved when a node reaches {from:.2} times its share.")
+    } else if assessment.decision.chosen.strategy == Strategy::Nothing {
+        let key = match assessment.decision.heaviest {
+            Some(slot) => hottest_key(state, slot).await,
+            None => String::new(),
         };
-        let is_done = |map: &Map| map.balancing.tuning == tuning;
-        if !self.propose(&Command::SetBalancer { tuning }, is_done).await {
-            return self.commit_timed_out();
-        }
-        let view = self.shared.status.view();
-        view.map_or_else(|| self.not_joined(), |view| json_reply(&balancer_body(&view.map)))
+        format!("{}{key}", describe_decision(map, &assessment.decision))
+    } else if assessment.waits_ms > 0 {
+        let left = assessment.waits_ms.div_ceil(1000);
+        format!(
+            "Recent moves had little effect: the balancer retries in {left} s, or sooner if \
+             the imbalance grows."
+        )
+    } else {
+        let hold = tuning.hold_s;
+        format!("Slots are moved once the imbalance has lasted {hold} s.")
     }
+}
 
-    /// Collects load reports from all nodes and evaluates them.
-    ///
-    /// # Errors
-    ///
-    /// A message if a node's load report is missing or implausible.
-    async fn assessment(&self, map: &Map) -> Result<Assessment, String> {
-        let reported = self.query_all_nodes(&[b"CLUSTER", b"LOAD-REPORT"]).await;
-        let reported = reported.ok_or("a node did not report its load")?;
-        let report = |bytes: &Vec<u8>| {
-            let mut reader = Reader::new(bytes);
-            let member = Member::decode(&mut reader).ok()?;
-            Some((member, LoadReport::decode(&mut reader).ok()?))
-        };
-        let reports: BTreeMap<Member, LoadReport> = reported.iter().filter_map(report).collect();
-        let plausible = reports.iter().filter(|(_, report)| report.is_plausible());
-        let reports = plausible.map(|(member, report)| (*member, report)).collect();
-        let now_ms = self.shared.node.clock.wall(self.now()).unix().as_millis();
-        let model = LoadModel::new(map, &reports, &slots_in_cooldown(&map.balancing, now_ms));
-        let model = model.map_err(|node| {
-            let name = map.node(node).map_or("a node", |record| record.name.as_str());
-            format!("the load report of {name} is missing or implausible")
-        })?;
-        let waits_ms = |cause| backoff_ms(&map.balancing, cause, model.load_level_max(), now_ms);
-        // Prefer a cause that the leader would act on now over one that is in backoff.
-        let first = model.causes().min_by_key(|cause| waits_ms(*cause) > 0);
-        let next = DecisionStamp { number: map.balancing.next_number(), at_ms: now_ms };
-        let (decision, _) = model.decide(first.unwrap_or(Cause::Load), next);
-        let (is_due, waits_ms) = (first.is_some(), waits_ms(decision.cause));
-        Ok(Assessment { model, decision, is_due, waits_ms })
+/// Returns a sentence that names the most requested key of `slot`, or an empty string.
+async fn hottest_key(state: &State, slot: Slot) -> String {
+    let reported =
+        state.query_all_nodes(&[b"CLUSTER", b"HOT-KEYS", b"256"]).await.unwrap_or_default();
+    let mut rows = reported.chunks_exact(6);
+    let slot_of = |row: &[Vec<u8>]| state.slot_of(&String::from_utf8_lossy(&row[2]), &row[3]);
+    let key = rows.find_map(|row| (slot_of(row) == slot).then(|| &row[3]));
+    key.map_or_else(String::new, |key| {
+        format!(" Its most requested key is {}.", key.escape_ascii())
+    })
+}
+
+/// Explains the load of a node or the placement of a slot.
+pub(crate) async fn why(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, query, .. } = call;
+    let map = &state.view()?.map;
+    let assessment = &assess(state, map).await?;
+    if query.text("node").is_some() && query.text("slot").is_some() {
+        return Err(Problem::bad_parameter("specify either node or slot, not both"));
     }
-
-    async fn balancer_plan(&self, map: &Map, assessment: &Assessment) -> BalancerPlan {
-        let name = |node: NodeId| map.node(node).map(|record| record.name.to_string());
-        let nodes = assessment
-            .model
-            .levels()
-            .map(|(node, level)| NodeLoad { node: name(node), load: level_number(level) });
-        BalancerPlan {
-            enabled: map.balancing.tuning.is_enabled,
-            due: assessment.is_due,
-            imbalance: level_number(assessment.model.load_level_max()),
-            nodes: nodes.collect(),
-            decision: decision_body(map, &assessment.decision),
-            why: self.explain_state(map, assessment).await,
-        }
-    }
-
-    /// Explains why the balancer is or is not moving slots.
-    async fn explain_state(&self, map: &Map, assessment: &Assessment) -> String {
-        let tuning = map.balancing.tuning;
-        let is_measuring =
-            map.balancing.decisions.last().is_some_and(|last| last.outcome.is_none());
-        let from = level_number(tuning.threshold);
-        if !tuning.is_enabled {
-            "The balancer is paused.".to_owned()
-        } else if is_measuring {
-            "Slots were moved recently. Their load is measured again before the next decision."
-                .to_owned()
-        } else if !assessment.is_due && !assessment.model.is_busy() {
-            "No node is busy enough to need load balancing.".to_owned()
-        } else if !assessment.is_due {
-            format!("Slots are moved when a node reaches {from:.2} times its share.")
-        } else if assessment.decision.chosen.strategy == Strategy::Nothing {
-            let key = match assessment.decision.heaviest {
-                Some(slot) => self.hottest_key(slot).await,
-                None => String::new(),
-            };
-            format!("{}{key}", describe_decision(map, &assessment.decision))
-        } else if assessment.waits_ms > 0 {
-            let left = assessment.waits_ms.div_ceil(1000);
-            format!(
-                "Recent moves had little effect: the balancer retries in {left} s, or sooner if \
-                 the imbalance grows."
-            )
-        } else {
-            let hold = tuning.hold_s;
-            format!("Slots are moved once the imbalance has lasted {hold} s.")
-        }
-    }
-
-    /// Returns a sentence that names the most requested key of `slot`, or an empty string.
-    async fn hottest_key(&self, slot: Slot) -> String {
-        let reported =
-            self.query_all_nodes(&[b"CLUSTER", b"HOT-KEYS", b"256"]).await.unwrap_or_default();
-        let mut rows = reported.chunks_exact(6);
-        let slot_of = |row: &[Vec<u8>]| self.slot_of(&String::from_utf8_lossy(&row[2]), &row[3]);
-        let key = rows.find_map(|row| (slot_of(row) == slot).then(|| &row[3]));
-        key.map_or_else(String::new, |key| {
-            format!(" Its most requested key is {}.", key.escape_ascii())
-        })
-    }
-
-    /// Explains the load of a node or the placement of a slot.
-    async fn why(&self, map: &Map, assessment: &Assessment, query: &Query) -> Reply {
-        if query.text("node").is_some() && query.text("slot").is_some() {
-            return self.problem(400, "bad-parameter", "specify either node or slot, not both");
-        }
-        if let Some((node, record)) = query.text("node").and_then(|id| find(map, id)) {
-            let level =
-                assessment.model.levels().find(|(of, _)| *of == node).map(|(_, level)| level);
-            let has =
-                level.map_or_else(|| "no data".to_owned(), |it| describe_level(Cause::Load, it));
-            let why =
-                format!("{} has {has}. {}", record.name, self.explain_state(map, assessment).await);
-            let about = map.balancing.decisions.iter().filter(|it| it.involves(node));
-            return json_reply(&Reason {
-                node: Some(record.name.to_string()),
-                load: level.map(level_number),
-                why,
-                decisions: about.map(|it| decision_body(map, it)).collect(),
-                slot: None,
-            });
-        }
-        let slot = query.text("slot").and_then(|number| Slot::new(number.parse().ok()?));
-        let Some(slot) = slot else {
-            let detail =
-                "specify node=NAME for a node of this cluster, or slot=NUMBER from 0 to 16383";
-            return self.problem(400, "bad-parameter", detail);
-        };
-        let level = assessment.model.level_of(slot);
-        let about: Vec<&Decision> =
-            map.balancing.decisions.iter().filter(|it| it.has_moved(slot)).collect();
-        let primary = map.slot(slot).primary.and_then(|member| map.node(member.node));
-        let primary = primary.map(|record| record.name.to_string());
-        // The latest decision explains the placement only if its target node still holds the slot.
-        let is_in_effect = |it: &&&Decision| {
-            let to = it.moves.iter().find(|shift| shift.slots.contains(slot)).map(|it| it.to);
-            map.slot(slot).isr.iter().any(|member| Some(member.node) == to)
-        };
-        let last = about.last().filter(is_in_effect);
-        let moved =
-            last.map(|last| format!("decision {}: {}", last.number, describe_decision(map, last)));
-        let moved = moved.unwrap_or_else(|| reason(map, slot, &ring_owners(map, slot)));
-        let why = format!(
-            "Slot {} is on {}, and its load is {:.3} of a node's share. Reason for its placement: \
-             {moved}",
-            slot.number(),
-            primary.as_deref().unwrap_or("no node"),
-            level_number(level),
-        );
-        json_reply(&Reason {
-            slot: Some(slot.number()),
-            node: primary,
-            load: Some(level_number(level)),
+    if let Some((node, record)) = query.text("node").and_then(|id| find(map, id)) {
+        let level = assessment.model.levels().find(|(of, _)| *of == node).map(|(_, level)| level);
+        let has = level.map_or_else(|| "no data".to_owned(), |it| describe_level(Cause::Load, it));
+        let why =
+            format!("{} has {has}. {}", record.name, explain_state(state, map, assessment).await);
+        let about = map.balancing.decisions.iter().filter(|it| it.involves(node));
+        return Ok(json_reply(&Reason {
+            node: Some(record.name.to_string()),
+            load: level.map(level_number),
             why,
-            decisions: about.into_iter().map(|it| decision_body(map, it)).collect(),
-        })
+            decisions: about.map(|it| decision_body(map, it)).collect(),
+            slot: None,
+        }));
     }
+    let slot = query.text("slot").and_then(|number| Slot::new(number.parse().ok()?));
+    let Some(slot) = slot else {
+        let detail = "specify node=NAME for a node of this cluster, or slot=NUMBER from 0 to 16383";
+        return Err(Problem::bad_parameter(detail));
+    };
+    let level = assessment.model.level_of(slot);
+    let about: Vec<&Decision> =
+        map.balancing.decisions.iter().filter(|it| it.has_moved(slot)).collect();
+    let primary = map.slot(slot).primary.and_then(|member| map.node(member.node));
+    let primary = primary.map(|record| record.name.to_string());
+    // The latest decision explains the placement only if its target node still holds the slot.
+    let is_in_effect = |it: &&&Decision| {
+        let to = it.moves.iter().find(|shift| shift.slots.contains(slot)).map(|it| it.to);
+        map.slot(slot).isr.iter().any(|member| Some(member.node) == to)
+    };
+    let last = about.last().filter(is_in_effect);
+    let moved =
+        last.map(|last| format!("decision {}: {}", last.number, describe_decision(map, last)));
+    let moved = moved.unwrap_or_else(|| reason(map, slot, &ring_owners(map, slot)));
+    let why = format!(
+        "Slot {} is on {}, and its load is {:.3} of a node's share. Reason for its placement: \
+         {moved}",
+        slot.number(),
+        primary.as_deref().unwrap_or("no node"),
+        level_number(level),
+    );
+    Ok(json_reply(&Reason {
+        slot: Some(slot.number()),
+        node: primary,
+        load: Some(level_number(level)),
+        why,
+        decisions: about.into_iter().map(|it| decision_body(map, it)).collect(),
+    }))
 }

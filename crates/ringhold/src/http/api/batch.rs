@@ -19,9 +19,9 @@ use serde_json::Value;
 
 use crate::http::access::principal;
 use crate::http::pipeline::{self, Requests, Response};
+use crate::http::problem::Problem;
 use crate::http::request_body::{Scalar, parse_json};
-use crate::http::routes::{Reply, State, text_reply};
-use crate::http::server::upload::Upload;
+use crate::http::routes::{Call, Reply, State, text_reply};
 use crate::json::bytes_of;
 
 /// Maximum number of operations in a batch.
@@ -197,31 +197,27 @@ fn entity_tag(Scalar(text): &Scalar) -> Cow<'_, str> {
     if text.parse::<u64>().is_ok() { format!("\"{text}\"").into() } else { text.into() }
 }
 
-impl State {
-    /// Executes a batch. The response contains a status for each operation.
-    pub(crate) async fn batch(&self, parts: &Parts, body: Upload) -> Result<Reply, Reply> {
-        let body = self.json_body(parts, body, BATCH_LEN_MAX).await?;
-        let operations = match parse_json::<Batch>(&body.bytes) {
-            Ok(batch) => batch.operations,
-            Err(why)
-                if why.strip_prefix("operations: ").is_some_and(|it| it.starts_with(TOO_MANY)) =>
-            {
-                let detail = "a batch may contain at most 1000 operations";
-                return Err(self.problem(413, "batch-too-large", detail));
-            }
-            Err(why) => {
-                let detail = format!("{why}; see /openapi.json for the batch format");
-                return Err(self.problem(400, "bad-batch", &detail));
-            }
-        };
-        let digest = self.idempotency_tag(parts, &[&body.bytes], &[]).map(|it| it.id.name);
-        let results = vec![String::new(); operations.len()];
-        let mut execution =
-            Execution { state: self, parts, digest, operations, results, values_len: 0 };
-        pipeline::run(&self.local, principal(parts), &mut execution).await;
-        let results = execution.results.join(",");
-        Ok(text_reply("application/json", format!("{{\"results\":[{results}]}}\n")))
-    }
+/// Executes a batch. The response contains a status for each operation.
+pub(crate) async fn batch(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, parts, body, .. } = call;
+    let body = state.json_body(parts, body, BATCH_LEN_MAX).await?;
+    let operations = match parse_json::<Batch>(&body.bytes) {
+        Ok(batch) => batch.operations,
+        Err(why) if why.strip_prefix("operations: ").is_some_and(|it| it.starts_with(TOO_MANY)) => {
+            let detail = "a batch may contain at most 1000 operations";
+            return Err(Problem::new(413, "batch-too-large", detail));
+        }
+        Err(why) => {
+            let detail = format!("{why}; see /openapi.json for the batch format");
+            return Err(Problem::new(400, "bad-batch", &detail));
+        }
+    };
+    let digest = state.idempotency_tag(parts, &[&body.bytes], &[]).map(|it| it.id.name);
+    let results = vec![String::new(); operations.len()];
+    let mut execution = Execution { state, parts, digest, operations, results, values_len: 0 };
+    pipeline::run(&state.local, principal(parts), &mut execution).await;
+    let results = execution.results.join(",");
+    Ok(text_reply("application/json", format!("{{\"results\":[{results}]}}\n")))
 }
 
 /// A batch in progress.
@@ -255,8 +251,8 @@ impl Execution<'_> {
         )
     }
 
-    fn fail(&mut self, idx: usize, status: u16, code: &str, detail: &str) {
-        let problem = self.state.problem_text(status, code, detail);
+    fn fail(&mut self, idx: usize, status: u16, code: &'static str, detail: &str) {
+        let problem = Problem::new(status, code, detail).json(&self.state.shared.node);
         self.results[idx] = format!("{{\"problem\":{problem},\"status\":{status}}}");
     }
 

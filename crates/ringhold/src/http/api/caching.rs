@@ -5,19 +5,18 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use ringhold_cluster::map::AckMode;
-use ringhold_cluster::map::Map;
 use ringhold_cluster::map::caching::{Caching, PREFIX_COUNT_MAX, PREFIX_LEN_MAX};
-use ringhold_cluster::map::command::Command;
 use ringhold_node::compression::saved_bytes;
 use ringhold_node::namespaces::Namespace;
 use ringhold_store::entry::Eviction;
-use ringhold_types::id::NamespaceId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tracing::error;
 
-use crate::http::State;
-use crate::http::routes::Reply;
+use super::layouts::refuse_below;
+use super::namespace_settings::SettingsBody;
+use crate::http::problem::Problem;
+use crate::http::routes::State;
 
 /// The shortest time between two checks for complete samples.
 const TRAINING_PERIOD: Duration = Duration::from_millis(250);
@@ -43,108 +42,83 @@ pub(super) enum Reads {
     Nearest,
 }
 
-/// The settings that a request gives.
-#[derive(Clone, Copy)]
-pub(super) struct CachingChange<'a> {
-    pub(super) compression: Option<Compression>,
-    pub(super) reads: Option<Reads>,
-    pub(super) ack: AckMode,
-    pub(super) early_refresh: Option<&'a [String]>,
+/// Returns the settings after `change`, unless the namespace has them already.
+pub(super) fn check_caching(
+    state: &State,
+    name: &str,
+    change: &SettingsBody,
+    ack: AckMode,
+) -> Result<Option<Caching>, Problem> {
+    let node = &state.shared.node;
+    let namespace = node.namespaces.get(name);
+    let current = namespace.as_ref().map(|it| node.layouts().caching(it.id)).unwrap_or_default();
+    let prefixes =
+        change.early_refresh.as_ref().map(|all| all.iter().map(|it| it.as_str().into()).collect());
+    let wanted = Caching {
+        is_compressed: change
+            .compression
+            .map_or(current.is_compressed, |it| it == Compression::Zstd),
+        reads_nearest: change.reads.map_or(current.reads_nearest, |it| it == Reads::Nearest),
+        early_refresh: prefixes.unwrap_or_else(|| current.early_refresh.clone()),
+    };
+    if wanted.reads_nearest && ack != AckMode::Strict {
+        let detail = "reads=nearest needs ack=strict, because only then can a replica tell that it is current";
+        return Err(Problem::bad_parameter(detail));
+    } else if wanted == current {
+        return Ok(None);
+    }
+    if !wanted.is_within_limits()
+        || wanted.early_refresh.iter().any(|it| it.is_empty() || it.ends_with('*'))
+    {
+        let detail = format!(
+            "early_refresh takes up to {PREFIX_COUNT_MAX} prefixes of 1 to {PREFIX_LEN_MAX} \
+             bytes, without a final *"
+        );
+        Err(Problem::bad_parameter(&detail))
+    } else if current.is_compressed
+        && !wanted.is_compressed
+        && !namespace.is_none_or(|it| fits_raw(state, &it))
+    {
+        let detail = "the entries may not be evicted, and would not fit without compression: \
+                      delete some, or raise --memory or the quota first";
+        Err(Problem::new(507, "no-room", detail))
+    } else {
+        refuse_below(state, 4).map(|()| Some(wanted))
+    }
 }
 
-impl State {
-    /// Returns the settings after `change`, unless the namespace has them already.
-    pub(super) fn check_caching(
-        &self,
-        name: &str,
-        change: CachingChange<'_>,
-    ) -> Result<Option<Caching>, Box<Reply>> {
-        let node = &self.shared.node;
-        let namespace = node.namespaces.get(name);
-        let current =
-            namespace.as_ref().map(|it| node.layouts().caching(it.id)).unwrap_or_default();
-        let prefixes =
-            change.early_refresh.map(|all| all.iter().map(|it| it.as_str().into()).collect());
-        let wanted = Caching {
-            is_compressed: change
-                .compression
-                .map_or(current.is_compressed, |it| it == Compression::Zstd),
-            reads_nearest: change.reads.map_or(current.reads_nearest, |it| it == Reads::Nearest),
-            early_refresh: prefixes.unwrap_or_else(|| current.early_refresh.clone()),
-        };
-        if wanted.reads_nearest && change.ack != AckMode::Strict {
-            let detail = "reads=nearest needs ack=strict, because only then can a replica tell that it is current";
-            return Err(self.problem(400, "bad-parameter", detail).into());
-        } else if wanted == current {
-            return Ok(None);
+/// Returns whether the next transfer or restore would keep all that must be kept. This node
+/// stands for the others, so it leaves a margin.
+fn fits_raw(state: &State, namespace: &Namespace) -> bool {
+    let (shards, budget) = (&state.shared.shards, &state.shared.node.budget);
+    let growth = saved_bytes(shards, |it| it == namespace.id);
+    let own: u64 = (0..shards.count())
+        .map(|idx| shards.read(idx).store().namespace_usage(namespace.id).1)
+        .sum();
+    let protected = budget.used().saturating_sub(budget.unprotected_bytes());
+    namespace.eviction() == Eviction::All
+        || growth == 0
+        || protected.max(own) + growth <= budget.limit() / 4 * 3
+            && namespace.policy.quota.is_none_or(|it| own + growth <= it)
+}
+
+/// Trains dictionaries on a thread of their own, and logs damaged values. Never returns.
+pub(crate) async fn train_dictionaries(state: Arc<State>) {
+    let (trainers, mut logged_count) = (&state.shared.node.trainers, 0);
+    loop {
+        let began = state.now().instant;
+        if trainers.is_due() {
+            let shared = Arc::clone(&state.shared);
+            drop(tokio::task::spawn_blocking(move || shared.node.trainers.train()).await);
         }
-        let refusal = if !wanted.is_within_limits()
-            || wanted.early_refresh.iter().any(|it| it.is_empty() || it.ends_with('*'))
-        {
-            let detail = format!(
-                "early_refresh takes up to {PREFIX_COUNT_MAX} prefixes of 1 to {PREFIX_LEN_MAX} \
-                 bytes, without a final *"
+        let count = trainers.counts.damaged.load(Relaxed);
+        if std::mem::replace(&mut logged_count, count) < count {
+            error!(
+                "a compressed value is damaged, so its reads and all backups fail: check the \
+                 host's memory, and restart the node to use other replicas"
             );
-            Some(self.problem(400, "bad-parameter", &detail))
-        } else if current.is_compressed
-            && !wanted.is_compressed
-            && !namespace.is_none_or(|it| self.fits_raw(&it))
-        {
-            let detail = "the entries may not be evicted, and would not fit without compression: \
-                          delete some, or raise --memory or the quota first";
-            Some(self.problem(507, "no-room", detail))
-        } else {
-            self.refuse_below(4)
-        };
-        refusal.map_or(Ok(Some(wanted)), |it| Err(it.into()))
-    }
-
-    /// Returns whether the next transfer or restore would keep all that must be kept. This node
-    /// stands for the others, so it leaves a margin.
-    fn fits_raw(&self, namespace: &Namespace) -> bool {
-        let (shards, budget) = (&self.shared.shards, &self.shared.node.budget);
-        let growth = saved_bytes(shards, |it| it == namespace.id);
-        let own: u64 = (0..shards.count())
-            .map(|idx| shards.read(idx).store().namespace_usage(namespace.id).1)
-            .sum();
-        let protected = budget.used().saturating_sub(budget.unprotected_bytes());
-        namespace.eviction() == Eviction::All
-            || growth == 0
-            || protected.max(own) + growth <= budget.limit() / 4 * 3
-                && namespace.policy.quota.is_none_or(|it| own + growth <= it)
-    }
-
-    pub(super) async fn put_caching(
-        &self,
-        namespace: NamespaceId,
-        wanted: Caching,
-    ) -> Result<(), Reply> {
-        let is_done =
-            |map: &Map| map.caching().get(&namespace).cloned().unwrap_or_default() == wanted;
-        let is_committed = self
-            .propose(&Command::SetCaching { namespace, caching: wanted.clone() }, is_done)
-            .await;
-        is_committed.then_some(()).ok_or_else(|| self.commit_timed_out())
-    }
-
-    /// Trains dictionaries on a thread of their own, and logs damaged values. Never returns.
-    pub(crate) async fn train_dictionaries(self: Arc<Self>) {
-        let (trainers, mut logged_count) = (&self.shared.node.trainers, 0);
-        loop {
-            let began = self.now().instant;
-            if trainers.is_due() {
-                let shared = Arc::clone(&self.shared);
-                drop(tokio::task::spawn_blocking(move || shared.node.trainers.train()).await);
-            }
-            let count = trainers.counts.damaged.load(Relaxed);
-            if std::mem::replace(&mut logged_count, count) < count {
-                error!(
-                    "a compressed value is damaged, so its reads and all backups fail: check the \
-                     host's memory, and restart the node to use other replicas"
-                );
-            }
-            let rest = self.now().instant.since(began) * TRAINING_REST_FACTOR;
-            tokio::time::sleep(rest.max(TRAINING_PERIOD)).await;
         }
+        let rest = state.now().instant.since(began) * TRAINING_REST_FACTOR;
+        tokio::time::sleep(rest.max(TRAINING_PERIOD)).await;
     }
 }

@@ -5,7 +5,6 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use hyper::Method;
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
 use percent_encoding::percent_decode_str;
@@ -19,100 +18,86 @@ use ringhold_wire::resp::reply::{Decoder, Item, Limits};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::events::event_stream;
+use super::commands::session_ended;
+use super::events::{event_stream, keep_alive_interval};
 use crate::http::access::principal;
 use crate::http::local_dispatch::RequestHandle;
-use crate::http::query::Query;
-use crate::http::routes::{Reply, State, text_reply};
-use crate::http::server::upload::Upload;
+use crate::http::problem::Problem;
+use crate::http::routes::{Call, Reply, State, text_reply};
 
 /// Each stream converts messages in its own buffer, so they are limited more than over RESP.
 const LIMITS: Limits = Limits { bulk_len_max: 1 << 20, elements_max: 4 };
 const TOO_LONG: &str =
     "event: error\ndata: {\"detail\":\"a message exceeds 1 MiB: subscribe over RESP instead\"}\n\n";
 
-impl State {
-    pub(crate) async fn channel(
-        self: &Arc<Self>,
-        encoded: &str,
-        parts: &Parts,
-        query: &Query,
-        body: Upload,
-    ) -> Reply {
-        let channel = Vec::from_iter(percent_decode_str(encoded));
-        let reply = if parts.method == Method::POST {
-            self.publish(&channel, parts, body).await
-        } else if query.flag("pattern") == Some(true) {
-            self.subscribe(&[b"PSUBSCRIBE", &channel], parts).await
-        } else {
-            self.subscribe(&[b"SUBSCRIBE", &channel], parts).await
-        };
-        reply.unwrap_or_else(|problem| problem)
-    }
+pub(crate) async fn publish(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, name, parts, body, .. } = call;
+    let len_max = MESSAGE_LEN_MAX.min(state.shared.node.geometry.value_len_max);
+    let body = state.read_buffered(body, len_max).await.map_err(|error| {
+        let detail = format!("the message exceeds the limit of {}", ByteSize::from(len_max));
+        error.problem("body-too-large", &detail)
+    })?;
+    let channel = &Vec::from_iter(percent_decode_str(name));
+    let (_, reply) = start_session(state, &[b"PUBLISH", channel, &body.bytes], parts).await?;
+    let count = reply[1..].trim_ascii_end().escape_ascii();
+    Ok(text_reply("application/json", format!("{{\"receivers\":{count}}}\n")))
+}
 
-    async fn publish(&self, channel: &[u8], parts: &Parts, body: Upload) -> Result<Reply, Reply> {
-        let len_max = MESSAGE_LEN_MAX.min(self.shared.node.geometry.value_len_max);
-        let body = self.read_buffered(body, len_max).await.map_err(|error| {
-            let detail = format!("the message exceeds the limit of {}", ByteSize::from(len_max));
-            self.body_error(error, "body-too-large", &detail)
-        })?;
-        let (_, reply) = self.start_session(&[b"PUBLISH", channel, &body.bytes], parts).await?;
-        let count = reply[1..].trim_ascii_end().escape_ascii();
-        Ok(text_reply("application/json", format!("{{\"receivers\":{count}}}\n")))
-    }
+/// Responds once every node knows the subscription.
+pub(crate) async fn subscribe(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, name, query, parts, .. } = call;
+    let verb: &[u8] =
+        if query.flag("pattern") == Some(true) { b"PSUBSCRIBE" } else { b"SUBSCRIBE" };
+    let channel = Vec::from_iter(percent_decode_str(name));
+    let (session, output) = start_session(state, &[verb, &channel], parts).await?;
+    let (sender, receiver) = mpsc::channel(1);
+    drop(tokio::spawn(stream_messages(Arc::clone(state), session, output, sender)));
+    Ok(event_stream(receiver))
+}
 
-    /// Responds once every node knows the subscription.
-    async fn subscribe(self: &Arc<Self>, args: &[&[u8]], parts: &Parts) -> Result<Reply, Reply> {
-        let (session, output) = self.start_session(args, parts).await?;
-        let (sender, receiver) = mpsc::channel(1);
-        drop(tokio::spawn(Arc::clone(self).stream_messages(session, output, sender)));
-        Ok(event_stream(receiver))
-    }
-
-    /// Runs a command, and returns its session and its output, which is not empty.
-    async fn start_session(
-        &self,
-        args: &[&[u8]],
-        parts: &Parts,
-    ) -> Result<(RequestHandle, Vec<u8>), Reply> {
-        let mut request = Vec::new();
-        command(&mut request, args);
-        let session =
-            self.local.serve_commands(NamespaceId::DEFAULT, &request, Some(principal(parts)));
-        while session.advance().await {}
-        let output = session.take().bytes;
-        match output.trim_ascii_end() {
-            [] => Err(self.session_ended()),
-            [b'-', error @ ..] => {
-                let class = classify_command(error);
-                Err(self.problem(class.status, class.code, &String::from_utf8_lossy(error)))
-            }
-            _ => Ok((session, output)),
+/// Runs a command, and returns its session and its output, which is not empty.
+async fn start_session(
+    state: &State,
+    args: &[&[u8]],
+    parts: &Parts,
+) -> Result<(RequestHandle, Vec<u8>), Problem> {
+    let mut request = Vec::new();
+    command(&mut request, args);
+    let session =
+        state.local.serve_commands(NamespaceId::DEFAULT, &request, Some(principal(parts)));
+    while session.advance().await {}
+    let output = session.take().bytes;
+    match output.trim_ascii_end() {
+        [] => Err(session_ended(state)),
+        [b'-', error @ ..] => {
+            let class = classify_command(error);
+            Err(Problem::new(class.status, class.code, &String::from_utf8_lossy(error)))
         }
+        _ => Ok((session, output)),
     }
+}
 
-    /// Sends events until the client, its session or the node ends. A client that does not read
-    /// leaves its messages in its inbox.
-    async fn stream_messages(
-        self: Arc<Self>,
-        session: RequestHandle,
-        mut output: Vec<u8>,
-        sender: mpsc::Sender<Bytes>,
-    ) {
-        let mut text = String::new();
-        loop {
-            let is_valid = take_events(&mut output, &mut text);
-            if !text.is_empty() && sender.send(std::mem::take(&mut text).into()).await.is_err() {
-                return;
-            }
-            if !is_valid || self.shared.node.process.is_draining.load(Relaxed) {
-                return;
-            }
-            match timeout(self.keep_alive_interval(), session.await_pushes(sender.closed())).await {
-                Ok(true) => output.extend(session.take().bytes),
-                Ok(false) => return,
-                Err(_) => text.push_str(":\n\n"),
-            }
+/// Sends events until the client, its session or the node ends. A client that does not read
+/// leaves its messages in its inbox.
+async fn stream_messages(
+    state: Arc<State>,
+    session: RequestHandle,
+    mut output: Vec<u8>,
+    sender: mpsc::Sender<Bytes>,
+) {
+    let mut text = String::new();
+    loop {
+        let is_valid = take_events(&mut output, &mut text);
+        if !text.is_empty() && sender.send(std::mem::take(&mut text).into()).await.is_err() {
+            return;
+        }
+        if !is_valid || state.shared.node.process.is_draining.load(Relaxed) {
+            return;
+        }
+        match timeout(keep_alive_interval(&state), session.await_pushes(sender.closed())).await {
+            Ok(true) => output.extend(session.take().bytes),
+            Ok(false) => return,
+            Err(_) => text.push_str(":\n\n"),
         }
     }
 }

@@ -18,80 +18,29 @@ use ringhold_types::slot::Slot;
 use ringhold_wire::http::encode::{Comparison, matches_version};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::colocation::routing_rules;
 use crate::bodies::{Cluster, Location, Metadata, PackedSlots, SlotRange};
 use crate::cluster::{MemberStatus, cluster_node, settings_body};
-use crate::http::query::Query;
-use crate::http::routes::{Reply, State, json_reply};
+use crate::http::problem::Problem;
+use crate::http::routes::{Call, Reply, State, json_reply};
 
 /// Maximum duration of a long poll for a newer map.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Interval at which a waiting request checks whether the node is shutting down.
 pub(crate) const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a request waits for a cluster command to commit.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which an uncommitted command is resent.
 const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 
 impl State {
-    /// Returns the map. With `after` and `wait`, first waits for a newer one.
-    pub(crate) async fn cluster(&self, parts: &Parts, query: &Query) -> Reply {
-        let Ok(after) = query.parsed("after") else {
-            let detail = "after must be the index of a map, as in after=7&wait=30s";
-            return self.problem(400, "bad-parameter", detail);
-        };
-        if let Some(after) = after {
-            let deadline =
-                Instant::now() + query.duration("wait").unwrap_or_default().min(WAIT_MAX);
-            // Respond with the current map even if no newer one arrives. Wait in steps so that a
-            // long poll does not delay shutdown.
-            while !self.shared.node.process.is_draining.load(Relaxed) {
-                let step = deadline.min(Instant::now() + SHUTDOWN_POLL_INTERVAL);
-                let newer = timeout_at(step, self.shared.status.await_newer(after)).await;
-                if newer.is_ok() || step == deadline {
-                    break;
-                }
-            }
-        }
-        let Some(view) = self.shared.status.view() else { return self.not_joined() };
-        let idx = view.map.idx.0;
-        let is_known = parts
-            .headers
-            .get(IF_NONE_MATCH)
-            .is_some_and(|list| matches_version(list.as_bytes(), idx, Comparison::Weak));
-        let mut reply = if is_known {
-            let mut reply = json_reply(&());
-            *reply.body_mut() = String::new().into();
-            *reply.status_mut() = StatusCode::NOT_MODIFIED;
-            reply
-        } else {
-            let is_packed = query.flag("packed").unwrap_or(false);
-            let has_ranges = !is_packed && query.flag("slots").unwrap_or(true);
-            json_reply(&Cluster {
-                slots: has_ranges.then(|| ranges(&view.map)),
-                packed: is_packed.then(|| packed(&view.map)),
-                feature_version: Some(view.map.feature_version()),
-                rules: is_packed.then(|| self.routing_rules(&view.map, parts)).flatten(),
-                home_slots: Some(self.home_slots(&view.map, parts)),
-                ..cluster_body(&view.map, &self.shared.status)
-            })
-        };
-        if let Ok(tag) = HeaderValue::from_str(&format!("\"{idx}\"")) {
-            reply.headers_mut().insert(ETAG, tag);
-        }
-        reply
-    }
-
-    /// Returns the slot of each `single` namespace that the sender may see, by name.
-    fn home_slots(&self, map: &Map, parts: &Parts) -> BTreeMap<String, u16> {
-        let home =
-            |(id, _)| Some((self.shared.node.namespaces.name_of(id), map.home(id)?.number()));
-        let homes = map.layouts().filter_map(home);
-        homes.filter(|(name, _)| self.shows_namespace(name, parts)).collect()
-    }
-
-    /// Proposes `command` repeatedly until this node's map satisfies `is_done`. Returns false after
+    /// Proposes `command` repeatedly until this node's map satisfies `is_done`. Fails after
     /// [`COMMIT_TIMEOUT`]; the command may still commit later.
-    pub(crate) async fn propose(&self, command: &Command, is_done: impl Fn(&Map) -> bool) -> bool {
+    pub(crate) async fn propose(
+        &self,
+        command: &Command,
+        is_done: impl Fn(&Map) -> bool,
+    ) -> Result<(), Problem> {
         let decided = async {
             loop {
                 self.shared.shards.outbox.send_command(command.clone());
@@ -101,78 +50,123 @@ impl State {
                 }
             }
         };
-        timeout(COMMIT_TIMEOUT, decided).await.is_ok()
+        timeout(COMMIT_TIMEOUT, decided).await.map_err(|_| Problem::commit_timed_out())
     }
+}
 
-    /// Makes this node the sole voter, to recover from the permanent loss of a quorum.
-    pub(crate) async fn force_takeover(&self, query: &Query) -> Reply {
-        let status = &self.shared.status;
-        let Some(view) = status.view() else { return self.not_joined() };
-        if status.voter_status().has_quorum {
-            let detail = "the cluster has a quorum and a leader: a forced takeover is not needed";
-            return self.problem(409, "has-leader", detail);
-        }
-        let id = format!("{:032x}", view.map.cluster.0);
-        if query.text("confirm") != Some(&id) {
-            let detail = format!(
-                "this node would become the sole voter of its cluster. Acknowledged writes that \
-                 are not on a reachable node will be lost. If the other nodes are only \
-                 unreachable and keep running, there will be two clusters until they reconnect, \
-                 and theirs is then discarded: stop them first. To proceed, pass confirm={id}"
-            );
-            return self.problem(409, "not-confirmed", &detail);
-        }
-        let before = view.map.cluster_incarnation;
-        let is_done = |map: &Map| map.cluster_incarnation > before;
-        let decided = async {
-            loop {
-                self.shared.shards.outbox.take_over();
-                if timeout(RESEND_INTERVAL, status.await_map(is_done)).await.is_ok() {
-                    return;
-                }
+/// Returns the map. With `after` and `wait`, first waits for a newer one.
+pub(crate) async fn cluster(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, parts, query, .. } = call;
+    let Ok(after) = query.parsed("after") else {
+        let detail = "after must be the index of a map, as in after=7&wait=30s";
+        return Err(Problem::bad_parameter(detail));
+    };
+    if let Some(after) = after {
+        let deadline = Instant::now() + query.duration("wait").unwrap_or_default().min(WAIT_MAX);
+        // Respond with the current map even if no newer one arrives. Wait in steps so that a
+        // long poll does not delay shutdown.
+        while !state.shared.node.process.is_draining.load(Relaxed) {
+            let step = deadline.min(Instant::now() + SHUTDOWN_POLL_INTERVAL);
+            let newer = timeout_at(step, state.shared.status.await_newer(after)).await;
+            if newer.is_ok() || step == deadline {
+                break;
             }
-        };
-        match timeout(COMMIT_TIMEOUT, decided).await.ok().and_then(|()| status.view()) {
-            Some(view) => json_reply(&cluster_body(&view.map, status)),
-            None => self.commit_timed_out(),
         }
     }
-
-    pub(crate) fn commit_timed_out(&self) -> Reply {
-        let detail = "timed out waiting for the cluster to commit the change, which may still take effect: \
-             a quorum of voters must be running; check GET /v1/cluster and retry";
-        self.problem(503, "undecided", detail)
-    }
-
-    /// Returns the slot and owners of `key`, which is percent-encoded.
-    pub(crate) fn locate(&self, key: &str, query: &Query) -> Reply {
-        let Some((namespace, _)) = self.resolve_namespace(query.text("ns")) else {
-            return self.no_such_namespace();
-        };
-        let Some(view) = self.shared.status.view() else { return self.not_joined() };
-        let key: Vec<u8> = percent_encoding::percent_decode_str(key).collect();
-        let slot = self.shared.node.layouts().slot_of(namespace, &key);
-        let config = view.map.slot(slot);
-        let node = |member: Member| {
-            let record = view.map.node(member.node).filter(|_| view.map.is_alive(member))?;
-            Some(cluster_node(&view.map, member.node, record))
-        };
-        let natural = ring_owners(&view.map, slot);
-        let names = natural.iter().filter_map(|member| view.map.node(member.node));
-        let others = config.isr.iter().filter(|member| Some(**member) != config.primary);
-        json_reply(&Location {
-            slot: slot.number(),
-            index: view.map.idx.0,
-            primary: config.primary.and_then(node),
-            replicas: others.copied().filter_map(node).collect(),
-            natural: names.map(|record| record.name.to_string()).collect(),
-            why: reason(&view.map, slot, &natural),
+    let view = state.view()?;
+    let idx = view.map.idx.0;
+    let is_known = parts
+        .headers
+        .get(IF_NONE_MATCH)
+        .is_some_and(|list| matches_version(list.as_bytes(), idx, Comparison::Weak));
+    let mut reply = if is_known {
+        let mut reply = json_reply(&());
+        *reply.body_mut() = String::new().into();
+        *reply.status_mut() = StatusCode::NOT_MODIFIED;
+        reply
+    } else {
+        let is_packed = query.flag("packed").unwrap_or(false);
+        let has_ranges = !is_packed && query.flag("slots").unwrap_or(true);
+        json_reply(&Cluster {
+            slots: has_ranges.then(|| ranges(&view.map)),
+            packed: is_packed.then(|| packed(&view.map)),
+            feature_version: Some(view.map.feature_version()),
+            rules: is_packed.then(|| routing_rules(state, &view.map, parts)).flatten(),
+            home_slots: Some(home_slots(state, &view.map, parts)),
+            ..cluster_body(&view.map, &state.shared.status)
         })
+    };
+    if let Ok(tag) = HeaderValue::from_str(&format!("\"{idx}\"")) {
+        reply.headers_mut().insert(ETAG, tag);
     }
+    Ok(reply)
+}
 
-    pub(crate) fn not_joined(&self) -> Reply {
-        self.problem(503, "joining", "this node has not joined a cluster yet: retry shortly")
+/// Returns the slot of each `single` namespace that the sender may see, by name.
+fn home_slots(state: &State, map: &Map, parts: &Parts) -> BTreeMap<String, u16> {
+    let home = |(id, _)| Some((state.shared.node.namespaces.name_of(id), map.home(id)?.number()));
+    let homes = map.layouts().filter_map(home);
+    homes.filter(|(name, _)| state.shows_namespace(name, parts)).collect()
+}
+
+/// Makes this node the sole voter, to recover from the permanent loss of a quorum.
+pub(crate) async fn force_takeover(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, query, .. } = call;
+    let status = &state.shared.status;
+    let view = state.view()?;
+    if status.voter_status().has_quorum {
+        let detail = "the cluster has a quorum and a leader: a forced takeover is not needed";
+        return Err(Problem::new(409, "has-leader", detail));
     }
+    let id = format!("{:032x}", view.map.cluster.0);
+    if query.text("confirm") != Some(&id) {
+        let detail = format!(
+            "this node would become the sole voter of its cluster. Acknowledged writes that \
+             are not on a reachable node will be lost. If the other nodes are only \
+             unreachable and keep running, there will be two clusters until they reconnect, \
+             and theirs is then discarded: stop them first. To proceed, pass confirm={id}"
+        );
+        return Err(Problem::new(409, "not-confirmed", &detail));
+    }
+    let before = view.map.cluster_incarnation;
+    let is_done = |map: &Map| map.cluster_incarnation > before;
+    let decided = async {
+        loop {
+            state.shared.shards.outbox.take_over();
+            if timeout(RESEND_INTERVAL, status.await_map(is_done)).await.is_ok() {
+                return;
+            }
+        }
+    };
+    match timeout(COMMIT_TIMEOUT, decided).await.ok().and_then(|()| status.view()) {
+        Some(view) => Ok(json_reply(&cluster_body(&view.map, status))),
+        None => Err(Problem::commit_timed_out()),
+    }
+}
+
+/// Returns the slot and owners of `key`, which is percent-encoded.
+pub(crate) async fn locate(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, name: key, query, .. } = call;
+    let (namespace, _) = state.resolve_namespace(query.text("ns"))?;
+    let view = state.view()?;
+    let key: Vec<u8> = percent_encoding::percent_decode_str(key).collect();
+    let slot = state.shared.node.layouts().slot_of(namespace, &key);
+    let config = view.map.slot(slot);
+    let node = |member: Member| {
+        let record = view.map.node(member.node).filter(|_| view.map.is_alive(member))?;
+        Some(cluster_node(&view.map, member.node, record))
+    };
+    let natural = ring_owners(&view.map, slot);
+    let names = natural.iter().filter_map(|member| view.map.node(member.node));
+    let others = config.isr.iter().filter(|member| Some(**member) != config.primary);
+    Ok(json_reply(&Location {
+        slot: slot.number(),
+        index: view.map.idx.0,
+        primary: config.primary.and_then(node),
+        replicas: others.copied().filter_map(node).collect(),
+        natural: names.map(|record| record.name.to_string()).collect(),
+        why: reason(&view.map, slot, &natural),
+    }))
 }
 
 fn cluster_body(map: &Map, status: &MemberStatus) -> Cluster {

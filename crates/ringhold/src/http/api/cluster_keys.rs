@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringhold_node::commands::http::not_served;
 use ringhold_node::commands::keys::keyspace::{ScanCursor, ScanPosition};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::SLOTS;
@@ -12,7 +11,7 @@ use ringhold_wire::resp::reply::{Decoder, Item, Limits};
 use super::keys::KeysQuery;
 use super::operations::Operation;
 use crate::http::LocalDispatcher;
-use crate::http::routes::{Reply, State};
+use crate::http::routes::State;
 
 /// Decoder limits for replies to internal commands, which are trusted.
 pub(super) const LIMITS: Limits =
@@ -20,72 +19,62 @@ pub(super) const LIMITS: Limits =
 /// Number of keys scanned per deletion step.
 const STEP_KEYS: u64 = 1000;
 
-impl State {
-    /// Returns one page of keys and the start of the next page, or `None` if some slots are
-    /// unavailable.
-    pub(crate) async fn cluster_key_page(
-        &self,
-        namespace: NamespaceId,
-        params: &KeysQuery,
-    ) -> Option<(Vec<Vec<u8>>, Option<ScanCursor>)> {
-        let from = ScanCursor::of_number(params.cursor)?;
-        // If keys move during the scan, a cursor from these rules starts over.
-        let finder = self.shared.node.layouts().finder(namespace);
-        let found = self.local.scan(namespace, from, &params.prefix, params.limit).await?;
-        let (mut keys, mut next) = found;
-        let position_of =
-            |key: &[u8]| ScanPosition::of_key(key, &finder, self.shared.node.hash_seed);
-        keys.sort_by_cached_key(|key| position_of(key));
-        let limit = usize::try_from(params.limit).unwrap_or(usize::MAX);
-        if let Some(key) = keys.get(limit) {
-            // Keys at the same position must be on the same page, or the cursor would skip one of
-            // them.
-            let place = position_of(key);
-            let end = keys.partition_point(|key| position_of(key) < place);
-            if end > 0 {
-                keys.truncate(end);
-                next = Some(ScanCursor::at(place, &finder));
-            }
+/// Returns one page of keys and the start of the next page, or `None` if some slots are
+/// unavailable.
+pub(crate) async fn cluster_key_page(
+    state: &State,
+    namespace: NamespaceId,
+    params: &KeysQuery,
+) -> Option<(Vec<Vec<u8>>, Option<ScanCursor>)> {
+    let from = ScanCursor::of_number(params.cursor)?;
+    // If keys move during the scan, a cursor from these rules starts over.
+    let finder = state.shared.node.layouts().finder(namespace);
+    let found = state.local.scan(namespace, from, &params.prefix, params.limit).await?;
+    let (mut keys, mut next) = found;
+    let position_of = |key: &[u8]| ScanPosition::of_key(key, &finder, state.shared.node.hash_seed);
+    keys.sort_by_cached_key(|key| position_of(key));
+    let limit = usize::try_from(params.limit).unwrap_or(usize::MAX);
+    if let Some(key) = keys.get(limit) {
+        // Keys at the same position must be on the same page, or the cursor would skip one of
+        // them.
+        let place = position_of(key);
+        let end = keys.partition_point(|key| position_of(key) < place);
+        if end > 0 {
+            keys.truncate(end);
+            next = Some(ScanCursor::at(place, &finder));
         }
-        Some((keys, next))
     }
+    Some((keys, next))
+}
 
-    pub(crate) fn not_served(&self) -> Reply {
-        let refusal = not_served();
-        self.problem(refusal.status, refusal.code, refusal.detail)
-    }
-
-    /// Deletes matching keys across the cluster until none remain or the operation is canceled.
-    /// Returns whether none remain.
-    pub(crate) async fn clear_cluster_keys(
-        &self,
-        operation: &Operation,
-        namespace: NamespaceId,
-        prefix: &[u8],
-    ) -> bool {
-        let mut place = Some(ScanCursor::START);
-        while let Some(from) = place.filter(|_| !operation.is_cancelled()) {
-            let page = self.local.scan(namespace, from, prefix, STEP_KEYS).await;
-            let Some((keys, next)) = page else {
-                // Some slots are temporarily unavailable: retry.
-                tokio::task::yield_now().await;
-                continue;
-            };
-            if !keys.is_empty() {
-                let mut args = vec![&b"UNLINK"[..]];
-                args.extend(keys.iter().map(Vec::as_slice));
-                let reply = self.command(namespace, &args).await;
-                let Ok(Some(reply)) = Decoder::new(LIMITS).decode(&reply) else { continue };
-                let Item::Integer(deleted) = reply.head else { continue };
-                operation.deleted.fetch_add(u64::try_from(deleted).unwrap_or(0), Relaxed);
-            }
-            operation
-                .slots_done
-                .store(next.map_or(SLOTS, |next| next.position.slot.number()), Relaxed);
-            place = next;
+/// Deletes matching keys across the cluster until none remain or the operation is canceled.
+/// Returns whether none remain.
+pub(crate) async fn clear_cluster_keys(
+    state: &State,
+    operation: &Operation,
+    namespace: NamespaceId,
+    prefix: &[u8],
+) -> bool {
+    let mut place = Some(ScanCursor::START);
+    while let Some(from) = place.filter(|_| !operation.is_cancelled()) {
+        let page = state.local.scan(namespace, from, prefix, STEP_KEYS).await;
+        let Some((keys, next)) = page else {
+            // Some slots are temporarily unavailable: retry.
+            tokio::task::yield_now().await;
+            continue;
+        };
+        if !keys.is_empty() {
+            let mut args = vec![&b"UNLINK"[..]];
+            args.extend(keys.iter().map(Vec::as_slice));
+            let reply = state.command(namespace, &args).await;
+            let Ok(Some(reply)) = Decoder::new(LIMITS).decode(&reply) else { continue };
+            let Item::Integer(deleted) = reply.head else { continue };
+            operation.deleted.fetch_add(u64::try_from(deleted).unwrap_or(0), Relaxed);
         }
-        place.is_none()
+        operation.slots_done.store(next.map_or(SLOTS, |next| next.position.slot.number()), Relaxed);
+        place = next;
     }
+    place.is_none()
 }
 
 impl LocalDispatcher {

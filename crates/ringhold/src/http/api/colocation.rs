@@ -9,10 +9,8 @@ use hyper::http::request::Parts;
 use ringhold_cluster::codec::{Decode, Encode};
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::colocation::{
-    Colocation, ColocationChange, Obstacle, PREFIX_LEN_MAX, Preferences, RULES_MAX, Reason, Rule,
-    RuleSet,
+    Colocation, Obstacle, PREFIX_LEN_MAX, Preferences, RULES_MAX, Reason, Rule, RuleSet,
 };
-use ringhold_cluster::map::command::Command;
 use ringhold_node::auth::{KeyAccess, Permission, Target};
 use ringhold_node::colocation::size::Size;
 use ringhold_node::state::NodeState;
@@ -23,121 +21,114 @@ use ringhold_wire::resp::table::CommandId;
 use tokio::time::{Instant, timeout_at};
 
 use super::cluster_keys::LIMITS;
+use super::layouts::refuse_below;
+use super::namespace_settings::SettingsBody;
 use crate::bodies::{self, ColocationRule, ColocationSettings, Home, RoutingRules};
 use crate::http::access::principal;
-use crate::http::routes::{Reply, State, json_reply};
+use crate::http::problem::Problem;
+use crate::http::routes::{Call, Reply, State, json_reply};
 
 /// How long a request waits for the sizes of the rules.
 const SIZES_TIMEOUT: Duration = Duration::from_secs(2);
+const ALONE: &str = "a lone node has all keys together: the rules apply once another node joins";
 
-impl State {
-    pub(crate) async fn colocation(&self, parts: &Parts) -> Reply {
-        let Some(view) = self.shared.status.view() else { return self.not_joined() };
-        let (map, deadline) = (&view.map, Instant::now() + SIZES_TIMEOUT);
-        let mut namespaces = Vec::new();
-        for (&id, record) in &map.colocations().namespaces {
-            let rules =
-                BTreeSet::from_iter(record.wanted().iter().chain(record.in_force()).cloned());
-            if rules.is_empty() || map.home(id).is_some() || !may_list(id, parts) {
-                continue;
-            }
-            let (slot, sizes) =
-                (Slot::home_of(id), self.rule_sizes(id, deadline).await.unwrap_or_default());
-            namespaces.push(Home {
-                name: self.shared.node.namespaces.name_of(id),
-                slot: slot.number(),
-                node: map
-                    .slot(slot)
-                    .primary
-                    .and_then(|it| Some(map.node(it.node)?.name.to_string())),
-                rules: rules.iter().map(|it| rule_body(it, record, &sizes)).collect(),
-                obstacle: match record.next_step() {
-None => None,
-Some(_) if !self.shared.shards.is_routed() => Some("a lone node has all keys together: the rules apply once another node joins".into()),
-Some(_) => record.obstacle.as_ref().map(describe),
-},
-            });
+pub(crate) async fn colocation(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, parts, .. } = call;
+    let view = state.view()?;
+    let (map, deadline) = (&view.map, Instant::now() + SIZES_TIMEOUT);
+    let mut namespaces = Vec::new();
+    for (&id, record) in &map.colocations().namespaces {
+        let rules = BTreeSet::from_iter(record.wanted().iter().chain(record.in_force()).cloned());
+        if rules.is_empty() || map.home(id).is_some() || !may_list(id, parts) {
+            continue;
         }
-        json_reply(&bodies::Colocation { namespaces })
+        let (slot, sizes) =
+            (Slot::home_of(id), rule_sizes(state, id, deadline).await.unwrap_or_default());
+        namespaces.push(Home {
+            name: state.shared.node.namespaces.name_of(id),
+            slot: slot.number(),
+            node: map.slot(slot).primary.and_then(|it| Some(map.node(it.node)?.name.to_string())),
+            rules: rules.iter().map(|it| rule_body(it, record, &sizes)).collect(),
+            obstacle: match record.next_step() {
+                None => None,
+                Some(_) if !state.shared.shards.is_routed() => Some(ALONE.into()),
+                Some(_) => record.obstacle.as_ref().map(describe),
+            },
+        });
     }
+    Ok(json_reply(&bodies::Colocation { namespaces }))
+}
 
-    /// Describes the rule that keeps `key` in its home.
-    pub(super) async fn rule_of(&self, id: NamespaceId, key: &[u8]) -> Option<ColocationRule> {
-        let finder = self.shared.node.layouts().finder(id);
-        let (rule, record) = finder.rule_of(key).zip(finder.record())?;
-        let sizes = self.rule_sizes(id, Instant::now() + SIZES_TIMEOUT).await;
-        Some(rule_body(rule, record, &sizes.unwrap_or_default()))
-    }
+/// Describes the rule that keeps `key` in its home.
+pub(super) async fn rule_of(state: &State, id: NamespaceId, key: &[u8]) -> Option<ColocationRule> {
+    let finder = state.shared.node.layouts().finder(id);
+    let (rule, record) = finder.rule_of(key).zip(finder.record())?;
+    let sizes = rule_sizes(state, id, Instant::now() + SIZES_TIMEOUT).await;
+    Some(rule_body(rule, record, &sizes.unwrap_or_default()))
+}
 
-    async fn rule_sizes(&self, id: NamespaceId, deadline: Instant) -> Option<BTreeMap<Rule, Size>> {
-        self.ask_home(id, &[], deadline).await
-    }
+async fn rule_sizes(
+    state: &State,
+    id: NamespaceId,
+    deadline: Instant,
+) -> Option<BTreeMap<Rule, Size>> {
+    ask_home(state, id, &[], deadline).await
+}
 
-    /// Sends `CLUSTER HOME` with `more` arguments to the primary of a namespace's home.
-    pub(super) async fn ask_home<T: Decode>(
-        &self,
-        id: NamespaceId,
-        more: &[&[u8]],
-        deadline: Instant,
-    ) -> Option<T> {
-        let first = [b"CLUSTER", &b"HOME"[..], &Slot::home_of(id).to_bytes(), &id.to_bytes()];
-        let args = [&first, more].concat();
-        let reply = timeout_at(deadline, self.command(id, &args)).await.ok()?;
-        let Item::Bulk(bytes) = Decoder::new(LIMITS).decode(&reply).ok()??.head else {
-            return None;
-        };
-        Decode::from_bytes(bytes).ok()
-    }
+/// Sends `CLUSTER HOME` with `more` arguments to the primary of a namespace's home.
+pub(super) async fn ask_home<T: Decode>(
+    state: &State,
+    id: NamespaceId,
+    more: &[&[u8]],
+    deadline: Instant,
+) -> Option<T> {
+    let first = [b"CLUSTER", &b"HOME"[..], &Slot::home_of(id).to_bytes(), &id.to_bytes()];
+    let args = [&first, more].concat();
+    let reply = timeout_at(deadline, state.command(id, &args)).await.ok()?;
+    let Item::Bulk(bytes) = Decoder::new(LIMITS).decode(&reply).ok()??.head else {
+        return None;
+    };
+    Decode::from_bytes(bytes).ok()
+}
 
-    pub(super) fn routing_rules(&self, map: &Map, parts: &Parts) -> Option<RoutingRules> {
-        let all = Some(map.colocations()).filter(|it| !it.namespaces.is_empty())?;
-        let mut body =
-            RoutingRules { version: Some(all.wanted_ver.0), namespaces: BTreeMap::new() };
-        for &id in all.namespaces.keys() {
-            let (name, rules) = (self.shared.node.namespaces.name_of(id), all.possible_rules(id));
-            if rules.is_empty() || !self.shows_namespace(&name, parts) {
-                continue;
-            }
-            if may_list(id, parts) {
-                body.namespaces.insert(
-                    name,
-                    STANDARD.encode([Slot::home_of(id).to_bytes(), rules.to_bytes()].concat()),
-                );
-            } else {
-                body.version = None;
-            }
+pub(super) fn routing_rules(state: &State, map: &Map, parts: &Parts) -> Option<RoutingRules> {
+    let all = Some(map.colocations()).filter(|it| !it.namespaces.is_empty())?;
+    let mut body = RoutingRules { version: Some(all.wanted_ver.0), namespaces: BTreeMap::new() };
+    for &id in all.namespaces.keys() {
+        let (name, rules) = (state.shared.node.namespaces.name_of(id), all.possible_rules(id));
+        if rules.is_empty() || !state.shows_namespace(&name, parts) {
+            continue;
         }
-        Some(body)
+        if may_list(id, parts) {
+            body.namespaces.insert(
+                name,
+                STANDARD.encode([Slot::home_of(id).to_bytes(), rules.to_bytes()].concat()),
+            );
+        } else {
+            body.version = None;
+        }
     }
+    Some(body)
+}
 
-    /// Returns the preferences that `settings` ask for, unless the namespace has them already.
-    pub(super) fn check_colocation(
-        &self,
-        name: &str,
-        settings: Option<&ColocationSettings>,
-    ) -> Result<Option<Preferences>, Box<Reply>> {
-        let wanted = settings
-            .map(parse)
-            .transpose()
-            .map_err(|why| self.problem(400, "bad-parameter", &why))?;
-        let node = &self.shared.node;
-        let current =
-            node.namespaces.id_of(name).map(|id| preferences_of(id, node)).unwrap_or_default();
-        let Some(wanted) = wanted.filter(|it| *it != current) else { return Ok(None) };
-        self.refuse_below(4).map_or(Ok(Some(wanted)), |refusal| Err(Box::new(refusal)))
+/// Returns the preferences that a request asks for, unless the namespace has them already.
+pub(super) fn check_colocation(
+    state: &State,
+    name: &str,
+    body: &SettingsBody,
+) -> Result<Option<Preferences>, Problem> {
+    let (node, mut settings) = (&state.shared.node, body.colocation.clone());
+    let id = node.namespaces.id_of(name);
+    if let Some(edit) = &body.colocation_edit {
+        settings =
+            Some(edit.applied_to(settings.or_else(|| settings_of(id?, node)).unwrap_or_default()));
     }
-
-    pub(super) async fn put_colocation(
-        &self,
-        namespace: NamespaceId,
-        wanted: Preferences,
-    ) -> Result<(), Reply> {
-        let change = ColocationChange::Configure { preferences: Box::new(wanted.clone()) };
-        let is_done =
-            |map: &Map| map.colocation(namespace).is_some_and(|it| it.preferences == wanted);
-        let is_committed = self.propose(&Command::Colocate { namespace, change }, is_done).await;
-        is_committed.then_some(()).ok_or_else(|| self.commit_timed_out())
-    }
+    let wanted =
+        settings.as_ref().map(parse).transpose().map_err(|why| Problem::bad_parameter(&why))?;
+    let current = id.map(|id| preferences_of(id, node)).unwrap_or_default();
+    let Some(wanted) = wanted.filter(|it| *it != current) else { return Ok(None) };
+    refuse_below(state, 4)?;
+    Ok(Some(wanted))
 }
 
 /// A learned rule is a part of some key, or all of it.

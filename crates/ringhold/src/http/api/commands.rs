@@ -24,16 +24,16 @@ use ringhold_wire::resp::table::{CommandId, Flags, find};
 use schemars::JsonSchema;
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::bodies::{ByteString, TruncatedString};
 use crate::http::access::principal;
+use crate::http::idempotency::claim::{claim_tag, run_once};
 use crate::http::idempotency::client_gone;
 use crate::http::local_dispatch::RequestOutput;
-use crate::http::query::Query;
+use crate::http::problem::Problem;
 use crate::http::request_body::parse_json;
-use crate::http::routes::{Reply, State, text_reply};
-use crate::http::server::upload::Upload;
+use crate::http::routes::{Call, Reply, State, text_reply};
 
 /// Size limit in bytes for the body and for the reply to a read, unless two values of `--max-value`
 /// are more.
@@ -86,148 +86,120 @@ struct Command(#[schemars(with = "Vec<JsonArgument>", length(min = 1))] Encoded)
 struct Transaction(Encoded);
 struct Argument(Vec<u8>);
 
-impl State {
-    /// Executes the command or transaction in the request's body.
-    pub(crate) async fn run_command(
-        &self,
-        namespace: Option<&str>,
-        parts: &Parts,
-        query: &Query,
-        body: Upload,
-    ) -> Reply {
-        let len_max = LEN_MAX.max(2 * self.shared.node.geometry.value_len_max);
-        let body = match self.json_body(parts, body, len_max).await {
-            Ok(body) => body,
-            Err(reply) => return reply,
-        };
-        let Some((namespace, _)) = self.resolve_namespace(namespace) else {
-            return self.no_such_namespace();
-        };
-        let Ok(string_len_max) = query.parsed("truncate") else {
-            return self.problem(400, "bad-parameter", "truncate must be a number of bytes");
-        };
-        let request = match parse(&body.bytes) {
-            Ok(request) => Encoded { string_len_max, ..request },
-            Err(why) => return self.problem(400, "bad-body", &format!("{why}; {EXAMPLE}")),
-        };
-        if request.needs_connection {
-            return self.problem(400, NEEDS_CONNECTION, NEEDS_CONNECTION_DETAIL);
-        }
-        if request.is_transaction && !self.shared.node.disabled_commands.allow_transactions() {
-            // Without `MULTI`, the commands would run one by one.
-            return self.problem(400, "unknown-command", "MULTI or EXEC is disabled on this node");
-        }
-        if let Some(refusal) = self.check_sender(&request, parts) {
-            return refusal;
-        }
-        let tag = self.idempotency_tag(
-            parts,
-            &[b"command", &namespace.0.to_le_bytes()],
-            &[&request.bytes],
-        );
-        let run = |bytes: &[u8]| {
-            let session = self.local.serve_commands(namespace, bytes, Some(principal(parts)));
-            let may_block = request.may_block;
-            async move {
-                match may_block {
-                    true => session.response_unless(client_gone(parts)).await,
-                    false => session.response().await,
-                }
-            }
-        };
-        let id = tag.or_else(|| SentId::parse(parts.headers.get(HEADER)?.as_bytes()));
-        if let Some(id) = id {
-            let mut tagged = request.bytes.clone();
-            id.wrap_command(&mut tagged, request.last_start);
-            let output = run(&tagged).await;
-            if tag.is_none() || !is_unsupported(&output.bytes) {
-                return self.response_to(&request, output, len_max);
+/// Executes the command or transaction in the request's body.
+pub(crate) async fn run_command(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, name, parts, query, body } = call;
+    let len_max = LEN_MAX.max(2 * state.shared.node.geometry.value_len_max);
+    let body = state.json_body(parts, body, len_max).await?;
+    let (namespace, _) = state.resolve_namespace(Some(name))?;
+    let Ok(string_len_max) = query.parsed("truncate") else {
+        return Err(Problem::bad_parameter("truncate must be a number of bytes"));
+    };
+    let request = match parse(&body.bytes) {
+        Ok(request) => Encoded { string_len_max, ..request },
+        Err(why) => return Err(Problem::new(400, "bad-body", &format!("{why}; {EXAMPLE}"))),
+    };
+    if request.needs_connection {
+        return Err(Problem::new(400, NEEDS_CONNECTION, NEEDS_CONNECTION_DETAIL));
+    }
+    if request.is_transaction && !state.shared.node.disabled_commands.allow_transactions() {
+        // Without `MULTI`, the commands would run one by one.
+        return Err(Problem::new(400, "unknown-command", "MULTI or EXEC is disabled on this node"));
+    }
+    check_sender(state, &request, parts)?;
+    let tag =
+        state.idempotency_tag(parts, &[b"command", &namespace.0.to_le_bytes()], &[&request.bytes]);
+    let run = |bytes: &[u8]| {
+        let session = state.local.serve_commands(namespace, bytes, Some(principal(parts)));
+        let may_block = request.may_block;
+        async move {
+            match may_block {
+                true => session.response_unless(client_gone(parts)).await,
+                false => session.response().await,
             }
         }
-        let untagged = async { self.response_to(&request, run(&request.bytes).await, len_max) };
-        match tag {
-            Some(_) => self.run_once(self.claim_tag(parts, &request.bytes), parts, untagged).await,
-            None => untagged.await,
+    };
+    let id = tag.or_else(|| SentId::parse(parts.headers.get(HEADER)?.as_bytes()));
+    if let Some(id) = id {
+        let mut tagged = request.bytes.clone();
+        id.wrap_command(&mut tagged, request.last_start);
+        let output = run(&tagged).await;
+        if tag.is_none() || !is_unsupported(&output.bytes) {
+            return response_to(state, &request, output, len_max);
         }
     }
-
-    fn response_to(&self, request: &Encoded, output: RequestOutput, len_max: usize) -> Reply {
-        // A write may have removed what it returns. The node has rolled it back if the reply
-        // exceeds its own limit.
-        let len_max = if request.is_write { usize::MAX } else { len_max };
-        let Some(replies) = output.into_bytes(len_max) else {
-            let limit = ByteSize::from(len_max);
-            let detail = format!("executed, but the reply exceeds {limit}: request less at a time");
-            return self.unreported(request, &detail);
-        };
-        if replies.is_empty() { self.session_ended() } else { self.result_of(request, &replies) }
+    let untagged = async { response_to(state, &request, run(&request.bytes).await, len_max) };
+    match tag {
+        Some(_) => run_once(state, claim_tag(state, parts, &request.bytes), parts, untagged).await,
+        None => untagged.await,
     }
+}
 
-    /// Builds the error for a waiting command whose session was closed.
-    pub(super) fn session_ended(&self) -> Reply {
-        if !self.shared.node.process.is_draining.load(Relaxed) {
-            return self.access_problem(AccessError::Unauthorized);
+fn response_to(
+    state: &State,
+    request: &Encoded,
+    output: RequestOutput,
+    len_max: usize,
+) -> Result<Reply, Problem> {
+    // A write may have removed what it returns. The node has rolled it back if the reply
+    // exceeds its own limit.
+    let len_max = if request.is_write { usize::MAX } else { len_max };
+    let Some(replies) = output.into_bytes(len_max) else {
+        let limit = ByteSize::from(len_max);
+        let detail = format!("executed, but the reply exceeds {limit}: request less at a time");
+        return Err(unreported(request, &detail));
+    };
+    if replies.is_empty() { Err(session_ended(state)) } else { result_of(request, &replies) }
+}
+
+/// Builds the error for a waiting command whose session was closed.
+pub(super) fn session_ended(state: &State) -> Problem {
+    if !state.shared.node.process.is_draining.load(Relaxed) {
+        return AccessError::Unauthorized.into();
+    }
+    Problem::new(503, "not-served", "the node is shutting down: retry on another node")
+}
+
+/// Refuses a user who was deleted during the upload, or who may not open a transaction.
+fn check_sender(state: &State, request: &Encoded, parts: &Parts) -> Result<(), Problem> {
+    let (node, sender) = (&state.shared.node, principal(parts));
+    let user = node.users.current(&sender.user).ok_or(AccessError::Unauthorized)?;
+    let needed = [CommandId::Multi, CommandId::Exec].map(|id| Permission::of(id, b""));
+    let denial = needed.iter().find_map(|it| user.check(*it, Target::Nothing).err());
+    let Some(denial) = denial.filter(|_| request.is_transaction) else { return Ok(()) };
+    denial.record(&user, "http", &sender.address, node);
+    Err(Problem::new(403, "forbidden", &denial.message(&user, node)))
+}
+
+/// Builds the response from the last of the `replies`, or from the first that is an error.
+fn result_of(request: &Encoded, mut replies: &[u8]) -> Result<Reply, Problem> {
+    while let Ok(Some(reply)) = Decoder::new(LIMITS).decode(replies) {
+        replies = &replies[reply.bytes.len()..];
+        if let Item::Error(error) = reply.head {
+            let class =
+                if request.is_script { classify_script(error) } else { classify_command(error) };
+            let detail = String::from_utf8_lossy(error);
+            return Err(match class.code {
+                SCRIPT_ERROR => Problem::after_writes(class.status, class.code, &detail),
+                code => Problem::new(class.status, code, &detail),
+            });
         }
-        self.problem(503, "not-served", "the node is shutting down: retry on another node")
-    }
-
-    /// Refuses a user who was deleted during the upload, or who may not open a transaction.
-    fn check_sender(&self, request: &Encoded, parts: &Parts) -> Option<Reply> {
-        let (node, sender) = (&self.shared.node, principal(parts));
-        let Some(user) = node.users.current(&sender.user) else {
-            return Some(self.access_problem(AccessError::Unauthorized));
-        };
-        let needed = [CommandId::Multi, CommandId::Exec].map(|id| Permission::of(id, b""));
-        let denial = needed.iter().find_map(|it| user.check(*it, Target::Nothing).err());
-        let denial = denial.filter(|_| request.is_transaction)?;
-        denial.record(&user, "http", &sender.address, node);
-        Some(self.problem(403, "forbidden", &denial.message(&user, node)))
-    }
-
-    /// Builds the response from the last of the `replies`, or from the first that is an error.
-    fn result_of(&self, request: &Encoded, mut replies: &[u8]) -> Reply {
-        while let Ok(Some(reply)) = Decoder::new(LIMITS).decode(replies) {
-            replies = &replies[reply.bytes.len()..];
-            if let Item::Error(error) = reply.head {
-                let class = if request.is_script {
-                    classify_script(error)
-                } else {
-                    classify_command(error)
-                };
-                let detail = String::from_utf8_lossy(error);
-                return match class.code {
-                    SCRIPT_ERROR => self.problem_after_writes(class.status, class.code, &detail),
-                    code => self.problem(class.status, code, &detail),
-                };
-            }
-            if replies.is_empty() {
-                let mut json = "{\"result\":".to_owned();
-                let len_max = request.string_len_max.unwrap_or(usize::MAX);
-                let write = |bytes: &[u8], out: &mut String| write_truncated(bytes, len_max, out);
-                write_reply(&mut reply.items(), &write, &mut json);
-                return text_reply("application/json", json + "}\n");
-            }
-        }
-        self.unreported(
-            request,
-            "executed, but the reply is nested too deeply or has too long a line",
-        )
-    }
-
-    /// Builds the error for a request whose reply cannot be delivered.
-    fn unreported(&self, request: &Encoded, detail: &str) -> Reply {
-        match request.is_write {
-            true => self.problem_after_writes(500, "reply-too-large", detail),
-            false => self.problem(413, "reply-too-large", detail),
+        if replies.is_empty() {
+            let mut json = "{\"result\":".to_owned();
+            let len_max = request.string_len_max.unwrap_or(usize::MAX);
+            let write = |bytes: &[u8], out: &mut String| write_truncated(bytes, len_max, out);
+            write_reply(&mut reply.items(), &write, &mut json);
+            return Ok(text_reply("application/json", json + "}\n"));
         }
     }
+    Err(unreported(request, "executed, but the reply is nested too deeply or has too long a line"))
+}
 
-    /// Builds the error for a request that may have had effects.
-    pub(crate) fn problem_after_writes(&self, status: u16, code: &str, detail: &str) -> Reply {
-        let text = self.problem_text(status, code, detail);
-        let mut json: Value = serde_json::from_str(&text).unwrap_or_default();
-        json["outcome"] = "unknown".into();
-        self.problem(status, code, "").map(|_| json.to_string().into())
+/// Builds the error for a request whose reply cannot be delivered.
+fn unreported(request: &Encoded, detail: &str) -> Problem {
+    match request.is_write {
+        true => Problem::after_writes(500, "reply-too-large", detail),
+        false => Problem::new(413, "reply-too-large", detail),
     }
 }
 

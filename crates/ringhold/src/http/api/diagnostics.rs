@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hyper::http::request::Parts;
 use ringhold_cluster::codec::Decode;
 use ringhold_shard::diagnostics::{Cause, Explanation, Finding, Removal, SizingReport};
 use ringhold_store::sizing::{SIZE_PERCENTS, SizingCounts};
@@ -12,9 +11,10 @@ use ringhold_types::limits::KEY_LEN_MAX;
 use ringhold_wire::resp::reply::{Decoder, Item, Limits};
 use tokio::time::timeout;
 
+use super::colocation::rule_of;
 use crate::bodies::{self, Estimate, KeyField, NamespaceSizing, Sizing};
-use crate::http::query::Query;
-use crate::http::routes::{Reply, State, json_reply};
+use crate::http::problem::Problem;
+use crate::http::routes::{Call, Reply, json_reply};
 
 /// How long to wait for the key's primary. This covers a failover.
 const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -22,56 +22,55 @@ const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const LIMITS: Limits = Limits { bulk_len_max: 4096, elements_max: 1 };
 const TTL_ADVICE: &str = "Use a longer TTL if the value stays valid for longer.";
 
-impl State {
-    /// Explains the state of the percent-encoded `key`.
-    pub(crate) async fn explain(&self, key: &str, query: &Query) -> Reply {
-        let Some((namespace, name)) = self.resolve_namespace(query.text("ns")) else {
-            return self.no_such_namespace();
-        };
-        let key: Vec<u8> = percent_encoding::percent_decode_str(key).collect();
-        if key.len() > KEY_LEN_MAX {
-            let detail = format!("a key has at most {KEY_LEN_MAX} bytes");
-            return self.problem(414, "key-too-long", &detail);
-        }
-        let args = [&b"CLUSTER"[..], b"KEY-EXPLAIN", &key];
-        let bytes =
-            timeout(EXPLAIN_TIMEOUT, self.command(namespace, &args)).await.unwrap_or_default();
-        if bytes.starts_with(b"-ERR unknown") {
-            let detail = "the key's primary runs an older release that does not record removals";
-            return self.problem(501, "not-supported", detail);
-        }
-        let head = Decoder::new(LIMITS).decode(&bytes).ok().flatten().map(|reply| reply.head);
-        let Some(Item::Bulk(encoded)) = head else { return self.not_served() };
-        let Ok(explanation) = Explanation::from_bytes(encoded) else { return self.not_served() };
-        let node = &self.shared.node;
-        let now_ms = node.clock.wall(self.now()).unix().as_millis();
-        let Verdict { state, age_ms, summary, advice } = verdict(&explanation);
-        json_reply(&bodies::Explanation {
-            key: KeyField::of(&key),
-            namespace: name,
-            slot: node.layouts().slot_of(namespace, &key).number(),
-            node: explanation.node.to_string(),
-            state: state.to_owned(),
-            time_ms: age_ms.map(|age_ms| now_ms.saturating_sub(age_ms)),
-            summary,
-            advice: advice.map(str::to_owned),
-            rule: self.rule_of(namespace, &key).await,
-        })
+/// Explains the state of the percent-encoded `key`.
+pub(crate) async fn explain(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, name: key, query, .. } = call;
+    let (namespace, name) = state.resolve_namespace(query.text("ns"))?;
+    let key: Vec<u8> = percent_encoding::percent_decode_str(key).collect();
+    if key.len() > KEY_LEN_MAX {
+        let detail = format!("a key has at most {KEY_LEN_MAX} bytes");
+        return Err(Problem::new(414, "key-too-long", &detail));
     }
+    let args = [&b"CLUSTER"[..], b"KEY-EXPLAIN", &key];
+    let bytes = timeout(EXPLAIN_TIMEOUT, state.command(namespace, &args)).await.unwrap_or_default();
+    if bytes.starts_with(b"-ERR unknown") {
+        let detail = "the key's primary runs an older release that does not record removals";
+        return Err(Problem::new(501, "not-supported", detail));
+    }
+    let head = Decoder::new(LIMITS).decode(&bytes).ok().flatten().map(|reply| reply.head);
+    let Some(Item::Bulk(encoded)) = head else { return Err(Problem::not_served()) };
+    let Ok(explanation) = Explanation::from_bytes(encoded) else {
+        return Err(Problem::not_served());
+    };
+    let node = &state.shared.node;
+    let now_ms = node.clock.wall(state.now()).unix().as_millis();
+    let Verdict { state: found, age_ms, summary, advice } = verdict(&explanation);
+    Ok(json_reply(&bodies::Explanation {
+        key: KeyField::of(&key),
+        namespace: name,
+        slot: node.layouts().slot_of(namespace, &key).number(),
+        node: explanation.node.to_string(),
+        state: found.to_owned(),
+        time_ms: age_ms.map(|age_ms| now_ms.saturating_sub(age_ms)),
+        summary,
+        advice: advice.map(str::to_owned),
+        rule: rule_of(state, namespace, &key).await,
+    }))
+}
 
-    /// Estimates the hit ratios of all namespaces that have had entries.
-    pub(crate) async fn sizing(&self, parts: &Parts) -> Reply {
-        let replies = self.query_each_node(&[b"CLUSTER", b"SIZING"]).await;
-        let reports = replies.nodes.values().flatten();
-        let mut sums = BTreeMap::<_, SizingCounts>::new();
-        for report in reports.filter_map(|bytes| SizingReport::from_bytes(bytes).ok()) {
-            sums.entry(report.namespace).or_default().merge(&report.counts);
-        }
-        let mut namespaces = self.shared.node.namespaces.all();
-        namespaces.retain(|it| self.shows_namespace(&it.name, parts));
-        let rows = namespaces.iter().filter_map(|it| Some(sizing_of(&it.name, sums.get(&it.id)?)));
-        json_reply(&Sizing { namespaces: rows.collect(), unreported: replies.unreported })
+/// Estimates the hit ratios of all namespaces that have had entries.
+pub(crate) async fn sizing(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, parts, .. } = call;
+    let replies = state.query_each_node(&[b"CLUSTER", b"SIZING"]).await;
+    let reports = replies.nodes.values().flatten();
+    let mut sums = BTreeMap::<_, SizingCounts>::new();
+    for report in reports.filter_map(|bytes| SizingReport::from_bytes(bytes).ok()) {
+        sums.entry(report.namespace).or_default().merge(&report.counts);
     }
+    let mut namespaces = state.shared.node.namespaces.all();
+    namespaces.retain(|it| state.shows_namespace(&it.name, parts));
+    let rows = namespaces.iter().filter_map(|it| Some(sizing_of(&it.name, sums.get(&it.id)?)));
+    Ok(json_reply(&Sizing { namespaces: rows.collect(), unreported: replies.unreported }))
 }
 
 /// The presentation of a finding.

@@ -10,23 +10,23 @@ use hyper::header::{HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use ringhold_node::commands::keys::keyspace::{ScanCursor, ScanPosition, walk};
-use ringhold_shard::Key;
 use ringhold_shard::access::Access;
-use ringhold_shard::deletions;
+use ringhold_shard::{Key, deletions};
 use ringhold_store::entry::Decision;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_wire::http::decode::prefers_wait;
-use ringhold_wire::http::routes::{Resource, resource};
+use ringhold_wire::http::path::KeyPath;
 
+use super::cluster_keys::{clear_cluster_keys, cluster_key_page};
 use super::operations::{Operation, Subject};
 use crate::bodies::{KeyField, KeyPage};
 use crate::clock::Clock;
+use crate::http::problem::Problem;
 use crate::http::query::Query;
-use crate::http::routes::{Reply, State, json_reply};
+use crate::http::routes::{Call, Reply, State, json_reply};
 use crate::http::server::long_uri;
 use crate::http::server::read_body::ReceivedBody;
-use crate::http::server::upload::Upload;
 use crate::shared::Shared;
 
 /// Default and maximum number of keys on a page.
@@ -44,181 +44,172 @@ const FILL_LEASE: &str = ":fill-lease";
 /// Polling interval for a key whose fill lease is managed by another member.
 const REMOTE_LEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-impl State {
-    /// Receives the body of a key request, then executes the request as a worker would.
-    pub(crate) async fn key(&self, parts: &Parts, body: Upload) -> Reply {
-        let len_max = self.shared.node.geometry.value_len_max;
-        let reply = match self.receive(parts, body, len_max).await {
-            Ok(ReceivedBody::Bytes(body)) => self.serve_key(parts, &body.bytes).await,
-            Ok(ReceivedBody::Pages(body)) => {
-                let served = self.serve_received(parts, body).await;
-                self.or_internal(served)
-            }
-            Err(error) => {
-                let detail = "the body exceeds this node's value size limit (--max-value)";
-                return self.body_error(error, "value-too-large", detail);
-            }
-        };
-        match requested_wait(parts) {
-            Some(wait) if reply.status() == StatusCode::ACCEPTED => {
-                self.wait_for_fill(parts, wait, reply).await
-            }
-            _ => reply,
+/// Receives the body of a key request, then executes the request as a worker would.
+pub(crate) async fn key(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, parts, body, .. } = call;
+    let len_max = state.shared.node.geometry.value_len_max;
+    let detail = "the body exceeds this node's value size limit (--max-value)";
+    let received = state.receive(parts, body, len_max).await;
+    let reply = match received.map_err(|it| it.problem("value-too-large", detail))? {
+        ReceivedBody::Bytes(body) => serve_key(state, parts, &body.bytes).await?,
+        ReceivedBody::Pages(body) => or_internal(state.serve_received(parts, body).await)?,
+    };
+    match requested_wait(parts) {
+        Some(wait) if reply.status() == StatusCode::ACCEPTED => {
+            wait_for_fill(state, parts, wait, reply).await
         }
+        _ => Ok(reply),
     }
+}
 
-    async fn serve_key(&self, parts: &Parts, body: &[u8]) -> Reply {
-        let served = self.serve(parts, body).await;
-        self.or_internal(served)
-    }
+async fn serve_key(state: &State, parts: &Parts, body: &[u8]) -> Result<Reply, Problem> {
+    let served = state.serve(parts, body).await;
+    or_internal(served)
+}
 
-    fn or_internal(&self, served: Option<Reply>) -> Reply {
-        served.unwrap_or_else(|| {
-            self.problem(500, "internal", "failed to parse the internal response")
-        })
-    }
+fn or_internal(served: Option<Reply>) -> Result<Reply, Problem> {
+    served.ok_or_else(|| Problem::new(500, "internal", "failed to parse the internal response"))
+}
 
-    /// Retries each time the key's fill lease ends, until the status is no longer 202 or `wait` has
-    /// elapsed.
-    async fn wait_for_fill(&self, parts: &Parts, wait: Duration, mut reply: Reply) -> Reply {
-        let Some(Resource::Key { namespace, key }) = resource(long_uri::path(parts)) else {
-            return reply;
-        };
-        let bytes: Vec<u8> =
-            percent_encoding::percent_decode_str(key.strip_suffix(FILL_LEASE).unwrap_or(key))
-                .collect();
-        let Some((namespace, _)) = self.resolve_namespace(namespace) else {
-            return reply;
-        };
-        let at = self.shared.node.locate(namespace, &bytes);
-        let key = Key { namespace, bytes: &bytes, at };
-        let shard = self.shared.shards.shard_of(at.slot);
-        let lease_deadline =
-            |waker: &Waker| self.shared.shards.write(shard).await_lease(key, self.now(), waker);
-        let deadline = tokio::time::Instant::now() + wait;
-        while reply.status() == StatusCode::ACCEPTED && tokio::time::Instant::now() < deadline {
-            let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
-            if !self.shared.shards.read(shard).is_primary(at.slot) {
-                // Another member manages the lease and sends no notification when it ends, so poll.
-                drop(tokio::time::timeout(REMOTE_LEASE_POLL_INTERVAL, pending::<()>()).await);
-            } else if let Some(expiry) = lease_deadline(&waker) {
-                let lease = expiry.remaining(self.now().unix()) + Duration::from_millis(1);
-                let until = deadline.min(tokio::time::Instant::now() + lease);
-                let ended = poll_fn(|context| match lease_deadline(context.waker()) {
-                    Some(_) => Poll::Pending,
-                    None => Poll::Ready(()),
-                });
-                // Retry on a timeout as well as when the lease ends.
-                drop(tokio::time::timeout_at(until, ended).await);
-            }
-            reply = self.serve_key(parts, &[]).await;
-        }
-        let name = HeaderName::from_static("cache-status");
-        let status = reply.headers().get(&name).and_then(|status| status.to_str().ok());
-        if reply.status() == StatusCode::OK
-            && let Some(status) = status
-            && let Ok(status) = HeaderValue::from_str(&format!("{status}; collapsed"))
-        {
-            reply.headers_mut().insert(name, status);
-        }
-        reply
-    }
-
-    /// Returns one page of a namespace's keys.
-    pub(crate) async fn list(&self, namespace: NamespaceId, query: &Query) -> Reply {
-        let Some(params) = KeysQuery::of(query) else {
-            return self.problem(
-                400,
-                "bad-parameter",
-                "limit must be 1 to 1000, and cursor the next field of the previous page",
-            );
-        };
-        let Some(from) = ScanCursor::of_number(params.cursor) else {
-            return self.problem(
-                400,
-                "bad-cursor",
-                "invalid cursor: pass the next field of the previous page",
-            );
-        };
-        if self.shared.node.loading.is_blocking() {
-            return self.not_served();
-        }
-        if self.shared.shards.is_routed() {
-            return match self.cluster_key_page(namespace, &params).await {
-                Some((keys, next)) => page(&keys, next),
-                None => self.not_served(),
-            };
-        }
-        let mut access = Access::each(&self.shared.shards);
-        let mut keys = Vec::new();
-        let finder = self.shared.node.layouts().finder(namespace);
-        let from = from.resume(&finder);
-        let next = walk(&mut access, namespace, from, SCAN_ENTRIES_MAX, self.now(), |entry| {
-            if entry.key().starts_with(&params.prefix) {
-                keys.push(entry.key().to_vec());
-            }
-            keys.len() as u64 >= params.limit
-        });
-        page(&keys, next.map(|it| ScanCursor::at(it, &finder)))
-    }
-
-    /// Deletes all keys of a namespace, or those with a prefix. Works in steps so that other
-    /// requests are served meanwhile.
-    pub(crate) async fn clear(
-        self: &Arc<Self>,
-        id: NamespaceId,
-        name: String,
-        parts: &Parts,
-        query: &Query,
-    ) -> Reply {
-        let prefix = query.bytes("prefix").unwrap_or_default().to_vec();
-        if prefix.is_empty() && query.flag("all") != Some(true) {
-            return self.problem(400, "nothing-named", "specify prefix=… or all=true");
-        }
-        if self.shared.node.loading.is_blocking() {
-            return self.not_served();
-        }
-        let subject = Subject::Keys { namespace: name, prefix: prefix.clone() };
-        let Some(operation) = self.operations.begin(subject, self.now()) else {
-            return self.too_many_operations();
-        };
-        let task = tokio::spawn(Arc::clone(self).run_clear(Arc::clone(&operation), id, prefix));
-        let is_async =
-            parts.headers.get_all("prefer").iter().any(|preference| {
-                preference.to_str().is_ok_and(|text| text.contains("respond-async"))
+/// Retries each time the key's fill lease ends, until the status is no longer 202 or `wait` has
+/// elapsed.
+async fn wait_for_fill(
+    state: &State,
+    parts: &Parts,
+    wait: Duration,
+    mut reply: Reply,
+) -> Result<Reply, Problem> {
+    let Some(KeyPath { namespace, key }) = KeyPath::parse(long_uri::path(parts)) else {
+        return Ok(reply);
+    };
+    let bytes: Vec<u8> =
+        percent_encoding::percent_decode_str(key.strip_suffix(FILL_LEASE).unwrap_or(key)).collect();
+    let Ok((namespace, _)) = state.resolve_namespace(namespace) else {
+        return Ok(reply);
+    };
+    let at = state.shared.node.locate(namespace, &bytes);
+    let key = Key { namespace, bytes: &bytes, at };
+    let shard = state.shared.shards.shard_of(at.slot);
+    let lease_deadline =
+        |waker: &Waker| state.shared.shards.write(shard).await_lease(key, state.now(), waker);
+    let deadline = tokio::time::Instant::now() + wait;
+    while reply.status() == StatusCode::ACCEPTED && tokio::time::Instant::now() < deadline {
+        let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
+        if !state.shared.shards.read(shard).is_primary(at.slot) {
+            // Another member manages the lease and sends no notification when it ends, so poll.
+            drop(tokio::time::timeout(REMOTE_LEASE_POLL_INTERVAL, pending::<()>()).await);
+        } else if let Some(expiry) = lease_deadline(&waker) {
+            let lease = expiry.remaining(state.now().unix()) + Duration::from_millis(1);
+            let until = deadline.min(tokio::time::Instant::now() + lease);
+            let ended = poll_fn(|context| match lease_deadline(context.waker()) {
+                Some(_) => Poll::Pending,
+                None => Poll::Ready(()),
             });
-        let has_ended = !is_async
-            && match tokio::time::timeout(SYNC_RESPONSE_TIMEOUT, task).await {
-                Ok(Ok(Err(problem))) => return problem,
-                result => result.is_ok(),
-            };
-        operation.reply(has_ended, self.now())
+            // Retry on a timeout as well as when the lease ends.
+            drop(tokio::time::timeout_at(until, ended).await);
+        }
+        reply = serve_key(state, parts, &[]).await?;
     }
+    let name = HeaderName::from_static("cache-status");
+    let status = reply.headers().get(&name).and_then(|status| status.to_str().ok());
+    if reply.status() == StatusCode::OK
+        && let Some(status) = status
+        && let Ok(status) = HeaderValue::from_str(&format!("{status}; collapsed"))
+    {
+        reply.headers_mut().insert(name, status);
+    }
+    Ok(reply)
+}
 
-    async fn run_clear(
-        self: Arc<Self>,
-        operation: Arc<Operation>,
-        id: NamespaceId,
-        prefix: Vec<u8>,
-    ) -> Result<(), Reply> {
-        let Shared { shards, node, .. } = &*self.shared;
-        let is_complete = match shards.is_routed() {
-            true => self.clear_cluster_keys(&operation, id, &prefix).await,
-            false => clear_in_steps(&self.shared, &operation, id, &prefix, self.clock()).await,
-        };
-        let mut saved = Ok(());
-        if is_complete && prefix.is_empty() {
-            saved = self.save_flush(id, &node.namespaces.name_of(id)).await;
-        } else if is_complete {
-            shards.write(0).deletions().note(id, deletions::Subject::Prefix, &prefix, self.now());
-            node.save_soon();
-        }
-        if is_complete && saved.is_ok() {
-            operation.complete();
-        }
-        operation.end(self.now());
-        saved
+/// Returns one page of a namespace's keys.
+pub(crate) async fn list(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, name, query, .. } = call;
+    let (namespace, _) = state.resolve_namespace(Some(name))?;
+    let Some(params) = KeysQuery::of(query) else {
+        return Err(Problem::bad_parameter(
+            "limit must be 1 to 1000, and cursor the next field of the previous page",
+        ));
+    };
+    let Some(from) = ScanCursor::of_number(params.cursor) else {
+        return Err(Problem::new(
+            400,
+            "bad-cursor",
+            "invalid cursor: pass the next field of the previous page",
+        ));
+    };
+    if state.shared.node.loading.is_blocking() {
+        return Err(Problem::not_served());
     }
+    if state.shared.shards.is_routed() {
+        let (keys, next) =
+            cluster_key_page(state, namespace, &params).await.ok_or_else(Problem::not_served)?;
+        return Ok(page(&keys, next));
+    }
+    let mut access = Access::each(&state.shared.shards);
+    let mut keys = Vec::new();
+    let finder = state.shared.node.layouts().finder(namespace);
+    let from = from.resume(&finder);
+    let next = walk(&mut access, namespace, from, SCAN_ENTRIES_MAX, state.now(), |entry| {
+        if entry.key().starts_with(&params.prefix) {
+            keys.push(entry.key().to_vec());
+        }
+        keys.len() as u64 >= params.limit
+    });
+    Ok(page(&keys, next.map(|it| ScanCursor::at(it, &finder))))
+}
+
+/// Deletes all keys of a namespace, or those with a prefix. Works in steps so that other
+/// requests are served meanwhile.
+pub(crate) async fn clear(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, name, parts, query, .. } = call;
+    let (id, name) = state.resolve_namespace(Some(name))?;
+    let prefix = query.bytes("prefix").unwrap_or_default().to_vec();
+    if prefix.is_empty() && query.flag("all") != Some(true) {
+        return Err(Problem::new(400, "nothing-named", "specify prefix=… or all=true"));
+    }
+    if state.shared.node.loading.is_blocking() {
+        return Err(Problem::not_served());
+    }
+    let subject = Subject::Keys { namespace: name, prefix: prefix.clone() };
+    let operation =
+        state.operations.begin(subject, state.now()).ok_or_else(Problem::too_many_operations)?;
+    let task = tokio::spawn(run_clear(Arc::clone(state), Arc::clone(&operation), id, prefix));
+    let is_async = parts
+        .headers
+        .get_all("prefer")
+        .iter()
+        .any(|preference| preference.to_str().is_ok_and(|text| text.contains("respond-async")));
+    let has_ended = !is_async
+        && match tokio::time::timeout(SYNC_RESPONSE_TIMEOUT, task).await {
+            Ok(Ok(Err(problem))) => return Err(problem),
+            result => result.is_ok(),
+        };
+    Ok(operation.reply(has_ended, state.now()))
+}
+
+async fn run_clear(
+    state: Arc<State>,
+    operation: Arc<Operation>,
+    id: NamespaceId,
+    prefix: Vec<u8>,
+) -> Result<(), Problem> {
+    let Shared { shards, node, .. } = &*state.shared;
+    let is_complete = match shards.is_routed() {
+        true => clear_cluster_keys(&state, &operation, id, &prefix).await,
+        false => clear_in_steps(&state.shared, &operation, id, &prefix, state.clock()).await,
+    };
+    let mut saved = Ok(());
+    if is_complete && prefix.is_empty() {
+        saved = state.save_flush(id, &node.namespaces.name_of(id)).await;
+    } else if is_complete {
+        shards.write(0).deletions().note(id, deletions::Subject::Prefix, &prefix, state.now());
+        node.save_soon();
+    }
+    if is_complete && saved.is_ok() {
+        operation.complete();
+    }
+    operation.end(state.now());
+    saved
 }
 
 /// Builds the response for a page of keys, with the cursor of the next page.

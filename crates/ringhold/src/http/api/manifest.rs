@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use hyper::StatusCode;
-use hyper::http::request::Parts;
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::health::SlotCounts;
 use ringhold_cluster::map::libraries::LIBRARIES_LEN_MAX;
+use ringhold_cluster::map::namespaces::Unset;
 use ringhold_cluster::map::users::{RULES_LEN_MAX, USERS_MAX, UserChange};
 use ringhold_node::auth::{Permission, Target};
 use ringhold_node::authorize::change::check_stored;
@@ -18,163 +17,155 @@ use ringhold_wire::resp::table::CommandId;
 use serde_json::{Value, json};
 
 use super::namespaces;
-use super::settings::ClusterChange;
+use super::settings::{ClusterChange, begin_settings, upgrade_needed};
 use crate::cluster::settings_body;
 use crate::http::access::principal;
-use crate::http::query::Query;
-use crate::http::routes::{Reply, State, json_reply};
-use crate::http::server::upload::Upload;
+use crate::http::problem::Problem;
+use crate::http::routes::{Call, Reply, State, json_reply, no_content};
 use crate::monitoring::usage::Summary;
 use crate::persistence::backup::{Manifest, SlotResets, name_of};
 
 /// Maximum bytes of a manifest: all users and libraries, with a margin for their encodings.
 const BODY_LEN_MAX: usize = 2 * (USERS_MAX * RULES_LEN_MAX + LIBRARIES_LEN_MAX);
 
-impl State {
-    pub(crate) async fn manifest(
-        &self,
-        parts: &Parts,
-        query: &Query,
-        body: Upload,
-    ) -> Result<Reply, Reply> {
-        let check_acl = |name| self.refuse_without(Permission::of(CommandId::Acl, name), parts);
-        if parts.method.is_safe() {
-            let mut manifest = self.read_manifest().await?;
-            match query.flag("users") {
-                Some(true) => check_acl(b"list").map_or(Ok(()), Err)?,
-                Some(false) | None => manifest.users = None,
-            }
-            let [dump, restore] =
-                [&b"dump"[..], b"restore"].map(|it| Permission::of(CommandId::Function, it));
-            let is_allowed = |it| principal(parts).user.check(it, Target::Nothing).is_ok();
-            if ![Permission::Backup, dump, restore].into_iter().any(is_allowed) {
-                manifest.libraries = None;
-            }
-            // A backup must fail at a namespace that it cannot read, rather than leave it out.
-            if !is_allowed(Permission::Backup) {
-                manifest.namespaces.retain(|it| self.shows_namespace(name_of(it), parts));
-                manifest.flushes.retain(|name, _| self.shows_namespace(name, parts));
-            }
-            return Ok(json_reply(&manifest));
+pub(crate) async fn manifest(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, parts, query, .. } = call;
+    let mut manifest = read_manifest(state).await?;
+    match query.flag("users") {
+        Some(true) => {
+            state.require(Permission::of(CommandId::Acl, b"list"), Target::Nothing, parts)?;
         }
-        let body = self.read_buffered(body, BODY_LEN_MAX).await.map_err(|error| {
-            self.body_error(error, "body-too-large", "the manifest is too long")
-        })?;
-        let manifest: Manifest =
-            serde_json::from_slice(&body.bytes).map_err(|it| self.bad_manifest(&it))?;
-        if manifest.settings.is_some() || manifest.users.is_some() {
-            self.refuse_without(Permission::Manage, parts).map_or(Ok(()), Err)?;
-        }
-        if manifest.libraries.is_some() {
-            principal(parts).user.check_library_restore().map_err(|it| self.deny(it, parts))?;
-        }
-        manifest.users.as_ref().and_then(|_| check_acl(b"setuser")).map_or(Ok(()), Err)?;
-        self.apply_manifest(manifest).await
+        Some(false) | None => manifest.users = None,
     }
-
-    pub(crate) async fn read_manifest(&self) -> Result<Manifest, Reply> {
-        let (summaries, unreported) = self.collect::<Summary>("summary", 0).await;
-        let (node, map) =
-            (&self.shared.node, &self.shared.status.view().ok_or_else(|| self.not_joined())?.map);
-        let limits = map.nodes().filter(|(_, it)| it.is_live_data_node()).map(|(_, record)| {
-            summaries
-                .get(record.name.as_str())
-                .map_or(record.announced.memory, |it| it.memory_limit_bytes)
-        });
-        let nodes = map.data_node_count() as u64;
-        Ok(Manifest {
-            capacity_bytes: limits.fold(0, u64::saturating_add)
-                / nodes.min(map.settings.replicas.into()).max(1),
-            evictions: summaries.into_values().map(|it| (it.run_id, it.evicted)).collect(),
-            unreported,
-            ..local_manifest(node, map, self.now())
-        })
+    let [dump, restore] =
+        [&b"dump"[..], b"restore"].map(|it| Permission::of(CommandId::Function, it));
+    let is_allowed = |it| principal(parts).user.check(it, Target::Nothing).is_ok();
+    if ![Permission::Backup, dump, restore].into_iter().any(is_allowed) {
+        manifest.libraries = None;
     }
-
-    pub(crate) async fn apply_manifest(&self, manifest: Manifest) -> Result<Reply, Reply> {
-        let map = &self.shared.status.view().ok_or_else(|| self.not_joined())?.map;
-        self.upgrade_needed(map).map_or(Ok(()), Err)?;
-        let payload = manifest.library_payload().map_err(|why| self.bad_manifest(&why))?;
-        let users = self
-            .checked_users(&manifest.users.unwrap_or_default(), map)
-            .map_err(|why| self.bad_manifest(&why))?;
-        if let Some(payload) = payload {
-            self.restore_libraries(&payload).await?;
-        }
-        if let Some(settings) = manifest.settings {
-            self.restore_settings(settings, map).await?;
-        }
-        for mut change in users {
-            while let Some(view) =
-                self.shared.status.view().filter(|it| !it.map.users.reflects(&change))
-            {
-                change.as_of = view.map.users.ver;
-                if !self
-                    .propose(&Command::SetUsers { change: change.clone() }, |map| {
-                        map.users.ver != change.as_of
-                    })
-                    .await
-                {
-                    return Err(self.commit_timed_out());
-                }
-            }
-        }
-        let mut reply = Reply::default();
-        *reply.status_mut() = StatusCode::NO_CONTENT;
-        Ok(reply)
+    // A backup must fail at a namespace that it cannot read, rather than leave it out.
+    if !is_allowed(Permission::Backup) {
+        manifest.namespaces.retain(|it| state.shows_namespace(name_of(it), parts));
+        manifest.flushes.retain(|name, _| state.shows_namespace(name, parts));
+        manifest
+            .unset
+            .iter_mut()
+            .for_each(|all| all.retain(|it, _| state.shows_namespace(it, parts)));
     }
+    Ok(json_reply(&manifest))
+}
 
-    fn checked_users(
-        &self,
-        users: &BTreeMap<String, String>,
-        map: &Map,
-    ) -> Result<Vec<UserChange>, String> {
-        let new_count =
-            users.keys().filter(|name| !map.users.rules.contains_key(name.as_str())).count();
-        if map.users.rules.len() + new_count > USERS_MAX {
-            return Err(format!("the cluster would have more than {USERS_MAX} users"));
-        }
-        users
-            .iter()
-            .filter_map(|(name, rules)| check_stored(name, rules, &self.shared.node).transpose())
-            .collect()
+pub(crate) async fn restore_manifest(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, parts, body, .. } = call;
+    let body = state
+        .read_buffered(body, BODY_LEN_MAX)
+        .await
+        .map_err(|error| error.problem("body-too-large", "the manifest is too long"))?;
+    let manifest: Manifest = serde_json::from_slice(&body.bytes).map_err(|it| bad_manifest(&it))?;
+    if manifest.settings.is_some() || manifest.users.is_some() {
+        state.require(Permission::Manage, Target::Nothing, parts)?;
     }
-
-    async fn restore_libraries(&self, payload: &[u8]) -> Result<(), Reply> {
-        let command = [b"FUNCTION", &b"RESTORE"[..], payload, b"REPLACE"];
-        match self.command(NamespaceId::DEFAULT, &command).await.trim_ascii_end() {
-            b"+OK" => Ok(()),
-            reply => match reply.strip_prefix(b"-ERR ") {
-                Some(why) => Err(self.bad_manifest(&String::from_utf8_lossy(why))),
-                None => Err(self.commit_timed_out()),
-            },
-        }
+    if manifest.libraries.is_some() {
+        principal(parts).user.check_library_restore().map_err(|it| state.deny(it, parts))?;
     }
+    if manifest.users.is_some() {
+        state.require(Permission::of(CommandId::Acl, b"setuser"), Target::Nothing, parts)?;
+    }
+    apply_manifest(state, manifest).await
+}
 
-    async fn restore_settings(&self, settings: Value, map: &Map) -> Result<(), Reply> {
-        let change: ClusterChange =
-            serde_json::from_value(settings).map_err(|it| self.bad_manifest(&it))?;
-        if let Some(count) = change.min_insync.filter(|it| usize::from(*it) > map.data_node_count())
+pub(crate) async fn read_manifest(state: &State) -> Result<Manifest, Problem> {
+    let (summaries, unreported) = state.collect::<Summary>("summary", 0).await;
+    let (node, map) = (&state.shared.node, &state.view()?.map);
+    let limits = map.nodes().filter(|(_, it)| it.is_live_data_node()).map(|(_, record)| {
+        summaries
+            .get(record.name.as_str())
+            .map_or(record.announced.memory, |it| it.memory_limit_bytes)
+    });
+    let nodes = map.data_node_count() as u64;
+    Ok(Manifest {
+        capacity_bytes: limits.fold(0, u64::saturating_add)
+            / nodes.min(map.settings.replicas.into()).max(1),
+        evictions: summaries.into_values().map(|it| (it.run_id, it.evicted)).collect(),
+        unreported,
+        ..local_manifest(node, map, state.now())
+    })
+}
+
+pub(crate) async fn apply_manifest(state: &State, manifest: Manifest) -> Result<Reply, Problem> {
+    let map = &state.view()?.map;
+    upgrade_needed(map)?;
+    let payload = manifest.library_payload().map_err(|why| bad_manifest(&why))?;
+    let users = checked_users(state, &manifest.users.unwrap_or_default(), map)
+        .map_err(|why| bad_manifest(&why))?;
+    if let Some(payload) = payload {
+        restore_libraries(state, &payload).await?;
+    }
+    if let Some(settings) = manifest.settings {
+        restore_settings(state, settings, map).await?;
+    }
+    for mut change in users {
+        while let Some(view) =
+            state.shared.status.view().filter(|it| !it.map.users.reflects(&change))
         {
-            let detail = format!("the backup has min_insync={count}: start that many nodes first");
-            return Err(self.problem(409, "bad-setting", &detail));
+            change.as_of = view.map.users.ver;
+            state
+                .propose(&Command::SetUsers { change: change.clone() }, |map| {
+                    map.users.ver != change.as_of
+                })
+                .await?;
         }
-        for command in self.begin_settings(&change).await? {
-            if !self.propose(&command, |map| !map.is_changed_by(0, &command)).await {
-                return Err(self.commit_timed_out());
-            }
-        }
-        Ok(())
     }
+    Ok(no_content())
+}
 
-    pub(crate) fn bad_manifest(&self, why: &dyn std::fmt::Display) -> Reply {
-        self.problem(400, "bad-body", &format!("cannot apply the manifest: {why}"))
+fn checked_users(
+    state: &State,
+    users: &BTreeMap<String, String>,
+    map: &Map,
+) -> Result<Vec<UserChange>, String> {
+    let new_count =
+        users.keys().filter(|name| !map.users.rules.contains_key(name.as_str())).count();
+    if map.users.rules.len() + new_count > USERS_MAX {
+        return Err(format!("the cluster would have more than {USERS_MAX} users"));
     }
+    users
+        .iter()
+        .filter_map(|(name, rules)| check_stored(name, rules, &state.shared.node).transpose())
+        .collect()
+}
+
+async fn restore_libraries(state: &State, payload: &[u8]) -> Result<(), Problem> {
+    let command = [b"FUNCTION", &b"RESTORE"[..], payload, b"REPLACE"];
+    match state.command(NamespaceId::DEFAULT, &command).await.trim_ascii_end() {
+        b"+OK" => Ok(()),
+        reply => match reply.strip_prefix(b"-ERR ") {
+            Some(why) => Err(bad_manifest(&String::from_utf8_lossy(why))),
+            None => Err(Problem::commit_timed_out()),
+        },
+    }
+}
+
+async fn restore_settings(state: &State, settings: Value, map: &Map) -> Result<(), Problem> {
+    let change: ClusterChange = serde_json::from_value(settings).map_err(|it| bad_manifest(&it))?;
+    if let Some(count) = change.min_insync.filter(|it| usize::from(*it) > map.data_node_count()) {
+        let detail = format!("the backup has min_insync={count}: start that many nodes first");
+        return Err(Problem::new(409, "bad-setting", &detail));
+    }
+    for command in begin_settings(state, &change).await? {
+        state.propose(&command, |map| !map.is_changed_by(0, &command)).await?;
+    }
+    Ok(())
+}
+
+pub(crate) fn bad_manifest(why: &dyn std::fmt::Display) -> Problem {
+    Problem::new(400, "bad-body", &format!("cannot apply the manifest: {why}"))
 }
 
 /// Returns the manifest as far as one node knows it. That is all of it for a lone node.
 pub(crate) fn local_manifest(node: &NodeState, map: &Map, now: Now) -> Manifest {
     let rows = node.namespaces.all();
+    let databases = rows.iter().filter(|it| map.unset(it.id) != Unset::default());
     let users = map.users.rules.iter().map(|(name, it)| (name.to_string(), it.to_string()));
     Manifest {
         cluster: format!("{:032x}", map.cluster.0),
@@ -187,6 +178,9 @@ pub(crate) fn local_manifest(node: &NodeState, map: &Map, now: Now) -> Manifest 
         resets: SlotCounts::of(map).resets,
         slot_resets: Some(SlotResets::of(map.slots().map(|it| (it, map.slot(it).generation)))),
         namespaces: rows.iter().map(|it| json!(namespaces::settings_body(it, node))).collect(),
+        unset: Some(
+            databases.map(|it| (it.name.clone(), unset_fields(map.unset(it.id)))).collect(),
+        ),
         moves: rows
             .iter()
             .map(|it| (it.id.0, map.switch_count(it.id)))
@@ -198,4 +192,12 @@ pub(crate) fn local_manifest(node: &NodeState, map: &Map, now: Now) -> Manifest 
         users: Some(users.collect()),
         ..Manifest::default()
     }
+}
+
+fn unset_fields(Unset { eviction, ack }: Unset) -> Vec<String> {
+    [ack.then_some("ack"), eviction.then_some("eviction")]
+        .into_iter()
+        .flatten()
+        .map(str::to_owned)
+        .collect()
 }

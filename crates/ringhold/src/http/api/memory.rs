@@ -8,7 +8,6 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use hyper::http::request::Parts;
 use ringhold_node::auth::{Permission, Target};
 use ringhold_node::commands::keys::keyspace::{FRAGMENT_BITS, ScanPosition};
 use ringhold_types::id::NamespaceId;
@@ -17,8 +16,9 @@ use ringhold_wire::resp::table::CommandId;
 use serde_json::json;
 
 use crate::bodies::{ByteString, MemoryPage, MemoryReport};
+use crate::http::problem::Problem;
 use crate::http::query::Query;
-use crate::http::routes::{Reply, State, json_reply};
+use crate::http::routes::{Call, Reply, State, json_reply};
 use crate::monitoring::key_memory::{Measurement, Request};
 
 /// The keys and slots that a node visits in each round of a page. Later rounds allow for keys that
@@ -28,55 +28,45 @@ const ROUND_STEPS: [usize; 3] = [4096, 6144, 8192];
 const PREFIX_LEN_MAX: usize = 1024;
 const DELIMITER_LEN_MAX: usize = 16;
 
-impl State {
-    pub(crate) async fn memory(&self, name: &str, parts: &Parts, query: &Query) -> Reply {
-        let Some((id, _)) = self.resolve_namespace(Some(name)) else {
-            return self.no_such_namespace();
-        };
-        let scan = Permission::of(CommandId::Scan, b"");
-        if let Some(refusal) = self.refuse_unless_permitted(scan, Target::Namespace(id), parts) {
-            return refusal;
-        }
-        let all = self.positions_of(id);
-        let mut request = match request_of(id, &all, query) {
-            Ok(request) => request,
-            Err(detail) => return self.problem(400, "bad-parameter", &detail),
-        };
-        if self.shared.node.loading.is_blocking() {
-            return self.not_served();
-        }
-        let report = match self.measure(&mut request).await {
-            Ok(report) => report,
-            Err(detail) => return self.problem(503, "not-served", &detail),
-        };
-        let end = request.range.end;
-        let next = (end < all.end).then(|| end.to_string());
-        let progress = (end - all.start) as f64 / (all.end - all.start) as f64;
-        json_reply(&MemoryPage { report, next, progress })
+pub(crate) async fn memory(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, name, parts, query, .. } = call;
+    let (id, _) = state.resolve_namespace(Some(name))?;
+    let scan = Permission::of(CommandId::Scan, b"");
+    state.require(scan, Target::Namespace(id), parts)?;
+    let all = positions_of(state, id);
+    let mut request = request_of(id, &all, query).map_err(|why| Problem::bad_parameter(&why))?;
+    if state.shared.node.loading.is_blocking() {
+        return Err(Problem::not_served());
     }
+    let report = measure(state, &mut request).await;
+    let report = report.map_err(|why| Problem::new(503, "not-served", &why))?;
+    let end = request.range.end;
+    let next = (end < all.end).then(|| end.to_string());
+    let progress = (end - all.start) as f64 / (all.end - all.start) as f64;
+    Ok(json_reply(&MemoryPage { report, next, progress }))
+}
 
-    /// Returns the scan positions that the keys of a namespace can have.
-    fn positions_of(&self, namespace: NamespaceId) -> Range<u64> {
-        let home = self.shared.node.layouts().home(namespace).map(|slot| slot.number());
-        let slots = home.map_or(0..SLOTS, |home| home..home + 1);
-        u64::from(slots.start) << FRAGMENT_BITS..u64::from(slots.end) << FRAGMENT_BITS
-    }
+/// Returns the scan positions that the keys of a namespace can have.
+fn positions_of(state: &State, namespace: NamespaceId) -> Range<u64> {
+    let home = state.shared.node.layouts().home(namespace).map(|slot| slot.number());
+    let slots = home.map_or(0..SLOTS, |home| home..home + 1);
+    u64::from(slots.start) << FRAGMENT_BITS..u64::from(slots.end) << FRAGMENT_BITS
+}
 
-    /// Measures the start of the request's range on all nodes, and shortens the range to that part.
-    async fn measure(&self, request: &mut Request) -> Result<MemoryReport, String> {
-        for steps_max in ROUND_STEPS {
-            request.steps_max = steps_max;
-            let kind = format!("key-memory {}", json!(request));
-            let (nodes, unreported) = self.collect::<Measurement>(&kind, 0).await;
-            let ends = || nodes.values().map(|it| it.end);
-            let range = &mut request.range;
-            range.end = ends().fold(range.end, u64::min).max(range.start + 1);
-            if ends().all(|end| end == range.end) {
-                return sum(nodes, range).ok_or_else(|| incomplete(&unreported));
-            }
+/// Measures the start of the request's range on all nodes, and shortens the range to that part.
+async fn measure(state: &State, request: &mut Request) -> Result<MemoryReport, String> {
+    for steps_max in ROUND_STEPS {
+        request.steps_max = steps_max;
+        let kind = format!("key-memory {}", json!(request));
+        let (nodes, unreported) = state.collect::<Measurement>(&kind, 0).await;
+        let ends = || nodes.values().map(|it| it.end);
+        let range = &mut request.range;
+        range.end = ends().fold(range.end, u64::min).max(range.start + 1);
+        if ends().all(|end| end == range.end) {
+            return sum(nodes, range).ok_or_else(|| incomplete(&unreported));
         }
-        Err("the keys changed too quickly to be measured: retry".to_owned())
     }
+    Err("the keys changed too quickly to be measured: retry".to_owned())
 }
 
 /// Reads the parameters of a request for a namespace with the positions `all`.

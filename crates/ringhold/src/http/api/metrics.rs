@@ -9,7 +9,6 @@ use std::time::Duration;
 use families::Families;
 use hyper::HeaderMap;
 use hyper::header::ACCEPT;
-use hyper::http::request::Parts;
 use prometheus_client::encoding::{prometheus_text, text};
 use prometheus_client::registry::Registry;
 use ringhold_cluster::map::Map;
@@ -24,7 +23,8 @@ use ringhold_types::time::Now;
 
 use crate::bodies::NamespaceUsage;
 use crate::cluster::log_writer::DiskProblem;
-use crate::http::routes::{Reply, State, text_reply};
+use crate::http::problem::Problem;
+use crate::http::routes::{Call, Reply, text_reply};
 use crate::monitoring::usage;
 use crate::settings::Safeguard;
 use crate::shared::Shared;
@@ -65,12 +65,11 @@ const COUNTERS: [(Counter, &str, &str); 18] = [
         "Connections rejected because of the connection limit."),
 ];
 
-impl State {
-    /// Responds with the metrics that the sender may see, in the format that it prefers.
-    pub(crate) fn metrics(&self, parts: &Parts) -> Reply {
-        let shows = |name: &str| self.shows_namespace(name, parts);
-        reply(&self.shared, self.now(), &parts.headers, &shows)
-    }
+/// Responds with the metrics that the sender may see, in the format that it prefers.
+pub(crate) async fn metrics(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, parts, .. } = call;
+    let shows = |name: &str| state.shows_namespace(name, parts);
+    Ok(reply(&state.shared, state.now(), &parts.headers, &shows))
 }
 
 fn reply(shared: &Shared, now: Now, headers: &HeaderMap, shows: &dyn Fn(&str) -> bool) -> Reply {

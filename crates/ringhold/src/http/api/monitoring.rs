@@ -4,18 +4,15 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
-use hyper::http::request::Parts;
-use hyper::{Method, StatusCode};
 use ringhold_types::id::NamespaceId;
-use ringhold_wire::http::routes::Report;
 use serde::de::DeserializeOwned;
 
 use crate::bodies::{
     Current, Figures, Health, History, NodeOverview, Overview, Series, SlowLog, SlowLogEntry,
     Verbatim,
 };
-use crate::http::query::Query;
-use crate::http::routes::{Reply, State, json_reply};
+use crate::http::problem::Problem;
+use crate::http::routes::{Call, Reply, State, json_reply, no_content};
 use crate::monitoring::condition::Condition;
 use crate::monitoring::history::{SPAN_MS, STEP_MS, Step, totals};
 use crate::monitoring::interval::Interval;
@@ -28,33 +25,6 @@ const SLOW_LOG_LIMIT_MAX: u16 = 500;
 const STEP_DELAY_MS: u64 = 500;
 
 impl State {
-    pub(crate) async fn report(&self, report: Report, parts: &Parts, query: &Query) -> Reply {
-        match report {
-            Report::Health => json_reply(&self.cluster_health().await),
-            Report::Overview => self.overview(parts).await,
-            Report::Clients => self.clients(parts, query).await,
-            Report::History => self.history(query).await,
-            Report::SlowLog if parts.method == Method::DELETE => self.clear_slow_log().await,
-            Report::SlowLog => self.slow_log(query).await,
-        }
-    }
-
-    async fn cluster_health(&self) -> Health {
-        let (status, node) = (&self.shared.status, &self.shared.node);
-        // A report of a failure must not wait for the node that has failed.
-        let voters = status.voter_status();
-        let (settings, mut conditions) = match voters.has_quorum && voters.suspects.is_empty() {
-            true => (self.collect("settings", 0).await.0, self.collect("condition", 0).await.0),
-            false => (BTreeMap::new(), BTreeMap::new()),
-        };
-        conditions.extend(Condition::own(node).map(|own| (node.name.to_string(), own)));
-        Health::of(status, node, drift::differences(&settings), conditions, self.now())
-    }
-
-    fn wall_ms(&self) -> u64 {
-        self.shared.node.clock.wall(self.now()).unix_micros / 1000
-    }
-
     /// Returns the report of each node by name, and the names of the live nodes that gave none.
     pub(super) async fn collect<R: DeserializeOwned>(
         &self,
@@ -74,79 +44,100 @@ impl State {
         }
         (reports, replies.unreported)
     }
+}
 
-    async fn overview(&self, parts: &Parts) -> Reply {
-        let (mut nodes, unreported) = self.collect::<NodeFigures>("figures", 0).await;
-        for figures in nodes.values_mut() {
-            figures.namespaces.retain(|it| self.shows_namespace(&it.name, parts));
-        }
-        let total = nodes.values().fold(NodeFigures::default(), sum);
-        let nodes = nodes.into_iter().map(|(name, it)| NodeOverview {
-            current: current(Some(name), &it),
-            version: it.version,
-        });
-        json_reply(&Overview {
-            node: self.shared.node.name.to_string(),
-            time_ms: self.wall_ms(),
-            health: self.cluster_health().await,
-            total: current(None, &total),
-            nodes: nodes.collect(),
-            namespaces: total.namespaces,
-            unreported,
-        })
-    }
+pub(crate) async fn report_health(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, .. } = call;
+    Ok(json_reply(&cluster_health(state).await))
+}
 
-    async fn history(&self, query: &Query) -> Reply {
-        let Ok(since_ms) = query.parsed::<u64>("since") else {
-            return self.problem(400, "bad-parameter", "since must be a Unix time in milliseconds");
-        };
-        let end_ms = self.wall_ms().saturating_sub(STEP_DELAY_MS);
-        let start_ms = since_ms.unwrap_or(0).clamp(end_ms.saturating_sub(SPAN_MS), end_ms + 1);
-        let (nodes, unreported) = self.collect::<Vec<Step>>("history", start_ms).await;
-        let total = totals(nodes.values().flatten());
-        let known = nodes.values().flatten().map(|(time_ms, _)| *time_ms);
-        let first_ms = known.filter(|it| *it >= start_ms).min().unwrap_or(u64::MAX);
-        let times: Vec<_> =
-            (first_ms / STEP_MS..=end_ms / STEP_MS).map(|it| it * STEP_MS).collect();
-        let of_node = |(name, steps)| series(Some(name), &times, &BTreeMap::from_iter(steps));
-        json_reply(&History {
-            step_ms: STEP_MS,
-            total: series(None, &times, &total),
-            nodes: nodes.into_iter().map(of_node).collect(),
-            time_ms: times,
-            unreported,
-        })
-    }
+async fn cluster_health(state: &State) -> Health {
+    let (status, node) = (&state.shared.status, &state.shared.node);
+    // A report of a failure must not wait for the node that has failed.
+    let voters = status.voter_status();
+    let (settings, mut conditions) = match voters.has_quorum && voters.suspects.is_empty() {
+        true => (state.collect("settings", 0).await.0, state.collect("condition", 0).await.0),
+        false => (BTreeMap::new(), BTreeMap::new()),
+    };
+    conditions.extend(Condition::own(node).map(|own| (node.name.to_string(), own)));
+    Health::of(status, node, drift::differences(&settings), conditions, state.now())
+}
 
-    async fn slow_log(&self, query: &Query) -> Reply {
-        let limit = query.parsed("limit").map(|limit| limit.unwrap_or(SLOW_LOG_LIMIT));
-        let Ok(limit @ 1..=SLOW_LOG_LIMIT_MAX) = limit else {
-            let detail = format!("limit must be from 1 to {SLOW_LOG_LIMIT_MAX}");
-            return self.problem(400, "bad-parameter", &detail);
-        };
-        let (nodes, unreported) =
-            self.collect::<Vec<Verbatim<SlowLogEntry>>>("slow-log", limit.into()).await;
-        let mut entries: Vec<_> = nodes.into_values().flatten().collect();
-        entries.sort_by_key(|entry| Reverse(entry.id));
-        entries.truncate(limit.into());
-        json_reply(&SlowLog {
-            threshold_us: self.shared.node.telemetry.slow_log.threshold.load(Relaxed),
-            entries,
-            unreported,
-        })
-    }
+fn wall_ms(state: &State) -> u64 {
+    state.shared.node.clock.wall(state.now()).unix_micros / 1000
+}
 
-    async fn clear_slow_log(&self) -> Reply {
-        let outcome = self.command(NamespaceId::DEFAULT, &[b"SLOWLOG", b"RESET"]).await;
-        if outcome.starts_with(b"-INDOUBT") {
-            return self.problem(504, "in-doubt", "some nodes did not confirm the request: retry");
-        } else if outcome.starts_with(b"-") {
-            return self.problem(400, "unknown-command", "SLOWLOG is disabled on this node");
-        }
-        let mut reply = Reply::default();
-        *reply.status_mut() = StatusCode::NO_CONTENT;
-        reply
+pub(crate) async fn overview(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, parts, .. } = call;
+    let (mut nodes, unreported) = state.collect::<NodeFigures>("figures", 0).await;
+    for figures in nodes.values_mut() {
+        figures.namespaces.retain(|it| state.shows_namespace(&it.name, parts));
     }
+    let total = nodes.values().fold(NodeFigures::default(), sum);
+    let nodes = nodes
+        .into_iter()
+        .map(|(name, it)| NodeOverview { current: current(Some(name), &it), version: it.version });
+    Ok(json_reply(&Overview {
+        node: state.shared.node.name.to_string(),
+        time_ms: wall_ms(state),
+        health: cluster_health(state).await,
+        total: current(None, &total),
+        nodes: nodes.collect(),
+        namespaces: total.namespaces,
+        unreported,
+    }))
+}
+
+pub(crate) async fn history(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, query, .. } = call;
+    let Ok(since_ms) = query.parsed::<u64>("since") else {
+        return Err(Problem::bad_parameter("since must be a Unix time in milliseconds"));
+    };
+    let end_ms = wall_ms(state).saturating_sub(STEP_DELAY_MS);
+    let start_ms = since_ms.unwrap_or(0).clamp(end_ms.saturating_sub(SPAN_MS), end_ms + 1);
+    let (nodes, unreported) = state.collect::<Vec<Step>>("history", start_ms).await;
+    let total = totals(nodes.values().flatten());
+    let known = nodes.values().flatten().map(|(time_ms, _)| *time_ms);
+    let first_ms = known.filter(|it| *it >= start_ms).min().unwrap_or(u64::MAX);
+    let times: Vec<_> = (first_ms / STEP_MS..=end_ms / STEP_MS).map(|it| it * STEP_MS).collect();
+    let of_node = |(name, steps)| series(Some(name), &times, &BTreeMap::from_iter(steps));
+    Ok(json_reply(&History {
+        step_ms: STEP_MS,
+        total: series(None, &times, &total),
+        nodes: nodes.into_iter().map(of_node).collect(),
+        time_ms: times,
+        unreported,
+    }))
+}
+
+pub(crate) async fn slow_log(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, query, .. } = call;
+    let limit = query.parsed("limit").map(|limit| limit.unwrap_or(SLOW_LOG_LIMIT));
+    let Ok(limit @ 1..=SLOW_LOG_LIMIT_MAX) = limit else {
+        let detail = format!("limit must be from 1 to {SLOW_LOG_LIMIT_MAX}");
+        return Err(Problem::bad_parameter(&detail));
+    };
+    let (nodes, unreported) =
+        state.collect::<Vec<Verbatim<SlowLogEntry>>>("slow-log", limit.into()).await;
+    let mut entries: Vec<_> = nodes.into_values().flatten().collect();
+    entries.sort_by_key(|entry| Reverse(entry.id));
+    entries.truncate(limit.into());
+    Ok(json_reply(&SlowLog {
+        threshold_us: state.shared.node.telemetry.slow_log.threshold.load(Relaxed),
+        entries,
+        unreported,
+    }))
+}
+
+pub(crate) async fn clear_slow_log(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, .. } = call;
+    let outcome = state.command(NamespaceId::DEFAULT, &[b"SLOWLOG", b"RESET"]).await;
+    if outcome.starts_with(b"-INDOUBT") {
+        return Err(Problem::new(504, "in-doubt", "some nodes did not confirm the request: retry"));
+    } else if outcome.starts_with(b"-") {
+        return Err(Problem::new(400, "unknown-command", "SLOWLOG is disabled on this node"));
+    }
+    Ok(no_content())
 }
 
 fn sum(mut total: NodeFigures, node: &NodeFigures) -> NodeFigures {

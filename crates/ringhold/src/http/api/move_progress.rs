@@ -114,28 +114,24 @@ impl SlotLens {
     }
 }
 
-impl State {
-    /// Measures the current size of each slot that this node holds.
-    pub(crate) fn slot_lens(&self, map: &Map) -> SlotLens {
-        let mut own: Vec<Option<u64>> = vec![None; usize::from(SLOTS)];
-        let me = self.shared.status.view().map(|view| view.me);
-        Access::each(&self.shared.shards).read_each(|shard| {
-            let namespaces: Vec<_> = shard.store().namespaces().collect();
-            let is_mine = |slot: &Slot| me.is_some_and(|me| map.slot(*slot).isr.contains(&me));
-            for slot in shard.slots().filter(is_mine) {
-                let held = |namespace| shard.store().slot_stats(namespace, slot).charged_bytes;
-                own[slot.index()] = Some(namespaces.iter().copied().map(held).sum());
-            }
-            for (slot, len) in shard.store().large_values() {
-                own[slot.index()] = own[slot.index()].map(|sum| sum + len);
-            }
-        });
-        let (sum, count) = own
-            .iter()
-            .flatten()
-            .fold((0, 0), |(sum, count): (u64, u64), len| (sum + len, count + 1));
-        SlotLens { own, mean: sum.checked_div(count) }
-    }
+/// Measures the current size of each slot that this node holds.
+pub(crate) fn slot_lens(state: &State, map: &Map) -> SlotLens {
+    let mut own: Vec<Option<u64>> = vec![None; usize::from(SLOTS)];
+    let me = state.shared.status.view().map(|view| view.me);
+    Access::each(&state.shared.shards).read_each(|shard| {
+        let namespaces: Vec<_> = shard.store().namespaces().collect();
+        let is_mine = |slot: &Slot| me.is_some_and(|me| map.slot(*slot).isr.contains(&me));
+        for slot in shard.slots().filter(is_mine) {
+            let held = |namespace| shard.store().slot_stats(namespace, slot).charged_bytes;
+            own[slot.index()] = Some(namespaces.iter().copied().map(held).sum());
+        }
+        for (slot, len) in shard.store().large_values() {
+            own[slot.index()] = own[slot.index()].map(|sum| sum + len);
+        }
+    });
+    let (sum, count) =
+        own.iter().flatten().fold((0, 0), |(sum, count): (u64, u64), len| (sum + len, count + 1));
+    SlotLens { own, mean: sum.checked_div(count) }
 }
 
 #[cfg(test)]

@@ -1,19 +1,21 @@
 //! `/openapi.json`: an `OpenAPI` 3.1 description of the HTTP API, generated from the route table
 //! and the types of the bodies.
 
-use ringhold_wire::http::routes::{self, Body, Kind, Location, Parameter, Route};
 use schemars::generate::SchemaSettings;
 use schemars::transform::RecursiveTransform;
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 use crate::bodies;
+use crate::http::problem::Problem;
+use crate::http::routes::{Call, Reply, text_reply};
+use crate::http::table::{self, Body, Kind, Location, Parameter, Route};
 use crate::persistence::backup::Manifest;
 
 /// Renders the `OpenAPI` document.
-pub(crate) fn text() -> String {
+pub(crate) async fn document(_: Call<'_>) -> Result<Reply, Problem> {
     let mut paths = Map::new();
-    for route in routes::all() {
+    for route in table::all().filter(|it| !it.responses.is_empty()) {
         let path = paths.entry(route.path).or_insert_with(|| json!({}));
         path[route.method] = operation(route);
     }
@@ -36,7 +38,7 @@ pub(crate) fn text() -> String {
             "schemas": Map::from_iter(request_schemas().into_iter().chain(response_schemas())),
         },
     });
-    format!("{description}\n")
+    Ok(text_reply("application/json", format!("{description}\n")))
 }
 
 fn operation(route: &Route) -> Value {
@@ -119,7 +121,7 @@ fn request_schemas() -> Map<String, Value> {
     generator.subschema_for::<super::balancer::BalancerChange>();
     generator.subschema_for::<super::batch::Batch>();
     generator.subschema_for::<super::commands::Body>();
-    generator.subschema_for::<super::namespaces::SettingsBody>();
+    generator.subschema_for::<super::namespace_settings::SettingsBody>();
     generator.subschema_for::<super::settings::ClusterChange>();
     generator.subschema_for::<Manifest>();
     generator.take_definitions(true)

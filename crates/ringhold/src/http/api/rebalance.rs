@@ -9,56 +9,61 @@ use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 
 use super::cluster_change::Change;
-use super::move_progress::SlotLens;
+use super::move_progress::{SlotLens, slot_lens};
+use super::nodes::start_change;
 use crate::bodies::{PlannedMove, RebalancePlan};
+use crate::http::problem::Problem;
 use crate::http::query::Query;
-use crate::http::routes::{Reply, State, json_reply};
+use crate::http::routes::{Call, Reply, State, json_reply};
 use crate::monitoring::NodeFigures;
 
 /// A node that receives slots may evict once this much of its memory is in use.
 const FILL_PERCENT_MAX: u64 = 90;
 
-impl State {
-    /// Returns the plan for a dry run. Otherwise starts an operation that tracks the migration.
-    pub(crate) async fn rebalance(self: &Arc<Self>, query: &Query) -> Reply {
-        // No command is needed: the leader carries out the plan on its own.
-        let change = Change { kind: "rebalance", node: None, first: vec![], last: None, lost: 0 };
-        self.preview_or_start(change, query).await
-    }
+/// Returns the plan for a dry run. Otherwise starts an operation that tracks the migration.
+pub(crate) async fn rebalance(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, query, .. } = call;
+    // No command is needed: the leader carries out the plan on its own.
+    let change = Change { kind: "rebalance", node: None, first: vec![], last: None, lost: 0 };
+    preview_or_start(state, change, query).await
+}
 
-    /// Returns the moves that `change` would cause if the query has `dry_run=true`. Otherwise
-    /// starts the change.
-    pub(super) async fn preview_or_start(self: &Arc<Self>, change: Change, query: &Query) -> Reply {
-        if query.flag("dry_run") != Some(true) {
-            return self.change(change).await;
-        }
-        let Some(view) = self.shared.status.view() else { return self.not_joined() };
-        let plan = plan(&change.applied_to(&view.map), &self.slot_lens(&view.map));
-        let warnings = self.warnings(&change).await;
-        json_reply(&RebalancePlan {
-            index: view.map.idx.0,
-            slots_lost: change.lost,
-            warnings,
-            ..plan
-        })
+/// Returns the moves that `change` would cause if the query has `dry_run=true`. Otherwise
+/// starts the change.
+pub(super) async fn preview_or_start(
+    state: &Arc<State>,
+    change: Change,
+    query: &Query,
+) -> Result<Reply, Problem> {
+    if query.flag("dry_run") != Some(true) {
+        return start_change(state, change).await;
     }
+    let view = state.view()?;
+    let plan = plan(&change.applied_to(&view.map), &slot_lens(state, &view.map));
+    let warnings = warnings_about(state, &change).await;
+    Ok(json_reply(&RebalancePlan {
+        index: view.map.idx.0,
+        slots_lost: change.lost,
+        warnings,
+        ..plan
+    }))
+}
 
-    /// Returns the warnings about `change`, including one if it may evict entries.
-    pub(super) async fn warnings(&self, change: &Change) -> Vec<String> {
-        let Some(view) = self.shared.status.view() else { return Vec::new() };
-        let mut warnings = change.warnings(&view.map);
-        let shares = shares(&change.applied_to(&view.map), &self.slot_lens(&view.map));
-        if shares.values().any(|[before, after]| after.slots > before.slots) {
-            let overfull = overfull_nodes(&shares, &self.collect("figures", 0).await.0).join(", ");
-            warnings.extend((!overfull.is_empty()).then(|| {
-                format!(
-                    "the entries may not fit into the memory of {overfull}, which would evict \
-                     some, or stall the move if none may be evicted: add a node or memory first"
-                )
-            }));
-        }
-        warnings
+/// Returns the warnings about `change`, including one if it may evict entries.
+pub(super) async fn warnings_about(state: &State, change: &Change) -> Vec<String> {
+    let Some(view) = state.shared.status.view() else { return Vec::new() };
+    let mut warnings = change.warnings(&view.map);
+    let shares = shares(&change.applied_to(&view.map), &slot_lens(state, &view.map));
+    if shares.values().any(|[before, after]| after.slots > before.slots) {
+        let overfull = overfull_nodes(&shares, &state.collect("figures", 0).await.0).join(", ");
+        warnings.extend((!overfull.is_empty()).then(|| {
+            format!(
+                "the entries may not fit into the memory of {overfull}, which would evict \
+                 some, or stall the move if none may be evicted: add a node or memory first"
+            )
+        }));
     }
+    warnings
 }
 
 /// The replicas of one node.

@@ -1,9 +1,7 @@
 //! Reads and changes the settings that the cluster stores.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use hyper::http::request::Parts;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::config::{ConfigValues, EVICTION_POLICY, NO_EVICTION};
 use ringhold_cluster::map::{Map, NamespaceRecord, Settings, features};
@@ -14,12 +12,13 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::cluster_change::Change;
-use super::namespaces::Ack;
+use super::namespace_settings::Ack;
+use super::nodes::start_change;
 use crate::bodies;
 use crate::cluster::settings_body;
+use crate::http::problem::Problem;
 use crate::http::request_body::JsonBytes;
-use crate::http::routes::{Reply, State, json_reply};
-use crate::http::server::upload::Upload;
+use crate::http::routes::{Call, Reply, State, json_reply};
 use crate::monitoring::drift;
 use crate::settings::MEMORY_MIN;
 
@@ -42,101 +41,92 @@ pub(super) struct ClusterChange {
     config: BTreeMap<String, Option<String>>,
 }
 
-impl State {
-    pub(crate) async fn settings(&self) -> Reply {
-        let Some(view) = self.shared.status.view() else { return self.not_joined() };
-        let (nodes, unreported) = self.collect("settings", 0).await;
-        json_reply(&bodies::Settings {
-            settings: settings_body(&view.map).into(),
-            feature_version: Some(view.map.feature_version()),
-            differences: drift::differences(&nodes).into_iter().map(str::to_owned).collect(),
-            nodes,
-            unreported,
-        })
-    }
+pub(crate) async fn settings(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, .. } = call;
+    let view = state.view()?;
+    let (nodes, unreported) = state.collect("settings", 0).await;
+    Ok(json_reply(&bodies::Settings {
+        settings: settings_body(&view.map).into(),
+        feature_version: Some(view.map.feature_version()),
+        differences: drift::differences(&nodes).into_iter().map(str::to_owned).collect(),
+        nodes,
+        unreported,
+    }))
+}
 
-    pub(super) async fn change_cluster(
-        self: &Arc<Self>,
-        parts: &Parts,
-        body: Upload,
-    ) -> Result<Reply, Reply> {
-        let example = r#"{"replicas":3} or {"memory":"4GiB"}"#;
-        let change: ClusterChange = self.parse_body(parts, body, example).await?;
-        if self.operations.is_full() {
-            return Err(self.too_many_operations());
-        }
-        let first = self.begin_settings(&change).await?;
-        Ok(self.change(Change { kind: "settings", node: None, first, last: None, lost: 0 }).await)
+pub(crate) async fn change_cluster(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, parts, body, .. } = call;
+    let example = r#"{"replicas":3} or {"memory":"4GiB"}"#;
+    let change: ClusterChange = state.parse_body(parts, body, example).await?;
+    if state.operations.is_full() {
+        return Err(Problem::too_many_operations());
     }
+    let first = begin_settings(state, &change).await?;
+    start_change(state, Change { kind: "settings", node: None, first, last: None, lost: 0 }).await
+}
 
-    /// Validates all of `change` and stores its `config`. Returns the commands for the rest, which
-    /// may move slots.
-    pub(super) async fn begin_settings(
-        &self,
-        change: &ClusterChange,
-    ) -> Result<Vec<Command>, Reply> {
-        let invalid = |detail: &str| self.problem(400, "bad-setting", detail);
-        let view = self.shared.status.view().ok_or_else(|| self.not_joined())?;
-        let (mut commands, mut values) =
-            (change.commands(view.map.settings).map_err(invalid)?, ConfigValues::new());
-        for (name, text) in &change.config {
-            let value = check_shared(name, text.as_deref(), &self.shared.node);
-            values.insert(name.as_str().into(), value.map_err(|why| invalid(&why))?);
-        }
-        if values.get(EVICTION_POLICY) == Some(&None) {
-            commands.extend(self.allow_eviction(&view.map));
-        }
-        self.store_config(&values).await?;
-        if let Some(version) = change.feature_version {
-            self.upgrade_needed_for(&view.map, version).map_or(Ok(()), Err)?;
-            let enable = Command::enabling(version);
-            if !self.propose(&enable, |map| map.feature_version() >= version).await {
-                return Err(self.commit_timed_out());
-            }
-        }
-        Ok(commands)
+/// Validates all of `change` and stores its `config`. Returns the commands for the rest, which
+/// may move slots.
+pub(super) async fn begin_settings(
+    state: &State,
+    change: &ClusterChange,
+) -> Result<Vec<Command>, Problem> {
+    let invalid = |detail: &str| Problem::new(400, "bad-setting", detail);
+    let view = state.view()?;
+    let (mut commands, mut values) =
+        (change.commands(view.map.settings).map_err(invalid)?, ConfigValues::new());
+    for (name, text) in &change.config {
+        let value = check_shared(name, text.as_deref(), &state.shared.node);
+        values.insert(name.as_str().into(), value.map_err(|why| invalid(&why))?);
     }
+    if values.get(EVICTION_POLICY) == Some(&None) {
+        commands.extend(allow_eviction(state, &view.map));
+    }
+    store_config(state, &values).await?;
+    if let Some(version) = change.feature_version {
+        upgrade_needed_for(&view.map, version)?;
+        let enable = Command::enabling(version);
+        state.propose(&enable, |map| map.feature_version() >= version).await?;
+    }
+    Ok(commands)
+}
 
-    /// Returns the commands that undo a stored `noeviction` in the records of databases, unless the
-    /// flag has that policy too. A `single` database stays protected, as it is by default.
-    fn allow_eviction(&self, map: &Map) -> Vec<Command> {
-        let is_lifted = self.shared.config.maxmemory_policy != NO_EVICTION
-            && map.config().values.get(EVICTION_POLICY).is_some_and(|it| &**it == NO_EVICTION);
-        let is_affected = |id: NamespaceId| is_lifted && id.0 < DATABASES && map.home(id).is_none();
-        let records = map.namespaces().filter(|(id, _)| is_affected(*id));
-        let evictable = records.map(|(_, it)| NamespaceRecord { is_evictable: true, ..it.clone() });
-        evictable.map(|record| Command::PutNamespace { record }).collect()
-    }
+/// Returns the commands that undo a stored `noeviction` in the records of databases, unless the
+/// flag has that policy too. A `single` database stays protected, as it is by default.
+fn allow_eviction(state: &State, map: &Map) -> Vec<Command> {
+    let is_lifted = state.shared.config.maxmemory_policy != NO_EVICTION
+        && map.config().values.get(EVICTION_POLICY).is_some_and(|it| &**it == NO_EVICTION);
+    let is_affected = |id: NamespaceId| is_lifted && id.0 < DATABASES && map.home(id).is_none();
+    let records = map.namespaces().filter(|(id, _)| is_affected(*id) && !map.unset(*id).eviction);
+    let evictable = records.map(|(_, it)| NamespaceRecord { is_evictable: true, ..it.clone() });
+    evictable.map(|record| Command::PutNamespace { record }).collect()
+}
 
-    async fn store_config(&self, values: &ConfigValues) -> Result<(), Reply> {
-        let mut is_stored = values.is_empty();
-        while !is_stored {
-            let view = self.shared.status.view().ok_or_else(|| self.not_joined())?;
-            self.upgrade_needed(&view.map).map_or(Ok(()), Err)?;
-            let as_of = view.map.config().ver;
-            if !self
-                .propose(&Command::Configure { as_of, values: values.clone() }, |map| {
-                    map.config().ver != as_of
-                })
-                .await
-            {
-                return Err(self.commit_timed_out());
-            }
-            is_stored = self.shared.status.view().is_some_and(|it| it.map.has_config(values));
-        }
-        Ok(())
+async fn store_config(state: &State, values: &ConfigValues) -> Result<(), Problem> {
+    let mut is_stored = values.is_empty();
+    while !is_stored {
+        let view = state.view()?;
+        upgrade_needed(&view.map)?;
+        let as_of = view.map.config().ver;
+        state
+            .propose(&Command::Configure { as_of, values: values.clone() }, |map| {
+                map.config().ver != as_of
+            })
+            .await?;
+        is_stored = state.shared.status.view().is_some_and(|it| it.map.has_config(values));
     }
+    Ok(())
+}
 
-    /// Returns the refusal of a request that needs feature version 3, if a member lacks that.
-    pub(super) fn upgrade_needed(&self, map: &Map) -> Option<Reply> {
-        self.upgrade_needed_for(map, 3)
-    }
+/// Fails if a member lacks feature version 3.
+pub(super) fn upgrade_needed(map: &Map) -> Result<(), Problem> {
+    upgrade_needed_for(map, 3)
+}
 
-    fn upgrade_needed_for(&self, map: &Map, version: u16) -> Option<Reply> {
-        let name = &map.node_below(version)?.name;
-        let detail = format!("node {name} runs an older release: upgrade or remove it first");
-        Some(self.problem(409, "upgrade-needed", &detail))
-    }
+fn upgrade_needed_for(map: &Map, version: u16) -> Result<(), Problem> {
+    let Some(name) = map.node_below(version).map(|it| &it.name) else { return Ok(()) };
+    let detail = format!("node {name} runs an older release: upgrade or remove it first");
+    Err(Problem::new(409, "upgrade-needed", &detail))
 }
 
 impl ClusterChange {

@@ -20,9 +20,10 @@ use tokio::time::{sleep, timeout};
 
 use super::{is_fill_lease, mark_ignored};
 use crate::http::access::principal;
-use crate::http::routes::{ProblemCode, Reply, State};
+use crate::http::problem::Problem;
+use crate::http::routes::{Call, Reply, State};
 use crate::http::server::long_uri;
-use crate::http::server::upload::Upload;
+use crate::http::table::Handler;
 
 /// A repeated request polls this often for the response of the first, at intervals that double.
 const POLL_COUNT: u32 = 8;
@@ -44,99 +45,95 @@ struct Field {
 }
 encoded_struct!(Field { name, value });
 
-impl State {
-    /// Reads the body and passes it to `handler`, unless the request has run before.
-    pub(in crate::http) async fn handle_once<F: Future<Output = Reply>>(
-        &self,
-        parts: &Parts,
-        body: Upload,
-        handler: impl FnOnce(Upload) -> F,
-    ) -> Reply {
-        let len_max = BODY_MARGIN_LEN + 2 * self.shared.node.geometry.value_len_max;
-        let body = match self.read_buffered(body, len_max).await {
-            Ok(body) => body,
-            Err(error) => return self.body_error(error, "body-too-large", "send less at a time"),
-        };
-        let tag = self.claim_tag(parts, &body.bytes);
-        self.run_once(tag, parts, Box::pin(async { handler(body.into_upload()).await })).await
-    }
+/// Reads the body and passes it to `handler`, unless the request has run before.
+pub(crate) async fn handle_once(handler: Handler, call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, parts, query, name, body } = call;
+    let len_max = BODY_MARGIN_LEN + 2 * state.shared.node.geometry.value_len_max;
+    let body = state.read_buffered(body, len_max).await;
+    let body = body.map_err(|it| it.problem("body-too-large", "send less at a time"))?;
+    let tag = claim_tag(state, parts, &body.bytes);
+    let write =
+        async { handler(Call { state, parts, query, name, body: body.into_upload() }).await };
+    run_once(state, tag, parts, write).await
+}
 
-    /// Returns the tag that a request claims, or `None` if the cluster has no claims yet.
-    pub(in crate::http) fn claim_tag(&self, parts: &Parts, body: &[u8]) -> Option<SentId> {
-        let scope = [b"claim", long_uri::path(parts).as_bytes()];
-        let lease = parts.headers.get("ringhold-fill-lease").map_or(&[][..], HeaderValue::as_bytes);
-        let request =
-            [parts.method.as_str().as_bytes(), long_uri::target(parts).as_bytes(), lease, body];
-        let mut tag = self.idempotency_tag(parts, &scope, &request)?;
-        let user = principal(parts).user.name().as_bytes();
-        tag.id.tenant = Some(tenant_of(user, NamespaceId::DEFAULT, &self.shared.node));
-        self.has_feature_version(4).then_some(tag)
-    }
+/// Returns the tag that a request claims, or `None` if the cluster has no claims yet.
+pub(crate) fn claim_tag(state: &State, parts: &Parts, body: &[u8]) -> Option<SentId> {
+    let scope = [b"claim", long_uri::path(parts).as_bytes()];
+    let lease = parts.headers.get("ringhold-fill-lease").map_or(&[][..], HeaderValue::as_bytes);
+    let request =
+        [parts.method.as_str().as_bytes(), long_uri::target(parts).as_bytes(), lease, body];
+    let mut tag = state.idempotency_tag(parts, &scope, &request)?;
+    let user = principal(parts).user.name().as_bytes();
+    tag.id.tenant = Some(tenant_of(user, NamespaceId::DEFAULT, &state.shared.node));
+    state.has_feature_version(4).then_some(tag)
+}
 
-    /// Awaits `write` if `tag` can be claimed, and otherwise returns the earlier response.
-    pub(in crate::http) async fn run_once(
-        &self,
-        tag: Option<SentId>,
-        parts: &Parts,
-        write: impl Future<Output = Reply>,
-    ) -> Reply {
-        let Some(tag) = tag else { return mark_ignored(write.await) };
-        if let Some(reply) = self.claim(tag).await {
-            return reply;
+/// Awaits `write` if `tag` can be claimed, and otherwise returns the earlier response.
+pub(crate) async fn run_once(
+    state: &State,
+    tag: Option<SentId>,
+    parts: &Parts,
+    write: impl Future<Output = Result<Reply, Problem>>,
+) -> Result<Reply, Problem> {
+    let Some(tag) = tag else { return Ok(mark_ignored(state.render(write.await))) };
+    if let Some(reply) = claim(state, tag).await? {
+        return Ok(reply);
+    }
+    let mut write = pin!(write);
+    let reply = loop {
+        match timeout(RETENTION / 3, &mut write).await {
+            Ok(outcome) => break state.render(outcome),
+            Err(_) => drop(exchange(state, tag, Some(CLAIMED)).await),
         }
-        let mut write = pin!(write);
-        let reply = loop {
-            match timeout(RETENTION / 3, &mut write).await {
-                Ok(reply) => break reply,
-                Err(_) => drop(self.exchange(tag, Some(CLAIMED)).await),
+    };
+    let record = match has_no_effect(parts, &reply) {
+        true => RELEASED.to_vec(),
+        false => encode(&reply, state.shared.node.geometry.value_len_max).unwrap_or_default(),
+    };
+    // If this fails, the claim stays and a repeated request is refused.
+    exchange(state, tag, Some(&record)).await;
+    Ok(reply)
+}
+
+/// Claims `tag`. Returns the response to send instead if the request must not run.
+async fn claim(state: &State, tag: SentId) -> Result<Option<Reply>, Problem> {
+    for number in 0..POLL_COUNT {
+        let reply = exchange(state, tag, None).await;
+        let mut lines =
+            reply.strip_suffix(b"\r\n").unwrap_or_default().splitn(2, |it| *it == b'\n');
+        match (lines.next().unwrap_or_default(), lines.next()) {
+            (b"$-1", _) => return Ok(None),
+            (_, Some(CLAIMED)) => sleep(POLL_INTERVAL_MIN * (1 << number)).await,
+            (_, Some(record)) => {
+                let detail = "the write was executed, but its response was too long to keep";
+                return decode(record)
+                    .map(Some)
+                    .ok_or_else(|| Problem::new(504, "in-doubt", detail));
             }
-        };
-        let state = match has_no_effect(parts, &reply) {
-            true => RELEASED.to_vec(),
-            false => encode(&reply, self.shared.node.geometry.value_len_max).unwrap_or_default(),
-        };
-        // If this fails, the claim stays and a repeated request is refused.
-        self.exchange(tag, Some(&state)).await;
-        reply
-    }
-
-    /// Claims `tag`. Returns the response to send instead if the request must not run.
-    async fn claim(&self, tag: SentId) -> Option<Reply> {
-        for number in 0..POLL_COUNT {
-            let reply = self.exchange(tag, None).await;
-            let mut lines =
-                reply.strip_suffix(b"\r\n").unwrap_or_default().splitn(2, |it| *it == b'\n');
-            match (lines.next().unwrap_or_default(), lines.next()) {
-                (b"$-1", _) => return None,
-                (_, Some(CLAIMED)) => sleep(POLL_INTERVAL_MIN * (1 << number)).await,
-                (_, Some(state)) => {
-                    let detail = "the write was executed, but its response was too long to keep";
-                    return decode(state).or_else(|| Some(self.problem(504, "in-doubt", detail)));
-                }
-                (line, None) => return Some(self.claim_problem(line.get(1..).unwrap_or_default())),
-            }
+            (line, None) => return Err(claim_problem(line.get(1..).unwrap_or_default())),
         }
-        let detail = "the first request with this key is still running, or its node has failed: \
-            retry, or check whether it took effect";
-        Some(self.problem_after_writes(409, "idempotency-key-in-use", detail))
     }
+    let detail = "the first request with this key is still running, or its node has failed: \
+        retry, or check whether it took effect";
+    Err(Problem::after_writes(409, "idempotency-key-in-use", detail))
+}
 
-    fn claim_problem(&self, error: &[u8]) -> Reply {
-        if error.starts_with(b"ID") {
-            let class = classify(error);
-            return self.problem(class.status, class.code, &String::from_utf8_lossy(error));
-        }
-        let detail = "the slot that records the Idempotency-Key is unavailable: retry, or send the \
-            request without one";
-        self.problem(503, "not-served", detail)
+fn claim_problem(error: &[u8]) -> Problem {
+    if error.starts_with(b"ID") {
+        let class = classify(error);
+        return Problem::new(class.status, class.code, &String::from_utf8_lossy(error));
     }
+    let detail = "the slot that records the Idempotency-Key is unavailable: retry, or send the \
+        request without one";
+    Problem::new(503, "not-served", detail)
+}
 
-    async fn exchange(&self, tag: SentId, state: Option<&[u8]>) -> Vec<u8> {
-        let (key, tag) = (tag.id.name.to_string(), tag.to_string());
-        let mut args = vec![&b"CLUSTER"[..], b"KEY-CLAIM", key.as_bytes(), tag.as_bytes()];
-        args.extend(state);
-        self.command(NamespaceId::DEFAULT, &args).await
-    }
+async fn exchange(state: &State, tag: SentId, record: Option<&[u8]>) -> Vec<u8> {
+    let (key, tag) = (tag.id.name.to_string(), tag.to_string());
+    let mut args = vec![&b"CLUSTER"[..], b"KEY-CLAIM", key.as_bytes(), tag.as_bytes()];
+    args.extend(record);
+    state.command(NamespaceId::DEFAULT, &args).await
 }
 
 /// Returns whether a request with this response has changed nothing, and may run again.
@@ -144,7 +141,7 @@ fn has_no_effect(parts: &Parts, reply: &Reply) -> bool {
     match reply.status().as_u16() {
         401 | 403 | 429 | 507 => true,
         // A change of the metadata that has timed out may still commit.
-        503 => reply.extensions().get::<ProblemCode>().is_none_or(|it| it.0 != "undecided"),
+        503 => reply.extensions().get::<Problem>().is_none_or(|it| it.code != "undecided"),
         200 | 202 => is_fill_lease(parts),
         _ => false,
     }

@@ -14,12 +14,11 @@ use std::time::Duration;
 
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
-use ringhold_node::authorize::http::is_disabled;
-use ringhold_node::authorize::http::namespace_of;
+use ringhold_node::authorize::http::{is_disabled, namespace_of};
 use ringhold_node::commands::http::overloaded;
 use ringhold_node::connection::large_value::{Body, STREAMED_LEN_MIN, is_streamed_locally};
 use ringhold_shard::Key;
-use ringhold_wire::http::decode::{Decoder, Refusal};
+use ringhold_wire::http::decode::Decoder;
 use tokio::time::Instant;
 
 use super::body_budget::Reservation;
@@ -27,7 +26,8 @@ use super::upload::Upload;
 use crate::http::access::principal;
 use crate::http::idempotency::IdempotencyKey;
 use crate::http::local_dispatch::plain_head;
-use crate::http::routes::{Reply, State};
+use crate::http::problem::Problem;
+use crate::http::routes::State;
 use crate::worker::slow_client::time_max;
 
 /// The received body of a key request.
@@ -67,6 +67,28 @@ pub(crate) enum BodyError {
     TooSlow,
     /// The client aborted the body, or its chunks are malformed.
     Aborted,
+}
+
+impl BodyError {
+    /// Builds the problem for a body that could not be read. `code` and `detail` are used if
+    /// the body is too long.
+    pub(crate) fn problem(self, code: &'static str, detail: &str) -> Problem {
+        match self {
+            Self::Stopping => Problem::new(503, "stopping", "the node is shutting down"),
+            Self::OverBudget => overloaded().into(),
+            Self::TooLong => Problem::new(413, code, detail),
+            Self::TooSlow => Problem::new(
+                408,
+                "body-too-slow",
+                "timed out reading the body: send it without pauses",
+            ),
+            Self::Aborted => Problem::new(
+                400,
+                "body-broken-off",
+                "the body is truncated or its chunks are malformed",
+            ),
+        }
+    }
 }
 
 impl State {
@@ -156,29 +178,6 @@ impl State {
             has_memory = has_memory && pages.write(shards, &data, self.now());
         }
         Ok(ReceivedBody::Pages(pages))
-    }
-
-    /// Builds the error response for a body that could not be read. `code` and `detail` are used if
-    /// the body is too long.
-    pub(crate) fn body_error(&self, error: BodyError, code: &str, detail: &str) -> Reply {
-        match error {
-            BodyError::Stopping => self.problem(503, "stopping", "the node is shutting down"),
-            BodyError::OverBudget => {
-                let Refusal { status, code, detail, .. } = overloaded();
-                self.problem(status, code, detail)
-            }
-            BodyError::TooLong => self.problem(413, code, detail),
-            BodyError::TooSlow => self.problem(
-                408,
-                "body-too-slow",
-                "timed out reading the body: send it without pauses",
-            ),
-            BodyError::Aborted => self.problem(
-                400,
-                "body-broken-off",
-                "the body is truncated or its chunks are malformed",
-            ),
-        }
     }
 }
 

@@ -71,6 +71,22 @@ impl Restored {
     }
 }
 
+/// Returns the request that stores a namespace's `settings`, except for the `unset` ones.
+fn request_for(settings: &Value, unset: &[String]) -> NamespaceRequest {
+    let mut fields = settings.as_object().cloned().unwrap_or_default();
+    fields.retain(|name, _| !unset.contains(name));
+    // Without a value, a database that becomes `single` would stop evicting.
+    if settings["layout"] == "single" {
+        fields.insert("eviction".to_owned(), settings["eviction"].clone());
+    }
+    let json = Value::from(fields).to_string().into();
+    if unset.is_empty() {
+        NamespaceRequest::Configure(json)
+    } else {
+        NamespaceRequest::Update(json)
+    }
+}
+
 impl Restore<'_> {
     /// Fails if a namespace with entries in the file has some in the cluster too, or if a library
     /// differs.
@@ -116,15 +132,32 @@ impl Restore<'_> {
             "cross_slot_transactions": "allow", "isolation": null, "colocation": null,
             "compression": null, "reads": null, "early_refresh": null,
         });
-        let fields = || defaults.as_object().into_iter().flat_map(|it| it.keys());
-        let (existing, mut warnings) = (self.cluster.manifest()?.namespaces, Vec::new());
+        let (target, mut warnings) = (self.cluster.manifest()?, Vec::new());
+        // A cluster of an older release can only store every value.
+        let all_unset = target.unset.and(self.contents.manifest.unset.as_ref());
         for saved in self.contents.namespaces.values() {
-            let settings = &saved.settings;
+            let (settings, name) = (&saved.settings, name_of(&saved.settings));
+            let unset = all_unset.and_then(|it| it.get(name)).map_or(&[][..], Vec::as_slice);
+            let fields = || {
+                defaults
+                    .as_object()
+                    .into_iter()
+                    .flat_map(|it| it.keys())
+                    .filter(|it| !unset.contains(it))
+            };
+            let existing = target.namespaces.iter().find(|it| name_of(it) == name);
+            let differs = |field: &&String| existing.is_some_and(|it| it[field] != settings[field]);
+            for field in unset.iter().filter(differs).filter(|_| saved.entry_count > 0) {
+                warnings.push(format!(
+                    "namespace {name:?} keeps this cluster's {field}; that of the backup had {}",
+                    settings[field]
+                ));
+            }
             // A node's flags or the cluster's settings may have given it some of the saved values.
             let is_unconfigured = |it: &Value| {
                 fields().all(|field| it[field] == defaults[field] || it[field] == settings[field])
             };
-            match existing.iter().find(|it| it["name"] == settings["name"]) {
+            match existing {
                 Some(current) if fields().all(|field| current[field] == settings[field]) => {}
                 Some(current)
                     if !is_unconfigured(current) || !self.cluster.is_empty(current)? =>
@@ -136,8 +169,7 @@ impl Restore<'_> {
                     warnings.extend((saved.entry_count > 0).then_some(text));
                 }
                 Some(_) | None => {
-                    let request =
-                        NamespaceRequest::Configure(settings.to_string().into()).about(settings);
+                    let request = request_for(settings, unset).about(settings);
                     self.cluster.send(&request).map_err(|why| {
                         BackupError::Cluster(format!(
                             "cannot configure namespace {}: {why}",

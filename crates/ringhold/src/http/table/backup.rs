@@ -1,80 +1,81 @@
 //! The routes that keep entries and settings through a stop or a loss of the cluster.
 
-use super::{Body, Kind, NAMESPACE, Route, query, read};
+use ringhold_node::auth::{KeyAccess, Permission};
+use ringhold_wire::resp::table::CommandId;
+
+use super::{Audited, Body, Class, Kind, NAMESPACE, Needs, Route, Scope, query, route};
+use crate::http::api::{backup, cut, manifest, settings, stop};
 
 const MANIFEST: &str = "/v1/cluster/manifest";
 const PATH: &str = "/v1/ns/{ns}/backup";
 
-pub(super) const ROUTES: [Route; 7] = [
+pub(super) const ROUTES: &[Route] = &[
     Route {
-        path: "/v1/cluster/stop",
-        method: "post",
         id: "stopCluster",
         description: "Makes every node save its snapshot and exit.",
         parameters: &[query("force", Kind::Boolean, "also stop if a node cannot save its entries")],
-        request_body: Body::None,
         responses: &[(202, "the nodes that are stopping", Body::Json("Stopping"))],
         problems: &[409, 503],
+        needs: Needs::MANAGE,
+        class: Class::Emergency,
+        ..route!("post", "/v1/cluster/stop", stop::stop_cluster)
     },
     Route {
+        id: "getSettings",
+        description: "Returns the settings that the cluster stores, and those in effect on each node.",
+        responses: &[(200, "the settings", Body::Json("Settings"))],
         problems: &[503],
-        ..read(
-            "/v1/cluster/settings",
-            "getSettings",
-            "Returns the settings that the cluster stores, and those in effect on each node.",
-            &[(200, "the settings", Body::Json("Settings"))],
-        )
+        needs: Needs::Command(CommandId::Config, "get"),
+        ..route!("get", "/v1/cluster/settings", settings::settings)
     },
     Route {
+        id: "getManifest",
+        description: "Returns what a backup records besides the entries.",
         parameters: &[query("users", Kind::Boolean, "include the stored users")],
+        responses: &[(200, "the manifest", Body::Json("Manifest"))],
         problems: &[503],
-        ..read(
-            MANIFEST,
-            "getManifest",
-            "Returns what a backup records besides the entries.",
-            &[(200, "the manifest", Body::Json("Manifest"))],
-        )
+        needs: Needs::INFO,
+        audited: Audited::IfFlag("users"),
+        ..route!("get", MANIFEST, manifest::manifest)
     },
     Route {
-        path: MANIFEST,
-        method: "post",
         id: "restoreManifest",
         description: "Applies the settings, users and Lua libraries that a manifest has.",
-        parameters: &[],
         request_body: Body::Json("Manifest"),
         responses: &[(204, "applied", Body::None)],
         problems: &[409, 413, 503],
+        needs: Needs::Other(Permission::Restore),
+        ..route!("post", MANIFEST, manifest::restore_manifest)
     },
     Route {
+        id: "backUpCluster",
+        description: "Reads the next entries of one state of the cluster. The last response has no \
+             Ringhold-Cursor. A cursor that starts with ~ withdraws all earlier responses.",
         parameters: &[
             query("namespace", Kind::Text, "read only this namespace"),
             query("cursor", Kind::Text, "the Ringhold-Cursor header of the previous response"),
         ],
+        responses: &[(200, "pages in the snapshot format", Body::Value)],
         problems: &[404, 409, 503],
-        ..read(
-            "/v1/cluster/backup",
-            "backUpCluster",
-            "Reads the next entries of one state of the cluster. The last response has no \
-             Ringhold-Cursor. A cursor that starts with ~ withdraws all earlier responses.",
-            &[(200, "pages in the snapshot format", Body::Value)],
-        )
+        needs: Needs::Other(Permission::Backup),
+        audited: Audited::AsBackup,
+        ..route!("get", "/v1/cluster/backup", cut::cluster_backup)
     },
     Route {
+        id: "backUpEntries",
+        description: "Reads the next entries of a namespace. The last response has no Ringhold-Cursor.",
         parameters: &[
             NAMESPACE,
             query("cursor", Kind::Text, "the Ringhold-Cursor header of the previous response"),
         ],
+        responses: &[(200, "pages in the snapshot format", Body::Value)],
         problems: &[404, 409, 503],
-        ..read(
-            PATH,
-            "backUpEntries",
-            "Reads the next entries of a namespace. The last response has no Ringhold-Cursor.",
-            &[(200, "pages in the snapshot format", Body::Value)],
-        )
+        needs: Needs::Other(Permission::Backup),
+        scope: Scope::AllKeys(KeyAccess::Read),
+        audited: Audited::AsBackup,
+        ..route!("get", PATH, backup::send_pages)
     },
     Route {
-        path: PATH,
-        method: "post",
         id: "restoreEntries",
         description: "Writes pages in the snapshot format. The request is safe to repeat.",
         parameters: &[
@@ -95,5 +96,8 @@ pub(super) const ROUTES: [Route; 7] = [
         request_body: Body::Value,
         responses: &[(200, "the numbers of entries by outcome", Body::Json("Restored"))],
         problems: &[404, 409, 413, 503, 507],
+        needs: Needs::Other(Permission::Restore),
+        scope: Scope::AllKeys(KeyAccess::Write),
+        ..route!("post", PATH, backup::receive_pages)
     },
 ];
