@@ -122,7 +122,7 @@ impl Response {
     }
 
     /// Turns a status of 400 or higher into a [`RequestError`].
-    fn checked(self) -> anyhow::Result<Self> {
+    pub(crate) fn checked(self) -> anyhow::Result<Self> {
         if self.status < 400 {
             return Ok(self);
         }
@@ -408,7 +408,7 @@ impl Client {
     }
 
     /// Sends a request and returns the response regardless of its status.
-    fn send_unchecked(
+    pub(crate) fn send_unchecked(
         &self,
         effect: Effect,
         method: &str,
@@ -521,7 +521,15 @@ pub(crate) fn send_and_print<T: DeserializeOwned>(
     sent: &[u8],
     text: impl Fn(&T) -> String,
 ) -> anyhow::Result<Exit> {
-    let response = Client::new(args)?.send(effect, method, path, &[], sent)?;
+    print_response(args, Client::new(args)?.send(effect, method, path, &[], sent)?, text)
+}
+
+/// Prints the body of a response as JSON, or formatted with `text`.
+pub(crate) fn print_response<T: DeserializeOwned>(
+    args: &ClientArgs,
+    response: Response,
+    text: impl Fn(&T) -> String,
+) -> anyhow::Result<Exit> {
     if args.json || response.body.is_empty() {
         return print_stdout(response.body);
     }

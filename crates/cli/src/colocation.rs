@@ -1,8 +1,7 @@
 //! `ringhold ns colocation`, and the flags that choose which keys are kept together.
 
-use anyhow::ensure;
 use clap::Args;
-use ringhold::bodies::{Colocation, ColocationRule, ColocationSettings, Home};
+use ringhold::bodies::{Colocation, ColocationEdit, ColocationRule, ColocationSettings, Home};
 
 use crate::format::{bytes, count, escaped, percent, table};
 
@@ -23,28 +22,11 @@ pub(crate) struct ColocationArgs {
 }
 
 impl ColocationArgs {
-    /// Returns `settings` with the flags applied, or `None` if there are no flags.
-    pub(crate) fn apply(
-        &self,
-        settings: Option<ColocationSettings>,
-    ) -> anyhow::Result<Option<ColocationSettings>> {
-        let ColocationSettings { learning, mut pinned, mut excluded } =
-            settings.unwrap_or_default();
-        for prefix in &self.release {
-            ensure!(
-                pinned.contains(prefix) || excluded.contains(prefix),
-                "{prefix:?} is neither pinned nor excluded: see `ringhold ns get`, or use --exclude to spread a learned prefix"
-            );
-        }
-        let is_kept = |prefix: &String| {
-            ![&self.pin, &self.exclude, &self.release].iter().any(|it| it.contains(prefix))
-        };
-        for (list, added) in [(&mut pinned, &self.pin), (&mut excluded, &self.exclude)] {
-            list.retain(is_kept);
-            list.extend_from_slice(added);
-        }
-        let learning = self.learning.as_ref().map_or(learning, |it| it == "on");
-        Ok((*self != Self::default()).then_some(ColocationSettings { learning, pinned, excluded }))
+    /// Returns the change that the flags ask for, or `None` if there are none.
+    pub(crate) fn edit(&self) -> Option<ColocationEdit> {
+        let Self { learning, pin, exclude, release } = self.clone();
+        let learning = learning.map(|it| it == "on");
+        (*self != Self::default()).then_some(ColocationEdit { learning, pin, exclude, release })
     }
 }
 

@@ -9,7 +9,9 @@ use ringhold_types::size::ByteSize;
 use serde_json::{Value, json};
 
 use crate::Exit;
-use crate::client::{Client, ClientArgs, Effect, encoded, get_and_print, send_and_print};
+use crate::client::{
+    Client, ClientArgs, Effect, encoded, get_and_print, print_response, send_and_print,
+};
 use crate::colocation::{self, ColocationArgs};
 use crate::confirm::{ConfirmArgs, Preview};
 use crate::format::{duration, text_or};
@@ -121,10 +123,7 @@ pub(crate) fn run(args: &NamespacesArgs) -> anyhow::Result<Exit> {
             get_and_print(client, "/v1/cluster/colocation", colocation::listing)
         }
         Action::Set(args) => put(args, None),
-        Action::Update(args) => {
-            let path = format!("/v1/ns/{}", encoded(&args.name));
-            put(args, Some(&Client::new(&args.client)?.get(&path)?.json()?))
-        }
+        Action::Update(args) => update(args),
         Action::Flush(args) => flush(args),
         Action::Del(args) => delete(args),
     }
@@ -158,21 +157,53 @@ fn keys(namespace: &Namespace) -> String {
     format!("{bound}{} key{plural}", namespace.entries.unwrap_or(0))
 }
 
+/// Changes the settings that the flags give.
+fn update(args: &SetArgs) -> anyhow::Result<Exit> {
+    let mut body = given_settings(args)?;
+    if let Some(edit) = args.colocation.edit() {
+        body["colocation_edit"] = json!(edit);
+    }
+    let (client, path) = (Client::new(&args.client)?, format!("/v1/ns/{}", encoded(&args.name)));
+    let response =
+        client.send_unchecked(Effect::Write, "PATCH", &path, &[], body.to_string().as_bytes())?;
+    // Release 0.3.0 has no PATCH.
+    if response.status == 405 {
+        return put(args, Some(&Client::new(&args.client)?.get(&path)?.json()?));
+    }
+    print_response(&args.client, response.checked()?, table)
+}
+
 /// Replaces the namespace's settings with the given flags, taking the others from `current`.
 fn put(args: &SetArgs, current: Option<&Namespace>) -> anyhow::Result<Exit> {
-    let merged =
-        |flag: Option<&str>, kept| flag.map_or(kept, |it| (it != "none").then_some(it).into());
-    let becomes_single =
-        args.layout.as_deref() == Some("single") && current.is_none_or(|it| it.layout != "single");
-    let sets_eviction = args.eviction || args.no_eviction || becomes_single;
-    let mut body = json!({
-        "quota": merged(args.quota.as_deref(), json!(current.map(|it| it.quota))),
-        "default_ttl": merged(args.default_ttl.as_deref(), json!(current.map(|it| &it.default_ttl))),
-        "ack": merged(args.ack.as_deref(), json!(current.map(|it| &it.ack))),
-        "eviction": if sets_eviction { Some(args.eviction) } else { current.map(|it| it.eviction) },
-    });
-    // These keep their values if omitted, and nodes of an older release reject them.
+    let (mut body, mut kept) = (given_settings(args)?, json!(current));
+    if body["layout"] == "single" && kept["layout"] != "single" {
+        kept["eviction"] = false.into();
+    }
+    for name in ["quota", "default_ttl", "ack", "eviction"] {
+        body[name] = body.get(name).unwrap_or_else(|| &kept[name]).clone();
+    }
+    if let Some(edit) = args.colocation.edit() {
+        let settings = current.and_then(|it| it.colocation.clone()).unwrap_or_default();
+        edit.check(&settings).map_err(anyhow::Error::msg)?;
+        body["colocation"] = json!(edit.applied_to(settings));
+    }
+    let path = format!("/v1/ns/{}", encoded(&args.name));
+    send_and_print(&args.client, Effect::Write, "PUT", &path, body.to_string().as_bytes(), table)
+}
+
+/// Returns a body with the settings that the flags give, except for colocation.
+fn given_settings(args: &SetArgs) -> anyhow::Result<Value> {
+    let mut body = json!({});
+    for (name, value) in [("quota", &args.quota), ("default_ttl", &args.default_ttl)] {
+        if let Some(value) = value {
+            body[name] = json!((value != "none").then_some(value));
+        }
+    }
+    if args.eviction || args.no_eviction {
+        body["eviction"] = args.eviction.into();
+    }
     for (name, value) in [
+        ("ack", &args.ack),
         ("layout", &args.layout),
         ("cross_slot_transactions", &args.cross_slot_transactions),
         ("isolation", &args.isolation),
@@ -183,9 +214,7 @@ fn put(args: &SetArgs, current: Option<&Namespace>) -> anyhow::Result<Exit> {
             body[name] = value.as_str().into();
         }
     }
-    if let Some(settings) = args.colocation.apply(current.and_then(|it| it.colocation.clone()))? {
-        body["colocation"] = json!(settings);
-    }
+
     match &args.early_refresh[..] {
         [] => {}
         [only] if only == "none" || only == "off" => body["early_refresh"] = json!([]),
@@ -197,9 +226,7 @@ fn put(args: &SetArgs, current: Option<&Namespace>) -> anyhow::Result<Exit> {
             body["early_refresh"] = json!(prefixes);
         }
     }
-    let body = body.to_string();
-    let path = format!("/v1/ns/{}", encoded(&args.name));
-    send_and_print(&args.client, Effect::Write, "PUT", &path, body.as_bytes(), table)
+    Ok(body)
 }
 
 /// Formats a byte count with a binary unit, or `none`.

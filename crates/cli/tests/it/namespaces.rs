@@ -91,3 +91,91 @@ fn only_a_missing_key_gets_the_chosen_exit_code() {
     node.put("k", "value");
     assert_eq!(output(&node, &format!("get k {flag}")), "value");
 }
+
+/// Returns the `eviction` and the `ack` that are in effect for a namespace.
+fn modes(node: &Server, name: &str) -> String {
+    let row = node.json(&format!("/v1/ns/{name}"));
+    format!("{} {}", row["eviction"], row["ack"].as_str().expect("a mode"))
+}
+
+#[test]
+fn update_leaves_other_settings_to_the_flag_and_the_cluster() {
+    let folder = Folder::default();
+    let flags = ["--data-dir", &folder.arg("data"), "--maxmemory-policy", "noeviction"];
+    let mut node = Server::start("a", &flags[..2]);
+    output(&node, "ns update default --pin jobs:");
+    assert_eq!(node.json("/v1/cluster")["feature_version"], 4, "a rollback is still possible");
+    output(&node, "cluster set feature_version=5");
+    output(&node, "ns update db1 --default-ttl 1h");
+    output(&node, "ns update db2 --eviction --reads nearest");
+    node.stop();
+
+    let mut node = Server::start("a", &flags);
+    node.await_ready();
+    output(&node, "cluster set ack=relaxed");
+    let found = ["default", "db1", "db2"].map(|it| modes(&node, it));
+    assert_eq!(found, ["false relaxed", "false relaxed", "true strict"]);
+    node.try_request("PATCH /v1/ns/db2", r#"{"eviction":null}"#);
+    assert_eq!(modes(&node, "db2"), "false strict");
+    let log = node.stop() + &node.early_log;
+    assert_eq!(log.matches("evicts by its own setting").count(), 1, "{log}");
+}
+
+/// Changes different settings of each of the `databases` at once, through the `nodes` in turn.
+fn check_concurrent_updates(nodes: &[&Server], databases: std::ops::Range<u8>) {
+    for name in databases.map(|it| format!("db{it}")) {
+        let flags = ["--no-eviction", "--default-ttl=1h", "--exclude=a:", "--exclude=b:"];
+        std::thread::scope(|scope| {
+            for (flag, node) in flags.into_iter().zip(nodes.iter().cycle()) {
+                let (http, args) = (&node.http, ["ns", "update", &name, flag]);
+                scope.spawn(move || assert_eq!(ringhold_at(http, &args).0, Some(0)));
+            }
+        });
+        // An update returns once its node has all earlier ones.
+        let text = output(nodes[0], &format!("ns update {name}"));
+        for part in ["eviction      false", "default_ttl   1h", "\"a:\"", "\"b:\""] {
+            assert!(text.contains(part), "{text}");
+        }
+    }
+}
+
+#[test]
+fn concurrent_updates_all_take_effect() {
+    let first = Server::start("a", &[]);
+    check_concurrent_updates(&[&first], 1..6);
+    output(&first, "cluster set feature_version=5");
+    let second = Server::start("b", &["--join", &first.peer, "--standby"]);
+    second.await_ready();
+    check_concurrent_updates(&[&first, &second], 6..11);
+}
+
+#[test]
+fn refused_patch_changes_nothing() {
+    let node = Server::start("a", &[]);
+    output(&node, "ns set pages --ack relaxed");
+    let before = node.json("/v1/ns");
+    for (name, body, status) in [
+        ("missing", "{}", 404),
+        ("pages", r#"{"default_ttl":"1h","reads":"nearest"}"#, 400),
+        ("pages", r#"{"layout":"single","colocation_edit":{"release":["a:"]}}"#, 400),
+    ] {
+        let response = node.try_request(&format!("PATCH /v1/ns/{name}"), body).unwrap();
+        assert_eq!(response.0, status, "{response:?}");
+    }
+    assert_eq!(node.json("/v1/ns"), before);
+}
+
+#[test]
+fn restore_keeps_unset_settings_unset() {
+    let (source, folder) = (Server::start("a", &[]), Folder::default());
+    let target = Server::start("b", &["--maxmemory-policy", "noeviction"]);
+    for node in [&source, &target] {
+        output(node, "cluster set feature_version=5");
+    }
+    output(&source, "ns update db1 --default-ttl 1h");
+    output(&source, &format!("backup {}", folder.arg("file")));
+    output(&target, &format!("restore {}", folder.arg("file")));
+    output(&target, "cluster set ack=relaxed");
+    assert_eq!(target.json("/v1/ns/db1")["default_ttl"], "3600000ms");
+    assert_eq!(modes(&target, "db1"), "false relaxed");
+}
