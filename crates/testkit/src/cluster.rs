@@ -115,7 +115,7 @@ impl<const N: usize> Cluster<N> {
         }
         if !self.is_learning {
             let change = r#"{"colocation":{"learning":false}}"#;
-            await_reply(&addresses[0], "PUT /v1/ns/default", change, |_| true);
+            await_reply(&addresses[0], "PATCH /v1/ns/default", change, |_| true);
             for http in addresses {
                 await_reply(http, "GET /v1/ns/default", "", |it| {
                     it.to_string().contains(r#""learning":false"#)
