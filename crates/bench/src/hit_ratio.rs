@@ -10,8 +10,9 @@
 pub(crate) mod cluster;
 mod engine;
 mod policies;
-pub(crate) mod requests;
+mod requests;
 pub(crate) mod servers;
+mod shards;
 pub(crate) mod sizing;
 mod tiny_lfu;
 

@@ -1,45 +1,32 @@
 //! Ringhold's benchmarks. `cargo xtask bench NAME` builds this program with the `dist` profile and
 //! runs it. Reports are written to `target/bench`.
 
-mod backup;
 mod balance;
 mod client;
 mod clock;
 mod cluster;
 mod collections;
-mod engine;
 mod failover;
 mod hit_ratio;
-mod idle;
-mod library;
 mod memcached;
 mod memory;
 mod messaging;
 mod operations;
 mod peers;
-mod placement;
 mod report;
 mod servers;
 mod shapes;
-mod shards;
 mod size;
 mod snapshot;
 mod soak;
 mod tls;
-mod transports;
 mod valkey_failover;
 
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-/// The server's allocator, so that the engine is measured with the memory layout it has in
-/// production.
-#[global_allocator]
-static ALLOCATOR: ringhold::memory::BlockAllocator = ringhold::memory::BlockAllocator;
-
 const USAGE: &str = "usage: cargo xtask bench peers [--case NAME] [--rounds N] [--secs N]
-       cargo xtask bench engine [--part NAME] [--operations N] [--rounds N]
        cargo xtask bench failover [--rounds N] [--fault kill|stop|pause|vanish|cut|deaf|mute|link]
                                   [--gap-secs N]
        cargo xtask bench beside
@@ -47,20 +34,15 @@ const USAGE: &str = "usage: cargo xtask bench peers [--case NAME] [--rounds N] [
        cargo xtask bench cluster [--part forward|set|move|latency|map] [--rounds N] [--rate-mib N]
        cargo xtask bench collections [--part cpu|memory|growth]
        cargo xtask bench operations [--rounds N]
-       cargo xtask bench idle [--rounds N] [--rate N]
-       cargo xtask bench library [--rounds N] [--fills N] [--kills N]
        cargo xtask bench shapes [--layout node|sharded|single-backup|single-other] [--rounds N]
                                 [--round-trip-us N] [--io-uring true|false]
        cargo xtask bench size [--nodes N] [--restarts N] [--first-port N] [--binary FILE]
        cargo xtask bench snapshot [--rounds N]
-       cargo xtask bench backup [--rounds N]
        cargo xtask bench soak [--secs N] [--pause-ms N] [--binary FILE]
        cargo xtask bench tls [--rounds N] [--secs N] [--keys N] [--binary FILE] [--redis PROGRAM]
-       cargo xtask bench transports [--rounds N]
        cargo xtask bench memcached [--rounds N] [--secs N] [--binary FILE]
        cargo xtask bench messaging [--rounds N] [--idle-secs N] [--binary FILE]
        cargo xtask bench memory [--entries N] [--rounds N] [--lens same|other]
-       cargo xtask bench placement [--rounds N]
        cargo xtask bench hit-ratio [--trace FILE]... [--budget-mib N]... [--cores N] [--record NAME]
        cargo xtask bench hit-ratio cluster --traces FOLDER [--requests N] [--binary FILE]
        cargo xtask bench hit-ratio sizing [--trace FILE]... [--budget-mib N]... [--cores N]
@@ -82,26 +64,19 @@ fn bench(args: &[&str]) -> anyhow::Result<()> {
     let root = root();
     match *args {
         ["peers", ref flags @ ..] => bench_peers(&root, flags)?,
-        ["engine", ref flags @ ..] => engine::run(&root, engine::Plan::parse(flags)?)?,
         ["collections", ref flags @ ..] => collections::run(&root, flags)?,
         ["beside"] => valkey_failover::run(&root)?,
         ["balance", ref flags @ ..] => balance::run(&root, balance::parse(flags)?)?,
         ["cluster", ref flags @ ..] => cluster::run(&root, &cluster::Plan::parse(flags)?)?,
         ["failover", ref flags @ ..] => failover::run(&root, failover::Plan::parse(flags)?)?,
         ["operations", ref flags @ ..] => operations::run(&root, operations::parse(flags)?)?,
-        ["idle", ref flags @ ..] => idle::run(&root, idle::Plan::parse(flags)?)?,
-        ["callers", ref addresses @ ..] => library::callers::call(addresses)?,
-        ["library", ref flags @ ..] => library::run(&root, library::Plan::parse(flags)?)?,
         ["memcached", ref flags @ ..] => memcached::run(&root, flags)?,
         ["messaging", ref flags @ ..] => messaging::run(&root, flags)?,
         ["shapes", ref flags @ ..] => shapes::run(&root, flags)?,
         ["size", ref flags @ ..] => size::run(&root, flags)?,
-        ["backup", ref flags @ ..] => backup::run(&root, flags)?,
         ["snapshot", ref flags @ ..] => snapshot::run(&root, flags)?,
         ["soak", ref flags @ ..] => soak::run(&root, flags)?,
         ["tls", ref flags @ ..] => tls::run(&root, flags)?,
-        ["transports", ref flags @ ..] => transports::run(&root, transports::parse(flags)?)?,
-        ["placement", ref flags @ ..] => placement::run(&root, placement::Plan::parse(flags)?)?,
         ["memory", ref flags @ ..] => memory::run(&root, memory::Plan::parse(flags)?)?,
         ["hit-ratio", "servers", ref flags @ ..] => {
             hit_ratio::servers::run(&root, &hit_ratio::servers::Plan::parse(flags)?)?;

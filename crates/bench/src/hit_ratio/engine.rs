@@ -3,12 +3,11 @@
 use ringhold_store::entry::Lookup;
 use ringhold_store::shard::Shard;
 use ringhold_store::sizing::SizingCounts;
-use ringhold_types::entry::Deadlines;
 use ringhold_types::time::UnixTime;
 
 use super::policies::Cache;
 use super::requests::{KEY_LEN, value_len};
-use crate::shards::{NS, START, Shards};
+use super::shards::{NS, START, Shards};
 
 /// The simulated request rate. The longest replay ends before the estimators first halve their
 /// counts.
@@ -79,8 +78,7 @@ impl Cache for Engine {
             return true;
         }
         let len = usize::try_from(value_len(key)).unwrap_or(0);
-        let is_stored =
-            self.shards.put(text.as_bytes(), &self.bytes[..len], Deadlines::NEVER, START);
+        let is_stored = self.shards.put(text.as_bytes(), &self.bytes[..len]);
         self.refused += u64::from(!is_stored);
         false
     }

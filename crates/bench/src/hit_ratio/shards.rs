@@ -14,15 +14,15 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 
 /// The namespace of all entries.
-pub(crate) const NS: NamespaceId = NamespaceId::DEFAULT;
+pub(super) const NS: NamespaceId = NamespaceId::DEFAULT;
 /// The initial simulated time.
-pub(crate) const START: UnixTime = UnixTime(1_800_000_000_000);
+pub(super) const START: UnixTime = UnixTime(1_800_000_000_000);
 /// Maximum number of attempts, with an eviction after each, before a write counts as rejected.
 const ATTEMPTS_MAX: usize = 1000;
 
 /// A replication log stub that assigns versions and allows every removal.
 #[derive(Debug, Default)]
-pub(crate) struct VersionLog(u64);
+pub(super) struct VersionLog(u64);
 
 impl Log for VersionLog {
     fn append(&mut self, _ns: NamespaceId, _slot: Slot, _change: Change<'_>) -> Version {
@@ -37,64 +37,52 @@ impl Log for VersionLog {
 
 /// All shards of one node.
 #[derive(Debug)]
-pub(crate) struct Shards {
-    pub(crate) all: Vec<Shard>,
-    pub(crate) budget: Arc<Budget>,
-    pub(crate) geometry: Geometry,
-    pub(crate) seed: HashSeed,
-    pub(crate) log: VersionLog,
+pub(super) struct Shards {
+    pub(super) all: Vec<Shard>,
+    geometry: Geometry,
+    pub(super) seed: HashSeed,
+    pub(super) log: VersionLog,
 }
 
 impl Shards {
     /// Creates empty shards with a shared limit of `limit` bytes.
-    pub(crate) fn new(limit: u64, cores: usize) -> anyhow::Result<Self> {
+    pub(super) fn new(limit: u64, cores: usize) -> anyhow::Result<Self> {
         let geometry = Geometry::new(&EngineConfig { limit, cores, value_len_max: None })
             .context("invalid memory limit")?;
         let budget = Budget::new(&geometry);
         let seed = HashSeed::new(1);
         let shard = |idx| Shard::new(idx, geometry, seed, Arc::clone(&budget));
         let all = (0..geometry.shards).map(shard).collect();
-        Ok(Self { all, budget, geometry, seed, log: VersionLog::default() })
+        Ok(Self { all, geometry, seed, log: VersionLog::default() })
     }
 
     /// Returns the shard that holds a key.
     #[inline]
-    pub(crate) fn of(&self, at: KeyHash) -> &Shard {
+    pub(super) fn of(&self, at: KeyHash) -> &Shard {
         &self.all[self.geometry.shard_of(at.slot)]
     }
 
-    /// Stores a value. Returns false if the write was rejected.
-    pub(crate) fn put(
-        &mut self,
-        key: &[u8],
-        value: &[u8],
-        deadlines: Deadlines,
-        now: UnixTime,
-    ) -> bool {
+    /// Stores a value without a TTL. Returns false if the write was rejected.
+    pub(super) fn put(&mut self, key: &[u8], value: &[u8]) -> bool {
         let at = self.seed.key(key);
         let idx = self.geometry.shard_of(at.slot);
         for _ in 0..ATTEMPTS_MAX {
-            let put = put_of(value, deadlines);
+            let put = Put {
+                value: Value::Bytes(value),
+                kind: 0,
+                deadlines: Deadlines::NEVER,
+                client_flags: 0,
+                content_type: ContentType::NONE,
+            };
             let decide = |_: Option<EntryRef<'_>>| Decision::Put(put);
-            match self.all[idx].update(NS, key, at, now, &mut self.log, decide) {
+            match self.all[idx].update(NS, key, at, START, &mut self.log, decide) {
                 Ok(_) => return true,
                 Err(UpdateError::NeedRoom { shard }) => {
-                    self.all[shard].evict_one(now, &mut self.log);
+                    self.all[shard].evict_one(START, &mut self.log);
                 }
                 Err(_) => return false,
             }
         }
         false
-    }
-}
-
-/// Builds a `Put` for a plain byte value.
-pub(crate) fn put_of(value: &[u8], deadlines: Deadlines) -> Put<'_> {
-    Put {
-        value: Value::Bytes(value),
-        kind: 0,
-        deadlines,
-        client_flags: 0,
-        content_type: ContentType::NONE,
     }
 }
