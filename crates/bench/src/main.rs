@@ -8,7 +8,6 @@ mod cluster;
 mod collections;
 mod failover;
 mod hit_ratio;
-mod memcached;
 mod memory;
 mod messaging;
 mod operations;
@@ -19,7 +18,6 @@ mod shapes;
 mod size;
 mod snapshot;
 mod soak;
-mod tls;
 mod valkey_failover;
 
 use std::path::{Path, PathBuf};
@@ -39,8 +37,6 @@ const USAGE: &str = "usage: cargo xtask bench peers [--case NAME] [--rounds N] [
        cargo xtask bench size [--nodes N] [--restarts N] [--first-port N] [--binary FILE]
        cargo xtask bench snapshot [--rounds N]
        cargo xtask bench soak [--secs N] [--pause-ms N] [--binary FILE]
-       cargo xtask bench tls [--rounds N] [--secs N] [--keys N] [--binary FILE] [--redis PROGRAM]
-       cargo xtask bench memcached [--rounds N] [--secs N] [--binary FILE]
        cargo xtask bench messaging [--rounds N] [--idle-secs N] [--binary FILE]
        cargo xtask bench memory [--entries N] [--rounds N] [--lens same|other]
        cargo xtask bench hit-ratio [--trace FILE]... [--budget-mib N]... [--cores N] [--record NAME]
@@ -70,13 +66,11 @@ fn bench(args: &[&str]) -> anyhow::Result<()> {
         ["cluster", ref flags @ ..] => cluster::run(&root, &cluster::Plan::parse(flags)?)?,
         ["failover", ref flags @ ..] => failover::run(&root, failover::Plan::parse(flags)?)?,
         ["operations", ref flags @ ..] => operations::run(&root, operations::parse(flags)?)?,
-        ["memcached", ref flags @ ..] => memcached::run(&root, flags)?,
         ["messaging", ref flags @ ..] => messaging::run(&root, flags)?,
         ["shapes", ref flags @ ..] => shapes::run(&root, flags)?,
         ["size", ref flags @ ..] => size::run(&root, flags)?,
         ["snapshot", ref flags @ ..] => snapshot::run(&root, flags)?,
         ["soak", ref flags @ ..] => soak::run(&root, flags)?,
-        ["tls", ref flags @ ..] => tls::run(&root, flags)?,
         ["memory", ref flags @ ..] => memory::run(&root, memory::Plan::parse(flags)?)?,
         ["hit-ratio", "servers", ref flags @ ..] => {
             hit_ratio::servers::run(&root, &hit_ratio::servers::Plan::parse(flags)?)?;

@@ -1,5 +1,5 @@
 //! `cargo xtask bench peers`: compares Ringhold's CPU time per request with that of Valkey,
-//! memcached and nginx.
+//! memcached and nginx, and its cost with TLS with that in plain text.
 //!
 //! Servers run on CPU 0 and the load generator on CPU 1. The two servers of a case alternate (A B A
 //! B). The ratio peer / Ringhold is computed within a round, and the median is reported (see
@@ -17,43 +17,58 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 
+use self::Listener::{Http, Memcached, Resp, RespTls};
 use crate::report;
 use crate::servers::{Server, build, free_port, require};
 
-/// A comparison: its name, the peer, the load generator flags, the required ratio and the goal
-/// ratio.
-struct Case(&'static str, Peer, &'static str, f64, f64);
+/// A comparison: its name, Ringhold's listener, the peer, the load generator flags, the required
+/// ratio and the goal ratio.
+struct Case(&'static str, Listener, Peer, &'static str, f64, f64);
+
+/// The listener of Ringhold that receives the load.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Listener {
+    Resp,
+    RespTls,
+    Http,
+    Memcached,
+}
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Peer {
+enum Peer {
     Valkey,
+    ValkeyTls,
     Memcached,
     Nginx,
     NginxCache,
-}
-
-impl Peer {
-    fn is_http(self) -> bool {
-        matches!(self, Self::Nginx | Self::NginxCache)
-    }
+    /// Ringhold's own RESP listener without TLS.
+    PlainText,
 }
 
 const PIPELINE: &str = "--pipeline";
 /// Duration of a latency measurement in seconds.
 const LATENCY_SECS: u32 = 3;
 const CASES: &[Case] = &[
-    Case("get-1", Peer::Valkey, "1", 1.25, 1.4),
-    Case("set-1", Peer::Valkey, "1 --read-share 0", 1.3, 1.45),
-    Case("get-16", Peer::Valkey, "16", 2.5, 3.5),
-    Case("set-16", Peer::Valkey, "16 --read-share 0", 3.0, 4.0),
-    Case("get-64", Peer::Valkey, "64", 5.0, 7.0),
-    Case("set-64", Peer::Valkey, "64 --read-share 0", 4.5, 7.0),
-    Case("get-16-memcached", Peer::Memcached, "16", 2.5, 3.0),
-    Case("http-get-1", Peer::Nginx, "1 --fill v", 1.05, 1.15),
-    Case("http-get-16", Peer::Nginx, "16 --fill v", 7.0, 10.0),
-    Case("http-get-1-cache", Peer::NginxCache, "1 --fill v --keys 10000", 2.0, 2.5),
-    Case("http-get-16-cache", Peer::NginxCache, "16 --fill v --keys 10000", 10.0, 10.0),
-    Case("connections-1000", Peer::Valkey, "1 --connections 1000", 1.35, 1.5),
+    Case("get-1", Resp, Peer::Valkey, "1", 1.25, 1.4),
+    Case("set-1", Resp, Peer::Valkey, "1 --read-share 0", 1.3, 1.45),
+    Case("get-16", Resp, Peer::Valkey, "16", 2.5, 3.5),
+    Case("set-16", Resp, Peer::Valkey, "16 --read-share 0", 3.0, 4.0),
+    Case("get-64", Resp, Peer::Valkey, "64", 5.0, 7.0),
+    Case("set-64", Resp, Peer::Valkey, "64 --read-share 0", 4.5, 7.0),
+    Case("get-16-memcached", Resp, Peer::Memcached, "16", 2.5, 3.0),
+    Case("http-get-1", Http, Peer::Nginx, "1 --fill v", 1.05, 1.15),
+    Case("http-get-16", Http, Peer::Nginx, "16 --fill v", 7.0, 10.0),
+    Case("http-get-1-cache", Http, Peer::NginxCache, "1 --fill v --keys 10000", 2.0, 2.5),
+    Case("http-get-16-cache", Http, Peer::NginxCache, "16 --fill v --keys 10000", 10.0, 10.0),
+    Case("connections-1000", Resp, Peer::Valkey, "1 --connections 1000", 1.35, 1.5),
+    Case("memcached-get", Memcached, Peer::Memcached, "16", 2.0, 2.0),
+    Case("memcached-set", Memcached, Peer::Memcached, "16 --read-share 0", 2.0, 2.0),
+    Case("memcached-set-ttl", Memcached, Peer::Memcached, "16 --read-share 0 --ttl 1h", 2.0, 2.0),
+    Case("tls-get", RespTls, Peer::ValkeyTls, "16", 1.0, 1.0),
+    Case("tls-set", RespTls, Peer::ValkeyTls, "16 --read-share 0", 1.0, 1.0),
+    // TLS may cost 1.6 times as much as plain text.
+    Case("tls-get-plain", RespTls, Peer::PlainText, "16", 0.625, 0.625),
+    Case("tls-set-plain", RespTls, Peer::PlainText, "16 --read-share 0", 0.625, 0.625),
 ];
 
 /// Runs the case named `only`, or all cases, and writes the report.
@@ -64,10 +79,11 @@ pub(crate) fn run(root: &Path, only: Option<&str>, rounds: usize, secs: u32) -> 
     let mut rows = Vec::new();
     for case in CASES.iter().filter(|case| only.is_none_or(|name| name == case.0)) {
         let a = start_ours(ours, case.1)?;
-        let b = start_peer(case.1)?;
+        let b = start_peer(ours, case.2)?;
         rows.push(compare(ours, case, &a, &b, rounds, secs)?);
     }
-    ensure!(!rows.is_empty(), "unknown --case");
+    let names: Vec<&str> = CASES.iter().map(|case| case.0).collect();
+    ensure!(!rows.is_empty(), "unknown --case: use one of {}", names.join(", "));
     record(root, &rows)
 }
 
@@ -83,12 +99,14 @@ fn compare(
 ) -> anyhow::Result<Value> {
     let (mut ratios, mut speeds) = (Vec::with_capacity(rounds), Vec::with_capacity(rounds));
     let mut slowest = f64::INFINITY;
-    let fill = if case.1.is_http() { " --fill v" } else { "" };
+    let fill = if case.1 == Http { " --fill v" } else { "" };
+    // With a TTL in the preload too, the measured writes replace entries of the same size.
+    let ttl = if case.3.contains("--ttl") { " --ttl 1h" } else { "" };
     for server in [a, b].into_iter().filter(|server| server.has_keys) {
-        load(binary, server, &format!("1 --preload --requests 1000{fill}"), 1)?;
+        load(binary, server, &format!("1 --preload --requests 1000{fill}{ttl}"), 1)?;
     }
     for _ in 0..rounds {
-        let (ours, peer) = (load(binary, a, case.2, secs)?, load(binary, b, case.2, secs)?);
+        let (ours, peer) = (load(binary, a, case.3, secs)?, load(binary, b, case.3, secs)?);
         let (own_speed, speed) = (number(&ours, "throughput")?, number(&peer, "throughput")?);
         ratios.push(cpu(&peer)? / cpu(&ours)?);
         speeds.push(own_speed / speed);
@@ -96,10 +114,10 @@ fn compare(
     }
     ratios.sort_by(f64::total_cmp);
     speeds.sort_by(f64::total_cmp);
-    let latency = match case.2.split(' ').next() {
+    let latency = match case.3.split(' ').next() {
         Some("1") => {
             let rate = (slowest / 2.0).round();
-            let flags = format!("{} --rate {rate}", case.2);
+            let flags = format!("{} --rate {rate}", case.3);
             let of = |server| -> anyhow::Result<Value> {
                 Ok(load(binary, server, &flags, LATENCY_SECS)?["latency_us"].take())
             };
@@ -108,10 +126,10 @@ fn compare(
         _ => Value::Null,
     };
     let (median, low, high) = (ratios[rounds / 2], ratios[0], ratios[rounds - 1]);
-    let line = format!("{}: {median:.2} × ({low:.2}–{high:.2}), required {}", case.0, case.3);
+    let line = format!("{}: {median:.2} × ({low:.2}–{high:.2}), required {}", case.0, case.4);
     writeln!(std::io::stderr(), "{line}")?;
     Ok(json!({ "case": case.0, "median": median, "low": low, "high": high,
-        "must": case.3, "goal": case.4, "load": case.2, "throughput": speeds[rounds / 2],
+        "must": case.4, "goal": case.5, "load": case.3, "throughput": speeds[rounds / 2],
         "latency_us": latency }))
 }
 
@@ -125,17 +143,15 @@ fn number(of: &Value, name: &str) -> anyhow::Result<f64> {
 }
 
 /// Runs the load generator against `server` and returns its JSON report.
-pub(crate) fn load(
-    binary: &Path,
-    server: &Server,
-    flags: &str,
-    secs: u32,
-) -> anyhow::Result<Value> {
+fn load(binary: &Path, server: &Server, flags: &str, secs: u32) -> anyhow::Result<Value> {
     let address = format!("127.0.0.1:{}", server.port);
     let (pid, duration) = (server.pid().to_string(), format!("{secs}s"));
     let mut command = Command::new(binary);
     command.args(["bench", "--json", "--cpu", "1", "--addr", &address, "--server-pid", &pid]);
     command.args(["--protocol", server.protocol, PIPELINE]).args(flags.split(' '));
+    if let Some(file) = &server.ca_file {
+        command.arg("--tls-ca-file").arg(file);
+    }
     if !flags.contains("--requests") {
         command.args(["--duration", &duration]);
     }
@@ -145,17 +161,24 @@ pub(crate) fn load(
     serde_json::from_slice(&output.stdout).context("cannot parse the load report")
 }
 
-fn start_ours(binary: &Path, peer: Peer) -> anyhow::Result<Server> {
-    let (http, resp) = (free_port()?, free_port()?);
+fn start_ours(binary: &Path, listener: Listener) -> anyhow::Result<Server> {
+    let (binary, http, resp) = (binary.to_string_lossy(), free_port()?, free_port()?);
     let flags = format!(
-        "serve --http 127.0.0.1:{http} --resp 127.0.0.1:{resp} --resp-cluster 127.0.0.1:0 --peer 127.0.0.1:0 \
-         --memory 1GiB --threads 1"
+        "serve --http 127.0.0.1:{http} --resp 127.0.0.1:{resp} --resp-cluster 127.0.0.1:0 \
+         --peer 127.0.0.1:0 --memory 1GiB --threads 1"
     );
-    let (port, protocol) = if peer.is_http() { (http, "http") } else { (resp, "resp") };
-    start(&binary.to_string_lossy(), &flags, port, protocol)
+    match listener {
+        Resp => start(&binary, &flags, resp, "resp"),
+        RespTls => start_with_tls(&binary, &flags, resp),
+        Http => start(&binary, &flags, http, "http"),
+        Memcached => {
+            let port = free_port()?;
+            start(&binary, &format!("{flags} --memcached 127.0.0.1:{port}"), port, "memcached")
+        }
+    }
 }
 
-pub(crate) fn start_peer(peer: Peer) -> anyhow::Result<Server> {
+fn start_peer(binary: &Path, peer: Peer) -> anyhow::Result<Server> {
     let port = free_port()?;
     match peer {
         Peer::Valkey => {
@@ -168,7 +191,28 @@ pub(crate) fn start_peer(peer: Peer) -> anyhow::Result<Server> {
             start("memcached", &flags, port, "memcached")
         }
         Peer::Nginx | Peer::NginxCache => start_nginx(peer, port),
+        Peer::ValkeyTls => {
+            let flags = format!(
+                "--port 0 --tls-port {port} --bind 127.0.0.1 --save  --tls-auth-clients no"
+            );
+            start_with_tls("valkey-server", &flags, port)
+        }
+        Peer::PlainText => start_ours(binary, Resp),
     }
+}
+
+/// Starts Ringhold or Valkey with a new certificate, for which both have the same flags.
+fn start_with_tls(program: &str, flags: &str, port: u16) -> anyhow::Result<Server> {
+    let folder =
+        std::env::temp_dir().join(format!("ringhold-bench-tls-{}-{port}", std::process::id()));
+    let made = Command::new(crate::root().join("tests/tls/certificates")).arg(&folder).output()?;
+    ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    let path = folder.display();
+    let flags = format!("{flags} --tls-cert-file {path}/node.pem --tls-key-file {path}/node.key");
+    let mut server = start(program, &flags, port, "resp")
+        .inspect_err(|_| drop(std::fs::remove_dir_all(&folder)))?;
+    (server.ca_file, server.folder) = (Some(folder.join("ca.pem")), Some(folder));
+    Ok(server)
 }
 
 /// Starts nginx as a single process, so that one PID accounts for all of its CPU time. In cache
@@ -207,12 +251,7 @@ fn start_nginx(peer: Peer, port: u16) -> anyhow::Result<Server> {
     Ok(server)
 }
 
-pub(crate) fn start(
-    program: &str,
-    flags: &str,
-    port: u16,
-    protocol: &'static str,
-) -> anyhow::Result<Server> {
+fn start(program: &str, flags: &str, port: u16, protocol: &'static str) -> anyhow::Result<Server> {
     require(program)?;
     Server::start(program, flags, port, protocol, Some(0))
 }

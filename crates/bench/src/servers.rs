@@ -102,6 +102,8 @@ pub(crate) struct Server {
     pub(crate) protocol: &'static str,
     /// Whether the server stores the values written to it.
     pub(crate) has_keys: bool,
+    /// The authority that clients must trust, if the port requires TLS.
+    pub(crate) ca_file: Option<PathBuf>,
     /// A directory to remove on drop.
     pub(crate) folder: Option<PathBuf>,
 }
@@ -159,7 +161,7 @@ impl Server {
         command.args(flags.split(' ')).stdin(Stdio::null());
         let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let child = child.with_context(|| format!("cannot start {program}"))?;
-        Ok(Self { child, port, protocol, has_keys: true, folder: None })
+        Ok(Self { child, port, protocol, has_keys: true, ca_file: None, folder: None })
     }
 
     /// Returns the total CPU time of the server's threads in nanoseconds.
