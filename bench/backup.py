@@ -13,14 +13,14 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from nodes import Process
 from resync import (
     HTTP_PORT,
-    PEER_PORT,
     RESP_PORT,
     VALUE_LEN,
-    Process,
     is_replicated,
     start,
+    start_node,
     wait_for,
 )
 
@@ -83,13 +83,7 @@ def run(name: str, servers: list[Process], key_count: int, save: Callable[[], ob
 
 
 def ringhold(stack: contextlib.ExitStack, folder: str, program: str, memory: int, count: int) -> None:
-    def node(idx: int) -> Process:
-        ports = {"resp": RESP_PORT + idx, "http": HTTP_PORT + idx, "peer": PEER_PORT + idx, "resp-cluster": 0}
-        flags = " ".join(f"--{name} 127.0.0.1:{port}" for name, port in ports.items())
-        flags += f" --join 127.0.0.1:{PEER_PORT}" * (idx > 0)
-        return start(stack, f"{program} serve --node n{idx} --threads 1 --memory {memory} {flags}")
-
-    nodes = list(map(node, range(count)))
+    nodes = [start_node(stack, program, idx, f"--memory {memory}").process for idx in range(count)]
     wait_for(is_replicated if count > 1 else lambda: "PONG" in cli("PING"))
     backup = [program, "backup", f"{folder}/backup", "--endpoint", f"http://127.0.0.1:{HTTP_PORT}"]
     key_count = memory * count // min(count, 2) // VALUE_LEN

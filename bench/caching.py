@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from resync import HTTP_PORT, PEER_PORT, RESP_PORT, start, wait_for
+from resync import HTTP_PORT, RESP_PORT, start, start_node, wait_for
 
 RANDOM = random.Random(1)
 WORDS = ["".join(RANDOM.choices("etaoinshrdlucm", k=RANDOM.randint(3, 9))) for _ in range(500)]
@@ -127,18 +127,14 @@ def valkey() -> Iterator[Servers]:
 @contextlib.contextmanager
 def ringhold(exe: str, count: int, replicas: int = 2, memory: str = "512MiB") -> Iterator[Servers]:
     with contextlib.ExitStack() as stack:
-        pids = []
-        for node in range(count):
-            ports = {"resp": RESP_PORT, "http": HTTP_PORT, "peer": PEER_PORT}
-            flags = " ".join(f"--{name} 127.0.0.1:{port + node}" for name, port in ports.items())
-            flags += f" --join 127.0.0.1:{PEER_PORT}" if node else f" --replicas {replicas}"
-            flags += f" --node n{node} --zone z{node % 3} --threads 1 --memory {memory}"
-            pids.append(start(stack, f"{exe} serve {flags} --resp-cluster 127.0.0.1:0").pid)
+        nodes = []
+        for idx in range(count):
+            flags = f"--zone z{idx % 3} --memory {memory}" + f" --replicas {replicas}" * (idx == 0)
+            nodes.append(start_node(stack, exe, idx, flags))
         wait_for(lambda: all(fetch(it, "/readyz") for it in range(count)))
         wait_for(lambda: count == 1 or is_settled(count))
-        endpoint = f"--endpoint=http://127.0.0.1:{HTTP_PORT}"
-        subprocess.run([exe, "balancer", "pause", endpoint], check=True, capture_output=True)
-        yield Servers(pids)
+        nodes[0].cli("balancer", "pause").check_returncode()
+        yield Servers([node.process.pid for node in nodes])
 
 
 def writes(values: Sequence[bytes]) -> list[Command]:

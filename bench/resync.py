@@ -18,29 +18,28 @@ import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 
+from nodes import HOST, Node, Process, spawn, wait_until
+
 VALUE_LEN = 1000
 PIPELINE = 200
 STALL_SECONDS = 1.5
 RESP_PORT, HTTP_PORT, PEER_PORT = 7000, 7100, 7200
 
-Process = subprocess.Popen[bytes]
-
 
 def start(stack: contextlib.ExitStack, command: str) -> Process:
-    process = subprocess.Popen(command.split(), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    stack.enter_context(process)
-    stack.callback(process.kill)
-    return process
+    return spawn(stack, command.split(), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+
+
+def start_node(stack: contextlib.ExitStack, program: str, idx: int, flags: str) -> Node:
+    """Starts a node with one thread on the fixed ports plus `idx`. Later nodes join node 0."""
+    folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+    ports = {"resp": RESP_PORT + idx, "http": HTTP_PORT + idx, "peer": PEER_PORT + idx}
+    flags += f" --join {HOST}:{PEER_PORT}" * (idx > 0)
+    return Node(stack, f"n{idx}", folder, ports).start(program, "--threads", "1", *flags.split())
 
 
 def wait_for(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + 300
-    while time.monotonic() < deadline:
-        with contextlib.suppress(OSError, KeyError):
-            if condition():
-                return
-        time.sleep(0.1)
-    raise TimeoutError(condition)
+    wait_until(condition.__name__, condition, seconds=300, poll_seconds=0.1, ignoring=(OSError, KeyError))
 
 
 def loopback_bytes() -> int:
@@ -83,11 +82,8 @@ def is_valkey_synced() -> bool:
 
 def ringhold(stack: contextlib.ExitStack, folder: str, program: str, held_count: int) -> None:
     def node(idx: int) -> Process:
-        ports = {"resp": RESP_PORT + idx, "http": HTTP_PORT + idx, "peer": PEER_PORT + idx, "resp-cluster": 0}
-        flags = " ".join(f"--{name} 127.0.0.1:{port}" for name, port in ports.items())
-        flags += f" --join 127.0.0.1:{PEER_PORT}" * (idx > 0)
-        flags += f" --memory {2 * held_count * VALUE_LEN} --snapshot-dir {folder}/{idx} --fast-drain"
-        return start(stack, f"{program} serve --node n{idx} --threads 1 {flags}")
+        flags = f"--memory {2 * held_count * VALUE_LEN} --snapshot-dir {folder}/{idx} --fast-drain"
+        return start_node(stack, program, idx, flags).process
 
     *_, last = map(node, range(3))
     keys = range(held_count * 3 // 2)

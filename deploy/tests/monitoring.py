@@ -3,7 +3,6 @@
 import contextlib
 import json
 import re
-import socket
 import subprocess
 import sys
 import tempfile
@@ -11,7 +10,8 @@ from http.client import HTTPConnection
 from pathlib import Path
 from urllib.parse import urlencode
 
-from cluster import HOST, cluster, wait_until
+from cluster import cluster
+from nodes import HOST, free_port, spawn, wait_until
 
 ALERTS = Path("deploy/monitoring/alerts.yml").read_text()
 GRAFANA = Path("deploy/monitoring/grafana.json").read_text()
@@ -39,19 +39,15 @@ def check_names(metrics):
 
 @contextlib.contextmanager
 def prometheus(nodes):
-    targets = [f"{HOST}:{node.port('HTTP')}" for node in nodes]
+    targets = [node.address("http") for node in nodes]
     job = {"job_name": "test", "scrape_interval": "500ms", "static_configs": [{"targets": targets}]}
-    with socket.create_server((HOST, 0)) as unused:
-        port = unused.getsockname()[1]
-    with tempfile.TemporaryDirectory() as folder:
+    port = free_port()
+    with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
         Path(folder, "config").write_text(json.dumps({"scrape_configs": [job]}))
         args = ["--config.file=config", "--storage.tsdb.path=data", "--log.level=error"]
         address = f"--web.listen-address={HOST}:{port}"
-        with subprocess.Popen(["prometheus", address, *args], cwd=folder) as process:
-            try:
-                yield port
-            finally:
-                process.kill()
+        spawn(stack, ["prometheus", address, *args], cwd=folder)
+        yield port
 
 
 def await_data(port, node, query):
@@ -71,9 +67,9 @@ def await_data(port, node, query):
 
 
 with cluster(sys.argv[1], 3) as nodes, prometheus(nodes) as port:
-    fetch(nodes[0].port("HTTP"), "/v1/ns/pages", "PUT", '{"quota":"64MiB"}')
+    fetch(nodes[0].port("http"), "/v1/ns/pages", "PUT", '{"quota":"64MiB"}')
     make_traffic(nodes[0])
-    metrics = fetch(nodes[0].port("HTTP"), "/metrics")
+    metrics = fetch(nodes[0].port("http"), "/metrics")
     subprocess.run(["promtool", "check", "metrics"], input=metrics, text=True, check=True)
     check_names(metrics)
     queries = [it["expr"] for panel in json.loads(GRAFANA)["panels"] for it in panel["targets"]]

@@ -2,13 +2,13 @@
 
 import contextlib
 import random
-import socket
 import subprocess
 import tempfile
 import time
 from typing import Protocol
 
-from cluster import HOST, Node, cluster, send, wait_until
+from cluster import cluster
+from nodes import HOST, free_port, send, spawn, wait_until
 
 
 class Broker(Protocol):
@@ -26,9 +26,9 @@ class Ringhold:
     """Three nodes. Each connection goes to a random running node."""
 
     def __init__(self, stack: contextlib.ExitStack, exe: str) -> None:
-        self.stack, self.exe = stack, exe
+        self.exe = exe
         self.nodes = stack.enter_context(cluster(exe, 3))
-        self.ports = [node.port("RESP") for node in self.nodes]
+        self.ports = [node.port("resp") for node in self.nodes]
 
     def port(self) -> int:
         return random.choice(self.ports)
@@ -43,7 +43,7 @@ class Ringhold:
 
         wait_until("a node is named", has_address)
         port = int(reply[4])
-        (idx,) = [idx for idx, node in enumerate(self.nodes) if node.port("RESP") == port]
+        (idx,) = [idx for idx, node in enumerate(self.nodes) if node.port("resp") == port]
         return idx
 
     def replace(self, idx: int) -> None:
@@ -53,7 +53,7 @@ class Ringhold:
     def kill(self, idx: int) -> None:
         victim = self.nodes[idx]
         others = [node for node in self.nodes if node is not victim]
-        self.ports = [node.port("RESP") for node in others]
+        self.ports = [node.port("resp") for node in others]
         victim.kill()
         wait_until("the node is dead", lambda: not any(node.is_settled(3) for node in others))
 
@@ -62,12 +62,11 @@ class Ringhold:
 
     def restart_with(self, idx: int, *flags: str) -> None:
         victim = self.nodes[idx]
-        peers = ",".join(f"{HOST}:{it.port('  peer')}" for it in self.nodes if it is not victim)
-        ports = victim.port("  peer"), victim.port("RESP")
-        self.nodes[idx] = Node(self.exe, victim.log, ["--join", peers, *flags], *ports)
-        self.stack.callback(self.nodes[idx].kill)
+        peers = ",".join(it.address("peer") for it in self.nodes if it is not victim)
+        victim.ports |= {listener: victim.port(listener) for listener in ("peer", "resp")}
+        victim.start(self.exe, "--join", peers, *flags)
         wait_until("the cluster has settled", lambda: all(it.is_settled(3) for it in self.nodes))
-        self.ports = [node.port("RESP") for node in self.nodes]
+        self.ports = [node.port("resp") for node in self.nodes]
 
 
 class Valkey:
@@ -105,15 +104,14 @@ class Valkey:
         self.replica = self.start_replica()
 
     def start(self) -> int:
-        with socket.create_server((HOST, 0)) as probe:
-            port: int = probe.getsockname()[1]
+        port = free_port()
         args = ["valkey-server", "--bind", HOST, "--port", str(port), "--save", ""]
-        self.processes[port] = subprocess.Popen(
+        self.processes[port] = spawn(
+            self.stack,
             [*args, "--repl-diskless-sync-delay", "0"],
             cwd=self.stack.enter_context(tempfile.TemporaryDirectory()),
             stdout=subprocess.DEVNULL,
         )
-        self.stack.callback(self.kill, port)
         wait_until("Valkey has started", lambda: "role:" in replication(port))
         return port
 

@@ -16,7 +16,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from brokers import Ringhold
-from cluster import HOST, Node, copy, wait_until
+from cluster import AppNode, copy
+from nodes import HOST, wait_until
 
 # The first node's ports. They can be fixed, because the network is private.
 PEER_PORT, LINK_PORT, RESP_PORT = 7100, 7200, 7300
@@ -71,14 +72,13 @@ class FaultyCluster(Ringhold):
         self.nodes = [self.start(idx) for idx in range(3)]
         self.await_settled()
 
-    def start(self, idx: int) -> Node:
+    def start(self, idx: int) -> AppNode:
         seeds = ",".join(f"{HOST}:{PEER_PORT + it}" for it in range(3))
         flags = ["--join", seeds, "--bootstrap-expect", "3", "--data-dir", str(self.disks[idx])]
         if self.links:
             flags += ["--announce-peer", f"{HOST}:{LINK_PORT + idx}"]
-        node = Node(self.exe, self.logs / f"n{idx}.log", flags, PEER_PORT + idx, RESP_PORT + idx)
-        self.stack.callback(node.kill)
-        return node
+        ports = {"peer": PEER_PORT + idx, "resp": RESP_PORT + idx}
+        return AppNode(self.stack, f"n{idx}", self.logs, ports).start(self.exe, *flags)
 
     def restart(self, idx: int) -> None:
         self.nodes[idx] = self.start(idx)
@@ -86,7 +86,7 @@ class FaultyCluster(Ringhold):
 
     def await_settled(self) -> None:
         wait_until("the cluster has settled", lambda: all(it.is_settled(3) for it in self.nodes))
-        self.ports = [node.port("RESP") for node in self.nodes]
+        self.ports = [node.port("resp") for node in self.nodes]
 
     def await_problem(self, code: str) -> None:
         wait_until(f"health reports {code}", lambda: code in self.problems())
@@ -105,7 +105,7 @@ def small_disk() -> Iterator[Path]:
             subprocess.run(["umount", folder], check=True)
 
 
-def stall(nodes: list[Node], seconds: float) -> None:
+def stall(nodes: list[AppNode], seconds: float) -> None:
     for node in nodes:
         node.process.send_signal(signal.SIGSTOP)
     time.sleep(seconds)

@@ -15,7 +15,8 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from cluster import HOST, copy
+from cluster import copy
+from nodes import HOST
 
 JOB = re.compile(r"job-\d{7}")
 

@@ -8,16 +8,15 @@ import contextlib
 import itertools
 import shutil
 import signal
-import socket
 import sys
 import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from http.client import HTTPConnection
 
 from brokers import Ringhold
-from cluster import HOST, TIMEOUT_SECONDS, Node, wait_until
+from cluster import AppNode
+from nodes import wait_until
 from queue_failover import LIBRARIES, LOGS, Application
 
 # The leadership ends up on the survivor, so a new cluster starts after this many kills.
@@ -30,11 +29,11 @@ KEYS = range(12)
 SCRIPT = "return redis.call('INCR', KEYS[1])"
 # Each connection's listener, its first request and reply, and those for key {0} in round {1}.
 CONVERSATIONS = [
-    ("RESP", "SELECT 0|", "+OK|", "INCR a{0}|INCRBY a{0} 0|", ":{1}|:{1}|"),
-    ("RESP", "SELECT 0|", "+OK|", "MULTI|INCR b{0}|EXEC|", "+OK|+QUEUED|*1|:{1}|"),
-    ("RESP", "SELECT 0|", "+OK|", "MSET c{0} 1 d{0} 1|DEL c{0} d{0}|", "+OK|:2|"),
-    ("RESP", "SELECT 2|", "+OK|", f'EVAL "{SCRIPT}" 1 e{{0}}|', ":{1}|"),
-    ("RESP", "SELECT 0|", "+OK|", "MULTI|INCR h{0}|DECR i{0}|EXEC|", "+OK|+QUEUED|+QUEUED|*2|:{1}|:-{1}|"),
+    ("resp", "SELECT 0|", "+OK|", "INCR a{0}|INCRBY a{0} 0|", ":{1}|:{1}|"),
+    ("resp", "SELECT 0|", "+OK|", "MULTI|INCR b{0}|EXEC|", "+OK|+QUEUED|*1|:{1}|"),
+    ("resp", "SELECT 0|", "+OK|", "MSET c{0} 1 d{0} 1|DEL c{0} d{0}|", "+OK|:2|"),
+    ("resp", "SELECT 2|", "+OK|", f'EVAL "{SCRIPT}" 1 e{{0}}|', ":{1}|"),
+    ("resp", "SELECT 0|", "+OK|", "MULTI|INCR h{0}|DECR i{0}|EXEC|", "+OK|+QUEUED|+QUEUED|*2|:{1}|:-{1}|"),
     ("memcached", "set f{0} 0 0 1|0|", "STORED|", "incr f{0} 1|", "{1}|"),
 ]
 
@@ -46,13 +45,12 @@ class OneSurvivor(Ringhold):
         super().__init__(stack, exe)
         self.survivor = self.nodes[self.primary_idx() - 1]
         if is_standby:
-            flags = ["--standby", "--join", f"{HOST}:{self.survivor.port('  peer')}"]
-            self.survivor = Node(exe, self.survivor.log.with_stem("standby"), flags)
-            stack.callback(self.survivor.kill)
+            standby = AppNode(stack, "standby", self.survivor.folder)
+            self.survivor = standby.start(exe, "--standby", *self.survivor.join_flags())
             wait_until("the standby serves", lambda: self.survivor.send("GET k").startswith("$"))
 
     def port(self) -> int:
-        return self.survivor.port("RESP")
+        return self.survivor.port("resp")
 
     def restart(self, idx: int) -> None:
         super().restart(idx)
@@ -65,9 +63,10 @@ class OneSurvivor(Ringhold):
         wait_until("the cluster has settled", lambda: all(it.is_settled(3) for it in self.nodes))
 
 
-def pipeline(stack: contextlib.ExitStack, node: Node, row: tuple[str, ...]) -> Callable[[int], None]:
-    address = (HOST, node.port(row[0]))
-    connection = stack.enter_context(socket.create_connection(address, TIMEOUT_SECONDS))
+def pipeline(
+    stack: contextlib.ExitStack, node: AppNode, row: tuple[str, ...]
+) -> Callable[[int], None]:
+    connection = stack.enter_context(node.connect(row[0]))
     lines = connection.makefile()
 
     def exchange(number: int, forms: tuple[str, ...] = row[3:]) -> None:
@@ -81,8 +80,8 @@ def pipeline(stack: contextlib.ExitStack, node: Node, row: tuple[str, ...]) -> C
     return exchange
 
 
-def http_counters(stack: contextlib.ExitStack, node: Node) -> Callable[[int], None]:
-    http = HTTPConnection(HOST, node.port("HTTP"), TIMEOUT_SECONDS)
+def http_counters(stack: contextlib.ExitStack, node: AppNode) -> Callable[[int], None]:
+    http = node.connect_http()
     stack.callback(http.close)
 
     def exchange(number: int) -> None:

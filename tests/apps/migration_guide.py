@@ -24,7 +24,8 @@ import rq
 from flask import Flask, session
 from flask_session import Session
 
-from cluster import HOST, TIMEOUT_SECONDS, Node, cluster, wait_until
+from cluster import AppNode, cluster
+from nodes import HOST, TIMEOUT_SECONDS, free_port, wait_until
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 GUIDE = (DOCS / "guide/migrating-from-redis.md").read_text()
@@ -140,8 +141,7 @@ def is_listening(port: int) -> bool:
 def migrate(exe: str, source_flags: list[str], stack: contextlib.ExitStack) -> int:
     """Returns the number of jobs."""
     folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-    with socket.create_server((HOST, 0)) as listener:
-        port = listener.getsockname()[1]
+    port = free_port()
     flags = ["--bind", HOST, "--port", str(port), "--dir", str(folder), *source_flags]
     stack.enter_context(running(["valkey-server", *flags], folder / "valkey.log"))
     wait_until("Valkey has started", lambda: is_listening(port))
@@ -157,20 +157,19 @@ def migrate(exe: str, source_flags: list[str], stack: contextlib.ExitStack) -> i
         for name in source.info("commandstats"):
             assert f"`{name.removeprefix('cmdstat_').replace('|', ' ')}`" in supported, name
         nodes = stack.enter_context(cluster(exe, 3))
-        urls = [f"redis://{HOST}:{node.port('RESP')}" for node in nodes]
+        urls = [f"redis://{HOST}:{node.port('resp')}" for node in nodes]
         os.environ["RINGHOLD_ENDPOINT"] = ",".join(urls)
         follower = stack.enter_context(running(command(follow), log))
         wait_until("the lag is 0", lambda: bool(re.search("in sync|lag 0 s", log.read_text())))
         nodes[0].kill()
-        late = Node(exe, folder / "d.log", ["--join", f"{HOST}:{nodes[1].port('  peer')}"])
-        stack.callback(late.kill)
+        late = AppNode(stack, "d", folder).start(exe, *nodes[1].join_flags())
         wait_until("the new node refuses writes", lambda: "READONLY" in late.send("SET early 1"))
         assert all("READONLY" in node.send("SET early 1") for node in nodes[1:])
         application.await_progress()
     start = time.monotonic()
     subprocess.run(command(cutover), check=True)
     print(f"the cut-over took {time.monotonic() - start:.1f} s")
-    with application.serving(late.port("RESP")):
+    with application.serving(late.port("resp")):
         assert follower.wait(TIMEOUT_SECONDS) == 0
     source.flushall()
     subprocess.run(command(export), check=True)

@@ -19,8 +19,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from brokers import Broker, Ringhold, Valkey
-from cluster import TIMEOUT_SECONDS, send, wait_until
 from fetches import JOB, Balancer, Loss, explain
+from nodes import TIMEOUT_SECONDS, send, wait_until
 from runner import INTERPRETERS
 
 HERE = Path(__file__).resolve().parent

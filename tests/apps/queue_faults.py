@@ -12,8 +12,8 @@ import sys
 import time
 from collections import Counter
 
-from cluster import wait_until
 from faults import FAULTS, FaultyCluster
+from nodes import wait_until
 from queue_failover import HERE, LIBRARIES, Application
 
 LOGS = HERE.parents[1] / "target/queue-faults"

@@ -11,7 +11,8 @@ import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from cluster import Node, Relay, cluster, stand_in, wait_until
+from cluster import AppNode, Relay, cluster, stand_in
+from nodes import wait_until
 
 SCENARIOS = {file.stem: file for file in sorted(Path(__file__).parent.glob("scenarios/*.*"))}
 INTERPRETERS = {
@@ -35,14 +36,14 @@ SUSPENSION_SECONDS = 0.05
 EXPECTED_ERRORS = "^NOSCRIPT|MAINT_NOTIFICATIONS"
 
 
-def run(name: str, node: Node, before_request: Callable[[], None] = lambda: None) -> str:
+def run(name: str, node: AppNode, before_request: Callable[[], None] = lambda: None) -> str:
     """Runs a scenario on empty databases. Returns what went wrong, or an empty string."""
     wait_until("the databases are empty", lambda: node.send("FLUSHALL").startswith("+OK"))
     node.send('CONFIG SET notify-keyspace-events ""')
     file = SCENARIOS[name]
     is_memcached = "MEMCACHED_PORT" in file.read_text()
-    variable, label = ("MEMCACHED_PORT", "memcached clients") if is_memcached else ("PORT", "RESP")
-    with contextlib.closing(Relay(node, label, before_request)) as relay:
+    variable, listener = ("MEMCACHED_PORT", "memcached") if is_memcached else ("PORT", "resp")
+    with contextlib.closing(Relay(node, listener, before_request)) as relay:
         result = subprocess.run(
             ["timeout", str(SCENARIO_SECONDS_MAX), *INTERPRETERS[file.suffix], str(file)],
             env=os.environ | {variable: str(relay.port)},
@@ -57,9 +58,9 @@ def run(name: str, node: Node, before_request: Callable[[], None] = lambda: None
     return "\n".join(problems)
 
 
-def run_with_kill(name: str, nodes: list[Node]) -> str:
+def run_with_kill(name: str, nodes: list[AppNode]) -> str:
     """Runs a scenario once to find the node with most of its keys, and again to kill that node."""
-    samples: list[dict[Node, int]] = []
+    samples: list[dict[AppNode, int]] = []
     if problem := run(
         name, nodes[0], lambda: samples.append({it: it.key_count() for it in nodes})
     ):

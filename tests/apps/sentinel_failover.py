@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 
 from brokers import Ringhold
-from cluster import HOST, send, wait_until
+from nodes import HOST, send, wait_until
 from queue_failover import HERE, LOGS
 from runner import INTERPRETERS
 
@@ -44,8 +44,8 @@ def main(stack: contextlib.ExitStack, listener: str) -> None:
         for idx in range(len(sentinels)):
             broker.kill(idx)
             broker.restart_with(idx, *listeners(0, 0))
-            sentinels[idx] = broker.nodes[idx].port("Sentinel clients")
-            flags[idx] = listeners(sentinels[idx], broker.nodes[idx].port("of a replica"))
+            sentinels[idx] = broker.nodes[idx].port("resp-sentinel")
+            flags[idx] = listeners(sentinels[idx], broker.nodes[idx].port("resp-replica"))
     ports = " ".join(map(str, sentinels))
     programs = {name: HERE / f"sentinel/writer.{name}" for name in WRITERS}
     programs |= dict.fromkeys(["producer", "worker"], HERE / "queues/celery_app.py")

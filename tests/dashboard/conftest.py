@@ -1,11 +1,13 @@
 """Fixtures. Every test that opens the dashboard fails on an unexpected console error."""
 
+import contextlib
+import os
 import shutil
 
 import pytest
 from playwright.sync_api import expect, sync_playwright
 
-from harness import TIMEOUT_SECONDS, Dashboard, Node
+from harness import TIMEOUT_SECONDS, Dashboard, DashboardNode
 
 
 def pytest_addoption(parser):
@@ -23,15 +25,9 @@ def browser():
 
 @pytest.fixture
 def start(tmp_path):
-    nodes = []
-
-    def start_node(name, *flags):
-        nodes.append(Node(tmp_path / f"{name}.log", flags))
-        return nodes[-1]
-
-    yield start_node
-    for node in nodes:
-        node.kill()
+    exe = os.environ["RINGHOLD_EXE"]
+    with contextlib.ExitStack() as stack:
+        yield lambda name, *flags: DashboardNode(stack, name, tmp_path).start(exe, *flags)
 
 
 @pytest.fixture

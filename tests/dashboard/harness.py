@@ -1,29 +1,15 @@
 """Real nodes on loopback, and the dashboard as a user addresses it."""
 
 import base64
-import contextlib
 import itertools
 import json
-import os
-import re
-import socket
-import subprocess
-import time
-from http.client import HTTPConnection
 
 from playwright.sync_api import expect
 
-HOST = "127.0.0.1"
-SLOT_COUNT = 16384
+from nodes import SLOT_COUNT, Node
+
 TIMEOUT_SECONDS = 90
 MARKUP = "<img src=x onerror=alert(1)>"
-
-
-def wait_until(is_done):
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while not is_done():
-        assert time.monotonic() < deadline, "timed out"
-        time.sleep(0.1)
 
 
 def binary(data):
@@ -31,46 +17,17 @@ def binary(data):
     return {"b64": base64.b64encode(data).decode()}
 
 
-class Node:
-    def __init__(self, log, flags):
-        self.log = log
-        args = [os.environ["RINGHOLD_EXE"], "serve", "--node", log.stem]
-        if "--memory" not in flags:
-            args += ["--memory", "64MiB"]
-        for listener in ("--resp", "--http", "--resp-cluster", "--peer"):
-            if listener not in flags:
-                args += [listener, f"{HOST}:0"]
-        with log.open("w") as file:
-            self.process = subprocess.Popen([*args, *flags], stdout=file, stderr=file)
-
-    def address(self, label="HTTP"):
-        """Returns the address on the line of the startup banner that contains the label."""
-        wait_until(lambda: "try:" in self.log.read_text() or self.process.poll() is not None)
-        found = re.search(rf"^(?=.*{label}).*({HOST}:\d+)", self.log.read_text(), re.MULTILINE)
-        assert found, self.log.read_text()
-        return found[1]
-
-    def join_flags(self):
-        return ["--join", self.address("  peer")]
-
-    def send(self, method, path, body=None, headers=None):
-        with contextlib.closing(HTTPConnection(self.address(), timeout=TIMEOUT_SECONDS)) as http:
-            http.request(method, path, body, headers or {})
-            response = http.getresponse()
-            return response.status, response.read()
+class DashboardNode(Node):
+    TIMEOUT_SECONDS = TIMEOUT_SECONDS
 
     def api(self, method, path, body=None):
         headers = body and {"content-type": "application/json"}
-        status, reply = self.send(method, f"/v1/{path}", body and json.dumps(body), headers)
+        status, reply = self.request(method, f"/v1/{path}", body and json.dumps(body), headers)
         assert status < 300, reply
         return json.loads(reply)
 
     def command(self, *args):
         return self.api("POST", "commands", {"command": args})["result"]
-
-    def connect(self, label="RESP"):
-        host, port = self.address(label).split(":")
-        return socket.create_connection((host, int(port)), TIMEOUT_SECONDS)
 
     def load(self, commands):
         """Pipelines inline commands, each of which has a reply of one line."""
@@ -80,10 +37,6 @@ class Node:
                 connection.sendall("".join(batch).encode())
                 errors = [it for it in (replies.readline() for _ in batch) if it[:1] not in b"+:"]
                 assert not errors
-
-    def cli(self, *args):
-        command = [os.environ["RINGHOLD_EXE"], *args, "--endpoint", f"http://{self.address()}"]
-        return subprocess.run(command, capture_output=True, text=True, check=False)
 
     def member(self, name):
         nodes = self.api("GET", "cluster?slots=false")["nodes"]
@@ -99,10 +52,6 @@ class Node:
             and (cluster["replicated"], cluster["moving"]) == (SLOT_COUNT, 0)
             and not self.api("POST", "cluster/rebalance?dry_run=true")["moves"]
         )
-
-    def kill(self):
-        self.process.kill()
-        self.process.wait()
 
 
 class Dashboard:

@@ -5,7 +5,8 @@ import time
 import pytest
 from playwright.sync_api import expect
 
-from harness import MARKUP, fact, wait_until
+from harness import MARKUP, fact
+from nodes import wait_until
 
 
 @pytest.fixture
@@ -13,7 +14,7 @@ def nodes(start):
     first = start("a", "--zone", "east")
     zones = {"b": "west", "c": MARKUP}
     nodes = [first, *(start(it, "--zone", zones[it], *first.join_flags()) for it in zones)]
-    wait_until(lambda: first.is_settled(3))
+    wait_until("the cluster has settled", lambda: first.is_settled(3))
     return nodes
 
 
@@ -44,11 +45,11 @@ def test_actions_move_what_their_confirmations_say(ui, nodes):
     ui.button("Add node").click()
     ui.dialog.get_by_role("button", name="Add c").click()
     planned = planned_replicas(ui)
-    by_peer = a.api("POST", "cluster/nodes?dry_run=true", {"peer": c.address("  peer")})
+    by_peer = a.api("POST", "cluster/nodes?dry_run=true", {"peer": c.address("peer")})
     assert by_peer["slots"] == planned
     assert a.member("c")["state"] == "standby"
     ui.confirm("Add")
-    wait_until(lambda: a.is_settled(3))
+    wait_until("the cluster has settled", lambda: a.is_settled(3))
     assert a.member("c")["copies"] == planned
 
     ui.page.get_by_role("img", name="Memory").press("ArrowRight")
@@ -58,7 +59,7 @@ def test_actions_move_what_their_confirmations_say(ui, nodes):
     assert planned_replicas(ui) == a.member("b")["copies"]
     ui.confirm("Remove")
     expect(ui.node_row("b")).to_have_count(0)
-    wait_until(lambda: b.process.poll() is not None)
+    wait_until("the node has exited", lambda: b.process.poll() is not None)
     ui.visit("Activity")
     titles = ["Remove b", "Add c", "Drain c", "Rebalance"]
     expect(ui.panel("Operations").locator("b")).to_have_text(titles)
@@ -102,7 +103,7 @@ def test_killed_node_is_shown_and_can_be_removed(ui, nodes):
     }""")
     killed_ms = time.time() * 1000
     c.kill()
-    wait_until(lambda: len(ui.page.evaluate("shownAt")) == 3)
+    wait_until("three changes are shown", lambda: len(ui.page.evaluate("shownAt")) == 3)
     delays = {it: round(ms - killed_ms) for it, ms in ui.page.evaluate("shownAt").items()}
     print(f"\nmilliseconds from kill to display: {delays}")
     expect(ui.panel("Ring")).to_contain_text("2/3")

@@ -82,7 +82,7 @@ def test_command_runs_whole_and_only_where_it_was_entered(ui, start):
     assert node.api("GET", "ns/db3")["entries"] == 1
 
     enter("SELECT shop", "OK")
-    assert node.send("DELETE", "/v1/ns/shop")[0] < 300
+    assert node.request("DELETE", "/v1/ns/shop")[0] < 300
     expect(picker).to_have_value("default")
     enter("DEL kept", "This namespace is gone")
     enter("SELECT 0", "OK")

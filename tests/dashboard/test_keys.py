@@ -65,7 +65,7 @@ def test_every_type_is_found_and_shown_as_text(ui, node):
 
 def test_string_edit_keeps_bytes_and_metadata_and_detects_a_conflict(ui, node):
     value = ALL_BYTES + b"\\x41\r\n\xef\xbb\xbf"
-    node.send("PUT", "/v1/keys/typed?ttl=1h", value, {"content-type": "image/png"})
+    node.request("PUT", "/v1/keys/typed?ttl=1h", value, {"content-type": "image/png"})
     memcached = node.connect("memcached")
     replies = memcached.makefile("rb")
     memcached.sendall(b"set flagged 77 0 3\r\nold\r\n")
@@ -79,7 +79,7 @@ def test_string_edit_keeps_bytes_and_metadata_and_detects_a_conflict(ui, node):
     ui.refused("Save", "Write a byte as")
     ui.fill(Value=text + "é\\x00")
     ui.confirm("Save")
-    assert node.send("GET", "/v1/keys/typed")[1] == value + "é\0".encode()
+    assert node.request("GET", "/v1/keys/typed")[1] == value + "é\0".encode()
     batch = node.api("POST", "batch", {"operations": [{"op": "get", "key": "typed"}]})
     assert batch["results"][0]["content_type"] == "image/png"
     assert node.command("TTL", "typed") > 3000

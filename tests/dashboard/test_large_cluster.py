@@ -5,7 +5,8 @@ import math
 
 from playwright.sync_api import expect
 
-from harness import MARKUP, SLOT_COUNT
+from harness import MARKUP
+from nodes import SLOT_COUNT
 
 NAMES = [*(f"cache-{idx}" for idx in range(63)), MARKUP]
 SAMPLE_COUNT = 720

@@ -6,7 +6,8 @@ import time
 
 from playwright.sync_api import expect
 
-from harness import fact, wait_until
+from harness import fact
+from nodes import wait_until
 
 HEAP_BYTES_MAX = 40 * 2**20
 BATCH = 100
@@ -125,7 +126,7 @@ def test_data_tools_cover_all_nodes(ui, start, pytestconfig):
     memory = ["--memory", f"{64 + count // 2000}MiB"]
     first = start("a", *memory)
     nodes = [first, *(start(name, *memory, *first.join_flags()) for name in "bc")]
-    wait_until(lambda: first.is_settled(3))
+    wait_until("the cluster has settled", lambda: first.is_settled(3))
     fill(first, count)
     ui.open(first, "keys")
     check_search(ui, count)
@@ -137,5 +138,5 @@ def test_data_tools_cover_all_nodes(ui, start, pytestconfig):
     # The measurement waits for a failover instead of leaving out the slots of the dead node.
     ui.page.goto("about:blank")
     nodes[2].kill()
-    wait_until(lambda: first.send("GET", "/v1/ns/default/memory")[0] == 200)
+    wait_until("memory is reported", lambda: first.request("GET", "/v1/ns/default/memory")[0] == 200)
     assert json.loads(first.cli("memory", "--json").stdout)["total"]["keys"] == count // 5 + 2

@@ -19,7 +19,7 @@ def node(start, tmp_path):
     node = start("a", "--acl-file", tmp_path / "users")
     for namespace in "shop", "payroll":
         node.api("PUT", f"ns/{namespace}", {"quota": "8MiB"})
-        node.send("PUT", f"/v1/ns/{namespace}/keys/{namespace}-key", "v")
+        node.request("PUT", f"/v1/ns/{namespace}/keys/{namespace}-key", "v")
     node.load(["HSET own:1 f v", "HSET other:1 f v"])
     return node
 
@@ -31,7 +31,7 @@ def open_as(ui, node, user, page_name):
 
 
 def get(node, user, path):
-    status, body = node.send("GET", f"/v1/{path}", headers={"authorization": f"Bearer {user}:pw"})
+    status, body = node.request("GET", f"/v1/{path}", headers={"authorization": f"Bearer {user}:pw"})
     return status, body.decode()
 
 

@@ -62,12 +62,12 @@ def test_bad_parameters_are_named_and_responses_match_their_schemas(start):
         "clients?sort=name": "sort",
         f"clients?filter={'x' * 257}": "filter",
     }.items():
-        status, body = node.send("GET", f"/v1/{path}")
+        status, body = node.request("GET", f"/v1/{path}")
         assert (status, word in json.loads(body)["detail"]) == (400, True), path
-    assert node.send("POST", "/v1/commands?truncate=-1", '{"command":["PING"]}')[0] == 400
+    assert node.request("POST", "/v1/commands?truncate=-1", '{"command":["PING"]}')[0] == 400
     assert "namespace not found" in node.cli("memory", "-n", "missing").stderr
 
-    document = node.send("GET", "/openapi.json")[1].decode()
+    document = node.request("GET", "/openapi.json")[1].decode()
     schemas = json.loads(document)["components"]["schemas"]
     references = set(re.findall(r'"\$ref":"([^"]*)"', document))
     assert references <= {f"#/components/schemas/{name}" for name in schemas}

@@ -5,7 +5,8 @@ import base64
 import pytest
 from playwright.sync_api import Error, expect
 
-from harness import MARKUP, wait_until
+from harness import MARKUP
+from nodes import wait_until
 
 
 def test_page_is_small_self_contained_and_survives_a_restart(ui, start):
@@ -79,7 +80,9 @@ def test_workload_shows_quotas_hot_keys_and_the_slow_log(ui, start):
     ui.confirm("Clear")
     expect(ui.panel("Slow log")).to_contain_text("No requests over 60 s")
 
-    wait_until(lambda: node.command("GET", MARKUP) and ui.button(MARKUP).is_visible())
+    wait_until(
+        "the key is listed", lambda: node.command("GET", MARKUP) and ui.button(MARKUP).is_visible()
+    )
     ui.button(MARKUP).click()
     expect(ui.panel("Details").locator("pre")).to_have_text("slow")
 
@@ -90,7 +93,7 @@ def test_login_guards_the_data(ui, start, tmp_path):
     files = ["--password-file", tmp_path / "passwords", "--acl-file", tmp_path / "users"]
     node = start("guarded", *files)
     for header, status in ({"Host": "other.example"}, 200), ({"Origin": "http://a.example"}, 403):
-        assert node.send("GET", "/", headers=header)[0] == status
+        assert node.request("GET", "/", headers=header)[0] == status
     ui.expected_errors += ["status of 401"]
     ui.open(node)
 

@@ -16,8 +16,9 @@ import threading
 import time
 
 from grammar import FAMILIES, Generator
-from migration import HOST, Migration, free_port, port_of, url_of
+from migration import Migration, port_of, url_of
 from migration_data import call, fill_small, run_all, state_of
+from nodes import HOST, free_port
 from run import Client, wait_for
 
 LIBRARY = "#!lua name=l{0}\nredis.register_function('f{0}', function() return {0} end)"

@@ -10,13 +10,13 @@ import random
 import re
 import socket
 import struct
-import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
-from cluster import HOST, TIMEOUT_SECONDS, cluster, wait_until
+from cluster import cluster
 from memcached_grammar import FAMILIES, HEADER, NOOP, Generator, packet
+from nodes import HOST, TIMEOUT_SECONDS, spawn, wait_until
 
 FAULT = re.compile("TRYAGAIN|INDOUBT|CLUSTERDOWN")
 GET, FLUSH = 0x00, 0x08
@@ -109,7 +109,7 @@ def run(family, seed, address):
 def difference(family, seed, reference, node):
     requests, _, expected = run(family, seed, reference)
     for _ in range(5):
-        _, raw, actual = run(family, seed, (HOST, node.port("memcached clients")))
+        _, raw, actual = run(family, seed, (HOST, node.port("memcached")))
         # A stalled host can cause a failover, and these replies then are correct.
         if not FAULT.search(str(raw)):
             break
@@ -127,16 +127,13 @@ def difference(family, seed, reference, node):
 
 @contextlib.contextmanager
 def memcached():
-    with tempfile.TemporaryDirectory() as folder:
+    with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
         path = Path(folder, "socket")
         # The LRU thread makes the result of `ma` with T vary between runs.
         flags = ["-u", "root", "-m", "1024", "-o", "no_lru_maintainer", "-s", path]
-        with subprocess.Popen(["memcached", *flags]) as process:
-            try:
-                wait_until("memcached listens", path.exists)
-                yield str(path)
-            finally:
-                process.kill()
+        spawn(stack, ["memcached", *flags])
+        wait_until("memcached listens", path.exists)
+        yield str(path)
 
 
 def main():
@@ -148,7 +145,7 @@ def main():
     seeds, results = range(args.first_seed, args.first_seed + args.seeds), []
     for count in (1, 3):
         with memcached() as reference, cluster(args.ringhold, count) as nodes:
-            nodes[0].port("memcached clients")
+            nodes[0].port("memcached")
             for family in FAMILIES:
                 found = [
                     difference(family, it, reference, nodes[it % count]) for it in seeds

@@ -18,14 +18,8 @@ from migration_data import (
     fill_small,
     run_all,
 )
+from nodes import HOST, free_port
 from run import Client, Servers, wait_for
-
-HOST = "127.0.0.1"
-
-
-def free_port() -> int:
-    with socket.create_server((HOST, 0)) as listener:
-        return listener.getsockname()[1]
 
 
 def port_of(client: Client) -> int:

@@ -8,14 +8,12 @@ import os
 import random
 import re
 import socket
-import subprocess
 import sys
 import tempfile
-import time
-import urllib.request
 from pathlib import Path
 
 from grammar import FAMILIES, Generator
+from nodes import HOST, Node, spawn, wait_until
 
 UNORDERED = {"HKEYS", "HVALS", "HGETALL", "HRANDFIELD", "HSCAN", "SMEMBERS", "SINTER", "SUNION"}
 UNORDERED |= {"SDIFF", "SPOP", "SRANDMEMBER", "SSCAN", "ZRANDMEMBER", "ZSCAN"}
@@ -80,13 +78,7 @@ def normalized(words, reply):
 
 
 def wait_for(attempt):
-    deadline = time.monotonic() + TIMEOUT_SECS
-    while time.monotonic() < deadline:
-        with contextlib.suppress(OSError):
-            if result := attempt():
-                return result
-        time.sleep(0.05)
-    sys.exit("a server did not become ready")
+    return wait_until("a server is ready", attempt, seconds=TIMEOUT_SECS, ignoring=(OSError,))
 
 
 class Servers(contextlib.ExitStack):
@@ -100,9 +92,7 @@ class Servers(contextlib.ExitStack):
         # Valkey's SORT ALPHA follows the locale.
         env = {**os.environ, "LC_ALL": "C"}
         with log.open("w") as file:
-            process = self.enter_context(subprocess.Popen(command, stdout=file, stderr=file, env=env))
-        self.callback(process.kill)
-        self.processes[name] = process
+            self.processes[name] = spawn(self, command, stdout=file, stderr=file, env=env)
         return log
 
     def valkey(self, program):
@@ -112,19 +102,11 @@ class Servers(contextlib.ExitStack):
 
     def ringhold(self, program, name, *flags, memory="256MiB"):
         """Starts a node, waits until it is ready, and returns a client and its peer address."""
-        listeners = [f"--{it}=127.0.0.1:0" for it in ("http", "resp", "resp-cluster", "peer")]
-        command = [program, "serve", "--node", name, "--memory", memory, *listeners, *flags]
-        log = self.spawn(name, command)
-
-        def port(word):
-            return int(wait_for(lambda: re.search(rf"{word} .*?1:(\d+)\s", log.read_text()))[1])
-
-        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        wait_for(lambda: opener.open(f"http://127.0.0.1:{port('HTTP')}/readyz").status)
-        if (settings := os.environ.get("NAMESPACE_FLAGS", "").split()) and "--join" not in flags:
-            update = [program, "ns", "update", "default", f"--endpoint=http://127.0.0.1:{port('HTTP')}"]
-            subprocess.run(update + settings, check=True, capture_output=True)
-        return Client(socket.AF_INET, ("127.0.0.1", port("RESP"))), f"127.0.0.1:{port('peer')}"
+        node = Node(self, name, self.folder).start(program, "--memory", memory, *flags).await_ready()
+        self.processes[name] = node.process
+        if "--join" not in flags:
+            node.apply_namespace_flags("default")
+        return Client(socket.AF_INET, (HOST, node.port("resp"))), node.address("peer")
 
 
 def difference(family, seed, reference, client, is_untagged):

@@ -9,7 +9,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from harness import Node, free_ports
+from harness import ReleaseNode, free_ports
 
 EXCHANGES = {
     "SET greeting hello": "+OK",
@@ -23,7 +23,7 @@ EXCHANGES = {
 }
 
 
-def smoke_test(node: Node, exe: Path) -> None:
+def smoke_test(node: ReleaseNode, exe: Path) -> None:
     node.start(exe, "--snapshot-dir", "data")
     for batch in range(20):
         writes = [f"SETRANGE large{batch}-{it} 100000 x" for it in range(50)]
@@ -33,7 +33,7 @@ def smoke_test(node: Node, exe: Path) -> None:
     assert replies == ["+OK", *EXCHANGES.values()], replies
     node.stop()
     node.start(exe, "--snapshot-dir", "data")
-    assert node.request("GET", "/v1/keys/greeting") == (200, "hello")
+    assert node.request("GET", "/v1/keys/greeting") == (200, b"hello")
     assert node.resp("ZSCORE board b", "DBSIZE") == ["$3", "2.5", ":4"]
     node.stop()
 
@@ -45,8 +45,7 @@ def main() -> None:
         exe, command = Path(folder, "ringhold"), [sys.argv[1], str(Path(sys.argv[2]).resolve())]
         exe.write_text(f'#!/bin/sh\nexec {shlex.join(command)} "$@"\n')
         exe.chmod(0o755)
-        node = Node("a", Path(folder), free_ports(26000))
-        stack.callback(node.kill)
+        node = ReleaseNode(stack, "a", Path(folder), free_ports(26000))
         smoke_test(node, exe)
     print("the emulated node serves, evicts and restarts", flush=True)
 

@@ -4,15 +4,18 @@ import contextlib
 import json
 import socket
 import subprocess
-import time
-from collections.abc import Callable, Iterator
-from http.client import HTTPConnection
+from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
+
+import nodes
+from nodes import HOST, LISTENERS, Node
 
 ROOT = Path(__file__).resolve().parents[2]
-HOST = "127.0.0.1"
 TIMEOUT_SECONDS = 180
+
+wait_until = partial(nodes.wait_until, seconds=TIMEOUT_SECONDS, poll_seconds=0.1)
 
 
 def run(*words: str | Path, **options: Any) -> str:
@@ -26,13 +29,6 @@ def run(*words: str | Path, **options: Any) -> str:
 
 def succeeds(*words: str) -> bool:
     return subprocess.run(words, capture_output=True, check=False).returncode == 0
-
-
-def wait_until(what: str, is_done: Callable[[], object]) -> None:
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while not is_done():
-        assert time.monotonic() < deadline, f"timed out waiting until {what}"
-        time.sleep(0.1)
 
 
 def build_image(folder: Path, exe: Path, tag: str) -> None:
@@ -54,58 +50,35 @@ def free_ports(first: int) -> Iterator[int]:
 PORTS = free_ports(24000)
 
 
-class Node:
-    """A server that keeps its name and addresses across restarts."""
+class ReleaseNode(Node):
+    """A server of any release, which keeps its addresses across restarts."""
 
-    def __init__(self, name: str, folder: Path, ports: Iterator[int] = PORTS) -> None:
-        self.name = name
-        self.log = folder / f"{name}.log"
-        self.ports = {kind: next(ports) for kind in ("http", "resp", "resp-cluster", "peer")}
-        self.process: subprocess.Popen[bytes] | None = None
+    COMMAND = ("serve", "--threads", "1")
+    TIMEOUT_SECONDS = TIMEOUT_SECONDS
 
-    def start(self, exe: str | Path, *flags: str) -> None:
-        args = [exe, "serve", "--node", self.name, "--memory", "64MiB", "--threads", "1", *flags]
-        args += [f"--{kind}={HOST}:{port}" for kind, port in self.ports.items()]
-        with self.log.open("a") as log:
-            self.process = subprocess.Popen(args, stdout=log, stderr=log, cwd=self.log.parent)
-        wait_until(f"{self.name} is ready", self.is_ready)
+    def __init__(
+        self, stack: contextlib.ExitStack, name: str, folder: Path, ports: Iterator[int] = PORTS
+    ) -> None:
+        super().__init__(stack, name, folder, {listener: next(ports) for listener in LISTENERS})
+
+    def start(self, exe: str | Path, *flags: str | Path) -> Self:
+        """Starts the server, and waits until it is ready."""
+        return super().start(exe, *flags).await_ready()
+
+    def port(self, listener: str) -> int:
+        return self.ports[listener]
 
     def is_ready(self) -> bool:
-        assert self.process and self.process.poll() is None, self.log.read_text()
         with contextlib.suppress(ConnectionError):
             # Version 0.0.0 reports that it is ready even before it has joined.
-            return all(self.request("GET", it)[0] == 200 for it in ("/readyz", "/v1/cluster"))
+            return super().is_ready() and self.request("GET", "/v1/cluster")[0] == 200
         return False
-
-    def stop(self) -> None:
-        assert self.process
-        self.process.terminate()
-        assert self.process.wait(TIMEOUT_SECONDS) == 0, self.log.read_text()
-
-    def kill(self) -> None:
-        if self.process:
-            self.process.kill()
-            self.process.wait()
-
-    def connect(self) -> HTTPConnection:
-        return HTTPConnection(HOST, self.ports["http"], TIMEOUT_SECONDS)
-
-    def connect_resp(self) -> socket.socket:
-        return socket.create_connection((HOST, self.ports["resp"]), TIMEOUT_SECONDS)
-
-    def request(self, method: str, path: str, body: str | None = None) -> tuple[int, str]:
-        with contextlib.closing(self.connect()) as http:
-            http.request(method, path, body)
-            response = http.getresponse()
-            return response.status, response.read().decode()
 
     def json(self, path: str, method: str = "GET", body: object = None) -> Any:
         status, text = self.request(method, path, json.dumps(body) if body else None)
-        assert status < 300, f"{method} {path}: {status} {text}"
+        assert status < 300, f"{method} {path}: {status} {text!r}"
         return json.loads(text or "null")
 
     def resp(self, *commands: str) -> list[str]:
         """Sends inline commands on a new connection, and returns the lines of their replies."""
-        with self.connect_resp() as connection:
-            connection.sendall("\r\n".join([*commands, "QUIT", ""]).encode())
-            return connection.makefile().read().splitlines()[:-1]
+        return self.send(*commands).splitlines()[:-1]

@@ -14,7 +14,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from harness import ROOT, Node, free_ports, run
+from harness import ROOT, ReleaseNode, free_ports, run
 
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target/unoptimized")).resolve()
 MANIFEST = """
@@ -40,14 +40,12 @@ def cargo(folder: Path, *words: str | Path) -> str:
 
 def install_and_serve(folder: Path, *source: str | Path) -> None:
     cargo(folder, "install", "--debug", "--locked", "--root", folder, *source)
-    # These ports are apart from those of the upgrade test, which may run at the same time.
-    exe, node = folder / "bin/ringhold", Node("a", folder, free_ports(25000))
     with contextlib.ExitStack() as stack:
-        stack.callback(node.kill)
-        node.start(exe)
+        # These ports are apart from those of the upgrade test, which may run at the same time.
+        node = ReleaseNode(stack, "a", folder, free_ports(25000)).start(folder / "bin/ringhold")
         assert node.resp("SET greeting hello", 'EVAL "return 7" 0') == ["+OK", ":7"]
-        assert node.request("GET", "/v1/keys/greeting") == (200, "hello")
-        assert "<html" in node.request("GET", "/")[1]
+        assert node.request("GET", "/v1/keys/greeting") == (200, b"hello")
+        assert b"<html" in node.request("GET", "/")[1]
         node.stop()
 
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from http.client import HTTPConnection, HTTPException
 
-from harness import Node, wait_until
+from harness import ReleaseNode, wait_until
 
 KEY_COUNT = 200
 
@@ -16,7 +16,7 @@ KEY_COUNT = 200
 class Load:
     """An HTTP and a RESP client for each node. Each increments and reads its own counters."""
 
-    def __init__(self, nodes: list[Node]) -> None:
+    def __init__(self, nodes: list[ReleaseNode]) -> None:
         self.nodes = nodes
         self.counters: Counter[str] = Counter()
         self.rounds: Counter[str] = Counter()
@@ -25,7 +25,7 @@ class Load:
         self.resp_locks = {node: threading.Lock() for node in nodes}
         clients = {f"resp-{node.name}": partial(self.resp_round, node) for node in nodes}
         for node in nodes:
-            clients[f"http-{node.name}"] = partial(self.http_round, node, node.connect())
+            clients[f"http-{node.name}"] = partial(self.http_round, node, node.connect_http())
         self.threads = [
             threading.Thread(target=self.repeat, args=[name, client], name=name)
             for name, client in clients.items()
@@ -46,12 +46,12 @@ class Load:
             self.counters[key] += 1
             self.rounds[name] += 1
 
-    def resp_round(self, node: Node, key: str, expected: int) -> None:
+    def resp_round(self, node: ReleaseNode, key: str, expected: int) -> None:
         with self.resp_locks[node]:
             replies = node.resp(f"INCR {key}", f"GET {key}")
         assert replies[::2] == [f":{expected}", str(expected)], (expected, replies)
 
-    def http_round(self, home: Node, http: HTTPConnection, key: str, expected: int) -> None:
+    def http_round(self, home: ReleaseNode, http: HTTPConnection, key: str, expected: int) -> None:
         for method, path in ("POST", f"/v1/keys/{key}:incr"), ("GET", f"/v1/keys/{key}"):
             # The client stays on a stopping node until that closes the connection.
             for node in [home, *self.nodes]:
@@ -65,7 +65,7 @@ class Load:
             assert reply == (200, str(expected)), (method, http.port, expected, reply)
 
     @contextlib.contextmanager
-    def restarting(self, node: Node) -> Iterator[None]:
+    def restarting(self, node: ReleaseNode) -> Iterator[None]:
         """Pauses the node's own RESP client, because RESP cannot announce a close."""
         with self.resp_locks[node]:
             yield

@@ -14,8 +14,9 @@ from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
 from typing import Any
 
-from harness import HOST, ROOT, TIMEOUT_SECONDS, Node, run, wait_until
+from harness import ROOT, TIMEOUT_SECONDS, ReleaseNode, run, wait_until
 from load import Load
+from nodes import HOST
 
 PASSWORD = secrets.token_hex(32)
 SECURE = [
@@ -34,19 +35,19 @@ class SecureConnection(HTTPSConnection):
         super().endheaders(*args, **options)
 
 
-class SecuredNode(Node):
+class SecuredNode(ReleaseNode):
     """A node whose clients use TLS and the password once they have a context."""
 
     context: ssl.SSLContext | None = None
 
-    def connect(self) -> HTTPConnection:
+    def connect_http(self) -> HTTPConnection:
         if not self.context:
-            return super().connect()
+            return super().connect_http()
         port = self.ports["http"]
         return SecureConnection(HOST, port, timeout=TIMEOUT_SECONDS, context=self.context)
 
-    def connect_resp(self) -> socket.socket:
-        connection = super().connect_resp()
+    def connect(self, listener: str = "resp") -> socket.socket:
+        connection = super().connect(listener)
         if self.context:
             connection = self.context.wrap_socket(connection, server_hostname=HOST)
             connection.sendall(f"AUTH {PASSWORD}\r\n".encode())
@@ -54,16 +55,16 @@ class SecuredNode(Node):
         return connection
 
     def unsecured_use(self) -> list[int]:
-        lines = self.request("GET", "/metrics")[1].splitlines()
+        lines = self.request("GET", "/metrics")[1].decode().splitlines()
         return [int(it.split()[1]) for it in lines if it.startswith(METRICS)]
 
 
-def start(node: Node, nodes: list[Node], exe: Path, *flags: str) -> None:
-    others = [f"{HOST}:{it.ports['peer']}" for it in nodes if it.process and it is not node]
+def start(node: ReleaseNode, nodes: list[ReleaseNode], exe: Path, *flags: str) -> None:
+    others = [f"{HOST}:{it.ports['peer']}" for it in nodes if it.has_started and it is not node]
     node.start(exe, *(["--join", ",".join(others)] if others else []), *flags)
 
 
-def restart_all(nodes: list[Node], exe: Path, *flags: str) -> Load:
+def restart_all(nodes: list[ReleaseNode], exe: Path, *flags: str) -> Load:
     """Restarts one node after another under load, and returns the stopped load."""
     load = Load(nodes)
     try:
@@ -78,7 +79,7 @@ def restart_all(nodes: list[Node], exe: Path, *flags: str) -> Load:
     return load
 
 
-def check_and_reset(node: Node, load: Load) -> None:
+def check_and_reset(node: ReleaseNode, load: Load) -> None:
     values = node.resp(*(f"GETDEL {key}" for key in load.counters))[1::2]
     assert values == [str(count) for count in load.counters.values()]
 
@@ -90,10 +91,9 @@ def check_refusals(node: SecuredNode, exe: Path, folder: Path) -> None:
     anonymous = HTTPSConnection(HOST, node.ports["http"], context=node.context)
     anonymous.request("GET", "/v1/keys/k")
     assert anonymous.getresponse().status == 401
-    stranger = Node("stranger", folder)
-    with contextlib.suppress(AssertionError):
+    with contextlib.ExitStack() as stack, contextlib.suppress(AssertionError):
+        stranger = ReleaseNode(stack, "stranger", folder)
         start(stranger, [node], exe)
-    stranger.kill()
     assert "the cluster secret does not match" in stranger.log.read_text()
 
 
@@ -101,10 +101,9 @@ def secure(exe: Path, folder: Path, stack: contextlib.ExitStack) -> None:
     run(ROOT / "tests/tls/certificates", folder / "certificates")
     (folder / "secret").write_text(secrets.token_hex(32))
     (folder / "password").write_text(PASSWORD)
-    secured = [SecuredNode(name, folder) for name in "abc"]
-    nodes: list[Node] = [*secured]
+    secured = [SecuredNode(stack, name, folder) for name in "abc"]
+    nodes: list[ReleaseNode] = [*secured]
     for node in nodes:
-        stack.callback(node.kill)
         start(node, nodes, exe)
     wait_until("all nodes are ready", lambda: all(node.is_ready() for node in nodes))
     load = restart_all(nodes, exe, *SECURE, OPTIONAL)

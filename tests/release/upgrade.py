@@ -11,8 +11,9 @@ import sys
 import tempfile
 from pathlib import Path
 
-from harness import HOST, Node, run, wait_until
+from harness import ReleaseNode, run, wait_until
 from load import Load
+from nodes import HOST
 
 VARIANTS = ["plain", "secret", "data-dir", "secret+data-dir", "single", "single+secret+data-dir"]
 KEYS = [f"k{number}" for number in range(500)]
@@ -52,15 +53,15 @@ SHARED_COLLECTIONS = (
 
 
 class Cluster:
-    def __init__(self, folder: Path, variant: str, old: Path) -> None:
+    def __init__(self, stack: contextlib.ExitStack, folder: Path, variant: str, old: Path) -> None:
         self.variant = variant
         self.old_version = run(old, "--version").split()[1]
         self.has_collections = self.old_version != "0.0.0"
-        self.nodes = [Node(name, folder) for name in "abc"]
+        self.nodes = [ReleaseNode(stack, name, folder) for name in "abc"]
         (folder / "secret").write_text(secrets.token_hex(32) + "\n")
 
-    def start(self, node: Node, exe: Path, *extra: str) -> None:
-        started = [it for it in self.nodes if it.process or it is node]
+    def start(self, node: ReleaseNode, exe: Path, *extra: str) -> None:
+        started = [it for it in self.nodes if it.has_started or it is node]
         others = ",".join(f"{HOST}:{it.ports['peer']}" for it in started if it is not node)
         flags = ["--join", others] if others else []
         flags += ["--secret-file", "secret"] if "secret" in self.variant else []
@@ -70,7 +71,7 @@ class Cluster:
     def await_replicas(self) -> None:
         """Waits for what `/readyz` of the old build does not wait for."""
 
-        def is_settled(node: Node) -> bool:
+        def is_settled(node: ReleaseNode) -> bool:
             status = node.json("/v1/cluster?slots=false")
             return (
                 (status["replicated"], status["moving"]) == (16384, 0)
@@ -82,14 +83,14 @@ class Cluster:
         wait_until("the cluster has settled", lambda: all(map(is_settled, self.nodes)))
 
 
-def on_collections(node: Node, commands: str) -> list[str]:
+def on_collections(node: ReleaseNode, commands: str) -> list[str]:
     """Runs the commands, none of which may fail, on six sets of keys."""
     replies = node.resp(*(it for n in "012345" for it in commands.replace("#", n).split("; ")))
     assert not any(it.startswith("-") for it in replies), replies
     return replies
 
 
-def fill(cluster: Cluster, node: Node) -> None:
+def fill(cluster: Cluster, node: ReleaseNode) -> None:
     if cluster.has_collections:
         on_collections(node, COLLECTIONS)
     node.json("/v1/cluster", "PATCH", SETTINGS)
@@ -103,7 +104,7 @@ def fill(cluster: Cluster, node: Node) -> None:
         node.json(f"/v1/ns/pages/keys/{key}", "PUT", key)
 
 
-def contents(cluster: Cluster, node: Node) -> dict[str, object]:
+def contents(cluster: Cluster, node: ReleaseNode) -> dict[str, object]:
     """Reads everything that `fill` wrote, except the deadlines, and runs the shared commands."""
     reads = [f"GET {key}" for key in KEYS]
     namespace = node.json("/v1/ns/pages")
@@ -116,7 +117,7 @@ def contents(cluster: Cluster, node: Node) -> dict[str, object]:
     }
     if cluster.has_collections:
         found["collections"] = on_collections(node, SHARED_COLLECTIONS)
-    with contextlib.closing(node.connect()) as http:
+    with contextlib.closing(node.connect_http()) as http:
         for key in KEYS[:20]:
             http.request("GET", f"/v1/ns/pages/keys/{key}")
             response = http.getresponse()
@@ -125,11 +126,11 @@ def contents(cluster: Cluster, node: Node) -> dict[str, object]:
     return found
 
 
-def deadlines_ms(node: Node) -> list[int]:
+def deadlines_ms(node: ReleaseNode) -> list[int]:
     return [int(it[1:]) for it in node.resp("SELECT 3", *(f"PEXPIRETIME {k}" for k in KEYS))[1:]]
 
 
-def check_features_are_refused(node: Node) -> None:
+def check_features_are_refused(node: ReleaseNode) -> None:
     for command in NEW_FEATURES:
         [reply] = node.resp(command)
         assert reply.startswith("-") and "upgrade" in reply, (command, reply)
@@ -140,7 +141,6 @@ def check_features_are_refused(node: Node) -> None:
 def upgrade(cluster: Cluster, old: Path, new: Path, stack: contextlib.ExitStack) -> None:
     a, b, c = cluster.nodes
     for node in cluster.nodes:
-        stack.callback(node.kill)
         cluster.start(node, old)
     cluster.await_replicas()
     fill(cluster, a)
@@ -149,7 +149,7 @@ def upgrade(cluster: Cluster, old: Path, new: Path, stack: contextlib.ExitStack)
     load = Load(cluster.nodes)
     stack.callback(load.stop)
 
-    def restart(node: Node, exe: Path, *flags: str) -> None:
+    def restart(node: ReleaseNode, exe: Path, *flags: str) -> None:
         print(f"  {node.name} -> {'old' if exe == old else 'new'}", *flags, flush=True)
         with load.restarting(node):
             node.stop()
@@ -194,12 +194,8 @@ def upgrade(cluster: Cluster, old: Path, new: Path, stack: contextlib.ExitStack)
     print(f"  {2 * load.rounds.total()} requests, none failed, no write lost", flush=True)
 
 
-def replace_single_node(
-    cluster: Cluster, old: Path, new: Path, stack: contextlib.ExitStack
-) -> None:
+def replace_single_node(cluster: Cluster, old: Path, new: Path) -> None:
     a, b, _ = cluster.nodes
-    stack.callback(a.kill)
-    stack.callback(b.kill)
     cluster.start(a, old)
     fill(cluster, a)
     expected = contents(cluster, a)
@@ -218,8 +214,11 @@ def main() -> None:
         print(variant, flush=True)
         with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
             try:
-                scenario = replace_single_node if "single" in variant else upgrade
-                scenario(Cluster(Path(folder), variant, old), old, new, stack)
+                cluster = Cluster(stack, Path(folder), variant, old)
+                if "single" in variant:
+                    replace_single_node(cluster, old, new)
+                else:
+                    upgrade(cluster, old, new, stack)
             except Exception:
                 for log in sorted(Path(folder).glob("*.log")):
                     print(f"== {log.name}\n{log.read_text()}")

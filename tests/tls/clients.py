@@ -1,7 +1,6 @@
 """Runs real clients over TLS on three nodes, through a certificate reload and a kill."""
 
 import contextlib
-import json
 import os
 import secrets
 import signal
@@ -13,6 +12,7 @@ import time
 from pathlib import Path
 
 import redis
+from nodes import Node, spawn
 
 HERE = Path(__file__).resolve().parent
 EXE = Path(sys.argv[1]).resolve()
@@ -51,32 +51,20 @@ def await_result(expected, call, *args):
         time.sleep(0.05)
 
 
-def spawn(args, **options):
-    process = cleanup.enter_context(subprocess.Popen(args, text=True, **options))
-    cleanup.callback(process.kill)
-    return process
-
-
-class Node:
+class TlsNode(Node):
     def __init__(self, name, *flags):
-        self.log = Path(f"{name}.log")
+        super().__init__(cleanup, name, Path.cwd())
         common = (
-            f"serve --node {name} --memory 64MiB --threads 1 --log-format json --secret-file secret"
-            " --password-file password --tls-cert-file live/cert --tls-key-file live/key"
-        ).split()
-        ports = [f"--{it}=127.0.0.1:0" for it in ("http", "resp", "resp-cluster", "peer")]
-        with self.log.open("w") as log:
-            self.process = spawn([EXE, *common, *ports, *flags], stderr=log)
-        await_result(True, self.logged, '"started"')
-        event = json.loads(next(it for it in self.log.read_text().split("\n") if '"started"' in it))
-        self.http, self.resp, self.cluster, self.peer = (
-            int(event.get("fields", event)[it].split(":")[1])
-            for it in ("http", "resp", "resp_cluster", "peer")
+            "--threads 1 --log-format json --secret-file secret --password-file password"
+            " --tls-cert-file live/cert --tls-key-file live/key"
         )
+        self.start(EXE, *common.split(), *flags)
+        self.http, self.resp, self.cluster = map(self.port, ("http", "resp", "resp-cluster"))
+        assert self.logged('"started"')
         self.url = f"https://127.0.0.1:{self.http}"
 
     def logged(self, text):
-        assert self.process.poll() is None, self.log.read_text()
+        self.assert_running()
         return text in self.log.read_text()
 
     def serves(self, name):
@@ -118,7 +106,7 @@ def curl(flag, url):
 
 def php(mode, port):
     args = ["php", HERE / "client.php", mode, str(port)]
-    process = spawn(args, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    process = spawn(cleanup, args, text=True, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 
     def call(*words):
         print(*words, file=process.stdin, flush=True)
@@ -172,9 +160,9 @@ def main():
     Path("authorization").write_text(f"authorization: Bearer {PASSWORD}")
     Path("secret").write_text(secrets.token_hex(32))
     install("node")
-    victim = Node("a")
+    victim = TlsNode("a")
     check_command_line(victim)
-    node, other = (Node(name, f"--join=127.0.0.1:{victim.peer}") for name in "bc")
+    node, other = (TlsNode(name, *victim.join_flags()) for name in "bc")
     await_result(True, is_balanced, node)
     clients = {
         "redis-cli": redis_cli(f"-p {node.resp}"),

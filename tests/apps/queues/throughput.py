@@ -23,7 +23,8 @@ from celery.contrib.testing.worker import start_worker
 from redis import Redis
 
 from brokers import Valkey
-from cluster import HOST, TIMEOUT_SECONDS, Node, cluster, send, wait_until
+from cluster import AppNode, cluster
+from nodes import HOST, TIMEOUT_SECONDS, send, wait_until
 
 JOB_COUNT = 1000
 Library = Callable[[int], None]
@@ -89,7 +90,7 @@ def cost(run: Library, port: int, pids: list[int]) -> float:
     return (cpu_us(pids) - before - idle * (time.monotonic() - start)) / JOB_COUNT
 
 
-def run_through_kill(run: Library, nodes: list[Node]) -> None:
+def run_through_kill(run: Library, nodes: list[AppNode]) -> None:
     (home,) = nodes[0].get("/v1/cluster/colocation")["namespaces"]
     survivor, _, victim = sorted(nodes, key=lambda node: node.log.stem == home["node"])
     survivor.send("FLUSHALL")
@@ -99,7 +100,7 @@ def run_through_kill(run: Library, nodes: list[Node]) -> None:
         victim.kill()
 
     threading.Thread(target=kill_once_used, daemon=True).start()
-    run(survivor.port("RESP"))
+    run(survivor.port("resp"))
     assert victim.process.poll() is not None, "the run ended before the kill"
 
 
@@ -117,9 +118,9 @@ def main(exe: str) -> None:
         with cluster(exe, 3) as nodes, contextlib.ExitStack() as stack:
             valkey = Valkey(stack)
             # The cluster learns the library's prefixes in this run.
-            run(nodes[0].port("RESP"))
+            run(nodes[0].port("resp"))
             pids = [node.process.pid for node in nodes]
-            ours = statistics.mean(cost(run, node.port("RESP"), pids) for node in nodes)
+            ours = statistics.mean(cost(run, node.port("resp"), pids) for node in nodes)
             theirs = cost(run, valkey.port(), [it.pid for it in valkey.processes.values()])
             print(f"| {name} | {ours:,.0f} µs | {theirs:,.0f} µs | {ours / theirs:.1f} |", flush=True)
             run_through_kill(run, nodes)
