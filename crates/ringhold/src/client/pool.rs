@@ -19,7 +19,7 @@ use super::tls::Tls;
 const SHARED_CONNECTIONS: usize = 4;
 /// Number of pending requests at which a connection is busy and the next one is used.
 ///
-/// With twice this value, the node and the client wait for each other. `cargo xtask bench library`
+/// With twice this value, the node and the client wait for each other. The client
 /// then reached 0.58 times the load generator's throughput, compared with 0.92 times.
 const PENDING_BUSY: usize = 32;
 /// Maximum number of pending requests per connection, including canceled ones.
