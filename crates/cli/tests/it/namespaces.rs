@@ -4,8 +4,6 @@ use ringhold_testkit::server::{Server, output, ringhold, ringhold_at};
 use ringhold_testkit::{Client, Folder, eventually, free_address};
 use serde_json::Value;
 
-/// Runs a command line that must succeed, and returns its output.
-#[track_caller]
 #[test]
 fn namespace_flag_is_offered_where_it_has_an_effect_and_accepted_everywhere() {
     let node = Server::start("a", &[]);
@@ -141,10 +139,10 @@ fn check_concurrent_updates(nodes: &[&Server], databases: std::ops::Range<u8>) {
 
 #[test]
 fn concurrent_updates_all_take_effect() {
-    let first = Server::start("a", &[]);
+    let first = Server::start("a", &["--stall-allowance=30"]);
     check_concurrent_updates(&[&first], 1..6);
     output(&first, "cluster set feature_version=5");
-    let second = Server::start("b", &["--join", &first.peer, "--standby"]);
+    let second = Server::start("b", &["--join", &first.peer, "--standby", "--stall-allowance=30"]);
     second.await_ready();
     check_concurrent_updates(&[&first, &second], 6..11);
 }
@@ -178,4 +176,14 @@ fn restore_keeps_unset_settings_unset() {
     output(&target, "cluster set ack=relaxed");
     assert_eq!(target.json("/v1/ns/db1")["default_ttl"], "3600000ms");
     assert_eq!(modes(&target, "db1"), "false relaxed");
+}
+
+#[test]
+fn restore_does_not_make_protected_entries_evictable() {
+    let source = Server::start("a", &["--maxmemory-policy", "noeviction"]);
+    let (target, folder) = (Server::start("b", &[]), Folder::default());
+    source.put("job", "v");
+    output(&source, &format!("backup {}", folder.arg("file")));
+    output(&target, &format!("restore {}", folder.arg("file")));
+    assert_eq!(modes(&target, "default"), "false strict");
 }

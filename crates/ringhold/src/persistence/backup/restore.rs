@@ -137,7 +137,14 @@ impl Restore<'_> {
         let all_unset = target.unset.and(self.contents.manifest.unset.as_ref());
         for saved in self.contents.namespaces.values() {
             let (settings, name) = (&saved.settings, name_of(&saved.settings));
-            let unset = all_unset.and_then(|it| it.get(name)).map_or(&[][..], Vec::as_slice);
+            let existing = target.namespaces.iter().find(|it| name_of(it) == name);
+            // A default here must not replace what a flag chose there, such as `noeviction`.
+            let is_lost = |field: &String| {
+                existing
+                    .is_some_and(|it| it[field] == defaults[field] && it[field] != settings[field])
+            };
+            let mut unset = all_unset.and_then(|it| it.get(name)).cloned().unwrap_or_default();
+            unset.retain(|field| !is_lost(field));
             let fields = || {
                 defaults
                     .as_object()
@@ -145,7 +152,6 @@ impl Restore<'_> {
                     .flat_map(|it| it.keys())
                     .filter(|it| !unset.contains(it))
             };
-            let existing = target.namespaces.iter().find(|it| name_of(it) == name);
             let differs = |field: &&String| existing.is_some_and(|it| it[field] != settings[field]);
             for field in unset.iter().filter(differs).filter(|_| saved.entry_count > 0) {
                 warnings.push(format!(
@@ -169,7 +175,7 @@ impl Restore<'_> {
                     warnings.extend((saved.entry_count > 0).then_some(text));
                 }
                 Some(_) | None => {
-                    let request = request_for(settings, unset).about(settings);
+                    let request = request_for(settings, &unset).about(settings);
                     self.cluster.send(&request).map_err(|why| {
                         BackupError::Cluster(format!(
                             "cannot configure namespace {}: {why}",
