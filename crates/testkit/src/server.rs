@@ -4,7 +4,7 @@
 
 use std::ops::{Deref, DerefMut};
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Output};
 use std::sync::LazyLock;
 
 use rustix::process::Signal;
@@ -166,6 +166,25 @@ impl Server {
             idxs.iter().filter(|_| !client.line().starts_with('-')).count()
         };
         Vec::from_iter(0..count).chunks(100).map(&mut send).sum()
+    }
+
+    /// Runs a subcommand against this node.
+    pub fn run(&self, args: &[&str]) -> Output {
+        subcommand(&self.http).args(args).output().unwrap()
+    }
+
+    /// Runs a subcommand and checks its exit code and standard output.
+    #[track_caller]
+    pub fn check(&self, args: &[&str], code: i32, expected: &str) {
+        let output = self.run(args);
+        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert_eq!(
+            (output.status.code(), text.as_str()),
+            (Some(code), expected),
+            "{args:?}: {stderr}"
+        );
+        assert_eq!(code == 0, stderr.is_empty(), "{args:?}: {stderr}");
     }
 
     /// Sends SIGTERM, and returns the log of a successful exit.

@@ -8,26 +8,6 @@ use std::process::{Command, Output, Stdio};
 use ringhold_testkit::server::{Server, exe, subcommand};
 use ringhold_testkit::{Folder, free_address, now, secs_left};
 
-impl Server {
-    fn run(&self, args: &[&str]) -> Output {
-        subcommand(&self.http).args(args).output().unwrap()
-    }
-
-    /// Runs a subcommand and checks its exit code and standard output.
-    #[track_caller]
-    fn check(&self, args: &[&str], code: i32, expected: &str) {
-        let output = self.run(args);
-        let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(
-            (output.status.code(), text.as_str()),
-            (Some(code), expected),
-            "{args:?}: {stderr}"
-        );
-        assert_eq!(code == 0, stderr.is_empty(), "{args:?}: {stderr}");
-    }
-}
-
 #[test]
 fn keys_are_read_and_written_from_the_command_line() {
     let (node, since) = (Server::start("a", &[]), now());

@@ -13,7 +13,7 @@ fn read_and_write(node: &Server, round: u32) {
         for key in (0..100).map(|idx| format!("k{idx}")) {
             let found = client.get(&key).await.unwrap();
             assert_eq!(found.as_deref(), previous.as_deref().map(str::as_bytes), "{key}");
-            client.set(&key, round.to_string()).await.unwrap();
+            client.set(&key, &round.to_string()).await.unwrap();
         }
     });
 }
