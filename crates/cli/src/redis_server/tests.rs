@@ -185,6 +185,7 @@ fn variables_of_other_images_apply_unless_a_flag_overrides_them() {
         ("REDIS_DATA_DIR=missing|REDIS_MASTER_HOST=h", &["!error", "_DATA_DIR", "_MASTER_HOST"]),
         ("REDIS_DISABLE_COMMANDS_FILE=missing", &["error", "REDIS_DISABLE_COMMANDS_FILE"]),
         ("REDIS_AOF_ENABLED=yes", &["error", "REDIS_AOF_ENABLED"]),
+        ("REDIS_EXTRA_FLAGS=--notify-keyspace-events KEAoc", &["events=KEA ", "\"oc\""]),
         ("REDIS_TLS_ENABLED=yes", &["error", "--tls-port"]),
         ("REDIS_EXTRA_FLAGS=--requirepas secret", &["error", "!secret"]),
     ] {
@@ -196,7 +197,6 @@ fn variables_of_other_images_apply_unless_a_flag_overrides_them() {
 fn setting_that_protects_nothing_is_a_warning() {
     for (flags, expected) in [
         ("--databases|50", "ns set"),
-        ("--notify-keyspace-events|KEAoc", "events=KEA "),
         ("--slowlog-max-len|-5", "slowlog-max-len=0 "),
         ("--lua-time-limit|120000", "using 60000"),
         ("--client-output-buffer-limit|other|0|0|0", "pubsub"),

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::os::unix::ffi::OsStrExt as _;
 use std::process::{Command, Output, Stdio};
 
-use ringhold_testkit::server::{Server, exe, subcommand};
+use ringhold_testkit::server::{Server, exe};
 use ringhold_testkit::{Folder, free_address, now, secs_left};
 
 #[test]

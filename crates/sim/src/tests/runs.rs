@@ -7,8 +7,6 @@ use crate::coverage::{Coverage, CoverageSummary, minimum, rare};
 use crate::digest::Digest;
 use crate::faults::{FaultKind, KindSet};
 use crate::history::{Operation, Reply, Value};
-use crate::minimize::{flags, minimize};
-use crate::runner::run;
 use crate::scale::Scale;
 use crate::seeds::{RegressionSeed, parse};
 use crate::selftest::ENTRIES;

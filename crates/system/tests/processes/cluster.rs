@@ -148,7 +148,7 @@ fn duplicate_node_name_stops_the_second_process() {
     let b = Server::start("b", &["--join", &a.peer]);
     a.await_cluster(|cluster| alive_count(cluster) == 2 && cluster["replicated"] == SLOTS);
     let second = Server::try_start(Path::new(exe()), "b", &["--join", &a.peer]);
-    let lines = second.err().expect("the name is taken");
+    let lines = second.expect_err("the name is taken");
     assert!(lines.contains("another running node") && lines.contains("--node"), "{lines}");
     b.put("greeting", "hello");
     a.await_value("greeting", "hello");
