@@ -94,7 +94,8 @@ fn requirepass_applies_to_every_node() {
 fn clients_beyond_their_output_limit_are_disconnected() {
     let nodes = Cluster::of_three().embedded();
     let [mut admin, mut local, _] = nodes.each_ref().map(resp);
-    admin.request("SETRANGE long 4000000 x");
+    // The node may hold only one reply, of which the socket takes about 4 MB.
+    assert_eq!(admin.request("SETRANGE long 8000000 x"), 8_000_001);
     let (name, publish) =
         ("client-output-buffer-limit", format!("PUBLISH c {}", "m".repeat(50_000)));
     for (count, limit) in (1..).zip(["pubsub 1000 0 0", "pubsub 0 1000 1", "normal 1000000 0 0"]) {
