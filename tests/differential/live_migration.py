@@ -131,7 +131,7 @@ class LiveMigration(Migration):
         command = [self.program, *map(str, args), "--endpoint", url_of(self.target)]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         assert done.returncode == code, done
-        return done.stdout + done.stderr
+        return done.stdout if "--json" in args else done.stdout + done.stderr
 
     def follow(self, url, endpoint, *flags):
         command = [self.program, "import", "--follow", "--json", url, "--endpoint", url_of(endpoint)]
