@@ -13,8 +13,8 @@ import tempfile
 import time
 from pathlib import Path
 
-from nodes import Node, free_port, send
-from resync import start, wait_for
+from nodes import Node, free_port, send, wait_until
+from resync import start
 
 WORKLOADS = {
     "SET": "SET k:__rand_int__ " + "v" * 100,
@@ -26,7 +26,10 @@ REQUESTS = 500_000
 
 def await_reply(port: int, command: str, text: str) -> None:
     # The last reply is that of QUIT.
-    wait_for(lambda: text in send(port, command).removesuffix("+OK\n"))
+    def has_text() -> bool:
+        return text in send(port, command).removesuffix("+OK\n")
+
+    wait_until(text, has_text, seconds=60, ignoring=(OSError,))
 
 
 def measure(program: str, node_count: int, command: str) -> tuple[float, float, int]:

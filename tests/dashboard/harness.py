@@ -6,10 +6,15 @@ import json
 
 from playwright.sync_api import expect
 
+import nodes
 from nodes import SLOT_COUNT, Node
 
 TIMEOUT_SECONDS = 90
 MARKUP = "<img src=x onerror=alert(1)>"
+
+
+def wait_until(what, attempt):
+    return nodes.wait_until(what, attempt, seconds=TIMEOUT_SECONDS)
 
 
 def binary(data):

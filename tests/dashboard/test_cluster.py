@@ -5,8 +5,7 @@ import time
 import pytest
 from playwright.sync_api import expect
 
-from harness import MARKUP, fact
-from nodes import wait_until
+from harness import MARKUP, fact, wait_until
 
 
 @pytest.fixture

@@ -6,8 +6,7 @@ import time
 
 from playwright.sync_api import expect
 
-from harness import fact
-from nodes import wait_until
+from harness import fact, wait_until
 
 HEAP_BYTES_MAX = 40 * 2**20
 BATCH = 100

@@ -5,8 +5,7 @@ import base64
 import pytest
 from playwright.sync_api import Error, expect
 
-from harness import MARKUP
-from nodes import wait_until
+from harness import MARKUP, wait_until
 
 
 def test_page_is_small_self_contained_and_survives_a_restart(ui, start):

@@ -102,7 +102,8 @@ class Servers(contextlib.ExitStack):
 
     def ringhold(self, program, name, *flags, memory="256MiB"):
         """Starts a node, waits until it is ready, and returns a client and its peer address."""
-        node = Node(self, name, self.folder).start(program, "--memory", memory, *flags).await_ready()
+        node = Node(self, name, self.folder).start(program, "--memory", memory, *flags)
+        wait_for(node.is_ready)
         self.processes[name] = node.process
         if "--join" not in flags:
             node.apply_namespace_flags("default")

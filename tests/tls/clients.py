@@ -52,6 +52,8 @@ def await_result(expected, call, *args):
 
 
 class TlsNode(Node):
+    TIMEOUT_SECONDS = 60
+
     def __init__(self, name, *flags):
         super().__init__(cleanup, name, Path.cwd())
         common = (
