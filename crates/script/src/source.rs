@@ -80,30 +80,43 @@ pub struct Script {
     pub(super) is_used: AtomicBool,
 }
 
-/// The command names in a script or its arguments that show which databases it may clear.
+/// The words in a script or its arguments that show which databases it may clear, and whether it
+/// may pass keys between them.
 #[derive(Clone, Copy, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
 pub struct FlushWords {
     has_flush: bool,
     /// Whether one of them can reach another database than the caller's.
     has_other_database: bool,
+    has_transfer: bool,
 }
 
 impl FlushWords {
     #[must_use]
     pub fn in_source(source: &[u8]) -> Self {
-        Self::find(|name| mentions(source, name))
+        let quoted = source.split(|byte| b"'\"[]".contains(byte));
+        Self::find(|name| mentions(source, name), quoted)
     }
 
     #[must_use]
     pub fn in_args(args: Args<'_>) -> Self {
-        Self::find(|name| args.values().any(|arg| arg.eq_ignore_ascii_case(name)))
+        Self::find(|name| args.values().any(|arg| arg.eq_ignore_ascii_case(name)), args.values())
     }
 
-    fn find(has: impl Fn(&[u8]) -> bool) -> Self {
-        let has_both = has(b"flushall") || has(b"swapdb");
+    /// "Move" and "copy" are common in names and comments, so they count only as whole `strings`.
+    fn find<'a>(has: impl Fn(&[u8]) -> bool, strings: impl Iterator<Item = &'a [u8]>) -> Self {
+        let (mut has_move, mut has_copy, mut has_db) = (false, false, false);
+        for string in strings {
+            has_move |= string.eq_ignore_ascii_case(b"move");
+            has_copy |= string.eq_ignore_ascii_case(b"copy");
+            has_db |= string.eq_ignore_ascii_case(b"db");
+        }
+        let has_swap = has(b"swapdb");
+        let has_both = has_swap || has(b"flushall");
         Self {
             has_flush: has_both || has(b"flushdb"),
             has_other_database: has_both || has(b"select"),
+            has_transfer: has_swap || has_move || has_copy && has_db,
         }
     }
 
@@ -112,7 +125,14 @@ impl FlushWords {
         Self {
             has_flush: self.has_flush || other.has_flush,
             has_other_database: self.has_other_database || other.has_other_database,
+            has_transfer: self.has_transfer || other.has_transfer,
         }
+    }
+
+    /// Returns whether the script may pass keys from one database to another.
+    #[must_use]
+    pub fn may_transfer(self) -> bool {
+        self.has_transfer
     }
 
     /// Returns whether the script may clear the caller's database.

@@ -101,7 +101,7 @@ impl<'a> Locator<'a> {
     }
 
     /// Returns the two databases between which a command may pass keys.
-    pub(crate) fn link(self, id: CommandId, args: Args<'_>) -> Option<[NamespaceId; 2]> {
+    fn link(self, id: CommandId, args: Args<'_>) -> Option<[NamespaceId; 2]> {
         let pair = if id == CommandId::SwapDb {
             [parse_database(args.get(1)).ok()?, parse_database(args.get(2)).ok()?]
         } else if matches!(id, CommandId::Copy | CommandId::Move) {
@@ -112,12 +112,13 @@ impl<'a> Locator<'a> {
         (pair[0] != pair[1]).then_some(pair)
     }
 
-    /// Records those databases, whose flushes must then be saved together.
-    pub(crate) fn note_link(self, id: CommandId, args: Args<'_>) {
-        if let Some(pair) = self.link(id, args) {
-            let view = self.node.latest_view.get().unwrap_or_else(View::of_non_member);
-            self.node.process.unsaved.note_link(pair, &view.map);
-        }
+    /// Records those databases, whose flushes must then be saved together. Returns whether there
+    /// are any.
+    pub(crate) fn note_link(self, id: CommandId, args: Args<'_>) -> bool {
+        let Some(pair) = self.link(id, args) else { return false };
+        let view = self.node.latest_view.get().unwrap_or_else(View::of_non_member);
+        self.node.process.unsaved.note_link(pair, &view.map);
+        true
     }
 
     /// Like [`Self::namespaces`], for a transaction.

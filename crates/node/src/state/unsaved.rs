@@ -129,10 +129,11 @@ impl Unsaved {
         empty.append(emptying);
     }
 
-    /// Records that keys may pass between two databases. It must precede the change.
-    pub(crate) fn note_link(&self, [one, other]: [NamespaceId; 2], map: &Map) {
+    /// Records that keys may pass between `databases`. It must precede the change.
+    pub(crate) fn note_link(&self, databases: impl IntoIterator<Item = NamespaceId>, map: &Map) {
+        let bits = databases.into_iter().fold(0, |bits, id| bits | bit_of(id));
         let linked = &mut self.flushes().linked;
-        *linked = linked.union(Links::new(bit_of(one) | bit_of(other), map), map);
+        *linked = linked.union(Links::new(bits, map), map);
         self.linked_until.store(linked.until, SeqCst);
     }
 

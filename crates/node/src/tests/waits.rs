@@ -27,6 +27,19 @@ impl Client {
         Self(fixture)
     }
 
+    /// Like [`Self::new`], on a node that restores its backups.
+    fn saving() -> Self {
+        let mut client = Self::new();
+        client.apply(Command::EnableVersion5);
+        client.node().process.unsaved.set_saved_entries(true);
+        client
+    }
+
+    fn link(&mut self, databases: u16) {
+        let links = Links { databases, until: 2 };
+        self.apply(Command::Flush { by: FIRST_MEMBER, change: FlushChange::Link { links } });
+    }
+
     /// Lets `delay_ms` pass, and runs a batch with `lines`. Returns the wait and the output.
     fn run(&mut self, delay_ms: u64, lines: &str) -> (Option<Wait>, String) {
         let Fixture { world: World { node, batch, one, now, .. }, shards, .. } = &mut self.0;
@@ -64,6 +77,7 @@ impl Client {
     fn apply(&mut self, command: Command) {
         self.0.map.apply(MapIdx(self.0.map.idx.0 + 1), 1, &[command]);
         self.0.publish();
+        self.node().latest_view.set(view_of(&self.0.map, FIRST_MEMBER));
     }
 
     fn route_as(&self, me: Member) {
@@ -126,28 +140,48 @@ fn cluster_client_gets_clusterdown_for_a_lost_slot() {
 
 #[test]
 fn no_flush_is_saved_before_the_link_of_a_moved_key() {
-    let saving = || {
-        let mut client = Client::new();
-        client.apply(Command::EnableVersion5);
-        client.node().process.unsaved.set_saved_entries(true);
-        client
-    };
-    let links = Links { databases: 0b11, until: 2 };
-    let link = Command::Flush { by: FIRST_MEMBER, change: FlushChange::Link { links } };
     for lines in ["MOVE k 1", "COPY k k DB 1", "SWAPDB 0 1", "MULTI; MOVE k 1; EXEC"] {
-        let mut client = saving();
+        let mut client = Client::saving();
         assert_eq!(client.run(0, lines).0, Some(Wait::MapChange), "{lines}");
-        client.apply(link.clone());
+        client.link(0b11);
         assert_ne!(client.run(0, "").0, Some(Wait::MapChange), "{lines}");
     }
-    // Only the primary knows what a script has moved, so it holds its part of the flush.
-    let mut client = saving();
+    // Only the primary knows what it has moved while it was alone.
+    let mut client = Client::saving();
     client.node().process.unsaved.note_link([0, 1].map(NamespaceId), &client.0.map);
     assert_eq!(client.run(0, "GET k").0, None);
     client.0.request(1, &encode_args(&[b"FLUSHDB"]));
     let Fixture { peers, waiting, .. } = &mut client.0;
     let wait = peers.session(waiting[0]).unwrap().wait;
     assert_eq!(wait.map(|it| it.reason), Some(Wait::MapChange));
+}
+
+#[cfg(feature = "scripts")]
+#[test]
+fn script_moves_no_key_before_the_map_has_the_link() {
+    for (script, is_link) in [
+        (r#""redis.call('move', KEYS[1], 1)" 1 k"#, true),
+        (r#""redis.call([[COPY]], KEYS[1], 'c', 'DB', 1)" 1 k"#, true),
+        (r#""redis.call(unpack(ARGV))" 0 MOVE k 1"#, true),
+        (r#""redis.call('SWAPDB', 0, 1)" 0"#, true),
+        (r#""redis.call('LMOVE', 'a', 'b', 'LEFT', 'LEFT') -- move it" 0"#, false),
+        (r#""redis.call('COPY', 'a', 'b')" 0"#, false),
+    ] {
+        let mut client = Client::saving();
+        let (wait, _) = client.run(0, &format!("EVAL {script}"));
+        assert_eq!(wait == Some(Wait::MapChange), is_link, "{script}");
+        client.link(u16::MAX);
+        assert_ne!(client.run(0, "").0, Some(Wait::MapChange), "{script}");
+    }
+
+    let script = b"redis.call('set', KEYS[1], 1) redis.call('mo' .. 've', KEYS[1], 1)";
+    let (mut client, request) = (Client::saving(), encode_args(&[b"EVAL", script, b"1", b"k"]));
+    let counts = |it: &Client| [0, 1].map(|id| it.0.shards.read(0).entries(NamespaceId(id)));
+    client.0.request(1, &request);
+    assert_eq!(counts(&client), [0, 0]);
+    client.link(0b11);
+    client.0.request(2, &request);
+    assert_eq!(counts(&client), [0, 1]);
 }
 
 #[test]

@@ -17,6 +17,7 @@ use crate::commands::{Call, CommandResult, Limits, admit, layout};
 use crate::connection::login::record_command;
 use crate::input::footprint::{self, Scope};
 use crate::input::moving;
+use crate::state::NodeState;
 use crate::stats::Counter;
 use crate::telemetry::slow_log::abbreviated;
 use crate::telemetry::{monitor, redacted};
@@ -24,6 +25,10 @@ use crate::telemetry::{monitor, redacted};
 const HIDDEN_FLUSH: Failure = Failure::limit_text(
     "ERR the script computed the name of a flush command or of its SELECT, which --restore-backup \
      could undo, and had no effect: put the whole name in the script or in one argument",
+);
+const HIDDEN_TRANSFER: Failure = Failure::limit_text(
+    "TRYAGAIN the script computed the name of its MOVE or COPY, for which --restore-backup was not \
+     prepared, and had no effect: send it again, or put the whole name in the script",
 );
 
 /// Gives a script access to the shards that its command has locked.
@@ -42,7 +47,6 @@ pub(super) struct Rules {
     slot: Option<Slot>,
     shebang: Shebang,
     may_write: bool,
-    /// Whether a flush needs no backup, or else the client's node knows that it must wait for one.
     /// All that the client's node knows of the script's flushes, if it must save them.
     flush_words: Option<FlushWords>,
     /// The database in which the script started.
@@ -151,7 +155,9 @@ impl Rules {
         }
         let id = admit(Some(command.id), call)?;
         call.node.users.imports.check(None, (id, call.args), call.state.namespace)?;
-        call.locator().note_link(id, call.args);
+        if call.locator().note_link(id, call.args) {
+            self.check_link(call.node)?;
+        }
         let scope = footprint::scope(id, call.args, call.locator());
         if call.diversion.is_none() {
             self.check_scope(id, &scope, call)?;
@@ -214,6 +220,17 @@ impl Rules {
             }
         }
         Ok(command)
+    }
+
+    /// Refuses to pass a key between databases unless the map has their link. The client's node has
+    /// waited for that, if the words of the script have shown the need.
+    fn check_link(&self, node: &NodeState) -> CommandResult {
+        let is_hidden = self.flush_words.is_some_and(|it| !it.may_transfer());
+        let view = node.latest_view.get().filter(|_| is_hidden);
+        match view.and_then(|it| node.process.unsaved.unreported_links(&it.map)) {
+            Some(_) => Err(HIDDEN_TRANSFER),
+            None => Ok(()),
+        }
     }
 
     fn check_scope(&self, id: CommandId, scope: &Scope, call: &mut Call<'_, '_>) -> CommandResult {

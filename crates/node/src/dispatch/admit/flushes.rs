@@ -1,4 +1,4 @@
-//! Determines the namespaces that a request to a cluster may flush.
+//! Determines the namespaces that a request to a cluster may flush or link.
 //!
 //! The client's node does not learn what a script has done on other nodes, so its source and its
 //! arguments decide. A script is not allowed to flush more than they show.
@@ -24,36 +24,43 @@ use crate::state::unsaved::FlushedSet;
 /// Notes what `request` flushes, so that its reply waits until that is saved.
 ///
 /// The node that saves a flush must know which databases have exchanged keys. So a request waits
-/// until the map has its link. A script shows its link only to the node that runs it, which
-/// therefore holds its part of a flush instead.
+/// until the map has its link. A node that has linked databases while it was alone holds its part
+/// of a flush until then.
 pub(super) fn check(
     request: &Request<'_>,
     state: &mut ConnectionState,
     pending: Pending<'_>,
     view: &View,
 ) -> Flow {
-    let flushed = state.is_client().then(|| flushed_by(request, state)).flatten();
+    let Effects { flushed, is_link } =
+        if state.is_client() { effects_of(request, state, view) } else { Effects::default() };
     if request.node.process.unsaved.unreported_links(&view.map).is_some() {
-        let is_link = request.runs_any(state, |id, args, it| it.link(id, args).is_some());
         let Footprint { scope, is_write, .. } = request.footprint(state);
         let may_write = *is_write || request.is(CommandId::Cluster);
-        let may_flush = flushed.is_some() || *scope == Scope::AllSlots && may_write;
+        let may_flush = !flushed.is_empty() || *scope == Scope::AllSlots && may_write;
         Wait::MapChange.when(is_link || may_flush)?;
     }
-    if let Some(flushed) = flushed {
+    if !flushed.is_empty() {
         Wait::EarlierReplies.when(pending.is_any)?;
         state.flushed = flushed;
     }
     Ok(())
 }
 
-/// Returns `None` if `request` flushes nothing. Also notes the databases that it links.
-fn flushed_by(request: &Request<'_>, state: &ConnectionState) -> Option<FlushedSet> {
-    let mut flushed = FlushedSet::default();
+#[derive(Default)]
+struct Effects {
+    flushed: FlushedSet,
+    /// Whether keys may pass between databases.
+    is_link: bool,
+}
+
+/// Also notes the databases that `request` links.
+fn effects_of(request: &Request<'_>, state: &ConnectionState, view: &View) -> Effects {
+    let Effects { mut flushed, mut is_link } = Effects::default();
     // A transaction may load the script that it runs.
     let mut loaded = FlushWords::default();
     request.runs_any(state, |id, args, locator @ Locator { node, namespace, .. }| {
-        locator.note_link(id, args);
+        is_link |= locator.note_link(id, args);
         let mut reaches_all = id == CommandId::FlushAll;
         if id == CommandId::FlushDb {
             flushed.insert(namespace);
@@ -67,13 +74,17 @@ fn flushed_by(request: &Request<'_>, state: &ConnectionState) -> Option<FlushedS
                 flushed.insert(namespace);
             }
             reaches_all = words.may_flush_others();
+            if words.may_transfer() {
+                node.process.unsaved.note_link((0..DATABASES).map(NamespaceId), &view.map);
+                is_link = true;
+            }
         }
         if reaches_all {
             (0..DATABASES).for_each(|it| flushed.insert(NamespaceId(it)));
         }
         false
     });
-    Some(flushed).filter(|it| !it.is_empty())
+    Effects { flushed, is_link }
 }
 
 fn in_code(id: CommandId, args: Args<'_>, node: &NodeState) -> FlushWords {
