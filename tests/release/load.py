@@ -16,8 +16,8 @@ KEY_COUNT = 200
 class Load:
     """An HTTP and a RESP client for each node. Each increments and reads its own counters."""
 
-    def __init__(self, nodes: list[ReleaseNode]) -> None:
-        self.nodes = nodes
+    def __init__(self, nodes: list[ReleaseNode], prefix: str = "") -> None:
+        self.nodes, self.prefix = nodes, prefix
         self.counters: Counter[str] = Counter()
         self.rounds: Counter[str] = Counter()
         self.failures: list[str] = []
@@ -37,7 +37,7 @@ class Load:
         for number in itertools.cycle(range(KEY_COUNT)):
             if self.done.wait(0.005):
                 return
-            key = f"{name}-{number}"
+            key = f"{self.prefix}{name}-{number}"
             try:
                 round_of(key, self.counters[key] + 1)
             except (AssertionError, OSError, HTTPException) as error:
@@ -69,6 +69,9 @@ class Load:
         """Pauses the node's own RESP client, because RESP cannot announce a close."""
         with self.resp_locks[node]:
             yield
+        self.await_round()
+
+    def await_round(self) -> None:
         goal = {thread.name: self.rounds[thread.name] + KEY_COUNT for thread in self.threads}
         wait_until(
             "every counter has been checked again",

@@ -1,45 +1,36 @@
-"""Upgrades three nodes under load from one build to another, with rollbacks on the way.
+"""Upgrades nodes under load from the previous release, with rollbacks on the way.
 
 Usage: upgrade.py OLD_BINARY NEW_BINARY [VARIANT]...
-Variants: plain, secret, data-dir, secret+data-dir, single, single+secret+data-dir
+Variants: plain, secret, data-dir, secret+data-dir, single, single+secret+data-dir,
+          restart+data-dir+snapshots
 """
 
 import contextlib
-import itertools
 import secrets
 import sys
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 
-from harness import ReleaseNode, run, wait_until
+from harness import ReleaseNode, wait_until
 from load import Load
 from nodes import HOST
 
 VARIANTS = ["plain", "secret", "data-dir", "secret+data-dir", "single", "single+secret+data-dir"]
+VARIANTS += ["restart+data-dir+snapshots"]
 KEYS = [f"k{number}" for number in range(500)]
 LARGE = "0123456789" * 30_000
 NAMESPACE = {"quota": "16MiB", "default_ttl": "2h", "eviction": False, "ack": "confirm"}
 SETTINGS = {"transfer_rate": 100 << 20, "auto_reset": False}
-# Commands that version 0.0.0 lacks.
-NEW_FEATURES = {
-    "HSET hash a 1": ":1",
-    "RPUSH list a": ":1",
-    'EVAL "return 7" 1 k0': ":7",
-    "XGROUP CREATE stream group 0 MKSTREAM": "+OK",
-    "SETBIT bits 1 1": ":0",
-    "PFADD sketch a": ":1",
-    "PUBLISH news hello": ":0",
-    "ACL SETUSER app": "+OK",
-}
-# Commands of both builds that involve several nodes, or replicate more than a plain write.
+# Commands that involve several nodes, or replicate more than a plain write.
 SHARED = (
-    "SELECT 5; MSET x# 1 y# 2; MGET x# y#; RENAME x# z#; COPY y# x#; MSETNX p# 1 q# 2; "
+    "MSET x# 1 y# 2; MGET x# y#; RENAME x# z#; COPY y# x#; MSETNX p# 1 q# 2; "
     "MSETNX p# 1 r# 2; SETRANGE p# 70000 a; APPEND p# b; SETRANGE p# 5 c; GETRANGE p# -2 -1; "
     "INCRBYFLOAT q# 0.5; EXPIRE q# 100; PERSIST q#; WATCH x# y#; MULTI; INCR x#; EXEC; UNWATCH; "
     "MULTI; INCR x#; INCR y#; EXEC; DBSIZE; KEYS x*; EXISTS x# y# z#; DEL x# y#; "
-    "FLUSHDB; DBSIZE"
+    "WATCH p#; MULTI; DEL p#; EXEC; SADD s# 1; SUNIONSTORE t# s#; RENAMENX t# s#; FLUSHDB; DBSIZE"
 )
-# For an old build with collections: values that it writes, and commands that edit and read them.
+# Values that the old build writes, and commands that edit and read them.
 COLLECTIONS = (
     "HSET h# a 1 b 2; RPUSH l# a b; SADD s# a; ZADD z# 1 a 2 b; XADD x# 1-1 a 1; "
     "XGROUP CREATE x# group 0; XREADGROUP GROUP group me STREAMS x# >; SETBIT b# 99 1; PFADD p# a"
@@ -53,20 +44,32 @@ SHARED_COLLECTIONS = (
 
 
 class Cluster:
-    def __init__(self, stack: contextlib.ExitStack, folder: Path, variant: str, old: Path) -> None:
+    def __init__(self, stack: contextlib.ExitStack, folder: Path, variant: str) -> None:
         self.variant = variant
-        self.old_version = run(old, "--version").split()[1]
-        self.has_collections = self.old_version != "0.0.0"
         self.nodes = [ReleaseNode(stack, name, folder) for name in "abc"]
         (folder / "secret").write_text(secrets.token_hex(32) + "\n")
 
-    def start(self, node: ReleaseNode, exe: Path, *extra: str) -> None:
+    @contextlib.contextmanager
+    def showing_logs(self) -> Iterator[None]:
+        """Prints the logs of all nodes after a failure."""
+        try:
+            yield
+        except Exception:
+            for log in sorted(self.nodes[0].folder.glob("*.log")):
+                print(f"== {log.name}\n{log.read_text()}")
+            raise
+
+    def start(self, node: ReleaseNode, exe: Path) -> None:
+        node.start(exe, *self.flags(node))
+
+    def flags(self, node: ReleaseNode) -> list[str]:
         started = [it for it in self.nodes if it.has_started or it is node]
         others = ",".join(f"{HOST}:{it.ports['peer']}" for it in started if it is not node)
         flags = ["--join", others] if others else []
         flags += ["--secret-file", "secret"] if "secret" in self.variant else []
         flags += ["--data-dir", node.name] if "data-dir" in self.variant else []
-        node.start(exe, *flags, *extra)
+        flags += ["--snapshot-dir", f"{node.name}-snapshots"] if "snapshots" in self.variant else []
+        return flags
 
     def await_replicas(self) -> None:
         """Waits for what `/readyz` of the old build does not wait for."""
@@ -90,9 +93,8 @@ def on_collections(node: ReleaseNode, commands: str) -> list[str]:
     return replies
 
 
-def fill(cluster: Cluster, node: ReleaseNode) -> None:
-    if cluster.has_collections:
-        on_collections(node, COLLECTIONS)
+def fill(node: ReleaseNode) -> None:
+    on_collections(node, COLLECTIONS)
     node.json("/v1/cluster", "PATCH", SETTINGS)
     node.json("/v1/ns/pages", "PUT", NAMESPACE)
     writes = [f"SET {key} v{key}" for key in KEYS]
@@ -104,19 +106,24 @@ def fill(cluster: Cluster, node: ReleaseNode) -> None:
         node.json(f"/v1/ns/pages/keys/{key}", "PUT", key)
 
 
-def contents(cluster: Cluster, node: ReleaseNode) -> dict[str, object]:
+def contents(node: ReleaseNode) -> dict[str, object]:
     """Reads everything that `fill` wrote, except the deadlines, and runs the shared commands."""
     reads = [f"GET {key}" for key in KEYS]
     namespace = node.json("/v1/ns/pages")
     found: dict[str, object] = {
         "entries": node.resp(*reads, "GET large", "TTL k0", "SELECT 3", *reads),
-        **{f"commands {n}": node.resp(*SHARED.replace("#", n).split("; ")) for n in "012345"},
+        **{
+            f"commands {database} {n}": node.resp(
+                f"SELECT {database}", *SHARED.replace("#", n).split("; ")
+            )
+            for database in (5, 6)
+            for n in "012345"
+        },
+        "split": node.json("/v1/ns/db6")["cross_slot_transactions"],
+        "collections": on_collections(node, SHARED_COLLECTIONS),
         "namespace": {name: it for name, it in namespace.items() if name.startswith((*NAMESPACE,))},
-        # The released builds lack the field for stored settings, of which there are none.
-        "settings": {"config": {}, **node.json("/v1/cluster?slots=false")["settings"]},
+        "settings": node.json("/v1/cluster?slots=false")["settings"],
     }
-    if cluster.has_collections:
-        found["collections"] = on_collections(node, SHARED_COLLECTIONS)
     with contextlib.closing(node.connect_http()) as http:
         for key in KEYS[:20]:
             http.request("GET", f"/v1/ns/pages/keys/{key}")
@@ -130,12 +137,16 @@ def deadlines_ms(node: ReleaseNode) -> list[int]:
     return [int(it[1:]) for it in node.resp("SELECT 3", *(f"PEXPIRETIME {k}" for k in KEYS))[1:]]
 
 
-def check_features_are_refused(node: ReleaseNode) -> None:
-    for command in NEW_FEATURES:
-        [reply] = node.resp(command)
-        assert reply.startswith("-") and "upgrade" in reply, (command, reply)
-    status, text = node.request("PUT", "/v1/ns/db2", '{"layout":"single"}')
-    assert status == 409, text
+def feature_version(node: ReleaseNode) -> int:
+    return int(node.json("/v1/cluster/settings")["feature_version"])
+
+
+def check_load(load: Load, node: ReleaseNode) -> None:
+    load.stop()
+    assert not load.failures, load.failures
+    values = node.resp(*(f"GET {key}" for key in load.counters))[1::2]
+    assert values == [str(count) for count in load.counters.values()]
+    print(f"  {2 * load.rounds.total()} requests, none failed, no write lost", flush=True)
 
 
 def upgrade(cluster: Cluster, old: Path, new: Path, stack: contextlib.ExitStack) -> None:
@@ -143,67 +154,64 @@ def upgrade(cluster: Cluster, old: Path, new: Path, stack: contextlib.ExitStack)
     for node in cluster.nodes:
         cluster.start(node, old)
     cluster.await_replicas()
-    fill(cluster, a)
-    expected, deadlines = contents(cluster, a), deadlines_ms(a)
+    fill(a)
+    a.json("/v1/ns/db6", "PUT", {"cross_slot_transactions": "split"})
+    expected, deadlines = contents(a), deadlines_ms(a)
     assert min(deadlines) > 0
     load = Load(cluster.nodes)
     stack.callback(load.stop)
 
-    def restart(node: ReleaseNode, exe: Path, *flags: str) -> None:
-        print(f"  {node.name} -> {'old' if exe == old else 'new'}", *flags, flush=True)
+    def restart(node: ReleaseNode, exe: Path) -> None:
+        print(f"  {node.name} -> {'old' if exe == old else 'new'}", flush=True)
         with load.restarting(node):
             node.stop()
-            cluster.start(node, exe, *flags)
+            cluster.start(node, exe)
             if exe == old:
                 cluster.await_replicas()
         for entry in cluster.nodes:
-            for name, found in contents(cluster, entry).items():
+            for name, found in contents(entry).items():
                 assert found == expected[name], (entry.name, name, found, expected[name])
         # Nodes agree on the wall time only to within 50 ms.
         assert all(abs(x - y) <= 100 for x, y in zip(deadlines_ms(node), deadlines, strict=True))
 
     # One variant rolls back in the middle of the upgrade, and one after its end.
-    rolls_back_late = cluster.variant == "secret+data-dir"
-    flags = ["--allow-plain-peers"] if rolls_back_late else []
     if cluster.variant == "secret":
         restart(a, new)
         restart(a, old)
-    for node in a, b:
-        restart(node, new, *flags)
-        if not cluster.has_collections:
-            check_features_are_refused(node)
-    restart(c, new, *flags)
-    if rolls_back_late:
-        restart(c, old)
-        if not cluster.has_collections:
-            check_features_are_refused(a)
-        restart(c, new)
-    for node, (command, reply) in zip(itertools.cycle(cluster.nodes), NEW_FEATURES.items()):
-        assert node.resp(command) == [reply], command
+    for exe in (new, old, new) if cluster.variant == "secret+data-dir" else (new,):
+        for node in a, b, c:
+            restart(node, exe)
     a.json("/v1/ns/db2", "PUT", {"layout": "single"})
-    enabled = {"0.2.0": 3, "0.3.0": 4}.get(cluster.old_version, 2)
-    assert a.json("/v1/cluster/settings")["feature_version"] == enabled
-    for version in range(enabled + 1, 6):
-        a.json("/v1/cluster", "PATCH", {"feature_version": version})
-        restart(b, new)
-        assert b.json("/v1/cluster/settings")["feature_version"] == version
-    load.stop()
-    assert not load.failures, load.failures
-    values = b.resp(*(f"GET {key}" for key in load.counters))[1::2]
-    assert values == [str(count) for count in load.counters.values()]
-    print(f"  {2 * load.rounds.total()} requests, none failed, no write lost", flush=True)
+    assert feature_version(a) == 4
+    a.json("/v1/cluster", "PATCH", {"feature_version": 5})
+    restart(b, new)
+    assert feature_version(b) == 5
+    check_load(load, b)
 
 
-def replace_single_node(cluster: Cluster, old: Path, new: Path) -> None:
-    a, b, _ = cluster.nodes
-    cluster.start(a, old)
-    fill(cluster, a)
-    expected = contents(cluster, a)
-    cluster.start(b, new)
-    a.stop()
-    assert contents(cluster, b) == expected
-    assert b.resp(*NEW_FEATURES) == list(NEW_FEATURES.values())
-    print("  the new node has everything", flush=True)
+def replace_lone_node(cluster: Cluster, old: Path, new: Path, stack: contextlib.ExitStack) -> None:
+    """Upgrades and rolls back, each time by a join or by a restart. Clients pause for the stop."""
+    node, *spare = cluster.nodes
+    cluster.start(node, old)
+    fill(node)
+    expected = contents(node)
+    assert feature_version(node) < 4
+    for exe in new, old:
+        load = Load([node], prefix=f"{exe == new}-")
+        stack.callback(load.stop)
+        load.await_round()
+        successor = node if "restart" in cluster.variant else spare.pop()
+        if successor is not node:
+            cluster.start(successor, exe)
+            load.await_round()
+        load.stop()
+        node.stop()
+        if successor is node:
+            cluster.start(node, exe)
+        node = successor
+        check_load(load, node)
+        assert contents(node) == expected
+        assert feature_version(node) == 4
 
 
 def main() -> None:
@@ -213,16 +221,12 @@ def main() -> None:
     for variant in sys.argv[3:] or VARIANTS:
         print(variant, flush=True)
         with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
-            try:
-                cluster = Cluster(stack, Path(folder), variant, old)
-                if "single" in variant:
-                    replace_single_node(cluster, old, new)
+            cluster = Cluster(stack, Path(folder), variant)
+            with cluster.showing_logs():
+                if "single" in variant or "restart" in variant:
+                    replace_lone_node(cluster, old, new, stack)
                 else:
                     upgrade(cluster, old, new, stack)
-            except Exception:
-                for log in sorted(Path(folder).glob("*.log")):
-                    print(f"== {log.name}\n{log.read_text()}")
-                raise
 
 
 if __name__ == "__main__":

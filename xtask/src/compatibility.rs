@@ -49,9 +49,7 @@ A client that sends a request too slowly gets an error, and its connection is th
 - On one node, `MSET` and `DEL` become visible to other clients atomically. `MGET` and `EXISTS`
   process one key at a time, unless the namespace has
   [full isolation](guide/transactions.md#full-isolation).
-- `APPEND` and `SETRANGE` change a large value in place. In a cluster that still accepts nodes of an
-  [older release](design/layouts.md#mixed-releases) they rewrite it, which takes a few milliseconds
-  for 8 MiB.
+- `APPEND` and `SETRANGE` change a large value in place.
 - `FLUSHDB`, `FLUSHALL` and `UNLINK` free memory shortly after they return, regardless of `SYNC` or
   `ASYNC`. `FLUSHALL` clears the 16 databases but no other namespace.
 - A `SCAN` cursor is a position (slot and hash) and is valid on every node. `COUNT` is exact, except

@@ -91,11 +91,6 @@ fn write(args: &BackupArgs, out: &mut dyn backup::Destination) -> anyhow::Result
         manifest.namespaces.retain(|it| name_of(it) == name);
     }
     ensure!(!manifest.namespaces.is_empty(), "no such namespace: see `ringhold ns list`");
-    if !manifest.atomic {
-        print_stderr(
-            "warning: a node runs an older release, so the backup can hold part of a transaction",
-        );
-    }
     let total = manifest.namespaces.iter().filter_map(|it| entry_count(&client, it)).sum();
     let mut progress = Progress::start("backing up", total)?;
     Ok(backup::write(cluster, &manifest, out, &mut |done| progress.set(done))?)

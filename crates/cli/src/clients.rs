@@ -43,7 +43,7 @@ fn listing(Clients { count, clients, unreported }: &Clients) -> String {
     }
     if !unreported.is_empty() {
         let names = escaped(&unreported.join(", "));
-        parts.push(format!("no report from {names}: unresponsive, or of an older release\n"));
+        parts.push(format!("no report from {names}: unresponsive\n"));
     }
     parts.concat()
 }

@@ -85,7 +85,7 @@ pub enum Control {
         /// Whether the sender is about to bootstrap a cluster.
         is_candidate: bool,
     },
-    /// Reports the sender's faulty links to the metadata leader. Needs feature version 4.
+    /// Reports the sender's faulty links to the metadata leader.
     Links { report: LinkReport },
 }
 

@@ -273,7 +273,7 @@ impl Map {
             state: NodeState::Active,
             announced,
         };
-        Self {
+        let mut map = Self {
             idx,
             cluster: params.cluster,
             cluster_incarnation: 1,
@@ -294,7 +294,9 @@ impl Map {
             version_4: None,
             version_5: None,
             table: Table::with_first(params.slots, config),
-        }
+        };
+        map.enable_version_4();
+        map
     }
 
     /// Creates the placeholder map of a node that has not joined yet: index 0, no nodes and no slot

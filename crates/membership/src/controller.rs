@@ -219,6 +219,8 @@ pub enum Output {
     Superseded,
     /// Another live process has this node's name, so this process must exit.
     NameTaken,
+    /// A running member is too old for this release, so this process must exit.
+    Outdated { name: NodeName },
     /// Stop this node's long scripts, at the request of another member.
     KillScripts,
     /// A peer violated the protocol, and its connections must be closed.
@@ -551,6 +553,9 @@ impl Controller {
 
     fn receive(&mut self, now: Instant, from: Sender, control: Control, out: &mut Vec<Output>) {
         if let Sender::Member(member) = from {
+            if let Some(name) = self.outdated_name(member) {
+                return out.push(Output::Outdated { name });
+            }
             self.heartbeats.heard(now, member);
             self.exits.note_heard(member);
         }

@@ -18,8 +18,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use election::{ElectionStep, Presence};
-use ringhold_cluster::codec::{Decode, Encode};
-use ringhold_cluster::control_message::Control;
 use ringhold_cluster::map::node::{NodeName, NodeRecord};
 use ringhold_cluster::map::{ClusterId, Map};
 use ringhold_cluster::meta::MetaLog;
@@ -161,6 +159,8 @@ pub enum Obstacle {
     TooFewNodes { present: usize, expected: usize },
     /// The process is the sole voter, and the peers at these addresses may have continued alone.
     SilentPeers { addresses: Vec<Arc<str>> },
+    /// The running member with this name or address is too old for this release.
+    Outdated { node: Arc<str> },
 }
 
 /// The action to take on an inbound connection that sent a frame.
@@ -178,6 +178,8 @@ pub struct Discovery {
     started_at: Instant,
     /// The addresses of a cluster that has contacted this process.
     leads: Vec<Arc<str>>,
+    /// The addresses of the members that the cluster lists as too old. They may have stopped.
+    outdated: BTreeSet<Arc<str>>,
     /// When the next round is due, or `None` while one is running.
     next_round: Option<Instant>,
     /// Whether the process takes part in the election. Otherwise the others must not wait for it.
@@ -200,6 +202,7 @@ impl Discovery {
             params,
             started_at: now,
             leads: Vec::new(),
+            outdated: BTreeSet::new(),
             next_round: Some(now),
             is_candidate: false,
             callers: BTreeMap::new(),
@@ -235,6 +238,7 @@ impl Discovery {
         // These cases must compare the clusters of all replies.
         let may_end_early = self.params.log.is_none()
             && self.params.abandoned.is_none()
+            && self.outdated.is_empty()
             && (self.params.seeds.is_empty() || self.leads.is_empty());
         let request = self.status().request();
         Step::Survey(Survey { targets, skipped: Vec::new(), request, may_end_early })
@@ -242,7 +246,7 @@ impl Discovery {
 
     fn targets(&self) -> Vec<Arc<str>> {
         let logged = self.logged_peers().filter_map(|record| record.announced.peer.0.first());
-        let all = self.params.seeds.iter().chain(&self.leads).chain(logged);
+        let all = self.params.seeds.iter().chain(&self.leads).chain(&self.outdated).chain(logged);
         all.cloned().collect::<BTreeSet<_>>().into_iter().collect()
     }
 
@@ -320,13 +324,7 @@ impl Discovery {
                 }
                 FrameAction::Close
             }
-            InboundPurpose::Other => match Control::from_bytes(frame) {
-                Ok(Control::MapRequest { .. }) => {
-                    let (rank, is_candidate) = self.ballot();
-                    FrameAction::Reply(Control::Starting { rank, is_candidate }.to_bytes())
-                }
-                Ok(_) | Err(_) => FrameAction::Wait,
-            },
+            InboundPurpose::Other => FrameAction::Wait,
         }
     }
 
@@ -337,12 +335,30 @@ impl Discovery {
         self.next_round = Some(now.after(RETRY_DELAY).after(delay));
         self.callers.retain(|_, (at, _)| now.since(*at) < CALLER_TTL);
         self.outcome = if let Some(found) = self.best_cluster(now, findings) {
-            Some(Outcome::Found(found))
+            self.are_outdated_gone(&found.map, findings).then_some(Outcome::Found(found))
+        } else if let Some(it) = findings.iter().find(|it| matches!(it.reply, Reply::Outdated)) {
+            self.obstacle = Obstacle::Outdated { node: Arc::clone(&it.address) };
+            None
         } else if self.params.log.is_some() {
             self.may_continue_from_log(findings).then_some(Outcome::Alone)
         } else {
             self.wins_election(now, findings).then_some(Outcome::Alone)
         };
+    }
+
+    /// Returns whether every member that is too old has been surveyed and has not answered. The map
+    /// alone does not tell, because a stopped cluster still lists its members as alive.
+    fn are_outdated_gone(&mut self, map: &Map, findings: &[Finding]) -> bool {
+        let surveyed_count = self.outdated.len();
+        for (_, record) in map.nodes().filter(|(_, it)| it.is_alive && it.announced.is_outdated()) {
+            let mut statuses = findings.iter().filter_map(|finding| finding.reply.status());
+            if statuses.any(|status| status.nonce == record.announced.nonce) {
+                self.obstacle = Obstacle::Outdated { node: record.name.as_str().into() };
+                return false;
+            }
+            self.outdated.extend(record.announced.peer.0.first().cloned());
+        }
+        self.outdated.len() == surveyed_count
     }
 
     /// Returns the cluster to join, if a reply offers one.
@@ -417,12 +433,8 @@ impl Discovery {
             let mut at_address = findings.iter().filter(|it| Some(&it.target) == address);
             // A member of this cluster would have sent its map.
             statuses.iter().any(is_restarted)
-                || at_address.all(|finding| {
-                    matches!(
-                        finding.reply,
-                        Reply::Refused | Reply::Status { .. } | Reply::PlainStarting { .. }
-                    )
-                })
+                || at_address
+                    .all(|finding| matches!(finding.reply, Reply::Refused | Reply::Status { .. }))
         };
         let silent = self.logged_peers().filter(|record| !is_gone(record));
         let addresses: Vec<_> =
@@ -449,7 +461,7 @@ impl Discovery {
             self.obstacle = Obstacle::TooFewNodes { present, expected };
         }
         let is_clear = |finding: &Finding| {
-            matches!(finding.reply, Reply::Refused | Reply::PlainStarting { .. })
+            matches!(finding.reply, Reply::Refused)
                 || finding.reply.status().is_some_and(|status| status.state().is_none())
         };
         let before = std::mem::take(&mut self.unclear_since);
@@ -479,10 +491,7 @@ impl Discovery {
         let statuses = replies.chain(self.callers.values().map(|(_, status)| status));
         let starting = statuses.filter(|status| status.state().is_none()).map(|it| &it.name);
         let names: BTreeSet<&NodeName> = starting.chain([&self.params.name]).collect();
-        let ranks = findings.iter().filter_map(|finding| {
-            if let Reply::PlainStarting { rank, .. } = finding.reply { Some(rank) } else { None }
-        });
-        names.len() + ranks.collect::<BTreeSet<_>>().len()
+        names.len()
     }
 
     /// Returns the other processes as the election sees them.
@@ -499,11 +508,8 @@ impl Discovery {
             let is_ignored = since.is_none_or(|since| now.since(*since) >= PATIENCE);
             match &finding.reply {
                 Reply::Refused | Reply::Unreachable => Presence::Absent,
-                &Reply::PlainStarting { rank, is_candidate } => {
-                    Presence::Starting { rank, is_candidate }
-                }
                 Reply::Status { status, .. } => starting(status).unwrap_or(Presence::Unresponsive),
-                Reply::PlainMap { .. } => Presence::Unresponsive,
+                Reply::Outdated => Presence::Unresponsive,
                 Reply::Unresolved | Reply::Unresponsive | Reply::OtherVersion { .. } => {
                     if is_ignored {
                         Presence::Absent

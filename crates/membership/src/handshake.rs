@@ -256,8 +256,8 @@ impl fmt::Display for HandshakeError {
                  --secret-file, and add --allow-without secret while some have none"
             }
             Self::Unencrypted => {
-                "the peer runs a release that cannot encrypt peer traffic: upgrade it, or start \
-                 the upgraded nodes with --allow-plain-peers"
+                "the peer runs a release that cannot encrypt peer traffic: upgrade its cluster \
+                 to 0.3.0 first"
             }
             Self::OneCertificate => {
                 "only one of the two nodes uses mutual TLS: set --peer-tls-cert-file on all nodes \

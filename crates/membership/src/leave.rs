@@ -105,7 +105,7 @@ impl GracefulLeave {
             return LeaveStep::NoSuccessor;
         }
         let record = map.node(me.node);
-        let is_saving = map.saves_snapshots(me.node) && map.node_below(3).is_none();
+        let is_saving = map.saves_snapshots(me.node);
         // An operator may have begun a drain, which claims nothing.
         let lacks_claim = is_saving
             && self.proposed_at.is_none()
@@ -130,7 +130,7 @@ impl GracefulLeave {
         }
         self.proposed_at = Some(now);
         if is_saving {
-            let is_restart = self.hand_over == HandOver::Primaries && map.feature_version() >= 4;
+            let is_restart = self.hand_over == HandOver::Primaries;
             let scope = if is_restart { StopScope::Restart } else { StopScope::Member };
             return LeaveStep::Propose(Command::Stop { by: me, scope });
         }

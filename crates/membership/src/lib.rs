@@ -30,6 +30,7 @@ use ringhold_cluster::clock::ClockSync;
 use ringhold_cluster::failover::busy::Activity;
 use ringhold_cluster::failover::monitoring::Reason;
 use ringhold_cluster::map::command::Command;
+use ringhold_cluster::map::node::NodeName;
 use ringhold_cluster::map::takeover::Replicas;
 use ringhold_cluster::map::{BootstrapParams, ClusterId, Map};
 use ringhold_cluster::meta::check::Violation;
@@ -201,6 +202,9 @@ pub enum Output {
     /// Another live process has this node's name, so this process must exit. The machine ignores
     /// further inputs.
     NameTaken,
+    /// A running member is too old for this release, so this process must exit. The machine ignores
+    /// further inputs.
+    Outdated { name: NodeName },
     /// Stop this node's long scripts, at the request of another member.
     KillScripts,
     /// The cluster has declared this member dead, so its data is invalid. The machine ignores
@@ -299,13 +303,6 @@ impl MemberMachine {
     #[must_use]
     pub fn controller(&self) -> &Controller {
         &self.controller
-    }
-
-    /// Returns whether `connection` claims to lead to a member whose release can encrypt.
-    #[must_use]
-    pub fn can_peer_encrypt(&self, connection: u64) -> bool {
-        let announced = self.peers.announcement_at(connection, self.controller.map());
-        announced.is_some_and(|announced| !announced.is_outdated())
     }
 
     /// Returns the member whose replication messages arrive on `connection`, if there is one. The
@@ -518,6 +515,7 @@ impl MemberMachine {
                     out.push(Output::LogViolation { violation });
                 }
                 CoreOutput::KillScripts => out.push(Output::KillScripts),
+                CoreOutput::Outdated { name } => return self.end(Output::Outdated { name }, out),
                 CoreOutput::NameTaken => return self.end(Output::NameTaken, out),
                 CoreOutput::ProtocolViolation { from } => {
                     self.peers.disconnect(from, &mut peer);
@@ -676,7 +674,7 @@ impl MemberMachine {
                 false => self.proposal_pace.add_now(now.instant),
             });
         let by = self.controller.view().me;
-        let is_unmarked = map.feature_version() >= 4 && !map.has_protected_entries(by);
+        let is_unmarked = !map.has_protected_entries(by);
         let mut needs_mark = false;
         (self.is_transferring, self.clock_offset) = (false, Duration::ZERO);
         for idx in 0..shards.count() {

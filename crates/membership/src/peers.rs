@@ -273,7 +273,7 @@ impl Peers {
         out: &mut Vec<PeerOutput>,
     ) {
         for (channel, mut frame) in messages.into_frames() {
-            let channel = self.share(now, channel, map, &mut frame);
+            let channel = self.share(now, channel, &mut frame);
             drop(self.send_to_member(now, channel, map, frame, out));
         }
     }
@@ -572,27 +572,6 @@ impl Peers {
                 out.push(PeerOutput::Rejected { member });
             }
         }
-    }
-
-    /// Returns the registration of the live member that a connection claims to lead to.
-    pub(crate) fn announcement_at<'a>(
-        &self,
-        connection: u64,
-        map: &'a Map,
-    ) -> Option<&'a Registration> {
-        let peer = match self.outbound.get(&connection) {
-            Some(&Target::Member(member, _)) => Sender::Member(member),
-            Some(&Target::Voter(id)) => Sender::Voter(id),
-            _ => self.accepted.get(&connection)?.as_ref()?.from,
-        };
-        let record = match peer {
-            Sender::Member(member) => map.node(member.node).filter(|_| map.is_alive(member)),
-            Sender::Voter(id) => {
-                map.nodes().map(|it| it.1).find(|it| it.is_alive && it.announced.raft_id == id.0)
-            }
-            Sender::Unregistered(_) => None,
-        };
-        record.map(|record| &record.announced)
     }
 
     /// Returns the member whose replication messages arrive on `connection`, if there is one.

@@ -17,7 +17,7 @@ use ringhold_cluster::map::Map;
 use ringhold_cluster::map::takeover::Replicas;
 use ringhold_types::id::Member;
 
-use crate::survey::{ClusterState, Finding, NodeStatus, Reply};
+use crate::survey::{ClusterState, Finding, NodeStatus};
 
 /// The repair that a process must make.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,9 +47,7 @@ impl<'a> Census<'a> {
     pub(super) fn verdict(&self) -> Option<Verdict> {
         let has_leader = self.fellows().any(|(_, state)| state.has_leader);
         if !self.state.is_rooted() {
-            let is_older_member = |finding: &Finding| matches!(&finding.reply, Reply::PlainMap { map } if map.cluster == self.map.cluster);
-            let is_orphan = !self.fellows().any(|(_, state)| state.is_rooted())
-                && !self.findings.iter().any(is_older_member);
+            let is_orphan = !self.fellows().any(|(_, state)| state.is_rooted());
             let has_better = !has_leader && self.has_working_cluster_at_seeds();
             return (is_orphan || has_better).then_some(Verdict::Rediscover);
         }

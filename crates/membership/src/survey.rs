@@ -46,7 +46,7 @@ encoded_struct!(NodeStatus { name, nonce, raft_id, stage });
 /// How far a process has come.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// The process is looking for its cluster. See [`Control::Starting`] for the fields.
+    /// The process is looking for its cluster. The fields are its ballot in the election.
     Starting { rank: u128, is_candidate: bool },
     /// The process has a cluster, though it may not be a member yet.
     Running { state: Box<ClusterState> },
@@ -137,14 +137,13 @@ impl NodeStatus {
         }
     }
 
-    /// Returns the frames that ask another process for its status. A process that is still joining
-    /// adds a map request for nodes that predate surveys.
+    /// Returns the frames that ask another process for its status. A starting process adds a map
+    /// request, to recognize nodes that predate surveys.
     pub(super) fn request(&self) -> Vec<Vec<u8>> {
         let [mut hello, map_request] = map_request();
         hello.extend_from_slice(STATUS_PREFIX);
         self.encode(&mut hello);
-        let is_joining = !self.state().is_some_and(ClusterState::is_rooted);
-        std::iter::once(hello).chain(is_joining.then_some(map_request)).collect()
+        std::iter::once(hello).chain(self.state().is_none().then_some(map_request)).collect()
     }
 
     /// Decodes the asker's status from the rest of a hello frame, if it has one.
@@ -200,10 +199,8 @@ pub enum Reply {
     OtherVersion { version: u8 },
     /// The process's status, with its map if the asker needs it.
     Status { status: NodeStatus, map: Option<Arc<Map>> },
-    /// The map of a node that predates surveys.
-    PlainMap { map: Arc<Map> },
-    /// The reply of a starting node that predates surveys.
-    PlainStarting { rank: u128, is_candidate: bool },
+    /// The process predates surveys, and is thus too old for this release.
+    Outdated,
 }
 
 impl Reply {
@@ -222,14 +219,9 @@ impl Reply {
             let map = Option::<Arc<Map>>::decode(&mut reader)?.filter(|map| map.idx > MapIdx(0));
             return Ok(Self::Status { status, map });
         }
-        let control = Control::from_bytes(frame)?;
-        if let Control::Starting { rank, is_candidate } = control {
-            return Ok(Self::PlainStarting { rank, is_candidate });
-        }
-        if let Control::MapSnapshot { map } = control
-            && map.idx > MapIdx(0)
+        if let Control::Starting { .. } | Control::MapSnapshot { .. } = Control::from_bytes(frame)?
         {
-            return Ok(Self::PlainMap { map });
+            return Ok(Self::Outdated);
         }
         Err(Malformed::OutOfRange { field: "reply to a survey" })
     }
@@ -243,10 +235,7 @@ impl Reply {
     /// Returns the map in the reply, if there is one.
     #[must_use]
     pub fn map(&self) -> Option<&Arc<Map>> {
-        if let Self::Status { map: Some(map), .. } | Self::PlainMap { map } = self {
-            return Some(map);
-        }
-        None
+        if let Self::Status { map, .. } = self { map.as_ref() } else { None }
     }
 
     /// Returns whether the reply offers a working cluster to join.

@@ -70,7 +70,6 @@ use crate::connection::{ConnectionState, Disposition, ReplyMode, WaitCommand};
 use crate::state::NodeState;
 use crate::stats::{Counter, Counts};
 
-pub(crate) use server::config::shared_config_set;
 pub(crate) use server::info::needs_totals;
 pub use server::load::{load_report, load_text};
 pub(crate) use strings::lcs::LcsOptions;

@@ -30,8 +30,6 @@ pub struct Functions(RwLock<Index>);
 struct Index {
     table: Arc<LibraryTable>,
     scripts: BTreeMap<Arc<str>, Arc<Script>>,
-    /// Whether a primary that has another version of a function accepts that of this node.
-    can_supply: bool,
     /// By name, in lowercase.
     functions: BTreeMap<Vec<u8>, Callable>,
 }
@@ -50,9 +48,7 @@ impl Functions {
     }
 
     pub(crate) fn is_current(&self, map: &Map) -> bool {
-        let Index { table, can_supply, functions, .. } = &*self.index();
-        table == map.libraries()
-            && (functions.is_empty() || *can_supply == (map.feature_version() >= 4))
+        self.index().table == *map.libraries()
     }
 
     /// Adopts the libraries of `map`. No batch may be executing.
@@ -60,13 +56,12 @@ impl Functions {
         let mut index = self.0.write().unwrap_or_else(PoisonError::into_inner);
         let mut old = std::mem::take(&mut *index).scripts;
         index.table = Arc::clone(map.libraries());
-        index.can_supply = map.feature_version() >= 4;
         for (name, library) in &map.libraries().libraries {
             let is_unchanged = old.get(name).is_some_and(|it| *it.source == *library.source);
             let kept = is_unchanged.then(|| old.remove(name)).flatten();
             let script = kept.unwrap_or_else(|| Arc::new(Script::of_library(&library.source)));
             script.set_current(true);
-            let straying = index.can_supply.then(|| script.straying_functions()).flatten();
+            let straying = script.straying_functions();
             for (position, function) in library.functions.iter().enumerate() {
                 let keeps_to_keys =
                     straying.as_ref().is_some_and(|it| !it.contains(function.name.as_bytes()));

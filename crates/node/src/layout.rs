@@ -11,7 +11,7 @@ mod finder;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16};
+use std::sync::atomic::{AtomicBool, AtomicU16};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::{ArcSwap, Guard};
@@ -22,30 +22,17 @@ use ringhold_cluster::map::layout::CrossSlotRule;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
 use ringhold_types::slot::Slot;
-use ringhold_wire::resp::table::{Command, Group};
 
 const SINGLE: u16 = 1;
 const FROZEN: u16 = 1 << 1;
 const REFUSES_CROSS_SLOT: u16 = 1 << 2;
-const NEEDS_SINGLE: u16 = 1 << 3;
+const SPANNED: u16 = 1 << 3;
 const SPLITS_CROSS_SLOT: u16 = 1 << 4;
 const ISOLATED: u16 = 1 << 5;
 const COLOCATED: u16 = 1 << 6;
 const MOVING: u16 = 1 << 7;
 const READS_NEAREST: u16 = 1 << 8;
 const REFRESHES_EARLY: u16 = 1 << 9;
-
-/// Whether the cluster accepts the commands that nodes of an older release cannot replicate.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Features {
-    /// The commands run.
-    #[default]
-    Enabled,
-    /// Every member supports them. The first such command asks the cluster to enable them.
-    Ready,
-    /// A member does not support them, so they are refused.
-    Lacking,
-}
 
 /// How a node treats the requests to one namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -62,9 +49,6 @@ pub struct NamespaceRules {
 pub struct Rules {
     /// A namespace that is not listed has the default rules.
     pub namespaces: BTreeMap<NamespaceId, NamespaceRules>,
-    pub features: Features,
-    /// Whether the cluster has the feature version of transactions across slots, or is about to.
-    pub has_transactions: bool,
     pub colocations: Arc<Colocations>,
     pub caching: BTreeMap<NamespaceId, Caching>,
 }
@@ -75,9 +59,6 @@ pub struct Layouts {
     flags: Box<[AtomicU16]>,
     /// The union of the flags that the rules set.
     any: AtomicU16,
-    features: AtomicU8,
-    are_features_wanted: AtomicBool,
-    has_transactions: AtomicBool,
     is_any_throttled: AtomicBool,
     colocations: ArcSwap<Colocations>,
     caching: ArcSwap<BTreeMap<NamespaceId, Caching>>,
@@ -95,9 +76,6 @@ impl Default for Layouts {
         Self {
             flags: (0..=u16::MAX).map(|_| AtomicU16::new(0)).collect(),
             any: AtomicU16::new(0),
-            features: AtomicU8::new(Features::Enabled as u8),
-            are_features_wanted: AtomicBool::new(false),
-            has_transactions: AtomicBool::new(false),
             is_any_throttled: AtomicBool::new(false),
             colocations: ArcSwap::default(),
             caching: ArcSwap::default(),
@@ -127,14 +105,12 @@ impl Layouts {
                 | (u16::from(new.cross_slot == CrossSlotRule::Isolate) * ISOLATED)
                 | (u16::from(records.get(&id).is_some_and(|it| it.has_rules())) * COLOCATED)
                 | (u16::from(round.as_ref().is_some_and(|it| it.namespace == id)) * MOVING);
-            let kept = if new.is_single { 0 } else { self.flags(id).load(Relaxed) & NEEDS_SINGLE };
+            let kept = if new.is_single { 0 } else { self.flags(id).load(Relaxed) & SPANNED };
             self.flags(id).store(flags | kept, Release);
             any |= flags;
         }
         self.any.store(any, Release);
         self.is_any_throttled.store(records.values().any(|it| it.is_throttled), Release);
-        self.features.store(rules.features as u8, Release);
-        self.has_transactions.store(rules.has_transactions, Release);
         *current = rules;
     }
 
@@ -245,13 +221,7 @@ impl Layouts {
 
     /// Returns whether a cluster commits the namespace's transactions across slots atomically.
     pub(crate) fn is_atomic(&self, namespace: NamespaceId) -> bool {
-        self.has_transactions.load(Acquire)
-            && !self.has(namespace, REFUSES_CROSS_SLOT | SPLITS_CROSS_SLOT)
-    }
-
-    /// Returns whether a cluster runs a command such as `RENAME` as a transaction across slots.
-    pub(crate) fn has_transactions(&self) -> bool {
-        self.has_transactions.load(Acquire)
+        !self.has(namespace, REFUSES_CROSS_SLOT | SPLITS_CROSS_SLOT)
     }
 
     /// Returns whether the writes to some home are held back.
@@ -297,32 +267,16 @@ impl Layouts {
 
     /// Records that this standalone node ran a command in `namespace` that a cluster runs only as
     /// a transaction across slots, or in the `single` layout.
-    pub fn note_needs_single(&self, namespace: NamespaceId) {
-        if !self.has(namespace, SINGLE | NEEDS_SINGLE) {
-            self.flags(namespace).fetch_or(NEEDS_SINGLE, Release);
+    pub fn note_spanned(&self, namespace: NamespaceId) {
+        if !self.has(namespace, SINGLE | SPANNED) {
+            self.flags(namespace).fetch_or(SPANNED, Release);
         }
     }
 
-    /// Returns whether `namespace` must become `single` before another node receives data.
+    /// Returns whether `namespace` must get full isolation when another node joins.
     #[must_use]
-    pub fn needs_single(&self, namespace: NamespaceId) -> bool {
-        self.has(namespace, NEEDS_SINGLE) && !self.is_atomic(namespace)
-    }
-
-    #[inline]
-    pub(crate) fn has_features(&self, features: Features) -> bool {
-        self.features.load(Acquire) == features as u8
-    }
-
-    /// Records that a command needs the features.
-    pub(crate) fn want_features(&self) {
-        self.are_features_wanted.store(true, Release);
-    }
-
-    /// Returns whether a command has needed the features.
-    #[must_use]
-    pub fn are_features_wanted(&self) -> bool {
-        self.are_features_wanted.load(Acquire)
+    pub fn needs_isolation(&self, namespace: NamespaceId) -> bool {
+        self.has(namespace, SPANNED) && !self.is_atomic(namespace)
     }
 
     #[inline]
@@ -334,22 +288,4 @@ impl Layouts {
     fn has(&self, namespace: NamespaceId, any_of: u16) -> bool {
         self.flags(namespace).load(Acquire) & any_of != 0
     }
-}
-
-/// Returns whether `command` is behind the [`Features`].
-#[inline]
-pub(crate) fn needs_features(command: &Command) -> bool {
-    matches!(
-        command.group,
-        Group::Hash
-            | Group::Set
-            | Group::SortedSet
-            | Group::List
-            | Group::Stream
-            | Group::Bitmap
-            | Group::HyperLogLog
-            | Group::Geo
-            | Group::Scripting
-            | Group::PubSub
-    ) || matches!(command.name, "sort" | "sort_ro" | "dump" | "restore" | "restore-asking")
 }

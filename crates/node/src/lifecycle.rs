@@ -4,13 +4,13 @@
 //! ```text
 //! Start::Restart ──▶ Restarting ─────────── the map lists another node ───────────┐
 //!                        │ the map has returned all slots                         ▼
-//! Start::Bootstrap ─▶ Standalone ── a data node joins ─▶ HeldBack ─ converted ─▶ Replicated
+//! Start::Bootstrap ─▶ Standalone ── a data node joins ─▶ HeldBack ─ committed ─▶ Replicated
 //! Start::Join ────────────────────────────────────────────────────────────────────▲
 //! ```
 //!
 //! A standalone node keeps no replication log, and its workers do no routing. When the map gains a
 //! second member that may hold data, every shard switches to replicated mode while no worker is in
-//! a batch ([`Pause`]). Existing data is kept. `HeldBack` is skipped if no layout has to change.
+//! a batch ([`Pause`]). Existing data is kept. `HeldBack` is skipped if the map has all layouts.
 //!
 //! A request may hold shards and routes for minutes, so any attempt to lock may fail ([`Locking`]).
 //! The caller then repeats the step.
@@ -172,7 +172,6 @@ impl Lifecycle {
             }
         };
         let level = FeatureLevel::new(start != Start::Join);
-        layouts.is_new_cluster = level.is_new_cluster();
         layouts.apply(&Map::unknown(), node, shards, node.started);
         let (refill, settings) = (RefillTracker::default(), StoredSettings::new(node));
         Self {
@@ -194,7 +193,7 @@ impl Lifecycle {
     /// Lets a lone node enable the feature version that its `files` need.
     #[must_use]
     pub fn saving(mut self, files: SavedFiles) -> Self {
-        self.level.set_files(files);
+        self.level.files = files;
         self
     }
 
@@ -207,19 +206,15 @@ impl Lifecycle {
     /// Returns whether the node is standalone and waits for no change of the map.
     #[must_use]
     pub fn is_settled_alone(&self, map: &Map) -> bool {
-        matches!(self.mode, Mode::Standalone(_)) && !self.layouts.holds_back(map)
+        matches!(self.mode, Mode::Standalone(_))
+            && !self.layouts.holds_back()
+            && !map.needs_upgrade()
     }
 
     /// Returns whether the last [`Self::try_publish`] has to be repeated.
     #[must_use]
     pub fn is_view_postponed(&self) -> bool {
         self.is_view_postponed
-    }
-
-    /// Returns whether [`Self::tick`] should run again at once.
-    #[must_use]
-    pub fn is_converting(&self) -> bool {
-        self.layouts.is_moving() && !self.is_view_postponed
     }
 
     /// Applies as much of `view` as the locks allow. Returns whether that is all of it.
@@ -238,7 +233,6 @@ impl Lifecycle {
         commands.extend(self.view.as_ref().and_then(|view| self.level.poll(&view.map, now)));
         commands.extend(self.view.as_ref().and_then(|view| self.ports.poll(view, node, now)));
         commands.extend(self.view.as_ref().and_then(|view| self.links.poll(view, node, now)));
-        self.layouts.is_new_cluster = self.level.is_new_cluster();
         commands
     }
 
@@ -247,13 +241,13 @@ impl Lifecycle {
         let view = self.view.clone().filter(|_| !self.is_view_postponed)?;
         self.apply_layouts(&view.map, ctx)?;
         let pause =
-            if self.layouts.needs_shards(&view.map) { Some(ctx.try_pause()?) } else { None };
+            if LayoutDriver::needs_shards(&view.map) { Some(ctx.try_pause()?) } else { None };
         let stepped = self.layouts.step(&view, ctx.node, ctx.shards, ctx.now);
         drop(pause);
         let reports = stepped.reports.into_iter();
         ctx.out.extend(reports.map(|(namespace, report)| Output::Layout { namespace, report }));
         self.apply_layouts(&view.map, ctx)?;
-        if matches!(self.mode, Mode::HeldBack) && !self.layouts.holds_back(&view.map) {
+        if matches!(self.mode, Mode::HeldBack) && !self.layouts.holds_back() {
             // All shards get the view or none does, because the member machine counts it as
             // applied.
             let mut pause = ctx.try_pause()?;
@@ -380,7 +374,7 @@ impl Lifecycle {
         self.layouts.start_in_cluster(map, node);
         self.layouts.apply(map, node, shards, ctx.now);
         pause.route_by(last);
-        self.mode = if self.layouts.holds_back(map) {
+        self.mode = if self.layouts.holds_back() {
             mark("lifecycle.held-back");
             Mode::HeldBack
         } else {

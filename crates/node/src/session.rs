@@ -208,7 +208,6 @@ impl Session {
         let retry = self.wait.as_ref().and_then(|it| it.since).map(|_| now.after(RETRY_INTERVAL));
         let queue = self.reply_queue.as_ref().and_then(|queue| queue.next_poll_at(now));
         let probe = self.reply_queue.as_ref().filter(|_| self.state.messaging.is_some());
-        // Before feature version 3 no probe is sent, so its time stays in the past.
         let probe = probe.and_then(|queue| queue.probe_at()).filter(|at| *at > now);
         self.poll_at = [retry, queue, probe].into_iter().flatten().min();
     }

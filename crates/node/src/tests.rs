@@ -74,7 +74,7 @@ pub(crate) fn replicated_map() -> (Map, Member) {
     let (_, mut map, target) = with_newcomer();
     let batch = Batch { slots: SlotSet::all(), as_of: MapIdx(3) };
     let add = Command::AddReplica { batch, by: FIRST_MEMBER, target, transfer_id: MapIdx(3) };
-    map.apply(MapIdx(4), 1, &[add, Command::EnableVersion3]);
+    map.apply(MapIdx(4), 1, &[add]);
     (map, target)
 }
 

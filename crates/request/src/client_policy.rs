@@ -195,7 +195,7 @@ impl Call {
         }
     }
 
-    /// Gives a write to `slot` an id from [`Lanes`]. The map `since` must have feature version 3.
+    /// Gives a write to `slot` an id from [`Lanes`].
     #[must_use]
     pub fn with_id(self, id: ClientRequestId, slot: Slot, since: KnownMap) -> Self {
         Self { identity: Some(Identity { id, slot, since }), ..self }

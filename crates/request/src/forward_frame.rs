@@ -7,7 +7,6 @@
 //! ```text
 //! frame    = 1 ticket map namespace protocol bytes            request
 //!          | 3 ticket map namespace protocol bytes            read that requests a hot-key lease
-//!          | 5 ticket map namespace protocol bytes            chained request of release 0.1.0
 //!          | 6 ticket map namespace protocol bytes sequence   request that may be sent again
 //!          | 2 ticket map outcome                             reply
 //!          | 7 ticket map bytes                               the worker's settled requests
@@ -46,7 +45,6 @@ const REPLY: u8 = 2;
 const REQUEST_WITH_LEASE: u8 = 3;
 /// The first byte of the frames between brokers, which share the request lane.
 pub const LINK_TAG: u8 = 4;
-const REQUEST_CHAINED: u8 = 5;
 const REQUEST_SEQUENCED: u8 = 6;
 const SETTLED: u8 = 7;
 /// The first byte of a frame of replication messages on the request lane.
@@ -106,7 +104,7 @@ pub enum ClientProtocol {
     Resp3,
     /// HTTP/1.1.
     Http,
-    /// Any of the memcached protocols. It needs feature version 2.
+    /// Any of the memcached protocols.
     Memcache,
 }
 
@@ -119,12 +117,9 @@ pub enum RequestMode {
     Plain,
     /// The sender requests a hot-key lease, to serve the reply to other clients too.
     WantsLease,
-    /// A request of release 0.1.0 that depends on the previous one. It is always refused, and its
-    /// sender then repeats it as a plain request.
-    Chained,
-    /// A request that may be sent several times. It needs feature version 3.
+    /// A request that may be sent several times.
     Sequenced(Sequence),
-    /// A read that a backup may serve. It needs feature version 4.
+    /// A read that a backup may serve.
     Nearest,
 }
 
@@ -221,15 +216,14 @@ pub enum Frame<'a> {
         /// An encoded [`Settled`](crate::settled::Settled).
         bytes: &'a [u8],
     },
-    /// The entries that a worker has served as a backup. It needs feature version 4.
+    /// The entries that a worker has served as a backup.
     Hits {
         /// Any ticket of the worker.
         ticket: Ticket,
         /// Eight bytes for each hit.
         bytes: &'a [u8],
     },
-    /// Asks for [`Outcome::Unknown`] unless a request is still in progress. It needs feature
-    /// version 3.
+    /// Asks for [`Outcome::Unknown`] unless a request is still in progress.
     Probe {
         /// Ticket of the request.
         ticket: Ticket,
@@ -271,7 +265,6 @@ impl<'a> Frame<'a> {
                 out.push(match request.mode {
                     RequestMode::Plain => REQUEST,
                     RequestMode::WantsLease => REQUEST_WITH_LEASE,
-                    RequestMode::Chained => REQUEST_CHAINED,
                     RequestMode::Nearest => REQUEST_NEAREST,
                     RequestMode::Sequenced(_) => REQUEST_SEQUENCED,
                 });
@@ -332,15 +325,13 @@ impl<'a> Frame<'a> {
         let ticket = Ticket(u64::from_le_bytes(reader.array()?));
         let map = MapIdx(u64::from_le_bytes(reader.array()?));
         let frame = match tag {
-            REQUEST | REQUEST_WITH_LEASE | REQUEST_CHAINED | REQUEST_SEQUENCED
-            | REQUEST_NEAREST => {
+            REQUEST | REQUEST_WITH_LEASE | REQUEST_SEQUENCED | REQUEST_NEAREST => {
                 let namespace = NamespaceId::decode(&mut reader)?;
                 let protocol = ClientProtocol::decode(&mut reader)?;
                 let bytes = reader.bytes()?;
                 let mode = match tag {
                     REQUEST_SEQUENCED => RequestMode::Sequenced(Sequence::decode(&mut reader)?),
                     REQUEST_WITH_LEASE => RequestMode::WantsLease,
-                    REQUEST_CHAINED => RequestMode::Chained,
                     REQUEST_NEAREST => RequestMode::Nearest,
                     _ => RequestMode::Plain,
                 };
@@ -415,11 +406,8 @@ pub fn set_map(frame: &mut [u8], map: MapIdx) {
 pub fn ticket_of(frame: &[u8]) -> Option<Ticket> {
     let (&tag, rest) = frame.split_first()?;
     let ticket = Ticket(u64::from_le_bytes(*rest.first_chunk()?));
-    matches!(
-        tag,
-        REQUEST | REQUEST_WITH_LEASE | REQUEST_CHAINED | REQUEST_SEQUENCED | REQUEST_NEAREST
-    )
-    .then_some(ticket)
+    matches!(tag, REQUEST | REQUEST_WITH_LEASE | REQUEST_SEQUENCED | REQUEST_NEAREST)
+        .then_some(ticket)
 }
 
 /// Size class of a reply longer than [`SHORT_LEN_MAX`]. Each class has its own memory budget, so
@@ -472,8 +460,8 @@ pub fn worker_for(from: Member, frame: &[u8], workers: usize) -> Option<usize> {
     let (&tag, rest) = frame.split_first()?;
     let requester = worker_of(Ticket(u64::from_le_bytes(*rest.first_chunk()?)));
     match tag {
-        REQUEST | REQUEST_WITH_LEASE | REQUEST_CHAINED | REQUEST_SEQUENCED | REQUEST_NEAREST
-        | SETTLED | PROBE | HITS => (requester + from.node.0 as usize).checked_rem(workers),
+        REQUEST | REQUEST_WITH_LEASE | REQUEST_SEQUENCED | REQUEST_NEAREST | SETTLED | PROBE
+        | HITS => (requester + from.node.0 as usize).checked_rem(workers),
         REPLY => (requester <= workers).then_some(requester),
         _ => None,
     }
@@ -496,7 +484,6 @@ mod tests {
         for frame in [
             Frame::ForwardedRequest(request),
             Frame::ForwardedRequest(ForwardedRequest { mode: RequestMode::WantsLease, ..request }),
-            Frame::ForwardedRequest(ForwardedRequest { mode: RequestMode::Chained, ..request }),
             Frame::ForwardedRequest(ForwardedRequest {
                 mode: RequestMode::Sequenced(Sequence {
                     number: u64::MAX,

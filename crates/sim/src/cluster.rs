@@ -626,7 +626,7 @@ impl System for Cluster {
         };
         let map = node.controller().map();
         self.invariants.observe_map(map);
-        if map.has_records() {
+        if node.controller().me().is_some() {
             self.conditions.known_map.set(Some(KnownMap { cluster: map.cluster.0, idx: map.idx }));
         }
         if map.home(NamespaceId::DEFAULT).is_some() {

@@ -52,10 +52,6 @@ fn send(client: &Client, request: &Request) -> anyhow::Result<Response> {
                 client.send_with_retries("GET", &format!("{path}/keys?limit=1"), &[])?.json()?;
             Ok(((page.keys.is_empty() && page.next.is_none()).to_string().into(), None))
         }
-        NamespaceRequest::Read(None) => send("GET", &format!("{path}/backup"), &[]),
-        NamespaceRequest::Read(Some(cursor)) => {
-            send("GET", &format!("{path}/backup?cursor={}", encoded(cursor)), &[])
-        }
         NamespaceRequest::Write { pages, parts, is_refill, existing } => {
             let parts = parts.map(|Parts { first, is_last }| {
                 format!("part={}.{}&last={is_last}", first.value, first.number)

@@ -103,7 +103,6 @@ fn update_leaves_other_settings_to_the_flag_and_the_cluster() {
     let mut node = Server::start("a", &flags[..2]);
     output(&node, "ns update default --pin jobs:");
     assert_eq!(node.json("/v1/cluster")["feature_version"], 4, "a rollback is still possible");
-    output(&node, "cluster set feature_version=5");
     output(&node, "ns update db1 --default-ttl 1h");
     output(&node, "ns update db2 --eviction --reads nearest");
     node.stop();
@@ -139,8 +138,13 @@ fn check_concurrent_updates(nodes: &[&Server], databases: std::ops::Range<u8>) {
 
 #[test]
 fn concurrent_updates_all_take_effect() {
-    let first = Server::start("a", &["--stall-allowance=30"]);
+    let folder = Folder::default();
+    let flags = ["--data-dir", &folder.arg("data"), "--stall-allowance=30"];
+    Server::start("a", &flags).stop();
+    let first = Server::start("a", &flags);
+    first.await_ready();
     check_concurrent_updates(&[&first], 1..6);
+    assert_eq!(first.json("/v1/cluster")["feature_version"], 4, "a restarted node may roll back");
     output(&first, "cluster set feature_version=5");
     let second = Server::start("b", &["--join", &first.peer, "--standby", "--stall-allowance=30"]);
     second.await_ready();

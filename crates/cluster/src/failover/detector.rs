@@ -62,10 +62,10 @@ pub enum HeartbeatMessage {
     },
     /// The sender's clocks, for the clock agreement (`clock::ClockSync`).
     Clock { reading: ClockReading },
-    /// A `Reply` that grants a longer lease. Needs feature version 4.
+    /// A `Reply` that grants a longer lease.
     ExtendedReply { id: u64, idx: MapIdx, extension_ms: u16 },
     /// Reports that the sender's probes get no reply, so that the receiver tests its own
-    /// [links](super::links). Needs feature version 4.
+    /// [links](super::links).
     Doubt,
 }
 
@@ -113,8 +113,6 @@ pub struct Heartbeats {
     sent_at: Option<Instant>,
     /// Leases from peers with a newer map, which count once that map is applied.
     parked: Vec<Granted>,
-    /// Whether all peers accept extended leases.
-    may_extend: bool,
     ticked_at: Instant,
     /// No peer is suspected of a timeout before this time.
     grace_until: Instant,
@@ -201,7 +199,6 @@ impl Heartbeats {
             id: 0,
             sent_at: None,
             parked: Vec::new(),
-            may_extend: false,
             ticked_at: now,
             grace_until: now.after(DETECT),
             slack: Duration::ZERO,
@@ -259,11 +256,6 @@ impl Heartbeats {
     /// Extends the timeouts of failure detection, but not the leases, by `slack`.
     pub fn set_slack(&mut self, slack: Duration) {
         self.slack = slack;
-    }
-
-    /// Lets this node grant extended leases, which needs feature version 4.
-    pub fn enable_extensions(&mut self) {
-        self.may_extend = true;
     }
 
     /// Returns the state of the contact with each peer.
@@ -387,8 +379,7 @@ impl Heartbeats {
         applied: impl Fn() -> MapIdx,
     ) -> Option<HeartbeatMessage> {
         // A longer lease would only delay the failover of a suspect.
-        let peer =
-            self.peers.get(&to.node).filter(|it| self.may_extend && !self.has_failed(now, it));
+        let peer = self.peers.get(&to.node).filter(|it| !self.has_failed(now, it));
         let extension_ms = peer.and_then(Peer::extension_ms);
         let extension = Duration::from_millis(extension_ms.unwrap_or(0).into());
         // Extend the grant before reading the index. A map applied in between then either includes

@@ -9,6 +9,9 @@
 //!
 //! The first command of a version enables it, if every live member supports it. An older process
 //! can then no longer register.
+//!
+//! A node behaves only like [`VERSION_MIN`] or later. The rules of the earlier versions remain here
+//! because stored logs replay them.
 
 #[cfg(test)]
 mod tests;
@@ -31,7 +34,7 @@ use super::imports::Imports;
 use super::libraries::LibraryTable;
 use super::marks::Marks;
 use super::namespaces::Patches;
-use super::node::NodeRecord;
+use super::node::{NodeRecord, Registration};
 use super::retention::Retention;
 use super::sentinel::SentinelPorts;
 use super::stops::Stops;
@@ -40,6 +43,8 @@ use crate::codec::encoded_struct;
 
 /// The highest feature version of this release.
 pub const VERSION: u16 = 5;
+/// The lowest feature version at which this release serves. It is the highest of release 0.3.0.
+pub const VERSION_MIN: u16 = 4;
 
 /// The state that version 3 adds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -74,13 +79,20 @@ pub(super) struct Version5 {
 }
 encoded_struct!(Version5 { sentinel_ports, flushes, patches });
 
+impl Registration {
+    /// Returns whether the process lacks [`VERSION_MIN`], so that this release cannot work with it.
+    #[must_use]
+    pub fn is_outdated(&self) -> bool {
+        self.versions.max < VERSION_MIN
+    }
+}
+
 impl Command {
-    /// Returns the command that enables `version`, from 3 to [`VERSION`], and all earlier ones.
+    /// Returns the command that enables at least `version`, up to [`VERSION`].
     #[must_use]
     pub const fn enabling(version: u16) -> Self {
         match version {
-            ..=3 => Self::EnableVersion3,
-            4 => Self::EnableVersion4,
+            ..=4 => Self::EnableVersion4,
             5.. => Self::EnableVersion5,
         }
     }
@@ -97,6 +109,12 @@ impl Map {
             self.has_version_5(),
         ];
         1 + enabled.into_iter().map(u16::from).sum::<u16>()
+    }
+
+    /// Returns whether this map is from an earlier release, and has yet to reach [`VERSION_MIN`].
+    #[must_use]
+    pub fn needs_upgrade(&self) -> bool {
+        self.idx > MapIdx(0) && self.feature_version() < VERSION_MIN
     }
 
     /// Returns whether the cluster may use formats that release 0.3.0 cannot read.
@@ -120,13 +138,6 @@ impl Map {
             node.incarnation == FIRST_MEMBER.incarnation && node.announced.versions.max >= version
         };
         self.nodes.len() > 1 && self.nodes.values().all(is_first_and_current)
-    }
-
-    /// Returns whether all members keep completion records, so that a write can be sent again.
-    #[inline]
-    #[must_use]
-    pub fn has_records(&self) -> bool {
-        self.version_3.is_some()
     }
 
     /// Returns whether `slot` may have lost completion records since map `since`.

@@ -20,10 +20,9 @@ use ringhold_types::limits::DATABASES;
 use ringhold_types::slot::Slot;
 
 use super::Map;
-use super::node::{NodeRecord, Registration};
 use crate::codec::{encoded_enum, encoded_struct};
 
-/// The first [feature version](Registration::versions) with layouts, collections and scripts.
+/// The first [feature version](super::features) with layouts, collections and scripts.
 pub(crate) const VERSION: u16 = 2;
 
 /// The layout of one namespace.
@@ -43,7 +42,7 @@ encoded_struct!(LayoutRecord { ver, is_single, cross_slot, vote });
 /// How a cluster runs the transactions that span slots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum CrossSlotRule {
-    /// It commits them atomically. Before feature version 3, this is [`Self::Split`].
+    /// It commits them atomically.
     #[default]
     Allow,
     Refuse,
@@ -75,7 +74,7 @@ pub enum LayoutChange {
     Vote { by: Member, round: MapIdx },
     /// Ends a vote without a change, unless the record is newer than `as_of`.
     Abort { as_of: MapIdx },
-    /// Reports that the only holder of every slot has moved the entries to the home slot.
+    /// Reports that the only holder of every slot has all entries in the home slot.
     Converted { by: Member, as_of: MapIdx },
     /// Sets the rule for transactions that span slots.
     CrossSlot { rule: CrossSlotRule },
@@ -98,24 +97,11 @@ impl LayoutChange {
     }
 }
 
-impl Registration {
-    /// Returns whether the process predates layouts, collections and scripts.
-    #[must_use]
-    pub fn is_outdated(&self) -> bool {
-        self.versions.max < VERSION
-    }
-}
-
 impl Map {
     /// Returns whether layouts, collections and scripts are enabled, which is permanent.
     #[must_use]
-    pub fn is_upgraded(&self) -> bool {
+    pub(crate) fn is_upgraded(&self) -> bool {
         self.layouts.is_some()
-    }
-
-    /// Returns the live nodes that prevent the upgrade.
-    pub fn outdated_nodes(&self) -> impl Iterator<Item = &NodeRecord> {
-        self.nodes.values().filter(|node| node.is_alive && node.announced.is_outdated())
     }
 
     /// Returns the layout records in id order. A namespace without one is sharded.
@@ -143,7 +129,7 @@ impl Map {
     }
 
     pub(super) fn upgrade(&mut self) {
-        if self.outdated_nodes().next().is_none() {
+        if self.node_below(VERSION).is_none() {
             self.layouts.get_or_insert_default();
         }
     }

@@ -67,7 +67,7 @@ impl Map {
 
     pub(super) fn change_snapshots(&mut self, by: Member, change: &SnapshotChange) {
         // An outdated node could not decode the command.
-        if !self.is_alive(by) || self.outdated_nodes().next().is_some() {
+        if !self.is_alive(by) || self.node_below(2).is_some() {
             return;
         }
         match *change {

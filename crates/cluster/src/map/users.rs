@@ -57,7 +57,7 @@ impl Map {
             && names.iter().all(|name| name.len() <= USER_NAME_LEN_MAX)
             && rules.as_ref().is_none_or(|rules| rules.len() <= RULES_LEN_MAX);
         // An outdated node would not enforce the rules.
-        if is_valid && *as_of == self.users.ver && self.outdated_nodes().next().is_none() {
+        if is_valid && *as_of == self.users.ver && self.node_below(2).is_none() {
             self.upgrade();
             self.users = Arc::new(table);
         }

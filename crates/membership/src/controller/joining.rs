@@ -3,6 +3,8 @@
 
 use ringhold_cluster::control_message::Control;
 use ringhold_cluster::map::command::Command;
+use ringhold_cluster::map::node::NodeName;
+use ringhold_types::id::Member;
 use ringhold_types::time::{Duration, Instant};
 
 use super::{Controller, Destination, Output, RETRY_INTERVAL, last_incarnation, send};
@@ -16,6 +18,13 @@ const RETRY_INTERVAL_MAX: Duration = Duration::from_millis(200);
 const ROTATION_PERIOD: Duration = Duration::from_secs(1);
 
 impl Controller {
+    /// Returns the name of a `member` that is too old for this release. Discovery misses one that
+    /// starts later or is out of reach. While the map lists it, this process has served nothing.
+    pub(super) fn outdated_name(&self, member: Member) -> Option<NodeName> {
+        let record = self.map.node(member.node).filter(|it| it.announced.is_outdated())?;
+        self.map.is_alive(member).then(|| record.name.clone())
+    }
+
     /// Requests the map and the leader, and sends the leader a registration. Called until this
     /// process appears in the map.
     ///

@@ -294,6 +294,9 @@ impl Controller {
     /// first.
     fn on_claim(&mut self, now: Instant, from: Sender, command: Command, out: &mut Vec<Output>) {
         let Command::Register { name, announced, .. } = &command else { return };
+        if announced.is_outdated() {
+            return;
+        }
         let holder = self.map.node_by_name(name).filter(|(_, record)| record.is_alive);
         let Some((node, record)) = holder else { return self.enqueue_command(command) };
         if record.announced.nonce == announced.nonce {
@@ -444,7 +447,7 @@ impl Controller {
             !matches!(it, Command::SetLibraries { .. })
                 || !std::mem::replace(&mut has_libraries, true)
         });
-        // An outdated process must be able to decode the entry that registers it.
+        // An older process must be able to decode the entry that registers it.
         let joining = commands.iter().filter_map(|command| {
             let Command::Register { announced, .. } = command else { return None };
             Some(announced.versions.max)
@@ -454,8 +457,7 @@ impl Controller {
             joining.filter(|it| *it >= self.map.feature_version()).min().unwrap_or(u16::MAX);
         commands.retain(|it| {
             it.feature_version() <= version_max
-                && (it.feature_version() == 1
-                    || self.map.node_below(it.feature_version()).is_none())
+                && self.map.node_below(it.feature_version()).is_none()
         });
         if commands.is_empty() {
             return;

@@ -83,10 +83,6 @@ impl Controller {
         if let Some(ticked_at) = self.progress.ticked_at.replace(now) {
             self.progress.backoff.note_silence(now, now.since(ticked_at));
         }
-        if self.view.map.feature_version() < 4 {
-            return;
-        }
-        self.heartbeats.enable_extensions();
         if self.view.leases.is_any_wanted() {
             self.progress.links.note_use(now);
         }
@@ -129,8 +125,7 @@ impl Controller {
             |it: Member| self.heartbeats.is_suspect(now, it) || self.progress.links.is_stalled(it);
         let is_healthy = |it| member_of(&self.map, it).is_some_and(|it| !is_faulty(it));
         let period_count = now.since(self.meta_acked_at).as_secs() / SHUNNING_PERIOD.as_secs();
-        self.map.feature_version() >= 4
-            && member_of(&self.map, id).is_some_and(is_faulty)
+        member_of(&self.map, id).is_some_and(is_faulty)
             && log.membership().is_quorum(is_healthy)
             && period_count.is_multiple_of(2)
     }

@@ -47,8 +47,7 @@ impl Pair {
     /// Records that the leader has answered a heartbeat. The leader answers its own, too.
     pub(super) fn note_leader_reply(&mut self, now: Instant, sent_at: Instant, map: &Map) {
         self.lost_voter = None;
-        // Earlier releases add no slack.
-        let has_slack = map.members().take(3).count() == 2 && map.node_below(3).is_none();
+        let has_slack = map.members().take(3).count() == 2;
         let trusted = if has_slack { PAIR_SLACK_TRUSTED } else { Duration::ZERO };
         self.in_sync_until = Some(sent_at.after(DETECT + trusted));
         if has_slack {

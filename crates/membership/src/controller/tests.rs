@@ -13,6 +13,7 @@ use ringhold_cluster::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Setti
 use ringhold_cluster::meta::membership::{Change, Membership, RaftId};
 use ringhold_cluster::meta::message::{Body, MetaMessage};
 use ringhold_cluster::meta::{Durability, MetaLog};
+use ringhold_shard::testing::map_of_release;
 use ringhold_types::id::{Incarnation, MapIdx, Member, NodeId};
 use ringhold_types::node::Weight;
 use ringhold_types::slot::SLOTS;
@@ -81,6 +82,16 @@ fn leader_incarnation_is_updated_within_a_term() {
         Some(REREGISTERED),
         "the old incarnation must not replace the new one"
     );
+}
+
+#[test]
+fn message_from_an_outdated_member_ends_the_process() {
+    for (version, is_ended) in [(3, true), (4, false)] {
+        let (mut controller, mut out) = (joining(&map_of_release("a", version)), Vec::new());
+        let (from, control) = (Sender::Member(FIRST_MEMBER), Control::LeaderQuery);
+        controller.step(Instant(1), Input::Received { from, control }, &mut out);
+        assert_eq!(matches!(out[..], [Output::Outdated { .. }]), is_ended);
+    }
 }
 
 #[test]

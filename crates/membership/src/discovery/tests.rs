@@ -1,5 +1,7 @@
 //! Tests of discovery, one round at a time. The process under test is node 1.
 
+use ringhold_shard::testing::map_of_release;
+
 use super::*;
 use crate::recovery::tests::{finding, map_of, member_status, name};
 
@@ -154,4 +156,25 @@ fn abandoned_cluster_is_joined_only_as_a_last_resort() {
     };
     assert_eq!(found(&[offer(2, abandoned.clone()), offer(3, winner)]), (ClusterId(99), false));
     assert_eq!(found(&[offer(2, abandoned.clone())]), (abandoned.cluster, true));
+}
+
+#[test]
+fn outdated_member_causes_a_refusal_only_if_its_process_answers() {
+    // The seed is node 2, and the outdated process has nonce 1 and the address `old`.
+    let map = map_of_release("old", 3);
+    let running = Reply::Status { status: member_status(&map, 1), map: None };
+    for (reply, is_refused) in [
+        (running, true),
+        (starting(1, 1).reply, false),
+        (Reply::Refused, false),
+        (Reply::Unresponsive, false),
+    ] {
+        let mut discovery = Discovery::new(START, params(&["2"], Policy::Join));
+        discovery.on_findings(START, &[offer(2, map.clone())]);
+        let Step::Survey(survey) = discovery.poll(START.after(RETRY_DELAY)) else { panic!() };
+        assert!(survey.targets.contains(&"old".into()) && !survey.may_end_early);
+        discovery.on_findings(START, &[offer(2, map.clone()), finding(1, reply)]);
+        assert_eq!(matches!(discovery.poll(START), Step::Done(Outcome::Found(_))), !is_refused);
+        assert_eq!(*discovery.obstacle() == Obstacle::Outdated { node: "old".into() }, is_refused);
+    }
 }

@@ -44,7 +44,7 @@ pub const STRIPES_MAX: u8 = 8;
 #[must_use]
 pub fn stripe_mask(worker_count: usize, map: &Map) -> u8 {
     let peer_count = map.nodes().skip(1).take(worker_count).count().max(2);
-    let count = if map.feature_version() >= 4 { worker_count / (2 * peer_count) } else { 1 };
+    let count = worker_count / (2 * peer_count);
     (1 << count.clamp(1, STRIPES_MAX.into()).ilog2()) - 1
 }
 

@@ -32,8 +32,7 @@ pub enum Lane {
     Transfers,
     /// Frames relayed to or from a member whose direct link is cut.
     Relay,
-    /// A further [`Lane::Data`] for some of the slots, from feature version 4. Only its sender
-    /// tells the two apart.
+    /// A further [`Lane::Data`] for some of the slots. Only its sender tells the two apart.
     Stripe {
         /// From 1 on.
         number: u8,

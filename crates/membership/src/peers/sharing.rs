@@ -4,7 +4,6 @@
 //! traffic keeps the lanes apart, so that neither kind waits behind the other. A change of lane may
 //! reorder a slot's messages, which costs a retransmission, so changes are kept rare.
 
-use ringhold_cluster::map::Map;
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_request::forward_frame::REPLICATION_TAG;
 use ringhold_types::time::{Duration, Instant};
@@ -28,12 +27,11 @@ pub struct Sharing {
 
 impl Sharing {
     /// Turns sharing on once the bulk traffic is over. Call this periodically.
-    pub fn review(&mut self, now: Instant, map: &Map) {
+    pub fn review(&mut self, now: Instant) {
         if std::mem::take(&mut self.has_bulk) {
             self.apart_until = now.after(APART_TIME);
         }
-        // A member below feature version 3 would drop the frames.
-        self.is_on = now >= self.apart_until && map.feature_version() >= 3;
+        self.is_on = now >= self.apart_until;
     }
 
     /// Returns the lane for a replication frame, and tags the frame if that is the request lane.
@@ -51,45 +49,32 @@ impl Sharing {
 
 impl Peers {
     /// Returns the channel that takes `frame` in place of `channel`.
-    pub(super) fn share(
-        &mut self,
-        now: Instant,
-        channel: Channel,
-        map: &Map,
-        frame: &mut Vec<u8>,
-    ) -> Channel {
+    pub(super) fn share(&mut self, now: Instant, channel: Channel, frame: &mut Vec<u8>) -> Channel {
         let Channel { to, lane: Lane::Data } = channel else { return channel };
         let has_requests = self.contacts.is_direct(to)
             && self.links.get(&Target::Member(to, Lane::Requests)).is_some_and(|it| it.is_open);
         let data = self.links.get_mut(&Target::Member(to, Lane::Data));
         let Some(data) = data.filter(|it| it.is_open && has_requests) else { return channel };
-        data.sharing.review(now, map);
+        data.sharing.review(now);
         Channel { to, lane: data.sharing.route(frame, 0) }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use ringhold_cluster::map::command::Command;
-    use ringhold_shard::testing::with_newcomer;
-    use ringhold_types::id::MapIdx;
-
     use super::*;
 
     #[test]
-    fn lanes_stay_apart_before_the_upgrade_and_after_bulk_traffic() {
-        let (mut sharing, mut map, mut now) = (Sharing::default(), with_newcomer().0, Instant(0));
-        sharing.review(now, &map);
-        assert_eq!(sharing.route(&mut vec![1], 0), Lane::Data);
-        map.apply(MapIdx(2), 1, &[Command::Upgrade, Command::EnableVersion3]);
+    fn lanes_stay_apart_after_bulk_traffic() {
+        let (mut sharing, mut now) = (Sharing::default(), Instant(0));
         for (len, backlog_len) in [(SHARED_LEN_MAX + 1, 0), (1, BACKLOG_LEN_MAX + 1)] {
             let mut frame = vec![1];
-            sharing.review(now, &map);
+            sharing.review(now);
             assert_eq!(sharing.route(&mut frame, BACKLOG_LEN_MAX), Lane::Requests);
             assert_eq!(frame, [REPLICATION_TAG, 1]);
             assert_eq!(sharing.route(&mut vec![1; len], backlog_len), Lane::Data);
             for _ in 0..4 {
-                sharing.review(now, &map);
+                sharing.review(now);
                 assert_eq!(sharing.route(&mut vec![1], 0), Lane::Data);
                 now = now.after(APART_TIME / 4);
             }

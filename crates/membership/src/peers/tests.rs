@@ -104,29 +104,6 @@ fn disconnect_closes_only_the_offenders_connections() {
 }
 
 #[test]
-fn both_ends_of_a_connection_know_the_announcement_of_the_other() {
-    let (map, dialed, mut out) = (two_nodes(), 1 << 32, Vec::new());
-    let second = Member { node: NodeId(2), incarnation: Incarnation(1) };
-    let [mut dialer, mut listener] = [(1, FIRST_MEMBER), (2, second)].map(|(id, me)| {
-        let mut peers = Peers::new(1, RaftId(id), Vec::new(), dialed);
-        peers.set_map(Some(me), &map, &mut Vec::new());
-        peers
-    });
-    let raft_id_at = |peers: &Peers, id| peers.announcement_at(id, &map).map(|it| it.raft_id);
-    let to = Destination::Member(second);
-    dialer.send_control(Instant(1), to, &Control::LeaderQuery, &map, &mut out);
-    listener.accepted(7);
-    assert_eq!((raft_id_at(&dialer, dialed), raft_id_at(&listener, 7)), (Some(2), None));
-    dialer.opened(Instant(1), dialed, &mut out);
-    for output in out {
-        if let PeerOutput::Send { frame, .. } = output {
-            listener.received(Instant(1), 7, &frame, &mut Vec::new());
-        }
-    }
-    assert_eq!(raft_id_at(&listener, 7), Some(1));
-}
-
-#[test]
 fn reply_to_a_newer_member_waits_for_the_map_that_lists_it() {
     let mut map = two_nodes();
     let mut peers = Peers::new(1, RaftId(1), Vec::new(), 1 << 32);

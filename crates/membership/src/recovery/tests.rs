@@ -10,7 +10,7 @@ use ringhold_types::node::Weight;
 use ringhold_types::time::Now;
 
 use super::*;
-use crate::survey::{LogState, Stage};
+use crate::survey::{LogState, Reply, Stage};
 
 const OURS: ClusterId = ClusterId(5);
 const THEIRS: ClusterId = ClusterId(9);
@@ -219,9 +219,6 @@ fn joiner_looks_again_if_only_other_joiners_have_its_map() {
     let mut case = Case::new(3, |map| vec![at(2, restarted(map, 2)), finding(3, Reply::Refused)]);
     case.own = restarted(&case.map, 1);
     assert_eq!(case.verdict(), Some(Verdict::Rediscover));
-    case.findings.push(finding(3, Reply::PlainMap { map: Arc::new(case.map.clone()) }));
-    assert_eq!(case.verdict(), None, "a member that predates surveys has replied");
-    case.findings.pop();
     case.findings.push(at(3, member_status(&case.map, 3)));
     assert_eq!(case.verdict(), None);
 }

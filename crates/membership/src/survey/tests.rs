@@ -29,9 +29,9 @@ fn starting_process_sends_a_request_that_older_nodes_understand() {
     assert_eq!(request[1], plain);
     let starting = Control::Starting { rank: 3, is_candidate: true }.to_bytes();
     let reply = Reply::from_frame(&starting);
-    assert!(matches!(reply, Ok(Reply::PlainStarting { rank: 3, is_candidate: true })));
+    assert!(matches!(reply, Ok(Reply::Outdated)));
     let snapshot = Control::MapSnapshot { map: Arc::new(map_of(2)) }.to_bytes();
-    assert!(Reply::from_frame(&snapshot).expect("the reply is valid").is_conclusive());
+    assert!(matches!(Reply::from_frame(&snapshot), Ok(Reply::Outdated)));
 }
 
 #[test]

@@ -12,23 +12,12 @@ use crate::auth::LocalUsers;
 use crate::auth::rules::{RuleError, User, parse_name};
 use crate::state::NodeState;
 
-fn check_releases(map: &Map) -> Result<(), Failure> {
-    if let Some(outdated) = map.outdated_nodes().next() {
-        return Err(Failure::owned(format!(
-            "ERR node {} runs an older release, which has no users: upgrade or remove it",
-            outdated.name
-        )));
-    }
-    Ok(())
-}
-
 pub(crate) fn set_user(
     name: &[u8],
     rules: &[&[u8]],
     map: &Map,
     node: &NodeState,
 ) -> Result<UserChange, Failure> {
-    check_releases(map)?;
     let user = changed_user(name, rules, map, &node.users.local())?;
     Ok(UserChange {
         as_of: map.users.ver,
@@ -41,7 +30,6 @@ pub(crate) fn plan(args: Args<'_>, map: &Map, node: &NodeState) -> Result<UserCh
     if args.is(1, "setuser") {
         return set_user(args.get(2), &Vec::from_iter(args.from(3).values()), map, node);
     }
-    check_releases(map)?;
     let (local, as_of) = (node.users.local(), map.users.ver);
     let mut names = Vec::new();
     for name in (2..args.len()).filter_map(|idx| parse_name(args.get(idx)).ok()) {

@@ -99,7 +99,6 @@ impl Samples {
     /// Returns whether the cluster learns rules for `namespace`.
     pub(crate) fn are_wanted(&self, namespace: NamespaceId, layouts: &Layouts, map: &Map) -> bool {
         self.is_enabled.load(Relaxed)
-            && map.feature_version() >= 4
             && layouts.is_atomic(namespace)
             && layouts.home(namespace).is_none()
             && map.colocation(namespace).is_none_or(|it| !it.preferences.is_learning_off)

@@ -1,7 +1,6 @@
 //! Commands that work on keys of any value type.
 #![expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
 
-pub(crate) mod conversion;
 pub(super) mod dump;
 pub mod dump_pages;
 pub(super) mod expire;

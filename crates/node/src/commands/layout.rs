@@ -13,7 +13,6 @@ use super::{Call, CommandResult};
 use crate::connection::locator::Locator;
 use crate::connection::transaction::Queue;
 use crate::input::footprint::{is_refused_in_cluster, needs_single};
-use crate::layout::{Features, needs_features};
 use crate::state::NodeState;
 
 impl<'a> Call<'a, '_> {
@@ -39,8 +38,7 @@ impl<'a> Call<'a, '_> {
     }
 
     /// Asks to use several slots of `namespace` atomically. A standalone node allows it,
-    /// and converts the namespace to `single` if a cluster would not. The caller must lock the
-    /// shards.
+    /// and changes the rules at a join if a cluster would not. The caller must lock the shards.
     ///
     /// # Errors
     ///
@@ -49,7 +47,7 @@ impl<'a> Call<'a, '_> {
         if !self.access.is_standalone() {
             return Err(cross_slot(self.node, namespace));
         }
-        self.node.layouts().note_needs_single(namespace);
+        self.node.layouts().note_spanned(namespace);
         Ok(())
     }
 }
@@ -105,9 +103,6 @@ fn check(
     locator: Locator<'_>,
     call: &Call<'_, '_>,
 ) -> CommandResult {
-    if !call.node.layouts().has_features(Features::Enabled) && needs_features(id.command()) {
-        require_upgrade(id.command().name, call.node)?;
-    }
     // A cluster runs a blocking pop on one key at a time.
     let is_divisible = || call.state.blocked().is_some() && !is_move(id);
     if needs_single(id, args, locator) && !is_divisible() && call.diversion.is_none() {
@@ -115,16 +110,4 @@ fn check(
     } else {
         Ok(())
     }
-}
-
-/// Asks for the [`Features`] to open, or fails if an older member keeps `name` unavailable.
-pub(super) fn require_upgrade(name: &str, node: &NodeState) -> CommandResult {
-    if !node.layouts().has_features(Features::Lacking) {
-        node.layouts().want_features();
-        return Ok(());
-    }
-    Err(Failure::owned(format!(
-        "ERR '{name}' is unavailable while a node of the cluster runs an older release: upgrade or \
-         remove that node"
-    )))
 }

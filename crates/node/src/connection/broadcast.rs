@@ -7,10 +7,6 @@ use ringhold_wire::resp::reply::Item;
 use super::key_counts::KeyCounts;
 use crate::encoding::{elements, head};
 
-/// How an older release refuses `SLOWLOG` and `COMMANDLOG`.
-const UNSUPPORTED: [&[u8]; 2] =
-    [b"-ERR unknown command 'slowlog'", b"-ERR unknown command 'commandlog'"];
-
 /// The combined replies of the nodes.
 #[derive(Debug, Default)]
 pub(crate) struct BroadcastResult {
@@ -32,11 +28,7 @@ impl BroadcastResult {
                     result.databases.entry(database).or_default().add(counts);
                 }
             }
-            // An older release has nothing to reset, so a retry would not help.
-            let is_unsupported = UNSUPPORTED.iter().any(|text| {
-                reply.get(..text.len()).is_some_and(|it| it.eq_ignore_ascii_case(text))
-            });
-            result.missing_count += usize::from(reply.starts_with(b"-") && !is_unsupported);
+            result.missing_count += usize::from(reply.starts_with(b"-"));
         }
         Self { replies, ..result }
     }

@@ -114,7 +114,7 @@ impl PeerRequest {
     pub(crate) fn of(from: Member, request: &ForwardedRequest<'_>) -> Self {
         let plain = Self { from, worker: worker_of(request.ticket), ..Self::default() };
         match request.mode {
-            RequestMode::Plain | RequestMode::Chained => Self { map: request.map, ..plain },
+            RequestMode::Plain => Self { map: request.map, ..plain },
             RequestMode::Nearest => Self { is_nearest: true, ..plain },
             RequestMode::WantsLease => Self { lease: HotKeyLease::Requested, ..plain },
             RequestMode::Sequenced(sequence) => {

@@ -90,9 +90,7 @@ pub(crate) fn is_indivisible(id: CommandId, args: Args<'_>, locator: Locator<'_>
     } else if routing == Routing::SameSlot {
         locator.is_atomic()
     } else {
-        layouts.has_transactions()
-            && footprint::is_write(id, args)
-            && !matches!(routing, Routing::PerSlot(_))
+        footprint::is_write(id, args) && !matches!(routing, Routing::PerSlot(_))
     }
 }
 

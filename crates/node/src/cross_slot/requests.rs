@@ -62,7 +62,7 @@ pub(crate) fn is_needed(request: &Request<'_>, state: &ConnectionState) -> bool 
             }
             Scope::AllSlots if is_multi && state.is_cluster_view => !request.is_redirectable(state),
             _ if is_multi && state.watched.is_empty() => locator.is_atomic(),
-            _ if is_multi => !state.is_cluster_view && locator.node.layouts().has_transactions(),
+            _ if is_multi => !state.is_cluster_view,
             Scope::AllSlots => {
                 (id == CommandId::SwapDb || state.is_client()) && program::needs_fence(id, locator)
             }
@@ -89,8 +89,7 @@ pub(crate) fn submit(
     let anchor =
         id.map_or_else(|| program::anchor_of(scope, view), |_| anchor_with_id(request, state));
     // A program without locks would not notice a move, and the record of an id must stay in place.
-    let is_portable = view.map.feature_version() >= 4
-        && id.is_none()
+    let is_portable = id.is_none()
         && request.runs_any(state, |id, _, _| id.runs_script() || id.command().is_write());
     let header = Header::Begin {
         is_multi: state.transaction.is_some(),

@@ -2,7 +2,7 @@
 //!
 //! The coordinator proposes a time. A slot accepts it unless it has changed since, and otherwise
 //! replies with a later one, which the coordinator adopts. Only the slots whose calls depend on the
-//! time are then prepared again. This needs feature version 4.
+//! time are then prepared again.
 
 use ringhold_shard::Key;
 use ringhold_shard::intents::FixedTime;

@@ -24,7 +24,6 @@ use crate::forward::replies::{Pending, Replies};
 use crate::input::decoded::Body;
 use crate::input::footprint::{self, Scope};
 use crate::input::request::Request;
-use crate::layout::Features;
 use crate::memcache::access;
 use crate::session::continuation::{Continuation, Work};
 use crate::session::wait::Wait;
@@ -72,7 +71,7 @@ pub(super) fn admit(
         end_moved_watches(state, env);
     }
     if let Some(text) = request.id_text() {
-        request.id = Some(request_id::check(text, request, state, env.view)?);
+        request.id = Some(request_id::check(text, request, state)?);
     }
     if state.messaging.is_some()
         && !state.is_peer()
@@ -203,16 +202,7 @@ fn check_memcache(
     if access::is_optional_login(exchange, state, env.node) {
         state.set_user(None);
     }
-    access::admit(exchange, state, env.node).map_err(Stop::Fail)?;
-    // A node of an older release cannot decode a forwarded memcached request.
-    if exchange.request.operation.is_keyed()
-        && state.is_authenticated
-        && !env.node.layouts().has_features(Features::Enabled)
-    {
-        env.node.layouts().want_features();
-        Wait::MapChange.when(env.view.is_some())?;
-    }
-    Ok(())
+    access::admit(exchange, state, env.node).map_err(Stop::Fail)
 }
 
 /// Returns whether the request is more than a health check or an error.

@@ -34,7 +34,6 @@ use crate::forward::scatter::{Part, Scatter};
 use crate::forward::split::Route;
 use crate::input::footprint::{self, Kind, Scope};
 use crate::input::request::Request;
-use crate::layout::Features;
 use crate::session::continuation::{Continuation, Work};
 use crate::session::wait::Wait;
 use crate::state::BatchContext;
@@ -52,8 +51,6 @@ pub(super) fn run(
     let pop = &request.blocking().expect("the command blocks");
     let locator = Locator::of(env.node, state);
     let plan = env.view.map_or(Plan::Together, |_| plan_of(pop, locator));
-    let may_span_slots = plan != Plan::Together && env.node.layouts().has_transactions();
-    Wait::MapChange.when(may_span_slots && !env.cluster().map.has_records())?;
     let mut next = if let Some((_, reply)) = continuation.take() {
         blocked_of(state).on_reply(reply, env.now.instant)
     } else if env.view.is_some() && is_refused(pop, request, state) {
@@ -167,8 +164,7 @@ fn plan_of(pop: &Pop<'_>, locator: Locator<'_>) -> Plan {
     match locator.spans_slots(pop.id, pop.args) {
         false => Plan::Together,
         true if pop.is_move() || pop.is_stream_read() => Plan::EachKey,
-        true if locator.node.layouts().has_transactions() => Plan::FirstThenAll,
-        true => Plan::EachKey,
+        true => Plan::FirstThenAll,
     }
 }
 
@@ -180,8 +176,7 @@ fn blocked_of(state: &mut ConnectionState) -> &mut Blocked {
 fn is_refused(pop: &Pop<'_>, request: &Request<'_>, state: &ConnectionState) -> bool {
     let locator = Locator::of(request.node, state);
     let must_be_atomic = pop.is_move() && !locator.is_atomic() || request.is_redirectable(state);
-    locator.node.layouts().has_features(Features::Lacking)
-        || must_be_atomic && locator.spans_slots(pop.id, pop.args)
+    must_be_atomic && locator.spans_slots(pop.id, pop.args)
 }
 
 fn begin<'s>(

@@ -333,8 +333,7 @@ impl Run<'_, '_> {
             }
             (Some(_), _) => return Err(Admission::Wait),
             (None, Some(view))
-                if view.map.has_records()
-                    && !self.state.is_peer()
+                if !self.state.is_peer()
                     && shard.do_writes_wait(slot, Some(self.state.namespace)) =>
             {
                 self.replies.tickets.next_id(view.me)

@@ -140,7 +140,7 @@ impl Finisher<'_, '_> {
             // The sender decides how long its client waits.
             Stop::Fault(Fault::NotServed)
                 if self.state.is_peer()
-                    && let Some(view) = env.view.filter(|it| it.map.has_records()) =>
+                    && let Some(view) = env.view =>
             {
                 return self.stop(Stop::Return(Outcome::NotPrimary(view.map.idx)), None);
             }

@@ -153,7 +153,6 @@ impl<'a> Forwarder<'a, '_> {
         let placement = Placement {
             locator: Locator::of(self.env.node, self.state),
             primary_of: &|slot| map.slot(slot).primary,
-            feature_version: map.feature_version(),
         };
         if id == CommandId::Watch
             && self.state.watched_len > FREE_LEN_MAX

@@ -25,8 +25,7 @@ pub(super) fn show(request: &Request<'_>, state: &mut ConnectionState) {
     let namespace = request.namespace(state).unwrap_or_default();
     let address = &state.record.address;
     if let Some((id, args)) = request.command {
-        state.is_monitored = (id.runs_script() || id == CommandId::Exec)
-            && request.node.latest_view.get().is_some_and(|view| view.map.has_records());
+        state.is_monitored = id.runs_script() || id == CommandId::Exec;
         if !id.resolve(args.get(1)).flags.has(Flags::ADMIN) {
             feed.publish(wall, namespace, address, redacted(id, args));
         }

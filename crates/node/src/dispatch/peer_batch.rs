@@ -52,7 +52,6 @@ struct Arrival {
     requester: Requester,
     origin: PeerRequest,
     namespace: NamespaceId,
-    mode: RequestMode,
     /// The request's own session, if decoding has left state in it.
     session: Option<Box<Session>>,
 }
@@ -102,13 +101,8 @@ impl RequestBatch {
         let is_sequenced = matches!(mode, RequestMode::Sequenced(_));
         let requester =
             Requester { member: from, is_local: false, ticket, map, protocol, is_sequenced };
-        let mut arrival = Arrival {
-            requester,
-            origin: PeerRequest::of(from, request),
-            namespace,
-            mode,
-            session: None,
-        };
+        let mut arrival =
+            Arrival { requester, origin: PeerRequest::of(from, request), namespace, session: None };
         self.input.spare(0, bytes.len()).copy_from_slice(bytes);
         let mut session = self.peers.sessions.take(&arrival);
         let read = self.input.decode(PEER_SESSION_FIRST, bytes.len(), &mut session.state, node);
@@ -153,8 +147,7 @@ impl RequestBatch {
             let is_local = env.view.is_some_and(|it| it.me == arrival.requester.member);
             let to = Requester { is_local, ..arrival.requester };
             // The client's later requests must not overtake a read that has yielded.
-            let is_early = to.is_sequenced && peer_sessions.is_reading_for(to);
-            if is_early || arrival.mode == RequestMode::Chained {
+            if to.is_sequenced && peer_sessions.is_reading_for(to) {
                 peer_sessions.reply(to, Outcome::NotPrimary(MapIdx(0)), shards);
                 continue;
             }
@@ -204,7 +197,7 @@ fn is_reusable(request: Decoded<'_>, session: &Session, env: &Env<'_>) -> bool {
         && session.open_samples.is_empty()
         && session.continuation.work().is_none()
         && state.is_plain()
-        && (request.is_self_contained(state, env.node)
+        && (request.is_self_contained(state)
             || state.is_http()
             || request.command_id().is_some_and(is_stateless)
             || is_message())

@@ -30,7 +30,6 @@ use crate::forward::replies::Pending;
 use crate::forward::scatter::PIPELINED_PARTS_MAX;
 use crate::input::footprint::{self, Scope};
 use crate::input::request::{Footprint, Request};
-use crate::layout::{Features, needs_features};
 use crate::session::continuation::Work;
 use crate::session::wait::Wait;
 
@@ -208,9 +207,7 @@ impl Router<'_> {
             self.check_namespaces()?;
         }
         let is_cross_slot = cross_slot::is_needed(request, state);
-        if is_cross_slot {
-            Wait::MapChange.when(!view.map.has_records())?;
-        } else if let Some(place) = self.place(tried)? {
+        if !is_cross_slot && let Some(place) = self.place(tried)? {
             return Ok(Destination::Here(place));
         }
         let is_sent = matches!(tried, Some(Destination::Elsewhere(_)));
@@ -239,7 +236,7 @@ impl Router<'_> {
         }))
     }
 
-    /// Checks that the namespaces allow a transaction across slots, and the cluster the commands.
+    /// Checks that the namespaces allow a transaction across slots.
     fn check_namespaces(&self) -> Flow {
         let Self { request, state, .. } = *self;
         let layouts = request.node.layouts();
@@ -252,12 +249,6 @@ impl Router<'_> {
             if let Some(id) = used.find(|&id| layouts.refuses_cross_slot(id)) {
                 return Err(Stop::Fail(cross_slot_error(request.node, id)));
             }
-        }
-        if layouts.has_features(Features::Ready)
-            && request.runs_any(state, |id, _, _| needs_features(id.command()))
-        {
-            layouts.want_features();
-            return Err(Stop::Wait(Wait::MapChange));
         }
         Ok(())
     }
@@ -337,7 +328,6 @@ impl Router<'_> {
             && slots.len() > 1
             && state.incoming.is_none()
             && !self.is_redirectable
-            && map.has_records()
             && request
                 .command
                 .is_some_and(|it| matches!(it.0.command().routing, Routing::PerSlot(_)))

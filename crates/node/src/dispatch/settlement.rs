@@ -141,8 +141,7 @@ impl RequestBatch {
         if let Some(round) = round.filter(|it| it.phase == Phase::Drain) {
             self.settlement.drain(sessions, round, self.buffer.tickets.number_next);
         }
-        let Some(view) = view.filter(|it| now >= self.settlement.check_at && it.map.has_records())
-        else {
+        let Some(view) = view.filter(|_| now >= self.settlement.check_at) else {
             return;
         };
         let Tickets { worker, number_next } = self.buffer.tickets;

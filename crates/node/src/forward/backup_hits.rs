@@ -70,9 +70,7 @@ impl BackupHits {
             return;
         }
         let mut reports = BTreeMap::<_, Vec<u8>>::new();
-        for (namespace, slot, fragment) in
-            self.unsent.drain(..).filter(|_| view.map.feature_version() >= 4)
-        {
+        for (namespace, slot, fragment) in self.unsent.drain(..) {
             let Some(primary) = view.map.slot(slot).primary.filter(|it| *it != view.me) else {
                 continue;
             };

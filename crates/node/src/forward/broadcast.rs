@@ -41,8 +41,6 @@ pub(crate) fn requests(
     let is_pause = id == CommandId::Client && (args.is(1, "pause") || args.is(1, "unpause"));
     let is_query = matches!(id, CommandId::SlowLog | CommandId::CommandLog) && !args.is(1, "help")
         || id == CommandId::Cluster && args.is(1, "each-node") && state.record.is_internal();
-    let is_config_set =
-        id == CommandId::Config && args.is(1, "set") && view.map.node_below(3).is_some();
     let needs_counts = match queue {
         _ if state.is_cluster_view || state.is_sentinel => false,
         Some(queue) => id == CommandId::Exec && queue.iter().any(counts_keys),
@@ -68,8 +66,6 @@ pub(crate) fn requests(
         (encode_args(&[b"INFO", b"own-writers"]), Subject::Settings)
     } else if (is_pause || is_query) && queue.is_none() {
         (encode_command(args), Subject::Settings)
-    } else if is_config_set && queue.is_none() {
-        (encode_args(&commands::shared_config_set(args)?), Subject::Settings)
     } else {
         return None;
     };

@@ -33,8 +33,6 @@ use crate::input::footprint;
 pub(crate) struct Placement<'a> {
     pub(crate) locator: Locator<'a>,
     pub(crate) primary_of: &'a dyn Fn(Slot) -> Option<Member>,
-    /// The feature version that all members support.
-    pub(crate) feature_version: u16,
 }
 
 impl Placement<'_> {
@@ -165,14 +163,7 @@ impl MultiStepCommand {
         state: &ConnectionState,
         locator: Locator<'_>,
     ) -> Result<(Self, Next), Failure> {
-        let feature_version =
-            locator.node.latest_view.get().map_or(3, |it| it.map.feature_version());
-        Self::begin_batches(
-            id,
-            args,
-            state,
-            Placement { locator, primary_of: &|_| None, feature_version },
-        )
+        Self::begin_batches(id, args, state, Placement { locator, primary_of: &|_| None })
     }
 
     fn begin_batches(

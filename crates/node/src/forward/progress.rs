@@ -52,7 +52,7 @@ impl Replies<'_> {
                     }
                 },
             );
-            if state.messaging.is_some() && view.map.has_records() {
+            if state.messaging.is_some() {
                 probes::send(queue.take_probe(now), view, shards);
             }
             let Some(round) = self.queue.insert(queue).take_finished_round() else { return };

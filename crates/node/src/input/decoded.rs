@@ -18,7 +18,6 @@ use ringhold_wire::resp::table::CommandId;
 use super::{ConnectionInput, Entry, EntryKind, Input};
 use crate::authorize::http::{AccessError, namespace_of};
 use crate::connection::{ConnectionState, Disposition};
-use crate::layout::{Features, needs_features};
 use crate::state::NodeState;
 
 /// A request as the decoder has left it, at its place in its connection's pipeline.
@@ -273,14 +272,13 @@ impl<'a> Decoded<'a> {
     /// Returns whether it is a command that runs now, uses only its first key, and needs nothing of
     /// its connection but the database and the protocol version.
     #[inline]
-    pub(crate) fn is_self_contained(self, state: &ConnectionState, node: &NodeState) -> bool {
+    pub(crate) fn is_self_contained(self, state: &ConnectionState) -> bool {
         let EntryKind::Resp { command: Some(id), ref args, namespace, .. } = self.entry.kind else {
             return false;
         };
         id.is_self_contained(args.len())
             && namespace == state.namespace
             && state.transaction.is_none()
-            && (node.layouts().has_features(Features::Enabled) || !needs_features(id.command()))
     }
 
     /// Returns what becomes of the connection after a request that no handler here has seen.

@@ -7,7 +7,6 @@ use ringhold_wire::resp::table::{Command, CommandId, KeySpec, ReturnsValue, Rout
 
 use crate::connection::locator::Locator;
 use crate::connection::transaction::Queue;
-use crate::layout::{Features, needs_features};
 
 /// The data that a request touches.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -153,8 +152,7 @@ pub(crate) fn scope_of_queue(
 /// Returns whether a cluster refuses a command. `commands::layout` then produces the error.
 #[inline]
 pub(crate) fn is_refused_in_cluster(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> bool {
-    locator.node.layouts().has_features(Features::Lacking) && needs_features(id.command())
-        || needs_single(id, args, locator) && !locator.is_atomic()
+    needs_single(id, args, locator) && !locator.is_atomic()
 }
 
 #[inline]

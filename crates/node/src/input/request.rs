@@ -214,7 +214,7 @@ impl Footprint {
         }
         let key = request.key_hash();
         if let Some((id, args)) = request.command {
-            return match key.filter(|_| request.is_self_contained(state, request.node)) {
+            return match key.filter(|_| request.is_self_contained(state)) {
                 Some(at) => {
                     Self { scope: Scope::Slot(at.slot), is_write: id.command().is_write(), key }
                 }

@@ -1,5 +1,5 @@
 //! A member's part in layout changes: it derives the node's [`Rules`] from the map, votes, and
-//! converts namespaces while it is the only holder of data.
+//! proposes what its time as a standalone node has made necessary.
 //!
 //! The caller runs [`LayoutDriver::apply`] between batches whenever [`LayoutDriver::is_current`] is
 //! false, and before its shards see the map. While [`LayoutDriver::holds_back`] is true, the shards
@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ringhold_cluster::map::command::Command;
-use ringhold_cluster::map::layout::LayoutChange;
+use ringhold_cluster::map::layout::{CrossSlotRule, LayoutChange};
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::map::{Map, NamespaceRecord};
 use ringhold_shard::access::Access;
@@ -19,9 +19,8 @@ use ringhold_types::limits::DATABASES;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 
-use crate::commands::keys::conversion;
-use crate::commands::keys::keyspace::{ScanPosition, entries};
-use crate::layout::{Features, NamespaceRules, Rules};
+use crate::commands::keys::keyspace::entries;
+use crate::layout::{NamespaceRules, Rules};
 use crate::namespaces::configure;
 use crate::state::{BatchContext, NodeState};
 
@@ -41,12 +40,10 @@ pub struct Preset {
 /// An event for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Report {
-    /// The namespace will be converted when a second node joins.
-    WillConvert,
-    /// The namespace has become `single`.
-    Converted,
-    /// The namespace stays sharded, because an entry could not be moved.
-    NotConverted { reason: String },
+    /// The namespace will get full isolation when a second node joins.
+    WillIsolate,
+    /// The namespace has got full isolation.
+    Isolated,
 }
 
 /// The actions that a [`LayoutDriver`] requests.
@@ -57,34 +54,20 @@ pub struct LayoutOutput {
     pub reports: Vec<(NamespaceId, Report)>,
 }
 
-/// A conversion to `single` that the map does not show yet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Conversion {
-    Moving(ScanPosition),
-    /// An entry could not be moved, so the others return to their slots.
-    Reverting(ScanPosition),
-    /// All entries are in the home slot, and requests are served from there.
-    Moved {
-        is_eviction_turned_off: bool,
-    },
-}
-
 /// The layout state of one member.
 #[derive(Debug, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
 pub struct LayoutDriver {
     /// The rules that the node has.
     rules: Rules,
-    conversions: BTreeMap<NamespaceId, Conversion>,
+    /// The databases that the node serves as `single`, which the map does not show yet.
+    preset: Preset,
+    /// The namespaces that are frozen until the map allows their transactions across slots.
+    isolating: BTreeSet<NamespaceId>,
     /// Whether all namespaces are frozen because the node does not own its slots yet.
     is_suspended: bool,
-    /// Whether the node ran commands that need the features while it was standalone.
-    needs_upgrade: bool,
-    /// Whether the cluster will enable its newest feature version without delay.
-    pub(crate) is_new_cluster: bool,
     /// The version of each record with a vote, and when this member first saw it.
     votes: BTreeMap<NamespaceId, (MapIdx, Instant)>,
-    /// The namespaces for which [`Report::WillConvert`] has been issued.
+    /// The namespaces for which [`Report::WillIsolate`] has been issued.
     announced: BTreeSet<NamespaceId>,
     /// The commands that were last issued, and when.
     sent: (Vec<Command>, Instant),
@@ -101,35 +84,26 @@ impl LayoutDriver {
     /// Lets an empty standalone node serve.
     pub fn start_alone(&mut self, preset: &Preset) {
         self.is_suspended = false;
-        let moved = Conversion::Moved { is_eviction_turned_off: !preset.is_evicted };
-        self.conversions.extend(preset.databases.iter().map(|&id| (id, moved)));
+        self.preset = preset.clone();
     }
 
-    /// Lets the node serve as part of a cluster, and starts the conversions that its time alone has
-    /// made necessary. No batch may execute from this call until [`Self::apply`] has run.
+    /// Lets the node serve as part of a cluster, in which its scripts across slots keep working.
+    /// No batch may execute from this call until [`Self::apply`] has run.
     pub fn start_in_cluster(&mut self, map: &Map, node: &NodeState) {
-        (self.is_suspended, self.needs_upgrade) = (false, node.layouts().are_features_wanted());
-        for id in ids_of(map).filter(|&id| node.layouts().needs_single(id)) {
-            self.conversions.insert(id, Conversion::Moving(ScanPosition::START));
-        }
+        self.is_suspended = false;
+        self.isolating = ids_of(map).filter(|&id| node.layouts().needs_isolation(id)).collect();
     }
 
     /// Returns whether other nodes must not receive data yet.
     #[must_use]
-    pub fn holds_back(&self, map: &Map) -> bool {
-        !self.conversions.is_empty() || self.needs_upgrade && !map.is_upgraded()
-    }
-
-    /// Returns whether entries are being moved, so that [`Self::step`] should run again at once.
-    #[must_use]
-    pub fn is_moving(&self) -> bool {
-        self.conversions.values().any(|it| !matches!(it, Conversion::Moved { .. }))
+    pub fn holds_back(&self) -> bool {
+        !self.preset.databases.is_empty() || !self.isolating.is_empty()
     }
 
     /// Returns whether [`Self::step`] locks shards under `map`.
     #[must_use]
-    pub fn needs_shards(&self, map: &Map) -> bool {
-        self.is_moving() || map.layouts().any(|(_, record)| record.vote.is_some())
+    pub fn needs_shards(map: &Map) -> bool {
+        map.layouts().any(|(_, record)| record.vote.is_some())
     }
 
     /// Returns whether the node has the rules that follow from `map`.
@@ -169,29 +143,57 @@ impl LayoutDriver {
         shards: &Shards,
         now: Now,
     ) -> LayoutOutput {
-        let (map, ctx) = (&*view.map, BatchContext { shards, node, now });
         let mut out = LayoutOutput::default();
-        for id in ids_of(map) {
-            if node.layouts().needs_single(id) && self.announced.insert(id) {
-                out.reports.push((id, Report::WillConvert));
-            }
-        }
-        self.conversions.retain(|&id, conversion| {
-            !node.namespaces.is_deleted(id) && conversion.advance(id, view, ctx, &mut out)
-        });
-        if node.layouts().are_features_wanted() && !map.is_upgraded() {
-            out.commands.push(Command::Upgrade);
-        }
-        self.vote(view, ctx, &mut out);
+        self.isolate(view, node, &mut out);
+        self.store_preset(view, node, &mut out);
+        self.vote(view, BatchContext { shards, node, now }, &mut out);
         let is_repeated =
             out.commands == self.sent.0 && now.instant.since(self.sent.1) < RESEND_INTERVAL;
-        // An outdated leader could not decode the commands.
-        if is_repeated || self.rules.features == Features::Lacking {
+        if is_repeated {
             out.commands.clear();
         } else {
             self.sent = (out.commands.clone(), now.instant);
         }
         out
+    }
+
+    fn isolate(&mut self, view: &View, node: &NodeState, out: &mut LayoutOutput) {
+        let is_needed = |id: &NamespaceId| node.layouts().needs_isolation(*id);
+        for id in ids_of(&view.map).filter(is_needed) {
+            if view.is_standalone() && self.announced.insert(id) {
+                out.reports.push((id, Report::WillIsolate));
+            }
+        }
+        let ended = self.isolating.extract_if(.., |id| !is_needed(id));
+        let isolated = ended.filter(|&id| node.layouts().is_isolated(id));
+        out.reports.extend(isolated.map(|id| (id, Report::Isolated)));
+        let change = LayoutChange::CrossSlot { rule: CrossSlotRule::Isolate };
+        let command = |&namespace: &NamespaceId| Command::Layout { namespace, change };
+        out.commands.extend(self.isolating.iter().map(command));
+    }
+
+    fn store_preset(
+        &mut self,
+        View { map, me, .. }: &View,
+        node: &NodeState,
+        out: &mut LayoutOutput,
+    ) {
+        self.preset.databases.retain(|&id| map.home(id).is_none());
+        for &namespace in &self.preset.databases {
+            if !self.preset.is_evicted && map.namespaces().all(|(id, _)| id != namespace) {
+                let record = NamespaceRecord {
+                    name: node.namespaces.name_of(namespace).into(),
+                    ack: map.ack,
+                    default_ttl_ms: None,
+                    quota: None,
+                    is_evictable: false,
+                };
+                out.commands.push(Command::PutNamespace { record });
+            } else {
+                let change = LayoutChange::Converted { by: *me, as_of: map.idx };
+                out.commands.push(Command::Layout { namespace, change });
+            }
+        }
     }
 
     fn vote(&mut self, view: &View, ctx: BatchContext<'_>, out: &mut LayoutOutput) {
@@ -226,21 +228,15 @@ impl LayoutDriver {
             let is_frozen = record.vote.is_some();
             namespaces.insert(id, NamespaceRules { is_single, is_frozen, cross_slot });
         }
-        for (&id, conversion) in &self.conversions {
-            let rules = namespaces.entry(id).or_default();
-            rules.is_single = !matches!(conversion, Conversion::Reverting(_));
-            rules.is_frozen |= !matches!(conversion, Conversion::Moved { .. });
-        }
-        if self.is_suspended {
+        self.preset
+            .databases
+            .iter()
+            .for_each(|&id| namespaces.entry(id).or_default().is_single = true);
+        self.isolating.iter().for_each(|&id| namespaces.entry(id).or_default().is_frozen = true);
+        // No request runs under the map of an older release, so no other code has to expect one.
+        if self.is_suspended || map.needs_upgrade() {
             ids_of(map).for_each(|id| namespaces.entry(id).or_default().is_frozen = true);
         }
-        let features = match map.is_upgraded() {
-            true => Features::Enabled,
-            false if map.outdated_nodes().next().is_some() => Features::Lacking,
-            false => Features::Ready,
-        };
-        let has_transactions = map.has_records()
-            || (self.is_new_cluster || map.is_new_cluster(4)) && map.node_below(3).is_none();
         let colocations = match map.colocations() {
             same if *same == *self.rules.colocations => Arc::clone(&self.rules.colocations),
             changed => Arc::new(changed.clone()),
@@ -251,57 +247,7 @@ impl LayoutDriver {
             .keys()
             .chain(caching.keys())
             .for_each(|&id| _ = namespaces.entry(id).or_default());
-        Rules { namespaces, features, has_transactions, colocations, caching }
-    }
-}
-
-impl Conversion {
-    /// Takes the next step. Returns false once the conversion is over.
-    fn advance(
-        &mut self,
-        namespace: NamespaceId,
-        View { map, me, .. }: &View,
-        ctx: BatchContext<'_>,
-        out: &mut LayoutOutput,
-    ) -> bool {
-        match *self {
-            Self::Moving(from) => match conversion::step(namespace, from, ctx) {
-                Ok(Some(next)) => *self = Self::Moving(next),
-                Ok(None) => {
-                    // The namespace may be a cache that relies on eviction.
-                    *self = Self::Moved { is_eviction_turned_off: false };
-                    out.reports.push((namespace, Report::Converted));
-                }
-                Err(failure) => {
-                    *self = Self::Reverting(ScanPosition::START);
-                    let reason = failure.text.to_string();
-                    out.reports.push((namespace, Report::NotConverted { reason }));
-                }
-            },
-            Self::Reverting(from) => match conversion::step(namespace, from, ctx) {
-                Ok(Some(next)) => *self = Self::Reverting(next),
-                Ok(None) => return false,
-                // These entries have been moved before, so only memory in flight can be lacking.
-                Err(_) => {}
-            },
-            Self::Moved { .. } if map.home(namespace).is_some() => return false,
-            Self::Moved { is_eviction_turned_off } => {
-                if is_eviction_turned_off && map.namespaces().all(|(id, _)| id != namespace) {
-                    let record = NamespaceRecord {
-                        name: ctx.node.namespaces.name_of(namespace).into(),
-                        ack: map.ack,
-                        default_ttl_ms: None,
-                        quota: None,
-                        is_evictable: false,
-                    };
-                    out.commands.push(Command::PutNamespace { record });
-                } else {
-                    let change = LayoutChange::Converted { by: *me, as_of: map.idx };
-                    out.commands.push(Command::Layout { namespace, change });
-                }
-            }
-        }
-        true
+        Rules { namespaces, colocations, caching }
     }
 }
 

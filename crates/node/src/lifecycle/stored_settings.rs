@@ -104,8 +104,6 @@ impl StoredSettings {
         }
         let memory = node.budget.limit();
         unstored.retain(|name, value| match &**name {
-            // Storing the value after the upgrade could undo a later change on another node.
-            _ if map.node_below(3).is_some() => false,
             MEMORY => map.assigned_memory(me.node) != Some(memory),
             _ => !map.has_config(&[(std::sync::Arc::clone(name), value.clone())].into()),
         });

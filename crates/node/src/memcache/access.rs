@@ -11,7 +11,6 @@ use crate::auth::{Denial, KeyAccess, LoginError, Permission, Target, User};
 use crate::commands::CommandResult;
 use crate::connection::ConnectionState;
 use crate::input::memcache::key_of;
-use crate::layout::Features;
 use crate::state::NodeState;
 
 /// The only SASL mechanism (RFC 4616).
@@ -20,10 +19,6 @@ pub(super) const MECHANISM: &str = "PLAIN";
 const NOT_LOGGED_IN: Failure = Failure::text(
     "NOAUTH log in first, with SASL PLAIN or by setting any key to the user, a space and the \
      password",
-);
-const UPGRADE_NEEDED: Failure = Failure::text(
-    "ERR the memcached protocol is unavailable while a node of the cluster runs an older release: \
-     upgrade or remove that node",
 );
 
 /// Returns the RESP commands whose permissions `operation` needs. Statistics count the first.
@@ -133,9 +128,6 @@ pub(crate) fn admit(
     }
     if let Some(user) = state.login.user().filter(|_| !commands.is_empty()) {
         node.users.count_requests(user, 1);
-    }
-    if operation.is_keyed() && node.layouts().has_features(Features::Lacking) {
-        return Err(UPGRADE_NEEDED);
     }
     Ok(())
 }

@@ -50,11 +50,11 @@ pub struct Origin {
     /// Peer addresses of the other nodes.
     pub peers: Vec<Arc<str>>,
     pub slots: Vec<SavedSlot>,
-    /// The namespaces that must become `single` when a second node joins.
-    pub needs_single: Vec<NamespaceId>,
+    /// The namespaces that must get full isolation when a second node joins.
+    pub spanned: Vec<NamespaceId>,
 }
 
-encoded_struct!(Origin { cluster, cluster_incarnation, member, peers, slots, needs_single });
+encoded_struct!(Origin { cluster, cluster_incarnation, member, peers, slots, spanned });
 
 /// A namespace, which precedes its pages.
 #[derive(Clone, Debug, PartialEq, Eq)]

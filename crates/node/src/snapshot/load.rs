@@ -70,8 +70,8 @@ pub struct Load<R> {
     purpose: Purpose,
     slots: SlotSet,
     pub counts: LoadCounts,
-    /// See [`super::file::Origin::needs_single`].
-    pub needs_single: Vec<NamespaceId>,
+    /// See [`super::file::Origin::spanned`].
+    pub spanned: Vec<NamespaceId>,
 }
 
 /// The numbers of entries by their outcome.
@@ -120,7 +120,7 @@ impl<R: Read> Load<R> {
             purpose: request.purpose,
             slots,
             counts: LoadCounts::default(),
-            needs_single: origin.needs_single,
+            spanned: origin.spanned,
         })
     }
 

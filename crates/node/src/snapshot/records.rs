@@ -1,8 +1,7 @@
 //! The [records of clients](ringhold_shard::client_records) in a snapshot, which keep a request
 //! that is repeated after a planned restart from running again.
 //!
-//! A lone node enables no feature version, and must be able to return to the previous release. Each
-//! record therefore has the form of a manifest with one field, which that release ignores.
+//! Each record has the form of a manifest with one field, which a reader of entries ignores.
 
 use std::sync::Arc;
 

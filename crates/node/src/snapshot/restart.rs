@@ -57,12 +57,12 @@ impl WarmRestart {
     /// Returns the next step, given the view that the shards have applied.
     pub fn poll(&mut self, View { map, me, .. }: &View) -> RestartStep {
         let propose = |change| RestartStep::Propose(Command::Snapshot { by: *me, change });
+        // The snapshot must stay valid for the previous release, in case this process has to exit.
+        if map.needs_upgrade() {
+            return RestartStep::Wait;
+        }
         if map.saves_snapshots(me.node) != self.is_saving {
-            // An outdated leader could not decode the command.
-            return match map.outdated_nodes().next() {
-                Some(_) => RestartStep::Wait,
-                None => propose(SnapshotChange::Set { is_saving: self.is_saving }),
-            };
+            return propose(SnapshotChange::Set { is_saving: self.is_saving });
         }
         let is_predecessor = |member: &Member| member.node == me.node && member != me;
         let configs = || map.configs().map(|(config, _)| config);

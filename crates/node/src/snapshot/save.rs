@@ -28,9 +28,6 @@ pub struct FinalState<'a> {
     shards: Vec<WriteGuard<'a>>,
     node: &'a NodeState,
     origin: Origin,
-    /// Whether the node has feature version 3. Without it, the ids that the Rust client adds by
-    /// itself are left out, because they would keep release 0.1.0 from reading the file.
-    has_records: bool,
     encoding: Encoding,
 }
 
@@ -58,21 +55,15 @@ impl<'a> FinalState<'a> {
             member: view.me,
             peers: peers.take(PEERS_MAX).collect(),
             slots,
-            needs_single: node
+            spanned: node
                 .namespaces
                 .all()
                 .iter()
                 .map(|it| it.id)
-                .filter(|id| node.layouts().needs_single(*id))
+                .filter(|id| node.layouts().needs_isolation(*id))
                 .collect(),
         };
-        Self {
-            shards,
-            node,
-            origin,
-            has_records: view.map.has_records(),
-            encoding: Encoding::of(&view.map),
-        }
+        Self { shards, node, origin, encoding: Encoding::of(&view.map) }
     }
 
     /// Returns the number of entries in the snapshot, including expired ones that it leaves out.
@@ -107,10 +98,8 @@ impl<'a> FinalState<'a> {
         let wall_ms = self.node.clock.wall(now).unix().0;
         // The records precede the manifest, because the previous release uses the last one.
         for (slot, id, record) in self.shards.iter().flat_map(|it| it.client_records()) {
-            if self.has_records || id.has_fingerprint() {
-                let record = SavedRecord::new(slot, wall_ms, id, record);
-                file.block(MANIFEST, &record.to_manifest())?;
-            }
+            let record = SavedRecord::new(slot, wall_ms, id, record);
+            file.block(MANIFEST, &record.to_manifest())?;
         }
         manifest.map_or(Ok(()), |json| file.manifest(json))?;
         // The intents come first, because they keep the entries of their slots from expiring.

@@ -132,16 +132,13 @@ impl Schedule {
                     .slots_where(|it| it.isr.iter().any(is_running))
                     .iter()
                     .any(|it| intact.contains(it)));
-        !self.has_survivor && map.node_below(3).is_none()
+        !self.has_survivor
     }
 
     /// Returns the next step. `now` has the wall time.
     pub fn poll(&mut self, view: &View, directory: Directory, now: Now) -> ScheduleStep {
         let (map, backups) = (&view.map, view.map.backups());
         let after = backups.begun_count;
-        if map.node_below(3).is_some() {
-            return ScheduleStep::Wait;
-        }
         self.follow_early(backups, now.instant);
         if backups.directories.get(&view.me) != Some(&directory) {
             return ScheduleStep::Propose(BackupChange::Announce { directory });

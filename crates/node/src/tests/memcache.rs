@@ -12,7 +12,6 @@ use super::{World, send_all};
 use crate::commands::write_fault;
 use crate::connection::Disposition;
 use crate::dispatch::forwarded::copy_output;
-use crate::layout::{Features, Rules};
 use crate::session::Session;
 use crate::state::DisabledCommands;
 
@@ -229,7 +228,7 @@ fn binary_client_logs_in_with_sasl_plain() {
 }
 
 #[test]
-fn disabled_commands_and_older_members_refuse_requests() {
+fn disabled_commands_refuse_requests() {
     let world = &mut connect(false);
     world.node.disabled_commands = DisabledCommands::of(&["flushdb".into(), "set".into()]).unwrap();
     check(
@@ -237,8 +236,6 @@ fn disabled_commands_and_older_members_refuse_requests() {
         "flush_all; ms k 1; v; mg k",
         "SERVER_ERROR disabled…; SERVER_ERROR disabled…; EN",
     );
-    world.node.layouts().set(Rules { features: Features::Lacking, ..Rules::default() });
-    check(world, "get k; version", "SERVER_ERROR the memcached protocol is unavail…; VERSION 1.6…");
 }
 
 #[test]

@@ -34,7 +34,6 @@ enum Event {
 struct Cluster {
     world: World,
     client: ConnectionState,
-    feature_version: u16,
     /// Bytes of all requests and replies.
     moved_len: usize,
 }
@@ -65,8 +64,7 @@ impl Cluster {
         let mut world = World::resp();
         let record = Arc::new(ClientEntry::new(0, "a:1".into(), "b:2".into(), world.now.unix()));
         world.one.0 = Session::internal(Arc::clone(&record), NamespaceId::DEFAULT);
-        let mut cluster =
-            Self { world, client: ConnectionState::new(record), feature_version: 3, moved_len: 0 };
+        let mut cluster = Self { world, client: ConnectionState::new(record), moved_len: 0 };
         cluster.run_concurrent(commands);
         cluster
     }
@@ -87,11 +85,8 @@ impl Cluster {
             &|slot: Slot| Some(Member { node: NodeId(slot.number().into()), ..Member::default() });
         let queue = queue_of(line);
         let (id, args) = queue.iter().next().expect("the line has a command");
-        let placement = Placement {
-            locator: Locator::of(&self.world.node, &self.client),
-            primary_of,
-            feature_version: self.feature_version,
-        };
+        let placement =
+            Placement { locator: Locator::of(&self.world.node, &self.client), primary_of };
         let (mut multi_step, mut next) =
             match MultiStepCommand::begin(id, args, &self.client, placement) {
                 Ok(begun) => begun,
@@ -358,7 +353,6 @@ fn set_operations_across_nodes_reply_as_on_one_node() {
         };
         let sources = [(); 3].map(|()| keys[usize::try_from(prng.below(bound)).unwrap()]);
         let line = command.replace('@', &sources.join(" "));
-        cluster.feature_version = if round % 4 == 0 { 2 } else { 3 };
         assert!(cluster.run(&line, &[]) == cluster.run_concurrent(&line), "{line}");
     }
 }

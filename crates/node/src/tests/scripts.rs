@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
+use ringhold_cluster::map::layout::CrossSlotRule;
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_request::output::Output;
@@ -14,6 +15,7 @@ use ringhold_wire::resp::table::COMMANDS;
 
 use super::World;
 use crate::encoding::encode_args;
+use crate::layout::{NamespaceRules, Rules};
 
 /// Limits that are reached quickly.
 const SMALL: Limits = Limits { work_max: 2_000_000, heap_len_max: 32 << 20 };
@@ -330,11 +332,14 @@ fn panic_in_a_command_is_not_caught_by_the_script() {
 #[test]
 fn lone_node_allows_undeclared_keys_and_notes_them() {
     let mut world = World::resp();
+    let rules = NamespaceRules { cross_slot: CrossSlotRule::Split, ..NamespaceRules::default() };
+    let namespaces = [(NamespaceId::DEFAULT, rules)].into();
+    world.node.namespaces.set_rules(Rules { namespaces, ..Rules::default() });
     world.check_eval("return redis.call('set', '{k}2', 1)", "+OK");
-    assert!(!world.node.layouts().needs_single(NamespaceId::DEFAULT));
+    assert!(!world.node.layouts().needs_isolation(NamespaceId::DEFAULT));
     let code = "for i = 1, 50 do redis.call('incr', i) end return #redis.call('keys', '*')";
     assert_eq!(world.eval(code), ":51");
-    assert!(world.node.layouts().needs_single(NamespaceId::DEFAULT));
+    assert!(world.node.layouts().needs_isolation(NamespaceId::DEFAULT));
     let transaction = format!("MULTI\r\nEVAL \"{code}\" 0\r\nGET 7\r\nEXEC\r\n");
     assert_eq!(world.exchange(transaction.as_bytes()), "+OK +QUEUED +QUEUED *2 :51 $1 2");
 }

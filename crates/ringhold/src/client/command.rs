@@ -135,8 +135,8 @@ impl Client {
     /// Runs Redis commands as one transaction, like `MULTI` and `EXEC`, and returns their replies.
     ///
     /// The keys may be on any nodes. No other client sees a part of the transaction, and a retry
-    /// does not repeat it. In a namespace that splits transactions, as all do until an upgrade from
-    /// 0.1.0 is complete, that holds only for keys of one slot.
+    /// does not repeat it. In a namespace that splits transactions, that holds only for keys of
+    /// one slot.
     ///
     /// As in Redis, a command that fails gives a [`Reply::Error`], and the others still take
     /// effect. Use a script for writes that depend on a read.

@@ -18,7 +18,7 @@ pub(crate) use waiting_room::WaitingRoom;
 
 use super::status::OtherVersion;
 use super::surveyor::{Report, Surveyor};
-use super::{ClusterError, Patience, StartContext};
+use super::{ClusterError, MembershipEnd, Patience, StartContext};
 use crate::clock::boot_time;
 use crate::peer::rejection::Rejection;
 
@@ -74,8 +74,8 @@ impl fmt::Display for Unreachable {
 ///
 /// # Errors
 ///
-/// [`ClusterError`] if the wait was given up, a seed has another secret or protocol version, or a
-/// system call failed.
+/// [`ClusterError`] if the wait was given up, a seed has another secret or protocol version, a
+/// member is too old, or a system call failed.
 pub(super) fn discover(
     params: DiscoveryParams,
     listener: Option<&TcpListener>,
@@ -122,9 +122,13 @@ pub(super) fn discover(
             unreachable = Some(tried);
         }
         let describe = |tried: &Unreachable| describe(discovery.obstacle(), tried);
-        if !patience.keeps_waiting(|| unreachable.as_ref().map(describe)) {
+        let is_final = matches!(discovery.obstacle(), Obstacle::Outdated { .. });
+        if is_final || !patience.keeps_waiting(|| unreachable.as_ref().map(describe)) {
             return Err(match discovery.obstacle() {
                 Obstacle::SilentPeers { addresses } => cut_off(addresses),
+                Obstacle::Outdated { node } => {
+                    ClusterError::Ended(MembershipEnd::outdated(node).into())
+                }
                 Obstacle::NoCluster | Obstacle::TooFewNodes { .. } => ClusterError::Unreachable(
                     unreachable.unwrap_or(Unreachable { tried: Vec::new() }),
                 ),
@@ -141,6 +145,7 @@ fn describe(obstacle: &Obstacle, tried: &Unreachable) -> String {
     match obstacle {
         Obstacle::NoCluster => tried.to_string(),
         Obstacle::SilentPeers { addresses } => cut_off(addresses).to_string(),
+        Obstacle::Outdated { node } => MembershipEnd::outdated(node).to_string(),
         Obstacle::TooFewNodes { present, expected } => format!(
             "bootstrap-expect: {present} of {expected} nodes are up ({}): start the others, or \
              check that --join leads to them",

@@ -6,7 +6,6 @@
 //! the node is standalone and has no peer connections, the loop runs every 100 ms and accesses no
 //! shard.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -19,7 +18,6 @@ use ringhold_cluster::failover::busy::{Activity, BUSY_AFTER};
 use ringhold_cluster::map::takeover::Replicas;
 use ringhold_cluster::meta::check::Violation;
 use ringhold_membership::controller::Sender;
-use ringhold_membership::handshake::HandshakeError;
 use ringhold_membership::leave::is_released;
 use ringhold_membership::peers::{Channel, Lane, RECALL_ACCEPTED, Recall};
 use ringhold_membership::{Input, MemberMachine, Output, Rejoin};
@@ -41,7 +39,6 @@ use crate::peer::connection::LONG_FRAME_LEN;
 use crate::peer::connections::{Change, Connections, DIAL_TIMEOUT, WAKER};
 use crate::peer::dns::Resolver;
 use crate::peer::reader::Link;
-use crate::peer::rejection::Rejection;
 use crate::peer::security::PeerSecurity;
 use crate::process::thread_status;
 use crate::shared::Shared;
@@ -98,9 +95,6 @@ pub(super) struct MemberLoop {
     machine: MemberMachine,
     shards: ShardDriver,
     connections: Connections,
-    security: Arc<PeerSecurity>,
-    /// The connections that are in plain text because the peer claims to run an older release.
-    downgraded: BTreeSet<u64>,
     /// `None` if the node has no data directory.
     writer: Option<Writer>,
     names: Resolver,
@@ -168,9 +162,7 @@ impl MemberLoop {
         let member = Self {
             surveyor: Surveyor::new(Arc::clone(&init.security), Arc::clone(&waker)),
             other_cluster_logged_at: None,
-            connections: Connections::new(init.listener, registry, Arc::clone(&init.security))?,
-            security: init.security,
-            downgraded: BTreeSet::new(),
+            connections: Connections::new(init.listener, registry, init.security)?,
             names: Resolver::new(Arc::clone(&waker)),
             poll,
             machine: init.machine.with_clock(Arc::clone(&init.shared.node.clock)),
@@ -223,7 +215,7 @@ impl MemberLoop {
     fn run_once(&mut self, events: &mut Events) -> Result<(), Exit> {
         let idle_until = self.machine.controller().idle_until();
         let due = self.next_tick.max(idle_until.unwrap_or_default()).min(self.next_transfer);
-        let wait = match self.connections.has_more() || self.shards.is_converting() {
+        let wait = match self.connections.has_more() {
             true => Duration::ZERO,
             false => due.since(self.clock.now().instant),
         };
@@ -272,8 +264,6 @@ impl MemberLoop {
         }
         if is_tick_due {
             self.tick(now);
-        } else if self.shards.is_converting() {
-            self.tick_shards(now);
         }
         self.transfer(now);
         self.handle_outputs(now)?;
@@ -294,9 +284,6 @@ impl MemberLoop {
     fn read_frames(&mut self) {
         let (machine, shards) = (&mut self.machine, &mut self.shards);
         self.connections.read(|connection, buffer, range| {
-            if self.downgraded.contains(&connection) && machine.can_peer_encrypt(connection) {
-                return;
-            }
             if range.len() >= LONG_FRAME_LEN
                 && let Some(from) = machine.replication_sender(connection)
             {
@@ -305,30 +292,6 @@ impl MemberLoop {
             let input = Input::Received { connection, frame: &buffer[range] };
             step(machine, &mut self.clock, input, shards, &mut self.outputs);
         });
-        self.reject_impostors();
-    }
-
-    /// Closes plain connections with members that can encrypt. An attacker could obtain one by
-    /// relaying the handshake of an older node.
-    fn reject_impostors(&mut self) {
-        for connection in self.downgraded.extract_if(.., |it| self.machine.can_peer_encrypt(*it)) {
-            self.connections.reject(connection, &Rejection::Handshake(HandshakeError::Unencrypted));
-        }
-    }
-
-    /// Allows plain text for as long as a node of an older release may need it.
-    fn review_plain_text(&mut self) {
-        self.downgraded.retain(|it| self.connections.is_downgraded(*it));
-        let (me, map) = (self.machine.controller().me(), self.machine.controller().map());
-        if me.is_none() || !self.security.follows_map() {
-            return;
-        }
-        // A node that has crashed may restart with its old release.
-        let mut expected = map.nodes().filter(|(_, it)| it.is_alive || !it.state.is_draining());
-        let has_old_node = !map.is_upgraded() && expected.any(|(_, it)| it.announced.is_outdated());
-        // The first node to be upgraded may bootstrap before its older cluster recalls it.
-        let may_be_recalled = self.may_accept_recall && map.nodes().count() == 1;
-        self.security.note_members(!has_old_node && !may_be_recalled);
     }
 
     fn tick_shards(&mut self, now: Now) {
@@ -340,16 +303,6 @@ impl MemberLoop {
     /// Reports opened, refused, accepted and closed connections to the machine.
     fn report_connection_changes(&mut self, now: Now) {
         for (connection, change) in self.connections.changes() {
-            if matches!(change, Change::Opened | Change::Accepted)
-                && self.connections.is_downgraded(connection)
-                && self.security.follows_map()
-            {
-                self.downgraded.insert(connection);
-                if self.machine.can_peer_encrypt(connection) {
-                    self.reject_impostors();
-                    continue;
-                }
-            }
             self.reachability = match (change, self.reachability) {
                 (Change::Accepted, _) => Reachability::Reached,
                 (Change::Opened, Reachability::Unknown) => Reachability::NotSince(now.instant),
@@ -369,7 +322,6 @@ impl MemberLoop {
         let is_standalone = self.shards.is_settled_alone(self.machine.controller().map())
             && self.connections.is_empty();
         self.next_tick = now.instant.after(if is_standalone { TICK_STANDALONE } else { TICK });
-        self.review_plain_text();
         self.connections.tick(now.instant);
         let activity = self.observe_activity(now.instant);
         for Link { from, lane, .. } in self.connections.heard() {
@@ -655,6 +607,9 @@ impl MemberLoop {
             Output::NameTaken => {
                 let name = self.shared.node.name.clone();
                 return Err(Exit::End(MembershipEnd::NameTaken { name }));
+            }
+            Output::Outdated { name } => {
+                return Err(Exit::End(MembershipEnd::outdated(name.as_str())));
             }
             Output::Superseded => return Err(self.superseded()),
         }

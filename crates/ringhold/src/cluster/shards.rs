@@ -95,11 +95,6 @@ impl ShardDriver {
         self.locking.applier.iter_mut().for_each(Applier::submit);
     }
 
-    /// Returns whether [`Self::tick`] should run again at once.
-    pub(super) fn is_converting(&self) -> bool {
-        self.lifecycle.is_converting() && !self.is_busy
-    }
-
     pub(super) fn is_standalone(&self) -> bool {
         self.lifecycle.is_standalone()
     }
@@ -268,18 +263,13 @@ fn publish(shared: &Shared, now: Now, view: &Arc<View>) {
 
 fn log(name: &str, report: &Report) {
     match report {
-        Report::WillConvert => tracing::info!(
-            "namespace {name} ran a script or a move across slots, so it will get the single \
-             layout when a second node joins: see docs/guide/namespaces.md"
+        Report::WillIsolate => tracing::info!(
+            "namespace {name} ran a script or a move across slots, so it will get transactions \
+             across slots when a second node joins: see docs/guide/namespaces.md"
         ),
-        Report::Converted => tracing::warn!(
-            "namespace {name} now has the single layout, because it ran a script or a move across \
-             slots: it is replicated, but limited to the memory of one node"
-        ),
-        Report::NotConverted { reason } => tracing::error!(
-            "namespace {name} stays sharded, so its scripts and moves across slots will fail: \
-             empty it and run `ringhold ns update {name} --layout single` (moving an entry failed \
-             with: {reason})"
+        Report::Isolated => tracing::warn!(
+            "namespace {name} now has cross_slot_transactions=allow and isolation=full, because it \
+             ran a script or a move across slots: see docs/guide/transactions.md for the cost"
         ),
     }
 }

@@ -198,6 +198,7 @@ impl Startup {
         let own = recovered.as_ref().and_then(|recovered| recovered.map.as_ref());
         let map = found.as_ref().map(|found| &found.map).or(own);
         map.inspect(|map| log_overridden_flags(settings, map));
+        map.inspect(|map| log_outdated_members(settings, map));
         let hash_seed = match (map, &recovered) {
             (Some(map), _) => map.hash_seed,
             (None, Some(_)) => return Err(ClusterError::Unknown),
@@ -438,6 +439,17 @@ fn log_overridden_flags(settings: &Settings, map: &Map) {
     }
     for (name, value) in &map.config().values {
         tracing::info!("the cluster has stored {name}={value}, which takes precedence over flags");
+    }
+}
+
+/// Names the members that keep the cluster below the oldest feature version of this release.
+fn log_outdated_members(settings: &Settings, map: &Map) {
+    let others = map.nodes().filter(|(_, it)| it.is_alive && it.name.as_str() != settings.node);
+    for (_, NodeRecord { name, .. }) in others.filter(|(_, it)| it.announced.is_outdated()) {
+        tracing::warn!(
+            "node {name} last ran a release before 0.3.0, so no key is served until it has \
+             restarted with this release or is declared dead: start it, or remove it"
+        );
     }
 }
 

@@ -51,8 +51,19 @@ pub enum MembershipEnd {
     },
     /// The node could not load its snapshot.
     Disk(io::Error),
-    /// A system call needed for peer connections failed.
+    /// A system call needed for peer connections failed, or a member runs a release that is too old.
     System(io::Error),
+}
+
+impl MembershipEnd {
+    /// Returns the refusal of a cluster in which `node` is too old for this release.
+    pub(super) fn outdated(node: &str) -> Self {
+        let text = format!(
+            "node {node} runs a release before 0.3.0, which cannot share a cluster with this one: \
+             upgrade all nodes to 0.3.0 first"
+        );
+        Self::System(io::Error::new(io::ErrorKind::Unsupported, text))
+    }
 }
 
 impl fmt::Display for MembershipEnd {
@@ -77,6 +88,7 @@ impl fmt::Display for MembershipEnd {
                  with --node"
             ),
             Self::Disk(error) => error.fmt(f),
+            Self::System(error) if error.kind() == io::ErrorKind::Unsupported => error.fmt(f),
             Self::System(error) => {
                 write!(f, "system error on the peer connections: {error}")
             }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 
-use super::api::backup::{announce_refill, read_pages, write_pages};
+use super::api::backup::{announce_refill, write_pages};
 use super::api::cut::{namespaces_of_cut, read_cut};
 use super::api::manifest::{apply_manifest, bad_manifest, read_manifest};
 use super::api::namespace_settings::{self, Omitted};
@@ -108,10 +108,6 @@ async fn execute(state: &State, request: Request) -> Result<Reply, Problem> {
         NamespaceRequest::IsEmpty => {
             let count = state.count_keys(id?).await.ok_or_else(Problem::not_served)?;
             Ok(json_reply(&(count == 0)))
-        }
-        NamespaceRequest::Read(cursor) => {
-            let cluster = state.view()?.map.cluster;
-            read_pages(state, id?, cluster.0, cursor.as_deref()).await
         }
         NamespaceRequest::Write { pages, parts, is_refill, existing } => {
             if is_refill {

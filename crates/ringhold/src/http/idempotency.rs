@@ -60,39 +60,33 @@ pub(super) fn mark_ignored(mut reply: Reply) -> Reply {
     reply
 }
 
+/// Adds the [`IdempotencyKey`] to a request that has one. Returns whether a key or an id is
+/// ignored, as in earlier releases, whose clients must keep working.
+///
+/// # Errors
+///
+/// The explanation of an invalid header.
+pub(super) fn accept_idempotency_key(parts: &mut Parts) -> Result<bool, &'static str> {
+    if parts.headers.get(HEADER).is_some_and(|it| SentId::parse(it.as_bytes()).is_none()) {
+        return Err("a request id is NAME.NUMBER, both in hexadecimal");
+    }
+    let (class, has_id) = (class_of(parts), parts.headers.contains_key(HEADER));
+    let mut values = parts.headers.get_all(KEY).into_iter().map(HeaderValue::as_bytes);
+    let Some(value) = values.next().filter(|_| !parts.method.is_safe()) else {
+        return Ok(has_id && !matches!(class, Class::Key | Class::Commands));
+    };
+    if class == Class::Emergency {
+        return Ok(true);
+    }
+    let key = if let [b'"', inner @ .., b'"'] = value { inner } else { value };
+    if values.next().is_some() || has_id || key.is_empty() {
+        return Err("send one Idempotency-Key with a unique text, and no Ringhold-Request");
+    }
+    parts.extensions.insert(IdempotencyKey(key.to_vec()));
+    Ok(false)
+}
+
 impl State {
-    /// Adds the [`IdempotencyKey`] to a request that has one. Returns whether a key or an id is
-    /// ignored, as in earlier releases, whose clients must keep working.
-    ///
-    /// # Errors
-    ///
-    /// The explanation of an invalid header.
-    pub(super) fn accept_idempotency_key(&self, parts: &mut Parts) -> Result<bool, &'static str> {
-        if parts.headers.get(HEADER).is_some_and(|it| SentId::parse(it.as_bytes()).is_none()) {
-            return Err("a request id is NAME.NUMBER, both in hexadecimal");
-        }
-        let (class, has_id) = (class_of(parts), parts.headers.contains_key(HEADER));
-        let mut values = parts.headers.get_all(KEY).into_iter().map(HeaderValue::as_bytes);
-        let Some(value) = values.next().filter(|_| !parts.method.is_safe()) else {
-            return Ok(has_id && !matches!(class, Class::Key | Class::Commands));
-        };
-        if class == Class::Emergency || !self.has_feature_version(3) {
-            return Ok(true);
-        }
-        let key = if let [b'"', inner @ .., b'"'] = value { inner } else { value };
-        if values.next().is_some() || has_id || key.is_empty() {
-            return Err("send one Idempotency-Key with a unique text, and no Ringhold-Request");
-        }
-        parts.extensions.insert(IdempotencyKey(key.to_vec()));
-        Ok(false)
-    }
-
-    /// Returns whether the node is alone, or its cluster has enabled feature `version`.
-    fn has_feature_version(&self, version: u16) -> bool {
-        !self.shared.shards.is_routed()
-            || self.shared.status.view().is_none_or(|it| it.map.feature_version() >= version)
-    }
-
     /// Returns the tag for the idempotency key of a `request`. A key is unique within its `scope`.
     pub(super) fn idempotency_tag(
         &self,

@@ -23,7 +23,9 @@ use super::api::operations::Operations;
 use super::backup_pace::Pacer;
 use super::dashboard;
 use super::idempotency::claim::handle_once;
-use super::idempotency::{IdempotencyKey, Presence, mark_ignored, needs_claim};
+use super::idempotency::{
+    IdempotencyKey, Presence, accept_idempotency_key, mark_ignored, needs_claim,
+};
 use super::local_dispatch::LocalDispatcher;
 use super::problem::Problem;
 use super::query::Query;
@@ -192,8 +194,7 @@ async fn authenticate_and_route(
     if !parts.method.is_safe() {
         parts.extensions.insert(AuditedBody::default());
     }
-    let is_ignored = state
-        .accept_idempotency_key(parts)
+    let is_ignored = accept_idempotency_key(parts)
         .map_err(|detail| Problem::new(400, "bad-request-id", detail))?;
     if parts.extensions.get::<IdempotencyKey>().is_some() {
         return route_detached(state, parts.clone(), body).await;

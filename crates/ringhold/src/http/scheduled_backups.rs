@@ -86,7 +86,7 @@ impl Runner {
         let (shared, now) = (&self.state.shared, self.state.now().instant);
         let (node, config, is_alone) = (&shared.node, &shared.config, map.nodes().count() == 1);
         if !is_alone {
-            self.set_saved_entries(map.node_below(3).is_none());
+            self.set_saved_entries(true);
         }
         // After the load, only this process has the writes between the last backup and the stop.
         if !node.loading.is_active()

@@ -16,7 +16,7 @@ use mio::event::Event;
 use mio::net::{TcpListener, TcpStream};
 use mio::{Interest, Registry, Token, Waker};
 use parking_lot::Mutex;
-use ringhold_membership::handshake::{HandshakeError, Protection};
+use ringhold_membership::handshake::HandshakeError;
 use ringhold_types::id::Member;
 use ringhold_types::limits::NODES_MAX;
 use ringhold_types::time::Instant;
@@ -166,12 +166,6 @@ impl Connections {
     /// Takes the address of the last peer that was rejected for a wrong or missing secret.
     pub(crate) fn rejected_peer(&mut self) -> Option<SocketAddr> {
         self.rejected_peer.take()
-    }
-
-    /// Returns whether a connection is in plain text although this node could encrypt it.
-    pub(crate) fn is_downgraded(&self, connection: u64) -> bool {
-        let authenticated = self.authenticated.get(&connection);
-        authenticated.is_some_and(|it| it.agreement.protection == Protection::Plain)
     }
 
     /// Closes a connection whose peer is not trusted, and reports the reason.

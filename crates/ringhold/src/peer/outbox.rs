@@ -287,7 +287,7 @@ impl SharedOutbox {
             if lane.unstriped() == Lane::Data {
                 let delay = delays.entry(*to).or_default();
                 *delay = writer.measure_delay(now).max(*delay);
-                writer.sharing.review(now, &view.map);
+                writer.sharing.review(now);
             }
         }
         delays.into_iter().for_each(|(to, delay)| view.leases.set_send_delay(to, delay));

@@ -8,7 +8,6 @@ mod configs;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -43,11 +42,10 @@ pub(super) struct Credentials {
 #[derive(Debug, Default)]
 pub(crate) struct PeerSecurity {
     credentials: ArcSwap<Credentials>,
-    allow_plain_peers: Option<bool>,
+    /// Whether the secret is enough for a peer that offers less protection than this node.
+    allow_plain_peers: bool,
     /// Whether nodes without a secret or a certificate are accepted too.
     accepts_unsecured: bool,
-    /// Whether the cluster is known to have no node that needs plain text.
-    can_all_encrypt: AtomicBool,
     /// Dropping the sender stops the reloading thread.
     _stop: Option<SyncSender<()>>,
 }
@@ -84,9 +82,8 @@ impl PeerSecurity {
         let (stop, stopped) = sync_channel(0);
         let security = Arc::new(Self {
             credentials: ArcSwap::from_pointee(Credentials { secrets, certified }),
-            allow_plain_peers: config.allow_plain_peers,
+            allow_plain_peers: config.allow_plain_peers.unwrap_or(false),
             accepts_unsecured: config.allow_without.contains(&Safeguard::Secret),
-            can_all_encrypt: AtomicBool::new(false),
             _stop: Some(stop),
         });
         if reloader.secrets.is_some() || reloader.certificate.is_some() {
@@ -115,27 +112,11 @@ impl PeerSecurity {
             (None, true) => Protection::Secret,
             (None, false) => Protection::Plain,
         };
-        let is_upgrading =
-            offered == Protection::Secret && !self.can_all_encrypt.load(Ordering::Relaxed);
         // Without a secret, nothing would authenticate a peer that has no certificate.
-        let is_lenient = has_secret && self.allow_plain_peers.unwrap_or(is_upgrading);
+        let is_lenient = has_secret && self.allow_plain_peers;
         let required = if is_lenient { Protection::Plain } else { offered };
         let (secrets, accepts_unsecured) = (credentials.secrets.clone(), self.accepts_unsecured);
         Terms { secrets, offered, required, accepts_unsecured }
-    }
-
-    /// Returns whether plain text depends on the releases of the members.
-    pub(crate) fn follows_map(&self) -> bool {
-        self.allow_plain_peers.is_none()
-            && !self.accepts_unsecured
-            && !self.credentials.load().secrets[0].key().is_empty()
-    }
-
-    /// Records whether every node of the cluster can encrypt.
-    pub(crate) fn note_members(&self, can_all_encrypt: bool) {
-        if !self.can_all_encrypt.swap(can_all_encrypt, Ordering::Relaxed) && can_all_encrypt {
-            tracing::info!("all members encrypt peer traffic, so plain text is refused");
-        }
     }
 
     fn update(&self, change: impl FnOnce(&mut Credentials)) {

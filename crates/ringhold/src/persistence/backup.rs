@@ -61,8 +61,6 @@ pub enum NamespaceRequest {
     Update(Vec<u8>),
     /// Returns `true` or `false`.
     IsEmpty,
-    /// Returns the pages at a cursor.
-    Read(Option<String>),
     /// Writes pages.
     Write {
         /// A list of pages.

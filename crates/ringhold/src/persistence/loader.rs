@@ -68,7 +68,7 @@ impl Loader {
             restart: WarmRestart::new(is_saving),
             dir,
             incomplete: Vec::new(),
-            needs_single: Vec::new(),
+            spanned: Vec::new(),
             is_canceled: Arc::clone(&is_canceled),
         };
         let thread =
@@ -95,7 +95,7 @@ struct Task {
     dir: Option<SnapshotDir>,
     /// The snapshots of which an entry could not be loaded.
     incomplete: Vec<PathBuf>,
-    needs_single: Vec<NamespaceId>,
+    spanned: Vec<NamespaceId>,
     is_canceled: Arc<AtomicBool>,
 }
 
@@ -119,8 +119,8 @@ impl Task {
                 }
                 (RestartStep::Done, Some(dir)) => {
                     // Not earlier, because a conversion needs every slot to be served.
-                    for id in self.needs_single.iter().filter(|_| !self.shared.shards.is_routed()) {
-                        self.shared.node.layouts().note_needs_single(*id);
+                    for id in self.spanned.iter().filter(|_| !self.shared.shards.is_routed()) {
+                        self.shared.node.layouts().note_spanned(*id);
                     }
                     let view = self.await_resync(view);
                     if let Err(error) = dir.remove_obsolete(&view, &self.incomplete) {
@@ -172,7 +172,7 @@ impl Task {
             return Ok(());
         }
         self.restart.loaded(&slots);
-        self.needs_single.append(&mut load.needs_single);
+        self.spanned.append(&mut load.spanned);
         let LoadCounts { tally, dropped, relocated, .. } = load.counts;
         let (entries, expired, took) = (tally.written, tally.expired, progress.elapsed());
         info!(

@@ -123,8 +123,8 @@ pub struct NodeConfig {
     pub peer_tls_key_file: Option<PathBuf>,
     /// The PEM certificates of the authorities that sign peer certificates.
     pub peer_tls_ca_file: Option<PathBuf>,
-    /// Accept and dial nodes of a release that cannot encrypt peer traffic. `None` allows
-    /// them until all members of the cluster can.
+    /// Accept and dial peers that have the secret but no certificate or encryption, while a cluster
+    /// moves to mutual TLS. `None` means false.
     pub allow_plain_peers: Option<bool>,
     /// The protections that the node offers but does not require yet, so that a running cluster can
     /// be secured one node at a time. Default: none.

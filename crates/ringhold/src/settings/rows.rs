@@ -143,8 +143,8 @@ macro_rules! setting_rows {
             peer_tls_key_file: PathBuf, "path", "FILE" => peer_tls_key_file;
             /// The PEM certificates of the authorities that sign peer certificates
             peer_tls_ca_file: PathBuf, "path", "FILE" => peer_tls_ca_file;
-            /// Accept and dial nodes of a release that cannot encrypt peer traffic [default: until
-            /// all members of the cluster can]
+            /// Accept and dial peers that have the secret but no certificate or encryption, while a
+            /// cluster moves to mutual TLS [default: false]
             allow_plain_peers: bool, "switch", "true|false" => allow_plain_peers;
             /// While a running cluster is being secured, also accept peers without a `secret`, or
             /// clients without `tls` or a `password`

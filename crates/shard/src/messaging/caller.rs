@@ -3,9 +3,7 @@
 //! A forwarded request carries them in a leading `CLUSTER AS-CLIENT` command, so the primary
 //! registers the client under the same lock that it reads the key with.
 
-use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader, encoded_struct};
-
-use crate::intents;
+use ringhold_cluster::codec::encoded_struct;
 
 /// The client behind the current request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,41 +29,9 @@ pub struct Attempt {
     pub is_repeated: bool,
     /// Whether the command has already waited. A key of another type then counts as empty.
     pub has_slept: bool,
-    /// Only release 0.2.0 sends this. The attempt is declined, and its sender runs a transaction.
-    pub lock: Option<PriorityLock>,
 }
 
-/// Keeps the first key of a pop absent for one round of attempts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PriorityLock {
-    pub id: intents::AttemptId,
-    pub since_us: u64,
-}
-
-encoded_struct!(PriorityLock { id, since_us });
-
-// An attempt ends its caller, so one without a lock keeps the encoding of release 0.1.0.
-impl Encode for Attempt {
-    fn encode(&self, out: &mut Vec<u8>) {
-        self.id.encode(out);
-        self.since_us.encode(out);
-        self.is_repeated.encode(out);
-        self.has_slept.encode(out);
-        self.lock.inspect(|lock| lock.encode(out));
-    }
-}
-
-impl Decode for Attempt {
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(Self {
-            id: Decode::decode(reader)?,
-            since_us: Decode::decode(reader)?,
-            is_repeated: Decode::decode(reader)?,
-            has_slept: Decode::decode(reader)?,
-            lock: (!reader.is_empty()).then(|| Decode::decode(reader)).transpose()?,
-        })
-    }
-}
+encoded_struct!(Attempt { id, since_us, is_repeated, has_slept });
 
 /// Orders all attempts of one client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

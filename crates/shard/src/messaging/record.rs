@@ -54,7 +54,7 @@ pub(super) enum Record {
         target: u64,
         key: Option<Arc<[u8]>>,
     },
-    /// Like `Redirect`, for keys that share a message. Needs feature version 4.
+    /// Like `Redirect`, for keys that share a message.
     RedirectKeys {
         source: u64,
         target: u64,
@@ -81,14 +81,14 @@ pub(super) enum Record {
         deadline_us: Option<u64>,
         message: Message,
     },
-    /// The message of a plain `PUBLISH`, from feature version 4 on.
+    /// The message of a plain `PUBLISH`.
     Dated {
         /// The time on the cluster's clock from which the publisher may have had its reply.
         replied_us: u64,
         message: Message,
     },
     /// Stands for a message that has no subscriber at the recipient, as far as the sender knows. No
-    /// reply waits for it. Needs feature version 4.
+    /// reply waits for it.
     Omitted {
         /// The position in its slot, if it is the message of a transaction.
         positions: BTreeMap<Slot, Position>,

@@ -8,7 +8,6 @@ mod usage;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use ringhold_cluster::map::Map;
 use ringhold_cluster::replication::message::Stamp;
 use ringhold_request::client_request::{ClientRequestId, RELEASED, RETENTION, Tenant};
 use ringhold_store::shard::Shard;
@@ -186,24 +185,6 @@ impl ClientRecords {
     pub(super) fn clear(&mut self, slot: Slot) {
         let names = Vec::from_iter(self.rows_of(slot).map(|(name, _)| *name));
         names.into_iter().for_each(|name| self.remove(name));
-    }
-
-    /// Removes what an older member of `map` could not decode. A lone node may have made it.
-    pub(super) fn downgrade(&mut self, map: &Map, store: &Shard, now: Now) {
-        let is_missing =
-            |version| map.feature_version() < version && map.node_below(version).is_some();
-        if !is_missing(4) {
-            return;
-        }
-        let has_records = !is_missing(3);
-        let is_newer = |name: &Name, _: &mut Record| !has_records || name.2.is_some();
-        for (name, record) in Vec::from_iter(self.by_name.extract_if(.., is_newer)) {
-            self.count(name, -record.len().cast_signed());
-            if has_records {
-                let id = ClientRequestId { tenant: None, ..record.id(name) };
-                self.insert(record.slot, id, record.contents(), store, now);
-            }
-        }
     }
 
     /// Drops old records. A repeated request waits for busy members, so its record waits too.

@@ -129,7 +129,7 @@ pub enum Transition {
     Forget {
         id: AttemptId,
     },
-    /// Stores the messages of the operation. It needs feature version 4.
+    /// Stores the messages of the operation.
     Publish {
         publication: Publication,
     },

@@ -43,8 +43,6 @@ pub(super) struct Observer {
     /// The keys whose pushes in the open atomic batch have woken a waiter, and lack their source.
     pub(super) pushed: Vec<KeyId>,
     pub(super) expiry_cursor: Option<super::expiry_scan::Cursor>,
-    /// The namespace whose entries are only moving to other slots.
-    muted: Option<NamespaceId>,
 }
 
 #[derive(Debug)]
@@ -278,12 +276,9 @@ impl ShardLog {
 
     fn announce(&mut self, event: Event, key: Key<'_>) {
         let (namespace, slot) = (key.namespace, key.at.slot);
-        let Observer { broker: Some(broker), staged, muted, .. } = &mut self.observer else {
+        let Observer { broker: Some(broker), staged, .. } = &mut self.observer else {
             return;
         };
-        if *muted == Some(namespace) && matches!(event, SET | EXPIRE | DEL) {
-            return;
-        }
         if let Some(part) = &mut self.participation {
             let is_wanted = broker.active_events().has(event.0);
             return part
@@ -316,11 +311,6 @@ impl ShardState {
         while let Some(key) = self.log.observer.pushed.pop() {
             self.log.observer.broker.iter().for_each(|it| it.set_push_source(key, source));
         }
-    }
-
-    /// Suppresses the events for the writes of a layout conversion, or ends that.
-    pub fn mute_events(&mut self, namespace: Option<NamespaceId>) {
-        self.log.observer.muted = namespace;
     }
 
     /// Starts or ends a capture, and returns the previous one.

@@ -10,8 +10,7 @@ use ringhold_types::time::Now;
 use super::{Key, OrderingMode, ShardLog, ShardState};
 
 impl ShardState {
-    /// Applies `patch` to the string at `key`. Returns false if the key has been evicted. All
-    /// replicas must have feature version 2.
+    /// Applies `patch` to the string at `key`. Returns false if the key has been evicted.
     ///
     /// # Errors
     ///

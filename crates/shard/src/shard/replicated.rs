@@ -454,7 +454,6 @@ impl ShardState {
         let new = Arc::clone(&view);
         self.log.records.count_view();
         old.iter().for_each(|old| self.check_fence(old, &new, now.instant));
-        self.log.client_records.downgrade(&new.map, &self.store, now);
         self.with_replication(now, |replicas, store, out| {
             replicas.set_view(now.instant, view, store, out);
         });

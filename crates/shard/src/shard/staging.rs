@@ -64,7 +64,7 @@ impl Name {
     }
 }
 
-/// A replicated change to a staged value. It needs feature version 4.
+/// A replicated change to a staged value.
 #[derive(Debug)]
 pub(super) enum StagingChange {
     Add { name: Name, part: PartId, kind: u8, bytes: Arc<[u8]> },
@@ -330,7 +330,7 @@ impl ShardState {
     fn stable_config(&self, slot: Slot) -> Option<MapIdx> {
         let map = &self.replicas()?.view().map;
         let config = map.slot(slot);
-        (map.feature_version() >= 4 && config.transfer_targets.is_empty()).then_some(config.ver)
+        config.transfer_targets.is_empty().then_some(config.ver)
     }
 
     fn replicate_staging(&mut self, slot: Slot, now: Now, change: impl FnOnce() -> StagingChange) {
@@ -338,9 +338,7 @@ impl ShardState {
             clock_us: self.log.now_of(slot, now).unix_micros,
             version: *self.last_version_mut(slot),
         };
-        if self.replicas().is_some_and(|it| it.view().map.feature_version() >= 4)
-            && let OrderingMode::Replicated(replication) = &mut self.log.mode
-        {
+        if let OrderingMode::Replicated(replication) = &mut self.log.mode {
             replication.append_record(slot, stamp, |it| it.staging(&change().to_bytes()));
         }
     }

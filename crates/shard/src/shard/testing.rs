@@ -161,3 +161,13 @@ impl OtherShards for NoOthers {
         unreachable!("the node has one shard")
     }
 }
+
+/// Returns the map of a lone node whose release has feature `version`.
+#[must_use]
+pub fn map_of_release(name: &str, version: u16) -> Map {
+    let (cluster, settings) = (ClusterId(1), Settings::DEFAULT);
+    let params = BootstrapParams { cluster, hash_seed: SEED, settings, slots: SLOTS };
+    let mut announced = Registration::of(1, 1, name);
+    announced.versions.max = version;
+    Map::bootstrap(params, NodeName::new(name).expect("the name is valid"), announced)
+}

@@ -63,10 +63,8 @@ impl Documents {
     pub(super) fn command(&self, map: &Map) -> Option<Command> {
         let is_compressed = self.pipeline_count % PERIOD_COUNT < PERIOD_COUNT / 5 * 4;
         let caching = Caching { is_compressed, reads_nearest: true, ..Caching::default() };
-        (self.pipeline_count > 0
-            && map.has_records()
-            && map.caching().get(&DATABASE) != Some(&caching))
-        .then_some(Command::SetCaching { namespace: DATABASE, caching })
+        (self.pipeline_count > 0 && map.caching().get(&DATABASE) != Some(&caching))
+            .then_some(Command::SetCaching { namespace: DATABASE, caching })
     }
 }
 

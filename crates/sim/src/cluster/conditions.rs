@@ -45,11 +45,11 @@ pub struct Conditions {
     pub has_become_single: Cell<bool>,
     /// Whether some forwarded requests arrive late, and some replies never.
     pub has_stragglers: Cell<bool>,
-    /// A map that some node has, once request ids are enabled.
+    /// A map that some node has.
     pub known_map: Cell<Option<KnownMap>>,
     /// Whether nodes keep starting votes on the layout of a second database.
     pub is_voting: Cell<bool>,
-    /// Whether the first node serves alone for a while, and may have to convert that database.
+    /// Whether the first node serves alone for a while, and may have to isolate that database.
     pub is_growing: Cell<bool>,
     /// Whether replication messages are corrupted so that they fail the receiver's checks.
     pub is_corrupting: Cell<bool>,

@@ -53,7 +53,7 @@ pub(super) struct Observations {
     pub(super) has_clients: bool,
     /// Whether the run has the clients, and has yet to heal.
     pub(super) is_running: bool,
-    /// Whether some node has the feature version of transactions.
+    /// Whether a second node has joined.
     pub(super) is_enabled: bool,
     /// Whether each node knows that the database has full isolation.
     pub(super) is_isolated: BTreeMap<HostId, bool>,

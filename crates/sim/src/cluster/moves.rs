@@ -61,7 +61,6 @@ impl Moves {
         let (prng, members) = (&mut self.prng, Vec::from_iter(map.members()));
         if self.until.is_none()
             || members.len() < 2
-            || !map.has_records()
             || !prng.chance(1, TICKS_PER_CHANGE * members.len() as u64)
         {
             return Vec::new();

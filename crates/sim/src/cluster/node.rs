@@ -385,6 +385,7 @@ impl Node {
                     self.rejoin(Rejoin::declared_dead(self.controller().map()), out);
                 }
                 MemberOutput::KillScripts => unreachable!("no simulated client kills scripts"),
+                MemberOutput::Outdated { .. } => unreachable!("all nodes run this release"),
                 MemberOutput::NameTaken => {
                     out.cover("cluster.name-taken");
                     self.has_exited = true;

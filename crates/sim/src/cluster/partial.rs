@@ -127,11 +127,8 @@ impl Partial {
         let mut logs = nodes(world).filter_map(|node| node.controller().log());
         self.cluster.is_healthy(world)
             && logs.any(|log| log.is_leader() && log.membership().voters.len() >= 3)
-            && newest_map(world).is_some_and(|map| {
-                map.feature_version() >= 4
-                    && map.slow_members().is_empty()
-                    && map.retentions().is_empty()
-            })
+            && newest_map(world)
+                .is_some_and(|map| map.slow_members().is_empty() && map.retentions().is_empty())
     }
 }
 

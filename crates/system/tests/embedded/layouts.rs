@@ -65,6 +65,20 @@ fn layouts_hold_on_every_node_and_outlive_the_first() {
 }
 
 #[test]
+fn scripts_of_a_split_namespace_keep_working_after_a_join() {
+    let first = start("a", &[]);
+    put(&first, "default", r#"{"cross_slot_transactions":"split"}"#, "split");
+    check(&mut resp(&first), SUM, ":2");
+    let second = start("b", &[&first]);
+    await_all(&[&first, &second], "two replicas of every slot", |it| replicated(it, 2));
+    check(&mut resp(&first), SUM, ":4");
+    check(&mut resp(&second), SUM, ":6");
+    put(&second, "default", "{}", r#""layout":"sharded""#);
+    put(&second, "default", "{}", r#""isolation":"full""#);
+    [second, first].into_iter().for_each(Node::abandon);
+}
+
+#[test]
 fn polls_never_confirm_cached_values_of_a_single_namespace() {
     let node = start("a", &[]);
     put(&node, "default", r#"{"layout":"single"}"#, "single");

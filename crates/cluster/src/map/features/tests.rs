@@ -25,6 +25,13 @@ fn start_with(map: &mut Map, name: &str, change: impl FnOnce(&mut Registration))
     map.node_by_name(&name).map(|(id, it)| it.member(id)).unwrap()
 }
 
+impl Map {
+    /// Returns to feature version 1, at which earlier releases have started their logs.
+    pub(in crate::map) fn reset_version(&mut self) {
+        (self.layouts, self.version_3, self.version_4) = (None, None, None);
+    }
+}
+
 fn all(map: &Map) -> Batch {
     Batch { slots: map.slots().collect(), as_of: map.idx }
 }
@@ -56,6 +63,7 @@ fn configure(as_of: u64, value: Option<&str>) -> Command {
 #[test]
 fn version_needs_every_member_and_then_excludes_older_ones() {
     let (mut map, by, _) = pair();
+    map.reset_version();
     start_with(&mut map, "b", |it| it.versions.max = 2);
     for command in [
         Command::EnableVersion3,
@@ -73,11 +81,12 @@ fn version_needs_every_member_and_then_excludes_older_ones() {
 #[test]
 fn version_4_needs_every_member_and_includes_version_3() {
     let (mut map, ..) = pair();
+    map.reset_version();
     start_with(&mut map, "b", |it| it.versions.max = 3);
     assert!(!map.is_changed_by(1, &Command::EnableVersion4));
     let upgraded = start_with(&mut map, "b", |_| {});
     apply(&mut map, Command::EnableVersion4);
-    assert!(map.feature_version() == 4 && map.has_records());
+    assert!(map.feature_version() == 4 && map.version_3.is_some());
     assert_eq!(start_with(&mut map, "b", |it| it.versions.max = 3), upgraded);
 }
 

@@ -262,6 +262,7 @@ impl World {
             }
             Output::Persist { .. }
             | Output::NameTaken
+            | Output::Outdated { .. }
             | Output::KillScripts
             | Output::SendData { .. }
             | Output::ProtocolViolation { .. }

@@ -103,13 +103,7 @@ pub(crate) fn run_attempt(
     let request = Request::parse(id, call.args).ok_or(Failure::SYNTAX)?;
     let (key, start) = (call.key(request.keys.start), call.out.bytes.len());
     let slot = key.at.slot;
-    let run = |call: &mut Call<'_, '_>| {
-        if attempt.lock.is_some() {
-            call.out.bytes.extend_from_slice(b"+YIELD\r\n");
-            return Ok(false);
-        }
-        pop_or_register(&request, attempt, call)
-    };
+    let run = |call: &mut Call<'_, '_>| pop_or_register(&request, attempt, call);
     let member = call.state.messaging().caller_member;
     let Some(member) = member.filter(|_| id.command().is_write() && !without(Rule::Receipts))
     else {

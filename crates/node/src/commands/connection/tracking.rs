@@ -10,7 +10,7 @@ use ringhold_shard::messaging::tracking::{Tracking, TrackingMode, redirect_id};
 use ringhold_shard::messaging::{Redirect, TopicKind};
 
 use super::pubsub::{TOO_MANY_SUBSCRIPTIONS, check_name};
-use crate::commands::{Call, CommandResult, layout};
+use crate::commands::{Call, CommandResult};
 use crate::state::NodeState;
 
 #[derive(Default)]
@@ -116,7 +116,6 @@ fn enable(mut options: Options<'_>, call: &mut Call<'_, '_>) -> CommandResult {
     let (state, broker) = (&mut *call.state, &call.node.broker);
     let mode = options.mode(state.tracking().map(|it| it.mode))?;
     options.check_overlap(state.messaging().names(TopicKind::Prefix))?;
-    layout::require_upgrade("client|tracking", call.node)?;
     if call.access.is_replicated() {
         return Err(Failure::text(
             "ERR CLIENT TRACKING ON inside MULTI would miss the transaction's reads: send it first",

@@ -122,14 +122,7 @@ impl LibraryRequest {
         }
         check_function_names(&changed, &change.added)?;
         check_len(stored_len(&changed))?;
-        match map.node_below(3) {
-            _ if changed == *stored => Ok(false),
-            None => Ok(true),
-            Some(older) => Err(Failure::owned(format!(
-                "ERR node {} runs an older release, which has no functions: upgrade or remove it",
-                older.name
-            ))),
-        }
+        Ok(changed != *stored)
     }
 }
 

@@ -101,7 +101,6 @@ pub(crate) fn read_page(
     node: &NodeState,
     now: Now,
 ) -> Result<(Vec<u8>, Vec<u8>), Failure> {
-    // The previous primary may run an older release, with another kind of cursor.
     let Cursor { id, mut restart_count } = Cursor::from_bytes(cursor).unwrap_or_default();
     // The captures of cuts have small ids, which a client could guess.
     let kept = (id > u64::MAX.into())

@@ -108,16 +108,6 @@ fn get(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// Returns the part of a valid `CONFIG SET` that applies to every node, or `None` if there is none.
-/// `maxmemory` is left out, because machines differ.
-pub(crate) fn shared_config_set(args: Args<'_>) -> Option<Vec<&[u8]>> {
-    let names = (2..args.len()).step_by(2).filter(|&idx| !args.is(idx, MEMORY));
-    let idxs = [0, 1].into_iter().chain(names.flat_map(|idx| [idx, idx + 1]));
-    let shared: Vec<_> = idxs.map(|idx| args.get(idx)).collect();
-    (args.len().is_multiple_of(2) && shared.len() > 2 && !requirepass::is_set_by(args))
-        .then_some(shared)
-}
-
 /// Validates a `CONFIG SET`, without any effect.
 fn parse(args: Args<'_>, node: &NodeState) -> Result<Vec<Change>, Failure> {
     if !args.len().is_multiple_of(2) {
@@ -153,7 +143,7 @@ pub(super) fn shared_values(args: Args<'_>, node: &NodeState) -> Result<ConfigVa
 /// `CONFIG SET`: applies all settings or none.
 ///
 /// A [proposal](super::proposal) has normally stored the shared ones already. That is not possible
-/// in a transaction, which cannot wait, or while a member runs an older release.
+/// in a transaction, which cannot wait.
 fn set(call: &mut Call<'_, '_>) -> CommandResult {
     let (node, is_stored) = (call.node, call.state.changed_count.take().is_some());
     let mut changes = parse(call.args, node)?;
@@ -169,10 +159,6 @@ fn set(call: &mut Call<'_, '_>) -> CommandResult {
     let text_of = |name| changes.iter().find(|it| it.name == name).map(|it| &*it.text);
     let events =
         text_of(EVENTS).and_then(|it| it.parse().ok()).filter(|it| *it != node.broker.events());
-    if events.is_some() {
-        crate::commands::layout::require_upgrade(EVENTS, node)
-            .map_err(|it| set_failure(EVENTS, it.text.trim_start_matches("ERR ")))?;
-    }
     if let Some(name) =
         EVICTION_POLICIES.into_iter().find(|it| Some(*it) == text_of(EVICTION_POLICY))
     {

@@ -43,10 +43,6 @@ pub(crate) fn import(call: &mut Call<'_, '_>) -> CommandResult {
 
 /// Returns the imports that `map` must have after a command.
 pub(super) fn plan(args: Args<'_>, state: &ConnectionState, map: &Map) -> Result<Imports, Failure> {
-    if let Some(node) = map.node_below(4) {
-        let name = &node.name;
-        return Err(Failure::owned(format!("ERR node {name} runs an older release: upgrade it")));
-    }
     let (id, user) = (id_of(args)?, state.login.user());
     let step = match args.get(1).to_ascii_lowercase().as_slice() {
         b"begin" => {

@@ -85,10 +85,7 @@ pub(crate) fn is_refused_in_transaction(id: CommandId, args: Args<'_>) -> bool {
 
 /// Returns whether a command outside a transaction needs a proposal.
 pub(crate) fn is_needed(id: CommandId, args: Args<'_>, node: &NodeState) -> bool {
-    let is_supported = || {
-        node.users.host.get().is_some()
-            && node.latest_view.get().is_some_and(|it| it.map.node_below(3).is_none())
-    };
+    let is_supported = || node.users.host.get().is_some() && node.latest_view.get().is_some();
     id.resolve(args.get(1)).accepts_arity(args.len())
         && (is_refused_in_transaction(id, args) && !args.is(1, "attach")
             || id == CommandId::Acl && (args.is(1, "setuser") || args.is(1, "deluser"))

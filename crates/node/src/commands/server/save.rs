@@ -46,8 +46,7 @@ pub(super) fn last_save_time(node: &NodeState) -> u64 {
 fn confirm(call: &mut Call<'_, '_>, status: &str) -> CommandResult {
     if call.state.changed_count.take().is_none() {
         return Err(Failure::text(
-            "ERR a backup cannot be requested inside a transaction, or while a node of the cluster \
-             runs an older release",
+            "ERR a backup cannot be requested inside a transaction: send the command on its own",
         ));
     }
     call.reply().simple(status);
@@ -66,7 +65,7 @@ pub(super) fn check(id: CommandId, args: Args<'_>, map: &Map, node: &NodeState) 
 }
 
 fn require_writer(map: &Map, node: &NodeState) -> CommandResult {
-    let is_starting = node.process.writes_backups.load(Relaxed) && map.node_below(3).is_none();
+    let is_starting = node.process.writes_backups.load(Relaxed);
     (is_starting || map.backup_directories().next().is_some()).then_some(()).ok_or(NO_DIRECTORY)
 }
 

@@ -73,12 +73,6 @@ fn accept(request: RdbRequest, call: &mut Call<'_, '_>) -> CommandResult {
              the --resp port",
         ));
     }
-    if call.node.latest_view.get().is_some_and(|it| it.map.node_below(4).is_some()) {
-        return Err(Failure::text(
-            "ERR a node runs an older release, so the file would not be one state of the cluster: \
-             finish the upgrade",
-        ));
-    }
     call.state.rdb_request = Some(request.into());
     Ok(())
 }

@@ -24,7 +24,6 @@ use crate::commands::entry::{EntryError, Usage, ValueType};
 use crate::commands::ops::ValueFormat;
 use crate::commands::options::Expiry;
 use crate::commands::{Call, CommandResult};
-use crate::layout::Features;
 
 /// Maximum length of a new value that is assembled in a buffer, in bytes.
 const BUFFERED_LEN_MAX: usize = 16 * 1024;
@@ -124,10 +123,6 @@ fn patch(
     offset: Option<usize>,
     new: Segment<'_>,
 ) -> Result<Option<usize>, Failure> {
-    // These commands do not request the new features, which would lock older releases out.
-    if !call.node.layouts().has_features(Features::Enabled) && !call.access.is_standalone() {
-        return Ok(None);
-    }
     let (key, now) = (call.key(1), call.now);
     let streamed = call.large.first().and_then(|large| large.writer.as_ref());
     let mut copied = 0;

@@ -383,9 +383,7 @@ impl Attempt {
         self.begin_round(Phase::Preparing, ctx);
         let (id, since_us) = (self.id, self.group[0].arrival.unix_micros);
         let request = |&slot: &Slot| {
-            let time_us = Extension(
-                self.replay.proposal(slot).filter(|_| ctx.view.map.feature_version() >= 4),
-            );
+            let time_us = Extension(self.replay.proposal(slot));
             let (locks, calls) = self.sent_to(slot, ctx);
             (slot, Header::Prepare { id, since_us, locks, is_alone, time_us }.request(slot, &calls))
         };

@@ -17,8 +17,6 @@ impl Scene {
     /// Commits a script that publishes `len` bytes. The primary has yet to flush its link.
     fn new(len: usize) -> Self {
         let (mut fixture, broker) = (Fixture::new(), Arc::<Broker>::default());
-        fixture.map.apply(MapIdx(fixture.map.idx.0 + 1), 1, &[Command::EnableVersion4]);
-        fixture.publish();
         fixture.world.node.broker.follow(&view_of(&fixture.map, FIRST_MEMBER), now().instant);
         fixture.shards.write(0).set_broker(&fixture.world.node.broker);
         broker.follow(&view_of(&fixture.map, fixture.backup.1), now().instant);

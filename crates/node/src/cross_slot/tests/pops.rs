@@ -1,8 +1,7 @@
-//! Tests how a primary treats key locks and the pops of release 0.2.0, and its answers to probes.
+//! Tests how a primary treats key locks, and its answers to probes.
 
-use ringhold_cluster::codec::{Encode, Extension};
-use ringhold_shard::intents::{AttemptId, Locks, Mode, Status};
-use ringhold_shard::messaging::caller::{self, Attempt, Caller, PriorityLock};
+use ringhold_cluster::codec::Extension;
+use ringhold_shard::intents::{AttemptId, Locks, Mode};
 use ringhold_shard::records::Origin;
 
 use crate::cross_slot::tests::*;
@@ -12,7 +11,7 @@ fn encode(command: &str) -> Vec<u8> {
 }
 
 impl Fixture {
-    /// Returns a primary with an element in `low`, and a priority lock for a pop from it.
+    /// Returns a primary with an element in `low`, and an attempt with its anchor there.
     fn for_pop() -> (Self, AttemptId) {
         let mut fixture = Self::new();
         let view = view_of(&fixture.map, FIRST_MEMBER);
@@ -20,9 +19,8 @@ impl Fixture {
         fixture.shards.write(0).set_broker(&fixture.world.node.broker);
         assert_eq!(fixture.reply_to(1, &encode("RPUSH low x")).unwrap(), ":1\r\n");
         let (anchor, member) = (Slot::of_key(b"low"), fixture.backup.1);
-        let (coordinator, pop_epoch) =
-            (Origin { member, worker: 0 }, Some(fixture.map.slot(anchor).epoch));
-        (fixture, AttemptId { anchor, coordinator, number: 2, pop_epoch })
+        let coordinator = Origin { member, worker: 0 };
+        (fixture, AttemptId { anchor, coordinator, number: 2, pop_epoch: None })
     }
 
     fn reply_to(&mut self, number: u32, bytes: &[u8]) -> Option<String> {
@@ -47,15 +45,6 @@ impl Fixture {
         })
     }
 
-    fn attempt(&mut self, number: u32, key: &str, lock: AttemptId) -> Option<String> {
-        let id = caller::AttemptId { waiter: lock.number, number: number.into() };
-        let lock = Some(PriorityLock { id: lock, since_us: u64::MAX });
-        let attempt = Attempt { id, since_us: 0, lock, ..Attempt::default() };
-        let caller = Caller { attempt: Some(attempt), ..Caller::default() }.to_bytes();
-        let prefix = encode_args(&[b"CLUSTER", b"AS-CLIENT", &caller]);
-        self.reply_to(number, &[prefix, encode(&format!("BLPOP {key} 0"))].concat())
-    }
-
     /// Returns whether a probe for request `number` is answered.
     fn probe(&mut self, number: u32) -> bool {
         let (World { node, batch, one, .. }, shards) = (&mut self.world, &self.shards);
@@ -69,19 +58,9 @@ impl Fixture {
 }
 
 #[test]
-fn attempt_with_a_priority_lock_is_declined() {
-    let (mut fixture, lock) = Fixture::for_pop();
-    for (number, key) in [(3, "high"), (4, "low")] {
-        assert_eq!(fixture.attempt(number, key, lock).unwrap(), "+YIELD\r\n");
-    }
-    assert_eq!(fixture.shards.read(0).status_of(lock), Status::Over);
-    assert_eq!(fixture.reply_to(5, &encode("LLEN low")).unwrap(), ":1\r\n");
-}
-
-#[test]
 fn script_in_one_slot_waits_only_for_the_keys_that_it_uses() {
-    let (mut fixture, lock) = Fixture::for_pop();
-    let (id, mut locks) = (AttemptId { pop_epoch: None, ..lock }, Locks::default());
+    let (mut fixture, id) = Fixture::for_pop();
+    let mut locks = Locks::default();
     locks.add(Some(fixture.world.node.hash_seed.hash(b"low")), Mode::Write);
     fixture.shards.write(0).begin_attempt(id);
     let prepare =

@@ -3,7 +3,6 @@
 
 use std::borrow::Cow;
 
-use ringhold_cluster::map::view::View;
 use ringhold_request::args::Args;
 use ringhold_request::client_request::{SentId, UNSUPPORTED};
 use ringhold_request::error::Failure;
@@ -21,33 +20,20 @@ use crate::input::footprint::Scope;
 use crate::input::request::{Footprint, Request};
 
 const MALFORMED: &str = "IDINVALID a request id is NAME.NUMBER, both in hexadecimal";
-const NOT_ENABLED: &str = "IDREFUSED request ids need feature version 3: finish the upgrade with \
-    `ringhold cluster set feature_version=3`";
 
 /// Returns the id in `text`.
 #[inline(never)]
-pub(super) fn check(
-    text: &[u8],
-    request: &Request<'_>,
-    state: &ConnectionState,
-    view: Option<&View>,
-) -> Flow<SentId> {
-    let error = Failure::text(match parse(text, request, state, view) {
+pub(super) fn check(text: &[u8], request: &Request<'_>, state: &ConnectionState) -> Flow<SentId> {
+    let error = Failure::text(match parse(text, request, state) {
         None => MALFORMED,
         Some(_) if !is_recordable(request, state) => UNSUPPORTED,
-        Some(_) if view.is_some_and(|it| !it.map.has_records()) => NOT_ENABLED,
         Some(id) => return Ok(id),
     });
     Err(if is_simple(request, state) { Stop::Fail(error) } else { Stop::Refuse(error) })
 }
 
 /// Only the client's node knows the user, and adds the tenant.
-fn parse(
-    text: &[u8],
-    request: &Request<'_>,
-    state: &ConnectionState,
-    view: Option<&View>,
-) -> Option<SentId> {
+fn parse(text: &[u8], request: &Request<'_>, state: &ConnectionState) -> Option<SentId> {
     if state.is_peer() {
         return SentId::parse_forwarded(text);
     }
@@ -62,8 +48,7 @@ fn parse(
     let user = user.as_deref().unwrap_or(DEFAULT_USER.as_bytes());
     let namespace = request.namespace(state).unwrap_or(UNKNOWN_NAMESPACE);
     let mut parsed = SentId::parse(text)?;
-    let has_tenants = view.is_none_or(|it| it.map.feature_version() >= 4);
-    parsed.id.tenant = has_tenants.then(|| idempotency::tenant_of(user, namespace, request.node));
+    parsed.id.tenant = Some(idempotency::tenant_of(user, namespace, request.node));
     Some(parsed)
 }
 

@@ -253,9 +253,7 @@ impl<'a> Executor<'a, '_> {
                 && later.command().is_some_and(|(id, args)| footprint::is_write(id, args))
         };
         let is_needed = id.is_some()
-            || view.map.has_records()
-                && access
-                    .read(slot, |it| it.will_wait(slot, namespace, self.hashed_key().as_slice()))
+            || access.read(slot, |it| it.will_wait(slot, namespace, self.hashed_key().as_slice()))
                 && (is_write || self.request.later().take(LOOKAHEAD).any(is_later_write));
         // The requests behind a long read are refused until its sender has the reply.
         if !is_needed || !is_write && len > RECORDED_READ_LEN_MAX {
@@ -333,7 +331,7 @@ impl<'a> Executor<'a, '_> {
             return std::mem::take(&mut self.state.messaging().awaits_earlier)
                 .then_some((messages, None));
         }
-        let (&[slot], 4..) = (locked.slots, self.env.cluster().map.feature_version()) else {
+        let &[slot] = locked.slots else {
             return Some((messages, Some(Awaited::new())));
         };
         let broker = &self.env.node.broker;

@@ -30,7 +30,7 @@ impl Executor<'_, '_> {
     /// Like [`Self::run_once`], with the locks that a standalone node has not yet taken.
     #[inline(never)]
     pub(super) fn run_once_standalone(&mut self) -> Flow {
-        let Self { request, env: &Env { shards, node, now, .. }, .. } = *self;
+        let Self { request, env: &Env { shards, now, .. }, .. } = *self;
         let Footprint { scope, is_write, .. } = self.footprint();
         let is_atomic =
             matches!(scope, Scope::Slot(_)) || cross_slot::is_needed(request, self.state);
@@ -40,11 +40,10 @@ impl Executor<'_, '_> {
         // A cluster that this node grows into looks for the record in the same slot.
         let slot = cross_slot::anchor_with_id(request, self.state);
         // Here a script or a pattern may reach any key.
-        let mut access =
-            match request.command.is_none() || request.is_self_contained(self.state, node) {
-                true => Access::holding_slot(shards, slot),
-                false => Access::holding(shards, 0..shards.count()),
-            };
+        let mut access = match request.command.is_none() || request.is_self_contained(self.state) {
+            true => Access::holding_slot(shards, slot),
+            false => Access::holding(shards, 0..shards.count()),
+        };
         self.run_once(id, slot, &mut access, now)
     }
 

@@ -46,7 +46,6 @@ impl Run<'_, '_> {
             Predecessor::Clear => None,
             Predecessor::Recorded(_) | Predecessor::Reads
                 if target.kind == Kind::Read
-                    && view.map.has_records()
                     && !pending.queue.is_some_and(ReplyQueue::has_deferred) =>
             {
                 Some(plain)
@@ -88,7 +87,7 @@ impl Run<'_, '_> {
         }
         let primary = map.slot(slot).primary.filter(|it| it != me && map.is_alive(*it))?;
         let kind = match (self.first.command(), self.first.http()) {
-            (Some(_), _) if !self.first.is_self_contained(self.state, self.env.node) => {
+            (Some(_), _) if !self.first.is_self_contained(self.state) => {
                 return None;
             }
             (Some((CommandId::Get, _)), _) => Kind::Read,
@@ -103,7 +102,7 @@ impl Run<'_, '_> {
             }
             (None, _) => return None,
         };
-        let is_recorded = kind != Kind::Read && map.has_records();
+        let is_recorded = kind != Kind::Read;
         Some(Target { primary, slot, kind, is_recorded, map: map.idx })
     }
 }

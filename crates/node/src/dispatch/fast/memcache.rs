@@ -12,7 +12,6 @@ use crate::dispatch::env::Env;
 use crate::forward::replies::ReplyBuffer;
 use crate::forward::reply_queue::ReplyQueue;
 use crate::input::decoded::Decoded;
-use crate::layout::Features;
 use crate::memcache::entry::{Editor, KeyRequest};
 use crate::memcache::{self, access, errors, read};
 
@@ -21,7 +20,6 @@ impl Run<'_, '_> {
     pub(super) fn serve_memcache(&mut self, block: &mut Block<'_>) -> usize {
         let node = self.env.node;
         let is_clear = !self.state.is_peer()
-            && node.layouts().has_features(Features::Enabled)
             && !self.replies.queue.as_deref().is_some_and(ReplyQueue::may_block)
             && self.state.refresh_user(node)
             && self.state.is_authenticated

@@ -18,7 +18,6 @@ use crate::encoding::encode_args;
 use crate::forward::replies::Pending;
 use crate::input::Input;
 use crate::input::request::Request;
-use crate::layout::Rules;
 use crate::session::continuation::FlushSave;
 use crate::session::continuation::Work;
 use crate::state::NodeState;
@@ -44,7 +43,6 @@ fn check(
     let now = later(Duration::from_secs(2));
     let node = &NodeState { has_replica_reads: true, ..new_node(now) };
     let (map, backup) = replicated_map();
-    node.namespaces.set_rules(Rules { has_transactions: true, ..Rules::default() });
     let view = view_of(&map, if on == On::Primary { FIRST_MEMBER } else { backup });
     let view = Some(&*view).filter(|_| on != On::Standalone);
     let state = &mut ConnectionState::new(

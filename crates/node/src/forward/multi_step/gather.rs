@@ -65,9 +65,9 @@ pub(crate) struct Gathering {
     references_len: Cell<usize>,
     operation: Option<Operation>,
     result_kind: Kind,
-    /// Whether sources are filtered on their primaries, which needs feature version 3.
+    /// Whether sources are filtered on their primaries.
     is_filtered: bool,
-    /// Whether the primary of the only source computes the result, which needs feature version 4.
+    /// Whether the primary of the only source computes the result.
     is_delegated: bool,
     /// The keys that are yet to be requested, last first.
     unread: Vec<Vec<u8>>,
@@ -131,9 +131,8 @@ pub(super) fn begin(
         references_len: Cell::new(0),
         operation,
         result_kind: gather::result_kind(id),
-        is_filtered: placement.feature_version >= 3
-            && operation.is_some_and(|it| it != Operation::Union),
-        is_delegated: placement.feature_version >= 4 && gather::stores_part_of_source(id, args),
+        is_filtered: operation.is_some_and(|it| it != Operation::Union),
+        is_delegated: gather::stores_part_of_source(id, args),
         unread: Vec::new(),
         deferred: BTreeSet::new(),
         filter: None,

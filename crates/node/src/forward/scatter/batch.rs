@@ -12,7 +12,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
 use ringhold_wire::resp::table::{CommandId, Routing};
 
-use super::{Part, Scatter, SendContext, State};
+use super::{Part, Scatter, State};
 use crate::connection::locator::Locator;
 use crate::encoding::Parsed;
 use crate::forward::client_context::ClientContext;
@@ -117,9 +117,8 @@ impl Scatter {
 
     /// Splits the unsent groups that a write is waiting behind. Only the read of one slot can be
     /// recorded, and so let the write follow at once.
-    pub(super) fn ungroup_before_writes(&mut self, order: &SlotOrder, ctx: &SendContext<'_>) {
-        let count =
-            self.groups.as_ref().filter(|_| ctx.view.map.has_records()).map_or(0, |it| it.count);
+    pub(super) fn ungroup_before_writes(&mut self, order: &SlotOrder) {
+        let count = self.groups.as_ref().map_or(0, |it| it.count);
         for number in 0..count {
             let part = &self.parts[number];
             if matches!(part.state, State::Unsent(..))

@@ -327,10 +327,9 @@ impl Part {
     /// whether it is to be recorded.
     pub(super) fn turn(&self, order: &SlotOrder, ctx: &SendContext<'_>) -> Option<(u64, bool)> {
         let Route::Slot(slot) = self.to else { return Some((0, false)) };
-        let has_records = ctx.view.map.has_records();
         let is_spanning = !self.other_slots.is_empty();
         let is_followed = !is_spanning && !ctx.has_deferred && order.is_write_waiting(slot);
-        let is_recorded = self.is_recorded() || has_records && (self.is_write() || is_followed);
+        let is_recorded = self.is_recorded() || self.is_write() || is_followed;
         if self.kind == Kind::Enqueue && order.awaits_data(slot) {
             None
         } else if order.are_clear(self.slots()) {
@@ -338,11 +337,9 @@ impl Part {
         } else if is_recorded {
             Some((order.predecessor(slot).predecessor().filter(|_| !is_spanning)?, true))
         } else {
-            let may_follow = has_records
-                && !ctx.has_deferred
-                && !(is_spanning && self.readers == Readers::Nearest);
+            let must_wait = ctx.has_deferred || is_spanning && self.readers == Readers::Nearest;
             let is_free = self.slots().all(|slot| order.predecessor(slot) != Predecessor::Blocked);
-            (may_follow && is_free).then_some((0, false))
+            (is_free && !must_wait).then_some((0, false))
         }
     }
 
@@ -388,7 +385,7 @@ impl Part {
                 self.state = State::Failed(Fault::InDoubt);
                 return None;
             }
-            Route::Slot(slot) if is_recorded || map.has_records() && self.is_sequenced(order) => {
+            Route::Slot(slot) if is_recorded || self.is_sequenced(order) => {
                 self.recorded_since =
                     self.recorded_since.or_else(|| is_recorded.then_some(map.idx));
                 let number = if is_recorded { self.number(ctx.number_next) } else { 0 };

@@ -126,7 +126,7 @@ impl Scatter {
         ctx: &SendContext<'_>,
         send: &mut dyn FnMut(Member, &[u8]),
     ) -> usize {
-        self.ungroup_before_writes(order, ctx);
+        self.ungroup_before_writes(order);
         let is_blocked = |part: &Part| part.is_unsent() && part.turn(order, ctx).is_none();
         // A split write that has begun must complete even if its client is gone.
         let may_send = !self.is_split_write() || self.has_begun() || !self.window().any(is_blocked);

@@ -13,8 +13,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hyper::header::{CACHE_CONTROL, HeaderValue};
 use ringhold_cluster::codec::{Decode, Encode, Extension, Malformed, encoded_struct};
-use ringhold_cluster::map::Map;
-use ringhold_cluster::map::command::Command;
 use ringhold_node::commands::keys::keyspace::{ScanCursor, ScanPosition};
 use ringhold_node::snapshot::import::Tally;
 use ringhold_node::snapshot::page::{self, Page};
@@ -26,7 +24,6 @@ use ringhold_types::time::Duration;
 use ringhold_wire::resp::reply::{Decoder, Item};
 
 use super::cluster_keys::LIMITS;
-use super::cut::require_version_4;
 use crate::bodies::Restored;
 use crate::http::backup_pace::Pace;
 use crate::http::problem::Problem;
@@ -99,14 +96,7 @@ impl Cursor {
 /// Returns the namespace called `name`, if its pages can be read and written now.
 fn available_namespace(state: &State, name: &str) -> Result<NamespaceId, Problem> {
     let (namespace, _) = state.resolve_namespace(Some(name))?;
-    let view = state.view()?;
-    if let Some(node) = view.map.outdated_nodes().next() {
-        let detail = format!(
-            "node {} runs an older release, which has no backups: upgrade or remove it",
-            node.name
-        );
-        return Err(Problem::new(409, "upgrade-needed", &detail));
-    }
+    state.view()?;
     if state.shared.node.loading.is_blocking() { Err(Problem::not_served()) } else { Ok(namespace) }
 }
 
@@ -214,12 +204,6 @@ async fn read_round(
 pub(crate) async fn receive_pages(call: Call<'_>) -> Result<Reply, Problem> {
     let Call { state, name, query, body, .. } = call;
     let namespace = available_namespace(state, name)?;
-    if !state.view()?.map.is_upgraded() {
-        state
-            .propose(&Command::Upgrade, Map::is_upgraded)
-            .await
-            .map_err(|_| Problem::not_served())?;
-    }
     let len_max = BODY_MARGIN_LEN + 2 * state.shared.node.geometry.value_len_max;
     let body = state.read_buffered(body, len_max).await.map_err(|error| {
         error.problem("body-too-large", "the pages are too long: raise --max-value")
@@ -258,17 +242,14 @@ pub(crate) async fn write_pages(
 ) -> Result<Reply, Problem> {
     let name: &[u8] = match existing {
         Existing::Replace => b"KEY-RESTORE",
-        Existing::Keep => require_version_4(state).map(|()| b"KEY-RESTORENX")?,
+        Existing::Keep => b"KEY-RESTORENX",
     };
     let pages = split_by_slot(state, namespace, list).map_err(|why| {
         Problem::new(400, "bad-body", &format!("invalid page ({why}): send pages of a backup"))
     })?;
     let mut tally = Tally::default();
-    if parts.is_some() {
-        require_version_4(state)?;
-        if pages.len() != 1 {
-            return Err(Problem::new(400, "bad-body", "send the parts of a value in one page"));
-        }
+    if parts.is_some() && pages.len() != 1 {
+        return Err(Problem::new(400, "bad-body", "send the parts of a value in one page"));
     }
     let mut unsent = &pages[..];
     while !unsent.is_empty() {

@@ -13,7 +13,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tracing::error;
 
-use super::layouts::refuse_below;
 use super::namespace_settings::SettingsBody;
 use crate::http::problem::Problem;
 use crate::http::routes::State;
@@ -83,7 +82,7 @@ pub(super) fn check_caching(
                       delete some, or raise --memory or the quota first";
         Err(Problem::new(507, "no-room", detail))
     } else {
-        refuse_below(state, 4).map(|()| Some(wanted))
+        Ok(Some(wanted))
     }
 }
 

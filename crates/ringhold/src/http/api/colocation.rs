@@ -21,7 +21,6 @@ use ringhold_wire::resp::table::CommandId;
 use tokio::time::{Instant, timeout_at};
 
 use super::cluster_keys::LIMITS;
-use super::layouts::refuse_below;
 use super::namespace_settings::SettingsBody;
 use crate::bodies::{self, ColocationRule, ColocationSettings, Home, RoutingRules};
 use crate::http::access::principal;
@@ -126,9 +125,7 @@ pub(super) fn check_colocation(
     let wanted =
         settings.as_ref().map(parse).transpose().map_err(|why| Problem::bad_parameter(&why))?;
     let current = id.map(|id| preferences_of(id, node)).unwrap_or_default();
-    let Some(wanted) = wanted.filter(|it| *it != current) else { return Ok(None) };
-    refuse_below(state, 4)?;
-    Ok(Some(wanted))
+    Ok(wanted.filter(|it| *it != current))
 }
 
 /// A learned rule is a part of some key, or all of it.

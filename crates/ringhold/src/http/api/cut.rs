@@ -49,7 +49,7 @@ pub(crate) async fn read_cut(
     namespaces: &[NamespaceId],
     cursor: Option<&str>,
 ) -> Result<Reply, Problem> {
-    require_version_4(state)?;
+    state.view()?;
     let parse = |text: &str| {
         Cursor::from_bytes(&URL_SAFE_NO_PAD.decode(text.trim_start_matches(RESTART_PREFIX)).ok()?)
             .ok()
@@ -68,14 +68,6 @@ pub(crate) async fn read_cut(
         Err(StepError::Unavailable) => Err(Problem::not_served()),
         Err(StepError::Refused(why)) => Err(Problem::new(409, "command-failed", &why)),
     }
-}
-
-/// Fails unless every node has cuts and staged values.
-pub(super) fn require_version_4(state: &State) -> Result<(), Problem> {
-    let view = state.view()?;
-    let Some(node) = view.map.node_below(4) else { return Ok(()) };
-    let detail = format!("node {} runs an older release: upgrade or remove it", node.name);
-    Err(Problem::new(409, "upgrade-needed", &detail))
 }
 
 /// Fixes the moment of a cut, or reads its next round.

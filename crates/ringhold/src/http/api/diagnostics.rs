@@ -33,10 +33,6 @@ pub(crate) async fn explain(call: Call<'_>) -> Result<Reply, Problem> {
     }
     let args = [&b"CLUSTER"[..], b"KEY-EXPLAIN", &key];
     let bytes = timeout(EXPLAIN_TIMEOUT, state.command(namespace, &args)).await.unwrap_or_default();
-    if bytes.starts_with(b"-ERR unknown") {
-        let detail = "the key's primary runs an older release that does not record removals";
-        return Err(Problem::new(501, "not-supported", detail));
-    }
     let head = Decoder::new(LIMITS).decode(&bytes).ok().flatten().map(|reply| reply.head);
     let Some(Item::Bulk(encoded)) = head else { return Err(Problem::not_served()) };
     let Ok(explanation) = Explanation::from_bytes(encoded) else {

@@ -87,24 +87,11 @@ pub(super) fn check_layout(
         return Ok(());
     }
     let view = state.view()?;
-    if let Some(node) = view.map.outdated_nodes().next() {
-        let detail = format!(
-            "node {} runs an older release, which has no layouts: upgrade or remove it",
-            node.name
-        );
-        return Err(Problem::new(409, "upgrade-needed", &detail));
+    if wanted.isolation == Isolation::Full && wanted.cross_slot != CrossSlot::Allow {
+        let detail = "full isolation needs transactions across slots: set \
+            cross_slot_transactions to allow, or isolation to slot";
+        return Err(Problem::bad_parameter(detail));
     }
-    let version = match (wanted.isolation, wanted.cross_slot) {
-        (Isolation::Slot, CrossSlot::Allow | CrossSlot::Refuse) => 1,
-        (Isolation::Slot, CrossSlot::Split) => 3,
-        (Isolation::Full, CrossSlot::Allow) => 4,
-        (Isolation::Full, CrossSlot::Split | CrossSlot::Refuse) => {
-            let detail = "full isolation needs transactions across slots: set \
-                cross_slot_transactions to allow, or isolation to slot";
-            return Err(Problem::bad_parameter(detail));
-        }
-    };
-    refuse_below(state, version)?;
     // Failover and rebalancing can put the home slot on any data node.
     let Some(quota) = quota.filter(|_| wanted.layout == Layout::Single) else { return Ok(()) };
     let others = view.map.nodes().filter(|(id, it)| *id != view.me.node && it.is_live_data_node());
@@ -118,20 +105,6 @@ pub(super) fn check_layout(
         ByteSize(least)
     );
     Err(Problem::new(400, "bad-quota", &detail))
-}
-
-/// Fails if a setting would enable feature `version`, and so end the
-/// rollback of an upgrade by surprise.
-pub(super) fn refuse_below(state: &State, version: u16) -> Result<(), Problem> {
-    let map = &state.view()?.map;
-    if map.feature_version() >= version || map.members().nth(1).is_none() {
-        return Ok(());
-    }
-    let detail = format!(
-        "this setting needs feature version {version}: upgrade every node, and run \
-         `ringhold cluster set feature_version={version}`"
-    );
-    Err(Problem::new(409, "upgrade-needed", &detail))
 }
 
 /// Changes an empty namespace to the other layout.

@@ -17,7 +17,7 @@ use ringhold_wire::resp::table::CommandId;
 use serde_json::{Value, json};
 
 use super::namespaces;
-use super::settings::{ClusterChange, begin_settings, upgrade_needed};
+use super::settings::{ClusterChange, begin_settings};
 use crate::cluster::settings_body;
 use crate::http::access::principal;
 use crate::http::problem::Problem;
@@ -94,7 +94,6 @@ pub(crate) async fn read_manifest(state: &State) -> Result<Manifest, Problem> {
 
 pub(crate) async fn apply_manifest(state: &State, manifest: Manifest) -> Result<Reply, Problem> {
     let map = &state.view()?.map;
-    upgrade_needed(map)?;
     let payload = manifest.library_payload().map_err(|why| bad_manifest(&why))?;
     let users = checked_users(state, &manifest.users.unwrap_or_default(), map)
         .map_err(|why| bad_manifest(&why))?;
@@ -173,7 +172,7 @@ pub(crate) fn local_manifest(node: &NodeState, map: &Map, now: Now) -> Manifest 
         nodes: map.data_node_count() as u64,
         capacity_bytes: node.budget.limit(),
         value_bytes_max: node.geometry.value_len_max as u64,
-        atomic: map.node_below(4).is_none(),
+        atomic: true,
         compressed: map.has_version_5(),
         resets: SlotCounts::of(map).resets,
         slot_resets: Some(SlotResets::of(map.slots().map(|it| (it, map.slot(it).generation)))),

@@ -106,9 +106,6 @@ fn sum(nodes: BTreeMap<String, Measurement>, range: &Range<u64>) -> Option<Memor
 fn incomplete(unreported: &[String]) -> String {
     match unreported {
         [] => "some slots have no primary, or are changing theirs: retry".to_owned(),
-        names => format!(
-            "no report from {}: retry, and upgrade any node that runs an older release",
-            names.join(", ")
-        ),
+        names => format!("no report from {}: retry", names.join(", ")),
     }
 }

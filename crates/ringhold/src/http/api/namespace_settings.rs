@@ -5,7 +5,9 @@
 use hyper::StatusCode;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::namespaces::Patch;
-use ringhold_cluster::map::{AckMode, Map};
+use ringhold_cluster::map::view::View;
+use ringhold_cluster::map::{AckMode, FIRST_MEMBER, Map};
+use ringhold_node::lifecycle::{SavedFiles, Start};
 use ringhold_node::namespaces::NamespacePolicy;
 use ringhold_store::entry::UpdateError;
 use ringhold_types::size::ByteSize;
@@ -24,6 +26,7 @@ use crate::bodies;
 use crate::http::problem::Problem;
 use crate::http::request_body::{JsonDuration, JsonSize, SETTINGS_LEN_MAX, parse_json};
 use crate::http::routes::{Call, Reply, State, json_reply};
+use crate::persistence::saved_files;
 use crate::random::random_u64;
 
 /// A valid body, for error responses.
@@ -267,6 +270,12 @@ async fn commit(
         let view = state.view()?;
         let patch = Box::new(patch_for(&view.map)?);
         let Some(after) = view.map.patch_stamp() else {
+            let would_store_more = (patch.eviction.is_none() || patch.ack.is_none())
+                && view.map.patched_record(&patch, true).is_some();
+            if would_store_more && is_new_lone_node(state, &view) {
+                state.propose(&Command::EnableVersion5, Map::has_version_5).await?;
+                continue;
+            }
             return commit_in_parts(state, &view.map, &patch).await;
         };
         // A request that changes nothing succeeds without a quorum. With one, it is committed all
@@ -282,6 +291,14 @@ async fn commit(
             return Ok(());
         }
     }
+}
+
+/// Returns whether no earlier release has had a part in this node or its files, so that there is
+/// nothing to roll back to.
+fn is_new_lone_node(state: &State, view: &View) -> bool {
+    view.me == FIRST_MEMBER
+        && view.map.nodes().count() == 1
+        && saved_files(&state.shared.config, Start::Bootstrap) == SavedFiles::None
 }
 
 /// Commits a patch with the commands of release 0.3.0, until [`Map::has_version_5`].

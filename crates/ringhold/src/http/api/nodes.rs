@@ -171,10 +171,6 @@ async fn run_change(
     undo: Vec<Command>,
     operation: Arc<Operation>,
 ) {
-    // An earlier feature version forgets the change when the node restarts.
-    if change.node.is_some() && change.kind != "drain" {
-        commit_one(&state, &Command::EnableVersion3, &operation).await;
-    }
     if commit_all(&state, &change.first, &operation).await {
         match await_migration(&state, &change, &undo, &operation).await {
             MigrationOutcome::Completed => finish(&state, &change, &operation).await,

@@ -106,7 +106,6 @@ async fn store_config(state: &State, values: &ConfigValues) -> Result<(), Proble
     let mut is_stored = values.is_empty();
     while !is_stored {
         let view = state.view()?;
-        upgrade_needed(&view.map)?;
         let as_of = view.map.config().ver;
         state
             .propose(&Command::Configure { as_of, values: values.clone() }, |map| {
@@ -116,11 +115,6 @@ async fn store_config(state: &State, values: &ConfigValues) -> Result<(), Proble
         is_stored = state.shared.status.view().is_some_and(|it| it.map.has_config(values));
     }
     Ok(())
-}
-
-/// Fails if a member lacks feature version 3.
-pub(super) fn upgrade_needed(map: &Map) -> Result<(), Problem> {
-    upgrade_needed_for(map, 3)
 }
 
 fn upgrade_needed_for(map: &Map, version: u16) -> Result<(), Problem> {

@@ -5,7 +5,6 @@ use ringhold_cluster::map::Map;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::stops::StopScope;
 
-use super::settings::upgrade_needed;
 use crate::bodies::Stopping;
 use crate::http::problem::Problem;
 use crate::http::routes::{Call, Reply, State, json_reply};
@@ -13,7 +12,6 @@ use crate::http::routes::{Call, Reply, State, json_reply};
 pub(crate) async fn stop_cluster(call: Call<'_>) -> Result<Reply, Problem> {
     let Call { state, query, .. } = call;
     let view = state.view()?;
-    upgrade_needed(&view.map)?;
     let obstacles = stop_obstacles(state, &view.map).await;
     if !obstacles.is_empty() && query.flag("force") != Some(true) {
         let detail = format!(

@@ -66,7 +66,7 @@ pub(crate) fn claim_tag(state: &State, parts: &Parts, body: &[u8]) -> Option<Sen
     let mut tag = state.idempotency_tag(parts, &scope, &request)?;
     let user = principal(parts).user.name().as_bytes();
     tag.id.tenant = Some(tenant_of(user, NamespaceId::DEFAULT, &state.shared.node));
-    state.has_feature_version(4).then_some(tag)
+    Some(tag)
 }
 
 /// Awaits `write` if `tag` can be claimed, and otherwise returns the earlier response.

@@ -12,7 +12,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 
 use super::contents::Namespace;
-use super::{BackupError, Manifest, NamespaceRequest, RESTART_PREFIX, Request, Transport, name_of};
+use super::{BackupError, Manifest, RESTART_PREFIX, Request, Transport, name_of};
 use crate::persistence::{AtomicFile, BUFFER_LEN};
 
 /// Number of times that a backup starts over. Each waits this much longer than the one before.
@@ -54,12 +54,12 @@ pub fn write(
     out: &mut dyn Destination,
     progress: &mut dyn FnMut(u64),
 ) -> Result<(u64, u64), BackupError> {
-    let mut output = Output::start(BufWriter::with_capacity(BUFFER_LEN, out), manifest)?;
-    if manifest.atomic {
-        output = read_cut(cluster, manifest, output, progress)?;
-    } else {
-        read_slots(cluster, manifest, &mut output, progress)?;
+    if !manifest.atomic {
+        let why = "a node runs a release before 0.3.0: use the `ringhold backup` of that release";
+        return Err(BackupError::Cluster(why.to_owned()));
     }
+    let output = Output::start(BufWriter::with_capacity(BUFFER_LEN, out), manifest)?;
+    let output = read_cut(cluster, manifest, output, progress)?;
     current_manifest(cluster, manifest)?;
     Ok((output.entry_count(), output.file.finish().map_err(BackupError::Write)?))
 }
@@ -97,26 +97,6 @@ fn read_cut<'a>(
         next = cursor.map(Some);
     }
     Ok(output)
-}
-
-/// Reads each slot at its own moment, which is all that an older release can do.
-fn read_slots(
-    cluster: &dyn Transport,
-    manifest: &Manifest,
-    output: &mut Output<'_>,
-    progress: &mut dyn FnMut(u64),
-) -> Result<(), BackupError> {
-    tracing::warn!("a node runs an older release, so this backup can hold part of a transaction");
-    for settings in &manifest.namespaces {
-        let mut next = Some(None);
-        while let Some(cursor) = next {
-            let (pages, cursor) = cluster.send(&NamespaceRequest::Read(cursor).about(settings))?;
-            output.add(&pages)?;
-            progress(output.entry_count());
-            next = cursor.map(Some);
-        }
-    }
-    Ok(())
 }
 
 /// Returns the manifest as it is now, unless a slot has been lost since the `first`.

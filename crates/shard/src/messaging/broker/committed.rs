@@ -97,8 +97,7 @@ impl Broker {
 impl State {
     /// Sends a message that no slot stores.
     pub(super) fn send_plain(&mut self, to: Member, message: Message, now: Now) {
-        let has_dates = self.view.as_ref().is_some_and(|it| it.map.feature_version() >= 4);
-        if !has_dates || message.kind == MessageKind::Event {
+        if message.kind == MessageKind::Event {
             return self.send(to, &Record::Publish { message });
         }
         if self.has_no_subscriber(to, &message) {

@@ -90,12 +90,8 @@ impl Broker {
         let target = target.id;
         if keys.is_empty() {
             state.send(member, &Record::Redirect { source, target, key: None });
-        } else if state.view.as_ref().is_some_and(|it| it.map.feature_version() >= 4) {
-            state.send(member, &Record::RedirectKeys { source, target, keys });
         } else {
-            for key in keys {
-                state.send(member, &Record::Redirect { source, target, key: Some(key) });
-            }
+            state.send(member, &Record::RedirectKeys { source, target, keys });
         }
         state.links.get(&member).is_some_and(|link| !link.is_down())
     }

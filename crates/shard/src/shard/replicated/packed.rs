@@ -1,4 +1,4 @@
-//! Replicates edits of packed collections as deltas, from feature version 3 on.
+//! Replicates edits of packed collections as deltas.
 
 use std::cell::Cell;
 
@@ -44,9 +44,8 @@ impl ShardState {
     ) -> Result<(), UpdateError> {
         let is_shorter =
             |put: &Put<'_>| matches!(put.value, Value::Bytes(it) if delta.bytes().len() < it.len());
-        let sends_delta = self.replicas().is_some_and(|it| {
-            it.has_followers(key.at.slot) && it.view().map.feature_version() >= 3
-        }) && matches!(&decision, Decision::Put(put) | Decision::Move(put) if is_shorter(put));
+        let sends_delta = self.replicas().is_some_and(|it| it.has_followers(key.at.slot))
+            && matches!(&decision, Decision::Put(put) | Decision::Move(put) if is_shorter(put));
         // An update decides whether a backup's lack of memory refuses the write.
         if !sends_delta
             || self.replication_mut().is_some_and(|it| it.is_replica_low_on_memory(key.at.slot))

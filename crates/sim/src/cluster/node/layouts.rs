@@ -31,11 +31,11 @@ impl Node {
     }
 
     /// Has the effect of a script that uses several slots of `namespace` on a standalone node.
-    /// The cluster will refuse such scripts, so the namespace has to be converted.
+    /// The cluster would refuse such scripts, so the namespace has to get full isolation.
     pub(crate) fn span_slots(&self, namespace: NamespaceId) {
         self.conditions.cross_slot.borrow_mut().refusing = Some(namespace);
         if self.lifecycle.as_ref().is_some_and(|it| it.is_settled_alone(self.controller().map())) {
-            self.worker.node().layouts().note_needs_single(namespace);
+            self.worker.node().layouts().note_spanned(namespace);
         }
     }
 
@@ -67,7 +67,7 @@ impl Node {
     /// Starts the clients of transactions. Some runs split those of the default database.
     fn configure_transactions(&self) -> Option<Command> {
         let (seen, map) = (&mut *self.conditions.cross_slot.borrow_mut(), self.controller().map());
-        seen.is_enabled |= map.has_records();
+        seen.is_enabled |= map.members().count() > 1;
         if let Some(namespace) =
             seen.refusing.filter(|&it| map.layout(it).is_none() && map.members().count() == 1)
         {
@@ -77,7 +77,7 @@ impl Node {
         let (namespace, rule) = (NamespaceId::DEFAULT, CrossSlotRule::Split);
         let is_wanted = self.worker.node().hash_seed.hash(b"split").is_multiple_of(3)
             && map.layout(namespace).is_none_or(|it| it.cross_slot != rule);
-        (is_wanted && map.has_records() && self.ticks.is_multiple_of(10))
+        (is_wanted && seen.is_enabled && self.ticks.is_multiple_of(10))
             .then_some(Command::Layout { namespace, change: LayoutChange::CrossSlot { rule } })
     }
 
@@ -86,15 +86,13 @@ impl Node {
             (cross_slot::DATABASE, CrossSlotRule::Isolate, self.controller().map());
         let is_set = map.layout(namespace).is_some_and(|it| it.cross_slot == rule);
         self.conditions.cross_slot.borrow_mut().is_isolated.insert(self.host, is_set);
-        (!is_set && map.feature_version() >= 4 && self.ticks.is_multiple_of(10))
+        (!is_set && self.ticks.is_multiple_of(10))
             .then_some(Command::Layout { namespace, change: LayoutChange::CrossSlot { rule } })
     }
 
     fn namespace_to_change(&self) -> Option<NamespaceId> {
         let map = self.controller().map();
-        // `Begin` would open the gate too, so the clients' scripts get to do that first.
-        let awaits_features = self.conditions.has_collections.get() && !map.is_upgraded();
-        if self.controller().me().is_none() || map.members().count() < 2 || awaits_features {
+        if self.controller().me().is_none() || map.members().count() < 2 {
             return None;
         }
         if map.home(NamespaceId::DEFAULT).is_none() {

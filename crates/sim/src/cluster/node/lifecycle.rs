@@ -94,7 +94,7 @@ impl ShardDriver<'_> {
                         .expect("it is older than the first squeeze");
                 }
             }
-            Output::Layout { report: Report::Converted, .. } => self.out.cover("layout.converted"),
+            Output::Layout { report: Report::Isolated, .. } => self.out.cover("layout.isolated"),
             Output::Layout { .. } | Output::Displaced { .. } => {
                 self.out.note(|| format!("{output:?}"));
             }

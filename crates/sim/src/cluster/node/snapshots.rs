@@ -22,12 +22,12 @@ use crate::machine::{Output, Outputs};
 pub(super) struct Snapshots {
     restart: WarmRestart,
     load: Option<Load<Cursor<Vec<u8>>>>,
-    needs_single: Vec<NamespaceId>,
+    spanned: Vec<NamespaceId>,
 }
 
 impl Snapshots {
     pub(super) fn new() -> Box<Self> {
-        Box::new(Self { restart: WarmRestart::new(true), load: None, needs_single: Vec::new() })
+        Box::new(Self { restart: WarmRestart::new(true), load: None, spanned: Vec::new() })
     }
 }
 
@@ -57,7 +57,7 @@ impl Node {
                 Ok(None) => snapshots.load = Some(load),
                 Ok(Some(slots)) => {
                     out.cover("snapshot.loaded");
-                    snapshots.needs_single.append(&mut load.needs_single);
+                    snapshots.spanned.append(&mut load.spanned);
                     snapshots.restart.loaded(&slots);
                 }
                 Err(_) => out.cover("snapshot.damaged"),
@@ -81,8 +81,8 @@ impl Node {
                     Load::begin(Cursor::new(file.clone()), &request, &view.map, &self.shards).ok();
             }
             RestartStep::Done => {
-                for id in snapshots.needs_single.drain(..).filter(|_| !self.shards.is_routed()) {
-                    self.worker.node().layouts().note_needs_single(id);
+                for id in snapshots.spanned.drain(..).filter(|_| !self.shards.is_routed()) {
+                    self.worker.node().layouts().note_spanned(id);
                 }
             }
             RestartStep::Wait => {}

@@ -38,7 +38,6 @@ impl Stragglers {
 impl Node {
     fn is_straggler_due(&mut self) -> bool {
         self.conditions.has_stragglers.get()
-            && self.controller().map().has_records()
             && self.stragglers.broken.is_none()
             && self.stragglers.prng.chance(1, FRAMES_PER_FAULT)
     }

@@ -35,7 +35,7 @@ pub(super) const MINIMUMS: &[Minimum] = &[
     minimum("lifecycle.restarted-in-cluster", 5),
     minimum("lifecycle.held-back", 15),
     minimum("lifecycle.replicated", 100),
-    minimum("layout.converted", 15),
+    minimum("layout.isolated", 15),
     minimum("snapshot.loaded", 20),
 ];
 

@@ -8,16 +8,10 @@ use std::{fs, thread};
 
 use ringhold::Node;
 use ringhold::settings::NodeConfig;
-use ringhold_cluster::codec::Encode as _;
-use ringhold_cluster::control_message::Control;
-use ringhold_cluster::map::FIRST_MEMBER;
-use ringhold_cluster::map::command::Command;
-use ringhold_cluster::map::node::{NodeName, Registration};
 use ringhold_membership::handshake::{Handshake, Protection, Secret, Step, Terms};
 use ringhold_membership::peers::map_request;
 use ringhold_testkit::embedded::named;
 use ringhold_testkit::{Client, Folder, any_port, eventually};
-use ringhold_types::id::Incarnation;
 
 use super::Peer;
 use crate::cluster::{await_all, replicated};
@@ -200,7 +194,7 @@ fn rotation_fails_no_request_and_retires_the_old_secret() {
 }
 
 #[test]
-fn plain_text_follows_the_setting_in_a_cluster_that_can_encrypt() {
+fn plain_text_follows_the_setting() {
     let folder = Folder::default();
     for allow_plain_peers in [None, Some(false), Some(true)] {
         let mut config = with_secret(&folder, "a", &[]);
@@ -211,42 +205,10 @@ fn plain_text_follows_the_setting_in_a_cluster_that_can_encrypt() {
             map_request().iter().for_each(|frame| old.send(frame));
             assert!(String::from_utf8_lossy(&old.frame()).contains(&node.peer().to_string()));
         } else {
-            eventually("plain text is refused", || dial(&node, OLD, Protection::Plain).is_none());
+            assert!(dial(&node, OLD, Protection::Plain).is_none());
         }
         node.abandon();
     }
-}
-
-#[test]
-fn mixed_cluster_allows_plain_text_except_from_upgraded_members() {
-    let folder = Folder::default();
-    let mut config = with_secret(&folder, "a", &[]);
-    config.allow_plain_peers = Some(true);
-    let first = start(&config);
-    let port = TcpListener::bind(any_port()).expect("a loopback port is free");
-    let address = port.local_addr().expect("an address").to_string();
-    let mut announced = Box::new(Registration::of(7, 7, &address));
-    (announced.versions.max, announced.is_standby) = (1, true);
-    let name = NodeName::new("old").expect("the name is valid");
-    let command = Command::Register { name, after: Incarnation(0), announced };
-    let register = Control::Propose { command, suspect: None }.to_bytes();
-    let mut old = dial(&first, OLD, Protection::Plain).expect("plain text is allowed");
-    old.send(&map_request()[0]);
-    eventually("the older node is a member", || {
-        old.send(&register);
-        first.cluster().nodes.len() == 2
-    });
-    let second = start(&with_secret(&folder, "b", &[&first]));
-    await_all(&[&second], "the node has slots", |it| {
-        it.nodes.iter().any(|it| it.is_self && it.copies > 0)
-    });
-    let mut impostor = dial(&second, OLD, Protection::Plain).expect("plain text is allowed");
-    // The first frame of a control connection from the first node, which would have encrypted it.
-    let [anonymous, _] = map_request();
-    let (before, after) = anonymous.split_at(1 + 0_u128.to_bytes().len());
-    impostor.send(&[before, &Some(FIRST_MEMBER).to_bytes(), &after[1..]].concat());
-    impostor.stream.read_to_end(&mut Vec::new()).expect("the node closes the connection");
-    [second, first].into_iter().for_each(Node::abandon);
 }
 
 #[test]

@@ -90,6 +90,7 @@ fn only_the_holder_of_all_data_converts() {
 #[test]
 fn outdated_member_prevents_the_upgrade_and_cannot_join_after_it() {
     let mut log = Log::of(1);
+    log.map.reset_version();
     assert!(log.register_outdated("n2"));
     assert!(!log.apply(Command::Upgrade));
     assert!(!log.change(LayoutChange::Begin { as_of: log.map.idx }));
@@ -101,7 +102,7 @@ fn outdated_member_prevents_the_upgrade_and_cannot_join_after_it() {
 #[test]
 fn member_of_the_next_release_joins_before_and_after_the_upgrade() {
     use crate::codec::{Decode as _, Encode as _};
-    use crate::map::layout::VERSION;
+    use crate::map::features::VERSION;
     let register = |text, nonce| {
         let versions = Versions { min: VERSION, max: VERSION + 1 };
         let announced = Box::new(Registration { versions, ..announced(nonce) });
@@ -110,7 +111,7 @@ fn member_of_the_next_release_joins_before_and_after_the_upgrade() {
     };
     let mut log = Log::of(1);
     assert!(log.apply(register("n2", 98)));
-    assert!(log.apply(Command::Upgrade));
+    assert!(log.apply(Command::enabling(VERSION)));
     assert!(log.apply(register("n3", 99)));
 }
 
@@ -122,8 +123,10 @@ fn users_need_current_nodes_and_ignore_delayed_changes() {
         Command::SetUsers { change: crate::map::users::UserChange { as_of, names, rules } }
     };
     let mut mixed = Log::of(3);
+    mixed.map.reset_version();
     assert!(mixed.register_outdated("old") && !mixed.apply(set(0, Some("on"))));
     let mut log = Log::of(3);
+    log.map.reset_version();
     assert!(log.apply(set(0, Some("on"))) && !log.register_outdated("old"));
     assert_eq!(
         Map::from_bytes(&log.map.to_bytes()).map(|it| it.users),

@@ -44,7 +44,7 @@ impl Attempt {
         let slots = self.replay.take_diverged();
         let request = |slot| {
             let (locks, calls) = self.sent_to(slot, ctx);
-            let wants_timing = Extension((ctx.view.map.feature_version() >= 4).then_some(true));
+            let wants_timing = Extension(Some(true));
             (slot, Header::Read { locks, wants_timing }.request(slot, &calls))
         };
         Requests::Reads(slots.into_iter().map(request).collect())

@@ -23,9 +23,9 @@ impl Fixture {
             bytes: b"request",
         };
         let (kind, map) = (Kind::of(is_write), self.view.map.idx);
-        let is_recorded = is_write && self.view.map.has_records();
+        let is_recorded = is_write;
         let target = Target { primary: FIRST_MEMBER, slot: Slot::MIN, kind, is_recorded, map };
-        let sequence = self.view.map.has_records().then(Sequence::default);
+        let sequence = Some(Sequence::default());
         self.queue.push_direct(request, target, sequence, self.now);
     }
 
@@ -78,7 +78,6 @@ fn direct_request_handles_any_three_events_like_a_scatter() {
 #[test]
 fn lost_writes_are_sent_again_together_and_a_read_behind_them_starts_over() {
     let mut fixture = Fixture::new();
-    Arc::make_mut(&mut fixture.view.map).apply(MapIdx(2), 1, &[Command::EnableVersion3]);
     (0..4).for_each(|number| fixture.push_direct(number, number < 3));
     assert!(fixture.answer(3, "early;") && fixture.queue.mark_lost(FIRST_MEMBER));
     fixture.now = fixture.now.after(RETRY_INTERVAL);

@@ -78,7 +78,7 @@ export class Inspection {
     const isLocatable = this.may("exists") && !["", ".", ".."].includes(this.key);
     const query = (route) => isLocatable && request(`cluster/${route}/${key}?ns=${ns}`);
     const [location, entry] = await Promise.all([query("locate"), this.#readEntry()]);
-    // A primary of an older release cannot explain.
+    // The page is of use without the explanation.
     const explanation = !entry && (await Promise.resolve(query("explain")).catch(() => null));
     return { location, entry, explanation, error: null };
   }

@@ -15,7 +15,6 @@ const PAGE_LEN = 32 * 1024;
 const CHANGED =
   "Another client has changed the value since you opened it. Copy your text, close this " +
   "dialog and edit the new value.";
-const OLDER_RELEASE = "The key's primary runs an older release. Upgrade it to edit this value.";
 
 export class StringViewer {
   #inspection;
@@ -74,8 +73,7 @@ export class StringViewer {
     async function save(value) {
       const command = ["EXSET", inspection.key, value, "XX", "VER", version, "KEEPMETA"];
       const reply = await inspection.run(command).catch((error) => {
-        if (error.code === "precondition-failed") throw refusal(CHANGED);
-        throw error.message === "ERR syntax error" ? refusal(OLDER_RELEASE) : error;
+        throw error.code === "precondition-failed" ? refusal(CHANGED) : error;
       });
       if (reply === null) throw refusal(GONE);
     }

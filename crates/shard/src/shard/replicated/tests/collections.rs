@@ -1,6 +1,5 @@
 //! Tests of the replication and transfer of collections.
 
-use ringhold_cluster::map::command::Command;
 use ringhold_cluster::replication::message::Body;
 use ringhold_store::collection::{Built, Collection, DeltaWriter, Element, Kind};
 
@@ -162,16 +161,6 @@ fn operation_of_many_small_deltas_fits_on_the_backup() {
     assert!(state_of(&backup, key) == Some(state_of(&primary, key).unwrap()));
 }
 
-/// Returns a pair whose map has feature version 3.
-fn upgraded_pair() -> (ShardState, ShardState, Member) {
-    let (mut primary, mut backup, member) = pair();
-    let mut map = (*primary.replicas().unwrap().view().map).clone();
-    map.apply(MapIdx(map.idx.0 + 1), 1, &[Command::EnableVersion3]);
-    primary.set_view(NOW, view_of(&map, FIRST_MEMBER));
-    backup.set_view(NOW, view_of(&map, member));
-    (primary, backup, member)
-}
-
 fn put_packed(shard: &mut ShardState, key: Key<'_>, kind: Kind, number: u64) {
     let (mut delta, name) = (DeltaWriter::new(kind), format!("1{number:08}"));
     delta.put(Element { value: b"77", score: 0.5, ..Element::named(name.as_bytes()) });
@@ -184,31 +173,28 @@ fn put_packed(shard: &mut ShardState, key: Key<'_>, kind: Kind, number: u64) {
 }
 
 #[test]
-fn packed_edit_replicates_as_a_delta_only_from_version_3_on() {
-    for (is_upgraded, (mut primary, mut backup, member)) in
-        [(false, pair()), (true, upgraded_pair())]
-    {
-        // A long key moves the value out of the log.
-        for name in KINDS.into_iter().flat_map(|kind| [1, 9000].map(|len| vec![kind as u8; len])) {
-            let (key, kind) = (key(0, &name), Kind::of(name[0]).unwrap());
-            for number in 0..40 {
-                put_packed(&mut primary, key, kind, number * 7 % 30);
-                primary.flush(NOW);
-                let sent = &primary.outbox().unwrap().messages.last().unwrap().1.body;
-                let Body::Replicate { operations, .. } = sent else { panic!("{sent:?}") };
-                let is_short = operations[0].effect.len() < name.len() + 64;
-                assert!(number < 10 || is_short == is_upgraded);
-                exchange(NOW, &mut primary, &mut backup, member);
-                assert!(state_of(&backup, key) == Some(state_of(&primary, key).unwrap()));
-            }
+fn packed_edit_replicates_as_a_delta() {
+    let (mut primary, mut backup, member) = pair();
+    // A long key moves the value out of the log.
+    for name in KINDS.into_iter().flat_map(|kind| [1, 9000].map(|len| vec![kind as u8; len])) {
+        let (key, kind) = (key(0, &name), Kind::of(name[0]).unwrap());
+        for number in 0..40 {
+            put_packed(&mut primary, key, kind, number * 7 % 30);
+            primary.flush(NOW);
+            let sent = &primary.outbox().unwrap().messages.last().unwrap().1.body;
+            let Body::Replicate { operations, .. } = sent else { panic!("{sent:?}") };
+            let is_short = operations[0].effect.len() < name.len() + 64;
+            assert!(number < 10 || is_short);
+            exchange(NOW, &mut primary, &mut backup, member);
+            assert!(state_of(&backup, key) == Some(state_of(&primary, key).unwrap()));
         }
-        backup.check_invariants();
     }
+    backup.check_invariants();
 }
 
 #[test]
 fn packed_deltas_are_dropped_with_their_superseded_put() {
-    let ((mut primary, mut backup, member), key) = (upgraded_pair(), key(0, b"k"));
+    let ((mut primary, mut backup, member), key) = (pair(), key(0, b"k"));
     primary.begin_batch(key.at.slot);
     for number in 0..6000 {
         if number % 20 == 0 {

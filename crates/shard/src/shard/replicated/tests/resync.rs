@@ -39,7 +39,6 @@ impl Pair {
         let map = Map::clone(&primary.replicas().unwrap().view().map);
         let (now, prng) = (later(Duration::from_secs(2)), Prng::new(seed));
         let mut pair = Self { primary, backup, member, map, now, prng };
-        pair.commit(|_| Command::EnableVersion4);
         for (ns, number) in NAMESPACES.into_iter().flat_map(|ns| (0..KEYS).map(move |it| (ns, it)))
         {
             pair.update(ns, number, put(&VALUE, Deadlines::NEVER, ContentType::NONE));
