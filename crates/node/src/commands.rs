@@ -73,7 +73,7 @@ use crate::stats::{Counter, Counts};
 pub(crate) use server::info::needs_totals;
 pub use server::load::{load_report, load_text};
 pub(crate) use strings::lcs::LcsOptions;
-pub(crate) use strings::pairs::{Pairs, SlotPairs};
+pub(crate) use strings::pairs::Pairs;
 pub(crate) use strings::{PlainSet, reply_to_get, set_plain};
 
 /// Maximum number of bytes of client input that an error message quotes, as in Redis.

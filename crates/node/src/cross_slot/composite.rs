@@ -23,14 +23,15 @@ use super::replay::Replay;
 use super::survey::Query;
 use crate::commands::collections::elements::MultiPop;
 use crate::commands::keys::keyspace::{ScanCursor, flushed_namespaces};
-use crate::commands::{ANY_HEADER, Pairs};
+use crate::commands::{ANY_HEADER, Pairs, header_for_import};
 use crate::connection::ConnectionState;
 use crate::connection::locator::Locator;
-use crate::encoding::{Parsed, encode_args, encode_command, head};
+use crate::databases::{copy_options, parse_database};
+use crate::encoding::{elements, encode_args, encode_command, head};
 use crate::forward::merge::merge;
 use crate::forward::multi_step::{MultiStepCommand, Next, Request};
 use crate::forward::split::{self, Route};
-use crate::input::footprint::{self, Scope};
+use crate::input::footprint::Scope;
 use crate::snapshot::cut::is_cut;
 
 /// Keys that all primaries together examine for a `SCAN`. Lua can `unpack` almost 8,000.
@@ -76,7 +77,8 @@ impl Composite<'_> {
         match self.id {
             C::LMove | C::BLMove | C::RPopLPush | C::BRPopLPush => self.move_element(),
             C::SMove => self.move_member(),
-            C::Move | C::SortRo => self.run_steps(),
+            C::Copy | C::Move | C::Rename | C::RenameNx => self.transfer(),
+            C::SortRo => self.run_steps(),
             _ => match self.id.command().routing {
                 Routing::SameSlot => self.pop_first(),
                 Routing::MultiStep(Steps::ConditionalSet) => self.set_pairs(),
@@ -110,6 +112,18 @@ impl Composite<'_> {
         let key = self.args.get(idx);
         let command = encode_args(&[&[name.as_bytes(), key], rest].concat());
         unless_error(self.call(self.locator.key(key).slot, command)?)
+    }
+
+    /// Calls the internal command `name` on `key`. An error reply fails the command.
+    fn on_entry(
+        &mut self,
+        name: &str,
+        (namespace, key): (NamespaceId, &[u8]),
+        rest: &[&[u8]],
+    ) -> Reply {
+        let slot = self.locator.node.layouts().slot_of(namespace, key);
+        let command = encode_args(&[&[b"CLUSTER", name.as_bytes(), key], rest].concat());
+        unless_error(self.call_in(namespace, slot, command)?)
     }
 
     fn read_all(&mut self) -> Reply {
@@ -185,6 +199,37 @@ impl Composite<'_> {
             }
         }
         Ok(b"+OK\r\n"[..].into())
+    }
+
+    /// Copies or moves an entry. The keys are locked, so nothing changes between the calls.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the others are renames")]
+    fn transfer(&mut self) -> Reply {
+        use CommandId as C;
+
+        let (id, args, namespace) = (self.id, self.args, self.locator.namespace);
+        let ((database, may_replace), target_idx) = match id {
+            C::Copy => (copy_options(args, namespace)?, 2),
+            C::Move => ((parse_database(args.get(2))?, false), 1),
+            _ => ((namespace, id == C::Rename), 2),
+        };
+        let (source, target) = ((namespace, args.get(1)), (database, args.get(target_idx)));
+        let exported = self.on_entry("KEY-EXPORT", source, &[])?;
+        let Some((header, value)) = entry_to_import(&exported, id) else {
+            return match id {
+                C::Copy | C::Move => Ok(b":0\r\n"[..].into()),
+                _ => Err(Failure::text("ERR no such key")),
+            };
+        };
+        let expected = if may_replace { ANY_HEADER } else { b"" };
+        let imported = self.on_entry("KEY-IMPORT", target, &[expected, &header, value])?;
+        match id {
+            // The reply is the header of an entry that may not be replaced.
+            _ if head(&imported) != Some(Item::Integer(1)) => Ok(b":0\r\n"[..].into()),
+            C::Copy => Ok(imported),
+            C::Move => self.on_entry("KEY-DELETE", source, &[ANY_HEADER, b"MOVE"]),
+            C::RenameNx => self.on_entry("KEY-DELETE", source, &[ANY_HEADER]),
+            _ => self.on_entry("KEY-DELETE", source, &[ANY_HEADER]).map(|_| b"+OK\r\n"[..].into()),
+        }
     }
 
     fn move_element(&mut self) -> Reply {
@@ -282,7 +327,7 @@ impl Composite<'_> {
 
     fn run_steps(&mut self) -> Reply {
         let (mut command, mut next) =
-            MultiStepCommand::begin_locked(self.id, self.args, self.state, self.locator)?;
+            MultiStepCommand::begin_by_slot(self.id, self.args, self.state, self.locator)?;
         loop {
             let requests = match next {
                 Next::Round(requests) => requests,
@@ -292,24 +337,20 @@ impl Composite<'_> {
             let mut replies = Vec::new();
             self.replay.allow_guesses(requests.len() - 1);
             for Request { slot, namespace, bytes, .. } in requests {
-                replies.push(self.call_in(namespace, slot, without_version(bytes)?)?.to_vec());
+                replies.push(self.call_in(namespace, slot, bytes)?.to_vec());
             }
             next = command.advance(replies, self.state);
         }
     }
 }
 
-/// Removes the condition that a key still has the version that was read. The lock ensures that.
-fn without_version(step: Vec<u8>) -> Result<Vec<u8>, Failure> {
-    let parsed = Parsed::of(&step)?;
-    let args = parsed.args();
-    let is_conditional = parsed.id == CommandId::Cluster && footprint::is_write(parsed.id, args);
-    if !is_conditional || args.get(3).is_empty() {
-        return Ok(step);
-    }
-    let mut argv = Vec::from_iter(args.values());
-    argv[3] = ANY_HEADER;
-    Ok(encode_args(&argv))
+/// Returns the header and the value with which command `id` imports an `exported` entry, if any.
+fn entry_to_import(exported: &[u8], id: CommandId) -> Option<(Vec<u8>, &[u8])> {
+    let [header, value] = elements(exported)[..] else { return None };
+    let (Item::Bulk(header), Item::Bulk(value)) = (head(header)?, head(value)?) else {
+        return None;
+    };
+    Some((header_for_import(header, id)?, value))
 }
 
 fn is_zero(reply: &[u8]) -> bool {

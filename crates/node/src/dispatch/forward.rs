@@ -29,7 +29,7 @@ use crate::forward::client_context::{ClientContext, prefix_of};
 use crate::forward::hot_key_cache::HotKeyCache;
 use crate::forward::local_commands::is_local;
 use crate::forward::merge::Merge;
-use crate::forward::multi_step::{MultiStepCommand, Placement};
+use crate::forward::multi_step::MultiStepCommand;
 use crate::forward::replies::Replies;
 use crate::forward::scatter::{Part, RunningCommand, Scatter};
 use crate::forward::split::keys::Readers;
@@ -150,24 +150,19 @@ impl<'a> Forwarder<'a, '_> {
     fn begin_rounds(&mut self) -> Result<(), Failure> {
         let (id, args) = self.command();
         let map = &self.env.cluster().map;
-        let placement = Placement {
-            locator: Locator::of(self.env.node, self.state),
-            primary_of: &|slot| map.slot(slot).primary,
-        };
+        let locator = Locator::of(self.env.node, self.state);
         if id == CommandId::Watch
             && self.state.watched_len > FREE_LEN_MAX
             && self.env.node.buffer_budget.is_full()
         {
             return Err(Failure::TRY_AGAIN);
         }
-        let is_write = self.request.footprint(self.state).is_write;
-        let permit = is_write.then(|| self.env.node.split_writes.permit());
-        let (command, next) = MultiStepCommand::begin(id, args, self.state, placement)?;
+        let (command, next) =
+            MultiStepCommand::begin(id, args, self.state, locator, |slot| map.slot(slot).primary)?;
         // The primaries get only an internal command.
         self.replies.counts.call(CallId::plain(id), (id == CommandId::Watch).into());
         self.end_transaction();
-        let running =
-            Box::new(RunningCommand { command, permit, is_suppressed: self.state.skips_reply() });
+        let running = Box::new(RunningCommand { command, is_suppressed: self.state.skips_reply() });
         self.replies.continue_command(running, next, self.state);
         Ok(())
     }

@@ -78,7 +78,7 @@ pub(super) enum Way {
     Transaction,
     /// It is committed in two phases.
     CrossSlot,
-    /// It takes several rounds, each of which depends on the last.
+    /// It reads in several rounds, or uses the watches of other members.
     MultiStep,
     /// Its reply may be cached here under a lease.
     HotKey,

@@ -44,11 +44,6 @@ impl ClientContext {
         Self { namespace: state.namespace, protocol, is_no_touch: state.is_no_touch }
     }
 
-    /// Returns whether command `id` changes how the later commands of a transaction are executed.
-    pub(crate) fn is_changed_by(id: CommandId) -> bool {
-        matches!(id, CommandId::Select | CommandId::Hello)
-    }
-
     /// Returns the options after a [stand-in](super::local_commands) has run.
     pub(crate) fn after(self, id: CommandId, args: Args<'_>) -> Self {
         match (id, args.get(1)) {

@@ -61,22 +61,6 @@ pub(crate) enum Merge {
     Written(Box<Self>),
 }
 
-/// Counts of a command's write parts by outcome.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct WriteProgress {
-    pub(crate) done: usize,
-    pub(crate) in_doubt: usize,
-    pub(crate) total: usize,
-}
-
-impl WriteProgress {
-    /// Returns the `INDOUBT` error for a command that stops with these counts.
-    pub(crate) fn error_text(self, cause: &str) -> String {
-        let Self { done, in_doubt, total: all } = self;
-        format!("INDOUBT {done} of {all} parts were done, {in_doubt} in doubt: {cause}")
-    }
-}
-
 fn is_error(reply: &[u8]) -> bool {
     matches!(reply.first(), Some(b'-' | b'!'))
 }
@@ -93,9 +77,10 @@ pub(crate) fn write_in_doubt(part_replies: &[Vec<u8>], out: &mut Vec<u8>) -> boo
     }
     // Keep only the error code, because the message may claim that nothing was executed.
     let code = error[1..].split(u8::is_ascii_whitespace).next().unwrap_or_default();
-    let cause = format!("a part failed with {}", code.escape_ascii());
-    let progress = WriteProgress { done, in_doubt, total: part_replies.len() };
-    Encoder::new(out, Protocol::Two).error(&progress.error_text(&cause));
+    let (all, code) = (part_replies.len(), code.escape_ascii());
+    Encoder::new(out, Protocol::Two).error(&format!(
+        "INDOUBT {done} of {all} parts were done, {in_doubt} in doubt: a part failed with {code}"
+    ));
     true
 }
 

@@ -68,8 +68,6 @@ fn new_members_max(parts: &[Part], merge: &Merge) -> usize {
 #[derive(Debug)]
 pub(crate) struct RunningCommand {
     pub(crate) command: MultiStepCommand,
-    /// The permit for all rounds of a write.
-    pub(crate) permit: Option<Permit>,
     /// Whether the client has turned replies off.
     pub(crate) is_suppressed: bool,
 }

@@ -16,7 +16,7 @@ use super::*;
 use crate::connection::ConnectionState;
 use crate::connection::locator::Locator;
 use crate::connection::transaction::Queue;
-use crate::forward::multi_step::{MultiStepCommand, Next, Placement};
+use crate::forward::multi_step::{MultiStepCommand, Next};
 
 /// The event injected into one step.
 #[derive(Clone, Copy)]
@@ -40,7 +40,7 @@ struct Cluster {
 
 fn queue_of(commands: &str) -> Queue {
     let mut queue = Queue::default();
-    for line in commands.split("; ") {
+    for line in commands.split_terminator("; ") {
         let mut at = 0;
         let range = |arg: &str| {
             at += arg.len() + 1;
@@ -85,13 +85,15 @@ impl Cluster {
             &|slot: Slot| Some(Member { node: NodeId(slot.number().into()), ..Member::default() });
         let queue = queue_of(line);
         let (id, args) = queue.iter().next().expect("the line has a command");
-        let placement =
-            Placement { locator: Locator::of(&self.world.node, &self.client), primary_of };
-        let (mut multi_step, mut next) =
-            match MultiStepCommand::begin(id, args, &self.client, placement) {
-                Ok(begun) => begun,
-                Err(failure) => return format!("-{}", failure.text),
-            };
+        let locator = Locator::of(&self.world.node, &self.client);
+        let begun = match id.is_keyed() && id.command().is_write() {
+            true => MultiStepCommand::begin_by_slot(id, args, &self.client, locator),
+            false => MultiStepCommand::begin(id, args, &self.client, locator, primary_of),
+        };
+        let (mut multi_step, mut next) = match begun {
+            Ok(begun) => begun,
+            Err(failure) => return format!("-{}", failure.text),
+        };
         let mut events = events.iter().copied();
         loop {
             let requests = match next {
@@ -128,96 +130,41 @@ impl Cluster {
     }
 }
 
-/// Sets `a` to 1, then runs a command, or a `WATCH` followed by a transaction. Checks that the
+/// Sets `a` to 1, then runs a `WATCH` followed by a transaction. Checks that the
 /// reply starts with `expected` and that `a`, `b` and `c` end up as `values`.
 #[track_caller]
 fn check(commands: &str, events: &[Event], expected: &str, values: &str) {
     let mut cluster = Cluster::new("SET a 1");
-    let reply = match commands.split_once("; ") {
-        Some((watch, queued)) => {
-            assert_eq!(cluster.run(watch, &[]), "+OK");
-            cluster.exec(queued, events)
-        }
-        None => cluster.run(commands, events),
-    };
+    let (watch, queued) = commands.split_once("; ").expect("a watch comes first");
+    assert_eq!(cluster.run(watch, &[]), "+OK");
+    let reply = cluster.exec(queued, events);
     assert!(reply.starts_with(expected), "{reply}");
     assert_eq!(cluster.run_concurrent("GET a; GET b; GET c"), values);
     cluster.world.shards.read_each().for_each(|shard| shard.check_invariants());
 }
 
-const HALF: &str = "-INDOUBT 1 of 2 parts were done, 0 in doubt";
-
-#[test]
-fn rename_keeps_the_value_after_a_fault_in_any_step() {
-    let rename = "RENAME a b";
-    check(rename, &[], "+OK", "_ 1 _");
-    check(rename, &[Refused], "-TRYAGAIN", "1 _ _");
-    check(rename, &[Normal, Refused], "-TRYAGAIN", "1 _ _");
-    check(rename, &[Normal, Lost], "-INDOUBT 0 of 2 parts were done, 1 in doubt", "1 1 _");
-    check(rename, &[Normal, Normal, Refused], HALF, "1 1 _");
-    check(rename, &[Normal, Normal, Lost], "-INDOUBT 1 of 2 parts were done, 1 in doubt", "_ 1 _");
-    check("COPY a b", &[Normal, Lost], "-INDOUBT 0 of 1 parts were done, 1 in doubt", "1 1 _");
-}
-
-#[test]
-fn rename_does_not_delete_a_modified_source() {
-    check("RENAME a b", &[Normal, Concurrent("INCR a")], HALF, "2 1 _");
-    check("RENAME a b", &[Normal, Normal, Concurrent("EXPIRE a 9")], HALF, "1 1 _");
-    check("RENAME a b", &[Normal, Concurrent("RENAME a c")], HALF, "_ 1 1");
-    check("RENAME a b", &[Normal, Normal, Concurrent("RENAME b a")], HALF, "1 _ _");
-}
-
-#[test]
-fn an_old_value_does_not_replace_a_newer_target() {
-    let overtaken = Concurrent("SET a 2; RENAME a b");
-    check("RENAME a b", &[Normal, overtaken], "-ERR no such key", "_ 2 _");
-    check("COPY a b REPLACE", &[Concurrent("SET b 0"), Normal, Normal, overtaken], ":0", "_ 2 _");
-    check("RENAME a b", &[Normal, Concurrent("MSET a 2 b 3")], "+OK", "_ 2 _");
-    check("RENAMENX a b", &[Normal, Concurrent("SET b 2")], ":0", "1 2 _");
-    check("RENAME a b", &[Concurrent("SET b 2"); 16], "-TRYAGAIN", "1 2 _");
-}
-
-#[test]
-fn msetnx_overwrites_nothing() {
-    let msetnx = "MSETNX c 5 b 6";
-    check(msetnx, &[], ":1", "1 6 5");
-    check("MSETNX a 5 b 6", &[], ":0", "1 _ _");
-    check(msetnx, &[Normal, Concurrent("SET b 2")], ":0", "1 2 _");
-    check(msetnx, &[Normal, Concurrent("SET c 2")], HALF, "1 6 2");
-    check(msetnx, &[Normal, Refused], "-TRYAGAIN", "1 _ _");
-    check(msetnx, &[Normal, Lost], "-INDOUBT 0 of 2 parts were done, 1 in doubt", "1 6 _");
-    check(msetnx, &[Normal, Normal, Refused], HALF, "1 6 _");
-    check("MSETNX b 5 c", &[], "-ERR wrong number", "1 _ _");
-}
-
 #[test]
 fn any_change_before_exec_aborts_even_if_it_was_undone() {
-    for change in ["SET a 1", "EXPIRE a 9; PERSIST a", "SET b 1; DEL b", "FLUSHDB; SET a 1"] {
-        for queued in ["SET c 5", "MSET a 5 c 5", "INCR a", "GET c"] {
-            check(&format!("WATCH a b; {queued}"), &[Concurrent(change)], "*-1", "1 _ _");
+    for change in ["SET a 1", "EXPIRE a 9; PERSIST a", "SET {a}b 1; DEL {a}b", "FLUSHDB; SET a 1"] {
+        for commands in ["WATCH a {a}b; INCR a", "WATCH a {a}b; GET a", "WATCH a {a}b c; "] {
+            check(commands, &[Concurrent(change)], "*-1", "1 _ _");
         }
     }
+    check("WATCH a b; ", &[], "*0", "1 _ _");
     check("WATCH b; SET b 5", &[Concurrent("SET {b}neighbour 1")], "*1 +OK", "1 5 _");
 }
 
 #[test]
 fn a_watched_key_is_checked_with_its_write() {
-    let all = "WATCH b d; MSET a 5 b 6 c 7; PING; MGET c a";
-    check(all, &[], "*3 +OK +PONG *2 7 5", "5 6 7");
-    check(all, &[Normal, Concurrent("SET b 2")], "*-1", "1 2 _");
-    check(all, &[Normal, Normal, Concurrent("SET b 2")], "*3", "5 2 7");
+    let all = "WATCH b {b}d; SET b 6; PING; MGET b {b}d";
+    check(all, &[], "*3 +OK +PONG *2 6 _", "1 6 _");
+    check(all, &[Concurrent("SET b 2")], "*-1", "1 2 _");
     check(all, &[Refused], "-TRYAGAIN", "1 _ _");
-    check(all, &[Normal, Lost], "-INDOUBT 0 of 3 parts were done, 1 in doubt", "1 6 _");
-    check(all, &[Normal, Normal, Refused], "-INDOUBT 1 of 3 parts", "1 6 _");
-    check("WATCH a b; MSET a 5 c 7", &[Normal, Concurrent("SET a 2")], "*-1", "2 _ _");
+    check(all, &[Lost], "-INDOUBT", "1 6 _");
 }
 
 #[test]
-fn unsplittable_transaction_is_rejected_entirely() {
-    for command in ["RENAME a b", "FLUSHDB"] {
-        check(&format!("WATCH a; SET c 5; {command}"), &[], "-ERR ", "1 _ _");
-    }
-    check("WATCH a b; DECR a; INCR b", &[], "-ERR keys that a transaction both", "1 _ _");
+fn transaction_with_too_many_watches_is_rejected_entirely() {
     let keys: Vec<_> = (0..DETACHED_MIN).map(|number| format!("{{a}}{number}")).collect();
     check(&format!("WATCH {}; INCR a", keys.join(" ")), &[], "*1", "2 _ _");
     check(&format!("WATCH a {}; INCR a", keys.join(" ")), &[], "-ERR a transaction", "1 _ _");
@@ -225,17 +172,16 @@ fn unsplittable_transaction_is_rejected_entirely() {
 
 #[test]
 fn select_in_a_watched_transaction_is_accepted() {
-    check("WATCH a; SET c 5; SELECT 0", &[], "*2 +OK +OK", "1 _ 5");
+    check("WATCH c; SET c 5; SELECT 0", &[], "*2 +OK +OK", "1 _ 5");
 }
 
 #[test]
 fn steps_may_use_commands_disabled_for_clients() {
-    let mut cluster = Cluster::new("SET a 1");
-    let names = ["CLUSTER", "EXISTS"].map(str::to_owned);
+    let mut cluster = Cluster::new("SADD a 1");
+    let names = ["CLUSTER"].map(str::to_owned);
     cluster.world.node.disabled_commands =
         DisabledCommands::of(&names).expect("the commands exist");
-    assert_eq!(cluster.run("RENAME a b", &[]), "+OK");
-    assert_eq!(cluster.run("MSETNX a 1 c 1", &[]), ":1");
+    assert_eq!(cluster.run("SUNION a b", &[]), "*1 1");
 }
 
 #[test]
@@ -243,9 +189,9 @@ fn detached_watches_end_with_their_transaction() {
     let mut cluster = Cluster::new("PING");
     assert_eq!(cluster.run("WATCH a b", &[Refused]), "-TRYAGAIN");
     assert!(cluster.client.watched.is_empty());
-    cluster.run("WATCH a b c a", &[]);
+    cluster.run("WATCH a {a}b {a}c a", &[]);
     assert_eq!(cluster.watched(), 3);
-    assert_eq!(cluster.exec("MSET a 1 {b}other 2", &[]), "*1 +OK");
+    assert_eq!(cluster.exec("MSET a 1 {a}other 2", &[]), "*1 +OK");
     assert_eq!(cluster.watched(), 0);
 }
 
@@ -309,10 +255,10 @@ fn group_read_of_several_nodes_hides_no_delivered_entry() {
 }
 
 #[test]
-fn merge_of_sketches_keeps_a_concurrent_addition_and_the_ttl() {
+fn merge_of_sketches_keeps_the_ttl() {
     let mut cluster = Cluster::new("PFADD a x; PFADD b y; EXPIRE a 9");
-    assert_eq!(cluster.run("PFMERGE a b", &[Normal, Normal, Concurrent("PFADD a z")]), "+OK");
-    assert_eq!(cluster.run_concurrent("PFCOUNT a; TTL a"), ":3 :9");
+    assert_eq!(cluster.run("PFMERGE a b", &[]), "+OK");
+    assert_eq!(cluster.run_concurrent("PFCOUNT a; TTL a"), ":2 :9");
 }
 
 /// Creates sets `s0` to `s3` and sorted sets `z0` to `z3` of growing sizes, and two other keys.
@@ -364,10 +310,4 @@ fn intersection_and_difference_leave_the_large_operand_in_place() {
         cluster.moved_len = 0;
         assert!(cluster.run(line, &[]).starts_with('*') && cluster.moved_len < 1000, "{line}");
     }
-}
-
-#[test]
-fn intersection_starts_again_if_its_filtered_destination_has_changed() {
-    let events = [Normal, Normal, Concurrent("SREM s3 30")];
-    assert_eq!(cluster_with_sets().run("SINTERSTORE s3 s0 s3", &events), ":4");
 }

@@ -1,5 +1,5 @@
 //! `CLUSTER KEY-…`: the requests that a primary executes for a multi-step command
-//! ([`crate::forward::multi_step`]). Clients cannot send these subcommands.
+//! ([`crate::forward::multi_step`]) or a program. Clients cannot send these subcommands.
 //!
 //! The formats are in docs/protocol/peer.md.
 
@@ -66,8 +66,7 @@ impl Header {
 const RENAMED: Version = Version(0);
 /// The version in the header of a computed value, which gets its namespace's default TTL.
 const COMPUTED: Version = Version(1);
-/// The version in the header of an import for `MOVE`. That command has rounds only between
-/// different layouts, so releases without layouts never see it.
+/// The version in the header of an import for `MOVE`.
 const MOVED: Version = Version(2);
 /// The version in the header of the result of `PFMERGE` for an existing key.
 const MERGED: Version = Version(3);

@@ -30,9 +30,8 @@ pub(crate) struct Pairs {
 }
 
 /// The part of such a command for one slot.
-pub(crate) struct SlotPairs<'a> {
+pub(crate) struct SlotPairs {
     pub(crate) slot: Slot,
-    pub(crate) keys: Vec<&'a [u8]>,
     /// The encoded command, with the same options.
     pub(crate) command: Vec<u8>,
 }
@@ -81,19 +80,18 @@ impl Pairs {
     }
 
     /// Splits the command by slot, in ascending order.
-    pub(crate) fn by_slot<'a>(&self, args: Args<'a>, locator: Locator<'_>) -> Vec<SlotPairs<'a>> {
+    pub(crate) fn by_slot(&self, args: Args<'_>, locator: Locator<'_>) -> Vec<SlotPairs> {
         let mut slots: BTreeMap<Slot, Vec<&[u8]>> = BTreeMap::new();
         for idx in self.key_idxs() {
             let pair = [args.get(idx), args.get(idx + 1)];
             slots.entry(locator.key(pair[0]).slot).or_default().extend(pair);
         }
-        let part = |(slot, pairs): (Slot, Vec<&'a [u8]>)| {
+        let part = |(slot, pairs): (Slot, Vec<&[u8]>)| {
             let count = (pairs.len() / 2).to_string();
             let mut argv = [args.get(0), count.as_bytes()][..self.idxs.start].to_vec();
             argv.extend(&pairs);
             argv.extend((self.idxs.end..args.len()).map(|idx| args.get(idx)));
-            let command = encode_args(&argv);
-            SlotPairs { slot, keys: pairs.into_iter().step_by(2).collect(), command }
+            SlotPairs { slot, command: encode_args(&argv) }
         };
         slots.into_iter().map(part).collect()
     }

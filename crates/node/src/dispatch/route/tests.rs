@@ -141,3 +141,14 @@ fn transaction_leaves_its_local_commands_and_returns_for_them() {
         &[Ok(SaveFlush)],
     );
 }
+
+#[test]
+fn dependent_write_across_slots_is_committed_in_two_phases() {
+    let lines = "RENAME a b; RENAMENX a b; COPY a b; MSETNX a 1 b 2; MSETEX 2 a 1 b 2; \
+        SUNIONSTORE a b; ZRANGESTORE a b 0 1; BITOP NOT a b; PFMERGE a b; SORT a STORE b; \
+        XREADGROUP GROUP g c STREAMS a b 0 0";
+    for line in lines.split("; ") {
+        check(On::Other, |_| {}, None, line, &[Ok(Elsewhere(Way::CrossSlot))]);
+    }
+    check(On::Other, |_| {}, None, "SUNION a b", &[Ok(Elsewhere(Way::MultiStep))]);
+}

@@ -1,9 +1,8 @@
 //! The [commands that combine collections](crate::commands::collections::gather), with keys on
 //! several members.
 //!
-//! The sources are read one after another, so they are not a snapshot. The result is then written
-//! atomically. A destination that is also a source is replaced only if it has not changed since it
-//! was read, so that no write to it is lost. Otherwise the command starts again.
+//! The sources are read one after another, so they are a snapshot only under the locks of a
+//! program. A command that stores its result is always part of one.
 //!
 //! An intersection fetches one small source, and a difference its first. That *filter* then goes to
 //! the primaries of the larger sources, which return only the members that they share with it.
@@ -25,8 +24,7 @@ use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::CommandId;
 
-use super::copy::{ATTEMPTS_MAX, KEEPS_CHANGING};
-use super::{MultiStepCommand, Next, Placement, Request, StepError};
+use super::{MultiStepCommand, Next, Request, failure};
 use crate::commands::collections::Task;
 use crate::commands::collections::gather::{self, Operation, Sources};
 use crate::commands::{
@@ -35,7 +33,7 @@ use crate::commands::{
 use crate::connection::ConnectionState;
 use crate::connection::locator::Locator;
 use crate::connection::transaction::Queue;
-use crate::encoding::{elements, error, head};
+use crate::encoding::{elements, head};
 use crate::layout::SlotFinder;
 
 const TOO_LARGE: &str = "ERR the keys are on several nodes and too large to bring together: give \
@@ -77,7 +75,6 @@ pub(crate) struct Gathering {
     filter: Option<Vec<u8>>,
     sources: BTreeMap<Vec<u8>, Fetched>,
     fetched_len: usize,
-    attempts: u32,
     state: State,
 }
 
@@ -112,9 +109,9 @@ pub(super) fn begin(
     id: CommandId,
     args: Args<'_>,
     state: &ConnectionState,
-    placement: Placement<'_>,
+    locator: Locator<'_>,
 ) -> (MultiStepCommand, Next) {
-    let Locator { node, namespace, .. } = placement.locator;
+    let Locator { node, namespace, .. } = locator;
     let operation = Operation::of(id);
     let mut gathering = Box::new(Gathering {
         command: Queue::default(),
@@ -123,9 +120,8 @@ pub(super) fn begin(
         protocol: state.protocol,
         seed: node.hash_seed,
         limits: Limits::of(node),
-        cross_slot: (matches!(id, CommandId::Sort | CommandId::SortRo)
-            && !placement.locator.is_atomic())
-        .then(|| layout::cross_slot(node, namespace)),
+        cross_slot: (matches!(id, CommandId::Sort | CommandId::SortRo) && !locator.is_atomic())
+            .then(|| layout::cross_slot(node, namespace)),
         followed: BTreeMap::new(),
         unfollowed: RefCell::default(),
         references_len: Cell::new(0),
@@ -138,7 +134,6 @@ pub(super) fn begin(
         filter: None,
         sources: BTreeMap::new(),
         fetched_len: 0,
-        attempts: 0,
         state: State::Writing(Vec::new()),
     });
     gathering.command.push_unchecked(id, args);
@@ -147,10 +142,6 @@ pub(super) fn begin(
 }
 
 impl Gathering {
-    pub(super) fn is_reading(&self) -> bool {
-        matches!(self.state, State::Reading(_))
-    }
-
     pub(super) fn buffered_len(&self) -> usize {
         2 * (self.command.buffered_len() + self.fetched_len)
     }
@@ -162,7 +153,7 @@ impl Gathering {
         for (reference, reply) in self.unfollowed.take().into_iter().zip(replies) {
             let value = match head(reply) {
                 Some(Item::Bulk(value)) => Some(value.to_vec()),
-                _ if Fault::from_reply(reply).is_some() => return StepError::of(reply).reply(),
+                _ if Fault::from_reply(reply).is_some() => return failure(reply),
                 _ => None,
             };
             self.followed.insert(reference, value);
@@ -194,7 +185,7 @@ impl Gathering {
                 } else {
                     self.parse(reply)
                 };
-                let Some(fetched) = fetched else { return StepError::of(reply).reply() };
+                let Some(fetched) = fetched else { return failure(reply) };
                 if self.fetched_len > self.limits.operation_len_max {
                     return Next::Refusal(Failure::limit_text(TOO_LARGE));
                 }
@@ -205,11 +196,7 @@ impl Gathering {
                 self.read_next()
             }
             (State::Writing(reply), Some(Item::Integer(1))) => Next::Reply(reply),
-            (State::Writing(_), Some(Item::Bulk(_))) if self.attempts == ATTEMPTS_MAX => {
-                Next::Reply(error(KEEPS_CHANGING))
-            }
-            (State::Writing(_), Some(Item::Bulk(_))) => self.start(),
-            (State::Writing(_), _) => StepError::of(reply).reply(),
+            (State::Writing(_), _) => failure(reply),
         }
     }
 
@@ -338,15 +325,12 @@ impl Gathering {
             (kind as u8, elements.delta().bytes())
         };
         let Some(key) = destination.map(|idx| args.get(idx)) else { return Ok(Next::Reply(reply)) };
-        let expected = self.sources.get(key).map_or(ANY_HEADER, |source| &source.header);
-        let keeps_ttl = id == CommandId::PfMerge && !expected.is_empty();
-        let kept = keeps_ttl.then(|| header_for_import(expected, id)).flatten();
+        // `PFMERGE` keeps the TTL of an existing destination.
+        let old = self.sources.get(key).filter(|_| id == CommandId::PfMerge);
+        let kept = old.and_then(|source| header_for_import(&source.header, id));
         let header = &kept.unwrap_or_else(|| header_for_result(kind, id));
-        let import = [b"CLUSTER", &b"KEY-IMPORT"[..], key, expected, header, value];
+        let import = [b"CLUSTER", &b"KEY-IMPORT"[..], key, ANY_HEADER, header, value];
         let request = Request::write(self.finder.slot_of(key), self.namespace, &import);
-        self.sources.clear();
-        (self.filter, self.fetched_len) = (None, 0);
-        self.attempts += 1;
         self.state = State::Writing(reply);
         Ok(Next::Round(vec![request]))
     }

@@ -1,7 +1,7 @@
 //! `XREAD` and `XREADGROUP` with keys on several members: one command per slot, all at once.
 //!
-//! `XREADGROUP` first checks that every key has the group, so that the usual errors deliver
-//! nothing. If a slot still refuses, the client gets the entries that the others have delivered.
+//! `XREADGROUP` runs in a program. It first checks that every key has the group, so that the usual
+//! errors deliver nothing. If a slot still refuses, the client gets what the others have delivered.
 
 use std::collections::BTreeMap;
 
@@ -15,13 +15,12 @@ use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::CommandId;
 
-use super::{MultiStepCommand, Next, Request, StepError};
+use super::{MultiStepCommand, Next, Request, failure};
 use crate::commands::collections::streams::read::{no_group, write_read_head};
 use crate::connection::ConnectionState;
 use crate::connection::locator::Locator;
 use crate::connection::transaction::Queue;
 use crate::encoding::{elements, error, head};
-use crate::forward::merge::write_in_doubt;
 
 /// The state of a read of several streams.
 #[derive(Debug)]
@@ -85,7 +84,7 @@ impl Reading {
             }
             // The read goes ahead unchecked if `XPENDING` is disabled.
             if reply.starts_with(b"-") && !reply.starts_with(b"-ERR unknown command") {
-                return StepError::of(reply).reply();
+                return failure(reply);
             }
         }
         self.read()
@@ -110,12 +109,6 @@ impl Reading {
     /// Combines the replies of the slots, in the order of the command's keys.
     fn merge(&self, replies: &[Vec<u8>]) -> Vec<u8> {
         let ((args, request), mut out) = (self.request(), Vec::new());
-        let mut errors = replies.iter().filter(|reply| reply.starts_with(b"-"));
-        if errors.clone().any(|it| StepError::of(it).is_in_doubt)
-            && write_in_doubt(replies, &mut out)
-        {
-            return out;
-        }
         let mut streams = BTreeMap::new();
         for (key_idxs, reply) in self.slots.values().zip(replies) {
             let mut key_idxs = key_idxs.iter();
@@ -129,7 +122,9 @@ impl Reading {
             }
         }
         let has_delivered = streams.keys().any(|&idx| args.is(request.id_idx(idx), ">"));
-        if let Some(error) = errors.next().filter(|_| !has_delivered) {
+        if let Some(error) =
+            replies.iter().find(|it| it.starts_with(b"-")).filter(|_| !has_delivered)
+        {
             return error.clone();
         }
         write_read_head(streams.len(), self.protocol, &mut out);

@@ -1,19 +1,24 @@
 //! `WATCH` for keys on other members. Each primary starts a detached watch
-//! ([`ringhold_shard::watch`]), and the session keeps its token.
+//! ([`ringhold_shard::watch`]), and the session keeps its token. `EXEC` then carries the token in a
+//! guard (`CLUSTER KEY-GUARD`), which aborts the transaction if the key has changed.
 
 use std::collections::BTreeMap;
 
-use ringhold_cluster::codec::Decode;
+use ringhold_cluster::codec::{Decode, Encode};
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
-use ringhold_shard::watch::Token;
+use ringhold_shard::watch::{DETACHED_MIN, Token};
 use ringhold_store::hash::KeyHash;
+use ringhold_types::slot::Slot;
+use ringhold_wire::resp::command::command;
 use ringhold_wire::resp::reply::Item;
 
-use super::{MultiStepCommand, Next, Request, StepError};
+use super::{MultiStepCommand, Next, Request, failure};
 use crate::connection::locator::Locator;
+use crate::connection::transaction::Queue;
 use crate::connection::{ConnectionState, WATCHED_MAX, Watched};
-use crate::encoding::head;
+use crate::encoding::{append_command, elements, encode_args, head};
+use crate::forward::merge::split_replies;
 
 /// The keys whose watch tokens have been requested.
 #[derive(Debug)]
@@ -58,7 +63,7 @@ impl Watching {
             {
                 tokens.push(token);
             } else {
-                return StepError::of(reply).reply();
+                return failure(reply);
             }
         }
         for ((at, key), token) in self.keys.drain(..).zip(tokens) {
@@ -66,6 +71,49 @@ impl Watching {
         }
         ok()
     }
+}
+
+/// Sends a transaction with its guards to the slot of its keys. Only one without commands can watch
+/// several slots here, because any other is a program.
+pub(super) fn begin_exec(
+    queue: &Queue,
+    state: &ConnectionState,
+) -> Result<(MultiStepCommand, Next), Failure> {
+    if state.watched.len() > DETACHED_MIN {
+        return Err(Failure::owned(format!(
+            "ERR a transaction that involves other nodes can watch at most {DETACHED_MIN} keys"
+        )));
+    }
+    let mut guards = BTreeMap::<Slot, Vec<u8>>::new();
+    for Watched { at, key, token, .. } in state.watched.values() {
+        let guard = [b"CLUSTER", &b"KEY-GUARD"[..], key, &token.to_bytes()];
+        command(guards.entry(at.slot).or_default(), &guard);
+    }
+    if guards.len() > 1 && queue.len() > 0 {
+        return Err(Failure::text("ERR internal error: a transaction across slots has no locks"));
+    }
+    let is_write = queue.iter().any(|(id, _)| id.command().is_write());
+    let request = |(slot, guards)| {
+        let mut bytes = encode_args(&[b"MULTI"]);
+        queue.iter().for_each(|(_, args)| append_command(args, &mut bytes));
+        bytes.extend(guards);
+        command(&mut bytes, &[b"EXEC"]);
+        Request { slot, namespace: state.namespace, bytes, is_write }
+    };
+    let round = Next::Round(guards.into_iter().map(request).collect());
+    Ok((MultiStepCommand::Exec(queue.len()), round))
+}
+
+/// Returns the reply to a transaction of `count` commands, without the replies to its guards.
+pub(super) fn exec_reply(replies: &[Vec<u8>], count: usize) -> Vec<u8> {
+    let mut out = format!("*{count}\r\n").into_bytes();
+    for all in replies {
+        // The reply to `EXEC` comes after the replies to `MULTI` and the queued commands.
+        let reply = split_replies(all).pop().unwrap_or_default();
+        let Some(Item::Array(_)) = head(reply) else { return reply.to_vec() };
+        elements(reply).into_iter().take(count).for_each(|it| out.extend_from_slice(it));
+    }
+    out
 }
 
 fn ok() -> Next {

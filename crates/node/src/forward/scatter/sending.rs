@@ -130,8 +130,7 @@ impl Scatter {
         let is_blocked = |part: &Part| part.is_unsent() && part.turn(order, ctx).is_none();
         // A split write that has begun must complete even if its client is gone.
         let may_send = !self.is_split_write() || self.has_begun() || !self.window().any(is_blocked);
-        let permit = self.running.as_mut().map_or(&mut self.permit, |it| &mut it.permit);
-        let is_paused = may_send && permit.as_mut().is_some_and(|it| !it.try_start(ctx.now));
+        let is_paused = may_send && self.permit.as_mut().is_some_and(|it| !it.try_start(ctx.now));
         let may_send = may_send && !is_paused;
         if is_paused || ctx.has_deferred && self.window().any(is_blocked) {
             // A backup, or an earlier request's wait for memory, may outlast the timeout.
