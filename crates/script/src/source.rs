@@ -89,18 +89,30 @@ pub struct FlushWords {
     /// Whether one of them can reach another database than the caller's.
     has_other_database: bool,
     has_transfer: bool,
+    /// Whether the source may take the name of a command from an argument.
+    has_unnamed_call: bool,
 }
 
 impl FlushWords {
     #[must_use]
     pub fn in_source(source: &[u8]) -> Self {
         let quoted = source.split(|byte| b"'\"[]".contains(byte));
-        Self::find(|name| mentions(source, name), quoted)
+        let is_unnamed_call = |idx: usize| {
+            let args = source[idx..]
+                .strip_prefix(b".call")
+                .or_else(|| source[idx..].strip_prefix(b".pcall"));
+            let first = args.and_then(|it| it.iter().find(|it| !b"( \t\r\n".contains(it)));
+            first.is_some_and(|it| !b"'\"".contains(it))
+        };
+        let has_unnamed_call = (0..source.len()).any(is_unnamed_call);
+        Self { has_unnamed_call, ..Self::find(|name| mentions(source, name), quoted) }
     }
 
+    /// Adds the words among the arguments of a script with this source.
     #[must_use]
-    pub fn in_args(args: Args<'_>) -> Self {
-        Self::find(|name| args.values().any(|arg| arg.eq_ignore_ascii_case(name)), args.values())
+    pub fn with_args(self, args: Args<'_>) -> Self {
+        let has = |name: &[u8]| args.values().any(|arg| arg.eq_ignore_ascii_case(name));
+        self.union(Self::find(has, args.values().filter(|_| self.has_unnamed_call)))
     }
 
     /// "Move" and "copy" are common in names and comments, so they count only as whole `strings`.
@@ -117,6 +129,7 @@ impl FlushWords {
             has_flush: has_both || has(b"flushdb"),
             has_other_database: has_both || has(b"select"),
             has_transfer: has_swap || has_move || has_copy && has_db,
+            has_unnamed_call: false,
         }
     }
 
@@ -126,6 +139,7 @@ impl FlushWords {
             has_flush: self.has_flush || other.has_flush,
             has_other_database: self.has_other_database || other.has_other_database,
             has_transfer: self.has_transfer || other.has_transfer,
+            has_unnamed_call: self.has_unnamed_call || other.has_unnamed_call,
         }
     }
 

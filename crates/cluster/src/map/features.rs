@@ -134,10 +134,14 @@ impl Map {
     /// Returns whether a second node has joined, and no member can have lacked feature `version`.
     #[must_use]
     pub fn is_new_cluster(&self, version: u16) -> bool {
+        self.nodes.len() > 1 && self.has_always_supported(version)
+    }
+
+    pub(super) fn has_always_supported(&self, version: u16) -> bool {
         let is_first_and_current = |node: &NodeRecord| {
             node.incarnation == FIRST_MEMBER.incarnation && node.announced.versions.max >= version
         };
-        self.nodes.len() > 1 && self.nodes.values().all(is_first_and_current)
+        self.nodes.values().all(is_first_and_current)
     }
 
     /// Returns whether `slot` may have lost completion records since map `since`.
@@ -198,7 +202,9 @@ impl Map {
     pub(super) fn enable_version_5(&mut self) {
         if self.node_below(5).is_none() {
             self.enable_version_4();
-            self.version_5.get_or_insert_default();
+            let flushes = self.initial_flushes();
+            self.version_5
+                .get_or_insert_with(|| Version5 { flushes, ..Version5::default() }.into());
         }
     }
 }

@@ -6,10 +6,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
-use ringhold_types::id::{Member, NodeId};
-use ringhold_types::limits::NAMESPACES_MAX;
+use ringhold_types::id::{Member, NamespaceId, NodeId};
+use ringhold_types::limits::{DATABASES, NAMESPACES_MAX};
 
 use super::Map;
+use super::command::database;
 use super::history::ChangeId;
 use crate::codec::{encoded_enum, encoded_struct};
 
@@ -31,22 +32,34 @@ pub struct Flushes {
 }
 encoded_struct!(Flushes { count, by_name, linked, linked_at, requests, progress });
 
-/// The databases that have exchanged keys. Saving only one of them could lose a key that was moved,
-/// so they are saved together until a backup has the move.
+/// The namespaces that have exchanged keys. Saving only one of them could lose a key that was
+/// moved, so they are saved together until a backup has the move.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Links {
-    /// One bit for each database.
-    pub databases: u16,
+    /// One bit for each database, and one for all other namespaces.
+    bits: u32,
     /// The number of the first backup that is sure to have all moves.
     pub until: u64,
 }
-encoded_struct!(Links { databases, until });
+encoded_struct!(Links { bits, until });
 
 impl Links {
     /// Returns the links for a move under `map`. The next backup may have begun already.
     #[must_use]
-    pub fn new(databases: u16, map: &Map) -> Self {
-        Self { databases, until: map.backups().begun_count.saturating_add(2) }
+    pub fn new(ids: impl IntoIterator<Item = NamespaceId>, map: &Map) -> Self {
+        let bits = ids.into_iter().fold(0, |bits, id| bits | bit_of(id));
+        Self { bits, until: map.backups().begun_count.saturating_add(2) }
+    }
+
+    #[must_use]
+    pub fn contains(self, id: NamespaceId) -> bool {
+        self.bits & bit_of(id) != 0
+    }
+
+    /// Like [`Self::contains`], also for a namespace that has been deleted.
+    #[must_use]
+    pub fn contains_name(self, name: &str) -> bool {
+        self.contains(database(name).unwrap_or(NamespaceId(DATABASES)))
     }
 
     /// Returns these links, or none if they have ended under `map`.
@@ -59,8 +72,12 @@ impl Links {
     #[must_use]
     pub fn union(self, other: Self, map: &Map) -> Self {
         let [one, other] = [self, other].map(|it| it.in_effect(map));
-        Self { databases: one.databases | other.databases, until: one.until.max(other.until) }
+        Self { bits: one.bits | other.bits, until: one.until.max(other.until) }
     }
+}
+
+fn bit_of(id: NamespaceId) -> u32 {
+    1 << id.0.min(DATABASES)
 }
 
 /// The last flush that a node has saved, and the last that it has failed to.
@@ -133,6 +150,14 @@ impl Map {
             .map(|(by, _)| *by)
     }
 
+    /// Returns the flushes with which feature version 5 begins. An earlier release has recorded no
+    /// links, so any key may have moved since the last backup.
+    pub(super) fn initial_flushes(&self) -> Flushes {
+        let is_unknown = !self.has_always_supported(5) && self.restore_sources().next().is_some();
+        let all = Links::new((0..=DATABASES).map(NamespaceId), self);
+        Flushes { linked: if is_unknown { all } else { Links::default() }, ..Flushes::default() }
+    }
+
     pub(super) fn change_flushes(&mut self, by: Member, change: &FlushChange) {
         let (is_alive, nodes) = (self.is_alive(by), Arc::clone(&self.nodes));
         let before = self.flushes().linked.in_effect(self);
@@ -159,7 +184,7 @@ impl Map {
             }
             FlushChange::Link { .. } => {
                 flushes.linked = linked;
-                if linked.databases != before.databases {
+                if linked.bits != before.bits {
                     flushes.count = flushes.count.saturating_add(1);
                     flushes.linked_at = flushes.count;
                 }

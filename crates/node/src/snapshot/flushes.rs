@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::command::Command;
-use ringhold_cluster::map::flushes::{FlushChange, FlushProgress, Flushes};
+use ringhold_cluster::map::flushes::{FlushChange, FlushProgress, Flushes, Links};
 use ringhold_cluster::map::view::View;
 use ringhold_types::limits::DATABASES;
 use ringhold_types::time::Instant;
@@ -167,7 +167,7 @@ impl FlushSchedule {
         let recorded = flushes.by_name.iter().filter(|(_, number)| **number > own.saved);
         self.names.extend(recorded.map(|(name, _)| Arc::clone(name)).chain(unsaved.take_flushed()));
         self.count = flushes.count;
-        self.add_linked(unsaved.linked(map).databases, flushes, own);
+        self.add_linked(unsaved.linked(map), map, own);
         if self.names.is_empty() && own.saved < self.count {
             self.saved();
         }
@@ -183,17 +183,15 @@ impl FlushSchedule {
         if is_awaited || is_due { FlushStep::Write(self.names.clone()) } else { FlushStep::Wait }
     }
 
-    /// Adds the `linked` databases if one of them is due. So it does after a new link, which the
+    /// Adds the `linked` namespaces if one of them is due. So it does after a new link, which the
     /// flush of a client on another node may have overtaken.
-    fn add_linked(&mut self, linked: u16, flushes: &Flushes, own: FlushProgress) {
-        let numbers = (0..DATABASES).filter(|number| linked >> number & 1 == 1);
-        let names = numbers.map(|number| Arc::<str>::from(database_name(number)));
-        let is_new = flushes.linked_at > own.saved;
-        if names
-            .clone()
-            .any(|it| self.names.contains(&it) || is_new && flushes.by_name.contains_key(&it))
-        {
-            self.names.extend(names);
+    fn add_linked(&mut self, linked: Links, map: &Map, own: FlushProgress) {
+        let Flushes { by_name, linked_at, .. } = map.flushes();
+        let overtaking = by_name.keys().filter(|_| *linked_at > own.saved);
+        if self.names.iter().chain(overtaking).any(|name| linked.contains_name(name)) {
+            let databases = (0..DATABASES).map(|number| database_name(number).into());
+            let all = databases.chain(map.namespaces().map(|(_, it)| Arc::clone(&it.name)));
+            self.names.extend(all.filter(|name| linked.contains_name(name)));
         }
     }
 

@@ -28,10 +28,6 @@ pub(crate) struct FlushedSet {
 
 const _: () = assert!(DATABASES as u32 <= u16::BITS, "each database has a bit");
 
-fn bit_of(id: NamespaceId) -> u16 {
-    if id.0 < DATABASES { 1 << id.0 } else { 0 }
-}
-
 impl FlushedSet {
     pub(crate) fn insert(&mut self, id: NamespaceId) {
         if id.0 < DATABASES {
@@ -67,7 +63,7 @@ pub struct Unsaved {
 
 #[derive(Debug, Default)]
 struct Flushes {
-    /// The databases that have exchanged keys through this node.
+    /// The namespaces that have exchanged keys through this node.
     linked: Links,
     /// The last flush of each namespace, with the name that it had.
     last: BTreeMap<NamespaceId, (String, Version)>,
@@ -129,22 +125,21 @@ impl Unsaved {
         empty.append(emptying);
     }
 
-    /// Records that keys may pass between `databases`. It must precede the change.
-    pub(crate) fn note_link(&self, databases: impl IntoIterator<Item = NamespaceId>, map: &Map) {
-        let bits = databases.into_iter().fold(0, |bits, id| bits | bit_of(id));
+    /// Records that keys may pass between the namespaces `ids`. It must precede the change.
+    pub(crate) fn note_link(&self, ids: impl IntoIterator<Item = NamespaceId>, map: &Map) {
         let linked = &mut self.flushes().linked;
-        *linked = linked.union(Links::new(bits, map), map);
+        *linked = linked.union(Links::new(ids, map), map);
         self.linked_until.store(linked.until, SeqCst);
     }
 
-    /// Returns the databases that are saved together, as far as this node and `map` know.
+    /// Returns the namespaces that are saved together, as far as this node and `map` know.
     pub(crate) fn linked(&self, map: &Map) -> Links {
         let has_own = self.linked_until.load(SeqCst) > map.backups().saved_number;
         let own = if has_own { self.flushes().linked } else { Links::default() };
         own.union(map.flushes().linked, map)
     }
 
-    /// Returns those databases if `map` lacks one of them, and could record it.
+    /// Returns those namespaces if `map` lacks one of them, and could record it.
     pub(crate) fn unreported_links(&self, map: &Map) -> Option<Links> {
         Some(self.linked(map))
             .filter(|it| *it != map.flushes().linked.in_effect(map) && map.has_version_5())
@@ -189,15 +184,11 @@ impl NodeState {
         }
         let (unsaved, view) = (&self.process.unsaved, self.latest_view.get());
         let view = view.filter(|it| it.map.has_version_5() && !unsaved.is_preloaded());
-        let linked = view.as_ref().map_or(0, |it| unsaved.linked(&it.map).databases);
+        let is_linked = view.as_ref().is_some_and(|it| unsaved.linked(&it.map).contains(id));
         let mut flushes = unsaved.flushes();
         flushes.last.insert(id, (name.to_owned(), Version(now.unix_micros)));
         match view {
-            Some(view)
-                if view.is_standalone()
-                    && flushes.empty.contains(name)
-                    && linked & bit_of(id) == 0 =>
-            {
+            Some(view) if view.is_standalone() && flushes.empty.contains(name) && !is_linked => {
                 return false;
             }
             Some(_) if unsaved.has_saved_entries.load(SeqCst) => {

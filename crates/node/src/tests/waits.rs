@@ -35,8 +35,8 @@ impl Client {
         client
     }
 
-    fn link(&mut self, databases: u16) {
-        let links = Links { databases, until: 2 };
+    fn link(&mut self, count: u16) {
+        let links = Links::new((0..count).map(NamespaceId), &self.0.map);
         self.apply(Command::Flush { by: FIRST_MEMBER, change: FlushChange::Link { links } });
     }
 
@@ -143,7 +143,7 @@ fn no_flush_is_saved_before_the_link_of_a_moved_key() {
     for lines in ["MOVE k 1", "COPY k k DB 1", "SWAPDB 0 1", "MULTI; MOVE k 1; EXEC"] {
         let mut client = Client::saving();
         assert_eq!(client.run(0, lines).0, Some(Wait::MapChange), "{lines}");
-        client.link(0b11);
+        client.link(2);
         assert_ne!(client.run(0, "").0, Some(Wait::MapChange), "{lines}");
     }
     // Only the primary knows what it has moved while it was alone.
@@ -166,11 +166,12 @@ fn script_moves_no_key_before_the_map_has_the_link() {
         (r#""redis.call('SWAPDB', 0, 1)" 0"#, true),
         (r#""redis.call('LMOVE', 'a', 'b', 'LEFT', 'LEFT') -- move it" 0"#, false),
         (r#""redis.call('COPY', 'a', 'b')" 0"#, false),
+        (r#""redis.call('SET', KEYS[1], ARGV[1])" 1 action move"#, false),
     ] {
         let mut client = Client::saving();
         let (wait, _) = client.run(0, &format!("EVAL {script}"));
         assert_eq!(wait == Some(Wait::MapChange), is_link, "{script}");
-        client.link(u16::MAX);
+        client.link(16);
         assert_ne!(client.run(0, "").0, Some(Wait::MapChange), "{script}");
     }
 
@@ -179,7 +180,7 @@ fn script_moves_no_key_before_the_map_has_the_link() {
     let counts = |it: &Client| [0, 1].map(|id| it.0.shards.read(0).entries(NamespaceId(id)));
     client.0.request(1, &request);
     assert_eq!(counts(&client), [0, 0]);
-    client.link(0b11);
+    client.link(2);
     client.0.request(2, &request);
     assert_eq!(counts(&client), [0, 1]);
 }

@@ -137,7 +137,7 @@ impl Rules {
         let shebang = shebang.unwrap_or_default();
         let may_write = id.command().is_write() && !shebang.is_no_writes;
         let flush_words = (call.node.must_save_flush() && call.access.shards().is_routed())
-            .then(|| script.flush_words.union(FlushWords::in_args(call.args)));
+            .then(|| script.flush_words.with_args(call.args));
         let namespace = call.state.namespace;
         let is_queued = call.access.transaction.is_some();
         let may_lock_more = call.home_slot().is_none();

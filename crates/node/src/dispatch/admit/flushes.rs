@@ -69,13 +69,14 @@ fn effects_of(request: &Request<'_>, state: &ConnectionState, view: &View) -> Ef
         } else if id == CommandId::Script && args.is(1, "load") {
             loaded = loaded.union(FlushWords::in_source(args.get(2)));
         } else if id.runs_script() && id.command().is_write() {
-            let words = in_code(id, args, node).union(loaded).union(FlushWords::in_args(args));
+            let words = in_code(id, args, node).union(loaded).with_args(args);
             if words.may_flush() {
                 flushed.insert(namespace);
             }
             reaches_all = words.may_flush_others();
             if words.may_transfer() {
-                node.process.unsaved.note_link((0..DATABASES).map(NamespaceId), &view.map);
+                let reached = (0..DATABASES).map(NamespaceId).chain([namespace]);
+                node.process.unsaved.note_link(reached, &view.map);
                 is_link = true;
             }
         }

@@ -1,11 +1,10 @@
 //! Tests which nodes save a flush, and when, on a real map.
 
-use ringhold_cluster::map::FIRST_MEMBER;
 use ringhold_cluster::map::backups::{BackupChange, Directory, JobKind};
-use ringhold_cluster::map::flushes::Links;
 use ringhold_cluster::map::node::Registration;
+use ringhold_cluster::map::{AckMode, FIRST_MEMBER, NamespaceRecord};
 use ringhold_shard::testing::{view_of, with_newcomer};
-use ringhold_types::id::{MapIdx, Member};
+use ringhold_types::id::{MapIdx, Member, NamespaceId};
 
 use super::*;
 
@@ -22,10 +21,15 @@ struct World {
 impl World {
     /// Takes the times of the nodes' newest backups.
     fn new(times_ms: [u64; 2]) -> Self {
+        let mut world = Self::at_version_4(times_ms);
+        world.apply(Command::EnableVersion5);
+        world
+    }
+
+    fn at_version_4(times_ms: [u64; 2]) -> Self {
         let (_, map, second) = with_newcomer();
         let (schedule, unsaved) = Default::default();
         let mut world = Self { map, second, schedule, unsaved };
-        world.apply(Command::EnableVersion5);
         for (by, newest_ms) in [FIRST_MEMBER, second].into_iter().zip(times_ms) {
             let directory = Directory { is_restoring: true, newest_ms, ..Directory::default() };
             world.apply(Command::Backup { by, change: BackupChange::Announce { directory } });
@@ -41,6 +45,12 @@ impl World {
 
     fn apply(&mut self, command: Command) {
         self.map.apply(MapIdx(self.map.idx.0 + 1), 1, &[command]);
+    }
+
+    fn restart_second(&mut self) {
+        let name = self.map.node(self.second.node).unwrap().name.clone();
+        let announced = Box::new(Registration::of(77, 2, "b:1"));
+        self.apply(Command::Register { name, after: self.second.incarnation, announced });
     }
 
     fn request(&self, name: &str) -> Command {
@@ -105,9 +115,7 @@ fn whole_backup_is_needed_if_the_node_with_the_newest_fails_or_is_gone() {
     let mut world = World::new([1, 2]).serving();
     world.flush("a");
     assert_eq!(durability(1, &world.map), Durability::Pending);
-    let name = world.map.node(world.second.node).unwrap().name.clone();
-    let announced = Box::new(Registration::of(77, 2, "b:1"));
-    world.apply(Command::Register { name, after: world.second.incarnation, announced });
+    world.restart_second();
     assert_eq!(durability(1, &world.map), Durability::NeedsBackup);
 }
 
@@ -125,7 +133,7 @@ fn linked_databases_are_saved_together_even_if_a_flush_overtakes_the_link() {
     world.flush("db1");
     assert_eq!(world.due(START), "db1");
     world.schedule.saved();
-    let links = Links::new(0b110, &world.map);
+    let links = Links::new([1, 2].map(NamespaceId), &world.map);
     world.apply(Command::Flush { by: world.second, change: FlushChange::Link { links } });
     assert_eq!(world.due(START), "db1 db2");
     for (name, expected) in [("db2", "db1 db2"), ("db3", "db3")] {
@@ -133,4 +141,31 @@ fn linked_databases_are_saved_together_even_if_a_flush_overtakes_the_link() {
         world.flush(name);
         assert_eq!(world.due(START), expected);
     }
+}
+
+#[test]
+fn named_namespace_is_linked_even_after_its_deletion() {
+    let (mut world, namespace) = (World::new([2, 1]).serving(), NamespaceId(DATABASES));
+    let (name, ack) = ("x".into(), AckMode::Strict);
+    let record =
+        NamespaceRecord { name, ack, default_ttl_ms: None, quota: None, is_evictable: true };
+    world.apply(Command::PutNamespace { record });
+    world.unsaved.note_link([namespace, NamespaceId(1)], &world.map);
+    for (name, expected) in [("x", "db1 x"), ("db1", "db1 x"), ("db2", "db2")] {
+        world.flush(name);
+        assert_eq!(world.due(START), expected);
+        world.schedule.saved();
+    }
+    world.apply(Command::DropNamespace { namespace });
+    world.flush("x");
+    assert_eq!(world.due(START), "db1 x");
+}
+
+#[test]
+fn all_databases_are_linked_after_an_upgrade() {
+    let mut world = World::at_version_4([2, 1]).serving();
+    world.restart_second();
+    world.apply(Command::EnableVersion5);
+    world.flush("db1");
+    assert_eq!(world.due(START).split(' ').count(), usize::from(DATABASES));
 }
