@@ -19,6 +19,9 @@ mod users;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Output};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::thread::Builder;
 
 use ringhold_testkit::server::exe;
@@ -38,11 +41,17 @@ enum MockBehavior {
 /// Starts a mock RESP server for GET and SET, with a separate store per connection. Returns its
 /// address.
 fn serve(behavior: MockBehavior) -> String {
+    serve_counting(behavior, Arc::default())
+}
+
+/// Like [`serve`], and adds each reply to `reply_count`.
+fn serve_counting(behavior: MockBehavior, reply_count: Arc<AtomicU64>) -> String {
     let listener = TcpListener::bind(any_port()).unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let accept = move || {
         for stream in listener.incoming() {
-            let talk = move || drop(serve_connection(&stream.unwrap(), behavior));
+            let reply_count = Arc::clone(&reply_count);
+            let talk = move || drop(serve_connection(&stream.unwrap(), behavior, &reply_count));
             Builder::new().spawn(talk).unwrap();
         }
     };
@@ -50,7 +59,11 @@ fn serve(behavior: MockBehavior) -> String {
     address
 }
 
-fn serve_connection(stream: &TcpStream, behavior: MockBehavior) -> std::io::Result<()> {
+fn serve_connection(
+    stream: &TcpStream,
+    behavior: MockBehavior,
+    reply_count: &AtomicU64,
+) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     let (mut input, mut output) = (BufReader::new(stream), stream);
     let mut store = std::collections::BTreeMap::<Vec<u8>, Vec<u8>>::new();
@@ -87,6 +100,7 @@ fn serve_connection(stream: &TcpStream, behavior: MockBehavior) -> std::io::Resu
             MockBehavior::Correct | MockBehavior::Corrupting | MockBehavior::Disconnecting => {}
         }
         output.write_all(&reply)?;
+        reply_count.fetch_add(1, Relaxed);
     }
     Ok(())
 }
@@ -167,7 +181,8 @@ fn open_loop_sends_at_the_requested_rate() {
 
 #[test]
 fn interrupted_bench_still_prints_its_report() {
-    let address = serve(MockBehavior::Correct);
+    let reply_count = Arc::<AtomicU64>::default();
+    let address = serve_counting(MockBehavior::Correct, Arc::clone(&reply_count));
     let (output, stdout) = std::io::pipe().unwrap();
     let mut load = Process::spawn(
         Command::new(exe())
@@ -179,6 +194,9 @@ fn interrupted_bench_still_prints_its_report() {
         let caught = u64::from_str_radix(&load.status("SigCgt"), 16).unwrap();
         caught & (1 << (Signal::INT.as_raw() - 1)) != 0
     });
+    // A measurement without any reply is a failure.
+    let before = reply_count.load(Relaxed);
+    eventually("replies are measured", || reply_count.load(Relaxed) > before + 100);
     load.signal(Signal::INT);
     let (code, log) = load.await_exit();
     let report: serde_json::Value = serde_json::from_reader(output).unwrap();
