@@ -20,7 +20,8 @@ def launch(cluster: Cluster, node: ReleaseNode, exe: Path) -> None:
 
 
 def files_of(node: ReleaseNode) -> dict[Path, bytes]:
-    return {it: it.read_bytes() for it in node.folder.glob(f"{node.name}*/*") if it.is_file()}
+    """Leaves out the empty file with which a node tests and reserves its directory."""
+    return {it: it.read_bytes() for it in node.folder.glob(f"{node.name}*/*") if it.stat().st_size}
 
 
 def check_refusal(node: ReleaseNode) -> None:
@@ -58,7 +59,7 @@ def stopped(cluster: Cluster, old: Path, new: Path, returning_count: int) -> Non
         launch(cluster, node, new)
     if expected and first not in returning:
         # With `auto_reset` off, the cluster leaves the decision to the operator.
-        remove = partial(node.cli, "node", "remove", first.name, "--dead")
+        remove = partial(node.cli, "node", "remove", first.name, "--dead", "--force")
         wait_until("the missing node is removed", lambda: remove().returncode == 0)
     for node in returning:
         node.await_ready()

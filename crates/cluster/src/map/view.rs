@@ -213,7 +213,7 @@ impl Leases {
     }
 
     /// Records that `member` has acknowledged the probe that was sent at `sent_at`.
-    pub(crate) fn note_probe(&self, member: Member, sent_at: Instant) {
+    pub fn note_probe(&self, member: Member, sent_at: Instant) {
         self.peer(member).into_iter().for_each(|peer| peer.probe_acked.extend(sent_at));
     }
 

@@ -36,7 +36,8 @@ fn starting_process_sends_a_request_that_older_nodes_understand() {
 
 #[test]
 fn damaged_replies_are_rejected_or_decoded_without_a_panic() {
-    let map = Arc::new(map_of(3));
+    // A later version appends optional fields, so some prefixes of its map would be valid.
+    let map = Arc::new(ringhold_shard::testing::map_of_release("a", 1));
     let frame = member_status(&map, 2).reply(Some(&map));
     assert!((0..frame.len()).all(|len| Reply::from_frame(&frame[..len]).is_err()));
     let mut prng = Prng::new(1);

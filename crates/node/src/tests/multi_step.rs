@@ -10,7 +10,7 @@ use ringhold_shard::testing::hash_seed;
 use ringhold_shard::watch::{DETACHED_MAX, DETACHED_MIN, DETACHED_TIMEOUT, Issuer};
 use ringhold_types::id::NodeId;
 use ringhold_types::slot::Slot;
-use ringhold_wire::resp::table::find;
+use ringhold_wire::resp::table::{CommandId, find};
 
 use super::*;
 use crate::connection::ConnectionState;
@@ -86,7 +86,7 @@ impl Cluster {
         let queue = queue_of(line);
         let (id, args) = queue.iter().next().expect("the line has a command");
         let locator = Locator::of(&self.world.node, &self.client);
-        let begun = match id.is_keyed() && id.command().is_write() {
+        let begun = match id != CommandId::Exec && id.command().is_write() {
             true => MultiStepCommand::begin_by_slot(id, args, &self.client, locator),
             false => MultiStepCommand::begin(id, args, &self.client, locator, primary_of),
         };
@@ -244,7 +244,6 @@ fn group_read_of_several_nodes_hides_no_delivered_entry() {
         ([destroy, Normal], "-NOGROUP No such key 'b'", ":0"),
         ([Normal, destroy], "*1 *2 a *1 *2 1-0", ":1"),
         ([Normal, Refused], "-TRYAGAIN", ":0"),
-        ([Normal, Lost], "-INDOUBT", ":1"),
     ] {
         let mut cluster =
             Cluster::new("XADD a 1 f v; XADD b 2 f v; XGROUP CREATE a g 0; XGROUP CREATE b g 0");

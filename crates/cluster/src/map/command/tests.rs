@@ -362,8 +362,9 @@ fn out_of_range_settings_are_ignored() {
 }
 
 #[test]
-fn set_zone_checks_length_and_lasts_until_restart() {
+fn set_zone_checks_length_and_lasts_until_restart_in_an_old_log() {
     let mut log = Log::of(2);
+    log.map.reset_version();
     let set = |node, zone: &str| Command::SetZone { node: NodeId(node), zone: zone.into() };
     assert!(log.apply(set(2, "b")) && !log.apply(set(2, "b")));
     let zone = |log: &Log| log.map.node(NodeId(2)).map(|node| node.announced.zone.to_string());

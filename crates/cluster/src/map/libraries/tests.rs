@@ -51,6 +51,7 @@ fn late_copy_of_a_change_does_not_undo_a_later_one() {
 #[test]
 fn change_beyond_the_limit_has_no_effect() {
     let (mut map, free_len) = (bootstrap(), LIBRARIES_LEN_MAX - stored_len(&load(0, 0, 0).added));
+    map.reset_version();
     apply(&mut map, &load(1, 0, free_len + 1));
     assert_eq!((map.feature_version(), map.libraries().libraries.len()), (1, 0));
     apply(&mut map, &load(2, 0, free_len));

@@ -38,12 +38,15 @@ impl SlotStore for Counters {
         self.role.insert(slot, role);
     }
 
-    fn remove_range(&mut self, _slot: Slot, _range: ScanRange) {
-        unreachable!("the map has no feature version 4")
+    fn remove_range(&mut self, slot: Slot, range: ScanRange) {
+        self.values.retain(|(of, key), _| *of != slot || !(range.start..range.end).contains(key));
     }
 
-    fn digest(&self, _slot: Slot, _range: ScanRange, _len_max: usize) -> Digest {
-        unreachable!("the map has no feature version 4")
+    /// Covers one counter.
+    fn digest(&self, slot: Slot, range: ScanRange, _len_max: usize) -> Digest {
+        let end = if range.start + 1 < KEYS { range.start + 1 } else { range.end };
+        let hash = self.values.get(&(slot, range.start)).map_or(0, |value| value + 1);
+        Digest { end, hash, len: size_of::<u64>() }
     }
 
     fn scan(
@@ -56,7 +59,7 @@ impl SlotStore for Counters {
         if let Some(&value) = self.values.get(&(slot, key)) {
             emit(effect(key, value));
         }
-        (key + 1 < KEYS).then_some(key + 1)
+        (key + 1 < KEYS.min(range.end)).then_some(key + 1)
     }
 
     fn stamp(&self, _slot: Slot) -> Stamp {

@@ -39,11 +39,11 @@ impl SlotStore for Sink {
     fn set_role(&mut self, _slot: Slot, _role: StoreRole) {}
 
     fn remove_range(&mut self, _slot: Slot, _range: ScanRange) {
-        unreachable!("the map has no feature version 4")
+        unreachable!("no removed backup returns")
     }
 
     fn digest(&self, _slot: Slot, _range: ScanRange, _len_max: usize) -> Digest {
-        unreachable!("the map has no feature version 4")
+        unreachable!("no removed backup returns")
     }
 
     fn scan(

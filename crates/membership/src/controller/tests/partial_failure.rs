@@ -16,6 +16,7 @@ use ringhold_cluster::map::node::Registration;
 use ringhold_cluster::map::{BootstrapParams, ClusterId, Map, Settings, SlotConfig};
 use ringhold_cluster::meta::Durability;
 use ringhold_cluster::meta::membership::RaftId;
+use ringhold_cluster::replication::message::{Body, Message};
 use ringhold_cluster::replication::{MigrationStep, Proposal, Proposals};
 use ringhold_types::id::{Generation, Member};
 use ringhold_types::prng::Prng;
@@ -252,6 +253,11 @@ impl World {
                     (MS, ProbeOutcome::Refused)
                 };
                 self.schedule(delay, host, Event::Input(Input::Probed { member, outcome }));
+            }
+            Output::SendData { to, message: Message { body: Body::Probe { sent_at, .. }, .. } } => {
+                if self.host_of(to).is_some_and(|other| self.are_connected(host, other)) {
+                    self.hosts[host].controller.view().leases.note_probe(to, Instant(sent_at));
+                }
             }
             Output::Recall { .. } | Output::Survey { .. } => {}
             // A reply sent to a joining process can arrive after it has become a member.

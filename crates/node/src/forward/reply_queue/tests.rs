@@ -4,13 +4,14 @@ mod direct;
 
 use std::sync::Arc;
 
+use ringhold_cluster::codec::Decode as _;
 use ringhold_cluster::map::command::{Batch, Command};
 use ringhold_cluster::map::node::{NodeName, Registration};
 use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::map::view::{Leases, View};
 use ringhold_cluster::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Settings};
 use ringhold_request::buffer_budget::{BufferBudget, FREE_LEN_MAX};
-use ringhold_request::forward_frame::{connection_and_number_of, ticket_of};
+use ringhold_request::forward_frame::{Sequence, connection_and_number_of, ticket_of};
 use ringhold_types::id::{Incarnation, NodeId};
 use ringhold_types::slot::SLOTS;
 use ringhold_types::time::Duration;
@@ -61,11 +62,19 @@ struct Fixture {
     view: View,
     now: Instant,
     sent: usize,
+    /// What the reply to the last send must repeat.
+    echo: MapIdx,
 }
 
 impl Fixture {
     fn new() -> Self {
-        Self { queue: ReplyQueue::default(), view: view(), now: Instant(1), sent: 0 }
+        Self {
+            queue: ReplyQueue::default(),
+            view: view(),
+            now: Instant(1),
+            sent: 0,
+            echo: MapIdx(0),
+        }
     }
 
     fn push(&mut self, first: u32, waits: Dependency, text: &str) {
@@ -81,10 +90,22 @@ impl Fixture {
 
     fn look(&mut self) {
         let sent = &mut self.sent;
-        self.queue.poll(context(self.now, &self.view), |to, _| {
+        self.queue.poll(context(self.now, &self.view), |to, frame| {
             assert_eq!(to, FIRST_MEMBER);
+            self.echo = MapIdx(u64::from_le_bytes(frame[9..17].try_into().unwrap()));
             *sent += 1;
         });
+    }
+
+    /// Sends what is due, and returns for each request whether it names a predecessor.
+    fn send_in_sequence(&mut self) -> Vec<bool> {
+        let mut sent = Vec::new();
+        self.now = self.now.after(RETRY_INTERVAL);
+        self.queue.resume(Resume::Next, self.now, &self.view, || true);
+        self.queue.poll(context(self.now, &self.view), |_, frame| {
+            sent.push(Sequence::from_bytes(&frame[request().len()..]).unwrap().predecessor != 0);
+        });
+        sent
     }
 
     #[track_caller]
@@ -218,11 +239,12 @@ fn write_with_unknown_outcome_is_in_doubt() {
         fixture.queue.mark_lost(FIRST_MEMBER),
         "a request was in flight on the lost connection"
     );
-    fixture.expect_output("-INDOUBT ;-INDOUBT ;");
-    fixture.push(2, commits(1, true), "b;");
-    fixture.now = fixture.now.after(ACK_TIMEOUT);
-    fixture.look();
+    // The forwarded write is sent again for as long as there is time.
     fixture.expect_output("-INDOUBT ;");
+    fixture.push(2, commits(1, true), "b;");
+    fixture.now = fixture.now.after(ACK_TIMEOUT.max(WAIT_TIMEOUT));
+    fixture.look();
+    fixture.expect_output("-INDOUBT ;-INDOUBT ;");
 }
 
 #[test]
@@ -239,7 +261,7 @@ fn lost_or_invalidated_read_is_retried() {
     fixture.now = fixture.now.after(RETRY_INTERVAL);
     fixture.look();
     assert_eq!(fixture.sent, 2);
-    assert!(fixture.queue.on_reply(0, MapIdx(0), Outcome::Done(b"value;")));
+    assert!(fixture.queue.on_reply(0, fixture.echo, Outcome::Done(b"value;")));
     fixture.expect_output("value;");
     assert_eq!(fixture.queue.buffered_len(), 0);
 }
@@ -504,14 +526,10 @@ fn transaction_write_does_not_overtake_a_retried_write() {
         parts(&[Route::Slot(Slot::MIN); 2], Merge::PerCommand(vec![(Merge::One, 1); 2])),
         "",
     );
-    let done = Outcome::Done(b"+OK\r\n");
-    for (sent, (number, outcome)) in
-        (1..).zip([(0, Outcome::NotPrimary(MapIdx(1))), (0, done), (1, done)])
-    {
-        fixture.now = fixture.now.after(RETRY_INTERVAL);
-        fixture.look();
-        assert_eq!(fixture.sent, sent);
-        assert!(fixture.queue.on_reply(number, MapIdx(0), outcome));
+    // The primary refuses a request whose predecessor it has not executed.
+    for (echo, outcome) in [(0, Outcome::NotPrimary(MapIdx(1))), (1, Outcome::Done(b"+OK\r\n"))] {
+        assert_eq!(fixture.send_in_sequence(), [false, true]);
+        assert!((0..2).all(|number| fixture.queue.on_reply(number, MapIdx(echo), outcome)));
     }
     fixture.expect_output("*2\r\n+OK\r\n+OK\r\n");
 }
@@ -626,7 +644,7 @@ fn replies_for_a_slow_client_are_dropped_and_refetched_in_order() {
         fixture.queue.resume(Resume::Next, fixture.now, &fixture.view, || true);
         fixture.look();
         assert_eq!(fixture.sent, 30 + number as usize - 1, "requests are resent one at a time");
-        assert!(fixture.queue.on_reply(number, MapIdx(0), Outcome::Done(b"")));
+        assert!(fixture.queue.on_reply(number, fixture.echo, Outcome::Done(b"")));
     }
     let mut out = Output::default();
     fixture.queue.drain_ready(&CodeFormatter, &mut out);
@@ -675,14 +693,16 @@ fn transaction_does_not_overtake_a_deferrable_command() {
     waits.scatter_mut().expect("the entry is a forwarded request").set_kinds(&kinds);
     fixture.push(0, waits, "");
     let done = Outcome::Done(b":1;");
-    for (sent, number, outcome) in
-        [(2, 0, done), (3, 3, done), (3, 1, Outcome::RetryLater), (4, 1, done), (5, 2, done)]
+    assert_eq!(fixture.send_in_sequence(), [false, true, true, false]);
+    for (number, outcome) in
+        (0..).zip([done, Outcome::RetryLater, Outcome::NotPrimary(MapIdx(0)), done])
     {
-        fixture.queue.resume(Resume::Next, fixture.now, &fixture.view, || true);
-        fixture.look();
-        assert_eq!(fixture.sent, sent);
         assert!(fixture.queue.on_reply(number, MapIdx(0), outcome));
-        fixture.now = fixture.now.after(WAIT_TIMEOUT);
+    }
+    // The last write now waits for the reply to the deferred read.
+    for number in 1..3 {
+        assert_eq!(fixture.send_in_sequence(), [false]);
+        assert!(fixture.queue.on_reply(number, MapIdx(1), done));
     }
     fixture.expect_output("*4\r\n:1;:1;:1;:1;");
 }

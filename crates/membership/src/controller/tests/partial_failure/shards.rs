@@ -44,12 +44,12 @@ impl SlotStore for Numbers {
 
     fn set_role(&mut self, _slot: Slot, _kept: StoreRole) {}
 
-    fn remove_range(&mut self, _slot: Slot, _range: ScanRange) {
-        unreachable!("the map has no feature version 4")
+    fn remove_range(&mut self, slot: Slot, _range: ScanRange) {
+        self.clear(slot);
     }
 
-    fn digest(&self, _slot: Slot, _range: ScanRange, _len_max: usize) -> Digest {
-        unreachable!("the map has no feature version 4")
+    fn digest(&self, slot: Slot, range: ScanRange, _len_max: usize) -> Digest {
+        Digest { end: range.end, hash: self.0[slot.index()], len: size_of::<u64>() }
     }
 
     fn scan(
