@@ -52,7 +52,7 @@ impl From<RdbError> for Stop {
 pub(super) fn delete_unfinished(importer: &mut Importer) -> anyhow::Result<()> {
     let (target, pacer) = (&mut importer.target, &importer.job.pacer);
     let mut run = |args: &[&[u8]]| target.run(args, pacer).context("cannot clean up partial keys");
-    // `SMEMBERS` is refused while a node runs an older release, which can still take strings.
+    // A user who imports only strings need not be allowed `SMEMBERS`.
     if run(&[b"EXISTS", UNFINISHED])? == Reply::Integer(0) {
         return Ok(());
     }

@@ -172,9 +172,7 @@ fn write_copy(
         return Ok(());
     };
     let is_rename = matches!(fate, Source::Removed) && source.namespace == target.namespace;
-    // Only a conversion moves entries of a frozen namespace, and it precedes all replication.
-    if is_rename && (call.access.is_standalone() || call.node.layouts().is_frozen(source.namespace))
-    {
+    if is_rename && call.access.is_standalone() {
         let trees = TreesMove { source, target, kind, deadlines };
         return Ok(trees.run(call.access, &call.node.hash_seed, now)?);
     }
@@ -194,11 +192,9 @@ fn remove_source(call: &mut Call<'_, '_>, source: Key<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Records that `key` loses its value, unless a conversion is only moving that to another slot.
+/// Records that `key` loses its value.
 fn note_deletion(call: &mut Call<'_, '_>, key: Key<'_>) {
-    if !call.node.layouts().is_frozen(key.namespace) {
-        call.access.write(key.at.slot, |shard, _| shard.note_deletion(key, call.now));
-    }
+    call.access.write(key.at.slot, |shard, _| shard.note_deletion(key, call.now));
 }
 
 /// What happens to the source after an entry is written to another key.

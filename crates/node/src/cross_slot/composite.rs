@@ -216,6 +216,9 @@ impl Composite<'_> {
         let exported = self.on_entry("KEY-EXPORT", source, &[])?;
         let Some((header, value)) = entry_to_import(&exported, id) else {
             return match id {
+                _ if head(&exported) != Some(Item::Null) => {
+                    Err(Failure::text("ERR unexpected reply from another node"))
+                }
                 C::Copy | C::Move => Ok(b":0\r\n"[..].into()),
                 _ => Err(Failure::text("ERR no such key")),
             };

@@ -76,8 +76,8 @@ pub(crate) fn write_in_doubt(part_replies: &[Vec<u8>], out: &mut Vec<u8>) -> boo
         return false;
     }
     // Keep only the error code, because the message may claim that nothing was executed.
-    let code = error[1..].split(u8::is_ascii_whitespace).next().unwrap_or_default();
-    let (all, code) = (part_replies.len(), code.escape_ascii());
+    let code = error[1..].split(u8::is_ascii_whitespace).next().unwrap_or_default().escape_ascii();
+    let all = part_replies.len();
     Encoder::new(out, Protocol::Two).error(&format!(
         "INDOUBT {done} of {all} parts were done, {in_doubt} in doubt: a part failed with {code}"
     ));

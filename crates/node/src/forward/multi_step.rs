@@ -109,8 +109,8 @@ impl MultiStepCommand {
         if let [slot, ref rest @ ..] = *footprint::scope(id, args, locator).slots()
             && rest.iter().all(|&other| primary_of(other) == primary_of(slot))
         {
-            let (namespace, bytes) = (state.namespace, encode_command(args));
-            let request = Request { slot, namespace, bytes, is_write: false };
+            let bytes = encode_command(args);
+            let request = Request { slot, namespace: state.namespace, bytes, is_write: false };
             return Ok((Self::SingleNode, Next::Round(vec![request])));
         }
         Self::begin_by_slot(id, args, state, locator)

@@ -233,7 +233,7 @@ impl LayoutDriver {
             .iter()
             .for_each(|&id| namespaces.entry(id).or_default().is_single = true);
         self.isolating.iter().for_each(|&id| namespaces.entry(id).or_default().is_frozen = true);
-        // No request runs under the map of an older release, so no other code has to expect one.
+        // No request uses an entry under the map of an older release.
         if self.is_suspended || map.needs_upgrade() {
             ids_of(map).for_each(|id| namespaces.entry(id).or_default().is_frozen = true);
         }

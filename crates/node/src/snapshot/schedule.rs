@@ -139,6 +139,10 @@ impl Schedule {
     pub fn poll(&mut self, view: &View, directory: Directory, now: Now) -> ScheduleStep {
         let (map, backups) = (&view.map, view.map.backups());
         let after = backups.begun_count;
+        // A restore would fail on the frozen namespaces.
+        if map.needs_upgrade() {
+            return ScheduleStep::Wait;
+        }
         self.follow_early(backups, now.instant);
         if backups.directories.get(&view.me) != Some(&directory) {
             return ScheduleStep::Propose(BackupChange::Announce { directory });

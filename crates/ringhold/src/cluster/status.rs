@@ -51,7 +51,7 @@ pub enum MembershipEnd {
     },
     /// The node could not load its snapshot.
     Disk(io::Error),
-    /// A system call needed for peer connections failed, or a member runs a release that is too old.
+    /// A system call needed for peer connections failed, or a member's release is too old.
     System(io::Error),
 }
 

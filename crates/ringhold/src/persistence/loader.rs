@@ -118,7 +118,6 @@ impl Task {
                     }
                 }
                 (RestartStep::Done, Some(dir)) => {
-                    // Not earlier, because a conversion needs every slot to be served.
                     for id in self.spanned.iter().filter(|_| !self.shared.shards.is_routed()) {
                         self.shared.node.layouts().note_spanned(*id);
                     }

@@ -65,14 +65,12 @@ pub(super) enum Record {
         source: u64,
         target: u64,
     },
-    /// A call of a script, for the monitors of the node that has forwarded it. Needs feature
-    /// version 3.
+    /// A call of a script, for the monitors of the node that has forwarded it.
     Monitored {
         namespace: NamespaceId,
         args: Vec<Arc<[u8]>>,
     },
-    /// A message of a script or a transaction, which several primaries may send. Needs feature
-    /// version 4.
+    /// A message of a script or a transaction, which several primaries may send.
     Committed {
         slot: Slot,
         position: Position,

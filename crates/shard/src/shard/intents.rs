@@ -51,7 +51,7 @@ pub struct AttemptId {
     pub coordinator: Origin,
     pub number: u64,
     /// Set for a *priority lock*, with which release 0.2.0 keeps a key absent during a pop. This
-    /// release takes none, but may inherit one in a rolling upgrade.
+    /// release takes none, but a snapshot may have one.
     pub pop_epoch: Option<Epoch>,
 }
 encoded_struct!(AttemptId { anchor, coordinator, number, pop_epoch });
