@@ -170,13 +170,14 @@ fn bench_skips_an_endpoint_that_is_down() {
 #[test]
 fn open_loop_sends_at_the_requested_rate() {
     // A pause of the host distorts a run, whereas wrong pacing distorts all of them.
+    // The rate is one that an unoptimized build reaches with a small share of a core.
     let rates = [(); 3].map(|()| {
         let (code, report) =
-            check(MockBehavior::Correct, &["--rate", "4000", "--duration", "500ms"]);
+            check(MockBehavior::Correct, &["--rate", "200", "--duration", "500ms"]);
         assert_eq!(code, 0, "{report}");
         report["throughput"].as_f64().unwrap()
     });
-    assert!(rates.iter().any(|rate| (2000.0..4500.0).contains(rate)), "{rates:?}");
+    assert!(rates.iter().any(|rate| (100.0..225.0).contains(rate)), "{rates:?}");
 }
 
 #[test]
