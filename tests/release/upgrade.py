@@ -93,6 +93,15 @@ def on_collections(node: ReleaseNode, commands: str) -> list[str]:
     return replies
 
 
+def run_shared(node: ReleaseNode, database: int, suffix: str) -> list[str]:
+    """Starts over if a watch has ended while slots moved, as the balancer can cause at any time."""
+    while True:
+        before = node.json("/v1/cluster?slots=false")["index"]
+        replies = node.resp(f"SELECT {database}", *SHARED.replace("#", suffix).split("; "))
+        if "*-1" not in replies or node.json("/v1/cluster?slots=false")["index"] == before:
+            return replies
+
+
 def fill(node: ReleaseNode) -> None:
     on_collections(node, COLLECTIONS)
     node.json("/v1/cluster", "PATCH", SETTINGS)
@@ -113,9 +122,7 @@ def contents(node: ReleaseNode) -> dict[str, object]:
     found: dict[str, object] = {
         "entries": node.resp(*reads, "GET large", "TTL k0", "SELECT 3", *reads),
         **{
-            f"commands {database} {n}": node.resp(
-                f"SELECT {database}", *SHARED.replace("#", n).split("; ")
-            )
+            f"commands {database} {n}": run_shared(node, database, n)
             for database in (5, 6)
             for n in "012345"
         },
