@@ -8,6 +8,7 @@ pub mod balance;
 mod ballast;
 mod caching;
 pub mod client;
+mod combined;
 pub mod conditions;
 pub mod coverage;
 pub mod cross_slot;
@@ -124,6 +125,8 @@ enum Variant {
     Once,
     /// Three nodes with slow links, and no faults.
     Far,
+    /// A [plan](combined::Plan) chooses the settings and the planned faults.
+    Combined,
 }
 
 impl Variant {
@@ -152,7 +155,7 @@ pub struct Cluster {
 }
 
 /// The cluster systems that `--system` can select.
-pub const ENTRIES: [SystemEntry; 17] = [
+pub const ENTRIES: [SystemEntry; 18] = [
     SystemEntry {
         name: "cluster",
         description: "the Ringhold cluster under all faults that it must tolerate",
@@ -213,6 +216,7 @@ pub const ENTRIES: [SystemEntry; 17] = [
         is_correct: true,
         make: || Box::new(Cluster { variant: Variant::Single, ..Cluster::default() }),
     },
+    combined::ENTRY,
     limits::BUSY,
     limits::LIMITS,
     pipelines::ONCE,
@@ -312,6 +316,18 @@ impl Cluster {
             world.history_mut().layout = Layout::Single;
             self.votes_until = Some(Moment::ZERO.after(mix.duration));
         }
+        self.conditions.plan.get().inspect(|it| it.configure(&self.conditions));
+    }
+
+    fn slot_count(&self, mix: &Mix) -> u16 {
+        if let Some(plan) = self.conditions.plan.get() {
+            return plan.slots;
+        }
+        let has_homes = self.variant == Variant::Single || self.conditions.moves.borrow().is_some();
+        let slots_min = if has_homes { votes::SLOTS_MIN } else { SLOTS_FEW };
+        // Give each node enough slots to share some with nodes other than its neighbors.
+        let for_nodes = u16::try_from(mix.nodes * SLOTS_PER_NODE_MIN).unwrap_or(SLOTS);
+        if mix.seed.is_multiple_of(SEEDS_PER_FULL) { SLOTS } else { slots_min.max(for_nodes) }
     }
 
     fn add_clients(&self, world: &mut World, mix: &Mix, weights: Weights) {
@@ -320,8 +336,10 @@ impl Cluster {
         // Only a string can be filled under a lease.
         let weights =
             Weights { has_leases: weights.has_leases && mix.values == Values::Strings, ..weights };
-        let is_library = self.variant == Variant::Library;
-        let probes = if self.variant == Variant::OneLink { 0 } else { PROBES };
+        let is_library = self.variant == Variant::Library
+            || self.conditions.plan.get().is_some_and(|it| it.has_library_clients);
+        let probes =
+            if matches!(self.variant, Variant::OneLink | Variant::Combined) { 0 } else { PROBES };
         for number in 0..clients + probes {
             let conditions = Rc::clone(&self.conditions);
             let is_probe = number >= clients;
@@ -425,8 +443,9 @@ impl Cluster {
         let replaces_nodes =
             self.design.as_ref().is_some_and(|design| design.successor == Successor::NewNode);
         // A scenario that checks for lost replies must not kill the only voter.
-        let needs_quorum =
-            replaces_nodes || self.variant == Variant::Once && hosts >= REPLACEMENT_VOTERS_MIN;
+        let needs_quorum = replaces_nodes
+            || matches!(self.variant, Variant::Once | Variant::Combined)
+                && hosts >= REPLACEMENT_VOTERS_MIN;
         let voters_min = if needs_quorum { REPLACEMENT_VOTERS_MIN } else { 1 };
         let are_voters_alive = log.is_some_and(|log| {
             let voters = &log.membership().voters;
@@ -516,6 +535,7 @@ impl System for Cluster {
                 | Variant::Busy
                 | Variant::Limits
                 | Variant::Once
+                | Variant::Combined
                 | Variant::Library => [3, 7],
                 Variant::Pair => [2, 2],
                 Variant::Witness | Variant::Evicting | Variant::OneLink | Variant::Far => [3, 3],
@@ -538,6 +558,7 @@ impl System for Cluster {
                 | Variant::Library
                 | Variant::Single
                 | Variant::Limits
+                | Variant::Combined
                 | Variant::Relaxed => kinds(),
             },
             duration: Duration::from_secs(36),
@@ -548,12 +569,7 @@ impl System for Cluster {
 
     fn build(&mut self, world: &mut World, mix: &Mix) {
         self.configure(world, mix);
-        let hosts = mix.nodes;
-        let has_homes = self.variant == Variant::Single || self.conditions.moves.borrow().is_some();
-        let slots_min = if has_homes { votes::SLOTS_MIN } else { SLOTS_FEW };
-        // Give each node enough slots to share some with nodes other than its neighbors.
-        let slots_min = slots_min.max(u16::try_from(hosts * SLOTS_PER_NODE_MIN).unwrap_or(SLOTS));
-        let slots = if mix.seed.is_multiple_of(SEEDS_PER_FULL) { SLOTS } else { slots_min };
+        let (hosts, slots) = (mix.nodes, self.slot_count(mix));
         let has_specific_faults = mix.kinds.has(FaultKind::Own);
         // Only with one fault at a time: replacing a majority of the voters at once needs an
         // operator.
@@ -573,7 +589,9 @@ impl System for Cluster {
             ack: if self.variant == Variant::Relaxed { AckMode::Relaxed } else { AckMode::Strict },
             is_staggered: has_specific_faults,
             deployment: None,
-            witness: (self.variant == Variant::Witness).then_some(WITNESS),
+            witness: (self.variant == Variant::Witness)
+                .then_some(WITNESS)
+                .or_else(|| self.conditions.plan.get()?.witness),
         };
         self.design = Some(design.clone());
         let mut prng = Prng::new(mix.seed);
@@ -738,6 +756,7 @@ impl System for Cluster {
             | Variant::Witness
             | Variant::Evicting
             | Variant::OneLink
+            | Variant::Combined
             | Variant::Far => &[],
         }
     }

@@ -175,6 +175,7 @@ impl Connection {
 struct Link {
     cuts: u32,
     slowed_by: Duration,
+    distance: Duration,
     /// The length above which a frame is lost, with all that follows on its connection.
     frame_len_max: Option<usize>,
 }
@@ -244,6 +245,10 @@ impl Network {
         self.link(from, to).slowed_by = by;
     }
 
+    pub(crate) fn set_distance(&mut self, from: HostId, to: HostId, delay: Duration) {
+        self.link(from, to).distance = delay;
+    }
+
     pub(crate) fn limit_frames(&mut self, from: HostId, to: HostId, len_max: Option<usize>) {
         self.link(from, to).frame_len_max = len_max;
     }
@@ -265,7 +270,8 @@ impl Network {
         if profile.spike_per_mille > 0 && self.prng.chance(profile.spike_per_mille, 1000) {
             delay += self.prng.below(1 + nanos(profile.spike_max));
         }
-        delay + nanos(self.links[from.idx() * self.hosts + to.idx()].slowed_by)
+        let link = self.links[from.idx() * self.hosts + to.idx()];
+        delay + nanos(link.slowed_by + link.distance)
     }
 
     /// Adds a connection that has been initiated but not yet accepted.

@@ -57,7 +57,8 @@ pub struct Report {
 #[must_use]
 pub fn run(entry: &SystemEntry, seed: u64, overrides: &Overrides, is_traced: bool) -> Report {
     let mut system = (entry.make)();
-    let mix = Mix::draw(seed, &system.profile(), overrides);
+    let mut mix = Mix::draw(seed, &system.profile(), overrides);
+    system.adapt(&mut mix);
     let mut prng = Prng::new(seed);
     let mut world = World::new(mix.world, prng.next_u64());
     if is_traced {
@@ -178,8 +179,10 @@ fn panic_text(panic: &(dyn core::any::Any + Send)) -> String {
 fn describe_mix(mix: &Mix) -> String {
     let kinds: Vec<&str> = mix.kinds.iter().map(crate::faults::FaultKind::name).collect();
     format!(
-        "{:?}, {} nodes, {} clients, {} keys, {:?}; faults: {}",
+        "{:?}, {:?}, rules {:?}, {} nodes, {} clients, {} keys, {:?}; faults: {}",
         mix.mode,
+        mix.values,
+        mix.rules,
         mix.nodes,
         mix.clients,
         mix.keys,

@@ -18,6 +18,11 @@ pub trait System {
     /// Returns the ranges of sizes and faults to test the system with.
     fn profile(&self) -> Profile;
 
+    /// Lets the seed choose more of its mix than the profile can express.
+    fn adapt(&mut self, mix: &mut Mix) {
+        let _: &mut Mix = mix;
+    }
+
     /// Adds the nodes and then the clients. Each machine gets its seed from its host.
     fn build(&mut self, world: &mut World, mix: &Mix);
 

@@ -4,7 +4,7 @@
 //! therefore shorten their think time while the run is behind its target rate. When it is far
 //! behind, *probes* join in: read-only clients with a short timeout.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -81,6 +81,8 @@ pub struct Conditions {
     pub(super) cross_slot: RefCell<super::cross_slot::Observations>,
     /// Present if the run changes its colocation rules.
     pub(super) moves: RefCell<Option<super::moves::Moves>>,
+    /// Present in `cluster-combined`.
+    pub(super) plan: OnceCell<super::combined::Plan>,
     /// For each slot, the member that received a corrupted message. Its replica may be invalidated.
     corrupted: RefCell<BTreeMap<Slot, Member>>,
 }
@@ -127,7 +129,8 @@ impl Conditions {
     /// Returns whether the run is behind its target rate.
     #[must_use]
     pub(crate) fn is_behind(&self) -> bool {
-        self.deficit.get() > 0
+        // The applications of a plan keep up the load.
+        self.deficit.get() > 0 && self.plan.get().is_none()
     }
 
     /// Returns whether probes should send requests.

@@ -50,6 +50,11 @@ const SQUEEZE: Duration = Duration::from_millis(2500);
 /// The lengths of a worker's stall after the fault's first phase, in ms. They exceed the timeouts
 /// of held requests, of acknowledgments and of dead members.
 const STALL_MS: [u64; 6] = [0, 0, 2000, 5500, 5500, 16_000];
+/// Range of [`Fault::Frozen`] after its first phase, in ms.
+const FREEZE_MS: [u64; 2] = [5000, 13_000];
+const JUMP_MAX_US: u64 = 2 * 3600 * 1_000_000;
+/// Time within which all nodes of a stopped cluster have exited.
+const STOP_TIME: Duration = Duration::from_secs(3);
 /// Time allowed for messages caused by a fault to arrive.
 const SETTLING: Duration = Duration::from_millis(500);
 
@@ -100,6 +105,12 @@ pub(crate) enum Fault {
     Busy,
     /// A worker is blocked.
     Stuck,
+    /// A node is paused for long after its failover, but mostly not until it is declared dead.
+    Frozen,
+    /// This host's wall clock jumps by up to two hours.
+    WallJump(HostId),
+    /// The whole cluster stops, and starts again from its snapshots.
+    WarmRestart,
 }
 
 impl Fault {
@@ -139,6 +150,9 @@ impl Fault {
             Self::MajorityGone => "own.majority-gone",
             Self::Busy => "own.busy",
             Self::Stuck => "own.stuck",
+            Self::Frozen => "own.frozen",
+            Self::WallJump(_) => "own.wall-jump",
+            Self::WarmRestart => "own.warm-restart",
         }
     }
 }
@@ -311,15 +325,8 @@ fn inject(
         }
         Fault::FaultyLeader => {
             let leader = leader.filter(|&leader| is_tolerated(leader))?;
-            let mut lost: Vec<HostId> = without(leader).collect();
-            while lost.len() > 2 && prng.chance(1, 2) {
-                lost.swap_remove(random_index(prng, lost.len()));
-            }
-            // Cut the leader's incoming links, its outgoing links, or both.
-            let directions = [0..1, 1..2, 0..2][random_index(prng, 3)].clone();
-            let cuts =
-                lost.into_iter().flat_map(|other| both(other, leader)[directions.clone()].to_vec());
-            cut_then_crash(world, leader, &cuts.collect::<Vec<_>>(), prng)
+            let cuts = partial_cut(leader, without(leader).collect(), prng);
+            cut_then_crash(world, leader, &cuts, prng)
         }
         Fault::PausedLeader => {
             world.pause((*leader)?, PauseKind::Between);
@@ -331,6 +338,9 @@ fn inject(
         }
         Fault::Squeeze => Some(squeeze(world, &context.design.conditions)),
         Fault::Busy | Fault::Stuck => stall_worker(world, victim, fault, prng),
+        Fault::Frozen => Some(freeze(world, victim, prng)),
+        Fault::WallJump(host) => Some(jump_wall(world, host, prng)),
+        Fault::WarmRestart => restart_all(world, victim),
         Fault::MajorityGone => takeover::plan(world, context, prng),
         Fault::Garble => Some(corrupt_messages(&context.design.conditions)),
         Fault::Distant => slow_link(world, without((*leader)?).collect(), prng),
@@ -391,6 +401,23 @@ fn stall_worker(
     let length = Duration::from_millis(STALL_MS[random_index(prng, STALL_MS.len())]);
     let end = vec![Action::EndStall(victim)];
     Some(Phases::from([(Vec::new(), length), (end, SETTLING), (Vec::new(), Duration::ZERO)]))
+}
+
+fn freeze(world: &mut World, victim: HostId, prng: &mut Prng) -> Phases {
+    world.pause(victim, PauseKind::Between);
+    let length = Duration::from_millis(FREEZE_MS[0] + prng.below(FREEZE_MS[1] - FREEZE_MS[0]));
+    Phases::from([(Vec::new(), length), (vec![Action::Resume(victim)], Duration::ZERO)])
+}
+
+fn jump_wall(world: &mut World, host: HostId, prng: &mut Prng) -> Phases {
+    world.jump_wall(host, prng.below(2 * JUMP_MAX_US).cast_signed() - JUMP_MAX_US.cast_signed());
+    Phases::from([(Vec::new(), Duration::ZERO)])
+}
+
+/// The supervisors start the nodes again.
+fn restart_all(world: &mut World, host: HostId) -> Option<Phases> {
+    world.machine_mut::<Node>(host)?.stop_cluster();
+    Some(Phases::from([(Vec::new(), STOP_TIME), (Vec::new(), Duration::ZERO)]))
 }
 
 fn vanish_for_long(world: &mut World, gone: Vec<HostId>, prng: &mut Prng) -> Phases {
@@ -465,6 +492,17 @@ fn squeeze(world: &mut World, conditions: &Rc<Conditions>) -> Phases {
         (vec![Action::RestoreMemory(Rc::clone(conditions))], SETTLING),
         (Vec::new(), Duration::ZERO),
     ])
+}
+
+/// Returns cuts between `victim` and some of the `others`: of its incoming links, its outgoing
+/// links, or both.
+fn partial_cut(victim: HostId, mut others: Vec<HostId>, prng: &mut Prng) -> Vec<(HostId, HostId)> {
+    while others.len() > 2 && prng.chance(1, 2) {
+        others.swap_remove(random_index(prng, others.len()));
+    }
+    let directions = [0..1, 1..2, 0..2][random_index(prng, 3)].clone();
+    let cuts_of = |other| [(other, victim), (victim, other)][directions.clone()].to_vec();
+    others.into_iter().flat_map(cuts_of).collect()
 }
 
 /// Returns link cuts after which `victim` reaches only the metadata leader, and the leader cannot

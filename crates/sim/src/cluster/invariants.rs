@@ -36,6 +36,8 @@ pub(crate) struct Invariants {
     slots: [HighWaterMark; GROUPS as usize],
     sample_idx: u32,
     recovery: Recovery,
+    /// What slow links and long transfers add to [`RECOVERY_MAX`].
+    pub(super) extra_recovery_time: Duration,
 }
 
 /// The highest epoch and commit position reached by any primary of a slot.
@@ -111,7 +113,7 @@ impl Invariants {
             })?;
         }
         self.recovery = if is_calm {
-            self.recovery.next(world.now(), &live, &map, layout)?
+            self.recovery.next(world.now(), &live, &map, layout, self.extra_recovery_time)?
         } else {
             Recovery::Faulted
         };
@@ -191,9 +193,10 @@ impl Recovery {
         live: &[LiveMember<'_>],
         map: &Map,
         layout: Layout,
+        extra_time: Duration,
     ) -> Result<Self, Anomaly> {
         let (since, mut limit) = match self {
-            Self::Faulted => (now, RECOVERY_MAX),
+            Self::Faulted => (now, RECOVERY_MAX + extra_time),
             Self::Due(since, limit) => (since, limit),
             Self::Done => return Ok(self),
         };
@@ -215,7 +218,7 @@ impl Recovery {
         let Some(config) = degraded.or_else(unserved) else { return Ok(Self::Done) };
         if now.since(since) > limit && configs().any(|config| running(config) == 0) {
             // No in-sync member came back, so recovery must wait until they are declared dead.
-            limit = META_DEAD + RECOVERY_MAX;
+            limit = META_DEAD + RECOVERY_MAX + extra_time;
         }
         if now.since(since) > limit {
             let text =

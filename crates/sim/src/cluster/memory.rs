@@ -12,15 +12,23 @@ const LIMIT_TIGHT: u64 = 1400 << 10;
 /// Bytes added for a second namespace, so that both directories fit in half of the limit.
 const NAMESPACE_LEN: u64 = 900 << 10;
 
+/// Returns the memory limit that the run's plan gives the node of `host`, if it has a plan.
+pub(super) fn planned_limit(host: u32, conditions: &Conditions) -> Option<u64> {
+    conditions.plan.get()?.memory.get(host as usize).copied()
+}
+
 /// Returns the layout of a node's memory.
-pub(super) fn geometry() -> Geometry {
-    let config = EngineConfig { limit: LIMIT, cores: 1, value_len_max: None };
+pub(super) fn geometry(limit: u64) -> Geometry {
+    let config = EngineConfig { limit, cores: 1, value_len_max: None };
     Geometry::new(&config).expect("the engine accepts the limit")
 }
 
 /// Sets the memory limit according to `conditions`. The tight limit cannot hold everything that
 /// clients write.
 pub(super) fn update_limit(budget: &Budget, conditions: &Conditions) {
+    if conditions.plan.get().is_some() {
+        return;
+    }
     let has_second_namespace =
         conditions.cross_slot.borrow().has_clients || conditions.documents.borrow().has_clients;
     let extra_len = if has_second_namespace { NAMESPACE_LEN } else { 0 };

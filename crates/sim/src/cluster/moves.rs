@@ -150,7 +150,7 @@ impl Cluster {
                 map.slots().filter(|&it| me.is_some_and(|me| map.slot(it).isr.contains(&me)))
             {
                 let shard = node.shards().read(node.shards().shard_of(slot));
-                for id in NAMESPACES {
+                for id in shard.store().namespaces() {
                     shard.store().scan(id, slot, 0, usize::MAX, UnixTime(0), |entry| {
                         // A replica may keep an expired entry that its primary has never received.
                         if entry.deadlines().hard.is_none() && node.slot_of(id, entry.key()) != slot

@@ -192,7 +192,9 @@ impl Node {
         let others = (0..hosts).filter(|&host| host != birth.host.0).take(SEEDS_MAX);
         let found: Vec<Arc<str>> = others.map(|host| Arc::from(format!("{host}"))).collect();
         let seeds = Seeds { configured: found.clone(), found, ..Seeds::default() };
-        let worker = Worker::new();
+        let limit =
+            memory::planned_limit(config.name_of.unwrap_or(birth.host.0), &config.conditions);
+        let worker = Worker::new(limit.unwrap_or(memory::LIMIT));
         let mut shards = Shards::new(worker.node(), Rc::clone(&config.conditions));
         if config.ack == AckMode::Relaxed {
             shards.enable_journal();
@@ -584,12 +586,14 @@ fn identity_and_log(
     if config.hosts == ZONED_HOSTS {
         announced.zone = Arc::from(format!("zone-{}", birth.host.0 / 2));
     }
-    announced.is_witness = config.witness == Some(config.name_of.unwrap_or(birth.host.0));
+    let host = config.name_of.unwrap_or(birth.host.0);
+    announced.is_witness = config.witness == Some(host);
+    announced.memory = memory::planned_limit(host, &config.conditions).unwrap_or(announced.memory);
     let identity = Identity {
         name: if is_new {
             admin::name_of_next(birth.host.0, birth.incarnation)
         } else {
-            admin::name_of(config.name_of.unwrap_or(birth.host.0))
+            admin::name_of(host)
         },
         announced,
         seed: prng.next_u64(),

@@ -100,13 +100,19 @@ impl Worker {
 
     /// Creates the worker of a starting node.
     #[must_use]
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(memory_limit: u64) -> Self {
         let node = NodeState {
             has_replica_reads: true,
             // Load accounting counts requests but assigns them no CPU time.
             load: Load::new(Instant(0), || 0),
             process: Process { capacity: 1000.into(), ..Process::default() },
-            ..NodeState::new("sim", memory::geometry(), HashSeed::new(HASH_SEED), 1, Now::default())
+            ..NodeState::new(
+                "sim",
+                memory::geometry(memory_limit),
+                HashSeed::new(HASH_SEED),
+                1,
+                Now::default(),
+            )
         };
         Self {
             batch: RequestBatch::new(&node, 0),

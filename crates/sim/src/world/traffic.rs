@@ -34,6 +34,11 @@ impl World {
         self.network.slow(from, to, by);
     }
 
+    /// Like [`Self::slow`], for a delay that is no fault and outlasts all faults.
+    pub(crate) fn set_distance(&mut self, from: HostId, to: HostId, delay: Duration) {
+        self.network.set_distance(from, to, delay);
+    }
+
     /// Makes the link from one host to another lose large packets, or ends that.
     pub(crate) fn limit_frames(&mut self, from: HostId, to: HostId, len_max: Option<usize>) {
         self.note(|| format!("limit frames from {from} to {to} to {len_max:?}"));

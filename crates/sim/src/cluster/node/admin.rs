@@ -122,8 +122,10 @@ impl Node {
                 out,
             );
         }
-        if is_member && self.controller().map().balancing.tuning != TUNING {
-            let command = Command::SetBalancer { tuning: TUNING };
+        let is_enabled = self.conditions.plan.get().is_none_or(|it| it.has_balancer);
+        let tuning = Tuning { is_enabled, ..TUNING };
+        if is_member && self.controller().map().balancing.tuning != tuning {
+            let command = Command::SetBalancer { tuning };
             self.step_machine(now, MemberInput::Operate { command }, out);
         }
     }

@@ -58,6 +58,12 @@ impl Node {
             commands.extend(moves.commands(self.controller().map()));
             commands.extend(moves.is_isolating.then(|| self.isolate()).flatten());
         }
+        if let Some(plan) = self.conditions.plan.get() {
+            self.worker.node().samples.is_enabled.fetch_or(plan.is_learning(), Relaxed);
+            let is_due = self.ticks.is_multiple_of(10) && self.controller().me().is_some();
+            let time = self.conditions.pipelines.borrow().now;
+            commands.extend(is_due.then(|| plan.command(self.controller().map(), time)).flatten());
+        }
         for command in commands {
             self.step_machine(now, MemberInput::Operate { command }, out);
         }

@@ -89,7 +89,9 @@ impl ShardDriver<'_> {
                 self.out.cover("cluster.publish");
                 // This is the part of the server's control plane, which watches the views.
                 let all = self.worker.node().namespaces.all();
-                for namespace in all.iter().filter(|it| !it.policy.is_evicted) {
+                for namespace in
+                    all.iter().filter(|it| !it.policy.is_evicted || it.policy.quota.is_some())
+                {
                     configure(self.shards, namespace, now)
                         .expect("it is older than the first squeeze");
                 }

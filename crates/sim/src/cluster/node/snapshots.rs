@@ -14,7 +14,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::time::Now;
 
 use super::Node;
-use crate::cluster::votes;
+use crate::cluster::{combined, votes};
 use crate::machine::{Output, Outputs};
 
 /// The warm restart of one process.
@@ -40,8 +40,9 @@ impl Node {
             return;
         }
         let (view, mut file) = (self.controller().view(), Vec::new());
-        let namespaces = [NamespaceId::DEFAULT, votes::DATABASE]
-            .map(|id| SavedNamespace { id, json: "{}".into() });
+        let planned = self.conditions.plan.get().map(|_| combined::DATABASE);
+        let ids = [NamespaceId::DEFAULT, votes::DATABASE].into_iter().chain(planned);
+        let namespaces = Vec::from_iter(ids.map(|id| SavedNamespace { id, json: "{}".into() }));
         let now = self.worker.clock().at(self.system.instant);
         let state = FinalState::capture(&self.shards, self.worker.node(), view);
         state.write(&mut file, None, &namespaces, now, drop).expect("a vector accepts all bytes");
