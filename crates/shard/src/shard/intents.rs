@@ -188,7 +188,7 @@ pub(super) struct Intents {
     fencing: fence::Fencing,
     /// Set while a key that no intent writes is checked for expiry.
     is_key_free: bool,
-    /// The bytes of the intents that the memory limit does not count.
+    /// The bytes of the intents and decisions that the memory limit does not count.
     pub(super) uncharged_len: u64,
     pub(super) node: Arc<NodeUsage>,
 }
@@ -230,8 +230,9 @@ impl Intents {
     }
 
     pub(super) fn apply(&mut self, slot: Slot, transition: Transition, store: &Shard, at: Instant) {
+        // A refused attempt has a decision too, which is far smaller than its intents.
         let charge_of =
-            |it: &Decision| [(INTENT_OVERHEAD_LEN + ITEM_OVERHEAD_LEN * it.len()) as u64; 2];
+            |it: &Decision| [(INTENT_OVERHEAD_LEN + ITEM_OVERHEAD_LEN * it.len()) as u64, 0];
         // The bytes for the intents' share, and those for the memory limit.
         let lens_of = |it: &Dated<Intent>| {
             let len = it.value.charge();

@@ -236,7 +236,10 @@ impl Records {
         let charged_len = std::mem::replace(&mut self.charged_len, self.len);
         if charged_len != self.len {
             self.settlements.records_len.fetch_add(self.len.wrapping_sub(charged_len), Relaxed);
-            store.update_charge(charged_len, self.len);
+            store.update_charge(
+                store.transient_charge(charged_len),
+                store.transient_charge(self.len),
+            );
         }
     }
 

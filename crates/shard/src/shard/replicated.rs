@@ -530,6 +530,7 @@ impl ShardState {
         // A transaction may still be refused, so its pending writes must not cause evictions.
         let len =
             (replication.replicas.logs_len() as u64).saturating_sub(self.log.intents.uncharged_len);
+        let len = self.store.transient_charge(len);
         if len != replication.log_len {
             self.store.update_charge(mem::replace(&mut replication.log_len, len), len);
         }

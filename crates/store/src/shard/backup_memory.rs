@@ -27,6 +27,10 @@ const ENTRY_LEN_MIN: u64 = 20;
 /// Access frequency at or above which an entry is not evicted at another member's request.
 const PROTECTED_FREQ_MIN: u8 = 2;
 
+/// A node's transient memory of one kind is free up to the limit divided by this, within a bound.
+const TRANSIENT_DIVISOR: u64 = 64;
+const TRANSIENT_LEN_MAX: u64 = 1 << 20;
+
 /// Memory usage by replication role, counted in whole segments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct UsageByRole {
@@ -179,6 +183,18 @@ impl Shard {
             Some(more) => budget.charge_unchecked(more),
             None => budget.release(before - now),
         }
+    }
+
+    /// Returns the part of `len` bytes of logs, or of completion records, that the limit counts.
+    ///
+    /// They last only for a round trip or two, and even a refused request has some. A full cache
+    /// would evict for each burst, and the entries would not return when it is over.
+    #[inline]
+    #[must_use]
+    pub fn transient_charge(&self, len: u64) -> u64 {
+        let geometry = &self.normal.geometry;
+        let free_len = (geometry.limit / TRANSIENT_DIVISOR).min(TRANSIENT_LEN_MAX);
+        len.saturating_sub(free_len >> geometry.shards.trailing_zeros())
     }
 
     /// Returns the shard's memory usage by role. Entries of a slot that changed its role may count

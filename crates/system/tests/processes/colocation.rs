@@ -67,12 +67,6 @@ fn full_cache_loses_nothing_to_a_move_or_a_refused_script() {
         format!("SETRANGE {}:{idx} 1000 x", if idx % 12 == 0 { "q" } else { "page" })
     });
     let count = || a.command("DBSIZE").as_u64().unwrap();
-    // Ticks still evict a little for the last writes.
-    let mut counts = Vec::new();
-    eventually("a steady count", || {
-        counts.push(count());
-        counts.last_chunk::<15>().is_some_and(|it| it[0] == it[14])
-    });
     let count_min = count() * 99 / 100;
     let script =
         "local v = ('x'):rep(10000) for i = 1, 900 do redis.call('set', 'new' .. i, v) end";
