@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use ringhold_types::id::{MapIdx, Member};
+use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
 
@@ -103,39 +103,45 @@ impl Replicas {
             mark("removal.planned");
             propose(Proposal::Remove { victim });
         }
-        if replica.role != Role::Primary(Phase::Serving) {
-            return;
+        if replica.role == Role::Primary(Phase::Serving) {
+            self.propose_additions(now, slot, additions, proposals);
         }
-        let leases = Arc::clone(&self.view.leases);
-        let ready: Vec<(Member, MapIdx)> = primary
-            .followers
-            .iter()
-            .filter(|follower| follower.is_synced && follower.matched == last)
-            .filter(|follower| config.transfer_id_of(follower.member) == Some(follower.transfer_id))
-            .filter(|follower| now < leases.held_until(follower.member))
-            .map(|follower| (follower.member, follower.transfer_id))
-            .collect();
-        let pending = primary.pending_add.clone();
-        // A proposed member stays required until the configuration changes, so repeat its proposal
-        // even if it has fallen behind.
-        let repeated =
-            config.transfer_targets.iter().filter(|target| pending.contains(&target.member));
-        let repeated: Vec<_> = repeated.map(|target| (target.member, target.transfer_id)).collect();
-        let Some(primary) = &mut self.replica_mut(slot).primary else { return };
-        for (target, transfer_id) in ready.into_iter().chain(repeated) {
-            if !primary.pending_add.contains(&target)
-                && primary.pending_add.try_push(target).is_err()
-            {
+    }
+
+    /// Makes the transfer targets that follow the log required, which stops the commit until they
+    /// have caught up. Proposes those that have every committed operation.
+    fn propose_additions(
+        &mut self,
+        now: Instant,
+        slot: Slot,
+        additions: Additions,
+        proposals: &mut Proposals,
+    ) {
+        let view = Arc::clone(&self.view);
+        let (config, replica) = (view.map.slot(slot), self.replica_mut(slot));
+        let (commit, last) = (replica.commit, replica.log.last().seq);
+        let Some(primary) = replica.primary.as_deref_mut() else { return };
+        let mut ready_count = 0;
+        for follower in primary.followers.iter().filter(|it| it.is_synced) {
+            let Follower { member: target, transfer_id, matched, .. } = *follower;
+            let may_join = || {
+                (matched == last || follower.is_catching_up(now))
+                    && now < view.leases.held_until(target)
+            };
+            let is_required = config.transfer_id_of(target) == Some(transfer_id)
+                && (primary.pending_add.contains(&target)
+                    || may_join() && primary.pending_add.try_push(target).is_ok());
+            if !is_required || matched < commit {
                 continue;
             }
+            ready_count += 1;
             // Do not defer a member that gave up: it blocks writes until it has been added and can
             // then be removed.
             if additions == Additions::Proposed || primary.gave_up.contains(&target) {
                 proposals.entry(Proposal::Add { target, transfer_id }).or_default().insert(slot);
             }
         }
-        let is_all_pending = !primary.pending_add.is_empty()
-            && primary.pending_add.len() == config.transfer_targets.len();
+        let is_all_pending = ready_count > 0 && ready_count == config.transfer_targets.len();
         if additions == Additions::Deferred && is_all_pending && !primary.has_change() {
             self.scheduler.defer(self.index(slot));
         }

@@ -3,7 +3,7 @@
 use arrayvec::ArrayVec;
 use ringhold_types::id::{Epoch, Generation, MapIdx, Member, Seq};
 use ringhold_types::slot::Slot;
-use ringhold_types::time::Instant;
+use ringhold_types::time::{Duration, Instant};
 use smallvec::SmallVec;
 
 use super::log::{SlotLog, Spares};
@@ -50,6 +50,9 @@ pub enum Phase {
     /// Holding new requests in order to hand the slot over to the given member.
     Quiesce(Member),
 }
+
+/// Writes wait for a transfer target only while it acknowledges operations within this time.
+const CATCH_UP_TIME: Duration = Duration::from_secs(1);
 
 /// One replica of a slot. A node has thousands, so the layout minimizes cache misses: the fields
 /// that a read needs fill the first cache line, and those that a write needs fill the second.
@@ -110,7 +113,8 @@ pub(super) struct Primary {
     /// write then reads none of the fields below.
     pub(super) is_changing: bool,
     pub(super) transfers: Vec<Transfer>,
-    /// Members whose addition has been proposed under the current configuration.
+    /// The transfer targets that are required. The addition of one that has every committed
+    /// operation may have been proposed under the current configuration.
     pub(super) pending_add: ArrayVec<Member, TRANSFER_TARGETS_MAX>,
     /// Backups that gave up the slot and must be removed.
     pub(super) gave_up: ArrayVec<Member, TRANSFER_TARGETS_MAX>,
@@ -162,6 +166,13 @@ pub(super) struct Follower {
     /// While `latency_sample` is set, a lower bound on the send time of every unacknowledged
     /// operation.
     pub(super) unacked_since: Instant,
+}
+
+impl Follower {
+    /// Returns whether writes may wait for this transfer target, although it is behind.
+    pub(super) fn is_catching_up(&self, now: Instant) -> bool {
+        self.latency_sample.is_none_or(|(_, sent_at)| now.since(sent_at) < CATCH_UP_TIME)
+    }
 }
 
 /// An outgoing state transfer to one member.

@@ -2,6 +2,7 @@
 
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
+use ringhold_types::time::Instant;
 
 use super::replica::RequiredSet;
 use super::{Replicas, Required};
@@ -9,8 +10,7 @@ use crate::testing::mutants::{Rule, without};
 
 impl Replicas {
     /// Returns the members whose acknowledgments and read leases the primary of `slot` needs: the
-    /// other in-sync members in the newest map, plus every addition that it has proposed under this
-    /// configuration.
+    /// other in-sync members in the newest map, plus the transfer targets that are joining them.
     pub(crate) fn required_members(&self, slot: Slot) -> impl Iterator<Item = Member> {
         let needs = self.replica(slot).required_set;
         let one = if let RequiredSet::One(member) = needs { Some(member) } else { None };
@@ -53,6 +53,23 @@ impl Replicas {
         let pending = self.replica(slot).primary.iter().flat_map(|primary| &primary.pending_add);
         let is_added = |member: &Member| !isr.contains(member) && !without(Rule::PendingAdditions);
         in_sync.chain(pending.copied().filter(is_added))
+    }
+
+    /// Stops waiting for the transfer targets that have stalled before they had every committed
+    /// operation. No proposal names them yet, so no map would remove them.
+    pub(super) fn release_stalled_targets(&mut self, now: Instant, slot: Slot) {
+        let replica = self.replica_mut(slot);
+        let Some(primary) = replica.primary.as_deref_mut() else { return };
+        let count = primary.pending_add.len();
+        for follower in primary.followers.iter().filter(|it| it.matched < replica.commit) {
+            if primary.pending_add.contains(&follower.member) && !follower.is_catching_up(now) {
+                primary.pending_add.retain(|it| *it != follower.member);
+                primary.gave_up.retain(|it| *it != follower.member);
+            }
+        }
+        if primary.pending_add.len() < count {
+            self.cache_required(slot);
+        }
     }
 
     /// Updates the cached required set of `slot` after a change to the map or to the proposed

@@ -110,6 +110,7 @@ impl Replicas {
         store: &impl SlotStore,
         out: &mut Outbox,
     ) {
+        self.release_stalled_targets(now, slot);
         self.drop_stalled(now, slot);
         // Operations retained for a dropped follower may be filling the log and blocking writes.
         self.try_commit(slot, out);
