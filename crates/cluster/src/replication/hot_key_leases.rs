@@ -18,9 +18,8 @@ use crate::timing::{DRIFT_THOUSANDTHS, HOT_KEY_LEASE_MAX};
 
 /// Maximum duration of a hot-key lease as measured by the primary or its successor.
 pub(super) const GRANTED_MAX: Duration = with_drift_margin(HOT_KEY_LEASE_MAX);
-/// How long after a recalled lease ends the waiting writes have to retry before new leases are
-/// granted.
-const RECALL_GRACE: Duration = Duration::from_millis(50);
+/// How long a slot gets no lease after a write. Only a write that follows such a pause can wait.
+const QUIET_TIME: Duration = Duration::from_secs(1);
 /// How long a slot walk suspends new leases. The duration is fixed because the end of a walk is not
 /// reported.
 const SLOT_WALK_SUSPENSION: Duration = Duration::from_secs(1);
@@ -38,7 +37,7 @@ const _: () = assert!(
 /// The hot-key leases that a shard has granted.
 #[derive(Debug, Default)]
 pub(super) struct HotKeyLeases {
-    /// The slots with a lease. There are few at any time.
+    /// The slots for which a lease has lately been requested. There are few at any time.
     by_slot: BTreeMap<Slot, Lease>,
     /// No lease is granted before this time.
     suspended_until: Instant,
@@ -47,10 +46,11 @@ pub(super) struct HotKeyLeases {
 #[derive(Clone, Copy, Debug, Default)]
 struct Lease {
     until: Instant,
-    /// Number of writes that are waiting for the lease to end.
-    waiting: u32,
-    /// While writes are waiting, the lease is not renewed before this time.
-    recalled_until: Instant,
+    requested_at: Instant,
+    /// Whether the slot has been written since the last tick.
+    is_written: bool,
+    /// The lease is not renewed before this time.
+    withheld_until: Instant,
 }
 
 impl HotKeyLeases {
@@ -62,19 +62,24 @@ impl HotKeyLeases {
             && !without(Rule::HotKeyLeases)
     }
 
-    /// Records a write to `slot`, which reduces the number of waiting writes by one.
+    /// Records a write to `slot`.
     #[inline]
     pub(super) fn note_write(&mut self, slot: Slot) {
         if !self.by_slot.is_empty()
             && let Some(lease) = self.by_slot.get_mut(&slot)
         {
-            lease.waiting = lease.waiting.saturating_sub(1);
+            lease.is_written = true;
         }
     }
 
-    /// Removes expired leases.
+    /// Dates the latest writes, and forgets the slots for which nobody asks any more.
     pub(super) fn tick(&mut self, now: Instant) {
-        self.by_slot.retain(|_, lease| now <= lease.until.max(lease.recalled_until));
+        self.by_slot.retain(|_, lease| {
+            if std::mem::take(&mut lease.is_written) {
+                lease.withheld_until = now.after(QUIET_TIME);
+            }
+            now.since(lease.requested_at) <= 2 * QUIET_TIME
+        });
     }
 }
 
@@ -91,7 +96,8 @@ impl Replicas {
             return None;
         }
         let lease = self.hot_key_leases.by_slot.entry(slot).or_default();
-        if lease.waiting > 0 && now < lease.recalled_until {
+        lease.requested_at = now;
+        if lease.is_written || now < lease.withheld_until {
             return None;
         }
         lease.until = lease.until.max(until);
@@ -99,14 +105,10 @@ impl Replicas {
         Some(length)
     }
 
-    /// Stops granting leases on `slot` until all waiting writes have run. `is_new` is true if the
-    /// caller's write was not already waiting.
-    pub fn recall_hot_key_leases(&mut self, slot: Slot, now: Instant, is_new: bool) {
+    /// Stops granting leases on `slot`, because a write or a change of its replicas waits.
+    pub fn recall_hot_key_leases(&mut self, slot: Slot, now: Instant) {
         let Some(lease) = self.hot_key_leases.by_slot.get_mut(&slot) else { return };
-        // A retried write counts again if the count is zero: it was never counted, or another write
-        // decremented the count in its place.
-        lease.waiting += u32::from(is_new || lease.waiting == 0);
-        lease.recalled_until = lease.until.max(now).after(RECALL_GRACE);
+        lease.withheld_until = now.after(QUIET_TIME);
         mark("hot-key-lease.recalled");
     }
 

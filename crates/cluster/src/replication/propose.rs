@@ -29,7 +29,7 @@ impl Replicas {
                 self.scheduler.proposing.remove(idx);
             } else if self.hot_key_leases.is_leased(slot, now) {
                 // Let hot-key leases expire first: a new primary or replica would not know of them.
-                self.recall_hot_key_leases(slot, now, false);
+                self.recall_hot_key_leases(slot, now);
             } else if self.replica(slot).is_invalid {
                 proposals.entry(Proposal::Resign).or_default().insert(slot);
             } else {

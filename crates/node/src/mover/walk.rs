@@ -122,7 +122,7 @@ impl Cursor {
             // A copy waits too, because no hot-key lease may outlast the move.
             if let (Err(admission), 1..) = (shard.may_write(slot, now), count) {
                 if admission == Admission::Wait {
-                    shard.recall(slot, now, false);
+                    shard.recall(slot, now);
                 }
                 return Ok(0);
             }

@@ -42,7 +42,7 @@ fn writes_wait_for_a_hot_key_lease() {
 }
 
 #[test]
-fn waiting_write_is_not_starved_by_new_leases() {
+fn slot_gets_no_lease_while_it_is_being_written() {
     let mut stage = stage();
     assert!(stage.grant_lease(A).is_some());
     stage.recall(A);
@@ -50,8 +50,14 @@ fn waiting_write_is_not_starved_by_new_leases() {
         assert_eq!(stage.grant_lease(A), None);
         stage.run(10);
     }
-    stage.write(A, 0, 7);
-    assert!(stage.grant_lease(A).is_some(), "leases resume after the write");
+    for value in 0..20 {
+        stage.write(A, 0, value);
+        assert_eq!(stage.grant_lease(A), None);
+        stage.run(200);
+        assert_eq!(stage.grant_lease(A), None);
+    }
+    stage.run(900);
+    assert!(stage.grant_lease(A).is_some(), "leases resume a second after the last write");
 }
 
 #[test]

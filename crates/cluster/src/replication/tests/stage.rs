@@ -382,7 +382,7 @@ impl Stage {
     /// Registers a write that waits for the hot-key leases of member `of`.
     pub(super) fn recall(&mut self, of: Member) {
         let now = self.now;
-        self.step_node(of, |node, _| node.replicas.recall_hot_key_leases(slot(), now, true));
+        self.step_node(of, |node, _| node.replicas.recall_hot_key_leases(slot(), now));
     }
 
     pub(super) fn may_write(&self, to: Member) -> bool {

@@ -216,9 +216,7 @@ impl<'a> Executor<'a, '_> {
             let admitted =
                 slots.iter().try_for_each(|&slot| access.read(slot, |it| it.may_write(slot, now)));
             if admitted == Err(Admission::Wait) {
-                slots
-                    .iter()
-                    .for_each(|&slot| access.write(slot, |it, _| it.recall(slot, now, is_new)));
+                slots.iter().for_each(|&slot| access.write(slot, |it, _| it.recall(slot, now)));
             }
             admitted?;
             if let (&[slot], false) = (slots, self.state.is_peer()) {

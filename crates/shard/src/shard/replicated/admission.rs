@@ -173,9 +173,9 @@ impl ShardState {
 
     /// Records that a write is waiting for hot-key leases to end. See
     /// [`ringhold_cluster::replication::Replicas::recall_hot_key_leases`].
-    pub fn recall(&mut self, slot: Slot, now: Now, is_new: bool) {
+    pub fn recall(&mut self, slot: Slot, now: Now) {
         if let Some(replication) = self.replication_mut() {
-            replication.replicas.recall_hot_key_leases(slot, now.instant, is_new);
+            replication.replicas.recall_hot_key_leases(slot, now.instant);
         }
     }
 
