@@ -3,13 +3,14 @@
 //!
 //! **Deadline clock.** A node starts a *timeline* when it first becomes a primary. A member adopts
 //! the oldest timeline that it hears of, so the wall clock of a joining node does not matter. On
-//! one timeline, a member that lags catches up, and no clock goes back.
+//! one timeline, a member that lags catches up. Only a [majority] moves a clock far, or back.
 //!
 //! **Wall time.** Each member reports how far its system's wall clock is from the deadline clock.
 //! The median of these offsets applies, so wrong clocks in a minority have no effect.
 //!
 //! Older builds exchange no readings. The stamps of their transfers take the place of readings.
 
+mod majority;
 #[cfg(test)]
 mod tests;
 
@@ -21,6 +22,8 @@ use ringhold_types::clock::NodeClock;
 use ringhold_types::id::{MapIdx, Member, NodeId};
 use ringhold_types::time::{Duration, Instant, Now};
 
+pub use self::majority::Echo;
+use self::majority::Standing;
 use crate::control_message::Control;
 use crate::failover::detector::{ClockReading, HeartbeatMessage};
 use crate::failover::neighbors;
@@ -42,6 +45,8 @@ const SEND_INTERVAL_SHARED: Duration = Duration::from_millis(250);
 const TOLERANCE_MS: u64 = 50;
 /// A clock that was set from a message catches up to within this, in microseconds.
 const LAG_MAX_US: u64 = 500;
+/// The longest delay of a link that is told apart from an error of a clock. It is below a second.
+const LINK_DELAY_MAX: Duration = Duration::from_millis(600);
 /// A change of the wall time by at most this many milliseconds may be caused by a delayed reading.
 /// In a cluster, it applies only after it has lasted for [`SMALL_CHANGE_DELAY`].
 const SMALL_CHANGE_MS: u64 = 1000;
@@ -78,6 +83,12 @@ pub struct ClockSync {
     differs_since: Option<Instant>,
     /// The offset of the system's wall clock in the last readings that were sent.
     sent_offset_ms: i64,
+    /// The nodes of the cluster, running or not, once this one is a member.
+    node_count: Option<usize>,
+    /// Since when a snapshot has been due to be loaded.
+    loads_since: Option<Instant>,
+    /// The end of the last long gap between two readings of the system's clocks.
+    gap_at: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -87,12 +98,15 @@ struct Peer {
     offset_ms: Option<i64>,
     send_at: Instant,
     reading_count: u8,
+    standing: Option<Standing>,
+    round_trip_min: Option<Duration>,
 }
 
 impl ClockSync {
     /// Creates the state of a member whose threads read `clock`.
     #[must_use]
     pub fn new(clock: Arc<NodeClock>) -> Self {
+        clock.set_doubt(None);
         Self { clock, ..Self::default() }
     }
 
@@ -106,6 +120,7 @@ impl ClockSync {
     /// other methods act at the time of the last such reading, so it must be taken after the
     /// message that they handle was received. A stall in between would put the clock ahead.
     pub fn read(&mut self, system: Now) -> Now {
+        self.check_gap(system.instant);
         self.system = system;
         self.clock.start(system);
         self.now()
@@ -120,14 +135,26 @@ impl ClockSync {
     pub fn set_view(&mut self, view: &View, peers: &BTreeSet<Member>) {
         self.set_peers(peers);
         self.on_demand = peers - &neighbors::permanent_peers(&view.map, view.me);
+        self.node_count = view.map.is_alive(view.me).then(|| view.map.nodes().count());
+        let has_loads = view.map.retention_to_load(view.me).is_some()
+            || view.map.configs().any(|it| view.map.next_snapshot_of(it.0).is_some());
+        self.loads_since = has_loads.then(|| self.loads_since.unwrap_or(self.system.instant));
         let mut primaries = view.map.configs().map(|(config, _)| config.primary);
         if self.origin_us.is_none() && primaries.any(|primary| primary == Some(view.me)) {
             self.start_timeline();
         }
     }
 
+    /// Starts a timeline if snapshots wait for one. Only the metadata leader calls this, because
+    /// neither of two timelines of the same age would replace the other.
+    pub fn lead(&mut self) {
+        if self.loads_since.is_some() && !self.has_timeline() {
+            self.start_timeline();
+        }
+    }
+
     /// Handles `control` if it belongs to the clock agreement, and returns whether it does.
-    pub fn receive(&mut self, from: Member, control: &Control) -> bool {
+    pub fn receive(&mut self, from: Member, control: &Control, echo: Option<Echo>) -> bool {
         let Control::Beat { beat } = *control else { return false };
         let reading = match beat {
             HeartbeatMessage::Clock { reading } => Some(reading),
@@ -141,8 +168,10 @@ impl ClockSync {
         if !peer.accepts_readings {
             *peer = Peer { accepts_readings: true, ..Peer::default() };
         }
+        peer.round_trip_min =
+            echo.map(|it| it.round_trip).into_iter().chain(peer.round_trip_min).min();
         if let Some(reading) = reading.filter(ClockReading::is_valid) {
-            self.on_reading(from, reading);
+            self.on_reading(from, reading, echo);
         }
         true
     }
@@ -161,7 +190,9 @@ impl ClockSync {
 
     /// Updates the wall time and returns the messages that are due.
     pub fn tick(&mut self) -> Vec<(Member, Control)> {
-        self.update_wall_time();
+        let medians = self.median_offsets_ms();
+        self.update_wall_time(medians);
+        self.publish_doubt((self.clock.wall_offset_ms() - medians[0]).try_into().unwrap_or(0));
         let (now, offset_ms) = (self.now(), self.system_offset_ms());
         if offset_ms.abs_diff(self.sent_offset_ms) > TOLERANCE_MS {
             self.sent_offset_ms = offset_ms;
@@ -237,15 +268,12 @@ impl ClockSync {
         self.clock.set(Now { unix_micros, ..self.system });
     }
 
-    fn on_reading(&mut self, from: Member, reading: ClockReading) {
+    fn on_reading(&mut self, from: Member, reading: ClockReading, echo: Option<Echo>) {
         let ClockReading { origin_us, clock_us, wall_us, system_us } = reading;
         let own_us = self.now().unix_micros;
         let is_apart = millis_between(own_us, clock_us).unsigned_abs() > TOLERANCE_MS;
         if self.origin_us == Some(origin_us) {
-            // A delayed reading only understates the sender's clock.
-            if is_apart && clock_us > own_us {
-                self.step_to(clock_us);
-            }
+            self.follow(from, clock_us, echo);
         } else {
             let own_age = self.origin_us.map(|origin| (own_us.saturating_sub(origin), origin));
             if own_age > Some((clock_us - origin_us, origin_us)) {
@@ -264,10 +292,14 @@ impl ClockSync {
         let delay_us = self.system.unix_micros.wrapping_sub(system_us).cast_signed();
         let sender_us = clock_us.saturating_add_signed(delay_us);
         let lag_us = sender_us.saturating_sub(self.now().unix_micros);
-        if delay_us.unsigned_abs() <= 1000 * TOLERANCE_MS
-            && (LAG_MAX_US..=self.correction_left_us).contains(&lag_us)
+        let round_trip = self.peers.get(&from).and_then(|it| it.round_trip_min).unwrap_or_default();
+        let link_us = round_trip.min(LINK_DELAY_MAX).subsec_micros();
+        let tolerance_us = 1000 * TOLERANCE_MS.cast_signed();
+        if (-tolerance_us..=tolerance_us.max(link_us.into())).contains(&delay_us)
+            && self.correction_left_us > 0
+            && (LAG_MAX_US..=self.correction_left_us.max(link_us.into())).contains(&lag_us)
         {
-            self.correction_left_us -= lag_us;
+            self.correction_left_us = self.correction_left_us.saturating_sub(lag_us);
             self.step_to(sender_us);
         }
         if let Some(peer) = self.peers.get_mut(&from) {
@@ -295,17 +327,22 @@ impl ClockSync {
         }
     }
 
-    fn update_wall_time(&mut self) {
+    /// Returns the lower and the upper median of the members' offsets.
+    fn median_offsets_ms(&mut self) -> [i64; 2] {
         let known = self.peers.values().filter_map(|peer| peer.offset_ms);
         let mut offsets: Vec<i64> = known.chain([self.system_offset_ms()]).collect();
         self.absent.retain(|_, (_, since)| self.system.instant.since(*since) < ABSENCE_MAX);
         let missing_count = 3_usize.saturating_sub(offsets.len());
         offsets.extend(self.absent.values().map(|(offset_ms, _)| *offset_ms).take(missing_count));
         offsets.sort_unstable();
-        let (current, count) = (self.clock.wall_offset_ms(), offsets.len());
+        [offsets[(offsets.len() - 1) / 2], offsets[offsets.len() / 2]]
+    }
+
+    fn update_wall_time(&mut self, [lower, upper]: [i64; 2]) {
+        let current = self.clock.wall_offset_ms();
         // In a tie, every value between the two middle ones is a median. Keeping the current one
         // means that only a majority changes the time.
-        let median = current.clamp(offsets[(count - 1) / 2], offsets[count / 2]);
+        let median = current.clamp(lower, upper);
         let change_ms = median.abs_diff(current);
         if change_ms <= TOLERANCE_MS {
             self.differs_since = None;

@@ -371,6 +371,7 @@ impl MemberMachine {
             return;
         }
         let now = self.clock.read(now);
+        self.controller.view().leases.withhold_meta(self.clock.may_have_jumped());
         let mut peer = std::mem::take(&mut self.spare);
         match input {
             Input::Start => {
@@ -450,7 +451,7 @@ impl MemberMachine {
         out: &mut Vec<Output>,
     ) {
         if let CoreInput::Received { from: Sender::Member(from), control } = &input
-            && self.clock.receive(*from, control)
+            && self.clock.receive(*from, control, self.controller.echo(*from))
         {
             return;
         }
@@ -701,6 +702,9 @@ impl MemberMachine {
             self.step_controller(now, CoreInput::Propose { proposals, as_of }, shards, out);
         }
         let mut peer = std::mem::take(&mut self.spare);
+        if self.controller.log().is_some_and(|it| it.is_established()) {
+            self.clock.lead();
+        }
         for (to, control) in self.clock.tick() {
             let (to, map) = (Destination::Member(to), self.controller.map());
             self.peers.send_control(now.instant, to, &control, map, &mut peer);

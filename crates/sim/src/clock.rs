@@ -9,7 +9,7 @@ use ringhold_types::prng::Prng;
 use ringhold_types::time::{Duration, Instant, Now};
 
 use crate::machine::HostId;
-use crate::time::{Moment, SECOND};
+use crate::time::{Moment, SECOND, nanos};
 
 /// Maximum clock drift that the protocols assume, in parts per million.
 pub(crate) const RATE_MAX_PPM: u32 = 40_000;
@@ -61,6 +61,11 @@ impl HostClock {
     /// Steps the wall clock by `micros`. The monotonic clock is unaffected.
     pub(crate) fn jump_wall(&mut self, micros: i64) {
         self.wall_offset = self.wall_offset.saturating_add_signed(micros);
+    }
+
+    /// Steps both clocks ahead, which breaks the assumption on their rate.
+    pub(crate) fn jump(&mut self, by: Duration) {
+        self.base_local += nanos(by);
     }
 
     /// Returns the monotonic time at `at`, which must not precede the last rate change.

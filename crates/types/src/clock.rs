@@ -5,10 +5,10 @@
 //! *wall time* that clients send and see is the deadline clock plus an offset, which is 0 until a
 //! wall clock is corrected.
 //!
-//! This module only stores the two offsets. `ringhold_cluster::clock` chooses them.
+//! This module only stores the offsets. `ringhold_cluster::clock` chooses them.
 
 use core::ops::RangeInclusive;
-use core::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use crate::time::{Instant, Now};
 
@@ -30,6 +30,10 @@ pub struct NodeClock {
     wall_offset_ms: AtomicI64,
     /// The last instant at which a worker was seen to be busy.
     busy_at: AtomicU64,
+    /// Whether this node has yet to compare its clocks with those of its cluster.
+    is_unconfirmed: AtomicBool,
+    /// By how much the wall time may be ahead, because half of the clocks are that far behind it.
+    wall_doubt_ms: AtomicU64,
 }
 
 impl NodeClock {
@@ -77,6 +81,24 @@ impl NodeClock {
     #[must_use]
     pub fn wall_offset_ms(&self) -> i64 {
         self.wall_offset_ms.load(Ordering::Relaxed)
+    }
+
+    /// Returns the earliest wall time that no majority contradicts, in Unix milliseconds.
+    #[must_use]
+    pub fn earliest_wall_ms(&self, now: Now) -> u64 {
+        self.wall(now).unix().0.saturating_sub(self.wall_doubt_ms.load(Ordering::Relaxed))
+    }
+
+    /// Returns whether saved deadlines may be converted to this clock.
+    #[must_use]
+    pub fn is_confirmed(&self) -> bool {
+        !self.is_unconfirmed.load(Ordering::Acquire)
+    }
+
+    /// Sets by how much the wall time may be ahead, or `None` while the clocks are unconfirmed.
+    pub fn set_doubt(&self, wall_doubt_ms: Option<u64>) {
+        self.wall_doubt_ms.store(wall_doubt_ms.unwrap_or(0), Ordering::Relaxed);
+        self.is_unconfirmed.store(wall_doubt_ms.is_none(), Ordering::Release);
     }
 
     /// Steps the deadline clock, so that it shows `now.unix_micros` at `now.instant`.

@@ -21,6 +21,8 @@ struct Host {
     error_ms: i64,
     /// The time that both clocks have lost in a pause.
     lost_ms: u64,
+    /// The time by which both have jumped ahead.
+    gained_ms: u64,
 }
 
 /// Members of which the first has started a timeline.
@@ -60,8 +62,8 @@ impl Hosts {
     fn run(&mut self, millis: u64) {
         for _ in 0..millis / 10 {
             self.elapsed_ms += 10;
-            for Host { sync, error_ms, lost_ms } in &mut self.all {
-                let local_us = 1000 * (1_000_000 + self.elapsed_ms - *lost_ms);
+            for Host { sync, error_ms, lost_ms, gained_ms } in &mut self.all {
+                let local_us = 1000 * (1_000_000 + self.elapsed_ms + *gained_ms - *lost_ms);
                 let unix_micros =
                     (START_US - 1_000_000_000 + local_us).saturating_add_signed(*error_ms * 1000);
                 sync.read(Now { instant: Instant(1000 * local_us), unix_micros });
@@ -79,7 +81,10 @@ impl Hosts {
                 for (_, from, to, control) in
                     self.in_flight.extract_if(.., |it| it.0 <= self.elapsed_ms)
                 {
-                    assert!(self.all[to.node.0 as usize].sync.receive(from, &control));
+                    let sync = &mut self.all[to.node.0 as usize].sync;
+                    let round_trip = Duration::from_millis(2 * self.delay_ms);
+                    let echo = Some(Echo { arrived_at: sync.system.instant, round_trip });
+                    assert!(sync.receive(from, &control, echo));
                 }
             }
         }
@@ -208,7 +213,7 @@ fn invalid_readings_and_strangers_are_ignored() {
         (1, ClockReading { wall_us: u64::MAX, ..valid }),
     ] {
         let beat = HeartbeatMessage::Clock { reading };
-        assert!(hosts.all[0].sync.receive(member(from), &Control::Beat { beat }));
+        assert!(hosts.all[0].sync.receive(member(from), &Control::Beat { beat }, None));
         hosts.check(0, 0);
     }
 }
@@ -253,4 +258,42 @@ fn members_with_different_system_clocks_do_not_push_each_other_ahead() {
         millis_between(hosts.true_us(), hosts.all[2].sync.now().unix_micros)
     });
     assert!(errors[0] == errors[1] && errors[0] <= 200, "{errors:?}");
+}
+
+#[test]
+fn member_whose_clocks_jump_ahead_returns_to_the_majority() {
+    let mut hosts = Hosts::new(&[0; 3]).connect();
+    hosts.run(2200);
+    hosts.all[0].gained_ms = 3_600_000;
+    hosts.run(10);
+    assert!(hosts.all[0].sync.may_have_jumped());
+    hosts.run(600);
+    hosts.check(0, 0);
+    assert!(!hosts.all[0].sync.may_have_jumped());
+}
+
+#[test]
+fn time_passes_while_all_members_are_suspended() {
+    let mut hosts = Hosts::new(&[0; 3]).connect();
+    hosts.elapsed_ms += 3_600_000;
+    hosts.run(10);
+    hosts.check(0, 0);
+    assert!(hosts.all.iter().all(|it| !it.sync.may_have_jumped()));
+}
+
+#[test]
+fn saved_entries_are_loaded_by_the_earlier_of_two_wall_clocks() {
+    for errors in [[HOUR_MS, 0], [0, HOUR_MS]] {
+        let hosts = Hosts::new(&errors).connect();
+        for Host { sync, .. } in &hosts.all {
+            assert_eq!(sync.clock.earliest_wall_ms(sync.now()), hosts.true_us() / 1000);
+        }
+    }
+}
+
+#[test]
+fn delay_of_a_link_is_not_taken_for_an_error_of_the_clock() {
+    let mut hosts = Hosts { delay_ms: 150, ..Hosts::new(&[0; 2]) }.connect();
+    hosts.run(1000);
+    hosts.check(0, 0);
 }

@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use ringhold_types::id::{MapIdx, Member, NodeId};
 use ringhold_types::time::{Duration, Instant};
 
+use crate::clock::Echo;
 use crate::map::view::Leases;
 use crate::testing::mutants::{Rule, without};
 use crate::timing::{DRIFT_THOUSANDTHS, HEARTBEAT_PERIOD};
@@ -271,6 +272,13 @@ impl Heartbeats {
     #[must_use]
     pub fn last_reply_at(&self, member: Member) -> Option<Instant> {
         Some(self.peers.get(&member.node).filter(|peer| peer.member == member)?.last_reply?.0)
+    }
+
+    /// Returns the last heartbeat that `member` has answered.
+    #[must_use]
+    pub fn echo(&self, member: Member) -> Option<Echo> {
+        let peer = self.peers.get(&member.node).filter(|it| it.member == member)?;
+        peer.last_reply.map(|(arrived_at, round_trip)| Echo { arrived_at, round_trip })
     }
 
     /// Returns the members with which this node exchanges heartbeats.

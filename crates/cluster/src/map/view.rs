@@ -94,6 +94,7 @@ pub struct Leases {
     /// Number of times that the clock has misbehaved.
     clock_faults: Arc<AtomicU64>,
     meta_until: Deadline,
+    is_meta_withheld: Arc<AtomicBool>,
     /// Whether any peer's `is_wanted` may be set.
     is_any_wanted: Arc<AtomicBool>,
     peers: BTreeMap<NodeId, Peer>,
@@ -174,6 +175,7 @@ impl Leases {
             is_distrusted: Arc::clone(&self.is_distrusted),
             clock_faults: Arc::clone(&self.clock_faults),
             meta_until: self.meta_until.clone(),
+            is_meta_withheld: Arc::clone(&self.is_meta_withheld),
             is_any_wanted: Arc::clone(&self.is_any_wanted),
             peers,
             busy: Arc::clone(&self.busy),
@@ -365,7 +367,14 @@ impl Leases {
 
     /// Extends the metadata lease to `until`.
     pub fn hold_meta(&self, until: Instant) {
-        self.acquire(&self.meta_until, until);
+        if !self.is_meta_withheld.load(Ordering::Relaxed) {
+            self.acquire(&self.meta_until, until);
+        }
+    }
+
+    /// Sets whether [`Self::hold_meta`] has no effect, because the node's clock is in doubt.
+    pub fn withhold_meta(&self, is_withheld: bool) {
+        self.is_meta_withheld.store(is_withheld, Ordering::Relaxed);
     }
 
     /// Marks the clock as unreliable: ends all held leases and prevents new ones from being

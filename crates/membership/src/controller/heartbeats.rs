@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ringhold_cluster::clock::Echo;
 use ringhold_cluster::control_message::Control;
 use ringhold_cluster::failover::busy;
 use ringhold_cluster::failover::detector::{HeartbeatMessage, LEASE, LocalStatus, Reaction};
@@ -33,6 +34,10 @@ impl Controller {
     /// Returns whether a lack of traffic from `member` is a sign of a cut link.
     pub(crate) fn expects_traffic_from(&self, member: Member) -> bool {
         self.heartbeats.has_peer(member) && self.slack() < LEASE
+    }
+
+    pub(crate) fn echo(&self, member: Member) -> Option<Echo> {
+        self.heartbeats.echo(member)
     }
 
     /// Starts or prolongs the heartbeats to `member`, if it gets them on demand.

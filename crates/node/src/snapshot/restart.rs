@@ -11,6 +11,7 @@ use ringhold_cluster::map::command::{Batch, Command};
 use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::map::snapshots::SnapshotChange;
 use ringhold_cluster::map::view::View;
+use ringhold_types::clock::NodeClock;
 use ringhold_types::id::Member;
 
 use super::load::{LoadRequest, Purpose};
@@ -54,8 +55,9 @@ impl WarmRestart {
         self.loaded.extend(slots);
     }
 
-    /// Returns the next step, given the view that the shards have applied.
-    pub fn poll(&mut self, View { map, me, .. }: &View) -> RestartStep {
+    /// Returns the next step, given the view that the shards have applied. A load waits until `clock`
+    /// is confirmed, because one that is ahead would expire entries.
+    pub fn poll(&mut self, View { map, me, .. }: &View, clock: &NodeClock) -> RestartStep {
         let propose = |change| RestartStep::Propose(Command::Snapshot { by: *me, change });
         // The snapshot must stay valid for the previous release, in case this process has to exit.
         if map.needs_upgrade() {
@@ -69,7 +71,7 @@ impl WarmRestart {
         let Some(saved) = configs().filter_map(|it| map.next_snapshot_of(it)).find(is_predecessor)
         else {
             let is_listed = configs().any(|config| config.isr.iter().any(is_predecessor));
-            return if is_listed { RestartStep::Wait } else { self.poll_retained(map, *me) };
+            return if is_listed { RestartStep::Wait } else { self.poll_retained(map, *me, clock) };
         };
         let due = map.slots_where(|config| map.next_snapshot_of(config) == Some(saved));
         let loaded: SlotSet = due.iter().filter(|slot| self.loaded.contains(*slot)).collect();
@@ -86,12 +88,18 @@ impl WarmRestart {
                 saved,
             });
         }
+        if !clock.is_confirmed() {
+            return RestartStep::Wait;
+        }
         self.tried.extend(&slots);
         RestartStep::Load(Box::new(LoadRequest { saved, slots, purpose: Purpose::Restore }))
     }
 
-    fn poll_retained(&mut self, map: &Map, me: Member) -> RestartStep {
+    fn poll_retained(&mut self, map: &Map, me: Member, clock: &NodeClock) -> RestartStep {
         let Some(retention) = map.retention_to_load(me) else { return RestartStep::Done };
+        if !clock.is_confirmed() {
+            return RestartStep::Wait;
+        }
         if std::mem::replace(&mut self.has_tried_retained, true) {
             return RestartStep::Propose(Command::AdoptRetained { by: me });
         }

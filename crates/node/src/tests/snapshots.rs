@@ -87,7 +87,7 @@ impl World {
         commit(map, Command::Register { name: NodeName::new("a").unwrap(), after, announced });
         let mut restart = WarmRestart::new(true);
         loop {
-            match restart.poll(&view_of(map)) {
+            match restart.poll(&view_of(map), &Default::default()) {
                 RestartStep::Propose(command) => commit(map, command),
                 RestartStep::Load(request) => {
                     restart.loaded(&self.load(file, &request, map).unwrap_or_default());

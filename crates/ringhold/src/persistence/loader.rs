@@ -103,7 +103,7 @@ impl Task {
     fn run(mut self) {
         let _span = tracing::error_span!("node", name = %self.shared.node.name).entered();
         while let Some(view) = self.shared.status.view().filter(|_| !self.is_canceled()) {
-            match (self.restart.poll(&view), &self.dir) {
+            match (self.restart.poll(&view, &self.shared.node.clock), &self.dir) {
                 (RestartStep::Propose(command), _) => {
                     self.shared.shards.outbox.send_command(command);
                 }

@@ -109,6 +109,8 @@ pub(crate) enum Fault {
     Frozen,
     /// This host's wall clock jumps by up to two hours.
     WallJump(HostId),
+    /// Its boot time jumps an hour ahead too.
+    ClockJump(HostId),
     /// The whole cluster stops, and starts again from its snapshots.
     WarmRestart,
 }
@@ -152,6 +154,7 @@ impl Fault {
             Self::Stuck => "own.stuck",
             Self::Frozen => "own.frozen",
             Self::WallJump(_) => "own.wall-jump",
+            Self::ClockJump(_) => "own.clock-jump",
             Self::WarmRestart => "own.warm-restart",
         }
     }
@@ -340,6 +343,10 @@ fn inject(
         Fault::Busy | Fault::Stuck => stall_worker(world, victim, fault, prng),
         Fault::Frozen => Some(freeze(world, victim, prng)),
         Fault::WallJump(host) => Some(jump_wall(world, host, prng)),
+        Fault::ClockJump(host) => {
+            world.jump_clocks(host, Duration::from_hours(1));
+            at_end(Vec::new())
+        }
         Fault::WarmRestart => restart_all(world, victim),
         Fault::MajorityGone => takeover::plan(world, context, prng),
         Fault::Garble => Some(corrupt_messages(&context.design.conditions)),

@@ -187,6 +187,12 @@ impl World {
         self.hosts[host.idx()].clock.jump_wall(micros);
     }
 
+    /// Steps all clocks of a host ahead.
+    pub(crate) fn jump_clocks(&mut self, host: HostId, by: Duration) {
+        self.note(|| format!("{host} clocks jump by {by:?}"));
+        self.hosts[host.idx()].clock.jump(by);
+    }
+
     /// Sets the maximum delay of a host's ticks. `None` restores the profile's value.
     pub(crate) fn set_tick_lateness(&mut self, host: HostId, late_max: Option<Duration>) {
         self.note(|| format!("{host} maximum tick delay set to {late_max:?}"));

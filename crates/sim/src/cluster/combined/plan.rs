@@ -132,6 +132,10 @@ impl Plan {
             let percent = if matches!(fault, Fault::Busy) { 15 } else { 60 };
             self.faults.extend(prng.chance(percent, 100).then_some((at, fault)));
         }
+        // Only a majority that the host can reach corrects it.
+        if self.mode == Mode::OneAtATime && prng.chance(1, 5) {
+            self.faults.push((Moment(prng.below(self.until.0)), Fault::ClockJump(host)));
+        }
     }
 
     /// Sets what the nodes read when they start.

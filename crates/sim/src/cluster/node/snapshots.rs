@@ -66,7 +66,7 @@ impl Node {
             return;
         }
         let view = Arc::clone(self.machine.controller().view());
-        match snapshots.restart.poll(&view) {
+        match snapshots.restart.poll(&view, self.worker.clock()) {
             RestartStep::Propose(command) => {
                 self.step_machine(now, MemberInput::Operate { command }, out);
             }
