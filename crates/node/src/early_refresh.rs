@@ -1,8 +1,11 @@
 //! Lets one Redis client recompute a popular entry before it expires for all (docs/guide/cost.md).
 //!
 //! An unconditional write to a listed prefix gives its entry a soft deadline, which is replicated
-//! and saved with it. From then on the entry is *due*. A later `GET` takes the key's fill lease and
+//! and saved with it. From then on the entry is *due*. A later read takes the key's fill lease and
 //! reports a miss, and the others get the value. The next write ends the lease.
+//!
+//! Applications ask whether an entry exists, and then read it unchecked. So no read misses soon after
+//! another by the same connection, or after an `EXISTS` by any.
 //!
 //! Locks are created with `NX`, in a transaction or in a script. Those writes set no soft deadline,
 //! and an overwrite only renews one, so a lock is never due, however it is extended.
@@ -22,6 +25,12 @@ const DUE_MIN_MS: u64 = 1000;
 const DUE_MAX_MS: u64 = 60_000;
 /// The reads of a due entry that still get its value. Fewer would cause no stampede.
 const READ_COUNT_MIN: u64 = 3;
+/// A read this soon after another of its connection may rely on that one, in microseconds.
+const REPEAT_US: u64 = 50_000;
+/// The same for a read after an `EXISTS`, which a pool may have sent on another connection.
+const CHECK_US: u64 = 1_000_000;
+/// Number of [`Tables::promises`].
+const PROMISE_COUNT: usize = 16_384;
 /// An entry can use any counter of one set.
 const SET_COUNT: usize = 2048;
 const WAY_COUNT: usize = 8;
@@ -49,20 +58,62 @@ pub(crate) fn start(hard: UnixTime, clock: UnixTime) -> UnixTime {
     UnixTime(hard.0 - (ttl_ms / 10).clamp(DUE_MIN_MS, DUE_MAX_MS).min(ttl_ms / 2))
 }
 
-/// Counts the reads of due entries. In a full set, a new entry takes a random counter.
+/// The recent reads of due entries on their primary.
 #[derive(Debug, Default)]
-pub struct DueReads(OnceLock<Box<[[AtomicU64; WAY_COUNT]]>>);
+pub struct DueReads(OnceLock<Tables>);
+
+#[derive(Debug)]
+struct Tables {
+    /// In a full set, a new entry takes a random counter.
+    counters: Box<[[AtomicU64; WAY_COUNT]]>,
+    /// Until when a key must not miss, for one reader or for all. A collision only withholds a miss.
+    promises: Box<[AtomicU64]>,
+}
 
 impl DueReads {
-    /// Counts a read of `key`, and returns whether it should start a refresh.
-    pub(crate) fn count(&self, shard: &ShardState, key: Key<'_>, now: Now) -> bool {
+    /// Notes a read of `key` by the connection `reader`. Returns whether it may start a refresh.
+    pub(crate) fn count(&self, shard: &ShardState, key: Key<'_>, reader: u64, now: Now) -> bool {
         let Some(entry) =
             due_entry(shard, key, now).filter(|_| shard.fill_lease(key, now).is_none())
         else {
             return false;
         };
-        let sets = self.0.get_or_init(|| (0..SET_COUNT).map(|_| Default::default()).collect());
-        let set = &sets[key.at.fragment() as usize % SET_COUNT];
+        let (tables, now_us) = (self.tables(), now.instant.0 / 1000);
+        let count = tables.count(key, &entry, now);
+        let [own, all] = [Some(reader), None].map(|it| tables.promise(key, it));
+        if count == 0 {
+            // The reads before this one are unknown.
+            all.fetch_max(now_us + REPEAT_US, Relaxed);
+        }
+        let until_us = own.fetch_max(now_us + REPEAT_US, Relaxed).max(all.load(Relaxed));
+        count == READ_COUNT_MIN && until_us <= now_us
+    }
+
+    /// Notes that a client has been told that `key` exists.
+    pub(crate) fn note_check(&self, shard: &ShardState, key: Key<'_>, now: Now) {
+        if due_entry(shard, key, now).is_some() {
+            self.tables().promise(key, None).fetch_max(now.instant.0 / 1000 + CHECK_US, Relaxed);
+        }
+    }
+
+    fn tables(&self) -> &Tables {
+        self.0.get_or_init(|| Tables {
+            counters: (0..SET_COUNT).map(|_| Default::default()).collect(),
+            promises: (0..PROMISE_COUNT).map(|_| AtomicU64::new(0)).collect(),
+        })
+    }
+}
+
+impl Tables {
+    fn promise(&self, key: Key<'_>, reader: Option<u64>) -> &AtomicU64 {
+        let [low, high, ..] =
+            Prng::new(key.at.hash ^ reader.map_or(0, |it| !it)).next_u64().to_le_bytes();
+        &self.promises[usize::from(u16::from_le_bytes([low, high])) % PROMISE_COUNT]
+    }
+
+    /// Counts a read, and returns the number of earlier ones, up to [`READ_COUNT_MIN`].
+    fn count(&self, key: Key<'_>, entry: &EntryRef<'_>, now: Now) -> u64 {
+        let set = &self.counters[key.at.fragment() as usize % SET_COUNT];
         let tag = (key.at.hash ^ entry.version().0) << u8::BITS;
         let own =
             set.iter().map(|it| (it, it.load(Relaxed) ^ tag)).find(|it| it.1 <= READ_COUNT_MIN);
@@ -71,8 +122,8 @@ impl DueReads {
             let replaced = &set[usize::from(random) % WAY_COUNT];
             (set.iter().find(|it| it.load(Relaxed) == 0).unwrap_or(replaced), 0)
         });
-        counter.store(if count == READ_COUNT_MIN { 0 } else { tag | (count + 1) }, Relaxed);
-        count == READ_COUNT_MIN
+        counter.store(tag | (count + 1).min(READ_COUNT_MIN), Relaxed);
+        count
     }
 }
 

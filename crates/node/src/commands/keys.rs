@@ -62,6 +62,10 @@ fn count_present(call: &mut Call<'_, '_>, usage: Usage) -> CommandResult {
     let mut count = 0;
     for idx in 1..call.args.len() {
         let found = call.read(call.target(idx, ValueType::Any), usage, |_, _, _| ())?;
+        if call.node.layouts().refreshes_early(call.state.namespace, call.args.get(idx)) {
+            let key = call.key(idx);
+            call.access.read(key.at.slot, |it| call.node.due_reads.note_check(it, key, call.now));
+        }
         count += i64::from(found.is_some());
     }
     call.reply().integer(count);

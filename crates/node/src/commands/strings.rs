@@ -192,7 +192,11 @@ pub(crate) fn set_plain(
 
 /// `GET key`
 pub(super) fn get(call: &mut Call<'_, '_>) -> CommandResult {
-    let key = call.key(1);
+    read_or_refresh(call, call.key(1))
+}
+
+#[inline]
+fn read_or_refresh(call: &mut Call<'_, '_>, key: Key<'_>) -> CommandResult {
     if call.node.layouts().refreshes_early(key.namespace, key.bytes) && call.takes_refresh(key) {
         call.counts.add(Counter::Misses, 1);
         call.counts.add(Counter::EarlyRefreshes, 1);
@@ -211,7 +215,7 @@ pub(super) fn mget(call: &mut Call<'_, '_>) -> CommandResult {
     for idx in 1..=count {
         let (key, inserts) = (call.key(idx), call.out.inserts.len());
         // As in Redis, a value of another type reads as null.
-        match read(call, key) {
+        match read_or_refresh(call, key) {
             Err(failure) if failure == Failure::WRONG_TYPE => call.reply().null(),
             result => result?,
         }
@@ -384,13 +388,14 @@ impl Call<'_, '_> {
         self.access.transaction.is_some() || self.diversion.is_some()
     }
 
-    /// Returns whether this `GET` is the one that misses, so that its client refreshes `key`.
+    /// Returns whether this read is the one that misses, so that its client refreshes `key`.
     #[inline(never)]
     fn takes_refresh(&mut self, key: Key<'_>) -> bool {
         let (node, now, slot) = (self.node, self.now, key.at.slot);
-        !self.is_in_transaction()
+        let reader = self.state.peer().map_or(self.state.record.id, |it| it.reader);
+        self.access.read(slot, |it| node.due_reads.count(it, key, reader, now))
+            && !self.is_in_transaction()
             && !self.state.is_no_touch
-            && self.access.read(slot, |it| node.due_reads.count(it, key, now))
             && self.access.write(slot, |it, _| early_refresh::claim(it, key, now))
     }
 }

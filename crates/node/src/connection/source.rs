@@ -67,6 +67,8 @@ pub(crate) struct PeerRequest {
     pub(crate) from: Member,
     /// The index of the requesting worker.
     pub(crate) worker: usize,
+    /// Tells the client's connection from all others that are open in the cluster.
+    pub(crate) reader: u64,
     /// Set if the request may be sent several times.
     pub(crate) sequence: Option<Sequence>,
     /// The index of the client's connection, if this is the first send of such a request.
@@ -112,7 +114,8 @@ pub(crate) enum HotKeyLease {
 
 impl PeerRequest {
     pub(crate) fn of(from: Member, request: &ForwardedRequest<'_>) -> Self {
-        let plain = Self { from, worker: worker_of(request.ticket), ..Self::default() };
+        let reader = request.ticket.0 >> u32::BITS | u64::from(!from.node.0) << u32::BITS;
+        let plain = Self { from, reader, worker: worker_of(request.ticket), ..Self::default() };
         match request.mode {
             RequestMode::Plain => Self { map: request.map, ..plain },
             RequestMode::Nearest => Self { is_nearest: true, ..plain },

@@ -195,8 +195,10 @@ pub(crate) fn split_queue(
         kinds.resize(parts.len(), footprint::kind(id, args));
         // The primary does not see the transaction, but gives no early miss to such a read.
         let is_no_touch = client.is_no_touch
-            || id == CommandId::Get
-                && locator.node.layouts().refreshes_early(locator.namespace, args.get(1));
+            || matches!(id, CommandId::Get | CommandId::MGet)
+                && locator
+                    .keys(id, args)
+                    .any(|(namespace, key)| locator.node.layouts().refreshes_early(namespace, key));
         contexts.resize(parts.len(), ClientContext { is_no_touch, ..client });
         client = client.after(id, args);
     }

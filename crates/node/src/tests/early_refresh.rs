@@ -2,6 +2,7 @@
 
 use ringhold_cluster::map::caching::Caching;
 use ringhold_types::id::NamespaceId;
+use ringhold_types::time::Duration;
 
 use super::World;
 use crate::layout::{NamespaceRules, Rules};
@@ -22,7 +23,11 @@ impl World {
     /// Lets time pass, and returns how many of 20 runs of `commands` miss.
     fn misses_after(&mut self, secs: u64, commands: &str) -> usize {
         self.now.unix_micros += secs * 1_000_000;
-        (0..20).flat_map(|_| commands.split("; ")).filter(|it| self.run(it).contains("$-1")).count()
+        let mut run = || {
+            self.now.instant = self.now.instant.after(Duration::from_millis(60));
+            commands.split("; ").filter(|it| self.run(it).contains("$-1")).count()
+        };
+        (0..20).map(|_| run()).sum()
     }
 }
 
@@ -56,11 +61,27 @@ fn locks_transactions_and_other_keys_never_miss_early() {
         ("SET page:1 v EX 100", "MULTI; GET page:1; EXEC"),
         ("SET page:1 v EX 100", "WATCH page:1; GET page:1"),
         ("SET page:1 v EX 100", "EVAL return(redis.call('get','page:1')) 0"),
-        ("SET page:1 v EX 100", "MGET page:1; GETEX page:1"),
+        ("SET page:1 v EX 100", "GETEX page:1"),
     ] {
         let mut world = world();
         writes.split("; ").for_each(|it| drop(world.run(it)));
         assert_eq!(world.misses_after(95, reads), 0, "{writes}; {reads}");
+    }
+}
+
+#[test]
+fn miss_goes_to_a_read_that_can_act_on_it() {
+    for (check, miss_count) in [("GET page:1", 1), ("MGET page:1", 1), ("EXISTS page:1", 0)] {
+        let mut world = world();
+        world.run("SET page:1 v EX 100");
+        world.now.unix_micros += 95_000_000;
+        let is_miss = |_: &u8| {
+            world.now.instant = world.now.instant.after(Duration::from_millis(60));
+            let is_miss = world.run(check).contains("$-1");
+            assert_eq!(world.run("GET page:1"), "$1 v", "after {check}");
+            is_miss
+        };
+        assert_eq!((0..20).filter(is_miss).count(), miss_count, "{check}");
     }
 }
 

@@ -70,7 +70,9 @@ fn one_client_of_the_cluster_refreshes_an_entry() {
     let mut clients = nodes.each_ref().map(resp);
     let mut miss_count = 0;
     eventually("a read misses", || {
-        miss_count += (0..60).filter(|it| clients[it % 3].request("GET page:1").is_null()).count();
+        for client in &mut nodes.each_ref().map(resp) {
+            miss_count += usize::from(client.request("MGET page:1 other")[0].is_null());
+        }
         miss_count > 0
     });
     assert_eq!(miss_count, 1);

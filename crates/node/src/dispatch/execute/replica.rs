@@ -4,7 +4,6 @@ use ringhold_cluster::replication::Role as ReplicaRole;
 use ringhold_shard::Key;
 use ringhold_shard::access::Access;
 use ringhold_store::entry::{FREQ_MAX, Lookup};
-use ringhold_wire::resp::table::CommandId;
 use smallvec::SmallVec;
 
 use super::Executor;
@@ -50,7 +49,7 @@ impl Executor<'_, '_> {
             let Lookup::Hit(entry) = found.ok_or(Stop::PassOn)? else { continue };
             // Only the primary grants fill leases.
             let may_refresh = request.memcache().is_some()
-                || request.is(CommandId::Get)
+                || request.command.is_some()
                     && node.layouts().refreshes_early(key.namespace, key.bytes);
             if may_refresh && early_refresh::is_wanted(&entry, shard, key, now) {
                 return Err(Stop::PassOn);

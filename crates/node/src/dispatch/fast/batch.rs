@@ -15,6 +15,7 @@ use crate::commands::{self};
 use crate::connection::ConnectionState;
 use crate::dispatch::env::Env;
 use crate::dispatch::nearest;
+use crate::early_refresh;
 use crate::forward::replies::Replies;
 use crate::forward::replies::ReplyBuffer;
 use crate::forward::scatter::GROUPED_KEYS_MAX;
@@ -79,6 +80,11 @@ pub(in crate::dispatch) fn read_batch(
         Encoder::new(&mut out.bytes, protocol).array(keys.len());
     }
     let read = read_keys(shards, keys, |shard, probe, key| {
+        if layouts.refreshes_early(key.namespace, key.bytes)
+            && matches!(shard.peek(*key, now), Lookup::Hit(it) if early_refresh::is_wanted(&it, shard, *key, now))
+        {
+            return None;
+        }
         let is_hit = if !has_values {
             let lookup = match id == CommandId::Touch {
                 true => lookups.finish(shard, probe, *key)?,
