@@ -23,6 +23,7 @@ mod survey;
 pub(crate) mod tests;
 mod time;
 
+pub(crate) use program::is_indivisible;
 pub(crate) use requests::{
     CommitMessage, Submitted, anchor_with_id, is_needed, key_of_id, likely_scope, resubmit, submit,
 };

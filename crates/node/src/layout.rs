@@ -50,6 +50,8 @@ pub struct Rules {
     /// A namespace that is not listed has the default rules.
     pub namespaces: BTreeMap<NamespaceId, NamespaceRules>,
     pub colocations: Arc<Colocations>,
+    /// The number of switches since which keys have only entered each home.
+    pub inbound_since: BTreeMap<NamespaceId, u32>,
     pub caching: BTreeMap<NamespaceId, Caching>,
 }
 
@@ -61,6 +63,7 @@ pub struct Layouts {
     any: AtomicU16,
     is_any_throttled: AtomicBool,
     colocations: ArcSwap<Colocations>,
+    inbound_since: ArcSwap<BTreeMap<NamespaceId, u32>>,
     caching: ArcSwap<BTreeMap<NamespaceId, Caching>>,
     rules: Mutex<Rules>,
 }
@@ -78,6 +81,7 @@ impl Default for Layouts {
             any: AtomicU16::new(0),
             is_any_throttled: AtomicBool::new(false),
             colocations: ArcSwap::default(),
+            inbound_since: ArcSwap::default(),
             caching: ArcSwap::default(),
             rules: Mutex::default(),
         }
@@ -90,6 +94,8 @@ impl Layouts {
         let mut current = self.rules.lock().unwrap_or_else(PoisonError::into_inner);
         let mut any = 0;
         self.caching.store(Arc::new(rules.caching.clone()));
+        // A reader outside a batch must not combine new rules with the old numbers.
+        self.inbound_since.store(Arc::new(rules.inbound_since.clone()));
         self.colocations.store(Arc::clone(&rules.colocations));
         let Colocations { namespaces: records, round, .. } = &*rules.colocations;
         for &id in current.namespaces.keys().chain(rules.namespaces.keys()) {
@@ -141,7 +147,8 @@ impl Layouts {
     #[must_use]
     pub fn finder(&self, namespace: NamespaceId) -> SlotFinder {
         let colocations = Some(self.colocations.load_full());
-        SlotFinder { namespace, is_single: self.has(namespace, SINGLE), colocations }
+        let inbound_since = self.inbound_since.load().get(&namespace).copied();
+        SlotFinder { namespace, is_single: self.has(namespace, SINGLE), colocations, inbound_since }
     }
 
     #[inline]

@@ -44,6 +44,7 @@ use std::task::Waker;
 
 use removals::Removals;
 use replicated::Replication;
+use ringhold_cluster::map::colocation::Colocations;
 use ringhold_cluster::replication::message::Stamp;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_store::budget::{Budget, Geometry};
@@ -123,7 +124,8 @@ struct ShardLog {
     client_records: ClientRecords,
     intents: intents::Intents,
     staging: staging::Staging,
-    switch_counts: moves::SwitchCounts,
+    /// The rules that the node's layouts reflect. The shard's view may be behind them.
+    colocations: Arc<Colocations>,
     /// `Some` while the shard takes part in a transaction.
     participation: Option<transaction::Participation>,
     /// Recent changes for near cache invalidation, or `None` if no client is requesting them.
@@ -238,6 +240,11 @@ impl Log for ShardLog {
             OrderingMode::Standalone | OrderingMode::Applying(_) => self.may_remove(at.slot),
         }
     }
+
+    #[inline]
+    fn is_held(&self, namespace: NamespaceId, slot: Slot, key: &[u8]) -> bool {
+        self.colocations.round.is_some() && self.has_second_copy(namespace, slot, key)
+    }
 }
 
 impl ShardLog {
@@ -314,7 +321,7 @@ impl ShardState {
                 client_records: ClientRecords::default(),
                 intents: intents::Intents::default(),
                 staging: staging::Staging::default(),
-                switch_counts: moves::SwitchCounts::default(),
+                colocations: Arc::default(),
                 participation: None,
                 marks: None,
                 last_transfer_id: 0,

@@ -410,4 +410,10 @@ pub trait Log {
     fn may_evict(&self, at: KeyHash) -> bool {
         self.may_remove(at.slot)
     }
+
+    /// Returns whether the entry of `key` in `slot` may for now neither expire nor be evicted.
+    fn is_held(&self, ns: NamespaceId, slot: Slot, key: &[u8]) -> bool {
+        let _: (NamespaceId, Slot, &[u8]) = (ns, slot, key);
+        false
+    }
 }

@@ -478,6 +478,8 @@ impl NamespaceStore {
                     && log.may_evict(key_hash)
             }
         };
+        let is_removable =
+            is_removable && !log.is_held(self.ns, key_hash.slot, self.entry(table_entry).key());
         let located = LocatedEntry { key_hash, table_idx, idx, table_entry };
         if item.is_large()
             && is_removable

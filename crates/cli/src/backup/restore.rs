@@ -73,7 +73,8 @@ pub(crate) fn run(args: &RestoreArgs) -> anyhow::Result<Exit> {
         return Ok(Exit::Done);
     }
     let cluster = &connect(&args.client)?;
-    let slot_count = narrow(&mut contents, cluster, args).context("no entry was restored")?;
+    let slot_count =
+        narrow(&mut contents, &file, cluster, args).context("no entry was restored")?;
     let restore = Restore { cluster, file: &file, contents: &contents };
     prepare(restore, args).context("no entry was restored")?;
     let mut progress = Progress::start("restoring", file.metadata()?.len())?;
@@ -137,6 +138,7 @@ fn spool(input: &mut dyn Read, args: &RestoreArgs) -> anyhow::Result<File> {
 /// Leaves out what the cluster still has. Returns the number of lost slots if only those remain.
 fn narrow(
     contents: &mut Contents,
+    file: &File,
     cluster: &dyn Transport,
     args: &RestoreArgs,
 ) -> anyhow::Result<Option<usize>> {
@@ -148,7 +150,7 @@ fn narrow(
             ));
         }
     }
-    let slot_count = args.lost_slots.then(|| contents.select_lost(cluster)).transpose()?;
+    let slot_count = args.lost_slots.then(|| contents.select_lost(file, cluster)).transpose()?;
     if args.keeps_existing() {
         contents.keep_existing(cluster)?;
     }

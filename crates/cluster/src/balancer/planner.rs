@@ -91,7 +91,7 @@ struct ModelSlot {
     len: u64,
     /// Node indices, primary first.
     owners: ArrayVec<usize, { REPLICAS_MAX as usize }>,
-    /// Whether the slot was moved recently and must not move again.
+    /// Whether the slot must stay: it was moved recently, or is a home.
     is_pinned: bool,
 }
 
@@ -159,7 +159,8 @@ fn forwarding_load_max(current: u64, report: &LoadReport, operations_total: u64)
 }
 
 impl LoadModel {
-    /// Builds the model of the live data nodes. Slots in `pinned` must not be moved.
+    /// Builds the model of the live data nodes. Slots in `pinned` must not be moved. Nor must the
+    /// homes of rules, which follow their clients: no report says where those are.
     ///
     /// # Errors
     ///
@@ -205,7 +206,7 @@ impl LoadModel {
             .collect();
         let index: BTreeMap<Member, usize> =
             nodes.iter().enumerate().map(|(idx, node_load)| (node_load.member, idx)).collect();
-        let mut items = Vec::new();
+        let (mut items, homes) = (Vec::new(), map.colocations().homes());
         for (idx, slot_cost) in all
             .iter()
             .enumerate()
@@ -222,7 +223,7 @@ impl LoadModel {
                     part: mul_div(slot_cost.cost.operations, 1 << FRACTION_BITS, operations_total),
                     len: slot_cost.len,
                     owners: std::iter::once(idx).chain(others).take(REPLICAS_MAX.into()).collect(),
-                    is_pinned: pinned.contains(slot_cost.slot),
+                    is_pinned: pinned.contains(slot_cost.slot) || homes.contains(slot_cost.slot),
                 });
             }
         }

@@ -325,7 +325,11 @@ impl Map {
     /// Records that `slots` have lost their entries.
     pub(super) fn note_resets(&mut self, slots: &SlotSet) {
         let (resets, idx) = (SlotCounts::of(self).resets, self.idx);
-        let Some(state) = self.version_3_mut().filter(|_| !slots.is_empty()) else { return };
+        if slots.is_empty() {
+            return;
+        }
+        self.note_rules_at_loss(resets.saturating_sub(slots.len() as u64));
+        let Some(state) = self.version_3_mut() else { return };
         state.records_lost_at = idx;
         let backups = &mut state.backups;
         slots.iter().for_each(|slot| backups.intact.remove(slot));

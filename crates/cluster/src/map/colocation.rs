@@ -3,6 +3,7 @@
 //! Pins and the learner set the *wanted* rules. The rules *in force* follow in [rounds](Round),
 //! one range of hashed slots at a time.
 
+mod history;
 mod round;
 mod rules;
 #[cfg(test)]
@@ -11,6 +12,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+pub use history::{MoveHistory, RulesAtLoss};
 use ringhold_types::id::{Epoch, MapIdx, Member, NamespaceId, NodeId};
 use ringhold_types::limits::DATABASES;
 use ringhold_types::slot::{SLOTS, Slot, hash_tag};
@@ -116,7 +118,14 @@ impl Colocation {
     #[inline]
     #[must_use]
     pub fn rule_of(&self, key: &[u8], hashed: Slot) -> Option<&Rule> {
-        self.rules_at(hashed.number())?.find(hash_tag(key))
+        self.rule_of_tag(hash_tag(key), hashed)
+    }
+
+    /// Like [`Self::rule_of`], for the key's hash tag.
+    #[inline]
+    #[must_use]
+    pub fn rule_of_tag(&self, tag: &[u8], hashed: Slot) -> Option<&Rule> {
+        self.rules_at(hashed.number())?.find(tag)
     }
 
     #[inline]
@@ -196,6 +205,41 @@ pub struct Colocations {
 encoded_struct!(Colocations { namespaces, round, switch_count, wanted_ver });
 
 impl Colocations {
+    /// Returns whether a rule in force keeps `key` in the home.
+    #[must_use]
+    pub fn is_at_home(&self, namespace: NamespaceId, key: &[u8]) -> bool {
+        self.namespaces
+            .get(&namespace)
+            .is_some_and(|it| it.rule_of(key, Slot::of_key(key)).is_some())
+    }
+
+    /// Returns the homes that have rules in force.
+    pub(crate) fn homes(&self) -> SlotSet {
+        self.namespaces
+            .iter()
+            .filter(|it| it.1.has_rules())
+            .map(|it| Slot::home_of(*it.0))
+            .collect()
+    }
+
+    /// Returns each namespace that has had a switch since `old`, with a test of whether the key
+    /// with a given hash tag and hashed slot may have moved.
+    pub fn switches_since<'a>(
+        &'a self,
+        old: &'a Self,
+    ) -> impl Iterator<Item = (NamespaceId, impl Fn(&[u8], Slot) -> bool + 'a)> {
+        self.namespaces.iter().filter_map(|(id, new)| {
+            let old = old.namespaces.get(id);
+            let count = new.switch.count.wrapping_sub(old.map_or(0, |it| it.switch.count));
+            // After two switches, a key may have left and returned.
+            let has_moved = move |tag: &[u8], hashed| {
+                let is_at_home = |it: &Colocation| it.rule_of_tag(tag, hashed).is_some();
+                count > 1 || old.is_some_and(is_at_home) != is_at_home(new)
+            };
+            (count > 0).then_some((*id, has_moved))
+        })
+    }
+
     /// Returns the rules of the keys that may be in a home before [`Self::wanted_ver`] changes.
     #[must_use]
     pub fn possible_rules(&self, namespace: NamespaceId) -> RuleSet {
@@ -367,6 +411,10 @@ impl Map {
     }
 
     pub(super) fn drop_colocation(&mut self, namespace: NamespaceId) {
+        if let Some(history) = self.move_history_mut() {
+            history.inbound_since.remove(&namespace);
+            history.at_loss.remove(&namespace);
+        }
         if let Some(all) = self.colocations_mut() {
             all.namespaces.remove(&namespace);
             all.round.take_if(|it| it.namespace == namespace);

@@ -5,7 +5,7 @@
 //! | 2 | [Layouts](super::layout), collections, scripts, users and snapshots |
 //! | 3 | [Planned stops](super::stops), stored settings, scheduled backups, completion records and libraries |
 //! | 4 | [Retained replicas](super::retention), probes of links, [marks on members](super::marks), [imports](super::imports), replicated messages, claims of idempotency keys, [colocation](super::colocation), [caching](super::caching), full isolation and one time for a transaction |
-//! | 5 | [Ports for Sentinel clients](super::sentinel), [flushes](super::flushes), [patches of namespaces](super::namespaces), and the formats behind [`Map::has_version_5`] |
+//! | 5 | [Ports for Sentinel clients](super::sentinel), [flushes](super::flushes), [patches of namespaces](super::namespaces), moves of keys beside transfers, and the formats behind [`Map::has_version_5`] |
 //!
 //! The first command of a version enables it, if every live member supports it. An older process
 //! can then no longer register.
@@ -26,7 +26,7 @@ use ringhold_types::slot::Slot;
 use super::assignments::Assignment;
 use super::backups::Backups;
 use super::caching::Caching;
-use super::colocation::Colocations;
+use super::colocation::{Colocations, MoveHistory};
 use super::command::Command;
 use super::config::Config;
 use super::flushes::Flushes;
@@ -76,8 +76,9 @@ pub(super) struct Version5 {
     pub(super) sentinel_ports: BTreeMap<NodeId, SentinelPorts>,
     pub(super) flushes: Flushes,
     pub(super) patches: Patches,
+    pub(super) moves: MoveHistory,
 }
-encoded_struct!(Version5 { sentinel_ports, flushes, patches });
+encoded_struct!(Version5 { sentinel_ports, flushes, patches, moves });
 
 impl Registration {
     /// Returns whether the process lacks [`VERSION_MIN`], so that this release cannot work with it.
@@ -202,9 +203,9 @@ impl Map {
     pub(super) fn enable_version_5(&mut self) {
         if self.node_below(5).is_none() {
             self.enable_version_4();
-            let flushes = self.initial_flushes();
+            let (flushes, moves) = (self.initial_flushes(), self.initial_move_history());
             self.version_5
-                .get_or_insert_with(|| Version5 { flushes, ..Version5::default() }.into());
+                .get_or_insert_with(|| Version5 { flushes, moves, ..Version5::default() }.into());
         }
     }
 }

@@ -109,11 +109,10 @@ impl Map {
         self.layouts.iter().flat_map(|all| all.iter()).map(|(&id, record)| (id, record))
     }
 
-    /// Returns whether every key has the same slot in both maps.
+    /// Returns whether every namespace has the same layout in both maps.
     #[must_use]
     pub fn has_layouts_of(&self, other: &Self) -> bool {
         self.layouts().chain(other.layouts()).all(|(id, _)| self.home(id) == other.home(id))
-            && self.colocations().switch_count == other.colocations().switch_count
     }
 
     /// Returns the layout record of a namespace, if it has one.

@@ -41,6 +41,8 @@ impl CacheTest {
     pub(crate) const TO_ENTER: Self = Self { share_max: 0.2, rate_min: 0.0 };
     /// An idle queue stays although a dashboard polls it.
     pub(crate) const TO_STAY: Self = Self { share_max: 0.1, rate_min: 200.0 };
+    /// Transactions become expensive again only for a cache that takes a tenth of a core.
+    pub(crate) const TO_LEAVE: Self = Self { rate_min: 10_000.0, ..Self::TO_STAY };
 }
 
 /// What the transactions across slots on one prefix have cost.

@@ -42,6 +42,8 @@ pub(crate) const PREFIX_LEN_MAX: usize = 256 * 1024;
 pub(crate) struct StreamedValue {
     /// The earlier values, which are complete.
     earlier: Vec<LargeArg>,
+    /// `None` unless its pages are being filled from a connection.
+    pub(crate) key: Option<(NamespaceId, Box<[u8]>)>,
     /// Index of the value among the command's arguments, or 0 for an HTTP body.
     arg: usize,
     /// The value's pages, or the reason why it is being discarded.
@@ -59,7 +61,8 @@ impl StreamedValue {
         let pages = with_eviction(&shards, &mut shard, now, |shard| {
             shard.begin_large(key.namespace, len, Arrival::Streamed, now)
         });
-        Self { earlier: Vec::new(), arg, pages, len, remaining: len }
+        let key = Some((key.namespace, key.bytes.into()));
+        Self { earlier: Vec::new(), key, arg, pages, len, remaining: len }
     }
 
     /// Returns whether the allocation failed only temporarily, and could succeed once other uploads
@@ -77,7 +80,7 @@ impl StreamedValue {
     /// write it.
     pub(crate) fn discarded(arg: usize, len: usize) -> Self {
         let pages = Err(UpdateError::Full { retry: false });
-        Self { earlier: Vec::new(), arg, pages, len, remaining: len }
+        Self { earlier: Vec::new(), key: None, arg, pages, len, remaining: len }
     }
 
     /// Creates a value that is discarded as it arrives, because it exceeds the maximum value
@@ -236,6 +239,7 @@ impl Body {
             pages.truncate();
         }
         StreamedValue {
+            key: None,
             earlier: Vec::new(),
             arg: 0,
             pages: self.pages,

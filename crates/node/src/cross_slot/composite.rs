@@ -174,7 +174,7 @@ impl Composite<'_> {
         let member_count = self.locator.node.latest_view.get()?.map.data_node_count().max(1) as u64;
         let count = given.unwrap_or(1).max(SCAN_COUNT_MIN / member_count).to_string();
         Some((
-            from.slot,
+            from.position.slot,
             encode_args(&Vec::from_iter(args.values().chain([b"COUNT", count.as_bytes()]))),
         ))
     }

@@ -110,7 +110,8 @@ fn try_in_anchor(program: Program, call: &mut Call<'_, '_>) -> Result<Option<Pro
                 origin: peer.from.node,
                 tags: Vec::new(),
             };
-            call.node.samples.offer(namespace, sample, || tags_of(keys.iter().map(|it| &**it)));
+            let keys = keys.iter().map(|it| &**it).chain(program.script_keys());
+            call.node.samples.offer(namespace, sample, || tags_of(keys));
         }
         // The trial has checked the watches, and this ends them.
         guards_hold(&program.guards, call);

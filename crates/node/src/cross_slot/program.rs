@@ -70,6 +70,12 @@ impl Program {
         self.guards.len() == 0 && self.commands.iter().all(is_read)
     }
 
+    /// Returns the keys that its scripts declare. They route it even if it never uses them.
+    pub(crate) fn script_keys(&self) -> impl Iterator<Item = &[u8]> {
+        let scripts = self.commands.iter().filter(|it| it.0.runs_script());
+        scripts.flat_map(|(id, args)| args.keys(id.command()))
+    }
+
     pub(crate) fn declared_keys(&self) -> impl Iterator<Item = &[u8]> {
         let all = self.guards.iter().chain(self.commands.iter());
         all.flat_map(|(id, args)| args.keys(id.resolve(args.get(1))))

@@ -169,6 +169,10 @@ impl Replay {
         self.len
     }
 
+    pub(crate) fn slot_count(&self) -> usize {
+        self.shares.len()
+    }
+
     /// Returns the memory that the intents have reserved, in bytes.
     pub(crate) fn charge(&self) -> u64 {
         self.shares.values().fold(0, |sum, it| sum.saturating_add(it.draft.charge))

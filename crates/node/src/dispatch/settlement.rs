@@ -115,9 +115,17 @@ impl Settlement {
         connections.retain(|&(idx, count)| {
             sessions.session(idx).is_some_and(|session| {
                 let state = &session.state;
-                let is_elsewhere = (state.incoming.is_some() || state.long_read.is_some())
-                    && !state.is_http()
-                    && state.namespace != round.namespace;
+                let is_elsewhere = match &state.incoming {
+                    Some(value) => value
+                        .key
+                        .as_ref()
+                        .map_or_else(|| value.is_too_long(), |(id, key)| !round.moves(*id, key)),
+                    None => {
+                        state.long_read.is_some()
+                            && !state.is_http()
+                            && state.namespace != round.namespace
+                    }
+                };
                 session.is_between_steps() && state.totals[1] == count && !is_elsewhere
                     || session.reply_queue.as_ref().is_some_and(|it| {
                         it.open().needs_drain(*number_end, next, |frame| is_unrelated(frame, round))

@@ -230,27 +230,26 @@ fn merge_pages(
     protocol: Protocol,
     out: &mut Vec<u8>,
 ) {
-    let mut next = None::<ScanPosition>;
+    let mut next = None::<ScanCursor>;
     let mut keys = Vec::new();
     for reply in part_replies {
         let [cursor, page] = elements(reply)[..] else { continue };
         if let Some(Item::Bulk(cursor)) = head(cursor)
-            && let Some(place) =
-                number::parse_u64(cursor).and_then(ScanCursor::of_number).map(|it| it.position)
-            && place != ScanPosition::START
+            && let Some(place) = number::parse_u64(cursor).and_then(ScanCursor::of_number)
+            && place != ScanCursor::START
         {
-            next = Some(next.map_or(place, |least| least.min(place)));
+            next = next.into_iter().chain([place]).min_by_key(|it| it.rank(finder));
         }
         keys.extend(elements(page));
     }
-    if let Some(next) = next {
+    if let Some(next) = next.and_then(|it| it.page_end(finder)) {
         keys.retain(
             |key| matches!(head(key), Some(Item::Bulk(key)) if ScanPosition::of_key(key, finder, seed) < next),
         );
     }
     let mut reply = Encoder::new(out, protocol);
     reply.array(2);
-    reply.bulk(next.map_or(0, |it| ScanCursor::at(it, finder).number()).to_string().as_bytes());
+    reply.bulk(next.map_or(0, ScanCursor::number).to_string().as_bytes());
     reply.array(keys.len());
     keys.iter().for_each(|key| out.extend_from_slice(key));
 }

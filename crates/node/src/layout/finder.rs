@@ -12,6 +12,7 @@ pub struct SlotFinder {
     pub(super) namespace: NamespaceId,
     pub(super) is_single: bool,
     pub(super) colocations: Option<Arc<Colocations>>,
+    pub(super) inbound_since: Option<u32>,
 }
 
 impl SlotFinder {
@@ -33,6 +34,15 @@ impl SlotFinder {
     #[must_use]
     pub fn switch_count(&self) -> u32 {
         self.record().map_or(0, |it| it.switch.count)
+    }
+
+    /// Returns how many of the latest switches are known to have only moved keys into the home.
+    pub(crate) fn inbound_count(&self) -> u32 {
+        self.inbound_since.map_or(0, |it| self.switch_count().saturating_sub(it))
+    }
+
+    pub(crate) fn home(&self) -> Slot {
+        Slot::home_of(self.namespace)
     }
 
     #[must_use]

@@ -247,7 +247,9 @@ impl LayoutDriver {
             .keys()
             .chain(caching.keys())
             .for_each(|&id| _ = namespaces.entry(id).or_default());
-        Rules { namespaces, colocations, caching }
+        let inbound_since =
+            map.move_history().map(|it| it.inbound_since.clone()).unwrap_or_default();
+        Rules { namespaces, colocations, inbound_since, caching }
     }
 }
 

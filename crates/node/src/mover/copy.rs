@@ -1,7 +1,7 @@
 //! Sends the moving entries and client records of this member's slots to their target slots.
 
 use ringhold_cluster::codec::Encode;
-use ringhold_cluster::map::colocation::{Obstacle, Round};
+use ringhold_cluster::map::colocation::{self, Obstacle, Round, RuleSet};
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::error::Fault;
@@ -9,6 +9,7 @@ use ringhold_shard::intents::AttemptId;
 use ringhold_shard::moves::{Page, Pages};
 use ringhold_types::slot::Slot;
 
+use super::planner::is_half_full;
 use super::walk::Walk;
 use crate::cross_slot::coordinator::{Context, round};
 use crate::encoding::encode_args;
@@ -48,7 +49,7 @@ impl Copy {
             intents,
             walk,
             is_exported: false,
-            pages: Pages::default(),
+            pages: Pages::new(essential_keys(round, ctx)),
             in_flight: None,
             version: 0,
         }
@@ -122,4 +123,17 @@ impl Copy {
                 .poll(ctx);
         }
     }
+}
+
+/// Returns the keys that must move however long that takes: those that an operator has pinned, and
+/// all that leave a home which would otherwise fill its node.
+fn essential_keys(round: &Round, ctx: &Context<'_>) -> RuleSet {
+    if round.step.is_inbound() {
+        let record = ctx.view.map.colocation(round.namespace);
+        return record.map(|it| it.preferences.pinned.clone()).unwrap_or_default();
+    }
+    is_half_full(round.namespace, ctx)
+        .then(|| colocation::Rule::starting_with(b""))
+        .into_iter()
+        .collect()
 }

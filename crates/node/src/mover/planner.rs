@@ -3,10 +3,11 @@
 //! The home's primary plans, because it knows the home's size and load. Its state is only a hint,
 //! so a successor starts over.
 
+use ringhold_cluster::failover::neighbors;
 use ringhold_cluster::map::colocation::{
     Colocation, ColocationChange, Obstacle, Rule, SlotRange, Step,
 };
-use ringhold_types::id::{MapIdx, NamespaceId, NodeId};
+use ringhold_types::id::{MapIdx, Member, NamespaceId, NodeId};
 use ringhold_types::slot::{SLOTS, Slot, hash_tag};
 use ringhold_types::time::{Duration, Instant};
 
@@ -24,9 +25,11 @@ const ROUND_MEMORY_DIVISOR: u64 = 32;
 const SLOTS_MIN: u16 = SLOTS / 256;
 /// The least time between two rounds, in which the held commands on all keys run.
 const PAUSE_MIN: Duration = Duration::from_millis(30);
+/// A member is silent if its last read lease ended this long ago.
+const SILENCE_TIME: Duration = Duration::from_millis(300);
 /// The pause after a failed round doubles up to this many times, from one second.
 const DOUBLINGS_MAX: u32 = 9;
-/// A switch restarts scans, so a move waits while one has continued this recently, up to a limit.
+/// A move that would restart scans waits while one has continued this recently, up to a limit.
 const SCAN_IDLE_TIME: Duration = Duration::from_secs(1);
 const SCAN_WAIT_MAX: Duration = Duration::from_secs(60);
 /// The learned rules of a home may have this much, and a quarter of the smallest node's memory.
@@ -42,7 +45,7 @@ pub(super) struct Planner {
     /// The proposal that the record with this version does not show yet.
     proposal: Option<(MapIdx, ColocationChange)>,
     propose_at: Instant,
-    /// When the last round of any namespace was seen open.
+    /// When a round could last not begin.
     busy_at: Instant,
     /// Since when the rules in force have differed from the wanted ones.
     unsettled_since: Option<Instant>,
@@ -63,9 +66,12 @@ impl Planner {
     ) -> Option<ColocationChange> {
         let (map, now, unused) = (&ctx.view.map, ctx.now.instant, Colocation::default());
         let record = map.colocation(namespace).unwrap_or(&unused);
-        if !map.may_move_keys(namespace) {
-            self.proposal = None;
+        if !map.may_move_keys(namespace) || has_silent_member(ctx) {
             self.busy_at = now;
+            self.proposal.take_if(|it| matches!(it.1, ColocationChange::Begin { .. }));
+        }
+        // The policy goes on while no round can begin, because only it notices an overflow.
+        if map.colocations().round.as_ref().is_some_and(|it| it.namespace == namespace) {
             return None;
         }
         self.proposal.take_if(|(ver, _)| *ver != record.ver);
@@ -88,12 +94,12 @@ impl Planner {
         namespace: NamespaceId,
         ctx: &Context<'_>,
     ) -> Option<ColocationChange> {
-        let map = &ctx.view.map;
-        let record = map.colocation(namespace)?;
-        let is_on = self.policy.has_overflowed
-            && record.failure_count <= 1
+        let record = ctx.view.map.colocation(namespace)?;
+        // If the other nodes are full too, waiting saves nothing.
+        let is_hopeless = record.obstacle == Some(Obstacle::Memory) && record.failure_count > 1;
+        let is_on = !is_hopeless
             && record.next_step().is_some_and(|it| !it.is_inbound())
-            && (map.colocations().round.is_some() || map.may_move_keys(namespace))
+            && self.policy.has_overflowed
             && Home { namespace, ctx }.is_crowded(record.is_throttled);
         (is_on != record.is_throttled).then_some(ColocationChange::Throttle { is_on })
     }
@@ -111,7 +117,9 @@ impl Planner {
         };
         let age = now.since(*self.unsettled_since.get_or_insert(now));
         let scanned_at = home.ctx.node.samples.scanned_at.get();
-        let is_scanned = scanned_at > Instant(0) && now.since(scanned_at) < SCAN_IDLE_TIME;
+        let restarts_scans = !step.is_inbound() || !home.ctx.view.map.has_version_5();
+        let is_scanned =
+            restarts_scans && scanned_at > Instant(0) && now.since(scanned_at) < SCAN_IDLE_TIME;
         // A backup would have to copy each entry that moves.
         let awaits_scan = (is_scanned || !home.ctx.node.cuts.is_empty())
             && age < SCAN_WAIT_MAX
@@ -149,15 +157,20 @@ impl Planner {
         self.favorite.take_if(|it| Some(it.0) != node);
         let (node, since) = *self.favorite.get_or_insert((node?, now));
         let (map, slot) = (&view.map, Slot::home_of(home.namespace));
-        // The balancer has the last word, and alone knows whether a large copy fits.
+        // Nothing here knows whether a large copy would fit.
         let is_allowed = map.balancing.tuning.is_enabled
-            && !map.balancing.decisions.iter().any(|it| it.has_moved(slot))
             && map.node(node).is_some_and(|it| it.is_live_data_node())
             && (map.slot(slot).isr.iter().any(|it| it.node == node)
                 || !home.size().exceeds(home.limit().scaled(1, 8)));
         (is_allowed && now.since(since) >= CLIENT_TIME_MIN)
             .then_some(ColocationChange::Place { as_of: map.idx, node })
     }
+}
+
+/// Returns whether a member would miss its vote, for which a round holds its keys until a timeout.
+fn has_silent_member(Context { view, now, .. }: &Context<'_>) -> bool {
+    let is_silent = |it: &Member| now.instant.since(view.leases.held_until(*it)) > SILENCE_TIME;
+    neighbors::permanent_peers(&view.map, view.me).iter().any(is_silent)
 }
 
 /// A namespace whose home this member serves.
@@ -208,6 +221,12 @@ impl Home<'_> {
     }
 }
 
+/// Returns whether a home of this member is so large that even its large keys should spread.
+pub(super) fn is_half_full(namespace: NamespaceId, ctx: &Context<'_>) -> bool {
+    let home = Home { namespace, ctx };
+    home.size().len > home.memory() / 2
+}
+
 impl Census for Home<'_> {
     fn is_learning(&self) -> bool {
         let Context { node, view, .. } = self.ctx;
@@ -223,6 +242,10 @@ impl Census for Home<'_> {
         // The keys spread out before their node refuses writes that the others could take.
         let divisor = if self.ctx.node.budget.is_mostly_protected() { 64 } else { 4 };
         Size { len: HOME_SIZE_MAX.len.min(self.memory() / divisor), ..HOME_SIZE_MAX }
+    }
+
+    fn is_half_full(&self) -> bool {
+        is_half_full(self.namespace, self.ctx)
     }
 
     fn inside(&self, rule: &Rule) -> Size {

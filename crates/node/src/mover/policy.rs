@@ -1,7 +1,8 @@
 //! Decides when a learned rule enters the home, and when it leaves.
 //!
-//! A rule enters once its transactions have cost as much as its move. It leaves if it holds a cache
-//! or the home is too large, and is then barred for a time that doubles with each reversal.
+//! A rule enters once its transactions have cost as much as its move. It narrows if it holds a
+//! cache, and leaves if that is busy or the home is too large. It is then barred for a time that
+//! doubles with each reversal.
 
 #[cfg(test)]
 mod tests;
@@ -9,6 +10,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use ringhold_cluster::map::colocation::{Colocation, Obstacle, RULES_MAX, Reason, Rule, RuleSet};
+use ringhold_shard::moves::{ENTRY_LEN_MAX, QUICK_LEN_MAX};
 use ringhold_types::slot::SLOTS;
 use ringhold_types::time::{Duration, Instant};
 
@@ -40,6 +42,8 @@ pub(super) trait Census {
     /// The home's size, and its limit.
     fn size(&self) -> Size;
     fn limit(&self) -> Size;
+    /// Whether the home takes half of a node.
+    fn is_half_full(&self) -> bool;
     /// A rule's keys in the home, and in all other slots.
     fn inside(&self, rule: &Rule) -> Size;
     fn outside(&self, rule: &Rule) -> Size;
@@ -99,6 +103,8 @@ impl Policy {
         let step = record.next_step();
         let own = record.learned.iter().filter(|it| *it.1 != Reason::LargeKey).map(|it| it.0);
         if step.as_ref().is_some_and(|it| !it.is_inbound()) {
+            // A successor finds the keys leaving, and so does a home that fills meanwhile.
+            self.has_overflowed |= census.size().exceeds(census.limit());
             return None;
         }
         self.has_overflowed = false;
@@ -164,19 +170,28 @@ impl Policy {
         let tree = self.learner(now).tree();
         let has_cache = |(rule, reason): (_, &Reason)| {
             let branch = tree.branch(rule).filter(|it| it.has_cache(CacheTest::TO_STAY))?;
+            let parts = || branch.pick(CacheTest::TO_STAY, &|_| false);
             (*reason != Reason::LargeKey)
-                .then(|| (rule, branch.pick(CacheTest::TO_STAY, &|_| false)))
+                .then(|| (rule, parts(), branch.has_cache(CacheTest::TO_LEAVE)))
         };
-        for (rule, parts) in Vec::from_iter(record.learned.iter().filter_map(has_cache)) {
-            self.drop_rule(rule, &mut learned, now);
-            let kept =
-                RuleSet::from_iter(learned.keys().chain(record.preferences.pinned.iter()).cloned());
+        for (rule, parts, is_busy) in Vec::from_iter(record.learned.iter().filter_map(has_cache)) {
+            let others = learned.keys().filter(|it| *it != rule);
+            let kept = RuleSet::from_iter(others.chain(record.preferences.pinned.iter()).cloned());
             let parts = self.learner.useful(&parts.into_iter().collect(), &kept);
+            if parts.is_empty() && !is_busy {
+                continue;
+            }
+            self.drop_rule(rule, &mut learned, now);
             let parts = parts.iter().take(RULES_MAX.saturating_sub(learned.len()));
             learned.extend(parts.map(|it| (it.clone(), Reason::Transactions)));
         }
-        let is_large = census.size().len >= ringhold_shard::moves::ENTRY_LEN_MAX as u64 / 2;
-        learned.retain(|_, reason| *reason != Reason::LargeKey || is_large);
+        let large_count = learned.values().filter(|it| **it == Reason::LargeKey).count() as u64;
+        let len = census.size().len;
+        // Several large keys would fill one node, so those that can move must, however slowly.
+        let must_spread =
+            large_count > 1 && len < large_count * ENTRY_LEN_MAX as u64 && census.is_half_full();
+        let may_stay = len >= QUICK_LEN_MAX as u64 / 2 && !must_spread;
+        learned.retain(|_, reason| *reason != Reason::LargeKey || may_stay);
         learned
     }
 

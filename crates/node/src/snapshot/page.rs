@@ -106,6 +106,15 @@ impl<'a> Page<'a> {
         self.records().next().is_none()
     }
 
+    /// Encodes a page with the records of the selected keys, or returns `None` if there are none.
+    /// The records must have been validated.
+    pub fn filtered(&self, is_kept: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
+        let mut kept = self.records().map_while(Result::ok).filter(|it| is_kept(it.key)).peekable();
+        let mut bytes = kept.peek().map(|_| self.header.to_bytes())?;
+        kept.for_each(|it| it.encode(&mut bytes));
+        Some(bytes)
+    }
+
     /// Appends the page with its length.
     pub fn append_to(&self, list: &mut Vec<u8>) {
         encode_bytes(self.bytes, list);

@@ -115,6 +115,10 @@ pub struct Manifest {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(with = "Vec<[u32; 2]>")]
     pub moves: Vec<(u16, u32)>,
+    /// Says in which slots such keys were when slots were last lost. It is opaque, and absent below
+    /// feature version 5.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rules_at_loss: Option<String>,
     /// The number of the last saved flush of each namespace. In a flush file, these are the
     /// namespaces that it replaces.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]

@@ -84,6 +84,16 @@ impl Message {
         Some((NamespaceId(str::from_utf8(digits).ok()?.parse().ok()?), start..start + digits.len()))
     }
 
+    /// Returns the key of a notification.
+    pub(super) fn event_key(&self) -> Option<(NamespaceId, &[u8])> {
+        let (namespace, digits) = self.event_namespace()?;
+        let subject = self.channel[digits.end..].strip_prefix(b"__:")?;
+        Some((
+            namespace,
+            if self.channel.starts_with(KEYSPACE_PREFIX) { subject } else { &self.payload },
+        ))
+    }
+
     /// Returns a notification of another database as the users that are bound to it receive it.
     pub(super) fn in_database_zero(&self) -> Option<Self> {
         let (_, digits) = self.event_namespace().filter(|(id, _)| *id != NamespaceId::DEFAULT)?;

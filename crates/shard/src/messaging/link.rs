@@ -163,7 +163,11 @@ impl Link {
         if !matches!(record, Record::Omitted { .. }) {
             self.awaited_end = self.end();
         }
-        if let Record::Publish { .. } | Record::Committed { .. } | Record::Dated { .. } = record {
+        if let Record::HomeEvent { .. }
+        | Record::Publish { .. }
+        | Record::Committed { .. }
+        | Record::Dated { .. } = record
+        {
             self.messages_end = self.end();
         }
     }

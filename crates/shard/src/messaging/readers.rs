@@ -49,6 +49,10 @@ impl Readers {
         self.keys.len()
     }
 
+    pub(super) fn keys(&self) -> impl Iterator<Item = (KeyId, &[u8])> {
+        self.keys.iter().map(|(id, it)| (*id, &*it.key))
+    }
+
     /// Removes and returns the entry of another key with the same hash as `key`.
     pub(super) fn take_collision(&mut self, id: KeyId, key: &[u8]) -> Option<Tracked> {
         if *self.keys.get(&id)?.key == *key { None } else { self.take(id) }

@@ -21,6 +21,11 @@ pub(super) enum Record {
     Publish {
         message: Message,
     },
+    /// A notification on a key in a home, which Redis Cluster clients expect from the recipient.
+    /// It needs feature version 5.
+    HomeEvent {
+        message: Message,
+    },
     /// The `notify-keyspace-events` setting. The highest version wins.
     Events {
         version: u64,
@@ -111,5 +116,6 @@ encoded_enum!(Record, "record" {
     12 => Committed { slot, position, deadline_us, message },
     13 => Dated { replied_us, message },
     14 => Omitted { positions, message },
-    15 => RedirectKeys { source, target, keys }
+    15 => RedirectKeys { source, target, keys },
+    16 => HomeEvent { message }
 });

@@ -146,7 +146,8 @@ impl ShardState {
     /// can reappear after a failover.
     pub fn expire_fields(&mut self, key: Key<'_>, now: Now) -> usize {
         self.log.begin(now);
-        let may_remove = self.for_key_alone(key.at, |shard| shard.log.may_remove(key.at.slot));
+        let may_remove = self.for_key_alone(key.at, |shard| shard.log.may_remove(key.at.slot))
+            && !self.log.is_held(key.namespace, key.at.slot, key.bytes);
         let Lookup::Hit(entry) = self.peek(key, now) else { return 0 };
         let hash = entry.collection(self.clock(key.at.slot, now));
         let Some(hash) = hash.filter(|_| may_remove) else { return 0 };

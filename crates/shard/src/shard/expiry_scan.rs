@@ -61,7 +61,7 @@ impl ShardState {
             expired.extend(entry.deadlines().is_expired(clock).then(|| entry.key().to_vec()));
         });
         for bytes in &expired {
-            if self.log.may_remove(slot) {
+            if self.log.may_remove(slot) && !self.log.is_held(namespace, slot, bytes) {
                 let at = KeyHash { slot, hash: self.log.seed.hash(bytes) };
                 self.remove_if_expired(Key { namespace, bytes, at }, now);
             }

@@ -5,10 +5,10 @@
 
 mod export;
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
-pub use export::{ENTRY_LEN_MAX, Page, Pages};
-use ringhold_cluster::map::colocation::{Colocations, Switch};
+pub use export::{ENTRY_LEN_MAX, Page, Pages, QUICK_LEN_MAX};
+use ringhold_cluster::map::colocation::{Colocations, Phase, Switch};
 use ringhold_cluster::replication::message::Stamp;
 use ringhold_store::collection::{Built, Collection, imported};
 use ringhold_store::entry::{Change, Decision, Log, Put, UpdateError, Value};
@@ -26,11 +26,18 @@ use super::{Key, OrderingMode, ShardLog, ShardState};
 /// Bytes of entries that one step of a scan examines.
 const STEP_LEN: usize = 64 << 10;
 
-/// The numbers of switches that the node's layouts reflect. The shard's view may be behind them.
-#[derive(Debug, Default)]
-pub(super) struct SwitchCounts {
-    pub(super) total: u32,
-    pub(super) by_namespace: BTreeMap<NamespaceId, u32>,
+impl ShardLog {
+    /// Returns whether the entry of `key` in `slot` may be one of two, of which the other counts or
+    /// will count. Its removal would be announced for a key that lives on, and later once more.
+    pub(super) fn has_second_copy(&self, namespace: NamespaceId, slot: Slot, key: &[u8]) -> bool {
+        let round = self.colocations.round.as_ref().filter(|it| it.namespace == namespace);
+        round.is_some_and(|round| match round.phase {
+            Phase::Drain => false,
+            Phase::Copy | Phase::Confirm => round.moves(namespace, key),
+            Phase::Sweep if self.colocations.is_at_home(namespace, key) => slot != round.home(),
+            Phase::Sweep => slot != Slot::of_key(key),
+        })
+    }
 }
 
 /// A log that only replicates the changes to one key.
@@ -63,6 +70,10 @@ impl Log for MoveLog<'_> {
 
     fn may_evict(&self, at: KeyHash) -> bool {
         self.log.may_evict(at)
+    }
+
+    fn is_held(&self, ns: NamespaceId, slot: Slot, key: &[u8]) -> bool {
+        self.log.is_held(ns, slot, key)
     }
 }
 
@@ -171,21 +182,16 @@ impl ShardState {
     }
 
     /// Prepares the slots that have gained keys. No request may have used them under `all` yet.
-    pub fn follow_switches(&mut self, all: &Colocations) {
-        let by_namespace = all.namespaces.iter().map(|(id, it)| (*id, it.switch.count)).collect();
-        let new = SwitchCounts { total: all.switch_count, by_namespace };
-        let old = std::mem::replace(&mut self.log.switch_counts, new);
-        for (&namespace, record) in &all.namespaces {
-            let Switch { count, targets, version } = record.switch;
-            if old.by_namespace.get(&namespace).copied().unwrap_or(0) == count {
-                continue;
-            }
+    pub fn follow_switches(&mut self, all: &Arc<Colocations>) {
+        let old = std::mem::replace(&mut self.log.colocations, Arc::clone(all));
+        for (namespace, has_moved) in all.switches_since(&old) {
+            let Switch { targets, version, .. } = all.namespaces[&namespace].switch;
             for slot in self.slots().filter(|&it| targets.contains(it)) {
                 let last = self.last_version_mut(slot);
                 *last = version.min(VERSION_MAX.0).max(*last);
             }
             // A key may have returned, and these have missed its changes in the other slot.
-            self.log.watches.invalidate(namespace, targets);
+            self.log.watches.invalidate(namespace, has_moved);
             self.log.leases.end_slots(namespace, targets);
             self.log.marks.iter_mut().for_each(|it| it.mark_all());
         }

@@ -313,8 +313,8 @@ impl ShardState {
         let Some(replicas) = self.replicas() else { return Verdict::Refused };
         // A transfer omits settled records. Those were settled before this epoch began, and so
         // before any send that names it.
-        let difference =
-            epoch_after(replicas.epoch(slot), self.log.switch_counts.total).0 ^ sequence.epoch.0;
+        let difference = epoch_after(replicas.epoch(slot), self.log.colocations.switch_count).0
+            ^ sequence.epoch.0;
         let is_ignored = without(Rule::RequestEpoch)
             || without(Rule::RequestSwitchCount) && difference << u32::BITS == 0;
         if difference != 0 && !is_ignored || is_dead(&replicas.view().map, origin.member) {

@@ -14,16 +14,18 @@
 use std::collections::BTreeMap;
 
 use ringhold_cluster::codec::encoded_struct;
-use ringhold_cluster::map::colocation::SlotRange;
+use ringhold_cluster::map::colocation::PREFIX_LEN_MAX;
 use ringhold_store::hash::KeyHash;
 use ringhold_types::id::{Epoch, Member, NamespaceId};
-use ringhold_types::slot::Slot;
+use ringhold_types::slot::{Slot, hash_tag};
 use ringhold_types::time::{Duration, Instant};
+
+use super::Key;
 
 /// Time after which a detached watch expires, since its client may be gone.
 pub const DETACHED_TIMEOUT: Duration = Duration::from_secs(600);
 /// Maximum number of detached watches per node, divided evenly among the shards. Beyond that, the
-/// oldest is dropped. Each takes about 150 bytes.
+/// oldest is dropped. Each takes about 200 bytes.
 pub const DETACHED_MAX: usize = 1 << 18;
 /// Minimum per-shard limit on detached watches, which is the most that one transaction may have.
 pub const DETACHED_MIN: usize = 1024;
@@ -61,6 +63,9 @@ pub(crate) struct Watches {
 #[derive(Debug)]
 struct WatchedKey {
     slot: Slot,
+    /// What a rule can tell of the key: its hashed slot and the start of its hash tag.
+    hashed: Slot,
+    tag: Box<[u8]>,
     watchers: u32,
     /// Stamp of the last change, or of the first watch, since earlier changes are unknown.
     changed: u64,
@@ -78,9 +83,11 @@ impl Watches {
 
     /// Starts watching a key and returns the stamp for later change checks. `is_present` is whether
     /// the key has an entry.
-    pub(crate) fn add(&mut self, namespace: NamespaceId, at: KeyHash, is_present: bool) -> u64 {
+    pub(crate) fn add(&mut self, Key { namespace, bytes, at }: Key<'_>, is_present: bool) -> u64 {
         self.stamp += 1;
-        let row = self.rows.entry((namespace, at.hash)).or_insert(WatchedKey {
+        let row = self.rows.entry((namespace, at.hash)).or_insert_with(|| WatchedKey {
+            hashed: Slot::of_key(bytes),
+            tag: hash_tag(bytes).iter().copied().take(PREFIX_LEN_MAX + 1).collect(),
             slot: at.slot,
             watchers: 0,
             changed: self.stamp,
@@ -160,11 +167,16 @@ impl Watches {
         }
     }
 
-    /// Makes the keys of a namespace in `slots` count as changed.
-    pub(crate) fn invalidate(&mut self, namespace: NamespaceId, slots: SlotRange) {
+    /// Makes the keys of a namespace count as changed if `has_moved` holds for their hash tag and
+    /// hashed slot.
+    pub(crate) fn invalidate(
+        &mut self,
+        namespace: NamespaceId,
+        has_moved: impl Fn(&[u8], Slot) -> bool,
+    ) {
         self.stamp += 1;
         let rows = self.rows.range_mut((namespace, 0)..=(namespace, u64::MAX)).map(|it| it.1);
-        for row in rows.filter(|it| slots.contains(it.slot)) {
+        for row in rows.filter(|it| has_moved(&it.tag, it.hashed)) {
             row.changed = self.stamp;
         }
     }

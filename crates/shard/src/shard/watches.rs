@@ -15,7 +15,7 @@ impl ShardState {
     /// Starts watching `key` and returns the token for [`ShardState::is_changed`].
     pub fn watch(&mut self, key: Key<'_>, now: Now) -> Token {
         let is_present = matches!(self.peek(key, now), Lookup::Hit(_));
-        let stamp = self.log.watches.add(key.namespace, key.at, is_present);
+        let stamp = self.log.watches.add(key, is_present);
         Token { namespace: key.namespace, issuer: self.issuer(key.namespace, key.at.slot), stamp }
     }
 
@@ -59,8 +59,7 @@ impl ShardState {
     /// A token of a home is valid in no hashed slot, and the reverse.
     fn issuer(&self, namespace: NamespaceId, slot: Slot) -> Option<Issuer> {
         let view = self.replicas()?.view();
-        let count = self.log.switch_counts.by_namespace.get(&namespace);
-        let count = count.filter(|_| slot == Slot::home_of(namespace)).copied().unwrap_or(0);
+        let count = u32::from(slot == Slot::home_of(namespace));
         Some(Issuer { member: view.me, epoch: epoch_after(view.map.slot(slot).epoch, count) })
     }
 }

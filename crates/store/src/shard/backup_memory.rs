@@ -281,7 +281,9 @@ impl Shard {
         };
         let is_offered = |table_entry: TableEntry| {
             let item = store.item(table_entry.location());
-            item.version() == version && store.eviction.applies_to(item.hard())
+            item.version() == version
+                && store.eviction.applies_to(item.hard())
+                && !log.is_held(ns, key_hash.slot, store.entry(table_entry).key())
         };
         let found = store.tables[table_idx].find(key_hash.fragment(), is_offered);
         let Some((idx, table_entry)) = found.filter(|_| log.may_evict(key_hash)) else {

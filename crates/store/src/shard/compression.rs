@@ -45,6 +45,10 @@ impl Log for RawLog<'_> {
     fn may_evict(&self, at: KeyHash) -> bool {
         self.log.may_evict(at)
     }
+
+    fn is_held(&self, ns: NamespaceId, slot: Slot, key: &[u8]) -> bool {
+        self.log.is_held(ns, slot, key)
+    }
 }
 
 impl Shard {

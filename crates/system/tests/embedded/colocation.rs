@@ -215,3 +215,80 @@ fn queue_is_learned_and_its_cache_stays_spread() {
     let mut client = resp(&nodes[0]);
     assert_eq!([client.request("LLEN app:q:list"), client.request("DBSIZE")], [count, count + 1]);
 }
+
+#[test]
+fn scan_ends_although_prefixes_keep_entering_the_home() {
+    let nodes = Cluster::of_three().learning().embedded();
+    let (mut client, prefixes) =
+        (resp(&nodes[0]), Vec::from_iter((10..40).map(|it| format!("q{it}:"))));
+    (0..900)
+        .for_each(|idx| assert_eq!(client.request(&format!("INCR q{}:{idx}", 10 + idx % 90)), 1));
+    let (mut found, mut cursor) = (BTreeSet::new(), "0".to_owned());
+    let has_ended = (1..prefixes.len()).any(|count| {
+        let page = client.request(&format!("SCAN {cursor} COUNT 80"));
+        found.extend(page[1].as_array().unwrap().iter().map(Value::to_string));
+        page[0].as_str().unwrap().clone_into(&mut cursor);
+        pin(&nodes, &Vec::from_iter(prefixes[..count].iter().map(String::as_str)));
+        cursor == "0"
+    });
+    assert_eq!((has_ended, found.len()), (true, 900));
+}
+
+#[test]
+fn move_ends_the_watches_and_the_tracking_of_only_its_own_keys() {
+    let nodes = Cluster::of_three().learning().embedded();
+    pin(&nodes, &["p:", "q:"]);
+    let [mut watcher, mut tracker, _] = nodes.each_ref().map(resp);
+    watcher.request("WATCH p:1 other");
+    for command in ["HELLO 3", "CLIENT TRACKING ON", "EXISTS p:1 other q:1"] {
+        tracker.request(command);
+    }
+    pin(&nodes, &["p:"]);
+    watcher.check("MULTI\r\nINCR n\r\nEXEC\r\n", "+OK\r\n+QUEUED\r\n*1\r\n:1\r\n");
+    tracker.expect(">2\r\n$10\r\ninvalidate\r\n*1\r\n$3\r\nq:1\r\n");
+}
+
+#[test]
+fn cluster_client_gets_the_events_of_a_home_on_the_node_of_each_key() {
+    let nodes = Cluster::of_three().learning().embedded();
+    resp(&nodes[0]).request("CONFIG SET notify-keyspace-events E$");
+    pin(&nodes, &["q:"]);
+    let connect = |node: &Node| ringhold_testkit::Client::connect(&node.resp_cluster()[0]);
+    let mut subscribers = nodes.each_ref().map(connect);
+    subscribers.iter_mut().for_each(|it| drop(it.request("SUBSCRIBE __keyevent@0__:set")));
+    for key in (0..12).map(|it| format!("q:{it}")) {
+        let owner =
+            nodes.iter().position(|it| connect(it).request(&format!("SET {key} v")) == "+OK");
+        subscribers[owner.unwrap()].expect(command(&["message", "__keyevent@0__:set", &key]));
+    }
+}
+
+#[test]
+fn batch_with_an_idempotency_key_runs_once_wherever_its_keys_are() {
+    let nodes = Cluster::of_three().learning().embedded();
+    let headers = "Idempotency-Key: once\r\nContent-Type: application/json\r\n";
+    for (prefixes, count) in [(&["q"][..], 2), (&[], 3), (&["q"], 4)] {
+        pin(&nodes, prefixes);
+        let (status, _, body) = send(
+            &mut http(&nodes[1]),
+            "POST /v1/commands",
+            headers,
+            r#"["MSET","q1","1","q2","1"]"#,
+        );
+        assert_eq!(status, 200, "{body}");
+        assert_eq!(resp(&nodes[0]).request("INCR q1"), count);
+    }
+}
+
+#[test]
+fn unfinished_upload_delays_no_move_of_other_keys() {
+    let nodes = Cluster::of_three().learning().embedded();
+    let (mut uploads, half) = (nodes.each_ref().map(http), "x".repeat(100_000));
+    let head = "PUT /v1/keys/page HTTP/1.1\r\nhost: localhost\r\ncontent-length: 200000\r\n\r\n";
+    uploads.iter_mut().for_each(|it| it.send([head, &half].concat()));
+    pin(&nodes, &["q:"]);
+    for upload in &mut uploads {
+        upload.send(&half);
+        assert!(upload.line().starts_with("HTTP/1.1 20"));
+    }
+}

@@ -1,6 +1,6 @@
 //! Tests of the commands that show and steer which keys are kept together.
 
-use ringhold_testkit::server::{Server, output, ringhold};
+use ringhold_testkit::server::{Server, await_settled, output, ringhold};
 use ringhold_testkit::{Cluster, Folder, eventually};
 
 fn await_listing(node: &Server, part: &str) {
@@ -75,6 +75,57 @@ fn full_cache_loses_nothing_to_a_move_or_a_refused_script() {
     output(&a, "ns update default --pin q:");
     await_listing(&a, "together  ");
     assert!(count() >= count_min, "{} < {count_min}", count());
+}
+
+#[test]
+fn slow_key_enters_for_a_pin_and_stays_when_its_prefix_leaves() {
+    let [a, _b, _c] = Cluster::of_three().learning().bootstrapped(&[]);
+    a.pipeline(60_000, |idx| format!("ZADD q:due {idx} {idx:080}"));
+    output(&a, "ns update default --pin q:");
+    await_listing(&a, "together  ");
+    output(&a, "ns update default --release q:");
+    await_listing(&a, "large-key");
+    assert_eq!(a.command("ZCARD q:due"), 60_000);
+}
+
+#[test]
+fn wide_transactions_and_the_declared_keys_of_scripts_are_learned() {
+    let [a, _b, _c] = Cluster::of_three().learning().bootstrapped(&[]);
+    let mut tokens = (0..).map(|it| format!(" token_{it} 1"));
+    eventually("a rule for the tokens", || {
+        assert_eq!(
+            a.command(&format!("MSETNX{}", String::from_iter(tokens.by_ref().take(200)))),
+            1
+        );
+        output(&a, "ns colocation").contains("token_*")
+    });
+    let script = "redis.call('incr', KEYS[1] .. ':a') return redis.call('incr', KEYS[1] .. ':b')";
+    eventually("a rule for the declared key", || {
+        a.pipeline(100, |_| format!("EVAL \"{script}\" 1 tasks"));
+        output(&a, "ns colocation").contains(" tasks ")
+    });
+}
+
+#[test]
+fn lost_keys_are_restored_by_the_rules_of_their_loss() {
+    let (folder, flags) = (Folder::default(), ["--replicas", "1"]);
+    let mut nodes = Cluster::of_three().learning().production_timeouts().bootstrapped(&flags);
+    let key = |idx: usize| format!("{}:{idx}", ["q", "page"][idx % 2]);
+    let file = folder.arg("backup");
+    nodes[0].pipeline(200, |idx| format!("SET {} v", key(idx)));
+    output(&nodes[0], &format!("backup {file}"));
+    output(&nodes[0], "ns update default --pin q:");
+    await_listing(&nodes[0], "together  ");
+    nodes[2].restart();
+    await_settled(&mut nodes);
+    let node = &nodes[0];
+    output(node, "ns update default --release q:");
+    await_listing(node, "no keys");
+    let deleted =
+        || Vec::from_iter((0..200).map(|idx| node.command(&format!("DEL {}", key(idx))) == 1));
+    let lost = Vec::from_iter(deleted().iter().map(|it| !it));
+    output(node, &format!("restore --lost-slots {file}"));
+    assert!(lost.contains(&true) && deleted() == lost);
 }
 
 #[test]

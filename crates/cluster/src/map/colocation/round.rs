@@ -5,7 +5,7 @@
 //!             └────────────────┴──────────── abort ────────────────▲
 //! ```
 //!
-//! A timeout, or a change of any slot's configuration, aborts before `Confirm` and switches in it.
+//! A timeout, a new primary of a source or a lost slot aborts before `Confirm`, and switches in it.
 //! Every member sees `Confirm` before any serves under the new rules, so the survivor that takes
 //! over the metadata log also knows which copy to keep.
 
@@ -63,7 +63,7 @@ encoded_enum!(Phase, "phase" { 0 => Drain, 1 => Copy, 2 => Confirm, 3 => Sweep }
 /// The cause of an abort.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Obstacle {
-    /// A slot has changed its replicas.
+    /// A slot has changed its primary, or lost its replicas.
     Reconfiguration,
     Timeout,
     /// A target has refused a copy.
@@ -134,7 +134,7 @@ impl Map {
     #[must_use]
     pub fn may_move_keys(&self, namespace: NamespaceId) -> bool {
         let is_stable = |(config, _): (&SlotConfig, u16)| {
-            config.transfer_targets.is_empty()
+            (config.transfer_targets.is_empty() || self.has_version_5())
                 && config.isr.iter().chain(&config.primary).all(|it| self.is_alive(*it))
         };
         let is_over =
@@ -155,7 +155,7 @@ impl Map {
             return;
         };
         step.range.end = step.range.start + slot_count.max(1).min(step.range.count());
-        self.set_round(Some(Round {
+        let round = Round {
             namespace,
             step,
             phase: Phase::Drain,
@@ -163,7 +163,27 @@ impl Map {
             votes: Vec::new(),
             version: 0,
             unswept: SlotSet::default(),
-        }));
+        };
+        let epochs = self.source_epochs(&round);
+        self.move_history_mut().into_iter().for_each(|it| it.source_epochs = Some(epochs));
+        self.set_round(Some(round));
+    }
+
+    fn source_epochs(&self, round: &Round) -> u64 {
+        round.sources().slots().fold(0, |sum, it| sum.wrapping_add(self.slot(it).epoch.0))
+    }
+
+    /// Returns whether a change of the slots may have left the round's copy incomplete.
+    ///
+    /// The new primary of a source may have voted before it had the slot. A copy is an ordinary
+    /// write to its target, which survives transfers and failovers.
+    fn is_disturbed(&self, round: &Round) -> bool {
+        let epochs = self.move_history().and_then(|it| it.source_epochs);
+        self.configs().any(|(it, _)| it.ver >= round.phase_id)
+            && epochs.is_none_or(|it| {
+                it != self.source_epochs(round)
+                    || self.version_3().records_lost_at >= round.phase_id
+            })
     }
 
     pub(super) fn count_vote(&mut self, by: Member, phase_id: MapIdx, version: u64) {
@@ -187,9 +207,7 @@ impl Map {
         else {
             return;
         };
-        if self.configs().any(|(it, _)| it.ver >= round.phase_id)
-            && !without(Protocol::FailoverAbortsMove)
-        {
+        if self.is_disturbed(round) && !without(Protocol::FailoverAbortsMove) {
             return self.give_up(round.phase_id, &Obstacle::Reconfiguration);
         }
         let primaries = self.configs().filter_map(|(config, _)| config.primary);
@@ -225,6 +243,12 @@ impl Map {
     }
 
     fn switch(&mut self, round: Round) {
+        let count = self.switch_count(round.namespace);
+        match self.move_history_mut().map(|it| &mut it.inbound_since) {
+            Some(all) if round.step.is_inbound() => _ = all.entry(round.namespace).or_insert(count),
+            Some(all) => _ = all.remove(&round.namespace),
+            None => {}
+        }
         self.colocations_mut()
             .into_iter()
             .for_each(|it| it.switch_count = it.switch_count.wrapping_add(1));

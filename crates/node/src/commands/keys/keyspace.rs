@@ -1,13 +1,9 @@
 //! Commands that cover all keys of a database.
 //!
-//! A scan visits slots in ascending order, and the keys of a slot in hash order. A `SCAN` cursor
-//! encodes a position in that order: the slot in the upper bits and 26 bits of the hash in the
-//! lower bits. A cursor is therefore valid on every node and after a failover. A key that exists
-//! for the whole scan is returned regardless of concurrent writes.
-//!
-//! Above the slot, the cursor counts the switches of the namespace's rules. A key may have moved
-//! behind the cursor if there has been another, so the scan then starts over.
+//! A scan returns every key that exists throughout it, regardless of concurrent writes.
 #![expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
+
+mod cursor;
 
 use std::ops::Range;
 use std::time::Duration;
@@ -20,21 +16,18 @@ use ringhold_shard::ShardState;
 use ringhold_shard::access::Access;
 use ringhold_shard::messaging::Broker;
 use ringhold_store::entry::EntryRef;
-use ringhold_store::hash::HashSeed;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::Now;
 use ringhold_wire::resp::encode::Encoder;
 
+pub use self::cursor::{FRAGMENT_BITS, ScanCursor, ScanPosition};
 use super::kind_name;
 use crate::commands::atomic::LockScope;
 use crate::commands::{Call, CommandResult};
 use crate::connection::long_read::Progress;
-use crate::layout::SlotFinder;
 
-/// Number of cursor bits that hold the hash fragment.
-pub const FRAGMENT_BITS: u32 = 26;
 /// Default number of keys that one `SCAN` examines, as in Redis.
 const COUNT_DEFAULT: usize = 10;
 /// Maximum number of keys that one `SCAN` examines, regardless of `COUNT`.
@@ -50,81 +43,6 @@ const PAGE_LEN_MAX: usize = 16 * 1024 * 1024;
 /// The time that a Redis Cluster client gets to flush all nodes. A key would survive if it moved to
 /// one that has been flushed.
 const CLUSTER_FLUSH_TIME: Duration = Duration::from_secs(5);
-
-/// A position in a scan over all keys of a namespace.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ScanPosition {
-    /// The slot being scanned.
-    pub slot: Slot,
-    /// The first hash fragment that has not been visited.
-    pub fragment: u32,
-}
-
-impl ScanPosition {
-    /// The position at which a scan starts.
-    pub const START: Self = Self { slot: Slot::MIN, fragment: 0 };
-
-    #[must_use]
-    pub fn of_key(key: &[u8], finder: &SlotFinder, seed: HashSeed) -> Self {
-        Self { slot: finder.slot_of(key), fragment: seed.key(key).fragment() }
-    }
-
-    /// Encodes the position as a cursor. Cursor 0 is the start.
-    #[must_use]
-    pub fn cursor(self) -> u64 {
-        u64::from(self.slot.number()) << FRAGMENT_BITS | u64::from(self.fragment)
-    }
-
-    /// Decodes a cursor. Returns `None` if it is invalid.
-    #[must_use]
-    pub fn of_cursor(cursor: u64) -> Option<Self> {
-        let slot = u16::try_from(cursor >> FRAGMENT_BITS).ok()?;
-        let fragment = u32::try_from(cursor & ((1 << FRAGMENT_BITS) - 1)).ok()?;
-        Slot::new(slot).map(|slot| Self { slot, fragment })
-    }
-}
-
-/// A client's position in a scan.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ScanCursor {
-    pub position: ScanPosition,
-    switch_count: u32,
-}
-
-impl ScanCursor {
-    pub const START: Self = Self { position: ScanPosition::START, switch_count: 0 };
-    const POSITION_BITS: u32 = FRAGMENT_BITS + SLOTS.ilog2();
-    /// Some clients keep a cursor in a double, which has 53 bits.
-    const SWITCH_MODULUS: u32 = 1 << (53 - Self::POSITION_BITS);
-
-    #[must_use]
-    pub fn at(position: ScanPosition, finder: &SlotFinder) -> Self {
-        Self { position, switch_count: finder.switch_count() % Self::SWITCH_MODULUS }
-    }
-
-    /// Returns `None` if no cursor has this number.
-    #[must_use]
-    pub fn of_number(number: u64) -> Option<Self> {
-        let switch_count = u32::try_from(number >> Self::POSITION_BITS)
-            .ok()
-            .filter(|it| *it < Self::SWITCH_MODULUS)?;
-        Some(Self {
-            position: ScanPosition::of_cursor(number % (1 << Self::POSITION_BITS))?,
-            switch_count,
-        })
-    }
-
-    #[must_use]
-    pub fn number(self) -> u64 {
-        u64::from(self.switch_count) << Self::POSITION_BITS | self.position.cursor()
-    }
-
-    /// Returns where the scan continues under the current rules.
-    #[must_use]
-    pub fn resume(self, finder: &SlotFinder) -> ScanPosition {
-        if self == Self::at(self.position, finder) { self.position } else { ScanPosition::START }
-    }
-}
 
 /// Visits the entries of `namespace` that this member serves, in scan order, starting at `from`.
 ///
@@ -266,14 +184,14 @@ pub(crate) fn scan(call: &mut Call<'_, '_>) -> CommandResult {
         kind.as_ref().is_none_or(|kind| kind_name(entry.kind()).as_bytes() == kind)
             && pattern.is_none_or(|pattern| pattern.matches(entry.key()))
     };
-    let found = list(call, from, (count.min(COUNT_MAX), PAGE_LEN_MAX), is_listed)?;
-    let next = found.cursor.and_then(ScanPosition::of_cursor);
+    let found = list(call, from.position, (count.min(COUNT_MAX), PAGE_LEN_MAX), is_listed)?;
+    let next = from.advance(found.cursor.and_then(ScanPosition::of_cursor), &finder);
     if next.is_some() {
         call.node.samples.scanned_at.set(call.now.instant);
     }
     let mut reply = call.reply();
     reply.array(2);
-    reply.bulk(next.map_or(0, |it| ScanCursor::at(it, &finder).number()).to_string().as_bytes());
+    reply.bulk(next.map_or(0, ScanCursor::number).to_string().as_bytes());
     reply.array(found.key_count);
     call.out.bytes.extend_from_slice(&found.reply);
     Ok(())

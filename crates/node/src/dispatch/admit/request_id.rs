@@ -6,12 +6,16 @@ use std::borrow::Cow;
 use ringhold_request::args::Args;
 use ringhold_request::client_request::{SentId, UNSUPPORTED};
 use ringhold_request::error::Failure;
+use ringhold_request::forward_frame::Outcome;
 use ringhold_request::limits::DEFAULT_USER;
+use ringhold_types::id::MapIdx;
+use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::{CommandId, Flags};
 
 use crate::authorize::http::UNKNOWN_NAMESPACE;
 use crate::commands::http::idempotency;
 use crate::connection::dialect::Dialect;
+use crate::connection::locator::Locator;
 use crate::connection::{ConnectionState, ReplyMode};
 use crate::cross_slot;
 use crate::dispatch::stop::{Flow, Stop};
@@ -26,8 +30,12 @@ const MALFORMED: &str = "IDINVALID a request id is NAME.NUMBER, both in hexadeci
 pub(super) fn check(text: &[u8], request: &Request<'_>, state: &ConnectionState) -> Flow<SentId> {
     let error = Failure::text(match parse(text, request, state) {
         None => MALFORMED,
-        Some(_) if !is_recordable(request, state) => UNSUPPORTED,
-        Some(id) => return Ok(id),
+        Some(id) if is_recordable(request, state) && !needs_claim(id, request, state) => {
+            return Ok(id);
+        }
+        // Its sender has checked the request, and so has other rules than this member.
+        Some(_) if state.is_peer() => return Err(Stop::Return(Outcome::NotPrimary(MapIdx(0)))),
+        Some(_) => UNSUPPORTED,
     });
     Err(if is_simple(request, state) { Stop::Fail(error) } else { Stop::Refuse(error) })
 }
@@ -74,6 +82,28 @@ fn is_recordable(request: &Request<'_>, state: &ConnectionState) -> bool {
         }
         None => is_one_write && request.blocking().is_none(),
     }
+}
+
+/// Returns whether a write with an idempotency key has one slot only because of a rule. It takes a
+/// claim then too, because a retry after the next move would not look for a record.
+fn needs_claim(SentId { id, .. }: SentId, request: &Request<'_>, state: &ConnectionState) -> bool {
+    let is_atomic = |id, args: Args<'_>, locator: Locator<'_>| {
+        locator.home().is_some()
+            || match state.transaction {
+                Some(_) => locator.is_atomic(),
+                None => cross_slot::is_indivisible(id, args, locator),
+            }
+    };
+    let is_spread = || {
+        request.keys(state).windows(2).any(|it| Slot::of_key(&it[0].1) != Slot::of_key(&it[1].1))
+    };
+    id.has_fingerprint()
+        && !state.is_peer()
+        && request.node.layouts().has_any_rules()
+        && request.footprint(state).is_write
+        && is_spread()
+        && !request.runs_any(state, is_atomic)
+        && request.node.latest_view.get().is_some_and(|it| it.map.has_version_5())
 }
 
 /// Returns whether the request would run now, get a reply and end no watch.

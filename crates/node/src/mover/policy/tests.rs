@@ -21,6 +21,10 @@ impl Census for Sizes {
         Size { key_count: 1000, len: u64::MAX }
     }
 
+    fn is_half_full(&self) -> bool {
+        false
+    }
+
     fn inside(&self, _: &Rule) -> Size {
         self.size()
     }
@@ -92,6 +96,14 @@ fn rule_narrows_when_a_cache_appears_and_stays_when_idle() {
     assert_eq!(run.serve(10, &[QUEUE]), "app:*");
     assert_eq!(run.serve(15, &[QUEUE, CACHE]), "app:q:*");
     assert_eq!(run.serve(300, &[("app:q:job:#", 20)]), "app:q:*");
+}
+
+#[test]
+fn reads_of_the_transactions_own_keys_expel_a_rule_only_if_they_load_a_node() {
+    let mut run = Run::default();
+    assert_eq!(run.serve(10, &[("inode:# used", 100)]), "inode:* used");
+    assert_eq!(run.serve(30, &[("inode:#", 2000)]), "inode:* used");
+    assert_eq!(run.serve(10, &[("inode:#", 30_000)]), "used");
 }
 
 #[test]

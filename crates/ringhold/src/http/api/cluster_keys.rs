@@ -27,10 +27,15 @@ pub(crate) async fn cluster_key_page(
     params: &KeysQuery,
 ) -> Option<(Vec<Vec<u8>>, Option<ScanCursor>)> {
     let from = ScanCursor::of_number(params.cursor)?;
-    // If keys move during the scan, a cursor from these rules starts over.
-    let finder = state.shared.node.layouts().finder(namespace);
-    let found = state.local.scan(namespace, from, &params.prefix, params.limit).await?;
-    let (mut keys, mut next) = found;
+    let current = || state.shared.node.layouts().finder(namespace);
+    let (finder, (mut keys, mut next)) = loop {
+        let finder = current();
+        let found = state.local.scan(namespace, from, &params.prefix, params.limit).await?;
+        // Only the rules of the scan give the positions of its keys.
+        if current().switch_count() == finder.switch_count() {
+            break (finder, found);
+        }
+    };
     let position_of = |key: &[u8]| ScanPosition::of_key(key, &finder, state.shared.node.hash_seed);
     keys.sort_by_cached_key(|key| position_of(key));
     let limit = usize::try_from(params.limit).unwrap_or(usize::MAX);
@@ -41,7 +46,7 @@ pub(crate) async fn cluster_key_page(
         let end = keys.partition_point(|key| position_of(key) < place);
         if end > 0 {
             keys.truncate(end);
-            next = Some(ScanCursor::at(place, &finder));
+            next = from.resume(&finder).advance(Some(place), &finder);
         }
     }
     Some((keys, next))

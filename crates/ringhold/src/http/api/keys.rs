@@ -149,13 +149,14 @@ pub(crate) async fn list(call: Call<'_>) -> Result<Reply, Problem> {
     let mut keys = Vec::new();
     let finder = state.shared.node.layouts().finder(namespace);
     let from = from.resume(&finder);
-    let next = walk(&mut access, namespace, from, SCAN_ENTRIES_MAX, state.now(), |entry| {
-        if entry.key().starts_with(&params.prefix) {
-            keys.push(entry.key().to_vec());
-        }
-        keys.len() as u64 >= params.limit
-    });
-    Ok(page(&keys, next.map(|it| ScanCursor::at(it, &finder))))
+    let next =
+        walk(&mut access, namespace, from.position, SCAN_ENTRIES_MAX, state.now(), |entry| {
+            if entry.key().starts_with(&params.prefix) {
+                keys.push(entry.key().to_vec());
+            }
+            keys.len() as u64 >= params.limit
+        });
+    Ok(page(&keys, from.advance(next, &finder)))
 }
 
 /// Deletes all keys of a namespace, or those with a prefix. Works in steps so that other

@@ -1,10 +1,12 @@
 //! Validates a backup, and finds out which of its pages count.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufReader, Seek};
 
 use ringhold_cluster::codec::Malformed;
+use ringhold_cluster::map::colocation::Colocation;
 use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_node::snapshot::file::{Block, FileReader, ReadError};
 use ringhold_node::snapshot::page::{Page, Part};
@@ -45,6 +47,8 @@ pub(super) struct Namespace {
     pub(super) value_len_max: u64,
     /// A key that the backup lacks.
     pub(super) unstable_key: Option<Vec<u8>>,
+    /// The rules that give the slots of its keys, if those of the pages are outdated.
+    pub(super) rules: Option<Colocation>,
     slot_entry_counts: BTreeMap<Slot, u64>,
     /// How often each slot started over. Only the pages after the last time count.
     pub(super) withdrawals: BTreeMap<Slot, u64>,
@@ -132,20 +136,53 @@ impl Contents {
     }
 
     /// Keeps only the entries of `slots`, and no libraries.
-    pub(super) fn select_slots(&mut self, slots: SlotSet) {
+    pub(super) fn select_slots(&mut self, slots: SlotSet, file: &File) -> Result<(), BackupError> {
         self.manifest.libraries = None;
-        self.namespaces.retain(|_, namespace| {
+        for namespace in self.namespaces.values_mut() {
             namespace.slot_entry_counts.retain(|slot, _| slots.contains(*slot));
             namespace.entry_count = namespace.slot_entry_counts.values().sum();
-            namespace.entry_count > 0
-        });
+        }
         self.slots = Some(slots);
+        if self.namespaces.values().any(|it| it.rules.is_some()) {
+            self.count_again(file)?;
+        }
+        self.namespaces.retain(|_, it| it.entry_count > 0);
+        Ok(())
     }
 
-    /// Returns the namespace of a page, if the page is among the selected ones.
-    pub(super) fn namespace_of(&self, page: &Page<'_>) -> Option<&Namespace> {
-        let is_selected = self.slots.as_ref().is_none_or(|it| it.contains(page.header.slot));
-        self.namespaces.get(&page.header.namespace).filter(|_| is_selected)
+    fn count_again(&mut self, file: &File) -> Result<(), BackupError> {
+        let mut selected = BTreeMap::<_, Namespace>::new();
+        read_blocks(file, &mut |_| (), |block| {
+            if let Block::Page(page) = block
+                && let Some((_, bytes)) = self.selected_part(&page)
+            {
+                selected.entry(page.header.namespace).or_default().add(&Page::parse(&bytes)?)?;
+            }
+            Ok(())
+        })?;
+        for (id, namespace) in &mut self.namespaces {
+            namespace.entry_count = selected.get(id).map_or(0, |it| it.entry_count);
+        }
+        Ok(())
+    }
+
+    /// Returns the namespace of a page, and a page with its selected records, if it has any.
+    pub(super) fn selected_part<'p>(&self, page: &Page<'p>) -> Option<(&Namespace, Cow<'p, [u8]>)> {
+        let namespace = self.namespaces.get(&page.header.namespace)?;
+        let is_selected = |slot| self.slots.as_ref().is_none_or(|it| it.contains(slot));
+        let bytes = match &namespace.rules {
+            None => is_selected(page.header.slot).then_some(page.bytes)?.into(),
+            Some(_) if page.is_withdrawal() => page.bytes.into(),
+            Some(rules) => {
+                let home = Slot::home_of(page.header.namespace);
+                let is_kept = |key: &[u8]| {
+                    let hashed = Slot::of_key(key);
+                    is_selected(rules.rule_of(key, hashed).map_or(hashed, |_| home))
+                };
+                page.filtered(is_kept)?.into()
+            }
+        };
+        Some((namespace, bytes))
     }
 
     /// Returns the name of each namespace with its number of entries.

@@ -2,11 +2,20 @@
 //!
 //! A manifest has the number of resets of each slot. The slots that were lost since a backup are
 //! those for which the cluster's number is higher.
+//!
+//! If keys have moved since the backup, the slot of a page no longer says where they were lost.
+//! The rules in force at the loss then select them one by one.
+
+use std::collections::BTreeMap;
+use std::fs::File;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ringhold_cluster::codec::{Decode, Encode};
+use ringhold_cluster::map::Map;
+use ringhold_cluster::map::colocation::{Colocation, RulesAtLoss};
 use ringhold_cluster::map::slot_set::SlotSet;
-use ringhold_types::id::Generation;
+use ringhold_types::id::{Generation, NamespaceId};
 use ringhold_types::slot::Slot;
 use ringhold_wire::rdb;
 use serde::{Deserialize, Serialize};
@@ -39,35 +48,60 @@ impl SlotResets {
     }
 }
 
+impl Manifest {
+    pub(crate) fn encode_rules_at_loss(map: &Map) -> Option<String> {
+        map.move_history().map(|it| STANDARD.encode(it.at_loss.to_bytes()))
+    }
+
+    /// Returns the rules that were in force at every reset after the first `resets`, if they are
+    /// known and were the same each time.
+    fn rules_of_losses(&self, namespace: NamespaceId, resets: u64) -> Option<Colocation> {
+        let bytes = STANDARD.decode(self.rules_at_loss.as_ref()?).ok()?;
+        match BTreeMap::<NamespaceId, RulesAtLoss>::from_bytes(&bytes).ok()?.remove(&namespace) {
+            Some(RulesAtLoss { record, since_resets }) => {
+                (since_resets <= resets).then_some(record)
+            }
+            None => Some(Colocation::default()),
+        }
+    }
+}
+
 impl Contents {
     /// Keeps only the slots that `cluster` has lost since the backup, in the namespaces that it
     /// still has. Returns the number of those slots.
     ///
     /// # Errors
     ///
-    /// [`BackupError::Cluster`] if there are none, or they cannot be determined.
-    pub fn select_lost(&mut self, cluster: &dyn Transport) -> Result<usize, BackupError> {
+    /// [`BackupError::Cluster`] if there are none, or they cannot be determined, and
+    /// [`BackupError::Read`] if `file` is damaged.
+    pub fn select_lost(
+        &mut self,
+        file: &File,
+        cluster: &dyn Transport,
+    ) -> Result<usize, BackupError> {
         let current = cluster.manifest()?;
         let slots = lost_slots(&self.manifest, &current).map_err(BackupError::Cluster)?;
         let row_of = |name: &str| current.namespaces.iter().find(|it| name_of(it) == name);
         self.namespaces.retain(|_, it| row_of(name_of(&it.settings)).is_some());
-        for saved in self.namespaces.values().filter(|it| it.entry_count > 0) {
+        for (&id, saved) in self.namespaces.iter_mut().filter(|it| it.1.entry_count > 0) {
             let name = name_of(&saved.settings);
-            // The keys may have been in other slots when they were lost.
-            let moves =
-                |of: &Manifest| of.moves.iter().copied().find(|it| saved.settings["id"] == it.0);
-            if row_of(name).is_some_and(|it| it["layout"] != saved.settings["layout"])
-                || moves(&current) != moves(&self.manifest)
-            {
-                return Err(BackupError::Cluster(format!(
-                    "namespace {name:?} has changed its layout or its colocation rules since the \
-                     backup: select another with --namespace, or {REMEDY}"
-                )));
+            let refusal = |cause| {
+                BackupError::Cluster(format!(
+                    "namespace {name:?} has changed its {cause} since the backup: select another \
+                     with --namespace, or {REMEDY}"
+                ))
+            };
+            if row_of(name).is_some_and(|it| it["layout"] != saved.settings["layout"]) {
+                return Err(refusal("layout"));
+            }
+            let moves = |of: &Manifest| of.moves.iter().copied().find(|it| it.0 == id.0);
+            if moves(&current) != moves(&self.manifest) {
+                let rules = current.rules_of_losses(id, self.manifest.resets);
+                saved.rules = Some(rules.ok_or_else(|| refusal("colocation rules"))?);
             }
         }
         let count = slots.len();
-        self.select_slots(slots);
-        Ok(count)
+        self.select_slots(slots, file).map(|()| count)
     }
 
     /// Leaves out the namespaces that `cluster` has flushed since the backup. Returns the names of

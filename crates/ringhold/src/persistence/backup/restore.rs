@@ -5,6 +5,7 @@ use std::fs::File;
 use std::time::Duration;
 
 use ringhold_node::snapshot::file::Block;
+use ringhold_node::snapshot::page::Page;
 use ringhold_node::snapshot::page::Parts;
 use serde_json::{Value, json};
 
@@ -270,9 +271,10 @@ impl Restore<'_> {
         let mut withdrawals = BTreeMap::new();
         read_blocks(self.file, progress, |block| {
             let Block::Page(page) = block else { return Ok(()) };
-            let Some(namespace) = self.contents.namespace_of(&page) else {
+            let Some((namespace, bytes)) = self.contents.selected_part(&page) else {
                 return Ok(());
             };
+            let page = Page::parse(&bytes)?;
             if let Some(&count) = namespace.withdrawals.get(&page.header.slot)
                 && let left @ 1.. =
                     withdrawals.entry((page.header.namespace, page.header.slot)).or_insert(count)

@@ -232,6 +232,9 @@ impl State {
             Record::Publish { message } => {
                 self.deliver(&message, Reach::Cluster, &mut Awaited::new());
             }
+            Record::HomeEvent { message } => {
+                self.deliver(&message, Reach::Node, &mut Awaited::new());
+            }
             Record::Committed { slot, position, deadline_us, message } => {
                 self.on_committed((slot, position), deadline_us, &message, now);
             }
@@ -343,9 +346,15 @@ impl State {
             let [old, new] = [old, new].map(|map| map.slot(slot));
             (old.epoch, old.generation) != (new.epoch, new.generation)
         };
+        // A primary of release 0.3.0 does not invalidate the keys that leave it.
+        let has_old_switch = !old.has_version_5()
+            && old.colocations().switch_count != new.colocations().switch_count;
+        self.invalidate_moved(old.colocations(), new.colocations());
         if !self.local_trackers().is_empty()
             && !without(Rule::InvalidateOnMove)
-            && (!old.has_layouts_of(new) || (0..SLOTS).filter_map(Slot::new).any(has_moved))
+            && (has_old_switch
+                || !old.has_layouts_of(new)
+                || (0..SLOTS).filter_map(Slot::new).any(has_moved))
         {
             self.invalidate_all();
         }

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use ringhold_types::id::Member;
+use ringhold_types::slot::Slot;
 use ringhold_types::time::{Instant, Now};
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
@@ -52,7 +54,9 @@ impl Broker {
     pub fn publish(&self, message: Message, awaited: &mut Awaited, now: Now) -> u64 {
         let state = &mut *self.lock_at(now.instant);
         let mut targets = Awaited::new();
-        let count = state.deliver(&message, Reach::Node, &mut targets);
+        let announcer = state.other_announcer(&message);
+        let origin = announcer.map_or(Reach::Node, |_| Reach::Cluster);
+        let count = state.deliver(&message, origin, &mut targets);
         for (member, link) in &state.links {
             let is_interested = targets.contains(member);
             if !is_interested && !link.knows_interest(state.now) {
@@ -63,7 +67,12 @@ impl Broker {
             }
         }
         let copies = std::iter::repeat_n(message, targets.len());
-        targets.into_iter().zip(copies).for_each(|(to, copy)| state.send_plain(to, copy, now));
+        for (to, message) in targets.into_iter().zip(copies) {
+            match Some(to) == announcer {
+                true => state.send(to, &Record::HomeEvent { message }),
+                false => state.send_plain(to, message, now),
+            }
+        }
         state.published += 1;
         count
     }
@@ -133,6 +142,15 @@ impl Broker {
 }
 
 impl State {
+    /// Returns the member that `CLUSTER SLOTS` names for the key of a notification, if that is
+    /// another one because the key is in a home.
+    fn other_announcer(&self, message: &Message) -> Option<Member> {
+        let view = self.view.as_ref().filter(|it| it.map.has_version_5())?;
+        let (namespace, key) = message.event_key()?;
+        let is_at_home = view.map.colocations().is_at_home(namespace, key);
+        is_at_home.then(|| view.map.slot(Slot::of_key(key)).primary)?.filter(|it| *it != view.me)
+    }
+
     /// Delivers a message that originates within `origin` to the local subscribers. Returns the
     /// number of subscribers in the cluster, and adds the members that have some to `members`.
     pub(super) fn deliver(

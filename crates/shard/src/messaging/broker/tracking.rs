@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use ringhold_cluster::map::colocation::Colocations;
 use ringhold_types::id::{Member, NamespaceId};
+use ringhold_types::slot::{Slot, hash_tag};
 use ringhold_types::time::Instant;
 
 use super::{Broker, KeyChange, State};
@@ -105,6 +107,17 @@ impl State {
     pub(super) fn invalidate_change(&mut self, KeyChange { id, skipped, .. }: KeyChange<'_>) {
         if let Some(tracked) = self.readers.take(id) {
             self.invalidate(id.namespace, &tracked, skipped.map(|it| self.resolve(it)));
+        }
+    }
+
+    /// Invalidates the keys that have changed their slot, whose new primary knows no reader.
+    pub(super) fn invalidate_moved(&mut self, old: &Colocations, new: &Colocations) {
+        for (namespace, has_moved) in new.switches_since(old) {
+            let own = self.readers.keys().filter(|it| it.0.namespace == namespace);
+            let moved = own.filter(|(_, key)| has_moved(hash_tag(key), Slot::of_key(key)));
+            for id in Vec::from_iter(moved.map(|it| it.0)) {
+                self.readers.take(id).inspect(|it| self.invalidate(namespace, it, None));
+            }
         }
     }
 

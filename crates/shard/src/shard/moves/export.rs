@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use ringhold_cluster::map::colocation::{Obstacle, Round, Rule};
-use ringhold_store::collection::{Collection, DeltaWriter};
+use ringhold_cluster::map::colocation::{Obstacle, Round, Rule, RuleSet};
+use ringhold_store::collection::{Collection, DeltaWriter, Kind};
 use ringhold_store::entry::EntryRef;
 use ringhold_types::entry::Version;
 use ringhold_types::id::NamespaceId;
@@ -17,6 +17,11 @@ use crate::shard::effect::{Base, CollectionEffect, Writer};
 
 /// A larger entry does not move. Its clients would wait too long, and a string must fit a request.
 pub const ENTRY_LEN_MAX: usize = 60 << 20;
+/// An entry is *slow* if it has more bytes than this, and more work than a round aims for. That is
+/// counted in bytes, and an element costs as much as several hundred.
+pub const QUICK_LEN_MAX: usize = 4 << 20;
+const QUICK_WORK_MAX: usize = 20 << 20;
+const ELEMENT_WORK: usize = 400;
 /// Bytes at which a page is complete, and a collection is split.
 const PAGE_LEN: usize = 32 << 10;
 /// The version of an incomplete collection. A resync must not take it for the whole one.
@@ -35,9 +40,25 @@ pub struct Pages {
     complete: VecDeque<Page>,
     open: BTreeMap<Slot, Page>,
     len: usize,
+    /// The keys that move even if they are slow.
+    essential: RuleSet,
 }
 
 impl Pages {
+    /// Starts an export in which only the `essential` keys may keep their clients waiting for long.
+    #[must_use]
+    pub fn new(essential: RuleSet) -> Self {
+        Self { essential, ..Self::default() }
+    }
+
+    fn may_move(&self, entry: &EntryRef<'_>) -> bool {
+        let len = entry.stored_len();
+        let work = || len + ELEMENT_WORK * entry.trees().map_or(0, |it| it.view(UnixTime(0)).len());
+        len <= QUICK_LEN_MAX
+            || len <= ENTRY_LEN_MAX
+                && (work() <= QUICK_WORK_MAX || self.essential.matches(hash_tag(entry.key())))
+    }
+
     /// Returns the bytes of all pages.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
@@ -83,11 +104,17 @@ impl Pages {
             self.add(slot, |it| it.collection(&change));
         };
         let mut chunk = DeltaWriter::new(trees.kind());
-        for item in view.iter() {
+        let mut is_continued = false;
+        for (idx, item) in (0..).zip(view.iter()) {
             if chunk.delta().bytes().len() >= PAGE_LEN {
                 add(&std::mem::replace(&mut chunk, DeltaWriter::new(trees.kind())), INCOMPLETE);
+                is_continued = true;
             }
-            chunk.put(item.element());
+            match is_continued && trees.kind() == Kind::List {
+                // A replica in a transfer has only a prefix of the list, to which it must not append.
+                true => chunk.insert(idx, item.element().name),
+                false => chunk.put(item.element()),
+            }
         }
         add(&chunk, entry.version());
     }
@@ -103,7 +130,7 @@ impl Pages {
     ///
     /// # Errors
     ///
-    /// [`Obstacle::LargeKey`] for an entry above [`ENTRY_LEN_MAX`].
+    /// [`Obstacle::LargeKey`] for an entry above [`ENTRY_LEN_MAX`], or a slow one that may stay.
     pub fn add_entries(
         &mut self,
         shard: &ShardState,
@@ -120,7 +147,7 @@ impl Pages {
             }
             let target = target_of(round, slot, entry.key());
             match entry.trees() {
-                _ if entry.stored_len() > ENTRY_LEN_MAX => {
+                _ if !self.may_move(&entry) => {
                     result = Err(Obstacle::LargeKey { rule: Rule::only(hash_tag(entry.key())) });
                 }
                 Some(trees) => self.add_collection(target, namespace, &entry, trees),

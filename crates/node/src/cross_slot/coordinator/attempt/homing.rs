@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use ringhold_types::slot::Slot;
 
 use super::{Attempt, Phase};
-use crate::colocation::samples::{Kind, Sample, tags_of};
+use crate::colocation::samples::{Kind, Sample, tags_of, weight_of};
 use crate::cross_slot::coordinator::Context;
 use crate::cross_slot::coordinator::parking::Parking;
 use crate::cross_slot::coordinator::round::Requests;
@@ -52,9 +52,12 @@ impl Attempt {
         let namespace = submission.namespace();
         let is_wanted = node.samples.are_wanted(namespace, node.layouts(), &view.map);
         (is_wanted && !self.replay.has_queries()).then(|| {
+            let weight =
+                weight_of(submission.keys.len().max(self.replay.slot_count() / self.group.len()));
             let sample =
-                Sample { kind, weight: 1, origin: submission.send_id().0.node, tags: Vec::new() };
-            node.samples.offer(namespace, sample, || tags_of(self.keys_of(idx).into_iter()));
+                Sample { kind, weight, origin: submission.send_id().0.node, tags: Vec::new() };
+            let keys = || self.keys_of(idx).into_iter().chain(submission.program.script_keys());
+            node.samples.offer(namespace, sample, || tags_of(keys()));
         })
     }
 
