@@ -110,7 +110,7 @@ pub struct Executed {
 }
 
 /// A caller-chosen id for a reply that waits for a commit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
 /// The outcome of a reply that waited for a commit.

@@ -89,10 +89,17 @@ impl DueReads {
         count == READ_COUNT_MIN && until_us <= now_us
     }
 
-    /// Notes that a client has been told that `key` exists.
-    pub(crate) fn note_check(&self, shard: &ShardState, key: Key<'_>, now: Now) {
+    /// Notes that `reader` has learned that `key` exists. `None` stands for any connection.
+    pub(crate) fn note_check(
+        &self,
+        shard: &ShardState,
+        key: Key<'_>,
+        reader: Option<u64>,
+        now: Now,
+    ) {
         if due_entry(shard, key, now).is_some() {
-            self.tables().promise(key, None).fetch_max(now.instant.0 / 1000 + CHECK_US, Relaxed);
+            let until_us = now.instant.0 / 1000 + reader.map_or(CHECK_US, |_| REPEAT_US);
+            self.tables().promise(key, reader).fetch_max(until_us, Relaxed);
         }
     }
 

@@ -42,7 +42,7 @@ impl ClockSync {
     pub fn may_have_jumped(&self) -> bool {
         let is_near = |it: &&Peer| it.standing == Some(Standing::Near);
         self.gap_at.is_some_and(|at| self.system.instant.since(at) < COMPARISON_TIME)
-            && self.voters().count() > 1
+            && self.clock_count() > 2
             && 2 * (self.voters().filter(is_near).count() + 1) <= self.voters().count() + 1
     }
 
@@ -73,7 +73,11 @@ impl ClockSync {
         let same_kind = self.voters().filter_map(|it| it.standing).filter(|it| {
             standing.is_some_and(|new| std::mem::discriminant(it) == std::mem::discriminant(&new))
         });
-        let (alike, clock_count) = (Vec::from_iter(same_kind), self.voters().count() + 1);
+        let (alike, clock_count) = (Vec::from_iter(same_kind), self.clock_count());
+        // A gap in this node's own time decides a tie among the running nodes.
+        let is_suspect = clock_count > 2
+            && self.gap_at.is_some_and(|it| self.system.instant.since(it) < SETTLE_TIME);
+        let against_count = alike.len() + usize::from(is_suspect);
         let target_us = match alike.iter().min() {
             _ if standing == Some(Standing::Near)
                 && lead_us / 1000 > TOLERANCE_MS.cast_signed() =>
@@ -81,7 +85,7 @@ impl ClockSync {
                 return self.step_to(clock_us);
             }
             Some(Standing::Ahead(us)) if 2 * alike.len() >= clock_count => own_us + us,
-            Some(Standing::Behind(us)) if 2 * alike.len() > clock_count => own_us - us,
+            Some(Standing::Behind(us)) if 2 * against_count > clock_count => own_us - us,
             Some(_) | None => return,
         };
         self.step_to(target_us);
@@ -105,6 +109,11 @@ impl ClockSync {
         } else {
             0
         }));
+    }
+
+    /// Counts a node that is down too, so that the two others do not follow each other blindly.
+    fn clock_count(&self) -> usize {
+        (self.voters().count() + 1).max(self.node_count.unwrap_or(0).min(3))
     }
 
     /// Returns the peers whose readings arrive often.

@@ -273,6 +273,15 @@ fn member_whose_clocks_jump_ahead_returns_to_the_majority() {
 }
 
 #[test]
+fn jump_is_corrected_while_the_third_node_is_down() {
+    let mut hosts = Hosts::new(&[0; 2]).connect();
+    hosts.all.iter_mut().for_each(|it| it.sync.node_count = Some(3));
+    hosts.all[1].gained_ms = 3_600_000;
+    hosts.run(600);
+    hosts.check(0, 0);
+}
+
+#[test]
 fn time_passes_while_all_members_are_suspended() {
     let mut hosts = Hosts::new(&[0; 3]).connect();
     hosts.elapsed_ms += 3_600_000;

@@ -166,8 +166,24 @@ impl<'a> Call<'a, '_> {
         if has_expired {
             self.log_expiry(key);
         }
+        self.note_check(key);
         self.counts.add(if found.is_some() { Counter::Hits } else { Counter::Misses }, 1);
         Ok(found)
+    }
+
+    /// Keeps the client's next read of `key` from missing [early](crate::early_refresh).
+    #[inline]
+    pub(super) fn note_check(&self, key: Key<'_>) {
+        if self.node.layouts().refreshes_early(key.namespace, key.bytes) {
+            self.access.read(key.at.slot, |shard| {
+                self.node.due_reads.note_check(
+                    shard,
+                    key,
+                    Some(self.state.reader_on(shard)),
+                    self.now,
+                );
+            });
+        }
     }
 
     /// Calls `read` with the entry at `key`, whatever its type, without counting an access. Returns

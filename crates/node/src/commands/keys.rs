@@ -64,7 +64,8 @@ fn count_present(call: &mut Call<'_, '_>, usage: Usage) -> CommandResult {
         let found = call.read(call.target(idx, ValueType::Any), usage, |_, _, _| ())?;
         if call.node.layouts().refreshes_early(call.state.namespace, call.args.get(idx)) {
             let key = call.key(idx);
-            call.access.read(key.at.slot, |it| call.node.due_reads.note_check(it, key, call.now));
+            call.access
+                .read(key.at.slot, |it| call.node.due_reads.note_check(it, key, None, call.now));
         }
         count += i64::from(found.is_some());
     }
@@ -84,6 +85,7 @@ pub fn kind_name(kind: u8) -> &'static str {
 /// `TYPE key`
 pub(super) fn kind(call: &mut Call<'_, '_>) -> CommandResult {
     let name = call.peek(call.key(1), |entry| kind_name(entry.kind())).unwrap_or("none");
+    call.note_check(call.key(1));
     call.reply().simple(name);
     Ok(())
 }

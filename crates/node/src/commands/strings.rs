@@ -392,8 +392,7 @@ impl Call<'_, '_> {
     #[inline(never)]
     fn takes_refresh(&mut self, key: Key<'_>) -> bool {
         let (node, now, slot) = (self.node, self.now, key.at.slot);
-        let reader = self.state.peer().map_or(self.state.record.id, |it| it.reader);
-        self.access.read(slot, |it| node.due_reads.count(it, key, reader, now))
+        self.access.read(slot, |it| node.due_reads.count(it, key, self.state.reader_on(it), now))
             && !self.is_in_transaction()
             && !self.state.is_no_touch
             && self.access.write(slot, |it, _| early_refresh::claim(it, key, now))

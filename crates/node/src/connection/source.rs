@@ -1,8 +1,10 @@
 //! The sender of a connection's requests, and the status of a request from another member.
 
+use ringhold_cluster::replication::Ticket;
 use ringhold_request::forward_frame::{
     ForwardedRequest, Outcome, RequestMode, Sequence, connection_and_number_of, worker_of,
 };
+use ringhold_shard::ShardState;
 use ringhold_shard::records::Origin;
 use ringhold_types::id::{MapIdx, Member};
 
@@ -67,8 +69,8 @@ pub(crate) struct PeerRequest {
     pub(crate) from: Member,
     /// The index of the requesting worker.
     pub(crate) worker: usize,
-    /// Tells the client's connection from all others that are open in the cluster.
-    pub(crate) reader: u64,
+    /// Names the client's connection on that member.
+    pub(crate) ticket: Ticket,
     /// Set if the request may be sent several times.
     pub(crate) sequence: Option<Sequence>,
     /// The index of the client's connection, if this is the first send of such a request.
@@ -114,8 +116,8 @@ pub(crate) enum HotKeyLease {
 
 impl PeerRequest {
     pub(crate) fn of(from: Member, request: &ForwardedRequest<'_>) -> Self {
-        let reader = request.ticket.0 >> u32::BITS | u64::from(!from.node.0) << u32::BITS;
-        let plain = Self { from, reader, worker: worker_of(request.ticket), ..Self::default() };
+        let ticket = request.ticket;
+        let plain = Self { from, ticket, worker: worker_of(request.ticket), ..Self::default() };
         match request.mode {
             RequestMode::Plain => Self { map: request.map, ..plain },
             RequestMode::Nearest => Self { is_nearest: true, ..plain },
@@ -127,5 +129,16 @@ impl PeerRequest {
                 Self { sequence: Some(sequence), connection, ..plain }
             }
         }
+    }
+}
+
+impl ConnectionState {
+    /// Returns a number for the client's connection, whether or not its request was forwarded.
+    pub(crate) fn reader_on(&self, shard: &ShardState) -> u64 {
+        let (member, Ticket(ticket)) = match self.peer() {
+            Some(peer) => (Some(peer.from), peer.ticket),
+            None => (shard.replicas().map(|it| it.view().me), self.record.inbox.address()),
+        };
+        ticket >> u32::BITS | u64::from(member.map_or(0, |it| it.node.0)) << u32::BITS
     }
 }

@@ -71,7 +71,13 @@ fn locks_transactions_and_other_keys_never_miss_early() {
 
 #[test]
 fn miss_goes_to_a_read_that_can_act_on_it() {
-    for (check, miss_count) in [("GET page:1", 1), ("MGET page:1", 1), ("EXISTS page:1", 0)] {
+    for (check, miss_count) in [
+        ("GET page:1", 1),
+        ("MGET page:1", 1),
+        ("EXISTS page:1", 0),
+        ("TTL page:1", 0),
+        ("TYPE page:1", 0),
+    ] {
         let mut world = world();
         world.run("SET page:1 v EX 100");
         world.now.unix_micros += 95_000_000;

@@ -119,7 +119,8 @@ impl Inbox {
         self.address.store(address.0, Relaxed);
     }
 
-    pub(super) fn address(&self) -> Ticket {
+    /// Returns the worker and the connection of the client.
+    pub fn address(&self) -> Ticket {
         Ticket(self.address.load(Relaxed))
     }
 

@@ -37,6 +37,9 @@ pub(super) const ENTRY: SystemEntry = SystemEntry {
     },
 };
 
+/// A move gives way to a backup for up to a minute, also to one whose reader has gone.
+const FINISH_TIME: Duration = Duration::from_secs(75);
+
 const MINIMUMS: &[Minimum] = &[
     minimum("application.backed-up", 15),
     minimum("application.expired", 50),
@@ -106,7 +109,7 @@ impl System for Combined {
     fn sample(&mut self, world: &mut World, is_calm: bool) -> Result<(), Anomaly> {
         let ledger = &mut *self.ledger.borrow_mut();
         let plan = self.cluster.conditions.plan.get().expect("the mix has been adapted");
-        ledger.known_map = self.cluster.conditions.known_map.get();
+        ledger.map = newest_map(world).cloned();
         if ledger.stage == Stage::Waiting && plan.is_in_force(world) {
             ledger.stage = Stage::Running;
         }
@@ -123,6 +126,10 @@ impl System for Combined {
         let stage = &mut self.ledger.borrow_mut().stage;
         *stage = if is_unfinished { Stage::Finishing.max(*stage) } else { Stage::Stopped };
         self.cluster.needs_more_time(world) || *stage < Stage::Stopped
+    }
+
+    fn more_time_max(&self, _: &Mix) -> Duration {
+        FINISH_TIME
     }
 
     fn preferred_victim(&self, world: &World) -> Option<HostId> {

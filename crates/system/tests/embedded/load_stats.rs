@@ -249,20 +249,20 @@ fn hot_key_is_served_by_every_node_and_never_stale() {
     let (nodes, mut web) = leasing_nodes();
     let mut plain = nodes.each_ref().map(|node| Client::connect(&node.resp()[0]));
     let mut round = 0;
-    eventually("reads are served under leases", || {
-        for _ in 0..100 {
-            // Write through a different node in each round, then read through every node.
-            plain[round % 3].check(&format!("SET hot {round:06}\r\n"), "+OK\r\n");
-            for client in &mut plain {
-                let (requests, output) =
-                    (GET_HOT.repeat(20), format!("$6\r\n{round:06}\r\n").repeat(20));
-                client.check(&requests, &output);
-                client.check(GET_HOT, &format!("$6\r\n{round:06}\r\n"));
+    while round < plain.len() {
+        // Write through a different node in each round, while the last round's leases are held.
+        plain[round].check(&format!("SET hot {round:06}\r\n"), "+OK\r\n");
+        let count_min = leased_reads(&mut web).iter().sum::<u64>() + 100;
+        eventually("reads are served under leases", || {
+            for idx in 0..60 {
+                let value = format!("$6\r\n{round:06}\r\n");
+                plain[idx % 3].check(&GET_HOT.repeat(20), &value.repeat(20));
+                plain[idx % 3].check(GET_HOT, &value);
             }
-            round += 1;
-        }
-        leased_reads(&mut web).iter().sum::<u64>() >= 100
-    });
+            leased_reads(&mut web).iter().sum::<u64>() >= count_min
+        });
+        round += 1;
+    }
     // Each node counts the reads that it serves. The report merges the counts into one entry for
     // the key.
     eventually("the counts are merged", || {
@@ -303,17 +303,21 @@ fn client_spreads_hot_key_reads_over_all_nodes() {
         let reading = async {
             let client = connect_over(transport, &nodes).await;
             let owner = client.locate("hot").swap_remove(0);
-            for round in 0_u64.. {
-                client.set("hot", &round.to_string()).await?;
+            client.set("hot", "old").await?;
+            loop {
                 for _ in 0..200 {
                     let value = client.get("hot").await?;
-                    assert_eq!(value.as_deref(), Some(round.to_string().as_bytes()));
+                    assert_eq!(value.as_deref(), Some(&b"old"[..]));
                 }
                 let is_owner = |node: &Node| node.http()[0].to_string() == owner;
                 let mut report = leased_reads(&mut web).into_iter().zip(&nodes);
                 if report.all(|(count, node)| count > 0 || is_owner(node)) {
                     break;
                 }
+            }
+            client.set("hot", "new").await?;
+            for _ in 0..200 {
+                assert_eq!(client.get("hot").await?.as_deref(), Some(&b"new"[..]));
             }
             Ok::<(), ClientError>(())
         };

@@ -369,6 +369,41 @@ fn primary_without_a_metadata_lease_does_not_serve() {
     assert_eq!(stage.read(b, 0), Some(0), "the slot restarts empty");
 }
 
+/// Returns a sole replica with a transfer target that follows its log, but lacks the last write.
+fn stage_with_lagging_target() -> Stage {
+    let mut stage = Stage::of(1);
+    let target = stage.start(2, 0);
+    stage.add_transfer_target(target);
+    for _ in 0..20 {
+        stage.tick();
+        stage.deliver(|_, _, _| true);
+    }
+    stage.write(A, 0, 1);
+    assert_eq!(stage.proposed_commands(A), [], "the target lacks a committed write");
+    stage
+}
+
+#[test]
+fn replica_joins_a_slot_that_always_has_a_write_in_flight() {
+    let mut stage = stage_with_lagging_target();
+    stage.deliver(|_, _, _| true);
+    let ticket = stage.write(A, 0, 2);
+    assert!(matches!(stage.proposed_commands(A)[..], [Command::AddReplica { .. }]));
+    assert_eq!(stage.reply(ticket), None);
+}
+
+#[test]
+fn target_that_dies_before_it_has_caught_up_stops_blocking_writes() {
+    let mut stage = stage_with_lagging_target();
+    let target = stage.map().members().find(|it| *it != A).unwrap();
+    stage.kill(target);
+    let ticket = stage.write(A, 0, 2);
+    assert_eq!(stage.reply(ticket), None);
+    stage.run(1100);
+    assert_eq!(stage.reply(ticket), Some(Release::Done));
+    assert!(stage.map().configs().all(|it| !it.0.isr.contains(&target)));
+}
+
 #[test]
 fn primary_does_not_evict_before_it_serves() {
     let (mut stage, b, c) = (Stage::of(3), member(2), member(3));

@@ -19,6 +19,8 @@ const SLEW_DIVISOR: u64 = 100;
 /// Two nodes' clocks drift apart by at most 1/n of the elapsed time: each may be off by 4%, plus 3%
 /// for slewing.
 const DRIFT_DIVISOR: u64 = 8;
+/// The deadline clock goes back only by more than this many microseconds.
+const JUMP_MIN_US: u64 = 3_000_000;
 /// Interval at which the clocks that the node's has caught up with are removed.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -39,17 +41,20 @@ pub(super) struct Clocks {
     pub(super) stopped: Option<(Slot, u64)>,
 }
 
-/// The time that a slot's clock showed at the instant `at`.
+/// The time that a slot's clock showed at the time `at` of the node.
 #[derive(Clone, Copy, Debug, Default)]
 struct Reading {
     clock_us: u64,
-    at: Instant,
+    at: Now,
 }
 
 impl Reading {
     /// Returns the time at `now` of a clock that runs slower than the node's by `1/divisor`.
     fn advanced(self, now: Now, divisor: u64) -> u64 {
-        let elapsed_us = now.instant.0.saturating_sub(self.at.0) / 1000;
+        let boot_us = now.instant.0.saturating_sub(self.at.instant.0) / 1000;
+        // The deadline clock takes back a jump of the boot time.
+        let corrected_us = now.unix_micros.checked_sub(self.at.unix_micros);
+        let elapsed_us = corrected_us.filter(|it| it + JUMP_MIN_US < boot_us).unwrap_or(boot_us);
         self.clock_us + elapsed_us - elapsed_us.div_ceil(divisor)
     }
 
@@ -107,7 +112,7 @@ impl Clocks {
         // since it was observed. A stamp that no delay explains is from another timeline.
         let known_us = Some(seen.advanced(now, DRIFT_DIVISOR))
             .filter(|known_us| known_us.saturating_sub(clock_us) <= STAMP_DELAY_MAX_US);
-        *seen = Reading { clock_us: clock_us.max(known_us.unwrap_or(0)), at: now.instant };
+        *seen = Reading { clock_us: clock_us.max(known_us.unwrap_or(0)), at: now };
         if clock_us > furthest_us {
             self.furthest_seen = *seen;
         }
@@ -118,7 +123,7 @@ impl Clocks {
     pub(super) fn take_over(&mut self, slot: Slot, now: Now) {
         let clock_us = self.seen[slot.index() >> self.shards_log2].slewed(now);
         if clock_us > self.of(slot, now) {
-            let reading = Reading { clock_us, at: now.instant };
+            let reading = Reading { clock_us, at: now };
             self.ahead.insert(slot, reading);
             self.furthest =
                 Reading { clock_us: clock_us.max(self.furthest.slewed(now)), ..reading };
@@ -138,5 +143,20 @@ impl Clocks {
             self.ahead.retain(|_, ahead| ahead.slewed(now) > now.unix_micros);
         }
         Duration::from_micros(self.furthest.slewed(now).saturating_sub(now.unix_micros))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn corrected_jump_of_the_boot_time_does_not_advance_a_slot() {
+        let (mut clocks, before) =
+            (Clocks::new(1, 0), Now { instant: Instant(0), unix_micros: 1 << 50 });
+        clocks.observe(Slot::MIN, before.unix_micros + 20_000, before);
+        let after = Now { instant: Instant(0).after(Duration::from_hours(1)), ..before };
+        clocks.take_over(Slot::MIN, after);
+        assert_eq!(clocks.of(Slot::MIN, after), before.unix_micros + 20_000);
     }
 }

@@ -21,6 +21,7 @@ use crate::time::Moment;
 const LIMITS: Limits = Limits { bulk_len_max: 1 << 30, elements_max: 1 << 30 };
 /// A client gives up on its node after this long. It exceeds the bound on a wait.
 const TIMEOUT: Duration = Duration::from_millis(3500);
+const OVERDUE_TIME: Duration = Duration::from_secs(1);
 
 /// The commands of one request.
 #[derive(Debug, Default)]
@@ -46,7 +47,7 @@ pub(super) trait Application: Debug + 'static {
     const DEPTH: usize = 1;
 
     /// Adds the commands with which each connection begins.
-    fn greet(&self, commands: &mut Commands) {
+    fn greet(&mut self, commands: &mut Commands) {
         commands.add(&["SELECT", &DATABASE.0.to_string()]);
     }
 
@@ -54,6 +55,11 @@ pub(super) trait Application: Debug + 'static {
 
     /// Takes the reply to a request's last command, or `None` after an error or a timeout.
     fn finish(&mut self, request: Self::Request, reply: Option<Reply<'_>>, ledger: &mut Ledger);
+
+    /// Returns whether it no longer expects a reply that is overdue.
+    fn gives_up(&self, _: &Ledger) -> bool {
+        false
+    }
 
     fn on_message(&mut self, message: Reply<'_>, ledger: &mut Ledger) {
         ledger
@@ -104,8 +110,9 @@ impl<A: Application> Connection<A> {
 
     fn act(&mut self, ledger: &mut Ledger, out: &mut Outputs) {
         let Some(host) = self.host else { return self.connect(ledger.now, out) };
+        let timeout = if self.application.gives_up(ledger) { OVERDUE_TIME } else { TIMEOUT };
         match self.pending.front() {
-            Some(_) if ledger.now.since(self.since) > TIMEOUT => {
+            Some(_) if ledger.now.since(self.since) > timeout => {
                 out.push(Output::Close(self.conn));
                 return self.on_closed(ledger);
             }
@@ -161,11 +168,11 @@ impl<A: Application> Connection<A> {
         let has_failed =
             A::PORT == PORT_RESP && reply.items().any(|it| matches!(it, Item::Error(_)));
         if has_failed {
-            ledger.check_error(
+            ledger.errors.push((
                 host,
                 since,
-                &format!("{request:?}: {}", reply.bytes.escape_ascii()),
-            );
+                format!("{request:?}: {}", reply.bytes.escape_ascii()),
+            ));
         }
         self.application.finish(request, Some(reply).filter(|_| !has_failed), ledger);
     }

@@ -73,6 +73,9 @@ impl Expectations {
         ledger.is_tight = world.now() < self.tight_until;
         self.check_evictions(world, ledger);
         self.expect_replies(world, is_calm, &map, plan, ledger);
+        for (host, since, error) in std::mem::take(&mut ledger.errors) {
+            ledger.check_error(host, since, &error);
+        }
         let mut losses = std::mem::take(&mut ledger.losses).into_iter();
         let loss = losses.find(|it| !ledger.may_have_lost(&it.0));
         let loss = loss.map(|(_, text)| Anomaly { kind: "entry-lost", text });

@@ -1,9 +1,10 @@
 //! What the applications of a run have been promised, and what they have seen.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
+use ringhold_cluster::map::Map;
 use ringhold_cluster::testing::coverage::mark;
-use ringhold_request::client_request::KnownMap;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Duration;
 
@@ -32,7 +33,7 @@ pub(super) enum Stage {
 pub(super) struct Ledger {
     pub(super) now: Moment,
     pub(super) stage: Stage,
-    pub(super) known_map: Option<KnownMap>,
+    pub(super) map: Option<Arc<Map>>,
     slots: u16,
     key_count: u64,
     /// The acknowledged jobs that no consumer has tried to take, oldest first.
@@ -56,6 +57,9 @@ pub(super) struct Ledger {
     pub(super) lost_slots: BTreeSet<Slot>,
     /// The keys that were missing or had an old value since the last sample, with the evidence.
     pub(super) losses: Vec<(String, String)>,
+    /// The errors since then, each with its node and the start of its request. Only the next sample
+    /// knows whether a fault has begun.
+    pub(super) errors: Vec<(HostId, Moment, String)>,
     pub(super) anomaly: Option<Anomaly>,
 }
 

@@ -93,7 +93,8 @@ impl Application for Transfers {
         });
         let since = self.first_send.and_then(|it| it.1).inspect(|_| mark("application.repeated"));
         if self.first_send.is_none() {
-            self.first_send = Some((ledger.now, ledger.known_map));
+            let map = ledger.map.as_ref().map(|it| KnownMap { cluster: it.cluster.0, idx: it.idx });
+            self.first_send = Some((ledger.now, map));
             self.id.name += u128::from(std::mem::take(&mut self.has_failed));
             self.id.number += 1;
             self.balance += 1;

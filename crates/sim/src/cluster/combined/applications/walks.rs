@@ -93,7 +93,12 @@ impl Application for Backups {
     type Request = &'static str;
     const PORT: u16 = PORT_CONTROL;
 
-    fn greet(&self, commands: &mut Commands) {
+    /// As the control plane does, if a source is silent.
+    fn gives_up(&self, ledger: &Ledger) -> bool {
+        ledger.map.as_ref().is_some_and(|it| self.cursor.has_deposed_source(it))
+    }
+
+    fn greet(&mut self, commands: &mut Commands) {
         commands.add(&["PING"]);
     }
 
@@ -106,8 +111,8 @@ impl Application for Backups {
     fn finish(&mut self, name: &'static str, reply: Option<Reply<'_>>, ledger: &mut Ledger) {
         let pages = match reply.map(|it| self.cursor.advance(it.bytes)) {
             Some(Ok(round)) => round.pages,
-            None | Some(Err(StepError::Unavailable)) => return,
-            Some(Err(StepError::Spoiled | StepError::Refused(_))) => {
+            None | Some(Err(StepError::Unavailable)) if !self.gives_up(ledger) => return,
+            None | Some(Err(_)) => {
                 self.cursor = self.cursor.restarted(PATIENCE_MS);
                 return self.walk.found.clear();
             }
