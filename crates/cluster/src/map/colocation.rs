@@ -214,7 +214,8 @@ impl Colocations {
     }
 
     /// Returns the homes that have rules in force.
-    pub(crate) fn homes(&self) -> SlotSet {
+    #[must_use]
+    pub fn homes(&self) -> SlotSet {
         self.namespaces
             .iter()
             .filter(|it| it.1.has_rules())

@@ -1,7 +1,7 @@
 //! Sends the moving entries and client records of this member's slots to their target slots.
 
 use ringhold_cluster::codec::Encode;
-use ringhold_cluster::map::colocation::{self, Obstacle, Round, RuleSet};
+use ringhold_cluster::map::colocation::{Obstacle, Reason, Round};
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::error::Fault;
@@ -17,6 +17,8 @@ use crate::encoding::encode_args;
 /// Bytes and pages that are in flight together. The scan stays as many bytes ahead.
 const WINDOW_LEN: usize = 512 << 10;
 const WINDOW_COUNT: usize = 512;
+/// Each slow key that stays in a home takes a rule. Further ones move.
+const SLOW_KEYS_MAX: usize = 8;
 
 #[derive(Debug)]
 pub(super) struct Copy {
@@ -49,7 +51,11 @@ impl Copy {
             intents,
             walk,
             is_exported: false,
-            pages: Pages::new(essential_keys(round, ctx)),
+            pages: if may_slow_keys_stay(round, ctx) {
+                Pages::without_slow_keys()
+            } else {
+                Pages::default()
+            },
             in_flight: None,
             version: 0,
         }
@@ -125,15 +131,12 @@ impl Copy {
     }
 }
 
-/// Returns the keys that must move however long that takes: those that an operator has pinned, and
-/// all that leave a home which would otherwise fill its node.
-fn essential_keys(round: &Round, ctx: &Context<'_>) -> RuleSet {
-    if round.step.is_inbound() {
-        let record = ctx.view.map.colocation(round.namespace);
-        return record.map(|it| it.preferences.pinned.clone()).unwrap_or_default();
-    }
-    is_half_full(round.namespace, ctx)
-        .then(|| colocation::Rule::starting_with(b""))
-        .into_iter()
-        .collect()
+/// Moving a few keys out of the home spreads nothing, unless they would fill its node. A prefix
+/// enters with all its keys, or its transactions would stay spread.
+fn may_slow_keys_stay(round: &Round, ctx: &Context<'_>) -> bool {
+    let reasons =
+        ctx.view.map.colocation(round.namespace).into_iter().flat_map(|it| it.learned.values());
+    !round.step.is_inbound()
+        && reasons.filter(|it| **it == Reason::LargeKey).count() < SLOW_KEYS_MAX
+        && !is_half_full(round.namespace, ctx)
 }

@@ -7,6 +7,7 @@ use ringhold_cluster::failover::neighbors;
 use ringhold_cluster::map::colocation::{
     Colocation, ColocationChange, Obstacle, Rule, SlotRange, Step,
 };
+use ringhold_shard::moves::QUICK_LEN_MAX;
 use ringhold_types::id::{MapIdx, Member, NamespaceId, NodeId};
 use ringhold_types::slot::{SLOTS, Slot, hash_tag};
 use ringhold_types::time::{Duration, Instant};
@@ -246,6 +247,16 @@ impl Census for Home<'_> {
 
     fn is_half_full(&self) -> bool {
         is_half_full(self.namespace, self.ctx)
+    }
+
+    fn large_key_count(&self) -> u64 {
+        let home = Slot::home_of(self.namespace);
+        let shard = self.ctx.shard_of(home);
+        shard
+            .store()
+            .large_values()
+            .filter(|it| it.0 == home && it.1 >= QUICK_LEN_MAX as u64 / 2)
+            .count() as u64
     }
 
     fn inside(&self, rule: &Rule) -> Size {

@@ -10,7 +10,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use ringhold_cluster::map::colocation::{Colocation, Obstacle, RULES_MAX, Reason, Rule, RuleSet};
-use ringhold_shard::moves::{ENTRY_LEN_MAX, QUICK_LEN_MAX};
+use ringhold_shard::moves::ENTRY_LEN_MAX;
 use ringhold_types::slot::SLOTS;
 use ringhold_types::time::{Duration, Instant};
 
@@ -44,6 +44,8 @@ pub(super) trait Census {
     fn limit(&self) -> Size;
     /// Whether the home takes half of a node.
     fn is_half_full(&self) -> bool;
+    /// The number of its keys that may be too large to leave.
+    fn large_key_count(&self) -> u64;
     /// A rule's keys in the home, and in all other slots.
     fn inside(&self, rule: &Rule) -> Size;
     fn outside(&self, rule: &Rule) -> Size;
@@ -190,7 +192,8 @@ impl Policy {
         // Several large keys would fill one node, so those that can move must, however slowly.
         let must_spread =
             large_count > 1 && len < large_count * ENTRY_LEN_MAX as u64 && census.is_half_full();
-        let may_stay = len >= QUICK_LEN_MAX as u64 / 2 && !must_spread;
+        // If one has shrunk, all are released, and the next rounds find the others again.
+        let may_stay = census.large_key_count() >= large_count && !must_spread;
         learned.retain(|_, reason| *reason != Reason::LargeKey || may_stay);
         learned
     }

@@ -86,6 +86,8 @@ fn slow_key_enters_for_a_pin_and_stays_when_its_prefix_leaves() {
     output(&a, "ns update default --release q:");
     await_listing(&a, "large-key");
     assert_eq!(a.command("ZCARD q:due"), 60_000);
+    assert_eq!(a.command("DEL q:due"), 1);
+    await_listing(&a, "no keys");
 }
 
 #[test]

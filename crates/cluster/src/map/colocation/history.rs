@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ringhold_types::id::NamespaceId;
 
-use super::Colocation;
+use super::{Colocation, Phase};
 use crate::codec::encoded_struct;
 use crate::map::Map;
 
@@ -41,7 +41,13 @@ impl Map {
 
     /// Records the rules in force for the resets that follow the first `since_resets`.
     pub(in crate::map) fn note_rules_at_loss(&mut self, since_resets: u64) {
-        let records = self.colocations().namespaces.clone();
+        let mut records = self.colocations().namespaces.clone();
+        // Such a round is certain to switch, so only its copies count.
+        if let Some(round) =
+            self.colocations().round.as_ref().filter(|it| it.phase == Phase::Confirm)
+        {
+            records.entry(round.namespace).and_modify(|it| it.take_step(&round.step));
+        }
         let Some(history) = self.move_history_mut() else { return };
         for (id, Colocation { segments, .. }) in records {
             let known = history.at_loss.get(&id).map_or(&[][..], |it| &it.record.segments);

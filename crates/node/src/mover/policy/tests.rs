@@ -25,6 +25,10 @@ impl Census for Sizes {
         false
     }
 
+    fn large_key_count(&self) -> u64 {
+        0
+    }
+
     fn inside(&self, _: &Rule) -> Size {
         self.size()
     }

@@ -330,7 +330,11 @@ impl State {
             let is_handover = new.is_clean && new.epoch == old.epoch.next();
             old.primary.filter(|_| new.epoch != old.epoch && !is_handover)
         }));
-        let has_own = self.view.as_ref().is_some_and(|it| failed.contains(&it.me));
+        // The events of a home's keys are announced by every node.
+        let homes = old.colocations().homes();
+        let sources = homes.iter().filter_map(|it| old.slot(it).primary);
+        let has_own =
+            sources.chain(self.view.as_ref().map(|it| it.me)).any(|it| failed.contains(&it));
         let topics = self.topics.local(&TopicKind::PUBSUB).filter(|(it, _)| it.may_match_events());
         for subscriber in topics.flat_map(|(_, it)| it) {
             if has_own || !failed.is_empty() && subscriber.reach == Reach::Cluster {

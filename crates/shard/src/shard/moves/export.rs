@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use ringhold_cluster::map::colocation::{Obstacle, Round, Rule, RuleSet};
+use ringhold_cluster::map::colocation::{Obstacle, Round, Rule};
 use ringhold_store::collection::{Collection, DeltaWriter, Kind};
 use ringhold_store::entry::EntryRef;
 use ringhold_types::entry::Version;
@@ -40,23 +40,21 @@ pub struct Pages {
     complete: VecDeque<Page>,
     open: BTreeMap<Slot, Page>,
     len: usize,
-    /// The keys that move even if they are slow.
-    essential: RuleSet,
+    refuses_slow_keys: bool,
 }
 
 impl Pages {
-    /// Starts an export in which only the `essential` keys may keep their clients waiting for long.
+    /// Starts an export in which a slow entry is an obstacle.
     #[must_use]
-    pub fn new(essential: RuleSet) -> Self {
-        Self { essential, ..Self::default() }
+    pub fn without_slow_keys() -> Self {
+        Self { refuses_slow_keys: true, ..Self::default() }
     }
 
     fn may_move(&self, entry: &EntryRef<'_>) -> bool {
         let len = entry.stored_len();
         let work = || len + ELEMENT_WORK * entry.trees().map_or(0, |it| it.view(UnixTime(0)).len());
         len <= QUICK_LEN_MAX
-            || len <= ENTRY_LEN_MAX
-                && (work() <= QUICK_WORK_MAX || self.essential.matches(hash_tag(entry.key())))
+            || len <= ENTRY_LEN_MAX && (work() <= QUICK_WORK_MAX || !self.refuses_slow_keys)
     }
 
     /// Returns the bytes of all pages.

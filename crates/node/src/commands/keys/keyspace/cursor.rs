@@ -4,7 +4,7 @@
 //! position in that order, so it is valid on every node and after a failover.
 //!
 //! It also has the number of switches of the namespace's rules at the start of its *pass*. If keys
-//! have entered the home since then, a second pass visits only the home. A key that enters after
+//! have entered the home since then, a second pass covers the home. A key that enters after
 //! the first pass has been found in its hashed slot. If keys have left, they may be anywhere
 //! behind the cursor, and the scan starts over.
 
