@@ -22,10 +22,9 @@ use ringhold_types::clock::NodeClock;
 use ringhold_types::id::{MapIdx, Member, NodeId};
 use ringhold_types::time::{Duration, Instant, Now};
 
-pub use self::majority::Echo;
 use self::majority::Standing;
 use crate::control_message::Control;
-use crate::failover::detector::{ClockReading, HeartbeatMessage};
+use crate::failover::detector::{ClockReading, Echo, HeartbeatMessage};
 use crate::failover::neighbors;
 use crate::map::view::View;
 use crate::replication::message::{Body, Message};

@@ -4,8 +4,8 @@
 //! and saved with it. From then on the entry is *due*. A later read takes the key's fill lease and
 //! reports a miss, and the others get the value. The next write ends the lease.
 //!
-//! Applications ask whether an entry exists, and then read it unchecked. So no read misses soon after
-//! another by the same connection, or after an `EXISTS` by any.
+//! Applications ask whether an entry exists, and then read it unchecked. So no read misses soon
+//! after another by the same connection, or after an `EXISTS` by any.
 //!
 //! Locks are created with `NX`, in a transaction or in a script. Those writes set no soft deadline,
 //! and an overwrite only renews one, so a lock is never due, however it is extended.
@@ -66,7 +66,7 @@ pub struct DueReads(OnceLock<Tables>);
 struct Tables {
     /// In a full set, a new entry takes a random counter.
     counters: Box<[[AtomicU64; WAY_COUNT]]>,
-    /// Until when a key must not miss, for one reader or for all. A collision only withholds a miss.
+    /// Until when a key must not miss, for one reader or for all. A collision withholds a miss.
     promises: Box<[AtomicU64]>,
 }
 

@@ -8,6 +8,7 @@ use ringhold_types::id::Member;
 use ringhold_types::time::{Duration, Instant};
 
 use super::{ClockSync, Peer, SETTLE_TIME, TOLERANCE_MS};
+use crate::failover::detector::Echo;
 use crate::timing::META_LEASE;
 
 /// No drift between two readings explains a difference of this many microseconds.
@@ -18,13 +19,6 @@ const AHEAD_MAX_US: i64 = 4_000_000;
 const COMPARISON_TIME: Duration = Duration::from_secs(2);
 /// A majority of this many clocks confirms the wall time in a larger cluster too.
 const COMPARED_CLOCKS_MAX: usize = 5;
-
-/// The last answered heartbeat to a peer.
-#[derive(Clone, Copy, Debug)]
-pub struct Echo {
-    pub arrived_at: Instant,
-    pub round_trip: Duration,
-}
 
 /// Where a peer's deadline clock is, by its last reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -17,7 +17,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use ringhold_types::id::{MapIdx, Member, NodeId};
 use ringhold_types::time::{Duration, Instant};
 
-use crate::clock::Echo;
 use crate::map::view::Leases;
 use crate::testing::mutants::{Rule, without};
 use crate::timing::{DRIFT_THOUSANDTHS, HEARTBEAT_PERIOD};
@@ -77,6 +76,13 @@ crate::codec::encoded_enum!(HeartbeatMessage, "heartbeat" {
     3 => ExtendedReply { id, idx, extension_ms },
     4 => Doubt,
 });
+
+/// The last answered heartbeat to a peer.
+#[derive(Clone, Copy, Debug)]
+pub struct Echo {
+    pub arrived_at: Instant,
+    pub round_trip: Duration,
+}
 
 /// A member's clocks at one moment. All times are in Unix microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

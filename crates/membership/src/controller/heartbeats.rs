@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use ringhold_cluster::clock::Echo;
 use ringhold_cluster::control_message::Control;
 use ringhold_cluster::failover::busy;
-use ringhold_cluster::failover::detector::{HeartbeatMessage, LEASE, LocalStatus, Reaction};
+use ringhold_cluster::failover::detector::{Echo, HeartbeatMessage, LEASE, LocalStatus, Reaction};
 use ringhold_cluster::failover::monitoring::Reason;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_types::id::Member;

@@ -59,7 +59,7 @@ pub(crate) fn tags_of<'k>(keys: impl Iterator<Item = &'k [u8]>) -> Vec<Arc<[u8]>
     short.iter().chain(others).map(|&it| it.into()).collect()
 }
 
-/// Returns the weight of a transaction on `key_count` keys, so that the selected tags stand for all.
+/// Returns the weight of a transaction on `key_count` keys. The selected tags stand for all.
 pub(crate) fn weight_of(key_count: usize) -> u64 {
     (key_count / (2 * TAGS_MAX)).max(1) as u64
 }

@@ -55,8 +55,8 @@ impl WarmRestart {
         self.loaded.extend(slots);
     }
 
-    /// Returns the next step, given the view that the shards have applied. A load waits until `clock`
-    /// is confirmed, because one that is ahead would expire entries.
+    /// Returns the next step, given the view that the shards have applied. A load waits until
+    /// `clock` is confirmed, because one that is ahead would expire entries.
     pub fn poll(&mut self, View { map, me, .. }: &View, clock: &NodeClock) -> RestartStep {
         let propose = |change| RestartStep::Propose(Command::Snapshot { by: *me, change });
         // The snapshot must stay valid for the previous release, in case this process has to exit.

@@ -1,6 +1,6 @@
 //! The system `cluster-combined`, in which all mechanisms meet.
 //!
-//! A seed draws a [`Plan`]: the settings, the nodes' sizes, the links, the clocks and the workloads.
+//! A seed draws a [`Plan`]: the settings, the node sizes, the links, the clocks and the workloads.
 //! The run has the clients, faults and checks of `cluster`. It adds [applications] in a database of
 //! their own, and checks the [expectations] of their user. No scenario is scripted.
 

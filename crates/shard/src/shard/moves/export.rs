@@ -109,7 +109,7 @@ impl Pages {
                 is_continued = true;
             }
             match is_continued && trees.kind() == Kind::List {
-                // A replica in a transfer has only a prefix of the list, to which it must not append.
+                // A replica in a transfer has only a prefix of the list, and must not append to it.
                 true => chunk.insert(idx, item.element().name),
                 false => chunk.put(item.element()),
             }

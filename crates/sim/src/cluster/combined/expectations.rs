@@ -1,11 +1,12 @@
 //! Decides what a user may expect at each moment, and checks the nodes against that.
 //!
 //! - **Room.** A node has room while its slots' share of all data, spread evenly over the slots, is
-//!   at most two thirds of its memory and of the quota. While all have, nothing is evicted or refused.
-//! - **Promptness.** [`SETTLE_TIME`] after a fault has ended, or after one node has gone silent, the
-//!   other nodes reply without an error and within the [ledger](super::ledger)'s bound.
-//! - **Durability.** An entry stays unless one of its two slots has lost every replica, or it may be
-//!   evicted and room was short.
+//!   at most two thirds of its memory and of the quota. While all have, nothing is evicted or
+//!   refused.
+//! - **Promptness.** [`SETTLE_TIME`] after a fault has ended, or after one node has gone silent,
+//!   the other nodes reply without an error and within the [ledger](super::ledger)'s bound.
+//! - **Durability.** An entry stays unless one of its two slots has lost every replica, or it may
+//!   be evicted and room was short.
 
 use std::collections::BTreeMap;
 
