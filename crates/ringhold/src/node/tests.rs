@@ -19,13 +19,14 @@ use crate::worker::listen::bind;
 use crate::worker::mailbox::{Mail, Mailbox};
 
 /// Counts a worker's allocations over its lifetime. Each client sends `first` and then `request`
-/// `times` times, waiting for each reply.
+/// `times` times, waiting for each reply. The worker then idles until `linger` returns.
 fn allocations(
     protocol: ListenerProtocol,
     clients: usize,
     first: &str,
     request: &str,
     times: usize,
+    linger: impl FnOnce() + Send,
 ) -> u64 {
     let settings = NodeConfig::from(Settings::defaults(128 << 20, 1, "test"));
     let config = EngineConfig { limit: settings.memory, cores: 1, value_len_max: None };
@@ -63,6 +64,7 @@ fn allocations(
                     client.write_all(request.as_bytes()).expect("the connection is open");
                 }
             }
+            linger();
             drop(std::mem::take(&mut clients));
             mailbox.put(Mail::Drain);
         });
@@ -88,10 +90,16 @@ fn worker_does_not_allocate_for_get_or_in_place_set() {
     ] {
         // Test a single client, and many clients that share system calls.
         for clients in [1, 40] {
-            let few = allocations(protocol, clients, first, request, 1_000 / clients);
-            let many = allocations(protocol, clients, first, request, 11_000 / clients);
+            // Periodic work allocates every second, so both workers must run for the same time.
+            let mut many = 0;
+            let few = std::thread::scope(|scope| {
+                let busy = scope.spawn(|| {
+                    allocations(protocol, clients, first, request, 11_000 / clients, || {})
+                });
+                let linger = || many = busy.join().expect("the busy worker does not panic");
+                allocations(protocol, clients, first, request, 1_000 / clients, linger)
+            });
             assert!(few > 0, "the counter sees the worker's allocations");
-            // Periodic work allocates a little every second, regardless of the requests.
             assert!(many < few + 1_000, "{few} and {many}: {clients} × {request}");
         }
     }
