@@ -240,9 +240,8 @@ fn move_ends_the_watches_and_the_tracking_of_only_its_own_keys() {
     pin(&nodes, &["p:", "q:"]);
     let [mut watcher, mut tracker, _] = nodes.each_ref().map(resp);
     watcher.request("WATCH p:1 other");
-    for command in ["HELLO 3", "CLIENT TRACKING ON", "EXISTS p:1 other q:1"] {
-        tracker.request(command);
-    }
+    tracker.send("HELLO 3\r\nCLIENT TRACKING ON\r\nEXISTS p:1 other q:1\r\nPING\r\n");
+    while tracker.line() != "+PONG" {}
     pin(&nodes, &["p:"]);
     watcher.check("MULTI\r\nINCR n\r\nEXEC\r\n", "+OK\r\n+QUEUED\r\n*1\r\n:1\r\n");
     tracker.expect(">2\r\n$10\r\ninvalidate\r\n*1\r\n$3\r\nq:1\r\n");
@@ -252,14 +251,18 @@ fn move_ends_the_watches_and_the_tracking_of_only_its_own_keys() {
 fn cluster_client_gets_the_events_of_a_home_on_the_node_of_each_key() {
     let nodes = Cluster::of_three().learning().embedded();
     resp(&nodes[0]).request("CONFIG SET notify-keyspace-events E$");
-    pin(&nodes, &["q:"]);
     let connect = |node: &Node| ringhold_testkit::Client::connect(&node.resp_cluster()[0]);
+    let keys = (0..12).map(|it| format!("q:{it}"));
+    // Until the pin, the other nodes redirect.
+    let owners = Vec::from_iter(keys.clone().map(|key| {
+        nodes.iter().position(|it| connect(it).request(&format!("EXISTS {key}")) == 0).unwrap()
+    }));
+    pin(&nodes, &["q:"]);
     let mut subscribers = nodes.each_ref().map(connect);
     subscribers.iter_mut().for_each(|it| drop(it.request("SUBSCRIBE __keyevent@0__:set")));
-    for key in (0..12).map(|it| format!("q:{it}")) {
-        let owner =
-            nodes.iter().position(|it| connect(it).request(&format!("SET {key} v")) == "+OK");
-        subscribers[owner.unwrap()].expect(command(&["message", "__keyevent@0__:set", &key]));
+    for (key, owner) in keys.zip(owners) {
+        assert_eq!(connect(&nodes[owner]).request(&format!("SET {key} v")), "+OK");
+        subscribers[owner].expect(command(&["message", "__keyevent@0__:set", &key]));
     }
 }
 
@@ -273,7 +276,7 @@ fn batch_with_an_idempotency_key_runs_once_wherever_its_keys_are() {
             &mut http(&nodes[1]),
             "POST /v1/commands",
             headers,
-            r#"["MSET","q1","1","q2","1"]"#,
+            r#"{"command":["MSET","q1","1","q2","1"]}"#,
         );
         assert_eq!(status, 200, "{body}");
         assert_eq!(resp(&nodes[0]).request("INCR q1"), count);
