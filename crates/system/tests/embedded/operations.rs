@@ -316,13 +316,18 @@ fn redirects_do_not_loop_while_slots_move() {
     nodes.into_iter().for_each(Node::stop);
 }
 
+/// Stores `count` entries of 30 kB.
+fn load_entries(node: &Node, count: usize) {
+    let mut client = resp(node);
+    for number in 0..count {
+        client.check(&format!("SETRANGE k{number} 29999 x\r\n"), ":30000\r\n");
+    }
+}
+
 /// Loads data and throttles transfers so much that any operation that must sync a replica keeps
 /// running.
 fn throttle_transfers(node: &Node) {
-    let mut client = resp(node);
-    for number in 0..300 {
-        client.check(&format!("SETRANGE k{number} 29999 x\r\n"), ":30000\r\n");
-    }
+    load_entries(node, 300);
     apply_change(&mut http(node), "PATCH /v1/cluster", r#"{"transfer_rate":10000}"#);
 }
 
@@ -331,16 +336,17 @@ fn extended_hand_over_outlasts_its_timeout_while_slots_move() {
     let mut config = ringhold::settings::NodeConfig::from(named("a", &[]));
     (config.extends_hand_over, config.replicas) = (true, Some(1));
     let a = Node::start_with(&config).expect("the node starts");
-    throttle_transfers(&a);
-    // At this rate the entries take over four seconds to move.
-    apply_change(&mut http(&a), "PATCH /v1/cluster", r#"{"transfer_rate":2000000}"#);
+    load_entries(&a, 1200);
+    // At this rate the entries take over four seconds to move. An overloaded host uses a sixteenth
+    // of it, at which some slots must still move every second.
+    apply_change(&mut http(&a), "PATCH /v1/cluster", r#"{"transfer_rate":8000000}"#);
     let b = start("b", &[&a]);
     await_all(&[&a], "b has joined", |it| it.nodes.len() == 2);
     let (began, timeout) = (ringhold_testkit::now(), std::time::Duration::from_secs(3));
     assert!(a.hand_over(timeout));
     assert!(ringhold_testkit::now() > began + timeout, "the hand-over was too quick for this test");
     a.stop();
-    resp(&b).check("DBSIZE\r\n", ":300\r\n");
+    resp(&b).check("DBSIZE\r\n", ":1200\r\n");
 }
 
 /// Starts a long-running change and returns the request line that cancels it.
