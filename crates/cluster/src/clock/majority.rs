@@ -13,7 +13,7 @@ use crate::timing::META_LEASE;
 
 /// No drift between two readings explains a difference of this many microseconds.
 const FAR_US: i64 = 5_000_000;
-/// A member goes back from a little less, so that every difference ends in one of the two ways.
+/// The lead at which a clock steps back. It is below [`FAR_US`], so every difference is corrected.
 const AHEAD_MAX_US: i64 = 4_000_000;
 /// A member relies on its own clock if too few peers have sent a reading within this time.
 const COMPARISON_TIME: Duration = Duration::from_secs(2);

@@ -72,7 +72,7 @@ impl HotKeyLeases {
         }
     }
 
-    /// Dates the latest writes, and forgets the slots for which nobody asks any more.
+    /// Starts the quiet time of written slots, and drops the slots without a recent lease request.
     pub(super) fn tick(&mut self, now: Instant) {
         self.by_slot.retain(|_, lease| {
             if std::mem::take(&mut lease.is_written) {

@@ -46,7 +46,7 @@ pub(super) struct Planner {
     /// The proposal that the record with this version does not show yet.
     proposal: Option<(MapIdx, ColocationChange)>,
     propose_at: Instant,
-    /// When a round could last not begin.
+    /// The last time at which no round could begin.
     busy_at: Instant,
     /// Since when the rules in force have differed from the wanted ones.
     unsettled_since: Option<Instant>,

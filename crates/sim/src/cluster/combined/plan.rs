@@ -27,7 +27,7 @@ const REPAIR_ROUND_TRIPS: u32 = 100;
 /// It exceeds the time for which a planned restart leaves a node down.
 const REBUILD_DELAY_WITH_SNAPSHOTS: Duration = Duration::from_secs(5);
 
-/// Who decides which keys are kept together.
+/// The source of the colocation rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::cluster) enum Colocation {
     Nobody,
