@@ -19,6 +19,7 @@ from grammar import FAMILIES, Generator
 from migration import Migration, port_of, url_of
 from migration_data import call, fill_small, run_all, state_of
 from nodes import HOST, free_port
+from relay import Relay
 from run import Client, wait_for
 
 LIBRARY = "#!lua name=l{0}\nredis.register_function('f{0}', function() return {0} end)"
@@ -189,6 +190,30 @@ class LiveMigration(Migration):
         check_same(expected, self.target)
         self.check_verify(source)
         self.check_ways_back(expected)
+
+    def check_connection_drops_while_a_database_is_added(self):
+        for word in b"ATTACH", b"BEGIN", b"SELECT", b"SCAN":
+            self.empty()
+            source, reader = self.valkey_source(), connect(self.target)
+            with Relay(port_of(self.entry)) as relay:
+                self.follow(url_of(source), Client(socket.AF_INET, relay.server_address))
+                relay.fatal_word = word
+                run_all(source, [["SELECT", 1], ["SET", "k", "v"]])
+                self.end_follow()
+            call(reader, "SELECT", 1)
+            assert relay.dropped_count and call(reader, "GET", "k") == "v", word
+
+    def check_frequent_moves_between_slots(self):
+        source, rng = self.valkey_source(), random.Random(self.seed)
+        self.follow(url_of(source), self.entry)
+        lines = """SADD {0} {2}; SADD {0} {2}; SMOVE {0} {1} {2}; SMOVE {0} {1} {2}; RENAME {0} {1};
+            RENAMENX {0} {1}; PEXPIRE {0} 900000""".split(";")
+        for _ in range(20):
+            words = ((rng.randrange(500), rng.randrange(500), rng.randrange(3)) for _ in range(500))
+            source.pipeline([rng.choice(lines).format(*it).split() for it in words])
+            call(source, "WAIT", 1, 60000)
+        assert self.end_follow()["keys_copied_again"] > 100
+        check_same(contents(source), self.target)
 
     def check_name_ranges_with_unequal_scores(self):
         source = self.valkey_source()
@@ -415,6 +440,8 @@ def main():
         test.start_cluster(args.ringhold)
         for check in (
             test.check_append_only_files,
+            test.check_connection_drops_while_a_database_is_added,
+            test.check_frequent_moves_between_slots,
             test.check_detached_replica_fails,
             test.check_name_ranges_with_unequal_scores,
             test.check_notifications,

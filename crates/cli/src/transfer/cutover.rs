@@ -152,6 +152,12 @@ impl Imports {
         Ok(())
     }
 
+    /// Attaches this connection and `writer` to import `id`.
+    pub(super) fn attach(&mut self, id: u64, writer: &mut Target) -> anyhow::Result<()> {
+        self.target.attach(id, &self.pacer)?;
+        writer.attach(id, &self.pacer)
+    }
+
     /// Gives a waiting `ringhold cutover` the time to see a stopped record before that is removed.
     pub(super) fn show_failure(&self) -> anyhow::Result<()> {
         self.pacer.wait_until(now() + 10 * POLL_PERIOD)

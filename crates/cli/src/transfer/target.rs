@@ -85,9 +85,9 @@ impl Target {
     }
 
     /// Lets this connection and its replacements write to the databases of import `id`.
-    pub(super) fn attach(&mut self, id: u64) -> anyhow::Result<()> {
+    pub(super) fn attach(&mut self, id: u64, pacer: &Pacer) -> anyhow::Result<()> {
         self.import = Some(id);
-        attach(&mut self.connection, id)
+        self.run(&[b"IMPORT", b"ATTACH", id.to_string().as_bytes()], pacer).map(drop)
     }
 
     /// Returns how many writes other clients have sent since the start, if the server can tell.
@@ -101,6 +101,11 @@ impl Target {
 
     pub(super) fn is_ringhold(&self) -> bool {
         field(&self.info, "ringhold_version").is_some()
+    }
+
+    /// Returns whether the server was one of several Ringhold nodes at the start.
+    pub(super) fn is_cluster(&self) -> bool {
+        is_cluster(&self.info)
     }
 
     /// Returns whether a reply to `INFO` comes from this server, or from a node of its cluster.
@@ -252,8 +257,11 @@ impl Target {
 /// has outlived the loss of a node.
 pub(super) fn is_same_data(first: &str, later: &str) -> bool {
     let agree = |name| field(first, name).is_some() && field(first, name) == field(later, name);
-    let is_cluster = number(first, "ringhold_cluster_nodes_alive").is_some_and(|it: u64| it > 1);
-    agree("run_id") || is_cluster && agree("ringhold_cluster_id")
+    agree("run_id") || is_cluster(first) && agree("ringhold_cluster_id")
+}
+
+fn is_cluster(info: &str) -> bool {
+    number(info, "ringhold_cluster_nodes_alive").is_some_and(|it: u64| it > 1)
 }
 
 /// Returns a line for each node, or on other servers and release 0.1.0 for the connected one.

@@ -3,20 +3,24 @@
 use std::ops::Range;
 
 use anyhow::bail;
+use ringhold_types::slot::Slot;
 use ringhold_wire::rdb::aof::{Command, Decoder};
 use ringhold_wire::resp::command::command as encode;
-use ringhold_wire::resp::table;
+use ringhold_wire::resp::table::{self, CommandId};
 
 use super::effect::{Effect, effect_of, key_in_other_database, ttls_of};
 use super::ledger::Ledger;
 use super::mirror::Mirror;
-use crate::transfer::connection::Reply;
+use crate::transfer::connection::{Reply, encoded};
 use crate::transfer::importer::Importer;
 use crate::transfer::logged::{keys_of, row_of, stray_limit_idx};
 use crate::transfer::pacer::now;
 
 /// The keys of a longer command are copied instead, in pieces that stay within the node's limits.
 const COMMAND_LEN_MAX: usize = 4 << 20;
+/// After this many renames across slots in a batch, the new names are read from the source. A rare
+/// rename may be of a large key, which would block the source.
+const RENAMES_MAX: usize = 8;
 
 /// A command with its place in the stream.
 #[derive(Clone, Copy)]
@@ -44,10 +48,53 @@ pub(super) struct Batch {
     bytes: Vec<u8>,
     sent: Vec<Sent>,
     reply_count: usize,
+    rename_count: usize,
 }
 
 impl Batch {
-    pub(super) fn add(&mut self, change: Change<'_>, ledger: &mut Ledger, mirror: &mut Mirror<'_>) {
+    /// Adds a command. One that moves data between slots is a transaction in a cluster, which the
+    /// rest of the pipeline would wait for, so the frequent ones are replaced.
+    pub(super) fn add(
+        &mut self,
+        change: Change<'_>,
+        ledger: &mut Ledger,
+        mirror: &mut Mirror<'_>,
+    ) -> anyhow::Result<()> {
+        let Change { command, row, database, offset } = change;
+        let is_move = matches!(row.id, CommandId::SMove | CommandId::Rename | CommandId::RenameNx)
+            && Slot::of_key(command.arg(1)) != Slot::of_key(command.arg(2))
+            && mirror.database_for(database).is_some()
+            && mirror.is_cluster;
+        // A source logs these commands only if they have succeeded.
+        if is_move && row.id == CommandId::SMove {
+            let [from, to, member] = [1, 2, 3].map(|idx| command.arg(idx));
+            self.add_instead(&[b"SADD", to, member], change, ledger, mirror)?;
+            return self.add_instead(&[b"SREM", from, member], change, ledger, mirror);
+        }
+        self.rename_count += usize::from(is_move);
+        if is_move && self.rename_count > RENAMES_MAX {
+            ledger.bypass(database, &[command.arg(2)], offset);
+            return self.add_instead(&[b"UNLINK", command.arg(1)], change, ledger, mirror);
+        }
+        self.add_unchanged(change, ledger, mirror);
+        Ok(())
+    }
+
+    fn add_instead(
+        &mut self,
+        args: &[&[u8]],
+        Change { database, offset, .. }: Change<'_>,
+        ledger: &mut Ledger,
+        mirror: &mut Mirror<'_>,
+    ) -> anyhow::Result<()> {
+        for command in Decoder::default().decode(&encoded(args))?.commands() {
+            let row = row_of(command).expect("the table has every replacement");
+            self.add_unchanged(Change { command, row, database, offset }, ledger, mirror);
+        }
+        Ok(())
+    }
+
+    fn add_unchanged(&mut self, change: Change<'_>, ledger: &mut Ledger, mirror: &mut Mirror<'_>) {
         let Change { command, row, database, offset } = change;
         if let Some((other, key)) = key_in_other_database(command, row.id)
             && mirror.database_for(other).is_some()
@@ -115,7 +162,7 @@ impl Batch {
         ledger: &mut Ledger,
         importer: &mut Importer,
     ) -> anyhow::Result<()> {
-        let (Self { bytes, sent, reply_count }, start) = (std::mem::take(self), now());
+        let (Self { bytes, sent, reply_count, .. }, start) = (std::mem::take(self), now());
         let replies = importer.target.exchange(&bytes, reply_count, &importer.job.pacer)?;
         // A key that was due to expire during the exchange may have been gone for its command.
         let margin_ms =

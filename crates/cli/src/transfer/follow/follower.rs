@@ -314,7 +314,7 @@ impl Follower {
                     batch.flush(&mut self.ledger, mirror.importer)?;
                     mirror.include(database)?;
                 }
-                batch.add(Change { command, row, database, offset }, &mut self.ledger, mirror);
+                batch.add(Change { command, row, database, offset }, &mut self.ledger, mirror)?;
             }
         }
         Ok(true)

@@ -20,6 +20,8 @@ pub(super) struct Mirror<'a> {
     pub(super) importer: &'a mut Importer,
     /// Whether an earlier copy may have left keys.
     pub(super) is_used: bool,
+    /// Whether Ringhold has several nodes.
+    pub(super) is_cluster: bool,
     pub(super) protection: &'a mut Protection,
     /// The streams by source database, if their consumer groups change without notice.
     pub(super) streams: Option<BTreeSet<(u64, Vec<u8>)>>,
@@ -43,6 +45,7 @@ impl<'a> Mirror<'a> {
         let unknown = &protection.databases - &protection.disposable;
         let (foreign, expiring, expiring_fields, deletions) = Default::default();
         let mut mirror = Self {
+            is_cluster: importer.target.is_cluster(),
             importer,
             is_used,
             protection,

@@ -131,8 +131,7 @@ impl Protection {
         let reply = self.imports.request("BEGIN", id, &rest)?;
         let Reply::Error(text) = &reply else {
             // Ringhold then refuses to replace this record once it has been stopped.
-            self.imports.target.attach(id)?;
-            return writer.attach(id);
+            return self.imports.attach(id, writer);
         };
         self.id = earlier;
         let text = text.split(", with args").next().unwrap_or_default();
