@@ -110,7 +110,7 @@ impl ConnectionState {
         let name = Arc::<[u8]>::from(name);
         if self.messaging().topics[kind as usize].insert(Arc::clone(&name)) {
             self.record.inbox.bind(self.login.bound());
-            let subscriber = Subscriber { record: Arc::clone(&self.record), reach: self.reach() };
+            let subscriber = Subscriber::new(Arc::clone(&self.record), self.reach());
             broker.subscribe(Topic { kind, name }, subscriber, now);
         }
     }

@@ -123,6 +123,11 @@ fn check_order(
             Wait::Congestion.when(is_congested || !view.map.is_alive(view.me))?;
         }
     }
+    if state.messaging.is_some() && subscribes(state.command) {
+        // A subscriber must get the notifications of its own later writes.
+        let is_next = request.command.is_some_and(|(id, _)| subscribes(id as u16));
+        Wait::EarlierReplies.when(pending.is_any && !is_next)?;
+    }
     if request.node.must_save_flush() {
         flushes::check(request, state, pending, view)?;
     }
@@ -134,6 +139,10 @@ fn check_order(
         Wait::OlderRequest.when(first.is_some_and(|it| it != replies.connection))?;
     }
     Ok(())
+}
+
+fn subscribes(command: u16) -> bool {
+    [CommandId::Subscribe as u16, CommandId::PSubscribe as u16].contains(&command)
 }
 
 /// With full isolation, requests are in flight together only if one slot keeps them in order.

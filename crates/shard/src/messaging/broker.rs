@@ -107,6 +107,7 @@ struct State {
     /// The number of links that each waiting reply depends on, by its ticket.
     barriers: BTreeMap<u64, usize>,
     topics: Topics,
+    subscription_count: u64,
     /// The subscriptions on the Sentinel port, which get only this node's notices.
     sentinel_topics: Topics,
     /// The last message that has arrived from the transactions of each slot.
@@ -148,6 +149,7 @@ impl Default for Broker {
             links: BTreeMap::new(),
             barriers: BTreeMap::new(),
             topics: Topics::default(),
+            subscription_count: 0,
             sentinel_topics: Topics::default(),
             positions: BTreeMap::new(),
             committed_sent_us: 0,

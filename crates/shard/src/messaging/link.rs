@@ -9,6 +9,7 @@
 //! retained chunk. An idle link sends nothing.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Duration;
 
 use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader, encoded_struct};
@@ -115,6 +116,8 @@ pub(super) struct Link {
     has_resent: bool,
     /// Whether the peer may have changed keys without knowing of this node's tracking clients.
     pub(super) may_miss_invalidations: bool,
+    /// The numbers of this node's subscriptions that may be newer than the peer's next message.
+    pub(super) new_subscriptions: Range<u64>,
 }
 
 impl Link {
@@ -160,7 +163,7 @@ impl Link {
         record.encode(records);
         self.queued_len += records.len() - before;
         self.wants_ack |= !self.knows_interest(now);
-        if !matches!(record, Record::Omitted { .. }) {
+        if !matches!(record, Record::Omitted { .. } | Record::SubscriptionKnown { .. }) {
             self.awaited_end = self.end();
         }
         if let Record::HomeEvent { .. }

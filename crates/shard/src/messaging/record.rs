@@ -18,6 +18,15 @@ pub(super) enum Record {
         topic: Topic,
         count: u64,
     },
+    /// Follows the interest of the sender's subscription with this number. It needs feature
+    /// version 5.
+    Subscribed {
+        number: u64,
+    },
+    /// The reply to `Subscribed`. The messages before it are older than that subscription.
+    SubscriptionKnown {
+        number: u64,
+    },
     Publish {
         message: Message,
     },
@@ -117,5 +126,7 @@ encoded_enum!(Record, "record" {
     13 => Dated { replied_us, message },
     14 => Omitted { positions, message },
     15 => RedirectKeys { source, target, keys },
-    16 => HomeEvent { message }
+    16 => HomeEvent { message },
+    17 => Subscribed { number },
+    18 => SubscriptionKnown { number }
 });

@@ -32,6 +32,15 @@ pub enum Reach {
 pub struct Subscriber {
     pub record: Arc<ClientEntry>,
     pub reach: Reach,
+    /// The position among all subscriptions of this node, which the broker assigns.
+    pub(super) number: u64,
+}
+
+impl Subscriber {
+    #[must_use]
+    pub fn new(record: Arc<ClientEntry>, reach: Reach) -> Self {
+        Self { record, reach, number: 0 }
+    }
 }
 
 /// The subscribers of one topic. There is at least one.

@@ -214,6 +214,26 @@ fn subscriber_is_closed_when_it_loses_its_channel() {
 }
 
 #[test]
+fn subscriber_gets_the_events_of_the_writes_in_its_own_pipeline() {
+    let a = start("a", &[]);
+    let b = start("b", &[&a]);
+    await_all(&[&a, &b], "two replicas", |cluster| replicated(cluster, 2));
+    let client = &mut resp(&a);
+    call(client, "CONFIG SET notify-keyspace-events K$", "+OK");
+    client.send("HELLO 3\r\nPING\r\n");
+    while client.line() != "+PONG" {}
+    for idx in 0..100 {
+        client.send(format!("SUBSCRIBE __keyspace@0__:{idx}\r\nSET {idx} v\r\n"));
+        let lines = std::iter::repeat_with(|| client.line());
+        let mut ends = Vec::from_iter(lines.filter(|it| it == "set" || it == "+OK").take(2));
+        ends.sort();
+        assert_eq!(ends, ["+OK", "set"]);
+    }
+    b.abandon();
+    a.abandon();
+}
+
+#[test]
 fn waiters_and_subscribers_outlive_a_failover() {
     let a = start("a", &[]);
     let (b, c) = (start("b", &[&a]), start("c", &[&a]));

@@ -24,7 +24,7 @@ impl Scene {
         let subscriber = Arc::new(ClientEntry::new(1, "a:1".into(), "b:2".into(), now().unix()));
         let (topic, record) =
             (Topic { kind: TopicKind::Channel, name: b"c"[..].into() }, Arc::clone(&subscriber));
-        broker.subscribe(topic, Subscriber { record, reach: Reach::Cluster }, now().instant);
+        broker.subscribe(topic, Subscriber::new(record, Reach::Cluster), now().instant);
         let script = format!("return redis.call('PUBLISH', 'c', string.rep('m', {len}))");
         fixture.request(1, &encode_args(&[b"EVAL", script.as_bytes(), b"1", b"k"]));
         fixture.acknowledge();
@@ -113,6 +113,40 @@ fn late_publish_disconnects_only_if_a_script_may_have_overtaken_it() {
 }
 
 #[test]
+fn new_subscriber_gets_no_earlier_message_that_was_still_on_its_way() {
+    for (kind, is_confirmed_early, expected) in [
+        (MessageKind::Event, false, Some(1)),
+        (MessageKind::Plain, false, Some(1)),
+        (MessageKind::Event, true, None),
+    ] {
+        let mut scene = Scene::new(1);
+        let Fixture { map, backup: (_, member), .. } = &mut scene.fixture;
+        map.apply(MapIdx(map.idx.0 + 1), 1, &[Command::EnableVersion5]);
+        scene.broker.follow(&view_of(map, *member), now().instant);
+        let exchange = || (0..3).for_each(|_| scene.exchange(Duration::ZERO));
+        let publish = || {
+            let message = Message { kind, channel: b"c"[..].into(), payload: b"m"[..].into() };
+            scene.fixture.world.node.broker.publish(message, &mut Awaited::new(), now());
+        };
+        exchange();
+        publish();
+        let new = Arc::new(ClientEntry::new(2, "a:3".into(), "b:2".into(), now().unix()));
+        let topic = Topic { kind: TopicKind::Channel, name: b"c"[..].into() };
+        let subscriber = Subscriber::new(Arc::clone(&new), Reach::Cluster);
+        scene.broker.subscribe(topic, subscriber, now().instant);
+        scene.broker.release_after(&[FIRST_MEMBER], ticket(0, 0, 9));
+        if is_confirmed_early {
+            scene.broker.tick(0, later(Duration::from_secs(5)).instant);
+        }
+        exchange();
+        publish();
+        exchange();
+        assert_eq!((!new.is_killed()).then(|| new.inbox.backlog().0), expected, "{kind:?}");
+        assert_eq!(scene.received(), Some(3));
+    }
+}
+
+#[test]
 fn failover_disconnects_those_who_may_have_missed_keyspace_events() {
     for (classes, kind, name, is_disconnected) in [
         ("KEA", TopicKind::Channel, "__keyevent@0__:del", true),
@@ -126,7 +160,7 @@ fn failover_disconnects_those_who_may_have_missed_keyspace_events() {
         scene.broker.preset_events(classes.parse().unwrap());
         let (topic, record) =
             (Topic { kind, name: name.as_bytes().into() }, Arc::clone(&scene.subscriber));
-        scene.broker.subscribe(topic, Subscriber { record, reach: Reach::Cluster }, now().instant);
+        scene.broker.subscribe(topic, Subscriber::new(record, Reach::Cluster), now().instant);
         scene.fail_over();
         scene.broker.follow(&view_of(&scene.fixture.map, scene.fixture.backup.1), now().instant);
         assert_eq!(scene.received().is_none(), is_disconnected, "{classes} {name}");

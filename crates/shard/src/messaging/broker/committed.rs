@@ -13,6 +13,7 @@ use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Instant, Now};
 
+use super::pubsub::Arrival;
 use super::{Broker, State};
 use crate::intents::Publication;
 use crate::messaging::inbox::Disconnect;
@@ -70,7 +71,13 @@ impl Broker {
             let position = Position { idx, ..first };
             for &member in &publication.recipients {
                 if state.view.as_ref().is_some_and(|it| it.me == member) {
-                    state.on_committed((slot, position), deadline_us, message, now);
+                    state.on_committed(
+                        (slot, position),
+                        deadline_us,
+                        message,
+                        &Arrival::LOCAL,
+                        now,
+                    );
                     continue;
                 }
                 if state.has_no_subscriber(member, message) {
@@ -126,11 +133,11 @@ impl State {
         self.positions.entry(slot).and_modify(|it| *it = position.max(*it)).or_insert(position);
     }
 
-    pub(super) fn on_dated(&mut self, replied_us: u64, message: &Message) {
+    pub(super) fn on_dated(&mut self, replied_us: u64, message: &Message, arrival: &Arrival) {
         if replied_us <= self.committed_sent_us {
             return self.report_gap(message);
         }
-        self.deliver(message, Reach::Cluster, &mut Awaited::new());
+        self.deliver(message, Reach::Cluster, arrival, &mut Awaited::new());
     }
 
     pub(super) fn on_committed(
@@ -138,6 +145,7 @@ impl State {
         (slot, position): (Slot, Position),
         deadline_us: Option<u64>,
         message: &Message,
+        arrival: &Arrival,
         now: Now,
     ) {
         // A successor skips the messages that were given up, so a gap counts at any position.
@@ -151,7 +159,7 @@ impl State {
         };
         let sent_us = deadline_us.saturating_sub(ARRIVAL_TIME_US);
         self.committed_sent_us = self.committed_sent_us.max(sent_us);
-        self.deliver(message, Reach::Cluster, &mut Awaited::new());
+        self.deliver(message, Reach::Cluster, arrival, &mut Awaited::new());
     }
 
     /// Disconnects the subscribers of a message that they will not get.

@@ -21,6 +21,7 @@ use ringhold_types::id::Member;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::{Instant, Now};
 
+use super::pubsub::Arrival;
 use super::{Broker, State};
 use crate::client_registry::Clients;
 use crate::messaging::events::EventClasses;
@@ -105,7 +106,9 @@ impl Broker {
             if let (Record::Omitted { message, .. }, true) = (&record, received.was_bypassed) {
                 state.report_gap(message);
             }
-            state.apply(from, record, clients, now);
+            let new_subscriptions = state.links[&from].new_subscriptions.clone();
+            let arrival = Arrival { new_subscriptions, was_bypassed: received.was_bypassed };
+            state.apply(from, record, &arrival, clients, now);
         }
     }
 
@@ -198,7 +201,9 @@ impl State {
             interest.map(|(topic, it)| Record::Interest { topic, count: it.len() as u64 });
         let events = (version > 0).then_some(Record::Events { version, classes });
         let link = self.links.entry(member).or_default();
-        link.restart(events.into_iter().chain(interest), self.now);
+        let newest = link.new_subscriptions.clone().next_back();
+        let subscribed = newest.map(|number| Record::Subscribed { number });
+        link.restart(events.into_iter().chain(interest).chain(subscribed), self.now);
         link.may_miss_invalidations = has_trackers;
         self.has_frames |= link.has_frame();
         self.release_barriers(member);
@@ -223,25 +228,37 @@ impl State {
         }
     }
 
-    fn apply(&mut self, from: Member, record: Record, clients: &Clients, now: Now) {
+    fn apply(
+        &mut self,
+        from: Member,
+        record: Record,
+        arrival: &Arrival,
+        clients: &Clients,
+        now: Now,
+    ) {
         match record {
             Record::Ping => {}
             Record::Interest { topic, count } => self.topics.set_remote(&topic, from, count),
+            Record::Subscribed { number } => self.send(from, &Record::SubscriptionKnown { number }),
+            Record::SubscriptionKnown { number } => {
+                let start = number.saturating_add(1);
+                self.links.entry(from).and_modify(|it| it.new_subscriptions.start = start);
+            }
             // An older release lets its clients publish there.
             Record::Publish { message } if *message.channel == *SWITCH_CHANNEL => {}
             Record::Publish { message } => {
-                self.deliver(&message, Reach::Cluster, &mut Awaited::new());
+                self.deliver(&message, Reach::Cluster, arrival, &mut Awaited::new());
             }
             Record::HomeEvent { message } => {
-                self.deliver(&message, Reach::Node, &mut Awaited::new());
+                self.deliver(&message, Reach::Node, arrival, &mut Awaited::new());
             }
             Record::Committed { slot, position, deadline_us, message } => {
-                self.on_committed((slot, position), deadline_us, &message, now);
+                self.on_committed((slot, position), deadline_us, &message, arrival, now);
             }
             Record::Omitted { positions, .. } => {
                 positions.into_iter().for_each(|(slot, position)| self.advance(slot, position));
             }
-            Record::Dated { replied_us, message } => self.on_dated(replied_us, &message),
+            Record::Dated { replied_us, message } => self.on_dated(replied_us, &message, arrival),
             Record::Events { version, classes } => {
                 self.events = self.events.max((version, EventClasses(classes)));
             }
@@ -255,12 +272,8 @@ impl State {
             Record::Broadcast { writer, namespace, key } => self.broadcast(namespace, &key, writer),
             Record::InvalidateAll => self.invalidate_all(),
             Record::Redirect { source, target, key } => {
-                self.apply(
-                    from,
-                    Record::RedirectKeys { source, target, keys: Vec::from_iter(key) },
-                    clients,
-                    now,
-                );
+                let record = Record::RedirectKeys { source, target, keys: Vec::from_iter(key) };
+                self.apply(from, record, arrival, clients, now);
             }
             Record::RedirectKeys { source, target, keys } => {
                 if !self.deliver_redirected(target, keys, clients) {

@@ -1,5 +1,6 @@
 //! Subscriptions and published messages.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use ringhold_types::id::Member;
@@ -15,6 +16,20 @@ use crate::messaging::inbox::{Disconnect, Push};
 use crate::messaging::record::Record;
 use crate::messaging::topics::Match;
 use crate::messaging::{Awaited, Message, MessageKind, Reach, Subscriber, Topic, TopicKind};
+
+/// What the link of a message tells about its age.
+#[derive(Debug)]
+pub(super) struct Arrival {
+    /// The subscriptions that its sender did not know of. They do not get it, because their clients
+    /// may have had it on an earlier connection to another node.
+    pub(super) new_subscriptions: Range<u64>,
+    /// Whether those may have been confirmed without the sender, so that they would miss it.
+    pub(super) was_bypassed: bool,
+}
+
+impl Arrival {
+    pub(super) const LOCAL: Self = Self { new_subscriptions: 0..0, was_bypassed: false };
+}
 
 impl Broker {
     /// Returns whether this node's clients may add subscriptions with these names.
@@ -35,8 +50,18 @@ impl Broker {
             state.sentinel_topics.subscribe(&topic, subscriber);
             return;
         }
-        let count = state.topics.subscribe(&topic, subscriber);
+        let (number, kind) = (state.subscription_count, topic.kind);
+        state.subscription_count += 1;
+        let count = state.topics.subscribe(&topic, Subscriber { number, ..subscriber });
         state.send_to_all(&Record::Interest { topic, count });
+        if TopicKind::PUBSUB.contains(&kind)
+            && state.view.as_ref().is_some_and(|it| it.map.has_version_5())
+        {
+            for new in state.links.values_mut().map(|it| &mut it.new_subscriptions) {
+                *new = if new.start < new.end { new.start } else { number }..number + 1;
+            }
+            state.send_to_all(&Record::Subscribed { number });
+        }
     }
 
     pub fn unsubscribe(&self, topic: Topic, client: &ClientEntry) {
@@ -56,7 +81,7 @@ impl Broker {
         let mut targets = Awaited::new();
         let announcer = state.other_announcer(&message);
         let origin = announcer.map_or(Reach::Node, |_| Reach::Cluster);
-        let count = state.deliver(&message, origin, &mut targets);
+        let count = state.deliver(&message, origin, &Arrival::LOCAL, &mut targets);
         for (member, link) in &state.links {
             let is_interested = targets.contains(member);
             if !is_interested && !link.knows_interest(state.now) {
@@ -157,6 +182,7 @@ impl State {
         &mut self,
         message: &Message,
         origin: Reach,
+        arrival: &Arrival,
         members: &mut Awaited,
     ) -> u64 {
         let is_for_all = origin == Reach::Node || message.kind != MessageKind::Event;
@@ -186,6 +212,13 @@ impl State {
                 None => !is_alias,
                 bound => bound == namespace && !is_repeated,
             });
+            let is_new = |it: &&Subscriber| arrival.new_subscriptions.contains(&it.number);
+            if arrival.was_bypassed {
+                for subscriber in to.clone().filter(is_new) {
+                    self.delivery.disconnect(&subscriber.record, Disconnect::MessagesLost);
+                }
+            }
+            let to = to.filter(|it| !is_new(it));
             if to.clone().any(|it| !it.record.is_killed()) {
                 let push = Push::Message { encoded: encode(&topic, message), topic, namespace };
                 self.delivery.push(push, to.map(|it| &it.record));
