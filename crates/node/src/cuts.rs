@@ -6,9 +6,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use ringhold_cluster::encoded_struct;
 use ringhold_store::shard::capture::Account;
 use ringhold_types::id::NamespaceId;
+use ringhold_types::time::{Duration, Instant};
 
 /// Maximum number of cuts that can be read at once.
 const CUTS_MAX: usize = 32;
+/// A reader whose next round is overdue by this much no longer delays the moves of keys.
+const READER_IDLE_TIME: Duration = Duration::from_secs(5);
 
 /// A key whose value continues in a later round.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,11 +60,31 @@ impl Cuts {
         all.len() < CUTS_MAX && all.insert(id, share.into()).is_none()
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.lock().values().all(|it| it.account.strong_count() == 0)
+    /// Returns whether a reader is at work. The share of one that has gone stays for a minute.
+    pub(crate) fn has_reader(&self, now: Instant) -> bool {
+        let is_read = |it: Arc<Account>| now.since(it.awaited_until()) < READER_IDLE_TIME;
+        self.lock().values().filter_map(|it| it.account.upgrade()).any(is_read)
     }
 
     pub(crate) fn get(&self, id: u128) -> Option<Arc<Share>> {
         self.lock().get(&id).cloned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringhold_types::time::Now;
+
+    use super::*;
+
+    #[test]
+    fn reader_counts_until_its_round_is_overdue() {
+        let (node, end) =
+            (crate::tests::new_node(Now::default()), Instant(0).after(READER_IDLE_TIME));
+        let account = Account::new(&node.budget);
+        assert!(node.cuts.insert(1, 1, &account));
+        assert_eq!([Instant(0), end].map(|it| node.cuts.has_reader(it)), [true, false]);
+        account.note_read(end);
+        assert!(node.cuts.has_reader(end));
     }
 }

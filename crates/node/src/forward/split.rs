@@ -63,7 +63,7 @@ pub(crate) fn split(
     if let Some(cursor) = cut::Cursor::of(id, args) {
         let sources =
             members.iter().filter(|member| cursor.sources.iter().any(|it| it.member == **member));
-        let part = |&member| (Route::Member(member, Subject::Settings), encode_command(args));
+        let part = |&member| (Route::Member(member, Subject::Cut), encode_command(args));
         return Ok((sources.map(part).collect(), Merge::Concatenate));
     }
     let command = id.resolve(args.get(1));
@@ -243,6 +243,8 @@ pub(crate) enum Subject {
     Settings,
     /// The requests of the member's clients. A dead member is skipped, with a null.
     Clients,
+    /// The member's share of a [cut]. A dead member has none.
+    Cut,
 }
 
 #[cfg(test)]

@@ -122,7 +122,7 @@ impl Planner {
         let is_scanned =
             restarts_scans && scanned_at > Instant(0) && now.since(scanned_at) < SCAN_IDLE_TIME;
         // A backup would have to copy each entry that moves.
-        let awaits_scan = (is_scanned || !home.ctx.node.cuts.is_empty())
+        let awaits_scan = (is_scanned || home.ctx.node.cuts.has_reader(now))
             && age < SCAN_WAIT_MAX
             && !self.policy.is_urgent(now);
         // A home may be growing while it waits for keys to leave.

@@ -567,6 +567,21 @@ fn waiting_transaction_command_is_sent_after_a_map_change() {
 }
 
 #[test]
+fn read_of_a_cut_holds_up_no_move_and_ends_with_its_source() {
+    let mut fixture = Fixture::new();
+    fixture.push(0, parts(&[Route::Member(FIRST_MEMBER, Subject::Cut)], Merge::Concatenate), "");
+    fixture.look();
+    assert!(!fixture.queue.open().needs_drain(9, 9, |_| false));
+    let map = Arc::make_mut(&mut fixture.view.map);
+    let name = map.node(FIRST_MEMBER.node).expect("the node exists").name.clone();
+    let announced = Box::new(Registration::of(9, 9, "a:1"));
+    map.apply(MapIdx(2), 1, &[Command::Register { name, after: Incarnation(1), announced }]);
+    fixture.now = fixture.now.after(ACK_TIMEOUT / 10);
+    (0..2).for_each(|_| fixture.look());
+    fixture.expect_output("*0\r\n");
+}
+
+#[test]
 fn backup_only_member_gets_node_requests_but_no_slot_requests() {
     let mut fixture = Fixture::new();
     let map = Arc::make_mut(&mut fixture.view.map);

@@ -49,6 +49,7 @@ impl Subject {
             Self::Slots(empty_reply) => (!is_primary(view, member)).then_some(empty_reply),
             Self::Node => view.map.holds_no_slots(member).then_some(b"*0\r\n"),
             Self::Settings => None,
+            Self::Cut => (!view.map.is_alive(member)).then_some(b"*0\r\n"),
             Self::Clients => (!view.map.is_alive(member)).then_some(b"$-1\r\n"),
         }
     }

@@ -10,7 +10,7 @@ use ringhold_types::slot::Slot;
 
 use super::part::State;
 use super::{Part, Scatter};
-use crate::forward::split::Route;
+use crate::forward::split::{Route, Subject};
 
 /// The first byte of the refusal. No reply of any protocol starts with it.
 const TAG: u8 = 1;
@@ -42,7 +42,10 @@ impl Scatter {
 
     /// Returns whether the request could go wrong if keys moved before its end.
     pub(crate) fn needs_drain(&self, is_unrelated: impl Fn(&[u8]) -> bool) -> bool {
-        let is_safe = |part: &Part| matches!(part.to, Route::Slot(_)) && is_unrelated(&part.frame);
+        let is_safe = |part: &Part| match part.to {
+            Route::Slot(_) => is_unrelated(&part.frame),
+            Route::Member(_, subject) => matches!(subject, Subject::Settings | Subject::Cut),
+        };
         !self.is_portable() && (self.is_round() || !self.parts.iter().all(is_safe))
     }
 

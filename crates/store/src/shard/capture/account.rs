@@ -49,6 +49,11 @@ impl Account {
         self.budget.captured.backlog_until.store(until, Relaxed);
     }
 
+    /// Returns the time that the last read has [set](Self::note_read).
+    pub fn awaited_until(&self) -> Instant {
+        Instant(self.awaited_until.load(Relaxed))
+    }
+
     /// Makes the shards drop the captures of this account.
     pub fn close(&self) {
         self.is_closed.store(true, Relaxed);
