@@ -59,7 +59,7 @@ use ringhold_store::ttl_stats::TtlStats;
 use ringhold_types::entry::Version;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::{SLOTS, Slot};
-use ringhold_types::time::{Duration, Now, UnixTime};
+use ringhold_types::time::{Duration, Instant, Now, UnixTime};
 pub use snapshots::SavedSlot;
 
 use crate::diagnostics::Cause;
@@ -122,6 +122,8 @@ struct ShardLog {
     records: Records,
     delegated: delegation::DelegatedReplies,
     client_records: ClientRecords,
+    /// The time of the last tick in a cluster.
+    ticked_at: Option<Instant>,
     intents: intents::Intents,
     staging: staging::Staging,
     /// The rules that the node's layouts reflect. The shard's view may be behind them.
@@ -319,6 +321,7 @@ impl ShardState {
                 records: Records::default(),
                 delegated: delegation::DelegatedReplies::default(),
                 client_records: ClientRecords::default(),
+                ticked_at: None,
                 intents: intents::Intents::default(),
                 staging: staging::Staging::default(),
                 colocations: Arc::default(),
@@ -748,6 +751,7 @@ impl ShardState {
         self.log.begin(now);
         self.log.leases.tick(now);
         self.log.watches.tick(now.instant);
+        self.renew_records_after_gap(now.instant);
         self.log.receipts.tick(&self.store, &self.log.mode, now);
         self.trim_records();
         self.log.intents.tick(now.instant);

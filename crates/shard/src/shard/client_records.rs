@@ -187,6 +187,11 @@ impl ClientRecords {
         names.into_iter().for_each(|name| self.remove(name));
     }
 
+    /// Counts the age of every record from `now`.
+    pub(super) fn renew(&mut self, now: Instant) {
+        self.by_name.values_mut().for_each(|it| it.at = now);
+    }
+
     /// Drops old records. A repeated request waits for busy members, so its record waits too.
     pub(super) fn tick(&mut self, store: &Shard, mode: &OrderingMode, now: Now) {
         let is_old = |at| {

@@ -25,6 +25,7 @@ impl ShardState {
         }
         let mut from = self.log.observer.expiry_cursor.take();
         let (mut namespaces, mut left) = (Vec::from_iter(self.store.namespaces()), ENTRIES_MAX);
+        namespaces.retain(|it| self.store.entry_count(*it) > 0);
         namespaces.sort_unstable();
         for namespace in namespaces {
             let used =

@@ -152,6 +152,12 @@ impl Receipts {
             self.remove(owner, store);
         }
     }
+
+    /// Counts the age of every receipt from `now`.
+    pub(super) fn renew(&mut self, now: Instant) {
+        let times = self.by_age.values_mut().map(|(at, _)| at);
+        times.chain(self.incomplete.values_mut()).for_each(|at| *at = now);
+    }
 }
 
 impl ShardState {

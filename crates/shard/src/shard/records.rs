@@ -23,12 +23,13 @@ use ringhold_cluster::map::colocation::epoch_after;
 use ringhold_cluster::replication::message::Stamp;
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
+use ringhold_cluster::timing::META_LEASE;
 use ringhold_request::forward_frame::Sequence;
 use ringhold_request::settled::Settled;
 use ringhold_store::shard::Shard;
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
-use ringhold_types::time::Now;
+use ringhold_types::time::{Instant, Now};
 use smallvec::SmallVec;
 
 use super::{OrderingMode, ShardState, effect};
@@ -321,6 +322,31 @@ impl ShardState {
             return Verdict::Refused;
         }
         self.log.records.check(origin, sequence)
+    }
+
+    /// Like [`Self::check_request`], for a request that is sent to `slot` wherever its keys are.
+    /// Its record cannot be elsewhere, so a switch of the rules does not outdate it.
+    #[must_use]
+    pub fn check_portable(&self, slot: Slot, origin: Origin, sequence: &Sequence) -> Verdict<'_> {
+        let Some(current) = self.replicas().map(|it| it.epoch(slot)) else {
+            return Verdict::Refused;
+        };
+        if (current.0 ^ sequence.epoch.0) << u32::BITS != 0 {
+            return self.check_request(slot, origin, sequence);
+        }
+        let epoch = epoch_after(current, self.log.colocations.switch_count);
+        self.check_request(slot, origin, &Sequence { epoch, ..*sequence })
+    }
+
+    /// Keeps the records that end by their age through a long gap between two ticks. This node's
+    /// clock may have jumped, while the senders still repeat their requests.
+    pub(super) fn renew_records_after_gap(&mut self, now: Instant) {
+        if self.replicas().is_some()
+            && self.log.ticked_at.replace(now).is_some_and(|at| now.since(at) > META_LEASE)
+        {
+            self.log.client_records.renew(now);
+            self.log.receipts.renew(now);
+        }
     }
 
     /// Returns whether there is memory for another record of `origin`. An origin without records

@@ -60,7 +60,7 @@ const FENCED_TOO_LONG: Failure = Failure::limit_text(
 const READS_TOO_MUCH: &str =
     "ERR the replies from other slots would exceed 64 MiB: read less at once";
 const PARTLY_APPLIED: &str = "INDOUBT a node could not apply all writes of the transaction: read \
-    its keys, and give all nodes the same limits";
+    its keys, and report this as a bug";
 /// Maximum number of slots of an attempt whose notifications are ordered.
 const ORDERED_SLOTS_MAX: usize = 256;
 /// Number of guesses that a program gets in its first round and in later ones, besides those that

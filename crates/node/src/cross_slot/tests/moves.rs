@@ -159,6 +159,22 @@ fn switch_needs_a_complete_and_committed_copy() {
     handover_during_the_copy(0);
 }
 
+#[test]
+fn transaction_on_other_keys_commits_across_a_switch() {
+    let mut it = Move::begin(0);
+    it.end_phase();
+    assert!(it.work(Fixture::acknowledge));
+    it.end_phase();
+    let body = [b"a", b"b"].map(|key| encode_args(&[b"INCR", key])).concat();
+    let is_portable = Extension(Some(true));
+    let header = Header::Begin { is_multi: true, is_confined: false, is_portable };
+    it.fixture.request(2, &header.request(Slot::MIN, &body));
+    it.end_phase();
+    assert_eq!((it.fixture.map.switch_count(NAMESPACE), it.fixture.commit_count()), (1, 0));
+    it.work(Fixture::acknowledge);
+    assert_eq!(it.fixture.commit_count(), 1);
+}
+
 #[cfg(ringhold_mutants)]
 #[test]
 fn each_rule_for_moves_is_needed() {

@@ -56,6 +56,18 @@ fn client_record_lasts_a_minute_from_its_own_write() {
 }
 
 #[test]
+fn client_record_lasts_a_minute_from_a_jump_of_the_clock() {
+    let (mut shard, slot, id) = (pair().0, Slot::MIN, ClientRequestId::default());
+    let (record, start) = (ClientRecord { reply: b"+", key: None }, later(RETENTION));
+    shard.log.client_records.insert(slot, id, record, &shard.store, start);
+    shard.tick(start, 1);
+    for second in 0..=60 {
+        shard.tick(later(RETENTION / 60 * (3600 + second)), 1);
+        assert_eq!(shard.find_client_record(slot, id) == Finding::Missing, second == 60);
+    }
+}
+
+#[test]
 fn each_user_gets_a_share_of_the_records_up_to_a_hard_limit() {
     let mut shard = pair().0;
     let counts = Vec::from_iter((0..40).map(|user| {
