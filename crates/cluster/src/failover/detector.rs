@@ -29,6 +29,8 @@ pub(crate) const GRANT: Duration = Duration::from_millis(275);
 pub const DETECT: Duration = Duration::from_millis(500);
 /// With longer round trips than this, a read lease would lapse between two replies.
 const ROUND_TRIP_PROMPT_MAX: Duration = Duration::from_millis(150);
+/// A reply that takes this much longer than the one before shows a stall, also on a slow link.
+const ROUND_TRIP_STEP_MAX: Duration = Duration::from_secs(1);
 /// The grantor adds an extension divided by this for the drift between the clocks.
 const DRIFT_MARGIN_DIVISOR: u32 = 10;
 /// Number of recent heartbeats whose send time is kept. Replies to older ones are ignored.
@@ -146,7 +148,10 @@ impl Peer {
     fn note_reply(&mut self, now: Instant, sent_at: Instant) {
         let round_trip = now.since(sent_at);
         self.replied_at = self.replied_at.max(sent_at);
-        self.last_reply = Some((now, round_trip));
+        let previous = self.last_reply.replace((now, round_trip));
+        if previous.is_some_and(|(_, it)| round_trip > it + ROUND_TRIP_STEP_MAX) {
+            self.slow_since = None;
+        }
         self.slow_since =
             (round_trip > ROUND_TRIP_PROMPT_MAX).then(|| self.slow_since.unwrap_or(now));
     }
@@ -437,5 +442,29 @@ impl Heartbeats {
     /// Returns the peers that are suspected to be dead.
     pub fn suspects(&self, now: Instant) -> impl Iterator<Item = Member> + '_ {
         self.peers.values().filter(move |peer| self.has_failed(now, peer)).map(|peer| peer.member)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stall_on_a_slow_link_does_not_extend_a_lease() {
+        let at = |ms| Instant(0).after(Duration::from_millis(ms));
+        let mut peer = Peer {
+            member: crate::map::FIRST_MEMBER,
+            heard_at: at(0),
+            replied_at: at(0),
+            last_reply: None,
+            slow_since: None,
+            is_refused: false,
+        };
+        for (sent_ms, arrived_ms, expected) in
+            [(0, 200, None), (300, 500, Some(200)), (350, 8000, None), (8100, 8300, Some(200))]
+        {
+            peer.note_reply(at(arrived_ms), at(sent_ms));
+            assert_eq!(peer.extension_ms(), expected, "at {arrived_ms} ms");
+        }
     }
 }

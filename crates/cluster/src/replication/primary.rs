@@ -700,7 +700,8 @@ impl Replicas {
     /// Retransmits unacknowledged operations, and reports the commit to up-to-date followers that
     /// have not received it.
     fn retransmit(&mut self, now: Instant, slot: Slot, store: &impl SlotStore, out: &mut Outbox) {
-        let idx = self.index(slot);
+        // Without the lease, this node's clock may have jumped, and a stamp would pass that on.
+        let (idx, may_stamp) = (self.index(slot), self.has_meta_lease(now));
         let (Some(replica), leases) = (self.slots.get_mut(idx), &self.view.leases) else { return };
         let (epoch, commit, last) = (replica.promised, replica.commit, replica.log.last());
         let log_len = replica.log.len();
@@ -720,7 +721,7 @@ impl Replicas {
                 follower.next = follower.matched.next();
                 is_behind = true;
                 leases.want(follower.member);
-            } else if follower.commit_sent < commit {
+            } else if follower.commit_sent < commit && may_stamp {
                 follower.commit_sent = commit;
                 let (sid, stamp) = (follower.sid, store.stamp(slot));
                 let (prev, operations) = (last, Operations::new());

@@ -213,6 +213,10 @@ impl Replicas {
     ) {
         let TransferRef { slot, idx } = transfer;
         let transfer = &self.replica(slot).transfers()[idx];
+        // Without the lease, this node's clock may have jumped, and a scan would skip live entries.
+        if !self.has_meta_lease(now) {
+            return;
+        }
         // A busy target would have to queue the parts.
         if self.awaits_digests(transfer) || now < self.view.busy().until(transfer.member) {
             return;

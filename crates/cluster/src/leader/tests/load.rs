@@ -2,12 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use ringhold_types::id::NamespaceId;
 use ringhold_types::prng::Prng;
+use ringhold_types::slot::SLOTS;
 
 use super::*;
 use crate::balancer::planner::{DecisionStamp, LoadModel};
 use crate::balancer::report::{Cost, LoadReport, SlotCost};
 use crate::map::balancing::{Cause, Decision, Outcome, Strategy, Tuning};
+use crate::map::colocation::{ColocationChange, Preferences, Rule};
 
 /// The stamp for decisions whose number and time do not matter.
 const STAMP: DecisionStamp = DecisionStamp { number: 1, at_ms: 1 };
@@ -160,6 +163,34 @@ fn static_load_is_balanced_and_converges() {
             "seed {seed}: the balancer should have converged"
         );
     }
+}
+
+#[test]
+fn home_of_a_rule_stays_on_its_busy_node() {
+    let (mut fixture, namespace) = (cluster(3, SLOTS), NamespaceId::DEFAULT);
+    let home = Slot::home_of(namespace);
+    let primary = fixture.map.slot(home).primary;
+    let own = Slot::all().filter(|it| fixture.map.slot(*it).primary == primary).take(100);
+    let costs = Costs::from_iter(own.map(|it| (it, CORE / 150)).chain([(home, CORE / 4)]));
+    let moves_home = |map: &Map| {
+        let (decision, _) = load_model(map, &reports(map, &costs)).decide(Cause::Load, STAMP);
+        assert!(!decision.moves.is_empty());
+        decision.moves.iter().any(|it| it.slots.contains(home))
+    };
+    assert!(moves_home(&fixture.map));
+
+    let pinned = [Rule::starting_with(b"q")].into_iter().collect();
+    let preferences = Box::new(Preferences { pinned, ..Preferences::default() });
+    let begin = ColocationChange::Begin { as_of: MapIdx(u64::MAX), slot_count: SLOTS };
+    for change in [ColocationChange::Configure { preferences }, begin] {
+        fixture.apply(Command::Colocate { namespace, change });
+    }
+    for by in [1, 2, 3].map(member).repeat(3) {
+        let phase_id = fixture.map.colocations().round.as_ref().unwrap().phase_id;
+        let change = ColocationChange::Vote { by, phase_id, version: 0 };
+        fixture.apply(Command::Colocate { namespace, change });
+    }
+    assert!(!moves_home(&fixture.map));
 }
 
 #[test]

@@ -163,6 +163,23 @@ fn assert_eventually_synced(mut stage: Stage, newcomer: Member) {
     assert_eq!([0, 1].map(|key| stage.read(newcomer, key)), [Some(5), Some(6)]);
 }
 
+/// After a jump of its clock, it would take the entries for expired.
+#[test]
+fn primary_without_a_metadata_lease_transfers_nothing() {
+    let (mut stage, b) = with_newcomer();
+    stage.without_leader.insert(A);
+    stage.run(11_000);
+    stage.start(2, 0);
+    stage.add_transfer_target(b);
+    stage.tick();
+    stage.lose(|body| {
+        assert!(!matches!(body, Body::TransferPart { .. } | Body::TransferDone { .. }));
+        false
+    });
+    stage.without_leader.clear();
+    assert_eventually_synced(stage, b);
+}
+
 #[test]
 fn transfer_with_a_missing_part_is_restarted() {
     let (mut stage, b) = with_newcomer();
