@@ -103,8 +103,6 @@ enum Variant {
     Tight,
     /// Two nodes.
     Pair,
-    /// Two data nodes and a witness.
-    Witness,
     /// Three nodes, with link cuts as the only fault.
     OneLink,
     /// Clients use the routing and retry policy of the client library.
@@ -155,7 +153,7 @@ pub struct Cluster {
 }
 
 /// The cluster systems that `--system` can select.
-pub const ENTRIES: [SystemEntry; 18] = [
+pub const ENTRIES: [SystemEntry; 17] = [
     SystemEntry {
         name: "cluster",
         description: "the Ringhold cluster under all faults that it must tolerate",
@@ -173,12 +171,6 @@ pub const ENTRIES: [SystemEntry; 18] = [
         description: "two nodes, one of which is the sole voter",
         is_correct: true,
         make: || Box::new(Cluster { variant: Variant::Pair, ..Cluster::default() }),
-    },
-    SystemEntry {
-        name: "cluster-witness",
-        description: "two nodes and a witness; either node may fail",
-        is_correct: true,
-        make: || Box::new(Cluster { variant: Variant::Witness, ..Cluster::default() }),
     },
     SystemEntry {
         name: "cluster-one-link",
@@ -259,8 +251,6 @@ const LATE_FROM: u32 = 3;
 const LATE_MAX: Duration = Duration::from_secs(10);
 /// Bytes per second at which a collection takes several ticks to move, and is edited meanwhile.
 const SLOW_TRANSFER_RATE: u64 = 1 << 20;
-/// Index of the witness host, in runs that have one.
-const WITNESS: u32 = 2;
 /// Minimum number of replicas for a single fault to lose no data.
 const REPLICAS_MIN: usize = 2;
 
@@ -538,7 +528,7 @@ impl System for Cluster {
                 | Variant::Combined
                 | Variant::Library => [3, 7],
                 Variant::Pair => [2, 2],
-                Variant::Witness | Variant::Evicting | Variant::OneLink | Variant::Far => [3, 3],
+                Variant::Evicting | Variant::OneLink | Variant::Far => [3, 3],
             },
             mode: matches!(self.variant, Variant::Takeover | Variant::Once)
                 .then_some(Mode::OneAtATime),
@@ -554,7 +544,6 @@ impl System for Cluster {
                 Variant::Common
                 | Variant::Tight
                 | Variant::Pair
-                | Variant::Witness
                 | Variant::Library
                 | Variant::Single
                 | Variant::Limits
@@ -589,9 +578,7 @@ impl System for Cluster {
             ack: if self.variant == Variant::Relaxed { AckMode::Relaxed } else { AckMode::Strict },
             is_staggered: has_specific_faults,
             deployment: None,
-            witness: (self.variant == Variant::Witness)
-                .then_some(WITNESS)
-                .or_else(|| self.conditions.plan.get()?.witness),
+            witness: self.conditions.plan.get().and_then(|it| it.witness),
         };
         self.design = Some(design.clone());
         let mut prng = Prng::new(mix.seed);
@@ -753,7 +740,6 @@ impl System for Cluster {
             Variant::Tight => &MINIMUMS_TIGHT,
             Variant::Once => pipelines::MINIMUMS,
             Variant::Pair
-            | Variant::Witness
             | Variant::Evicting
             | Variant::OneLink
             | Variant::Combined

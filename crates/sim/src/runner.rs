@@ -126,7 +126,7 @@ fn drive(
         let until = world.now().after(HEAL_POLL);
         advance(world, system, injector, until)?;
     }
-    let deadline = world.now().after(system.more_time_max(mix));
+    let deadline = world.now().after(mix.heal_max);
     while system.needs_more_time(world) && world.now() < deadline {
         advance(world, system, injector, world.now().after(HEAL_POLL))?;
     }

@@ -36,11 +36,6 @@ pub trait System {
         false
     }
 
-    /// Returns how long that may take.
-    fn more_time_max(&self, mix: &Mix) -> Duration {
-        mix.heal_max
-    }
-
     /// Returns the node whose failure would matter most now. Half of all faults target it.
     fn preferred_victim(&self, world: &World) -> Option<HostId> {
         let _: &World = world;

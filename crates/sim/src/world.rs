@@ -492,10 +492,14 @@ impl World {
     }
 }
 
-/// Formats an input for the trace, with the length of its payload instead of the contents.
+/// Formats an input for the trace, with only the start of its payload.
 fn describe_input(input: &Input<'_>) -> String {
     match input {
-        Input::Received { conn, bytes } => format!("received {} bytes on {:?}", bytes.len(), conn),
+        Input::Received { conn, bytes } => {
+            let shown = |it: &u8| if it.is_ascii_graphic() { char::from(*it) } else { '.' };
+            let start = String::from_iter(bytes.iter().take(200).map(shown));
+            format!("received {} bytes on {conn:?}: {start}", bytes.len())
+        }
         Input::Contents { id, bytes } => format!("read {} bytes for {id:?}", bytes.len()),
         Input::Start
         | Input::Tick

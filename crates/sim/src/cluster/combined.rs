@@ -37,9 +37,6 @@ pub(super) const ENTRY: SystemEntry = SystemEntry {
     },
 };
 
-/// A move gives way to a backup for up to a minute, also to one whose reader has gone.
-const FINISH_TIME: Duration = Duration::from_secs(75);
-
 const MINIMUMS: &[Minimum] = &[
     minimum("application.backed-up", 15),
     minimum("application.expired", 50),
@@ -126,10 +123,6 @@ impl System for Combined {
         let stage = &mut self.ledger.borrow_mut().stage;
         *stage = if is_unfinished { Stage::Finishing.max(*stage) } else { Stage::Stopped };
         self.cluster.needs_more_time(world) || *stage < Stage::Stopped
-    }
-
-    fn more_time_max(&self, _: &Mix) -> Duration {
-        FINISH_TIME
     }
 
     fn preferred_victim(&self, world: &World) -> Option<HostId> {

@@ -45,6 +45,8 @@ pub(crate) struct Invariants {
 struct HighWaterMark {
     epoch: Epoch,
     commit: (Generation, Seq),
+    /// The primaries up to this epoch had a log that is lost. A paused one still shows it.
+    lost_epoch: Option<Epoch>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -75,8 +77,9 @@ impl Invariants {
     /// Forgets the commit positions of lost slots, because a restored slot starts a new log.
     pub(crate) fn forget_lost_logs(&mut self, layout: Layout) {
         let Some(map) = &self.map else { return };
-        for (group, _) in layout.groups().filter(|(_, slot)| map.is_lost(map.slot(*slot))) {
-            self.slots[group as usize].commit.1 = Seq(0);
+        for (group, slot) in layout.groups().filter(|(_, slot)| map.is_lost(map.slot(*slot))) {
+            let mark = &mut self.slots[group as usize];
+            (mark.commit.1, mark.lost_epoch) = (Seq(0), Some(map.slot(slot).epoch));
         }
     }
 
@@ -136,7 +139,9 @@ impl HighWaterMark {
             }
             let config = replicas.view().map.slot(slot);
             self.epoch = self.epoch.max(config.epoch);
-            self.commit = self.commit.max((config.generation, replicas.commit(slot)));
+            if Some(config.epoch) > self.lost_epoch {
+                self.commit = self.commit.max((config.generation, replicas.commit(slot)));
+            }
             serving.push((config.epoch, one));
         }
         // Try a read only on outdated primaries, because it also requests the renewal of leases.

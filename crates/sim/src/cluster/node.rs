@@ -28,6 +28,7 @@ use ringhold_membership::{
     Input as MemberInput, MemberMachine, Origin, Output as MemberOutput, Rejoin, Seeds, Write,
 };
 use ringhold_node::lifecycle::Lifecycle;
+use ringhold_node::stats::Counter;
 use ringhold_shard::invalidation::InvalidationPolls;
 use ringhold_types::id::Member;
 use ringhold_types::prng::Prng;
@@ -268,13 +269,15 @@ impl Node {
         self.shards.role(slot)
     }
 
-    /// Checks the invariants of the node's shards.
+    /// Checks the invariants of the node's shards and transactions.
     ///
     /// # Panics
     ///
     /// If an invariant is violated.
     pub fn check_invariants(&self) {
         self.shards.check_invariants();
+        let lost_count = self.worker.node().stats.sum(Counter::TransactionWritesLost);
+        assert_eq!(lost_count, 0, "a slot applies its share of a committed transaction");
     }
 
     /// Steps the member machine and processes all resulting outputs.

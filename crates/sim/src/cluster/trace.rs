@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+use ringhold_cluster::map::colocation::Round;
 use ringhold_cluster::map::{Map, SlotConfig};
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
@@ -13,8 +14,8 @@ use crate::workload::GROUP_LEN;
 /// Maximum number of distinct slot changes printed.
 const SHOWN_MAX: usize = 12;
 
-/// Describes how `new` differs from `old`: the members added and removed, and for each distinct
-/// slot change the first slot and the number of slots.
+/// Describes how `new` differs from `old`: the members added and removed, the moves of keys, and
+/// for each distinct slot change the first slot and the number of slots.
 #[must_use]
 pub fn changes(old: &Map, new: &Map) -> String {
     let mut text = format!("map {} after {}", new.idx.0, old.idx.0);
@@ -29,6 +30,13 @@ pub fn changes(old: &Map, new: &Map) -> String {
     }
     if old.slow_members() != new.slow_members() {
         write(format!(", slow {:?}", Vec::from_iter(new.slow_members().iter().copied().map(name))));
+    }
+    if let Some(Round { namespace, phase, step, votes, .. }) = &new.colocations().round {
+        let way = if step.is_inbound() { "in" } else { "out" };
+        write(format!(", move {way} {namespace:?} {:?} {phase:?} {votes:?}", step.range));
+    }
+    for (id, record) in new.colocations().namespaces.iter().filter(|it| it.1.ver > old.idx) {
+        write(format!("\n      {id:?} {record:?}"));
     }
     let mut by_change: BTreeMap<String, (Slot, usize, Vec<u32>)> = BTreeMap::new();
     for slot in new.changed_since(old) {

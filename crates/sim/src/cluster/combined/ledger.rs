@@ -11,12 +11,14 @@ use ringhold_types::time::Duration;
 use super::Plan;
 use crate::check::Anomaly;
 use crate::machine::HostId;
-use crate::time::Moment;
+use crate::time::{Moment, nanos};
 
 /// Without a new fault, a request takes at most this time and this many round trips. A full home
 /// may delay a write for a second, and a transaction may wait for a move and for locks.
 const WAIT_MAX: Duration = Duration::from_millis(1500);
 const WAIT_ROUND_TRIPS: u32 = 40;
+/// A client repeats a request with an id for at most this long.
+pub(super) const RETRY_TIME: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
@@ -119,8 +121,11 @@ impl Ledger {
             _ if error.contains("OOM") => (!self.is_tight).then_some("refused"),
             // Its client would send the request without an id, although it may have run.
             _ if error.contains("IDREFUSED") => Some("id-refused"),
-            // This answers the repetition of a request from before the fault.
-            _ if error.contains("lost its request ids") => None,
+            // This answers a repetition, so the request counts from its first send.
+            _ if error.contains("lost its request ids") => {
+                let first_sent_at = Moment(since.0.saturating_sub(nanos(RETRY_TIME)));
+                self.is_prompt(host, first_sent_at).then_some("error")
+            }
             _ => self.is_prompt(host, since).then_some("error"),
         };
         kind.inspect(|it| self.report(it, &format!("{host}, since {since}: {error}")));

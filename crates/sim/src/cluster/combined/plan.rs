@@ -19,6 +19,8 @@ use crate::world::World;
 
 /// The database of the applications. Of those without other clients, it has the lowest home slot.
 pub(in crate::cluster) const DATABASE: NamespaceId = NamespaceId(14);
+/// Index of the witness host, in runs that have one.
+const WITNESS: u32 = 2;
 const MIB: u64 = 1 << 20;
 /// The backlog of a queue whose consumer keeps up, in bytes.
 pub(super) const BACKLOG_LEN_MIN: u64 = 64 << 10;
@@ -81,7 +83,7 @@ impl Plan {
             until: Moment::ZERO.after(mix.duration),
             memory: (0..mix.nodes).map(|_| one_of(prng, &[16, 16, 24, 32]) * MIB).collect(),
             slots: Slot::home_of(DATABASE).number() + 1,
-            witness: prng.chance(1, 5).then_some(crate::cluster::WITNESS),
+            witness: prng.chance(1, 5).then_some(WITNESS),
             has_balancer: prng.chance(2, 3),
             has_library_clients: prng.chance(1, 4) && mix.values == Values::Strings,
             has_snapshots: prng.chance(1, 3),

@@ -22,6 +22,7 @@ use crate::machine::Outputs;
 /// Interval in ticks between retries of an operator's order.
 const TICKS_PER_RETRY: u64 = 10;
 const TICKS_PER_SECOND: u64 = 100;
+const TICKS_PER_ACTIVATION: u64 = 20 * TICKS_PER_SECOND;
 
 /// The phases of a graceful leave, which match those of a real server during shutdown.
 #[derive(Clone, Copy, Debug)]
@@ -134,6 +135,13 @@ impl Node {
     /// admin API does. The operator assumes that this node is back before making the next one
     /// leave.
     pub(super) fn retry_activation(&mut self, now: Now, out: &mut Outputs) {
+        // A frozen node can execute a drain after the order that was to end it.
+        if self.conditions.plan.get().is_some()
+            && self.leaving.is_none()
+            && self.ticks.is_multiple_of(TICKS_PER_ACTIVATION)
+        {
+            self.activating_host = self.activating_host.or_else(|| self.host.0.try_into().ok());
+        }
         let (Some(host), true) = (self.activating_host, self.ticks.is_multiple_of(TICKS_PER_RETRY))
         else {
             return;

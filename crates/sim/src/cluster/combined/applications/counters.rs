@@ -5,16 +5,12 @@ use std::cmp::Ordering;
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_request::client_request::{ClientRequestId, KnownMap, SentId};
 use ringhold_types::prng::Prng;
-use ringhold_types::time::Duration;
 use ringhold_wire::resp::reply::Reply;
 
 use super::integers;
 use crate::cluster::combined::connection::{Application, Commands};
-use crate::cluster::combined::ledger::Ledger;
+use crate::cluster::combined::ledger::{Ledger, RETRY_TIME};
 use crate::time::Moment;
-
-/// A client repeats a request with an id for at most this long.
-const RETRY_TIME: Duration = Duration::from_secs(10);
 
 /// A writer that never pauses.
 #[derive(Debug)]

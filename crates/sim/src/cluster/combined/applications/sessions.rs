@@ -74,8 +74,6 @@ impl Application for Subscriber {
     type Request = std::convert::Infallible;
 
     fn greet(&mut self, commands: &mut Commands) {
-        // A slow link can bring an event to this node after the last one has delivered it.
-        self.removed.clear();
         commands.add(&["PSUBSCRIBE", &format!("__keyevent@{}__:*", DATABASE.0)]);
     }
 

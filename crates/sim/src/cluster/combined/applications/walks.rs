@@ -19,6 +19,8 @@ use crate::time::Moment;
 const PAUSE: Duration = Duration::from_secs(3);
 /// How long a backup lets the nodes hold their writes.
 const PATIENCE_MS: u16 = 400;
+/// Rounds are as short as possible, unless writes wait. They then have the control plane's length.
+const BACKLOG_ROUND_LEN: u64 = 1 << 20;
 
 /// What scans and backups have in common.
 #[derive(Debug, Default)]
@@ -104,6 +106,7 @@ impl Application for Backups {
 
     fn next(&mut self, commands: &mut Commands, ledger: &mut Ledger) -> Option<&'static str> {
         self.walk.resume("backup", ledger)?;
+        self.cursor.round_len = if self.cursor.has_backlog { BACKLOG_ROUND_LEN } else { 0 };
         *commands = Commands { bytes: self.cursor.command(&[DATABASE]), count: 1 };
         Some("backup")
     }
