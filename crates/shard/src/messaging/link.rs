@@ -118,6 +118,8 @@ pub(super) struct Link {
     pub(super) may_miss_invalidations: bool,
     /// The numbers of this node's subscriptions that may be newer than the peer's next message.
     pub(super) new_subscriptions: Range<u64>,
+    /// Those below this number may have been confirmed without the peer.
+    pub(super) confirmed_early_end: u64,
 }
 
 impl Link {
@@ -193,13 +195,20 @@ impl Link {
         self.chunks = VecDeque::new();
         (self.queued_len, self.sent_count, self.sent_len) = (0, 0, 0);
         snapshot.for_each(|record| self.push(&record, now));
-        (self.snapshot_len, self.bypassed_end) = (self.queued_len, Some(self.end()));
+        self.snapshot_len = self.queued_len;
+        self.note_bypass(self.end());
+    }
+
+    /// Notes that a reply may not have waited for the chunks below `end`.
+    fn note_bypass(&mut self, end: u64) {
+        self.bypassed_end = self.bypassed_end.max(Some(end));
+        self.confirmed_early_end = self.new_subscriptions.end;
     }
 
     /// Makes `barrier` wait for the queued chunks. Returns false if there is nothing to wait for.
     pub(super) fn add_barrier(&mut self, barrier: u64, now: Instant) -> bool {
         if self.is_down {
-            self.bypassed_end = Some(self.end());
+            self.note_bypass(self.end());
         }
         if self.is_down || self.awaited_end <= self.first {
             return false;
@@ -214,7 +223,9 @@ impl Link {
         let is_passed =
             |(_, end, until): &mut (u64, u64, Instant)| *end <= self.first || *until <= now;
         let (barrier, end, _) = self.barriers.pop_front_if(is_passed)?;
-        self.bypassed_end = self.bypassed_end.max((end > self.first).then_some(end));
+        if end > self.first {
+            self.note_bypass(end);
+        }
         Some(barrier)
     }
 

@@ -18,7 +18,7 @@ pub(super) enum Record {
         topic: Topic,
         count: u64,
     },
-    /// Follows the interest of the sender's subscription with this number. It needs feature
+    /// Precedes the interest of the sender's subscription with this number. It needs feature
     /// version 5.
     Subscribed {
         number: u64,

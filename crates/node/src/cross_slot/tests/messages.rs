@@ -78,6 +78,17 @@ fn successor_sends_a_message_and_the_late_original_is_dropped() {
 }
 
 #[test]
+fn message_is_not_repeated_after_a_forced_takeover() {
+    let mut scene = Scene::new(1);
+    scene.exchange(Duration::ZERO);
+    assert_eq!((scene.received(), scene.is_stored()), (Some(1), true));
+    scene.fixture.map.cluster_incarnation += 1;
+    scene.broker.follow(&view_of(&scene.fixture.map, scene.fixture.backup.1), now().instant);
+    scene.fail_over();
+    assert_eq!(scene.received(), Some(1));
+}
+
+#[test]
 fn backup_keeps_a_message_until_it_has_arrived() {
     for mut scene in [1, 600_000].map(Scene::new) {
         for is_stored in [true, false] {

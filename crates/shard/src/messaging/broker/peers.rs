@@ -67,12 +67,7 @@ impl Broker {
                 state.restart_link(member);
             }
         }
-        if is_new_member
-            || old
-                .as_ref()
-                .is_some_and(|it| it.map.cluster_incarnation != view.map.cluster_incarnation)
-        {
-            // A takeover can return a slot to an earlier state.
+        if is_new_member {
             state.positions.clear();
         }
         match old {
@@ -106,8 +101,11 @@ impl Broker {
             if let (Record::Omitted { message, .. }, true) = (&record, received.was_bypassed) {
                 state.report_gap(message);
             }
-            let new_subscriptions = state.links[&from].new_subscriptions.clone();
-            let arrival = Arrival { new_subscriptions, was_bypassed: received.was_bypassed };
+            let link = &state.links[&from];
+            let arrival = Arrival {
+                new_subscriptions: link.new_subscriptions.clone(),
+                confirmed_early_end: link.confirmed_early_end,
+            };
             state.apply(from, record, &arrival, clients, now);
         }
     }
@@ -203,7 +201,7 @@ impl State {
         let link = self.links.entry(member).or_default();
         let newest = link.new_subscriptions.clone().next_back();
         let subscribed = newest.map(|number| Record::Subscribed { number });
-        link.restart(events.into_iter().chain(interest).chain(subscribed), self.now);
+        link.restart(events.into_iter().chain(subscribed).chain(interest), self.now);
         link.may_miss_invalidations = has_trackers;
         self.has_frames |= link.has_frame();
         self.release_barriers(member);
@@ -359,6 +357,11 @@ impl State {
     /// A new primary knows neither the readers nor the waiters of its slot.
     fn on_new_map(&mut self, old: &Map, new: &Map) {
         self.report_lost_events(old, new);
+        if old.cluster_incarnation != new.cluster_incarnation {
+            // A takeover can undo the reset of a slot. The other positions must stay, because new
+            // primaries send the messages of the lost ones again.
+            self.positions.retain(|slot, it| it.generation <= new.slot(*slot).generation);
+        }
         let has_moved = |slot| {
             let [old, new] = [old, new].map(|map| map.slot(slot));
             (old.epoch, old.generation) != (new.epoch, new.generation)

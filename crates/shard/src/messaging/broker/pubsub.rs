@@ -23,12 +23,12 @@ pub(super) struct Arrival {
     /// The subscriptions that its sender did not know of. They do not get it, because their clients
     /// may have had it on an earlier connection to another node.
     pub(super) new_subscriptions: Range<u64>,
-    /// Whether those may have been confirmed without the sender, so that they would miss it.
-    pub(super) was_bypassed: bool,
+    /// Those below this number may have been confirmed without the sender, and would miss it.
+    pub(super) confirmed_early_end: u64,
 }
 
 impl Arrival {
-    pub(super) const LOCAL: Self = Self { new_subscriptions: 0..0, was_bypassed: false };
+    pub(super) const LOCAL: Self = Self { new_subscriptions: 0..0, confirmed_early_end: 0 };
 }
 
 impl Broker {
@@ -50,11 +50,10 @@ impl Broker {
             state.sentinel_topics.subscribe(&topic, subscriber);
             return;
         }
-        let (number, kind) = (state.subscription_count, topic.kind);
+        let number = state.subscription_count;
         state.subscription_count += 1;
         let count = state.topics.subscribe(&topic, Subscriber { number, ..subscriber });
-        state.send_to_all(&Record::Interest { topic, count });
-        if TopicKind::PUBSUB.contains(&kind)
+        if TopicKind::PUBSUB.contains(&topic.kind)
             && state.view.as_ref().is_some_and(|it| it.map.has_version_5())
         {
             for new in state.links.values_mut().map(|it| &mut it.new_subscriptions) {
@@ -62,6 +61,7 @@ impl Broker {
             }
             state.send_to_all(&Record::Subscribed { number });
         }
+        state.send_to_all(&Record::Interest { topic, count });
     }
 
     pub fn unsubscribe(&self, topic: Topic, client: &ClientEntry) {
@@ -212,13 +212,13 @@ impl State {
                 None => !is_alias,
                 bound => bound == namespace && !is_repeated,
             });
-            let is_new = |it: &&Subscriber| arrival.new_subscriptions.contains(&it.number);
-            if arrival.was_bypassed {
-                for subscriber in to.clone().filter(is_new) {
+            let missing = arrival.new_subscriptions.start..arrival.confirmed_early_end;
+            if !missing.is_empty() {
+                for subscriber in to.clone().filter(|it| missing.contains(&it.number)) {
                     self.delivery.disconnect(&subscriber.record, Disconnect::MessagesLost);
                 }
             }
-            let to = to.filter(|it| !is_new(it));
+            let to = to.filter(|it| !arrival.new_subscriptions.contains(&it.number));
             if to.clone().any(|it| !it.record.is_killed()) {
                 let push = Push::Message { encoded: encode(&topic, message), topic, namespace };
                 self.delivery.push(push, to.map(|it| &it.record));
