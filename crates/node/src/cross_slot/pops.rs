@@ -32,6 +32,7 @@ pub(crate) type Reports = BTreeMap<Subject, Readiness>;
 /// Reports the key of a drafted call if that is a blocking pop. A claimed key gets the waiter.
 pub(super) fn report(
     made: &SlotCall,
+    earlier: &[SlotCall],
     reply: &[u8],
     reports: &mut Reports,
     call: &Call<'_, '_>,
@@ -43,6 +44,11 @@ pub(super) fn report(
     let (party, line) = (Party { member: Some(member), id: waiter }, Line::Pop(pop.kind() as u8));
     let len = call.access.read(key.at.slot, |shard| len_of(key, shard, call.now));
     let broker = &call.node.broker;
+    // An earlier program of the group may take the pushed element, and leave a later one.
+    let is_untouched = || {
+        let mut earlier = earlier.iter().flat_map(|it| Parsed::of(&it.command));
+        earlier.all(|it| it.keys().all(|it| it != key.bytes))
+    };
     reports.entry(Subject { member, waiter, hash: key.at.hash }).or_insert_with(|| {
         match head(reply) {
             Some(Item::Null) => Readiness::Empty,
@@ -51,7 +57,9 @@ pub(super) fn report(
             {
                 Readiness::Claimed
             }
-            Some(_) | None => Readiness::Ready { push: broker.push_for(party, key.id()) },
+            Some(_) | None => Readiness::Ready {
+                push: broker.push_for(party, key.id()).filter(|_| is_untouched()),
+            },
         }
     });
     Some(())

@@ -427,7 +427,7 @@ impl Attempt {
         let (id, anchor, now) = (self.id, self.id.anchor, ctx.node.clock.catch_up(ctx.now));
         let mut shard = ctx.shard_of(anchor);
         let may_decide = shard.end_attempt(id) && may_append(&shard, anchor, now);
-        let is_new = |it: &Submission| it.is_new(&shard) || without(Rule::DecideOnce);
+        let is_new = |it: &Submission| it.is_new(&shard, &self.replay) || without(Rule::DecideOnce);
         if !may_decide || !self.group.iter().all(is_new) {
             drop(shard);
             return self.abort(None, ctx);

@@ -179,11 +179,14 @@ impl Submission {
     }
 
     /// Returns whether the request is still wanted, and no send of it has been decided.
-    pub(crate) fn is_new(&self, shard: &ShardState) -> bool {
+    pub(crate) fn is_new(&self, shard: &ShardState, replay: &Replay) -> bool {
         let Program { anchor, client_id, is_portable, .. } = self.program;
         // No round waits for a portable program, so a long move could abort it again and again.
-        let check =
-            if is_portable { ShardState::check_portable } else { ShardState::check_request };
+        // Its locks keep the keys that it names in place, but a fence does not.
+        let check = match is_portable && !replay.has_queries() {
+            true => ShardState::check_portable,
+            false => ShardState::check_request,
+        };
         check(shard, anchor, self.id.origin, &self.sequence) == Verdict::New
             && client_id.is_none_or(|id| shard.find_client_record(anchor, id) == Finding::Missing)
     }

@@ -101,8 +101,8 @@ pub(super) fn prepare(
         draft
     })?;
     let mut reports = Reports::new();
-    for (made, reply) in calls.iter().zip(&draft.replies).filter(|_| proposed_us.is_some()) {
-        pops::report(made, reply, &mut reports, call);
+    for (idx, reply) in draft.replies.iter().enumerate().filter(|_| proposed_us.is_some()) {
+        pops::report(&calls[idx], &calls[..idx], reply, &mut reports, call);
     }
     let reports = Extension(Some(reports).filter(|it| !it.is_empty()));
     calls.iter().zip(&draft.replies).try_for_each(|(made, reply)| register(made, reply, call))?;
