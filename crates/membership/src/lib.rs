@@ -371,7 +371,7 @@ impl MemberMachine {
             return;
         }
         let now = self.clock.read(now);
-        self.controller.view().leases.withhold_meta(self.clock.may_have_jumped());
+        self.controller.view().leases.withhold_meta(self.clock.may_have_jumped(), now.instant);
         let mut peer = std::mem::take(&mut self.spare);
         match input {
             Input::Start => {

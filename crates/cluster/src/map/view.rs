@@ -50,11 +50,12 @@ impl View {
     }
 
     /// Returns whether this node holds a metadata lease at `now`, meaning that a leader backed by a
-    /// quorum replied to it recently. No lease is needed if auto-reset is disabled.
+    /// quorum replied to it recently. If auto-reset is disabled, it needs only a trusted clock.
     #[inline]
     #[must_use]
     pub fn has_meta_lease(&self, now: Instant) -> bool {
-        !self.map.settings.is_auto_reset || now < self.leases.meta_until()
+        now < self.leases.meta_until()
+            || !self.map.settings.is_auto_reset && !self.leases.may_clock_have_jumped(now)
     }
 
     /// Returns whether a leader backed by a quorum replied to this node within [`LEADER_TIMEOUT`],
@@ -95,6 +96,8 @@ pub struct Leases {
     clock_faults: Arc<AtomicU64>,
     meta_until: Deadline,
     is_meta_withheld: Arc<AtomicBool>,
+    /// When that was last decided, or zero.
+    clock_checked_at: Deadline,
     /// Whether any peer's `is_wanted` may be set.
     is_any_wanted: Arc<AtomicBool>,
     peers: BTreeMap<NodeId, Peer>,
@@ -176,6 +179,7 @@ impl Leases {
             clock_faults: Arc::clone(&self.clock_faults),
             meta_until: self.meta_until.clone(),
             is_meta_withheld: Arc::clone(&self.is_meta_withheld),
+            clock_checked_at: self.clock_checked_at.clone(),
             is_any_wanted: Arc::clone(&self.is_any_wanted),
             peers,
             busy: Arc::clone(&self.busy),
@@ -373,8 +377,16 @@ impl Leases {
     }
 
     /// Sets whether [`Self::hold_meta`] has no effect, because the node's clock is in doubt.
-    pub fn withhold_meta(&self, is_withheld: bool) {
-        self.is_meta_withheld.store(is_withheld, Ordering::Relaxed);
+    pub fn withhold_meta(&self, is_withheld: bool, now: Instant) {
+        self.is_meta_withheld.store(is_withheld, Ordering::SeqCst);
+        self.clock_checked_at.extend(now);
+    }
+
+    /// Returns whether the clock is in doubt, or has a gap that nobody has looked at yet.
+    fn may_clock_have_jumped(&self, now: Instant) -> bool {
+        let checked_at = self.clock_checked_at.get();
+        checked_at > Instant(0) && now.since(checked_at) > META_LEASE
+            || self.is_meta_withheld.load(Ordering::SeqCst)
     }
 
     /// Marks the clock as unreliable: ends all held leases and prevents new ones from being

@@ -68,6 +68,20 @@ fn client_record_lasts_a_minute_from_a_jump_of_the_clock() {
 }
 
 #[test]
+fn clock_in_doubt_stops_a_node_without_auto_reset() {
+    let (mut map, ..) = crate::testing::with_newcomer();
+    map.settings.is_auto_reset = false;
+    let view = crate::testing::view_of(&map, ringhold_cluster::map::FIRST_MEMBER);
+    let [before, after] = [2, 60].map(|it| later(RETENTION * it).instant);
+    view.leases.withhold_meta(false, before);
+    assert_eq!([before, after].map(|it| view.has_meta_lease(it)), [true, false]);
+    for is_in_doubt in [true, false] {
+        view.leases.withhold_meta(is_in_doubt, after);
+        assert_eq!(view.has_meta_lease(after), !is_in_doubt);
+    }
+}
+
+#[test]
 fn each_user_gets_a_share_of_the_records_up_to_a_hard_limit() {
     let mut shard = pair().0;
     let counts = Vec::from_iter((0..40).map(|user| {
