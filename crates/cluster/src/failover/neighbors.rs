@@ -8,9 +8,13 @@ mod tests;
 use std::collections::BTreeSet;
 
 use ringhold_types::id::Member;
+use ringhold_types::time::{Duration, Instant};
 
+use crate::map::view::View;
 use crate::map::{Map, SlotConfig};
 
+/// A member is silent if its last read lease ended this long ago.
+const SILENCE_TIME: Duration = Duration::from_millis(300);
 /// Number of neighbors on each side. With four, all members of a cluster of up to nine monitor each
 /// other, including those in the same zone, which share no slots.
 const NEIGHBORS: usize = 4;
@@ -31,6 +35,13 @@ pub fn permanent_peers(map: &Map, member: Member) -> BTreeSet<Member> {
     let Ok(own) = members.binary_search(&member) else { return BTreeSet::new() };
     let offsets = (1..=NEIGHBORS_PERMANENT).flat_map(|it| [it, members.len() - it]);
     offsets.map(|offset| members[(own + offset) % members.len()]).collect()
+}
+
+/// Returns whether one of this member's [permanent peers](permanent_peers) has stopped replying.
+#[must_use]
+pub fn is_any_silent(view: &View, now: Instant) -> bool {
+    let is_silent = |it: &Member| now.since(view.leases.held_until(*it)) > SILENCE_TIME;
+    permanent_peers(&view.map, view.me).iter().any(is_silent)
 }
 
 /// Returns the heartbeat peers of `member`, or an empty set if it is not alive. Visits each

@@ -8,7 +8,7 @@ use ringhold_cluster::map::colocation::{
     Colocation, ColocationChange, Obstacle, Rule, SlotRange, Step,
 };
 use ringhold_shard::moves::QUICK_LEN_MAX;
-use ringhold_types::id::{MapIdx, Member, NamespaceId, NodeId};
+use ringhold_types::id::{MapIdx, NamespaceId, NodeId};
 use ringhold_types::slot::{SLOTS, Slot, hash_tag};
 use ringhold_types::time::{Duration, Instant};
 
@@ -26,8 +26,6 @@ const ROUND_MEMORY_DIVISOR: u64 = 32;
 const SLOTS_MIN: u16 = SLOTS / 256;
 /// The least time between two rounds, in which the held commands on all keys run.
 const PAUSE_MIN: Duration = Duration::from_millis(30);
-/// A member is silent if its last read lease ended this long ago.
-const SILENCE_TIME: Duration = Duration::from_millis(300);
 /// The pause after a failed round doubles up to this many times, from one second.
 const DOUBLINGS_MAX: u32 = 9;
 /// A move that would restart scans waits while one has continued this recently, up to a limit.
@@ -67,7 +65,8 @@ impl Planner {
     ) -> Option<ColocationChange> {
         let (map, now, unused) = (&ctx.view.map, ctx.now.instant, Colocation::default());
         let record = map.colocation(namespace).unwrap_or(&unused);
-        if !map.may_move_keys(namespace) || has_silent_member(ctx) {
+        // A round would hold its keys until a timeout, for the vote of a silent member.
+        if !map.may_move_keys(namespace) || neighbors::is_any_silent(ctx.view, now) {
             self.busy_at = now;
             self.proposal.take_if(|it| matches!(it.1, ColocationChange::Begin { .. }));
         }
@@ -166,12 +165,6 @@ impl Planner {
         (is_allowed && now.since(since) >= CLIENT_TIME_MIN)
             .then_some(ColocationChange::Place { as_of: map.idx, node })
     }
-}
-
-/// Returns whether a member would miss its vote, for which a round holds its keys until a timeout.
-fn has_silent_member(Context { view, now, .. }: &Context<'_>) -> bool {
-    let is_silent = |it: &Member| now.instant.since(view.leases.held_until(*it)) > SILENCE_TIME;
-    neighbors::permanent_peers(&view.map, view.me).iter().any(is_silent)
 }
 
 /// A namespace whose home this member serves.

@@ -269,15 +269,13 @@ impl Node {
         self.shards.role(slot)
     }
 
-    /// Checks the invariants of the node's shards and transactions.
+    /// Checks the invariants of the node's shards.
     ///
     /// # Panics
     ///
     /// If an invariant is violated.
     pub fn check_invariants(&self) {
         self.shards.check_invariants();
-        let lost_count = self.worker.node().stats.sum(Counter::TransactionWritesLost);
-        assert_eq!(lost_count, 0, "a slot applies its share of a committed transaction");
     }
 
     /// Steps the member machine and processes all resulting outputs.
@@ -462,6 +460,8 @@ impl Node {
             return self.start(now, out);
         }
         self.ticks += 1;
+        let lost_count = self.worker.node().stats.sum(Counter::TransactionWritesLost);
+        assert_eq!(lost_count, 0, "a slot applies its share of a committed transaction");
         memory::update_limit(&self.worker.node().budget, &self.conditions);
         self.tick_stall(now, out);
         self.leave(now, out);

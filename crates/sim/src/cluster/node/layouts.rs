@@ -3,6 +3,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use ringhold_cluster::failover::neighbors;
+use ringhold_cluster::map::colocation::ColocationChange;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::layout::{CrossSlotRule, LayoutChange};
 use ringhold_membership::Input as MemberInput;
@@ -55,7 +57,14 @@ impl Node {
         commands.append(&mut self.shards.pending().commands);
         if let Some(moves) = &mut *self.conditions.moves.borrow_mut() {
             self.worker.node().samples.is_enabled.store(moves.is_learning, Relaxed);
-            commands.extend(moves.commands(self.controller().map()));
+            let mut changes = moves.commands(self.controller().map());
+            // Where waits are checked, a round must not begin when the planner would begin none.
+            changes.retain(|it| {
+                !matches!(it, Command::Colocate { change: ColocationChange::Begin { .. }, .. })
+                    || self.conditions.plan.get().is_none()
+                    || !neighbors::is_any_silent(self.controller().view(), now.instant)
+            });
+            commands.append(&mut changes);
             commands.extend(moves.is_isolating.then(|| self.isolate()).flatten());
         }
         if let Some(plan) = self.conditions.plan.get() {
