@@ -18,8 +18,8 @@ use crate::transfer::pacer::now;
 
 /// The keys of a longer command are copied instead, in pieces that stay within the node's limits.
 const COMMAND_LEN_MAX: usize = 4 << 20;
-/// After this many renames across slots in a batch, the new names are read from the source. A rare
-/// rename may be of a large key, which would block the source.
+/// After this many renames across slots in a batch, the new names are read from the source. The
+/// first ones are replayed, because reading a large key blocks the source.
 const RENAMES_MAX: usize = 8;
 
 /// A command with its place in the stream.
