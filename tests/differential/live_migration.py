@@ -206,8 +206,8 @@ class LiveMigration(Migration):
     def check_frequent_moves_between_slots(self):
         source, rng = self.valkey_source(), random.Random(self.seed)
         self.follow(url_of(source), self.entry)
-        lines = """SADD {0} {2}; SADD {0} {2}; SMOVE {0} {1} {2}; SMOVE {0} {1} {2}; RENAME {0} {1};
-            RENAMENX {0} {1}; PEXPIRE {0} 900000""".split(";")
+        lines = 2 * ["SADD {0} {2}", "SMOVE {0} {1} {2}"]
+        lines += "RENAME {0} {1}", "RENAMENX {0} {1}", "PEXPIRE {0} 900000"
         for _ in range(20):
             words = ((rng.randrange(500), rng.randrange(500), rng.randrange(3)) for _ in range(500))
             source.pipeline([rng.choice(lines).format(*it).split() for it in words])

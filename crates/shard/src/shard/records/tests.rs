@@ -69,7 +69,7 @@ fn client_record_lasts_a_minute_from_a_jump_of_the_clock() {
 
 #[test]
 fn clock_in_doubt_stops_a_node_without_auto_reset() {
-    let (mut map, ..) = crate::testing::with_newcomer();
+    let (mut map, ..) = with_newcomer();
     map.settings.is_auto_reset = false;
     let view = crate::testing::view_of(&map, ringhold_cluster::map::FIRST_MEMBER);
     let [before, after] = [2, 60].map(|it| later(RETENTION * it).instant);
