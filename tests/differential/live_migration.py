@@ -215,6 +215,15 @@ class LiveMigration(Migration):
         assert self.end_follow()["keys_copied_again"] > 100
         check_same(contents(source), self.target)
 
+    def check_frequent_renames_need_no_dump(self):
+        source = self.valkey_source()
+        run_all(source, [["ACL", "SETUSER", "u", "on", ">p", "~*", "+@all", "-dump"]])
+        self.follow(f"valkey://u:p@{HOST}:{port_of(source)}", self.entry)
+        lines = (f"SET draft:{it} {it};RENAME draft:{it} page:{it}" for it in range(100))
+        source.pipeline([command.split() for it in lines for command in it.split(";")])
+        self.end_follow()
+        check_same(contents(source), self.target)
+
     def check_name_ranges_with_unequal_scores(self):
         source = self.valkey_source()
         self.follow(url_of(source), self.target)
@@ -442,6 +451,7 @@ def main():
             test.check_append_only_files,
             test.check_connection_drops_while_a_database_is_added,
             test.check_frequent_moves_between_slots,
+            test.check_frequent_renames_need_no_dump,
             test.check_detached_replica_fails,
             test.check_name_ranges_with_unequal_scores,
             test.check_notifications,

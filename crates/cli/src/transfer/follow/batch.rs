@@ -51,20 +51,44 @@ pub(super) struct Batch {
     rename_count: usize,
 }
 
+impl Change<'_> {
+    /// Returns whether the command moves data between the slots of a Ringhold cluster.
+    fn is_move(self, mirror: &Mirror<'_>) -> bool {
+        matches!(self.row.id, CommandId::SMove | CommandId::Rename | CommandId::RenameNx)
+            && Slot::of_key(self.command.arg(1)) != Slot::of_key(self.command.arg(2))
+            && mirror.database_for(self.database).is_some()
+            && mirror.is_cluster
+    }
+}
+
 impl Batch {
+    /// Returns whether `change` is one of many renames, so that reading its key again is cheaper.
+    pub(super) fn prefers_copy(&self, change: Change<'_>, mirror: &Mirror<'_>) -> bool {
+        self.rename_count >= RENAMES_MAX
+            && change.row.id != CommandId::SMove
+            && change.is_move(mirror)
+    }
+
+    /// Deletes the old name of a rename, and has the new one read from the source.
+    pub(super) fn add_as_copy(
+        &mut self,
+        change: Change<'_>,
+        ledger: &mut Ledger,
+        mirror: &mut Mirror<'_>,
+    ) -> anyhow::Result<()> {
+        ledger.bypass(change.database, &[change.command.arg(2)], change.offset);
+        self.add_instead(&[b"UNLINK", change.command.arg(1)], change, ledger, mirror)
+    }
+
     /// Adds a command. One that moves data between slots is a transaction in a cluster, which the
-    /// rest of the pipeline would wait for, so the frequent ones are replaced.
+    /// rest of the pipeline would wait for, so `SMOVE` is replaced.
     pub(super) fn add(
         &mut self,
         change: Change<'_>,
         ledger: &mut Ledger,
         mirror: &mut Mirror<'_>,
     ) -> anyhow::Result<()> {
-        let Change { command, row, database, offset } = change;
-        let is_move = matches!(row.id, CommandId::SMove | CommandId::Rename | CommandId::RenameNx)
-            && Slot::of_key(command.arg(1)) != Slot::of_key(command.arg(2))
-            && mirror.database_for(database).is_some()
-            && mirror.is_cluster;
+        let (Change { command, row, .. }, is_move) = (change, change.is_move(mirror));
         // A source logs these commands only if they have succeeded.
         if is_move && row.id == CommandId::SMove {
             let [from, to, member] = [1, 2, 3].map(|idx| command.arg(idx));
@@ -72,10 +96,6 @@ impl Batch {
             return self.add_instead(&[b"SREM", from, member], change, ledger, mirror);
         }
         self.rename_count += usize::from(is_move);
-        if is_move && self.rename_count > RENAMES_MAX {
-            ledger.bypass(database, &[command.arg(2)], offset);
-            return self.add_instead(&[b"UNLINK", command.arg(1)], change, ledger, mirror);
-        }
         self.add_unchanged(change, ledger, mirror);
         Ok(())
     }

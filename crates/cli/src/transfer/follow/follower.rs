@@ -1,5 +1,6 @@
 //! Keeps the keys of one primary up to date, a bounded step at a time.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -36,6 +37,10 @@ const STALE_COUNT_MAX: usize = 100_000;
 const LEDGER_LEN_MAX: usize = 256 << 20;
 /// The shortest and the longest duration of a round of repairs, and of the pause after it.
 const REPAIR_TIME: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
+/// The key that is read to find out whether the source permits that. It need not exist.
+const PROBE_KEY: &[u8] = b"ringhold:import:probe";
+/// The pause before that is tried again, if the source has not replied.
+const PROBE_PAUSE: Duration = Duration::from_secs(1);
 /// How long the source may stay unreachable after the signal to end.
 const ENDING_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -56,6 +61,10 @@ pub(super) struct Follower {
     control: Option<Control>,
     /// The last error of `control`.
     trouble: Option<String>,
+    /// For each database that has been tried, whether the source lets `control` read keys.
+    readable: BTreeMap<u64, bool>,
+    /// When that may be tried again after an error of the connection.
+    probe_at: Instant,
     feed: Feed,
     /// Whether Ringhold may have keys of these slots from an earlier copy.
     has_copy: bool,
@@ -87,6 +96,8 @@ impl Follower {
             connection_count: 0,
             control: None,
             trouble: None,
+            readable: BTreeMap::new(),
+            probe_at: now(),
             feed: Feed::Pending,
             has_copy: mirror.is_used,
             decoder: Decoder::default(),
@@ -119,6 +130,7 @@ impl Follower {
             // After a failover, the commands that a copy reflects may never arrive.
             self.control = None;
             self.goal = None;
+            self.readable.clear();
             self.ledger.distrust(self.applied, None);
         }
         if let Some(start) = shared.start.take() {
@@ -216,6 +228,11 @@ impl Follower {
         result.ok()
     }
 
+    /// Returns the last error of the second connection, if another attempt would get it too.
+    fn refusal(&self) -> Option<&str> {
+        self.trouble.as_deref().filter(|it| it.contains("NOPERM") || it.contains("unknown command"))
+    }
+
     /// Copies stale keys for a limited time. Returns whether it has copied any.
     fn repair(&mut self, mirror: &mut Mirror<'_>) -> anyhow::Result<bool> {
         let (start, [time_min, time_max], mut has_copied) = (now(), REPAIR_TIME, false);
@@ -223,11 +240,7 @@ impl Follower {
             let now_ms = mirror.unix_ms();
             let Some(copies) = self.with_control(|it, ledger| it.read(ledger, now_ms)).flatten()
             else {
-                if let Some(text) = self
-                    .trouble
-                    .as_ref()
-                    .filter(|it| it.contains("NOPERM") || it.contains("unknown command"))
-                {
+                if let Some(text) = self.refusal() {
                     bail!("{text}: allow MULTI, EXEC, SELECT, DUMP, PTTL and INFO on all keys");
                 }
                 self.repair_at = now() + time_max;
@@ -314,10 +327,36 @@ impl Follower {
                     batch.flush(&mut self.ledger, mirror.importer)?;
                     mirror.include(database)?;
                 }
-                batch.add(Change { command, row, database, offset }, &mut self.ledger, mirror)?;
+                let change = Change { command, row, database, offset };
+                if batch.prefers_copy(change, mirror) && self.may_read_keys(database) {
+                    batch.add_as_copy(change, &mut self.ledger, mirror)?;
+                } else {
+                    batch.add(change, &mut self.ledger, mirror)?;
+                }
             }
         }
         Ok(true)
+    }
+
+    /// Returns whether keys of `database` can be read again. A user that may only replicate can
+    /// follow a source for as long as no key needs that.
+    fn may_read_keys(&mut self, database: u64) -> bool {
+        if let Some(&is_readable) = self.readable.get(&database) {
+            return is_readable;
+        }
+        if now() < self.probe_at {
+            return false;
+        }
+        let (mut probe, now_ms) = (Ledger::default(), self.clock.unix_ms());
+        probe.mark_stale(database, PROBE_KEY);
+        let is_readable = self.with_control(|it, _| it.read(&mut probe, now_ms)).is_some();
+        if is_readable || self.refusal().is_some() {
+            self.trouble = None;
+            self.readable.insert(database, is_readable);
+        } else {
+            self.probe_at = now() + PROBE_PAUSE;
+        }
+        is_readable
     }
 
     fn apply_unknown(&mut self, command: Command<'_>, mirror: &mut Mirror<'_>) {
