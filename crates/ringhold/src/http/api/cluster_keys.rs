@@ -18,6 +18,8 @@ pub(super) const LIMITS: Limits =
     Limits { bulk_len_max: usize::MAX / 2, elements_max: usize::MAX / 4 };
 /// Number of keys scanned per deletion step.
 const STEP_KEYS: u64 = 1000;
+/// A page counts as unavailable once keys have moved during this many attempts to read it.
+const PAGE_ATTEMPTS_MAX: u32 = 16;
 
 /// Returns one page of keys and the start of the next page, or `None` if some slots are
 /// unavailable.
@@ -28,7 +30,9 @@ pub(crate) async fn cluster_key_page(
 ) -> Option<(Vec<Vec<u8>>, Option<ScanCursor>)> {
     let from = ScanCursor::of_number(params.cursor)?;
     let current = || state.shared.node.layouts().finder(namespace);
+    let mut attempts = 0..PAGE_ATTEMPTS_MAX;
     let (finder, (mut keys, mut next)) = loop {
+        attempts.next()?;
         let finder = current();
         let found = state.local.scan(namespace, from, &params.prefix, params.limit).await?;
         // Only the rules of the scan give the positions of its keys.
