@@ -2,8 +2,9 @@
 //! (docs/design/replication.md, section 13).
 //!
 //! **Deadline clock.** A node starts a *timeline* when it first becomes a primary. A member adopts
-//! the oldest timeline that it hears of, so the wall clock of a joining node does not matter. On
-//! one timeline, a member that lags catches up. Only a [majority] moves a clock far, or back.
+//! the [oldest timeline](timelines) that it hears of, so the wall clock of a joining node does not
+//! matter. On one timeline, a member that lags catches up. Only a [majority] moves a clock far, or
+//! back.
 //!
 //! **Wall time.** Each member reports how far its system's wall clock is from the deadline clock.
 //! The median of these offsets applies, so wrong clocks in a minority have no effect.
@@ -13,6 +14,7 @@
 mod majority;
 #[cfg(test)]
 mod tests;
+mod timelines;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -76,6 +78,9 @@ pub struct ClockSync {
     peers: BTreeMap<Member, Peer>,
     /// The peers that get heartbeats only on demand.
     on_demand: BTreeSet<Member>,
+    /// The members that hold replicas, and whether this is one of them.
+    holders: BTreeSet<Member>,
+    is_holder: bool,
     /// The last offset of each former peer, and when it left.
     absent: BTreeMap<NodeId, (i64, Instant)>,
     /// Since when the median has differed from the wall time.
@@ -93,6 +98,8 @@ pub struct ClockSync {
 #[derive(Clone, Copy, Debug, Default)]
 struct Peer {
     accepts_readings: bool,
+    /// The timeline of its last reading.
+    origin_us: Option<u64>,
     /// The peer's system wall clock minus the deadline clock, if known for this timeline.
     offset_ms: Option<i64>,
     send_at: Instant,
@@ -135,6 +142,8 @@ impl ClockSync {
         self.set_peers(peers);
         self.on_demand = peers - &neighbors::permanent_peers(&view.map, view.me);
         self.node_count = view.map.is_alive(view.me).then(|| view.map.nodes().count());
+        self.holders = timelines::holders(&view.map);
+        self.is_holder = self.holders.contains(&view.me);
         let has_loads = view.map.retention_to_load(view.me).is_some()
             || view.map.configs().any(|it| view.map.next_snapshot_of(it.0).is_some());
         self.loads_since = has_loads.then(|| self.loads_since.unwrap_or(self.system.instant));
@@ -271,11 +280,11 @@ impl ClockSync {
         let ClockReading { origin_us, clock_us, wall_us, system_us } = reading;
         let own_us = self.now().unix_micros;
         let is_apart = millis_between(own_us, clock_us).unsigned_abs() > TOLERANCE_MS;
+        self.peers.entry(from).and_modify(|it| it.origin_us = Some(origin_us));
         if self.origin_us == Some(origin_us) {
             self.follow(from, clock_us, echo);
         } else {
-            let own_age = self.origin_us.map(|origin| (own_us.saturating_sub(origin), origin));
-            if own_age > Some((clock_us - origin_us, origin_us)) {
+            if !self.prefers(reading) {
                 return;
             }
             self.origin_us = Some(origin_us);

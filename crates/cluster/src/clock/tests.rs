@@ -187,6 +187,50 @@ fn older_timeline_wins() {
 }
 
 #[test]
+fn member_that_missed_a_restart_expires_no_entries() {
+    // The first member has the old timeline, and the others a new one by their wrong wall clocks.
+    for (error_ms, holders, expected_ms) in [
+        (-HOUR_MS, 1..3, -HOUR_MS),
+        (HOUR_MS, 1..2, HOUR_MS),
+        (-HOUR_MS, 0..3, -HOUR_MS),
+        (HOUR_MS, 0..3, 0),
+        (-HOUR_MS, 0..2, -HOUR_MS),
+        (-HOUR_MS, 0..1, 0),
+    ] {
+        let mut hosts = Hosts::new(&[0, error_ms, error_ms]);
+        hosts.all[1].sync.start_timeline();
+        for (idx, Host { sync, .. }) in hosts.all.iter_mut().enumerate() {
+            sync.holders = holders.clone().map(member).collect();
+            sync.is_holder = holders.contains(&idx);
+            sync.set_peers(&(1..3).filter(|&it| idx > 0 && it != idx).map(member).collect());
+        }
+        hosts.run(1000);
+        let mut hosts = hosts.connect();
+        hosts.run(1000);
+        for Host { sync, .. } in &hosts.all {
+            let actual_ms = millis_between(hosts.true_us(), sync.now().unix_micros);
+            assert_eq!(actual_ms, expected_ms, "{error_ms} ms, replicas on {holders:?}");
+        }
+    }
+}
+
+#[test]
+fn majority_of_a_few_neighbors_does_not_keep_its_timeline() {
+    let mut hosts = Hosts::new(&[0, -HOUR_MS, -HOUR_MS, 0]);
+    hosts.all[1].sync.start_timeline();
+    for (idx, Host { sync, .. }) in hosts.all.iter_mut().enumerate() {
+        (sync.holders, sync.is_holder) = ((0..4).map(member).collect(), true);
+        let half = [[0, 3], [1, 2]].into_iter().find(|it| it.contains(&idx)).unwrap();
+        sync.set_peers(&half.into_iter().filter(|&it| it != idx).map(member).collect());
+        sync.on_demand = (0..4).filter(|it| !half.contains(it)).map(member).collect();
+    }
+    hosts.run(1000);
+    let mut hosts = hosts.connect();
+    hosts.run(2000);
+    assert!(hosts.all.iter().all(|it| it.sync.now().unix_micros == hosts.true_us()));
+}
+
+#[test]
 fn older_builds_get_no_readings_and_their_stamps_set_the_clock() {
     for error_ms in [HOUR_MS, -HOUR_MS] {
         let mut sync = ClockSync::default();
