@@ -97,8 +97,11 @@ impl DueReads {
         reader: Option<u64>,
         now: Now,
     ) {
-        if due_entry(shard, key, now).is_some() {
-            let until_us = now.instant.0 / 1000 + reader.map_or(CHECK_US, |_| REPEAT_US);
+        let promise_us = reader.map_or(CHECK_US, |_| REPEAT_US);
+        // The entry may become due between the check and the read.
+        let end = UnixTime(shard.clock(key.at.slot, now).0 + promise_us / 1000);
+        if matches!(shard.peek(key, now), Lookup::Hit(it) if it.deadlines().is_stale(end)) {
+            let until_us = now.instant.0 / 1000 + promise_us;
             self.tables().promise(key, reader).fetch_max(until_us, Relaxed);
         }
     }

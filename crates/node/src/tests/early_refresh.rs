@@ -92,6 +92,20 @@ fn miss_goes_to_a_read_that_can_act_on_it() {
 }
 
 #[test]
+fn check_just_before_the_entry_is_due_keeps_its_promise() {
+    let mut world = world();
+    world.run("SET page:1 v EX 100");
+    world.now.unix_micros += 89_900_000;
+    assert_eq!(world.run("EXISTS page:1"), ":1");
+    world.now.unix_micros += 200_000;
+    for _ in 0..10 {
+        world.now.instant = world.now.instant.after(Duration::from_millis(60));
+        assert_eq!(world.run("GET page:1"), "$1 v");
+    }
+    assert_eq!(world.misses_after(0, "GET page:1"), 1);
+}
+
+#[test]
 fn keys_that_are_read_in_turn_each_miss_once() {
     let mut world = world();
     (0..2000).for_each(|it| drop(world.run(&format!("SET page:{it} v EX 100"))));
