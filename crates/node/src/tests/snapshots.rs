@@ -179,6 +179,14 @@ fn restart_keeps_every_type_whole_or_in_parts() {
 }
 
 #[test]
+fn pop_from_before_a_restart_is_in_doubt() {
+    let (old, new) = (World::with_every_type(1, 1), World::resp());
+    new.restart_from(&old.save(), &mut first_map());
+    let slot = Slot::of_key(b"t");
+    assert!(new.shards.read(new.shards.shard_of(slot)).lacks_receipts(slot));
+}
+
+#[test]
 fn downtime_counts_toward_ttls_and_a_clock_set_back_does_not_extend_them() {
     let file = World::with_every_type(1, 1).save();
     for (elapsed_s, expected) in

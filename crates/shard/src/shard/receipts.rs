@@ -95,7 +95,7 @@ impl Receipts {
         self.resize(self.len + OVERHEAD_LEN + reply.len() as u64, store);
     }
 
-    fn note_loss(&mut self, slot: Slot, at: Instant) {
+    pub(super) fn note_loss(&mut self, slot: Slot, at: Instant) {
         let last = self.incomplete.entry(slot).or_insert(at);
         *last = at.max(*last);
     }

@@ -118,6 +118,9 @@ impl ShardState {
                         .into_iter()
                         .for_each(|id| store.clear(id, slot, log));
                 });
+            } else {
+                // A snapshot has no receipts, and a member that has not stopped may repeat a pop.
+                self.log.receipts.note_loss(slot, self.log.now.instant);
             }
             self.store.set_role(slot, Role::Primary);
         }
