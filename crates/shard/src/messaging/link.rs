@@ -120,6 +120,8 @@ pub(super) struct Link {
     pub(super) new_subscriptions: Range<u64>,
     /// Those below this number may have been confirmed without the peer.
     pub(super) confirmed_early_end: u64,
+    /// The first subscription after a late mark, until the peer acknowledges a chunk in time.
+    pub(super) late_start: Option<u64>,
 }
 
 impl Link {
@@ -205,6 +207,14 @@ impl Link {
         self.confirmed_early_end = self.new_subscriptions.end;
     }
 
+    /// Notes that the peer's next messages are newer than the subscription with this `number`.
+    pub(super) fn on_subscription_known(&mut self, number: u64) {
+        self.new_subscriptions.start = number.saturating_add(1);
+        if number < self.confirmed_early_end {
+            self.late_start.get_or_insert(self.new_subscriptions.end);
+        }
+    }
+
     /// Makes `barrier` wait for the queued chunks. Returns false if there is nothing to wait for.
     pub(super) fn add_barrier(&mut self, barrier: u64, now: Instant) -> bool {
         if self.is_down {
@@ -251,6 +261,10 @@ impl Link {
     /// Probes the peer if chunks are unacknowledged. Returns whether the link has just gone down.
     pub(super) fn tick(&mut self, now: Instant) -> bool {
         self.has_resent = false;
+        if self.late_start.is_some() && self.chunks.is_empty() {
+            // Its acknowledgment shows whether the link is still late.
+            self.push(&Record::Ping, now);
+        }
         if !self.chunks.is_empty() {
             (self.wants_ack, self.is_frame_due) = (true, true);
         }
@@ -348,6 +362,7 @@ impl Link {
                 self.sent_len -= chunk.len();
             }
             self.acked_at = Some(chunk.created_at);
+            self.late_start.take_if(|_| now.since(chunk.created_at) < TIMEOUT);
             self.is_down &= self.is_overdue(now);
         }
     }

@@ -105,6 +105,7 @@ impl Broker {
             let arrival = Arrival {
                 new_subscriptions: link.new_subscriptions.clone(),
                 confirmed_early_end: link.confirmed_early_end,
+                late_start: link.late_start,
             };
             state.apply(from, record, &arrival, clients, now);
         }
@@ -239,8 +240,7 @@ impl State {
             Record::Interest { topic, count } => self.topics.set_remote(&topic, from, count),
             Record::Subscribed { number } => self.send(from, &Record::SubscriptionKnown { number }),
             Record::SubscriptionKnown { number } => {
-                let start = number.saturating_add(1);
-                self.links.entry(from).and_modify(|it| it.new_subscriptions.start = start);
+                self.links.entry(from).and_modify(|it| it.on_subscription_known(number));
             }
             // An older release lets its clients publish there.
             Record::Publish { message } if *message.channel == *SWITCH_CHANNEL => {}
