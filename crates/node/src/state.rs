@@ -31,6 +31,7 @@ use crate::colocation::samples::Samples;
 use crate::compression::Trainers;
 use crate::cuts::Cuts;
 use crate::early_refresh::DueReads;
+use crate::fence_queue::FenceQueue;
 use crate::functions::Functions;
 use crate::layout::Layouts;
 use crate::load::Load;
@@ -115,6 +116,8 @@ pub struct NodeState {
     pub due_reads: DueReads,
     /// The writes that a backup must not cut in two.
     pub split_writes: SplitWrites,
+    /// The programs that wait to lock all keys.
+    pub fence_queue: FenceQueue,
     /// The keys that requests use together.
     pub samples: Samples,
     /// The requests that a move of keys waits for.
@@ -389,6 +392,7 @@ impl NodeState {
             trainers: Trainers::default(),
             due_reads: DueReads::default(),
             split_writes: SplitWrites::default(),
+            fence_queue: FenceQueue::default(),
             samples: Samples::default(),
             drains: Drains::default(),
         }

@@ -3,6 +3,7 @@
 use ringhold_cluster::codec::Decode;
 use ringhold_cluster::map::colocation::Phase;
 use ringhold_cluster::testing::mutants::{Rule, without};
+use ringhold_shard::ShardState;
 use ringhold_shard::access::Access;
 use ringhold_shard::intents::{AttemptId, Contention, Locks, Mode, NamespaceSet};
 use ringhold_shard::locks::Shards;
@@ -103,14 +104,19 @@ pub(crate) fn awaits_fence(request: &Request<'_>, shards: &Shards, map: MapIdx) 
         return request.node.split_writes.pause(id, Duration::from_millis(age_ms.into()), now);
     }
     if let Some(Step::Await { id, since_us, is_alone }) = step {
-        let rank = is_alone.then_some((since_us, id));
+        let is_first = request.node.fence_queue.join((since_us, id), now);
+        let is_moving = request.node.layouts().round_is(|it| it.phase != Phase::Drain)
+            && !without(Rule::HoldAllKeys);
+        let is_early = |shard: &ShardState| {
+            shard.is_fence_early(now) || is_alone && shard.fenced_by().is_some()
+        };
+        // An attempt with locks waits for no other, which may be waiting for those.
         return request.node.split_writes.is_catching_up(now)
-            || is_alone
-                && request.node.layouts().round_is(|it| it.phase != Phase::Drain)
-                && !without(Rule::HoldAllKeys)
-            || (0..shards.count()).any(|idx| shards.read(idx).is_fence_early(rank, now));
+            || is_alone && (!is_first || is_moving)
+            || (0..shards.count()).any(|idx| is_early(&shards.read(idx)));
     }
     let Some(Step::Read { id, since_us, is_alone }) = step else { return false };
+    request.node.fence_queue.join((since_us, id), now);
     let queries = request.command.and_then(|it| Vec::<Query>::from_bytes(it.1.get(3)).ok());
     let namespaces = queries
         .iter()

@@ -26,8 +26,9 @@ pub(crate) const NO_SLOTS: &[u8] = b"$-1\r\n";
 /// The usual reply to a step is [`Findings`], or `YIELD` if the attempt has no fence.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Step {
-    /// Waits for the end of the pause after the last fence. If [`Self::Read`] did that, the fences
-    /// of the other primaries would be up meanwhile, and would earn as long a pause in turn.
+    /// Waits for the attempt's [turn](crate::fence_queue), and for the end of the pause after the
+    /// last fence. If [`Self::Read`] did that, the fences of the other primaries would be up
+    /// meanwhile, and would earn as long a pause in turn.
     Await { id: AttemptId, since_us: u64, is_alone: bool },
     /// Raises the fence if necessary, and runs the queries.
     Read {

@@ -35,6 +35,7 @@ pub(crate) fn run(step: Step, call: &mut Call<'_, '_>) -> CommandResult {
     let is_served = call.access.slot_walk_mut().is_some_and(|it| it.refused.is_none());
     if is_served && matches!(step, Step::Finish { .. } | Step::Cancel { .. }) {
         call.access.shards().write_each().for_each(|mut it| it.lower_fence(id, call.now.instant));
+        call.node.fence_queue.leave(id);
     }
     let Some(token) = token.filter(|_| !queries.iter().any(|it| it.meets_move(call.node))) else {
         call.out.bytes.extend_from_slice(YIELD);

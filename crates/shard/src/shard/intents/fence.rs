@@ -129,12 +129,10 @@ impl ShardState {
     }
 
     /// Returns whether it is too early for another fence, because the writes that the last one has
-    /// delayed are still owed time. An attempt that holds no lock passes its `rank`, and also waits
-    /// for an older fence.
+    /// delayed are still owed time.
     #[must_use]
-    pub fn is_fence_early(&self, rank: Option<(u64, AttemptId)>, now: Instant) -> bool {
-        let Fencing { current, paused_until, .. } = &self.log.intents.fencing;
-        now < *paused_until || current.zip(rank).is_some_and(|(fence, rank)| fence.rank < rank)
+    pub fn is_fence_early(&self, now: Instant) -> bool {
+        now < self.log.intents.fencing.paused_until
     }
 
     /// Removes the fence of attempt `id`, if the shard has it.
