@@ -182,7 +182,7 @@ fn restart_keeps_every_type_whole_or_in_parts() {
 fn pop_from_before_a_restart_is_in_doubt() {
     let (old, new) = (World::with_every_type(1, 1), World::resp());
     new.restart_from(&old.save(), &mut first_map());
-    let slot = Slot::of_key(b"t");
+    let slot = new.node.locate(NAMESPACE, b"t").slot;
     assert!(new.shards.read(new.shards.shard_of(slot)).lacks_receipts(slot));
 }
 
