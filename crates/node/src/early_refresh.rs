@@ -144,10 +144,11 @@ fn due_entry<'s>(shard: &'s ShardState, key: Key<'_>, now: Now) -> Option<EntryR
     })
 }
 
-/// Returns whether `entry` is due and has no refresh yet, so that its primary must see the read.
+/// Returns whether `entry` is due within a promise and has no refresh yet, so that its primary must
+/// see the read.
 pub(crate) fn is_wanted(entry: &EntryRef<'_>, shard: &ShardState, key: Key<'_>, now: Now) -> bool {
-    entry.deadlines().is_stale(shard.clock(key.at.slot, now))
-        && shard.fill_lease(key, now).is_none()
+    let end = UnixTime(shard.clock(key.at.slot, now).0 + CHECK_US / 1000);
+    entry.deadlines().is_stale(end) && shard.fill_lease(key, now).is_none()
 }
 
 /// Returns whether a client is recomputing the value of `key`.
