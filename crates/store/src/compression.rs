@@ -26,8 +26,10 @@ const HEADER_LEN: usize = 3;
 const RAW_LENS: RangeInclusive<usize> = 96..=u16::MAX as usize;
 /// A string stays raw unless it shrinks by its length divided by this.
 const SAVING_DIVISOR: usize = 8;
-/// A shard with this many dictionaries in use keeps writing with its last one.
+/// A shard with this many dictionaries in use converts the entries of the least used one.
 pub(crate) const DICTIONARIES_MAX: usize = 8;
+/// A dictionary is rarely used if it has at most the compressed entries divided by this.
+const RARE_DIVISOR: u64 = 64;
 /// Raw bytes after which a shard reports its ratio.
 const REPORTED_LEN: usize = 16 * 1024;
 
@@ -130,8 +132,11 @@ pub(crate) struct Compression {
     dictionaries: [Option<Arc<dyn Dictionary>>; DICTIONARIES_MAX],
     /// The index of the dictionary for new values.
     pub(crate) current: Option<u8>,
-    /// The dictionaries that were trained on flushed values.
-    pub(crate) is_flushed: [bool; DICTIONARIES_MAX],
+    /// The dictionaries whose entries are converted even if they grow: those that were trained on
+    /// flushed values, and the least used one of a full list.
+    pub(crate) must_go: [bool; DICTIONARIES_MAX],
+    /// One of those with so few entries that they may grow even in full memory.
+    pub(crate) rare: Option<usize>,
     pub(crate) upkeep: Upkeep,
     unreported_raw_len: usize,
     unreported_stored_len: usize,
@@ -145,7 +150,7 @@ pub(crate) enum Upkeep {
     /// Rewriting items from this position on, unless the segment has been reused since.
     Rewriting { seg: usize, creation_seq: u64, offset: usize },
     /// Visiting all entries to find the dictionaries that are still in use.
-    Counting { table_idx: usize, fragment: u32, is_used: [bool; DICTIONARIES_MAX] },
+    Counting { table_idx: usize, fragment: u32, user_counts: [u32; DICTIONARIES_MAX] },
     /// Some old dictionaries were in use at this time.
     Resting(UnixTime),
 }
@@ -153,7 +158,7 @@ pub(crate) enum Upkeep {
 impl Upkeep {
     pub(crate) const REWRITING: Self = Self::Rewriting { seg: 0, creation_seq: 0, offset: 0 };
     pub(crate) const COUNTING: Self =
-        Self::Counting { table_idx: 0, fragment: 0, is_used: [false; DICTIONARIES_MAX] };
+        Self::Counting { table_idx: 0, fragment: 0, user_counts: [0; DICTIONARIES_MAX] };
 }
 
 impl Compression {
@@ -171,7 +176,7 @@ impl Compression {
         let generation = Some(trainer.generation()).filter(|it| self.generation != Some(*it))?;
         let (idx, free) = (0..).zip(&mut self.dictionaries).find(|it| it.1.is_none())?;
         *free = Some(trainer.current());
-        self.is_flushed[usize::from(idx)] = false;
+        self.must_go[usize::from(idx)] = false;
         self.generation = Some(generation);
         (self.current, self.upkeep) = (Some(idx), Upkeep::REWRITING);
         Some(())
@@ -218,9 +223,30 @@ impl Compression {
             .filter(move |&it| self.dictionaries[it].is_some() && current != Some(it))
     }
 
-    pub(crate) fn drop_unused(&mut self, is_used: [bool; DICTIONARIES_MAX]) {
-        for idx in Vec::from_iter(self.retired().filter(|&it| !is_used[it])) {
+    /// Returns whether there is no place for another dictionary.
+    pub(crate) fn is_full(&self) -> bool {
+        self.dictionaries.iter().all(Option::is_some)
+    }
+
+    /// Drops the dictionaries without users, and returns the work that follows.
+    pub(crate) fn end_count(
+        &mut self,
+        user_counts: [u32; DICTIONARIES_MAX],
+        now: UnixTime,
+    ) -> Upkeep {
+        for idx in Vec::from_iter(self.retired().filter(|&it| user_counts[it] == 0)) {
             self.dictionaries[idx] = None;
         }
+        self.rare = None;
+        let Some(least_used) = self.retired().min_by_key(|&it| user_counts[it]) else {
+            return Upkeep::Done;
+        };
+        let total: u64 = user_counts.into_iter().map(u64::from).sum();
+        let is_rare = u64::from(user_counts[least_used]) * RARE_DIVISOR <= total;
+        self.rare = (is_rare && self.is_full()).then_some(least_used);
+        if self.is_full() && !core::mem::replace(&mut self.must_go[least_used], true) {
+            return Upkeep::REWRITING;
+        }
+        Upkeep::Resting(now)
     }
 }

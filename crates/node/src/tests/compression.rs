@@ -170,6 +170,60 @@ fn dictionary_follows_the_data_and_goes_with_a_flush() {
     assert_eq!((world.finish_upkeep(), world.dictionary_bytes()), (0, blank_len));
 }
 
+/// Compresses only the values that repeat this byte.
+#[derive(Debug)]
+struct Repeats(u8);
+
+impl Dictionary for Repeats {
+    fn compress(&self, raw: &[u8], _: &mut [u8]) -> Option<usize> {
+        raw.iter().all(|it| *it == self.0).then_some(0)
+    }
+
+    fn decompress(&self, _: &[u8], out: &mut [u8]) -> bool {
+        out.fill(self.0);
+        true
+    }
+}
+
+impl Trainer for Repeats {
+    fn generation(&self) -> u64 {
+        0
+    }
+
+    fn current(&self) -> Arc<dyn Dictionary> {
+        Arc::new(Self(self.0))
+    }
+
+    fn wants(&self, _: SampleSource) -> bool {
+        false
+    }
+
+    fn add_sample(&self, _: SampleSource, _: &[u8]) {}
+
+    fn add_ratio(&self, _: usize, _: usize) {}
+
+    fn reset(&self) {}
+}
+
+#[test]
+fn old_entries_do_not_keep_a_new_dictionary_out() {
+    let mut world = World::resp();
+    for letter in 'a'..='l' {
+        let trainer: Arc<dyn Trainer> = Arc::new(Repeats(letter as u8));
+        for mut shard in world.shards.write_each() {
+            shard.store_mut().set_trainers(vec![(NamespaceId(0), Arc::clone(&trainer))]);
+        }
+        world.run(&format!("SET {{t}}{letter} {}", letter.to_string().repeat(1000)));
+        world.finish_upkeep();
+        let usage = world.run(&format!("MEMORY USAGE {{t}}{letter}"));
+        assert!(usage[1..].parse::<u64>().unwrap() < 500, "{letter} takes {usage}");
+    }
+    for letter in 'a'..='l' {
+        let expected = format!("$1000 {}", letter.to_string().repeat(1000));
+        assert_eq!(world.run(&format!("GET {{t}}{letter}")), expected);
+    }
+}
+
 #[test]
 fn restore_of_many_generations_needs_no_background_work_to_fit() {
     let (count, style_count) = (20_000, 100);

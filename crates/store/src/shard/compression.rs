@@ -72,7 +72,7 @@ impl Shard {
         let store = self.stores.iter_mut().find(|it| it.ns == ns);
         if let Some(compression) = store.and_then(|it| it.compression.as_mut()) {
             compression.trainer.iter().for_each(|it| it.reset());
-            compression.is_flushed.fill(true);
+            compression.must_go.fill(true);
             compression.upkeep = Upkeep::REWRITING;
         }
     }

@@ -11,7 +11,7 @@ use core::mem;
 use ringhold_types::time::UnixTime;
 
 use crate::compression::{DICTIONARIES_MAX, KIND_COMPRESSED, SampleSource, Upkeep};
-use crate::entry::{EntryRef, KIND_BYTES, Put, Role, Value};
+use crate::entry::{EntryRef, Eviction, KIND_BYTES, Put, Role, Value};
 use crate::evict::EvacuationMode;
 use crate::hash::KeyHash;
 use crate::item::Item;
@@ -42,7 +42,7 @@ impl Shard {
         compression.follow_trainer();
         let upkeep = compression.upkeep;
         let must_expand = compression.trainer.is_none()
-            || compression.retired().any(|it| compression.is_flushed[it]);
+            || compression.retired().any(|it| compression.must_go[it]);
         if let Some(handled) = self.offer_samples(idx) {
             // The next dictionary would make the work useless.
             return Some(TickOutcome { handled, ..TickOutcome::default() });
@@ -191,10 +191,12 @@ impl Shard {
             None => (KIND_BYTES, raw.into_owned()),
         };
         let must_go = used.is_some_and(|it| {
-            compression.trainer.is_none() || compression.is_flushed[usize::from(it)]
+            compression.trainer.is_none() || compression.must_go[usize::from(it)]
         });
-        let is_better =
-            value.len() < entry.item.value_len() || must_go && !store.is_nearly_full(&self.normal);
+        // A cache is always nearly full, and gains more from a new dictionary than this costs.
+        let may_grow = !store.is_nearly_full(&self.normal)
+            || used.map(usize::from) == compression.rare && store.eviction == Eviction::All;
+        let is_better = value.len() < entry.item.value_len() || must_go && may_grow;
         is_better.then_some((kind, value))
     }
 }
@@ -207,27 +209,26 @@ impl NamespaceStore {
         work: &mut u64,
         work_max: u64,
     ) -> Option<Upkeep> {
-        let Upkeep::Counting { mut table_idx, mut fragment, mut is_used } = from else {
+        let Upkeep::Counting { mut table_idx, mut fragment, mut user_counts } = from else {
             return None;
         };
         let compression = self.compression.as_ref()?;
         while let Some(table) = self.tables.get(table_idx)
-            && compression.retired().any(|it| !is_used[it])
+            && (compression.is_full() || compression.retired().any(|it| user_counts[it] == 0))
         {
             for entry in table.iter(fragment) {
                 // The entries with one fragment have no order, so a step takes all of them.
                 if mem::replace(&mut fragment, entry.fragment()) != fragment && *work >= work_max {
-                    return Some(Upkeep::Counting { table_idx, fragment, is_used });
+                    return Some(Upkeep::Counting { table_idx, fragment, user_counts });
                 }
                 *work += 1;
                 if let Some(&[used, ..]) = self.entry(entry).compressed() {
-                    is_used[usize::from(used) % DICTIONARIES_MAX] = true;
+                    let count = &mut user_counts[usize::from(used) % DICTIONARIES_MAX];
+                    *count = count.saturating_add(1);
                 }
             }
             (table_idx, fragment) = (table_idx + 1, 0);
         }
-        let compression = self.compression.as_mut()?;
-        compression.drop_unused(is_used);
-        Some(compression.retired().next().map_or(Upkeep::Done, |_| Upkeep::Resting(now)))
+        Some(self.compression.as_mut()?.end_count(user_counts, now))
     }
 }
