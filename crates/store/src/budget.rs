@@ -245,7 +245,7 @@ pub struct Budget {
     /// Bytes charged to each shard. Excludes `writing` and `pinned`, which eviction cannot free.
     shard_bytes: Box<[AtomicU64]>,
     /// The part of each shard's bytes that neither eviction nor compaction can free.
-    shard_protected: Box<[AtomicU64]>,
+    shard_protected: PerShard,
     /// Bytes of the collections that eviction [spares](crate::spare), per shard and in total.
     shard_spared: Box<[AtomicU64]>,
     spared: AtomicU64,
@@ -289,7 +289,7 @@ impl Budget {
             is_reserve_waived: AtomicBool::new(false),
             directories: AtomicU64::new(0),
             shard_bytes: (0..geometry.shards).map(|_| AtomicU64::new(0)).collect(),
-            shard_protected: (0..geometry.shards).map(|_| AtomicU64::new(0)).collect(),
+            shard_protected: PerShard::new(geometry.shards, 0),
             shard_spared: (0..geometry.shards).map(|_| AtomicU64::new(0)).collect(),
             spared: AtomicU64::new(0),
             committed: AtomicU64::new(0),
@@ -428,13 +428,6 @@ impl Budget {
         }
     }
 
-    /// Returns the bytes of `shard` without spared collections, backup slots and skew.
-    fn shard_bytes_unspared(&self, shard: usize) -> u64 {
-        let spared = self.shard_spared.get(shard).map_or(0, |bytes| bytes.load(Relaxed));
-        self.shard_bytes(shard)
-            .saturating_sub(spared + self.backup_bytes.of(shard) + self.skew.of(shard))
-    }
-
     /// Returns the total usage, in bytes, up to which allocations of the given class succeed.
     pub(crate) fn ceiling(&self, budget_class: BudgetClass) -> u64 {
         self.base_ceiling(budget_class) + self.allowance() + self.loans.load(Relaxed)
@@ -466,18 +459,18 @@ impl Budget {
         }
     }
 
-    /// Returns the bytes of `shard` that eviction or compaction may be able to free.
+    /// Returns the bytes of `shard` that eviction or compaction may be able to free, without spared
+    /// collections, backup slots and skew.
     pub(crate) fn shard_bytes_freeable(&self, shard: usize) -> u64 {
-        let protected = self.shard_protected.get(shard).map_or(0, |bytes| bytes.load(Relaxed));
-        self.shard_bytes_unspared(shard).saturating_sub(protected)
+        let spared = self.shard_spared.get(shard).map_or(0, |bytes| bytes.load(Relaxed));
+        let kept = spared + self.shard_protected.of(shard) + self.backup_bytes.of(shard);
+        self.shard_bytes(shard).saturating_sub(kept + self.skew.of(shard))
     }
 
     /// Records the `protected` bytes of `shard`, and that its committed bytes changed from `before`
     /// to `now`.
     pub(crate) fn report_protected(&self, shard: usize, protected: u64, before: u64, now: u64) {
-        if let Some(bytes) = self.shard_protected.get(shard) {
-            bytes.store(protected, Relaxed);
-        }
+        self.shard_protected.set(shard, protected);
         if now != before {
             self.committed.fetch_add(now.wrapping_sub(before), Relaxed);
         }
@@ -509,15 +502,17 @@ impl Budget {
 
     /// Returns whether `shard` holds at least its fair share less `slack` bytes.
     ///
-    /// The shards share the memory that is not in flight, fragmented, spared or in backup slots.
+    /// The shards share the memory that is not in flight, fragmented, protected, spared or in
+    /// backup slots.
     pub(crate) fn has_fair_share(&self, shard: usize, slack: u64) -> bool {
         let taken = self.in_flight()
+            + self.shard_protected.total()
             + self.spared()
             + self.backup_bytes.total()
             + self.skew.total()
             + self.fragmented.load(Relaxed);
         let shared = self.ceiling(BudgetClass::Normal).saturating_sub(taken);
-        self.shard_bytes_unspared(shard).saturating_add(slack) >= self.share_of(shard, shared)
+        self.shard_bytes_freeable(shard).saturating_add(slack) >= self.share_of(shard, shared)
     }
 
     /// Returns the part of `bytes` that is due to the primary slots of `shard`.
