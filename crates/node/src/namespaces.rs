@@ -10,9 +10,10 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 use ringhold_cluster::map::config::NO_EVICTION;
 use ringhold_cluster::map::layout::CrossSlotRule;
 use ringhold_cluster::map::{AckMode, Map, NamespaceRecord};
+use ringhold_shard::ShardState;
 use ringhold_shard::access::with_eviction;
 use ringhold_shard::locks::Shards;
-use ringhold_store::entry::{Eviction, UpdateError};
+use ringhold_store::entry::{Eviction, Ranking, UpdateError};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::{DATABASES, NAMESPACES_MAX};
 use ringhold_types::slot::Slot;
@@ -61,8 +62,8 @@ pub struct Namespace {
 /// The policy of a namespace until `CONFIG SET` selects another.
 const EVICTION_NAME_DEFAULT: &str = "allkeys-lfu";
 
-/// The policy names of Redis. The prefix selects the keys that may be evicted. The engine's own
-/// policy chooses among them, whatever the suffix.
+/// The policy names of Redis. The prefix selects the keys that may be evicted. With `-lru`, recency
+/// chooses among them, and with any other suffix the engine's own policy.
 pub const EVICTION_POLICIES: [&str; 8] = [
     "volatile-lru",
     "volatile-lfu",
@@ -90,6 +91,19 @@ impl Namespace {
             true => Eviction::All,
             false => Eviction::Off,
         }
+    }
+
+    /// Applies the settings to a shard, and returns whether it is within the quota.
+    pub(crate) fn configure(
+        &self,
+        shard: &mut ShardState,
+        quota: Option<u64>,
+        now: Now,
+    ) -> Result<bool, UpdateError> {
+        let is_lru = self.eviction_name.ends_with("-lru");
+        let ranking = if is_lru { Ranking::Recency } else { Ranking::Adaptive };
+        shard.store_mut().set_ranking(self.id, ranking);
+        shard.configure(self.id, quota, self.eviction(), now)
     }
 }
 
@@ -375,12 +389,7 @@ pub fn configure(shards: &Shards, namespace: &Namespace, now: Now) -> Result<boo
     for idx in 0..shards.count() {
         let mut shard = shards.write(idx);
         is_within &= with_eviction(&shards, &mut shard, now, |shard| {
-            shard.configure(
-                namespace.id,
-                namespace.quota_in(idx, shards),
-                namespace.eviction(),
-                now,
-            )
+            namespace.configure(shard, namespace.quota_in(idx, shards), now)
         })?;
     }
     Ok(is_within)

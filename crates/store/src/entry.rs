@@ -298,6 +298,15 @@ impl fmt::Display for UpdateError {
 
 impl core::error::Error for UpdateError {}
 
+/// How eviction chooses among the entries that it may remove.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ranking {
+    /// By frequency, size and recency, in a mix that follows the workload.
+    Adaptive,
+    /// Approximately by the time of the last use.
+    Recency,
+}
+
 /// The entries of a namespace that may be evicted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Eviction {

@@ -11,6 +11,9 @@
 //!   cached, so it retains nothing of a loop that is larger than memory. A populated Main retains
 //!   its part of the loop, because nothing displaces it.
 //!
+//! A namespace that ranks by [recency](Ranking::Recency) has a large Small instead, and no
+//! credits or ghosts. An entry survives if it has been used since it was last written or copied.
+//!
 //! An evacuation that runs out of memory for copies stops. The remaining items stay in place.
 
 use core::mem;
@@ -21,7 +24,7 @@ use ringhold_types::time::UnixTime;
 
 use crate::budget::BudgetClass;
 use crate::compression::KIND_COMPRESSED;
-use crate::entry::{Change, Eviction, KIND_BYTES, Log, Role};
+use crate::entry::{Change, Eviction, KIND_BYTES, Log, Ranking, Role};
 use crate::hash::KeyHash;
 use crate::item::{self, Item};
 use crate::namespace::{NamespaceStore, SEG_CHARGE, SEGS_MAX, SPARE_BUFFERS, ShardContext};
@@ -55,12 +58,16 @@ const ADOPTED_MAX: usize = 4;
 /// A new entry receives the credit of a reused entry this many times its size, because it has had
 /// no hits yet.
 const NEW_SIZE_FACTOR: u64 = 4;
+/// Small's share with [`Ranking::Recency`]. An entry stays until that much is newer.
+const RECENCY_SMALL_PERCENT: u64 = 70;
 
 /// Determines which entries survive an evacuation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EvacuationMode {
     /// Applies the eviction policy, based on frequency and credit.
     Policy,
+    /// Keeps the entries that have been used since the last pass, however often.
+    Recency,
     /// Drops every entry that may be evicted.
     Force,
     /// Keeps every unexpired entry.
@@ -157,10 +164,23 @@ impl NamespaceStore {
         if !self.can_evict() {
             return false;
         }
-        self.small_share.update(self.entries);
-        self.fill_main(context);
+        let (mode, small_target) = match self.ranking {
+            Ranking::Adaptive => {
+                self.small_share.update(self.entries);
+                self.fill_main(context);
+                (mode, self.small_share.of(self.evictable_bytes(context).iter().sum()))
+            }
+            Ranking::Recency => {
+                let is_policy = mode == EvacuationMode::Policy;
+                if is_policy && let Some((_, id)) = self.idle_segment(context) {
+                    return self.evacuate(context, log, now, id, EvacuationMode::Recency);
+                }
+                let bytes: u64 = self.evictable_bytes(context).iter().sum();
+                let mode = if is_policy { EvacuationMode::Recency } else { mode };
+                (mode, bytes / 100 * RECENCY_SMALL_PERCENT)
+            }
+        };
         let [small, main] = self.evictable_bytes(context);
-        let small_target = self.small_share.of(small + main);
         // Forced eviction drops new entries rather than reused ones, as long as Small is within a
         // twentieth of the memory of its target.
         let slack = if mode == EvacuationMode::Force { (small + main) / 20 } else { 0 };
@@ -202,7 +222,7 @@ impl NamespaceStore {
     /// Returns the oldest sealed segment of `queue` that eviction applies to, and brings it to the
     /// front. The order of the segments that it passes does not matter, because they are not
     /// evicted.
-    fn front(&mut self, queue: Queue) -> Option<u32> {
+    pub(crate) fn front(&mut self, queue: Queue) -> Option<u32> {
         let ids = &mut self.queues[queue.idx()];
         if self.eviction == Eviction::Volatile {
             let has_ttl = |id: &u32| self.segs[*id as usize].class != 0;
@@ -333,7 +353,7 @@ impl NamespaceStore {
         }
     }
 
-    /// Empties and frees a sealed segment. Returns false if it ran out of memory for copies.
+    /// Empties and frees a segment. Returns false if it ran out of memory for copies.
     ///
     /// The large values of one segment can fill a whole shard. An eviction therefore pauses once it
     /// has freed a segment's worth of them, and the next one resumes there.
@@ -350,8 +370,11 @@ impl NamespaceStore {
         if context.journal.cleared_bytes.contains_key(&self.ns) {
             return false;
         }
+        let Segment { len, queue, class, state, creation_seq, .. } = self.segs[id as usize];
+        if state == SegmentState::Open {
+            self.seal(queue, class);
+        }
         self.dequeue(id);
-        let Segment { len, queue, creation_seq, .. } = self.segs[id as usize];
         let (len, (paused_seq, paused_at)) = (len as usize, self.evict_cursors[queue.idx()]);
         let mut offset = if paused_seq == creation_seq { paused_at } else { 0 };
         let large_bytes = self.usage.total().large_bytes;
@@ -501,10 +524,13 @@ impl NamespaceStore {
             }
             Verdict::Evict => {
                 context.work.evicted += 1;
+                context.evicted_bytes += self.size(self.item(location));
                 context.budget.note_eviction();
                 self.remove_entry(context, log, located, |key| Change::Evict { key });
                 self.shrink_table(context, table_idx, key_hash.fragment());
-                self.add_ghosts(context, queue, key_hash.hash);
+                if self.ranking == Ranking::Adaptive {
+                    self.add_ghosts(context, queue, key_hash.hash);
+                }
                 true
             }
         }
@@ -538,6 +564,13 @@ impl NamespaceStore {
         if mode == EvacuationMode::Force {
             return Verdict::Evict;
         }
+        let is_new_job = || queue != Queue::Main && self.is_like_job(item);
+        if mode == EvacuationMode::Recency {
+            return match freq > 0 || is_new_job() {
+                true => Verdict::Copy(Survivor { queue: Queue::Main, freq: 0, credit: 0 }),
+                false => Verdict::Evict,
+            };
+        }
         let size = self.size(item);
         let is_kept = is_worth_keeping(freq, self.size_mean, size);
         // Main passes quickly over a large slot, which frees nothing while it is in use.
@@ -554,7 +587,7 @@ impl NamespaceStore {
             Some(credit) => {
                 Verdict::Copy(Survivor { queue: Queue::Main, freq: freq_after, credit })
             }
-            None if queue != Queue::Main && self.is_like_job(item) => {
+            None if is_new_job() => {
                 Verdict::Copy(Survivor { queue: Queue::Main, freq: 0, credit: 0 })
             }
             None => Verdict::Evict,
@@ -583,6 +616,7 @@ impl NamespaceStore {
         }
         let id = self.open[queue.idx()][usize::from(class)] as usize;
         let offset = self.segs[id].len as usize;
+        self.segs[id].written_at = context.turnover_bytes;
         let mut target = mem::take(&mut self.bufs[id]);
         target[offset..offset + len]
             .copy_from_slice(&self.bufs[source.seg()][source.offset()..source.offset() + len]);

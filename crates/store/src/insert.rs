@@ -131,6 +131,7 @@ impl NamespaceStore {
         let len = draft.len();
         let id = self.open[kind.queue.idx()][usize::from(kind.class)] as usize;
         let offset = self.segs[id].len as usize;
+        self.segs[id].written_at = context.turnover_bytes;
         draft.encode(version, &mut self.bufs[id][offset..]);
         let location = self.allocate_item(kind.queue, kind.class, len);
         if let Payload::Handle { handle, .. } = draft.payload {

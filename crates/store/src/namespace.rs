@@ -19,7 +19,7 @@ use crate::adapt::SmallShare;
 use crate::budget::{Budget, BudgetClass, Geometry};
 use crate::collection::Garbage;
 use crate::compression::Compression;
-use crate::entry::{EntryRef, Eviction, Role};
+use crate::entry::{EntryRef, Eviction, Ranking, Role};
 use crate::ghost::Ghosts;
 use crate::handles::{Handles, LargeEntry, LargeValue};
 use crate::hash::{HashSeed, KeyHash};
@@ -78,6 +78,10 @@ pub(crate) struct ShardContext {
     pub(crate) roles: Box<[Role]>,
     /// Counter that gives segment creations and slot clears a total order.
     pub(crate) creation_seq: u64,
+    /// The bytes of all evicted entries.
+    pub(crate) evicted_bytes: u64,
+    /// The part of those that was evicted for the memory limit, and not for a quota.
+    pub(crate) turnover_bytes: u64,
     pub(crate) work: WorkCounters,
     /// The work counters at the start of the current call.
     pub(crate) work_at_call_start: WorkCounters,
@@ -318,6 +322,7 @@ pub(crate) struct NamespaceStore {
     pub(crate) skew: Skew,
     pub(crate) quota: Option<Quota>,
     pub(crate) eviction: Eviction,
+    pub(crate) ranking: Ranking,
     /// Position at which the paused eviction of each queue resumes: the segment's sequence number
     /// and an offset in it.
     pub(crate) evict_cursors: [(u64, usize); 3],
@@ -377,6 +382,7 @@ impl NamespaceStore {
             totals: RoleTotals::default(),
             quota: None,
             eviction: Eviction::All,
+            ranking: Ranking::Adaptive,
             evict_cursors: [(0, 0); 3],
             sweep_cursor: 0,
             sweep_left: 0,

@@ -93,6 +93,8 @@ pub(crate) struct Segment {
     pub(crate) live: u32,
     /// Sequence number that orders the shard's segments by creation.
     pub(crate) creation_seq: u64,
+    /// The shard's turnover in bytes when the last item was appended.
+    pub(crate) written_at: u64,
     pub(crate) state: SegmentState,
     pub(crate) queue: Queue,
     pub(crate) class: u8,
@@ -106,14 +108,17 @@ pub(crate) struct Segment {
     histogram: [u16; STEPS],
 }
 
-const _: () =
-    assert!(size_of::<Segment>() + size_of::<Box<[u8]>>() == 96, "segment metadata takes 96 bytes");
+const _: () = assert!(
+    size_of::<Segment>() + size_of::<Box<[u8]>>() == 104,
+    "segment metadata takes 104 bytes"
+);
 
 impl Segment {
     pub(crate) const FREE: Self = Self {
         len: 0,
         live: 0,
         creation_seq: 0,
+        written_at: 0,
         state: SegmentState::Free,
         queue: Queue::Small,
         class: 0,

@@ -23,6 +23,7 @@ mod stats;
 mod tests;
 pub(crate) mod totals;
 mod transaction;
+mod victim;
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -48,7 +49,7 @@ pub use stats::Stats;
 use crate::budget::{Budget, BudgetClass, Geometry};
 use crate::collection::Garbage;
 use crate::compression::Trainer;
-use crate::entry::{Eviction, Log, Lookup, Role, UpdateError};
+use crate::entry::{Eviction, Log, Lookup, Ranking, Role, UpdateError};
 use crate::evict::EvacuationMode;
 use crate::expiry::TickBudget;
 use crate::hash::FRAGMENT_BITS;
@@ -81,6 +82,8 @@ pub struct Shard {
     protected: Vec<(NamespaceId, Eviction)>,
     /// The namespaces that are compressed, likewise.
     trainers: Vec<(NamespaceId, Arc<dyn Trainer>)>,
+    /// The namespaces that evict by recency, likewise.
+    by_recency: Vec<NamespaceId>,
     /// This shard's part of the budget's committed bytes.
     committed: u64,
     /// Whether a namespace is protected or has a quota, so that each write must be reported.
@@ -154,6 +157,8 @@ impl Shard {
             may_overdraw: false,
             roles,
             creation_seq: 0,
+            evicted_bytes: 0,
+            turnover_bytes: 0,
             work: WorkCounters::default(),
             work_at_call_start: WorkCounters::default(),
             incoming_charge: 0,
@@ -172,6 +177,7 @@ impl Shard {
             stores: Vec::new(),
             protected: Vec::new(),
             trainers: Vec::new(),
+            by_recency: Vec::new(),
             committed: 0,
             is_reporting: false,
             quota_shortage: None,
@@ -307,7 +313,7 @@ impl Shard {
             self.normal.free_garbage(max_items.saturating_mul(GARBAGE_PER_ITEM)) / GARBAGE_PER_ITEM;
         for step in 0..count {
             let store = &mut self.stores[(self.first_store + step) % count];
-            store.end_spare_periods(&self.normal, now);
+            store.review_spared(&self.normal, now);
             let left = max_items.saturating_sub(walked + work.items(&self.normal));
             let is_needed = store.is_nearly_full(&self.normal);
             let cleared = store.reclaim_detached(&mut self.normal, left);
@@ -451,6 +457,13 @@ impl Shard {
         Ok(is_within)
     }
 
+    /// Sets how eviction chooses among the entries of a namespace.
+    pub fn set_ranking(&mut self, ns: NamespaceId, ranking: Ranking) {
+        self.by_recency.retain(|other| *other != ns);
+        self.by_recency.extend((ranking == Ranking::Recency).then_some(ns));
+        self.stores.iter_mut().filter(|it| it.ns == ns).for_each(|it| it.ranking = ranking);
+    }
+
     /// Evacuates one segment ahead of need, once the open segment is half full.
     ///
     /// The write that opens the next segment then finds a free buffer and does not hit its work
@@ -493,6 +506,7 @@ impl Shard {
     /// storage in this shard.
     pub fn drop_namespace(&mut self, ns: NamespaceId) -> bool {
         self.normal.captures.cancel(ns);
+        self.set_ranking(ns, Ranking::Adaptive);
         self.protected.retain(|(other, _)| *other != ns);
         let Some(at) = self.stores.iter().position(|store| store.ns == ns) else { return false };
         let store = self.stores.swap_remove(at);
@@ -554,7 +568,14 @@ impl Shard {
         let estimator = self.is_sizing.then(|| Box::new(Estimator::new()));
         let sample_threshold = estimator.as_ref().map_or(0, |estimator| estimator.threshold);
         let empty = NamespaceStore::new(ns, &self.normal.geometry);
-        self.stores.push(NamespaceStore { estimator, sample_threshold, eviction, ..empty });
+        let ranking = if self.by_recency.contains(&ns) { Ranking::Recency } else { empty.ranking };
+        self.stores.push(NamespaceStore {
+            estimator,
+            sample_threshold,
+            eviction,
+            ranking,
+            ..empty
+        });
         self.attach_trainer(self.stores.len() - 1);
         Some(self.stores.len() - 1)
     }
@@ -648,53 +669,6 @@ impl Shard {
                 (None, Some(shard)) => UpdateError::NeedRoom { shard },
                 (None, None) => self.full_error(),
             });
-        }
-    }
-
-    /// Evicts one segment from the namespace at index `only`, or else from the largest namespace
-    /// that can free one.
-    ///
-    /// Tries namespaces in descending order of size while the work limit allows. All namespaces of
-    /// a shard have the same fair share, so the largest exceeds it the most.
-    fn evict_from(
-        &mut self,
-        only: Option<usize>,
-        now: UnixTime,
-        log: &mut dyn Log,
-        mode: EvacuationMode,
-    ) -> bool {
-        self.report_skew();
-        if let Some(idx) = only {
-            let is_freed = self.stores[idx].evict_segment(&mut self.normal, log, now, mode);
-            self.stores[idx].recount_quota(&self.normal);
-            return is_freed;
-        }
-        if self.normal.free_garbage(self.normal.seg_bytes()) > 0 {
-            self.normal.work.evacuations += 1;
-            return true;
-        }
-        let mut tried = 0u64;
-        loop {
-            let candidates = self.stores.iter().enumerate();
-            // Namespaces with eviction disabled are included, because they can still be compacted.
-            let candidates = candidates.filter(|(idx, _)| tried >> idx & 1 == 0);
-            let kept = |it: &NamespaceStore| {
-                it.spared_bytes()
-                    + it.skew.primary_bytes
-                    + it.unprotected_backup_bytes(&self.normal)
-            };
-            let Some((idx, _)) =
-                candidates.max_by_key(|(_, it)| it.charged_bytes.saturating_sub(kept(it)))
-            else {
-                return false;
-            };
-            if self.stores[idx].evict_segment(&mut self.normal, log, now, mode) {
-                return true;
-            }
-            if self.normal.evacuations_left() == 0 {
-                return false;
-            }
-            tried |= 1 << idx;
         }
     }
 

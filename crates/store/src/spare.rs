@@ -5,13 +5,17 @@
 //! instead set aside for a period, during which the other entries share the remaining memory.
 //! The same applies to a string that has been patched.
 
+use alloc::vec::Vec;
+
 use ringhold_types::time::{Duration, UnixTime};
 
+use crate::entry::Role;
 use crate::handles::LargeValue;
+use crate::hash::KeyHash;
 use crate::namespace::{NamespaceStore, ShardContext};
 use crate::table::TableEntry;
 
-/// How long a collection is spared after eviction last found that it had been used.
+/// How long a collection is spared after it was last found to have been used.
 const PERIOD: Duration = Duration::from_secs(30);
 /// A spared collection has at least the limit, or a shard's part of the quota, divided by this.
 const SIZE_DIVISOR: u64 = 256;
@@ -28,7 +32,7 @@ pub(crate) fn spared_max(bytes: u64) -> u64 {
 pub(crate) struct Spared {
     handle: u32,
     until: UnixTime,
-    /// Its size when eviction last reached it.
+    /// Its size at the last tick.
     bytes: u64,
 }
 
@@ -87,10 +91,30 @@ impl NamespaceStore {
         Some(until)
     }
 
-    /// Stops sparing the collections whose period has ended.
-    pub(crate) fn end_spare_periods(&mut self, context: &ShardContext, now: UnixTime) {
-        while let Some(ended) = self.spared.iter().find(|it| it.until <= now) {
-            self.stop_sparing(context, ended.handle);
+    /// Counts the spared collections at their current size, or their growth would come out of this
+    /// shard alone. At the end of its period, a collection gets another if it has been used.
+    pub(crate) fn review_spared(&mut self, context: &ShardContext, now: UnixTime) {
+        let is_due = |it: &&Spared| {
+            it.until <= now
+                || self.handles.get(it.handle).is_none_or(|held| held.value.charge() != it.bytes)
+        };
+        for handle in Vec::from_iter(self.spared.iter().filter(is_due).map(|it| it.handle)) {
+            let found = self.handles.get(handle).and_then(|held| {
+                let at = KeyHash { slot: held.slot, hash: context.seed.hash(&held.key) };
+                let table_idx = context.table_idx(at.slot);
+                let (idx, entry) = self.find(table_idx, at, &held.key)?;
+                let is_evictable = context.role(at.slot) == Role::Primary
+                    && self.eviction.applies_to(self.item(entry.location()).hard());
+                (is_evictable && entry.location() == held.location)
+                    .then_some((table_idx, idx, entry))
+            });
+            match found {
+                Some((table_idx, idx, entry)) if self.spare(context, entry, now) => {
+                    let unused = TableEntry::new(entry.fragment(), 0, entry.location());
+                    self.tables[table_idx].set(idx, unused);
+                }
+                Some(_) | None => _ = self.stop_sparing(context, handle),
+            }
         }
     }
 }

@@ -12,6 +12,7 @@ mod policy;
 mod quotas;
 mod reference_model;
 mod replica_sync;
+mod shifts;
 mod sizing;
 
 use alloc::collections::BTreeMap;

@@ -13,8 +13,8 @@ use super::{EVACUATIONS_MAX, EvictionLimits, Probe, Shard, Shortage};
 use crate::budget::BudgetClass;
 use crate::collection::Collection;
 use crate::entry::{
-    Change, ChangeValue, Decision, EntryRef, KIND_BYTES, Log, Outcome, Put, Role, UpdateError,
-    Value,
+    Change, ChangeValue, Decision, EntryRef, KIND_BYTES, Log, Outcome, Put, Ranking, Role,
+    UpdateError, Value,
 };
 use crate::evict::LocatedEntry;
 use crate::handles::{Handles, LargeEntry, LargeValue};
@@ -386,6 +386,7 @@ impl Shard {
         let credit = crate::evict::credit(store.size_mean, size);
         let credit_new = crate::evict::credit_new(store.size_mean, size);
         match found {
+            _ if store.ranking == Ranking::Recency => (Queue::Small, 0, found.is_none()),
             Some(table_entry) if table_entry.freq() >= 2 => (Queue::Main, credit, false),
             Some(_) => (Queue::Small, credit_new, false),
             None if store.ghosts.contains(target.key_hash.hash) => (Queue::Main, credit, true),

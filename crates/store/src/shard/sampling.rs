@@ -103,7 +103,7 @@ impl Shard {
     /// Returns the bytes that a namespace could use in this shard, backups included.
     ///
     /// Free memory is attributed in proportion to usage. Eviction takes from the largest namespace,
-    /// so each can also count on an equal share of the shard.
+    /// so each that is in use can also count on an equal share of the shard.
     fn memory_of(&self, store: &NamespaceStore) -> u64 {
         let budget = &self.normal.budget;
         let ceiling = budget.ceiling(BudgetClass::Normal);

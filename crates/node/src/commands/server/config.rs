@@ -58,9 +58,7 @@ fn configure_shards(call: &mut Call<'_, '_>, namespace: &Namespace) -> Result<()
     for slot in (0..SLOTS).filter_map(Slot::new).take(call.access.shards().count()) {
         let quota = namespace.quota_in(slot.index(), call.access.shards());
         call.access.write(slot, |shard, locks| {
-            let configure = |shard: &mut ShardState| {
-                shard.configure(namespace.id, quota, namespace.eviction(), now)
-            };
+            let configure = |shard: &mut ShardState| namespace.configure(shard, quota, now);
             with_eviction(locks, shard, now, configure).map(|_is_within| ())
         })?;
     }
