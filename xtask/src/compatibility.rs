@@ -129,9 +129,9 @@ A cluster can return these errors:
   `maxmemory-clients` is 0, because no client is disconnected for the total memory
   use of all clients.
 - `maxmemory-policy` applies to all 16 databases, and is `allkeys-lfu` by default. `volatile-*`
-  evicts only keys with a TTL. The suffix of a name has no effect, because the engine has one
-  adaptive policy. Every other namespace has its own setting.
-- `OBJECT FREQ` returns 0 to 3. `OBJECT IDLETIME` fails, as it does in Redis under an LFU policy.
+  evicts only keys with a TTL. With `-lru`, eviction approximates LRU. Every
+  other suffix selects the engine's adaptive policy. Every other namespace has its own setting.
+- `OBJECT FREQ` returns 0 to 3. `OBJECT IDLETIME` fails under every policy, as it does in Redis under LFU.
   `OBJECT ENCODING` returns the encoding that Redis would use for the value if it were set in one
   write.
 ";
