@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 pub(crate) use broker::KeyChange;
 pub use broker::{Broker, Census, ChangedKey, Outputs, Redirect, Sleeper};
-pub use link::check_link_frame;
+pub use link::{Barrier, check_link_frame};
 use ringhold_cluster::codec::{encoded_enum, encoded_struct};
 use ringhold_types::id::{Generation, Member, NamespaceId, NodeId};
 use ringhold_types::limits::KEY_LEN_MAX;

@@ -34,6 +34,8 @@ pub(crate) struct Messaging {
     pub(crate) unpublished: Vec<Message>,
     pub(crate) unpublished_len: usize,
     pub(crate) awaited: Awaited,
+    /// Whether the reply confirms a subscription.
+    pub(crate) is_confirming: bool,
     /// Whether the reply waits for the messages of an earlier execution of the request.
     pub(crate) awaits_earlier: bool,
     pub(crate) feed: Feed,
@@ -131,7 +133,7 @@ impl ConnectionState {
     /// know them.
     pub(crate) fn confirm_subscriptions(&mut self, broker: &Broker) {
         let messaging = self.messaging();
-        messaging.awaited = broker.peers();
+        (messaging.awaited, messaging.is_confirming) = (broker.peers(), true);
         let subscriptions = TopicKind::PUBSUB.map(|kind| messaging.names(kind).len());
         let flags = MessagingFlags { subscriptions, tracking: messaging.tracking };
         self.record.set_messaging(flags);

@@ -9,6 +9,7 @@ use ringhold_request::error::{Failure, Fault};
 use ringhold_request::forward_frame::Outcome;
 use ringhold_shard::access::Access;
 use ringhold_shard::locks::Shards;
+use ringhold_shard::messaging::Barrier;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 use ringhold_wire::memcache::Format;
@@ -331,13 +332,17 @@ impl Finisher<'_, '_> {
         }
         messaging.unpublished_len = 0;
         let awaited = std::mem::take(&mut messaging.awaited);
+        let barrier = match std::mem::take(&mut messaging.is_confirming) {
+            true => Barrier::Confirmation,
+            false => Barrier::Delivery,
+        };
         let from = self.start.position;
         if !awaited.is_empty()
             && !replies.is_pending(from)
             && from.inserts == replies.output.inserts.len()
         {
             let number = replies.tickets.take(1);
-            broker.release_after(&awaited, replies.ticket(number));
+            broker.release_after(&awaited, barrier, replies.ticket(number));
             replies.hold_write(from, number);
         }
         state.messaging.take_if(|it| it.is_unused());

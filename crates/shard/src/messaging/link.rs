@@ -31,8 +31,10 @@ const CONGESTED_LEN: usize = 8 << 20;
 /// Queued bytes, apart from a snapshot, at which the queue is dropped.
 const QUEUE_LEN_MAX: usize = 64 << 20;
 /// Time without an acknowledgment after which the link is down, so that no new reply waits
-/// for it. It is also the longest wait of a reply.
+/// for it. It is also the longest wait of a publisher's reply.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
+/// The longest wait of a subscription's confirmation for a peer that responds late.
+const CONFIRMATION_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// How long the peer's subscriptions count as known after a chunk that it has acknowledged. The
 /// peer confirms a new subscription without this member only after [`TIMEOUT`].
 const INTEREST_LEASE: Duration = Duration::from_millis(500);
@@ -64,6 +66,23 @@ impl Chunk {
     fn len(&self) -> usize {
         self.records.len() + CHUNK_OVERHEAD_LEN
     }
+}
+
+/// What a reply that waits for a link says.
+#[derive(Clone, Copy, Debug)]
+pub enum Barrier {
+    /// That messages or invalidations have arrived.
+    Delivery,
+    /// That all members know of a subscription.
+    Confirmation,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    ticket: u64,
+    /// It is passed when the peer has the chunks below this number, or else at `until`.
+    end: u64,
+    until: Instant,
 }
 
 /// The new contents of a frame.
@@ -101,12 +120,14 @@ pub(super) struct Link {
     /// The creation time of the newest acknowledged chunk.
     acked_at: Option<Instant>,
     interest_known_until: Option<Instant>,
-    /// The barriers that wait for this link, each with the `first` and the time at which it is
-    /// passed.
-    barriers: VecDeque<(u64, u64, Instant)>,
+    /// The time that the acknowledgment of that chunk took.
+    round_trip: Duration,
+    /// The replies that wait for this link, by [`Barrier`].
+    deliveries: VecDeque<Waiting>,
+    confirmations: VecDeque<Waiting>,
     is_down: bool,
-    /// The chunks that a reply has not waited for, until the peer has them and all its earlier
-    /// records have arrived.
+    /// The chunks that a confirmation has not waited for, until the peer has them and all its
+    /// earlier records have arrived.
     bypassed_end: Option<u64>,
     /// Whether a frame must be sent even if there is no chunk to send.
     is_frame_due: bool,
@@ -120,8 +141,6 @@ pub(super) struct Link {
     pub(super) new_subscriptions: Range<u64>,
     /// Those below this number may have been confirmed without the peer.
     pub(super) confirmed_early_end: u64,
-    /// The first subscription after a late mark, until the peer acknowledges a chunk in time.
-    pub(super) late_start: Option<u64>,
 }
 
 impl Link {
@@ -201,7 +220,7 @@ impl Link {
         self.note_bypass(self.end());
     }
 
-    /// Notes that a reply may not have waited for the chunks below `end`.
+    /// Notes that a confirmation may not have waited for the chunks below `end`.
     fn note_bypass(&mut self, end: u64) {
         self.bypassed_end = self.bypassed_end.max(Some(end));
         self.confirmed_early_end = self.new_subscriptions.end;
@@ -210,33 +229,48 @@ impl Link {
     /// Notes that the peer's next messages are newer than the subscription with this `number`.
     pub(super) fn on_subscription_known(&mut self, number: u64) {
         self.new_subscriptions.start = number.saturating_add(1);
-        if number < self.confirmed_early_end {
-            self.late_start.get_or_insert(self.new_subscriptions.end);
-        }
     }
 
-    /// Makes `barrier` wait for the queued chunks. Returns false if there is nothing to wait for.
-    pub(super) fn add_barrier(&mut self, barrier: u64, now: Instant) -> bool {
-        if self.is_down {
-            self.note_bypass(self.end());
-        }
-        if self.is_down || self.awaited_end <= self.first {
+    /// Makes `ticket` wait for the queued chunks. Returns false if there is nothing to wait for.
+    pub(super) fn add_barrier(&mut self, barrier: Barrier, ticket: u64, now: Instant) -> bool {
+        let (timeout, is_skipped) = match barrier {
+            Barrier::Delivery => (TIMEOUT, self.is_down),
+            Barrier::Confirmation => {
+                // The peer's next message disconnects a subscriber that is confirmed without it. On
+                // a link that stays late, that would happen again after every reconnect.
+                let timeout = (2 * self.round_trip).clamp(TIMEOUT, CONFIRMATION_TIMEOUT_MAX);
+                let may_respond = timeout > TIMEOUT
+                    && self.chunks.front().is_some_and(|it| now.since(it.created_at) < timeout);
+                let is_skipped = self.is_down && !may_respond;
+                if is_skipped {
+                    self.note_bypass(self.end());
+                }
+                (timeout, is_skipped)
+            }
+        };
+        if is_skipped || self.awaited_end <= self.first {
             return false;
         }
-        self.barriers.push_back((barrier, self.end(), now.after(TIMEOUT)));
+        let waiting = Waiting { ticket, end: self.end(), until: now.after(timeout) };
+        match barrier {
+            Barrier::Delivery => self.deliveries.push_back(waiting),
+            Barrier::Confirmation => self.confirmations.push_back(waiting),
+        }
         (self.wants_ack, self.is_frame_due) = (true, true);
         true
     }
 
-    /// Removes and returns a barrier that no longer waits for this link.
+    /// Removes and returns a ticket that no longer waits for this link.
     pub(super) fn pop_barrier(&mut self, now: Instant) -> Option<u64> {
-        let is_passed =
-            |(_, end, until): &mut (u64, u64, Instant)| *end <= self.first || *until <= now;
-        let (barrier, end, _) = self.barriers.pop_front_if(is_passed)?;
+        let is_passed = |it: &mut Waiting| it.end <= self.first || it.until <= now;
+        if let Some(delivery) = self.deliveries.pop_front_if(is_passed) {
+            return Some(delivery.ticket);
+        }
+        let Waiting { ticket, end, .. } = self.confirmations.pop_front_if(is_passed)?;
         if end > self.first {
             self.note_bypass(end);
         }
-        Some(barrier)
+        Some(ticket)
     }
 
     /// Returns the time of the oldest unacknowledged chunk, unless the link is down.
@@ -246,7 +280,7 @@ impl Link {
 
     /// Passes all barriers, because the peer is gone.
     pub(super) fn close(&mut self) {
-        self.barriers.iter_mut().for_each(|(_, end, _)| *end = 0);
+        self.deliveries.iter_mut().chain(&mut self.confirmations).for_each(|it| it.end = 0);
         self.mark_down();
     }
 
@@ -261,10 +295,6 @@ impl Link {
     /// Probes the peer if chunks are unacknowledged. Returns whether the link has just gone down.
     pub(super) fn tick(&mut self, now: Instant) -> bool {
         self.has_resent = false;
-        if self.late_start.is_some() && self.chunks.is_empty() {
-            // Its acknowledgment shows whether the link is still late.
-            self.push(&Record::Ping, now);
-        }
         if !self.chunks.is_empty() {
             (self.wants_ack, self.is_frame_due) = (true, true);
         }
@@ -295,7 +325,9 @@ impl Link {
             ack: self.expected,
             wants_ack: std::mem::take(&mut self.wants_ack)
                 || self.may_send_chunk()
-                    && (self.queued_len > CHUNK_LEN || !self.barriers.is_empty()),
+                    && (self.queued_len > CHUNK_LEN
+                        || !self.deliveries.is_empty()
+                        || !self.confirmations.is_empty()),
             wants_resend: std::mem::take(&mut self.wants_resend),
         };
         let mut records = &[][..];
@@ -362,7 +394,7 @@ impl Link {
                 self.sent_len -= chunk.len();
             }
             self.acked_at = Some(chunk.created_at);
-            self.late_start.take_if(|_| now.since(chunk.created_at) < TIMEOUT);
+            self.round_trip = now.since(chunk.created_at);
             self.is_down &= self.is_overdue(now);
         }
     }

@@ -26,7 +26,7 @@ use super::{Key, OrderingMode, ShardLog, ShardState};
 use crate::messaging::events::{DEL, EXPIRE, Event, PERSIST, SET};
 use crate::messaging::push_order::Source;
 use crate::messaging::waiters::Line;
-use crate::messaging::{Awaited, Broker, ChangedKey, KeyChange, KeyId, Message, Party};
+use crate::messaging::{Awaited, Barrier, Broker, ChangedKey, KeyChange, KeyId, Message, Party};
 
 /// The high bits of the tickets with which messages wait for a commit. No connection has them.
 const TICKET_BASE: u64 = !(u32::MAX as u64);
@@ -137,7 +137,9 @@ impl HeldMessages {
                 broker.publish(message, &mut awaited, now);
             }
         }
-        reply.into_iter().for_each(|ticket| broker.release_after(&awaited, ticket));
+        reply
+            .into_iter()
+            .for_each(|ticket| broker.release_after(&awaited, Barrier::Delivery, ticket));
     }
 }
 

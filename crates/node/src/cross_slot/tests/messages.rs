@@ -2,7 +2,7 @@
 
 use ringhold_shard::client_registry::ClientEntry;
 use ringhold_shard::messaging::{
-    Awaited, Broker, Message, MessageKind, Reach, Subscriber, Topic, TopicKind,
+    Awaited, Barrier, Broker, Message, MessageKind, Reach, Subscriber, Topic, TopicKind,
 };
 
 use crate::cross_slot::tests::*;
@@ -145,7 +145,7 @@ fn new_subscriber_gets_no_earlier_message_that_was_still_on_its_way() {
         let topic = Topic { kind: TopicKind::Channel, name: b"c"[..].into() };
         let subscriber = Subscriber::new(Arc::clone(&new), Reach::Cluster);
         scene.broker.subscribe(topic, subscriber, now().instant);
-        scene.broker.release_after(&[FIRST_MEMBER], ticket(0, 0, 9));
+        scene.broker.release_after(&[FIRST_MEMBER], Barrier::Confirmation, ticket(0, 0, 9));
         if is_confirmed_early {
             scene.broker.tick(0, later(Duration::from_secs(5)).instant);
         }
@@ -158,7 +158,7 @@ fn new_subscriber_gets_no_earlier_message_that_was_still_on_its_way() {
 }
 
 #[test]
-fn link_that_stays_late_does_not_disconnect_every_new_subscriber() {
+fn subscription_waits_for_a_link_that_stays_late() {
     let mut scene = Scene::new(1);
     let Fixture { map, backup: (_, member), .. } = &mut scene.fixture;
     map.apply(MapIdx(map.idx.0 + 1), 1, &[Command::EnableVersion5]);
@@ -167,17 +167,23 @@ fn link_that_stays_late_does_not_disconnect_every_new_subscriber() {
     let received = [1, 2, 3].map(|round| {
         let delay = Duration::from_secs(10 * round);
         let start = later(Duration::from_secs(2) + delay);
+        let publish = || {
+            let (channel, payload) = (b"c"[..].into(), b"m"[..].into());
+            let message = Message { kind: MessageKind::Event, channel, payload };
+            scene.fixture.world.node.broker.publish(message, &mut Awaited::new(), start);
+        };
+        // The client may have had this one on its last connection.
+        publish();
         let new = Arc::new(ClientEntry::new(1 + round, "a:3".into(), "b:2".into(), now().unix()));
         let topic = Topic { kind: TopicKind::Channel, name: b"c"[..].into() };
         let subscriber = Subscriber::new(Arc::clone(&new), Reach::Cluster);
         scene.broker.subscribe(topic, subscriber, start.instant);
-        scene.broker.release_after(&[FIRST_MEMBER], ticket(0, 0, 9));
+        scene.broker.release_after(&[FIRST_MEMBER], Barrier::Confirmation, ticket(0, 0, 9));
         scene.broker.tick(0, start.instant.after(Duration::from_secs(2)));
-        let (channel, payload) = (b"c"[..].into(), b"m"[..].into());
-        let message = Message { kind: MessageKind::Event, channel, payload };
-        scene.fixture.world.node.broker.publish(message, &mut Awaited::new(), start);
         // The mark is the reply to the first exchange.
         (0..2).for_each(|_| scene.exchange(delay + Duration::from_secs(3)));
+        publish();
+        scene.exchange(delay + Duration::from_secs(3));
         (!new.is_killed()).then(|| new.inbox.backlog().0)
     });
     assert_eq!(received, [None, Some(1), Some(1)]);

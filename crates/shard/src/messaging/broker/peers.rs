@@ -26,7 +26,7 @@ use super::{Broker, State};
 use crate::client_registry::Clients;
 use crate::messaging::events::EventClasses;
 use crate::messaging::inbox::{Disconnect, Push};
-use crate::messaging::link::{self, Link};
+use crate::messaging::link::{self, Barrier, Link};
 use crate::messaging::record::Record;
 use crate::messaging::{Awaited, Party, Reach, SWITCH_CHANNEL, TopicKind};
 
@@ -105,7 +105,6 @@ impl Broker {
             let arrival = Arrival {
                 new_subscriptions: link.new_subscriptions.clone(),
                 confirmed_early_end: link.confirmed_early_end,
-                late_start: link.late_start,
             };
             state.apply(from, record, &arrival, clients, now);
         }
@@ -152,10 +151,10 @@ impl Broker {
     }
 
     /// Releases `ticket` once each of `members` has received all records so far or has timed out.
-    pub fn release_after(&self, members: &[Member], ticket: Ticket) {
+    pub fn release_after(&self, members: &[Member], barrier: Barrier, ticket: Ticket) {
         let state = &mut *self.lock();
         let is_waiting = |it: &&Member| {
-            state.links.get_mut(it).is_some_and(|it| it.add_barrier(ticket.0, state.now))
+            state.links.get_mut(it).is_some_and(|it| it.add_barrier(barrier, ticket.0, state.now))
         };
         match members.iter().filter(is_waiting).count() {
             0 => state.released.push(ticket),

@@ -25,25 +25,10 @@ pub(super) struct Arrival {
     pub(super) new_subscriptions: Range<u64>,
     /// Those below this number may have been confirmed without the sender, and would miss it.
     pub(super) confirmed_early_end: u64,
-    /// Those of them from this number on get it all the same. The link stays late, so a disconnect
-    /// would repeat for each of their successors.
-    pub(super) late_start: Option<u64>,
 }
 
 impl Arrival {
-    pub(super) const LOCAL: Self =
-        Self { new_subscriptions: 0..0, confirmed_early_end: 0, late_start: None };
-
-    /// Returns the confirmed subscriptions that do not get the message, and may be owed it.
-    fn missed(&self) -> Range<u64> {
-        let end = self.confirmed_early_end;
-        self.new_subscriptions.start..self.late_start.map_or(end, |it| it.min(end))
-    }
-
-    fn is_for(&self, number: u64) -> bool {
-        !self.new_subscriptions.contains(&number)
-            || (self.missed().end..self.confirmed_early_end).contains(&number)
-    }
+    pub(super) const LOCAL: Self = Self { new_subscriptions: 0..0, confirmed_early_end: 0 };
 }
 
 impl Broker {
@@ -227,13 +212,13 @@ impl State {
                 None => !is_alias,
                 bound => bound == namespace && !is_repeated,
             });
-            let missing = arrival.missed();
+            let missing = arrival.new_subscriptions.start..arrival.confirmed_early_end;
             if !missing.is_empty() {
                 for subscriber in to.clone().filter(|it| missing.contains(&it.number)) {
                     self.delivery.disconnect(&subscriber.record, Disconnect::MessagesLost);
                 }
             }
-            let to = to.filter(|it| arrival.is_for(it.number));
+            let to = to.filter(|it| !arrival.new_subscriptions.contains(&it.number));
             if to.clone().any(|it| !it.record.is_killed()) {
                 let push = Push::Message { encoded: encode(&topic, message), topic, namespace };
                 self.delivery.push(push, to.map(|it| &it.record));
