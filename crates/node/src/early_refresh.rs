@@ -4,11 +4,13 @@
 //! and saved with it. From then on the entry is *due*. A later read takes the key's fill lease and
 //! reports a miss, and the others get the value. The next write ends the lease.
 //!
-//! Applications ask whether an entry exists, and then read it unchecked. So no read misses soon
-//! after another by the same connection, or after an `EXISTS` by any.
+//! Applications ask whether an entry exists, and then read it unchecked. So a miss goes only to a
+//! read that does not [rely on an earlier one](recent_reads).
 //!
 //! Locks are created with `NX`, in a transaction or in a script. Those writes set no soft deadline,
 //! and an overwrite only renews one, so a lock is never due, however it is extended.
+
+mod recent_reads;
 
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
@@ -20,17 +22,13 @@ use ringhold_store::entry::{EntryRef, KIND_BYTES, Lookup};
 use ringhold_types::prng::Prng;
 use ringhold_types::time::{Now, UnixTime};
 
+use self::recent_reads::{PROMISE, RecentReads};
+
 /// An entry is due for the last tenth of its TTL, within these bounds and for at most half of it.
 const DUE_MIN_MS: u64 = 1000;
 const DUE_MAX_MS: u64 = 60_000;
-/// The reads of a due entry that still get its value. Fewer would cause no stampede.
+/// The reads of an entry that is about to be due that still get its value. Fewer would cause no stampede.
 const READ_COUNT_MIN: u64 = 3;
-/// A read this soon after another of its connection may rely on that one, in microseconds.
-const REPEAT_US: u64 = 50_000;
-/// The same for a read after an `EXISTS`, which a pool may have sent on another connection.
-const CHECK_US: u64 = 1_000_000;
-/// Number of [`Tables::promises`].
-const PROMISE_COUNT: usize = 16_384;
 /// An entry can use any counter of one set.
 const SET_COUNT: usize = 2048;
 const WAY_COUNT: usize = 8;
@@ -66,27 +64,25 @@ pub struct DueReads(OnceLock<Tables>);
 struct Tables {
     /// In a full set, a new entry takes a random counter.
     counters: Box<[[AtomicU64; WAY_COUNT]]>,
-    /// Until when a key must not miss, for one reader or for all. A collision withholds a miss.
-    promises: Box<[AtomicU64]>,
+    recent: RecentReads,
 }
 
 impl DueReads {
-    /// Notes a read of `key` by the connection `reader`. Returns whether it may start a refresh.
+    /// Counts a read of `key` by the connection `reader`. Returns whether it may start a refresh.
     pub(crate) fn count(&self, shard: &ShardState, key: Key<'_>, reader: u64, now: Now) -> bool {
-        let Some(entry) =
-            due_entry(shard, key, now).filter(|_| shard.fill_lease(key, now).is_none())
-        else {
+        let Lookup::Hit(entry) = shard.peek(key, now) else { return false };
+        if !is_wanted(&entry, shard, key, now) {
             return false;
-        };
-        let (tables, now_us) = (self.tables(), now.instant.0 / 1000);
+        }
+        let tables = self.tables();
         let count = tables.count(key, &entry, now);
-        let [own, all] = [Some(reader), None].map(|it| tables.promise(key, it));
         if count == 0 {
             // The reads before this one are unknown.
-            all.fetch_max(now_us + REPEAT_US, Relaxed);
+            tables.recent.note(key.at.hash, None, now.instant);
         }
-        let until_us = own.fetch_max(now_us + REPEAT_US, Relaxed).max(all.load(Relaxed));
-        count == READ_COUNT_MIN && until_us <= now_us
+        count == READ_COUNT_MIN
+            && due_entry(shard, key, now).is_some()
+            && tables.recent.is_independent(key.at.hash, reader, now.instant)
     }
 
     /// Notes that `reader` has learned that `key` exists. `None` stands for any connection.
@@ -97,30 +93,20 @@ impl DueReads {
         reader: Option<u64>,
         now: Now,
     ) {
-        let promise_us = reader.map_or(CHECK_US, |_| REPEAT_US);
-        // The entry may become due between the check and the read.
-        let end = UnixTime(shard.clock(key.at.slot, now).0 + promise_us / 1000);
-        if matches!(shard.peek(key, now), Lookup::Hit(it) if it.deadlines().is_stale(end)) {
-            let until_us = now.instant.0 / 1000 + promise_us;
-            self.tables().promise(key, reader).fetch_max(until_us, Relaxed);
+        if matches!(shard.peek(key, now), Lookup::Hit(it) if is_wanted(&it, shard, key, now)) {
+            self.tables().recent.note(key.at.hash, reader, now.instant);
         }
     }
 
     fn tables(&self) -> &Tables {
         self.0.get_or_init(|| Tables {
             counters: (0..SET_COUNT).map(|_| Default::default()).collect(),
-            promises: (0..PROMISE_COUNT).map(|_| AtomicU64::new(0)).collect(),
+            recent: RecentReads::default(),
         })
     }
 }
 
 impl Tables {
-    fn promise(&self, key: Key<'_>, reader: Option<u64>) -> &AtomicU64 {
-        let [low, high, ..] =
-            Prng::new(key.at.hash ^ reader.map_or(0, |it| !it)).next_u64().to_le_bytes();
-        &self.promises[usize::from(u16::from_le_bytes([low, high])) % PROMISE_COUNT]
-    }
-
     /// Counts a read, and returns the number of earlier ones, up to [`READ_COUNT_MIN`].
     fn count(&self, key: Key<'_>, entry: &EntryRef<'_>, now: Now) -> u64 {
         let set = &self.counters[key.at.fragment() as usize % SET_COUNT];
@@ -147,7 +133,7 @@ fn due_entry<'s>(shard: &'s ShardState, key: Key<'_>, now: Now) -> Option<EntryR
 /// Returns whether `entry` is due within a promise and has no refresh yet, so that its primary must
 /// see the read.
 pub(crate) fn is_wanted(entry: &EntryRef<'_>, shard: &ShardState, key: Key<'_>, now: Now) -> bool {
-    let end = UnixTime(shard.clock(key.at.slot, now).0 + CHECK_US / 1000);
+    let end = shard.clock(key.at.slot, now).after(PROMISE);
     entry.deadlines().is_stale(end) && shard.fill_lease(key, now).is_none()
 }
 

@@ -20,11 +20,15 @@ fn world() -> World {
 }
 
 impl World {
+    fn pause(&mut self, millis: u64) {
+        self.now.instant = self.now.instant.after(Duration::from_millis(millis));
+    }
+
     /// Lets time pass, and returns how many of 20 runs of `commands` miss.
     fn misses_after(&mut self, secs: u64, commands: &str) -> usize {
         self.now.unix_micros += secs * 1_000_000;
         let mut run = || {
-            self.now.instant = self.now.instant.after(Duration::from_millis(60));
+            self.pause(60);
             commands.split("; ").filter(|it| self.run(it).contains("$-1")).count()
         };
         (0..20).map(|_| run()).sum()
@@ -82,12 +86,39 @@ fn miss_goes_to_a_read_that_can_act_on_it() {
         world.run("SET page:1 v EX 100");
         world.now.unix_micros += 95_000_000;
         let is_miss = |_: &u8| {
-            world.now.instant = world.now.instant.after(Duration::from_millis(60));
+            world.pause(1000);
             let is_miss = world.run(check).contains("$-1");
-            assert_eq!(world.run("GET page:1"), "$1 v", "after {check}");
+            if !is_miss {
+                assert_eq!(world.run("GET page:1"), "$1 v", "after {check}");
+            }
             is_miss
         };
         assert_eq!((0..20).filter(is_miss).count(), miss_count, "{check}");
+    }
+}
+
+#[test]
+fn read_after_a_slow_check_gets_the_value() {
+    // The pauses before the check and before its read, which repeat.
+    for (pauses_ms, miss_count) in [
+        (&[2000, 900][..], 1),
+        (&[61, 60], 1),
+        (&[300, 200], 1),
+        (&[0, 100], 0),
+        (&[60, 0, 60, 0, 60, 500], 0),
+    ] {
+        let mut world = world();
+        world.run("SET page:1 v EX 100");
+        world.now.unix_micros += 95_000_000;
+        let is_miss = |pauses_ms: &&[u64]| {
+            world.pause(pauses_ms[0]);
+            let is_miss = world.run("GET page:1").contains("$-1");
+            world.pause(pauses_ms[1]);
+            assert_eq!(world.run("GET page:1"), "$1 v", "{pauses_ms:?}");
+            is_miss
+        };
+        let rounds = pauses_ms.chunks(2).cycle().take(30);
+        assert_eq!(rounds.filter(is_miss).count(), miss_count, "{pauses_ms:?}");
     }
 }
 
@@ -99,7 +130,7 @@ fn check_just_before_the_entry_is_due_keeps_its_promise() {
     assert_eq!(world.run("EXISTS page:1"), ":1");
     world.now.unix_micros += 200_000;
     for _ in 0..10 {
-        world.now.instant = world.now.instant.after(Duration::from_millis(60));
+        world.pause(60);
         assert_eq!(world.run("GET page:1"), "$1 v");
     }
     assert_eq!(world.misses_after(0, "GET page:1"), 1);
