@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ringhold_types::id::{MapIdx, Member};
 
-use crate::balancer::report::LoadReport;
+use crate::balancer::report::{LoadReport, ProtectedSlot};
 use crate::codec::{Decode, Encode, Malformed, Reader, encoded_enum};
 use crate::failover::Suspicions;
 use crate::failover::detector::HeartbeatMessage;
@@ -87,6 +87,8 @@ pub enum Control {
     },
     /// Reports the sender's faulty links to the metadata leader.
     Links { report: LinkReport },
+    /// A load report with its [`LoadReport::protected`]. It needs feature version 5.
+    ProtectedLoad { report: Box<LoadReport>, slots: Vec<ProtectedSlot> },
 }
 
 encoded_enum!(Control, "message" {
@@ -105,6 +107,7 @@ encoded_enum!(Control, "message" {
     13 => Starting { rank, is_candidate },
     14 => Load { report },
     15 => Links { report },
+    16 => ProtectedLoad { report, slots },
 });
 
 impl Encode for Arc<Map> {

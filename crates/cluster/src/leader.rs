@@ -14,6 +14,7 @@ mod priority;
 mod rebuild;
 mod restore;
 mod returns;
+mod room;
 mod snapshot_wait;
 pub mod target;
 
@@ -43,8 +44,14 @@ use migration::MigrationPlan;
 use pacing::JoinBatch;
 use rebuild::RebuildDelay;
 use returns::Returns;
+use room::Room;
 use snapshot_wait::SnapshotWait;
 
+/// Percentage of its memory limit that transfers may fill on a member. Eviction starts at 96%, and
+/// the rest is for clients and for the error of the estimate.
+pub const FILL_PERCENT_MAX: u64 = 90;
+/// Interval at which a missing load report is requested again.
+const REPORT_REQUEST_INTERVAL: Duration = Duration::from_millis(200);
 /// Time after which a granted metadata lease has expired on every node's clock (section 13).
 const LEASE_EXPIRED_AFTER: Duration = Duration::from_millis(10_800);
 /// Time without a heartbeat after which placement assigns no slots to a member.
@@ -97,6 +104,7 @@ pub struct Leader {
     migrations: MigrationPlan,
     rebuild: RebuildDelay,
     returns: Returns,
+    room: Room,
     slow: SlowMembers,
     snapshot_wait: SnapshotWait,
     balancer: Balancer,
@@ -126,6 +134,7 @@ impl Leader {
             migrations: MigrationPlan::default(),
             rebuild: RebuildDelay::new(rebuild_delay),
             returns: Returns::new(rebuild_delay),
+            room: Room::default(),
             slow: SlowMembers::new(own),
             snapshot_wait: SnapshotWait::new(rebuild_delay),
             balancer: Balancer::new(now),
@@ -215,6 +224,13 @@ impl Leader {
         &self.deaths.undeclared
     }
 
+    /// Returns the members that are too full of entries that may not be evicted to get all the
+    /// replicas that placement gives them.
+    #[must_use]
+    pub fn full_members(&self) -> &[Member] {
+        &self.room.full
+    }
+
     /// Records which links of `member` are late or stalled.
     pub fn on_link_report(&mut self, now: Instant, member: Member, report: LinkReport) {
         self.slow.record(now, member, report);
@@ -223,6 +239,7 @@ impl Leader {
     /// Records a member's load report.
     pub fn on_load_report(&mut self, now: Instant, member: Member, report: LoadReport) {
         self.rebuild.record_report(member, &report);
+        self.room.record_report(member, &report);
         self.balancer.record_report(now, member, report);
     }
 
@@ -337,6 +354,7 @@ impl Leader {
         }
         if !is_batching && self.migrations.update_targets(map, eligible) {
             self.rebuild.restart();
+            self.room.on_new_plan(now);
         }
         // A new leader counts every member as present, including the one whose loss it replaces.
         let is_unheard = |it: &Member| *it != self.own && self.arbiter.heard_at(*it).is_none();
@@ -347,6 +365,12 @@ impl Leader {
         let awaited =
             self.returns.awaited_slots(now, map, self.migrations.eligible(), &self.proven_exits);
         self.migrations.poll(map, deferred, awaited);
+        if let Some(withheld) = self.room.poll(now, map, &self.migrations, &mut out.report_requests)
+        {
+            self.migrations.withhold(map, withheld);
+        }
+        out.report_requests.sort_unstable();
+        out.report_requests.dedup();
         out.commands.extend(returns::releases(map, &self.migrations));
         self.migrations.emit(now, self.term, out);
         self.snapshot_wait.postpone_resets(now, map, &mut out.commands);

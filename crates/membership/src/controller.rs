@@ -600,8 +600,9 @@ impl Controller {
             (Control::Raft { message }, Sender::Voter(id)) => {
                 self.on_raft(now, id, *message, out);
             }
-            (Control::Load { report }, Sender::Member(member)) => {
-                self.on_load(now, member, *report);
+            (Control::Load { report }, Sender::Member(by)) => self.on_load(now, by, *report),
+            (Control::ProtectedLoad { report, slots }, Sender::Member(by)) => {
+                self.on_load(now, by, LoadReport { protected: Some(slots), ..*report });
             }
             (Control::Links { report }, Sender::Member(by)) => self.on_link_report(now, by, report),
             (Control::NameTaken, _) => {
@@ -618,6 +619,7 @@ impl Controller {
                 | Control::MetaBeatReply { .. }
                 | Control::MigrationOrder { .. }
                 | Control::Load { .. }
+                | Control::ProtectedLoad { .. }
                 | Control::Links { .. }
                 | Control::Raft { .. },
                 _,

@@ -76,6 +76,7 @@ pub fn effects(bytes: &[u8]) -> bool {
             Effect::Collection(effect) => writer.collection(&effect),
             Effect::Patch(effect) => writer.patch(&effect),
             Effect::ClientEntry { id, record } => writer.client_record(id, record),
+            Effect::Exchange { namespace, keys } => writer.exchange(namespace, keys),
             Effect::Staging(bytes) => writer.staging(bytes),
             Effect::Transition(bytes) => writer.transition(bytes),
             Effect::Record(record) => writer.record(record),

@@ -10,6 +10,7 @@ mod trainer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub use estimate::Estimate;
@@ -34,6 +35,8 @@ pub struct DictionaryCounts {
     pub adopted: AtomicU64,
     /// The memory of those that are in use.
     pub bytes: AtomicU64,
+    /// The namespaces that share the budget for them.
+    namespace_count: AtomicU64,
     /// The attempts to read a damaged value.
     pub damaged: AtomicU64,
 }
@@ -55,8 +58,13 @@ impl Trainers {
             return;
         }
         all.retain(|id, _| namespaces.contains(id));
+        self.counts.namespace_count.store(namespaces.len() as u64, Relaxed);
         for &id in namespaces {
-            all.entry(id).or_insert_with(|| Arc::new(ZstdTrainer::new(budget, &self.counts)));
+            if !all.contains_key(&id) {
+                let trainer =
+                    ZstdTrainer::new(budget, &self.counts, all.values().next().map(|it| &**it));
+                all.insert(id, Arc::new(trainer));
+            }
         }
         let list =
             Vec::from_iter(all.iter().map(|(id, it)| (*id, Arc::clone(it) as Arc<dyn Trainer>)));

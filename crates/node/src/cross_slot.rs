@@ -9,6 +9,7 @@
 
 mod composite;
 pub(crate) mod coordinator;
+pub(crate) mod copies;
 pub(crate) mod key_locks;
 pub(crate) mod message;
 mod pops;

@@ -234,6 +234,7 @@ impl RequestBatch {
         pass.end();
         drop(pass);
         self.settle(sessions, &env);
+        node.budget.process().release();
     }
 
     /// Advances a command that [must complete](Session::must_complete), outside a batch. Executes

@@ -27,7 +27,7 @@ use self::recent_reads::{PROMISE, RecentReads};
 /// An entry is due for the last tenth of its TTL, within these bounds and for at most half of it.
 const DUE_MIN_MS: u64 = 1000;
 const DUE_MAX_MS: u64 = 60_000;
-/// The reads of an entry that is about to be due that still get its value. Fewer would cause no stampede.
+/// The reads that an entry needs before a refresh. Fewer would cause no stampede.
 const READ_COUNT_MIN: u64 = 3;
 /// An entry can use any counter of one set.
 const SET_COUNT: usize = 2048;

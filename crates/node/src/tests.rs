@@ -22,6 +22,7 @@ mod rollback;
 #[cfg(feature = "scripts")]
 mod scripts;
 mod snapshots;
+mod spare_memory;
 mod streams;
 mod telemetry;
 mod value_types;

@@ -52,6 +52,9 @@ impl Timeouts {
 /// How long a request waits for reply memory or for space in a replication log.
 pub(crate) const DEFERRAL_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How long a long command waits for memory outside the entries before it is refused.
+pub(crate) const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// How long the other nodes have to reply. Health checks rely on `INFO`, so it must not wait for a
 /// failover.
 pub(crate) const BROADCAST_TIMEOUT: Duration = Duration::from_millis(750);

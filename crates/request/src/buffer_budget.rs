@@ -10,9 +10,12 @@
 //! Replies that cannot wait may exceed the limit by 128 MiB. These are the replies of a
 //! transaction, which cannot be executed twice, and of writes that another member has already
 //! executed.
+//!
+//! The limit is a cap. The budget is also full while the [process](ProcessMemory) has no memory.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
+use ringhold_types::memory::{ProcessMemory, Unlimited};
 use ringhold_types::time::{Duration, Instant};
 
 use crate::limits::{MESSAGE_LEN_CEILING, REPLY_LEN_MAX};
@@ -30,6 +33,7 @@ pub struct BufferBudget {
     bytes: AtomicUsize,
     len_max: usize,
     reply_len_max: usize,
+    process: &'static dyn ProcessMemory,
     /// Whether a waiting connection currently has priority.
     is_priority_taken: AtomicBool,
     /// Wrapping progress counter, incremented when a buffer changes size or a client reads part of
@@ -58,6 +62,7 @@ impl BufferBudget {
             bytes: AtomicUsize::new(0),
             len_max,
             reply_len_max: REPLY_LEN_MAX,
+            process: &Unlimited,
             is_priority_taken: AtomicBool::new(false),
             progress_count: AtomicU64::new(0),
         }
@@ -68,6 +73,12 @@ impl BufferBudget {
     pub fn for_memory(self, memory_bytes: u64) -> Self {
         let half = usize::try_from(memory_bytes / 2).unwrap_or(usize::MAX);
         Self { reply_len_max: half.clamp(REPLY_LEN_MAX, MESSAGE_LEN_CEILING), ..self }
+    }
+
+    /// Makes the buffers depend on the memory of `process`.
+    #[must_use]
+    pub fn within(self, process: &'static dyn ProcessMemory) -> Self {
+        Self { process, ..self }
     }
 
     /// Returns the maximum bytes of a reply that is built in memory.
@@ -85,6 +96,7 @@ impl BufferBudget {
         }
         if after > before {
             self.bytes.fetch_add(after - before, Ordering::Relaxed);
+            self.process.note_growth(after - before);
         } else {
             self.bytes.fetch_sub(before - after, Ordering::Relaxed);
         }
@@ -112,7 +124,8 @@ impl BufferBudget {
     #[inline]
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.bytes() >= self.len_max
+        let bytes = self.bytes();
+        bytes >= self.len_max || bytes > 0 && self.process.available() == 0
     }
 
     /// Returns whether no more requests of other members may wait on this node. They get half of
@@ -128,14 +141,19 @@ impl BufferBudget {
     #[must_use]
     pub fn has_capacity(&self, len: usize, before: usize) -> bool {
         let others = self.bytes().saturating_add(before);
-        len <= FREE_LEN_MAX || others == 0 || others.saturating_add(len) <= self.len_max
+        len <= FREE_LEN_MAX
+            || others == 0
+            || others.saturating_add(len) <= self.len_max && len <= self.process.available()
     }
 
     /// Returns whether the reserve for replies that cannot wait is also used up. It holds
     /// one reply of the maximum length, and other replies in addition.
     #[must_use]
     pub fn is_exhausted(&self) -> bool {
-        self.bytes() >= self.len_max.saturating_add(self.reply_len_max + REPLY_LEN_MAX)
+        let excess_len = self.bytes().checked_sub(self.len_max);
+        excess_len.is_some_and(|it| {
+            it >= self.reply_len_max + REPLY_LEN_MAX || self.process.available() == 0
+        })
     }
 
     /// Gives the caller priority unless another connection has it. On success, the caller must

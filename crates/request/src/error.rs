@@ -58,6 +58,12 @@ impl Failure {
     pub const INTERNAL: Self =
         Self::text("ERR this command is internal: only cluster nodes may send it");
 
+    /// The process has no memory for what the request has yet to allocate.
+    pub const NO_SPARE_MEMORY: Self = Self::limit_text(
+        "OOM the node has too little memory outside --memory for this request: retry or split it, \
+         or raise the container's limit",
+    );
+
     /// The command would exceed the buffer budget. It waits instead, so no client sees this error.
     pub const OVER_BUDGET: Self = Self::deferred("TRYAGAIN the reply exceeds the buffer budget");
 

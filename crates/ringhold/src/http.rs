@@ -63,8 +63,10 @@ use crate::worker::mailbox::Mailbox;
 
 /// Maximum number of connections queued for the control plane. Further connections are closed.
 const WAITING_MAX: usize = 1024;
-/// Memory budget for buffered request bodies across all connections, in bytes.
+/// Memory budget for buffered request bodies across all connections, in bytes. It is an eighth of
+/// the process's spare memory, within these bounds.
 const BODIES_LEN_MAX: usize = 64 * 1024 * 1024;
+const BODIES_LEN_MIN: usize = 8 * 1024 * 1024;
 /// Time allowed for a request head, from its first byte. Also the HTTP/2 ping interval.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// A connection accepted beyond the connection limit is closed after this time, so that idle
@@ -94,9 +96,12 @@ impl ControlPlane {
         // It runs the scripts of `/v1/commands`.
         let thread = thread.stack_size(ringhold_script::STACK_LEN);
         let mailbox = Arc::new(Mailbox::of_control());
+        let bodies_len =
+            usize::try_from(shared.node.budget.process().spare() / 8).unwrap_or(usize::MAX);
+        let bodies_len = bodies_len.clamp(BODIES_LEN_MIN, BODIES_LEN_MAX);
         let local = Arc::new(LocalDispatcher::new(shared));
         let (thread_mailbox, state) =
-            (Arc::clone(&mailbox), Arc::new(State::new(Arc::clone(&local), BODIES_LEN_MAX)));
+            (Arc::clone(&mailbox), Arc::new(State::new(Arc::clone(&local), bodies_len)));
         let cluster =
             LocalTransport { state: Arc::clone(&state), runtime: runtime.handle().clone() };
         let writers = [scheduled_backups::start(&cluster)?, saved_flushes::start(&cluster)?];

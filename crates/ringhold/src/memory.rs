@@ -24,6 +24,7 @@
 //!
 //! See J. Bonwick, "The Slab Allocator", USENIX Summer 1994.
 
+mod account;
 mod pieces;
 mod prefault;
 #[cfg(test)]
@@ -36,8 +37,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 
 #[cfg(feature = "node")]
+pub(crate) use account::ACCOUNT;
 pub(crate) use pieces::fragmented_bytes;
 use prefault::PrefaultedChunks;
+use ringhold_types::memory::ProcessMemory as _;
 #[cfg(feature = "node")]
 pub(crate) use trim::trim_if_needed;
 
@@ -167,7 +170,8 @@ pub(crate) fn expect(bytes: u64) {
     static TUNED: Once = Once::new();
     EXPECTED.store(usize::try_from(bytes).unwrap_or(usize::MAX), Ordering::Relaxed);
     // Without a block in use, the program may have another allocator, which is left alone.
-    if bytes <= SMALL_ENGINE_MAX && !TUNED.is_completed() && blocks().used > 0 {
+    if bytes.min(ACCOUNT.spare()) <= SMALL_ENGINE_MAX && !TUNED.is_completed() && blocks().used > 0
+    {
         TUNED.call_once(system::release_large_buffers);
     }
     if bytes >= PREFAULTED_ENGINE_MIN {

@@ -53,6 +53,9 @@ thread_local! {
     static ENGINE_IDX: Cell<usize> = const { Cell::new(0) };
 }
 
+/// The heap that a script gets even if the process is short of memory, in bytes.
+pub const HEAP_LEN_ASSURED: usize = 12 << 20;
+
 /// The functions that the I/O layer provides to scripts. The defaults are deterministic.
 #[derive(Clone, Copy, Debug)]
 pub struct Hooks {
@@ -61,11 +64,13 @@ pub struct Hooks {
     pub cpu_time: Option<fn() -> Duration>,
     /// Logs a message of `redis.log`. Levels range from 0 (debug) to 3 (warning).
     pub log: fn(level: i64, message: &str),
+    /// Returns whether the process has memory for a heap of `len` bytes. It must be cheap.
+    pub reserve: fn(len: usize) -> bool,
 }
 
 impl Default for Hooks {
     fn default() -> Self {
-        Self { cpu_time: None, log: |_, _| {} }
+        Self { cpu_time: None, log: |_, _| {}, reserve: |_| true }
     }
 }
 

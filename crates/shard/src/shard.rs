@@ -755,7 +755,7 @@ impl ShardState {
         self.log.receipts.tick(&self.store, &self.log.mode, now);
         self.trim_records();
         self.log.intents.tick(now.instant);
-        self.log.staging.tick(&self.store, now.instant);
+        self.log.staging.tick(&self.store, &self.log.intents, now.instant);
         self.tick_publications(now);
         self.log.client_records.tick(&self.store, &self.log.mode, now);
         self.log.marks.take_if(|marks| marks.is_idle(now.instant));

@@ -13,6 +13,7 @@ use core::sync::atomic::Ordering::Relaxed;
 use core::sync::atomic::{AtomicBool, AtomicUsize};
 
 use ringhold_types::limits::{VALUE_LEN_CEILING, VALUE_LEN_DEFAULT};
+use ringhold_types::memory::{ProcessMemory, Unlimited};
 use ringhold_types::size::ByteSize;
 use ringhold_types::slot::{SLOTS, Slot};
 
@@ -225,6 +226,7 @@ pub(crate) enum BudgetClass {
 #[derive(Debug)]
 pub struct Budget {
     limit: AtomicU64,
+    process: &'static dyn ProcessMemory,
     allowance: Allowance,
     /// Bytes by which open transactions have raised the limit, to evict only when they commit.
     loans: AtomicU64,
@@ -236,6 +238,8 @@ pub struct Budget {
     pinned: AtomicU64,
     /// Bytes charged for the allocator's fragmentation. Included in `used`.
     fragmented: AtomicU64,
+    /// Bytes of the dictionaries. Included in `used` and in `committed`.
+    dictionaries: AtomicU64,
     /// Number of backup slots on this node. The backup reserve applies only while this is nonzero.
     backups: AtomicU64,
     /// Whether those slots are about to be dropped, so that the reserve does not apply.
@@ -274,17 +278,25 @@ impl Budget {
     /// Creates an empty budget for an engine with the given geometry.
     #[must_use]
     pub fn new(geometry: &Geometry) -> Arc<Self> {
+        Self::within(geometry, &Unlimited)
+    }
+
+    /// Like [`Self::new`], in a process whose memory is limited.
+    #[must_use]
+    pub fn within(geometry: &Geometry, process: &'static dyn ProcessMemory) -> Arc<Self> {
         let shards = u64::try_from(geometry.shards).unwrap_or(u64::MAX);
         let seg_len = u64::try_from(geometry.seg_len).unwrap_or(u64::MAX);
         let min = shards * SHARD_SEGMENTS_FLOOR * seg_len;
         Arc::new(Self {
             limit: AtomicU64::new(geometry.limit),
+            process,
             allowance: Allowance::default(),
             loans: AtomicU64::new(0),
             used: AtomicU64::new(0),
             writing: AtomicU64::new(0),
             pinned: AtomicU64::new(0),
             fragmented: AtomicU64::new(0),
+            dictionaries: AtomicU64::new(0),
             backups: AtomicU64::new(0),
             is_reserve_waived: AtomicBool::new(false),
             directories: AtomicU64::new(0),
@@ -333,6 +345,14 @@ impl Budget {
         self.used.fetch_add(bytes, Relaxed);
     }
 
+    /// Replaces a charge of `before` bytes for dictionaries with one of `now`, even past the limit.
+    /// No eviction frees them, so they count as committed.
+    pub fn change_dictionaries(&self, before: u64, now: u64) {
+        for bytes in [&self.used, &self.committed, &self.dictionaries] {
+            bytes.fetch_add(now.wrapping_sub(before), Relaxed);
+        }
+    }
+
     /// Releases bytes that were charged with [`Budget::charge`].
     ///
     /// # Panics
@@ -341,6 +361,13 @@ impl Budget {
     pub fn release(&self, bytes: u64) {
         let before = self.used.fetch_sub(bytes, Relaxed);
         assert!(before >= bytes, "released bytes do not exceed charged bytes");
+    }
+
+    /// Returns the account for all memory beyond the limit.
+    #[inline]
+    #[must_use]
+    pub fn process(&self) -> &'static dyn ProcessMemory {
+        self.process
     }
 
     /// Returns the memory limit, in bytes.
@@ -476,6 +503,12 @@ impl Budget {
         }
     }
 
+    /// Returns the bytes that the entries that may not be evicted need, with the dictionaries.
+    #[must_use]
+    pub fn committed(&self) -> u64 {
+        self.committed.load(Relaxed)
+    }
+
     /// Returns whether entries that may not be evicted take three quarters of the limit.
     #[must_use]
     pub fn is_mostly_protected(&self) -> bool {
@@ -510,6 +543,7 @@ impl Budget {
             + self.spared()
             + self.backup_bytes.total()
             + self.skew.total()
+            + self.dictionaries.load(Relaxed)
             + self.fragmented.load(Relaxed);
         let shared = self.ceiling(BudgetClass::Normal).saturating_sub(taken);
         self.shard_bytes_freeable(shard).saturating_add(slack) >= self.share_of(shard, shared)

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! dictionary u8 · raw length u16 · frame
+//! dictionary u8 · 0 u16 · raw length u32 · frame      from 64 KiB on
 //! ```
 //!
 //! This form never leaves its shard: the log, captures and [`EntryRef::value`] have the raw bytes.
@@ -16,20 +17,22 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::ops::RangeInclusive;
 
-use ringhold_types::time::UnixTime;
+use ringhold_types::time::{Duration, UnixTime};
 
 /// The kind of an item that holds a compressed string.
 pub(crate) const KIND_COMPRESSED: u8 = 15;
-const HEADER_LEN: usize = 3;
 /// The lengths of the strings that are compressed. A shorter one would save a few bytes, and a
 /// longer one would hold its shard's lock for too long.
-const RAW_LENS: RangeInclusive<usize> = 96..=u16::MAX as usize;
+pub(crate) const RAW_LENS: RangeInclusive<usize> = 96..=1 << 20;
 /// A string stays raw unless it shrinks by its length divided by this.
 const SAVING_DIVISOR: usize = 8;
 /// A shard with this many dictionaries in use converts the entries of the least used one.
 pub(crate) const DICTIONARIES_MAX: usize = 8;
 /// A dictionary is rarely used if it has at most the compressed entries divided by this.
 const RARE_DIVISOR: u64 = 64;
+/// Time between two searches for the users of old dictionaries, and the same if one has to go.
+const REST_TIME: Duration = Duration::from_secs(600);
+const REST_TIME_FULL: Duration = Duration::from_secs(60);
 /// Raw bytes after which a shard reports its ratio.
 const REPORTED_LEN: usize = 16 * 1024;
 
@@ -62,6 +65,8 @@ pub trait Trainer: fmt::Debug + Send + Sync {
     fn add_sample(&self, source: SampleSource, value: &[u8]);
     /// Takes the lengths of recent values before and after compression.
     fn add_ratio(&self, raw_len: usize, stored_len: usize);
+    /// Returns whether the node's dictionaries take so much memory that old ones should go.
+    fn is_over_budget(&self) -> bool;
     /// Discards all that it has learned from the values so far.
     fn reset(&self);
 }
@@ -94,11 +99,14 @@ impl core::error::Error for Damaged {}
 #[must_use]
 pub fn is_candidate(value: &[u8]) -> bool {
     RAW_LENS.contains(&value.len()) && {
-        let mut seen = [0_u64; 4];
+        let (mut seen, mut uniform_count) = ([0_u64; 4], 0);
         for byte in value.iter().step_by(value.len() / 64).take(64) {
             seen[usize::from(byte / 64)] |= 1 << (byte % 64);
+            uniform_count += u32::from(matches!(*byte, 0 | u8::MAX));
         }
-        seen.iter().map(|it| it.count_ones()).sum::<u32>() <= 50
+        // Each read of one bit would decompress all of it.
+        let is_long_bitmap = value.len() > u16::MAX.into() && uniform_count >= 16;
+        seen.iter().map(|it| it.count_ones()).sum::<u32>() <= 50 && !is_long_bitmap
     }
 }
 
@@ -109,18 +117,34 @@ pub fn stored_len(raw: &[u8], dictionary: &dyn Dictionary) -> usize {
 }
 
 fn encode(raw: &[u8], idx: u8, dictionary: &dyn Dictionary) -> Option<Vec<u8>> {
-    let [low, high] = u16::try_from(raw.len()).ok()?.to_le_bytes();
-    let mut stored = alloc::vec![0; raw.len() - raw.len() / SAVING_DIVISOR];
-    let (header, frame) = stored.split_first_chunk_mut::<HEADER_LEN>()?;
-    *header = [idx, low, high];
-    let len = dictionary.compress(raw, frame)?;
-    stored.truncate(HEADER_LEN + len);
+    let len_max = raw.len() - raw.len() / SAVING_DIVISOR;
+    let mut stored = Vec::with_capacity(len_max);
+    let short_len = u16::try_from(raw.len()).unwrap_or(0);
+    stored.push(idx);
+    stored.extend(short_len.to_le_bytes());
+    if short_len == 0 {
+        stored.extend(u32::try_from(raw.len()).ok()?.to_le_bytes());
+    }
+    let header_len = stored.len();
+    stored.resize(len_max, 0);
+    let len = dictionary.compress(raw, stored.get_mut(header_len..)?)?;
+    stored.truncate(header_len + len);
     Some(stored)
 }
 
-/// Returns the raw length of a compressed value.
+/// Splits a compressed value, or its start, into its dictionary, its raw length and its frame.
+fn parse(stored: &[u8]) -> Option<(u8, usize, &[u8])> {
+    let (&[idx, low, high], rest) = stored.split_first_chunk()?;
+    let (raw_len, frame) = match u16::from_le_bytes([low, high]) {
+        0 => rest.split_first_chunk().map(|(len, it)| (u32::from_le_bytes(*len) as usize, it))?,
+        len => (len.into(), rest),
+    };
+    RAW_LENS.contains(&raw_len).then_some((idx, raw_len, frame))
+}
+
+/// Returns the raw length of the compressed value that starts with `stored`.
 pub(crate) fn raw_len(stored: &[u8]) -> usize {
-    stored.first_chunk().map_or(0, |&[_, low, high]| u16::from_le_bytes([low, high]).into())
+    parse(stored).map_or(0, |it| it.1)
 }
 
 /// The dictionaries of one namespace in one shard.
@@ -137,6 +161,8 @@ pub(crate) struct Compression {
     pub(crate) must_go: [bool; DICTIONARIES_MAX],
     /// One of those with so few entries that they may grow even in full memory.
     pub(crate) rare: Option<usize>,
+    /// The dictionary that the last rewrite was to free, and its number of users before that.
+    left: Option<(usize, u32)>,
     pub(crate) upkeep: Upkeep,
     unreported_raw_len: usize,
     unreported_stored_len: usize,
@@ -151,7 +177,7 @@ pub(crate) enum Upkeep {
     Rewriting { seg: usize, creation_seq: u64, offset: usize },
     /// Visiting all entries to find the dictionaries that are still in use.
     Counting { table_idx: usize, fragment: u32, user_counts: [u32; DICTIONARIES_MAX] },
-    /// Some old dictionaries were in use at this time.
+    /// Some old dictionaries are in use. The search is repeated at this time.
     Resting(UnixTime),
 }
 
@@ -205,10 +231,10 @@ impl Compression {
         encode(raw, idx, self.dictionaries[usize::from(idx)].as_deref()?)
     }
 
-    /// Allocates at most 64 KiB, whatever `stored` contains.
+    /// Allocates no more than a candidate has, whatever `stored` contains.
     pub(crate) fn decompress(&self, stored: &[u8]) -> Option<Vec<u8>> {
-        let (&[idx, ..], frame) = stored.split_first_chunk::<HEADER_LEN>()?;
-        let mut raw = alloc::vec![0; raw_len(stored)];
+        let (idx, raw_len, frame) = parse(stored)?;
+        let mut raw = alloc::vec![0; raw_len];
         self.dictionaries
             .get(usize::from(idx))?
             .as_ref()?
@@ -223,9 +249,10 @@ impl Compression {
             .filter(move |&it| self.dictionaries[it].is_some() && current != Some(it))
     }
 
-    /// Returns whether there is no place for another dictionary.
+    /// Returns whether there is no place, no memory or no use for another dictionary.
     pub(crate) fn is_full(&self) -> bool {
         self.dictionaries.iter().all(Option::is_some)
+            || self.trainer.as_ref().is_none_or(|it| it.is_over_budget())
     }
 
     /// Drops the dictionaries without users, and returns the work that follows.
@@ -244,9 +271,15 @@ impl Compression {
         let total: u64 = user_counts.into_iter().map(u64::from).sum();
         let is_rare = u64::from(user_counts[least_used]) * RARE_DIVISOR <= total;
         self.rare = (is_rare && self.is_full()).then_some(least_used);
-        if self.is_full() && !core::mem::replace(&mut self.must_go[least_used], true) {
+        // Items can escape a rewrite, so it is repeated while it makes progress.
+        let left = (least_used, user_counts[least_used]);
+        let is_full = self.is_full();
+        let before = core::mem::replace(&mut self.left, is_full.then_some(left));
+        if is_full && before.is_none_or(|it| it.0 != least_used || it.1 > left.1) {
+            self.must_go[least_used] = true;
             return Upkeep::REWRITING;
         }
-        Upkeep::Resting(now)
+        let is_urgent = is_full && self.trainer.is_some();
+        Upkeep::Resting(now.after(if is_urgent { REST_TIME_FULL } else { REST_TIME }))
     }
 }

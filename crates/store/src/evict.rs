@@ -167,20 +167,20 @@ impl NamespaceStore {
         let (mode, small_target) = match self.ranking {
             Ranking::Adaptive => {
                 self.small_share.update(self.entries);
-                self.fill_main(context);
-                (mode, self.small_share.of(self.evictable_bytes(context).iter().sum()))
+                self.fill_main();
+                (mode, self.small_share.of(self.evictable_bytes().iter().sum()))
             }
             Ranking::Recency => {
                 let is_policy = mode == EvacuationMode::Policy;
                 if is_policy && let Some((_, id)) = self.idle_segment(context) {
                     return self.evacuate(context, log, now, id, EvacuationMode::Recency);
                 }
-                let bytes: u64 = self.evictable_bytes(context).iter().sum();
+                let bytes: u64 = self.evictable_bytes().iter().sum();
                 let mode = if is_policy { EvacuationMode::Recency } else { mode };
                 (mode, bytes / 100 * RECENCY_SMALL_PERCENT)
             }
         };
-        let [small, main] = self.evictable_bytes(context);
+        let [small, main] = self.evictable_bytes();
         // Forced eviction drops new entries rather than reused ones, as long as Small is within a
         // twentieth of the memory of its target.
         let slack = if mode == EvacuationMode::Force { (small + main) / 20 } else { 0 };
@@ -207,7 +207,7 @@ impl NamespaceStore {
 
     /// Returns the bytes of Small and Main that eviction applies to, counting whole segments and
     /// large values. A large slot that only sits in Main is left out.
-    fn evictable_bytes(&self, context: &ShardContext) -> [u64; 2] {
+    fn evictable_bytes(&self) -> [u64; 2] {
         let mut spared = self.spared_bytes_by_queue();
         spared[Queue::Main.idx()] += self.skew.settled_bytes;
         [Queue::Small, Queue::Main].map(|queue| {
@@ -215,7 +215,7 @@ impl NamespaceStore {
                 Eviction::Volatile => self.usage.queue_with_ttl(queue),
                 Eviction::All | Eviction::Off => self.usage.queue(queue),
             };
-            usage.bytes(context.seg_bytes()).saturating_sub(spared[queue.idx()])
+            usage.bytes().saturating_sub(spared[queue.idx()])
         })
     }
 
@@ -238,9 +238,9 @@ impl NamespaceStore {
 
     /// Moves the oldest segments of Small to Main while Main is below its minimum share, or while
     /// they are due and start with a job. No item is copied.
-    fn fill_main(&mut self, context: &ShardContext) {
+    fn fill_main(&mut self) {
         for _ in 0..ADOPTED_MAX {
-            let [small, main] = self.evictable_bytes(context);
+            let [small, main] = self.evictable_bytes();
             let Some(excess) = small.checked_sub(self.small_share.of(small + main)) else { return };
             let Some(id) = self.oldest(Queue::Small) else { return };
             // A run of jobs would use up the evacuations of a call, and the last would drop some.
@@ -282,8 +282,11 @@ impl NamespaceStore {
             }
         }
         self.segs[id as usize].queue = Queue::Main;
+        let buf_bytes = self.bufs[id as usize].len() as u64;
         self.usage.of(from).segs -= 1;
+        self.usage.of(from).buf_bytes -= buf_bytes;
         self.usage.of(to).segs += 1;
+        self.usage.of(to).buf_bytes += buf_bytes;
         self.enqueue(id);
     }
 
@@ -298,7 +301,7 @@ impl NamespaceStore {
         log: &dyn Log,
         now: UnixTime,
     ) -> Option<u32> {
-        let is_fragmented = self.is_dead_above(context, DEAD_DIVISOR);
+        let is_fragmented = self.is_dead_above(DEAD_DIVISOR);
         if self.usage.with_ttl().segs == 0 && !is_fragmented {
             return None;
         }
@@ -415,6 +418,7 @@ impl NamespaceStore {
             }
         }
         let buf = mem::take(&mut self.bufs[id as usize]);
+        context.uncount_if_short(buf.len());
         self.free_segment(context, id, buf);
         true
     }
@@ -667,45 +671,6 @@ impl NamespaceStore {
             ghosts.insert(context, hash, count);
             self.charged_bytes = self.charged_bytes + ghosts.charge() - before;
         }
-    }
-
-    /// Ensures that the open segment of the given queue and TTL class has `len` free bytes, opening
-    /// a new one if necessary. Leaves `keep` buffers in the pool. Returns false if memory is
-    /// exhausted.
-    pub(crate) fn ensure_open_segment(
-        &mut self,
-        context: &mut ShardContext,
-        kind: SegmentKind,
-        len: usize,
-        now: UnixTime,
-        keep: usize,
-    ) -> bool {
-        if self.fits_open_segment(context, kind, len) {
-            return true;
-        }
-        let SegmentKind { queue, class } = kind;
-        let budget_class =
-            if queue == Queue::Backup { BudgetClass::Backup } else { BudgetClass::Normal };
-        // Segment ids are reserved for evacuations just like buffers, because an evacuated segment
-        // releases its id only at the end.
-        let is_new = self.free_ids.len() <= if keep > 0 { SPARE_BUFFERS } else { 0 };
-        if keep > 0 && !self.is_within_quota(context, context.seg_bytes()) && queue != Queue::Backup
-        {
-            return false;
-        }
-        if is_new && (self.segs.len() >= SEGS_MAX || !context.charge(SEG_CHARGE, budget_class)) {
-            return false;
-        }
-        let Some(buf) = context.take_buffer(keep, budget_class) else {
-            if is_new {
-                context.release(SEG_CHARGE);
-            }
-            return false;
-        };
-        self.seal(queue, class);
-        context.creation_seq += 1;
-        self.add_segment(Segment::open(queue, class, context.creation_seq, now), buf, is_new);
-        true
     }
 
     /// Allocates the next `len` bytes of an open segment to an item and returns its location.

@@ -225,9 +225,9 @@ impl NamespaceStore {
             // Entries that cannot be evicted rely on compaction to restore the headroom.
             let is_short = self.eviction != Eviction::All
                 && !context.budget.has_capacity(context.budget.headroom() / 2);
-            let id = if self.is_dead_above(context, DEAD_DIVISOR) {
+            let id = if self.is_dead_above(DEAD_DIVISOR) {
                 self.pick_segment_to_compact(context, log, now)
-            } else if is_short && self.is_dead_above(context, SHORT_DEAD_DIVISOR) {
+            } else if is_short && self.is_dead_above(SHORT_DEAD_DIVISOR) {
                 self.pick_sparsest()
             } else {
                 None

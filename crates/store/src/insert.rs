@@ -105,14 +105,9 @@ impl NamespaceStore {
 
     /// Returns whether an item of `len` bytes fits in the currently open segment.
     #[inline]
-    pub(crate) fn fits_open_segment(
-        &self,
-        context: &ShardContext,
-        kind: SegmentKind,
-        len: usize,
-    ) -> bool {
+    pub(crate) fn fits_open_segment(&self, kind: SegmentKind, len: usize) -> bool {
         let id = self.open[kind.queue.idx()][usize::from(kind.class)];
-        id != 0 && self.segs[id as usize].len as usize + len <= context.geometry.seg_len
+        id != 0 && self.segs[id as usize].len as usize + len <= self.bufs[id as usize].len()
     }
 
     /// Writes an item into previously reserved space. Repoints the table entry `old` to it, or

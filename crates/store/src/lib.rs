@@ -27,6 +27,7 @@ pub mod item;
 mod journal;
 pub mod large;
 mod namespace;
+mod open_segments;
 mod pins;
 mod quota;
 mod segment;

@@ -92,6 +92,8 @@ pub(crate) struct ShardContext {
     /// Number of table entries that the current call moves if it has to grow its key's table. This
     /// much of the work limit is unavailable for shrinking other tables.
     pub(crate) growth_moves: u64,
+    /// Bytes of further short segments that the call's evacuations so far count for.
+    pub(crate) prepaid_len: usize,
     /// Whether the current call only changes an entry's deadlines or key, so that the space it
     /// takes is about to be freed elsewhere.
     pub(crate) is_relocating: bool,
@@ -145,7 +147,7 @@ impl ShardContext {
 
     /// Starts a new call by resetting the per-call work limits.
     pub(crate) fn begin_call(&mut self) {
-        self.work_at_call_start = self.work;
+        (self.work_at_call_start, self.prepaid_len) = (self.work, 0);
         (self.incoming_charge, self.growth_moves, self.is_relocating) = (0, 0, false);
     }
 
@@ -247,6 +249,14 @@ impl ShardContext {
         let freed = self.garbage.free(bytes);
         self.budget.correct_shard(self.idx, freed, 0);
         freed
+    }
+
+    /// Frees a short buffer, and keeps any other in the pool.
+    pub(crate) fn return_buffer(&mut self, buf: Box<[u8]>) {
+        match buf.len() < self.geometry.seg_len {
+            true => self.release(buf.len() as u64),
+            false => self.pool.push(buf),
+        }
     }
 
     /// Returns an empty segment buffer. Takes it from the pool if that holds more than `keep`
@@ -479,9 +489,9 @@ impl NamespaceStore {
     }
 
     /// Returns whether more than the segments' bytes divided by `divisor` are dead.
-    pub(crate) fn is_dead_above(&self, context: &ShardContext, divisor: u64) -> bool {
+    pub(crate) fn is_dead_above(&self, divisor: u64) -> bool {
         let total = self.usage.total();
-        total.dead * divisor > total.segs * context.seg_bytes()
+        total.dead * divisor > total.buf_bytes
     }
 
     /// Records that the deadline of an entry in table `table_idx` changed from `before` to `after`.
@@ -518,7 +528,8 @@ impl NamespaceStore {
     /// the caller has charged. Otherwise reuses a free id.
     pub(crate) fn add_segment(&mut self, seg: Segment, buf: Box<[u8]>, is_new: bool) -> u32 {
         let (queue, class) = (seg.queue.idx(), usize::from(seg.class));
-        self.charged_bytes += u64::try_from(buf.len()).unwrap_or(u64::MAX);
+        self.charged_bytes += buf.len() as u64;
+        self.usage.of(seg.kind()).buf_bytes += buf.len() as u64;
         self.usage.of(seg.kind()).segs += 1;
         let id = if is_new {
             self.new_segment_id()
@@ -560,13 +571,14 @@ impl NamespaceStore {
         }
     }
 
-    /// Frees an evacuated segment and returns its buffer to the pool.
+    /// Frees an evacuated segment and its buffer.
     pub(crate) fn free_segment(&mut self, context: &mut ShardContext, id: u32, buf: Box<[u8]>) {
         let seg = mem::replace(&mut self.segs[id as usize], Segment::FREE);
         self.usage.of(seg.kind()).segs -= 1;
-        self.charged_bytes -= u64::try_from(buf.len()).unwrap_or(u64::MAX);
+        self.usage.of(seg.kind()).buf_bytes -= buf.len() as u64;
+        self.charged_bytes -= buf.len() as u64;
         self.free_ids.push(id);
-        context.pool.push(buf);
+        context.return_buffer(buf);
     }
 
     /// Marks the item at `location` as dead and releases any large value. Frees the segment if it
@@ -737,7 +749,9 @@ impl NamespaceStore {
             "every sealed segment is in a queue"
         );
         let count = |len: usize| u64::try_from(len).unwrap_or(u64::MAX);
-        actual_bytes += self.bufs.iter().map(|buf| count(buf.len())).sum::<u64>();
+        let buf_bytes = self.bufs.iter().map(|buf| count(buf.len())).sum::<u64>();
+        assert!(buf_bytes == self.usage.total().buf_bytes, "the queues count every buffer");
+        actual_bytes += buf_bytes;
         actual_bytes += count(self.segs.len() - 1 - SPARE_BUFFERS) * SEG_CHARGE;
         actual_bytes += self.tables.iter().map(Table::charge).sum::<u64>();
         actual_bytes += self.detached.iter().map(|detached| detached.table.charge()).sum::<u64>();

@@ -82,6 +82,8 @@ pub struct Shard {
     protected: Vec<(NamespaceId, Eviction)>,
     /// The namespaces that are compressed, likewise.
     trainers: Vec<(NamespaceId, Arc<dyn Trainer>)>,
+    /// The string that is being loaded in parts, and has yet to be compressed.
+    loaded: Option<(NamespaceId, Box<[u8]>, KeyHash)>,
     /// The namespaces that evict by recency, likewise.
     by_recency: Vec<NamespaceId>,
     /// This shard's part of the budget's committed bytes.
@@ -166,6 +168,7 @@ impl Shard {
             is_relocating: false,
             is_patching: false,
             kept_place: None,
+            prepaid_len: 0,
             has_coarse_ttl_classes: geometry.limit / shards < COARSE_TTL_SEGMENTS * seg_bytes,
         };
         for _ in 0..SPARE_BUFFERS {
@@ -177,6 +180,7 @@ impl Shard {
             stores: Vec::new(),
             protected: Vec::new(),
             trainers: Vec::new(),
+            loaded: None,
             by_recency: Vec::new(),
             committed: 0,
             is_reporting: false,

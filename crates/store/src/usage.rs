@@ -8,6 +8,8 @@ use crate::segment::{Queue, SegmentKind};
 pub(crate) struct Usage {
     /// Number of segments, open or sealed.
     pub(crate) segs: u64,
+    /// Bytes of their buffers.
+    pub(crate) buf_bytes: u64,
     /// Bytes of large values and their keys.
     pub(crate) large_bytes: u64,
     /// Dead bytes in sealed segments.
@@ -16,13 +18,14 @@ pub(crate) struct Usage {
 
 impl Usage {
     /// Returns the bytes of the segments and their large values.
-    pub(crate) fn bytes(self, seg_bytes: u64) -> u64 {
-        self.segs * seg_bytes + self.large_bytes
+    pub(crate) fn bytes(self) -> u64 {
+        self.buf_bytes + self.large_bytes
     }
 
     fn plus(self, other: Self) -> Self {
         Self {
             segs: self.segs + other.segs,
+            buf_bytes: self.buf_bytes + other.buf_bytes,
             large_bytes: self.large_bytes + other.large_bytes,
             dead: self.dead + other.dead,
         }

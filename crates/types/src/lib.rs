@@ -10,6 +10,7 @@ pub mod clock;
 pub mod entry;
 pub mod id;
 pub mod limits;
+pub mod memory;
 pub mod node;
 pub mod prefetch;
 pub mod prng;

@@ -2,7 +2,7 @@
 
 use ringhold_types::slot::Slot;
 
-use crate::codec::encoded_struct;
+use crate::codec::{Decode, Encode, Malformed, Reader, encoded_struct};
 
 /// Resource use of a set of requests, as rates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,6 +41,16 @@ pub struct SlotCost {
 
 encoded_struct!(SlotCost { slot, cost, len });
 
+/// The memory that the entries of one slot take on a member and that may not be evicted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProtectedSlot {
+    pub slot: Slot,
+    /// In bytes, with a share of the engine's overhead.
+    pub len: u64,
+}
+
+encoded_struct!(ProtectedSlot { slot, len });
+
 /// The load and memory use of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LoadReport {
@@ -58,9 +68,37 @@ pub struct LoadReport {
     pub forwarded: Cost,
     /// Slots with a nonzero cost that this member is the primary of, in ascending order.
     pub slots: Vec<SlotCost>,
+    /// The member's replicas that have entries which may not be evicted, or `None` if no namespace
+    /// can have such entries. It is not part of the encoding, which earlier releases read too.
+    pub protected: Option<Vec<ProtectedSlot>>,
 }
 
-encoded_struct!(LoadReport { at_ms, capacity, used, limit, unattributed, forwarded, slots });
+impl Encode for LoadReport {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.at_ms.encode(out);
+        self.capacity.encode(out);
+        self.used.encode(out);
+        self.limit.encode(out);
+        self.unattributed.encode(out);
+        self.forwarded.encode(out);
+        self.slots.encode(out);
+    }
+}
+
+impl Decode for LoadReport {
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        Ok(Self {
+            at_ms: Decode::decode(reader)?,
+            capacity: Decode::decode(reader)?,
+            used: Decode::decode(reader)?,
+            limit: Decode::decode(reader)?,
+            unattributed: Decode::decode(reader)?,
+            forwarded: Decode::decode(reader)?,
+            slots: Decode::decode(reader)?,
+            protected: None,
+        })
+    }
+}
 
 impl LoadReport {
     /// Returns the total cost of the member's requests.

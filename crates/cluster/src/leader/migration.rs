@@ -19,6 +19,7 @@ use ringhold_types::time::{Duration, Instant};
 use super::pacing::Streams;
 use super::priority::{DrainStage, Priorities};
 use super::restore::{owners_before_failover, restored_owners, returning_owners};
+use super::room::Withheld;
 use super::{Groups, LeaderOutput, MigrationOrder};
 use crate::map::command::{Batch, Command};
 use crate::map::node::NodeRecord;
@@ -48,6 +49,7 @@ pub(super) struct MigrationPlan {
     stage: DrainStage,
     deferred: BTreeSet<Member>,
     awaited: SlotSet,
+    withheld: Withheld,
     /// The next step of each slot, and the slots grouped by step. Empty after a new placement.
     steps: Vec<Option<Step>>,
     groups: Groups<Step>,
@@ -70,6 +72,7 @@ impl Default for MigrationPlan {
             stage: DrainStage::Rest,
             deferred: BTreeSet::new(),
             awaited: SlotSet::default(),
+            withheld: Withheld::new(),
             steps: Vec::new(),
             groups: Groups::default(),
             commands: Vec::new(),
@@ -95,6 +98,14 @@ impl MigrationPlan {
     /// Returns each slot with its target owners.
     pub(super) fn targets(&self) -> impl Iterator<Item = (Slot, &TargetOwners)> {
         Slot::all().zip(&self.targets)
+    }
+
+    /// Returns each replica that the plan has and `map` lacks.
+    pub(super) fn incoming(&self, map: &Map) -> impl Iterator<Item = (Slot, Member)> {
+        self.targets().flat_map(move |(slot, owners)| {
+            let missing = owners.iter().filter(move |it| !map.slot(slot).isr.contains(it));
+            missing.map(move |owner| (slot, *owner))
+        })
     }
 
     /// Runs placement again if the nodes or the settings have changed, and returns whether it did.
@@ -168,6 +179,18 @@ impl MigrationPlan {
         }
     }
 
+    /// Replaces the transfers that wait for [room](super::room). Call [`Self::poll`] first.
+    pub(super) fn withhold(&mut self, map: &Map, withheld: Withheld) {
+        if withheld == self.withheld {
+            return;
+        }
+        let before = std::mem::replace(&mut self.withheld, withheld);
+        let mut changed = SlotSet::default();
+        before.values().chain(self.withheld.values()).for_each(|it| changed.extend(it));
+        changed.iter().for_each(|slot| self.update_step(map, slot));
+        self.is_output_stale = true;
+    }
+
     /// Emits the steps as commands and orders, unless that was done too recently.
     pub(super) fn emit(&mut self, now: Instant, term: u64, out: &mut LeaderOutput) {
         if now < self.emit_at {
@@ -211,6 +234,7 @@ impl MigrationPlan {
             stage: self.stage,
             deferred: &self.deferred,
             awaited: &self.awaited,
+            withheld: &self.withheld,
         };
         let next = priorities.step(slot, target_owners);
         if *before == next {

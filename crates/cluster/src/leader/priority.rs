@@ -13,6 +13,7 @@ use ringhold_types::slot::Slot;
 
 use super::is_leaving;
 use super::migration::{Step, step};
+use super::room::Withheld;
 use crate::map::node::NodeState;
 use crate::map::slot_set::SlotSet;
 use crate::map::{Map, SlotConfig};
@@ -58,12 +59,14 @@ pub(super) struct Priorities<'a> {
     pub(super) deferred: &'a BTreeSet<Member>,
     /// The slots that wait for the [return](super::returns) of a node.
     pub(super) awaited: &'a SlotSet,
+    /// The transfers that would leave their receiver no [room](super::room) for clients.
+    pub(super) withheld: &'a Withheld,
 }
 
 impl Priorities<'_> {
     /// Returns the next step of a slot toward `target_owners`, or `None` if it has to wait.
     pub(super) fn step(&self, slot: Slot, target_owners: &[Member]) -> Option<Step> {
-        let Self { map, eligible, stage, deferred, awaited } = *self;
+        let Self { map, eligible, stage, deferred, awaited, withheld } = *self;
         let config = map.slot(slot);
         if let Some((primary, backup)) = backup_to_promote(map, config, eligible) {
             let to = target_owners.iter().copied().find(|owner| config.isr.contains(owner));
@@ -89,11 +92,16 @@ impl Priorities<'_> {
         step(map, config, target_owners, |member| {
             let can_resync =
                 map.retains(member.node, slot) && map.retention_to_load(*member).is_none();
-            if is_running(member) || can_resync {
+            let is_claimed = map.claims().get(&member.node).is_some_and(|it| it.contains(slot));
+            // Refusing writes is better than losing the entries.
+            let has_room = withheld.get(member).is_none_or(|it| !it.contains(slot))
+                || is_claimed
+                || !config.isr.iter().any(is_kept);
+            if can_resync || is_running(member) && has_room {
                 true
-            } else if is_awaited {
+            } else if is_awaited || !has_room {
                 false
-            } else if map.claims().get(&member.node).is_some_and(|it| it.contains(slot)) {
+            } else if is_claimed {
                 true
             } else if is_draining && stage == DrainStage::Primaries {
                 false

@@ -15,17 +15,12 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 
 use super::migration::MigrationPlan;
+use super::{FILL_PERCENT_MAX, REPORT_REQUEST_INTERVAL};
 use crate::balancer::report::LoadReport;
 use crate::map::Map;
 use crate::map::node::NodeState;
 use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
-
-/// Percentage of its memory limit that a rebuild may fill on a member. Eviction starts at 96%, and
-/// the rest allows for the error of the estimate.
-const FILL_PERCENT_MAX: u64 = 90;
-/// Interval at which a missing load report is requested again.
-const REQUEST_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The memory use that a member reported.
 #[derive(Debug)]
@@ -179,7 +174,7 @@ impl Survey {
         members: &BTreeSet<Member>,
         requests: &mut Vec<Member>,
     ) {
-        if now.since(self.requested_at) >= REQUEST_INTERVAL {
+        if now.since(self.requested_at) >= REPORT_REQUEST_INTERVAL {
             self.requested_at = now;
             requests.extend(members.iter().filter(|member| !self.usages.contains_key(member)));
         }
@@ -211,11 +206,7 @@ impl Survey {
 /// Returns, for each member, the slots that the plan gives it and that it does not hold yet.
 fn incoming(map: &Map, plan: &MigrationPlan) -> BTreeMap<Member, Vec<Slot>> {
     let mut incoming = BTreeMap::<Member, Vec<Slot>>::new();
-    for (slot, owners) in plan.targets() {
-        for owner in owners.iter().filter(|owner| !map.slot(slot).isr.contains(owner)) {
-            incoming.entry(*owner).or_default().push(slot);
-        }
-    }
+    plan.incoming(map).for_each(|(slot, owner)| incoming.entry(owner).or_default().push(slot));
     incoming
 }
 

@@ -4,6 +4,7 @@ mod large;
 mod load;
 mod restart;
 mod returns;
+mod room;
 
 use std::collections::BTreeSet;
 

@@ -17,6 +17,12 @@ impl Controller {
         self.load_requester.is_some()
     }
 
+    /// Returns the members that are too full for their new replicas, if this one is the leader.
+    #[must_use]
+    pub fn full_members(&self) -> &[Member] {
+        self.leading.as_ref().map_or(&[], |leading| leading.lead.full_members())
+    }
+
     pub(super) fn request_load(&mut self, now: Instant, member: Member, out: &mut Vec<Output>) {
         self.send_or_handle(now, member, Control::Load { report: Box::default() }, out);
     }
@@ -24,12 +30,16 @@ impl Controller {
     pub(super) fn send_load(
         &mut self,
         now: Instant,
-        report: Box<LoadReport>,
+        mut report: Box<LoadReport>,
         out: &mut Vec<Output>,
     ) {
         self.load_requester = None;
         if let Some(leader) = self.leader().filter(|_| self.me.is_some()) {
-            self.send_or_handle(now, leader, Control::Load { report }, out);
+            let control = match report.protected.take().filter(|_| self.map().has_version_5()) {
+                Some(slots) => Control::ProtectedLoad { report, slots },
+                None => Control::Load { report },
+            };
+            self.send_or_handle(now, leader, control, out);
         }
     }
 

@@ -64,6 +64,7 @@ fn is_routine(input: &Input) -> bool {
             | Control::MetaBeatReply { .. }
             | Control::Raft { .. }
             | Control::Load { .. }
+            | Control::ProtectedLoad { .. }
     )
 }
 

@@ -168,8 +168,10 @@ impl<'c> Call<'_, 'c> {
         }
         timing::run_timed(id, self).map_err(|failure| self.without_futile_retry(failure))?;
         let Some(transaction) = &self.access.transaction else { return Ok(()) };
-        self.limits().admit_operation(transaction.operation_len)?;
-        self.limits().admit_scratch(transaction.undo_len)?;
+        let limits = self.limits();
+        limits.admit_operation(transaction.operation_len)?;
+        limits.admit_scratch(transaction.undo_len)?;
+        limits.admit_loan(transaction.borrowed_len())?;
         self.admit_growth()
     }
 

@@ -171,7 +171,7 @@ impl Call<'_, '_> {
         if self.context().is_some_and(|it| it.is_committed) {
             Limits::COMMITTED
         } else {
-            Limits::of(self.node)
+            Limits::of_call(self)
         }
     }
 

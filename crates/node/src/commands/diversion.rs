@@ -90,4 +90,6 @@ pub(crate) struct CallContext {
     pub(crate) id: CommandId,
     /// Whether the transaction has committed, so that no limit of this node may refuse the call.
     pub(crate) is_committed: bool,
+    /// Whether it is a draft whose writes no later call can see.
+    pub(crate) is_unseen: bool,
 }

@@ -7,6 +7,7 @@ pub(super) mod expire;
 pub mod internal;
 pub mod keyspace;
 pub(super) mod object;
+pub(crate) mod outline;
 pub(super) mod restore;
 pub(super) mod swap;
 
@@ -178,7 +179,9 @@ fn write_copy(
         return Ok(());
     };
     let is_rename = matches!(fate, Source::Removed) && source.namespace == target.namespace;
-    if is_rename && call.access.is_standalone() {
+    let is_in_slot =
+        |slot| target.at.slot == slot && call.access.read(slot, |it| it.may_exchange(slot));
+    if is_rename && (call.access.is_standalone() || is_in_slot(source.at.slot)) {
         let trees = TreesMove { source, target, kind, deadlines };
         return Ok(trees.run(call.access, &call.node.hash_seed, now)?);
     }

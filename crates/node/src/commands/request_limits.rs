@@ -1,14 +1,16 @@
 //! The limits on the memory and the work of one request (docs/guide/limits.md).
 //!
-//! Those on memory grow with `--memory`, so a node can process what it can store. A request that
-//! exceeds a limit gets a [`Failure::limit`] and has no effect.
+//! Those on memory grow with `--memory`, so a node can process what it can store. Within them, a
+//! large request [reserves](ProcessMemory) the copies that it has yet to make. One that exceeds a
+//! limit or gets no reservation fails with a [`Failure::limit`], and has no effect.
 
 use ringhold_request::error::Failure;
 use ringhold_request::limits::MESSAGE_LEN_CEILING;
 use ringhold_types::limits::VALUE_LEN_CEILING;
+use ringhold_types::memory::{ProcessMemory, UNRESERVED_LEN_MAX, Unlimited};
 use ringhold_types::size::ByteSize;
 
-use super::CommandResult;
+use super::{Call, CommandResult};
 use crate::state::NodeState;
 
 /// Maximum work of one command, in bytes touched. It allows for 100 million lookups, and refuses
@@ -20,6 +22,15 @@ const SCRATCH_LEN_MIN: usize = 64 << 20;
 const OPERATION_LEN_CEILING: usize = 896 << 20;
 /// A transaction across slots may move as many bytes as an operation, up to this ceiling.
 const ACROSS_SLOTS_LEN_CEILING: usize = 256 << 20;
+
+/// The copies that follow a long reply, operation or buffered command: on a standalone node, and in
+/// a cluster. There they include frames, and bound what the same bytes take on other nodes.
+const REPLY_COPIES: [usize; 2] = [1, 3];
+const OPERATION_COPIES: [usize; 2] = [2, 4];
+const COMMAND_COPIES: [usize; 2] = [0, 3];
+/// A write that was running when its primary failed needs this many times as much memory to be
+/// free. It may have caused the failure, and must not do the same to the next replica.
+const RESENT_FACTOR: usize = 4;
 
 pub(super) const TOO_MUCH_WORK: Failure = Failure::limit_text(
     "ERR too many elements for one command (it can look up 100 million or change 50 million, or \
@@ -37,6 +48,9 @@ pub(crate) struct Limits {
     pub(crate) operation_len_max: usize,
     /// Maximum bytes of a string or an element.
     pub(crate) value_len_max: usize,
+    process: &'static dyn ProcessMemory,
+    is_clustered: bool,
+    is_resent: bool,
 }
 
 impl Limits {
@@ -47,6 +61,9 @@ impl Limits {
         reply_len_max: MESSAGE_LEN_CEILING,
         operation_len_max: OPERATION_LEN_CEILING,
         value_len_max: VALUE_LEN_CEILING,
+        process: &Unlimited,
+        is_clustered: true,
+        is_resent: false,
     };
 
     #[inline]
@@ -58,14 +75,70 @@ impl Limits {
             reply_len_max: node.buffer_budget.reply_len_max(),
             operation_len_max: half.max(2 * node.geometry.value_len_max).min(OPERATION_LEN_CEILING),
             value_len_max: node.geometry.value_len_max,
+            process: node.budget.process(),
+            is_clustered: true,
+            is_resent: false,
         }
+    }
+
+    /// Returns the limits of a request that runs as `call`.
+    #[inline]
+    pub(super) fn of_call(call: &Call<'_, '_>) -> Self {
+        let sequence = call.state.peer().and_then(|it| it.sequence);
+        Self {
+            is_clustered: !call.access.is_standalone(),
+            is_resent: sequence.is_some_and(|it| it.may_be_applied),
+            ..Self::of(call.node)
+        }
+    }
+
+    fn factor(self, copies: [usize; 2]) -> usize {
+        copies[usize::from(self.is_clustered)] * if self.is_resent { RESENT_FACTOR } else { 1 }
+    }
+
+    #[inline(never)]
+    fn reserve(self, len: usize, copies: [usize; 2]) -> CommandResult {
+        let is_granted = len <= UNRESERVED_LEN_MAX
+            || self.process.reserve(len.saturating_mul(self.factor(copies)));
+        if is_granted { Ok(()) } else { Err(Failure::NO_SPARE_MEMORY) }
+    }
+
+    /// Returns about the longest reply that [`Self::admit_reply`] would accept.
+    pub(crate) fn reply_len_available(self) -> usize {
+        let len = self.process.available() / (1 + self.factor(REPLY_COPIES));
+        len.max(UNRESERVED_LEN_MAX).min(self.reply_len_max)
+    }
+
+    /// The same for [`Self::admit_operation`].
+    pub(crate) fn operation_len_available(self) -> usize {
+        let len = self.process.available() / (1 + self.factor(OPERATION_COPIES));
+        len.max(UNRESERVED_LEN_MAX).min(self.operation_len_max)
+    }
+
+    /// Returns a further bound on the heap of a script, which reserves its own memory as it grows.
+    pub(crate) fn heap_len_available(self) -> usize {
+        if self.is_resent { self.process.available() / 2 / RESENT_FACTOR } else { usize::MAX }
+    }
+
+    /// Fails if a buffered command or transaction of `len` bytes may not start now.
+    pub(crate) fn admit_command(self, len: usize) -> CommandResult {
+        self.reserve(len, COMMAND_COPIES)
+    }
+
+    /// Fails if a transaction that has added `len` bytes of entries may not go on. It evicts for
+    /// them only when it commits.
+    #[inline]
+    pub(crate) fn admit_loan(self, len: usize) -> CommandResult {
+        if len <= UNRESERVED_LEN_MAX { Ok(()) } else { self.reserve(len / 4, [1, 1]) }
     }
 
     /// Fails if a reply may not have `len` bytes.
     #[inline]
     pub(crate) fn admit_reply(self, len: usize) -> CommandResult {
-        if len <= self.reply_len_max {
+        if len <= UNRESERVED_LEN_MAX {
             return Ok(());
+        } else if len <= self.reply_len_max {
+            return self.reserve(len, REPLY_COPIES);
         }
         Err(exceeded("the reply would exceed", self.reply_len_max, "read less at once"))
     }
@@ -73,8 +146,10 @@ impl Limits {
     /// Fails if an operation may not have `len` bytes.
     #[inline]
     pub(crate) fn admit_operation(self, len: usize) -> CommandResult {
-        if len <= self.operation_len_max {
+        if len <= UNRESERVED_LEN_MAX {
             return Ok(());
+        } else if len <= self.operation_len_max {
+            return self.reserve(len, OPERATION_COPIES);
         }
         Err(exceeded("the request would write more than", self.operation_len_max, "split it"))
     }
@@ -83,7 +158,7 @@ impl Limits {
     pub(crate) fn admit_across_slots(self, len: usize) -> CommandResult {
         let len_max = self.operation_len_max.min(ACROSS_SLOTS_LEN_CEILING);
         if len <= len_max {
-            return Ok(());
+            return self.reserve(len, OPERATION_COPIES);
         }
         Err(Failure::limit(format!(
             "ERR the request would move more than {} between slots: split it, or give its keys one \
@@ -96,8 +171,10 @@ impl Limits {
     #[inline]
     pub(crate) fn admit_scratch(self, len: usize) -> CommandResult {
         let len_max = self.memory_len.max(SCRATCH_LEN_MIN);
-        if len <= len_max {
+        if len <= UNRESERVED_LEN_MAX {
             return Ok(());
+        } else if len <= len_max {
+            return self.reserve(len, [1, 1]);
         }
         Err(exceeded("the request's temporary memory would exceed", len_max, "split it"))
     }

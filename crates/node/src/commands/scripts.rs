@@ -154,7 +154,7 @@ fn run(
         function_position,
         tenant: Tenant { namespace: call.state.namespace, permissions },
         protocol: call.state.protocol,
-        reply_len_max: call.limits().reply_len_max,
+        reply_len_max: call.limits().reply_len_available(),
         seed: call.now.unix_micros,
         limits: limits(call),
     };
@@ -229,7 +229,10 @@ fn compile(
 
 /// Returns the limits that remain after the earlier commands of a transaction.
 pub(crate) fn limits(call: &Call<'_, '_>) -> Limits {
-    limits_after(call.access.transaction.as_ref().map_or(0, |it| it.spent_ns), call.node)
+    let limits =
+        limits_after(call.access.transaction.as_ref().map_or(0, |it| it.spent_ns), call.node);
+    let available = call.limits().heap_len_available().max(ringhold_script::HEAP_LEN_ASSURED);
+    Limits { heap_len_max: limits.heap_len_max.min(available), ..limits }
 }
 
 fn limits_after(spent_ns: u64, node: &NodeState) -> Limits {

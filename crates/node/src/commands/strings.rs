@@ -146,6 +146,7 @@ pub(super) fn read_as(
         call.access.write(key.at.slot, |shard, _| shard.remove_if_expired(key, now));
     }
     if found == Some(true) {
+        call.note_check(key);
         call.counts.add(Counter::Hits, 1);
     } else {
         call.counts.add(Counter::Misses, 1);

@@ -2,6 +2,7 @@
 //! id and the length, which would be a tenth of a small value.
 
 use std::cell::RefCell;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -14,6 +15,12 @@ use zstd::zstd_safe::{
 use super::DictionaryCounts;
 
 const LEVEL: i32 = 3;
+/// The binary logarithms of the useful windows. Zstandard indexes no more than 1 MiB at this level.
+const WINDOW_LOGS: RangeInclusive<u32> = 11..=20;
+/// The part of a window that Zstandard leaves for a value of unknown length, rounded up.
+const VALUE_LEN_ASSUMED: usize = 1024;
+/// Memory of a dictionary apart from its contents and its search tables, in bytes.
+const FIXED_LEN: usize = 48 << 10;
 
 thread_local! {
     static ENCODER: RefCell<CCtx<'static>> = RefCell::new(CCtx::create());
@@ -41,19 +48,34 @@ impl ZstdDictionary {
         Some(Self { encoding, decoding, account: None })
     }
 
+    /// Returns the length of the longest dictionary that takes at most `bytes` of memory.
+    pub(super) fn len_max_for(bytes: u64) -> usize {
+        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        // Zstandard keeps two copies, and tables for a window that is a power of two.
+        let tables_len = |window: usize| {
+            (12 * window).min(if window <= 128 << 10 { 384 << 10 } else { 768 << 10 })
+        };
+        let windows = WINDOW_LOGS.map(|log| 1_usize << log);
+        let lens = windows.filter_map(|window| {
+            let copies_len = bytes.checked_sub(FIXED_LEN + tables_len(window))?;
+            Some((window - VALUE_LEN_ASSUMED).min(copies_len / 2))
+        });
+        lens.max().unwrap_or(0)
+    }
+
     /// Charges its memory until it is dropped.
     pub(super) fn adopt(
         mut self,
         budget: &Arc<Budget>,
         counts: &Arc<DictionaryCounts>,
     ) -> Arc<Self> {
-        budget.charge_unchecked(self.charge());
+        budget.change_dictionaries(0, self.charge());
         counts.bytes.fetch_add(self.charge(), Relaxed);
         self.account = Some((Arc::clone(budget), Arc::clone(counts)));
         Arc::new(self)
     }
 
-    fn charge(&self) -> u64 {
+    pub(super) fn charge(&self) -> u64 {
         (self.encoding.sizeof() + self.decoding.sizeof()) as u64
     }
 }
@@ -61,7 +83,7 @@ impl ZstdDictionary {
 impl Drop for ZstdDictionary {
     fn drop(&mut self) {
         if let Some((budget, counts)) = &self.account {
-            budget.release(self.charge());
+            budget.change_dictionaries(self.charge(), 0);
             counts.bytes.fetch_sub(self.charge(), Relaxed);
         }
     }

@@ -1,8 +1,17 @@
-//! Tests that no frame can make a dictionary panic or exceed its buffer.
+//! Tests that no frame can make a dictionary panic or exceed its buffer, and its memory.
 
 use ringhold_store::compression::Dictionary;
 
 use super::dictionary::ZstdDictionary;
+
+#[test]
+fn dictionary_of_the_longest_length_fits_its_share() {
+    for share in (100..4000).step_by(130).map(|kib| kib << 10) {
+        let bytes = vec![1; ZstdDictionary::len_max_for(share)];
+        let charge = ZstdDictionary::new(&bytes).unwrap().charge();
+        assert!((share / 3..=share).contains(&charge), "{charge} of {share}");
+    }
+}
 
 #[test]
 fn broken_frames_are_refused_and_leave_the_decoder_usable() {

@@ -8,12 +8,16 @@
 //!                                 been written since
 //! ```
 //!
-//! The thread that completes the first few samples trains on them at once. A restore or a transfer
-//! could otherwise fill the memory with nearly raw values while the first dictionary is pending.
+//! The first few samples are the first dictionary as they are, so no request waits for a training.
+//! Only a restore or a transfer trains on them at once. It could otherwise fill the memory with
+//! values that are compressed worse than on their source.
 //!
 //! The source of such entries may have had a dictionary for each generation of values. To match
 //! them all, a node that is being filled *extends* its dictionary by the samples themselves. That
 //! is several times larger, and needs no training.
+//!
+//! The dictionaries of a node have one budget. Each namespace gets an equal share of it for its
+//! current dictionary and as much for its samples, and older dictionaries use what is left.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -28,7 +32,10 @@ use twox_hash::XxHash3_64;
 use super::DictionaryCounts;
 use super::dictionary::ZstdDictionary;
 
-/// The samples of a dictionary take the memory limit divided by this, up to the maximum.
+/// The budget is the memory limit divided by this. Beyond it, old dictionaries are retired. At
+/// twice as much, no new one is adopted.
+const BUDGET_DIVISOR: u64 = 16;
+/// The samples of a dictionary take at most the memory limit divided by this, and the maximum.
 const SAMPLES_DIVISOR: u64 = 64;
 const SAMPLES_LEN_MAX: usize = 2 << 20;
 /// The first dictionary has that length of samples divided by this.
@@ -39,8 +46,6 @@ const SAMPLE_LEN_MAX: usize = 8 << 10;
 const SKIPPED_LEN: usize = 32;
 const SAMPLE_BYTES_PER_DICTIONARY_BYTE: usize = 16;
 const DICTIONARY_LEN_MIN: usize = 1024;
-/// Bytes of samples in an extended dictionary. Zstandard indexes no more at this level.
-const EXTENSION_LEN_MAX: usize = 1 << 20;
 /// One in this many samples is kept out of the training, to judge its result.
 const HELD_OUT_DIVISOR: usize = 8;
 /// A new dictionary must save the stored bytes divided by this, since all entries are rewritten.
@@ -64,7 +69,7 @@ enum Phase {
 /// How samples become a dictionary.
 enum Method {
     Train,
-    /// They are appended to this trained one.
+    /// They are appended to this trained one, which may be empty.
     Extend(Vec<u8>),
 }
 
@@ -74,9 +79,8 @@ type Samples = BTreeMap<u64, Box<[u8]>>;
 pub(super) struct ZstdTrainer {
     budget: Arc<Budget>,
     counts: Arc<DictionaryCounts>,
-    /// The dictionary without contents.
+    /// The dictionary without contents, which all namespaces share.
     blank: Arc<ZstdDictionary>,
-    samples_len: usize,
     state: Mutex<State>,
     /// Copies of the state, which each write reads.
     generation: AtomicU64,
@@ -109,30 +113,47 @@ impl std::fmt::Debug for ZstdTrainer {
 }
 
 impl ZstdTrainer {
-    pub(super) fn new(budget: &Arc<Budget>, counts: &Arc<DictionaryCounts>) -> Self {
-        let samples_len = usize::try_from(budget.limit() / SAMPLES_DIVISOR).unwrap_or(usize::MAX);
+    /// Creates a trainer, which shares what it can with another one of the node.
+    pub(super) fn new(
+        budget: &Arc<Budget>,
+        counts: &Arc<DictionaryCounts>,
+        other: Option<&Self>,
+    ) -> Self {
         // Zstandard sizes its tables for an unknown length if a dictionary is empty.
-        let blank = ZstdDictionary::new(&[0; 8192]).expect("zeros are a valid dictionary");
+        let blank = || ZstdDictionary::new(&[0; 8192]).expect("zeros are a valid dictionary");
         Self {
             budget: Arc::clone(budget),
             counts: Arc::clone(counts),
-            blank: blank.adopt(budget, counts),
-            samples_len: samples_len.min(SAMPLES_LEN_MAX),
+            blank: other.map_or_else(|| blank().adopt(budget, counts), |it| Arc::clone(&it.blank)),
             state: Mutex::default(),
             generation: AtomicU64::new(0),
             wanted: [true; 2].map(AtomicBool::new),
         }
     }
 
+    fn budget_len(&self) -> u64 {
+        self.budget.limit() / BUDGET_DIVISOR
+    }
+
+    /// Returns the bytes that the current dictionary may take.
+    fn share(&self) -> u64 {
+        self.budget_len() / self.counts.namespace_count.load(Relaxed).max(1)
+    }
+
+    fn samples_len(&self) -> usize {
+        let len = (self.budget.limit() / SAMPLES_DIVISOR).min(self.share());
+        usize::try_from(len).unwrap_or(usize::MAX).min(SAMPLES_LEN_MAX)
+    }
+
     fn with_state<R>(&self, change: impl FnOnce(&mut State) -> R) -> R {
         let state = &mut *self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let result = change(state);
+        let (result, samples_len) = (change(state), self.samples_len());
         // Stored entries supply half, so that a dictionary does not forget what is rarely written.
         let [written_len, stored_len] = state.offered_lens;
         let wanted = match state.phase {
-            Phase::Blank => [true, stored_len < self.samples_len],
+            Phase::Blank => [true, stored_len < samples_len],
             Phase::Sampling => {
-                [written_len < self.samples_len / 2 || self.budget.is_being_filled(), true]
+                [written_len < samples_len / 2 || self.budget.is_being_filled(), true]
             }
             Phase::Due | Phase::Watching => [false; 2],
         };
@@ -162,7 +183,11 @@ impl ZstdTrainer {
 
     /// Adopts a dictionary for `samples` if it is better, and nothing was flushed meanwhile.
     fn learn(&self, samples: &Samples, method: Method, reset_count: u64) {
-        let better = improve(samples, method, &*self.current());
+        let len_max = ZstdDictionary::len_max_for(self.share());
+        let better = improve(samples, method, len_max, &*self.current());
+        let better = better.filter(|(it, _)| {
+            self.counts.bytes.load(Relaxed) + it.charge() <= 2 * self.budget_len()
+        });
         self.with_state(|state| {
             (state.window_raw_len, state.window_stored_len, state.first_ratio) = (0, 0, None);
             if let Some((better, base)) = better.filter(|_| state.reset_count == reset_count) {
@@ -185,20 +210,27 @@ impl ZstdTrainer {
 fn improve(
     samples: &Samples,
     method: Method,
+    len_max: usize,
     current: &dyn Dictionary,
 ) -> Option<(ZstdDictionary, Vec<u8>)> {
+    if len_max < DICTIONARY_LEN_MIN {
+        return None;
+    }
     let samples = Vec::from_iter(samples.values().map(|it| &**it));
     let (held_out, seen) = samples.split_at(samples.len() / HELD_OUT_DIVISOR);
     let (base, mut extension) = match method {
         Method::Train => {
             let len =
                 seen.iter().map(|it| it.len()).sum::<usize>() / SAMPLE_BYTES_PER_DICTIONARY_BYTE;
-            (zstd::dict::from_samples(seen, len.max(DICTIONARY_LEN_MIN)).ok()?, Vec::new())
+            (
+                zstd::dict::from_samples(seen, len.clamp(DICTIONARY_LEN_MIN, len_max)).ok()?,
+                Vec::new(),
+            )
         }
         // With the first byte, no value can pass for the header of a trained dictionary.
         Method::Extend(base) => (base, [&[&[0][..]], seen].concat().concat()),
     };
-    extension.truncate(EXTENSION_LEN_MAX);
+    extension.truncate(len_max.saturating_sub(base.len()));
     let new = ZstdDictionary::new(&[&base[..], &extension].concat())?;
     let [before, after] =
         [current, &new].map(|with| held_out.iter().map(|it| stored_len(it, with)).sum::<usize>());
@@ -219,7 +251,8 @@ impl Trainer for ZstdTrainer {
     }
 
     fn add_sample(&self, source: SampleSource, value: &[u8]) {
-        let first_len = self.samples_len / FIRST_DIVISOR;
+        let samples_len = self.samples_len();
+        let first_len = samples_len / FIRST_DIVISOR;
         let sample = &value[..value.len().min(SAMPLE_LEN_MAX)];
         let urgent = self.with_state(|state| {
             matches!(state.phase, Phase::Blank | Phase::Sampling).then_some(())?;
@@ -230,11 +263,15 @@ impl Trainer for ZstdTrainer {
                 state.sampled_len += sample.len();
             }
             // There may be too few distinct values to complete the samples.
-            let is_exhausted = state.offered_lens[source as usize] >= 2 * self.samples_len;
+            let is_exhausted = state.offered_lens[source as usize] >= 2 * samples_len;
             if state.phase == Phase::Blank && (state.sampled_len >= first_len || is_exhausted) {
                 (state.phase, state.offered_lens) = (Phase::Sampling, [0; 2]);
-                return Some((state.samples.clone(), Method::Train, state.reset_count));
-            } else if state.sampled_len >= self.samples_len || is_exhausted {
+                let method = match self.budget.is_being_filled() {
+                    true => Method::Train,
+                    false => Method::Extend(Vec::new()),
+                };
+                return Some((state.samples.clone(), method, state.reset_count));
+            } else if state.sampled_len >= samples_len || is_exhausted {
                 state.phase = Phase::Due;
                 let extension = || {
                     (state.samples.clone(), Method::Extend(state.base.clone()), state.reset_count)
@@ -253,11 +290,15 @@ impl Trainer for ZstdTrainer {
             state.window_raw_len += raw_len;
             state.window_stored_len += stored_len;
             if state.phase == Phase::Watching
-                && state.window_raw_len >= WINDOW_FACTOR * self.samples_len
+                && state.window_raw_len >= WINDOW_FACTOR * self.samples_len()
             {
                 state.end_window();
             }
         });
+    }
+
+    fn is_over_budget(&self) -> bool {
+        self.counts.bytes.load(Relaxed) > self.budget_len()
     }
 
     fn reset(&self) {

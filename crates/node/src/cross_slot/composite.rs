@@ -16,13 +16,15 @@ use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::{CommandId, Flags, Group, Routing, Steps};
 
-use super::message::{Listener, SlotCall};
+use super::copies::{Copied, Need, Place};
+use super::message::{Listener, SlotCall, decode_reply};
 use super::pops::{self, Subject};
 use super::program::may_stray;
 use super::replay::Replay;
 use super::survey::Query;
 use crate::commands::collections::elements::MultiPop;
 use crate::commands::keys::keyspace::{ScanCursor, flushed_namespaces};
+use crate::commands::keys::outline::Outline;
 use crate::commands::{ANY_HEADER, Pairs, header_for_import};
 use crate::connection::ConnectionState;
 use crate::connection::locator::Locator;
@@ -34,9 +36,13 @@ use crate::forward::split::{self, Route};
 use crate::input::footprint::Scope;
 use crate::snapshot::cut::is_cut;
 
+/// An expected header that no entry has, and no missing key either.
+const NO_HEADER: &[u8] = b"-";
 /// Keys that all primaries together examine for a `SCAN`. Lua can `unpack` almost 8,000.
 const SCAN_COUNT_MIN: u64 = 4000;
 
+/// A key and its namespace.
+type Entry<'k> = (NamespaceId, &'k [u8]);
 type Reply = Result<Arc<[u8]>, Failure>;
 
 /// One command of a program that is being replayed.
@@ -115,12 +121,7 @@ impl Composite<'_> {
     }
 
     /// Calls the internal command `name` on `key`. An error reply fails the command.
-    fn on_entry(
-        &mut self,
-        name: &str,
-        (namespace, key): (NamespaceId, &[u8]),
-        rest: &[&[u8]],
-    ) -> Reply {
+    fn on_entry(&mut self, name: &str, (namespace, key): Entry<'_>, rest: &[&[u8]]) -> Reply {
         let slot = self.locator.node.layouts().slot_of(namespace, key);
         let command = encode_args(&[&[b"CLUSTER", name.as_bytes(), key], rest].concat());
         unless_error(self.call_in(namespace, slot, command)?)
@@ -213,7 +214,7 @@ impl Composite<'_> {
             _ => ((namespace, id == C::Rename), 2),
         };
         let (source, target) = ((namespace, args.get(1)), (database, args.get(target_idx)));
-        let exported = self.on_entry("KEY-EXPORT", source, &[])?;
+        let exported = self.export(source, target, may_replace)?;
         let Some((header, value)) = entry_to_import(&exported, id) else {
             return match id {
                 _ if head(&exported) != Some(Item::Null) => {
@@ -232,6 +233,31 @@ impl Composite<'_> {
             C::Move => self.on_entry("KEY-DELETE", source, &[ANY_HEADER, b"MOVE"]),
             C::RenameNx => self.on_entry("KEY-DELETE", source, &[ANY_HEADER]),
             _ => self.on_entry("KEY-DELETE", source, &[ANY_HEADER]).map(|_| b"+OK\r\n"[..].into()),
+        }
+    }
+
+    /// Returns the reply to a `KEY-EXPORT` of `source`. The value of a large collection is the name
+    /// of its [copy](super::copies) in the slot of `target`.
+    fn export(&mut self, source: Entry<'_>, target: Entry<'_>, may_replace: bool) -> Reply {
+        let node = self.locator.node;
+        if node.latest_view.get().is_none_or(|it| !it.map.has_version_5()) {
+            return self.on_entry("KEY-EXPORT", source, &[]);
+        }
+        let exported = self.on_entry("KEY-EXPORT", source, &[b"PARTS"])?;
+        let Some((header, outline)) = outline_of(&exported) else { return Ok(exported) };
+        // This import never matches. It locks the target, and gives the copy an intent.
+        let existing = self.on_entry("KEY-IMPORT", target, &[NO_HEADER, header, b""])?;
+        if !may_replace && head(&existing) != Some(Item::Bulk(b"")) && !self.replay.has_guessed() {
+            return Ok(encode_args(&[header, b""]).into());
+        }
+        let [from, to] = [source, target].map(|(namespace, key)| Place {
+            slot: node.layouts().slot_of(namespace, key),
+            namespace,
+            key: key.into(),
+        });
+        match self.replay.copy(Need { source: from, target: to, outline })? {
+            Copied::Staged(name) => Ok(encode_args(&[header, &name]).into()),
+            Copied::Refused => self.on_entry("KEY-EXPORT", source, &[]),
         }
     }
 
@@ -354,6 +380,13 @@ fn entry_to_import(exported: &[u8], id: CommandId) -> Option<(Vec<u8>, &[u8])> {
         return None;
     };
     Some((header_for_import(header, id)?, value))
+}
+
+/// Returns the header and the outline, if an `exported` entry is to be copied in parts.
+fn outline_of(exported: &[u8]) -> Option<(&[u8], Outline)> {
+    let [header, _, outline] = elements(exported)[..] else { return None };
+    let Item::Bulk(header) = head(header)? else { return None };
+    Some((header, decode_reply(outline)?))
 }
 
 fn is_zero(reply: &[u8]) -> bool {

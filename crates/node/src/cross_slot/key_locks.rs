@@ -206,6 +206,8 @@ impl LockRequest {
             Header::Begin { is_confined: true, .. } => Some(Self::plain(Locks::exclusive())),
             Header::Begin { .. }
             | Header::Read { .. }
+            | Header::Export
+            | Header::Stage { .. }
             | Header::Query { .. }
             | Header::Resolve { .. } => None,
         }

@@ -13,6 +13,7 @@ use ringhold_types::id::{Epoch, Member, NamespaceId};
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::reply::Item;
 
+use super::copies::Part;
 use super::pops::Reports;
 use crate::encoding::{encode_args, head};
 
@@ -54,6 +55,11 @@ pub(crate) enum Header {
     /// Runs the reads in the body, if any, once they could have `locks`. The reply is a
     /// [`Reading`].
     Read { locks: Locks, wants_timing: Extension<bool> },
+    /// Reads the part of a collection that the body names, for a [copy](super::copies). Like the
+    /// next message, it needs feature version 5.
+    Export,
+    /// Adds the elements in the body to a copy.
+    Stage { part: Part },
 }
 encoded_enum!(Header, "transaction header" {
     1 => Begin { is_multi, is_confined, is_portable },
@@ -61,11 +67,17 @@ encoded_enum!(Header, "transaction header" {
     3 => Query { id },
     4 => Resolve { id, count },
     5 => Read { locks, wants_timing },
+    6 => Export,
+    7 => Stage { part },
 });
 
 impl Header {
     pub(crate) fn request(&self, slot: Slot, body: &[u8]) -> Vec<u8> {
-        let name = if let Self::Read { .. } = self { "TRANSACTION-READ" } else { "TRANSACTION" };
+        let name = if let Self::Read { .. } | Self::Export = self {
+            "TRANSACTION-READ"
+        } else {
+            "TRANSACTION"
+        };
         encode_args(&[b"CLUSTER", name.as_bytes(), &slot.to_bytes(), &self.to_bytes(), body])
     }
 

@@ -12,6 +12,7 @@ use ringhold_shard::watch::Token;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
+use super::copies;
 use super::message::Header;
 use super::program::Program;
 use super::role::Role;
@@ -74,6 +75,8 @@ pub(super) fn run(call: &mut Call<'_, '_>) -> Result<Option<Program>, Failure> {
             reading.timing.0.take_if(|_| wants_timing.0 != Some(true));
             call.reply().bulk(&reading.to_bytes());
         }
+        Header::Export => copies::export(slot, call)?,
+        Header::Stage { part } => copies::stage(slot, &part, call)?,
         Header::Resolve { id, count } => participant::resolve(slot, id, count, call),
         Header::Query { id } => {
             let status = call.access.read(slot, |shard| shard.status_of(id));

@@ -19,6 +19,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 use ringhold_wire::resp::table::CommandId;
 
+use super::copies::{Copied, Need};
 use super::message::{Draft, Listener, SlotCall, Timing};
 use super::pops::Reports;
 use super::survey::{Findings, Query};
@@ -49,6 +50,10 @@ pub(crate) struct Replay {
     findings: BTreeMap<Query, Vec<Arc<[u8]>>>,
     /// The queries of the current run.
     queries: BTreeSet<Query>,
+    /// The copies that have ended, each with the position of its call among those to its slot.
+    copies: Vec<((Need, usize), Copied)>,
+    /// The copy at which the current run has stopped.
+    open_copy: Option<(Need, usize)>,
     /// The position of the running program in its group.
     program_idx: usize,
     guesses_left: usize,
@@ -136,6 +141,7 @@ impl Replay {
     pub(crate) fn begin_run(&mut self) {
         (self.has_guessed, self.len) = (false, 0);
         self.queries.clear();
+        self.open_copy = None;
         self.pushes.clear();
         self.last_exact_count = std::mem::take(&mut self.exact_count);
         for share in self.shares.values_mut() {
@@ -226,6 +232,33 @@ impl Replay {
                 usize::from(self.exact_count > self.last_exact_count) * GUESSES_PER_EXACT_CALL;
         }
         if self.guesses_left == 0 { Err(OUT_OF_GUESSES) } else { Ok(reply) }
+    }
+
+    /// Returns the copy for the next call to the slot of its target.
+    ///
+    /// # Errors
+    ///
+    /// A limit if it has yet to be made. That must end the run.
+    pub(crate) fn copy(&mut self, need: Need) -> Result<Copied, Failure> {
+        let idx = self.shares.get(&need.target.slot).map_or(0, |it| it.made.len());
+        let wanted = (need, idx);
+        if let Some((_, copied)) = self.copies.iter().find(|it| it.0 == wanted) {
+            return Ok(copied.clone());
+        }
+        // A copy is too expensive for a guess, which may also lack its locks.
+        if !std::mem::replace(&mut self.has_guessed, true) {
+            self.open_copy = Some(wanted);
+        }
+        Err(OUT_OF_GUESSES)
+    }
+
+    /// Returns the copy that the last run lacks, and the number of earlier ones.
+    pub(crate) fn open_copy(&self) -> Option<(Need, u32)> {
+        Some((self.open_copy.as_ref()?.0.clone(), u32::try_from(self.copies.len()).ok()?))
+    }
+
+    pub(crate) fn end_copy(&mut self, copied: Copied) {
+        self.copies.extend(self.open_copy.take().map(|wanted| (wanted, copied)));
     }
 
     /// Returns the slots, ascending from `from`, in which this run may have changed `namespace`.

@@ -1,6 +1,7 @@
 //! Runs a primary whose backup acknowledges only when the test lets it, to check what waits for a
 //! commit. The faults of the simulator rarely fall into these intervals.
 
+mod copies;
 mod messages;
 mod moves;
 mod pops;

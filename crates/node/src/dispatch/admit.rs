@@ -9,6 +9,7 @@ use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::args::Args;
 use ringhold_script::Script;
 use ringhold_shard::client_registry::Pause;
+use ringhold_types::memory::UNRESERVED_LEN_MAX;
 use ringhold_wire::memcache::Format;
 use ringhold_wire::memcache::encode::Envelope;
 use ringhold_wire::resp::table::{CommandId, Flags, Traits};
@@ -17,6 +18,7 @@ use super::env::Env;
 use super::monitor;
 use super::order::ArrivalOrder;
 use super::stop::{Flow, Stop};
+use crate::commands::Limits;
 use crate::connection::ConnectionState;
 use crate::connection::locator::Locator;
 use crate::cross_slot;
@@ -28,6 +30,7 @@ use crate::memcache::access;
 use crate::session::continuation::{Continuation, Work};
 use crate::session::wait::Wait;
 use crate::state::NodeState;
+use crate::timeouts::MEMORY_TIMEOUT;
 
 /// Runs the checks in their order.
 #[inline(always)]
@@ -63,6 +66,9 @@ pub(super) fn admit(
             refresh_user(state, env.node)?;
             state.authorize(id, args, env.node).map_err(Stop::Refuse)?;
         }
+        if env.view.is_some() && !state.is_peer() {
+            reserve_copies(request, state)?;
+        }
         if env.node.telemetry.monitors.is_active() {
             monitor::show(request, state);
         }
@@ -80,6 +86,25 @@ pub(super) fn admit(
         state.set_caller(Some(id));
     }
     env.view.map_or(Ok(()), |view| check_order(request, state, replies, order, view))
+}
+
+/// Reserves the copies of a long command on its way to other nodes.
+#[inline]
+fn reserve_copies(request: &Request<'_>, state: &ConnectionState) -> Flow {
+    let len = match (request.command, &state.transaction) {
+        (Some((CommandId::Exec, _)), Some(queue)) => queue.buffered_len(),
+        (Some(_), None) => request.span().len(),
+        _ => 0,
+    };
+    if len <= UNRESERVED_LEN_MAX {
+        return Ok(());
+    }
+    Limits::of(request.node).admit_command(len).map_err(|failure| {
+        match request.has_waited(MEMORY_TIMEOUT) {
+            true => Stop::Refuse(failure),
+            false => Stop::Wait(Wait::SpareMemory),
+        }
+    })
 }
 
 /// Makes the watch of a key that has moved fail in the key's new slot.

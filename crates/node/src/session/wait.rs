@@ -17,6 +17,8 @@ pub(crate) enum Wait {
     ClientPause,
     /// The reply does not fit the buffer budget.
     BufferBudget,
+    /// The process has no memory for the copies of a long command.
+    SpareMemory,
     /// A blocking command has found no element.
     Blocked,
     /// The previous request was a `WAIT`, which has not ended.
@@ -123,6 +125,7 @@ impl Wait {
             Self::BufferBudget => {
                 Policy { timeout: Timeout::Stall, ..event(Wake::Tick, Timer::Stops) }
             }
+            Self::SpareMemory => event(Wake::Tick, Timer::Runs),
             Self::Blocked => event(Wake::Broker, Timer::Stops),
             Self::Acknowledgments => event(Wake::Tick, Timer::Stops),
             Self::Proposal | Self::FullHome | Self::WokenClient | Self::RedirectTarget => {

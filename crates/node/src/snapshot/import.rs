@@ -12,7 +12,6 @@ use ringhold_shard::staging::{Metadata, PartId};
 use ringhold_shard::{Key, ShardState};
 use ringhold_store::collection::{Built, Collection, Delta, DeltaWriter, Element, Kind, imported};
 use ringhold_store::entry::{Decision, Lookup, Put, UpdateError, Value};
-use ringhold_store::large::Patch;
 use ringhold_types::entry::Deadlines;
 use ringhold_types::time::{Now, UnixTime};
 
@@ -209,9 +208,7 @@ impl<'a> Import<'a> {
             return Ok(is_repeated);
         }
         match record.contents {
-            Contents::Bytes(_, bytes) => {
-                shard.patch(key, Patch { growth: bytes.len(), spans: &[(len, bytes)] }, self.now)
-            }
+            Contents::Bytes(_, bytes) => shard.extend_saved(key, len, bytes, self.now),
             Contents::Elements(delta) if delta.kind() == Kind::List => {
                 // A replica in a transfer has only a prefix, to which it must not append.
                 let mut inserts = DeltaWriter::new(Kind::List);

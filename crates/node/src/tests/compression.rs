@@ -30,9 +30,11 @@ fn document(style: u64, number: u64, field_count: usize) -> String {
 impl World {
     pub(super) fn run(&mut self, command: &str) -> String {
         let args = Vec::from_iter(command.split(' ').map(str::as_bytes));
-        let mut reply = Vec::new();
-        for piece in encode_args(&args).chunks(4096) {
-            self.run_batch(piece);
+        let (bytes, mut reply) = (encode_args(&args), Vec::new());
+        let mut rest = &bytes[..];
+        while !rest.is_empty() {
+            let len = rest.len().min(self.batch.read_buffer(&mut self.one.0).len()).min(4096);
+            self.run_batch(rest.split_off(..len).unwrap());
             crate::dispatch::forwarded::copy_output(
                 self.batch.output(),
                 self.batch.output_of(0),
@@ -123,7 +125,7 @@ fn commands_reply_as_on_raw_values() {
     let commands = [&READS[..], &others, &others[..3]].concat();
     for step in 0..3000 {
         let mut below = |count: usize| usize::try_from(prng.below(count as u64)).unwrap();
-        let value = document(1, below(2) as u64, [4, 20, 20, 400, 3000][below(5)]);
+        let value = document(1, below(2) as u64, [4, 20, 20, 400, 3000, 4000][below(6)]);
         let command = commands[below(commands.len())];
         let [expected, found] =
             [&mut raw, &mut compressed].map(|it| it.run(&command.replace('@', &value)));
@@ -170,6 +172,48 @@ fn dictionary_follows_the_data_and_goes_with_a_flush() {
     assert_eq!((world.finish_upkeep(), world.dictionary_bytes()), (0, blank_len));
 }
 
+#[test]
+fn long_value_is_compressed_whether_it_is_streamed_or_stored_already() {
+    let mut world = World::resp();
+    // The longer one still has several pages when it is compressed.
+    let values = [5000, 20_000].map(|it| document(1, 1, it).repeat(2));
+    world.run(&format!("SET k0 {}", values[0]));
+    world.compress(&[0]);
+    world.run(&format!("SET k1 {}", values[1]));
+    world.finish_upkeep();
+    for (idx, value) in values.iter().enumerate() {
+        let usage = world.run(&format!("MEMORY USAGE k{idx}"))[1..].parse::<usize>().unwrap();
+        assert!(usage < value.len() / 2, "{usage} of {}", value.len());
+        assert!(world.run(&format!("GET k{idx}")) == format!("${} {value}", value.len()));
+    }
+}
+
+#[test]
+fn long_bitmap_stays_raw() {
+    let mut world = World::resp();
+    world.compress(&[0]);
+    world.run("SETBIT a 4000000 1");
+    world.run("BITOP OR b a a");
+    world.finish_upkeep();
+    assert!(world.run("MEMORY USAGE b")[1..].parse::<usize>().unwrap() > 500_000);
+}
+
+#[test]
+fn dictionaries_of_all_namespaces_stay_within_one_budget() {
+    let mut world = World::resp();
+    world.compress(&Vec::from_iter(0..16));
+    world.node.budget.set_refill(Refill::Restore);
+    for database in 0..16 {
+        world.run(&format!("SELECT {database}"));
+        for number in 0..300 {
+            world.run(&format!("SET k{number} {}", document(number % 50, number, 100)));
+        }
+    }
+    world.finish_upkeep();
+    assert!(world.dictionary_bytes() <= world.node.budget.limit() / 8);
+    assert_eq!(world.node.budget.committed(), world.dictionary_bytes());
+}
+
 /// Compresses only the values that repeat this byte.
 #[derive(Debug)]
 struct Repeats(u8);
@@ -201,6 +245,10 @@ impl Trainer for Repeats {
     fn add_sample(&self, _: SampleSource, _: &[u8]) {}
 
     fn add_ratio(&self, _: usize, _: usize) {}
+
+    fn is_over_budget(&self) -> bool {
+        false
+    }
 
     fn reset(&self) {}
 }
@@ -269,6 +317,10 @@ impl Trainer for Faulty {
     fn add_sample(&self, _: SampleSource, _: &[u8]) {}
 
     fn add_ratio(&self, _: usize, _: usize) {}
+
+    fn is_over_budget(&self) -> bool {
+        false
+    }
 
     fn reset(&self) {}
 }

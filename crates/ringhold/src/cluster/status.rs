@@ -206,6 +206,9 @@ pub(crate) struct VoterStatus {
     /// The names of unresponsive nodes that only an operator may declare dead. Only the leader
     /// fills this in.
     pub(crate) undeclared: Vec<String>,
+    /// The names of the nodes that are too full for their new replicas. Only the leader fills this
+    /// in.
+    pub(crate) full: Vec<String>,
     /// Members that this node's failure detector suspects.
     pub(crate) suspects: Vec<Member>,
     /// The names of running voters that acknowledge no entries. Only the leader fills this in.
@@ -239,6 +242,7 @@ impl VoterStatus {
             disk,
             lagging: controller.lagging_peers().iter().filter_map(name).collect(),
             backoff: if is_stalling { controller.failover_backoff(now) } else { Duration::ZERO },
+            full: controller.full_members().iter().filter_map(name).collect(),
             undeclared: controller.undeclared().iter().filter_map(name).collect(),
         }
     }

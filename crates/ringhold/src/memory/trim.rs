@@ -42,7 +42,7 @@ pub(crate) fn trim_if_needed(used: u64, limit: u64) {
     }
 }
 
-fn resident_bytes() -> Option<u64> {
+pub(super) fn resident_bytes() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/self/statm").ok()?;
     Some(text.split(' ').nth(1)?.parse::<u64>().ok()? * system::page_len() as u64)
 }

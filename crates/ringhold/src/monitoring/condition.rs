@@ -29,8 +29,9 @@ const FAILURES_MIN: u64 = 5;
 pub(crate) struct Condition {
     pub(super) disk: Option<DiskProblem>,
     pub(super) lacks_data_dir: bool,
-    /// Only the leader knows these and the stuck voters.
+    /// Only the leader knows these, the full nodes and the stuck voters.
     pub(super) undeclared: Vec<String>,
+    pub(super) full_nodes: Vec<String>,
     pub(super) stuck_voters: Vec<String>,
     pub(super) lagging_peers: Vec<String>,
     pub(super) is_backing_off: bool,
@@ -46,6 +47,7 @@ impl Condition {
         Self {
             disk: voters.disk,
             lacks_data_dir: shared.config.data_dir.is_none(),
+            full_nodes: voters.full,
             stuck_voters: voters.stuck,
             lagging_peers: voters.lagging,
             is_backing_off: !voters.backoff.is_zero(),

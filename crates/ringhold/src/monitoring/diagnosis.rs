@@ -162,6 +162,16 @@ const RULES: &[Rule] = &[
         remedy: "Expect misses until the cache refills. More replicas or zones prevent this.",
     },
     Rule {
+        code: "no-room",
+        status: Status::Warning,
+        detect: |it| {
+            let state = "too full of entries that may not be evicted, so new replicas wait";
+            nodes_are(&it.all(|it| &it.full_nodes), state)
+        },
+        remedy: "Start the missing nodes, add a node or memory, or delete entries. A drain ends \
+                 only after that.",
+    },
+    Rule {
         code: "dead-nodes",
         status: Status::Warning,
         detect: |it| nodes_are(&it.dead, "down"),

@@ -16,7 +16,7 @@ use ringhold_node::telemetry::Telemetry;
 use ringhold_request::buffer_budget::BufferBudget;
 use ringhold_script::Scripts;
 use ringhold_shard::ShardState;
-use ringhold_store::budget::{EngineConfig, Geometry};
+use ringhold_store::budget::{Budget, EngineConfig, Geometry};
 use ringhold_store::hash::HashSeed;
 use ringhold_types::clock::NodeClock;
 
@@ -27,6 +27,7 @@ use crate::cluster::{
     WaitingRoom,
 };
 use crate::http::{ControlPlane, LocalDispatcher};
+use crate::memory::ACCOUNT;
 use crate::peer::outbox::SharedOutbox;
 use crate::persistence::{self, Loader, SnapshotDir};
 use crate::process;
@@ -306,6 +307,7 @@ pub(super) fn state(
     resp_port: u16,
     hash_seed: u64,
 ) -> io::Result<NodeState> {
+    ACCOUNT.follow(geometry.limit, 0);
     let process = Process::default();
     process.id.store(u64::from(std::process::id()), Ordering::Relaxed);
     process::measure(&process);
@@ -328,7 +330,10 @@ pub(super) fn state(
         has_replica_reads: settings.has_replica_reads,
         tunables: Tunables::new(idle_ms, settings.connections_max),
         scripts: Scripts::new(super::scripts::HOOKS, settings.script_timeout),
-        buffer_budget: BufferBudget::new(settings.in_flight_len_max).for_memory(geometry.limit),
+        budget: Budget::within(&geometry, &*ACCOUNT),
+        buffer_budget: BufferBudget::new(settings.in_flight_len_max)
+            .for_memory(geometry.limit)
+            .within(&*ACCOUNT),
         load: Load::new(started.instant, thread_cpu_nanos),
         telemetry: Telemetry::new(settings.threads, boot_time),
         process,
@@ -345,6 +350,7 @@ pub(super) fn state(
 /// Builds the state shared by the workers, with empty shards.
 pub(super) fn shared(settings: &NodeConfig, node: NodeState) -> Shared {
     node.broker.preset_events(settings.event_classes().expect("the settings were checked"));
+    node.broker.set_process(node.budget.process());
     node.samples.is_enabled.store(true, Ordering::Relaxed);
     let shard_states = node.new_shards().map(ShardState::with_diagnostics);
     let mut shards = Shards::new(shard_states, SharedOutbox::default());

@@ -1,13 +1,16 @@
-//! The clock and the log that scripts use.
+//! The clock, the log and the memory that scripts use.
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use ringhold_script::Hooks;
+use ringhold_types::memory::ProcessMemory;
 
 use crate::clock::{CoarseInstant, thread_cpu_nanos};
+use crate::memory::ACCOUNT;
 
-pub(super) const HOOKS: Hooks = Hooks { cpu_time: Some(cpu_time), log };
+pub(super) const HOOKS: Hooks =
+    Hooks { cpu_time: Some(cpu_time), log, reserve: |len| ACCOUNT.reserve(len) };
 
 /// Maximum wall time that counts between two readings, so that one pause stops no script.
 const GAP_MAX: Duration = Duration::from_millis(40);

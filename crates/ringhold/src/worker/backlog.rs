@@ -5,6 +5,10 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use ringhold_types::memory::ProcessMemory as _;
+
+use crate::memory::ACCOUNT;
+
 /// Size of a backlog's buffers in bytes. [`crate::memory`] returns blocks of this size to the
 /// system when they are freed.
 const CHUNK_LEN: usize = 64 * 1024;
@@ -26,9 +30,11 @@ impl BacklogBudget {
         self.len_max
     }
 
-    /// Returns whether the backlogs together are larger than the limit.
+    /// Returns whether the backlogs together are larger than the limit, or than a quarter of it
+    /// while the process has no memory left.
     pub(crate) fn is_exceeded(&self) -> bool {
-        self.len.load(Ordering::Relaxed) > self.len_max
+        let len = self.len.load(Ordering::Relaxed);
+        len > self.len_max || len > self.len_max / 4 && ACCOUNT.available() == 0
     }
 }
 
@@ -61,6 +67,7 @@ impl Backlog {
         if end == self.chunks.len() * CHUNK_LEN {
             self.chunks.push_back(vec![0; CHUNK_LEN].into());
             self.budget.len.fetch_add(CHUNK_LEN, Ordering::Relaxed);
+            ACCOUNT.note_growth(CHUNK_LEN);
         }
         let len = read(&mut self.chunks[end / CHUNK_LEN][end % CHUNK_LEN..])?;
         self.len += len;

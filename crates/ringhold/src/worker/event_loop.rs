@@ -272,6 +272,8 @@ impl Worker {
             if shards.is_routed() && (!self.partly_released.is_empty() || shards.outbox.is_due()) {
                 self.coalescing_since.get_or_insert(now.instant);
             }
+            // The coordinator and the ticks reserve outside a batch.
+            self.shared.node.budget.process().release();
             self.shared.watchdog.end(self.idx);
             if self.is_draining && self.connections.count() == 0 {
                 return self.mailbox.close();
@@ -681,6 +683,13 @@ impl Worker {
             self.shared.node.enforce_output_limits(now);
             self.shared.node.stats.sample(now.instant);
             let budget = &self.shared.node.budget;
+            let peer_count = self
+                .shared
+                .node
+                .latest_view
+                .get()
+                .map_or(0, |it| it.map.members().count().saturating_sub(1));
+            memory::ACCOUNT.follow(budget.limit(), peer_count);
             memory::expect(budget.limit());
             budget.charge_fragmentation(memory::fragmented_bytes());
             memory::trim_if_needed(budget.used(), budget.limit());

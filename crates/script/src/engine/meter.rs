@@ -12,7 +12,7 @@ use ringhold_types::size::ByteSize;
 
 use super::vm::{Error, LuaResult};
 use crate::kill::{Busy, KillSwitch};
-use crate::{Hooks, Limits, TIMED_OUT, nanos};
+use crate::{HEAP_LEN_ASSURED, Hooks, Limits, TIMED_OUT, nanos};
 
 /// Work of one Lua instruction.
 pub(super) const INSTRUCTION_WORK: usize = 4;
@@ -167,8 +167,11 @@ impl Meter {
     /// Aborts the script unless the heap has capacity for `len` more bytes.
     #[inline]
     pub(super) fn check_capacity(&self, len: usize) -> LuaResult<()> {
-        if self.heap_len().saturating_add(len) > self.heap_len_max.get() {
+        let heap_len = self.heap_len().saturating_add(len);
+        if heap_len > self.heap_len_max.get() {
             return Err(self.abort_for_heap());
+        } else if heap_len > HEAP_LEN_ASSURED && !(self.hooks.reserve)(heap_len) {
+            return Err(self.abort(Failure::NO_SPARE_MEMORY));
         }
         self.charge(0)
     }

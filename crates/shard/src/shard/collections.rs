@@ -42,7 +42,8 @@ impl NewCollection {
     }
 }
 
-/// The move of an unpacked collection to another key or slot on a node without backups.
+/// The move of an unpacked collection to another key of its namespace. In a cluster, both must be
+/// in a slot that [may exchange](ShardState::may_exchange) them.
 #[derive(Clone, Copy, Debug)]
 pub struct TreesMove<'k> {
     pub source: Key<'k>,
@@ -73,6 +74,7 @@ impl TreesMove<'_> {
             })
         })?;
         if exchange_trees(access, [source, target], kind, now) {
+            access.write(source.at.slot, |it, _| it.replicate_exchange([source, target], now));
             access.record_exchange([source, target], kind);
         } else {
             // The source was evicted to free memory for the placeholder.
@@ -128,11 +130,9 @@ impl ShardState {
         Ok(len)
     }
 
-    /// Exchanges the unpacked collection at `key` with `other` in a slot without backups. See
+    /// Exchanges the unpacked collection at `key` with `other`. See
     /// [`ringhold_store::shard::Shard::swap_collection`].
     fn swap_collection(&mut self, key: Key<'_>, other: &mut Collection, now: Now) -> bool {
-        let has_followers = self.replicas().is_some_and(|it| it.has_followers(key.at.slot));
-        assert!(!has_followers, "a swap is not replicated");
         self.store.swap_collection(self.target_of(key, now), other)
     }
 

@@ -32,6 +32,7 @@
 //!         | 16 0 bytes                          a transition of a transaction across slots
 //!         | 17 0 name number tenant reply key   like 14, for one user and namespace
 //!         | 18 0 bytes                          a change to a staged value
+//!         | 19 namespace key key                exchange the elements of two unpacked collections
 //! ```
 //!
 //! Change 7 is the most common one and has fixed-width little-endian fields: namespace (2 bytes),
@@ -90,6 +91,7 @@ const DELEGATED_RECORD: u8 = 15;
 const TRANSITION: u8 = 16;
 const TENANT_RECORD: u8 = 17;
 const STAGING: u8 = 18;
+const EXCHANGE: u8 = 19;
 
 /// Capacity to reserve for further changes once an operation turns out to have more than two.
 const PART_CHANGES_TYPICAL: usize = 62;
@@ -238,6 +240,12 @@ impl Writer {
     pub fn staging(&mut self, bytes: &[u8]) {
         self.begin(STAGING, NamespaceId::DEFAULT);
         encode_bytes(bytes, &mut self.buffer.bytes);
+    }
+
+    /// Appends the exchange of two collections' elements. It needs feature version 5.
+    pub fn exchange(&mut self, namespace: NamespaceId, keys: [&[u8]; 2]) {
+        self.begin(EXCHANGE, namespace);
+        keys.into_iter().for_each(|key| encode_bytes(key, &mut self.buffer.bytes));
     }
 
     /// Appends an encoded [`Transition`](super::intents::Transition).
@@ -421,6 +429,8 @@ pub enum Effect<'a> {
     Collection(CollectionEffect<'a>),
     /// Changes parts of a string.
     Patch(PatchEffect<'a>),
+    /// Exchanges the elements of two unpacked collections, which keep their versions.
+    Exchange { namespace: NamespaceId, keys: [&'a [u8]; 2] },
     /// Sets an entry's deadlines.
     Touch { namespace: NamespaceId, key: &'a [u8], deadlines: Deadlines },
     /// A client deleted the key, whether or not it had an entry.
@@ -486,6 +496,7 @@ impl Effect<'_> {
             | Self::ClientEntry { .. }
             | Self::Transition(_)
             | Self::Staging(_)
+            | Self::Exchange { .. }
             | Self::Reserve { .. } => None,
         }
     }
@@ -665,6 +676,10 @@ fn effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, Malformed> {
         RESERVE => Effect::Reserve { namespace, entries: u64::decode(reader)? },
         CLEAR => Effect::Clear { namespace },
         CLIENT_RECORD | TENANT_RECORD => client_record(tag, reader)?,
+        EXCHANGE => {
+            let keys = [bytes(reader, "key", KEY_LEN_MAX)?, bytes(reader, "key", KEY_LEN_MAX)?];
+            Effect::Exchange { namespace, keys }
+        }
         STAGING => Effect::Staging(reader.bytes()?),
         TRANSITION => Effect::Transition(reader.bytes()?),
         RECEIPT => Effect::Receipt { id: ReceiptId::decode(reader)?, reply: reader.bytes()? },

@@ -210,6 +210,10 @@ impl Intents {
         !self.by_slot.is_empty() && self.by_slot.contains_key(&slot)
     }
 
+    pub(super) fn has_attempt(&self, slot: Slot, id: AttemptId) -> bool {
+        self.by_slot.get(&slot).is_some_and(|it| it.contains_key(&id))
+    }
+
     #[inline]
     pub(super) fn may_expire(&self, slot: Slot) -> bool {
         !self.has(slot) || self.is_key_free || self.of_programs(slot).next().is_none()
@@ -432,6 +436,7 @@ impl ShardState {
         transitions
             .filter(|it| !matches!(it, Transition::Prepare { id, .. } if id.pop_epoch.is_some()))
             .filter(|it| !matches!(it, Transition::Publish { .. }))
+            .map(move |it| self.log.staging.inline(slot, it))
     }
 
     /// Returns `now`, or the earlier time at which a pending write to `slot` will look at its key.

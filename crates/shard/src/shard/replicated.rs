@@ -9,6 +9,7 @@ mod admission;
 mod atomic_batch;
 mod bulk;
 mod clocks;
+mod exchange;
 mod memory;
 mod packed;
 mod patches;

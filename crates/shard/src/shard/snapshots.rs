@@ -10,6 +10,7 @@ use ringhold_cluster::codec::encoded_struct;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::{Replicas, Role as ReplicaRole};
 use ringhold_store::entry::{Decision, Put, Role, UpdateError};
+use ringhold_store::large::Patch;
 use ringhold_store::shard::capture::Moment;
 use ringhold_types::entry::Version;
 use ringhold_types::id::{Generation, Member};
@@ -143,10 +144,28 @@ impl ShardState {
     /// [`UpdateError`] if memory is exhausted or the value is too long.
     #[inline]
     pub fn put_saved(&mut self, key: Key<'_>, put: Put<'_>, now: Now) -> Result<(), UpdateError> {
+        self.store.compress_loaded(self.clock(key.at.slot, now));
         match self.store.insert_backup_entry(self.target_of(key, now), &put, &mut self.log) {
             Some(_) => Ok(()),
             None => self.update(key, now, |_| Decision::Put(put)).map(drop),
         }
+    }
+
+    /// Appends a later part of a saved string, whose earlier parts have `len` bytes.
+    ///
+    /// # Errors
+    ///
+    /// [`UpdateError`] if memory is exhausted or the string gets too long.
+    pub fn extend_saved(
+        &mut self,
+        key: Key<'_>,
+        len: usize,
+        part: &[u8],
+        now: Now,
+    ) -> Result<bool, UpdateError> {
+        let result = self.patch(key, Patch { growth: part.len(), spans: &[(len, part)] }, now);
+        self.store.note_loaded_part(self.target_of(key, now));
+        result
     }
 
     /// Gives up every role but keeps the entries. Returns the slots of which it has all.

@@ -5,6 +5,8 @@
 //! leaves staged values out. If the slot's replicas have changed since the first part, the value
 //! is therefore replicated as an ordinary write, or its sender starts again.
 
+pub mod copies;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -23,6 +25,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now, UnixTime};
 
 use super::content_types::ContentTypes;
+use super::intents::Intents;
 use super::{Key, OrderingMode, ShardState};
 
 /// A primary takes no further part after this long. Every replica drops the value after twice that.
@@ -67,14 +70,35 @@ impl Name {
 /// A replicated change to a staged value.
 #[derive(Debug)]
 pub(super) enum StagingChange {
-    Add { name: Name, part: PartId, kind: u8, bytes: Arc<[u8]> },
-    Install { name: Name, last: PartId, version: u64, metadata: Metadata },
-    Discard { name: Name },
+    Add {
+        name: Name,
+        part: PartId,
+        kind: u8,
+        bytes: Arc<[u8]>,
+    },
+    Install {
+        name: Name,
+        last: PartId,
+        version: u64,
+        metadata: Metadata,
+    },
+    Discard {
+        name: Name,
+    },
+    /// Installs a [copy](copies) at `key`. It needs feature version 5.
+    InstallCopy {
+        name: Name,
+        last: PartId,
+        version: u64,
+        metadata: Metadata,
+        key: Arc<[u8]>,
+    },
 }
 encoded_enum!(StagingChange, "staging" {
     1 => Add { name, part, kind, bytes },
     2 => Install { name, last, version, metadata },
     3 => Discard { name },
+    4 => InstallCopy { name, last, version, metadata, key },
 });
 
 /// The parts of one value so far.
@@ -187,8 +211,11 @@ impl Staging {
         gone.for_each(|(_, it)| store.update_charge(it.charged_len, 0));
     }
 
-    pub(super) fn tick(&mut self, store: &Shard, now: Instant) {
-        let gone = self.0.extract_if(.., |_, it| now.since(it.changed_at) >= 2 * IDLE_MAX);
+    pub(super) fn tick(&mut self, store: &Shard, intents: &Intents, now: Instant) {
+        let gone = self.0.extract_if(.., |name, it| match copies::attempt_of(&name.key) {
+            Some(id) => !intents.has_attempt(name.slot, id),
+            None => now.since(it.changed_at) >= 2 * IDLE_MAX,
+        });
         gone.for_each(|(_, it)| store.update_charge(it.charged_len, 0));
     }
 }
@@ -296,16 +323,15 @@ impl ShardState {
         len_max: usize,
         now: Now,
     ) -> Result<bool, UpdateError> {
-        let (name, slot, target) = (Name::of(key), key.at.slot, self.target_of(key, now));
+        let (name, target) = (Name::of(key), self.target_of(key, now));
         let Some(mut staged) = self.log.staging.take(&name, &self.store) else { return Ok(false) };
         staged.quota = None;
-        let is_alone = self.replicas().is_none_or(|it| !it.has_followers(slot));
-        let is_shared = staged.shared_under.is_some_and(|it| self.stable_config(slot) == Some(it));
+        let (slot, is_alone) = (name.slot, self.is_alone(name.slot));
         self.log.begin(now);
         self.store.set_overdraft(true);
         let result = if staged.is_empty_collection() {
             self.update(key, now, |_| Decision::Delete).map(|_| true)
-        } else if is_shared && !is_alone {
+        } else if self.is_shared(slot, &staged) && !is_alone {
             self.install_on_all_replicas(name.clone(), staged, target, metadata, types)
                 .map(|()| true)
         } else if is_alone || staged.charged_len <= len_max as u64 {
@@ -316,6 +342,15 @@ impl ShardState {
         self.store.set_overdraft(false);
         self.replicate_staging(slot, now, || StagingChange::Discard { name });
         result
+    }
+
+    fn is_alone(&self, slot: Slot) -> bool {
+        self.replicas().is_none_or(|it| !it.has_followers(slot))
+    }
+
+    /// Returns whether every replica of `slot` has all parts of `staged`.
+    fn is_shared(&self, slot: Slot, staged: &Staged) -> bool {
+        staged.shared_under.is_some_and(|it| self.stable_config(slot) == Some(it))
     }
 
     /// Drops the staged value for `key`, if there is one.

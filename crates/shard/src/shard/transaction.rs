@@ -121,6 +121,12 @@ impl Transaction {
         self.debt.growth_max.is_none_or(|max| self.growth <= max.cast_signed())
     }
 
+    /// Returns about the bytes by which it has taken the node beyond its limit or a quota.
+    #[must_use]
+    pub fn borrowed_len(&self) -> usize {
+        self.debt.growth_max.and_then(|_| usize::try_from(self.growth).ok()).unwrap_or(0)
+    }
+
     /// Prepares `shard` for a write access.
     pub(super) fn enter(&mut self, shard: &mut ShardState) {
         self.growth -= shard.store.occupied_bytes().cast_signed();

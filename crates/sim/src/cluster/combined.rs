@@ -40,13 +40,16 @@ pub(super) const ENTRY: SystemEntry = SystemEntry {
 const MINIMUMS: &[Minimum] = &[
     minimum("application.backed-up", 15),
     minimum("application.expired", 50),
+    minimum("application.renamed", 40),
     minimum("application.repeated", 50),
     minimum("application.scanned", 25),
     minimum("application.wait-checked", 50),
+    minimum("collection.exchanged", 30),
     minimum("move.learned", 15),
     minimum("move.left", 15),
     minimum("own.frozen", 15),
     minimum("snapshot.loaded", 5),
+    minimum("transaction.copy-installed", 30),
 ];
 
 #[derive(Debug)]

@@ -115,7 +115,9 @@ impl Invariants {
                 text: format!("{} {slot:?} at {member}: {served:?}, {config:?}", world.now()),
             })?;
         }
-        self.recovery = if is_calm {
+        // A repair that waits for room starts again when there is some.
+        let has_room = live.iter().all(|it| it.node.controller().full_members().is_empty());
+        self.recovery = if is_calm && has_room {
             self.recovery.next(world.now(), &live, &map, layout, self.extra_recovery_time)?
         } else {
             Recovery::Faulted

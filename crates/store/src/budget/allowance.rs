@@ -64,7 +64,7 @@ impl Budget {
                 bytes.fetch_min(self.excess(0).max(self.committed_excess()), Relaxed);
             }
             // A restore consists of ordinary writes, which do not ask for an allowance.
-            Refill::Restore if self.is_intact() => bytes.store(limit / ALLOWANCE_DIVISOR, Relaxed),
+            Refill::Restore if self.is_intact() => bytes.store(self.allowance_max(), Relaxed),
             Refill::Move | Refill::Own | Refill::Restore => {}
         }
     }
@@ -72,10 +72,10 @@ impl Budget {
     /// During a refill, raises the allowance so that `need` more bytes fit, as far as it may.
     pub fn stretch(&self, need: u64) {
         if self.is_refilling(Refill::Peer) && self.is_intact() {
-            let divisor =
-                if self.is_refilling(Refill::Move) { ALLOWANCE_DIVISOR } else { SENDER_DIVISOR };
+            let is_sender = !self.is_refilling(Refill::Move);
+            let max = if is_sender { self.limit() / SENDER_DIVISOR } else { self.allowance_max() };
             let wanted = self.excess(need).max(self.committed_excess());
-            self.allowance.bytes.fetch_max(wanted.min(self.limit() / divisor), Relaxed);
+            self.allowance.bytes.fetch_max(wanted.min(max), Relaxed);
         }
     }
 
@@ -83,7 +83,7 @@ impl Budget {
     /// stops at half of the allowance, so that its backups can follow.
     #[must_use]
     pub fn stretch_for_move(&self, need: u64) -> bool {
-        if self.excess(need) <= self.limit() / ALLOWANCE_DIVISOR / 2 {
+        if self.excess(need) <= self.allowance_max() / 2 {
             self.stretch(need);
         }
         self.has_capacity(need)
@@ -163,6 +163,12 @@ impl Budget {
         } else {
             u64::MAX
         }
+    }
+
+    /// The allowance takes at most two thirds of the process's spare memory.
+    fn allowance_max(&self) -> u64 {
+        let limit = self.limit();
+        (self.process.spare() / 3 * 2).clamp(limit / SENDER_DIVISOR, limit / ALLOWANCE_DIVISOR)
     }
 
     fn is_intact(&self) -> bool {

@@ -4,7 +4,7 @@ use alloc::borrow::Cow;
 use alloc::vec::Vec;
 
 use super::{EntryRef, KIND_BYTES, ValueRef};
-use crate::compression::{self, Damaged, KIND_COMPRESSED};
+use crate::compression::{self, Damaged, KIND_COMPRESSED, RAW_LENS};
 use crate::handles::LargeValue;
 use crate::large::PAGE_LEN;
 
@@ -50,9 +50,12 @@ impl<'a> EntryRef<'a> {
     /// [`Damaged`] if the value is compressed, and its memory has been corrupted.
     #[inline]
     pub fn value(&self) -> Result<RawValue<'a>, Damaged> {
-        let Some(stored) = self.compressed() else { return Ok(RawValue::Stored(self.stored())) };
+        let stored = RawValue::Stored(self.stored());
+        if self.item.kind() != KIND_COMPRESSED {
+            return Ok(stored);
+        }
         self.compression
-            .and_then(|it| it.decompress(stored))
+            .and_then(|it| it.decompress(&stored.into_bytes()))
             .map(RawValue::Decompressed)
             .ok_or(Damaged)
     }
@@ -74,19 +77,21 @@ impl<'a> EntryRef<'a> {
     /// Returns the bytes that compression saves.
     #[must_use]
     pub fn saved_len(&self) -> usize {
-        self.compressed().map_or(0, |it| compression::raw_len(it).saturating_sub(it.len()))
+        self.compressed()
+            .map_or(0, |it| compression::raw_len(it).saturating_sub(self.stored().len()))
     }
 
     /// Returns the value if it is a string that is worth compressing.
     #[must_use]
     pub fn candidate(&self) -> Option<Cow<'a, [u8]>> {
-        let is_short = self.kind() == KIND_BYTES && u16::try_from(self.value_len()).is_ok();
+        let is_short = self.kind() == KIND_BYTES && RAW_LENS.contains(&self.value_len());
         is_short
             .then(|| self.value().ok())?
             .map(RawValue::into_bytes)
             .filter(|it| compression::is_candidate(it))
     }
 
+    /// Returns the start of the stored value if that is compressed.
     #[inline]
     pub(crate) fn compressed(&self) -> Option<&'a [u8]> {
         (self.item.kind() == KIND_COMPRESSED).then(|| match self.stored() {

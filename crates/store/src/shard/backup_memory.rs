@@ -15,7 +15,7 @@ use crate::budget::{Budget, BudgetClass};
 use crate::entry::{Change, Eviction, Log, Lookup, Role};
 use crate::evict::LocatedEntry;
 use crate::hash::KeyHash;
-use crate::namespace::{NamespaceStore, ShardContext};
+use crate::namespace::NamespaceStore;
 use crate::segment::Queue;
 use crate::table::{Location, Table, TableEntry};
 
@@ -55,8 +55,8 @@ impl NamespaceStore {
     }
 
     /// Returns the bytes used by the Backup queue, including large values.
-    fn backup_queue_bytes(&self, context: &ShardContext) -> u64 {
-        self.usage.queue(Queue::Backup).bytes(context.seg_bytes())
+    fn backup_queue_bytes(&self) -> u64 {
+        self.usage.queue(Queue::Backup).bytes()
     }
 }
 
@@ -203,8 +203,8 @@ impl Shard {
     pub fn usage_by_role(&self) -> UsageByRole {
         let mut usage = UsageByRole::default();
         for store in &self.stores {
-            let all = store.usage.total().bytes(self.normal.seg_bytes());
-            let backup_bytes = store.backup_bytes(&self.normal).min(all);
+            let all = store.usage.total().bytes();
+            let backup_bytes = store.backup_bytes().min(all);
             usage.backup_bytes += backup_bytes;
             usage.primary_bytes += all - backup_bytes;
         }
@@ -221,7 +221,7 @@ impl Shard {
     ) -> u64 {
         let context = &self.normal;
         let stores = self.stores.iter_mut().filter(|store| store.can_evict());
-        let Some(store) = stores.max_by_key(|store| store.backup_queue_bytes(context)) else {
+        let Some(store) = stores.max_by_key(|store| store.backup_queue_bytes()) else {
             return 0;
         };
         let backup = Queue::Backup.idx();

@@ -305,6 +305,18 @@ impl Capture {
         }
     }
 
+    /// Returns whether the removal of a large `entry` would copy its value.
+    fn will_copy(&self, ns: NamespaceId, slot: Slot, entry: EntryRef<'_>) -> bool {
+        let (at, name) =
+            (Position { ns, slot, fragment: entry.fragment() }, || Name::of(ns, slot, entry));
+        entry.item.is_large()
+            && self.needs(at)
+            && (self.shared.contains_key(&name())
+                || self.is_ahead(at)
+                    && self.slots[&slot].includes(entry.item)
+                    && !self.copied.contains(&name()))
+    }
+
     fn copy(&mut self, name: Name, entry: EntryRef<'_>, clock: UnixTime) {
         match Copied::of(entry, clock) {
             Ok(copy) => self.add_copy(name, copy),

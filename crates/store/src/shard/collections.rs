@@ -128,8 +128,8 @@ impl Shard {
     }
 
     /// Exchanges the collection at `target` with `other`, which has the same type, in O(1). Returns
-    /// false if there is none. Nothing is logged, so this is only for moving a collection between
-    /// two keys of a node without replicas. A transaction must set a [savepoint](Self::savepoint)
+    /// false if there is none. Nothing is logged, so the caller must replicate the move of a
+    /// collection between two keys. A transaction must set a [savepoint](Self::savepoint)
     /// here, and swap again if it rolls back.
     pub fn swap_collection(&mut self, target: Target<'_>, other: &mut Collection) -> bool {
         let swap = |it: &mut Collection, _: &mut Garbage| {

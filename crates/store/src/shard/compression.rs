@@ -8,10 +8,11 @@ use alloc::vec::Vec;
 use ringhold_types::entry::Version;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
+use ringhold_types::time::UnixTime;
 
 use super::ops::Found;
 use super::{Shard, Target};
-use crate::compression::{KIND_COMPRESSED, Trainer, Upkeep, is_candidate};
+use crate::compression::{KIND_COMPRESSED, RAW_LENS, Trainer, Upkeep, is_candidate};
 use crate::entry::{Change, ChangeValue, KIND_BYTES, Log, Put, UpdateError, Value};
 use crate::hash::KeyHash;
 use crate::namespace::NamespaceStore;
@@ -97,7 +98,7 @@ impl Shard {
         &mut self,
         target: Target<'_>,
         found: Option<Found>,
-        put: Put<'_>,
+        mut put: Put<'_>,
         log: &mut dyn Log,
     ) -> Result<Version, UpdateError> {
         if let (&Value::Bytes(raw), KIND_BYTES) = (&put.value, put.kind)
@@ -106,15 +107,48 @@ impl Shard {
             let put = Put { value: Value::Bytes(&stored), kind: KIND_COMPRESSED, ..put };
             return self.put(target, found, put, &mut RawLog { raw, log });
         }
+        if let (Value::Large(writer), KIND_BYTES) = (&mut put.value, put.kind)
+            && let Some(pages) = writer.as_ref().filter(|it| self.is_compressed(target, it.len()))
+            && let raw = &Vec::from_iter(pages.chunks()).concat()
+            && let Some(stored) = self.compress(target, raw)
+        {
+            let put = Put { value: Value::Bytes(&stored), kind: KIND_COMPRESSED, ..put };
+            let version = self.put(target, found, put, &mut RawLog { raw, log })?;
+            **writer = None;
+            return Ok(version);
+        }
         self.put(target, found, put, log)
     }
 
-    fn compress(&mut self, target: Target<'_>, raw: &[u8]) -> Option<Vec<u8>> {
-        // The limit on values applies to the raw length.
-        if self.normal.is_patching || raw.len() > self.normal.geometry.value_len_max {
-            return None;
+    /// Notes that a patch has added a part to a string that is being loaded, and left it raw. No
+    /// part says that it is the last, so the string waits for [`Self::compress_loaded`].
+    pub fn note_loaded_part(&mut self, target: Target<'_>) {
+        if self.trainers.iter().any(|it| it.0 == target.ns) {
+            self.loaded = Some((target.ns, target.key.into(), target.key_hash));
         }
-        self.trainers.iter().find(|it| it.0 == target.ns)?;
+    }
+
+    /// Compresses the string that was last loaded in parts. Call it before the next entry.
+    #[inline]
+    pub fn compress_loaded(&mut self, now: UnixTime) {
+        if let Some((ns, key, key_hash)) = self.loaded.take_if(|_| !self.normal.journal.is_open)
+            && let Some(found) = self.find(Target { ns, key: &key, key_hash, now })
+        {
+            self.normal.begin_call();
+            self.rewrite_item(found.store_idx, found.table_entry.location(), now, &mut 0);
+        }
+    }
+
+    /// Returns whether a string of `len` bytes that is written to `target` may be compressed.
+    fn is_compressed(&self, target: Target<'_>, len: usize) -> bool {
+        // The limit on values applies to the raw length.
+        !self.normal.is_patching
+            && len <= self.normal.geometry.value_len_max.min(*RAW_LENS.end())
+            && self.trainers.iter().any(|it| it.0 == target.ns)
+    }
+
+    fn compress(&mut self, target: Target<'_>, raw: &[u8]) -> Option<Vec<u8>> {
+        self.is_compressed(target, raw.len()).then_some(())?;
         let idx = self.store_idx(target.ns, self.normal.budget_class(target.key_hash.slot))?;
         self.stores[idx].compression.as_mut()?.compress_new(raw)
     }

@@ -6,6 +6,8 @@
 //! Compaction supplies the actual memory later. See "Full memory without eviction" in
 //! docs/design/engine.md.
 
+use alloc::vec::Vec;
+
 use ringhold_types::id::NamespaceId;
 use ringhold_types::time::UnixTime;
 
@@ -28,9 +30,7 @@ impl NamespaceStore {
     pub(super) fn protected_bytes(&self, context: &ShardContext) -> u64 {
         let freeable = match self.eviction {
             Eviction::All => return 0,
-            Eviction::Volatile => {
-                self.usage.with_ttl().bytes(context.seg_bytes()) + self.usage.without_ttl().dead
-            }
+            Eviction::Volatile => self.usage.with_ttl().bytes() + self.usage.without_ttl().dead,
             Eviction::Off => self.usage.total().dead,
         };
         let bytes = self.charged_bytes - freeable;
@@ -43,10 +43,11 @@ impl NamespaceStore {
     }
 
     /// Returns the bytes without a live item in the open segments that hold protected entries.
-    fn open_bytes_unused(&self, context: &ShardContext) -> u64 {
+    fn open_bytes_unused(&self) -> u64 {
         let classes = if self.eviction == Eviction::Volatile { 1 } else { usize::MAX };
         let ids = self.open.iter().flat_map(|ids| ids.iter().take(classes)).filter(|id| **id != 0);
-        ids.map(|&id| context.seg_bytes() - u64::from(self.segs[id as usize].live)).sum()
+        ids.map(|&id| self.bufs[id as usize].len() as u64 - u64::from(self.segs[id as usize].live))
+            .sum()
     }
 
     /// Reclaims some cleared or dead space, however much copying that takes per byte. Returns false
@@ -105,6 +106,29 @@ impl Shard {
         })
     }
 
+    /// Returns for each slot of the shard about the bytes of the entries that may not be evicted,
+    /// or `None` if all namespaces may evict everything. O(slots and large values).
+    #[must_use]
+    pub fn protected_slots(&self) -> Option<Vec<u64>> {
+        self.protected.first()?;
+        let mut lens = alloc::vec![0; self.normal.geometry.slots_per_shard()];
+        for store in self.stores.iter().filter(|it| it.eviction != Eviction::All && it.entries > 0)
+        {
+            let is_volatile = store.eviction == Eviction::Volatile;
+            for (len, table) in lens.iter_mut().zip(&store.tables).filter(|it| it.1.len() > 0) {
+                let count = table.len() as u64;
+                let kept_count = count - if is_volatile { table.expiring_count() } else { 0 };
+                *len += (table.item_bytes() + table.charge()) / count * kept_count;
+            }
+            for large in store.handles.iter() {
+                if !store.eviction.applies_to(store.item(large.location).hard()) {
+                    lens[self.normal.table_idx(large.slot)] += large.charge();
+                }
+            }
+        }
+        Some(lens)
+    }
+
     /// Reports this shard's protected entries to the budget after a write. The report of a tick
     /// would come too late, because large values can fill memory between two ticks.
     #[inline]
@@ -124,7 +148,7 @@ impl Shard {
         let (mut protected, mut unused, mut growth) = (0, 0, 0);
         for store in self.stores.iter().filter(|store| store.eviction != Eviction::All) {
             protected += store.protected_bytes(context);
-            unused += store.open_bytes_unused(context);
+            unused += store.open_bytes_unused();
             growth += TTL_GROWTH * (store.entries - store.expiring.count);
         }
         let spare =

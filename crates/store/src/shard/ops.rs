@@ -584,7 +584,7 @@ impl Shard {
             && key.len() <= KEY_LEN_MAX
             && !store.may_compress(value)
             && context.geometry.is_inline(len)
-            && store.fits_open_segment(context, segment, len)
+            && store.fits_open_segment(segment, len)
             && store.tables[table_idx].has_capacity(key_hash.fragment());
         if !fits || store.find(table_idx, key_hash, key).is_some() {
             return None;

@@ -34,7 +34,7 @@ impl NamespaceStore {
     pub(crate) fn quota_bytes(&self, context: &ShardContext) -> u64 {
         let cleared = context.journal.cleared_bytes.get(&self.ns).copied().unwrap_or(0);
         let borrowed = context.loan.quota_bytes.get(&self.ns).copied().unwrap_or(0);
-        self.charged_bytes.saturating_sub(self.backup_bytes(context) + cleared + borrowed)
+        self.charged_bytes.saturating_sub(self.backup_bytes() + cleared + borrowed)
     }
 
     /// Returns whether the namespace exceeds its quota and can evict in this shard.
@@ -67,7 +67,7 @@ impl NamespaceStore {
     pub(super) fn report_quota(&mut self, context: &ShardContext) {
         let Some(quota) = &self.quota else { return };
         let freeable = match self.eviction {
-            Eviction::All => self.usage.total().bytes(context.seg_bytes()),
+            Eviction::All => self.usage.total().bytes(),
             Eviction::Volatile | Eviction::Off => {
                 self.charged_bytes - self.protected_bytes(context)
             }
@@ -75,7 +75,7 @@ impl NamespaceStore {
         // Collections that no longer fit a lowered quota must not push out everything else first.
         let spared = self.spared_bytes();
         let is_kept = spared + quota.spared_elsewhere() <= spared_max(quota.limit);
-        let kept = self.unprotected_backup_bytes(context) + if is_kept { spared } else { 0 };
+        let kept = self.unprotected_backup_bytes() + if is_kept { spared } else { 0 };
         let used = self.quota_bytes(context);
         let evictable = freeable.saturating_sub(kept);
         let freeable = evictable

@@ -71,7 +71,7 @@ impl Shard {
             if store.by_role.is_stale {
                 store.recount_roles(&self.normal);
             }
-            bytes += store.unprotected_backup_bytes(&self.normal);
+            bytes += store.unprotected_backup_bytes();
         }
         self.normal.budget.backup_bytes.set(self.normal.idx, bytes);
         self.report_skew();
@@ -81,8 +81,8 @@ impl Shard {
 impl NamespaceStore {
     /// Returns the bytes of the segments and large values of backup slots.
     #[inline]
-    pub(super) fn backup_bytes(&self, context: &ShardContext) -> u64 {
-        let queued = self.usage.queue(Queue::Backup).segs * context.seg_bytes();
+    pub(super) fn backup_bytes(&self) -> u64 {
+        let queued = self.usage.queue(Queue::Backup).buf_bytes;
         let in_segments = match self.by_role.misplaced_bytes.filter(|_| self.quota.is_some()) {
             Some(misplaced) => queued.saturating_add_signed(misplaced),
             None => queued.saturating_sub(self.promoted),
@@ -92,12 +92,12 @@ impl NamespaceStore {
 
     /// Returns the part of [`Self::backup_bytes`] that only its role keeps from eviction.
     #[inline]
-    pub(super) fn unprotected_backup_bytes(&self, context: &ShardContext) -> u64 {
+    pub(super) fn unprotected_backup_bytes(&self) -> u64 {
         match self.eviction {
-            Eviction::All => self.backup_bytes(context),
+            Eviction::All => self.backup_bytes(),
             Eviction::Volatile => {
-                let with_ttl = self.usage.queue_with_ttl(Queue::Backup).bytes(context.seg_bytes());
-                with_ttl.min(self.backup_bytes(context))
+                let with_ttl = self.usage.queue_with_ttl(Queue::Backup).bytes();
+                with_ttl.min(self.backup_bytes())
             }
             Eviction::Off => 0,
         }

@@ -110,7 +110,7 @@ impl Shard {
         let proportional = scale(self.usage_of(store), ceiling, budget.used());
         let in_shard = scale(budget.shard_bytes(self.normal.idx), ceiling, budget.used());
         // The free part of a quota is attributed in the same way.
-        let (own, backups) = (store.quota_bytes(&self.normal), store.backup_bytes(&self.normal));
+        let (own, backups) = (store.quota_bytes(&self.normal), store.backup_bytes());
         let part = store.quota.as_ref().map(|it| scale(own, it.limit, own + it.used_elsewhere()));
         let quota = part.map_or(u64::MAX, |part| part.saturating_add(backups));
         proportional.max(in_shard / self.stores.len() as u64).min(quota)

@@ -17,6 +17,7 @@ use super::ops::Found;
 use super::{Shard, Target};
 use crate::entry::{Change, Log, ValueRef};
 use crate::handles::LargeValue;
+use crate::hash::KeyHash;
 use crate::item::{Item, ItemDraft, Payload};
 use crate::journal::{SavedKey, SavedValue};
 use crate::large::{Large, Patch};
@@ -65,6 +66,12 @@ impl Shard {
     #[must_use]
     pub fn may_use_headroom(&self) -> bool {
         self.normal.journal.may_use_headroom
+    }
+
+    /// Returns whether the open transaction has written `key`.
+    #[must_use]
+    pub fn has_written(&self, ns: NamespaceId, key: &[u8], key_hash: KeyHash) -> bool {
+        self.normal.journal.covers(ns, key_hash, key)
     }
 
     /// Returns the bytes that the transaction's undo records take outside the budget.

@@ -83,9 +83,7 @@ impl Shard {
     fn largest(&self, is_candidate: impl Fn(usize) -> bool) -> Option<usize> {
         (0..self.stores.len()).filter(|&idx| is_candidate(idx)).max_by_key(|&idx| {
             let it = &self.stores[idx];
-            let kept = it.spared_bytes()
-                + it.skew.primary_bytes
-                + it.unprotected_backup_bytes(&self.normal);
+            let kept = it.spared_bytes() + it.skew.primary_bytes + it.unprotected_backup_bytes();
             it.charged_bytes.saturating_sub(kept)
         })
     }

@@ -133,3 +133,19 @@ fn with_recency_ended_sessions_go_before_new_ones() {
         assert!(misses < count / 25, "values of {len} bytes: {misses} misses");
     }
 }
+
+#[test]
+fn small_namespaces_take_little_more_than_their_directories() {
+    let mut engine = MultiShard::new(4 * LIMIT);
+    let used = |engine: &MultiShard| engine.shards[0].budget().used();
+    for ns in (0..16).map(NamespaceId) {
+        (0..100).for_each(|n| engine.write_to(ns, &format!("first:{n}"), 100, None));
+    }
+    let before = used(&engine);
+    for ns in (0..16).map(NamespaceId) {
+        let ttl_ms = |n: u64| Some(5000 << (3 * (n % 7)));
+        (0..500).for_each(|n| engine.write_to(ns, &format!("{n}"), 100, ttl_ms(n)));
+    }
+    assert!(used(&engine) - before < 16 * 500 * 400, "{}", used(&engine) - before);
+    engine.shards.iter().for_each(Shard::check_consistency);
+}

@@ -39,6 +39,7 @@ fn reports(map: &Map, costs: &Costs) -> BTreeMap<Member, LoadReport> {
         let (used, limit) = (1 << 29, 1 << 30);
         let (rest, elsewhere) = (Cost::default(), Cost::default());
         LoadReport {
+            protected: None,
             at_ms: 1,
             capacity: 1000,
             used,

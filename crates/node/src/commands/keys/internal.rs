@@ -7,9 +7,12 @@ use ringhold_cluster::codec::{Decode, Encode, encoded_struct};
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_request::limits::DEADLINE_MAX_MILLIS;
-use ringhold_shard::content_types;
+use ringhold_shard::collections::NewCollection;
+use ringhold_shard::staging::Metadata;
+use ringhold_shard::staging::copies::attempt_of;
 use ringhold_shard::watch::Token;
-use ringhold_store::collection::{Delta, Kind};
+use ringhold_shard::{Key, content_types};
+use ringhold_store::collection::{Built, Collection, Delta, DeltaWriter, Kind};
 use ringhold_store::entry::{Decision, EntryRef, KIND_MAX, Lookup, Put, Value};
 use ringhold_types::entry::{ContentType, Deadlines, Version};
 use ringhold_types::time::UnixTime;
@@ -20,6 +23,7 @@ use super::Source;
 use crate::commands::atomic::LockScope;
 use crate::commands::collections::gather::{self, Selection};
 use crate::commands::entry::{self, ValueType};
+use crate::commands::keys::outline::{COPY_LOST, Outline};
 use crate::commands::strings::bulk_of;
 use crate::commands::{Call, CommandResult};
 use crate::connection::transaction::Queue;
@@ -146,10 +150,20 @@ pub(crate) fn run(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// `CLUSTER KEY-EXPORT key [MAX count | SET members | ZSET members | RESULT command…]`
+/// `CLUSTER KEY-EXPORT key [PARTS | MAX count | SET members | ZSET members | RESULT command…]`
 fn export(call: &mut Call<'_, '_>) -> CommandResult {
     let (key, now, protocol) = (call.key(2), call.now, call.state.protocol);
-    let (contents, count) = match gather::select(call, key, call.args.from(3))? {
+    let may_split = call.args.len() == 4 && call.args.is(3, "parts");
+    if let Some((header, outline)) = may_split.then(|| outline_of(key, call)).flatten() {
+        let mut reply = call.reply();
+        reply.array(3);
+        reply.bulk(&header);
+        reply.null();
+        reply.bulk(&outline.to_bytes());
+        return Ok(());
+    }
+    let options = call.args.from(3 + usize::from(may_split));
+    let (contents, count) = match gather::select(call, key, options)? {
         Selection::All => (call.contents_of(key)?, None),
         Selection::Some { members, count } => (Some(members), Some(count)),
         Selection::TooMany { count } => return call.reply_count(count),
@@ -174,15 +188,28 @@ fn export(call: &mut Call<'_, '_>) -> CommandResult {
     })
 }
 
-/// `CLUSTER KEY-IMPORT key expected header value`
+/// Returns the header and the outline of a collection that is to be copied in parts.
+fn outline_of(key: Key<'_>, call: &Call<'_, '_>) -> Option<(Vec<u8>, Outline)> {
+    call.access.read(key.at.slot, |shard| {
+        let Lookup::Hit(entry) = shard.peek(key, call.now) else { return None };
+        // The parts are read after the draft, whose writes are gone by then.
+        let outline = Outline::of(&entry, call.node.budget.limit())
+            .filter(|_| !shard.store().has_written(key.namespace, key.bytes, key.at))?;
+        Some((Header::bytes_of(Some(entry), call.node), outline))
+    })
+}
+
+/// `CLUSTER KEY-IMPORT key expected header value`. The value may name a copy.
 fn import(call: &mut Call<'_, '_>) -> CommandResult {
     let (target, node) = (call.target(2, ValueType::Any), call.node);
     let (expected, value) = (call.args.get(3), call.args.get(5));
     let header = Header::from_bytes(call.args.get(4)).ok().filter(Header::is_valid);
     let Header { kind, client_flags, soft_ms, hard_ms, content_type, version } =
         header.ok_or(Failure::SYNTAX)?;
+    let is_copy = Kind::of(kind).is_some() && attempt_of(value).is_some();
+    let bytes = if is_copy { &[] } else { value };
     let contents =
-        Kind::of(kind).map(|it| Delta::parse(it, value).ok_or(Failure::SYNTAX)).transpose()?;
+        Kind::of(kind).map(|it| Delta::parse(it, bytes).ok_or(Failure::SYNTAX)).transpose()?;
     let is_moved = matches!(version, RENAMED | MOVED | SWAPPED);
     let source = if is_moved { Source::Removed } else { Source::Kept };
     let deadlines = if version == COMPUTED {
@@ -209,11 +236,48 @@ fn import(call: &mut Call<'_, '_>) -> CommandResult {
         call.reply().bulk(&found);
         return Ok(());
     }
-    if let Some(contents) = contents {
+    if is_copy {
+        import_copy(target.key, value, deadlines, source, call)?;
+    } else if let Some(contents) = contents {
         call.with_editor(target.key, |editor| editor.replace(contents, deadlines, source))?;
     }
     call.reply().integer(1);
     Ok(())
+}
+
+/// Writes the [copy](crate::cross_slot::copies) with this `name` to `key`.
+fn import_copy(
+    key: Key<'_>,
+    name: &[u8],
+    deadlines: Deadlines,
+    source: Source,
+    call: &mut Call<'_, '_>,
+) -> CommandResult {
+    let (context, limits) = (*call.context().ok_or(Failure::SYNTAX)?, call.limits());
+    let (node, now) = (call.node, call.now);
+    if context.is_committed {
+        let [soft_ms, hard_ms] =
+            [deadlines.soft, deadlines.hard].map(|it| it.map(UnixTime::as_millis));
+        let metadata = Metadata { soft_ms, hard_ms, ..Metadata::default() };
+        return call.access.write(key.at.slot, |shard, _| {
+            let is_installed =
+                shard.install_copy(key, name, &metadata, &node.content_types, now)?;
+            shard.note_deletion(key, now);
+            is_installed.then_some(()).ok_or(COPY_LOST)
+        });
+    }
+    // The copy must outlast the draft. It has its memory already, so an empty one can stand in.
+    let contents = call.access.read(key.at.slot, |shard| {
+        let copy = shard.copy(key.at.slot, key.namespace, name).ok_or(COPY_LOST)?;
+        if context.is_unseen {
+            return Ok(DeltaWriter::new(copy.kind()));
+        }
+        limits.admit_across_slots(usize::try_from(copy.charge()).unwrap_or(usize::MAX))?;
+        Ok::<_, Failure>(copy.view(UnixTime(0)).contents())
+    })?;
+    let trees = Built::Trees(Collection::of(contents.delta(), &node.hash_seed));
+    let new = NewCollection::new(contents.delta().kind(), trees);
+    call.with_editor(key, |editor| editor.store(Some(new), deadlines, source))
 }
 
 /// `CLUSTER KEY-DELETE key expected [MOVE]`. The option only selects the keyspace notification.

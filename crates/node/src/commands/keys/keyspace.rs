@@ -200,9 +200,12 @@ pub(crate) fn scan(call: &mut Call<'_, '_>) -> CommandResult {
 /// `KEYS pattern`
 pub(crate) fn keys(call: &mut Call<'_, '_>) -> CommandResult {
     let (pattern, limits) = (Pattern::new(call.args.get(1))?, call.limits());
-    let bounds = (usize::MAX, limits.reply_len_max);
+    let bounds @ (_, len_max) = (usize::MAX, limits.reply_len_available());
     let found = list(call, ScanPosition::START, bounds, &|entry| pattern.matches(entry.key()))?;
     limits.admit_reply(found.reply.len())?;
+    if found.reply.len() > len_max {
+        return Err(Failure::NO_SPARE_MEMORY);
+    }
     call.reply().array(found.key_count);
     call.out.bytes.extend_from_slice(&found.reply);
     Ok(())

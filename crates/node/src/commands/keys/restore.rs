@@ -140,7 +140,7 @@ fn write_part(
         ));
     };
     let (key, node, now, len_max) =
-        (call.key(1), call.node, call.now, call.limits().operation_len_max);
+        (call.key(1), call.node, call.now, call.limits().operation_len_available());
     let metadata =
         Metadata { hard_ms: deadlines.hard.map(UnixTime::as_millis), ..Metadata::default() };
     let is_whole = call.access.write(key.at.slot, |shard, shards| {
@@ -176,7 +176,7 @@ fn decode(
         Task::new(kind.unwrap_or(Kind::List), &mut call.out.bytes, call.state.protocol, limits);
     task.clock = clock;
     task.operation_len = call.access.read(slot, |shard| shard.batch_len(slot));
-    let expanded_len_max = limits.operation_len_max.saturating_sub(task.operation_len);
+    let expanded_len_max = limits.operation_len_available().saturating_sub(task.operation_len);
     let (mut string, mut is_empty) = (None, true);
     let mut left = rdb::Limits { expanded_len_max, items_max: ITEMS_MAX };
     let result = value.decode_within(&mut left, &mut |part| {

@@ -168,7 +168,7 @@ fn write_parts(
 ) -> Result<Tally, Failure> {
     let Parts { first, is_last } =
         Parts::from_bytes(call.args.get(4)).map_err(|_| Failure::SYNTAX)?;
-    let (node, now, len_max) = (call.node, call.now, call.limits().operation_len_max);
+    let (node, now, len_max) = (call.node, call.now, call.limits().operation_len_available());
     let &(key, last) = records.last().ok_or(Failure::SYNTAX)?;
     if records.iter().any(|it| it.1.key != key.bytes) {
         return Err(Failure::SYNTAX);

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering;
 
-use ringhold_cluster::balancer::report::{Cost, LoadReport, SlotCost};
+use ringhold_cluster::balancer::report::{Cost, LoadReport, ProtectedSlot, SlotCost};
 use ringhold_cluster::codec::Encode;
 use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_request::error::Failure;
@@ -129,8 +129,15 @@ pub fn load_report(
     mut pause: impl FnMut(),
 ) -> LoadReport {
     let (mut ours, mut slots) = (SlotSet::default(), BTreeMap::new());
+    let mut protected = None::<Vec<_>>;
     let read = |state: &ShardState| {
         let shard = state.store();
+        if let Some(lens) = shard.protected_slots() {
+            let lens = state.slots().zip(lens).filter(|it| it.1 > 0);
+            protected
+                .get_or_insert_default()
+                .extend(lens.map(|(slot, len)| ProtectedSlot { slot, len }));
+        }
         let is_used = |it: &NamespaceId| shard.entry_count(*it) > 0;
         let namespaces: Vec<_> = shard.namespaces().filter(is_used).collect();
         for slot in state.slots().filter(|&slot| state.is_primary(slot)) {
@@ -163,7 +170,19 @@ pub fn load_report(
         unattributed: cost_of(&long_term.rest),
         forwarded: cost_of(&long_term.elsewhere),
         slots: slots.into_values().collect(),
+        protected: protected.map(|it| with_overhead(it, node.budget.committed())),
     }
+}
+
+/// Scales the sizes of `slots`, so that they add up to the `committed` bytes of the node. Beyond
+/// twice their size, the rest does not grow with the entries.
+fn with_overhead(mut slots: Vec<ProtectedSlot>, committed: u64) -> Vec<ProtectedSlot> {
+    let total = u128::from(slots.iter().map(|it| it.len).sum::<u64>());
+    let scaled_total = u128::from(committed).min(2 * total);
+    for ProtectedSlot { len, .. } in &mut slots {
+        *len = u64::try_from(u128::from(*len) * scaled_total / total).unwrap_or(u64::MAX);
+    }
+    slots
 }
 
 fn cost_of(rates: &Amounts) -> Cost {

@@ -35,6 +35,7 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::round::{Replies, Requests};
 use super::{Context, Submission};
+use crate::cross_slot::copies::Copying;
 use crate::cross_slot::message::{Draft, Header, INCOMPLETE, Prepared, YIELD, decode_reply};
 use crate::cross_slot::program::add_locks;
 use crate::cross_slot::replay::Replay;
@@ -52,6 +53,10 @@ const TOO_MANY_ROUNDS: Failure = Failure::limit_text(
     "ERR too many calls across slots depend on earlier replies (at most 1024, or fewer if they \
      are slow), and the request had no effect: process less per call, or keep its keys together \
      with `ringhold ns update NAME --pin PREFIX`",
+);
+const COPIED_TOO_LONG: Failure = Failure::limit_text(
+    "TRYAGAIN the value was not copied within --failover-timeout, and the request had no effect: \
+     raise that, or give both keys one hash tag",
 );
 const FENCED_TOO_LONG: Failure = Failure::limit_text(
     "ERR the request kept all keys locked for longer than --script-timeout, and had no effect: \
@@ -76,6 +81,8 @@ enum Phase {
     Reading,
     Validating,
     Preparing,
+    /// Moving a large collection in [parts](crate::cross_slot::copies).
+    Copying,
     Awaiting,
     Pausing,
     Surveying,
@@ -126,6 +133,7 @@ pub(super) struct Attempt {
     fenced_at: Option<Instant>,
     pause: Option<fencing::Pause>,
     positions: read_only::Positions,
+    copying: Option<Copying>,
     round_count: u32,
     spent_ns: u64,
     /// Whether a reply of the current round has been discarded.
@@ -169,6 +177,7 @@ impl Attempt {
             fenced_at: None,
             pause: None,
             positions: read_only::Positions::new(),
+            copying: None,
             round_count: 0,
             spent_ns: 0,
             lacks_memory: false,
@@ -220,6 +229,7 @@ impl Attempt {
             }
             Phase::Reading | Phase::Validating => self.on_readings(replies, ctx),
             Phase::Preparing => Some(self.on_drafts(replies, ctx)),
+            Phase::Copying => Some(self.on_part(&replies, ctx)),
             Phase::Awaiting
             | Phase::Pausing
             | Phase::Surveying
@@ -302,6 +312,18 @@ impl Attempt {
         }
     }
 
+    fn on_part(&mut self, replies: &Replies, ctx: &mut Context<'_>) -> Requests {
+        let copying = self.copying.as_mut().expect("the phase has a copy");
+        match copying.advance(replies.bytes.first().map_or(&[], Vec::as_slice)) {
+            _ if self.group[0].is_late(ctx) => self.on_limit(&COPIED_TOO_LONG, ctx),
+            Ok(requests) => requests,
+            Err(copied) => {
+                self.replay.end_copy(copied);
+                self.run(ctx)
+            }
+        }
+    }
+
     /// Fails a program on its own, and halves a group.
     fn on_limit(&mut self, failure: &Failure, ctx: &mut Context<'_>) -> Requests {
         if self.is_grouped {
@@ -366,6 +388,11 @@ impl Attempt {
                 return self.on_limit(&FENCED_TOO_LONG, ctx);
             }
             return self.survey(ctx);
+        }
+        if let Some((need, number)) = self.replay.open_copy() {
+            let (copying, requests) = Copying::start(need, self.id, number);
+            (self.phase, self.copying) = (Phase::Copying, Some(copying));
+            return requests;
         }
         let slots = self.replay.take_diverged();
         self.prepare(&slots, ctx)

@@ -100,6 +100,8 @@ pub(super) fn prepare(
         call.roll_back();
         draft
     })?;
+    let inlined_len = call.access.read(slot, |shard| shard.unshared_copies_len(slot, id));
+    call.limits().admit_across_slots(usize::try_from(inlined_len).unwrap_or(usize::MAX))?;
     let mut reports = Reports::new();
     for (idx, reply) in draft.replies.iter().enumerate().filter(|_| proposed_us.is_some()) {
         pops::report(&calls[idx], &calls[..idx], reply, &mut reports, call);
@@ -107,7 +109,7 @@ pub(super) fn prepare(
     let reports = Extension(Some(reports).filter(|it| !it.is_empty()));
     calls.iter().zip(&draft.replies).try_for_each(|(made, reply)| register(made, reply, call))?;
     call.access.write(slot, |shard, _| {
-        shard.transition(slot, Transition::Prepare { id, intent }, now);
+        shard.prepare(slot, id, intent, now);
         shard.hold_quota(slot, id, &growths);
     });
     call.reply().bulk(
@@ -174,8 +176,9 @@ fn draft(
                 && it.command.starts_with(&made.command)
         };
         let kept = earlier.first().filter(is_same).map(|it| it.version);
+        let (time, is_unseen) = (intent.time, number + 1 == calls.len() as u64);
         let context =
-            CallContext { slot, time: intent.time, number, id: parsed.id, is_committed: false };
+            CallContext { slot, time, number, id: parsed.id, is_committed: false, is_unseen };
         let (versions, reply) =
             with_versions(slot, kept, call, |call| execute(&parsed, context, call));
         let reply = reply.and_then(|reply| {
@@ -351,7 +354,14 @@ fn repeat(
     call: &mut Call<'_, '_>,
 ) -> CommandResult {
     let made = Parsed::of(&write.command)?;
-    let context = CallContext { slot, time, number: write.number, id: made.id, is_committed: true };
+    let context = CallContext {
+        slot,
+        time,
+        number: write.number,
+        id: made.id,
+        is_committed: true,
+        is_unseen: false,
+    };
     let parsed = if made.rest().is_empty() { made } else { Parsed::of(made.rest())? };
     call.state.namespace = write.namespace;
     if !belongs_to(slot, &parsed, call) || call.node.namespaces.is_deleted(write.namespace) {

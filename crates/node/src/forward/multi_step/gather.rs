@@ -189,6 +189,9 @@ impl Gathering {
                 if self.fetched_len > self.limits.operation_len_max {
                     return Next::Refusal(Failure::limit_text(TOO_LARGE));
                 }
+                if let Err(failure) = self.limits.admit_operation(self.fetched_len) {
+                    return Next::Refusal(failure);
+                }
                 if self.is_filtered && (self.filter.is_none() || !self.is_difference()) {
                     self.filter = Some(key.clone());
                 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ringhold_cluster::leader::FILL_PERCENT_MAX;
 use ringhold_cluster::leader::target::TargetPlacement;
 use ringhold_cluster::map::Map;
 use ringhold_types::id::Member;
@@ -16,9 +17,6 @@ use crate::http::problem::Problem;
 use crate::http::query::Query;
 use crate::http::routes::{Call, Reply, State, json_reply};
 use crate::monitoring::NodeFigures;
-
-/// A node that receives slots may evict once this much of its memory is in use.
-const FILL_PERCENT_MAX: u64 = 90;
 
 /// Returns the plan for a dry run. Otherwise starts an operation that tracks the migration.
 pub(crate) async fn rebalance(call: Call<'_>) -> Result<Reply, Problem> {
@@ -59,7 +57,7 @@ pub(super) async fn warnings_about(state: &State, change: &Change) -> Vec<String
         warnings.extend((!overfull.is_empty()).then(|| {
             format!(
                 "the entries may not fit into the memory of {overfull}, which would evict \
-                 some, or stall the move if none may be evicted: add a node or memory first"
+                 some, or make the move wait if none may be evicted: add a node or memory first"
             )
         }));
     }

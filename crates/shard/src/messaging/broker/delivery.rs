@@ -6,14 +6,19 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringhold_cluster::replication::Ticket;
+use ringhold_types::memory::{ProcessMemory, Unlimited};
 
 use super::Broker;
 use crate::client_registry::ClientEntry;
 use crate::messaging::inbox::{Disconnect, INBOX_LEN_DEFAULT, INBOXES_LEN_MAX, Push, SharedPush};
 
+/// Bytes that all inboxes may hold even if the process has no memory left.
+const ASSURED_LEN: usize = 16 << 20;
+
 #[derive(Debug)]
 pub(super) struct Delivery {
     inbox_len_max: usize,
+    process: &'static dyn ProcessMemory,
     pub(super) woken: Vec<Ticket>,
     /// The clients whose inboxes may hold pushes, by ID.
     recipients: BTreeMap<u64, Arc<ClientEntry>>,
@@ -24,7 +29,14 @@ pub(super) struct Delivery {
 impl Default for Delivery {
     fn default() -> Self {
         let (woken, recipients, total_len) = Default::default();
-        Self { inbox_len_max: INBOX_LEN_DEFAULT, woken, recipients, total_len, slow_disconnects: 0 }
+        Self {
+            inbox_len_max: INBOX_LEN_DEFAULT,
+            process: &Unlimited,
+            woken,
+            recipients,
+            total_len,
+            slow_disconnects: 0,
+        }
     }
 }
 
@@ -33,6 +45,11 @@ impl Broker {
     /// to at least that.
     pub fn limit_inboxes(&self, len_max: Option<usize>) {
         self.lock().delivery.inbox_len_max = len_max.unwrap_or(INBOXES_LEN_MAX);
+    }
+
+    /// Makes the inboxes depend on the memory of `process`.
+    pub fn set_process(&self, process: &'static dyn ProcessMemory) {
+        self.lock().delivery.process = process;
     }
 
     /// Disconnects a client that has too much unread output.
@@ -51,7 +68,7 @@ impl Delivery {
         push: Push,
         to: impl IntoIterator<Item = &'r Arc<ClientEntry>>,
     ) {
-        let push = SharedPush::new(push, &self.total_len);
+        let (len_before, push) = (self.total_len(), SharedPush::new(push, &self.total_len));
         for record in to {
             if record.inbox.add(&push) <= self.inbox_len_max {
                 self.signal(record);
@@ -60,7 +77,12 @@ impl Delivery {
             }
         }
         drop(push);
-        while self.total_len() > INBOXES_LEN_MAX.max(self.inbox_len_max) {
+        let mut len_max = INBOXES_LEN_MAX.max(self.inbox_len_max);
+        if self.total_len() > ASSURED_LEN {
+            self.process.note_growth(self.total_len().saturating_sub(len_before));
+            len_max = if self.process.available() == 0 { ASSURED_LEN } else { len_max };
+        }
+        while self.total_len() > len_max {
             let backlogs = self.recipients.values().map(|it| (it.inbox.backlog().1, it));
             let Some((1.., slowest)) = backlogs.max_by_key(|(len, _)| *len) else { return };
             self.disconnect(&Arc::clone(slowest), Disconnect::TooSlow);

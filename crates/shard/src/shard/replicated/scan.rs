@@ -135,6 +135,13 @@ impl ReplicaStore<'_, '_> {
             writer.transition(&transition.to_bytes());
             emit(writer.finish());
         }
+        // A copy lasts only as long as its intent, so it comes second.
+        self.log.staging.replay_copies(slot, |change| {
+            mark("transaction.copy-transferred");
+            let mut writer = Writer::new(clock);
+            writer.staging(change);
+            emit(writer.finish());
+        });
         for (id, record) in self.log.client_records.of_slot(slot) {
             part.get_or_insert_with(|| Writer::new(clock)).client_record(id, record);
             part.take_if(|it| it.len() >= PART_LEN).into_iter().for_each(|it| emit(it.finish()));

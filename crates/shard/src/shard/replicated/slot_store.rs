@@ -284,6 +284,12 @@ impl ReplicaStore<'_, '_> {
                 return self.change_collection(slot, clock, effect, holding);
             }
             Effect::Patch(ref effect) => return self.apply_patch(slot, clock, effect, holding),
+            Effect::Exchange { .. } if holding != Holding::Everything => {
+                return Err(ApplyError::Malformed);
+            }
+            Effect::Exchange { namespace, keys } => {
+                return self.exchange(slot, clock, namespace, keys);
+            }
             Effect::Reserve { .. } => return Ok(()),
             Effect::Staging(bytes) => return self.change_staged(slot, clock, bytes),
             Effect::Transition(bytes) => return self.transition(slot, bytes),
@@ -305,7 +311,12 @@ impl ReplicaStore<'_, '_> {
         {
             self.log.leases.end(namespace, at.hash);
         }
-        let target = Target { ns: namespace, key, key_hash: at, now: clock };
+        self.change_entry(Target { ns: namespace, key, key_hash: at, now: clock }, change)
+    }
+
+    /// Applies a put, a touch or a removal.
+    #[inline]
+    fn change_entry(&mut self, target: Target<'_>, change: &Effect<'_>) -> Result<(), ApplyError> {
         let (own_type, own_value);
         let decision = match *change {
             Effect::Put { kind, client_flags, deadlines, content_type, value, .. } => {
@@ -329,12 +340,13 @@ impl ReplicaStore<'_, '_> {
             | Effect::ClientEntry { .. }
             | Effect::Transition(_)
             | Effect::Staging(_)
+            | Effect::Exchange { .. }
             | Effect::Collection(_)
             | Effect::Patch(_)
             | Effect::Reserve { .. } => return self.remove(target, change),
         };
         self.shard
-            .update(namespace, key, at, clock, self.log, |_| decision)
+            .update(target.ns, target.key, target.key_hash, target.now, self.log, |_| decision)
             .map(drop)
             .map_err(|_| ApplyError::OutOfMemory)
     }

@@ -3,6 +3,7 @@
 use ringhold_cluster::codec::{Decode, Encode};
 use ringhold_cluster::replication::ApplyError;
 use ringhold_cluster::replication::message::Stamp;
+use ringhold_cluster::testing::coverage::mark;
 use ringhold_store::entry::{Change, Log, UpdateError};
 use ringhold_store::hash::KeyHash;
 use ringhold_store::shard::Target;
@@ -52,7 +53,13 @@ impl Log for InstallLog<'_> {
         let latest = &mut log.versions[slot.index() >> log.shards_log2];
         *latest = latest.next(clock_us);
         let (version, name, metadata) = (latest.0, self.name.clone(), self.metadata.clone());
-        let install = StagingChange::Install { name, last: self.last, version, metadata };
+        let last = self.last;
+        let install = match *name.key == **key {
+            true => StagingChange::Install { name, last, version, metadata },
+            false => {
+                StagingChange::InstallCopy { name, last, version, metadata, key: (*key).into() }
+            }
+        };
         let (touched, stamp) = (hash_of(log.seed.hash(key)), Stamp { clock_us, version });
         replication.record(slot, Some(touched), stamp, |it, _| it.staging(&install.to_bytes()));
         log.notify_observers(namespace, slot, &change);
@@ -95,25 +102,48 @@ impl ReplicaStore<'_, '_> {
             }
             StagingChange::Discard { name } => drop(staging.take(&name, self.shard)),
             StagingChange::Install { name, last, version, metadata } => {
-                let is_valid = [Slot::of_key(&name.key), Slot::home_of(name.namespace)]
-                    .contains(&slot)
-                    && Version(version) <= VERSION_MAX
-                    && metadata.content_type.len() <= ContentType::TEXT_LEN_MAX
-                    && is_valid_text(&metadata.content_type);
-                let staged = staging.take(&name, self.shard);
-                let staged =
-                    staged.filter(|it| is_valid && it.last == last && !it.is_empty_collection());
-                let key_hash = KeyHash { slot, hash: seed.hash(&name.key) };
-                let (staged, target) = (
-                    staged.ok_or(ApplyError::Malformed)?,
-                    Target { ns: name.namespace, key: &name.key, key_hash, now },
+                let staged = staging.take(&name, self.shard).filter(|it| it.last == last);
+                return self.install(
+                    staged,
+                    (slot, name.namespace, &name.key),
+                    Version(version),
+                    &metadata,
+                    now,
                 );
-                self.begin_write(target, Version(version));
-                let stored =
-                    staged.store(target, &metadata, self.content_types, self.shard, self.log);
-                stored.map_err(|_| ApplyError::Malformed)?;
+            }
+            StagingChange::InstallCopy { name, last, version, metadata, key } => {
+                mark("transaction.copy-installed");
+                let staged = staging.take(&name, self.shard).filter(|it| it.last == last);
+                return self.install(
+                    staged,
+                    (slot, name.namespace, &key),
+                    Version(version),
+                    &metadata,
+                    now,
+                );
             }
         }
         Ok(())
+    }
+
+    fn install(
+        &mut self,
+        staged: Option<Staged>,
+        (slot, ns, key): (Slot, NamespaceId, &[u8]),
+        version: Version,
+        metadata: &Metadata,
+        now: UnixTime,
+    ) -> Result<(), ApplyError> {
+        let is_valid = [Slot::of_key(key), Slot::home_of(ns)].contains(&slot)
+            && version <= VERSION_MAX
+            && metadata.content_type.len() <= ContentType::TEXT_LEN_MAX
+            && is_valid_text(&metadata.content_type);
+        let staged = staged.filter(|it| is_valid && !it.is_empty_collection());
+        let key_hash = KeyHash { slot, hash: self.log.seed.hash(key) };
+        let (staged, target) =
+            (staged.ok_or(ApplyError::Malformed)?, Target { ns, key, key_hash, now });
+        self.begin_write(target, version);
+        let stored = staged.store(target, metadata, self.content_types, self.shard, self.log);
+        stored.map_err(|_| ApplyError::Malformed)
     }
 }

@@ -1,6 +1,7 @@
 //! Tests of shard replication.
 
 mod collections;
+mod copies;
 mod patches;
 mod removals;
 mod resync;

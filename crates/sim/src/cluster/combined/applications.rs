@@ -1,5 +1,6 @@
 //! The programs that use the database. Each knows which replies it may get.
 
+mod catalogs;
 mod counters;
 mod queue;
 mod sessions;
@@ -28,8 +29,9 @@ const PRODUCER_COUNT: usize = 3;
 pub(super) fn add_all(world: &mut World, plan: &Plan, ledger: &Rc<RefCell<Ledger>>) {
     let hosts = &mut Hosts { world, plan, ledger, prng: Prng::new(!plan.seed) };
     let (list, growth) = (ledger.borrow_mut().new_key("queue:ready:"), plan.growth);
+    let until = plan.growth_end();
     for list in std::iter::repeat_n(list.clone(), PRODUCER_COUNT) {
-        hosts.add(100, &[10, 20], move |_| queue::Producer { list: list.clone(), growth });
+        hosts.add(100, &[10, 20], move |_| queue::Producer { list: list.clone(), growth, until });
     }
     hosts.add(100, &[10, 30], move |_| queue::Consumer { list: list.clone() });
     let key = ledger.borrow_mut().new_key("queue:count:");
@@ -39,6 +41,7 @@ pub(super) fn add_all(world: &mut World, plan: &Plan, ledger: &Rc<RefCell<Ledger
     hosts.add(90, &[100], |_| sessions::Subscriber::default());
     hosts.add(50, &[100, 1100], |_| walks::Scanner::default());
     hosts.add(30, &[50, 200], walks::Backups::new);
+    hosts.add(60, &[20, 100], catalogs::Catalogs::new);
 }
 
 struct Hosts<'a> {

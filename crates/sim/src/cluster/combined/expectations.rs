@@ -46,6 +46,7 @@ pub(super) struct Expectations {
     changed_at: Moment,
     tight_until: Moment,
     evicted_counts: BTreeMap<Member, u64>,
+    job_count_max: u64,
     map_idx: MapIdx,
     /// The most bytes of jobs for which every node has room under that map.
     room_len: u64,
@@ -73,6 +74,7 @@ impl Expectations {
         }
         ledger.is_tight = world.now() < self.tight_until;
         self.check_evictions(world, ledger);
+        self.check_withheld(world, plan, ledger);
         self.expect_replies(world, is_calm, &map, plan, ledger);
         for (host, since, error) in std::mem::take(&mut ledger.errors) {
             ledger.check_error(host, since, &error);
@@ -103,6 +105,21 @@ impl Expectations {
                     &format!("{me} evicts at {jobs} jobs, with room for {room}"),
                 );
             }
+        }
+    }
+
+    /// Checks that no transfer waits for room while the jobs would fit any one node.
+    fn check_withheld(&mut self, world: &World, plan: &Plan, ledger: &mut Ledger) {
+        self.job_count_max = self.job_count_max.max(ledger.job_count);
+        let len = self.job_count_max * (JOB_LEN + JOB_OVERHEAD_LEN) + OTHER_LEN;
+        let fits = plan.database.is_evictable || plan.memory.iter().all(|it| len <= it * 5 / 6);
+        if let Some(full) =
+            nodes(world).find_map(|it| it.controller().full_members().first()).filter(|_| fits)
+        {
+            ledger.report(
+                "withheld",
+                &format!("{full} counts as full at {} jobs", self.job_count_max),
+            );
         }
     }
 

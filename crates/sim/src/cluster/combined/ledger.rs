@@ -91,9 +91,11 @@ impl Ledger {
         self.losses.push((key.to_owned(), format!("{}: {key} {evidence}", self.now)));
     }
 
-    pub(super) fn may_have_lost(&self, key: &str) -> bool {
-        let slots = [Slot::of_key(key.as_bytes()), Slot::home_of(super::DATABASE)];
-        self.may_have_evicted || slots.iter().any(|it| self.lost_slots.contains(it))
+    /// Returns whether any of `keys`, which are separated by spaces, may be lost.
+    pub(super) fn may_have_lost(&self, keys: &str) -> bool {
+        let slots = keys.split(' ').map(|it| Slot::of_key(it.as_bytes()));
+        let mut slots = slots.chain([Slot::home_of(super::DATABASE)]);
+        self.may_have_evicted || slots.any(|it| self.lost_slots.contains(&it))
     }
 
     fn is_prompt(&self, host: HostId, since: Moment) -> bool {

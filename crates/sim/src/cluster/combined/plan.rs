@@ -115,12 +115,21 @@ impl Plan {
         if matches!(self.colocation, Colocation::Operator(_)) || prng.chance(1, 3) {
             return;
         }
-        // Exclusion `rebuild-fills-survivors`: what may not be evicted fits on any one node.
-        let mebibytes = if self.database.is_evictable { one_of(prng, &[5, 7, 16]) } else { 6 };
+        let mebibytes = one_of(prng, &[5, 7, 16]);
         self.growth = (Moment(prng.below(self.until.0 * 2 / 3)), mebibytes * MIB);
         // The size of a move's rounds assumes that keys hash to all slots.
         if self.colocation == Colocation::Learner {
             self.slots = SLOTS;
+        }
+    }
+
+    /// Returns when the queue stops growing. Jobs that leave no room for their own replicas are
+    /// consumed after the last fault, so that every repair can end.
+    pub(super) fn growth_end(&self) -> Moment {
+        if self.database.is_evictable || self.growth.1 < 16 * MIB {
+            Moment::NEVER
+        } else {
+            self.until
         }
     }
 

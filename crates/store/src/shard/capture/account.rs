@@ -7,13 +7,15 @@ use alloc::sync::Arc;
 use core::sync::atomic::Ordering::Relaxed;
 use core::sync::atomic::{AtomicBool, AtomicU64};
 
+use ringhold_types::memory::UNRESERVED_LEN_MAX;
 use ringhold_types::time::Instant;
 
 use crate::budget::{Budget, CaptureTotals};
 
 /// Writes wait while a reader's copies exceed the memory limit divided by this.
 const BACKLOG_DIVISOR: u64 = 20;
-/// The copies of all readers may take the limit divided by this, and one value of any size.
+/// The copies of all readers may take the limit divided by this, and one value that fits the
+/// process.
 const COPIES_DIVISOR: u64 = 8;
 /// Bytes of whole slots that may be copied between two reads. A flush or a new map waits for that.
 const DETACHED_LEN_MAX: u64 = 16 << 20;
@@ -68,9 +70,20 @@ impl Account {
         self.len.load(Relaxed) > self.budget.limit() / BACKLOG_DIVISOR
     }
 
+    /// Closes the account unless the process has memory for a copy of `len` bytes.
+    pub(super) fn admit_copy(&self, len: usize) {
+        // Any thread may evict, and not all of them would end a reservation.
+        let process = self.budget.process();
+        process.note_growth(len);
+        if len > UNRESERVED_LEN_MAX.max(process.available()) {
+            self.close();
+        }
+    }
+
     /// Replaces a charge of `before` bytes.
     pub(super) fn update(&self, before: u64, now: u64) {
         self.len.fetch_add(now.wrapping_sub(before), Relaxed);
+        self.budget.process().note_growth(usize::try_from(now.saturating_sub(before)).unwrap_or(0));
         self.budget.captured.len.fetch_add(now.wrapping_sub(before), Relaxed);
     }
 
@@ -81,7 +94,9 @@ impl Account {
         let (own, total) = (self.len.load(Relaxed), total.load(Relaxed));
         // A reader that has gone away must not take the others with it.
         let is_above_mean = own.saturating_mul(account_count.load(Relaxed)) >= total;
-        if is_above_mean && total.saturating_sub(exempt) > self.budget.limit() / COPIES_DIVISOR {
+        let is_short = self.budget.process().available() == 0;
+        let len_max = self.budget.limit() / if is_short { BACKLOG_DIVISOR } else { COPIES_DIVISOR };
+        if is_above_mean && total.saturating_sub(exempt) > len_max {
             self.close();
         } else if self.has_backlog() {
             backlog_until.fetch_max(self.awaited_until.load(Relaxed), Relaxed);

@@ -84,7 +84,12 @@ impl Captures {
         intent: Intent<'_>,
     ) {
         self.0.retain_mut(|kept| {
-            kept.capture.preserve(ns, slot, entry, intent);
+            if matches!(intent, Intent::Replace) && kept.capture.will_copy(ns, slot, entry) {
+                kept.account.admit_copy(entry.stored_len());
+            }
+            if !kept.account.is_closed() {
+                kept.capture.preserve(ns, slot, entry, intent);
+            }
             kept.settle()
         });
     }

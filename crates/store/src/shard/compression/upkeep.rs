@@ -13,6 +13,7 @@ use ringhold_types::time::UnixTime;
 use crate::compression::{DICTIONARIES_MAX, KIND_COMPRESSED, SampleSource, Upkeep};
 use crate::entry::{EntryRef, Eviction, KIND_BYTES, Put, Role, Value};
 use crate::evict::EvacuationMode;
+use crate::handles::LargeValue;
 use crate::hash::KeyHash;
 use crate::item::Item;
 use crate::namespace::{NamespaceStore, SPARE_BUFFERS};
@@ -27,8 +28,6 @@ const BYTES_PER_ITEM: usize = 128;
 const HEADERS_PER_ITEM: u64 = 8;
 /// Number of entries that a tick offers to a trainer.
 const SAMPLE_COUNT: usize = 64;
-/// Time between two searches for the users of old dictionaries, in milliseconds.
-const REST_MS: u64 = 600_000;
 
 impl Shard {
     /// Does about `items_max` items of work for the namespace at `idx`.
@@ -38,6 +37,7 @@ impl Shard {
         now: UnixTime,
         items_max: u64,
     ) -> Option<TickOutcome> {
+        self.compress_loaded(now);
         let compression = self.stores[idx].compression.as_mut()?;
         compression.follow_trainer();
         let upkeep = compression.upkeep;
@@ -51,7 +51,7 @@ impl Shard {
         let work_max = items_max.saturating_mul(HEADERS_PER_ITEM);
         let next = match upkeep {
             Upkeep::Done => return None,
-            Upkeep::Resting(since) if now.0.abs_diff(since.0) < REST_MS => return None,
+            Upkeep::Resting(until) if now < until => return None,
             Upkeep::Resting(_) if must_expand => Upkeep::REWRITING,
             Upkeep::Resting(_) => Upkeep::COUNTING,
             Upkeep::Rewriting { .. } => self.rewrite_items(idx, upkeep, now, &mut work, work_max),
@@ -114,7 +114,10 @@ impl Shard {
             if offset < segment.len as usize {
                 let location = Location::new(id, offset);
                 offset += store.item(location).len();
-                self.rewrite_item(idx, location, now, work);
+                // The next patch would decompress it again.
+                if !store.is_patched(location) {
+                    self.rewrite_item(idx, location, now, work);
+                }
                 continue;
             }
             let is_sparse =
@@ -135,7 +138,7 @@ impl Shard {
     }
 
     /// Gives an item a better form if there is one. It keeps its version, queue and frequency.
-    fn rewrite_item(
+    pub(super) fn rewrite_item(
         &mut self,
         idx: usize,
         location: Location,
@@ -202,6 +205,12 @@ impl Shard {
 }
 
 impl NamespaceStore {
+    fn is_patched(&self, location: Location) -> bool {
+        let item = self.item(location);
+        let large = item.is_large().then(|| self.handles.get(item.handle())).flatten();
+        large.is_some_and(|it| matches!(&it.value, LargeValue::Pages(it) if it.is_patched))
+    }
+
     fn count_users(
         &mut self,
         from: Upkeep,

@@ -16,6 +16,8 @@ pub(super) struct Producer {
     pub(super) list: String,
     /// The time from which the backlog grows, and the bytes at which it stops.
     pub(super) growth: (Moment, u64),
+    /// The time from which it shrinks again.
+    pub(super) until: Moment,
 }
 
 impl Application for Producer {
@@ -23,7 +25,11 @@ impl Application for Producer {
     const DEPTH: usize = 4;
 
     fn next(&mut self, commands: &mut Commands, ledger: &mut Ledger) -> Option<String> {
-        let len_max = if ledger.now < self.growth.0 { BACKLOG_LEN_MIN } else { self.growth.1 };
+        let len_max = if (self.growth.0..self.until).contains(&ledger.now) {
+            self.growth.1
+        } else {
+            BACKLOG_LEN_MIN
+        };
         if ledger.jobs.len() as u64 * JOB_LEN >= len_max {
             return None;
         }

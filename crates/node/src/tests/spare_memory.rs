@@ -1,0 +1,66 @@
+//! Tests that a request which the process has no memory for is refused without effect.
+
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringhold_store::budget::Budget;
+use ringhold_types::memory::ProcessMemory;
+
+use super::World;
+
+/// A process with this many bytes available.
+#[derive(Debug)]
+struct Available(AtomicUsize);
+
+impl ProcessMemory for Available {
+    fn reserve(&self, len: usize) -> bool {
+        len <= self.available()
+    }
+
+    fn release(&self) {}
+
+    fn note_growth(&self, _: usize) {}
+
+    fn available(&self) -> usize {
+        self.0.load(Relaxed)
+    }
+
+    fn spare(&self) -> u64 {
+        u64::MAX
+    }
+}
+
+#[test]
+fn large_request_needs_spare_memory_and_a_small_one_does_not() {
+    static PROCESS: Available = Available(AtomicUsize::new(usize::MAX));
+    let mut world = World::resp();
+    world.node.budget = Budget::within(&world.node.geometry, &PROCESS);
+    for number in 0..2000 {
+        world.run(&format!("SADD set {number:01000}"));
+        world.run(&format!("SET {number:01000} v"));
+    }
+    for command in ["SMEMBERS set", "DUMP set", "KEYS *", "COPY set copy", "SUNIONSTORE union set"]
+    {
+        PROCESS.0.store(0, Relaxed);
+        let count = world.run("DBSIZE");
+        assert!(world.run(command).starts_with("-OOM the node has too little memory"), "{command}");
+        assert_eq!([world.run("DBSIZE"), world.run("SCARD set")], [count, ":2000".into()]);
+        PROCESS.0.store(10 << 20, Relaxed);
+        assert!(!world.run(command).starts_with('-'), "{command}");
+    }
+}
+
+#[cfg(feature = "scripts")]
+#[test]
+fn heap_of_a_script_grows_as_far_as_the_process_has_memory() {
+    use ringhold_script::{Hooks, Scripts};
+    use ringhold_types::time::Duration;
+
+    let mut world = World::resp();
+    let hooks = Hooks { reserve: |len| len <= 20 << 20, ..Hooks::default() };
+    world.node.scripts = Scripts::new(hooks, Duration::from_secs(10));
+    let script = "t={}redis.call('incr','k');for/i=1,ARGV[1]/do/t[i]=('x'):rep(2^20+i)end";
+    let script = format!("local/{script}").replace('/', "\t");
+    assert!(world.run(&format!("EVAL {script} 0 25")).starts_with("-OOM the node has too little"));
+    assert_eq!([world.run(&format!("EVAL {script} 0 14")), world.run("GET k")], ["$-1", "$1 1"]);
+}
