@@ -24,7 +24,10 @@
 //!
 //! See J. Bonwick, "The Slab Allocator", USENIX Summer 1994.
 
+#[cfg(feature = "node")]
 mod account;
+#[cfg(feature = "node")]
+pub(crate) mod machine;
 mod pieces;
 mod prefault;
 #[cfg(test)]
@@ -40,7 +43,6 @@ use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 pub(crate) use account::ACCOUNT;
 pub(crate) use pieces::fragmented_bytes;
 use prefault::PrefaultedChunks;
-use ringhold_types::memory::ProcessMemory as _;
 #[cfg(feature = "node")]
 pub(crate) use trim::trim_if_needed;
 
@@ -164,14 +166,15 @@ static EXPECTED: AtomicUsize = AtomicUsize::new(0);
 /// The last eighth gets small pages. A huge page is resident as a whole and the last chunk is not
 /// known in advance, so a small engine would otherwise exceed its limit.
 ///
+/// `spare` is the memory that the process has beside the engine.
+///
 /// Call this several times per second: it also starts the [`prefault`] thread when that is first
 /// needed.
-pub(crate) fn expect(bytes: u64) {
+pub(crate) fn expect(bytes: u64, spare: u64) {
     static TUNED: Once = Once::new();
     EXPECTED.store(usize::try_from(bytes).unwrap_or(usize::MAX), Ordering::Relaxed);
     // Without a block in use, the program may have another allocator, which is left alone.
-    if bytes.min(ACCOUNT.spare()) <= SMALL_ENGINE_MAX && !TUNED.is_completed() && blocks().used > 0
-    {
+    if bytes.min(spare) <= SMALL_ENGINE_MAX && !TUNED.is_completed() && blocks().used > 0 {
         TUNED.call_once(system::release_large_buffers);
     }
     if bytes >= PREFAULTED_ENGINE_MIN {

@@ -9,7 +9,6 @@ mod announced;
 mod bytes;
 mod config;
 mod file;
-mod machine;
 mod redis;
 mod rows;
 mod safeguard;
@@ -17,11 +16,11 @@ mod safeguard;
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub use crate::memory::machine::machine_memory;
 pub use address::ListenAddress;
 pub use bytes::ByteCount;
 pub use config::NodeConfig;
 pub use file::{ConfigFile, FileError, SettingsFile};
-pub use machine::machine_memory;
 #[doc(hidden)]
 pub use redis::RedisSettings;
 use ringhold_cluster::map::Settings as Cluster;

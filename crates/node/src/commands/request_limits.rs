@@ -28,6 +28,8 @@ const ACROSS_SLOTS_LEN_CEILING: usize = 256 << 20;
 const REPLY_COPIES: [usize; 2] = [1, 3];
 const OPERATION_COPIES: [usize; 2] = [2, 4];
 const COMMAND_COPIES: [usize; 2] = [0, 3];
+/// A transaction across slots also makes a draft and an intent.
+const ACROSS_SLOTS_COPIES: [usize; 2] = [2, 6];
 /// A write that was running when its primary failed needs this many times as much memory to be
 /// free. It may have caused the failure, and must not do the same to the next replica.
 const RESENT_FACTOR: usize = 4;
@@ -158,7 +160,7 @@ impl Limits {
     pub(crate) fn admit_across_slots(self, len: usize) -> CommandResult {
         let len_max = self.operation_len_max.min(ACROSS_SLOTS_LEN_CEILING);
         if len <= len_max {
-            return self.reserve(len, OPERATION_COPIES);
+            return self.reserve(len, ACROSS_SLOTS_COPIES);
         }
         Err(Failure::limit(format!(
             "ERR the request would move more than {} between slots: split it, or give its keys one \

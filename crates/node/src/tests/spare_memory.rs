@@ -62,5 +62,6 @@ fn heap_of_a_script_grows_as_far_as_the_process_has_memory() {
     let script = "t={}redis.call('incr','k');for/i=1,ARGV[1]/do/t[i]=('x'):rep(2^20+i)end";
     let script = format!("local/{script}").replace('/', "\t");
     assert!(world.run(&format!("EVAL {script} 0 25")).starts_with("-OOM the node has too little"));
+    assert!(world.run("EVAL return#('x'):rep(15*2^20) 0").starts_with("-OOM"));
     assert_eq!([world.run(&format!("EVAL {script} 0 14")), world.run("GET k")], ["$-1", "$1 1"]);
 }

@@ -12,14 +12,17 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use ringhold_types::memory::{ProcessMemory, UNRESERVED_LEN_MAX};
 
+use super::machine::machine_memory;
 use super::trim::resident_bytes;
-use crate::settings::machine_memory;
 
 /// Resident memory of an idle node apart from its entries, in bytes.
 const PROGRAM_LEN: u64 = 48 << 20;
 /// The spare memory divided by this stays free for replication and for the kernel's socket buffers.
 const KEPT_DIVISOR: u64 = 3;
-/// The same on a node without peers.
+/// That is raised to this many bytes, up to half of the spare memory. Each peer can send one large
+/// operation at the same time.
+const KEPT_LEN_WANTED: u64 = 128 << 20;
+/// The divisor on a node without peers.
 const KEPT_DIVISOR_ALONE: u64 = 8;
 /// At least the container's limit divided by this stays free.
 const KEPT_DIVISOR_MAX: u64 = 32;
@@ -61,9 +64,12 @@ impl Account {
     /// several times per second.
     pub(crate) fn follow(&self, entries_len: u64, peer_count: usize) {
         let spare = self.limit.saturating_sub(entries_len).saturating_sub(PROGRAM_LEN);
-        let divisor = if peer_count == 0 { KEPT_DIVISOR_ALONE } else { KEPT_DIVISOR };
+        let kept = match peer_count {
+            0 => spare / KEPT_DIVISOR_ALONE,
+            _ => (spare / KEPT_DIVISOR).max(KEPT_LEN_WANTED.min(spare / 2)),
+        };
         self.spare.store(spare, Relaxed);
-        self.kept.store((spare / divisor).max(self.limit / KEPT_DIVISOR_MAX), Relaxed);
+        self.kept.store(kept.max(self.limit / KEPT_DIVISOR_MAX), Relaxed);
         self.measure();
     }
 
@@ -125,16 +131,16 @@ mod tests {
     fn threads_share_what_entries_and_replication_leave() {
         let account = Account::new(1 << 30, || 800 << 20);
         account.follow(768 << 20, 2);
-        assert_eq!(account.available() / MIB, 154);
-        assert!(account.reserve(100 * MIB) && account.reserve(140 * MIB));
-        assert!(!account.reserve(150 * MIB));
+        assert_eq!(account.available() / MIB, 120);
+        assert!(account.reserve(80 * MIB) && account.reserve(108 * MIB));
+        assert!(!account.reserve(115 * MIB));
         let in_other_thread = |len| {
             let reserve = || (account.reserve(len), account.release()).0;
             std::thread::scope(|scope| scope.spawn(reserve).join().unwrap())
         };
         assert!(in_other_thread(4 * MIB) && !in_other_thread(10 * MIB));
         account.release();
-        assert!(in_other_thread(140 * MIB));
+        assert!(in_other_thread(110 * MIB));
         account.follow(768 << 20, 0);
         assert_eq!(account.available() / MIB, 192);
     }

@@ -690,7 +690,7 @@ impl Worker {
                 .get()
                 .map_or(0, |it| it.map.members().count().saturating_sub(1));
             memory::ACCOUNT.follow(budget.limit(), peer_count);
-            memory::expect(budget.limit());
+            memory::expect(budget.limit(), budget.process().spare());
             budget.charge_fragmentation(memory::fragmented_bytes());
             memory::trim_if_needed(budget.used(), budget.limit());
             if self.ticks.is_multiple_of(TICKS_PER_MEASURE) {

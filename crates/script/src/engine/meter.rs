@@ -170,7 +170,9 @@ impl Meter {
         let heap_len = self.heap_len().saturating_add(len);
         if heap_len > self.heap_len_max.get() {
             return Err(self.abort_for_heap());
-        } else if heap_len > HEAP_LEN_ASSURED && !(self.hooks.reserve)(heap_len) {
+        }
+        // A library function builds a string in a buffer, of which Lua then makes a copy.
+        if heap_len > HEAP_LEN_ASSURED && !(self.hooks.reserve)(heap_len + len) {
             return Err(self.abort(Failure::NO_SPARE_MEMORY));
         }
         self.charge(0)

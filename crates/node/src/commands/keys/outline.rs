@@ -11,6 +11,9 @@ const PART_DIVISOR: u64 = 4096;
 const PART_LEN_MIN_MAX: u64 = 1 << 20;
 /// Parts grow so that there are about this many, because each takes two round trips.
 const PART_COUNT: u64 = 16;
+/// A part is held about ten times on its way, without a reservation. It therefore has at most the
+/// memory limit divided by this, and the maximum.
+const PART_MAX_DIVISOR: u64 = 512;
 pub(crate) const PART_LEN_MAX: u64 = 8 << 20;
 
 /// The source has changed or a part is missing, as after a failover to a new replica.
@@ -32,6 +35,7 @@ impl Outline {
     /// Returns `None` unless `entry` is worth copying in parts on a node with this memory limit.
     pub(crate) fn of(entry: &EntryRef<'_>, memory_len: u64) -> Option<Self> {
         let part_len_min = (memory_len / PART_DIVISOR).min(PART_LEN_MIN_MAX);
+        let part_len_max = (memory_len / PART_MAX_DIVISOR).min(PART_LEN_MAX);
         // The expiry of a field would change the source in the middle.
         let trees = entry
             .trees()
@@ -41,7 +45,7 @@ impl Outline {
             kind: trees.kind() as u8,
             deadline_ms: entry.deadlines().hard.map(UnixTime::as_millis),
             count: trees.count() as u64,
-            part_len: (trees.charge() / PART_COUNT).clamp(part_len_min, PART_LEN_MAX),
+            part_len: (trees.charge() / PART_COUNT).clamp(part_len_min, part_len_max),
         })
     }
 }

@@ -2,9 +2,9 @@
 //! another slot in parts (docs/design/cross-slot.md, "Large collections").
 //!
 //! The pending write holds only the copy's *name*, as the last argument of its command. A copy
-//! stays as long as its attempt has an intent in the slot. Every replica that has such an intent has the
-//! copy: a transfer sends both. If one may have missed parts before the intent is stored, and in a
-//! snapshot, the intent gets the contents in place of the name.
+//! stays as long as its attempt has an intent in the slot. Every replica with such an intent has
+//! the copy: a transfer sends both. If one may have missed parts before the intent is stored, and
+//! in a snapshot, the intent gets the contents in place of the name.
 
 use std::convert::Infallible;
 use std::sync::Arc;

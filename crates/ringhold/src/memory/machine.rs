@@ -6,7 +6,7 @@ use std::path::Path;
 /// Returns the machine's memory in bytes, or the cgroup limit if that is lower.
 #[must_use]
 pub fn machine_memory() -> u64 {
-    let machine = crate::memory::physical_len();
+    let machine = super::physical_len();
     let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
     cgroup_limit(Path::new("/sys/fs/cgroup"), &groups).map_or(machine, |limit| limit.min(machine))
 }
