@@ -48,6 +48,7 @@ OWN_NETWORK = ("unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set l
 # Programs that print their report.
 SCRIPTS = {
     "transactions": (*WITH_SERVER, ".ci/apps", "throughput"),
+    "shifts": (sys.executable, "bench/shifts.py", SERVER),
     "spread": (sys.executable, "bench/spread.py", SERVER),
     "caching": (sys.executable, "bench/caching.py", SERVER),
     "resync": (*OWN_NETWORK, sys.executable, "bench/resync.py", SERVER),
