@@ -41,6 +41,7 @@ use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 
 #[cfg(feature = "node")]
 pub(crate) use account::ACCOUNT;
+#[cfg(feature = "node")]
 pub(crate) use pieces::fragmented_bytes;
 use prefault::PrefaultedChunks;
 #[cfg(feature = "node")]
