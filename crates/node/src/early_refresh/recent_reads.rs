@@ -1,9 +1,8 @@
 //! Tells whether a read may rely on an earlier one, as in `if (has(k)) return get(k)`.
 //!
 //! Both calls can be a `GET`, so only the times tell them apart. A read is independent if its
-//! connection has left the key alone for a second. A connection that polls faster must show that it
-//! reads singly: its last two pauses were long, and this one is no shorter. The pause between a
-//! check and its read is shorter than the one before the check.
+//! connection has left the key alone for a second, or if it reads at a fixed interval. Checks and
+//! their reads come in pairs, so their pauses alternate. Every other read gets its value.
 
 use std::sync::Mutex;
 
@@ -16,6 +15,10 @@ use crate::telemetry::lock;
 pub(super) const PROMISE: Duration = Duration::from_secs(1);
 /// A connection with shorter pauses reads in bursts, and may stall in the middle of one.
 const PAUSE_MIN_MS: u16 = 50;
+/// The pauses of the same length that show a fixed interval.
+const STEADY_COUNT_MIN: u8 = 5;
+/// Pauses have the same length if they differ by at most this fraction of the first.
+const JITTER_DIVISOR: u16 = 16;
 /// A reader of a key can use any way of one set.
 const SET_COUNT: u64 = 4096;
 const WAY_COUNT: usize = 8;
@@ -35,8 +38,9 @@ struct Set {
 struct Read {
     id: u64,
     at: Instant,
-    /// The pauses before it and before its predecessor, or 0 if unknown.
-    pauses_ms: [u16; 2],
+    /// The first of the last pauses that had the same length, and their number.
+    interval_ms: u16,
+    steady_count: u8,
 }
 
 impl Default for RecentReads {
@@ -52,12 +56,11 @@ impl RecentReads {
         let (id, set) = self.locate(hash, reader);
         let set = &mut *lock(set);
         if let Some(read) = set.ways.iter_mut().flatten().find(|it| it.id == id) {
-            let pauses_ms = [read.pause_ms(now), read.pauses_ms[0]];
-            *read = Read { id, at: read.at.max(now), pauses_ms };
+            *read = read.next(now);
             return;
         }
         match set.ways.iter_mut().find(|it| it.is_none_or(|it| now.since(it.at) >= PROMISE)) {
-            Some(way) => *way = Some(Read { id, at: now, pauses_ms: [0; 2] }),
+            Some(way) => *way = Some(Read { id, at: now, interval_ms: 0, steady_count: 0 }),
             None => set.overflowed_at = Some(now),
         }
     }
@@ -69,7 +72,7 @@ impl RecentReads {
             let (set, is_recent) = (lock(set), |at: Instant| now.since(at) < PROMISE);
             let last = set.ways.iter().flatten().find(|it| it.id == id && is_recent(it.at));
             !set.overflowed_at.is_some_and(is_recent)
-                && last.is_none_or(|it| reader.is_some() && it.is_poll(now))
+                && last.is_none_or(|it| reader.is_some() && it.next(now).is_poll())
         })
     }
 
@@ -80,11 +83,18 @@ impl RecentReads {
 }
 
 impl Read {
-    fn pause_ms(&self, now: Instant) -> u16 {
-        u16::try_from(now.since(self.at).as_millis()).unwrap_or(u16::MAX)
+    /// Returns the read that follows this one at `now`.
+    fn next(self, now: Instant) -> Self {
+        let pause_ms = u16::try_from(now.since(self.at).as_millis()).unwrap_or(u16::MAX);
+        let at = self.at.max(now);
+        if pause_ms.abs_diff(self.interval_ms) <= self.interval_ms / JITTER_DIVISOR {
+            Self { at, steady_count: self.steady_count.saturating_add(1), ..self }
+        } else {
+            Self { at, interval_ms: pause_ms, steady_count: 1, ..self }
+        }
     }
 
-    fn is_poll(&self, now: Instant) -> bool {
-        self.pauses_ms.iter().all(|it| (PAUSE_MIN_MS..=self.pause_ms(now)).contains(it))
+    const fn is_poll(self) -> bool {
+        self.interval_ms >= PAUSE_MIN_MS && self.steady_count >= STEADY_COUNT_MIN
     }
 }

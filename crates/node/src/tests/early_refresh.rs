@@ -102,8 +102,10 @@ fn read_after_a_slow_check_gets_the_value() {
     // The pauses before the check and before its read, which repeat.
     for (pauses_ms, miss_count) in [
         (&[2000, 900][..], 1),
-        (&[61, 60], 1),
-        (&[300, 200], 1),
+        (&[300, 200], 0),
+        (&[100, 200], 0),
+        (&[90, 100], 0),
+        (&[100, 900, 300, 400], 0),
         (&[0, 100], 0),
         (&[60, 0, 60, 0, 60, 500], 0),
     ] {
