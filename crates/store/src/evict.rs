@@ -172,7 +172,7 @@ impl NamespaceStore {
             }
             Ranking::Recency => {
                 let is_policy = mode == EvacuationMode::Policy;
-                if is_policy && let Some((_, id)) = self.idle_segment(context) {
+                if is_policy && let Some((_, id)) = self.idle_segment(context, 0) {
                     return self.evacuate(context, log, now, id, EvacuationMode::Recency);
                 }
                 let bytes: u64 = self.evictable_bytes().iter().sum();

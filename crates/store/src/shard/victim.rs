@@ -4,11 +4,14 @@
 //! share to a namespace that nobody uses. A segment of another namespace therefore goes first once
 //! it is *idle*: the shard has evicted as much as it holds since that segment's last item. Its
 //! entries stay if they have been read meanwhile. LRU would have evicted the others by then.
+//!
+//! Among namespaces that rank by recency, a segment is idle as soon as it is older than all of the
+//! largest one.
 
 use ringhold_types::time::UnixTime;
 
 use super::Shard;
-use crate::entry::{Eviction, Log};
+use crate::entry::{Eviction, Log, Ranking};
 use crate::evict::EvacuationMode;
 use crate::namespace::{NamespaceStore, ShardContext};
 use crate::segment::{Queue, Segment};
@@ -95,24 +98,35 @@ impl Shard {
             return None;
         }
         let largest = self.largest(|idx| self.stores[idx].can_evict())?;
-        let context = &self.normal;
+        let (context, store) = (&self.normal, &mut self.stores[largest]);
+        let fronts = [Queue::Small, Queue::Main].map(|queue| store.front(queue));
+        let oldest_at = fronts.iter().flatten().map(|&id| store.segs[id as usize].written_at).min();
+        let oldest_at = oldest_at.filter(|_| store.ranking == Ranking::Recency).unwrap_or(0);
         let others = self.stores.iter_mut().enumerate().filter(|it| it.0 != largest);
-        let idle = others.filter_map(|(idx, store)| Some((store.idle_segment(context)?, idx)));
+        let idle = others.filter_map(|(idx, store)| {
+            let before = if store.ranking == Ranking::Recency { oldest_at } else { 0 };
+            Some((store.idle_segment(context, before)?, idx))
+        });
         idle.min().map(|((_, id), idx)| (idx, id))
     }
 }
 
 impl NamespaceStore {
     /// Returns the turnover at the last write and the id of the segment that has been idle the
-    /// longest, among those that eviction would take next.
-    pub(crate) fn idle_segment(&mut self, context: &ShardContext) -> Option<(u64, u32)> {
+    /// longest, among those that eviction would take next. One that was last written `before` that
+    /// turnover is idle in any case.
+    pub(crate) fn idle_segment(
+        &mut self,
+        context: &ShardContext,
+        before: u64,
+    ) -> Option<(u64, u32)> {
         // A transaction that has cleared a slot keeps all segments of its namespace in place.
         if !self.can_evict() || context.journal.cleared_bytes.contains_key(&self.ns) {
             return None;
         }
         let ShardContext { budget, idx, turnover_bytes, .. } = context;
-        let idle_end =
-            turnover_bytes.saturating_sub(budget.shard_bytes_freeable(*idx) + budget.skew.of(*idx));
+        let turnover_len = budget.shard_bytes_freeable(*idx) + budget.skew.of(*idx);
+        let idle_end = turnover_bytes.saturating_sub(turnover_len).max(before);
         let fronts = [Queue::Small, Queue::Main, Queue::Backup].map(|queue| {
             (queue != Queue::Backup || self.promoted > 0).then(|| self.front(queue)).flatten()
         });

@@ -69,9 +69,29 @@ fn namespaces_that_nobody_reads_give_up_their_memory() {
 }
 
 #[test]
+fn with_recency_unread_namespaces_go_before_newer_entries() {
+    let (mut engine, len) = (MultiShard::new(LIMIT), 1700);
+    for ns in [1, 2, 3].map(NamespaceId) {
+        engine.shards.iter_mut().for_each(|it| it.set_ranking(ns, Ranking::Recency));
+        (0..LIMIT / 3 / len).for_each(|n| engine.write_to(ns, &format!("old:{n}"), len, None));
+    }
+    engine.rank_by_recency();
+    let count = LIMIT / 2 / len;
+    (0..count).for_each(|n| engine.write_to(NS, &format!("{n}"), len, None));
+    let misses = (0..count).filter(|n| !engine.is_hit(NS, &format!("{n}"))).count() as u64;
+    assert!(misses < count / 10, "{misses} misses for {count} keys");
+    engine.shards.iter().for_each(Shard::check_consistency);
+}
+
+#[test]
 fn small_namespace_that_is_only_read_stays_beside_a_stream_of_writes() {
-    for len in [300, 20_000] {
+    for (len, ranking) in
+        [(300, Ranking::Adaptive), (20_000, Ranking::Adaptive), (300, Ranking::Recency)]
+    {
         let (mut engine, count, read) = (MultiShard::new(LIMIT), LIMIT / 4 / len, NamespaceId(1));
+        for shard in &mut engine.shards {
+            [NS, read].into_iter().for_each(|ns| shard.set_ranking(ns, ranking));
+        }
         (0..count).for_each(|n| engine.write_to(read, &format!("{n}"), len, None));
         for round in 0..16 {
             let hits = (0..count).filter(|n| engine.is_hit(read, &format!("{n}"))).count();
