@@ -50,6 +50,7 @@ const MINIMUMS: &[Minimum] = &[
     minimum("own.frozen", 15),
     minimum("snapshot.loaded", 5),
     minimum("transaction.copy-installed", 30),
+    minimum("transfer.no-room", 2),
 ];
 
 #[derive(Debug)]

@@ -107,7 +107,19 @@ impl Plan {
         };
         plan.draw_growth(prng);
         plan.draw_faults(prng);
+        if plan.growth.0 != Moment::NEVER && prng.chance(1, 4) {
+            plan.fill_cluster();
+        }
         plan
+    }
+
+    /// Lets the queue take so much memory that the other nodes have no room for a lost one's jobs.
+    fn fill_cluster(&mut self) {
+        let node_count = self.memory.len() as u64 - u64::from(self.witness.is_some());
+        self.memory.fill(16 * MIB);
+        (self.database.quota, self.database.is_evictable) = (None, false);
+        let len = node_count * 13 * MIB / u64::from(self.settings.replicas);
+        self.growth = (Moment(self.growth.0.0 / 4), len.max(16 * MIB));
     }
 
     fn draw_growth(&mut self, prng: &mut Prng) {
