@@ -100,6 +100,8 @@ class Client:
         except OSError as error:
             self.file = None
             raise Unknown(error) from error
+        if line.startswith("-OOM the request is too long"):
+            self.file = None
         if line.startswith("-INDOUBT"):
             raise Unknown(line)
         return line

@@ -409,6 +409,12 @@ pub(crate) fn write_too_slow(out: &mut Output) {
         .error("ERR the command comes too slowly: timed out reading it, send it without pauses");
 }
 
+/// Appends the error reply for a command that the process has no memory to receive.
+pub(crate) fn write_no_memory(out: &mut Output) {
+    let error = format!("OOM {}", http::no_memory().detail);
+    Encoder::new(&mut out.bytes, Protocol::Two).error(&error);
+}
+
 /// Appends the error reply for a command that timed out while the buffer budget was exhausted.
 pub(crate) fn write_overloaded(out: &mut Output) {
     Encoder::new(&mut out.bytes, Protocol::Two)

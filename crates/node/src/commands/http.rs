@@ -79,6 +79,18 @@ pub fn overloaded() -> Refusal {
     }
 }
 
+/// Returns the error for a request that the process has no memory to receive.
+#[must_use]
+pub fn no_memory() -> Refusal {
+    Refusal {
+        status: 507,
+        code: "no-room",
+        detail: "the request is too long for the free memory outside --memory: retry or split it, \
+                 or raise the container's limit",
+        ..too_large()
+    }
+}
+
 /// Returns the error for a request whose slot has no live replica, or whose primary is not ready.
 #[must_use]
 pub fn not_served() -> Refusal {

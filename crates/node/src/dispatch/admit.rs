@@ -88,20 +88,21 @@ pub(super) fn admit(
     env.view.map_or(Ok(()), |view| check_order(request, state, replies, order, view))
 }
 
-/// Reserves the copies of a long command on its way to other nodes.
+/// Reserves the copies of a long request on its way to other nodes.
 #[inline]
 fn reserve_copies(request: &Request<'_>, state: &ConnectionState) -> Flow {
     let len = match (request.command, &state.transaction) {
         (Some((CommandId::Exec, _)), Some(queue)) => queue.buffered_len(),
-        (Some(_), None) => request.span().len(),
-        _ => 0,
+        (_, Some(_)) => 0,
+        (_, None) => request.span().len(),
     };
     if len <= UNRESERVED_LEN_MAX {
         return Ok(());
     }
     Limits::of(request.node).admit_command(len).map_err(|failure| {
         match request.has_waited(MEMORY_TIMEOUT) {
-            true => Stop::Refuse(failure),
+            true if request.command.is_some() => Stop::Refuse(failure),
+            true => Stop::Fail(failure),
             false => Stop::Wait(Wait::SpareMemory),
         }
     })

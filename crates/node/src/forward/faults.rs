@@ -141,6 +141,8 @@ pub enum Abort {
     TooSlow,
     /// It has timed out waiting for the buffer budget.
     OverBudget,
+    /// The process has no memory to receive it.
+    NoMemory,
 }
 
 impl Abort {
@@ -155,6 +157,10 @@ impl Abort {
             Self::OverBudget if state.is_http() => {
                 _ = http::write_refusal(&http::overloaded(), node, out);
             }
+            Self::NoMemory if state.is_http() => {
+                _ = http::write_refusal(&http::no_memory(), node, out);
+            }
+            Self::NoMemory => commands::write_no_memory(out),
             Self::TooSlow => commands::write_too_slow(out),
             Self::OverBudget => commands::write_overloaded(out),
         }

@@ -8,10 +8,17 @@ use crate::connection::Disposition;
 use crate::forward::reply_queue::ReplyQueue;
 use crate::state::NodeState;
 
+/// A request of up to this many bytes is received even if the process has no memory to spare. Only
+/// the connection with priority can do that, so the memory for replication covers it.
+const ASSURED_LEN: usize = 12 << 20;
+
 impl Session {
     /// Returns how many bytes may be read from the connection now. 0 means that it must wait for
-    /// the buffer budget.
+    /// the buffer budget, or [end](Self::lacks_memory).
     pub fn read_allowance(&mut self, node: &NodeState) -> usize {
+        if self.lacks_memory(node) {
+            return 0;
+        }
         // A streamed value is charged to the store instead.
         if self.state.awaits_value() || !node.buffer_budget.is_full() {
             return usize::MAX;
@@ -26,6 +33,21 @@ impl Session {
             return usize::MAX;
         }
         FREE_LEN_MAX.saturating_sub(self.unread.bytes.len().max(forwarded_len))
+    }
+
+    /// Returns whether the process has no memory for the request or transaction that is arriving:
+    /// for its rest, and for the two copies that it takes at least. It cannot wait for that memory,
+    /// because its own buffer may be what takes it.
+    #[inline]
+    #[must_use]
+    pub fn lacks_memory(&self, node: &NodeState) -> bool {
+        if self.is_between_requests() {
+            return false;
+        }
+        let queued_len = self.state.transaction.as_ref().map_or(0, |it| it.buffered_len());
+        let missing_len = self.unread.missing_len;
+        let len = queued_len + self.unread.bytes.len() + missing_len;
+        len > ASSURED_LEN && missing_len + 2 * len > node.budget.process().available()
     }
 
     /// Releases priority once the request that needed it has been executed and the client has read

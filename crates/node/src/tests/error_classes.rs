@@ -25,6 +25,7 @@ fn resp_errors_map_to_their_http_equivalents() {
         (fault(Fault::Down), http::cluster_down()),
         (fault(Fault::TooFewReplicas), http::too_few_replicas()),
         (written(commands::write_overloaded), http::overloaded()),
+        (written(commands::write_no_memory), http::no_memory()),
         (written(commands::write_too_slow), http::too_slow()),
         (b"ERR max number of clients reached".to_vec(), http::too_many_connections()),
     ] {

@@ -65,3 +65,29 @@ fn heap_of_a_script_grows_as_far_as_the_process_has_memory() {
     assert!(world.run("EVAL return#('x'):rep(15*2^20) 0").starts_with("-OOM"));
     assert_eq!([world.run(&format!("EVAL {script} 0 14")), world.run("GET k")], ["$-1", "$1 1"]);
 }
+
+#[test]
+fn long_command_is_received_only_as_far_as_the_process_has_memory() {
+    static PROCESS: Available = Available(AtomicUsize::new(30 << 20));
+    let element = format!("$4000\r\n{}\r\n", "e".repeat(4000));
+    let queued = format!("*3\r\n$5\r\nRPUSH\r\n$1\r\nk\r\n{element}");
+    let (end, start) = (&element[100..], &element[..100]);
+    for (head, part) in [
+        ("*9000\r\n$5\r\nRPUSH\r\n$1\r\nk\r\n".to_owned(), element.clone()),
+        (
+            format!("MULTI\r\n{}", queued.strip_suffix(end).unwrap()),
+            format!("{end}*3\r\n$5\r\nRPUSH\r\n$1\r\nk\r\n{start}"),
+        ),
+    ] {
+        let mut world = World::resp();
+        world.node.budget = Budget::within(&world.node.geometry, &PROCESS);
+        world.run_batch(head.as_bytes());
+        let is_read = |_: &usize| {
+            world.run_batch(part.as_bytes());
+            world.one.0.read_allowance(&world.node) > 0
+        };
+        let len = (0..8000).take_while(is_read).count() * part.len();
+        assert!((14 << 20..16 << 20).contains(&len), "{len} bytes after {head:.9}");
+        assert!(world.one.0.lacks_memory(&world.node));
+    }
+}

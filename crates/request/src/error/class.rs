@@ -72,6 +72,7 @@ const COMMAND_ERRORS: &[PrefixMapping] = &[
 /// Errors after which the node closes the connection.
 const CONNECTION_ERRORS: &[PrefixMapping] = &[
     ("TRYAGAIN too many bytes", 503, "too-much-in-flight"),
+    ("OOM the request is too long", 507, "no-room"),
     ("ERR max number of clients", 503, "too-many-connections"),
     ("ERR the command comes too slowly", 408, "request-too-slow"),
     ("ERR Protocol error: unauthenticated ", 401, "unauthorized"),
@@ -80,7 +81,7 @@ const CONNECTION_ERRORS: &[PrefixMapping] = &[
 ];
 
 /// The starts of the errors that come from routing a script, and not from running it.
-const ROUTING_ERRORS: [&str; 18] = [
+const ROUTING_ERRORS: [&str; 19] = [
     "TRYAGAIN_ALONE ",
     "LOADING_ALONE ",
     "CLUSTERDOWN_ALONE ",
@@ -91,6 +92,7 @@ const ROUTING_ERRORS: [&str; 18] = [
     "LOADING Redis is",
     "TRYAGAIN the key's slot is",
     "TRYAGAIN too many bytes",
+    "OOM the request is too long",
     "CLUSTERDOWN The cluster",
     "NOREPLICAS Not enough",
     "INDOUBT ",

@@ -168,14 +168,14 @@ impl Worker {
             let idx = self.idle_cursor;
             let connection = self.connections.get(idx);
             if connection.is_some_and(|it| it.is_timed_out(now.instant, stall_max, idle_max)) {
-                self.time_out(idx, now);
+                self.abort(idx, Abort::TooSlow, now);
             }
         }
     }
 
-    /// Closes a connection that has timed out. A client in the middle of a request is first sent an
+    /// Closes a connection that cannot go on. A client in the middle of a request is first sent an
     /// error.
-    pub(super) fn time_out(&mut self, idx: usize, now: Now) {
+    pub(super) fn abort(&mut self, idx: usize, cause: Abort, now: Now) {
         let Some(connection) = self.connections.get(idx) else { return };
         let closes_silently = connection.is_blocked()
             || connection.session.is_between_requests() && connection.read_stall.is_none();
@@ -183,11 +183,13 @@ impl Worker {
             return self.close(idx);
         }
         let mut out = Output::at(self.shared.node.clock.wall(now));
-        let cause = connection.read_stall.map_or(Abort::TooSlow, |_| Abort::OverBudget);
         connection.session.abort_request(cause, &self.shared.node, &mut out);
         match connection.send(&out, 0..out.bytes.len(), &[], now.instant) {
             Flushed::All => self.linger(idx, now),
             Flushed::Blocked | Flushed::Broken => self.close(idx),
+        }
+        if let (Abort::NoMemory, Some(connection)) = (cause, self.connections.get(idx)) {
+            connection.linger = Some(Linger::for_upload(now.instant));
         }
     }
 }
@@ -195,6 +197,7 @@ impl Worker {
 /// Releases everything that a connection holds except its socket.
 fn release_resources(connection: &mut Connection, shared: &Shared) {
     connection.session.end(&shared.shards, &shared.node);
+    drop(connection.session.take_leftover());
     connection.backlog = None;
     connection.discharge(&shared.node.buffer_budget);
     if let Some(record) = connection.session.record() {

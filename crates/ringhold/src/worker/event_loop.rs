@@ -26,7 +26,7 @@ use mio::{Events, Interest, Poll, Token};
 use ringhold_node::dispatch::events::AllSessions;
 use ringhold_node::dispatch::forwarded::PeerSessions;
 use ringhold_node::dispatch::{RequestBatch, Sessions as _};
-use ringhold_node::session::{NextAction, Session};
+use ringhold_node::session::{Abort, NextAction, Session};
 use ringhold_request::forward_frame::PEER_SESSION_FIRST;
 use ringhold_shard::client_registry::Pause;
 use ringhold_types::time::{Instant, Now};
@@ -493,12 +493,15 @@ impl Worker {
         self.batch.received(&self.shared.node, idx, &mut connection.session, len);
     }
 
-    /// Leaves a connection unread until the buffer budget has space, or times it out if waiting is
+    /// Leaves a connection unread until the buffer budget has space, or ends it if waiting is
     /// futile.
     fn await_buffer_space(&mut self, idx: usize, now: Now) {
         let Some(connection) = self.connections.get(idx) else { return };
+        if connection.session.lacks_memory(&self.shared.node) {
+            return self.abort(idx, Abort::NoMemory, now);
+        }
         if self.shared.node.buffer_budget.has_timed_out(&mut connection.read_stall, now.instant) {
-            return self.time_out(idx, now);
+            return self.abort(idx, Abort::OverBudget, now);
         }
         // The server is causing the delay, so the client is not idle.
         connection.active_at = now.instant;

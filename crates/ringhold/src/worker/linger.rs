@@ -1,8 +1,8 @@
 //! The limits of a lingering close, for workers and the control plane.
 //!
 //! Closing a socket with unread input resets it, and the client may lose the last reply (RFC 9112,
-//! section 9.6). The input is therefore discarded for a while. Many HTTP clients read nothing until
-//! they have sent their whole body, so a refused upload gets much longer than other input.
+//! section 9.6). The input is therefore discarded for a while. Many clients read nothing until they
+//! have sent their whole request, so a refused upload gets much longer than other input.
 
 use ringhold_types::time::{Duration, Instant};
 
