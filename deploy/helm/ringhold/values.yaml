@@ -168,7 +168,8 @@ securityContext:
   capabilities:
     drop: [ALL]
 
-# Changes to the timing of the probes, such as {failureThreshold: 900}.
+# Changes to the timing of the probes, such as {failureThreshold: 900}. By default, a pod stays
+# ready until its probes have failed for 10 s, which outlasts a slow election.
 startupProbe: {}
 livenessProbe: {}
 readinessProbe: {}

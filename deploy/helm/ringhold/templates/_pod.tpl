@@ -89,8 +89,12 @@ livenessProbe:
   failureThreshold: 33
 readinessProbe:
   httpGet: { path: /readyz, port: http, scheme: {{ $scheme }} }
-  periodSeconds: 2
+  {{- $period := (.Values.readinessProbe).periodSeconds | default 2 | int }}
+  periodSeconds: {{ $period }}
   timeoutSeconds: 2
+  # All pods fail together during a slow election, so the failures must span 10 s. A deleted pod
+  # leaves the service at once, whatever this probe reports.
+  failureThreshold: {{ divf 10 $period | ceil | add1 | max 3 }}
 {{- end -}}
 
 {{/* The seconds of the grace period that remain after both waits of --drain-timeout. */}}
