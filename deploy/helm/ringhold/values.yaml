@@ -41,7 +41,8 @@ tls:
 snapshots:
   # Keeps the entries when all pods stop. One of true, false and auto, which is true unless
   # storage.size is less than a node's memory for entries, or the release was upgraded from the
-  # chart of 0.2.0. `auto` yields to your own RINGHOLD_SNAPSHOT_DIR.
+  # chart of 0.2.0. Snapshots that are on stay on if `helm upgrade` raises the memory.
+  # `auto` yields to your own RINGHOLD_SNAPSHOT_DIR.
   enabled: auto
 
 # Scheduled backups. Each file holds the whole cluster, and the pods take turns.
@@ -58,7 +59,9 @@ backups:
 
 # Each pod's volume, for the metadata log, snapshots and /tmp.
 storage:
-  size: 1Gi
+  # `auto` installs twice the memory for entries, at least 1Gi, and keeps the size in an upgrade.
+  # It is 1Gi without snapshots, and in `helm template` and Argo CD, so set a size there.
+  size: auto
   className: ""
 
 # A node uses half of its memory limit for entries, unless settings.memory is set.

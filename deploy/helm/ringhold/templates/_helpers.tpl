@@ -95,10 +95,31 @@ templates read newer values as `(.Values.a).b`, which accepts a missing `a`, and
 {{- $memory -}}
 {{- end -}}
 
+{{/*
+The size of each volume. Kubernetes refuses to change it, so `auto` follows the memory only if Helm
+sees that the StatefulSet does not exist. `helm template` cannot see that, and always gets 1Gi.
+Twice the memory leaves space for the metadata log, /tmp and some growth.
+*/}}
+{{- define "ringhold.storageSize" -}}
+{{- $size := .Values.storage.size | default "auto" -}}
+{{- if eq $size "auto" -}}
+{{- $size = "1Gi" -}}
+{{- $gibibytes := divf (include "ringhold.memoryBytes" .) 1073741824 | mulf 2 | ceil | int -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "ringhold.name" .) -}}
+{{- $size = (first .spec.volumeClaimTemplates).spec.resources.requests.storage -}}
+{{- else -}}
+{{- if and .Values.snapshots.enabled (gt $gibibytes 1) -}}
+{{- if include "ringhold.isLive" . }}{{ $size = printf "%dGi" $gibibytes }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- $size -}}
+{{- end -}}
+
 {{/* The MiB that a full node's snapshot needs, if its volume is smaller. */}}
 {{- define "ringhold.snapshotMiBIfTooLarge" -}}
 {{- $memory := include "ringhold.memoryBytes" . | int64 -}}
-{{- if gt $memory (include "ringhold.bytes" .Values.storage.size | int64) -}}
+{{- if gt $memory (include "ringhold.storageSize" . | include "ringhold.bytes" | int64) -}}
 {{- div $memory 1048576 -}}
 {{- end -}}
 {{- end -}}
@@ -110,17 +131,38 @@ templates read newer values as `(.Values.a).b`, which accepts a missing `a`, and
 {{- end -}}
 {{- end -}}
 
+{{/* Whether the installed pods save snapshots. */}}
+{{- define "ringhold.hasSnapshots" -}}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "ringhold.name" .) -}}
+{{- if regexMatch `"name":"(RINGHOLD_SNAPSHOT_DIR|CHART_SNAPSHOTS)"` (toJson $installed.spec) }}true{{ end -}}
+{{- end -}}
+
 {{/*
 The source of RINGHOLD_SNAPSHOT_DIR: `pod`, `extraEnv`, `configMap` (which extraEnvFrom overrides)
-or none. An upgrade cannot enlarge the volumes, so `auto` leaves snapshots off where they would not fit.
+or none. `auto` does not turn snapshots on where they might not fit. Nor does it turn them off when
+the memory outgrows the volumes: the entries may still fit, and without a snapshot all are lost.
 */}}
 {{- define "ringhold.snapshots" -}}
 {{- if ne (toString .Values.snapshots.enabled) "auto" -}}
 {{- if .Values.snapshots.enabled }}pod{{ end -}}
 {{- else if contains `"name":"RINGHOLD_SNAPSHOT_DIR"` (toJson .Values.extraEnv) -}}
 extraEnv
-{{- else if not (or (include "ringhold.snapshotMiBIfTooLarge" .) (include "ringhold.hasOldDefaults" .)) -}}
+{{- else if not (include "ringhold.hasOldDefaults" .) -}}
+{{- if or (not (include "ringhold.snapshotMiBIfTooLarge" .)) (include "ringhold.hasSnapshots" .) -}}
 {{- ternary "pod" "configMap" (empty .Values.extraEnvFrom) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* The warning about volumes that are too small for a snapshot, if they are. */}}
+{{- define "ringhold.snapshotWarning" -}}
+{{- $snapshots := include "ringhold.snapshots" . -}}
+{{- $isElsewhere := or (eq $snapshots "extraEnv") (hasKey (.Values.settings | default dict) "snapshot-dir") -}}
+{{- $needed := include "ringhold.snapshotMiBIfTooLarge" . -}}
+{{- if and .Values.snapshots.enabled $needed (not $isElsewhere) -}}
+a full node's snapshot takes up to {{ $needed }}Mi, but storage.size is {{ include "ringhold.storageSize" . }}, so a stop of all pods
+{{- if $snapshots }} can lose entries.{{ else }} loses all entries: snapshots are off.{{ end }}
+{{- "" }} Enlarge the volumes, as docs/guide/kubernetes.md describes.
 {{- end -}}
 {{- end -}}
 
@@ -132,7 +174,7 @@ extraEnv
 {{- $backup := div (mul $memory .Values.nodes) $replicas -}}
 {{- /* The snapshot fits into the space for the backup in progress. */ -}}
 {{- $total := mul $backup (.Values.backups.keep | default 3 | add1) -}}
-{{- if gt $total (include "ringhold.bytes" .Values.storage.size | int64) -}}
+{{- if gt $total (include "ringhold.storageSize" . | include "ringhold.bytes" | int64) -}}
 {{- div $total 1048576 -}}
 {{- end -}}
 {{- end -}}

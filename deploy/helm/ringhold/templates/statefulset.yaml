@@ -14,6 +14,11 @@ kind: StatefulSet
 metadata:
   name: {{ $name }}
   {{- include "ringhold.metadata" (dict "root" .) | nindent 2 }}
+  {{- /* `helm template` and Argo CD do not show the notes. */}}
+  {{- with include "ringhold.snapshotWarning" . }}
+  annotations:
+    ringhold/warning: {{ quote . }}
+  {{- end }}
 spec:
   replicas: {{ .Values.nodes }}
   serviceName: {{ $name }}-peers
@@ -169,4 +174,4 @@ spec:
         {{- end }}
         resources:
           requests:
-            storage: {{ .Values.storage.size | quote }}
+            storage: {{ include "ringhold.storageSize" . | quote }}
