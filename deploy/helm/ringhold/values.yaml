@@ -1,4 +1,5 @@
 # Number of pods. Failover needs at least three. It may change by any number.
+# In `helm upgrade`, 0 stops the cluster.
 nodes: 3
 
 # The hooks that move the data off the leaving pods when `nodes` is lowered.

@@ -11,6 +11,32 @@ comes last, because not every role may read it.
 {{- end -}}
 {{- end -}}
 
+{{/* The number of nodes of the installed release, even if it is stopped. Empty if Helm sees none. */}}
+{{- define "ringhold.installedNodes" -}}
+{{- $name := include "ringhold.name" . -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
+{{- if .spec.replicas -}}
+{{- int .spec.replicas -}}
+{{- else -}}
+{{- /* The chart of 0.2.0 recorded only the majority of its nodes. */ -}}
+{{- $data := (lookup "v1" "ConfigMap" $.Release.Namespace $name).data | default dict -}}
+{{- $data.CHART_NODES | default (sub $data.RINGHOLD_BOOTSTRAP_EXPECT 1 | mul 2 | max $.Values.nodes 1) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+The number of nodes that the cluster has after this change. A stop keeps that number, because a
+start with fewer nodes would skip their drain.
+*/}}
+{{- define "ringhold.nodes" -}}
+{{- if .Values.nodes -}}
+{{- int .Values.nodes -}}
+{{- else -}}
+{{- include "ringhold.installedNodes" . | required "nodes=0 only stops an installed release, with `helm upgrade`. With `helm template` or Argo CD, use `kubectl scale --replicas=0`" -}}
+{{- end -}}
+{{- end -}}
+
 {{/* Images before 0.3.0 lack the command. With settings.standby, an operator adds the nodes. */}}
 {{- define "ringhold.resizes" -}}
 {{- $isOld := regexMatch "^v?0\\.[0-2]\\." (.Values.image.tag | default "") -}}
