@@ -1,5 +1,5 @@
 #!/bin/bash
-# Builds an archive of a binary with its manual pages and completions, and prints its path.
+# Builds an archive of a binary with its guide, manual pages and completions, and prints its path.
 #
 #     deploy/archive.sh BINARY ARCHITECTURE NATIVE_BINARY DIRECTORY
 #
@@ -16,7 +16,11 @@ umask 022
 share=$work/$name/share
 mkdir -p "$out" "$share"/{bash-completion/completions,zsh/site-functions,fish/vendor_completions.d}
 install -D --strip --strip-program="$architecture-linux-gnu-strip" "$binary" "$work/$name/bin/ringhold"
-install -D -m 644 -t "$share/doc/ringhold" "$checkout"/{README.md,CHANGELOG.md,LICENSE-*}
+# The manual keeps the layout of the repository, so that its links work.
+manual=$(realpath -m "$share/doc/ringhold")
+mkdir -p "$manual"
+(cd "$checkout" && cp -R --parents --no-preserve=mode -t "$manual" ./*.md LICENSE-* docs \
+    deploy/monitoring deploy/debian/ringhold.service deploy/helm/ringhold/values.yaml)
 "$native" manual pages "$share/man/man1"
 "$native" completions bash >"$share/bash-completion/completions/ringhold"
 "$native" completions zsh >"$share/zsh/site-functions/_ringhold"

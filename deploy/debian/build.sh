@@ -24,7 +24,11 @@ cd "$work/debian/ringhold"
 install -D --strip "$binary" usr/bin/ringhold
 install -D -m 644 -t lib/systemd/system "$here/ringhold.service"
 install -D -m 644 -t etc/ringhold "$here/ringhold.toml"
-install -D -m 644 -t usr/share/doc/ringhold "$here/../../README.md"
+# The manual keeps the layout of the repository and stays uncompressed, so that its links work.
+manual=$PWD/usr/share/doc/ringhold
+mkdir -p "$manual"
+(cd "$here/../.." && cp -R --parents --no-preserve=mode -t "$manual" ./*.md LICENSE-* docs \
+    deploy/monitoring deploy/debian/ringhold.service deploy/helm/ringhold/values.yaml)
 cat "$here/copyright" "$here/../../LICENSE-MIT" >usr/share/doc/ringhold/copyright
 gzip -9n <"$here/../../CHANGELOG.md" >usr/share/doc/ringhold/changelog.gz
 "$binary" manual pages usr/share/man/man1

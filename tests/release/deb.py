@@ -1,12 +1,17 @@
 """Installs, runs, upgrades and removes the Debian package in a container that runs systemd.
 
+It first checks the links of the manual, in the package and in the archive.
+
 Usage: deb.py BINARY ROOT_ARCHIVE
 """
 
 import contextlib
 import os
+import platform
+import re
 import sys
 import tempfile
+from pathlib import Path
 
 from harness import ROOT, run, succeeds, wait_until
 
@@ -29,6 +34,26 @@ def shell(script: str) -> str:
 
 def unit(name: str) -> str:
     return shell(f"systemctl show ringhold --value --property {name}")
+
+
+def check_links(manual: Path) -> None:
+    """Checks that the README and the guide link only to shipped files, or to the source code."""
+    sources = [manual / "crates", manual / "examples"]
+    dead = []
+    for page in manual / "README.md", manual / "docs/README.md", *manual.glob("docs/guide/*.md"):
+        for link in re.findall(r"\]\(([^)#:\s]+)[)#]", page.read_text()):
+            target = (page.parent / link).resolve()
+            if not target.exists() and not any(map(target.is_relative_to, sources)):
+                dead.append(f"{page.name}: {link}")
+        assert not dead, f"{len(dead)} links are dead: {dead}"
+
+
+def check_manuals(exe: str, package: str, folder: Path) -> None:
+    run("dpkg-deb", "--extract", package, folder / "package")
+    check_links(folder / "package/usr/share/doc/ringhold")
+    archive = run(ROOT / "deploy/archive.sh", exe, platform.machine(), exe, folder)
+    run("tar", "-xf", archive, "--strip-components=1", "-C", folder)
+    check_links(folder / "share/doc/ringhold")
 
 
 def check_install() -> None:
@@ -72,6 +97,7 @@ def check_removal() -> None:
 def main(exe: str, root_archive: str) -> None:
     with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
         package = run(ROOT / "deploy/debian/build.sh", exe, folder)
+        check_manuals(exe, package, Path(folder).resolve())
         run("docker", "import", root_archive, NAME)
         stack.callback(run, "docker", "rmi", NAME)
         stack.callback(run, "docker", "rm", "--force", NAME)
