@@ -21,6 +21,7 @@ import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import helm_stub
 import yaml
 from compose import DEPLOY, PROJECT, build_image, read_reply, run, succeeds, until
 
@@ -40,10 +41,13 @@ PORTS = {"resp": 7379, "http": 7380, "resp-cluster": 7389}
 ALL_PORTS = {**PORTS, "resp-replica": 7390, "sentinel": 26379, "memcached": 11211}
 LISTENERS = "memcached.enabled=true,sentinel.enabled=true,replicaReads.enabled=true"
 BACKUPS = "backups.enabled=true,backups.existingClaim=shared"
+LARGE = "resources.limits.memory=4Gi"
 FULL = DEPLOY / "tests/helm-values.yaml"
 
 # Values, and a part of the error that they must cause.
 REJECTED = [
+    ("nodes=-1", "nodes"),
+    ("nodes=0", "only stops an installed release"),
     ("service.typo=1", "typo"),
     ("service.type=ExternalName", "LoadBalancer"),
     ("service.loadBalancerClass=a", "needs service.type=LoadBalancer"),
@@ -83,8 +87,23 @@ def template(values, *flags, chart=CHART):
 
 def render(values="nodes=3", *flags, chart=CHART):
     """Returns the objects by kind. The headless service has the kind `Peers`."""
-    objects = filter(None, yaml.safe_load_all(run(*template(values, *flags, chart=chart))))
+    return objects_of(run(*template(values, *flags, chart=chart)))
+
+
+def objects_of(manifest):
+    objects = filter(None, yaml.safe_load_all(manifest))
     return {"Peers" if "clusterIP" in it.get("spec", {}) else it["kind"]: it for it in objects}
+
+
+def render_live(work, values, installed=None):
+    """Returns the objects, hooks and notes that Helm renders while it sees the installed objects."""
+    with helm_stub.serving(work, list((installed or {}).values())) as config:
+        flags = ["--dry-run=server", "--disable-openapi-validation", "--take-ownership", "-o=json"]
+        flags += [*REQUIRED, f"--set={values}"]
+        env = {**os.environ, "KUBECONFIG": str(config), "KUBECACHEDIR": str(work / "cache")}
+        release = json.loads(run("helm", "install", "ringhold", CHART, *flags, env=env))
+    hooks = hooks_of("\n---\n".join(it["manifest"] for it in release.get("hooks", [])))
+    return objects_of(release["manifest"]), hooks, release["info"]["notes"]
 
 
 def pod_of(objects):
@@ -264,6 +283,99 @@ def snapshots_are_on_by_default_where_they_fit(_work: Path, _binary: Path) -> No
         ("resources.limits.memory=16Gi,snapshots.enabled=true", True),
     ]:
         assert ("RINGHOLD_SNAPSHOT_DIR" in env_of(render(values), PODS[0])) == expected, values
+
+
+def volume_of(objects):
+    [claim] = objects["StatefulSet"]["spec"]["volumeClaimTemplates"]
+    return claim["spec"]["resources"]["requests"]["storage"]
+
+
+def has_snapshots(objects):
+    return "RINGHOLD_SNAPSHOT_DIR" in env_of(objects, PODS[0])
+
+
+def warning_of(objects):
+    return objects["StatefulSet"]["metadata"].get("annotations", {}).get("ringhold/warning", "")
+
+
+def new_volumes_are_sized_from_the_memory(work, _binary):
+    for values, size, expected in [
+        (LARGE, "4Gi", True),
+        ("nodes=3", "1Gi", True),
+        ("resources=null", "1Gi", True),
+        ("settings.memory=16MiB", "1Gi", True),
+        ("settings.memory=1100MiB,resize.enabled=false", "3Gi", True),
+        (f"{LARGE},snapshots.enabled=false", "1Gi", False),
+        (f"{LARGE},storage.size=1Gi", "1Gi", False),
+    ]:
+        objects, _, notes = render_live(work, values)
+        assert (volume_of(objects), has_snapshots(objects)) == (size, expected), values
+        assert ("WARNING" in notes) == ("storage.size" in values), (values, notes)
+
+
+def upgrade_keeps_the_volumes_and_the_snapshots(work, _binary):
+    own = "extraEnvFrom[0].configMapRef.name=own"
+    for before, after, expected, warning in [
+        ("nodes=3", LARGE, True, "can lose entries"),
+        (own, f"{own},{LARGE}", True, "can lose entries"),
+        ("storage.size=1Gi", f"storage.size=1Gi,{LARGE}", True, "can lose entries"),
+        ("nodes=3", f"{LARGE},snapshots.enabled=false", False, ""),
+        (LARGE, LARGE, False, "snapshots are off"),
+        ("storage.size=4Gi", "nodes=3", True, ""),
+        ("storage.size=4Gi", "resources.limits.memory=8Gi", True, ""),
+    ]:
+        objects = installed = render(before)
+        # The second upgrade sees only what the first one has left.
+        for _ in range(2):
+            objects, _, notes = render_live(work, after, objects)
+            assert volume_of(objects) == volume_of(installed), (before, after)
+            assert has_snapshots(objects) == expected, (before, after)
+            for text in notes, warning_of(objects):
+                assert warning in text if warning else "takes up" not in text, (after, text)
+
+
+def template_keeps_the_volumes_and_marks_missing_snapshots(_work, _binary):
+    objects = render(LARGE)
+    assert volume_of(objects) == "1Gi", "the release may be installed, and its claims cannot change"
+    assert "snapshots are off" in warning_of(objects)
+    for values in "storage.size=4Gi", "snapshots.enabled=false", "settings.snapshot-dir=/own":
+        assert not warning_of(render(f"{LARGE},{values}")), values
+
+
+def readiness_outlasts_a_slow_election(_work, _binary):
+    for values, threshold in [
+        ("nodes=3", 6),
+        ("readinessProbe.periodSeconds=1", 11),
+        ("readinessProbe.periodSeconds=3", 5),
+        ("readinessProbe.periodSeconds=10", 3),
+    ]:
+        probe = node_of(render(values))["readinessProbe"]
+        assert (probe.get("failureThreshold", 3) - 1) * probe["periodSeconds"] >= 10, probe
+        assert probe["failureThreshold"] == threshold, probe
+    objects = render("readinessProbe.failureThreshold=1")
+    assert node_of(objects)["readinessProbe"]["failureThreshold"] == 1
+    # With this field, a deleted pod would stay in the service.
+    assert "publishNotReadyAddresses" not in objects["Service"]["spec"]
+
+
+def stopped_release_remembers_its_size(work, _binary):
+    stopped = running = render("nodes=5")
+    for _ in range(2):
+        stopped, hooks, notes = render_live(work, "nodes=0", stopped)
+        assert stopped["StatefulSet"]["spec"] == running["StatefulSet"]["spec"] | {"replicas": 0}
+        assert stopped["ConfigMap"] == running["ConfigMap"]
+        assert not hooks and "nodes=5" in notes, (hooks, notes)
+    started, hooks, _ = render_live(work, "nodes=5", stopped)
+    assert started["StatefulSet"] == running["StatefulSet"] and "pre-upgrade" not in hooks
+    _, hooks, _ = render_live(work, "nodes=3", stopped)
+    assert hook_env(hooks["pre-upgrade"])["RINGHOLD_RESIZE_FROM"] == "5"
+
+    # The chart of 0.2.0 records only the majority, and kubectl may have stopped its pods.
+    old = render("nodes=5", chart=released_chart(work))
+    for replicas, recorded in (5, "5"), (0, "4"):
+        old["StatefulSet"]["spec"]["replicas"] = replicas
+        data = render_live(work, "nodes=0", old)[0]["ConfigMap"]["data"]
+        assert (data["RINGHOLD_BOOTSTRAP_EXPECT"], data["CHART_NODES"]) == ("3", recorded)
 
 
 def pod_has_one_temporary_directory(_work: Path, _binary: Path) -> None:
@@ -646,6 +758,11 @@ PARTS = {
             services_declare_their_protocols,
             volume_too_small_for_a_snapshot_is_reported,
             snapshots_are_on_by_default_where_they_fit,
+            new_volumes_are_sized_from_the_memory,
+            upgrade_keeps_the_volumes_and_the_snapshots,
+            template_keeps_the_volumes_and_marks_missing_snapshots,
+            readiness_outlasts_a_slow_election,
+            stopped_release_remembers_its_size,
             pod_has_one_temporary_directory,
             hooks_reach_the_first_pod_and_are_no_nodes,
             hook_passes_before_an_installation,

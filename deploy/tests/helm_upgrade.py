@@ -50,6 +50,20 @@ def own_snapshot_directory_applies(chart: Path) -> None:
     assert not defaults()[1], "a variable of the pod overrides extraEnvFrom"
 
 
+def more_memory_keeps_the_volumes_and_the_snapshots(chart: Path) -> None:
+    before = defaults(), get("statefulset")["spec"]["volumeClaimTemplates"]
+    for flag in "--reuse-values", "--reset-values":
+        run(*upgrade(chart, flag, "--set=resources.limits.memory=4Gi"))
+        assert (defaults(), get("statefulset")["spec"]["volumeClaimTemplates"]) == before, flag
+
+
+def stop_and_start_need_no_force(chart: Path) -> None:
+    for nodes in 0, 0, 3:
+        run(*upgrade(chart, "--reuse-values", f"--set=nodes={nodes}", "--timeout=5s"))
+        assert get("statefulset")["spec"]["replicas"] == nodes
+        assert get("configmap")["data"]["CHART_NODES"] == "3"
+
+
 def role_without_jobs_upgrades(chart: Path) -> None:
     for name, verbs, resources in [
         ("objects", "get,create,update,patch,delete", RESOURCES),
@@ -105,6 +119,8 @@ def unfinished_change_is_remembered_until_it_ends(chart: Path) -> None:
 STEPS = [
     unchanged_values_keep_their_effect,
     own_snapshot_directory_applies,
+    more_memory_keeps_the_volumes_and_the_snapshots,
+    stop_and_start_need_no_force,
     role_without_jobs_upgrades,
     machine_can_be_drained,
     unfinished_change_is_remembered_until_it_ends,

@@ -39,6 +39,12 @@ def pod_ids() -> set[str]:
     return {it["metadata"]["uid"] for it in pods().values()}
 
 
+def pods_in_service() -> set[str]:
+    slices = cluster.get("endpointslices", "--selector=kubernetes.io/service-name=ringhold")
+    endpoints = [it for part in slices["items"] for it in part["endpoints"] or []]
+    return {it["targetRef"]["name"] for it in endpoints if it["conditions"]["ready"]}
+
+
 def check_pre_stop_hooks() -> None:
     failed = cluster.get("events", FAILED_HOOKS)["items"]
     assert not failed, failed
@@ -105,6 +111,7 @@ def upgrade_with_a_pod_down(ledger: Ledger) -> None:
         time.sleep(3 * PAUSE_SECONDS)
         assert cluster.process_id(PODS[2]) == last
         assert in_pod(PODS[2], "node", "ready") == "ready", "the hook did not hold the pod back"
+        assert PODS[2] not in pods_in_service(), "a deleted pod waits for its readiness probe"
         os.kill(first, signal.SIGKILL)
         await_healthy(ledger, 3)
 
@@ -212,16 +219,17 @@ def scale_a_full_cache_to_zero(ledger: Ledger) -> None:
         del ledger.values[key]
     ledger.verify()
     cluster.check_failed_upgrade("nodes=2", "would need about")
-    stop_all("kubectl", "scale", "statefulset/ringhold", "--replicas=0")
+    stop_all(*cluster.upgrade_command("nodes=0"))
     cluster.check_failed_upgrade("nodes=2", "the cluster must be running")
-    run("kubectl", "scale", "statefulset/ringhold", "--replicas=3")
+    helm_upgrade("nodes=3")
     await_healthy(ledger, 3)
 
 
 def upgrade_a_stopped_cluster(ledger: Ledger) -> None:
-    stop_all("kubectl", "scale", "statefulset/ringhold", "--replicas=0")
-    # Helm 4 does not otherwise take the number of pods back from kubectl.
-    run(*cluster.upgrade_command("podAnnotations.step=stopped"), "--force-conflicts")
+    stop_all(*cluster.upgrade_command("nodes=0"))
+    helm_upgrade("podAnnotations.step=stopped")
+    assert not pods(), "an upgrade started the cluster"
+    helm_upgrade("nodes=3")
     await_healthy(ledger, 3)
 
 
