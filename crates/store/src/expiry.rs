@@ -24,6 +24,9 @@ const SCANNED_BYTES_MAX: usize = 256 * 1024;
 
 /// Number of segments whose metadata one tick examines before it yields to clients.
 const SEGS_SWEPT: usize = 256;
+/// The pause in milliseconds after a pass that takes several ticks. A worker ticks all of its shards
+/// while any has an unfinished pass, so passes that end in different rounds would never all end.
+const SWEEP_PAUSE_MS: u64 = DUE_STEP_MS / 2;
 
 /// Replaces [`DEAD_DIVISOR`] for a namespace without eviction while memory is short.
 const SHORT_DEAD_DIVISOR: u64 = 64;
@@ -72,8 +75,12 @@ impl NamespaceStore {
         scanned_bytes: &mut usize,
     ) -> bool {
         if self.sweep_left == 0 {
+            if self.segs.len() > SEGS_SWEPT && now.0.abs_diff(self.swept_at.0) < SWEEP_PAUSE_MS {
+                return false;
+            }
             self.sweep_left = self.segs.len();
         }
+        self.swept_at = now;
         for _ in 0..SEGS_SWEPT {
             if self.usage.with_ttl().segs == 0 || self.sweep_left == 0 {
                 self.sweep_left = 0;

@@ -339,6 +339,8 @@ pub(crate) struct NamespaceStore {
     /// Position of the expiry sweep. `sweep_left` counts the segments remaining in its pass.
     pub(crate) sweep_cursor: usize,
     pub(crate) sweep_left: usize,
+    /// When the sweep last advanced.
+    pub(crate) swept_at: UnixTime,
     /// Position at which the next search for a segment to compact starts.
     pub(crate) compact_cursor: usize,
     /// Position up to which Backup entries were last offered for eviction: the segment's sequence
@@ -396,6 +398,7 @@ impl NamespaceStore {
             evict_cursors: [(0, 0); 3],
             sweep_cursor: 0,
             sweep_left: 0,
+            swept_at: UnixTime(0),
             compact_cursor: 0,
             offer_cursor: (0, 0),
             skew: Skew::default(),

@@ -11,6 +11,7 @@ use ringhold_types::time::UnixTime;
 
 use super::harness::{CallKind, Harness, KIB, Key, bytes_of};
 use super::reference_model::Content;
+use super::{MultiShard, NS, START};
 use crate::budget::Geometry;
 use crate::entry::Decision;
 
@@ -227,4 +228,21 @@ fn reused_handle_does_not_count_toward_a_dead_item() {
         workload.tick();
     }
     workload.harness.finish();
+}
+
+#[test]
+fn sweeps_of_large_shards_come_to_rest_together() {
+    let mut engine = MultiShard::new(64 << 20);
+    let keys = ["{a}", "{b}"].map(|tag| (0..8000).map(move |n| format!("{tag}{n}")));
+    keys.into_iter().flatten().for_each(|key| engine.write_to(NS, &key, 1000, Some(3_600_000)));
+    let MultiShard { shards, log, seed, .. } = &mut engine;
+    let first = seed.key(b"{a}").slot.index() % shards.len();
+    for now in [START, UnixTime(START.0 + 100)] {
+        // One shard is a step ahead of the other.
+        assert!(shards[first].tick(now, log, 512).has_more);
+        let is_busy = |_: &u32| {
+            shards.iter_mut().fold(false, |all, it| all | it.tick(now, log, 512).has_more)
+        };
+        assert!((0..1000).take_while(is_busy).count() < 1000);
+    }
 }

@@ -15,7 +15,7 @@ const LIMIT: u64 = 16 << 20;
 const HOUR_MS: u64 = 3_600_000;
 
 impl MultiShard {
-    fn write_to(&mut self, ns: NamespaceId, key: &str, len: u64, ttl_ms: Option<u64>) {
+    pub(super) fn write_to(&mut self, ns: NamespaceId, key: &str, len: u64, ttl_ms: Option<u64>) {
         let value = alloc::vec![1; usize::try_from(len).expect("short")];
         let (at, hard) = (self.seed.key(key.as_bytes()), ttl_ms.map(|it| UnixTime(START.0 + it)));
         self.with_eviction(at.slot.index() % self.shards.len(), |shard, log| {
