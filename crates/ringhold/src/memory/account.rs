@@ -17,17 +17,17 @@ use super::trim::resident_bytes;
 
 /// Resident memory of an idle node apart from its entries, in bytes.
 const PROGRAM_LEN: u64 = 48 << 20;
-/// The spare memory divided by this stays free for replication and for the kernel's socket buffers.
-const KEPT_DIVISOR: u64 = 3;
-/// That is raised to this many bytes, up to half of the spare memory. Each peer can send one large
-/// operation at the same time.
+/// This many bytes, up to half of the spare memory, stay free for replication and for the kernel's
+/// socket buffers. Each peer can send one large operation at the same time.
 const KEPT_LEN_WANTED: u64 = 128 << 20;
-/// The divisor on a node without peers.
+/// If the rest of the spare memory divided by this is more, that stays free.
+const KEPT_DIVISOR: u64 = 3;
+/// On a node without peers, the spare memory divided by this stays free.
 const KEPT_DIVISOR_ALONE: u64 = 8;
 /// At least the container's limit divided by this stays free.
 const KEPT_DIVISOR_MAX: u64 = 32;
-/// A reservation is rounded up by its length divided by this, so that a growing one is rarely
-/// renewed.
+/// A reservation is rounded up by its length divided by this, if that is available, so that a
+/// growing one is rarely renewed.
 const STEP_DIVISOR: usize = 16;
 
 /// The account of this process, which all of its nodes share.
@@ -66,7 +66,8 @@ impl Account {
         let spare = self.limit.saturating_sub(entries_len).saturating_sub(PROGRAM_LEN);
         let kept = match peer_count {
             0 => spare / KEPT_DIVISOR_ALONE,
-            _ => (spare / KEPT_DIVISOR).max(KEPT_LEN_WANTED.min(spare / 2)),
+            _ => (spare.saturating_sub(KEPT_LEN_WANTED) / KEPT_DIVISOR)
+                .max(KEPT_LEN_WANTED.min(spare / 2)),
         };
         self.spare.store(spare, Relaxed);
         self.kept.store(kept.max(self.limit / KEPT_DIVISOR_MAX), Relaxed);
@@ -91,7 +92,8 @@ impl ProcessMemory for Account {
             return true;
         }
         self.measure();
-        let (wanted, capacity) = (len.saturating_add(len / STEP_DIVISOR) as u64, self.capacity());
+        let wanted = len.saturating_add(len / STEP_DIVISOR).min(self.available()).max(len) as u64;
+        let capacity = self.capacity();
         let raised = |all: u64| (all - before).checked_add(wanted).filter(|it| *it <= capacity);
         let is_granted = self.reserved.fetch_update(Relaxed, Relaxed, raised).is_ok();
         RESERVED.set(if is_granted { wanted } else { before });
@@ -133,7 +135,7 @@ mod tests {
         account.follow(768 << 20, 2);
         assert_eq!(account.available() / MIB, 120);
         assert!(account.reserve(80 * MIB) && account.reserve(108 * MIB));
-        assert!(!account.reserve(115 * MIB));
+        assert!(!account.reserve(121 * MIB));
         let in_other_thread = |len| {
             let reserve = || (account.reserve(len), account.release()).0;
             std::thread::scope(|scope| scope.spawn(reserve).join().unwrap())
@@ -143,6 +145,13 @@ mod tests {
         assert!(in_other_thread(110 * MIB));
         account.follow(768 << 20, 0);
         assert_eq!(account.available() / MIB, 192);
+    }
+
+    #[test]
+    fn full_node_with_the_default_memory_has_room_for_the_longest_command() {
+        let account = Account::new(1 << 30, || (512 + 48 + 64) << 20);
+        account.follow(512 << 20, 2);
+        assert!(account.reserve(4 * 64 * MIB));
     }
 
     #[test]
