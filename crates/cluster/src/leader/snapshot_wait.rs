@@ -2,11 +2,12 @@
 //!
 //! A node that has restarted gets as long as it needs, because it ends the wait itself. A node that
 //! is still away gets the rebuild delay, which does not run during a [planned
-//! stop](crate::map::stops).
+//! stop](crate::map::stops). If it had entries that may not be evicted, only its removal ends the
+//! wait.
 
 use std::collections::BTreeMap;
 
-use ringhold_types::id::NodeId;
+use ringhold_types::id::{Member, NodeId};
 use ringhold_types::time::{Duration, Instant};
 
 use crate::map::command::Command;
@@ -38,8 +39,11 @@ impl SnapshotWait {
         let since = |node| self.since.get(&node).copied().filter(|_| !map.is_wait_suspended(node));
         self.since = awaited.map(|node| (node, since(node).unwrap_or(now))).collect();
         let has_time = |node| self.since.get(&node).is_some_and(|it| now.since(*it) < self.delay);
+        let is_awaited = |it: &Member| {
+            has_time(it.node) || map.has_protected_entries(*it) && may_return(map, it.node)
+        };
         let must_wait = |config: &SlotConfig| {
-            map.next_snapshot_of(config).is_some() || config.isr.iter().any(|it| has_time(it.node))
+            map.next_snapshot_of(config).is_some() || config.isr.iter().any(is_awaited)
         };
         commands.retain_mut(|command| {
             let Command::Reset { batch, .. } = command else { return true };

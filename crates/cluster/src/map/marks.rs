@@ -1,6 +1,7 @@
 //! Marks on live members, which change how the cluster handles their failures.
 //!
-//! They are in the map so that they outlast a leader. A mark ends with its member.
+//! They are in the map so that they outlast a leader. A mark ends with its member. From feature
+//! version 5 on, that of protected entries lasts while a slot may come back from its snapshot.
 
 use ringhold_types::id::Member;
 
@@ -51,9 +52,15 @@ impl Map {
 
     /// Removes the marks of dead members.
     pub(super) fn settle_marks(&mut self) {
-        let live = |all: &[Member]| all.iter().copied().filter(|it| self.is_alive(*it)).collect();
         let marks = &self.version_4().marks;
-        let settled = Marks { slow: live(&marks.slow), protected: live(&marks.protected) };
+        let may_load = |member: &Member| {
+            self.has_version_5()
+                && self.saves_snapshots(member.node)
+                && self.configs().any(|(config, _)| config.isr.contains(member))
+        };
+        let protected = marks.protected.iter().filter(|it| self.is_alive(**it) || may_load(it));
+        let slow = marks.slow.iter().copied().filter(|it| self.is_alive(*it)).collect();
+        let settled = Marks { slow, protected: protected.copied().collect() };
         if settled != *marks
             && let Some(state) = self.version_4_mut()
         {
