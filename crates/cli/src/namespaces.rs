@@ -8,7 +8,6 @@ use ringhold_types::quantity::parse_duration;
 use ringhold_types::size::ByteSize;
 use serde_json::{Value, json};
 
-use crate::Exit;
 use crate::client::{
     Client, ClientArgs, Effect, encoded, get_and_print, print_response, send_and_print,
 };
@@ -16,6 +15,7 @@ use crate::colocation::{self, ColocationArgs};
 use crate::confirm::{ConfirmArgs, Preview};
 use crate::format::{duration, text_or};
 use crate::operation::change;
+use crate::{Exit, print_stderr};
 
 /// The flags of `ns`.
 #[derive(Args, Clone, Debug)]
@@ -32,7 +32,7 @@ enum Action {
     Get(NameArgs),
     /// Show which keys are kept together on one node, why, and their size
     Colocation(ClientArgs),
-    /// Create a namespace or replace all its settings
+    /// Create a namespace, or replace its quota, default TTL, eviction and acknowledgment mode
     Set(SetArgs),
     /// Change the given settings of a namespace and keep the others
     Update(SetArgs),
@@ -122,7 +122,7 @@ pub(crate) fn run(args: &NamespacesArgs) -> anyhow::Result<Exit> {
         Action::Colocation(client) => {
             get_and_print(client, "/v1/cluster/colocation", colocation::listing)
         }
-        Action::Set(args) => put(args, None),
+        Action::Set(args) => set(args),
         Action::Update(args) => update(args),
         Action::Flush(args) => flush(args),
         Action::Del(args) => delete(args),
@@ -155,6 +155,24 @@ fn keys(namespace: &Namespace) -> String {
     let bound = if namespace.entries_partial { "at least " } else { "" };
     let plural = if namespace.entries == Some(1) { "" } else { "s" };
     format!("{bound}{} key{plural}", namespace.entries.unwrap_or(0))
+}
+
+/// Replaces the basic settings, and warns if that has turned eviction on without being asked to.
+fn set(args: &SetArgs) -> anyhow::Result<Exit> {
+    let (client, name) = (Client::new(&args.client)?, &args.name);
+    let evicts = || {
+        let all: Namespaces = client.get_json("/v1/ns").ok()?;
+        all.namespaces.iter().find(|it| it.name == *name).map(|it| it.eviction)
+    };
+    let was_protected = !args.eviction && !args.no_eviction && evicts() == Some(false);
+    let exit = put(args, None)?;
+    if was_protected && evicts() == Some(true) {
+        print_stderr(&format!(
+            "warning: {name} now evicts, because `ns set` resets what it is not given: run \
+             `ringhold ns update {name} --no-eviction` to protect it again"
+        ));
+    }
+    Ok(exit)
 }
 
 /// Changes the settings that the flags give.

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
 
 use super::Map;
@@ -38,7 +39,8 @@ impl Map {
     /// Returns whether storing `values` would change nothing.
     #[must_use]
     pub fn has_config(&self, values: &ConfigValues) -> bool {
-        let mut databases = self.namespaces().filter(|(id, _)| id.0 < DATABASES);
+        let is_affected = |id: NamespaceId| id.0 < DATABASES && !self.has_own_protection(id);
+        let mut databases = self.namespaces().filter(|(id, _)| is_affected(*id));
         values.iter().all(|(name, value)| self.config().values.get(name) == value.as_ref())
             && evicts(values).is_none_or(|evicts| databases.all(|it| it.1.is_evictable == evicts))
     }
@@ -55,12 +57,11 @@ impl Map {
         if as_of != self.config().ver || len > CONFIG_LEN_MAX {
             return;
         }
-        let Some(state) = self.enable_version_3() else { return };
-        state.config = config;
-        if let Some(evicts) = evicts(values) {
-            let all = Arc::make_mut(&mut self.namespaces).iter_mut();
-            all.filter(|(id, _)| id.0 < DATABASES).for_each(|(_, it)| it.is_evictable = evicts);
+        if self.enable_version_3().is_none() {
+            return;
         }
+        evicts(values).into_iter().for_each(|evicts| self.apply_policy(evicts));
+        self.version_3_mut().into_iter().for_each(|state| state.config = config.clone());
     }
 }
 

@@ -124,6 +124,35 @@ impl Map {
         own.map_or_else(|| self.policy_evicts(flag_evicts), |it| it.is_evictable)
     }
 
+    /// Returns whether eviction has been turned off for this namespace by name, so that no policy
+    /// turns it on. Below feature version 5, a policy overwrites the setting.
+    #[must_use]
+    pub fn has_own_protection(&self, id: NamespaceId) -> bool {
+        let is_off = self.namespaces.get(&id).is_some_and(|it| !it.is_evictable);
+        let Some(state) = self.version_5.as_ref().filter(|_| is_off) else { return false };
+        // Without a patch, the value may also come from a stored policy or the `single` layout.
+        let is_chosen = || self.policy_evicts(true) && self.home(id).is_none();
+        state.patches.unset.get(&id).map_or_else(is_chosen, |it| !it.eviction)
+    }
+
+    /// Gives the records of the databases the eviction of a policy that is about to be stored.
+    /// `noeviction` reaches all of them, which then follow the next policy too.
+    pub(super) fn apply_policy(&mut self, evicts: bool) {
+        let ids = Vec::from_iter(self.namespaces.keys().copied().filter(|id| id.0 < DATABASES));
+        for id in ids {
+            let is_protected = self.has_own_protection(id);
+            if let Some(record) = Arc::make_mut(&mut self.namespaces).get_mut(&id) {
+                record.is_evictable = evicts && !is_protected;
+            }
+            let Some(state) = self.version_5_mut() else { continue };
+            if is_protected {
+                state.patches.unset.entry(id).or_default();
+            } else if let Some(unset) = state.patches.unset.get_mut(&id) {
+                unset.eviction |= !evicts;
+            }
+        }
+    }
+
     /// Returns whether the databases without a setting of their own evict.
     #[must_use]
     pub fn policy_evicts(&self, flag_evicts: bool) -> bool {

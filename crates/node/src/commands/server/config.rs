@@ -31,11 +31,14 @@ pub(crate) fn selected_policy(call: &Call<'_, '_>) -> &'static str {
     evicting.map_or(NO_EVICTION, |it| it.eviction_name)
 }
 
-/// Sets the eviction policy of all databases. Rolls back if a shard runs out of memory.
+/// Sets the eviction policy of the databases that follow it. Rolls back if a shard runs out of
+/// memory.
 fn set_policy(call: &mut Call<'_, '_>, name: &'static str) -> CommandResult {
     let before = call.node.namespaces.all();
     let name = (name != NO_EVICTION).then_some(name);
-    for id in (0..DATABASES).map(NamespaceId) {
+    let view = call.node.latest_view.get();
+    let is_protected = |id| view.as_ref().is_some_and(|it| it.map.has_own_protection(id));
+    for id in (0..DATABASES).map(NamespaceId).filter(|id| !is_protected(*id)) {
         let Some(namespace) = call.node.namespaces.set_eviction(id, name) else { continue };
         if let Err(error) = configure_shards(call, &namespace) {
             for old in before.iter().filter(|old| old.id <= id) {

@@ -124,9 +124,23 @@ pub(crate) async fn follow_namespaces(state: Arc<State>) {
                 // Ignored: writes to the namespace will also run out of memory and report that.
             }
         }
+        warn_of_eviction(&applied, &all);
         applied = all;
         overriding = warn_of_overrides(&state, &overriding);
         state.shared.status.await_newer(after).await;
+    }
+}
+
+/// Warns of the namespaces whose entries have lost their protection.
+fn warn_of_eviction(before: &[Namespace], after: &[Namespace]) {
+    let was_protected = |id| before.iter().any(|it| it.id == id && !it.policy.is_evicted);
+    let changed = after.iter().filter(|it| it.policy.is_evicted && was_protected(it.id));
+    let names = Vec::from_iter(changed.map(|it| it.name.as_str())).join(", ");
+    if !names.is_empty() {
+        tracing::warn!(
+            "eviction has been turned on in {names}: `ringhold ns update NAME --no-eviction` \
+             protects a namespace again"
+        );
     }
 }
 
