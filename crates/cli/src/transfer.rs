@@ -4,6 +4,7 @@
 //! a [`Sink`], which writes them to a server, compares them with one, or writes them to a file.
 //! Servers are reached over RESP, so permissions, limits and replication apply as to any client.
 
+mod comparison;
 mod connection;
 pub(crate) mod cutover;
 mod deadlines;

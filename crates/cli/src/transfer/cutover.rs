@@ -61,7 +61,8 @@ pub(crate) fn run(args: &CutoverArgs) -> anyhow::Result<Exit> {
         if !args.force && now() - start >= args.timeout {
             print_stderr(&format!(
                 "error: the import from {} has not ended in time, so its databases are still \
-                 read-only. If it is running, it ends once it has caught up. If not, {REMEDY}",
+                 read-only. If it is running, it ends once it has caught up and the source is no \
+                 longer written: stop all writers of the source. If not, {REMEDY}",
                 printable(first)
             ));
             return Ok(Exit::Unknown);

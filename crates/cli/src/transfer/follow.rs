@@ -24,6 +24,7 @@ mod link;
 mod mirror;
 mod notification;
 pub(super) mod protection;
+mod quiet;
 mod repair;
 mod samples;
 mod spool;
@@ -41,6 +42,7 @@ use super::servers::Servers;
 use follower::Follower;
 use mirror::Mirror;
 use protection::Protection;
+use quiet::Quiet;
 use status::Status;
 
 /// Interval between measurements of the lag, and checks for the cut-over.
@@ -52,8 +54,8 @@ const IDLE_PERIOD: Duration = Duration::from_millis(20);
 /// How long the slots of a resharded source must stay in place before it is copied again.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
-/// Follows until `is_signaled` is set or `ringhold cutover` runs, and Ringhold has caught up with
-/// the source of that moment.
+/// Follows until `is_signaled` is set and Ringhold has caught up with the source of that moment, or
+/// until `ringhold cutover` has run and Ringhold has caught up with a source that nobody writes.
 pub(super) fn run(
     servers: &Servers,
     importer: &mut Importer,
@@ -82,6 +84,7 @@ fn follow(
     let start = |slots| Follower::start(servers, slots, mirror);
     let mut followers: Vec<_> = servers.primaries.keys().map(start).collect::<Result<_, _>>()?;
     let (mut poll_at, mut check_at, mut ending_since) = (now(), now(), None::<Instant>);
+    let mut quiet = Quiet::default();
     loop {
         let mut is_busy = false;
         for follower in &mut followers {
@@ -104,7 +107,11 @@ fn follow(
                 ending_since = Some(now());
                 followers.iter_mut().for_each(|it| it.refresh_streams(mirror));
             }
-            followers.iter_mut().try_for_each(|it| it.poll(servers, ending_since, is_busy))?;
+            let written_at = followers.iter().filter_map(Follower::written_at).max();
+            let is_written = !is_signaled.load(Ordering::Relaxed)
+                && ending_since.is_some_and(|since| quiet.is_awaited(since, written_at, status));
+            let since = ending_since.filter(|_| !is_written);
+            followers.iter_mut().try_for_each(|it| it.poll(servers, since, is_busy))?;
             if followers.iter().all(Follower::is_loaded) {
                 mirror.check_leftovers()?;
             }

@@ -14,7 +14,7 @@ use super::pacer::{Pacer, catch_signals};
 use super::servers::Servers;
 use super::target::Target;
 use super::verifier::Verifier;
-use super::{Job, Sink, follow, input, replay};
+use super::{Job, Sink, comparison, follow, input, replay};
 use crate::Exit;
 
 enum Source {
@@ -55,7 +55,7 @@ pub(crate) fn run(args: &ImportArgs) -> anyhow::Result<Exit> {
     };
     let ringhold = Server::of_ringhold(&args.ringhold)?;
     let mut copy = args.copy.with_databases(seed.and_then(|it| it.database), ringhold.database)?;
-    let target = Target::connect(&ringhold)?;
+    let mut target = Target::connect(&ringhold)?;
     ensure!(
         !infos.iter().any(|info| target.is_described_by(info)),
         "the source is the node of --endpoint, or a node of its cluster"
@@ -63,6 +63,9 @@ pub(crate) fn run(args: &ImportArgs) -> anyhow::Result<Exit> {
     let is_signaled = catch_signals()?;
     if args.verify && !args.follow {
         return verify(&source, target, &copy, Pacer::new(&copy, is_signaled));
+    }
+    if let Source::Servers(servers) = &source {
+        comparison::warn_of_differences(servers, &infos, &mut target);
     }
     copy.replace |= args.follow;
     // A signal asks a follower to catch up and end, so it interrupts nothing.

@@ -77,6 +77,12 @@ impl Servers {
         shown((self.seed.address.clone() + &service.unwrap_or_default()).as_bytes())
     }
 
+    /// Connects to one of the primaries.
+    pub(super) fn connect_to_primary(&self) -> anyhow::Result<Connection> {
+        let address = self.primaries.values().next().context("the source has no primary")?;
+        Ok(self.seed.at(address).connect()?.0)
+    }
+
     /// Returns whether Sentinel has replaced `server`, which may not know that yet.
     pub(super) fn has_deposed(&self, server: &Server) -> bool {
         self.sentinels.is_some() && self.primaries.values().all(|it| *it != server.address)

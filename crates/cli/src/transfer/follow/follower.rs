@@ -16,6 +16,7 @@ use super::ledger::Ledger;
 use super::link::{self, Shared, Start};
 use super::mirror::Mirror;
 use super::notification::{has_silent_change, notification};
+use super::quiet::{is_by_client, is_removal};
 use super::repair::Control;
 use super::samples::Samples;
 use super::status::{Lag, Status};
@@ -79,6 +80,8 @@ pub(super) struct Follower {
     has_rescanned: bool,
     /// The position of the source at the signal to end.
     goal: Option<u64>,
+    /// When the last write of a client to an imported database was applied.
+    written_at: Option<Instant>,
     /// The last reply to `INFO`.
     info: String,
     clock: Clock,
@@ -109,6 +112,7 @@ impl Follower {
             samples: Samples::new(now()),
             has_rescanned: false,
             goal: None,
+            written_at: None,
             info: String::new(),
             clock: mirror.importer.target.clock,
         })
@@ -295,6 +299,7 @@ impl Follower {
         }
         if mirror.importer.job.args.target_database(database).is_some() {
             self.ledger.mark_stale(database, key);
+            self.written_at = self.written_at.max((!is_removal(message)).then(now));
         }
         true
     }
@@ -308,6 +313,9 @@ impl Follower {
         mirror: &mut Mirror<'_>,
     ) -> anyhow::Result<bool> {
         let (database, offset) = (self.database, self.applied);
+        if is_by_client(command) && mirror.job().args.target_database(database).is_some() {
+            self.written_at = Some(now());
+        }
         let Some(row) = row_of(command) else {
             self.apply_unknown(command, mirror);
             return Ok(true);
@@ -444,8 +452,8 @@ impl Follower {
         };
         position.into_iter().for_each(|it| self.samples.add(it, start));
         self.samples.advance(self.applied, &self.ledger);
+        self.goal = self.goal.or(position).filter(|_| ending_since.is_some());
         let Some(since) = ending_since else { return Ok(()) };
-        self.goal = self.goal.or(position);
         if self.unnoticed_writes() > 0 && self.has_reached_goal() && !self.has_rescanned {
             // These may be acknowledgments, or notifications may be off. A new copy covers both.
             self.has_rescanned = true;
@@ -477,6 +485,10 @@ impl Follower {
     fn unnoticed_writes(&self) -> u64 {
         let Feed::Notifications { info, has_event: false } = &self.feed else { return 0 };
         writes(info, &self.info)
+    }
+
+    pub(super) fn written_at(&self) -> Option<Instant> {
+        self.written_at
     }
 
     pub(super) fn is_loaded(&self) -> bool {
