@@ -459,7 +459,10 @@ impl Sampler {
         for measure in [Measure::Reads, Measure::Writes] {
             of_key[measure as usize] = amount(amounts[measure as usize]);
         }
-        if begun.is_forwarded {
+        if begun.is_write && amounts[Measure::Elsewhere as usize] > 0 {
+            // Only the client's node sees all keys of a transaction across slots.
+            (of_key[Measure::Writes as usize], of_key[Measure::Elsewhere as usize]) = (1.0, 0.0);
+        } else if begun.is_forwarded {
             of_key.swap(Measure::Reads as usize, Measure::Elsewhere as usize);
         }
         begun.keys.iter().for_each(|(namespace, key, _)| self.keys.push(namespace, key, of_key));

@@ -1,5 +1,6 @@
 //! Samples the [cost](crate::load) and the [latency](crate::telemetry) of a worker's requests.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use ringhold_cluster::map::view::View;
@@ -145,9 +146,12 @@ impl Meters {
         ] {
             amounts[measure as usize] = amount;
         }
-        if is_remote && buffer.counts.count(Counter::LeasedReads) == sample.leased_reads {
-            // The keys' primary counts forwarded reads. It only misses those served from the
-            // hot-key cache.
+        let is_across_slots =
+            request.command_id() == Some(CommandId::Exec) && sample.slots.len() > 1;
+        let is_leased = buffer.counts.count(Counter::LeasedReads) > sample.leased_reads;
+        if is_remote && !is_leased && !is_across_slots {
+            // The keys' primary counts forwarded requests. It misses those served from the hot-key
+            // cache, and the calls of a transaction across slots.
             sample.keys.clear();
         }
         self.sampler.record(sample, amounts);
@@ -255,6 +259,13 @@ fn add_keys(request: &Request<'_>, state: &ConnectionState, keys: &mut SampledKe
             keys.push(namespace, key, [0.0; MEASURES]);
         }
     };
+    if let Some(queue) = state.transaction.as_ref().filter(|_| request.is(CommandId::Exec)) {
+        // A transaction counts once for each key, like a command with several keys.
+        let mut all = queue.iter().flat_map(|(id, args)| args.keys(id.command()));
+        let distinct = BTreeSet::from_iter(all.by_ref().take(KEYS_MAX));
+        distinct.iter().copied().for_each(add);
+        return distinct.len() + all.count();
+    }
     if let Some((id, args)) = request.command {
         args.keys(id.command()).take(KEYS_MAX).for_each(add);
         return args.key_idxs(id.command()).count();
