@@ -249,7 +249,10 @@ class Node:
         return 100 * int(metrics.get("used", 0)) // int(metrics.get("limit", 1))
 
     def is_settled(self):
-        return "All 3 nodes are up and every key has 2 replicas." in self.get("/v1/cluster/health")
+        """Returns whether every key has its replicas. The refusals that this test causes are no obstacle."""
+        problems = json.loads(self.get("/v1/cluster/health") or '{"problems": [{"code": "down"}]}')["problems"]
+        is_whole = '\nringhold_cluster_nodes{state="alive"} 3\n' in self.get("/metrics")
+        return is_whole and all(it["code"] in ("out-of-memory", "requests-failing") for it in problems)
 
 
 def fill(nodes):

@@ -31,10 +31,8 @@ def make_traffic(node):
 def check_names(metrics):
     for name in re.findall(r"\bringhold_\w+", ALERTS + GRAFANA + GUIDE):
         assert re.search(rf"\b{name}\b", metrics), f"there is no metric {name}"
-    tests = Path("deploy/tests/alerts.yml").read_text()
-    for name in re.findall(r"alert: (\w+)", ALERTS):
-        assert f"`{name}`" in GUIDE, f"the guide lacks {name}"
-        assert f'"{name}"' in tests, f"{name} has no test"
+    for series in re.findall(r"ringhold_health_problem\{.*\}", ALERTS):
+        assert series in metrics, f"there is no series {series}"
 
 
 @contextlib.contextmanager

@@ -20,7 +20,8 @@ const SETTINGS: &str = "Settings to change, shown here with example values:
   voters=5             number of voters: 1, 3 or 5; 0 chooses automatically
   transfer_rate=64MiB  data that each node may migrate per second
   memory=4GiB          memory for entries on nodes started without --memory
-  auto_reset=false     restart a slot empty once it has lost every replica
+  maxmemory=4GiB       memory for entries on every running node, also with --memory
+  auto_reset=false     do not restart a slot empty once it has lost every replica
   ack=relaxed          default acknowledgment mode: strict, relaxed or confirm
   feature_version=5    finish an upgrade, which rules out a rollback
 The settings of CONFIG SET go by their Redis names, as in maxmemory-policy=noeviction.
@@ -134,13 +135,15 @@ fn parse_setting(text: &str) -> Result<(String, Value), String> {
             value.parse::<u8>().ok().map(Value::from)
         }
         "auto_reset" => value.parse::<bool>().ok().map(Value::from),
-        "transfer_rate" | "memory" => value.parse().ok().map(|ByteCount(bytes)| bytes.into()),
+        "transfer_rate" | "memory" | "maxmemory" => {
+            value.parse().ok().map(|ByteCount(bytes)| bytes.into())
+        }
         "ack" => matches!(value, "strict" | "relaxed" | "confirm").then(|| value.into()),
         _ if is_shared_setting(name) => Some((value != "default").then_some(value).into()),
         _ => {
             return Err(
                 "unknown setting: expected replicas, min_insync, voters, transfer_rate, memory, \
-                 auto_reset, ack, feature_version, or a setting of CONFIG SET other than maxmemory"
+                 auto_reset, ack, feature_version, or a setting of CONFIG SET"
                     .to_owned(),
             );
         }

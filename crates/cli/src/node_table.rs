@@ -3,7 +3,7 @@
 use ringhold::bodies::{Cluster, ClusterNode, Node, Overview, Verbatim};
 use serde_json::{Value, json};
 
-use crate::format::{MISSING, escaped, extended, table, text_or};
+use crate::format::{MISSING, escaped, extended, micros, table, text_or};
 
 /// The cluster map, and the responses with further facts about its nodes.
 pub(crate) struct NodeTable<'a> {
@@ -16,7 +16,8 @@ pub(crate) struct NodeTable<'a> {
 impl NodeTable<'_> {
     /// Formats the nodes as an aligned table, omitting those that have left.
     pub(crate) fn text(&self) -> String {
-        let head = ["NODE", "STATE", "PRIMARIES", "REPLICAS", "HTTP", "PEER", "ZONE", "VERSION"];
+        let head =
+            ["NODE", "STATE", "PRIMARIES", "REPLICAS", "HTTP", "PEER", "ZONE", "VERSION", "RTT"];
         table(head, self.cluster.nodes.iter().filter(|it| !has_left(it)).map(|it| self.row(it)))
     }
 
@@ -33,7 +34,7 @@ impl NodeTable<'_> {
         extended(&self.cluster.json, &json!({ "nodes": Value::from_iter(nodes) }))
     }
 
-    fn row(&self, node: &ClusterNode) -> [String; 8] {
+    fn row(&self, node: &ClusterNode) -> [String; 9] {
         let state = match node.alive {
             false => "dead",
             true if self.is_unresponsive(node) => "unresponsive",
@@ -50,6 +51,7 @@ impl NodeTable<'_> {
             first(&node.listeners.peer),
             text_or(&node.zone, MISSING),
             text_or(self.version(node).unwrap_or_default(), MISSING),
+            micros(self.overview.and_then(|it| it.node(&node.name)?.round_trip_us)),
         ]
     }
 

@@ -37,10 +37,15 @@ const EVICTION_REMEDY: &str = "or pass --allow-eviction (resize.allowEviction in
 const HARMLESS_PROBLEMS: &[&str] = &[
     "backup-failed",
     "backup-overdue",
+    "certificate-expiring",
+    "connections-low",
     "data-lost",
     "failover-backoff",
+    "memory-low",
     "no-data-dir",
+    "no-snapshots",
     "protection-optional",
+    "quota-low",
     "restore-failed",
     "settings-differ",
 ];

@@ -77,6 +77,8 @@ pub enum Output {
     PresetIgnored { namespace: NamespaceId },
     /// Warn that this node cannot apply the cluster's memory limit.
     MemoryLimitRefused { why: String },
+    /// Warn that this node has followed another to a limit of this many bytes.
+    MemoryLimitRaised { limit: u64 },
     /// Warn that a lone node has restarted with a value other than the stored one, which applies.
     SettingOverridden { name: &'static str, given: String, stored: String },
     /// Warn that a move or a load of slots has cost this many entries.
@@ -311,6 +313,7 @@ impl Lifecycle {
         }
         if let Some(before) = self.view.replace(Arc::clone(view)) {
             switches::announce(&before, view, ctx.node);
+            ctx.out.extend(stored_settings::follow_raise(&before.map, &view.map, ctx.node));
         }
         ctx.out.push(Output::Published(Arc::clone(view)));
         Some(())
@@ -353,7 +356,7 @@ impl Lifecycle {
             // Only an empty database can take on another layout.
             let is_empty = |id: &mut NamespaceId| shards.read_each().all(|it| it.entries(*id) == 0);
             let databases = self.preset.databases.extract_if(.., is_empty).collect();
-            self.layouts.start_alone(&Preset { databases, ..self.preset });
+            self.layouts.start_alone(&Preset { databases, is_isolated: false, ..self.preset });
             self.compare_preset(view, ctx.out);
             self.mode = Mode::Standalone(None);
         }

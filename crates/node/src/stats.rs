@@ -367,7 +367,8 @@ impl Stats {
     }
 
     /// Like [`Self::errors`], without zeros, and with the codes among `OTHER` named where possible.
-    pub(crate) fn error_codes(&self) -> BTreeMap<Box<str>, u64> {
+    #[must_use]
+    pub fn error_codes(&self) -> BTreeMap<Box<str>, u64> {
         let mut counts = self.other_errors().clone();
         let named_count: u64 = counts.values().sum();
         for (code, count) in self.errors() {

@@ -9,17 +9,20 @@ pub(crate) mod condition;
 pub(crate) mod diagnosis;
 pub(crate) mod drift;
 pub(crate) mod history;
+mod incidents;
 pub(crate) mod interval;
 pub(crate) mod key_memory;
+mod round_trips;
 pub(crate) mod usage;
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use condition::{Condition, Incidents, Totals};
+use condition::{Condition, Observations, Storage};
 use history::History;
 use interval::{Interval, Reading};
 use parking_lot::Mutex;
+use ringhold_node::commands::settings::memory_obstacle;
 use ringhold_node::telemetry::slow_log::SlowRequest;
 use ringhold_node::telemetry::{Reporter, micros};
 use ringhold_shard::access::Access;
@@ -50,7 +53,7 @@ pub(crate) struct Recorder {
     /// Weak, because the node's state owns the recorder.
     shared: Weak<Shared>,
     history: Mutex<History>,
-    incidents: Mutex<Incidents>,
+    observations: Mutex<Observations>,
 }
 
 impl Recorder {
@@ -59,7 +62,7 @@ impl Recorder {
         let recorder = Arc::new(Self {
             shared: Arc::downgrade(&shared),
             history: Mutex::default(),
-            incidents: Mutex::default(),
+            observations: Mutex::default(),
         });
         drop(shared.node.telemetry.reporter.set(Arc::<Self>::clone(&recorder)));
         let mut clock = Clock::of(&shared.node.clock);
@@ -67,8 +70,8 @@ impl Recorder {
             loop {
                 let now = shared.node.clock.wall(clock.now());
                 let reading = Reading::take(&shared, now);
-                let totals = Totals::of(&shared.node, reading.latency.values().sum());
-                recorder.incidents.lock().record(now.instant, totals);
+                let storage = Storage::of(&shared);
+                recorder.observations.lock().record(&shared, storage, now);
                 recorder.history.lock().record(reading);
                 let rest_us = 1_000_000 - now.unix_micros % 1_000_000;
                 tokio::time::sleep(Duration::from_micros(rest_us)).await;
@@ -109,10 +112,12 @@ impl Reporter for Recorder {
                 serde_json::to_vec(&key_memory::measure(&shared, &request, now()))
             }
             b"condition" => {
-                serde_json::to_vec(&Condition::of(&shared, &self.incidents.lock(), now().instant))
+                let now = shared.node.clock.wall(now());
+                serde_json::to_vec(&Condition::of(&shared, &self.observations.lock(), now))
             }
             b"figures" => serde_json::to_vec(&self.figures(&shared)),
             b"history" => serde_json::to_vec(&self.history.lock().since(number)),
+            b"memory-obstacle" => serde_json::to_vec(&memory_obstacle(&shared.node, number)),
             b"settings" => serde_json::to_vec(&drift::settings_of(&shared)),
             b"summary" => serde_json::to_vec(&usage::Summary::of(&shared)),
             b"stop-obstacle" => serde_json::to_vec(&match shared.config.snapshot_dir.clone() {

@@ -10,7 +10,7 @@ const HEADINGS: [(&str, &str); 7] = [
     ),
     ("Snapshots and backups", "backup- restore- snapshot-"),
     ("Listeners", "announce- http memcached peer resp"),
-    ("Memory and data", "maxmemory- max-value memory notify- replica-reads single-"),
+    ("Memory and data", "full- maxmemory- max-value memory notify- replica-reads single-"),
     (
         "Cluster",
         "bootstrap data-dir force- join min-insync node rebuild- rejoin- replicas standby weight witness zone",
@@ -19,10 +19,16 @@ const HEADINGS: [(&str, &str); 7] = [
     ("Logging and configuration", "config log-"),
 ];
 
+/// The flags that `-h` lists. `--help` has all.
+const COMMON: &str = "acl-file backup-dir bootstrap-expect config http join maxmemory-policy \
+                      memcached memory node peer resp secret-file snapshot-dir threads \
+                      tls-cert-file tls-key-file";
+
 pub(super) fn with_heading(arg: Arg) -> Arg {
     let name = arg.get_long().unwrap_or_default();
+    let is_common = COMMON.split(' ').any(|it| it == name);
     match HEADINGS.iter().find(|(_, all)| all.split(' ').any(|it| name.starts_with(it))) {
-        Some((heading, _)) => arg.help_heading(heading),
+        Some((heading, _)) => arg.help_heading(heading).hide_short_help(!is_common),
         None => arg,
     }
 }

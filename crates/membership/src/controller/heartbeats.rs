@@ -35,6 +35,11 @@ impl Controller {
         self.heartbeats.has_peer(member) && self.slack() < LEASE
     }
 
+    /// Returns the round trip of the last heartbeat that each peer has answered.
+    pub fn round_trips(&self) -> impl Iterator<Item = (Member, Duration)> {
+        self.heartbeats.peers().filter_map(|it| Some((it, self.echo(it)?.round_trip)))
+    }
+
     pub(crate) fn echo(&self, member: Member) -> Option<Echo> {
         self.heartbeats.echo(member)
     }

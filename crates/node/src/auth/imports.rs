@@ -3,9 +3,9 @@
 //! The checks run where permissions are checked. A change of the imports starts a new generation of
 //! the users, so they cost an unrestricted session nothing while there is no import.
 
-use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::{Arc, Mutex, Weak};
 
 use ringhold_cluster::map::imports::{Imports, Phase};
 use ringhold_request::args::Args;
@@ -30,6 +30,8 @@ pub struct ImportGuard {
     imports: Mutex<Imports>,
     /// Has the [`bit_of`] each imported namespace, so that writes to most others take no lock.
     filter: AtomicU64,
+    /// The id of the import of each attached connection, which holds the other end.
+    attached: Mutex<Vec<Weak<u64>>>,
 }
 
 fn bit_of(namespace: NamespaceId) -> u64 {
@@ -51,6 +53,20 @@ impl ImportGuard {
 
     pub(crate) fn all(&self) -> Imports {
         lock(&self.imports).clone()
+    }
+
+    /// Counts import `id` as running for as long as the result exists.
+    pub(crate) fn attach(&self, id: u64) -> Arc<u64> {
+        let (mut attached, attachment) = (lock(&self.attached), Arc::new(id));
+        attached.retain(|it| it.strong_count() > 0);
+        attached.push(Arc::downgrade(&attachment));
+        attachment
+    }
+
+    /// Returns the imports that have a connection to this node.
+    #[must_use]
+    pub fn attached(&self) -> Vec<u64> {
+        lock(&self.attached).iter().filter_map(|it| Some(*it.upgrade()?)).collect()
     }
 
     /// Returns whether clients may not write to `namespace`.

@@ -11,6 +11,7 @@ use ringhold_request::number::{self, parse_memory};
 use ringhold_shard::messaging::events::EventClasses;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
+use ringhold_types::size::ByteSize;
 use ringhold_wire::rdb::writer::Format;
 
 use crate::namespaces::EVICTION_POLICIES;
@@ -284,6 +285,19 @@ impl Change {
         }
         (self.set)(node, self.value);
     }
+}
+
+/// Returns why this node may not take a memory limit of `limit` bytes that was not chosen for its
+/// machine, or `None` if it may.
+#[must_use]
+pub fn memory_obstacle(node: &NodeState, limit: u64) -> Option<String> {
+    let current = node.budget.limit();
+    let limit_max = (node.budget.process().spare().saturating_add(current) / 5 * 4).max(current);
+    if limit > limit_max {
+        let limit_max = ByteSize(limit_max);
+        return Some(format!("its machine or container allows {limit_max}: choose at most that"));
+    }
+    node.budget.check_limit(limit).err().map(|error| error.to_string())
 }
 
 /// Validates a value for [`preset`].

@@ -34,6 +34,8 @@ pub(crate) struct Login {
     has_script: bool,
     /// The import that the connection writes for.
     pub(crate) import: Option<u64>,
+    /// Shows that this import is running.
+    attachment: Option<Arc<u64>>,
 }
 
 impl Login {
@@ -62,8 +64,9 @@ impl Login {
     }
 
     /// Makes this a connection of `import`.
-    pub(crate) fn attach(&mut self, import: u64) {
-        (self.import, self.generation, self.unchecked_until) = (Some(import), 0, 0);
+    pub(crate) fn attach(&mut self, import: Arc<u64>) {
+        (self.import, self.generation, self.unchecked_until) = (Some(*import), 0, 0);
+        self.attachment = Some(import);
     }
 
     pub(crate) fn user(&self) -> Option<&User> {

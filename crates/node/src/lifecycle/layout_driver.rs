@@ -29,12 +29,14 @@ const VOTE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Interval at which commands are repeated until the map shows their effect.
 const RESEND_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The databases that a node makes `single` when it starts alone.
+/// The databases that a node makes `single` when it starts alone, and the isolation of all.
 #[derive(Clone, Debug, Default)]
 pub struct Preset {
     pub databases: Vec<NamespaceId>,
     /// Whether they keep the node's eviction policy. Otherwise eviction is turned off.
     pub is_evicted: bool,
+    /// Whether all databases get full isolation.
+    pub is_isolated: bool,
 }
 
 /// An event for the operator.
@@ -97,7 +99,7 @@ impl LayoutDriver {
     /// Returns whether other nodes must not receive data yet.
     #[must_use]
     pub fn holds_back(&self) -> bool {
-        !self.preset.databases.is_empty() || !self.isolating.is_empty()
+        !self.preset.databases.is_empty() || self.preset.is_isolated || !self.isolating.is_empty()
     }
 
     /// Returns whether [`Self::step`] locks shards under `map`.
@@ -179,6 +181,16 @@ impl LayoutDriver {
         out: &mut LayoutOutput,
     ) {
         self.preset.databases.retain(|&id| map.home(id).is_none());
+        if self.preset.is_isolated {
+            let rule = CrossSlotRule::Isolate;
+            let is_missing =
+                |id: &NamespaceId| map.layout(*id).is_none_or(|it| it.cross_slot != rule);
+            let missing = Vec::from_iter((0..DATABASES).map(NamespaceId).filter(is_missing));
+            self.preset.is_isolated = !missing.is_empty();
+            let change = LayoutChange::CrossSlot { rule };
+            out.commands
+                .extend(missing.into_iter().map(|namespace| Command::Layout { namespace, change }));
+        }
         for &namespace in &self.preset.databases {
             if !self.preset.is_evicted && map.namespaces().all(|(id, _)| id != namespace) {
                 let record = NamespaceRecord {

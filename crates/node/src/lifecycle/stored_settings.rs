@@ -28,6 +28,22 @@ pub(super) struct StoredSettings {
     proposed_at: Instant,
 }
 
+/// Takes the memory limit that has been raised on another node, if entries that may not be evicted
+/// fill this one. A write needs room on all of its replicas, so that raise would not help otherwise.
+pub(super) fn follow_raise(before: &Map, map: &Map, node: &NodeState) -> Option<Output> {
+    let raised = map.nodes().filter_map(|(id, it)| {
+        let old = before.assigned_memory(id).unwrap_or(it.announced.memory);
+        map.assigned_memory(id).filter(|new| *new > old)
+    });
+    let limit = raised.max().filter(|it| *it > node.budget.limit())?;
+    if !node.budget.is_mostly_protected() || settings::memory_obstacle(node, limit).is_some() {
+        return None;
+    }
+    node.budget.set_limit(limit).ok()?;
+    node.tunables.unstored().insert(MEMORY.into(), Some(limit.to_string().into()));
+    Some(Output::MemoryLimitRaised { limit })
+}
+
 impl StoredSettings {
     pub(super) fn new(node: &NodeState) -> Self {
         Self {

@@ -29,6 +29,8 @@ pub struct NodeOverview {
     pub current: Current,
     /// The node's release, if it reports one.
     pub version: Option<String>,
+    /// The round trip from the responding node to this one, if they exchange heartbeats.
+    pub round_trip_us: Option<f64>,
 }
 
 /// The figures of the last few seconds.
@@ -107,8 +109,8 @@ mod tests {
     #[test]
     fn figures_that_an_older_release_lacks_are_unknown() {
         let text = r#"{"name":"a","requests_per_s":2,"memory_limit_bytes":9,"entries":1}"#;
-        let NodeOverview { current, version } = serde_json::from_str(text).unwrap();
+        let NodeOverview { current, version, round_trip_us } = serde_json::from_str(text).unwrap();
         assert_eq!((current.figures.requests_per_s, current.figures.cpu), (Some(2.0), None));
-        assert_eq!(version, None);
+        assert_eq!((version, round_trip_us), (None, None));
     }
 }

@@ -43,7 +43,7 @@ impl Unreachable {
         };
         let describe = |(finding, error): Report| {
             let reason = match finding.reply.map() {
-                Some(_) => "the node belongs to another cluster",
+                Some(_) => "the node is in a cluster that this one has not joined yet",
                 None => "the node is still starting and is not a cluster member yet",
             };
             (finding.address.to_string(), error.unwrap_or_else(|| io::Error::other(reason)))

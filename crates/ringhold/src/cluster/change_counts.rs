@@ -1,7 +1,6 @@
 //! Counts the changes of slots in the maps that a node applies, for metrics and health reports.
 
 use ringhold_cluster::map::Map;
-use ringhold_types::time::Instant;
 
 use super::events::moves_of;
 
@@ -12,12 +11,11 @@ pub(crate) struct ChangeCounts {
     pub(crate) handovers: u64,
     pub(crate) syncs_started: u64,
     pub(crate) syncs_completed: u64,
-    /// When a slot last lost all of its replicas.
-    pub(crate) reset_at: Option<Instant>,
+    pub(crate) resets: u64,
 }
 
 impl ChangeCounts {
-    pub(super) fn record(&mut self, now: Instant, before: &Map, map: &Map) {
+    pub(super) fn record(&mut self, before: &Map, map: &Map) {
         if before.idx == Default::default() {
             return;
         }
@@ -27,7 +25,7 @@ impl ChangeCounts {
                 "hand-over" => self.handovers += 1,
                 "filling" => self.syncs_started += 1,
                 "filled" => self.syncs_completed += 1,
-                "reset" => self.reset_at = Some(now),
+                "reset" => self.resets += 1,
                 _ => {}
             });
         }

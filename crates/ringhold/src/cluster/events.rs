@@ -10,7 +10,7 @@
 //!
 //! This node's own notices appear between batches. They have no id, and no other node reports them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::health::SlotCounts;
@@ -43,6 +43,8 @@ pub(crate) struct Events {
     notices: VecDeque<String>,
     /// Number of notices since the node started.
     notice_count: u64,
+    /// The nodes whose failover has been logged, and that have had no new replica since.
+    failed: BTreeSet<NodeId>,
 }
 
 #[derive(Debug)]
@@ -67,7 +69,7 @@ impl Events {
             self.since = map.idx.0;
             return;
         };
-        let text = batch(before, map);
+        let text = batch(before, map, &mut self.failed);
         self.len += text.len();
         self.batches.push_back(Batch { idx: map.idx.0, text });
         while self.len > RETAINED_LEN_MAX
@@ -143,7 +145,7 @@ fn write(text: &mut String, event: &str, data: &Value) {
     text.extend(["event: ", event, "\ndata: ", &data.to_string(), "\n\n"]);
 }
 
-fn batch(before: &Map, map: &Map) -> String {
+fn batch(before: &Map, map: &Map, failed: &mut BTreeSet<NodeId>) -> String {
     let mut text = String::new();
     for (id, record) in map.nodes() {
         if let Some(change) = change_of_node(before.node(id), record) {
@@ -171,6 +173,11 @@ fn batch(before: &Map, map: &Map) -> String {
         let data = json!({ "slots": slots, "from": name(from), "to": name(to) });
         write(&mut text, event, &data);
         log_move(event, &data);
+        match (event, from, to) {
+            ("failover", Some(from), _) if failed.insert(from) => log_failover(from, map),
+            ("filled" | "restored", _, Some(to)) => _ = failed.remove(&to),
+            _ => {}
+        }
     }
     text + &map_event(map)
 }
@@ -188,6 +195,18 @@ fn log_node_change(record: &NodeRecord, change: &str) {
     }
 }
 
+/// Logs the first of the changes in which other nodes take over the slots of node `id`.
+fn log_failover(id: NodeId, map: &Map) {
+    let Some(record) = map.node(id) else { return };
+    let cause = match record.is_alive {
+        false => "is dead",
+        true if map.is_slow(record.member(id)) => "has links that are late or lose data",
+        true => "has exited or restarted, or has missed its heartbeats",
+    };
+    let from = record.name.as_str();
+    tracing::warn!(from, "failover of slots from node {from} to their other replicas: it {cause}");
+}
+
 /// Logs a change of slots. Planned moves are frequent, so they are logged only for debugging.
 fn log_move(event: &str, data: &Value) {
     let slots = data["slots"].as_u64().unwrap_or_default();
@@ -195,14 +214,6 @@ fn log_move(event: &str, data: &Value) {
     match event {
         "restored" => {
             tracing::info!(slots, from, to, "node {to} resumed {slots} slots after a restart");
-        }
-        "failover" => {
-            tracing::warn!(
-                slots,
-                from,
-                to,
-                "failover of {slots} slots from node {from} to node {to}"
-            );
         }
         "reset" => tracing::error!(
             slots,

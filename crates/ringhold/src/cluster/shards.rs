@@ -226,6 +226,11 @@ fn perform(shared: &Shared, now: Now, output: Output) {
                  `ringhold ns update {name} --layout single`"
             );
         }
+        Output::MemoryLimitRaised { limit } => tracing::warn!(
+            "raising the memory limit to {}, as on another node, because entries that may not be \
+             evicted fill this one",
+            ringhold_types::size::ByteSize(limit)
+        ),
         Output::Displaced { count } => tracing::warn!(
             entries = count,
             "{count} entries were evicted or left out to fit the slots that a node has taken \

@@ -217,6 +217,8 @@ pub(crate) struct VoterStatus {
     pub(crate) disk: Option<DiskProblem>,
     /// The names of the peers to which this node's link is late or stalled.
     pub(crate) lagging: Vec<String>,
+    /// The round trip of the last heartbeat to each peer.
+    pub(crate) round_trips: Vec<(Member, Duration)>,
     /// The time that failure detection adds, if nodes have stalled repeatedly, and otherwise zero.
     pub(crate) backoff: Duration,
 }
@@ -241,6 +243,7 @@ impl VoterStatus {
             stuck: controller.stuck_voters().iter().filter_map(name).collect(),
             disk,
             lagging: controller.lagging_peers().iter().filter_map(name).collect(),
+            round_trips: controller.round_trips().collect(),
             backoff: if is_stalling { controller.failover_backoff(now) } else { Duration::ZERO },
             full: controller.full_members().iter().filter_map(name).collect(),
             undeclared: controller.undeclared().iter().filter_map(name).collect(),
@@ -371,7 +374,7 @@ impl MemberStatus {
         let before = self.view();
         self.events.lock().add(before.as_ref().map(|before| &*before.map), &view.map);
         if let Some(before) = &before {
-            self.change_counts.lock().record(boot_time(), &before.map, &view.map);
+            self.change_counts.lock().record(&before.map, &view.map);
             self.departures.lock().record(boot_time(), &before.map, &view.map);
         }
         self.view.send_replace(Some(Arc::clone(view)));

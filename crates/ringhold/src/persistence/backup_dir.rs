@@ -192,7 +192,7 @@ impl BackupDir {
         }
     }
 
-    fn backups(&self) -> Vec<(u64, PathBuf)> {
+    pub(crate) fn backups(&self) -> Vec<(u64, PathBuf)> {
         self.files(|rest| rest == "backup")
     }
 

@@ -68,6 +68,9 @@ pub struct NodeConfig {
     /// Whether `maxmemory_policy` also applies to the databases in `single_layout`. By default they
     /// do not evict.
     pub is_single_evicted: bool,
+    /// Whether the databases get full isolation when this node bootstraps a cluster. Default:
+    /// false.
+    pub has_full_isolation: bool,
     /// PEM certificate chain that enables TLS on all TCP listeners for clients.
     pub tls_cert_file: Option<PathBuf>,
     /// PEM private key of the certificate for clients.
@@ -146,6 +149,7 @@ impl From<Settings> for NodeConfig {
             notify_keyspace_events: None,
             has_replica_reads: false,
             single_layout: Vec::new(),
+            has_full_isolation: false,
             is_single_evicted: false,
             tls_cert_file: None,
             tls_key_file: None,
@@ -351,7 +355,11 @@ impl NodeConfig {
 
     pub(crate) fn layout_preset(&self) -> Preset {
         let databases = self.single_layout.iter().filter_map(|name| database(name)).collect();
-        Preset { databases, is_evicted: self.is_single_evicted }
+        Preset {
+            databases,
+            is_evicted: self.is_single_evicted,
+            is_isolated: self.has_full_isolation,
+        }
     }
 
     fn check_bootstrap_expect(&self) -> Result<(), SettingsError> {

@@ -101,6 +101,14 @@ impl Shard {
         Some(self.store(ns)?.quota.as_ref()?.reserve(bytes))
     }
 
+    /// Returns about the bytes of the quota of `ns` that eviction cannot free in this shard.
+    #[must_use]
+    pub fn protected_quota_bytes(&self, ns: NamespaceId) -> u64 {
+        let Some(store) = self.store(ns) else { return 0 };
+        let percent = 100 * store.protected_bytes(&self.normal) / store.charged_bytes.max(1);
+        store.quota_bytes(&self.normal) / 100 * percent
+    }
+
     /// Returns the cause of the last [`UpdateError::NeedRoom`] if it was a quota. The caller then
     /// uses [`Shard::free_quota`] in place of [`Shard::evict_one`].
     pub fn take_quota_shortage(&mut self) -> Option<QuotaShortage> {

@@ -18,6 +18,7 @@ mod loss;
 mod memory;
 mod misses;
 mod nodes;
+mod operator;
 mod recovery;
 mod resize;
 mod restart;

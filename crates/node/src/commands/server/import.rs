@@ -33,7 +33,7 @@ pub(crate) fn import(call: &mut Call<'_, '_>) -> CommandResult {
             call.args,
             call.state.login.user(),
         )?;
-        call.state.login.attach(id);
+        call.state.login.attach(call.node.users.imports.attach(id));
     } else {
         call.state.changed_count.take().ok_or(IN_TRANSACTION)?;
     }

@@ -164,7 +164,7 @@ fn requests_wait_until_the_map_of_an_older_release_is_upgraded() {
 #[test]
 fn preset_database_does_not_evict_and_gets_its_whole_quota() {
     let mut member = Member::new();
-    member.driver.start_alone(&Preset { databases: vec![DB1], is_evicted: false });
+    member.driver.start_alone(&Preset { databases: vec![DB1], ..Preset::default() });
     member.settle();
     let mut namespace = member.world.node.namespaces.get("db1").expect("a database");
     assert!(member.map.home(DB1).is_some() && !namespace.policy.is_evicted);

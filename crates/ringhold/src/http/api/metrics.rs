@@ -21,10 +21,12 @@ use ringhold_shard::access::Access;
 use ringhold_types::slot::SLOTS;
 use ringhold_types::time::Now;
 
+use super::monitoring::{cluster_facts, own_facts};
 use crate::bodies::NamespaceUsage;
 use crate::cluster::log_writer::DiskProblem;
 use crate::http::problem::Problem;
 use crate::http::routes::{Call, Reply, text_reply};
+use crate::monitoring::diagnosis::Facts;
 use crate::monitoring::usage;
 use crate::settings::Safeguard;
 use crate::shared::Shared;
@@ -69,11 +71,22 @@ const COUNTERS: [(Counter, &str, &str); 18] = [
 pub(crate) async fn metrics(call: Call<'_>) -> Result<Reply, Problem> {
     let Call { state, parts, .. } = call;
     let shows = |name: &str| state.shows_namespace(name, parts);
-    Ok(reply(&state.shared, state.now(), &parts.headers, &shows))
+    // An import may be connected to any node. All other alerts need no peer traffic.
+    let has_import =
+        state.shared.status.view().is_some_and(|it| !it.map.imports().by_id.is_empty());
+    let facts = if has_import { cluster_facts(state, parts).await } else { own_facts(state) };
+    Ok(reply(&state.shared, &facts, state.now(), &parts.headers, &shows))
 }
 
-fn reply(shared: &Shared, now: Now, headers: &HeaderMap, shows: &dyn Fn(&str) -> bool) -> Reply {
+fn reply(
+    shared: &Shared,
+    facts: &Facts,
+    now: Now,
+    headers: &HeaderMap,
+    shows: &dyn Fn(&str) -> bool,
+) -> Reply {
     let mut out = Families::default();
+    health(&shared.node, facts, &mut out);
     requests(&shared.node, &mut out);
     messaging(&shared.node, &mut out);
     storage(shared, &mut out);
@@ -108,6 +121,17 @@ fn quality(accept: &str, media_type: &str) -> f32 {
         Some(parts.find_map(|part| part.strip_prefix("q=")?.parse().ok()).unwrap_or(1.0))
     };
     accept.split(',').filter_map(weight_of).fold(0.0, f32::max)
+}
+
+fn health(node: &NodeState, facts: &Facts, out: &mut Families) {
+    let problems = out.gauge("health_problem", "1 if this node sees the problem with that code.");
+    for (code, is_present) in facts.codes() {
+        problems.with(&[("code", code)], is_present);
+    }
+    let round_trips = out.gauge("peer_round_trip_seconds", "Shortest recent round trip to a peer.");
+    for (peer, round_trip) in facts.round_trips(&node.name) {
+        round_trips.with(&[("peer", peer)], round_trip.as_secs_f64());
+    }
 }
 
 fn messaging(node: &NodeState, out: &mut Families) {

@@ -4,16 +4,17 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
+use hyper::http::request::Parts;
 use ringhold_types::id::NamespaceId;
 use serde::de::DeserializeOwned;
 
 use crate::bodies::{
-    Current, Figures, Health, History, NodeOverview, Overview, Series, SlowLog, SlowLogEntry,
-    Verbatim,
+    Current, Figures, History, NodeOverview, Overview, Series, SlowLog, SlowLogEntry, Verbatim,
 };
 use crate::http::problem::Problem;
 use crate::http::routes::{Call, Reply, State, json_reply, no_content};
 use crate::monitoring::condition::Condition;
+use crate::monitoring::diagnosis::Facts;
 use crate::monitoring::history::{SPAN_MS, STEP_MS, Step, totals};
 use crate::monitoring::interval::Interval;
 use crate::monitoring::{NodeFigures, drift};
@@ -47,11 +48,19 @@ impl State {
 }
 
 pub(crate) async fn report_health(call: Call<'_>) -> Result<Reply, Problem> {
-    let Call { state, .. } = call;
-    Ok(json_reply(&cluster_health(state).await))
+    let Call { state, parts, .. } = call;
+    Ok(json_reply(&cluster_facts(state, parts).await.diagnose()))
 }
 
-async fn cluster_health(state: &State) -> Health {
+/// Returns the facts that this node knows without asking another.
+pub(super) fn own_facts(state: &State) -> Facts {
+    let (status, node) = (&state.shared.status, &state.shared.node);
+    let own = Condition::own(node).map(|it| (node.name.to_string(), it));
+    Facts::gather(status, node, Vec::new(), own.into_iter().collect(), state.now())
+}
+
+/// Returns the facts of all nodes, with the namespaces that the sender of `parts` may see.
+pub(super) async fn cluster_facts(state: &State, parts: &Parts) -> Facts {
     let (status, node) = (&state.shared.status, &state.shared.node);
     // A report of a failure must not wait for the node that has failed.
     let voters = status.voter_status();
@@ -60,7 +69,11 @@ async fn cluster_health(state: &State) -> Health {
         false => (BTreeMap::new(), BTreeMap::new()),
     };
     conditions.extend(Condition::own(node).map(|own| (node.name.to_string(), own)));
-    Health::of(status, node, drift::differences(&settings), conditions, state.now())
+    for Condition { storage, .. } in conditions.values_mut() {
+        storage.protected.retain(|it| state.shows_namespace(it, parts));
+        storage.at_quota.retain(|it| state.shows_namespace(it, parts));
+    }
+    Facts::gather(status, node, drift::differences(&settings), conditions, state.now())
 }
 
 fn wall_ms(state: &State) -> u64 {
@@ -74,15 +87,19 @@ pub(crate) async fn overview(call: Call<'_>) -> Result<Reply, Problem> {
         figures.namespaces.retain(|it| state.shows_namespace(&it.name, parts));
     }
     let total = nodes.values().fold(NodeFigures::default(), sum);
-    let nodes = nodes
-        .into_iter()
-        .map(|(name, it)| NodeOverview { current: current(Some(name), &it), version: it.version });
+    let facts = cluster_facts(state, parts).await;
+    let round_trips = BTreeMap::from_iter(facts.round_trips(&state.shared.node.name));
+    let nodes = Vec::from_iter(nodes.into_iter().map(|(name, it)| NodeOverview {
+        round_trip_us: round_trips.get(&name).map(|it| it.as_micros() as f64),
+        current: current(Some(name), &it),
+        version: it.version,
+    }));
     Ok(json_reply(&Overview {
         node: state.shared.node.name.to_string(),
         time_ms: wall_ms(state),
-        health: cluster_health(state).await,
+        health: facts.diagnose(),
         total: current(None, &total),
-        nodes: nodes.collect(),
+        nodes,
         namespaces: total.namespaces,
         unreported,
     }))

@@ -20,6 +20,7 @@ use crate::http::problem::Problem;
 use crate::http::request_body::JsonBytes;
 use crate::http::routes::{Call, Reply, State, json_reply};
 use crate::monitoring::drift;
+use crate::monitoring::usage::Summary;
 use crate::settings::MEMORY_MIN;
 
 /// A partial update of the cluster settings. Omitted fields keep their values.
@@ -32,6 +33,8 @@ pub(super) struct ClusterChange {
     voters: Option<u8>,
     transfer_rate: Option<JsonBytes>,
     memory: Option<JsonBytes>,
+    /// The memory limit of every running data node, including those that have `--memory`.
+    maxmemory: Option<JsonBytes>,
     auto_reset: Option<bool>,
     ack: Option<Ack>,
     /// Enables the newest feature version, which ends the possibility of a rollback.
@@ -82,6 +85,12 @@ pub(super) async fn begin_settings(
     if values.get(EVICTION_POLICY) == Some(&None) {
         commands.extend(allow_eviction(state, &view.map));
     }
+    if let Some(JsonBytes(limit)) = change.maxmemory {
+        if change.memory.is_some() {
+            return Err(invalid("memory and maxmemory undo each other: set one of them"));
+        }
+        set_memory_limits(state, limit).await?;
+    }
     store_config(state, &values).await?;
     if let Some(version) = change.feature_version {
         upgrade_needed_for(&view.map, version)?;
@@ -91,13 +100,33 @@ pub(super) async fn begin_settings(
     Ok(commands)
 }
 
+/// Gives all data nodes the same limit, unless one cannot have it. Each node stores its own.
+async fn set_memory_limits(state: &State, limit: u64) -> Result<(), Problem> {
+    let limit = limit.min(i64::MAX.cast_unsigned());
+    let (obstacles, unreported) = state.collect::<Option<String>>("memory-obstacle", limit).await;
+    let silent = unreported.into_iter().map(|name| {
+        (name, Some("it does not respond, or runs an older release: retry later".to_owned()))
+    });
+    if let Some((name, Some(why))) = obstacles.into_iter().chain(silent).find(|it| it.1.is_some()) {
+        let detail = format!("no limit has changed, because of node {name}: {why}");
+        return Err(Problem::new(409, "bad-setting", &detail));
+    }
+    state.query_each_node(&[b"CONFIG", b"SET", b"maxmemory", limit.to_string().as_bytes()]).await;
+    let (summaries, mut others) = state.collect::<Summary>("summary", 0).await;
+    others
+        .extend(summaries.into_iter().filter(|it| it.1.memory_limit_bytes != limit).map(|it| it.0));
+    let detail = format!("these nodes have not confirmed the limit: {}: retry", others.join(", "));
+    if others.is_empty() { Ok(()) } else { Err(Problem::new(504, "in-doubt", &detail)) }
+}
+
 /// Returns the commands that undo a stored `noeviction` in the records of databases, unless the
 /// flag has that policy too. A `single` database stays protected, as it is by default.
 fn allow_eviction(state: &State, map: &Map) -> Vec<Command> {
     let is_lifted = state.shared.config.maxmemory_policy != NO_EVICTION
         && map.config().values.get(EVICTION_POLICY).is_some_and(|it| &**it == NO_EVICTION);
     let is_affected = |id: NamespaceId| is_lifted && id.0 < DATABASES && map.home(id).is_none();
-    let records = map.namespaces().filter(|(id, _)| is_affected(*id) && !map.unset(*id).eviction);
+    let is_own = |id| !map.unset(id).eviction && !map.has_own_protection(id);
+    let records = map.namespaces().filter(|(id, _)| is_affected(*id) && is_own(*id));
     let evictable = records.map(|(_, it)| NamespaceRecord { is_evictable: true, ..it.clone() });
     evictable.map(|record| Command::PutNamespace { record }).collect()
 }

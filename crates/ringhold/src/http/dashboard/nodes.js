@@ -74,6 +74,7 @@ function nodeTable(rows, cluster) {
     ["Replicas", (node) => format.count(node.copies), "number figure"],
     ["Req/s", (node) => format.compact(node.requests_per_s), "number figure"],
     ["p99", (node) => format.micros(node.p99_us), "number figure"],
+    ["Round trip", (node) => format.micros(node.round_trip_us), "number figure"],
     ["Memory", memory, "number figure"],
     ...(mayManage() ? [["Actions", buttons, "number actions"]] : []),
   ]);

@@ -102,6 +102,7 @@ impl ShardDriver<'_> {
             }
             Output::SettingOverridden { .. }
             | Output::PresetIgnored { .. }
+            | Output::MemoryLimitRaised { .. }
             | Output::MemoryLimitRefused { .. } => {
                 unreachable!("simulated nodes have no preset, and set their own memory limit")
             }
