@@ -31,7 +31,7 @@ const (
 	streakLen = 200
 	deadline  = time.Minute
 
-	// The settings of docs/guide/production.md.
+	// The settings of docs/guide/connecting.md.
 	readTimeout = 6 * time.Second
 	maxRetries  = -1
 )

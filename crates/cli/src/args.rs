@@ -12,6 +12,7 @@ use crate::cluster::ClusterArgs;
 use crate::config::ConfigArgs;
 use crate::dev::DevArgs;
 use crate::hotkeys::HotKeysArgs;
+use crate::init::InitArgs;
 use crate::keys::{DelArgs, GetArgs, IncrArgs, KeysArgs, SetArgs, TtlArgs};
 use crate::manual::ManualArgs;
 use crate::memory::MemoryArgs;
@@ -28,9 +29,12 @@ use crate::transfer::flags::{CutoverArgs, ExportArgs, ImportArgs};
 use crate::users::UsersArgs;
 use crate::version::VersionArgs;
 
+/// The commands that are recognized before these flags are parsed.
+const STAND_INS: &str = "`ringhold redis-server` runs a node with the flags or the file of Redis.";
+
 /// A distributed in-memory cache.
 #[derive(Debug, Parser)]
-#[command(name = "ringhold", version, arg_required_else_help = true)]
+#[command(name = "ringhold", version, arg_required_else_help = true, after_help = STAND_INS)]
 pub(crate) struct Cli {
     /// The subcommand to run.
     #[command(subcommand)]
@@ -42,6 +46,8 @@ pub(crate) struct Cli {
 pub(crate) enum Command {
     /// Run a cache node that serves HTTP and RESP, until SIGTERM or Ctrl-C
     Serve(Box<ServeArgs>),
+    /// Write the configuration, secrets and certificates of a secure cluster
+    Init(InitArgs),
     /// Run a local multi-node cluster for development, until SIGTERM or Ctrl-C
     Dev(DevArgs),
     /// Print the raw value of a key

@@ -19,6 +19,7 @@ mod dial;
 mod environment;
 mod format;
 mod hotkeys;
+mod init;
 mod key;
 mod keys;
 mod listeners;
@@ -28,6 +29,7 @@ mod memory;
 mod misses;
 mod namespaces;
 mod node;
+mod node_defaults;
 mod node_table;
 mod operation;
 mod profile;
@@ -145,14 +147,16 @@ fn parse_on_own_stack() -> anyhow::Result<(ArgMatches, Vec<String>)> {
     }
 }
 
-/// Reads the command line, the environment and a profile. Also returns the warnings.
+/// Reads the command line, the environment, and a profile or the file of the local node. Also
+/// returns the warnings.
 fn parse() -> anyhow::Result<(ArgMatches, Vec<String>)> {
     let command_line = || environment::without_empty(Cli::command());
     let plain = command_line();
     let (words, mut warnings) = redis_server::translate(std::env::args_os().collect(), &plain)?;
     let matches = plain.get_matches_from(&words);
     warnings.extend(environment::warnings(&Cli::command(), matches.subcommand_name()));
-    Ok(match profile::selected(&matches)? {
+    let profile = profile::selected(&matches)?.or_else(|| node_defaults::profile(&matches));
+    Ok(match profile {
         Some(profile) => (profile.apply(command_line()).get_matches_from(&words), warnings),
         None => (matches, warnings),
     })
@@ -161,6 +165,7 @@ fn parse() -> anyhow::Result<(ArgMatches, Vec<String>)> {
 fn run(command: Command, matches: &ArgMatches, warnings: &[String]) -> anyhow::Result<Exit> {
     match command {
         Command::Serve(args) => serve::run(*args, warnings),
+        Command::Init(args) => init::run(&args),
         Command::Dev(args) => dev::run(&args),
         Command::Get(args) => keys::get(&args),
         Command::Set(args) => keys::set(&args),

@@ -17,7 +17,7 @@ const REFERENCE_HEAD: &str = "\
 
 These are the flags of `ringhold serve`. Each flag that has a variable, except `--config`, is also a
 key of the configuration file, without the leading dashes. [Configuration](configuration.md)
-explains the syntax and groups the settings by topic.
+explains the syntax.
 
 | Flag and variable | Default | Description |
 |---|---|---|

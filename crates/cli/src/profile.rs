@@ -25,7 +25,11 @@ const KEYS: [&str; 7] = [
 ];
 
 /// The values of one profile, by flag. Clap keeps a default for the life of the process.
-pub(crate) struct Profile(BTreeMap<&'static str, &'static str>);
+pub(crate) struct Profile {
+    values: BTreeMap<&'static str, &'static str>,
+    /// Whether it also hides the variables of the flags that it does not set.
+    is_complete: bool,
+}
 
 /// Loads the profile that the innermost subcommand names, if there is one.
 pub(crate) fn selected(matches: &ArgMatches) -> anyhow::Result<Option<Profile>> {
@@ -53,6 +57,14 @@ fn default_path() -> Option<PathBuf> {
 }
 
 impl Profile {
+    /// Creates a profile that only supplies the defaults of some flags.
+    pub(crate) fn of_defaults(values: impl Iterator<Item = (&'static str, String)>) -> Self {
+        Self {
+            values: values.map(|(flag, text)| (flag, &*text.leak())).collect(),
+            is_complete: false,
+        }
+    }
+
     /// Makes the subcommands that have `--profile` use this one.
     pub(crate) fn apply(&self, mut command: Command) -> Command {
         if command.get_arguments().any(|arg| arg.get_id() == "profile") {
@@ -63,8 +75,9 @@ impl Profile {
 
     fn apply_to_flag(&self, arg: Arg) -> Arg {
         let flag = arg.get_long().unwrap_or_default();
-        let (value, is_covered) = (self.0.get(flag), KEYS.contains(&flag) || flag == "password");
-        let arg = if is_covered { arg.env(None::<&'static str>) } else { arg };
+        let (value, is_covered) =
+            (self.values.get(flag), KEYS.contains(&flag) || flag == "password");
+        let arg = if is_covered && self.is_complete { arg.env(None::<&'static str>) } else { arg };
         if let Some(value) = value { arg.default_value(*value) } else { arg }
     }
 
@@ -91,7 +104,7 @@ impl Profile {
             values.contains_key("cert-file") == values.contains_key("key-file"),
             "cert-file and key-file need each other: set both"
         );
-        Ok(Self(values))
+        Ok(Self { values, is_complete: true })
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod balancer;
 mod bodies;
+mod init;
 mod keys;
 mod manual;
 mod mission;

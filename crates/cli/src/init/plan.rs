@@ -1,0 +1,165 @@
+//! The choices of the first run, and the texts that follow from them.
+
+use std::path::Path;
+
+use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
+
+use super::host::Host;
+use super::{ADMIN, ADMIN_PASSWORD_FILE, AUTHORITY_FILE, CONFIG_FILE, SECRET_FILE};
+
+const HTTP_PORT: u16 = 7380;
+const PEER_PORT: u16 = 7381;
+/// The key and the port of each listener.
+const LISTENERS: [(&str, u16); 4] =
+    [("resp", 7379), ("http", HTTP_PORT), ("peer", PEER_PORT), ("resp-cluster", 7389)];
+
+const FOR_CACHE: &str = "\
+# A cache: when the memory is full, the entries that are used least are evicted.
+maxmemory-policy = \"allkeys-lfu\"
+# After a crash of all nodes, start empty. With true, the last backup and its old values return.
+restore-backup = false
+";
+
+const FOR_DATA: &str = "\
+# Data that must stay: when the memory is full, writes are refused. Commands with several keys are
+# atomic, as on one Redis.
+maxmemory-policy = \"noeviction\"
+full-isolation = true
+# After a crash of all nodes, load the last backup. Later writes are lost.
+restore-backup = true
+";
+
+/// What a cluster holds.
+#[derive(Clone, Copy, Debug, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Purpose {
+    /// Entries that the application can compute again. They are evicted when the memory is full
+    Cache,
+    /// Sessions, queues and locks. Nothing is evicted, and commands on several keys are atomic
+    Data,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub(super) struct Plan {
+    pub(super) purpose: Purpose,
+    /// The hosts that bootstrap the cluster.
+    pub(super) hosts: Vec<Host>,
+    pub(super) server_names: Vec<Host>,
+    pub(super) config_dir: String,
+    pub(super) data_dir: String,
+}
+
+impl Plan {
+    /// Returns the configuration file of `host`.
+    pub(super) fn configuration(&self, host: &Host, seeds: &[Host]) -> String {
+        let Self { config_dir, data_dir, .. } = self;
+        let (mut listeners, membership) = (listeners(host), self.membership(host, seeds));
+        let names =
+            Vec::from_iter(self.server_names.iter().filter(|it| it.is_name()).map(Host::to_string));
+        listeners.extend(
+            (!names.is_empty()).then(|| format!("server-name = {}\n", toml::Value::from(names))),
+        );
+        let purpose = match self.purpose {
+            Purpose::Cache => FOR_CACHE,
+            Purpose::Data => FOR_DATA,
+        };
+        format!(
+            r#"# The keys are the flags of `ringhold serve`. To check this file:
+#     ringhold config --config {config_dir}/{CONFIG_FILE}
+
+node = "{host}"
+# Replicas go to different zones, such as racks.
+# zone = "a"
+
+# The addresses for Redis clients, HTTP, the other nodes and Redis Cluster clients.
+{listeners}{membership}
+# Memory for entries. Lower it if the machine runs other programs or has less than 1 GiB.
+memory = "75%"
+
+{purpose}
+# The settings and users, and the entries across a planned stop.
+snapshot-dir = "{data_dir}"
+# The nodes take turns to write a backup every hour. Each keeps its last three.
+backup-dir = "{data_dir}/backups"
+
+secret-file = "{config_dir}/{SECRET_FILE}"
+acl-file = "{config_dir}/users.acl"
+tls-cert-file = "{config_dir}/tls.crt"
+tls-key-file = "{config_dir}/tls.key"
+"#
+        )
+    }
+
+    fn membership(&self, host: &Host, seeds: &[Host]) -> String {
+        let list = toml::Value::from(Vec::from_iter(seeds.iter().map(|it| it.at(PEER_PORT))));
+        match self.hosts.len() {
+            _ if seeds == std::slice::from_ref(host) => String::new(),
+            count if self.hosts.contains(host) => format!(
+                "\n# A new cluster forms once this many of these nodes are up.\n\
+                 join = {list}\nbootstrap-expect = {count}\n"
+            ),
+            _ => format!("\n# The node joins the cluster through any of these.\njoin = {list}\n"),
+        }
+    }
+
+    /// Returns the file with the profile for the command line.
+    pub(super) fn profile(&self) -> String {
+        let urls =
+            Vec::from_iter(self.hosts.iter().map(|it| format!("https://{}", it.at(HTTP_PORT))));
+        format!(
+            "[cluster]\nendpoint = \"{}\"\ntls-ca-file = \"{AUTHORITY_FILE}\"\nuser = \"{ADMIN}\"\n\
+             password-file = \"{ADMIN_PASSWORD_FILE}\"\n",
+            urls.join(",")
+        )
+    }
+
+    /// Returns the commands that start `hosts`, whose files are in `dir`.
+    pub(super) fn next_steps(&self, hosts: &[Host], dir: &Path) -> String {
+        let Self { config_dir, data_dir, .. } = self;
+        let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
+        let path =
+            |name: &Path| format!("'{}'", dir.join(name).to_string_lossy().replace('\'', r"'\''"));
+        let copies = String::from_iter(hosts.iter().map(|host| {
+            let target = host.at(0);
+            format!(
+                "  scp -r {} {}ringhold-files\n",
+                path(&host.folder()),
+                target.trim_end_matches('0')
+            )
+        }));
+        let [profiles, password, authority] =
+            ["profiles.toml", "app.password", AUTHORITY_FILE].map(|name| path(name.as_ref()));
+        format!(
+            "Wrote the files to {}. They have the cluster's secrets: keep them safe.
+
+Copy each folder to its host:
+{copies}
+Start each node. With the Debian package:
+  sudo install -D -g ringhold -m 640 -t {config_dir} ringhold-files/* && rm -r ringhold-files
+  sudo systemctl enable --now --no-block ringhold
+Without it, move the files to {config_dir}, and run as a user who may write to {data_dir}:
+  ringhold serve --config {config_dir}/{CONFIG_FILE}
+
+Check the cluster from here, and create a user for your application:
+  export RINGHOLD_PROFILES_FILE={profiles} RINGHOLD_PROFILE=cluster
+  ringhold status
+  ringhold user set app role=read-write --new-password-file {password}
+
+Clients connect to rediss://app:PASSWORD@{}, and trust {authority}.
+",
+            dir.display(),
+            hosts[0].at(LISTENERS[0].1),
+        )
+    }
+}
+
+/// A node with a DNS name listens on all addresses, and announces the name.
+fn listeners(host: &Host) -> String {
+    let lines = |(key, port)| match host.is_name() {
+        true => format!("{key} = \"0.0.0.0:{port}\"\nannounce-{key} = \"{}\"\n", host.at(port)),
+        false => format!("{key} = \"{}\"\n", host.at(port)),
+    };
+    LISTENERS.map(lines).concat()
+}

@@ -1,0 +1,82 @@
+//! On a machine that runs a node, commands take their endpoint, TLS settings and password from the
+//! node's configuration file. A flag or a variable overrides each of them, and an endpoint or a
+//! profile all of them.
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use clap::ArgMatches;
+use clap::parser::ValueSource;
+use ringhold::settings::{ConfigFile, ListenAddress};
+
+use crate::init::{ADMIN, ADMIN_PASSWORD_FILE, CONFIG_DIR, CONFIG_FILE};
+use crate::profile::Profile;
+
+/// Returns the defaults for the innermost subcommand, if it connects to a node but names none.
+pub(crate) fn profile(matches: &ArgMatches) -> Option<Profile> {
+    if let Some((name, inner)) = matches.subcommand() {
+        // Its endpoint depends on the protocol, and it would overwrite keys.
+        return if name == "bench" { None } else { profile(inner) };
+    }
+    let is_given = |id: &str| {
+        matches.try_contains_id(id).is_ok_and(|it| it)
+            && matches.value_source(id) != Some(ValueSource::DefaultValue)
+    };
+    if matches.try_contains_id("endpoint").ok() != Some(true) || is_given("endpoint") {
+        return None;
+    }
+    let path = std::env::var_os("RINGHOLD_CONFIG").filter(|it| !it.is_empty());
+    let path = path.map_or_else(|| Path::new(CONFIG_DIR).join(CONFIG_FILE), PathBuf::from);
+    // Users who may not read the file keep the usual defaults.
+    let file = ConfigFile::read(&path).ok()?;
+    let mut values = vec![
+        ("endpoint", endpoint(&file)),
+        // A client can trust the node's own certificate in place of its issuer.
+        ("tls-ca-file", file.tls_cert_file.as_deref().and_then(readable)),
+    ];
+    if !is_given("user") && !is_given("password_file") {
+        values.extend(login(&file, &path));
+    }
+    Some(Profile::of_defaults(values.into_iter().filter_map(|(flag, it)| Some((flag, it?)))))
+}
+
+fn endpoint(file: &ConfigFile) -> Option<String> {
+    let admin = file.admin.iter().flatten().next();
+    let mut address: SocketAddr = match admin.or_else(|| file.http.as_ref()?.first())? {
+        ListenAddress::Unix(path) => return Some(format!("unix://{}", path.to_str()?)),
+        ListenAddress::Tcp(address) => Some(*address).filter(|it| it.port() != 0)?,
+    };
+    let scheme = if file.tls_cert_file.is_some() { "https" } else { "http" };
+    if address.ip().is_unspecified() {
+        // The certificate is more likely to cover that than a loopback address.
+        let announced =
+            file.announce_http.as_ref().filter(|_| scheme == "https" && admin.is_none());
+        if let Some(announced) = announced {
+            return Some(format!("{scheme}://{announced}"));
+        }
+        let is_ipv4 = address.is_ipv4();
+        address.set_ip(if is_ipv4 {
+            Ipv4Addr::LOCALHOST.into()
+        } else {
+            Ipv6Addr::LOCALHOST.into()
+        });
+    }
+    Some(format!("{scheme}://{address}"))
+}
+
+/// Returns the login of the administrator that `ringhold init` has created, or of the default user.
+fn login(file: &ConfigFile, path: &Path) -> [(&'static str, Option<String>); 2] {
+    let admin =
+        file.acl_file.as_ref().and_then(|_| readable(&path.with_file_name(ADMIN_PASSWORD_FILE)));
+    let is_plain =
+        |path: &String| std::fs::read_to_string(path).is_ok_and(|it| !it.contains("sha256:"));
+    let user = admin.as_ref().map(|_| ADMIN.to_owned());
+    let password_file = admin.or_else(|| readable(file.password_file.as_deref()?).filter(is_plain));
+    [("user", user), ("password-file", password_file)]
+}
+
+/// A pipe is left alone, because reading it would take the node's input.
+fn readable(path: &Path) -> Option<String> {
+    let is_readable = path.is_file() && std::fs::File::open(path).is_ok();
+    path.to_str().filter(|_| is_readable).map(str::to_owned)
+}

@@ -1,0 +1,88 @@
+//! The files of `ringhold init`, and the defaults that commands take from a node's file.
+//! `deploy/tests/init.py` deploys them.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::{Command, Stdio};
+
+use ringhold_testkit::Folder;
+use ringhold_testkit::server::{Server, exe};
+
+fn run(folder: &Folder, line: &str, variables: &[(&str, &str)]) -> (Option<i32>, String) {
+    let mut command = Command::new(exe());
+    command.args(line.split(' ')).env_clear().current_dir(folder.arg(".")).stdin(Stdio::null());
+    let output = command.envs(variables.iter().copied()).output().unwrap();
+    (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+#[test]
+fn init_protects_its_secrets_and_overwrites_nothing() {
+    let folder = Folder::default();
+    let path = |name: &str| folder.arg(&format!("ringhold-cluster/{name}"));
+    let read = |name: &str| fs::read_to_string(path(name)).unwrap();
+    let mode = |name: &str| fs::metadata(path(name)).unwrap().permissions().mode() & 0o777;
+    let (code, text) = run(&folder, "init 10.0.0.1 Cache-2.example fd00::3 --for data", &[]);
+    assert!(code == Some(0) && text.contains(" [fd00::3]:ringhold-files"), "{text}");
+    assert!(!text.contains(read("admin.password").trim()), "{text}");
+    assert_eq!(
+        ["", "10.0.0.1", "ca.key", "fd00__3/tls.key"].map(mode),
+        [0o700, 0o700, 0o600, 0o600]
+    );
+    let secret = read("cluster.secret");
+    assert!(secret.len() == 65 && secret != read("admin.password"));
+
+    for (line, error) in [
+        ("init 10.0.0.4 --for cache", "pass --add"),
+        ("init --add 10.0.0.4 10.0.0.1", "already has 10.0.0.1"),
+    ] {
+        let (code, text) = run(&folder, line, &[]);
+        assert!(code == Some(1) && text.contains(error), "{line}: {text}");
+    }
+    assert!(!fs::exists(path("10.0.0.4")).unwrap());
+    assert_eq!(run(&folder, "init --add 10.0.0.4", &[]).0, Some(0));
+    assert_eq!([read("cluster.secret"), read("10.0.0.4/cluster.secret")], [secret.as_str(); 2]);
+    for (host, is_founder) in [("cache-2.example", true), ("fd00__3", true), ("10.0.0.4", false)] {
+        let file =
+            ringhold::settings::ConfigFile::read(path(&format!("{host}/ringhold.toml")).as_ref());
+        let file = file.unwrap();
+        assert_eq!(file.bootstrap_expect, is_founder.then_some(3), "{host}");
+        assert_eq!(file.join.unwrap(), ["10.0.0.1:7381", "cache-2.example:7381", "[fd00::3]:7381"]);
+        assert_eq!(file.maxmemory_policy.as_deref(), Some("noeviction"));
+    }
+}
+
+#[test]
+fn bad_input_writes_nothing() {
+    let folder = Folder::default();
+    for (line, code, error) in [
+        ("init a b c", 1, "choose --for cache"),
+        ("init a A --for cache", 1, "a is listed twice"),
+        ("init a:7379 --for cache", 2, "without a port"),
+        ("init ../a --for cache", 2, "an IP address or a DNS name"),
+        ("init 10.0.0.256 --for cache", 2, "an IP address or a DNS name"),
+        ("init 0.0.0.0 --for cache", 2, "a machine's address"),
+        ("init a --for cache --data-dir data", 2, "an absolute path"),
+        ("init --add a", 1, "give the --dir of the first"),
+    ] {
+        let (status, text) = run(&folder, line, &[]);
+        assert!(status == Some(code) && text.contains(error), "{line}: {text}");
+    }
+    assert_eq!(fs::read_dir(folder.arg(".")).unwrap().count(), 0);
+}
+
+#[test]
+fn commands_take_their_defaults_from_the_file_of_the_node() {
+    let folder = Folder::default();
+    let (password, file) = (folder.arg("password"), folder.arg("ringhold.toml"));
+    fs::write(&password, "0123456789abcdef").unwrap();
+    let node = Server::start("a", &["--password-file", &password]);
+    fs::write(&file, format!("http = '{}'\npassword-file = '{password}'", node.http)).unwrap();
+    let variables = [("RINGHOLD_CONFIG", &*file)];
+    assert_eq!(run(&folder, "set k value", &variables), (Some(0), String::new()));
+    assert_eq!(run(&folder, "export dump.rdb", &variables).0, Some(0));
+    // The password goes to no endpoint and no user that the file does not name.
+    for line in [&format!("get k --endpoint {}", node.http), "get k --user default"] {
+        let (code, text) = run(&folder, line, &variables);
+        assert!(code == Some(1) && text.contains("Unauthorized"), "{line}: {text}");
+    }
+}
