@@ -1,4 +1,4 @@
-//! Compares a source with Ringhold before an import, and warns of what would change for its clients.
+//! Compares a source with Ringhold before an import, and warns of what would change for clients.
 //!
 //! Managed services hide some settings, so whatever cannot be read is left out.
 

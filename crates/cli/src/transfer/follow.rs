@@ -42,7 +42,6 @@ use super::servers::Servers;
 use follower::Follower;
 use mirror::Mirror;
 use protection::Protection;
-use quiet::Quiet;
 use status::Status;
 
 /// Interval between measurements of the lag, and checks for the cut-over.
@@ -84,7 +83,7 @@ fn follow(
     let start = |slots| Follower::start(servers, slots, mirror);
     let mut followers: Vec<_> = servers.primaries.keys().map(start).collect::<Result<_, _>>()?;
     let (mut poll_at, mut check_at, mut ending_since) = (now(), now(), None::<Instant>);
-    let mut quiet = Quiet::default();
+    let mut has_noted_writes = false;
     loop {
         let mut is_busy = false;
         for follower in &mut followers {
@@ -107,9 +106,17 @@ fn follow(
                 ending_since = Some(now());
                 followers.iter_mut().for_each(|it| it.refresh_streams(mirror));
             }
-            let written_at = followers.iter().filter_map(Follower::written_at).max();
-            let is_written = !is_signaled.load(Ordering::Relaxed)
-                && ending_since.is_some_and(|since| quiet.is_awaited(since, written_at, status));
+            followers.iter_mut().for_each(Follower::check_deletions);
+            let quiet_at = followers.iter().filter_map(|it| it.writes.quiet_at()).max();
+            let is_written =
+                !is_signaled.load(Ordering::Relaxed) && quiet_at.is_some_and(|at| now() < at);
+            if is_written
+                && ending_since.is_some()
+                && !std::mem::replace(&mut has_noted_writes, true)
+            {
+                status
+                    .note("the cut-over waits until the source has had no write for some seconds");
+            }
             let since = ending_since.filter(|_| !is_written);
             followers.iter_mut().try_for_each(|it| it.poll(servers, since, is_busy))?;
             if followers.iter().all(Follower::is_loaded) {

@@ -16,7 +16,7 @@ use super::ledger::Ledger;
 use super::link::{self, Shared, Start};
 use super::mirror::Mirror;
 use super::notification::{has_silent_change, notification};
-use super::quiet::{is_by_client, is_removal};
+use super::quiet::RecentWrites;
 use super::repair::Control;
 use super::samples::Samples;
 use super::status::{Lag, Status};
@@ -80,8 +80,7 @@ pub(super) struct Follower {
     has_rescanned: bool,
     /// The position of the source at the signal to end.
     goal: Option<u64>,
-    /// When the last write of a client to an imported database was applied.
-    written_at: Option<Instant>,
+    pub(super) writes: RecentWrites,
     /// The last reply to `INFO`.
     info: String,
     clock: Clock,
@@ -112,7 +111,7 @@ impl Follower {
             samples: Samples::new(now()),
             has_rescanned: false,
             goal: None,
-            written_at: None,
+            writes: RecentWrites::default(),
             info: String::new(),
             clock: mirror.importer.target.clock,
         })
@@ -299,7 +298,7 @@ impl Follower {
         }
         if mirror.importer.job.args.target_database(database).is_some() {
             self.ledger.mark_stale(database, key);
-            self.written_at = self.written_at.max((!is_removal(message)).then(now));
+            self.writes.note_notification(message);
         }
         true
     }
@@ -313,8 +312,8 @@ impl Follower {
         mirror: &mut Mirror<'_>,
     ) -> anyhow::Result<bool> {
         let (database, offset) = (self.database, self.applied);
-        if is_by_client(command) && mirror.job().args.target_database(database).is_some() {
-            self.written_at = Some(now());
+        if mirror.job().args.target_database(database).is_some() {
+            self.writes.note_command(command);
         }
         let Some(row) = row_of(command) else {
             self.apply_unknown(command, mirror);
@@ -487,8 +486,13 @@ impl Follower {
         writes(info, &self.info)
     }
 
-    pub(super) fn written_at(&self) -> Option<Instant> {
-        self.written_at
+    /// Finds out whether clients have caused the deletions since the last call.
+    pub(super) fn check_deletions(&mut self) {
+        if self.writes.needs_command_stats()
+            && let Some(info) = self.with_control(|it, _| it.status("commandstats"))
+        {
+            self.writes.note_command_stats(&info);
+        }
     }
 
     pub(super) fn is_loaded(&self) -> bool {

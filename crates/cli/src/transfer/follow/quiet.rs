@@ -1,56 +1,114 @@
-//! Delays a cut-over while clients still write to the source, because those writes would be lost.
+//! Tells when clients have stopped writing to a source. A cut-over would lose their later writes.
 //!
-//! A source also deletes keys and fields by itself, and logs that as a client's deletion. So
-//! deletions do not count as writes.
+//! A source logs its own expiries and evictions as deletions. Those count only if its statistics
+//! show that clients have deleted something meanwhile.
 
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use ringhold_wire::rdb::aof::Command;
 
-use super::status::Status;
+use crate::transfer::connection::field;
 use crate::transfer::pacer::now;
 
-/// How long the source must have had no write.
-const QUIET_TIME: Duration = Duration::from_secs(1);
-/// The same once a writer has turned out to be still running. It may only be pausing.
-const QUIET_TIME_AFTER_WRITER: Duration = Duration::from_secs(5);
+/// The source must have had no write for twice the longest of this many last gaps between writes,
+/// because a writer may only be pausing.
+const GAP_COUNT: usize = 8;
+/// The bounds of that time.
+const QUIET_TIME_MIN: Duration = Duration::from_secs(3);
+const QUIET_TIME_MAX: Duration = Duration::from_secs(30);
+/// Writes that are closer count as one.
+const BURST_TIME: Duration = Duration::from_millis(200);
+/// The commands that a source may log as a deletion.
+const DELETIONS: [&str; 6] = ["del", "unlink", "hdel", "getdel", "hgetdel", "delifeq"];
 
+/// The last writes of clients to the imported databases of one primary.
 #[derive(Default)]
-pub(super) struct Quiet {
-    has_seen_writer: bool,
+pub(super) struct RecentWrites {
+    /// When each burst was applied, newest first.
+    times: VecDeque<Instant>,
+    /// The calls of [`DELETIONS`] at the last check.
+    deletion_count: Option<u64>,
+    /// Whether a deletion has been applied since then.
+    has_deletion: bool,
 }
 
-impl Quiet {
-    /// Returns whether the cut-over that was requested at `asked_at` has to wait, given the last
-    /// write that has been applied.
-    pub(super) fn is_awaited(
-        &mut self,
-        asked_at: Instant,
-        written_at: Option<Instant>,
-        status: &Status,
-    ) -> bool {
-        let Some(written_at) = written_at else { return false };
-        if written_at > asked_at + QUIET_TIME && !std::mem::replace(&mut self.has_seen_writer, true)
-        {
-            status.note(
-                "writes still arrive from the source, so the cut-over waits: stop its writers",
-            );
+impl RecentWrites {
+    /// Notes a command of the replication stream.
+    pub(super) fn note_command(&mut self, command: Command<'_>) {
+        if DELETIONS.iter().any(|name| command.is(0, name)) {
+            self.has_deletion = true;
+        } else if !command.is(0, "select") && !command.is(0, "script") {
+            self.note(now());
         }
-        now() < written_at + if self.has_seen_writer { QUIET_TIME_AFTER_WRITER } else { QUIET_TIME }
+    }
+
+    /// Notes a keyspace notification.
+    pub(super) fn note_notification(&mut self, message: Command<'_>) {
+        let channel = message.arg(2);
+        let name = match channel.starts_with(b"__keyevent@") {
+            true => channel.rsplit(|it| *it == b':').next().unwrap_or_default(),
+            false => message.arg(3),
+        };
+        if !matches!(name, b"expired" | b"hexpired" | b"evicted") {
+            self.note(now());
+        }
+    }
+
+    /// Returns whether [`Self::note_command_stats`] is due.
+    pub(super) const fn needs_command_stats(&self) -> bool {
+        self.has_deletion || self.deletion_count.is_none()
+    }
+
+    /// Takes a reply to `INFO commandstats`.
+    pub(super) fn note_command_stats(&mut self, info: &str) {
+        let calls = |name| {
+            let stats = field(info, &format!("cmdstat_{name}"))?.strip_prefix("calls=")?;
+            stats.split(',').next()?.parse::<u64>().ok()
+        };
+        let count = DELETIONS.into_iter().filter_map(calls).fold(0, u64::wrapping_add);
+        if self.deletion_count.replace(count).is_some_and(|before| before != count) {
+            self.note(now());
+        }
+        self.has_deletion = false;
+    }
+
+    /// Returns from when on the source counts as quiet, or `None` if it has had no write.
+    pub(super) fn quiet_at(&self) -> Option<Instant> {
+        let pairs = self.times.iter().zip(self.times.iter().skip(1));
+        let gap = pairs.map(|(later, earlier)| *later - *earlier).max().unwrap_or_default();
+        Some(*self.times.front()? + BURST_TIME + (2 * gap).clamp(QUIET_TIME_MIN, QUIET_TIME_MAX))
+    }
+
+    fn note(&mut self, at: Instant) {
+        if self.times.front().is_none_or(|last| at >= *last + BURST_TIME) {
+            self.times.push_front(at);
+            self.times.truncate(GAP_COUNT + 1);
+        }
     }
 }
 
-/// Returns whether only a client can have caused this command of the replication stream.
-pub(super) fn is_by_client(command: Command<'_>) -> bool {
-    !["select", "script", "del", "unlink", "hdel"].iter().any(|name| command.is(0, name))
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// Returns whether a keyspace notification reports an expiry, an eviction or a deletion.
-pub(super) fn is_removal(message: Command<'_>) -> bool {
-    let channel = message.arg(2);
-    let name = match channel.starts_with(b"__keyevent@") {
-        true => channel.rsplit(|it| *it == b':').next().unwrap_or_default(),
-        false => message.arg(3),
-    };
-    matches!(name, b"expired" | b"hexpired" | b"evicted" | b"del")
+    #[test]
+    fn slow_writer_needs_a_longer_pause() {
+        let start = now();
+        for (period_ms, quiet_ms) in [(200, 3200), (5000, 10_200), (60_000, 30_200)] {
+            let (mut writes, at) =
+                (RecentWrites::default(), |ms| start + Duration::from_millis(ms));
+            (0..20).for_each(|idx| writes.note(at(idx * period_ms)));
+            assert_eq!(writes.quiet_at(), Some(at(19 * period_ms + quiet_ms)));
+        }
+    }
+
+    #[test]
+    fn deletion_counts_only_if_a_client_has_called_it() {
+        let mut writes = RecentWrites::default();
+        for (calls, is_written) in [(7, false), (7, false), (8, true)] {
+            writes.note_command_stats(&format!("cmdstat_unlink:calls={calls},usec=1\r\n"));
+            assert_eq!(writes.quiet_at().is_some(), is_written);
+        }
+    }
 }
