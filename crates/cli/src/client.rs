@@ -197,12 +197,18 @@ impl Client {
             let probe = client.with_timeout(PROBE_TIMEOUT);
             let status = probe.exchange("GET", "/readyz", &[], &[]).map(|it| it.status);
             match status {
-                Ok(200) => return Ok(client),
+                Ok(200) if !probe.is_at_connection_limit() => return Ok(client),
                 Ok(_) => unready = unready.or(Some(client)),
                 Err(_) => {}
             }
         }
         unready.map_or_else(|| Self::at(&urls[0], args), Ok)
+    }
+
+    /// Returns whether the node serves only health checks on a new connection.
+    fn is_at_connection_limit(&self) -> bool {
+        let response = self.exchange("GET", "/v1/permissions", &[], &[]);
+        response.is_ok_and(|it| it.problem().code == "too-many-connections")
     }
 
     /// Like [`Client::new`], and selects the user's only namespace unless one is given.

@@ -88,8 +88,8 @@ pub(crate) fn run(args: &InitArgs) -> anyhow::Result<Exit> {
 fn create(args: &InitArgs) -> anyhow::Result<Cluster> {
     let InitArgs { hosts, dir, .. } = args;
     ensure!(
-        !fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some()),
-        "{} is not empty: pass --add to add hosts to its cluster, or choose another --dir",
+        dir.symlink_metadata().is_err(),
+        "{} exists: pass --add to add hosts to its cluster, or choose a new --dir",
         dir.display()
     );
     let plan = Plan {
@@ -170,9 +170,9 @@ fn named<const COUNT: usize>(files: [(&str, String); COUNT]) -> Files {
 fn absolute(text: &str) -> Result<String, &'static str> {
     // The path appears in commands for a shell.
     let is_plain = text.chars().all(|it| it.is_alphanumeric() || "/._-".contains(it));
-    (text.starts_with('/') && is_plain)
-        .then(|| text.trim_end_matches('/').to_owned())
-        .ok_or("give an absolute path of letters, digits, dots, - and _")
+    Some(text.trim_end_matches('/').to_owned())
+        .filter(|path| path.starts_with('/') && is_plain)
+        .ok_or("give an absolute path below the root, of letters, digits, dots, - and _")
 }
 
 fn ask_purpose() -> anyhow::Result<Purpose> {

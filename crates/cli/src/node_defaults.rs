@@ -2,8 +2,9 @@
 //! node's configuration file. A flag or a variable overrides each of them, and an endpoint or a
 //! profile all of them.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
@@ -11,6 +12,10 @@ use ringhold::settings::{ConfigFile, ListenAddress};
 
 use crate::init::{ADMIN, ADMIN_PASSWORD_FILE, CONFIG_DIR, CONFIG_FILE};
 use crate::profile::Profile;
+
+/// The default of `--endpoint`.
+const USUAL_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7380);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Returns the defaults for the innermost subcommand, if it connects to a node but names none.
 pub(crate) fn profile(matches: &ArgMatches) -> Option<Profile> {
@@ -29,6 +34,9 @@ pub(crate) fn profile(matches: &ArgMatches) -> Option<Profile> {
     let path = path.map_or_else(|| Path::new(CONFIG_DIR).join(CONFIG_FILE), PathBuf::from);
     // Users who may not read the file keep the usual defaults.
     let file = ConfigFile::read(&path).ok()?;
+    if uses_other_node(&file) {
+        return None;
+    }
     let mut values = vec![
         ("endpoint", endpoint(&file)),
         // A client can trust the node's own certificate in place of its issuer.
@@ -40,12 +48,29 @@ pub(crate) fn profile(matches: &ArgMatches) -> Option<Profile> {
     Some(Profile::of_defaults(values.into_iter().filter_map(|(flag, it)| Some((flag, it?)))))
 }
 
-fn endpoint(file: &ConfigFile) -> Option<String> {
-    let admin = file.admin.iter().flatten().next();
-    let mut address: SocketAddr = match admin.or_else(|| file.http.as_ref()?.first())? {
-        ListenAddress::Unix(path) => return Some(format!("unix://{}", path.to_str()?)),
-        ListenAddress::Tcp(address) => Some(*address).filter(|it| it.port() != 0)?,
+/// Returns whether a node that the file does not describe, such as one of `ringhold dev`, listens
+/// at the usual address. Commands keep going to that one.
+fn uses_other_node(file: &ConfigFile) -> bool {
+    let is_usual = |it: SocketAddr| {
+        it == USUAL_ADDRESS || it.ip().is_unspecified() && it.port() == USUAL_ADDRESS.port()
     };
+    let own = file.http.as_ref().map(|http| [&http[..], file.admin.as_deref().unwrap_or_default()]);
+    own.is_some_and(|own| !own.into_iter().flat_map(tcp_addresses).any(is_usual))
+        && TcpStream::connect_timeout(&USUAL_ADDRESS, CONNECT_TIMEOUT).is_ok()
+}
+
+/// A Unix socket is left out, because its URL does not tell HTTP from RESP.
+fn tcp_addresses(all: &[ListenAddress]) -> impl Iterator<Item = SocketAddr> {
+    all.iter().filter_map(|address| match address {
+        ListenAddress::Tcp(it) => Some(*it).filter(|it| it.port() != 0),
+        ListenAddress::Unix(_) => None,
+    })
+}
+
+fn endpoint(file: &ConfigFile) -> Option<String> {
+    let first = |all: Option<&Vec<_>>| tcp_addresses(all?).next();
+    let admin = first(file.admin.as_ref());
+    let mut address = admin.or_else(|| first(file.http.as_ref()))?;
     let scheme = if file.tls_cert_file.is_some() { "https" } else { "http" };
     if address.ip().is_unspecified() {
         // The certificate is more likely to cover that than a loopback address.

@@ -25,6 +25,7 @@ const FOR_DATA: &str = "\
 # Data that must stay: when the memory is full, writes are refused. Commands with several keys are
 # atomic, as on one Redis.
 maxmemory-policy = \"noeviction\"
+protect-namespaces = true
 full-isolation = true
 # After a crash of all nodes, load the last backup. Later writes are lost.
 restore-backup = true

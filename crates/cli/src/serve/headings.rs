@@ -10,7 +10,7 @@ const HEADINGS: [(&str, &str); 7] = [
     ),
     ("Snapshots and backups", "backup- restore- snapshot-"),
     ("Listeners", "announce- http memcached peer resp"),
-    ("Memory and data", "full- maxmemory- max-value memory notify- replica-reads single-"),
+    ("Memory and data", "full- maxmemory- max-value memory notify- protect- replica-reads single-"),
     (
         "Cluster",
         "bootstrap data-dir force- join min-insync node rebuild- rejoin- replicas standby weight witness zone",

@@ -62,6 +62,8 @@ fn bad_input_writes_nothing() {
         ("init 10.0.0.256 --for cache", 2, "an IP address or a DNS name"),
         ("init 0.0.0.0 --for cache", 2, "a machine's address"),
         ("init a --for cache --data-dir data", 2, "an absolute path"),
+        ("init a --for cache --data-dir /", 2, "below the root"),
+        ("init a --for cache --dir .", 1, "choose a new --dir"),
         ("init --add a", 1, "give the --dir of the first"),
     ] {
         let (status, text) = run(&folder, line, &[]);
@@ -76,7 +78,11 @@ fn commands_take_their_defaults_from_the_file_of_the_node() {
     let (password, file) = (folder.arg("password"), folder.arg("ringhold.toml"));
     fs::write(&password, "0123456789abcdef").unwrap();
     let node = Server::start("a", &["--password-file", &password]);
-    fs::write(&file, format!("http = '{}'\npassword-file = '{password}'", node.http)).unwrap();
+    fs::write(
+        &file,
+        format!("http = ['unix:/none', '{}']\npassword-file = '{password}'", node.http),
+    )
+    .unwrap();
     let variables = [("RINGHOLD_CONFIG", &*file)];
     assert_eq!(run(&folder, "set k value", &variables), (Some(0), String::new()));
     assert_eq!(run(&folder, "export dump.rdb", &variables).0, Some(0));
