@@ -30,8 +30,13 @@ pub(super) fn add_all(world: &mut World, plan: &Plan, ledger: &Rc<RefCell<Ledger
     let hosts = &mut Hosts { world, plan, ledger, prng: Prng::new(!plan.seed) };
     let (list, growth) = (ledger.borrow_mut().new_key("queue:ready:"), plan.growth);
     let until = plan.growth_end();
+    let intervals_ms: &[u64] = if plan.is_filling { &[2] } else { &[10, 20] };
     for list in std::iter::repeat_n(list.clone(), PRODUCER_COUNT) {
-        hosts.add(100, &[10, 20], move |_| queue::Producer { list: list.clone(), growth, until });
+        hosts.add(100, intervals_ms, move |_| queue::Producer {
+            list: list.clone(),
+            growth,
+            until,
+        });
     }
     hosts.add(100, &[10, 30], move |_| queue::Consumer { list: list.clone() });
     let key = ledger.borrow_mut().new_key("queue:count:");

@@ -60,6 +60,8 @@ pub(in crate::cluster) struct Plan {
     pub(super) round_trip: Duration,
     /// The time from which the queue grows, and the bytes at which it stops.
     pub(super) growth: (Moment, u64),
+    /// Whether it grows fast, until the cluster is nearly full.
+    pub(super) is_filling: bool,
     faults: Vec<(Moment, Fault)>,
 }
 
@@ -103,11 +105,12 @@ impl Plan {
             link_delay,
             round_trip: 2 * (link_delay + mix.world.network.delay_max),
             growth: (Moment::NEVER, BACKLOG_LEN_MIN),
+            is_filling: false,
             faults: Vec::new(),
         };
         plan.draw_growth(prng);
         plan.draw_faults(prng);
-        if plan.growth.0 != Moment::NEVER && prng.chance(1, 4) {
+        if mix.seed % 8 == 7 {
             plan.fill_cluster();
         }
         plan
@@ -119,7 +122,11 @@ impl Plan {
         self.memory.fill(16 * MIB);
         (self.database.quota, self.database.is_evictable) = (None, false);
         let len = node_count * 13 * MIB / u64::from(self.settings.replicas);
-        self.growth = (Moment(self.growth.0.0 / 4), len.max(16 * MIB));
+        (self.growth, self.is_filling) = ((Moment::ZERO, len.max(16 * MIB)), true);
+        match self.colocation {
+            Colocation::Learner => self.slots = SLOTS,
+            Colocation::Nobody | Colocation::Operator(_) => self.colocation = Colocation::Nobody,
+        }
     }
 
     fn draw_growth(&mut self, prng: &mut Prng) {
