@@ -11,7 +11,6 @@ use ringhold_types::id::{Member, NodeId};
 use ringhold_types::time::{Duration, Instant};
 
 use crate::map::command::Command;
-use crate::map::node::NodeState;
 use crate::map::{Map, SlotConfig};
 use crate::testing::mutants::{Rule, without};
 
@@ -35,13 +34,11 @@ impl SnapshotWait {
         }
         let lost = map.configs().map(|(config, _)| config).filter(|config| map.is_lost(config));
         let awaited =
-            lost.flat_map(|it| &it.isr).map(|it| it.node).filter(|it| may_return(map, *it));
+            lost.flat_map(|it| &it.isr).map(|it| it.node).filter(|it| map.may_return(*it));
         let since = |node| self.since.get(&node).copied().filter(|_| !map.is_wait_suspended(node));
         self.since = awaited.map(|node| (node, since(node).unwrap_or(now))).collect();
         let has_time = |node| self.since.get(&node).is_some_and(|it| now.since(*it) < self.delay);
-        let is_awaited = |it: &Member| {
-            has_time(it.node) || map.has_protected_entries(*it) && may_return(map, it.node)
-        };
+        let is_awaited = |it: &Member| has_time(it.node) || map.is_awaited_for_good(*it);
         let must_wait = |config: &SlotConfig| {
             map.next_snapshot_of(config).is_some() || config.isr.iter().any(is_awaited)
         };
@@ -51,10 +48,4 @@ impl SnapshotWait {
             !batch.slots.is_empty()
         });
     }
-}
-
-/// Returns whether `node` is absent and may come back with a snapshot.
-fn may_return(map: &Map, node: NodeId) -> bool {
-    let record = map.node(node).filter(|_| map.saves_snapshots(node));
-    record.is_some_and(|it| !it.is_alive && it.state != NodeState::Leaving)
 }

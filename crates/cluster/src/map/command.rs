@@ -694,7 +694,8 @@ impl Map {
 }
 
 /// Returns the id of the database called `name`: `default`, or `db1` to `db15`.
-pub(super) fn database(name: &str) -> Option<NamespaceId> {
+#[must_use]
+pub fn database(name: &str) -> Option<NamespaceId> {
     if name == "default" {
         return Some(NamespaceId::DEFAULT);
     }

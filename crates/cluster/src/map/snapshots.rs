@@ -4,12 +4,13 @@
 //! snapshot therefore has every acknowledged write of the slot. Restoring or resetting the slot
 //! removes the member from the set, so no snapshot is used after a newer write.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ringhold_types::id::{Member, NodeId};
 
 use super::command::Batch;
+use super::node::NodeState;
 use super::slot_set::SlotSet;
 use super::{Map, SlotConfig};
 use crate::codec::encoded_enum;
@@ -37,6 +38,27 @@ impl Map {
     #[must_use]
     pub fn saves_snapshots(&self, node: NodeId) -> bool {
         self.saving_nodes.contains(&node)
+    }
+
+    /// Returns whether `node` is absent and may come back with a snapshot.
+    #[must_use]
+    pub fn may_return(&self, node: NodeId) -> bool {
+        let record = self.node(node).filter(|_| self.saves_snapshots(node));
+        record.is_some_and(|it| !it.is_alive && it.state != NodeState::Leaving)
+    }
+
+    /// Returns whether the lost slots of `member` wait for its node without a time limit.
+    #[must_use]
+    pub fn is_awaited_for_good(&self, member: Member) -> bool {
+        self.has_protected_entries(member) && self.may_return(member.node)
+    }
+
+    /// Returns the names of the nodes for which slots are waiting without a time limit.
+    #[must_use]
+    pub fn awaited_nodes(&self) -> BTreeSet<&str> {
+        let lost = self.configs().map(|(config, _)| config).filter(|config| self.is_lost(config));
+        let awaited = lost.flat_map(|it| &it.isr).filter(|it| self.is_awaited_for_good(**it));
+        awaited.filter_map(|it| Some(self.node(it.node)?.name.as_str())).collect()
     }
 
     /// Returns whether no in-sync member of a slot is alive.

@@ -297,6 +297,10 @@ pub fn memory_obstacle(node: &NodeState, limit: u64) -> Option<String> {
         let limit_max = ByteSize(limit_max);
         return Some(format!("its machine or container allows {limit_max}: choose at most that"));
     }
+    if limit < current && node.budget.committed() > limit / 4 * 3 {
+        let len = ByteSize(node.budget.committed());
+        return Some(format!("entries that may not be evicted take {len}: choose a third more"));
+    }
     node.budget.check_limit(limit).err().map(|error| error.to_string())
 }
 

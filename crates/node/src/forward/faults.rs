@@ -149,6 +149,13 @@ impl Abort {
     /// Marks the connection for closing and appends an error, unless replies are turned off.
     pub(crate) fn apply(self, state: &mut ConnectionState, node: &NodeState, out: &mut Output) {
         state.disposition = Disposition::Close;
+        // HTTP errors are counted when they are written.
+        match self {
+            _ if state.is_http() => {}
+            Self::TooSlow => node.stats.add_error("ERR"),
+            Self::OverBudget => node.stats.add_error("TRYAGAIN"),
+            Self::NoMemory => node.stats.add_error("OOM"),
+        }
         match self {
             _ if state.reply_mode != ReplyMode::On => {}
             Self::TooSlow if state.is_http() => {

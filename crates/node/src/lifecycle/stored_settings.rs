@@ -29,7 +29,7 @@ pub(super) struct StoredSettings {
 }
 
 /// Takes the memory limit that has been raised on another node, if entries that may not be evicted
-/// fill this one. A write needs room on all of its replicas, so that raise would not help otherwise.
+/// fill this one. A write needs room on all its replicas, so that raise would not help otherwise.
 pub(super) fn follow_raise(before: &Map, map: &Map, node: &NodeState) -> Option<Output> {
     let raised = map.nodes().filter_map(|(id, it)| {
         let old = before.assigned_memory(id).unwrap_or(it.announced.memory);

@@ -3,10 +3,12 @@
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
+use ringhold_request::output::Output;
 use ringhold_store::budget::Budget;
 use ringhold_types::memory::ProcessMemory;
 
 use super::World;
+use crate::session::Abort;
 
 /// A process with this many bytes available.
 #[derive(Debug)]
@@ -89,5 +91,7 @@ fn long_command_is_received_only_as_far_as_the_process_has_memory() {
         let len = (0..8000).take_while(is_read).count() * part.len();
         assert!((14 << 20..16 << 20).contains(&len), "{len} bytes after {head:.9}");
         assert!(world.one.0.lacks_memory(&world.node));
+        world.one.0.abort_request(Abort::NoMemory, &world.node, &mut Output::default());
+        assert_eq!(world.node.stats.error_codes(), [("OOM".into(), 1)].into());
     }
 }

@@ -68,8 +68,11 @@ pub struct NodeConfig {
     /// Whether `maxmemory_policy` also applies to the databases in `single_layout`. By default they
     /// do not evict.
     pub is_single_evicted: bool,
-    /// Whether the databases get full isolation when this node bootstraps a cluster. Default:
-    /// false.
+    /// Whether a namespace that is not a database has eviction off unless a request turns it on.
+    /// Default: false. Give all nodes the same value.
+    pub protects_namespaces: bool,
+    /// Whether the databases get full isolation when this node bootstraps a cluster, and the
+    /// namespaces that it creates. Default: false. Give all nodes the same value.
     pub has_full_isolation: bool,
     /// PEM certificate chain that enables TLS on all TCP listeners for clients.
     pub tls_cert_file: Option<PathBuf>,
@@ -149,6 +152,7 @@ impl From<Settings> for NodeConfig {
             notify_keyspace_events: None,
             has_replica_reads: false,
             single_layout: Vec::new(),
+            protects_namespaces: false,
             has_full_isolation: false,
             is_single_evicted: false,
             tls_cert_file: None,

@@ -117,8 +117,12 @@ macro_rules! setting_rows {
             /// Databases of a new cluster that keep all their keys in one slot, like one Redis:
             /// default, db1 to db15. They evict only if --maxmemory-policy is given
             single_layout: Vec<String>, "texts", "NAMES" => single_layout;
-            /// Give the databases of a new cluster full isolation: MSET, MGET and their relatives
-            /// are atomic across slots, and a pipeline runs in order [default: false]
+            /// Turn eviction off by default in the namespaces that are not databases [default:
+            /// false]
+            protect_namespaces: bool, "switch", "true|false" => protects_namespaces;
+            /// Give the databases of a new cluster, and new namespaces, full isolation: MSET, MGET
+            /// and their relatives are atomic across slots, and a pipeline runs in order [default:
+            /// false]
             full_isolation: bool, "switch", "true|false" => has_full_isolation;
             /// Maximum value size, such as 1MiB; at most 512MiB and 1/8 of --memory [default: 8MiB]
             max_value: ByteCount, "amount", "AMOUNT", basic

@@ -21,7 +21,7 @@ fn list_has_zones_and_versions_and_a_dry_run_removes_nothing() {
     ringhold_testkit::eventually("every node reports its version", || {
         let (_, text) = ringhold(&a, &["node", "list"]);
         let row = text.lines().find(|line| line.starts_with("c ")).unwrap();
-        let is_expected = row.contains(" active ") && row.ends_with(&format!("rack-c  {version}"));
+        let is_expected = row.contains(" active ") && row.contains(&format!("rack-c  {version} "));
         is_expected.then_some(()).ok_or(text)
     });
     let json: Value = ringhold(&a, &["node", "list", "--json"]).1.parse().unwrap();

@@ -46,8 +46,9 @@ fn full_cache_is_healthy_and_a_full_store_is_not_until_its_limit_is_raised() {
     assert_eq!(limits(&nodes), [17, 16, 16]);
     assert_eq!(a.command("CONFIG SET maxmemory 32mb"), "+OK");
     eventually("the full nodes follow", || limits(&nodes) == [32; 3]);
-    assert_eq!(write(a, "job", 3000), 3000);
+    eventually("their heartbeats report the room", || write(a, "job", 3000) == 3000);
 
+    check(b, "cluster set maxmemory=16MiB", 1, "entries that may not be evicted take");
     check(b, "cluster set maxmemory=100TiB", 1, "no limit has changed, because of node a");
     check(b, "cluster set maxmemory=48MiB", 0, "");
     assert_eq!(limits(&nodes), [48; 3]);
@@ -80,11 +81,14 @@ fn replicas_and_entries_that_may_be_evicted_do_not_use_up_a_quota() {
 fn refused_connections_are_a_problem() {
     let node = Server::start("a", &["--max-connections", "20"]);
     let connect = || {
-        let clients = [(); 30].map(|()| Client::connect(&node.resp));
-        let mut last = Client::connect(&node.resp);
-        drop((last.line(), clients));
+        let mut clients = [(); 30].map(|()| Client::connect(&node.resp));
+        clients.iter_mut().for_each(|it| drop(it.request("PING")));
+        clients
     };
-    await_health(&node, "Node a is refusing connections", connect);
+    await_health(&node, "Node a is refusing connections", || drop(connect()));
+    let (other, _clients) = (Server::start("b", &[]), connect());
+    let (code, text) = ringhold_at(&format!("{},{}", node.http, other.http), &["status"]);
+    assert!(code == Some(0) && text.contains("node        b"), "{text}");
 }
 
 #[test]
@@ -127,6 +131,21 @@ fn protected_entries_wait_for_a_node_that_starts_late() {
 }
 
 #[test]
+fn removal_of_an_awaited_node_reports_its_loss() {
+    let folder = Folder::default();
+    let own = ["--snapshot-dir", &folder.arg("@"), "--memory", "16MiB"];
+    let mut nodes =
+        Cluster::of_three().production_timeouts().bootstrapped(&[&own[..], &NO_EVICTION].concat());
+    eventually("all writes are accepted", || write(&nodes[0], "job", 4000) == 4000);
+    nodes.iter_mut().for_each(|node| drop(node.stop()));
+    nodes[2].restart();
+    await_health(&nodes[2], "no primary", || {});
+    check(&nodes[2], "node remove a --dead", 0, "stay unavailable until these nodes return");
+    check(&nodes[2], "node remove b --dead", 0, "slots lost their only replica");
+    assert!(nodes[2].command("DBSIZE").as_u64().is_some_and(|it| it < 4000));
+}
+
+#[test]
 fn data_directory_without_snapshots_gets_a_warning_for_protected_entries() {
     let folder = Folder::default();
     let node = Server::start("a", &["--data-dir", &folder.arg("data")]);
@@ -137,10 +156,12 @@ fn data_directory_without_snapshots_gets_a_warning_for_protected_entries() {
 }
 
 #[test]
-fn new_cluster_can_have_full_isolation_from_its_start() {
-    let [a, _b, c] = Cluster::of_three().bootstrapped(&["--full-isolation"]);
-    for name in ["default", "db15"] {
-        assert_eq!(c.json(&format!("/v1/ns/{name}"))["isolation"], "full");
+fn new_cluster_can_have_the_defaults_for_data_from_its_start() {
+    let [a, ..] = &Cluster::of_three().bootstrapped(&["--full-isolation", "--protect-namespaces"]);
+    check(a, "ns set jobs", 0, "eviction      false");
+    check(a, "ns set pages --eviction --cross-slot-transactions split", 0, "eviction      true");
+    for name in ["default", "db15", "jobs"] {
+        assert_eq!(a.json(&format!("/v1/ns/{name}"))["isolation"], "full");
     }
     assert_eq!(a.command("MSET a 1 b 2"), "+OK");
 }
@@ -168,8 +189,9 @@ fn import_warns_of_differences_and_cuts_over_only_from_a_quiet_source() {
     std::thread::scope(|scope| {
         let mut writer = Client::connect(&source.resp);
         writer.request("INCR orders");
-        let cutover = scope.spawn(|| ringhold_at(http, &["cutover", "--timeout", "3"]));
+        let cutover = scope.spawn(|| ringhold_at(http, &["cutover", "--timeout", "5"]));
         while !cutover.is_finished() {
+            writer.request("BLPOP nothing 1.5");
             writer.request("INCR orders");
         }
         let (code, text) = cutover.join().unwrap();

@@ -55,6 +55,12 @@ impl Change {
         if is_dead && !before.settings.is_auto_reset {
             warnings.push(MAY_BE_ALIVE_WARNING.to_owned());
         }
+        let awaited = Vec::from_iter(after.awaited_nodes()).join(", ");
+        if !awaited.is_empty() {
+            warnings.push(format!(
+                "some slots stay unavailable until these nodes return or are removed: {awaited}"
+            ));
+        }
         warnings
     }
 

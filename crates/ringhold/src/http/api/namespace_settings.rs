@@ -3,7 +3,7 @@
 //! A change of the layout needs a vote, so it is a step of its own.
 
 use hyper::StatusCode;
-use ringhold_cluster::map::command::Command;
+use ringhold_cluster::map::command::{Command, database};
 use ringhold_cluster::map::namespaces::Patch;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::map::{AckMode, FIRST_MEMBER, Map};
@@ -155,6 +155,14 @@ pub(crate) async fn change(
         body.default_ttl.get_or_insert(None);
         body.eviction.get_or_insert(None);
         body.ack = Some(body.ack.flatten().or_else(|| Some(view.map.ack.into())));
+    }
+    let config = &state.shared.config;
+    if config.protects_namespaces && database(name).is_none() && body.eviction == Some(None) {
+        body.eviction = Some(Some(false));
+    }
+    let allows_isolation = body.cross_slot_transactions.is_none_or(|it| it == CrossSlot::Allow);
+    if config.has_full_isolation && before.is_none() && allows_isolation {
+        body.isolation.get_or_insert(Isolation::Full);
     }
     // A single namespace typically holds queues, and evicting one loses jobs.
     if layout == Layout::Single && body.eviction.map_or(layout != old_layout, |it| it.is_none()) {

@@ -120,12 +120,13 @@ pub(crate) async fn remove_node(call: Call<'_>) -> Result<Reply, Problem> {
     let leaving = Command::SetNode { node, state: NodeState::Leaving, weight };
     let gone = Command::DeclareDead { member, term: None };
     if is_dead || is_removed(record) {
-        // If the node is already dead, removing it loses no further slots.
-        let lost = if record.is_alive { slots_lost_with(&view.map, member) } else { 0 };
-        if lost > 0 && !is_forced {
+        let map = &view.map;
+        let lost =
+            if record.is_alive { slots_lost_with(map, member) } else { slots_awaiting(map, node) };
+        if lost > 0 && record.is_alive && !is_forced {
             let detail = format!(
                 "{} holds the only replica of {lost} slots, whose keys would be lost: drain \
-                 it, or pass force=true",
+                 it, or pass force=true (--force)",
                 record.name
             );
             return Err(Problem::new(409, "last-copy", &detail));
@@ -264,7 +265,9 @@ async fn await_migration(
             None if operation.is_cancelled() => return MigrationOutcome::Cancelled,
             None => {}
         }
-        if left == 0 {
+        // The operator may be about to remove the awaited nodes too, one after another.
+        let is_removal = matches!(change.first.first(), Some(Command::DeclareDead { .. }));
+        if left == 0 || is_removal && !view.map.awaited_nodes().is_empty() {
             return MigrationOutcome::Completed;
         }
         poll_map(state, &view.map).await;
@@ -330,6 +333,18 @@ pub(crate) fn find<'m>(map: &'m Map, id: &str) -> Option<(NodeId, &'m NodeRecord
 /// Returns whether an operator removed the node and it has stopped.
 fn is_removed(record: &NodeRecord) -> bool {
     !record.is_alive && record.state == NodeState::Leaving
+}
+
+/// Counts the lost slots that only the snapshot of `node` could still bring back.
+fn slots_awaiting(map: &Map, node: NodeId) -> usize {
+    let only = map.configs().filter(|(config, _)| {
+        let mut awaited = config.isr.iter().map(|it| it.node).filter(|it| map.may_return(*it));
+        map.is_lost(config)
+            && map.next_snapshot_of(config).is_none()
+            && awaited.next() == Some(node)
+            && awaited.all(|it| it == node)
+    });
+    only.map(|(_, count)| usize::from(count)).sum()
 }
 
 /// Counts the slots whose only live in-sync replica is on `member`.
