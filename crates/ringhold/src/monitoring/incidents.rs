@@ -161,7 +161,14 @@ impl Incidents {
 
     /// Returns whether clients keep being refused for `cause`.
     pub(super) fn is_refusing(&self, cause: Cause) -> bool {
-        self.is_refusing_many(cause) || self.is_refusing_persistently(cause)
+        let pairs = self.readings.iter().zip(self.readings.iter().skip(1));
+        let seconds = pairs.map(|(earlier, later)| later.refusals_since(earlier, cause) > 0);
+        let is_recent = seconds.clone().rev().take(PERSISTENT_COUNT).any(|has_refusal| has_refusal);
+        // A small application among busy ones has a small share of the requests.
+        let is_persistent = seconds.filter(|has_refusal| *has_refusal).count() >= PERSISTENT_COUNT;
+        // Only requests that the cluster cannot serve wait before they fail.
+        let may_be_waiting = matches!(cause, Cause::Cluster);
+        is_recent && is_persistent || (is_recent || may_be_waiting) && self.is_refusing_many(cause)
     }
 
     /// Returns the codes of the recent refusals for `cause`.
@@ -188,13 +195,5 @@ impl Incidents {
         !is_over
             && spans
                 .any(|(refusals, requests)| refusals >= REFUSALS_MIN && refusals > requests / 100)
-    }
-
-    /// Returns whether refusals recur, as they do for one small application among busy ones.
-    fn is_refusing_persistently(&self, cause: Cause) -> bool {
-        let pairs = self.readings.iter().zip(self.readings.iter().skip(1));
-        let seconds = pairs.map(|(earlier, later)| later.refusals_since(earlier, cause) > 0);
-        seconds.clone().rev().take(PERSISTENT_COUNT).any(|has_refusal| has_refusal)
-            && seconds.filter(|has_refusal| *has_refusal).count() >= PERSISTENT_COUNT
     }
 }

@@ -46,7 +46,8 @@ pub(super) fn subjects_are(kind: &str, names: &[String], state: &str) -> Option<
 /// Names what is full. It need not be the node that refuses, because a write needs all replicas.
 pub(super) fn out_of_memory(facts: &Facts) -> Option<Finding> {
     let refusing = facts.nodes_with(|it| it.is_out_of_memory);
-    let other = nodes_are(&refusing, "refusing requests that are too large for the free memory")?;
+    let other =
+        nodes_are(&refusing, "refusing requests for lack of memory, although it is not full now")?;
     let with_remedy = |it, remedy: &str| Finding { remedy: Some(remedy.to_owned()), ..it };
     let state = facts.full_of("refusing writes, with the memory full");
     let full = nodes_are(&facts.nodes_with(|it| it.storage.is_full), &state);
@@ -54,8 +55,8 @@ pub(super) fn out_of_memory(facts: &Facts) -> Option<Finding> {
     let at_quota = subjects_are("Namespace", &at_quota, "at the quota and refusing writes");
     let remedy = "Raise it with `ringhold ns update NAME --quota SIZE`, or delete entries.";
     full.or_else(|| Some(with_remedy(at_quota?, remedy))).or_else(|| {
-        let remedy = "The clients' errors say which memory is short. Split large requests, or \
-                      raise the container's limit and --memory.";
+        let remedy = "If this lasts, the requests are too large for the free memory: split them, \
+                      or raise the container's limit and --memory.";
         Some(with_remedy(other, remedy))
     })
 }

@@ -85,7 +85,7 @@ pub(super) const RULES: &[Rule] = &[
             some(count, "slot has", "slots have", "no primary, so some keys are unavailable")
         },
         remedy: "Start the missing nodes: entries that may not be evicted wait for their \
-                 snapshots. To give those up, run `ringhold node remove NAME --dead`.",
+                 snapshots. To give those up, run `ringhold node remove NAME --dead --force`.",
     },
     Rule {
         code: "last-replica-silent",

@@ -102,8 +102,8 @@ fn refused_write_is_traced_to_the_node_or_the_namespace_that_is_full() {
         ),
         (
             Storage::default(),
-            "Node a is refusing requests that are too large for the free memory.",
-            "Split large requests",
+            "Node a is refusing requests for lack of memory, although it is not full now.",
+            "split them",
         ),
     ] {
         let refusing = Condition { is_out_of_memory: true, ..Condition::default() };

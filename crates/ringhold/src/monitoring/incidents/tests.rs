@@ -16,15 +16,27 @@ fn refusals_count_until_they_are_old_or_requests_succeed_again() {
         (trickle(10), true),
         (trickle(11), false),
     ] {
-        let mut incidents = Incidents::default();
-        for &(count, refusals) in [(0, 0)].iter().chain(&readings) {
-            let errors = [("OOM".into(), refusals), ("WRONGTYPE".into(), count)].into();
-            let requests = Timed { count, slow_count: 0 };
-            incidents.record(Instant(0), Totals { requests, errors, ..Totals::default() });
-        }
-        assert_eq!(incidents.is_refusing(Cause::Memory), is_refusing, "{readings:?}");
-        assert!(!incidents.is_refusing(Cause::Cluster));
+        let incidents = after("TRYAGAIN", &readings);
+        assert_eq!(incidents.is_refusing(Cause::Cluster), is_refusing, "{readings:?}");
+        assert!(!incidents.is_refusing(Cause::Memory));
     }
+}
+
+#[test]
+fn refusals_without_a_wait_are_over_after_five_seconds() {
+    let is_refusing = |count| after("OOM", &vec![(30, 21); count]).is_refusing(Cause::Memory);
+    assert_eq!([5, 6].map(is_refusing), [true, false]);
+}
+
+/// Records `readings` of the requests, and of the errors with `code` among them.
+fn after(code: &str, readings: &[(u64, u64)]) -> Incidents {
+    let mut incidents = Incidents::default();
+    for &(count, refusals) in [(0, 0)].iter().chain(readings) {
+        let errors = [(code.into(), refusals), ("WRONGTYPE".into(), count)].into();
+        let requests = Timed { count, slow_count: 0 };
+        incidents.record(Instant(0), Totals { requests, errors, ..Totals::default() });
+    }
+    incidents
 }
 
 #[test]
