@@ -24,7 +24,7 @@ const SCANNED_BYTES_MAX: usize = 256 * 1024;
 
 /// Number of segments whose metadata one tick examines before it yields to clients.
 const SEGS_SWEPT: usize = 256;
-/// The pause in milliseconds after a pass that takes several ticks. A worker ticks all of its shards
+/// The pause in milliseconds after a pass that takes several ticks. A worker ticks all its shards
 /// while any has an unfinished pass, so passes that end in different rounds would never all end.
 const SWEEP_PAUSE_MS: u64 = DUE_STEP_MS / 2;
 

@@ -402,6 +402,7 @@ fn sweep_pass_ends_for_any_segment_count() {
             let name = names.next().expect("the key iterator is infinite");
             fixture.put(&name, &[1; 1000], Some(until)).expect("enough memory is available");
         }
+        fixture.now = fixture.now.after(core::time::Duration::from_millis(100));
         let mut more = || fixture.shard.tick(fixture.now, &mut fixture.model, 512).has_more;
         let taken = (1..=4).find(|_| !more());
         assert_eq!(taken, Some(ticks), "a pass over {segments} segments");
