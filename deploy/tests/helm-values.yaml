@@ -16,6 +16,7 @@ service:
   externalTrafficPolicy: Local
   loadBalancerClass: example.com/internal
   loadBalancerSourceRanges: [192.0.2.0/24]
+primaryService: { database: db1 }
 serviceMonitor: { enabled: true, secretName: metrics, interval: 15s, labels: { release: prometheus } }
 networkPolicy:
   enabled: true

@@ -41,6 +41,7 @@ PORTS = {"resp": 7379, "http": 7380, "resp-cluster": 7389}
 ALL_PORTS = {**PORTS, "resp-replica": 7390, "sentinel": 26379, "memcached": 11211}
 LISTENERS = "memcached.enabled=true,sentinel.enabled=true,replicaReads.enabled=true"
 BACKUPS = "backups.enabled=true,backups.existingClaim=shared"
+PRIMARY = "primaryService.database=db1"
 LARGE = "resources.limits.memory=4Gi"
 FULL = DEPLOY / "tests/helm-values.yaml"
 
@@ -78,6 +79,10 @@ REJECTED = [
     ("preStop.sleepSeconds=200", "lower it to 140"),
     ("image.digest=latest", "digest"),
     ("settings.tls-client-ca-file=ca", "probes cannot"),
+    ("primaryService.database=a b", "database"),
+    (f"{PRIMARY},networkPolicy.enabled=true,networkPolicy.restrictEgress=true", "Kubernetes API"),
+    (f"{PRIMARY},podLabels.ringhold-primary=a", "sets that label"),
+    (f"{PRIMARY},extraVolumes[0].name=ringhold-token", "uses that name"),
 ]
 
 
@@ -86,13 +91,17 @@ def template(values, *flags, chart=CHART):
 
 
 def render(values="nodes=3", *flags, chart=CHART):
-    """Returns the objects by kind. The headless service has the kind `Peers`."""
+    """Returns the objects by kind. The further services have the kinds `Peers` and `Primary`."""
     return objects_of(run(*template(values, *flags, chart=chart)))
 
 
 def objects_of(manifest):
-    objects = filter(None, yaml.safe_load_all(manifest))
-    return {"Peers" if "clusterIP" in it.get("spec", {}) else it["kind"]: it for it in objects}
+    return {kind_of(it): it for it in filter(None, yaml.safe_load_all(manifest))}
+
+
+def kind_of(it: dict) -> str:
+    services = {"ringhold-peers": "Peers", "ringhold-primary": "Primary"}
+    return services.get(it["metadata"]["name"], "Service") if it["kind"] == "Service" else it["kind"]
 
 
 def render_live(work, values, installed=None):
@@ -136,6 +145,7 @@ def released_chart(work):
 def bad_values_are_rejected(_work, _binary):
     cases = [(template(values), error) for values, error in REJECTED]
     cases.append((template("preStop.action=sleep", "--kube-version=1.29.9"), "1.30 or later"))
+    cases.append((template(PRIMARY, "--kube-version=1.28.9"), "1.29 or later"))
     for command, error in cases:
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         assert done.returncode and error in done.stderr, (command, done.stderr)
@@ -161,7 +171,8 @@ def reused_values_of_the_release_get_the_new_defaults(work, _binary):
     grace = "terminationGracePeriodSeconds=420"
     monitor = "serviceMonitor.enabled=true,serviceMonitor.secretName=m,networkPolicy.enabled=true"
     user = "podSecurityContext.runAsUser=1000,securityContext.readOnlyRootFilesystem=false"
-    for values in grace, f"{grace},{LISTENERS},{BACKUPS},{monitor},{user},preStop.action=sleep":
+    further = f"{LISTENERS},{BACKUPS},{PRIMARY},{monitor},{user},preStop.action=sleep"
+    for values in grace, f"{grace},{further}":
         assert render(values, chart=reused) == render(f"{values},snapshots.enabled=false")
     assert node_of(render("settings=null"))["args"] == ["serve"]
 
@@ -423,11 +434,55 @@ def hook_passes_before_an_installation(work, binary):
     assert "skipped" in run(binary, *args, *flags)
 
 
+def primary_service_selects_the_label_of_the_sidecar(work: Path, _binary: Path) -> None:
+    plain, objects = render(), render(PRIMARY)
+    assert objects.keys() - plain.keys() == {"Primary", "ServiceAccount", "Role", "RoleBinding"}
+    assert not pod_of(plain).keys() & {"initContainers", "serviceAccountName"}
+    assert pod_of(objects)["containers"] == pod_of(plain)["containers"]
+    assert objects["Primary"]["spec"]["selector"] == {**SELECTOR, "ringhold-primary": "true"}
+    [sidecar] = pod_of(objects)["initContainers"]
+    assert sidecar["args"] == ["node", "label-pod", "--primary=db1"]
+    assert sidecar["restartPolicy"] == "Always", "it must run until the node has stopped"
+    assert all(sidecar[it] == node_of(objects)[it] for it in ("image", "securityContext"))
+
+    objects = render(f"{PRIMARY},{LISTENERS},ipv6=true,primaryService.resources.limits.cpu=1")
+    service, [sidecar] = objects["Primary"]["spec"], pod_of(objects)["initContainers"]
+    assert [it["port"] for it in service["ports"]] == [7379, 7380, 11211]
+    assert service["ipFamilies"] == ["IPv6"] and sidecar["resources"] == {"limits": {"cpu": 1}}
+    assert {"name": "RINGHOLD_ENDPOINT", "value": "http://[::1]:7380"} in sidecar["env"]
+    notes = render_live(work, f"{PRIMARY},tls.secretName=t")[2]
+    assert "ringhold-primary.apps.svc" in notes and "must cover" in notes, notes
+
+
+def only_the_sidecar_may_patch_and_only_its_release(work: Path, _binary: Path) -> None:
+    for given, account in ("", "ringhold-primary"), ("own", "own"):
+        objects = render(f"{PRIMARY},{HOOKS},tls.secretName=t,serviceAccountName={given}")
+        pod, [subject] = pod_of(objects), objects["RoleBinding"]["subjects"]
+        assert pod["serviceAccountName"] == subject["name"] == account
+        assert ("ServiceAccount" in objects) == (not given)
+        # The first hook runs before the chart's account exists.
+        assert objects["Job"]["spec"]["template"]["spec"].get("serviceAccountName", "") == given
+        [token] = [it["name"] for it in pod["volumes"] if "projected" in it]
+        assert [it["name"] for it in pod["initContainers"][0]["volumeMounts"]] == [token]
+        assert token not in [it["name"] for it in node_of(objects)["volumeMounts"]]
+        assert pod["automountServiceAccountToken"] is False
+
+    installed = render(PRIMARY)
+    rule = {"apiGroups": [""], "resources": ["pods"], "verbs": ["patch"], "resourceNames": PODS}
+    assert installed["Role"]["rules"] == [rule]
+    running = {it: installed[it] for it in ("StatefulSet", "ConfigMap")}
+    assert render_live(work, f"{PRIMARY},nodes=0", running)[0]["Role"]["rules"] == [rule]
+    grown = render(f"{PRIMARY},nodes=4")
+    assert grown["Role"]["rules"][0]["resourceNames"] == [*PODS, "ringhold-3"]
+    assert pod_of(grown) == pod_of(installed), "scaling must restart no pod"
+
+
 def values_reach_their_objects(_work, _binary):
     objects, values = render(HOOKS, "-f", FULL), yaml.safe_load(FULL.read_text())
     pod, node = pod_of(objects), node_of(objects)
-    for field in "priorityClassName", "serviceAccountName", "tolerations", "initContainers":
+    for field in "priorityClassName", "serviceAccountName", "tolerations":
         assert pod[field] == values[field]
+    assert pod["initContainers"][:-1] == values["initContainers"]
     assert all(it["metadata"]["labels"]["team"] == "platform" for it in objects.values())
     labels = objects["StatefulSet"]["spec"]["template"]["metadata"]["labels"]
     assert labels == {**SELECTOR, "team": "platform", "tier": "cache"}
@@ -590,6 +645,10 @@ def release_upgrades_on_an_api_server(work, _binary):
         assert full["metadata"]["uid"] == first["metadata"]["uid"]
         kinds = run("kubectl", "get", "networkpolicy,poddisruptionbudget", "-o=name", env=env)
         assert len(kinds.split()) == 2, kinds
+        ask = ["kubectl", f"--kubeconfig={config}", "--as=system:serviceaccount:apps:cache"]
+        ask += ["auth", "can-i", "patch"]
+        until("the sidecar may patch its pod", lambda: succeeds(*ask, f"pods/{PODS[2]}"))
+        assert not succeeds(*ask, "pods/other")
 
         # Only a pod is checked in full, such as against its volumes and the restricted standard.
         run("kubectl", "create", "serviceaccount", "cache", env=env)
@@ -766,6 +825,8 @@ PARTS = {
             pod_has_one_temporary_directory,
             hooks_reach_the_first_pod_and_are_no_nodes,
             hook_passes_before_an_installation,
+            primary_service_selects_the_label_of_the_sidecar,
+            only_the_sidecar_may_patch_and_only_its_release,
             values_reach_their_objects,
         ],
     ),

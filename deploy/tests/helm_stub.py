@@ -12,9 +12,10 @@ from pathlib import Path
 from typing import Any
 
 KINDS = {
-    "v1": ["ConfigMap", "Service"],
+    "v1": ["ConfigMap", "Service", "ServiceAccount"],
     "apps/v1": ["StatefulSet"],
     "policy/v1": ["PodDisruptionBudget"],
+    "rbac.authorization.k8s.io/v1": ["Role", "RoleBinding"],
 }
 
 

@@ -26,14 +26,20 @@ FULL = "tls.secretName=tls,snapshots.enabled=true,settings.max-value=2097152,sto
 
 
 def render(folder: Path, values: str) -> dict[str, Any]:
-    """Returns the validated objects by kind. The headless service has the kind `Peers`."""
+    """Returns the validated objects by kind. The further services are `Peers` and `Primary`."""
     run("helm", "lint", "--strict", CHART, *REQUIRED, "--set", values)
     manifest = folder / "manifest.yaml"
     manifest.write_text(run(*TEMPLATE, *REQUIRED, "--set", values))
     objects = list(yaml.safe_load_all(manifest.read_text()))
     report = run("kubernetes-validate", "--strict", manifest)
     assert report.count("passed") == len(objects), report
-    return {"Peers" if "clusterIP" in it.get("spec", {}) else it["kind"]: it for it in objects}
+    return {kind_of(it): it for it in objects}
+
+
+def kind_of(it: dict[str, Any]) -> str:
+    kind: str = it["kind"]
+    services = {"cache-ringhold-peers": "Peers", "cache-ringhold-primary": "Primary"}
+    return services.get(it["metadata"]["name"], kind) if kind == "Service" else kind
 
 
 def check_templates(folder: Path, version: str) -> None:
@@ -47,6 +53,10 @@ def check_templates(folder: Path, version: str) -> None:
     assert five["Service"]["spec"]["selector"] == five["Peers"]["spec"]["selector"] == labels
     assert five["PodDisruptionBudget"]["spec"]["selector"]["matchLabels"] == labels
     assert not labels.items() <= five["Job"]["spec"]["template"]["metadata"]["labels"].items()
+    primary = render(folder, "primaryService.database=default")
+    assert primary["Primary"]["spec"]["selector"] == {**labels, "ringhold-primary": "true"}
+    [subject] = primary["RoleBinding"]["subjects"]
+    assert subject["name"] == primary["ServiceAccount"]["metadata"]["name"]
     for value in "nodes=0", "typo=1", "auth.secretName=", "settings.tls-client-ca-file=ca":
         args = [*TEMPLATE, *REQUIRED, "--set", value]
         done = subprocess.run(args, capture_output=True, text=True, check=False)

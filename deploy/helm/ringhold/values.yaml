@@ -21,7 +21,7 @@ resize:
   resources: {}
 
 image:
-  # Required. Build deploy/Dockerfile and push it to your registry.
+  # Required. Push the image of a release, or one that you have built, to your registry.
   repository: ""
   # Defaults to the chart's appVersion.
   tag: ""
@@ -112,6 +112,14 @@ service:
   loadBalancerClass: ""
   loadBalancerSourceRanges: []
 
+# A further service, NAME-primary, that leads to the primary of one database and so saves the
+# forwarding hop. A sidecar labels the pods for it. Needs Kubernetes 1.29 or later.
+primaryService:
+  # A database with the `single` layout, such as `default` with settings.single-layout=default.
+  database: ""
+  # Of the sidecar. Defaults to requests of 10m and 32Mi, and limits of 200m and 128Mi.
+  resources: {}
+
 # Needs the Prometheus Operator.
 serviceMonitor:
   enabled: false
@@ -184,6 +192,7 @@ podLabels: {}
 podAnnotations: {}
 priorityClassName: ""
 runtimeClassName: ""
+# An existing account. primaryService lets it patch the pods, or creates one if this is empty.
 serviceAccountName: ""
 nodeSelector: {}
 tolerations: []

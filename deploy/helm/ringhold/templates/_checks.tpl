@@ -88,4 +88,23 @@
 {{- if and $policy.extraEgress (not $policy.restrictEgress) -}}
 {{- fail "networkPolicy.extraEgress needs networkPolicy.restrictEgress" -}}
 {{- end -}}
+
+{{- if (.Values.primaryService).database -}}
+{{- if semverCompare "<1.29.0-0" .Capabilities.KubeVersion.Version -}}
+{{- fail (printf "primaryService needs Kubernetes 1.29 or later, not %s: use Sentinel clients" .Capabilities.KubeVersion.Version) -}}
+{{- end -}}
+{{- if and $policy.enabled $policy.restrictEgress (not $policy.extraEgress) -}}
+{{- fail "the network policy would keep primaryService from labeling the pods: add the address and port of the Kubernetes API to networkPolicy.extraEgress" -}}
+{{- end -}}
+{{- range list "podLabels" "commonLabels" -}}
+{{- if hasKey (get $.Values . | default dict) "ringhold-primary" -}}
+{{- fail (printf "remove ringhold-primary from %s: primaryService sets that label" .) -}}
+{{- end -}}
+{{- end -}}
+{{- range .Values.extraVolumes -}}
+{{- if eq .name "ringhold-token" -}}
+{{- fail "rename ringhold-token in extraVolumes: primaryService uses that name" -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
 {{- end -}}

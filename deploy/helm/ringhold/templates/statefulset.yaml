@@ -9,6 +9,12 @@
 {{- $mounts := list .Values.extraVolumeMounts .Values.initContainers .Values.extraContainers | toJson }}
 {{- $sharesTmp := and $needsTmp (contains (quote "ringhold-tmp") $mounts) }}
 {{- include "ringhold.check" . }}
+{{- $fields := pick .Values.AsMap "priorityClassName" "runtimeClassName" "serviceAccountName" "initContainers" }}
+{{- if (.Values.primaryService).database }}
+{{- $sidecar := include "ringhold.primarySidecar" . | fromYaml }}
+{{- $_ := set $fields "initContainers" (append (.Values.initContainers | default list) $sidecar) }}
+{{- $_ = set $fields "serviceAccountName" (include "ringhold.primaryAccount" .) }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -46,7 +52,7 @@ spec:
       nodeSelector: {{ toJson .Values.nodeSelector }}
       tolerations: {{ toJson .Values.tolerations }}
       {{- range $field := list "priorityClassName" "runtimeClassName" "serviceAccountName" "initContainers" }}
-      {{- with get $.Values $field }}
+      {{- with get $fields $field }}
       {{ $field }}: {{ toJson . }}
       {{- end }}
       {{- end }}
@@ -159,6 +165,9 @@ spec:
         {{- /* Values for the chart of 0.3.0 can mount this volume without declaring it. */}}
         {{- if $sharesTmp }}
         - { name: ringhold-tmp, emptyDir: {} }
+        {{- end }}
+        {{- if (.Values.primaryService).database }}
+        - {{ include "ringhold.tokenVolume" . | fromYaml | toJson }}
         {{- end }}
         {{- range .Values.extraVolumes }}
         - {{ toJson . }}
