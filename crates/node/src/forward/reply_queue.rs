@@ -15,6 +15,7 @@
 
 pub(crate) mod direct;
 mod entries;
+mod index;
 mod open;
 pub(crate) mod pool;
 pub(crate) mod reservation;
@@ -36,6 +37,7 @@ use ringhold_wire::memcache::encode::Envelope;
 
 use self::direct::{Direct, Directs, Stage};
 use self::entries::Entries;
+use self::index::SlotIndex;
 use self::reservation::PEER_REPLIES_LEN_MAX;
 use super::faults::ReplyFormatter;
 use super::scatter::Scatter;
@@ -45,7 +47,7 @@ use crate::memcache;
 
 /// Maximum number of queued replies per connection.
 const REPLIES_MAX: usize = 4096;
-/// Maximum number of those that are not direct. Each new request is compared with all of them.
+/// Maximum number of those that are not direct. Each poll visits all of them.
 const SCATTERS_MAX: usize = 256;
 /// Maximum bytes of queued replies per connection, not counting its latest batch.
 const TEXT_LEN_MAX: usize = 1024 * 1024;
@@ -234,6 +236,7 @@ pub(crate) struct ReplyQueue {
     /// Number of [`Dependency::Peers`] entries.
     scatter_count: usize,
     directs: Directs,
+    index: SlotIndex,
     /// Bytes of requests retained for resending.
     frames_len: usize,
     /// Bytes of replies received from other members.
@@ -307,8 +310,10 @@ impl ReplyQueue {
     /// it would overtake an earlier one.
     pub(crate) fn would_overtake(&self, slots: &[Slot], kind: Kind) -> bool {
         let is_ahead = |&slot: &Slot| {
-            let mut scatters = self.replies.iter().rev().filter_map(Reply::scatter);
-            self.scatter_count > 0 && scatters.any(|parts| parts.has_open(slot))
+            let open_part = |it: &Reply| it.scatter()?.has_open(slot).then_some(());
+            self.scatter_count > 0
+                && self.index.may_have_forwarded(slot)
+                && self.find_in_slot(slot, open_part).is_some()
                 || self.would_overtake_direct(slot, kind)
                 || kind == Kind::Enqueue && self.may_await_data(slot)
         };
@@ -320,7 +325,7 @@ impl ReplyQueue {
         let mut scatters = self.replies.iter().rev().filter(|reply| reply.scatter().is_some());
         let is_blocking =
             |it: &Reply| !it.is_finished() && it.scatter().is_some_and(|it| it.is_barrier);
-        self.scatter_count > 0 && scatters.next().is_some_and(is_blocking)
+        self.index.unlisted_count > 0 && scatters.next().is_some_and(is_blocking)
     }
 
     /// Returns whether a multi-step command, a program or a split write is in progress.
@@ -369,6 +374,7 @@ impl ReplyQueue {
         }
         self.count += pending_reply.dependency.replies();
         self.scatter_count += usize::from(pending_reply.dependency.scatter().is_some());
+        self.index.add(pending_reply.first_ticket, &pending_reply.dependency);
         let buffered_len = pending_reply.dependency.buffered_len();
         self.frames_len += buffered_len;
         let inserts = inserts.iter().cloned();
@@ -517,6 +523,7 @@ impl ReplyQueue {
         self.scatter_count -= 1;
         self.frames_len -= reply.buffered_len;
         let Dependency::Peers(parts) = reply.pending_reply.dependency else { return None };
+        self.index.remove(&parts);
         self.peer_replies_len -= parts.replies_len;
         Some(parts)
     }
@@ -539,6 +546,7 @@ impl ReplyQueue {
                 // Ignore the entry's fault, because each part derives its own error from a timeout.
                 (_, Dependency::Peers(parts)) => {
                     self.scatter_count -= 1;
+                    self.index.remove(&parts);
                     self.peer_replies_len -= parts.replies_len;
                     parts.write_reply(formatter, is_head, out);
                 }
@@ -581,6 +589,7 @@ impl ReplyQueue {
         if self.text.is_empty() {
             self.text.shrink_to(TEXT_CAPACITY_KEPT);
         }
+        self.index.prune(self.oldest_ticket().filter(|_| self.has_forwarded()));
         self.compact_directs();
     }
 }

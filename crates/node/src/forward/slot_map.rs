@@ -5,6 +5,8 @@ use ringhold_types::slot::Slot;
 
 /// The capacity of the first allocation, which suffices for most requests.
 const CAPACITY_MIN: usize = 28;
+/// A larger table is freed when it is cleared.
+const CAPACITY_KEPT: usize = 4 * CAPACITY_MIN;
 
 #[derive(Debug, Default)]
 pub(super) struct SlotMap<T>(HashTable<(Slot, T)>);
@@ -28,5 +30,16 @@ impl<T> SlotMap<T> {
         }
         let entry = self.0.entry(hash_of(slot), |it| it.0 == slot, |it| hash_of(it.0));
         &mut entry.or_insert_with(|| (slot, new())).into_mut().1
+    }
+
+    pub(super) fn retain(&mut self, mut keeps: impl FnMut(&mut T) -> bool) {
+        self.0.retain(|it| keeps(&mut it.1));
+    }
+
+    pub(super) fn clear(&mut self) {
+        match self.0.capacity() {
+            0..=CAPACITY_KEPT => self.0.clear(),
+            _ => self.0 = HashTable::new(),
+        }
     }
 }

@@ -30,7 +30,6 @@ use crate::input::footprint::Kind;
 pub(super) const GATHER_TIME_MAX: Duration = Duration::from_millis(5);
 /// Unused bytes that the buffer may have in addition to as many as are in use.
 const SLACK_LEN: usize = 16 * 1024;
-const FILTER_WORDS: usize = 16;
 
 /// The destination of a direct request.
 #[derive(Clone, Copy, Debug)]
@@ -74,7 +73,7 @@ impl Direct {
         matches!(self.stage, Stage::Answered | Stage::Committed)
     }
 
-    fn is_repeatable(&self) -> bool {
+    pub(super) fn is_repeatable(&self) -> bool {
         self.target.kind == Kind::Read && !self.target.is_recorded
     }
 
@@ -100,22 +99,16 @@ pub(super) struct Directs {
     /// Number of those that are unrecorded reads.
     committing_read_count: usize,
     map: MapIdx,
-    /// Has a bit set for the slot of each unfinished request, and possibly others.
-    slot_filter: [u64; FILTER_WORDS],
     /// Includes the slots of the unfinished writes other than enqueues.
     written: WrittenSlots,
-}
-
-fn filter_position(slot: Slot) -> (usize, u64) {
-    (slot.index() / 64 % FILTER_WORDS, 1 << (slot.index() % 64))
 }
 
 impl Directs {
     /// Counts a new request, whose frame is at the end of the buffer from `start` on.
     #[inline]
     fn add(&mut self, target: Target, stage: Stage, start: usize) -> Direct {
-        if self.sent_count + self.committing_count == 0 {
-            (self.slot_filter, self.written) = Default::default();
+        if !self.has_unfinished() {
+            self.written = WrittenSlots::None;
         }
         self.note(target);
         let frame = start..self.buffer.len();
@@ -138,8 +131,6 @@ impl Directs {
 
     #[inline]
     fn note(&mut self, Target { slot, kind, .. }: Target) {
-        let (word, bit) = filter_position(slot);
-        self.slot_filter[word] |= bit;
         if matches!(kind, Kind::Write | Kind::WriteReturningValue) {
             self.written.add(slot);
         }
@@ -156,9 +147,8 @@ impl Directs {
     }
 
     #[inline]
-    fn may_have(&self, slot: Slot) -> bool {
-        let (word, bit) = filter_position(slot);
-        self.sent_count + self.committing_count > 0 && self.slot_filter[word] & bit != 0
+    fn has_unfinished(&self) -> bool {
+        self.sent_count + self.committing_count > 0
     }
 }
 
@@ -210,7 +200,7 @@ impl ReplyQueue {
     /// Returns what precedes a new request for `slot`.
     #[inline]
     pub(crate) fn predecessor(&self, slot: Slot, number_next: u64) -> Predecessor {
-        if self.scatter_count == 0 && !self.directs.may_have(slot) {
+        if self.scatter_count == 0 && !self.directs.has_unfinished() {
             return Predecessor::Clear;
         }
         let predecessor_of = |reply: &Reply| match &reply.pending_reply.dependency {
@@ -224,7 +214,7 @@ impl ReplyQueue {
             | Dependency::Commits { .. }
             | Dependency::Writes { .. } => None,
         };
-        self.replies.iter().rev().find_map(predecessor_of).unwrap_or_default()
+        self.find_in_slot(slot, predecessor_of).unwrap_or_default()
     }
 
     /// Returns whether a new request of `kind` would overtake a direct one if this member executed
@@ -239,9 +229,9 @@ impl ReplyQueue {
             Stage::Committing => awaits_read && direct.is_repeatable(),
             Stage::Answered | Stage::Committed => false,
         };
-        (self.directs.sent_count > 0 || awaits_read)
-            && self.directs.may_have(slot)
-            && self.replies.iter().rev().filter_map(Reply::direct).any(is_ahead)
+        let may_be_ahead = self.directs.sent_count > 0 && self.index.may_have_forwarded(slot)
+            || awaits_read && self.index.may_have_local_read(slot);
+        may_be_ahead && self.find_in_slot(slot, |it| is_ahead(it.direct()?).then_some(())).is_some()
     }
 
     /// Returns whether a plain write to a slot of this member must leave the fast path.
@@ -254,8 +244,7 @@ impl ReplyQueue {
 
     /// Returns whether a new enqueue in `slot` may have to wait for an earlier write.
     pub(crate) fn may_await_data(&self, slot: Slot) -> bool {
-        let has_directs = self.directs.sent_count + self.directs.committing_count > 0;
-        has_directs && self.directs.written.has_other_than(slot)
+        self.directs.has_unfinished() && self.directs.written.has_other_than(slot)
             || self.scatter_count > 0 && self.scatter().any(|it| it.writes_other_than(slot))
     }
 
@@ -307,6 +296,7 @@ impl ReplyQueue {
         directs.count -= 1;
         self.peer_replies_len -= direct.reply.len();
         self.scatter_count += 1;
+        self.index.note_forwarded(slot);
         reply.pending_reply.dependency =
             Dependency::Peers(Scatter::new(vec![part], Merge::One).into());
         reply.pending_reply.dependency.scatter_mut()
@@ -350,7 +340,7 @@ impl ReplyQueue {
             directs.buffer.shrink_to(SLACK_LEN);
         } else if directs.buffer.len() > 2 * (self.frames_len + self.peer_replies_len) + SLACK_LEN {
             let old = std::mem::take(&mut directs.buffer);
-            (directs.slot_filter, directs.written) = Default::default();
+            directs.written = WrittenSlots::None;
             for reply in &mut *self.replies {
                 let Dependency::Direct(direct) = &mut reply.pending_reply.dependency else {
                     continue;

@@ -15,6 +15,11 @@ use crate::input::footprint::Kind;
 use crate::timeouts::{BROADCAST_TIMEOUT, LEADERLESS_TIMEOUT};
 
 impl Scatter {
+    /// Returns the slots of all parts, possibly with repeats.
+    pub(crate) fn slots(&self) -> impl Iterator<Item = Slot> {
+        self.parts.iter().flat_map(Part::slots)
+    }
+
     /// Returns what this request is to a new one for `slot`, or `None` if that does not depend on
     /// it.
     pub(crate) fn predecessor(&self, slot: Slot, number_next: u64) -> Option<Predecessor> {

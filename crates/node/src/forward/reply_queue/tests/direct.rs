@@ -14,6 +14,10 @@ use crate::timeouts::RETRY_INTERVAL;
 
 impl Fixture {
     fn push_direct(&mut self, number: u32, is_write: bool) {
+        self.push_direct_to(Slot::MIN, number, is_write);
+    }
+
+    fn push_direct_to(&mut self, slot: Slot, number: u32, is_write: bool) {
         let request = ForwardedRequest {
             ticket: ticket(0, 0, number),
             map: MapIdx(0),
@@ -24,7 +28,7 @@ impl Fixture {
         };
         let (kind, map) = (Kind::of(is_write), self.view.map.idx);
         let is_recorded = is_write;
-        let target = Target { primary: FIRST_MEMBER, slot: Slot::MIN, kind, is_recorded, map };
+        let target = Target { primary: FIRST_MEMBER, slot, kind, is_recorded, map };
         let sequence = Some(Sequence::default());
         self.queue.push_direct(request, target, sequence, self.now);
     }
@@ -88,6 +92,29 @@ fn lost_writes_are_sent_again_together_and_a_read_behind_them_starts_over() {
         assert!(fixture.queue.on_reply(number, MapIdx(1), Outcome::Done(reply.as_bytes())));
     }
     fixture.expect_output("a;b;c;read;");
+}
+
+#[test]
+fn lookup_in_a_long_pipeline_visits_only_the_queued_requests_of_its_slot() {
+    let (mut fixture, slots) = (Fixture::new(), Vec::from_iter(Slot::all().take(1000)));
+    // The tickets wrap around, and the queue is never empty.
+    let ticket_at = |idx: usize| u32::try_from(idx).unwrap().wrapping_sub(5000);
+    for idx in 0..10_000 {
+        let slot = slots[idx % slots.len()];
+        let mut visited = Vec::new();
+        fixture.queue.find_in_slot(slot, |reply| {
+            visited.push(reply.pending_reply.first_ticket);
+            None::<()>
+        });
+        let earlier = [1000, 2000].into_iter().filter_map(|it| idx.checked_sub(it));
+        assert_eq!(visited, Vec::from_iter(earlier.map(ticket_at)), "request {idx}");
+        assert_eq!(fixture.queue.would_overtake(&[slot], Kind::Read), idx >= 1000);
+        fixture.push_direct_to(slot, ticket_at(idx), true);
+        if let Some(oldest) = idx.checked_sub(2500) {
+            assert!(fixture.answer(ticket_at(oldest), "+OK;"));
+            fixture.expect_output("+OK;");
+        }
+    }
 }
 
 #[test]
