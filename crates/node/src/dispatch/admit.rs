@@ -139,8 +139,7 @@ fn check_order(
         let is_congested = request.node.broker.is_congested();
         if state.is_peer() {
             // A forwarded script publishes over the links of this node.
-            Wait::Congestion
-                .when(is_congested && order.sessions().all(|it| it != replies.connection))?;
+            Wait::Congestion.when(is_congested && !order.has(replies.connection))?;
         } else {
             // A subscriber must find the data that the connection wrote before it published.
             let is_next = state.command == id as u16 && id.publishes() && !pending.has_forwarded();
@@ -161,7 +160,7 @@ fn check_order(
         check_isolation(request, state, pending)?;
     }
     if !order.is_empty() && ArrivalOrder::applies_to(request, state) {
-        let first = order.waiting_for(request.footprint(state).scope.slots()).next();
+        let first = order.first(request.footprint(state).scope.slots());
         Wait::OlderRequest.when(first.is_some_and(|it| it != replies.connection))?;
     }
     Ok(())

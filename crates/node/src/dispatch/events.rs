@@ -196,6 +196,6 @@ impl RequestBatch {
     /// Returns the waiting requests oldest first. None may overtake another, so a retry in any
     /// other order would make most of them wait again.
     fn take_in_order(&self, waiting: &mut BTreeSet<usize>) -> Vec<usize> {
-        self.parts.order.sessions().filter(|idx| waiting.remove(idx)).collect()
+        self.parts.order.sessions_in_order().filter(|idx| waiting.remove(idx)).collect()
     }
 }

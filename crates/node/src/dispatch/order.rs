@@ -1,4 +1,9 @@
 //! Keeps the forwarded requests for a slot in arrival order: none overtakes one that waits.
+//!
+//! Thousands of requests can wait, and each asks for its place at every retry, so that takes
+//! logarithmic time.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use ringhold_types::slot::Slot;
 
@@ -6,9 +11,15 @@ use crate::connection::ConnectionState;
 use crate::cross_slot::CommitMessage;
 use crate::input::request::Request;
 
-/// The slots and sessions of the forwarded requests that wait, oldest first.
+/// The sessions of the forwarded requests that wait, in one queue per slot.
 #[derive(Debug, Default)]
-pub(super) struct ArrivalOrder(Vec<(Slot, usize)>);
+pub(super) struct ArrivalOrder {
+    /// The slot, the arrival number and the session of each place.
+    queues: BTreeSet<(Slot, u64, usize)>,
+    /// The arrival number of each session in each of its slots.
+    places: BTreeMap<(usize, Slot), u64>,
+    number_next: u64,
+}
 
 impl ArrivalOrder {
     /// Returns whether `request` takes part. The waiting requests may need a commit message to
@@ -23,28 +34,85 @@ impl ArrivalOrder {
 
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.queues.is_empty()
     }
 
-    /// Returns the sessions that wait, with repeats.
+    /// Returns the sessions that wait, in any order and with repeats.
     pub(super) fn sessions(&self) -> impl Iterator<Item = usize> {
-        self.0.iter().map(|it| it.1)
+        self.queues.iter().map(|it| it.2)
     }
 
-    /// Returns the sessions that wait for any of `slots`.
-    pub(super) fn waiting_for(&self, slots: &[Slot]) -> impl Iterator<Item = usize> {
-        self.0.iter().filter(|it| slots.contains(&it.0)).map(|it| it.1)
+    /// Returns the sessions that wait, oldest first and with repeats.
+    pub(super) fn sessions_in_order(&self) -> impl Iterator<Item = usize> {
+        let mut all = Vec::from_iter(self.queues.iter().map(|it| (it.1, it.2)));
+        all.sort_unstable();
+        all.into_iter().map(|it| it.1)
+    }
+
+    pub(super) fn has(&self, session: usize) -> bool {
+        self.place_of(session).is_some()
+    }
+
+    /// Returns the sessions that wait for `slot` with their arrival numbers, oldest first.
+    pub(super) fn queue(&self, slot: Slot) -> impl Iterator<Item = (u64, usize)> {
+        self.queues.range((slot, 0, 0)..(slot, u64::MAX, 0)).map(|it| (it.1, it.2))
+    }
+
+    /// Returns the session that has waited longest for any of `slots`.
+    pub(super) fn first(&self, slots: &[Slot]) -> Option<usize> {
+        slots.iter().filter_map(|slot| self.queue(*slot).next()).min().map(|it| it.1)
     }
 
     pub(super) fn join(&mut self, slots: &[Slot], session: usize) {
         for &slot in slots {
-            if !self.0.contains(&(slot, session)) {
-                self.0.push((slot, session));
-            }
+            self.places.entry((session, slot)).or_insert_with(|| {
+                self.number_next += 1;
+                self.queues.insert((slot, self.number_next, session));
+                self.number_next
+            });
         }
     }
 
     pub(super) fn leave(&mut self, session: usize) {
-        self.0.retain(|it| it.1 != session);
+        while let Some((slot, number)) = self.place_of(session) {
+            self.places.remove(&(session, slot));
+            self.queues.remove(&(slot, number, session));
+        }
+    }
+
+    fn place_of(&self, session: usize) -> Option<(Slot, u64)> {
+        let (&(owner, slot), &number) = self.places.range((session, Slot::MIN)..).next()?;
+        (owner == session).then_some((slot, number))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringhold_types::prng::Prng;
+
+    use super::*;
+
+    #[test]
+    fn queues_match_one_list_of_all_arrivals() {
+        let (mut order, mut list) = (ArrivalOrder::default(), Vec::<(Slot, usize)>::new());
+        let (all, mut prng) = (Vec::from_iter(Slot::all().take(6)), Prng::new(1));
+        let mut below = |end| usize::try_from(prng.below(end)).expect("the number is small");
+        for _ in 0..2000 {
+            let (session, slots) = (below(8), &all[below(4)..][..below(3)]);
+            if below(3) == 0 {
+                order.leave(session);
+                list.retain(|it| it.1 != session);
+            } else {
+                order.join(slots, session);
+                let new = slots.iter().map(|it| (*it, session)).filter(|it| !list.contains(it));
+                list.extend(Vec::from_iter(new));
+            }
+            assert!(order.sessions_in_order().eq(list.iter().map(|it| it.1)));
+            assert_eq!(order.has(session), list.iter().any(|it| it.1 == session));
+            assert_eq!(
+                order.first(slots),
+                list.iter().find(|it| slots.contains(&it.0)).map(|it| it.1)
+            );
+        }
     }
 }

@@ -379,7 +379,7 @@ impl<'a> Executor<'a, '_> {
         // A lease blocks the writes to its slot. A home slot holds a whole namespace, and each
         // waiting write would wait again for the lease of the read before it.
         let delays_others = self.env.node.layouts().is_home(slot)
-            || self.order.waiting_for(&[slot]).any(|it| it != self.replies.connection);
+            || self.order.queue(slot).any(|(_, it)| it != self.replies.connection);
         let is_long_lived = |shard: &ShardState| {
             let Lookup::Hit(entry) = shard.peek(key, now) else { return false };
             let Deadlines { hard, soft } = entry.deadlines();
