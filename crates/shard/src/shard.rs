@@ -16,7 +16,6 @@ pub mod content_types;
 mod delegation;
 pub mod deletions;
 pub mod effect;
-mod expiry_scan;
 pub mod fill_leases;
 pub mod intents;
 pub mod invalidation;
@@ -54,7 +53,7 @@ use ringhold_store::entry::{
 };
 use ringhold_store::hash::{HashSeed, KeyHash};
 use ringhold_store::large::{Arrival, IncomingValue, LargeWriter};
-use ringhold_store::shard::{Probe, Shard, TickOutcome};
+use ringhold_store::shard::{ExpiredKey, Probe, Shard, TickOutcome};
 use ringhold_store::ttl_stats::TtlStats;
 use ringhold_types::entry::Version;
 use ringhold_types::id::NamespaceId;
@@ -760,12 +759,24 @@ impl ShardState {
         self.log.client_records.tick(&self.store, &self.log.mode, now);
         self.log.marks.take_if(|marks| marks.is_idle(now.instant));
         let mut tick = self.store.tick(now.unix(), &mut self.log, items_max);
-        self.scan_for_expired(now);
+        self.remove_expired_promptly(now);
         let field_count = self.sweep_fields(now, items_max);
         tick.handled += field_count;
         tick.is_urgent |= field_count > 0;
         tick.has_more |= tick.is_urgent;
         tick
+    }
+
+    /// Removes single expired entries while clients await their events or invalidations.
+    fn remove_expired_promptly(&mut self, now: Now) {
+        let is_wanted = self.log.observer.active_broker().is_some_and(|it| it.wants_expiry());
+        if !is_wanted || self.store.namespaces().all(|it| self.expiring(it).count == 0) {
+            return;
+        }
+        let latest = self.slots().map(|slot| self.clock(slot, now)).max().unwrap_or_default();
+        for ExpiredKey { ns, key, key_hash } in self.store.expired_keys(latest, &self.log) {
+            self.remove_if_expired(Key { namespace: ns, bytes: &key, at: key_hash }, now);
+        }
     }
 
     /// Checks the shard's invariants.

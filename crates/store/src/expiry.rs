@@ -5,6 +5,7 @@ use ringhold_types::time::UnixTime;
 
 use crate::entry::{Eviction, Log};
 use crate::evict::{DEAD_DIVISOR, EvacuationMode};
+use crate::hash::KeyHash;
 use crate::item::{self, Item};
 use crate::namespace::{NamespaceStore, ShardContext, WorkCounters};
 use crate::segment::{Queue, SegmentState};
@@ -20,7 +21,7 @@ const DUE_STEP_MS: u64 = 100;
 const DUE_STEPS: usize = 64;
 /// Bytes of segments whose deadlines one tick may scan before it yields to clients. A tick can
 /// exceed this by one segment.
-const SCANNED_BYTES_MAX: usize = 256 * 1024;
+pub(crate) const SCANNED_BYTES_MAX: usize = 256 * 1024;
 
 /// Number of segments whose metadata one tick examines before it yields to clients.
 const SEGS_SWEPT: usize = 256;
@@ -122,9 +123,14 @@ impl NamespaceStore {
         // If every entry expires soon, waiting avoids all copying, except for entries without a
         // deadline.
         let is_soon = seg.max_deadline > now.0 && seg.max_deadline - now.0 <= SWEEP_WAIT_MS;
-        // Only a primary expires entries. Survivors go to a newer segment and are not swept again.
-        let may_be_primary = seg.queue != Queue::Backup || seg.creation_seq <= self.promoted_seq;
-        may_be_primary && (seg.is_expired(now) || seg.due <= now.0 && !is_soon)
+        self.may_have_primaries(idx) && (seg.is_expired(now) || seg.due <= now.0 && !is_soon)
+    }
+
+    /// Returns whether segment `idx` may have entries of primary slots, which alone expire. The
+    /// survivors of a sweep go to a newer segment and are not swept again.
+    pub(crate) fn may_have_primaries(&self, idx: usize) -> bool {
+        let seg = &self.segs[idx];
+        seg.queue != Queue::Backup || seg.creation_seq <= self.promoted_seq
     }
 
     /// Scans the items of segment `idx` and returns whether more than a third has expired. Adds the
@@ -202,7 +208,7 @@ impl NamespaceStore {
     }
 
     /// Iterates over the items of segment `idx` and their locations, including dead items.
-    fn items(&self, idx: usize) -> impl Iterator<Item = (Location, Item<'_>)> {
+    pub(crate) fn items(&self, idx: usize) -> impl Iterator<Item = (Location, Item<'_>)> {
         let id = u32::try_from(idx).expect("segment ids fit in 20 bits");
         let bytes = &self.bufs[idx][..self.segs[idx].len as usize];
         let mut at = 0;
@@ -251,22 +257,19 @@ impl NamespaceStore {
 
     /// Returns whether the log allows removing the first live entry of segment `idx`.
     pub(crate) fn may_sweep(&self, context: &ShardContext, log: &dyn Log, idx: usize) -> bool {
-        let (len, mut offset) = (self.segs[idx].len as usize, 0);
-        let id = u32::try_from(idx).expect("segment ids fit in 20 bits");
-        while offset < len {
-            let location = Location::new(id, offset);
-            offset += self.item(location).len();
-            if let Some(at) = self.key_hash_of(context, location) {
-                let table = &self.tables[context.table_idx(at.slot)];
-                if table
-                    .find(at.fragment(), |table_entry| table_entry.location() == location)
-                    .is_some()
-                {
-                    return log.may_remove(at.slot);
-                }
-            }
-        }
-        true
+        let first = self.items(idx).find_map(|(location, _)| self.live_entry(context, location));
+        first.is_none_or(|(at, _)| log.may_remove(at.slot))
+    }
+
+    /// Returns the hash and the table entry of the item at `location`, unless it is dead.
+    pub(crate) fn live_entry(
+        &self,
+        context: &ShardContext,
+        location: Location,
+    ) -> Option<(KeyHash, TableEntry)> {
+        let at = self.key_hash_of(context, location)?;
+        let table = &self.tables[context.table_idx(at.slot)];
+        Some((at, table.find(at.fragment(), |it| it.location() == location)?.1))
     }
 
     /// Marks about `max_items` items of cleared tables as dead. Returns the number processed.

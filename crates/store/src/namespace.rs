@@ -339,6 +339,8 @@ pub(crate) struct NamespaceStore {
     /// Position of the expiry sweep. `sweep_left` counts the segments remaining in its pass.
     pub(crate) sweep_cursor: usize,
     pub(crate) sweep_left: usize,
+    /// The segment that the search for single expired entries has examined last.
+    pub(crate) expired_cursor: usize,
     /// When the sweep last advanced.
     pub(crate) swept_at: UnixTime,
     /// Position at which the next search for a segment to compact starts.
@@ -398,6 +400,7 @@ impl NamespaceStore {
             evict_cursors: [(0, 0); 3],
             sweep_cursor: 0,
             sweep_left: 0,
+            expired_cursor: 0,
             swept_at: UnixTime(0),
             compact_cursor: 0,
             offer_cursor: (0, 0),

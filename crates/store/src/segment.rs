@@ -98,6 +98,8 @@ pub(crate) struct Segment {
     pub(crate) state: SegmentState,
     pub(crate) queue: Queue,
     pub(crate) class: u8,
+    /// Lower bound on the deadlines of the live items, in Unix milliseconds.
+    pub(crate) min_deadline: u64,
     /// Upper bound on the items' deadlines, in Unix milliseconds. Ignores items without a deadline.
     pub(crate) max_deadline: u64,
     /// Time before which at most a third of the segment has expired, in Unix milliseconds.
@@ -109,8 +111,8 @@ pub(crate) struct Segment {
 }
 
 const _: () = assert!(
-    size_of::<Segment>() + size_of::<Box<[u8]>>() == 104,
-    "segment metadata takes 104 bytes"
+    size_of::<Segment>() + size_of::<Box<[u8]>>() == 112,
+    "segment metadata takes 112 bytes"
 );
 
 impl Segment {
@@ -122,6 +124,7 @@ impl Segment {
         state: SegmentState::Free,
         queue: Queue::Small,
         class: 0,
+        min_deadline: u64::MAX,
         max_deadline: 0,
         due: u64::MAX,
         no_deadline_count: 0,
@@ -161,6 +164,7 @@ impl Segment {
             self.no_deadline_count = self.no_deadline_count.saturating_add(1);
             return;
         };
+        self.min_deadline = self.min_deadline.min(deadline.0);
         self.max_deadline = self.max_deadline.max(deadline.0);
         // A single item can make up a third of the segment, so assume the earliest deadline. The
         // sweep computes the exact time when this one arrives.

@@ -8,6 +8,7 @@ mod backup_memory;
 pub mod capture;
 mod collections;
 mod compression;
+mod expired;
 mod headroom;
 mod loan;
 mod ops;
@@ -31,6 +32,7 @@ use alloc::vec::Vec;
 
 pub use backup_memory::UsageByRole;
 pub use collections::DueHash;
+pub use expired::ExpiredKey;
 pub(crate) use loan::Loan;
 pub use loan::{Debt, Repayment};
 pub use ops::Target;

@@ -42,7 +42,6 @@ pub(super) struct Observer {
     ticket_next: u32,
     /// The keys whose pushes in the open atomic batch have woken a waiter, and lack their source.
     pub(super) pushed: Vec<KeyId>,
-    pub(super) expiry_cursor: Option<super::expiry_scan::Cursor>,
 }
 
 #[derive(Debug)]

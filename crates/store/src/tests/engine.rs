@@ -114,6 +114,27 @@ fn ticks_reclaim_expired_entries() {
     fixture.shard.check_invariants();
 }
 
+#[test]
+fn one_search_finds_expired_keys_among_many_without_a_ttl() {
+    let mut fixture = Fixture::new();
+    for n in 0..30_000 {
+        let ttl_ms = if n % 600 == 0 { 10_000 } else { 60_000 };
+        let deadline = (n % 100 == 0).then_some(UnixTime(fixture.now.0 + ttl_ms));
+        fixture.put(&key(n), &[1; 20], deadline).expect("memory is free");
+    }
+    // The item with the earliest deadline is dead.
+    fixture.put(&key(0), &[1; 40], None).expect("memory is free");
+    let mut expired_after = |ms| {
+        let found = fixture.shard.expired_keys(UnixTime(fixture.now.0 + ms), &fixture.model);
+        Vec::from_iter(found.into_iter().map(|it| it.key.into_vec()))
+    };
+    assert!(expired_after(9_999).is_empty());
+    let expected = Vec::from_iter((1..50).map(|n| key(600 * n).into_bytes()));
+    assert_eq!(expired_after(10_000), expected);
+    assert_eq!(expired_after(10_100), expected, "they have not been removed");
+    fixture.shard.check_invariants();
+}
+
 /// Returns a shard whose 2,000 entries were written while their slot was a backup.
 fn promoted() -> Fixture {
     let (mut fixture, slot) = (Fixture::new(), Slot::of_key(b"tag"));
