@@ -152,15 +152,22 @@ impl<'c> Access<'c> {
     }
 
     /// Returns the slots after `slot` in which `namespace` has entries, in descending order. This
-    /// costs about as much as visiting 2,000 slots individually.
+    /// costs at most as much as visiting 2,000 slots individually.
     pub fn used_slots_after(&self, namespace: NamespaceId, slot: Slot) -> Vec<Slot> {
         let mut used = Vec::new();
-        self.read_each(|shard| {
-            let lens = shard.slots().zip(shard.store().slot_lens(namespace));
-            used.extend(lens.filter(|(at, len)| *len > 0 && *at > slot).map(|(at, _)| at));
-        });
-        used.sort_unstable_by(|one, other| other.cmp(one));
-        used
+        self.read_each(|shard| list_used(shard, namespace, &mut used));
+        descending_after(slot, used)
+    }
+
+    /// Like [`Self::used_slots_after`], and admits a slot walk to the empty slots. Returns `None`
+    /// if the walk must check them one by one.
+    pub fn skip_empty_slots(&mut self, namespace: NamespaceId, slot: Slot) -> Option<Vec<Slot>> {
+        let Some(walk) = &mut self.slot_walk else {
+            return Some(self.used_slots_after(namespace, slot));
+        };
+        let mut used = Vec::new();
+        walk.visit_shards(self.shards, |shard| list_used(shard, namespace, &mut used))?;
+        Some(descending_after(slot, used))
     }
 
     /// Returns whether the shards stay locked, which makes the command atomic.
@@ -336,6 +343,25 @@ impl<'c> Access<'c> {
             Err(_) => unreachable!("a command touches only the shards of its keys"),
         }
     }
+}
+
+/// Appends the slots of `shard` in which `namespace` has entries.
+fn list_used(shard: &ShardState, namespace: NamespaceId, used: &mut Vec<Slot>) {
+    let mut left = shard.store().entry_count(namespace);
+    for (slot, len) in shard.slots().zip(shard.store().slot_lens(namespace)) {
+        if left == 0 {
+            break;
+        } else if len > 0 {
+            used.push(slot);
+            left -= len as u64;
+        }
+    }
+}
+
+fn descending_after(slot: Slot, mut slots: Vec<Slot>) -> Vec<Slot> {
+    slots.retain(|it| *it > slot);
+    slots.sort_unstable_by(|one, other| other.cmp(one));
+    slots
 }
 
 /// The shards from which a write can evict, besides its own.

@@ -35,6 +35,8 @@ const COUNT_MAX: usize = 1_000_000;
 /// Number of empty slots after which a scan lists the remaining non-empty slots in one pass. That
 /// pass costs about as much as visiting this many empty slots.
 const EMPTY_MAX: u64 = 2048;
+/// Replaces [`EMPTY_MAX`] if there are so few keys that the scan will reach the last slot.
+const EMPTY_MIN: u64 = 32;
 /// Number of slots that `RANDOMKEY` tries before it scans. Some are served by other members.
 const RANDOM_ATTEMPTS_MAX: usize = 16;
 /// Maximum total length of the keys in one `SCAN` reply, in bytes. The call ends early beyond it.
@@ -80,10 +82,12 @@ pub fn walk(
         }
         fragment = 0;
         empty += u64::from(count == before);
-        // A slot walk must check each of the member's slots, so it cannot skip empty ones.
-        if empty == EMPTY_MAX && used.is_none() && !access.has_slot_walk() {
+        let is_sparse = count == before
+            && (empty == EMPTY_MAX
+                || empty == EMPTY_MIN && entries(access, namespace) <= count_max);
+        if is_sparse && used.is_none() {
             access.record_visits(EMPTY_MAX);
-            used = Some(access.used_slots_after(namespace, slot));
+            used = access.skip_empty_slots(namespace, slot);
         }
         next = match &mut used {
             Some(used) => used.pop(),
