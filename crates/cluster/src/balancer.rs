@@ -29,7 +29,7 @@ use crate::map::slot_set::SlotSet;
 use planner::{DecisionStamp, LoadModel};
 use report::LoadReport;
 
-/// Interval between a member's load reports.
+/// Interval between a member's load reports. An idle member sends only every third.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// Age at which a load report is ignored.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(10);

@@ -210,6 +210,12 @@ impl Load {
         }
     }
 
+    /// Returns when a request for any slot was last sampled.
+    #[must_use]
+    pub fn slot_sampled_at(&self) -> Option<Instant> {
+        self.rows.lock().unwrap_or_else(PoisonError::into_inner).slot_sampled_at
+    }
+
     /// Visits all rows in chunks and calls `pause` after each chunk. Rows may change between
     /// chunks.
     fn for_each_row(

@@ -40,7 +40,7 @@ pub fn permanent_peers(map: &Map, member: Member) -> BTreeSet<Member> {
 /// Returns whether one of this member's [permanent peers](permanent_peers) has stopped replying.
 #[must_use]
 pub fn is_any_silent(view: &View, now: Instant) -> bool {
-    let is_silent = |it: &Member| now.since(view.leases.held_until(*it)) > SILENCE_TIME;
+    let is_silent = |it: &Member| now.since(view.leases.peek_held_until(*it)) > SILENCE_TIME;
     permanent_peers(&view.map, view.me).iter().any(is_silent)
 }
 

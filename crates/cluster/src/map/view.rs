@@ -194,6 +194,12 @@ impl Leases {
         peer.inspect(|peer| self.mark_wanted(peer)).map_or(Instant(0), |peer| peer.held_until.get())
     }
 
+    /// Like [`Self::held_until`], for periodic checks: a request would keep an idle node busy.
+    #[must_use]
+    pub(crate) fn peek_held_until(&self, member: Member) -> Instant {
+        self.peer(member).map_or(Instant(0), |peer| peer.held_until.get())
+    }
+
     /// Like [`Self::held_until`], but leaves out any extension for a slow link.
     #[must_use]
     pub(crate) fn unextended_until(&self, member: Member) -> Instant {

@@ -12,10 +12,13 @@ use std::time::Duration;
 
 use mio::Waker;
 use parking_lot::Mutex;
+use ringhold_cluster::balancer::REPORT_INTERVAL;
 use ringhold_cluster::balancer::report::LoadReport;
 use ringhold_node::commands::load_report;
+use ringhold_node::state::NodeState;
 use ringhold_shard::access::Access;
-use ringhold_types::time::Now;
+use ringhold_types::id::MapIdx;
+use ringhold_types::time::{Instant, Now};
 
 use crate::clock::boot_time;
 use crate::process::measure_capacity;
@@ -25,6 +28,34 @@ use crate::shared::Shared;
 const PAUSE: Duration = Duration::from_millis(1);
 /// Minimum work between two pauses. On an idle node, waking up costs more than a step.
 const WORK_MIN: Duration = Duration::from_micros(50);
+
+/// Number of reports in a row that a node leaves out while nothing changes. The leader accepts a
+/// report for five intervals.
+const SKIPPED_MAX: u32 = 2;
+
+/// Decides when a periodic report is due.
+#[derive(Debug, Default)]
+pub(super) struct ReportSchedule {
+    next_at: Instant,
+    skipped_count: u32,
+    /// What the last report depended on: the map, the memory in use and the last sampled request.
+    inputs: (MapIdx, u64, Option<Instant>),
+}
+
+impl ReportSchedule {
+    /// Returns whether to build a report now.
+    pub(super) fn take_due(&mut self, now: Instant, map: MapIdx, node: &NodeState) -> bool {
+        if now < self.next_at {
+            return false;
+        }
+        self.next_at = now.after(REPORT_INTERVAL);
+        let inputs = (map, node.budget.used(), node.load.slot_sampled_at());
+        let is_due = std::mem::replace(&mut self.inputs, inputs) != inputs
+            || self.skipped_count == SKIPPED_MAX;
+        self.skipped_count = if is_due { 0 } else { self.skipped_count + 1 };
+        is_due
+    }
+}
 
 /// A handle to the thread that builds the reports. Dropping it stops the thread.
 #[derive(Debug)]

@@ -13,7 +13,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use mio::{Events, Poll, Waker};
-use ringhold_cluster::balancer::REPORT_INTERVAL;
 use ringhold_cluster::failover::busy::{Activity, BUSY_AFTER};
 use ringhold_cluster::map::takeover::Replicas;
 use ringhold_cluster::meta::check::Violation;
@@ -27,7 +26,7 @@ use ringhold_types::time::{Instant, Now};
 use super::applier::Task;
 use super::clock_log::ClockLog;
 use super::disk::DataDir;
-use super::load_reporter::LoadReporter;
+use super::load_reporter::{LoadReporter, ReportSchedule};
 use super::log_writer::Writer;
 use super::notice::Notice;
 use super::shards::ShardDriver;
@@ -105,8 +104,7 @@ pub(super) struct MemberLoop {
     clock_log: ClockLog,
     observer: Observer,
     next_tick: Instant,
-    /// When the next load report is due.
-    next_report: Instant,
+    reports: ReportSchedule,
     /// `None` until the node first has a cluster to report its load to.
     load_reporter: Option<LoadReporter>,
     waker: Arc<Waker>,
@@ -173,7 +171,7 @@ impl MemberLoop {
             clock_log: ClockLog::default(),
             observer: Observer::default(),
             next_tick: Instant(0),
-            next_report: Instant(0),
+            reports: ReportSchedule::default(),
             load_reporter: None,
             waker: Arc::clone(&waker),
             throttle: TransferThrottle::default(),
@@ -360,10 +358,11 @@ impl MemberLoop {
         self.tick_shards(now);
         self.shards.end_tick(activity);
         self.clock_log.tick(&self.shared.node.clock, now);
-        let is_due =
-            now.instant >= self.next_report || self.machine.controller().is_load_requested();
-        if is_due && !self.shards.is_standalone() {
-            self.next_report = now.instant.after(REPORT_INTERVAL);
+        let controller = self.machine.controller();
+        if !self.shards.is_standalone()
+            && (self.reports.take_due(now.instant, controller.map().idx, &self.shared.node)
+                || controller.is_load_requested())
+        {
             match &self.load_reporter {
                 Some(load_reporter) => load_reporter.begin(now),
                 None => {

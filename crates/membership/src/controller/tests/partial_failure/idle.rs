@@ -1,5 +1,7 @@
 //! Compares the failover of an idle cluster, which skips ticks, with that of a busy one.
 
+use ringhold_cluster::failover::neighbors::is_any_silent;
+
 use super::World;
 
 const SEEDS: u64 = 24;
@@ -25,6 +27,17 @@ fn failover_ms(seed: u64, is_busy: bool) -> u64 {
         world.map().slots().all(|slot| !world.map().slot(slot).isr.contains(&dead))
     };
     5 * (1..400).find(has_failed_over).expect("the slots fail over within two seconds")
+}
+
+#[test]
+fn periodic_check_for_silent_peers_leaves_a_cluster_idle() {
+    let mut world = World::new(0, 3);
+    world.run(5000);
+    for _ in 0..20 {
+        assert!(world.hosts.iter().all(|it| !is_any_silent(it.controller.view(), world.now)));
+        world.run(100);
+        assert!(world.hosts.iter().all(|it| it.controller.idle_until().is_some()));
+    }
 }
 
 #[test]
