@@ -91,6 +91,8 @@ pub(crate) struct Call<'a, 'c> {
     pub now: Now,
     /// The command name and its arguments.
     pub args: Args<'a>,
+    /// The first key with its slot and hash, if the decoder has computed them.
+    pub located: Option<&'a Key<'a>>,
     /// The arguments that were streamed into the store's pages.
     pub large: &'a mut [LargeArg],
     /// Whether the command may run even if its reply exceeds the buffer budget.

@@ -120,6 +120,8 @@ fn other_code(text: &str) -> Option<Box<str>> {
 pub struct Counts {
     counters: [u64; COUNTERS],
     calls: [u64; CALLS],
+    /// The indexes in `calls` that may not be zero, since a batch uses only a few commands.
+    called: Vec<usize>,
     /// Counts of rejected and failed calls. They are skipped when flushing a batch that had none.
     error_counts: ErrorCounts<u64>,
     has_errors: bool,
@@ -151,6 +153,7 @@ impl Default for Counts {
         Self {
             counters: [0; COUNTERS],
             calls: [0; CALLS],
+            called: Vec::new(),
             error_counts,
             has_errors: false,
             other_codes: Vec::new(),
@@ -168,6 +171,9 @@ impl Counts {
     /// Counts `count` calls of a command.
     #[inline]
     pub(crate) fn call(&mut self, CallId(idx): CallId, count: u64) {
+        if self.calls[idx] == 0 {
+            self.called.push(idx);
+        }
         self.calls[idx] += count;
     }
 
@@ -331,7 +337,9 @@ impl Stats {
     pub fn take(&self, idx: usize, counts: &mut Counts) {
         let row = &self.rows[idx % self.rows.len()];
         flush_counts(&mut counts.counters, &row.counters);
-        flush_counts(&mut counts.calls, &row.calls);
+        for idx in counts.called.drain(..) {
+            row.calls[idx].fetch_add(std::mem::take(&mut counts.calls[idx]), Ordering::Relaxed);
+        }
         if std::mem::take(&mut counts.has_errors) {
             let (total, count) = (&row.error_counts, &mut counts.error_counts);
             flush_counts(&mut count.rejected, &total.rejected);
@@ -498,7 +506,7 @@ impl Stats {
 }
 
 /// Adds `counts` to `totals` and resets them. Chunks of zeros are skipped, since a batch uses only
-/// a few commands.
+/// a few counters.
 fn flush_counts(counts: &mut [u64], totals: &[AtomicU64]) {
     const CHUNK_LEN: usize = 16;
     for (counts, totals) in counts.chunks_mut(CHUNK_LEN).zip(totals.chunks(CHUNK_LEN)) {

@@ -55,6 +55,7 @@ impl<'c> Call<'_, 'c> {
             node: self.node,
             now: self.now,
             args: self.args,
+            located: self.located,
             may_exceed_budget: self.may_exceed_budget,
         }
     }

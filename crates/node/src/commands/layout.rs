@@ -1,5 +1,7 @@
 //! The rules that a database's layout imposes on commands and transactions.
 
+use std::ptr;
+
 use ringhold_cluster::map::layout::CrossSlotRule;
 use ringhold_request::args::Args;
 use ringhold_request::args::blocking::is_move;
@@ -24,7 +26,10 @@ impl<'a> Call<'a, '_> {
 
     #[inline]
     pub(crate) fn key_in<'k>(&self, namespace: NamespaceId, bytes: &'k [u8]) -> Key<'k> {
-        Key { namespace, bytes, at: self.node.locate(namespace, bytes) }
+        let located =
+            self.located.filter(|it| ptr::eq(it.bytes, bytes) && it.namespace == namespace);
+        let at = located.map_or_else(|| self.node.locate(namespace, bytes), |it| it.at);
+        Key { namespace, bytes, at }
     }
 
     /// Returns the slot of all keys of the selected database, or `None` if it is sharded.

@@ -75,6 +75,7 @@ impl<'a> Env<'a> {
             now: self.now,
             args: Args { input: &[], ranges: &[] },
             large: &mut [],
+            located: None,
             may_exceed_budget: true,
             counts,
             out,

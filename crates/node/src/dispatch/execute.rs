@@ -98,11 +98,15 @@ impl<'a> Executor<'a, '_> {
                     Disposition::Open
                 })
             }
-            Body::Resp(id, args) => commands::command(
-                id,
-                None,
-                Call { args, large: &mut large, may_exceed_budget, ..call },
-            ),
+            Body::Resp(id, args) => {
+                let key = request.located_key(args);
+                let (located, large) = (key.as_ref(), &mut large[..]);
+                commands::command(
+                    id,
+                    None,
+                    Call { args, located, large, may_exceed_budget, ..call },
+                )
+            }
             Body::RespInvalid(error) => {
                 self.replies.error(&error.to_string());
                 Ok(Disposition::Close)

@@ -229,6 +229,13 @@ impl<'a> Decoded<'a> {
         self.entry.key()
     }
 
+    /// Returns the first of a command's own `args` as a key, if [`Self::key_hash`] has its hash.
+    #[inline(always)]
+    pub(crate) fn located_key(self, args: Args<'a>) -> Option<Key<'a>> {
+        let EntryKind::Resp { key: Some(at), namespace, .. } = self.entry.kind else { return None };
+        Some(Key { namespace, bytes: args.get(1), at })
+    }
+
     /// Returns the key of an HTTP or memcached request, or the first argument of a command.
     #[inline(always)]
     pub(crate) fn first_key(self) -> Option<Cow<'a, [u8]>> {

@@ -178,6 +178,7 @@ impl Reader<'_, '_> {
             args: Args { input: &input, ranges: &ranges },
             large: &mut [],
             diversion: None,
+            located: None,
             may_exceed_budget: true,
             counts: &mut self.counts,
             out: &mut self.out,

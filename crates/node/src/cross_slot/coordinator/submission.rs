@@ -130,6 +130,7 @@ impl Submission {
             args: Args { input: &[], ranges: &[] },
             large: &mut [],
             diversion: Some(&mut role),
+            located: None,
             may_exceed_budget: true,
             counts: ctx.counts,
             out: &mut out,
