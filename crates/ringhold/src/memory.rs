@@ -26,6 +26,7 @@
 
 #[cfg(feature = "node")]
 mod account;
+mod background;
 #[cfg(feature = "node")]
 pub(crate) mod machine;
 mod pieces;
@@ -41,6 +42,7 @@ use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 
 #[cfg(feature = "node")]
 pub(crate) use account::ACCOUNT;
+pub(crate) use background::cool_in_background;
 #[cfg(feature = "node")]
 pub(crate) use pieces::fragmented_bytes;
 use prefault::PrefaultedChunks;
@@ -80,8 +82,6 @@ const SPARE_WARM_MAX: usize = 1;
 /// Up to this engine size in bytes, freed buffers are not kept for reuse. That makes values of
 /// several MiB slower, but the buffers would otherwise take more memory than the entries.
 const SMALL_ENGINE_MAX: u64 = 512 << 20;
-/// A smaller engine prefaults nothing, because two idle chunks are too large a part of its memory.
-const PREFAULTED_ENGINE_MIN: u64 = 128 << 20;
 
 /// A global allocator tuned for the storage engine. See the [module documentation](self).
 #[derive(Debug, Default)]
@@ -168,18 +168,12 @@ static EXPECTED: AtomicUsize = AtomicUsize::new(0);
 /// known in advance, so a small engine would otherwise exceed its limit.
 ///
 /// `spare` is the memory that the process has beside the engine.
-///
-/// Call this several times per second: it also starts the [`prefault`] thread when that is first
-/// needed.
 pub(crate) fn expect(bytes: u64, spare: u64) {
     static TUNED: Once = Once::new();
     EXPECTED.store(usize::try_from(bytes).unwrap_or(usize::MAX), Ordering::Relaxed);
     // Without a block in use, the program may have another allocator, which is left alone.
     if bytes.min(spare) <= SMALL_ENGINE_MAX && !TUNED.is_completed() && blocks().used > 0 {
         TUNED.call_once(system::release_large_buffers);
-    }
-    if bytes >= PREFAULTED_ENGINE_MIN {
-        prefault::start();
     }
 }
 
@@ -259,10 +253,6 @@ impl Blocks {
     /// This costs no extra memory, and `khugepaged` merges the pages in the background. Without it,
     /// a node that once migrated entries away would keep small pages forever.
     fn restore_huge_pages(&mut self) {
-        // `madvise` would block behind the prefault thread.
-        if self.prefaulted.is_growing() {
-            return;
-        }
         for _ in 0..self.used.min(RESTORED_CHUNKS_MAX) {
             self.restore_cursor = (self.restore_cursor + 1) % self.used;
             let chunk = &mut self.chunks[self.restore_cursor];
@@ -549,9 +539,8 @@ fn put_back(mut all: MutexGuard<'_, Blocks>, address: usize, is_cold: bool) {
     }
 }
 
-/// Releases warm blocks that were unused since the last call and restores huge pages. Call this
-/// periodically.
-pub(crate) fn cool() {
+/// Releases warm blocks that were unused since the last call and restores huge pages.
+fn cool() {
     prefault::cool(&BLOCKS);
     let mut all = blocks();
     all.restore_huge_pages();

@@ -272,19 +272,19 @@ fn chunks_are_prefaulted_during_growth_and_released_after() {
     let class = class_of(LARGEST).expect("the size has a class");
     // Allocates all blocks of one chunk and returns the address of the last.
     let fill = || (0..CHUNK_LEN / LARGEST).fold(0, |_, _| lock(&OWN).take(class).expect("room"));
-    for _ in 0..=prefault::GROWTH_REQUESTS_MIN {
-        assert!(!prefault::prepare(&OWN, 0), "growth is not fast yet");
+    for _ in 0..2 {
+        assert!(!prefault::prepare(&OWN, 0), "the first chunk is no growth");
         assert!(!is_present(fill()));
     }
-    assert!(!prefault::prepare(&OWN, 5 * CHUNK_LEN), "a small engine would exceed its limit");
+    assert!(!prefault::prepare(&OWN, 3 * CHUNK_LEN), "a small engine would exceed its limit");
     let made = std::iter::repeat_with(|| prefault::prepare(&OWN, 0)).take_while(|is_made| *is_made);
     assert_eq!(made.count(), prefault::READY_MAX);
     let taken = fill();
     assert!(is_present(taken));
 
     let waiting = taken - CHUNK_LEN;
-    prefault::cool(&OWN);
-    assert!(is_present(waiting), "a chunk was requested since the previous call");
+    (1..prefault::GROWTH_COOLINGS).for_each(|_| prefault::cool(&OWN));
+    assert!(is_present(waiting), "the engine may be growing slowly");
     assert!(prefault::prepare(&OWN, 0), "the engine may still be growing");
     prefault::cool(&OWN);
     assert!(!prefault::prepare(&OWN, 0));

@@ -698,7 +698,7 @@ impl Worker {
             memory::trim_if_needed(budget.used(), budget.limit());
             if self.ticks.is_multiple_of(TICKS_PER_MEASURE) {
                 process::measure(&self.shared.node.process);
-                memory::cool();
+                memory::cool_in_background();
             }
             if self.ticks.is_multiple_of(TICKS_PER_PERIOD) {
                 self.shared.node.clients.begin_period();
