@@ -266,8 +266,11 @@ impl Client {
         {
             return Ok(self);
         }
-        let tls = Connector::new(&TlsOptions::default().unverified())?;
-        Ok(Self { tls: Some(tls), login: None, connection: RefCell::new(None), ..self })
+        Self { login: None, ..self }.with_tls(&TlsOptions::default().unverified())
+    }
+
+    pub(crate) fn with_tls(self, options: &TlsOptions) -> anyhow::Result<Self> {
+        Ok(Self { tls: Some(Connector::new(options)?), connection: RefCell::new(None), ..self })
     }
 
     /// Creates a client for the HTTP listener at `authority` (`HOST:PORT`).
@@ -323,12 +326,23 @@ impl Client {
 
     /// Sends `GET path` and returns the JSON body. An error has no hint and no exit code.
     pub(crate) fn get_json<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
-        let response = self.exchange("GET", path, &[], &[]).map_err(|failure| {
-            let (Failure::NotSent(error) | Failure::NoResponse(error)) = failure;
-            error.context(format!("request to {} failed", self.authority))
-        })?;
+        let response = self.request("GET", path, &[], &[])?;
         ensure!(response.status < 400, response.error_text());
         response.json()
+    }
+
+    /// Sends a request and returns the response regardless of its status. An error has no hint.
+    pub(crate) fn request(
+        &self,
+        method: &str,
+        path: &str,
+        fields: &[(&str, String)],
+        body: &[u8],
+    ) -> anyhow::Result<Response> {
+        self.exchange(method, path, fields, body).map_err(|failure| {
+            let (Failure::NotSent(error) | Failure::NoResponse(error)) = failure;
+            error.context(format!("request to {} failed", self.authority))
+        })
     }
 
     /// Sends a request that is safe to repeat, and retries it through a failover or a restart.

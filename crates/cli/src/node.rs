@@ -1,5 +1,7 @@
 //! `ringhold node`: lists, adds, changes, drains and removes cluster nodes.
 
+mod pod_label;
+
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -38,10 +40,21 @@ enum Action {
     /// Move a node's data to other nodes and keep it as a standby
     Drain(DrainArgs),
     /// Check that the node at --endpoint is ready, as /readyz does; exits with 1 if not
-    Ready(ClientArgs),
+    Ready(ReadyArgs),
+    /// In Kubernetes, keep the pod's label ringhold-primary equal to the result of ready --primary
+    LabelPod(pod_label::LabelPodArgs),
     /// Check that the node at --endpoint can stop now without losing data or the quorum; exits with
     /// 1 if not
     SafeToStop(SafeToStopArgs),
+}
+
+#[derive(Args, Clone, Debug)]
+struct ReadyArgs {
+    /// Also fail if another node is the primary of this database with the single layout
+    #[arg(long, value_name = "NAME")]
+    primary: Option<String>,
+    #[command(flatten)]
+    client: ClientArgs,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -117,7 +130,8 @@ struct DrainArgs {
 pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<Exit> {
     match &args.action {
         Action::List(client) => list_nodes(client),
-        Action::Ready(client) => check_ready(client),
+        Action::Ready(args) => check_ready(args),
+        Action::LabelPod(args) => pod_label::run(args),
         Action::SafeToStop(args) => {
             let outcome = await_safe_stop(args).or_else(report_error);
             // The pause comes last. Nodes that are stopped together then all make their checks
@@ -189,8 +203,12 @@ fn may_become_safe(client: &Client) -> bool {
     client.get_json("/v1/cluster?slots=false").is_ok_and(|it: Cluster| it.nodes.len() > 2)
 }
 
-fn check_ready(args: &ClientArgs) -> anyhow::Result<Exit> {
-    Client::new(args)?.for_local_probe()?.get("/readyz")?;
-    let text = if args.json { r#"{"ready":true}"# } else { "ready" };
+fn readiness_path(primary: Option<&str>) -> String {
+    primary.map_or_else(|| "/readyz".to_owned(), |it| format!("/readyz?primary={}", encoded(it)))
+}
+
+fn check_ready(ReadyArgs { primary, client }: &ReadyArgs) -> anyhow::Result<Exit> {
+    Client::new(client)?.for_local_probe()?.get(&readiness_path(primary.as_deref()))?;
+    let text = if client.json { r#"{"ready":true}"# } else { "ready" };
     print_stdout(format!("{text}\n"))
 }

@@ -9,6 +9,7 @@ use ringhold_cluster::map::Map;
 use ringhold_cluster::map::health::SlotCounts;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::readiness::{NotReady, Observation};
+use ringhold_types::id::NamespaceId;
 
 use crate::bodies::SafeToStop;
 use crate::http::problem::Problem;
@@ -65,7 +66,7 @@ fn check_readiness(state: &State, view: &View) -> Result<(), NotReady> {
 }
 
 pub(crate) async fn ready(call: Call<'_>) -> Result<Reply, Problem> {
-    let Call { state, parts, .. } = call;
+    let Call { state, parts, query, .. } = call;
     let node = &state.shared.node;
     let view = state.shared.status.view();
     let is_leaving = view.as_ref().is_some_and(|view| {
@@ -85,6 +86,11 @@ pub(crate) async fn ready(call: Call<'_>) -> Result<Reply, Problem> {
         };
         return Err(Problem::new(503, code, &reason.to_string()));
     }
+    let namespace = query.text("primary").and_then(|name| node.namespaces.id_of(name));
+    if namespace.is_some_and(|id| has_other_primary(&view, id)) {
+        let detail = "another node is the primary of this database: connect to that one";
+        return Err(Problem::new(503, "not-primary", detail));
+    }
     let mut text = "ready\n".to_owned();
     if is_verbose(parts) {
         let connections_max = node.tunables.connections_max.load(Relaxed);
@@ -98,6 +104,16 @@ pub(crate) async fn ready(call: Call<'_>) -> Result<Reply, Problem> {
         );
     }
     Ok(text_reply("text/plain", text))
+}
+
+/// Returns whether the clients of a `single` namespace are better served by another node. Every
+/// node forwards requests, so all take clients while the primary is missing or leaving.
+fn has_other_primary(View { map, me, .. }: &View, namespace: NamespaceId) -> bool {
+    let primary = map.home(namespace).and_then(|slot| map.slot(slot).primary);
+    primary
+        .filter(|it| it != me && map.is_alive(*it))
+        .and_then(|it| map.node(it.node))
+        .is_some_and(|it| !it.state.is_draining())
 }
 
 /// Reports degraded slots and missing voters, one per line.

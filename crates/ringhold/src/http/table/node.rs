@@ -55,7 +55,14 @@ pub(super) const ROUTES: &[Route] = &[
     Route {
         id: "ready",
         description: "Checks whether the node is ready to serve requests.",
-        parameters: &[query("verbose", Kind::Text, "include details")],
+        parameters: &[
+            query("verbose", Kind::Text, "include details"),
+            query(
+                "primary",
+                Kind::Text,
+                "also fail if another node is the primary of this single namespace",
+            ),
+        ],
         responses: &[(200, "the node is ready", Body::Text)],
         problems: &[503],
         needs: Needs::Nothing,
