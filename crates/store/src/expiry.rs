@@ -21,7 +21,7 @@ const DUE_STEP_MS: u64 = 100;
 const DUE_STEPS: usize = 64;
 /// Bytes of segments whose deadlines one tick may scan before it yields to clients. A tick can
 /// exceed this by one segment.
-pub(crate) const SCANNED_BYTES_MAX: usize = 256 * 1024;
+const SCANNED_BYTES_MAX: usize = 256 * 1024;
 
 /// Number of segments whose metadata one tick examines before it yields to clients.
 const SEGS_SWEPT: usize = 256;

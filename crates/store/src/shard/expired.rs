@@ -12,12 +12,13 @@ use ringhold_types::time::UnixTime;
 
 use super::Shard;
 use crate::entry::Log;
-use crate::expiry::SCANNED_BYTES_MAX;
 use crate::hash::KeyHash;
 use crate::namespace::{NamespaceStore, ShardContext};
 
 /// Maximum number of keys that one search returns.
 const KEYS_MAX: usize = 256;
+/// Number of items after which a search begins no further segment.
+const ITEMS_MAX: usize = 2048;
 
 /// The key of an entry whose deadline has passed.
 #[derive(Debug)]
@@ -27,28 +28,33 @@ pub struct ExpiredKey {
     pub key_hash: KeyHash,
 }
 
+#[derive(Default)]
+struct Search {
+    keys: Vec<ExpiredKey>,
+    item_count: usize,
+}
+
 impl Shard {
     /// Returns some keys that have expired at `now`, and that `log` allows to be removed. A key is
     /// returned again until it has been removed. Call it once per tick.
     pub fn expired_keys(&mut self, now: UnixTime, log: &impl Log) -> Vec<ExpiredKey> {
-        let (mut keys, mut scanned_bytes, count) = (Vec::new(), 0, self.stores.len());
+        let (mut search, count) = (Search::default(), self.stores.len());
         for step in 0..count {
             let store = &mut self.stores[(self.first_store + step) % count];
             let seg_count = if store.expiring.count > 0 { store.segs.len() } else { 0 };
             for _ in 0..seg_count {
-                if scanned_bytes >= SCANNED_BYTES_MAX || keys.len() >= KEYS_MAX {
-                    return keys;
+                if search.item_count >= ITEMS_MAX || search.keys.len() >= KEYS_MAX {
+                    return search.keys;
                 }
                 let idx = (store.expired_cursor + 1) % seg_count;
                 store.expired_cursor = idx;
                 if store.segs[idx].min_deadline <= now.0 && store.may_have_primaries(idx) {
-                    scanned_bytes += store.segs[idx].len as usize;
                     store.segs[idx].min_deadline =
-                        store.collect_expired(&self.normal, idx, now, log, &mut keys);
+                        store.collect_expired(&self.normal, idx, now, log, &mut search);
                 }
             }
         }
-        keys
+        search.keys
     }
 }
 
@@ -60,10 +66,11 @@ impl NamespaceStore {
         idx: usize,
         now: UnixTime,
         log: &dyn Log,
-        keys: &mut Vec<ExpiredKey>,
+        Search { keys, item_count }: &mut Search,
     ) -> u64 {
         let (before, mut earliest) = (self.segs[idx].min_deadline, u64::MAX);
         for (location, item) in self.items(idx) {
+            *item_count += 1;
             // An item with an earlier deadline is known to be dead.
             let Some(hard) = item.hard().filter(|it| it.0 >= before) else { continue };
             if hard <= now && keys.len() < KEYS_MAX {

@@ -172,7 +172,10 @@ fn check_items(context: &ShardContext, store: &NamespaceStore) {
             if seg.class != 0 {
                 let hard = item.hard().map_or(0, |hard| hard.0);
                 assert!(hard <= seg.max_deadline, "no deadline exceeds the segment's maximum");
-                assert!(hard >= seg.min_deadline, "no deadline precedes the segment's minimum");
+                assert!(
+                    item.hard().is_none_or(|it| it.0 >= seg.min_deadline),
+                    "no deadline precedes the segment's minimum"
+                );
             }
         }
         assert_eq!(offset, seg.len as usize, "segment {id} contains only whole items");
