@@ -100,11 +100,11 @@ impl<'a> Executor<'a, '_> {
             }
             Body::Resp(id, args) => {
                 let key = request.located_key(args);
-                let (located, large) = (key.as_ref(), &mut large[..]);
+                let located = key.as_ref();
                 commands::command(
                     id,
                     None,
-                    Call { args, located, large, may_exceed_budget, ..call },
+                    Call { args, located, large: &mut large, may_exceed_budget, ..call },
                 )
             }
             Body::RespInvalid(error) => {

@@ -130,7 +130,8 @@ impl ReplyQueue {
         if self.index.unlisted_count > 0 {
             return self.replies.iter().rev().find_map(find);
         }
-        let (tickets, oldest) = (&self.index.slots.get(slot)?.tickets, self.oldest_ticket()?);
+        let tickets = &self.index.slots.get(slot)?.tickets;
+        let oldest = self.oldest_ticket()?;
         let queued = tickets.iter().rev().take_while(|it| !is_released(**it, oldest));
         queued.filter_map(|it| self.replies.get(self.replies.entry_idx_of(*it)?)).find_map(find)
     }
