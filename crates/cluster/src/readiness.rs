@@ -9,9 +9,11 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use ringhold_types::id::Member;
+use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 
 use crate::leader::target::Progress;
@@ -184,6 +186,29 @@ impl fmt::Display for NotReady {
                 f.write_str("the node is starting and a voter is still being added: wait")
             }
         }
+    }
+}
+
+/// The readiness of other members, as far as the map shows it.
+#[derive(Debug, Default)]
+pub struct PeerReadiness(BTreeMap<Member, Readiness>);
+
+impl PeerReadiness {
+    /// Returns whether the primary of `slot` is another member that is ready and not draining.
+    ///
+    /// Each call also checks the backups. After a failover, one that had not been seen to be ready
+    /// would count as starting until the rebuild has ended.
+    pub fn has_ready_primary(&mut self, now: Instant, seen: &Observation<'_>, slot: Slot) -> bool {
+        self.0.retain(|member, _| seen.map.is_alive(*member));
+        let config = seen.map.slot(slot);
+        let mut is_found = false;
+        for &me in config.isr.iter().filter(|it| **it != seen.me && seen.map.is_alive(**it)) {
+            let theirs = Observation { me, vote: Vote::Held, ..*seen };
+            let is_ready = self.0.entry(me).or_default().check(now, &theirs).is_ok();
+            let is_staying = seen.map.node(me.node).is_some_and(|it| !it.state.is_draining());
+            is_found |= is_ready && is_staying && config.primary == Some(me);
+        }
+        is_found
     }
 }
 

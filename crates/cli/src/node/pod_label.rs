@@ -27,6 +27,9 @@ const REFRESH_PERIOD: Duration = Duration::from_secs(10);
 /// How long the label stays while the node has no quorum. In an election none has, and the Service
 /// would be empty although the nodes still serve.
 const ELECTION_TIME: Duration = Duration::from_secs(10);
+/// How long the label stays after another node has become the primary, whose pod must first get
+/// its label and be found ready.
+const OVERLAP_TIME: Duration = Duration::from_secs(3);
 /// Timeout for the node and for the API server.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -67,12 +70,13 @@ pub(super) fn run(args: &LabelPodArgs) -> anyhow::Result<Exit> {
     let namespace = args.read("namespace")?;
     let path = format!("/api/v1/namespaces/{}/pods/{}", encoded(&namespace), encoded(&args.pod));
     let (mut written, mut last_error) = (None::<(bool, Instant)>, None);
-    let (mut is_primary, mut decided_at) = (false, now());
+    let mut passed_at = None;
     while !is_signaled.load(Ordering::Relaxed) {
-        if let Some(result) = probe(&node, &args.primary)? {
-            (is_primary, decided_at) = (result, now());
-        }
-        is_primary &= now() < decided_at + ELECTION_TIME;
+        passed_at = match probe(&node, &args.primary)? {
+            Probe::Passed => Some(now()),
+            Probe::Failed { grace } => passed_at.filter(|at| now() < *at + grace),
+        };
+        let is_primary = passed_at.is_some();
         if written.is_none_or(|(value, at)| value != is_primary || now() >= at + REFRESH_PERIOD) {
             let result = args.write_label(&api, &path, &is_primary.to_string());
             // A request that has failed may still have been applied.
@@ -88,13 +92,27 @@ pub(super) fn run(args: &LabelPodArgs) -> anyhow::Result<Exit> {
     Ok(Exit::Done)
 }
 
-/// Returns whether the node should get the clients of `database`, or `None` if it has no quorum.
-fn probe(node: &Client, database: &str) -> anyhow::Result<Option<bool>> {
+/// Whether the node should get the clients of the database.
+enum Probe {
+    Passed,
+    /// The label stays until the last success is as old as `grace`.
+    Failed {
+        grace: Duration,
+    },
+}
+
+fn probe(node: &Client, database: &str) -> anyhow::Result<Probe> {
     let client = node.with_timeout(TIMEOUT).for_local_probe()?;
-    Ok(match client.request("GET", &readiness_path(Some(database)), &[], &[]) {
-        Ok(response) if response.json().is_ok_and(|it: Problem| it.code == "no-quorum") => None,
-        result => Some(result.is_ok_and(|it| it.status == 200)),
-    })
+    let problem: Problem = match client.request("GET", &readiness_path(Some(database)), &[], &[]) {
+        Ok(response) if response.status == 200 => return Ok(Probe::Passed),
+        result => result.and_then(|it| it.json()).unwrap_or_default(),
+    };
+    let grace = match problem.code.as_str() {
+        "no-quorum" => ELECTION_TIME,
+        "not-primary" => OVERLAP_TIME,
+        _ => Duration::ZERO,
+    };
+    Ok(Probe::Failed { grace })
 }
 
 impl LabelPodArgs {

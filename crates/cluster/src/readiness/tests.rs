@@ -66,6 +66,16 @@ fn starting_node_waits_for_every_replica() {
 }
 
 #[test]
+fn clients_are_sent_to_another_primary_only_once_it_is_ready() {
+    let (mut map, mut peers) = (map_of(2, Settings::DEFAULT), PeerReadiness::default());
+    sync(&mut map, member(2), Slot::all().take(1).collect());
+    assert!(!peers.has_ready_primary(NOW, &seen(&map, 2, &[1]), Slot::MIN));
+    sync(&mut map, member(2), Slot::all().skip(1).collect());
+    assert!(peers.has_ready_primary(NOW, &seen(&map, 2, &[1]), Slot::MIN));
+    assert!(!peers.has_ready_primary(NOW, &seen(&map, 1, &[1]), Slot::MIN), "it is this member");
+}
+
+#[test]
 fn starting_node_waits_for_its_share_of_a_fully_replicated_cluster() {
     let mut map = map_of(3, Settings::DEFAULT);
     sync(&mut map, member(2), SlotSet::all());

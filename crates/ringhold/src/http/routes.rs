@@ -9,7 +9,7 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, Request, Response, StatusCode};
 use parking_lot::Mutex;
 use ringhold_cluster::map::view::View;
-use ringhold_cluster::readiness::Readiness;
+use ringhold_cluster::readiness::{PeerReadiness, Readiness};
 use ringhold_node::authorize::http::AccessError;
 use ringhold_node::commands::http::too_many_connections;
 use ringhold_shard::invalidation::InvalidationPolls;
@@ -49,6 +49,7 @@ pub(crate) struct State {
     pub(super) invalidation_polls: InvalidationPolls,
     pub(super) home_positions: HomePositions,
     pub(super) readiness: Mutex<Readiness>,
+    pub(super) peer_readiness: Mutex<PeerReadiness>,
     /// The user and the namespace of the last audited backup, and its time.
     pub(super) audited_backup: Mutex<(String, Instant)>,
     /// When this node last told all nodes that a restore is in progress.
@@ -102,6 +103,7 @@ impl State {
             invalidation_polls,
             home_positions: HomePositions::default(),
             readiness,
+            peer_readiness: Mutex::default(),
             audited_backup,
             refilled_at,
             backup_pacer,

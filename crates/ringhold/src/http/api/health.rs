@@ -9,7 +9,7 @@ use ringhold_cluster::map::Map;
 use ringhold_cluster::map::health::SlotCounts;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::readiness::{NotReady, Observation};
-use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::Slot;
 
 use crate::bodies::SafeToStop;
 use crate::http::problem::Problem;
@@ -87,7 +87,10 @@ pub(crate) async fn ready(call: Call<'_>) -> Result<Reply, Problem> {
         return Err(Problem::new(503, code, &reason.to_string()));
     }
     let namespace = query.text("primary").and_then(|name| node.namespaces.id_of(name));
-    if namespace.is_some_and(|id| has_other_primary(&view, id)) {
+    if namespace
+        .and_then(|id| view.map.home(id))
+        .is_some_and(|it| has_other_primary(state, &view, it))
+    {
         let detail = "another node is the primary of this database: connect to that one";
         return Err(Problem::new(503, "not-primary", detail));
     }
@@ -106,14 +109,11 @@ pub(crate) async fn ready(call: Call<'_>) -> Result<Reply, Problem> {
     Ok(text_reply("text/plain", text))
 }
 
-/// Returns whether the clients of a `single` namespace are better served by another node. Every
-/// node forwards requests, so all take clients while the primary is missing or leaving.
-fn has_other_primary(View { map, me, .. }: &View, namespace: NamespaceId) -> bool {
-    let primary = map.home(namespace).and_then(|slot| map.slot(slot).primary);
-    primary
-        .filter(|it| it != me && map.is_alive(*it))
-        .and_then(|it| map.node(it.node))
-        .is_some_and(|it| !it.state.is_draining())
+/// Returns whether the clients of the namespace at `home` are better served by another node. Every
+/// node forwards requests, so all take clients while the primary does not.
+fn has_other_primary(state: &State, view: &View, home: Slot) -> bool {
+    let now = state.now().instant;
+    observe(state, view, |seen| state.peer_readiness.lock().has_ready_primary(now, seen, home))
 }
 
 /// Reports degraded slots and missing voters, one per line.
