@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use hyper::http::request::Parts;
+use percent_encoding::percent_decode_str;
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::health::SlotCounts;
 use ringhold_cluster::map::view::View;
@@ -19,12 +20,16 @@ use crate::http::server::long_uri;
 /// Interval between readiness checks while the node is starting.
 const STARTUP_POLL_PERIOD: Duration = Duration::from_millis(100);
 
+/// Returns the encoded values of a query parameter. A health check accepts any query, so the router
+/// does not parse it.
+fn values_of<'a>(parts: &'a Parts, name: &str) -> impl Iterator<Item = &'a str> {
+    let pairs = long_uri::query(parts).split('&').map(|it| it.split_once('=').unwrap_or((it, "")));
+    pairs.filter(move |it| it.0 == name).map(|it| it.1)
+}
+
 /// Returns whether a health check asks for details.
 pub(crate) fn is_verbose(parts: &Parts) -> bool {
-    long_uri::query(parts).split('&').any(|pair| {
-        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        name == "verbose" && !matches!(value, "false" | "0")
-    })
+    values_of(parts, "verbose").any(|value| !matches!(value, "false" | "0"))
 }
 
 pub(crate) async fn live(_: Call<'_>) -> Result<Reply, Problem> {
@@ -66,7 +71,7 @@ fn check_readiness(state: &State, view: &View) -> Result<(), NotReady> {
 }
 
 pub(crate) async fn ready(call: Call<'_>) -> Result<Reply, Problem> {
-    let Call { state, parts, query, .. } = call;
+    let Call { state, parts, .. } = call;
     let node = &state.shared.node;
     let view = state.shared.status.view();
     let is_leaving = view.as_ref().is_some_and(|view| {
@@ -86,7 +91,9 @@ pub(crate) async fn ready(call: Call<'_>) -> Result<Reply, Problem> {
         };
         return Err(Problem::new(503, code, &reason.to_string()));
     }
-    let namespace = query.text("primary").and_then(|name| node.namespaces.id_of(name));
+    let name =
+        values_of(parts, "primary").next().map(|it| percent_decode_str(it).decode_utf8_lossy());
+    let namespace = name.and_then(|name| node.namespaces.id_of(&name));
     if namespace
         .and_then(|id| view.map.home(id))
         .is_some_and(|it| has_other_primary(state, &view, it))
