@@ -99,10 +99,10 @@ impl<'c> Call<'_, 'c> {
 
     /// Returns whether `queue` has scripts, and can start over if one finds a shard locked.
     pub(super) fn may_lock_on_demand(&self, queue: &Queue) -> bool {
-        self.access.is_standalone()
-            && self.state.watched.is_empty()
+        self.state.watched.is_empty()
             && queue.iter().any(|(id, _)| id.runs_script())
             && queue.iter().all(|(id, _)| id.is_keyed() || id.runs_script() || id.publishes())
+            && self.access.is_standalone()
     }
 
     /// Adds the shards of `scope` to those that are locked.

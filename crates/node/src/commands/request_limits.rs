@@ -88,7 +88,8 @@ impl Limits {
     pub(super) fn of_call(call: &Call<'_, '_>) -> Self {
         let sequence = call.state.peer().and_then(|it| it.sequence);
         Self {
-            is_clustered: !call.access.is_standalone(),
+            // Asking a shard would lock it, and all workers would share that one lock.
+            is_clustered: call.access.shards().is_routed(),
             is_resent: sequence.is_some_and(|it| it.may_be_applied),
             ..Self::of(call.node)
         }
