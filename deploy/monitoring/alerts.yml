@@ -44,7 +44,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Slots have no primary, or wait for the snapshot of a node."
-          description: "Start the missing nodes: entries that may not be evicted wait for their snapshots. To give those up, run `ringhold node remove NAME --dead`."
+          description: "Start the missing nodes: entries that may not be evicted wait for their snapshots. To give those up, run `ringhold node remove NAME --dead --force`."
       - alert: RingholdLastReplicaSilent
         expr: max by (job) (ringhold_health_problem{code="last-replica-silent"}) > 0
         for: 1m
