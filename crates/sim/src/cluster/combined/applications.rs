@@ -1,5 +1,6 @@
 //! The programs that use the database. Each knows which replies it may get.
 
+mod ballast;
 mod catalogs;
 mod counters;
 mod queue;
@@ -19,6 +20,7 @@ use super::ledger::Ledger;
 use super::plan::{Plan, one_of};
 use crate::host::HostKind;
 use crate::machine::{Machine, StartContext};
+use crate::time::Moment;
 use crate::world::World;
 
 /// The prefixes of all keys.
@@ -28,15 +30,11 @@ const PRODUCER_COUNT: usize = 3;
 /// Adds a random choice of applications, at random rates.
 pub(super) fn add_all(world: &mut World, plan: &Plan, ledger: &Rc<RefCell<Ledger>>) {
     let hosts = &mut Hosts { world, plan, ledger, prng: Prng::new(!plan.seed) };
-    let (list, growth) = (ledger.borrow_mut().new_key("queue:ready:"), plan.growth);
+    let list = ledger.borrow_mut().new_key("queue:ready:");
+    let growth = if plan.is_filling { (Moment::NEVER, 0) } else { plan.growth };
     let until = plan.growth_end();
-    let intervals_ms: &[u64] = if plan.is_filling { &[2] } else { &[10, 20] };
     for list in std::iter::repeat_n(list.clone(), PRODUCER_COUNT) {
-        hosts.add(100, intervals_ms, move |_| queue::Producer {
-            list: list.clone(),
-            growth,
-            until,
-        });
+        hosts.add(100, &[10, 20], move |_| queue::Producer { list: list.clone(), growth, until });
     }
     hosts.add(100, &[10, 30], move |_| queue::Consumer { list: list.clone() });
     let key = ledger.borrow_mut().new_key("queue:count:");
@@ -47,6 +45,10 @@ pub(super) fn add_all(world: &mut World, plan: &Plan, ledger: &Rc<RefCell<Ledger
     hosts.add(50, &[100, 1100], |_| walks::Scanner::default());
     hosts.add(30, &[50, 200], walks::Backups::new);
     hosts.add(60, &[20, 100], catalogs::Catalogs::new);
+    if plan.is_filling {
+        let len = plan.growth.1;
+        hosts.add(100, &[1], move |_| ballast::Ballast::new(len, until));
+    }
 }
 
 struct Hosts<'a> {

@@ -120,7 +120,9 @@ impl Ledger {
     /// Checks an error of `host` for a request from that time.
     pub(super) fn check_error(&mut self, host: HostId, since: Moment, error: &str) {
         let kind = match error {
-            _ if error.contains("OOM") => (!self.is_tight).then_some("refused"),
+            _ if error.contains("OOM") || error.contains("out of memory") => {
+                (!self.is_tight).then_some("refused")
+            }
             // Its client would send the request without an id, although it may have run.
             _ if error.contains("IDREFUSED") => Some("id-refused"),
             // This answers a repetition, so the request counts from its first send.

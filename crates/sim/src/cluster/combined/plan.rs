@@ -60,7 +60,7 @@ pub(in crate::cluster) struct Plan {
     pub(super) round_trip: Duration,
     /// The time from which the queue grows, and the bytes at which it stops.
     pub(super) growth: (Moment, u64),
-    /// Whether it grows fast, until the cluster is nearly full.
+    /// Whether other entries take those bytes instead, until the cluster is nearly full.
     pub(super) is_filling: bool,
     faults: Vec<(Moment, Fault)>,
 }
@@ -116,16 +116,15 @@ impl Plan {
         plan
     }
 
-    /// Lets the queue take so much memory that the other nodes have no room for a lost one's jobs.
+    /// Takes so much memory that the other nodes have no room for a lost one's entries.
     fn fill_cluster(&mut self) {
         let node_count = self.memory.len() as u64 - u64::from(self.witness.is_some());
         self.memory.fill(16 * MIB);
         (self.database.quota, self.database.is_evictable) = (None, false);
         let len = node_count * 13 * MIB / u64::from(self.settings.replicas);
         (self.growth, self.is_filling) = ((Moment::ZERO, len.max(16 * MIB)), true);
-        match self.colocation {
-            Colocation::Learner => self.slots = SLOTS,
-            Colocation::Nobody | Colocation::Operator(_) => self.colocation = Colocation::Nobody,
+        if self.colocation == Colocation::Learner {
+            self.slots = SLOTS;
         }
     }
 
