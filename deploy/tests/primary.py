@@ -21,6 +21,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from urllib.parse import unquote
 
 from nodes import HOST, LISTENERS, Node, Process, free_port, send, spawn, wait_until
 
@@ -257,7 +258,7 @@ class PatchHandler(BaseHTTPRequestHandler):
         for value in "true", "false":
             expected = {"metadata": {"labels": {"ringhold-primary": value}}}
             if is_merge and self.path.startswith(PODS_PATH) and json.loads(body) == expected:
-                api.labels[self.path.removeprefix(PODS_PATH).partition("?")[0]] = value
+                api.labels[unquote(self.path.removeprefix(PODS_PATH).partition("?")[0])] = value
                 return 200
         api.mistakes.append((self.path, self.headers["Content-Type"], body))
         return 400
@@ -298,6 +299,7 @@ def check_labels(exe: Path, work: Path) -> None:
             print(f"ok   the label follows a {event} of the primary", flush=True)
 
         api.await_labels({"lone": "true"})
+        assert (work / "lone.log").read_text().count("plain text") <= 2
         sidecar.terminate()
         assert sidecar.wait(60) == 0
         print("ok   the sidecar restores a deleted label, and ends on SIGTERM")

@@ -70,9 +70,9 @@ pub(super) fn run(args: &LabelPodArgs) -> anyhow::Result<Exit> {
     let namespace = args.read("namespace")?;
     let path = format!("/api/v1/namespaces/{}/pods/{}", encoded(&namespace), encoded(&args.pod));
     let (mut written, mut last_error) = (None::<(bool, Instant)>, None);
-    let mut passed_at = None;
+    let (mut passed_at, mut detected) = (None, None);
     while !is_signaled.load(Ordering::Relaxed) {
-        passed_at = match probe(&node, &args.primary)? {
+        passed_at = match probe(&node, &mut detected, &args.primary)? {
             Probe::Passed => Some(now()),
             Probe::Failed { grace } => passed_at.filter(|at| now() < *at + grace),
         };
@@ -101,12 +101,18 @@ enum Probe {
     },
 }
 
-fn probe(node: &Client, database: &str) -> anyhow::Result<Probe> {
-    let client = node.with_timeout(TIMEOUT).for_local_probe()?;
-    let problem: Problem = match client.request("GET", &readiness_path(Some(database)), &[], &[]) {
-        Ok(response) if response.status == 200 => return Ok(Probe::Passed),
-        result => result.and_then(|it| it.json()).unwrap_or_default(),
+/// Keeps a client that works in `detected`, because a node with TLS logs each test for it.
+fn probe(node: &Client, detected: &mut Option<Client>, database: &str) -> anyhow::Result<Probe> {
+    let detect = || node.with_timeout(TIMEOUT).for_local_probe();
+    let client = detected.take().map_or_else(detect, Ok)?;
+    let Ok(response) = client.request("GET", &readiness_path(Some(database)), &[], &[]) else {
+        return Ok(Probe::Failed { grace: Duration::ZERO });
     };
+    let problem: Problem = response.json().unwrap_or_default();
+    *detected = Some(client).filter(|_| problem.code != "tls-required");
+    if response.status == 200 {
+        return Ok(Probe::Passed);
+    }
     let grace = match problem.code.as_str() {
         "no-quorum" => ELECTION_TIME,
         "not-primary" => OVERLAP_TIME,
