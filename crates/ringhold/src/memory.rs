@@ -42,6 +42,7 @@ use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 
 #[cfg(feature = "node")]
 pub(crate) use account::ACCOUNT;
+#[cfg(feature = "node")]
 pub(crate) use background::cool_in_background;
 #[cfg(feature = "node")]
 pub(crate) use pieces::fragmented_bytes;
