@@ -198,7 +198,10 @@ impl ResizeArgs {
         if is_finished && !is_critical {
             return Ok((cluster, overview));
         }
-        let mut problems = overview.health.problems.iter();
+        // A drain that waits for room must get to the check of the capacity, which undoes it.
+        let has_begun = self.surplus(&cluster).all(|it| it.state != "active");
+        let all = overview.health.problems.iter();
+        let mut problems = all.filter(|it| !has_begun || it.code != "no-room");
         if let Some(it) = problems.find(|it| !HARMLESS_PROBLEMS.contains(&it.code.as_str())) {
             bail!("the cluster is unhealthy: {} {}", escaped(&it.summary), escaped(&it.remedy));
         }

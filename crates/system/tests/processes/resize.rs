@@ -147,6 +147,7 @@ fn shrink_that_may_not_evict_is_refused_or_undone() {
     let is_accepted = |status, _: &str| status < 300;
     nodes[0].request_until("PATCH /v1/cluster/nodes/n2", r#"{"drain":true}"#, is_accepted);
     nodes[0].await_cluster(|it| it["nodes"][2]["state"] == "draining");
+    nodes[0].request_until("GET /v1/cluster/overview", "", |_, body| body.contains("no-room"));
     check(&nodes[0].http, "2", 1, "the drain was undone: the entries that may not be evicted");
     nodes[0].await_cluster(|it| it["nodes"][2]["state"] == "active");
     assert_eq!(nodes[0].command("DBSIZE"), 850);
