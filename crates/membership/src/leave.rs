@@ -153,8 +153,11 @@ fn is_expected_back(map: &Map, me: Member) -> bool {
     map.saves_snapshots(me.node) || map.is_told_to_stop(me)
 }
 
+/// After a stop of the cluster, a node that has already restarted is no successor. A handover would
+/// wait forever for the replicas on the stopped members, which `me` does not fail over.
 fn has_successor(map: &Map, me: Member) -> bool {
-    map.nodes().any(|(id, record)| id != me.node && record.is_live_data_node())
+    !map.is_told_to_stop(me)
+        && map.nodes().any(|(id, record)| id != me.node && record.is_live_data_node())
 }
 
 /// Returns whether every slot of `me` is served without it or saved by it, and none is moving.
@@ -325,6 +328,17 @@ mod tests {
         assert_eq!(leave.poll(at(1), &map, SECOND, false, &[FIRST_MEMBER]), LeaveStep::Wait);
         assert_eq!(leave.poll(at(2), &map, SECOND, false, &[]), LeaveStep::Wait);
         assert_eq!(leave.poll(at(3), &map, SECOND, false, &[]), LeaveStep::RebuildPostponed);
+    }
+
+    #[test]
+    fn late_node_of_a_stopped_cluster_hands_nothing_to_one_that_has_restarted() {
+        let mut map = draining_backup();
+        apply(&mut map, Command::Stop { by: SECOND, scope: StopScope::Cluster });
+        let (name, after) = (NodeName::new("c").expect("a valid name"), Incarnation(1));
+        let announced = Box::new(Registration::of(4, 4, "c:1"));
+        apply(&mut map, Command::Register { name, after, announced });
+        assert_eq!(step_after_waiting(&map, true), LeaveStep::NoSuccessor);
+        assert_eq!(departure(&map, SECOND), None);
     }
 
     #[test]
