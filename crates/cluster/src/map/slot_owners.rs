@@ -1,6 +1,6 @@
 //! Stores slot configurations as a table of shared rows plus one row index per slot.
 //!
-//! Slots with the same history share a configuration, so a cluster of a few nodes has only hundreds
+//! Slots that a change leaves equal share a configuration, so a cluster of a few nodes has only hundreds
 //! of rows, however many slots a change touches. A change is computed once per row, and queries
 //! over all slots scan the rows. A new version of the map copies two bytes per slot and one pointer
 //! per row. Simulated clusters use few slots (`BootstrapParams::slots`), so the row index that all
@@ -213,8 +213,11 @@ impl Table {
         }
         let (row_indices, rows) =
             (Arc::make_mut(&mut self.row_indices), Arc::make_mut(&mut self.rows));
+        // Equal results share a row. Otherwise each restart would split the rows further.
+        let mut added = BTreeMap::new();
         for (before, config) in changed {
-            row_changes[before] = RowChange::MovedTo(rows.add(config));
+            let after = added.entry(config).or_insert_with_key(|config| rows.add(config.clone()));
+            row_changes[before] = RowChange::MovedTo(*after);
         }
         for slot in slots.iter() {
             // Slots beyond `row_indices` are in a row that did not change.

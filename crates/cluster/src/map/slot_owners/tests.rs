@@ -40,6 +40,20 @@ fn next(table: &Table, list: &List, idx: u64, count: u16, prng: &mut Prng) -> (T
 }
 
 #[test]
+fn slots_that_a_change_makes_equal_share_a_row_again() {
+    let (mut table, _) = first(SLOTS);
+    let mut set_ver = |slots: &SlotSet, ver| {
+        table.change(slots, |it| std::mem::replace(&mut it.ver, MapIdx(ver)) != MapIdx(ver));
+    };
+    (2..)
+        .zip(Slot::all().take(100))
+        .for_each(|(ver, it)| set_ver(&[it].into_iter().collect(), ver));
+    set_ver(&SlotSet::all(), 200);
+    table.check_invariants();
+    assert_eq!(table.configs().count(), 1);
+}
+
+#[test]
 fn table_matches_a_plain_list() {
     for (seed, count) in (0..).zip([SLOTS, 256, 200, 1, SLOTS - 1]) {
         let mut prng = Prng::new(seed);
