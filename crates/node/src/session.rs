@@ -308,6 +308,9 @@ impl Session {
         self.reply_queue = None;
         self.state.priority.release(&node.buffer_budget);
         unwatch_all(&mut self.state, &mut Access::each(shards));
+        if self.state.is_client() && self.state.tracking().is_some() {
+            node.broker.forget_reader(self.state.record.id);
+        }
         self.state.end_messaging(&node.broker);
     }
 

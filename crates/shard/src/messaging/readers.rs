@@ -1,9 +1,9 @@
 //! The tracking clients, on any node, that have read each key of this primary.
 //!
 //! A key leaves the table when it changes. The table is bounded, and a key that is evicted from it
-//! is invalidated as if it had changed. That also removes clients that have disconnected.
+//! is invalidated as if it had changed. A sweep removes the clients that have disconnected.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::key_filter::KeyFilter;
@@ -15,6 +15,8 @@ const TABLE_LEN_MAX: u64 = 64 << 20;
 const MEMORY_DIVISOR: u64 = 8;
 /// Memory of an entry apart from its key and its readers, in bytes.
 const ENTRY_OVERHEAD_LEN: usize = 128;
+/// Number of keys that one step of a sweep examines.
+const SWEEP_STEP_COUNT: usize = 512;
 
 #[derive(Debug)]
 pub(super) struct Tracked {
@@ -38,11 +40,16 @@ pub(super) struct Readers {
     /// The last evicted key. Eviction goes around in hash order, so every key gets its turn.
     hand: Option<KeyId>,
     filter: KeyFilter,
+    /// The clients that have disconnected since the last sweep began.
+    gone: BTreeSet<Party>,
+    /// The next key of the sweep in progress, and the clients that it removes.
+    sweep: Option<(KeyId, BTreeSet<Party>)>,
 }
 
 impl Readers {
     pub(super) fn new(filter: KeyFilter) -> Self {
-        Self { keys: BTreeMap::new(), len: 0, hand: None, count_max: 0, filter }
+        let (keys, gone) = Default::default();
+        Self { keys, len: 0, hand: None, count_max: 0, filter, gone, sweep: None }
     }
 
     pub(super) fn key_count(&self) -> usize {
@@ -89,6 +96,28 @@ impl Readers {
         let id = *next.or_else(|| self.keys.first_key_value())?.0;
         self.hand = Some(id);
         Some((id, self.take(id)?))
+    }
+
+    /// Makes the next sweep remove `reader`, which must never read again.
+    pub(super) fn forget(&mut self, reader: Party) {
+        self.gone.extend((!self.keys.is_empty()).then_some(reader));
+    }
+
+    /// Takes one step of a sweep, if there are clients to remove.
+    pub(super) fn tick(&mut self) {
+        let Some((start, gone)) = self.sweep.take().or_else(|| {
+            let gone = Some(std::mem::take(&mut self.gone)).filter(|it| !it.is_empty())?;
+            Some((*self.keys.first_key_value()?.0, gone))
+        }) else {
+            return;
+        };
+        let (mut rest, mut unread) = (self.keys.range_mut(start..), Vec::new());
+        for (id, tracked) in rest.by_ref().take(SWEEP_STEP_COUNT) {
+            tracked.readers.retain(|it| !gone.contains(it));
+            unread.extend(tracked.readers.is_empty().then_some(*id));
+        }
+        self.sweep = rest.next().map(|(id, _)| (*id, gone));
+        unread.into_iter().for_each(|id| drop(self.take(id)));
     }
 
     pub(super) fn clear(&mut self) {

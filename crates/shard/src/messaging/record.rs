@@ -60,6 +60,10 @@ pub(super) enum Record {
         namespace: NamespaceId,
         key: Arc<[u8]>,
     },
+    /// The sender's tracking client has disconnected. It needs feature version 5.
+    ReaderGone {
+        client: u64,
+    },
     /// A database was cleared.
     InvalidateAll,
     /// The sender's client `source` passes an invalidation to the recipient's client `target`.
@@ -128,5 +132,6 @@ encoded_enum!(Record, "record" {
     15 => RedirectKeys { source, target, keys },
     16 => HomeEvent { message },
     17 => Subscribed { number },
-    18 => SubscriptionKnown { number }
+    18 => SubscriptionKnown { number },
+    19 => ReaderGone { client }
 });

@@ -345,3 +345,23 @@ fn tracked_keys_take_at_most_an_eighth_of_the_memory() {
     (0..300).for_each(|it| call(client, &format!("EXISTS {prefix}{it}"), ":0"));
     assert!(client.info().contains(&format!("tracking_total_keys:{}\r", (8 << 20) / 50_000)));
 }
+
+#[test]
+fn primaries_forget_the_reads_of_a_client_that_has_disconnected() {
+    let [a, b, _c] = Cluster::of_three().embedded();
+    let ([near], [far]) = (keys_of(&a), keys_of(&b));
+    let [mut staying, mut leaving] = [(); 2].map(|()| resp(&a));
+    staying.send("HELLO 3\r\nCLIENT TRACKING ON\r\nECHO on\r\n");
+    while staying.line() != "on" {}
+    call(&mut leaving, "CLIENT TRACKING ON", "+OK");
+    for tag in [&near, &far] {
+        call(&mut staying, &format!("EXISTS {{{tag}}}0"), ":0");
+        (0..600).for_each(|it| call(&mut leaving, &format!("EXISTS {{{tag}}}{it}"), ":0"));
+    }
+    drop(leaving);
+    for (node, tag) in [(&a, &near), (&b, &far)] {
+        resp(node).await_info("tracking_total_keys:1");
+        call(&mut resp(node), &format!("SET {{{tag}}}0 v"), "+OK");
+        expect(&mut staying, &format!("invalidate {{{tag}}}0"));
+    }
+}

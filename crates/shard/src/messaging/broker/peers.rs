@@ -117,6 +117,7 @@ impl Broker {
         state.check_isolation();
         state.delivery.tick();
         state.waiters.tick(now);
+        state.readers.tick();
         state.send_wake_ups();
         if now.since(*state.timers.renewed_at.get_or_insert(now)) >= RENEWAL_INTERVAL {
             state.timers.renewed_at = Some(now);
@@ -267,6 +268,9 @@ impl State {
                 self.push_to_tracker(client, Push::Invalidation(Some((namespace, key))));
             }
             Record::Broadcast { writer, namespace, key } => self.broadcast(namespace, &key, writer),
+            Record::ReaderGone { client } => {
+                self.readers.forget(Party { member: Some(from), id: client });
+            }
             Record::InvalidateAll => self.invalidate_all(),
             Record::Redirect { source, target, key } => {
                 let record = Record::RedirectKeys { source, target, keys: Vec::from_iter(key) };

@@ -68,6 +68,15 @@ impl Broker {
         state.evict_readers(memory);
     }
 
+    /// Lets all primaries forget what `client` has read, because it has disconnected.
+    pub fn forget_reader(&self, client: u64) {
+        let mut state = self.lock();
+        state.readers.forget(Party { member: None, id: client });
+        if state.view.as_ref().is_some_and(|it| it.map.has_version_5()) {
+            state.send_to_all(&Record::ReaderGone { client });
+        }
+    }
+
     /// Finds the node of the client with ID `id`. A remote client may no longer exist.
     pub fn locate_client(&self, id: u64, clients: &Clients) -> Option<Party> {
         if clients.get(id).is_some() {
