@@ -677,6 +677,7 @@ impl MemberMachine {
         let by = self.controller.view().me;
         let is_unmarked = !map.has_protected_entries(by);
         let mut needs_mark = false;
+        let mut held_len = 0;
         (self.is_transferring, self.clock_offset) = (false, Duration::ZERO);
         for idx in 0..shards.count() {
             shards.try_step(now, idx, |shard| {
@@ -689,10 +690,11 @@ impl MemberMachine {
                 }
                 self.is_transferring |= shard.is_transferring();
                 needs_mark |= is_unmarked && shard.store().has_protected_entries();
+                held_len += shard.store().item_bytes();
             });
         }
-        if needs_mark {
-            let command = Command::MarkProtected { by };
+        let peak = map.higher_peak(held_len).map(|peak| Command::RaisePeak { peak });
+        for command in needs_mark.then_some(Command::MarkProtected { by }).into_iter().chain(peak) {
             self.step_controller(now, CoreInput::Operate { command }, shards, out);
         }
         if additions.is_some() {

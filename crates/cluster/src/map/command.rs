@@ -25,6 +25,7 @@ use super::flushes::FlushChange;
 use super::imports::Imports;
 use super::libraries::LibraryChange;
 use super::namespaces::Patch;
+use super::peak::Magnitude;
 use super::sentinel::SentinelPorts;
 use super::stops::StopScope;
 use crate::codec::{encoded_enum, encoded_struct};
@@ -218,6 +219,8 @@ pub enum Command {
     /// Applies a [patch](super::namespaces) if the map has the stamp `after`, and leaves the random
     /// `stamp`.
     PatchNamespace { after: u64, stamp: u64, patch: Box<Patch> },
+    /// Raises the [peak size](super::peak) of the entries, if version 5 is enabled.
+    RaisePeak { peak: Magnitude },
 }
 
 encoded_enum!(Command, "command" {
@@ -263,6 +266,7 @@ encoded_enum!(Command, "command" {
     40 => SetSentinelPorts { by, ports },
     41 => Flush { by, change },
     42 => PatchNamespace { after, stamp, patch },
+    43 => RaisePeak { peak },
 });
 
 impl Command {
@@ -274,7 +278,9 @@ impl Command {
             Self::EnableVersion5
             | Self::SetSentinelPorts { .. }
             | Self::Flush { .. }
-            | Self::PatchNamespace { .. } => 5,
+            | Self::PatchNamespace { .. }
+            | Self::Backup { change: BackupChange::Replace { .. }, .. }
+            | Self::RaisePeak { .. } => 5,
             Self::EnableVersion4
             | Self::ReleaseRetained { .. }
             | Self::AdoptRetained { .. }
@@ -343,6 +349,7 @@ impl Command {
             | Self::SetCluster { .. }
             | Self::PutNamespace { .. }
             | Self::PatchNamespace { .. }
+            | Self::RaisePeak { .. }
             | Self::DropNamespace { .. }
             | Self::SetZone { .. }
             | Self::SetAck { .. }
@@ -582,6 +589,7 @@ impl Map {
                 }
             }
             Command::MarkProtected { by } => self.mark_protected(*by),
+            Command::RaisePeak { peak } => self.raise_peak(*peak),
             Command::SetImports { imports } => self.set_imports(imports),
             Command::Stop { by, scope } => self.stop(*by, *scope),
             Command::Configure { as_of, values } => self.configure(*as_of, values),

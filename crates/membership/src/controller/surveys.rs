@@ -44,6 +44,8 @@ const CONTACT_TTL: Duration = Duration::from_secs(10);
 const CLUSTERS_MAX: usize = 16;
 /// How long a joining process must find no trace of its cluster before it looks for another.
 const REDISCOVER_WAIT: Duration = Duration::from_secs(2);
+/// How long a cluster with more data waits for the other one to find it, which takes a survey.
+const YIELD_WAIT: Duration = Duration::from_secs(5);
 
 /// The survey state of one process.
 #[derive(Debug, Default)]
@@ -262,7 +264,11 @@ impl Controller {
         let previous = self.surveys.verdict.take();
         let Some(verdict) = census.verdict() else { return };
         let since = previous.filter(|(it, _)| agree(it, &verdict)).map(|(_, since)| since);
-        let wait = if verdict == Verdict::Rediscover { REDISCOVER_WAIT } else { Duration::ZERO };
+        let wait = match verdict {
+            Verdict::Rediscover => REDISCOVER_WAIT,
+            Verdict::Merge { .. } if census.may_yet_win() => YIELD_WAIT,
+            Verdict::Merge { .. } | Verdict::TakeOver { .. } => Duration::ZERO,
+        };
         match since {
             Some(since) if now.since(since) >= wait => self.carry_out(now, verdict, out),
             since => self.surveys.verdict = Some((verdict, since.unwrap_or(now))),

@@ -72,12 +72,28 @@ impl<'a> Census<'a> {
             || other.state.abandoned == Some(own.cluster)
     }
 
-    /// Returns an address in the related cluster that takes precedence over this one, if any.
+    /// Returns whether the cluster of `other` remains in a merge with this one.
+    ///
+    /// New nodes can outnumber the cluster that they were meant to join, and bootstrap while it is
+    /// down. Their seeds then lead to it.
+    fn is_winner(&self, other: Stranger<'_>) -> bool {
+        if other.state.precedence() < self.state.precedence() {
+            return self.is_at_own_seeds(other) && has_more_to_lose(other.map, self.map);
+        }
+        let mut its_nodes = self.strangers().filter(|it| it.state.cluster == other.state.cluster);
+        !(has_more_to_lose(self.map, other.map)
+            && its_nodes.any(|it| it.state.found_at_seeds.contains(&self.state.cluster)))
+    }
+
+    /// Returns an address in the related cluster that wins over this one, if any.
     pub(super) fn winning_cluster(&self) -> Option<&'a Arc<str>> {
-        let winners = self.strangers().filter(|other| {
-            self.is_related(*other) && other.state.precedence() > self.state.precedence()
-        });
+        let winners = self.strangers().filter(|it| self.is_related(*it) && self.is_winner(*it));
         winners.max_by_key(|other| other.state.precedence()).map(|other| other.address)
+    }
+
+    /// Returns whether this cluster would win over another one, once that finds it at its seeds.
+    pub(crate) fn may_yet_win(&self) -> bool {
+        self.strangers().any(|other| has_more_to_lose(self.map, other.map))
     }
 
     /// Returns an address in the cluster that has taken the place of this one, whose quorum is
@@ -90,6 +106,15 @@ impl<'a> Census<'a> {
         });
         successors.max_by_key(|other| other.state.precedence()).map(|other| other.address)
     }
+}
+
+/// Returns whether the cluster of `map` is older than that of `other`, and has more data.
+fn has_more_to_lose(map: &Map, other: &Map) -> bool {
+    let Some(other_peak) = other.peak() else { return false };
+    // A map of an earlier release has no peak, and a cluster may have nothing but its users.
+    let has_state = |map: &Map| map.users.ver > 0 || map.peak().is_none();
+    let size = (map.peak().unwrap_or_default(), has_state(map));
+    map.cluster < other.cluster && size > (other_peak, has_state(other))
 }
 
 /// Returns whether a process bootstrapped its cluster because it was given no seeds.

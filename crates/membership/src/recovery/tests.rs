@@ -237,6 +237,43 @@ fn cluster_of_several_nodes_merges_only_if_the_seeds_lead_both_ways() {
 }
 
 #[test]
+fn older_cluster_with_more_data_wins_over_a_larger_one_whose_seeds_lead_to_it() {
+    let filled = |cluster, count, len: Option<u64>| {
+        let mut map = map_of(count);
+        map.cluster = cluster;
+        map.apply(MapIdx(8), 1, &Vec::from_iter(len.map(|_| Command::EnableVersion5)));
+        let peak = len.and_then(|len| map.higher_peak(len));
+        map.apply(MapIdx(9), 1, &Vec::from_iter(peak.map(|peak| Command::RaisePeak { peak })));
+        map
+    };
+    let yields = |own: &Map, other: &Map, is_found: bool| {
+        let status = |map: &Map, seen: &Map| {
+            let found = (is_found || map.cluster == OURS).then_some(seen.cluster);
+            with(member_status(map, 1), |it| {
+                (it.has_leader, it.found_at_seeds) = (true, Vec::from_iter(found));
+            })
+        };
+        let reply = Reply::Status { status: status(other, own), map: Some(other.clone().into()) };
+        let case = Case::new(1, |_| vec![finding(7, reply)]);
+        Case { map: own.clone(), own: status(own, other), ..case }.verdict() == Some(merge("7"))
+    };
+    for (old_len, new_len, is_found, is_old_kept) in [
+        (Some(1000), Some(0), true, true),
+        (Some(1000), Some(100), true, true),
+        (Some(1000), Some(900), true, false),
+        (Some(0), Some(0), true, false),
+        (Some(1000), Some(0), false, false),
+        (None, Some(0), true, true),
+        (None, Some(1), true, false),
+        (Some(1000), None, true, false),
+    ] {
+        let (old, new) = (filled(OURS, 1, old_len), filled(THEIRS, 2, new_len));
+        let found = (yields(&old, &new, is_found), yields(&new, &old, is_found));
+        assert_eq!(found, (!is_old_kept, is_old_kept), "{old_len:?} {new_len:?} {is_found}");
+    }
+}
+
+#[test]
 fn node_moved_to_another_cluster_on_purpose_causes_no_merge() {
     // Node 2 was restarted with the seeds of a larger cluster.
     let left_behind = Case::new(3, |_| vec![at(2, stranger(2, 5))]);

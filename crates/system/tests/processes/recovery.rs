@@ -100,6 +100,26 @@ fn clusters_bootstrapped_apart_merge_and_report_the_loss() {
 }
 
 #[test]
+fn lone_node_keeps_its_entries_if_the_nodes_that_it_grows_by_have_bootstrapped_first() {
+    let (peers, folder) = ([(); 3].map(|()| free_address()), Folder::default());
+    let snapshots = ["--snapshot-dir", &folder.arg("n0")];
+    let mut lone = spawn(0, &peers[0], &snapshots);
+    lone.await_ready();
+    keys().for_each(|key| lone.put(&key, "old"));
+    lone.signal(Signal::TERM);
+    assert_eq!(lone.await_exit().0, Some(0));
+
+    let flags = ["--join", &peers.join(","), "--bootstrap-expect", "2"];
+    let mut nodes = Vec::from([1, 2].map(|idx| spawn(idx, &peers[idx], &flags)));
+    await_one_cluster(&nodes);
+    nodes[0].put("k0", "new");
+    nodes.push(spawn(0, &peers[0], &[&flags[..], &snapshots].concat()));
+    await_one_cluster(&nodes);
+    let missing = Vec::from_iter(keys().filter(|key| get(&nodes[0], key).is_none()));
+    assert_eq!(missing, ["k0"]);
+}
+
+#[test]
 fn first_node_that_accepted_writes_alone_returns_to_its_cluster() {
     let mut nodes = Cluster::of_three().joined(&[]);
     nodes[0].put("greeting", "hello");
