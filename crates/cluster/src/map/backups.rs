@@ -4,7 +4,7 @@
 //!        Begin                    End
 //! idle ────────▶ backup, restore ─────▶ idle
 //!                  │        ▲
-//!                  └────────┘ Begin by another member, once the first is dead
+//!                  └────────┘ Begin by another member once the first is dead, or Replace
 //! ```
 
 use std::collections::BTreeMap;
@@ -156,6 +156,8 @@ pub enum BackupChange {
     End { after: u64, at_ms: u64, outcome: JobOutcome },
     /// Records that the cluster goes on without a restore.
     SkipRestore { after: u64 },
+    /// Starts a backup in place of that of a silent member. Needs feature version 5.
+    Replace { after: u64 },
 }
 encoded_enum!(BackupChange, "backup change" {
     1 => Announce { directory },
@@ -163,6 +165,7 @@ encoded_enum!(BackupChange, "backup change" {
     3 => Begin { after, kind },
     4 => End { after, at_ms, outcome },
     5 => SkipRestore { after },
+    6 => Replace { after },
 });
 
 impl Backups {
@@ -287,6 +290,11 @@ impl Map {
             BackupChange::Begin { after, kind } if after == number && running.is_none() => {
                 backups.begin(by, kind);
             }
+            BackupChange::Replace { after }
+                if after == number && running.is_some_and(|it| it.kind == JobKind::Backup) =>
+            {
+                backups.begin(by, JobKind::Backup);
+            }
             BackupChange::End { after, at_ms, outcome } if after == number => {
                 let Some(job) = backups.job.take_if(|it| it.by == by) else { return };
                 let goes_on = match job.kind {
@@ -299,6 +307,7 @@ impl Map {
             }
             BackupChange::Request { .. }
             | BackupChange::Begin { .. }
+            | BackupChange::Replace { .. }
             | BackupChange::End { .. }
             | BackupChange::SkipRestore { .. } => return,
         }

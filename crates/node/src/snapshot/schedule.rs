@@ -162,7 +162,16 @@ impl Schedule {
             return ScheduleStep::Propose(BackupChange::Announce { directory });
         }
         match (map.running_job(), self.job) {
-            (Some(job), _) if job.by != view.me => return ScheduleStep::Wait,
+            (Some(job), _) if job.by != view.me => {
+                let is_stuck = job.kind == JobKind::Backup && self.silent.contains(&job.by);
+                return match is_stuck
+                    && map.has_version_5()
+                    && self.is_backup_due(view, directory, now)
+                {
+                    true => ScheduleStep::Propose(BackupChange::Replace { after }),
+                    false => ScheduleStep::Wait,
+                };
+            }
             (Some(_), Some((number, outcome))) if number == after => {
                 let at_ms = now.unix().0;
                 return ScheduleStep::Propose(BackupChange::End { after, at_ms, outcome });

@@ -145,8 +145,9 @@ impl Runner {
             ScheduleStep::Wait => {}
             // The program may have loaded only a part of its entries, or a restore may be due.
             // The job of a lost node is no reason, because only another job ends it.
-            ScheduleStep::Propose(BackupChange::Begin { kind: JobKind::Backup, .. })
-                if shared.node.loading.is_held() || may_restore => {}
+            ScheduleStep::Propose(
+                BackupChange::Begin { kind: JobKind::Backup, .. } | BackupChange::Replace { .. },
+            ) if shared.node.loading.is_held() || may_restore => {}
             ScheduleStep::Propose(change) => {
                 self.proposed = Some(change);
                 shared.shards.outbox.send_command(Command::Backup { by: view.me, change });

@@ -160,6 +160,27 @@ fn silent_node_loses_its_turn() {
 }
 
 #[test]
+fn backup_of_a_node_that_falls_silent_is_replaced() {
+    for seed in 0..20 {
+        let mut world = World::new(seed);
+        world.apply(Command::EnableVersion5);
+        assert_eq!([(); 2].map(|()| world.next_job(Done).0), [0, 1]);
+        let (silent, _, directory) = world.nodes[1];
+        world.nodes[0].1.skip([silent].into());
+        let (view, now) = (world.view(0), world.now());
+        let after = view.map.backups().begun_count;
+        let step = world.nodes[0].1.poll(&view, world.nodes[0].2, now);
+        assert_eq!(step, ScheduleStep::Propose(BackupChange::Replace { after }));
+        let change = BackupChange::Replace { after };
+        world.apply(Command::Backup { by: FIRST_MEMBER, change });
+        let view = world.view(1);
+        let late = world.nodes[1].1.poll(&view, directory, now);
+        assert!(!matches!(late, ScheduleStep::Propose(BackupChange::End { .. })));
+        assert!(matches!(world.next_job(Done), (0, JobKind::Backup, 0)));
+    }
+}
+
+#[test]
 fn newest_backup_is_restored_after_a_total_loss_even_if_that_is_interrupted() {
     for seed in 0..20 {
         let mut world = World::new(seed);
