@@ -10,6 +10,7 @@ mod collections;
 mod compression;
 mod expired;
 mod headroom;
+mod large_values;
 mod loan;
 mod ops;
 mod patches;

@@ -256,6 +256,9 @@ impl Editor<'_> {
         } else if delta.edit_count() == 0 || entry.is_none() && !delta.adds() {
             if matches!(lookup, Lookup::Expired) || view.expired_count() > 0 {
                 log_expiry(self.shard, key, now);
+            } else if entry.is_some() {
+                // A write that changes nothing is a use all the same.
+                _ = self.shard.lookup(key, now);
             }
             Some(before)
         } else if view.is_packed() {

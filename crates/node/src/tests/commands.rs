@@ -384,6 +384,24 @@ fn client_info_reflects_connection_settings() {
 }
 
 #[test]
+fn write_that_leaves_the_value_counts_as_a_use() {
+    for (create, created, command, reply) in [
+        ("SET k v EX 100", OK, "GETEX k EX 200", "$1 v"),
+        ("SET k v", OK, "GETEX k", "$1 v"),
+        ("SET k v EX 100", OK, "EXPIRE k 200", ":1"),
+        ("SET k v", OK, "EXPIRE k 200", ":1"),
+        ("SET k v", OK, "SET k w NX", "$-1"),
+        ("SET k v", OK, "SET k w NX GET", "$1 v"),
+        ("SADD k m", ":1", "SADD k m", ":0"),
+        ("ZADD k 1 m", ":1", "ZADD k 1 m", ":0"),
+        ("HSET k f v", ":1", "HGETEX k FIELDS 1 f", "*1 $1 v"),
+    ] {
+        let frequency = "OBJECT FREQ k";
+        check(&[(create, created), (frequency, ":0"), (command, reply), (frequency, ":1")]);
+    }
+}
+
+#[test]
 fn server_commands_match_redis() {
     let time = format!("*2 $10 {NOW_S} $1 0");
     check(&[
