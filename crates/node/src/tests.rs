@@ -139,13 +139,20 @@ impl World {
         self.run_batch(bytes.as_bytes());
         assert_eq!(String::from_utf8_lossy(&self.batch.output().bytes), reply);
     }
+
+    /// Changes the buffers of 64 other clients.
+    fn change_other_buffers(&self, before: usize, after: usize) {
+        (0..64).for_each(|_| self.node.buffer_budget.change(before, after));
+    }
 }
+
+/// The buffer with which 64 clients use up the budget.
+const SHARE_LEN: usize = FREE_LEN_MAX + BUFFER_LEN_MAX_DEFAULT / 64;
 
 #[test]
 fn long_command_waits_for_buffer_budget() {
     let mut world = World::resp();
-    // Another client uses up the buffer budget.
-    world.node.buffer_budget.change(0, FREE_LEN_MAX + BUFFER_LEN_MAX_DEFAULT);
+    world.change_other_buffers(0, SHARE_LEN);
     let start = format!("*3\r\n$7\r\nDELIFEQ\r\n$1\r\nk\r\n$900000\r\n{}", "v".repeat(60_000));
     assert_eq!(world.one.0.read_allowance(&world.node), FREE_LEN_MAX);
     world.check(&start, "");
@@ -172,13 +179,24 @@ fn long_command_waits_for_buffer_budget() {
 }
 
 #[test]
+fn one_huge_unread_reply_delays_no_ordinary_request() {
+    let (mut world, value) = (World::resp(), "v".repeat(1000));
+    world.node.buffer_budget.change(0, 2 * BUFFER_LEN_MAX_DEFAULT);
+    assert!(world.node.buffer_budget.try_take_priority());
+    assert_eq!(world.one.0.read_allowance(&world.node), 1 << 20);
+    world.check(&format!("SET k {value}\r\n"), "+OK\r\n");
+    world.run_batch(format!("MGET{}\r\n", " k".repeat(500)).as_bytes());
+    assert!(world.batch.output().bytes.len() > 500_000);
+}
+
+#[test]
 fn long_reply_is_deferred_until_budget_is_free() {
     let mut world = World::resp();
     let (value, count) = ("v".repeat(1000), 100);
     world.check(&format!("SET k {value}\r\n"), "+OK\r\n");
     let reply = format!("*{count}\r\n{}", format!("$1000\r\n{value}\r\n").repeat(count));
     let command = format!("MGET{}\r\n", " k".repeat(count));
-    world.node.buffer_budget.change(0, FREE_LEN_MAX + BUFFER_LEN_MAX_DEFAULT);
+    world.change_other_buffers(0, SHARE_LEN);
     assert!(world.node.buffer_budget.try_take_priority(), "another client takes the permit");
     world.check(&format!("{command}PING\r\n"), "");
     assert!(world.one.0.next_action().is_waiting());
@@ -515,14 +533,13 @@ fn transactions_are_charged_to_the_buffer_budget() {
     world.check("DISCARD\r\nMULTI\r\n", "+OK\r\n+OK\r\n");
     assert_eq!(world.node.buffer_budget.bytes(), 0);
     // Other clients use up the budget, which leaves only the per-connection allowance.
-    let all = BUFFER_LEN_MAX_DEFAULT + FREE_LEN_MAX;
-    world.node.buffer_budget.change(0, all);
+    world.change_other_buffers(0, SHARE_LEN);
     assert!(world.node.buffer_budget.try_take_priority(), "another client takes the permit");
     world.check(&format!("GET {}\r\n", key(1)), "+QUEUED\r\n");
     // The second queued command exhausts the allowance.
     world.check(&format!("GET {}\r\nGET k\r\n", key(2)), "+QUEUED\r\n");
     assert!(world.one.0.next_action().is_waiting());
-    world.node.buffer_budget.change(all, 0);
+    world.change_other_buffers(SHARE_LEN, 0);
     world.check("EXEC\r\n", "+QUEUED\r\n*3\r\n$-1\r\n$-1\r\n$-1\r\n");
 }
 

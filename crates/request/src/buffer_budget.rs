@@ -7,6 +7,9 @@
 //! read and its large replies are not built. One waiting connection at a time gets priority and may
 //! proceed regardless, because two partially received large requests would otherwise deadlock.
 //!
+//! A few clients that leave huge replies unread must not stall the others. So the allowance is
+//! larger while few connections use it ([`BufferBudget::free_len`]).
+//!
 //! Replies that cannot wait may exceed the limit by 128 MiB. These are the replies of a
 //! transaction, which cannot be executed twice, and of writes that another member has already
 //! executed.
@@ -24,6 +27,8 @@ use crate::limits::{MESSAGE_LEN_CEILING, REPLY_LEN_MAX};
 pub const BUFFER_LEN_MAX_DEFAULT: usize = 64 * 1024 * 1024;
 /// Free allowance of each connection, in bytes. It applies separately to requests and to replies.
 pub const FREE_LEN_MAX: usize = 64 * 1024;
+/// The larger allowance is the limit divided by this.
+const MODEST_DIVISOR: usize = 64;
 /// How long a connection waits for the budget while no connection makes progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -31,6 +36,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct BufferBudget {
     bytes: AtomicUsize,
+    /// The part of `bytes` that is within the larger allowances.
+    modest_bytes: AtomicUsize,
     len_max: usize,
     reply_len_max: usize,
     process: &'static dyn ProcessMemory,
@@ -60,6 +67,7 @@ impl BufferBudget {
     pub const fn new(len_max: usize) -> Self {
         Self {
             bytes: AtomicUsize::new(0),
+            modest_bytes: AtomicUsize::new(0),
             len_max,
             reply_len_max: REPLY_LEN_MAX,
             process: &Unlimited,
@@ -94,6 +102,8 @@ impl BufferBudget {
         if before == after {
             return;
         }
+        let [modest_before, modest] = [before, after].map(|it| it.min(beyond(self.modest_len())));
+        self.modest_bytes.fetch_add(modest.wrapping_sub(modest_before), Ordering::Relaxed);
         if after > before {
             self.bytes.fetch_add(after - before, Ordering::Relaxed);
             self.process.note_growth(after - before);
@@ -128,6 +138,25 @@ impl BufferBudget {
         bytes >= self.len_max || bytes > 0 && self.process.available() == 0
     }
 
+    /// Returns the bytes that a connection may buffer even if the budget is full. The larger
+    /// allowances together take at most half of the limit.
+    #[must_use]
+    pub fn free_len(&self) -> usize {
+        self.free_len_after(0)
+    }
+
+    /// Like [`Self::free_len`], if `uncharged_len` more bytes are in use.
+    fn free_len_after(&self, uncharged_len: usize) -> usize {
+        let len = self.modest_len();
+        let taken = self.modest_bytes.load(Ordering::Relaxed).saturating_add(uncharged_len);
+        let is_ample = taken.saturating_add(len) <= self.len_max / 2;
+        if is_ample && len <= self.process.available() { len } else { FREE_LEN_MAX }
+    }
+
+    fn modest_len(&self) -> usize {
+        FREE_LEN_MAX.max(self.len_max / MODEST_DIVISOR)
+    }
+
     /// Returns whether no more requests of other members may wait on this node. They get half of
     /// the limit in addition, so that the node's own clients cannot shut them out.
     #[must_use]
@@ -144,6 +173,7 @@ impl BufferBudget {
         len <= FREE_LEN_MAX
             || others == 0
             || others.saturating_add(len) <= self.len_max && len <= self.process.available()
+            || len <= self.free_len_after(before)
     }
 
     /// Returns whether the reserve for replies that cannot wait is also used up. It holds
@@ -198,14 +228,10 @@ mod tests {
         );
         assert!(!budget.has_capacity(2 * BUFFER_LEN_MAX_DEFAULT, 1));
         budget.change(0, FREE_LEN_MAX + BUFFER_LEN_MAX_DEFAULT - 100_000);
-        assert!(
-            !budget.is_full()
-                && budget.has_capacity(100_000, 0)
-                && !budget.has_capacity(100_000, 1)
-        );
+        assert!(!budget.is_full() && budget.has_capacity(100_000, 0));
         budget.change(FREE_LEN_MAX, FREE_LEN_MAX + 100_000);
         assert!(budget.is_full() && budget.has_capacity(FREE_LEN_MAX, 9));
-        assert!(!budget.has_capacity(FREE_LEN_MAX + 1, 0));
+        assert!(!budget.has_capacity((1 << 20) + 1, 0));
         budget.change(FREE_LEN_MAX + 100_000, FREE_LEN_MAX + 2 * REPLY_LEN_MAX);
         assert!(!budget.is_exhausted());
         budget.change(0, FREE_LEN_MAX + 100_000);
@@ -214,6 +240,18 @@ mod tests {
         budget.change(FREE_LEN_MAX + 100_000, 0);
         budget.change(FREE_LEN_MAX + BUFFER_LEN_MAX_DEFAULT - 100_000, 1);
         assert_eq!(budget.bytes(), 0);
+    }
+
+    #[test]
+    fn few_connections_get_a_larger_allowance_beside_huge_buffers() {
+        let (budget, len) = (BufferBudget::default(), 1 << 20);
+        budget.change(0, 2 * BUFFER_LEN_MAX_DEFAULT);
+        assert!(!budget.has_capacity(len, BUFFER_LEN_MAX_DEFAULT / 2));
+        let admitted = (0..100).take_while(|_| budget.has_capacity(len, 0));
+        assert_eq!(admitted.inspect(|_| budget.change(0, len)).count(), 33);
+        assert!(budget.free_len() == FREE_LEN_MAX && !budget.has_capacity(FREE_LEN_MAX + 1, 0));
+        budget.change(len, 0);
+        assert_eq!(budget.free_len(), len);
     }
 
     #[test]

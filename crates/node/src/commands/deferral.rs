@@ -3,7 +3,6 @@
 //! A command waits if it would exceed the buffer budget ([`ringhold_request::buffer_budget`]). A
 //! long-running command yields after each chunk until it is done.
 
-use ringhold_request::buffer_budget::FREE_LEN_MAX;
 use ringhold_request::error::Failure;
 
 use super::{Call, CommandResult};
@@ -50,8 +49,8 @@ impl Call<'_, '_> {
     /// Makes the command wait if a connection that already buffers `len` bytes for a transaction
     /// may not buffer more.
     pub(super) fn check_transaction_budget(&self, len: usize) -> CommandResult {
-        let has_capacity =
-            len <= FREE_LEN_MAX || self.may_exceed_budget || !self.node.buffer_budget.is_full();
+        let budget = &self.node.buffer_budget;
+        let has_capacity = self.may_exceed_budget || !budget.is_full() || len <= budget.free_len();
         if has_capacity { Ok(()) } else { Err(Failure::OVER_BUDGET) }
     }
 }

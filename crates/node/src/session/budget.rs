@@ -25,14 +25,15 @@ impl Session {
         }
         // Priority covers one request, so it does not apply while an earlier one is still buffered.
         let forwarded_len = self.forwarded_len();
-        let is_needed = self.state.priority.is_held() || self.unread.bytes.len() >= FREE_LEN_MAX;
+        let free_len = node.buffer_budget.free_len();
+        let is_needed = self.state.priority.is_held() || self.unread.bytes.len() >= free_len;
         if forwarded_len < FREE_LEN_MAX
             && is_needed
             && self.state.priority.try_take(&node.buffer_budget)
         {
             return usize::MAX;
         }
-        FREE_LEN_MAX.saturating_sub(self.unread.bytes.len().max(forwarded_len))
+        free_len.saturating_sub(self.unread.bytes.len().max(forwarded_len))
     }
 
     /// Returns whether the process has no memory for the request or transaction that is arriving:

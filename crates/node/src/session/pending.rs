@@ -119,7 +119,7 @@ impl Session {
         budget: &BufferBudget,
     ) -> bool {
         let Some(mut queue) = self.reply_queue.take() else { return false };
-        let outcome = match queue.claim(number, map, bytes.len()) {
+        let outcome = match queue.claim(number, map, bytes.len(), budget.free_len()) {
             Claim::Reserve if budget.is_exhausted() => None,
             Claim::Nothing | Claim::Reserve => Some(Outcome::Done(bytes)),
             Claim::Next if self.state.priority.may_buffer(budget) => Some(Outcome::Done(bytes)),

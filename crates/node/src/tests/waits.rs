@@ -3,12 +3,11 @@
 use ringhold_cluster::map::FIRST_MEMBER;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::flushes::{FlushChange, Links};
-use ringhold_request::buffer_budget::{BUFFER_LEN_MAX_DEFAULT, FREE_LEN_MAX};
 use ringhold_shard::testing::view_of;
 use ringhold_types::id::{MapIdx, Member, NamespaceId};
 use ringhold_types::time::{Duration, Instant};
 
-use super::World;
+use super::{SHARE_LEN, World};
 use crate::commands::collections::long_read::CHUNK_COUNT;
 use crate::cross_slot::tests::{Fixture, now};
 use crate::dispatch::Sessions as _;
@@ -249,7 +248,7 @@ fn wait_on_one_node_ends_at_its_timeout() {
     let _blocked = std::mem::replace(&mut world.one, World::resp().one);
     check(world, "RPUSH k a\r\nLPOP k\r\n", Wait::WokenClient, 250, "$1");
     world.check("SETRANGE long 499 x\r\n", ":500\r\n");
-    world.node.buffer_budget.change(0, FREE_LEN_MAX + BUFFER_LEN_MAX_DEFAULT);
+    world.change_other_buffers(0, SHARE_LEN);
     assert!(world.node.buffer_budget.try_take_priority(), "another client takes the permit");
     check(
         world,

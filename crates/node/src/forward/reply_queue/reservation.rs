@@ -7,7 +7,6 @@
 //! for its slot wait as they do for any forwarded request. See docs/design/forwarding.md.
 
 use ringhold_cluster::map::view::View;
-use ringhold_request::buffer_budget::FREE_LEN_MAX;
 use ringhold_types::id::MapIdx;
 use ringhold_types::time::Instant;
 
@@ -29,8 +28,9 @@ pub(crate) enum Resume {
 
 impl ReplyQueue {
     /// Returns the claim for a reply of `len` bytes that arrived for ticket `number` under `map`.
-    pub(crate) fn claim(&mut self, number: u32, map: MapIdx, len: usize) -> Claim {
-        if self.scatter_count == 0 && self.peer_replies_len + len <= FREE_LEN_MAX {
+    /// The connection may buffer `free_len` bytes without one.
+    pub(crate) fn claim(&mut self, number: u32, map: MapIdx, len: usize, free_len: usize) -> Claim {
+        if self.scatter_count == 0 && self.peer_replies_len + len <= free_len {
             return Claim::Nothing;
         }
         let is_first = self.replies.entry_idx_of(number) == Some(0);
@@ -42,9 +42,9 @@ impl ReplyQueue {
         let is_next = is_first || parts.is_barrier;
         match parts.claim(part, map) {
             Some(claim) => claim,
-            None if is_next && parts.replies_len + len <= FREE_LEN_MAX => Claim::Nothing,
+            None if is_next && parts.replies_len + len <= free_len => Claim::Nothing,
             None if is_next => Claim::Next,
-            None if peer_replies_len + len <= FREE_LEN_MAX => Claim::Nothing,
+            None if peer_replies_len + len <= free_len => Claim::Nothing,
             None if peer_replies_len + len <= PEER_REPLIES_LEN_MAX => Claim::Budget,
             None => Claim::OverLimit,
         }
