@@ -3,9 +3,10 @@
 use ringhold_cluster::codec::Decode;
 use ringhold_cluster::map::colocation::Phase;
 use ringhold_cluster::testing::mutants::{Rule, without};
+use ringhold_request::args::Args;
 use ringhold_shard::ShardState;
 use ringhold_shard::access::Access;
-use ringhold_shard::intents::{AttemptId, Contention, Locks, Mode, NamespaceSet};
+use ringhold_shard::intents::{AttemptId, Contention, FenceScope, Locks, Mode, NamespaceSet};
 use ringhold_shard::locks::Shards;
 use ringhold_store::entry::Lookup;
 use ringhold_store::hash::HashSeed;
@@ -16,7 +17,7 @@ use ringhold_wire::resp::table::{Command, CommandId};
 
 use super::CommitMessage;
 use super::message::{Header, SlotCall};
-use super::program::{add_locks, cached_script};
+use super::program::{add_locks, cached_script, may_compute_keys};
 use super::survey::{Query, Step};
 use crate::commands::Call;
 use crate::connection::ConnectionState;
@@ -72,7 +73,12 @@ pub(crate) fn must_wait(
             if !shard.has_locks(slot) {
                 return;
             }
-            let of_fence = shard.fence_contention(&locks, rank, || namespaces_of(request, state));
+            let of_fence = match shard.fenced_prefix() {
+                Some(prefix) if avoids_prefix(request, state, prefix) => Contention::Free,
+                Some(_) | None => {
+                    shard.fence_contention(&locks, rank, || namespaces_of(request, state))
+                }
+            };
             let contention = shard.contention(slot, &locks, rank, now.instant).max(of_fence);
             if contention == Contention::Wait || contention == Contention::Yield && may_wait {
                 must_wait = true;
@@ -118,17 +124,9 @@ pub(crate) fn awaits_fence(request: &Request<'_>, shards: &Shards, map: MapIdx) 
     let Some(Step::Read { id, since_us, is_alone }) = step else { return false };
     request.node.fence_queue.join((since_us, id), now);
     let queries = request.command.and_then(|it| Vec::<Query>::from_bytes(it.1.get(3)).ok());
-    let namespaces = queries
-        .iter()
-        .flatten()
-        .map(Query::namespaces)
-        .fold(NamespaceSet::default(), NamespaceSet::union);
-    match Access::holding(shards, 0..shards.count()).raise_fence(
-        (since_us, id),
-        namespaces,
-        map,
-        now,
-    ) {
+    let scopes = queries.iter().flatten().map(Query::scope);
+    let scope = scopes.fold(FenceScope::default(), FenceScope::union);
+    match Access::holding(shards, 0..shards.count()).raise_fence((since_us, id), scope, map, now) {
         Contention::Free => false,
         Contention::Yield => is_alone,
         Contention::Wait => true,
@@ -149,6 +147,25 @@ pub(crate) fn of_transaction(
         state.watched.values().for_each(|it| locks.add(Some(it.at.hash), Mode::Read));
     }
     locks
+}
+
+/// Returns whether a request names all its keys, and none of them starts with `prefix`.
+#[cold]
+fn avoids_prefix(request: &Request<'_>, state: &ConnectionState, prefix: &[u8]) -> bool {
+    let avoids = |id: CommandId, args: Args<'_>| {
+        let command = id.resolve(args.get(1));
+        !may_compute_keys(id)
+            && id != CommandId::Cluster
+            && (!command.keys.is_empty() || !command.is_write())
+            && args.keys(command).all(|key| !key.starts_with(prefix))
+    };
+    match (request.command, &state.transaction) {
+        (Some((CommandId::Exec, _)), Some(queue)) => queue.iter().all(|it| avoids(it.0, it.1)),
+        (Some((id, args)), _) => avoids(id, args),
+        (None, _) => {
+            request.key_hash().and(request.first_key()).is_some_and(|it| !it.starts_with(prefix))
+        }
+    }
 }
 
 /// Returns the namespaces that a request is known to use.

@@ -10,7 +10,7 @@ use ringhold_cluster::map::colocation::Phase;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_cluster::{encoded_enum, encoded_struct};
 use ringhold_request::args::Args;
-use ringhold_shard::intents::{AttemptId, FenceToken, NamespaceSet};
+use ringhold_shard::intents::{AttemptId, FenceScope, FenceToken, NamespaceSet};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
@@ -90,8 +90,16 @@ impl Query {
         }) && !without(Rule::HoldAllKeys)
     }
 
-    /// Returns the namespaces that must be fenced.
-    pub(crate) fn namespaces(&self) -> NamespaceSet {
+    /// Returns the keys that must be fenced. The pages of a `SCAN` also depend on the keys that do
+    /// not match.
+    pub(crate) fn scope(&self) -> FenceScope {
+        let keys = Parsed::of(&self.command).ok().filter(|it| it.id == CommandId::Keys);
+        let pattern = keys.as_ref().map_or(&[][..], |it| it.args().get(1));
+        let prefix = pattern.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default();
+        FenceScope::new(self.namespaces(), prefix)
+    }
+
+    fn namespaces(&self) -> NamespaceSet {
         match Parsed::of(&self.command).is_ok_and(|it| is_cut(it.id, it.args())) {
             true => NamespaceSet::ALL,
             false => NamespaceSet::of(self.namespace),

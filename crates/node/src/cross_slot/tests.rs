@@ -19,6 +19,7 @@ use ringhold_request::buffer_budget::FREE_LEN_MAX;
 use ringhold_request::forward_frame::{
     ClientProtocol, ForwardedRequest, Frame, Outcome, RequestMode, Sequence, SizeClass, ticket,
 };
+use ringhold_shard::intents::AttemptId;
 use ringhold_shard::locks::{Delivery, Shards};
 use ringhold_shard::testing::{SEED, exchange, later, pair, view_of};
 use ringhold_shard::{Key, ShardState};
@@ -29,6 +30,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Now};
 
 use super::message::Header;
+use super::survey::{Query, Step};
 use crate::dispatch::Sessions;
 use crate::dispatch::events::{AllSessions, Events};
 use crate::dispatch::forwarded::PeerSessions;
@@ -232,6 +234,36 @@ fn each_phase_of_a_transaction_waits_for_the_commit_of_the_last() {
 #[test]
 fn primary_sends_a_delegated_reply_only_after_a_new_view() {
     (0..2).for_each(delegate_reply);
+}
+
+#[test]
+fn fence_of_keys_holds_only_the_writes_that_may_match() {
+    let encode = |it: &str| encode_args(&Vec::from_iter(it.split(' ').map(str::as_bytes)));
+    for (query, write, is_held) in [
+        ("KEYS page:*", "SET session:1 v", false),
+        ("KEYS page:*", "SET page:1 v", true),
+        ("KEYS page:*", "MSET {1}a v page:{1} v", true),
+        ("KEYS p?ge:*", "SET pbge:1 v", true),
+        ("KEYS [p]age:*", "SET page:1 v", true),
+        ("KEYS \\page:*", "SET page:1 v", true),
+        ("SCAN 0 MATCH page:*", "SET session:1 v", true),
+    ] {
+        let mut fixture = Fixture::new();
+        let (namespace, command) = (NamespaceId::DEFAULT, encode(query).into());
+        let query = Query { namespace, command, skipped: Vec::new(), nonce: 0 };
+        let id = AttemptId {
+            anchor: Slot::MIN,
+            coordinator: Default::default(),
+            number: 1,
+            pop_epoch: None,
+        };
+        let step = Step::Read { id, since_us: 0, is_alone: true };
+        fixture.request(1, &step.request(&[query]));
+        fixture.acknowledge();
+        assert!(fixture.shards.read(0).fenced_by().is_some());
+        fixture.request(2, &encode(write));
+        assert_eq!(fixture.progress().0 == 0, is_held, "{write}");
+    }
 }
 
 #[test]

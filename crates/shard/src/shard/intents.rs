@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-pub use fence::{FenceToken, NamespaceSet};
+pub use fence::{FenceScope, FenceToken, NamespaceSet};
 pub use locks::{Contention, Locks, Mode};
 pub use publications::Publication;
 use ringhold_cluster::codec::Encode;

@@ -4,6 +4,8 @@
 //! an older attempt simply removes it. Its attempt commits only if every member then returns the
 //! [`FenceToken`] that it gave at first.
 //!
+//! If all its commands are `KEYS` with a prefix, plain writes to other keys pass.
+//!
 //! A rebalancing hands slots over in many waves, each of which would break the fence. So planned
 //! handovers give way, for a bounded time.
 
@@ -27,9 +29,11 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The time that an attempt gets to raise its fence again.
 const RETRY_TIME: Duration = Duration::from_millis(500);
-/// Under constant fences, handovers are deferred for this long, and then accepted for
-/// [`RETRY_TIME`].
+/// Under constant fences, handovers give way to those that begin within this time, and are then
+/// accepted for [`RETRY_TIME`].
 const DEFERRAL_MAX: Duration = Duration::from_secs(10);
+/// A fence keeps this many bytes of its prefix.
+const PREFIX_LEN_MAX: usize = 32;
 
 /// A set of namespaces, by their ids modulo 64. A collision merely fences too much.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,6 +64,41 @@ impl FromIterator<NamespaceId> for NamespaceSet {
     }
 }
 
+/// The keys that a fence covers. The default is none.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct FenceScope {
+    namespaces: NamespaceSet,
+    prefix: [u8; PREFIX_LEN_MAX],
+    prefix_len: usize,
+}
+
+impl FenceScope {
+    /// Returns a scope with at least the keys in `namespaces` that start with `prefix`.
+    #[must_use]
+    pub fn new(namespaces: NamespaceSet, prefix: &[u8]) -> Self {
+        let prefix_len = prefix.len().min(PREFIX_LEN_MAX);
+        let mut scope = Self { namespaces, prefix_len, ..Self::default() };
+        scope.prefix[..prefix_len].copy_from_slice(&prefix[..prefix_len]);
+        scope
+    }
+
+    /// Returns a scope that covers both.
+    #[must_use]
+    pub fn union(self, other: Self) -> Self {
+        let common = self.prefix().iter().zip(other.prefix()).take_while(|(a, b)| a == b).count();
+        let namespaces = self.namespaces.union(other.namespaces);
+        match [self, other].map(|it| it.namespaces == NamespaceSet::default()) {
+            [true, _] => other,
+            [false, true] => self,
+            [false, false] => Self { namespaces, prefix_len: common, ..self },
+        }
+    }
+
+    fn prefix(&self) -> &[u8] {
+        &self.prefix[..self.prefix_len]
+    }
+}
+
 /// Identifies one uninterrupted fence of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FenceToken {
@@ -74,7 +113,7 @@ pub(super) struct Fence {
     /// The arrival time and the id of its attempt.
     rank: (u64, AttemptId),
     has_delayed_writes: bool,
-    namespaces: NamespaceSet,
+    scope: FenceScope,
     token: FenceToken,
     since: Instant,
 }
@@ -87,8 +126,10 @@ pub(super) struct Fencing {
     paused_until: Instant,
     /// Until when an attempt that has lost its fence may raise it again.
     expected_until: Instant,
-    /// Since when handovers have been deferred.
-    deferring_since: Option<Instant>,
+    /// When handovers were first and last deferred.
+    deferral: Option<(Instant, Instant)>,
+    /// Until when they are accepted, because that has lasted too long.
+    accepting_until: Instant,
 }
 
 impl Intents {
@@ -110,7 +151,7 @@ impl Intents {
             .replace(Fence {
                 rank,
                 has_delayed_writes: false,
-                namespaces: NamespaceSet::default(),
+                scope: FenceScope::default(),
                 token,
                 since: now,
             })
@@ -164,11 +205,20 @@ impl ShardState {
         let is_leaving = self.replicas().map(Replicas::view).is_some_and(|view| {
             view.map.node(view.me.node).is_some_and(|it| it.state.is_draining())
         });
-        let Fencing { current, expected_until, deferring_since, .. } =
+        let Fencing { current, expected_until, deferral, accepting_until, .. } =
             &mut self.log.intents.fencing;
-        let is_wanted = !is_leaving && (current.is_some() || now < *expected_until);
-        deferring_since.take_if(|it| !is_wanted || now.since(*it) >= DEFERRAL_MAX + RETRY_TIME);
-        is_wanted && now.since(*deferring_since.get_or_insert(now)) < DEFERRAL_MAX
+        let recent = deferral.take().filter(|(_, last)| now.since(*last) < DEFERRAL_MAX);
+        if is_leaving || now < *accepting_until || current.is_none() && now >= *expected_until {
+            return false;
+        }
+        // A program that lost its fence after a fixed time could never finish if it took longer.
+        let first = recent.map_or(now, |it| it.0);
+        if current.map_or(now, |it| it.since).since(first) >= DEFERRAL_MAX {
+            *accepting_until = now.after(RETRY_TIME);
+            return false;
+        }
+        *deferral = Some((first, now));
+        true
     }
 
     /// Removes the fence if it covers one of `written`, for a write that does not wait for it.
@@ -195,7 +245,13 @@ impl ShardState {
     #[inline]
     pub fn fence_over(&self, used: impl FnOnce() -> NamespaceSet) -> Option<(u64, AttemptId)> {
         let fence = self.log.intents.fencing.current.as_ref()?;
-        fence.namespaces.intersects(used()).then_some(fence.rank)
+        fence.scope.namespaces.intersects(used()).then_some(fence.rank)
+    }
+
+    /// Returns the prefix of all keys that the fence covers, unless that is empty.
+    #[must_use]
+    pub fn fenced_prefix(&self) -> Option<&[u8]> {
+        Some(self.log.intents.fencing.current.as_ref()?.scope.prefix()).filter(|it| !it.is_empty())
     }
 
     /// Like [`Self::contention`], for the fence. A plain write that must wait earns a pause.
@@ -236,15 +292,17 @@ impl ShardState {
 }
 
 impl Access<'_> {
-    /// Adds `namespaces` to the fence of the attempt with `rank`. All shards must be locked.
-    /// The result is [`Contention::Free`] once no other attempt has a pending write to them here.
+    /// Adds `scope` to the fence of the attempt with `rank`. All shards must be locked.
+    /// The result is [`Contention::Free`] once no other attempt has a pending write to its
+    /// namespaces here.
     pub fn raise_fence(
         &mut self,
         rank: (u64, AttemptId),
-        namespaces: NamespaceSet,
+        scope: FenceScope,
         map: MapIdx,
         now: Instant,
     ) -> Contention {
+        let namespaces = scope.namespaces;
         let is_raised = self.fence_token(rank.1).is_some();
         let (mut oldest, mut may_raise) = (rank, true);
         for shard in self.held_mut() {
@@ -263,7 +321,7 @@ impl Access<'_> {
             (true, _) => {}
         }
         for fence in self.held_mut().flat_map(|it| &mut it.log.intents.fencing.current) {
-            fence.namespaces = fence.namespaces.union(namespaces);
+            fence.scope = fence.scope.union(scope);
         }
         let is_drained =
             self.held_mut().all(|shard| shard.lock_holders(namespaces).all(|it| it == rank));

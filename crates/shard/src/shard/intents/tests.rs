@@ -180,7 +180,7 @@ fn fence_covers_only_its_namespaces_and_outlasts_a_map_that_moves_no_primary() {
     let shards = Shards::new([shard], NoPeers);
     let raised = Access::holding(&shards, [0]).raise_fence(
         (5, id(5)),
-        NamespaceSet::of(fenced),
+        FenceScope::new(NamespaceSet::of(fenced), b""),
         map.idx,
         Instant(0),
     );
@@ -204,12 +204,35 @@ fn handover_gives_way_to_a_fence_and_to_its_retry_but_not_for_ever() {
     let defers = |millis| shards.write(0).defers_handover(at(millis));
     assert!(!defers(0));
     let map = shards.read(0).replicas().unwrap().view().map.idx;
-    let raised =
-        Access::holding(&shards, [0]).raise_fence((5, id(5)), NamespaceSet::ALL, map, at(0));
-    assert_eq!(raised, Contention::Free);
-    assert_eq!([0, 9_999, 10_000, 10_499, 10_500].map(defers), [true, true, false, false, true]);
-    shards.write(0).lower_fence(id(5), at(11_000));
-    assert!(!defers(11_000));
-    shards.write(0).expect_fence(at(11_000));
-    assert_eq!([11_499, 11_500].map(defers), [true, false]);
+    let raise = |millis| {
+        let scope = FenceScope::new(NamespaceSet::ALL, b"");
+        let raised = Access::holding(&shards, [0]).raise_fence((5, id(5)), scope, map, at(millis));
+        assert_eq!(raised, Contention::Free);
+    };
+    raise(0);
+    assert_eq!([0, 9_000, 18_000].map(defers), [true; 3], "one program may take longer");
+    shards.write(0).lower_fence(id(5), at(19_000));
+    raise(20_000);
+    assert_eq!([20_000, 20_499, 20_500].map(defers), [false, false, true]);
+    shards.write(0).lower_fence(id(5), at(21_000));
+    assert!(!defers(21_000));
+    shards.write(0).expect_fence(at(21_000));
+    assert_eq!([21_499, 21_500].map(defers), [true, false]);
+}
+
+#[test]
+fn fence_covers_the_common_prefix_of_its_commands() {
+    let shards = Shards::new([pair().0], NoPeers);
+    let map = shards.read(0).replicas().unwrap().view().map.idx;
+    let of = |prefix: &str| FenceScope::new(NamespaceSet::ALL, prefix.as_bytes());
+    for (scope, expected) in [
+        (of("page:a"), Some("page:a")),
+        (FenceScope::default(), Some("page:a")),
+        (of("page:b:"), Some("page:")),
+        (of(""), None),
+        (of("page:"), None),
+    ] {
+        Access::holding(&shards, [0]).raise_fence((5, id(5)), scope, map, Instant(0));
+        assert_eq!(shards.read(0).fenced_prefix(), expected.map(str::as_bytes));
+    }
 }

@@ -25,7 +25,7 @@ pub(super) const PLAIN_STEP: u64 = 1 << 20;
 const SCRIPT: &str = "local v = redis.call('incr', ARGV[1]) \
     return {v, redis.call('incr', ARGV[v % 3 + 3]), redis.call('incr', ARGV[2])}";
 
-const CENSUS: &str = "return {#redis.call('keys', '*:new:*'), redis.call('get', ARGV[1])}";
+const CENSUS: &str = "return {#redis.call('keys', 'new:*'), redis.call('get', ARGV[1])}";
 
 /// A request, with the numbers of the counters that it names.
 #[derive(Clone, Copy, Debug)]
@@ -156,10 +156,12 @@ impl Client {
             Request::Probe => format!("SELECT {};SMOVE k0:set k1:set m", DATABASE.0),
             Request::Get(key) => format!("GET k{key}"),
             Request::Add(key) => format!("INCRBY k{key} {PLAIN_STEP}"),
-            Request::Create(key) => format!(
-                "MULTI;SET k{key}:new:{} x;INCR k7;INCR {own};EXEC",
-                self.prng.below(u64::MAX)
-            ),
+            Request::Create(key) => {
+                format!(
+                    "MULTI;SET k{key}:new:{} x;INCR k7;INCR {own};EXEC",
+                    self.prng.below(u64::MAX)
+                )
+            }
             Request::Census => format!("EVAL \"{CENSUS}\" 0 k7"),
             Request::Audit
                 if self.conditions.cross_slot.borrow().is_isolated.get(&self.host)
@@ -182,6 +184,8 @@ impl Client {
             text = text
                 .replace(&format!(" k{key}"), &format!(" {{{}}}k{key}", tag_of(key * GROUP_LEN).0));
         }
+        // The prefix lets plain writes pass the fence of a census.
+        let text = text.replace("SET {", "SET new:{");
         out.send(self.conn, format!("{text};PING;").replace(';', "\r\n").into_bytes());
         let (after, since) = (self.conditions.cross_slot.borrow().operations.len(), self.time());
         (self.state, self.due) =
