@@ -1,6 +1,6 @@
 //! Stores slot configurations as a table of shared rows plus one row index per slot.
 //!
-//! Slots that a change leaves equal share a configuration, so a cluster of a few nodes has only hundreds
+//! Slots that a change leaves equal share a row, so a cluster of a few nodes has only hundreds
 //! of rows, however many slots a change touches. A change is computed once per row, and queries
 //! over all slots scan the rows. A new version of the map copies two bytes per slot and one pointer
 //! per row. Simulated clusters use few slots (`BootstrapParams::slots`), so the row index that all

@@ -9,7 +9,6 @@ use ringhold_cluster::map::view::View;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::error::Fault;
 use ringhold_request::forward_frame::Outcome;
-use ringhold_store::collection;
 use ringhold_types::id::MapIdx;
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
@@ -33,7 +32,7 @@ use crate::input::request::{Footprint, Request};
 use crate::session::continuation::Work;
 use crate::session::wait::Wait;
 
-/// The longest time that a pop waits for a woken client, whose node may have failed.
+/// The longest time that a removal waits for a woken client, whose node may have failed.
 const WOKEN_TIME_MAX: Duration = Duration::from_millis(250);
 /// The longest time that a write waits for keys to leave an overflowing home.
 const THROTTLE_TIME_MAX: Duration = Duration::from_secs(1);
@@ -408,21 +407,24 @@ fn is_frozen(request: &Request<'_>, state: &ConnectionState) -> bool {
         })
 }
 
-/// Returns whether the request is a pop that must let a woken client go first.
+/// Returns whether the request may remove what a woken client is about to read.
 #[inline(always)]
 fn would_overtake_waiter(request: &Request<'_>, state: &ConnectionState) -> bool {
     use CommandId as C;
-    let (kind, key) = match request.command {
-        Some((C::LPop | C::RPop | C::LMove | C::RPopLPush, args)) => {
-            (collection::Kind::List, args.get(1))
-        }
-        Some((C::ZPopMin | C::ZPopMax, args)) => (collection::Kind::SortedSet, args.get(1)),
-        Some((C::LMPop, args)) => (collection::Kind::List, args.get(2)),
-        Some((C::ZMPop, args)) => (collection::Kind::SortedSet, args.get(2)),
-        Some(_) | None => return false,
-    };
-    state.transaction.is_none()
-        && request.node.broker.awaits_pop(request.locate(state, key).id(), kind as u8)
+    let Some((id, args)) = request.command else { return false };
+    let removes = matches!(id, C::LPop | C::RPop | C::LMove | C::RPopLPush | C::LMPop)
+        || matches!(id, C::ZPopMin | C::ZPopMax | C::ZMPop)
+        || matches!(id, C::LTrim | C::LRem | C::XTrim | C::XDel | C::ZRem)
+        || matches!(id, C::ZRemRangeByRank | C::ZRemRangeByScore | C::ZRemRangeByLex)
+        || matches!(id, C::Del | C::Unlink | C::Rename | C::RenameNx | C::Move);
+    // The target of a move only gains an element.
+    let count = if matches!(id, C::LMove | C::RPopLPush) { 1 } else { usize::MAX };
+    let broker = &request.node.broker;
+    removes
+        && broker.is_observing()
+        && state.transaction.is_none()
+        && (args.keys(id.command()).take(count))
+            .any(|key| broker.has_woken_waiter(request.locate(state, key).id()))
         && !request.has_waited(WOKEN_TIME_MAX)
 }
 

@@ -39,7 +39,7 @@ pub(crate) enum Wait {
     Congestion,
     /// A backup must read the old values that have piled up.
     BackupReader,
-    /// A client that was woken for this key pops first.
+    /// A client that was woken for this key reads first.
     WokenClient,
     /// The member to redirect to does not know yet that it has the slot.
     RedirectTarget,

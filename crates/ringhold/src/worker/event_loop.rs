@@ -437,6 +437,12 @@ impl Worker {
             return self.keep_waiting(idx);
         }
         if is_silent && connection.session.is_paused(&self.shared.node, now) {
+            let session = &connection.session;
+            let is_resp = session.record().is_some() && !session.state().is_memcache();
+            if connection.is_eof_pending && is_resp {
+                // The client has given up, and its command could undo a later one.
+                return self.close(idx);
+            }
             // Its timer may be due, and must not keep the worker busy.
             return self.waiters.insert(idx, &connection.session);
         }

@@ -116,21 +116,19 @@ impl Waiters {
     }
 
     /// Returns whether the waiters ahead of `place` need all `len` elements of `key`, and one of
-    /// them is on its way. Without a place, all waiters are ahead.
-    pub(super) fn is_claimed(
-        &self,
-        key: KeyId,
-        line: Line,
-        len: usize,
-        place: Option<Place>,
-    ) -> bool {
+    /// them is on its way.
+    pub(super) fn is_claimed(&self, key: KeyId, line: Line, len: usize, place: Place) -> bool {
         let Some(Waiting { asleep, woken, .. }) = self.lines.get(&(key, line)) else {
             return false;
         };
-        let is_ahead = |other: &&Place| place.is_none_or(|place| **other < place);
+        let is_ahead = |other: &&Place| **other < place;
         let [asleep, woken] =
             [asleep, woken].map(|it| it.iter().take_while(is_ahead).take(len).count());
         woken > 0 && asleep + woken >= len
+    }
+
+    pub(super) fn has_woken(&self, key: KeyId) -> bool {
+        self.lines.range((key, Line::Pop(0))..=(key, Line::Read)).any(|it| !it.1.woken.is_empty())
     }
 
     /// Wakes a waiter in each line of `key` that `is_affected`.

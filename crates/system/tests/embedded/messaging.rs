@@ -338,6 +338,38 @@ fn events_reach_only_the_users_of_their_namespace() {
 }
 
 #[test]
+fn woken_reader_gets_its_element_before_a_pipelined_removal() {
+    let node = crate::start();
+    let producer = &mut resp(&node);
+    for (read, add, remove, element) in [
+        ("BLPOP k 0", "RPUSH k e", "DEL other k", "k e"),
+        ("BLPOP k 0", "RPUSH k e f", "RENAME k old", "k e"),
+        ("BLPOP k 0", "RPUSH k e", "LTRIM k 1 0", "k e"),
+        ("BZPOPMIN k 0", "ZADD k 1 e", "ZREM k e", "k e 1"),
+        ("XREAD BLOCK 0 STREAMS k 0", "XADD k 1 f e", "UNLINK k", "k 1-0 f e"),
+        ("XREAD BLOCK 0 STREAMS k 0", "XADD k 1 f e", "XTRIM k MAXLEN 0", "k 1-0 f e"),
+    ] {
+        let reader = &mut resp(&node);
+        reader.send(format!("{read}\r\n"));
+        producer.await_info("blocked_clients:1");
+        producer.send(format!("{add}\r\n{remove}\r\n"));
+        expect(reader, element);
+        (0..2).for_each(|_| drop(producer.reply()));
+    }
+}
+
+#[test]
+fn write_of_a_client_that_has_left_during_a_pause_does_not_run() {
+    let node = crate::start();
+    let (admin, mut gone) = (&mut resp(&node), resp(&node));
+    call(admin, "CLIENT PAUSE 60000 WRITE", "+OK");
+    call(&mut gone, "PING\r\nSET k old", "+PONG");
+    drop(gone);
+    admin.await_info("connected_clients:1");
+    call(admin, "CLIENT UNPAUSE\r\nEXISTS k", "+OK :0");
+}
+
+#[test]
 fn tracked_keys_take_at_most_an_eighth_of_the_memory() {
     let node = crate::start();
     let (client, prefix) = (&mut resp(&node), "k".repeat(50_000));

@@ -94,18 +94,17 @@ impl Broker {
         let mut state = self.lock();
         let party = state.resolve(party);
         let must_wait = party.member.is_none_or(|member| state.links.contains_key(&member))
-            && filled.all(|(key, len)| {
-                state.waiters.is_claimed(*key, line, *len, Some((since_us, party)))
-            });
+            && filled
+                .all(|(key, len)| state.waiters.is_claimed(*key, line, *len, (since_us, party)));
         if must_wait {
             keys.iter().for_each(|(key, _)| state.waiters.register(party, since_us, line, *key));
         }
         must_wait
     }
 
-    /// Returns whether a waiter that pops from `key` was woken and has not answered.
-    pub fn awaits_pop(&self, key: KeyId, kind: u8) -> bool {
-        self.may_have_waiter(key) && self.lock().waiters.is_claimed(key, Line::Pop(kind), 1, None)
+    /// Returns whether a waiter of `key` was woken and has not answered.
+    pub fn has_woken_waiter(&self, key: KeyId) -> bool {
+        self.may_have_waiter(key) && self.lock().waiters.has_woken(key)
     }
 
     /// Returns the push to `key` if that has woken `party`.
