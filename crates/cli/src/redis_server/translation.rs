@@ -27,10 +27,6 @@ const IMAGE_LISTENERS: [(&str, &str); 2] =
     [("http", "0.0.0.0:7380"), ("resp-cluster", "0.0.0.0:7389")];
 /// The flags of a node that may be part of a cluster.
 const CLUSTER_FLAGS: [&str; 4] = ["join", "secret-file", "peer-tls-cert-file", "config"];
-/// The flags that leave a node in its own cluster, so that it goes on with the files that it has.
-const FIRST_NODE_FLAGS: [&str; 3] = ["secret-file", "peer-tls-cert-file", "backup-dir"];
-/// The name of a lone node. Saved entries belong to a name, and a container's host name changes.
-const LONE_NAME: &str = "standalone";
 
 /// What the node is given besides the settings of Redis.
 pub(super) struct Surroundings<'a> {
@@ -290,9 +286,7 @@ impl<'a> Translator<'a> {
         if !surroundings.is_stand_in || surroundings.has("snapshot-dir") {
             return false;
         }
-        let own = CLUSTER_FLAGS.into_iter().chain(["data-dir", "backup-dir", "witness"]);
-        let has_files = has_own_files(".".as_ref());
-        let mut own = own.filter(|it| !(has_files && FIRST_NODE_FLAGS.contains(it)));
+        let mut own = CLUSTER_FLAGS.into_iter().chain(["data-dir", "backup-dir", "witness"]);
         let obstacle = if let Some(flag) = own.find(|it| surroundings.has(it)) {
             format!("--{flag} is set")
         } else if rustix::fs::access(".", rustix::fs::Access::WRITE_OK).is_err()
@@ -304,16 +298,15 @@ impl<'a> Translator<'a> {
         {
             "another node uses the working directory".to_owned()
         } else {
-            self.set_default("node", LONE_NAME);
             return true;
         };
         self.problems.warn(format!(
             "entries are not saved at a stop, because {obstacle}: set --dir to keep them through a restart"
         ));
-        if has_files && !surroundings.has("data-dir") {
+        if has_own_files(".".as_ref()) && !surroundings.has("data-dir") {
             self.problems.warn(
                 "the entries, users and stored password in the working directory are therefore NOT \
-                 loaded: remove that cause, or set --dir",
+                 loaded: remove that cause, or add `--dir . --node standalone`",
             );
         }
         false
@@ -378,7 +371,8 @@ impl<'a> Translator<'a> {
         }
         let is_alone = !CLUSTER_FLAGS.iter().any(|it| self.surroundings.has(it));
         if is_alone && self.flags.contains_key("snapshot-dir") {
-            self.set_default("node", LONE_NAME);
+            // The saved entries belong to a name, and a container's host name changes.
+            self.set_default("node", "standalone");
         }
         if !is_stand_in {
             return Ok(());

@@ -193,12 +193,9 @@ fn entries_of_a_stop_are_saved_by_default_and_outlast_a_later_crash() {
 }
 
 #[test]
-fn files_in_the_working_directory_are_loaded_after_a_flag_is_added_or_else_named() {
+fn files_that_a_cluster_flag_leaves_unloaded_are_named() {
     let folder = Folder::default();
-    folder.write("secret", "a-secret-that-is-long-enough-for-a-cluster");
     stop(check_start(&folder, &[], 1));
-    stop(check_start(&folder, &["--secret-file", "secret"], 2));
-    stop(check_start(&folder, &["--backup-dir", "elsewhere"], 3));
     spawn(&folder, &free_address(), &["--join", &free_address()]).await_line("NOT loaded");
 }
 
