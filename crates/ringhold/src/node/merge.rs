@@ -381,9 +381,15 @@ impl Target<'_> {
             for (bytes, first) in Vec::from_iter(batch.iter().map(|it| (it, start(it)))) {
                 let mut first = Some(first);
                 results.push(self.retry(async || {
-                    let request = first.take().unwrap_or_else(|| start(bytes));
-                    let reply = request.response().await.bytes;
-                    is_done(&reply).then(|| reply.starts_with(b":1\r"))
+                    // The whole batch may have failed long ago, so that is no reason to pause.
+                    let fresh = std::iter::once_with(|| start(bytes));
+                    for request in first.take().into_iter().chain(fresh) {
+                        let reply = request.response().await.bytes;
+                        if is_done(&reply) {
+                            return Some(reply.starts_with(b":1\r"));
+                        }
+                    }
+                    None
                 })?);
             }
         }
