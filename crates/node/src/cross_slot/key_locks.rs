@@ -162,9 +162,10 @@ fn avoids_prefix(request: &Request<'_>, state: &ConnectionState, prefix: &[u8]) 
     match (request.command, &state.transaction) {
         (Some((CommandId::Exec, _)), Some(queue)) => queue.iter().all(|it| avoids(it.0, it.1)),
         (Some((id, args)), _) => avoids(id, args),
-        (None, _) => {
-            request.key_hash().and(request.first_key()).is_some_and(|it| !it.starts_with(prefix))
-        }
+        (None, _) => request
+            .key_hash()
+            .and_then(|_| request.first_key())
+            .is_some_and(|it| !it.starts_with(prefix)),
     }
 }
 

@@ -115,10 +115,7 @@ impl Shard {
         self.normal.is_relocating = matches!(decision, Decision::Touch(_) | Decision::Move(_));
         let is_delete = matches!(decision, Decision::Delete);
         let outcome = match decision {
-            Decision::Keep => {
-                current.into_iter().for_each(|found| self.record_use(key_hash, found));
-                Ok(Outcome::Kept)
-            }
+            Decision::Keep => Ok(self.keep(key_hash, current)),
             Decision::Delete if found.is_some() => {
                 self.remove(target, log, |key| Change::Delete { key });
                 Ok(Outcome::Deleted)
@@ -158,6 +155,11 @@ impl Shard {
         }
         self.report_protected_if_needed();
         outcome
+    }
+
+    fn keep(&self, key_hash: KeyHash, found: Option<Found>) -> Outcome {
+        found.into_iter().for_each(|found| self.record_use(key_hash, found));
+        Outcome::Kept
     }
 
     /// Raises the access frequency of an entry that a write uses without rewriting it.
