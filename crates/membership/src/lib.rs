@@ -415,7 +415,9 @@ impl MemberMachine {
             }
             Input::TakeOver => self.step_controller(now, CoreInput::TakeOver, shards, out),
             Input::Findings { findings } => {
-                self.step_controller(now, CoreInput::Findings { findings }, shards, out);
+                self.measure_standalone(now, shards, out);
+                let input = CoreInput::Findings { findings, at_ms: now.unix().0 };
+                self.step_controller(now, input, shards, out);
             }
             Input::Load { report } => {
                 self.step_controller(now, CoreInput::Load { report }, shards, out);
@@ -718,6 +720,23 @@ impl MemberMachine {
         self.peers.tick(now.instant, self.controller.map(), &mut peer);
         self.controller.set_relayed(self.peers.relayed_members().collect());
         self.handle_peer_outputs(now, peer, shards, out);
+    }
+
+    /// Raises the peak size for a standalone node, whose ticks leave the shards alone.
+    fn measure_standalone(
+        &mut self,
+        now: Now,
+        shards: &mut impl MemberShards,
+        out: &mut Vec<Output>,
+    ) {
+        let mut held_len = 0;
+        for idx in shards.count()..shards.total_count() {
+            shards.try_step(now, idx, |shard| held_len += shard.store().item_bytes());
+        }
+        if let Some(peak) = self.controller.map().higher_peak(held_len) {
+            let command = Command::RaisePeak { peak };
+            self.step_controller(now, CoreInput::Operate { command }, shards, out);
+        }
     }
 
     /// Lets the shards send transfer data in round-robin order until `len` bytes are sent or no

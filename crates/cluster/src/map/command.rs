@@ -662,6 +662,7 @@ impl Map {
         self.apply_assignment(id, &mut record);
         Arc::make_mut(&mut self.nodes).insert(id, record);
         self.resume_waits(id);
+        self.forget_peak();
     }
 
     /// Removes the oldest dead nodes beyond `NODES_DEAD_MAX`, so that repeatedly replacing nodes

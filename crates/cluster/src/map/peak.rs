@@ -1,8 +1,8 @@
-//! The most data that the cluster has held, which decides a merge with another cluster
-//! (docs/design/membership.md).
+//! The most data that the cluster has held since a node last started. It decides a merge with
+//! another cluster (docs/design/membership.md).
 //!
-//! It is in the map so that all nodes of both clusters compare the same values. It never decreases,
-//! so that two clusters do not yield to each other.
+//! It is in the map so that all nodes of both clusters compare the same values. It does not follow
+//! deletions, which would keep the metadata log busy.
 
 use super::Map;
 use crate::codec::encoded_struct;
@@ -28,6 +28,14 @@ impl Map {
         let total = len.saturating_mul(holders) / holders.clamp(1, self.settings.replicas.into());
         let exponent = (u64::BITS - total.leading_zeros()).div_ceil(2);
         Some(Magnitude { exponent }).filter(|new| self.peak().is_some_and(|old| old < *new))
+    }
+
+    /// Makes the members report their size again, because it may have changed while one was down.
+    /// A cluster that has had entries still differs from an unused one.
+    pub(super) fn forget_peak(&mut self) {
+        if let Some(state) = self.version_5_mut() {
+            state.peak.exponent = state.peak.exponent.min(1);
+        }
     }
 
     pub(super) fn raise_peak(&mut self, peak: Magnitude) {

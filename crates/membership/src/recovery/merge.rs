@@ -7,10 +7,16 @@
 use std::sync::Arc;
 
 use ringhold_cluster::map::node::NodeState;
+use ringhold_cluster::map::peak::Magnitude;
 use ringhold_cluster::map::{ClusterId, FIRST_MEMBER, Map};
 
 use super::Census;
 use crate::survey::{ClusterState, NodeStatus};
+
+/// A cluster that has served for longer never yields to a smaller one, unless it is unused.
+const YOUTH_MS: u64 = 10 * 60 * 1000;
+/// The smaller one counts on that for longer, so that both do not yield at the end of that time.
+const AWAITED_YOUTH_MS: u64 = 15 * 60 * 1000;
 
 /// The facts for a merge that a process's status does not contain.
 #[derive(Clone, Copy, Debug)]
@@ -19,6 +25,8 @@ pub(crate) struct MergeEvidence<'a> {
     pub(crate) may_bootstrap: bool,
     /// The other clusters that have recently recalled this node by its name and address.
     pub(crate) recalled_by: &'a [ClusterId],
+    /// The Unix time.
+    pub(crate) now_ms: u64,
 }
 
 /// A member of another cluster that has a leader.
@@ -78,10 +86,12 @@ impl<'a> Census<'a> {
     /// down. Their seeds then lead to it.
     fn is_winner(&self, other: Stranger<'_>) -> bool {
         if other.state.precedence() < self.state.precedence() {
-            return self.is_at_own_seeds(other) && has_more_to_lose(other.map, self.map);
+            return self.is_at_own_seeds(other)
+                && has_more_to_lose(other.map, self.map)
+                && self.is_new(self.map, YOUTH_MS);
         }
         let mut its_nodes = self.strangers().filter(|it| it.state.cluster == other.state.cluster);
-        !(has_more_to_lose(self.map, other.map)
+        !(self.may_win_over(other)
             && its_nodes.any(|it| it.state.found_at_seeds.contains(&self.state.cluster)))
     }
 
@@ -91,9 +101,23 @@ impl<'a> Census<'a> {
         winners.max_by_key(|other| other.state.precedence()).map(|other| other.address)
     }
 
-    /// Returns whether this cluster would win over another one, once that finds it at its seeds.
+    /// Returns whether this cluster may win over another one, once that has found it at its seeds.
     pub(crate) fn may_yet_win(&self) -> bool {
-        self.strangers().any(|other| has_more_to_lose(self.map, other.map))
+        self.strangers().any(|other| self.may_win_over(other))
+    }
+
+    fn may_win_over(&self, other: Stranger<'_>) -> bool {
+        // The size of this cluster is not known until it has loaded its snapshots.
+        let is_loading = self.map.loading_nodes().next().is_some();
+        (has_more_to_lose(self.map, other.map)
+            || is_loading && self.map.cluster < other.map.cluster)
+            && self.is_new(other.map, AWAITED_YOUTH_MS)
+    }
+
+    /// Returns whether the cluster of `map` has never been used, or is younger than `age_ms`.
+    fn is_new(&self, map: &Map, age_ms: u64) -> bool {
+        let is_unused = map.peak() == Some(Magnitude::default()) && map.users.ver == 0;
+        is_unused || self.evidence.now_ms.saturating_sub(map.cluster.created_ms()) < age_ms
     }
 
     /// Returns an address in the cluster that has taken the place of this one, whose quorum is
