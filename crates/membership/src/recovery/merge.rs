@@ -108,7 +108,8 @@ impl<'a> Census<'a> {
 
     fn may_win_over(&self, other: Stranger<'_>) -> bool {
         // The size of this cluster is not known until it has loaded its snapshots.
-        let is_loading = self.map.loading_nodes().next().is_some();
+        let is_loading = self.map.loading_nodes().next().is_some()
+            || self.state.member.is_some_and(|me| self.map.awaits_start(me));
         (has_more_to_lose(self.map, other.map)
             || is_loading && self.map.cluster < other.map.cluster)
             && self.is_new(other.map, AWAITED_YOUTH_MS)

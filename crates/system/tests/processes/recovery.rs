@@ -111,7 +111,7 @@ fn lone_node_keeps_its_entries_if_the_nodes_that_it_grows_by_have_bootstrapped_f
 
     let flags = ["--join", &peers.join(","), "--bootstrap-expect", "2"];
     let mut nodes = Vec::from([1, 2].map(|idx| spawn(idx, &peers[idx], &flags)));
-    await_one_cluster(&nodes);
+    nodes.iter().for_each(Server::await_ready);
     nodes[0].put("k0", "new");
     nodes.push(spawn(0, &peers[0], &[&flags[..], &snapshots].concat()));
     await_one_cluster(&nodes);
