@@ -104,7 +104,7 @@ fn lone_node_keeps_its_entries_if_the_nodes_that_it_grows_by_have_bootstrapped_f
     let (peers, folder) = ([(); 3].map(|()| free_address()), Folder::default());
     let snapshots = ["--snapshot-dir", &folder.arg("n0")];
     let mut lone = spawn(0, &peers[0], &snapshots);
-    lone.await_ready();
+    lone.await_cluster(|cluster| cluster["feature_version"] == 5);
     keys().for_each(|key| lone.put(&key, "old"));
     lone.signal(Signal::TERM);
     assert_eq!(lone.await_exit().0, Some(0));
