@@ -15,6 +15,8 @@ from pathlib import Path
 from grammar import FAMILIES, Generator
 from nodes import HOST, Node, spawn, wait_until
 
+# Valkey sometimes prints one digit more than a double needs.
+LONG_FRACTION = re.compile(r"-?(?=[0-9.]{17,18}$)[0-9]+\.[0-9]+")
 UNORDERED = {"HKEYS", "HVALS", "HGETALL", "HRANDFIELD", "HSCAN", "SMEMBERS", "SINTER", "SUNION"}
 UNORDERED |= {"SDIFF", "SPOP", "SRANDMEMBER", "SSCAN", "ZRANDMEMBER", "ZSCAN"}
 # Members at equal distances have no order.
@@ -61,10 +63,12 @@ def stream_state(reply, name):
 
 
 def normalized(words, reply):
-    """Removes what may differ: the order of sets, and the sign of a zero score."""
+    """Removes what may differ: the order of sets, and the spelling of a score."""
     if words[0] == "XINFO" or (words[0] == "XPENDING" and words[3:]):
         return stream_state(reply, "pending" if words[0] == "XPENDING" else "")
     kind, content = reply
+    if isinstance(content, str) and LONG_FRACTION.fullmatch(content):
+        return kind, repr(float(content))
     if not isinstance(content, list):
         return kind, "0" if content == "-0" else content
     items = [normalized([""], item) for item in content]
