@@ -158,11 +158,14 @@ impl ReplicaStore<'_, '_> {
         let (mut part, mut chunked, mut last) = (None, Vec::new(), 0);
         let fragments = fragment..fragment_end;
         let next = self.shard.scan_range(namespace, slot, fragments, SCAN_STEP_LEN, |entry| {
-            if entry.deadlines().is_expired(clock) {
+            // Short entries are sent even if they have expired. A new primary that lacked one would
+            // never remove it from the other replicas, which could announce its expiry again.
+            let is_long = entry.stored_len() >= SCAN_STEP_LEN;
+            if is_long && entry.deadlines().is_expired(clock) {
                 return;
             }
             // Such an entry ends the step, so all of them have the same fragment.
-            if entry.trees().is_some() && entry.stored_len() >= SCAN_STEP_LEN {
+            if is_long && entry.trees().is_some() {
                 last = entry.fragment();
                 return chunked.extend(Chunked::of(&entry));
             }
