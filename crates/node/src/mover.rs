@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use ringhold_cluster::codec::Encode;
+use ringhold_cluster::failover::neighbors::silent_peers;
 use ringhold_cluster::map::colocation::{ColocationChange, Obstacle, Phase, Round};
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::testing::mutants::{Rule, without};
@@ -22,7 +23,7 @@ use ringhold_types::time::{Duration, Instant};
 use self::copy::Copy;
 use self::planner::Planner;
 use self::walk::Walk;
-use crate::cross_slot::coordinator::{Context, round};
+use crate::cross_slot::coordinator::{Context, SILENCE_TIME, round};
 use crate::encoding::encode_args;
 use crate::forward::scatter::Scatter;
 use crate::state::NodeState;
@@ -194,7 +195,9 @@ impl Task {
                 };
                 ColocationChange::Swept { phase_id, slots }
             }
-            _ if timeout_of(round.phase, ctx).is_some_and(|it| now.since(self.since) >= it) => {
+            _ if timeout_of(round.phase, ctx).is_some_and(|it| now.since(self.since) >= it)
+                || awaits_silent_member(round, ctx) =>
+            {
                 ColocationChange::GiveUp { phase_id, obstacle: Obstacle::Timeout }
             }
             Work::Done(change) if !round.votes.contains(&ctx.view.me) => change.clone(),
@@ -238,6 +241,12 @@ impl Task {
 
 fn vote(round: &Round, version: u64, ctx: &Context<'_>) -> ColocationChange {
     ColocationChange::Vote { by: ctx.view.me, phase_id: round.phase_id, version }
+}
+
+/// Returns whether the copy phase would hold its keys until its long timeout, for a missing vote.
+fn awaits_silent_member(round: &Round, ctx: &Context<'_>) -> bool {
+    let silent = || silent_peers(ctx.view, ctx.now.instant, SILENCE_TIME);
+    round.phase == Phase::Copy && silent().iter().any(|it| !round.votes.contains(it))
 }
 
 /// Together, these leave a held request a third of its timeout.
