@@ -45,7 +45,8 @@ def trial(exe: str, fault: str) -> dict[str, Counter[str]]:
             app.drain()
             if errors := dict(app.balancer.errors):
                 print(f"{fault}, {layout}: error replies: {errors}", file=sys.stderr)
-        wait_until("health reports no problem", lambda: not cluster.problems())
+        # The nodes have no snapshots, and the `single` database does not evict.
+        wait_until("health reports no fault", lambda: cluster.problems() == ["no-snapshots"])
         return {layout: app.count() for layout, app in apps.items()}
 
 
