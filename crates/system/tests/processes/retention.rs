@@ -291,6 +291,8 @@ fn snapshots_and_backups_of_a_new_node_are_compressed() {
     let folder = Folder::default();
     let (backups, snapshots) = (folder.arg("backups"), folder.arg("snapshots"));
     let mut node = restoring(&backups, &["--snapshot-dir", &snapshots]);
+    // A new node enables it just after its start, and an upgraded one only after an hour.
+    node.await_cluster(|cluster| cluster["feature_version"] == 5);
     node.pipeline(40, |idx| format!("SETRANGE k{idx} 99999 v"));
     assert_eq!(node.command("SAVE"), "+OK");
     assert_eq!(ringhold(&node, &["backup", &folder.arg("backups/copy.backup")]).0, Some(0));
