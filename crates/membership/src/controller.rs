@@ -179,8 +179,8 @@ pub enum Input {
     RecallAccepted { node: NodeId },
     /// An operator declares the quorum permanently lost and makes this node the only voter.
     TakeOver,
-    /// The survey from [`Output::Survey`] has ended, at this Unix time.
-    Findings { findings: Vec<Finding>, at_ms: u64 },
+    /// The survey from [`Output::Survey`] has ended.
+    Findings { findings: Vec<Finding> },
     /// The load of this node's slots.
     Load { report: Box<LoadReport> },
     /// An operator command.
@@ -476,7 +476,7 @@ impl Controller {
             Input::Propose { proposals, as_of } => self.propose(now, proposals, as_of, out),
             Input::RecallAccepted { node } => self.on_recall_accepted(now, node, out),
             Input::TakeOver => self.take_over_if_leaderless(now, out),
-            Input::Findings { findings, at_ms } => self.on_findings(now, at_ms, &findings, out),
+            Input::Findings { findings } => self.on_findings(now, &findings, out),
             Input::Load { report } => self.send_load(now, report, out),
             Input::Operate { command } => self.propose_to_leader(now, command, None, out),
         }

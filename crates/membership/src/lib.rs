@@ -415,9 +415,8 @@ impl MemberMachine {
             }
             Input::TakeOver => self.step_controller(now, CoreInput::TakeOver, shards, out),
             Input::Findings { findings } => {
-                self.measure_standalone(now, shards, out);
-                let input = CoreInput::Findings { findings, at_ms: now.unix().0 };
-                self.step_controller(now, input, shards, out);
+                self.mark_standalone_used(now, shards, out);
+                self.step_controller(now, CoreInput::Findings { findings }, shards, out);
             }
             Input::Load { report } => {
                 self.step_controller(now, CoreInput::Load { report }, shards, out);
@@ -679,7 +678,7 @@ impl MemberMachine {
         let by = self.controller.view().me;
         let is_unmarked = !map.has_protected_entries(by);
         let mut needs_mark = false;
-        let mut held_len = 0;
+        let mut has_entries = false;
         (self.is_transferring, self.clock_offset) = (false, Duration::ZERO);
         for idx in 0..shards.count() {
             shards.try_step(now, idx, |shard| {
@@ -692,11 +691,11 @@ impl MemberMachine {
                 }
                 self.is_transferring |= shard.is_transferring();
                 needs_mark |= is_unmarked && shard.store().has_protected_entries();
-                held_len += shard.store().item_bytes();
+                has_entries |= shard.store().item_bytes() > 0;
             });
         }
-        let peak = map.higher_peak(held_len).map(|peak| Command::RaisePeak { peak });
-        for command in needs_mark.then_some(Command::MarkProtected { by }).into_iter().chain(peak) {
+        let used = (has_entries && map.awaits_first_entry()).then_some(Command::MarkUsed);
+        for command in needs_mark.then_some(Command::MarkProtected { by }).into_iter().chain(used) {
             self.step_controller(now, CoreInput::Operate { command }, shards, out);
         }
         if additions.is_some() {
@@ -722,19 +721,19 @@ impl MemberMachine {
         self.handle_peer_outputs(now, peer, shards, out);
     }
 
-    /// Raises the peak size for a standalone node, whose ticks leave the shards alone.
-    fn measure_standalone(
+    /// Reports the first entry of a standalone node, whose ticks leave the shards alone.
+    fn mark_standalone_used(
         &mut self,
         now: Now,
         shards: &mut impl MemberShards,
         out: &mut Vec<Output>,
     ) {
-        let mut held_len = 0;
+        let mut has_entries = false;
         for idx in shards.count()..shards.total_count() {
-            shards.try_step(now, idx, |shard| held_len += shard.store().item_bytes());
+            shards.try_step(now, idx, |shard| has_entries |= shard.store().item_bytes() > 0);
         }
-        if let Some(peak) = self.controller.map().higher_peak(held_len) {
-            let command = Command::RaisePeak { peak };
+        if has_entries && self.controller.map().awaits_first_entry() {
+            let command = Command::MarkUsed;
             self.step_controller(now, CoreInput::Operate { command }, shards, out);
         }
     }

@@ -25,7 +25,6 @@ use super::flushes::FlushChange;
 use super::imports::Imports;
 use super::libraries::LibraryChange;
 use super::namespaces::Patch;
-use super::peak::Magnitude;
 use super::sentinel::SentinelPorts;
 use super::stops::StopScope;
 use crate::codec::{encoded_enum, encoded_struct};
@@ -219,8 +218,8 @@ pub enum Command {
     /// Applies a [patch](super::namespaces) if the map has the stamp `after`, and leaves the random
     /// `stamp`.
     PatchNamespace { after: u64, stamp: u64, patch: Box<Patch> },
-    /// Raises the [peak size](super::peak) of the entries, if version 5 is enabled.
-    RaisePeak { peak: Magnitude },
+    /// Records that the cluster [has held an entry](super::first_use), if version 5 is enabled.
+    MarkUsed,
 }
 
 encoded_enum!(Command, "command" {
@@ -266,7 +265,7 @@ encoded_enum!(Command, "command" {
     40 => SetSentinelPorts { by, ports },
     41 => Flush { by, change },
     42 => PatchNamespace { after, stamp, patch },
-    43 => RaisePeak { peak },
+    43 => MarkUsed,
 });
 
 impl Command {
@@ -280,7 +279,7 @@ impl Command {
             | Self::Flush { .. }
             | Self::PatchNamespace { .. }
             | Self::Backup { change: BackupChange::Replace { .. }, .. }
-            | Self::RaisePeak { .. } => 5,
+            | Self::MarkUsed => 5,
             Self::EnableVersion4
             | Self::ReleaseRetained { .. }
             | Self::AdoptRetained { .. }
@@ -349,7 +348,7 @@ impl Command {
             | Self::SetCluster { .. }
             | Self::PutNamespace { .. }
             | Self::PatchNamespace { .. }
-            | Self::RaisePeak { .. }
+            | Self::MarkUsed
             | Self::DropNamespace { .. }
             | Self::SetZone { .. }
             | Self::SetAck { .. }
@@ -589,7 +588,7 @@ impl Map {
                 }
             }
             Command::MarkProtected { by } => self.mark_protected(*by),
-            Command::RaisePeak { peak } => self.raise_peak(*peak),
+            Command::MarkUsed => self.mark_used(),
             Command::SetImports { imports } => self.set_imports(imports),
             Command::Stop { by, scope } => self.stop(*by, *scope),
             Command::Configure { as_of, values } => self.configure(*as_of, values),
@@ -662,7 +661,6 @@ impl Map {
         self.apply_assignment(id, &mut record);
         Arc::make_mut(&mut self.nodes).insert(id, record);
         self.resume_waits(id);
-        self.forget_peak();
     }
 
     /// Removes the oldest dead nodes beyond `NODES_DEAD_MAX`, so that repeatedly replacing nodes

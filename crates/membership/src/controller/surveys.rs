@@ -44,7 +44,7 @@ const CONTACT_TTL: Duration = Duration::from_secs(10);
 const CLUSTERS_MAX: usize = 16;
 /// How long a joining process must find no trace of its cluster before it looks for another.
 const REDISCOVER_WAIT: Duration = Duration::from_secs(2);
-/// How long a cluster with more data waits for the other one to find it. That one's seeds may be a
+/// How long a cluster with data waits for an unused one to find it. That one's seeds may be a
 /// DNS name, which is commonly cached for 30 s.
 const YIELD_WAIT: Duration = Duration::from_secs(90);
 
@@ -224,11 +224,9 @@ impl Controller {
         });
     }
 
-    /// Acts on a survey that has ended at the Unix time `at_ms`.
     pub(super) fn on_findings(
         &mut self,
         now: Instant,
-        at_ms: u64,
         findings: &[Finding],
         out: &mut Vec<Output>,
     ) {
@@ -252,7 +250,6 @@ impl Controller {
         let evidence = MergeEvidence {
             may_bootstrap: self.surveys.seeds.may_bootstrap,
             recalled_by: &recalled_by,
-            now_ms: at_ms,
         };
         let own = self.status(now);
         let state = own.state().expect("a controller's process is running");

@@ -7,16 +7,10 @@
 use std::sync::Arc;
 
 use ringhold_cluster::map::node::NodeState;
-use ringhold_cluster::map::peak::Magnitude;
 use ringhold_cluster::map::{ClusterId, FIRST_MEMBER, Map};
 
 use super::Census;
 use crate::survey::{ClusterState, NodeStatus};
-
-/// A cluster that has served for longer never yields to a smaller one, unless it is unused.
-const YOUTH_MS: u64 = 10 * 60 * 1000;
-/// The smaller one counts on that for longer, so that both do not yield at the end of that time.
-const AWAITED_YOUTH_MS: u64 = 15 * 60 * 1000;
 
 /// The facts for a merge that a process's status does not contain.
 #[derive(Clone, Copy, Debug)]
@@ -25,8 +19,6 @@ pub(crate) struct MergeEvidence<'a> {
     pub(crate) may_bootstrap: bool,
     /// The other clusters that have recently recalled this node by its name and address.
     pub(crate) recalled_by: &'a [ClusterId],
-    /// The Unix time.
-    pub(crate) now_ms: u64,
 }
 
 /// A member of another cluster that has a leader.
@@ -86,12 +78,10 @@ impl<'a> Census<'a> {
     /// down. Their seeds then lead to it.
     fn is_winner(&self, other: Stranger<'_>) -> bool {
         if other.state.precedence() < self.state.precedence() {
-            return self.is_at_own_seeds(other)
-                && has_more_to_lose(other.map, self.map)
-                && self.is_new(self.map, YOUTH_MS);
+            return self.is_at_own_seeds(other) && has_more_to_lose(other.map, self.map);
         }
         let mut its_nodes = self.strangers().filter(|it| it.state.cluster == other.state.cluster);
-        !(self.may_win_over(other)
+        !(has_more_to_lose(self.map, other.map)
             && its_nodes.any(|it| it.state.found_at_seeds.contains(&self.state.cluster)))
     }
 
@@ -103,22 +93,7 @@ impl<'a> Census<'a> {
 
     /// Returns whether this cluster may win over another one, once that has found it at its seeds.
     pub(crate) fn may_yet_win(&self) -> bool {
-        self.strangers().any(|other| self.may_win_over(other))
-    }
-
-    fn may_win_over(&self, other: Stranger<'_>) -> bool {
-        // The size of this cluster is not known until it has loaded its snapshots.
-        let is_loading = self.map.loading_nodes().next().is_some()
-            || self.state.member.is_some_and(|me| self.map.awaits_start(me));
-        (has_more_to_lose(self.map, other.map)
-            || is_loading && self.map.cluster < other.map.cluster)
-            && self.is_new(other.map, AWAITED_YOUTH_MS)
-    }
-
-    /// Returns whether the cluster of `map` has never been used, or is younger than `age_ms`.
-    fn is_new(&self, map: &Map, age_ms: u64) -> bool {
-        let is_unused = map.peak() == Some(Magnitude::default()) && map.users.ver == 0;
-        is_unused || self.evidence.now_ms.saturating_sub(map.cluster.created_ms()) < age_ms
+        self.strangers().any(|other| has_more_to_lose(self.map, other.map))
     }
 
     /// Returns an address in the cluster that has taken the place of this one, whose quorum is
@@ -133,13 +108,11 @@ impl<'a> Census<'a> {
     }
 }
 
-/// Returns whether the cluster of `map` is older than that of `other`, and has more data.
+/// Returns whether the cluster of `map` is older than that of `other`, and only it has been used.
+///
+/// Sizes are not compared, because the files of an old trial may hold more than a live cluster.
 fn has_more_to_lose(map: &Map, other: &Map) -> bool {
-    let Some(other_peak) = other.peak() else { return false };
-    // A map of an earlier release has no peak, and a cluster may have nothing but its users.
-    let has_state = |map: &Map| map.users.ver > 0 || map.peak().is_none();
-    let size = (map.peak().unwrap_or_default(), has_state(map));
-    map.cluster < other.cluster && size > (other_peak, has_state(other))
+    map.cluster < other.cluster && !map.is_unused() && other.is_unused()
 }
 
 /// Returns whether a process bootstrapped its cluster because it was given no seeds.

@@ -97,7 +97,6 @@ struct Case {
     findings: Vec<Finding>,
     long_silent: Vec<Member>,
     recalled_by: Vec<ClusterId>,
-    now_ms: u64,
 }
 
 impl Case {
@@ -112,7 +111,6 @@ impl Case {
             own,
             long_silent: Vec::new(),
             recalled_by: Vec::new(),
-            now_ms: 0,
         }
     }
 
@@ -127,8 +125,7 @@ impl Case {
     fn verdict(&self) -> Option<Verdict> {
         let state = self.own.state().expect("the process is running");
         let may_bootstrap = state.seeds_hash.is_some();
-        let evidence =
-            MergeEvidence { may_bootstrap, recalled_by: &self.recalled_by, now_ms: self.now_ms };
+        let evidence = MergeEvidence { may_bootstrap, recalled_by: &self.recalled_by };
         let Self { map, own, findings, long_silent, .. } = self;
         Census { map, own, state, findings, long_silent, evidence }.verdict()
     }
@@ -240,16 +237,18 @@ fn cluster_of_several_nodes_merges_only_if_the_seeds_lead_both_ways() {
 }
 
 #[test]
-fn older_cluster_with_more_data_wins_over_a_larger_one_whose_seeds_lead_to_it() {
-    let filled = |cluster, count, len: Option<u64>| {
+fn older_cluster_wins_over_a_larger_one_only_if_that_is_unused_and_its_seeds_lead_to_it() {
+    // `None` stands for a cluster below feature version 5.
+    let map_with = |cluster, count, is_used: Option<bool>| {
         let mut map = map_of(count);
         map.cluster = cluster;
-        map.apply(MapIdx(8), 1, &Vec::from_iter(len.map(|_| Command::EnableVersion5)));
-        let peak = len.and_then(|len| map.higher_peak(len));
-        map.apply(MapIdx(9), 1, &Vec::from_iter(peak.map(|peak| Command::RaisePeak { peak })));
+        map.apply(MapIdx(8), 1, &Vec::from_iter(is_used.map(|_| Command::EnableVersion5)));
+        if is_used == Some(true) {
+            map.apply(MapIdx(9), 1, &[Command::MarkUsed]);
+        }
         map
     };
-    let yields = |own: &Map, other: &Map, is_found: bool, minutes: u64| {
+    let yields = |own: &Map, other: &Map, is_found: bool| {
         let status = |map: &Map, seen: &Map| {
             let found = (is_found || map.cluster == OURS).then_some(seen.cluster);
             with(member_status(map, 1), |it| {
@@ -257,35 +256,23 @@ fn older_cluster_with_more_data_wins_over_a_larger_one_whose_seeds_lead_to_it() 
             })
         };
         let reply = Reply::Status { status: status(other, own), map: Some(other.clone().into()) };
-        let case = Case { now_ms: minutes * 60_000, ..Case::new(1, |_| vec![finding(7, reply)]) };
+        let case = Case::new(1, |_| vec![finding(7, reply)]);
         Case { map: own.clone(), own: status(own, other), ..case }.verdict() == Some(merge("7"))
     };
-    for (old_len, new_len, is_found, is_old_kept) in [
-        (Some(1000), Some(0), true, true),
-        (Some(1000), Some(100), true, true),
-        (Some(1000), Some(900), true, false),
-        (Some(0), Some(0), true, false),
-        (Some(1000), Some(0), false, false),
-        (None, Some(0), true, true),
-        (None, Some(1), true, false),
-        (Some(1000), None, true, false),
+    for (is_old_used, is_new_used, is_found, is_old_kept) in [
+        (Some(true), Some(false), true, true),
+        (Some(true), Some(true), true, false),
+        (Some(false), Some(false), true, false),
+        (Some(true), Some(false), false, false),
+        (None, Some(false), true, true),
+        (None, Some(true), true, false),
+        (Some(true), None, true, false),
     ] {
-        let (old, new) = (filled(OURS, 1, old_len), filled(THEIRS, 2, new_len));
-        let found = (yields(&old, &new, is_found, 0), yields(&new, &old, is_found, 0));
-        assert_eq!(found, (!is_old_kept, is_old_kept), "{old_len:?} {new_len:?} {is_found}");
+        let (old, new) = (map_with(OURS, 1, is_old_used), map_with(THEIRS, 2, is_new_used));
+        let found = (yields(&old, &new, is_found), yields(&new, &old, is_found));
+        let expected = (!is_old_kept, is_old_kept);
+        assert_eq!(found, expected, "{is_old_used:?} {is_new_used:?} {is_found}");
     }
-    let mut old = filled(OURS, 1, Some(1000));
-    for (new_len, minutes, expected) in
-        [(100, 12, (false, false)), (100, 15, (true, false)), (0, 1000, (false, true))]
-    {
-        let new = filled(THEIRS, 2, Some(new_len));
-        let found = (yields(&old, &new, true, minutes), yields(&new, &old, true, minutes));
-        assert_eq!(found, expected, "{new_len} bytes after {minutes} minutes");
-    }
-    let announced = Box::new(Registration::of(100, 100, "1"));
-    let restart = Command::Register { name: name(1), after: Incarnation(1), announced };
-    old.apply(MapIdx(10), 1, &[restart]);
-    assert!(!yields(&filled(THEIRS, 2, Some(100)), &old, true, 0), "it may have lost its entries");
 }
 
 #[test]

@@ -99,9 +99,10 @@ fn clusters_bootstrapped_apart_merge_and_report_the_loss() {
     assert!(kept == 1 && lost >= 1, "{kept} kept, {lost} lost");
 }
 
-#[test]
-fn lone_node_keeps_its_entries_if_the_nodes_that_it_grows_by_have_bootstrapped_first() {
-    let (peers, folder) = ([(); 3].map(|()| free_address()), Folder::default());
+/// Stops a lone node that has entries, lets two new nodes bootstrap, calls `meanwhile` on one of
+/// those, and then merges all three.
+fn merge_lone_node_with_new_pair(folder: &Folder, meanwhile: fn(&Server)) -> Vec<Server> {
+    let peers = [(); 3].map(|()| free_address());
     let snapshots = ["--snapshot-dir", &folder.arg("n0")];
     let mut lone = spawn(0, &peers[0], &snapshots);
     lone.await_cluster(|cluster| cluster["feature_version"] == 5);
@@ -112,11 +113,25 @@ fn lone_node_keeps_its_entries_if_the_nodes_that_it_grows_by_have_bootstrapped_f
     let flags = ["--join", &peers.join(","), "--bootstrap-expect", "2"];
     let mut nodes = Vec::from([1, 2].map(|idx| spawn(idx, &peers[idx], &flags)));
     nodes.iter().for_each(Server::await_ready);
-    nodes[0].put("k0", "new");
+    meanwhile(&nodes[0]);
     nodes.push(spawn(0, &peers[0], &[&flags[..], &snapshots].concat()));
     await_one_cluster(&nodes);
-    let missing = Vec::from_iter(keys().filter(|key| get(&nodes[0], key).is_none()));
-    assert_eq!(missing, ["k0"]);
+    nodes
+}
+
+#[test]
+fn lone_node_keeps_its_entries_if_the_nodes_that_it_grows_by_have_bootstrapped_first() {
+    let folder = Folder::default();
+    let nodes = merge_lone_node_with_new_pair(&folder, |_| {});
+    assert_eq!(keys().find(|key| get(&nodes[0], key).is_none()), None);
+}
+
+#[test]
+fn host_with_a_larger_old_snapshot_does_not_replace_a_new_cluster_that_holds_an_entry() {
+    let folder = Folder::default();
+    let nodes = merge_lone_node_with_new_pair(&folder, |node| node.put("live", "new"));
+    nodes[2].await_value("live", "new");
+    assert_eq!(keys().find(|key| get(&nodes[0], key).is_some()), None);
 }
 
 #[test]
