@@ -31,7 +31,8 @@ enum Action {
         /// ACL rules, such as '~cache:*' role=read-only bind=pages. Put -- before the first rule
         /// that starts with a dash
         rules: Vec<String>,
-        /// Enable the user, and replace its passwords with the lines of this file
+        /// Replace the passwords with the lines of this file, and enable the user unless a
+        /// rule is `off`
         #[arg(long, value_name = "FILE")]
         new_password_file: Option<PathBuf>,
         #[command(flatten)]
@@ -64,8 +65,10 @@ pub(crate) fn run(args: &UsersArgs) -> anyhow::Result<Exit> {
             if rules.iter().any(|rule| rule.starts_with(['>', '<'])) {
                 bail!("other users can see a password on a command line: use --new-password-file");
             }
-            let login = new_password_file.as_deref().map(login_rules).transpose()?;
+            let login = new_password_file.as_deref().map(password_rules).transpose()?;
+            let enables = login.is_some() && !rules.iter().any(|it| it.eq_ignore_ascii_case("off"));
             let rules = rules.iter().chain(login.iter().flatten()).map(String::as_str);
+            let rules = rules.chain(enables.then_some("on"));
             let args: Vec<_> = ["SETUSER", name].into_iter().chain(rules).collect();
             let exit = acl(client, &args, |_| String::new())?;
             if let Ok(client) = Client::new(client) {
@@ -105,13 +108,13 @@ fn obstacles(client: &Client, name: &str) -> Vec<String> {
     reasons.map(|reason| format::escaped(&format!("the user {name} {reason}"))).collect()
 }
 
-fn login_rules(path: &Path) -> anyhow::Result<Vec<String>> {
+fn password_rules(path: &Path) -> anyhow::Result<Vec<String>> {
     let rule = |(_, line): (usize, String)| match line.strip_prefix("sha256:") {
         Some(digest) => format!("#{digest}"),
         None => format!(">{line}"),
     };
     let passwords = read_lines(path)?.into_iter().map(rule);
-    Ok(["on".to_owned(), "resetpass".to_owned()].into_iter().chain(passwords).collect())
+    Ok(std::iter::once("resetpass".to_owned()).chain(passwords).collect())
 }
 
 fn load(path: &Path, client: &ClientArgs) -> anyhow::Result<Exit> {

@@ -393,7 +393,7 @@ pub(crate) fn write_fault_text(text: &str, out: &mut Output) {
 pub(crate) fn fault_text(fault: Fault) -> &'static str {
     match fault {
         Fault::InDoubt => {
-            "INDOUBT the write was executed but timed out waiting for acknowledgment: read the \
+            "INDOUBT the write may have been executed, but was not acknowledged in time: read the \
              key to check whether it took effect"
         }
         Fault::NotServed => {

@@ -22,6 +22,8 @@ fn user_that_cannot_work_yet_is_reported() {
         assert_eq!((code, text.is_empty()), (Some(0), warning.is_empty()), "{rule}: {text}");
         assert!(text.contains(warning), "{rule}: {text}");
     }
+    let (_, text) = ringhold(&node, &["user", "set", "bob", "off", &password]);
+    assert!(text.contains("bob is disabled"), "{text}");
 }
 
 #[test]

@@ -134,8 +134,8 @@ pub fn in_doubt() -> Refusal {
     Refusal {
         status: 504,
         code: "in-doubt",
-        detail: "the write was executed but timed out waiting for acknowledgment: read the key to \
-             check whether it took effect",
+        detail: "the write may have been executed, but was not acknowledged in time: read the key \
+             to check whether it took effect",
         used: Some(0),
         ..too_large()
     }
