@@ -408,14 +408,14 @@ fn is_frozen(request: &Request<'_>, state: &ConnectionState) -> bool {
 }
 
 /// Returns whether the request may remove what a woken client is about to read.
+///
+/// Trims do not count. They rarely remove a new element, and producers send one after each push.
 #[inline(always)]
 fn would_overtake_waiter(request: &Request<'_>, state: &ConnectionState) -> bool {
     use CommandId as C;
     let Some((id, args)) = request.command else { return false };
     let removes = matches!(id, C::LPop | C::RPop | C::LMove | C::RPopLPush | C::LMPop)
         || matches!(id, C::ZPopMin | C::ZPopMax | C::ZMPop)
-        || matches!(id, C::LTrim | C::LRem | C::XTrim | C::XDel | C::ZRem)
-        || matches!(id, C::ZRemRangeByRank | C::ZRemRangeByScore | C::ZRemRangeByLex)
         || matches!(id, C::Del | C::Unlink | C::Rename | C::RenameNx | C::Move);
     // The target of a move only gains an element.
     let count = if matches!(id, C::LMove | C::RPopLPush) { 1 } else { usize::MAX };

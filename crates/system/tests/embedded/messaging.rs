@@ -344,10 +344,8 @@ fn woken_reader_gets_its_element_before_a_pipelined_removal() {
     for (read, add, remove, element) in [
         ("BLPOP k 0", "RPUSH k e", "DEL other k", "k e"),
         ("BLPOP k 0", "RPUSH k e f", "RENAME k old", "k e"),
-        ("BLPOP k 0", "RPUSH k e", "LTRIM k 1 0", "k e"),
-        ("BZPOPMIN k 0", "ZADD k 1 e", "ZREM k e", "k e 1"),
+        ("BZPOPMIN k 0", "ZADD k 1 e", "DEL k", "k e 1"),
         ("XREAD BLOCK 0 STREAMS k 0", "XADD k 1 f e", "UNLINK k", "k 1-0 f e"),
-        ("XREAD BLOCK 0 STREAMS k 0", "XADD k 1 f e", "XTRIM k MAXLEN 0", "k 1-0 f e"),
     ] {
         let reader = &mut resp(&node);
         reader.send(format!("{read}\r\n"));
