@@ -18,7 +18,6 @@ pub mod command;
 pub mod config;
 mod encoding;
 pub mod features;
-pub mod first_use;
 pub mod flushes;
 pub mod health;
 pub mod history;

@@ -415,7 +415,6 @@ impl MemberMachine {
             }
             Input::TakeOver => self.step_controller(now, CoreInput::TakeOver, shards, out),
             Input::Findings { findings } => {
-                self.mark_standalone_used(now, shards, out);
                 self.step_controller(now, CoreInput::Findings { findings }, shards, out);
             }
             Input::Load { report } => {
@@ -678,7 +677,6 @@ impl MemberMachine {
         let by = self.controller.view().me;
         let is_unmarked = !map.has_protected_entries(by);
         let mut needs_mark = false;
-        let mut has_entries = false;
         (self.is_transferring, self.clock_offset) = (false, Duration::ZERO);
         for idx in 0..shards.count() {
             shards.try_step(now, idx, |shard| {
@@ -691,11 +689,10 @@ impl MemberMachine {
                 }
                 self.is_transferring |= shard.is_transferring();
                 needs_mark |= is_unmarked && shard.store().has_protected_entries();
-                has_entries |= shard.store().item_bytes() > 0;
             });
         }
-        let used = (has_entries && map.awaits_first_entry()).then_some(Command::MarkUsed);
-        for command in needs_mark.then_some(Command::MarkProtected { by }).into_iter().chain(used) {
+        if needs_mark {
+            let command = Command::MarkProtected { by };
             self.step_controller(now, CoreInput::Operate { command }, shards, out);
         }
         if additions.is_some() {
@@ -719,23 +716,6 @@ impl MemberMachine {
         self.peers.tick(now.instant, self.controller.map(), &mut peer);
         self.controller.set_relayed(self.peers.relayed_members().collect());
         self.handle_peer_outputs(now, peer, shards, out);
-    }
-
-    /// Reports the first entry of a standalone node, whose ticks leave the shards alone.
-    fn mark_standalone_used(
-        &mut self,
-        now: Now,
-        shards: &mut impl MemberShards,
-        out: &mut Vec<Output>,
-    ) {
-        let mut has_entries = false;
-        for idx in shards.count()..shards.total_count() {
-            shards.try_step(now, idx, |shard| has_entries |= shard.store().item_bytes() > 0);
-        }
-        if has_entries && self.controller.map().awaits_first_entry() {
-            let command = Command::MarkUsed;
-            self.step_controller(now, CoreInput::Operate { command }, shards, out);
-        }
     }
 
     /// Lets the shards send transfer data in round-robin order until `len` bytes are sent or no

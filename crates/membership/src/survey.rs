@@ -120,8 +120,8 @@ impl ClusterState {
         self.member.is_some() || self.log.is_some()
     }
 
-    /// Returns a key that is greater for the cluster that has had more nodes, or else the older
-    /// one. The key of a cluster never decreases, so merges converge.
+    /// Returns a key that is greater for the cluster that survives a merge: the one that has had
+    /// more nodes, or else the older one. The key of a cluster never decreases, so merges converge.
     pub(super) fn precedence(&self) -> (NodeId, std::cmp::Reverse<ClusterId>) {
         (self.node_next, std::cmp::Reverse(self.cluster))
     }

@@ -218,8 +218,6 @@ pub enum Command {
     /// Applies a [patch](super::namespaces) if the map has the stamp `after`, and leaves the random
     /// `stamp`.
     PatchNamespace { after: u64, stamp: u64, patch: Box<Patch> },
-    /// Records that the cluster [has held an entry](super::first_use), if version 5 is enabled.
-    MarkUsed,
 }
 
 encoded_enum!(Command, "command" {
@@ -265,7 +263,6 @@ encoded_enum!(Command, "command" {
     40 => SetSentinelPorts { by, ports },
     41 => Flush { by, change },
     42 => PatchNamespace { after, stamp, patch },
-    43 => MarkUsed,
 });
 
 impl Command {
@@ -277,9 +274,7 @@ impl Command {
             Self::EnableVersion5
             | Self::SetSentinelPorts { .. }
             | Self::Flush { .. }
-            | Self::PatchNamespace { .. }
-            | Self::Backup { change: BackupChange::Replace { .. }, .. }
-            | Self::MarkUsed => 5,
+            | Self::PatchNamespace { .. } => 5,
             Self::EnableVersion4
             | Self::ReleaseRetained { .. }
             | Self::AdoptRetained { .. }
@@ -348,7 +343,6 @@ impl Command {
             | Self::SetCluster { .. }
             | Self::PutNamespace { .. }
             | Self::PatchNamespace { .. }
-            | Self::MarkUsed
             | Self::DropNamespace { .. }
             | Self::SetZone { .. }
             | Self::SetAck { .. }
@@ -588,7 +582,6 @@ impl Map {
                 }
             }
             Command::MarkProtected { by } => self.mark_protected(*by),
-            Command::MarkUsed => self.mark_used(),
             Command::SetImports { imports } => self.set_imports(imports),
             Command::Stop { by, scope } => self.stop(*by, *scope),
             Command::Configure { as_of, values } => self.configure(*as_of, values),

@@ -5,7 +5,7 @@
 //! | 2 | [Layouts](super::layout), collections, scripts, users and snapshots |
 //! | 3 | [Planned stops](super::stops), stored settings, scheduled backups, completion records and libraries |
 //! | 4 | [Retained replicas](super::retention), probes of links, [marks on members](super::marks), [imports](super::imports), replicated messages, claims of idempotency keys, [colocation](super::colocation), [caching](super::caching), full isolation and one time for a transaction |
-//! | 5 | [Ports for Sentinel clients](super::sentinel), [flushes](super::flushes), [patches of namespaces](super::namespaces), the [first use](super::first_use), moves of keys beside transfers, and the formats behind [`Map::has_version_5`] |
+//! | 5 | [Ports for Sentinel clients](super::sentinel), [flushes](super::flushes), [patches of namespaces](super::namespaces), moves of keys beside transfers, and the formats behind [`Map::has_version_5`] |
 //!
 //! The first command of a version enables it, if every live member supports it. An older process
 //! can then no longer register.
@@ -77,9 +77,8 @@ pub(super) struct Version5 {
     pub(super) flushes: Flushes,
     pub(super) patches: Patches,
     pub(super) moves: MoveHistory,
-    pub(super) has_had_entries: bool,
 }
-encoded_struct!(Version5 { sentinel_ports, flushes, patches, moves, has_had_entries });
+encoded_struct!(Version5 { sentinel_ports, flushes, patches, moves });
 
 impl Registration {
     /// Returns whether the process lacks [`VERSION_MIN`], so that this release cannot work with it.

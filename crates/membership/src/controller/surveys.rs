@@ -44,9 +44,6 @@ const CONTACT_TTL: Duration = Duration::from_secs(10);
 const CLUSTERS_MAX: usize = 16;
 /// How long a joining process must find no trace of its cluster before it looks for another.
 const REDISCOVER_WAIT: Duration = Duration::from_secs(2);
-/// How long a cluster with data waits for an unused one to find it. That one's seeds may be a
-/// DNS name, which is commonly cached for 30 s.
-const YIELD_WAIT: Duration = Duration::from_secs(90);
 
 /// The survey state of one process.
 #[derive(Debug, Default)]
@@ -265,11 +262,7 @@ impl Controller {
         let previous = self.surveys.verdict.take();
         let Some(verdict) = census.verdict() else { return };
         let since = previous.filter(|(it, _)| agree(it, &verdict)).map(|(_, since)| since);
-        let wait = match verdict {
-            Verdict::Rediscover => REDISCOVER_WAIT,
-            Verdict::Merge { .. } if census.may_yet_win() => YIELD_WAIT,
-            Verdict::Merge { .. } | Verdict::TakeOver { .. } => Duration::ZERO,
-        };
+        let wait = if verdict == Verdict::Rediscover { REDISCOVER_WAIT } else { Duration::ZERO };
         match since {
             Some(since) if now.since(since) >= wait => self.carry_out(now, verdict, out),
             since => self.surveys.verdict = Some((verdict, since.unwrap_or(now))),

@@ -72,28 +72,12 @@ impl<'a> Census<'a> {
             || other.state.abandoned == Some(own.cluster)
     }
 
-    /// Returns whether the cluster of `other` remains in a merge with this one.
-    ///
-    /// New nodes can outnumber the cluster that they were meant to join, and bootstrap while it is
-    /// down. Their seeds then lead to it.
-    fn is_winner(&self, other: Stranger<'_>) -> bool {
-        if other.state.precedence() < self.state.precedence() {
-            return self.is_at_own_seeds(other) && has_more_to_lose(other.map, self.map);
-        }
-        let mut its_nodes = self.strangers().filter(|it| it.state.cluster == other.state.cluster);
-        !(has_more_to_lose(self.map, other.map)
-            && its_nodes.any(|it| it.state.found_at_seeds.contains(&self.state.cluster)))
-    }
-
-    /// Returns an address in the related cluster that wins over this one, if any.
+    /// Returns an address in the related cluster that takes precedence over this one, if any.
     pub(super) fn winning_cluster(&self) -> Option<&'a Arc<str>> {
-        let winners = self.strangers().filter(|it| self.is_related(*it) && self.is_winner(*it));
+        let winners = self.strangers().filter(|other| {
+            self.is_related(*other) && other.state.precedence() > self.state.precedence()
+        });
         winners.max_by_key(|other| other.state.precedence()).map(|other| other.address)
-    }
-
-    /// Returns whether this cluster may win over another one, once that has found it at its seeds.
-    pub(crate) fn may_yet_win(&self) -> bool {
-        self.strangers().any(|other| has_more_to_lose(self.map, other.map))
     }
 
     /// Returns an address in the cluster that has taken the place of this one, whose quorum is
@@ -106,13 +90,6 @@ impl<'a> Census<'a> {
         });
         successors.max_by_key(|other| other.state.precedence()).map(|other| other.address)
     }
-}
-
-/// Returns whether the cluster of `map` is older than that of `other`, and only it has been used.
-///
-/// Sizes are not compared, because the files of an old trial may hold more than a live cluster.
-fn has_more_to_lose(map: &Map, other: &Map) -> bool {
-    map.cluster < other.cluster && !map.is_unused() && other.is_unused()
 }
 
 /// Returns whether a process bootstrapped its cluster because it was given no seeds.

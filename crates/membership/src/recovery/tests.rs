@@ -237,45 +237,6 @@ fn cluster_of_several_nodes_merges_only_if_the_seeds_lead_both_ways() {
 }
 
 #[test]
-fn older_cluster_wins_over_a_larger_one_only_if_that_is_unused_and_its_seeds_lead_to_it() {
-    // `None` stands for a cluster below feature version 5.
-    let map_with = |cluster, count, is_used: Option<bool>| {
-        let mut map = map_of(count);
-        map.cluster = cluster;
-        map.apply(MapIdx(8), 1, &Vec::from_iter(is_used.map(|_| Command::EnableVersion5)));
-        if is_used == Some(true) {
-            map.apply(MapIdx(9), 1, &[Command::MarkUsed]);
-        }
-        map
-    };
-    let yields = |own: &Map, other: &Map, is_found: bool| {
-        let status = |map: &Map, seen: &Map| {
-            let found = (is_found || map.cluster == OURS).then_some(seen.cluster);
-            with(member_status(map, 1), |it| {
-                (it.has_leader, it.found_at_seeds) = (true, Vec::from_iter(found));
-            })
-        };
-        let reply = Reply::Status { status: status(other, own), map: Some(other.clone().into()) };
-        let case = Case::new(1, |_| vec![finding(7, reply)]);
-        Case { map: own.clone(), own: status(own, other), ..case }.verdict() == Some(merge("7"))
-    };
-    for (is_old_used, is_new_used, is_found, is_old_kept) in [
-        (Some(true), Some(false), true, true),
-        (Some(true), Some(true), true, false),
-        (Some(false), Some(false), true, false),
-        (Some(true), Some(false), false, false),
-        (None, Some(false), true, true),
-        (None, Some(true), true, false),
-        (Some(true), None, true, false),
-    ] {
-        let (old, new) = (map_with(OURS, 1, is_old_used), map_with(THEIRS, 2, is_new_used));
-        let found = (yields(&old, &new, is_found), yields(&new, &old, is_found));
-        let expected = (!is_old_kept, is_old_kept);
-        assert_eq!(found, expected, "{is_old_used:?} {is_new_used:?} {is_found}");
-    }
-}
-
-#[test]
 fn node_moved_to_another_cluster_on_purpose_causes_no_merge() {
     // Node 2 was restarted with the seeds of a larger cluster.
     let left_behind = Case::new(3, |_| vec![at(2, stranger(2, 5))]);

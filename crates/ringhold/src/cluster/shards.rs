@@ -140,11 +140,7 @@ impl ShardDriver {
 
 impl MemberShards for ShardDriver {
     fn count(&self) -> usize {
-        if self.is_standalone() { 0 } else { self.total_count() }
-    }
-
-    fn total_count(&self) -> usize {
-        self.locking.shared.shards.count()
+        if self.is_standalone() { 0 } else { self.locking.shared.shards.count() }
     }
 
     fn try_step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState)) -> bool {

@@ -196,16 +196,20 @@ impl Runner {
 
     fn back_up(&self, map: &Map) -> Result<JobOutcome, BackupError> {
         self.protect(map).map_err(BackupError::Write)?;
-        let has_lost_slots = || {
-            let job = self.state.shared.status.view().and_then(|it| it.map.backups().job);
-            job.is_none_or(|job| job.has_lost_slots)
+        let check_job = || {
+            let view = self.state.shared.status.view();
+            match view.and_then(|it| it.map.backups().job.filter(|job| job.by == it.me)) {
+                Some(job) if job.has_lost_slots => Err(BackupError::SlotsLost),
+                Some(_) => Ok(()),
+                None => Err(BackupError::Cluster("this node has lost its turn meanwhile".into())),
+            }
         };
         let plan = BackupPlan {
             is_early: self.schedule.is_early(),
             used_bytes: self.state.shared.raw_bytes(),
         };
         self.set_saved_entries(true);
-        let entry_count = self.dir.write(&self.cluster, plan, has_lost_slots)?;
+        let entry_count = self.dir.write(&self.cluster, plan, check_job)?;
         self.state.shared.node.process.unsaved.set_preloaded(false);
         // From feature version 5 on, a later flush file may have entries.
         let is_only_file = |it: Arc<View>| it.map.nodes().count() == 1 && !it.map.has_version_5();

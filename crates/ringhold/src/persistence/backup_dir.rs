@@ -119,12 +119,12 @@ impl BackupDir {
 
     /// Writes a backup with users and settings, and returns its number of entries. Older ones are
     /// deleted afterward, or earlier if the disk is full. The newest is always kept until then.
-    /// `has_lost_slots` returns whether a slot has been reset since the job began.
+    /// `check_job` fails if the finished file must not be kept.
     pub(crate) fn write(
         &self,
         cluster: &dyn Transport,
         plan: BackupPlan,
-        has_lost_slots: impl Fn() -> bool,
+        check_job: impl Fn() -> Result<(), BackupError>,
     ) -> Result<u64, BackupError> {
         // A process that was killed has left these. No other node is writing now.
         remove(self.partial_backups().into_iter().map(|it| it.1));
@@ -139,9 +139,7 @@ impl BackupDir {
             margin_len: MARGIN_LEN,
         };
         let (entries, len) = backup::write(cluster, &manifest, &mut out, &mut drop)?;
-        if has_lost_slots() {
-            return Err(BackupError::SlotsLost);
-        }
+        check_job()?;
         // A node's snapshot has a part of the cluster's entries, in the same format.
         let snapshot_len = self.check_snapshot_space(plan.used_bytes.min(len))?;
         file.commit().map_err(BackupError::Write)?;

@@ -16,11 +16,6 @@ pub trait MemberShards {
     /// Returns the number of replicated shards: a power of two, or 0 while the node is standalone.
     fn count(&self) -> usize;
 
-    /// Returns the number of shards, also while the node is standalone.
-    fn total_count(&self) -> usize {
-        self.count()
-    }
-
     /// Calls `step` on shard `idx` under its lock, then collects the shard's outputs. Does nothing
     /// and returns false if the shard stays locked.
     fn try_step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState)) -> bool;

@@ -99,13 +99,12 @@ fn clusters_bootstrapped_apart_merge_and_report_the_loss() {
     assert!(kept == 1 && lost >= 1, "{kept} kept, {lost} lost");
 }
 
-/// Stops a lone node that has entries, lets two new nodes bootstrap, calls `meanwhile` on one of
-/// those, and then merges all three.
-fn merge_lone_node_with_new_pair(folder: &Folder, meanwhile: fn(&Server)) -> Vec<Server> {
-    let peers = [(); 3].map(|()| free_address());
+#[test]
+fn host_with_an_old_snapshot_yields_to_a_larger_cluster_and_saves_its_entries() {
+    let (peers, folder) = ([(); 3].map(|()| free_address()), Folder::default());
     let snapshots = ["--snapshot-dir", &folder.arg("n0")];
     let mut lone = spawn(0, &peers[0], &snapshots);
-    lone.await_cluster(|cluster| cluster["feature_version"] == 5);
+    lone.await_ready();
     keys().for_each(|key| lone.put(&key, "old"));
     lone.signal(Signal::TERM);
     assert_eq!(lone.await_exit().0, Some(0));
@@ -113,25 +112,17 @@ fn merge_lone_node_with_new_pair(folder: &Folder, meanwhile: fn(&Server)) -> Vec
     let flags = ["--join", &peers.join(","), "--bootstrap-expect", "2"];
     let mut nodes = Vec::from([1, 2].map(|idx| spawn(idx, &peers[idx], &flags)));
     nodes.iter().for_each(Server::await_ready);
-    meanwhile(&nodes[0]);
+    nodes[0].put("live", "new");
     nodes.push(spawn(0, &peers[0], &[&flags[..], &snapshots].concat()));
     await_one_cluster(&nodes);
-    nodes
-}
-
-#[test]
-fn lone_node_keeps_its_entries_if_the_nodes_that_it_grows_by_have_bootstrapped_first() {
-    let folder = Folder::default();
-    let nodes = merge_lone_node_with_new_pair(&folder, |_| {});
-    assert_eq!(keys().find(|key| get(&nodes[0], key).is_none()), None);
-}
-
-#[test]
-fn host_with_a_larger_old_snapshot_does_not_replace_a_new_cluster_that_holds_an_entry() {
-    let folder = Folder::default();
-    let nodes = merge_lone_node_with_new_pair(&folder, |node| node.put("live", "new"));
     nodes[2].await_value("live", "new");
     assert_eq!(keys().find(|key| get(&nodes[0], key).is_some()), None);
+
+    let mut files = std::fs::read_dir(folder.arg("n0")).unwrap().map(|it| it.unwrap().path());
+    let saved = files.find(|it| it.extension().is_some_and(|it| it == "unused")).unwrap();
+    let restore = ["restore", "--keep-existing", saved.to_str().unwrap()];
+    assert_eq!(ringhold(&nodes[0], &restore).0, Some(0));
+    assert_eq!(keys().find(|key| get(&nodes[0], key).is_none()), None);
 }
 
 #[test]

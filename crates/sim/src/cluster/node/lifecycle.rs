@@ -112,11 +112,7 @@ impl ShardDriver<'_> {
 
 impl MemberShards for ShardDriver<'_> {
     fn count(&self) -> usize {
-        if self.lifecycle.is_standalone() { 0 } else { self.total_count() }
-    }
-
-    fn total_count(&self) -> usize {
-        self.shards.count()
+        if self.lifecycle.is_standalone() { 0 } else { self.shards.count() }
     }
 
     fn try_step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState)) -> bool {
