@@ -4,7 +4,8 @@
 It needs valkey-server 9.1 with its tools, memcached, nutcracker and micromamba in PATH, the Python
 packages matplotlib, redis and Django, and an otherwise idle machine. The reports are collected in
 target/bench/figures. The server is built as for a release. RINGHOLD_EXE measures another binary,
-which must be outside target/dist, because the build replaces the programs there.
+which must be outside target/dist, because the build replaces the programs there. The parts that
+begin with `plain-` measure the README's `cargo build --release`.
 """
 
 import argparse
@@ -25,8 +26,8 @@ FIGURES = REPORTS / "figures"
 DIGEST = FIGURES / "server.sha256"
 PLOTS = ROOT / "docs/plots"
 SERVER = os.environ.get("RINGHOLD_EXE", str(ROOT / "target/dist/ringhold"))
-WITH_SERVER = ("env", f"RINGHOLD_EXE={SERVER}")
-BENCH = (*WITH_SERVER, "target/dist/ringhold-bench")
+PLAIN_SERVER = str(ROOT / "target/release/ringhold")
+PLAIN_PARTS = ("node", "cluster", "get-1", "transactions", "spread", "ways")
 SINGLE_NODE = ("get-1", "set-1", "get-16", "set-16", "get-16-memcached")
 BENCHMARKS = {
     "node": "shapes --layout node",
@@ -47,13 +48,13 @@ BENCHMARKS = {
 OWN_NETWORK = ("unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && "$@"', "sh")
 # Programs that print their report.
 SCRIPTS = {
-    "transactions": (*WITH_SERVER, ".ci/apps", "throughput"),
-    "shifts": (sys.executable, "bench/shifts.py", SERVER),
-    "spread": (sys.executable, "bench/spread.py", SERVER),
-    "ways": (sys.executable, "bench/ways.py", SERVER),
-    "caching": (sys.executable, "bench/caching.py", SERVER),
-    "resync": (*OWN_NETWORK, sys.executable, "bench/resync.py", SERVER),
-    "backup": (*OWN_NETWORK, sys.executable, "bench/backup.py", SERVER),
+    "transactions": (".ci/apps", "throughput"),
+    "shifts": (sys.executable, "bench/shifts.py", "SERVER"),
+    "spread": (sys.executable, "bench/spread.py", "SERVER"),
+    "ways": (sys.executable, "bench/ways.py", "SERVER"),
+    "caching": (sys.executable, "bench/caching.py", "SERVER"),
+    "resync": (*OWN_NETWORK, sys.executable, "bench/resync.py", "SERVER"),
+    "backup": (*OWN_NETWORK, sys.executable, "bench/backup.py", "SERVER"),
 }
 OURS, OTHERS = "#0b6bcb", "#8c96a3"
 
@@ -65,22 +66,25 @@ def server_digest() -> str:
 def start_run() -> None:
     """Builds the programs and deletes the earlier reports, so that all are of one binary."""
     subprocess.run([".ci/pgo", "ringhold-bench"], cwd=ROOT, check=True)
+    subprocess.run(["cargo", "build", "--release", "--locked"], cwd=ROOT, check=True)
     shutil.rmtree(FIGURES, ignore_errors=True)
     FIGURES.mkdir(parents=True)
     DIGEST.write_text(server_digest())
 
 
-def measure(name: str, traces: Path) -> None:
-    words = [str(traces) if it == "TRACES" else it for it in BENCHMARKS[name].split()]
-    subprocess.run([*BENCH, *words], cwd=ROOT, check=True)
+def measure(part: str, traces: Path) -> None:
+    name = part.removeprefix("plain-")
+    server = SERVER if name == part else PLAIN_SERVER
+    words = SCRIPTS.get(name) or ("target/dist/ringhold-bench", *BENCHMARKS[name].split())
+    placeholders = {"TRACES": str(traces), "SERVER": server}
+    command = ["env", f"RINGHOLD_EXE={server}", *(placeholders.get(it, it) for it in words)]
+    if name in SCRIPTS:
+        (FIGURES / f"{part}.txt").write_bytes(subprocess.check_output(command, cwd=ROOT))
+        return
+    subprocess.run(command, cwd=ROOT, check=True)
     newest = max(REPORTS.glob("*.json"), key=lambda it: it.stat().st_mtime)
     for suffix in ".json", ".md":
-        shutil.move(newest.with_suffix(suffix), FIGURES / f"{name}{suffix}")
-
-
-def run_script(name: str) -> None:
-    report = subprocess.check_output(SCRIPTS[name], cwd=ROOT)
-    (FIGURES / f"{name}.txt").write_bytes(report)
+        shutil.move(newest.with_suffix(suffix), FIGURES / f"{part}{suffix}")
 
 
 def figures_of(name: str) -> Any:
@@ -142,7 +146,7 @@ def plot() -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("traces", type=Path, help="the folder of traces, see docs/performance.md")
-    names = [*BENCHMARKS, *SCRIPTS]
+    names = [*BENCHMARKS, *SCRIPTS, *(f"plain-{it}" for it in PLAIN_PARTS)]
     parser.add_argument("--only", nargs="*", choices=names, help="keep the build and the other reports")
     args = parser.parse_args()
     for package in "matplotlib", "redis", "django":
@@ -152,10 +156,7 @@ def main() -> None:
     elif not DIGEST.exists() or DIGEST.read_text() != server_digest():
         raise SystemExit(f"there are no reports of {SERVER}: run without --only")
     for name in names if args.only is None else args.only:
-        if name in SCRIPTS:
-            run_script(name)
-        else:
-            measure(name, args.traces.resolve())
+        measure(name, args.traces.resolve())
     plot()
 
 
