@@ -97,11 +97,10 @@ impl ShardDriver<'_> {
                 }
             }
             Output::Layout { report: Report::Isolated, .. } => self.out.cover("layout.isolated"),
-            Output::Layout { .. } | Output::Displaced { .. } => {
+            Output::Layout { .. } | Output::Displaced { .. } | Output::SettingOverridden { .. } => {
                 self.out.note(|| format!("{output:?}"));
             }
-            Output::SettingOverridden { .. }
-            | Output::PresetIgnored { .. }
+            Output::PresetIgnored { .. }
             | Output::MemoryLimitRaised { .. }
             | Output::MemoryLimitRefused { .. } => {
                 unreachable!("simulated nodes have no preset, and set their own memory limit")
