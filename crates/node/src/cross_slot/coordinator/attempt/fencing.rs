@@ -80,6 +80,10 @@ impl Attempt {
             Phase::Awaiting if replies.iter().any(|it| Fault::from_reply(it).is_some()) => {
                 self.abort(None, ctx)
             }
+            // Without its anchor it cannot commit, and every retry would hold up all writes again.
+            Phase::Awaiting if ctx.view.map.slot(self.id.anchor).primary != Some(ctx.view.me) => {
+                self.abort(None, ctx)
+            }
             Phase::Awaiting => self.survey(ctx),
             Phase::Pausing if replies.iter().all(|it| it.starts_with(b"$")) => {
                 self.pause.as_mut().expect("the attempt has paused").counts = replies;
