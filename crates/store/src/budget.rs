@@ -258,6 +258,8 @@ pub struct Budget {
     committed: AtomicU64,
     /// Bytes of backup slots, which only their primaries evict. Excludes `shard_protected`.
     pub(crate) backup_bytes: PerShard,
+    /// The part of those in large values, which their primaries may be sparing.
+    pub(crate) backup_large_bytes: PerShard,
     /// Bytes of large primary slots that count for the node, but not for their shard.
     pub(crate) skew: PerShard,
     /// The fullest shard with such slots, which a random sample of the shards would rarely find.
@@ -306,6 +308,7 @@ impl Budget {
             spared: AtomicU64::new(0),
             committed: AtomicU64::new(0),
             backup_bytes: PerShard::new(geometry.shards, 0),
+            backup_large_bytes: PerShard::new(geometry.shards, 0),
             skew: PerShard::new(geometry.shards, 0),
             skewed_idx: AtomicUsize::new(0),
             weights: PerShard::new(geometry.shards, geometry.slots_per_shard() as u64),
@@ -446,6 +449,12 @@ impl Budget {
     /// Returns the bytes of all spared collections.
     pub(crate) fn spared(&self) -> u64 {
         self.spared.load(Relaxed)
+    }
+
+    /// Returns the bytes besides the spared ones that this node may be unable to free.
+    pub(crate) fn held_bytes(&self) -> u64 {
+        // Once there are protected entries, the committed bytes include the directories.
+        self.committed().max(self.directories.load(Relaxed)) + self.backup_large_bytes.total()
     }
 
     /// Replaces `before` spared bytes of `shard` with `now`.

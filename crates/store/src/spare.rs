@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 
 use ringhold_types::time::{Duration, UnixTime};
 
+use crate::budget::Budget;
 use crate::entry::Role;
 use crate::handles::LargeValue;
 use crate::hash::KeyHash;
@@ -25,6 +26,15 @@ const REST_DIVISOR: u64 = 8;
 /// Returns the most bytes that are spared within a limit or quota of `bytes`.
 pub(crate) fn spared_max(bytes: u64) -> u64 {
     bytes - bytes / REST_DIVISOR
+}
+
+/// Returns how much of the node's other unevictable memory counts against a collection of `bytes`.
+///
+/// Spared collections and the backups of those of other nodes must not fill a node, or no write
+/// could make room. Less counts against one that outweighs the others, so they give way first.
+fn share_of_held(budget: &Budget, bytes: u64) -> u64 {
+    let percent = (100 * budget.spared() / bytes.max(1)).min(100);
+    budget.held_bytes() / 100 * percent
 }
 
 /// A collection that is set aside.
@@ -61,7 +71,7 @@ impl NamespaceStore {
         let fits = |spared: u64, all: u64| spared + bytes <= spared_max(all);
         let part = quota.map_or(limit, |it| limit.min(it.limit / it.shard_count()));
         let is_spared = bytes >= part / SIZE_DIVISOR
-            && fits(context.budget.spared(), limit)
+            && fits(context.budget.spared() + share_of_held(&context.budget, bytes), limit)
             && quota.is_none_or(|it| fits(it.spared_elsewhere() + self.spared_bytes(), it.limit));
         if is_spared {
             self.spared.push(Spared { handle, until, bytes });
@@ -96,7 +106,9 @@ impl NamespaceStore {
     pub(crate) fn review_spared(&mut self, context: &ShardContext, now: UnixTime) {
         let is_due = |it: &&Spared| {
             it.until <= now
-                || self.handles.get(it.handle).is_none_or(|held| held.value.charge() != it.bytes)
+                || self.handles.get(it.handle).is_none_or(|held| {
+                    held.value.charge() != it.bytes || context.role(held.slot) != Role::Primary
+                })
         };
         for handle in Vec::from_iter(self.spared.iter().filter(is_due).map(|it| it.handle)) {
             let found = self.handles.get(handle).and_then(|held| {

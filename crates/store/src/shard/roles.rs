@@ -66,14 +66,17 @@ impl Shard {
     /// writes or role changes. After the latter it takes O(large values + slots).
     #[inline]
     pub fn report_roles(&mut self) {
-        let mut bytes = 0;
+        let (mut bytes, mut large_bytes) = (0, 0);
         for store in &mut self.stores {
             if store.by_role.is_stale {
                 store.recount_roles(&self.normal);
             }
-            bytes += store.unprotected_backup_bytes();
+            let unprotected = store.unprotected_backup_bytes();
+            bytes += unprotected;
+            large_bytes += unprotected.min(store.by_role.backup_large_bytes);
         }
         self.normal.budget.backup_bytes.set(self.normal.idx, bytes);
+        self.normal.budget.backup_large_bytes.set(self.normal.idx, large_bytes);
         self.report_skew();
     }
 }

@@ -118,6 +118,24 @@ fn full_cluster_keeps_its_replicas_and_never_serves_stale_values() {
 }
 
 #[test]
+fn cluster_that_is_full_of_large_collections_in_use_accepts_more() {
+    let first = start_small("a", &[]);
+    let [second, third] = ["b", "c"].map(|name| start_small(name, &[&first]));
+    await_all(&[&first, &second, &third], "two replicas of every slot", |it| replicated(it, 3));
+    let (mut client, value) = (Client::connect(&first.resp()[0]), "x".repeat(16_000));
+    let mut refusals = Vec::new();
+    // This is three times as much as the cluster can hold.
+    for key in 0..600 {
+        for field in 0..4 {
+            client.send(format!("HSET h{key} f{field} {value}\r\n"));
+            refusals.extend(Some(client.line()).filter(|it| it != ":1"));
+        }
+        assert!(refusals.len() < 24, "at key {key}: {refusals:?}");
+    }
+    assert_eq!(first.cluster().slots.replicated, usize::from(SLOTS));
+}
+
+#[test]
 fn pipelined_writes_evict_evenly_from_all_shards() {
     let first = crate::cluster::start("a", &[]);
     let second = crate::cluster::start("b", &[&first]);
