@@ -258,8 +258,8 @@ pub struct Budget {
     committed: AtomicU64,
     /// Bytes of backup slots, which only their primaries evict. Excludes `shard_protected`.
     pub(crate) backup_bytes: PerShard,
-    /// The part of those in large values, which their primaries may be sparing.
-    pub(crate) backup_large_bytes: PerShard,
+    /// The part of those in values that are long enough for their primaries to spare.
+    pub(crate) backup_spareable_bytes: PerShard,
     /// Bytes of large primary slots that count for the node, but not for their shard.
     pub(crate) skew: PerShard,
     /// The fullest shard with such slots, which a random sample of the shards would rarely find.
@@ -308,7 +308,7 @@ impl Budget {
             spared: AtomicU64::new(0),
             committed: AtomicU64::new(0),
             backup_bytes: PerShard::new(geometry.shards, 0),
-            backup_large_bytes: PerShard::new(geometry.shards, 0),
+            backup_spareable_bytes: PerShard::new(geometry.shards, 0),
             skew: PerShard::new(geometry.shards, 0),
             skewed_idx: AtomicUsize::new(0),
             weights: PerShard::new(geometry.shards, geometry.slots_per_shard() as u64),
@@ -451,10 +451,10 @@ impl Budget {
         self.spared.load(Relaxed)
     }
 
-    /// Returns the bytes besides the spared ones that this node may be unable to free.
-    pub(crate) fn held_bytes(&self) -> u64 {
+    /// Returns the bytes that no eviction on any node frees.
+    pub(crate) fn unevictable_bytes(&self) -> u64 {
         // Once there are protected entries, the committed bytes include the directories.
-        self.committed().max(self.directories.load(Relaxed)) + self.backup_large_bytes.total()
+        self.committed().max(self.directories.load(Relaxed))
     }
 
     /// Replaces `before` spared bytes of `shard` with `now`.

@@ -627,7 +627,7 @@ impl NamespaceStore {
         self.usage.of(seg.kind()).large_bytes -= key_charge + value_charge;
         self.charged_bytes -= key_charge + value_charge;
         if large_entry.role == Role::Backup {
-            self.by_role.backup_large_bytes -= key_charge + value_charge;
+            self.by_role.resize_backup(key_charge + value_charge, 0);
         }
         context.release(key_charge);
         if let LargeValue::Collection(collection) = &large_entry.value {
@@ -666,9 +666,7 @@ impl NamespaceStore {
             }
         }
         assert_eq!(bytes, self.usage.total().large_bytes, "large values are charged exactly");
-        let backups = self.handles.iter().filter(|it| it.role == Role::Backup);
-        let backup_bytes: u64 = backups.map(LargeEntry::charge).sum();
-        assert_eq!(backup_bytes, self.by_role.backup_large_bytes, "each role counts its values");
+        self.check_backup_counters();
         assert_eq!(deadline_count, self.field_deadlines.len(), "expiring hashes are indexed");
     }
 

@@ -28,13 +28,21 @@ pub(crate) fn spared_max(bytes: u64) -> u64 {
     bytes - bytes / REST_DIVISOR
 }
 
-/// Returns how much of the node's other unevictable memory counts against a collection of `bytes`.
-///
-/// Spared collections and the backups of those of other nodes must not fill a node, or no write
-/// could make room. Less counts against one that outweighs the others, so they give way first.
-fn share_of_held(budget: &Budget, bytes: u64) -> u64 {
+/// Returns the fewest bytes of a collection that is spared within a limit of `bytes`.
+pub(crate) fn spared_len_min(bytes: u64) -> u64 {
+    bytes / SIZE_DIVISOR
+}
+
+/// Returns the memory that a collection of `bytes` must leave to the backups of what other nodes
+/// spare. Together they must not fill the evictable memory, or no write could make room.
+fn left_to_backups(budget: &Budget, bytes: u64) -> u64 {
+    let backup_bytes = budget.backup_spareable_bytes.total();
+    if backup_bytes == 0 {
+        return 0;
+    }
+    // One that outweighs the other spared collections leaves less, so that they give way first.
     let percent = (100 * budget.spared() / bytes.max(1)).min(100);
-    budget.held_bytes() / 100 * percent
+    (backup_bytes + spared_max(budget.unevictable_bytes())) / 100 * percent
 }
 
 /// A collection that is set aside.
@@ -70,8 +78,8 @@ impl NamespaceStore {
         let (limit, quota) = (context.budget.limit(), self.quota.as_ref());
         let fits = |spared: u64, all: u64| spared + bytes <= spared_max(all);
         let part = quota.map_or(limit, |it| limit.min(it.limit / it.shard_count()));
-        let is_spared = bytes >= part / SIZE_DIVISOR
-            && fits(context.budget.spared() + share_of_held(&context.budget, bytes), limit)
+        let is_spared = bytes >= spared_len_min(part)
+            && fits(context.budget.spared() + left_to_backups(&context.budget, bytes), limit)
             && quota.is_none_or(|it| fits(it.spared_elsewhere() + self.spared_bytes(), it.limit));
         if is_spared {
             self.spared.push(Spared { handle, until, bytes });

@@ -274,7 +274,8 @@ impl Command {
             Self::EnableVersion5
             | Self::SetSentinelPorts { .. }
             | Self::Flush { .. }
-            | Self::PatchNamespace { .. } => 5,
+            | Self::PatchNamespace { .. }
+            | Self::Backup { change: BackupChange::Replace { .. }, .. } => 5,
             Self::EnableVersion4
             | Self::ReleaseRetained { .. }
             | Self::AdoptRetained { .. }

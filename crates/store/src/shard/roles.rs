@@ -11,20 +11,35 @@ use ringhold_types::slot::Slot;
 
 use super::{Shard, Skew};
 use crate::entry::{Eviction, Role};
+use crate::handles::LargeEntry;
 use crate::namespace::{NamespaceStore, ShardContext};
 use crate::quota::Quota;
 use crate::segment::Queue;
+use crate::spare::spared_len_min;
 
 /// The counters that attribute a namespace's memory in one shard to the roles.
 #[derive(Debug, Default)]
 pub(crate) struct RoleUsage {
     /// Bytes of the large entries that are marked as belonging to a backup slot.
     pub(crate) backup_large_bytes: u64,
+    /// The part of those in entries of at least `spareable_len_min` bytes.
+    backup_spareable_bytes: u64,
+    spareable_len_min: u64,
     /// By how many bytes the segments of backup slots exceed those of the Backup queue. `None`
     /// until a slot with entries changes its role.
     misplaced_bytes: Option<i64>,
     /// Whether such a change has happened since the last [`Shard::report_roles`].
     is_stale: bool,
+}
+
+impl RoleUsage {
+    /// Accounts for a large entry of a backup slot that has changed from `before` to `after` bytes.
+    pub(crate) fn resize_backup(&mut self, before: u64, after: u64) {
+        let spareable = |len: u64| if len >= self.spareable_len_min { len } else { 0 };
+        self.backup_spareable_bytes =
+            self.backup_spareable_bytes - spareable(before) + spareable(after);
+        self.backup_large_bytes = self.backup_large_bytes - before + after;
+    }
 }
 
 impl Shard {
@@ -66,17 +81,22 @@ impl Shard {
     /// writes or role changes. After the latter it takes O(large values + slots).
     #[inline]
     pub fn report_roles(&mut self) {
-        let (mut bytes, mut large_bytes) = (0, 0);
+        let (mut bytes, mut spareable_bytes) = (0, 0);
+        let len_min = spared_len_min(self.normal.budget.limit());
         for store in &mut self.stores {
             if store.by_role.is_stale {
                 store.recount_roles(&self.normal);
             }
+            if store.by_role.spareable_len_min != len_min {
+                store.by_role.backup_spareable_bytes = store.large_backup_bytes_from(len_min);
+                store.by_role.spareable_len_min = len_min;
+            }
             let unprotected = store.unprotected_backup_bytes();
             bytes += unprotected;
-            large_bytes += unprotected.min(store.by_role.backup_large_bytes);
+            spareable_bytes += unprotected.min(store.by_role.backup_spareable_bytes);
         }
         self.normal.budget.backup_bytes.set(self.normal.idx, bytes);
-        self.normal.budget.backup_large_bytes.set(self.normal.idx, large_bytes);
+        self.normal.budget.backup_spareable_bytes.set(self.normal.idx, spareable_bytes);
         self.report_skew();
     }
 }
@@ -133,8 +153,23 @@ impl NamespaceStore {
         resize(&mut self.usage.of(self.segs[entry.location.seg()].kind()).large_bytes);
         resize(&mut self.charged_bytes);
         if entry.role == Role::Backup {
-            resize(&mut self.by_role.backup_large_bytes);
+            self.by_role.resize_backup(entry.charge() + before - after, entry.charge());
         }
+    }
+
+    /// Returns the bytes of the backup slots' large entries that have at least `len_min` bytes.
+    #[cold]
+    fn large_backup_bytes_from(&self, len_min: u64) -> u64 {
+        let backups = self.handles.iter().filter(|it| it.role == Role::Backup);
+        backups.map(LargeEntry::charge).filter(|len| *len >= len_min).sum()
+    }
+
+    /// Panics unless the counters of the large entries of backup slots are exact.
+    pub(crate) fn check_backup_counters(&self) {
+        let RoleUsage { backup_large_bytes, backup_spareable_bytes, spareable_len_min, .. } =
+            self.by_role;
+        assert_eq!(self.large_backup_bytes_from(0), backup_large_bytes);
+        assert_eq!(self.large_backup_bytes_from(spareable_len_min), backup_spareable_bytes);
     }
 
     /// Divides the segments between the roles again, if a quota depends on that. O(slots).
@@ -154,15 +189,14 @@ impl NamespaceStore {
 
     #[cold]
     fn recount_roles(&mut self, context: &ShardContext) {
-        let mut backup_large_bytes = self.by_role.backup_large_bytes;
         for entry in self.handles.iter_mut().filter(|it| it.role != context.role(it.slot)) {
             entry.role = context.role(entry.slot);
             match entry.role {
-                Role::Backup => backup_large_bytes += entry.charge(),
-                Role::Primary => backup_large_bytes -= entry.charge(),
+                Role::Backup => self.by_role.resize_backup(0, entry.charge()),
+                Role::Primary => self.by_role.resize_backup(entry.charge(), 0),
             }
         }
-        self.by_role = RoleUsage { backup_large_bytes, misplaced_bytes: Some(0), is_stale: false };
+        self.by_role = RoleUsage { misplaced_bytes: Some(0), is_stale: false, ..self.by_role };
         self.skew = Skew::default();
         self.recount_quota(context);
         self.quota.iter().for_each(Quota::tolerate_usage);
