@@ -100,7 +100,7 @@ struct Fixture {
     now: UnixTime,
     budget: alloc::sync::Arc<Budget>,
     seg_bytes: u64,
-    large_len_min: usize,
+    geometry: Geometry,
 }
 
 impl Fixture {
@@ -116,8 +116,7 @@ impl Fixture {
         let seed = HashSeed::new(7);
         let shard = Shard::new(0, geometry, seed, alloc::sync::Arc::clone(&budget));
         let seg_bytes = u64::try_from(geometry.seg_len).expect("length is in range");
-        let large_len_min = geometry.large_len_min;
-        Self { shard, model: Model::default(), seed, now: START, budget, seg_bytes, large_len_min }
+        Self { shard, model: Model::default(), seed, now: START, budget, seg_bytes, geometry }
     }
 
     fn update(&mut self, key: &str, decision: Decision<'_>) -> Result<Outcome, UpdateError> {
@@ -135,7 +134,9 @@ impl Fixture {
             self.shard.update(NS, key.as_bytes(), at, self.now, &mut self.model, |_| decision);
         let evacuations = self.shard.work().evacuations - before.evacuations;
         let filled = crate::large::charge_of(incoming_len).div_ceil(self.seg_bytes);
-        let filled = if incoming_len < self.large_len_min { 0 } else { filled };
+        // The header has up to 64 bytes, and some short lengths are stored as large values too.
+        let mut item_lens = incoming_len.saturating_sub(64)..=incoming_len;
+        let filled = if item_lens.all(|len| self.geometry.is_inline(len)) { 0 } else { filled };
         let most = EVACUATIONS_MAX + filled + filled / 2;
         assert!(evacuations <= most, "{evacuations} evacuations, at most {most}");
         assert!(self.budget.used() <= self.budget.limit(), "usage is within the limit");
