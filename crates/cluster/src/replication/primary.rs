@@ -254,6 +254,7 @@ impl Replicas {
             next: commit.next(),
             matched: commit,
             commit_sent: Seq(0),
+            required_at: Seq(0),
             is_synced: false,
             sent_at: now,
             replied_at: now,

@@ -122,16 +122,20 @@ impl Replicas {
         let (commit, last) = (replica.commit, replica.log.last().seq);
         let Some(primary) = replica.primary.as_deref_mut() else { return };
         let mut ready_count = 0;
-        for follower in primary.followers.iter().filter(|it| it.is_synced) {
+        for follower in primary.followers.iter_mut().filter(|it| it.is_synced) {
             let Follower { member: target, transfer_id, matched, .. } = *follower;
-            let may_join = || {
-                (matched == last || follower.is_catching_up(now))
-                    && now < view.leases.held_until(target)
-            };
-            let is_required = config.transfer_id_of(target) == Some(transfer_id)
-                && (primary.pending_add.contains(&target)
-                    || may_join() && primary.pending_add.try_push(target).is_ok());
-            if !is_required || matched < commit {
+            if config.transfer_id_of(target) != Some(transfer_id) {
+                continue;
+            }
+            if !primary.pending_add.contains(&target) {
+                let may_join = (matched == last || follower.is_catching_up(now))
+                    && now < view.leases.held_until(target);
+                if !may_join || primary.pending_add.try_push(target).is_err() {
+                    continue;
+                }
+                follower.required_at = last;
+            }
+            if !follower.has_committed(commit) {
                 continue;
             }
             ready_count += 1;

@@ -166,9 +166,17 @@ pub(super) struct Follower {
     /// While `latency_sample` is set, a lower bound on the send time of every unacknowledged
     /// operation.
     pub(super) unacked_since: Instant,
+    /// The end of the log when this transfer target became required.
+    pub(super) required_at: Seq,
 }
 
 impl Follower {
+    /// Returns whether this required target has every operation that any member takes for
+    /// committed. A sole backup does so on receipt, so it can be ahead of the primary's `commit`.
+    pub(super) fn has_committed(&self, commit: Seq) -> bool {
+        self.matched >= commit.max(self.required_at)
+    }
+
     /// Returns whether writes may wait for this transfer target, although it is behind.
     pub(super) fn is_catching_up(&self, now: Instant) -> bool {
         self.latency_sample.is_none_or(|(_, sent_at)| now.since(sent_at) < CATCH_UP_TIME)

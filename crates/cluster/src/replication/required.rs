@@ -61,7 +61,7 @@ impl Replicas {
         let replica = self.replica_mut(slot);
         let Some(primary) = replica.primary.as_deref_mut() else { return };
         let count = primary.pending_add.len();
-        for follower in primary.followers.iter().filter(|it| it.matched < replica.commit) {
+        for follower in primary.followers.iter().filter(|it| !it.has_committed(replica.commit)) {
             if primary.pending_add.contains(&follower.member) && !follower.is_catching_up(now) {
                 primary.pending_add.retain(|it| *it != follower.member);
                 primary.gave_up.retain(|it| *it != follower.member);

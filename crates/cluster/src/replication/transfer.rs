@@ -276,6 +276,7 @@ impl Replicas {
             next: Seq(commit.0 + tail.len() as u64).next(),
             matched: commit,
             commit_sent: commit,
+            required_at: commit,
             is_synced: false,
             sent_at: now,
             replied_at: now.after(transmit_time),
