@@ -202,10 +202,13 @@ impl Geometry {
     /// while others are being written.
     #[must_use]
     pub fn quota_min(&self) -> u64 {
-        let seg_len = u64::try_from(self.seg_len).unwrap_or(u64::MAX);
         let shards = u64::try_from(self.shards).unwrap_or(u64::MAX);
-        shards
-            * (crate::namespace::NamespaceStore::fixed_charge(self) + QUOTA_SEGMENTS_MIN * seg_len)
+        shards * crate::namespace::NamespaceStore::fixed_charge(self) + self.working_segments_len()
+    }
+
+    /// Returns the bytes of the segments that the shards need to evict and write at the same time.
+    pub(crate) fn working_segments_len(&self) -> u64 {
+        QUOTA_SEGMENTS_MIN * u64::try_from(self.shards * self.seg_len).unwrap_or(u64::MAX)
     }
 
     fn limit_max(shards: u64, seg_len: u64) -> u64 {
@@ -451,10 +454,9 @@ impl Budget {
         self.spared.load(Relaxed)
     }
 
-    /// Returns the bytes that no eviction on any node frees.
-    pub(crate) fn unevictable_bytes(&self) -> u64 {
-        // Once there are protected entries, the committed bytes include the directories.
-        self.committed().max(self.directories.load(Relaxed))
+    /// Returns the bytes of the namespaces' table directories.
+    pub(crate) fn directory_bytes(&self) -> u64 {
+        self.directories.load(Relaxed)
     }
 
     /// Replaces `before` spared bytes of `shard` with `now`.

@@ -9,7 +9,6 @@ use alloc::vec::Vec;
 
 use ringhold_types::time::{Duration, UnixTime};
 
-use crate::budget::Budget;
 use crate::entry::Role;
 use crate::handles::LargeValue;
 use crate::hash::KeyHash;
@@ -35,14 +34,19 @@ pub(crate) fn spared_len_min(bytes: u64) -> u64 {
 
 /// Returns the memory that a collection of `bytes` must leave to the backups of what other nodes
 /// spare. Together they must not fill the evictable memory, or no write could make room.
-fn left_to_backups(budget: &Budget, bytes: u64) -> u64 {
+fn left_to_backups(context: &ShardContext, bytes: u64) -> u64 {
+    let budget = &context.budget;
     let backup_bytes = budget.backup_spareable_bytes.total();
     if backup_bytes == 0 {
         return 0;
     }
     // One that outweighs the other spared collections leaves less, so that they give way first.
     let percent = (100 * budget.spared() / bytes.max(1)).min(100);
-    (backup_bytes + spared_max(budget.unevictable_bytes())) / 100 * percent
+    // On a small node, the fixed costs would take all that is left to other entries. Once there are
+    // protected entries, the committed bytes include the directories.
+    let fixed_bytes = budget.directory_bytes() + context.geometry.working_segments_len();
+    let unevictable_bytes = spared_max(budget.committed()).max(fixed_bytes);
+    (backup_bytes + unevictable_bytes) / 100 * percent
 }
 
 /// A collection that is set aside.
@@ -79,7 +83,7 @@ impl NamespaceStore {
         let fits = |spared: u64, all: u64| spared + bytes <= spared_max(all);
         let part = quota.map_or(limit, |it| limit.min(it.limit / it.shard_count()));
         let is_spared = bytes >= spared_len_min(part)
-            && fits(context.budget.spared() + left_to_backups(&context.budget, bytes), limit)
+            && fits(context.budget.spared() + left_to_backups(context, bytes), limit)
             && quota.is_none_or(|it| fits(it.spared_elsewhere() + self.spared_bytes(), it.limit));
         if is_spared {
             self.spared.push(Spared { handle, until, bytes });
