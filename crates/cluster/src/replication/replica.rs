@@ -177,6 +177,14 @@ impl Follower {
         self.matched >= commit.max(self.required_at)
     }
 
+    /// Returns whether writes should stop waiting for this required target. One that has `commit`
+    /// is no slower than the backups, so it may take its time as long as it replies.
+    pub(super) fn has_stalled(&self, commit: Seq, now: Instant) -> bool {
+        !self.has_committed(commit)
+            && !self.is_catching_up(now)
+            && (self.matched < commit || now.since(self.replied_at) >= CATCH_UP_TIME)
+    }
+
     /// Returns whether writes may wait for this transfer target, although it is behind.
     pub(super) fn is_catching_up(&self, now: Instant) -> bool {
         self.latency_sample.is_none_or(|(_, sent_at)| now.since(sent_at) < CATCH_UP_TIME)

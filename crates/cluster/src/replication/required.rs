@@ -61,8 +61,8 @@ impl Replicas {
         let replica = self.replica_mut(slot);
         let Some(primary) = replica.primary.as_deref_mut() else { return };
         let count = primary.pending_add.len();
-        for follower in primary.followers.iter().filter(|it| !it.has_committed(replica.commit)) {
-            if primary.pending_add.contains(&follower.member) && !follower.is_catching_up(now) {
+        for follower in primary.followers.iter().filter(|it| it.has_stalled(replica.commit, now)) {
+            if primary.pending_add.contains(&follower.member) {
                 primary.pending_add.retain(|it| *it != follower.member);
                 primary.gave_up.retain(|it| *it != follower.member);
             }

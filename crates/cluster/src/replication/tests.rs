@@ -103,11 +103,6 @@ fn the_order_of_a_slots_messages_is_not_needed_for_safety() {
     (0..if cfg!(ringhold_mutants) { 1000 } else { 16 }).for_each(reorder);
 }
 
-#[test]
-fn new_replica_has_what_the_sole_backup_takes_for_committed() {
-    reorder(909);
-}
-
 #[cfg(ringhold_mutants)]
 #[test]
 fn each_rule_is_missed_when_commands_are_late() {

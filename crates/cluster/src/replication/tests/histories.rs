@@ -421,6 +421,50 @@ fn target_that_dies_before_it_has_caught_up_stops_blocking_writes() {
     assert!(stage.map().configs().all(|it| !it.0.isr.contains(&target)));
 }
 
+/// Returns a required target, which has every committed write but lacks the three in flight.
+fn stage_with_target_beside_a_sole_backup() -> (Stage, Member, Ticket) {
+    let mut stage = Stage::of(2);
+    let target = stage.start(3, 0);
+    stage.add_transfer_target(target);
+    for _ in 0..20 {
+        stage.tick();
+        stage.deliver(|_, _, _| true);
+    }
+    let [.., ticket] = [1, 2, 3].map(|value| stage.write(A, 0, value));
+    stage.deliver(|_, to, _| to == member(2));
+    assert_eq!(stage.proposed_commands(A), [], "the backup takes the writes for committed");
+    (stage, target, ticket)
+}
+
+#[test]
+fn replica_joins_once_it_has_what_the_sole_backup_takes_for_committed() {
+    let (mut stage, target, _) = stage_with_target_beside_a_sole_backup();
+    stage.deliver(|from, to, _| from == target || to == target);
+    assert!(matches!(stage.proposed_commands(A)[..], [Command::AddReplica { .. }]));
+}
+
+#[test]
+fn target_that_is_as_slow_as_the_backup_joins_a_busy_slot() {
+    let (mut stage, target, _) = stage_with_target_beside_a_sole_backup();
+    stage.deliver(|_, to, _| to == target);
+    for acked in 1..=3 {
+        (0..60).for_each(|_| stage.tick());
+        stage.write(A, 0, 3 + acked);
+        stage.deliver(|_, _, body| matches!(body, Body::Ack { seq, .. } if seq.0 == acked));
+    }
+    assert!(matches!(stage.proposed_commands(A)[..], [Command::AddReplica { .. }]));
+}
+
+#[test]
+fn silent_target_beside_a_sole_backup_stops_blocking_writes() {
+    let (mut stage, target, ticket) = stage_with_target_beside_a_sole_backup();
+    stage.kill(target);
+    stage.run(500);
+    assert_eq!(stage.reply(ticket), None);
+    stage.run(600);
+    assert_eq!(stage.reply(ticket), Some(Release::Done));
+}
+
 #[test]
 fn primary_does_not_evict_before_it_serves() {
     let (mut stage, b, c) = (Stage::of(3), member(2), member(3));
