@@ -32,6 +32,11 @@ impl LargeValue {
             Self::Collection(collection) => collection.charge(),
         }
     }
+
+    /// Returns whether this is a collection or a patched string. Only those are ever spared.
+    pub(crate) fn is_edited_in_place(&self) -> bool {
+        !matches!(self, Self::Pages(large) if !large.is_patched)
+    }
 }
 
 /// The key and value of a large item, and the item's location in the log.

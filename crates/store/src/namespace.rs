@@ -627,13 +627,13 @@ impl NamespaceStore {
         self.usage.of(seg.kind()).large_bytes -= key_charge + value_charge;
         self.charged_bytes -= key_charge + value_charge;
         if large_entry.role == Role::Backup {
-            self.by_role.resize_backup(key_charge + value_charge, 0);
+            self.by_role.resize_backup(&large_entry.value, key_charge + value_charge, 0);
         }
         context.release(key_charge);
         if let LargeValue::Collection(collection) = &large_entry.value {
             self.move_field_deadline(handle, collection.next_deadline(), None);
         }
-        if !matches!(&large_entry.value, LargeValue::Pages(large) if !large.is_patched) {
+        if large_entry.value.is_edited_in_place() {
             self.stop_sparing(context, handle);
         }
         let (owner, value) = ((self.ns, handle), large_entry.value);

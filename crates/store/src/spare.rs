@@ -10,7 +10,6 @@ use alloc::vec::Vec;
 use ringhold_types::time::{Duration, UnixTime};
 
 use crate::entry::Role;
-use crate::handles::LargeValue;
 use crate::hash::KeyHash;
 use crate::namespace::{NamespaceStore, ShardContext};
 use crate::table::TableEntry;
@@ -32,21 +31,26 @@ pub(crate) fn spared_len_min(bytes: u64) -> u64 {
     bytes / SIZE_DIVISOR
 }
 
-/// Returns the memory that a collection of `bytes` must leave to the backups of what other nodes
-/// spare. Together they must not fill the evictable memory, or no write could make room.
-fn left_to_backups(context: &ShardContext, bytes: u64) -> u64 {
+/// Returns the part of the memory for spared collections that is taken by the backups of what other
+/// nodes may spare, and by what cannot be evicted. Without such backups it is 0.
+pub(crate) fn taken_by_backups(context: &ShardContext) -> u64 {
     let budget = &context.budget;
     let backup_bytes = budget.backup_spareable_bytes.total();
     if backup_bytes == 0 {
         return 0;
     }
-    // One that outweighs the other spared collections leaves less, so that they give way first.
-    let percent = (100 * budget.spared() / bytes.max(1)).min(100);
     // On a small node, the fixed costs would take all that is left to other entries. Once there are
     // protected entries, the committed bytes include the directories.
     let fixed_bytes = budget.directory_bytes() + context.geometry.working_segments_len();
-    let unevictable_bytes = spared_max(budget.committed()).max(fixed_bytes);
-    (backup_bytes + unevictable_bytes) / 100 * percent
+    backup_bytes + spared_max(budget.committed()).max(fixed_bytes)
+}
+
+/// Returns the memory that a collection of `bytes` must leave to the backups of what other nodes
+/// spare. Together they must not fill the evictable memory, or no write could make room.
+fn left_to_backups(context: &ShardContext, bytes: u64) -> u64 {
+    // One that outweighs the other spared collections leaves less, so that they give way first.
+    let percent = (100 * context.budget.spared() / bytes.max(1)).min(100);
+    taken_by_backups(context) / 100 * percent
 }
 
 /// A collection that is set aside.
@@ -69,12 +73,9 @@ impl NamespaceStore {
         now: UnixTime,
     ) -> bool {
         let found = self.entry(entry);
-        let bytes = match found.large_entry.map(|it| &it.value) {
-            Some(LargeValue::Collection(collection)) => collection.charge(),
-            Some(LargeValue::Pages(large)) if large.is_patched => large.charge(),
-            Some(LargeValue::Pages(_)) | None => return false,
-        };
-        let handle = found.item.handle();
+        let value = found.large_entry.map(|it| &it.value);
+        let Some(value) = value.filter(|it| it.is_edited_in_place()) else { return false };
+        let (bytes, handle) = (value.charge(), found.item.handle());
         let until = self.stop_sparing(context, handle).filter(|until| *until > now);
         let Some(until) = (entry.freq() > 0).then(|| now.after(PERIOD)).or(until) else {
             return false;
@@ -90,6 +91,12 @@ impl NamespaceStore {
             context.budget.report_spared(context.idx, 0, bytes);
         }
         is_spared
+    }
+
+    /// Returns whether a spared entry is larger than all other spared ones of the node together.
+    pub(crate) fn outweighs_other_spared(&self, context: &ShardContext, entry: TableEntry) -> bool {
+        let bytes = self.entry(entry).large_entry.map_or(0, |it| it.value.charge());
+        2 * bytes > context.budget.spared()
     }
 
     pub(crate) fn spared_bytes(&self) -> u64 {

@@ -78,8 +78,8 @@ impl Replicas {
             }
             &Body::ProbeAck { sent_at, .. } => self.view.leases.note_probe(from, Instant(sent_at)),
             &Body::GaveUp { sid } => self.on_gave_up(now, slot, from, sid),
-            // The caller handles this message, because evictions are executed like any other write.
-            Body::Evict { .. } => {}
+            // The caller handles these, because evictions are executed like any other write.
+            Body::Evict { .. } | Body::EvictSpared { .. } => {}
         }
         self.update_log_sizes(slot, log_size, out);
     }

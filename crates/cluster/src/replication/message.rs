@@ -399,6 +399,12 @@ pub enum Body {
         /// The padding of the probe, which tests the way back.
         padding: Arc<[u8]>,
     },
+    /// Like `Evict`, from a backup that is full of large collections that their primaries spare. It
+    /// needs feature version 5.
+    EvictSpared {
+        /// The candidates for eviction.
+        entries: Vec<EntryVersion>,
+    },
 }
 
 impl Body {
@@ -462,6 +468,7 @@ encoded_enum!(Body, "message" {
     17 => Compared { sid, number, end, outdated },
     18 => Probe { sent_at, padding },
     19 => ProbeAck { sent_at, padding },
+    20 => EvictSpared { entries },
 });
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use crate::evict::LocatedEntry;
 use crate::hash::KeyHash;
 use crate::namespace::NamespaceStore;
 use crate::segment::Queue;
+use crate::spare::{spared_max, taken_by_backups};
 use crate::table::{Location, Table, TableEntry};
 
 /// Upper bound on an entry's size beyond its replicated bytes: the header, the table entry and the
@@ -30,6 +31,15 @@ const PROTECTED_FREQ_MIN: u8 = 2;
 /// A node's transient memory of one kind is free up to the limit divided by this, within a bound.
 const TRANSIENT_DIVISOR: u64 = 64;
 const TRANSIENT_LEN_MAX: u64 = 1 << 20;
+
+/// Which of the entries that a backup offers for eviction their primary evicts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Offer {
+    /// Those that are neither hot nor spared.
+    Unused,
+    /// Spared ones too, unless one outweighs all others that the primary's node spares.
+    Spared,
+}
 
 /// Memory usage by replication role, counted in whole segments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -141,6 +151,13 @@ impl Shard {
     pub fn can_free_for_backup(&self, need: u64) -> bool {
         let budget = &self.normal.budget;
         need < budget.limit().saturating_sub(budget.backup_bytes.total() + budget.spared())
+    }
+
+    /// Returns whether the backups of what other nodes may spare exceed on their own what this node
+    /// could spare. Its primaries cannot know that, so it must offer them as [`Offer::Spared`].
+    #[must_use]
+    pub fn is_full_of_spared_backups(&self) -> bool {
+        taken_by_backups(&self.normal) > spared_max(self.limit())
     }
 
     /// Returns whether less than half of the backup reserve is free, or entries that may not be
@@ -272,6 +289,7 @@ impl Shard {
         ns: NamespaceId,
         key_hash: KeyHash,
         version: Version,
+        offer: Offer,
         now: UnixTime,
         log: &mut impl Log,
     ) -> bool {
@@ -289,7 +307,9 @@ impl Shard {
         let Some((idx, table_entry)) = found.filter(|_| log.may_evict(key_hash)) else {
             return false;
         };
-        if store.spare(&self.normal, table_entry, now) || table_entry.freq() >= PROTECTED_FREQ_MIN {
+        let is_spared = store.spare(&self.normal, table_entry, now)
+            && (offer == Offer::Unused || store.outweighs_other_spared(&self.normal, table_entry));
+        if is_spared || table_entry.freq() >= PROTECTED_FREQ_MIN {
             let colder = TableEntry::new(
                 key_hash.fragment(),
                 table_entry.freq().saturating_sub(1),

@@ -132,8 +132,11 @@ impl Shard {
         let item = Item::new(bytes);
         let previous = item.version();
         if item.is_large() {
-            let value = store.handles.get_mut(item.handle()).map(|it| &mut it.value);
-            let Some(LargeValue::Pages(large)) = value else {
+            let entry = store.handles.get_mut(item.handle()).expect("a large item has a handle");
+            if !entry.value.is_edited_in_place() {
+                store.by_role.note_first_patch(entry);
+            }
+            let LargeValue::Pages(large) = &mut entry.value else {
                 unreachable!("a large string has pages")
             };
             let before = large.charge();

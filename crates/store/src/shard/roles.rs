@@ -11,7 +11,7 @@ use ringhold_types::slot::Slot;
 
 use super::{Shard, Skew};
 use crate::entry::{Eviction, Role};
-use crate::handles::LargeEntry;
+use crate::handles::{LargeEntry, LargeValue};
 use crate::namespace::{NamespaceStore, ShardContext};
 use crate::quota::Quota;
 use crate::segment::Queue;
@@ -22,7 +22,7 @@ use crate::spare::spared_len_min;
 pub(crate) struct RoleUsage {
     /// Bytes of the large entries that are marked as belonging to a backup slot.
     pub(crate) backup_large_bytes: u64,
-    /// The part of those in entries of at least `spareable_len_min` bytes.
+    /// The part of those in entries that are edited in place and have `spareable_len_min` bytes.
     backup_spareable_bytes: u64,
     spareable_len_min: u64,
     /// By how many bytes the segments of backup slots exceed those of the Backup queue. `None`
@@ -34,11 +34,23 @@ pub(crate) struct RoleUsage {
 
 impl RoleUsage {
     /// Accounts for a large entry of a backup slot that has changed from `before` to `after` bytes.
-    pub(crate) fn resize_backup(&mut self, before: u64, after: u64) {
-        let spareable = |len: u64| if len >= self.spareable_len_min { len } else { 0 };
-        self.backup_spareable_bytes =
-            self.backup_spareable_bytes - spareable(before) + spareable(after);
+    pub(crate) fn resize_backup(&mut self, value: &LargeValue, before: u64, after: u64) {
+        if value.is_edited_in_place() {
+            self.backup_spareable_bytes =
+                self.backup_spareable_bytes - self.spareable(before) + self.spareable(after);
+        }
         self.backup_large_bytes = self.backup_large_bytes - before + after;
+    }
+
+    /// Accounts for a string that is about to be patched for the first time.
+    pub(super) fn note_first_patch(&mut self, entry: &LargeEntry) {
+        if entry.role == Role::Backup {
+            self.backup_spareable_bytes += self.spareable(entry.charge());
+        }
+    }
+
+    fn spareable(&self, len: u64) -> u64 {
+        if len >= self.spareable_len_min { len } else { 0 }
     }
 }
 
@@ -88,8 +100,8 @@ impl Shard {
                 store.recount_roles(&self.normal);
             }
             if store.by_role.spareable_len_min != len_min {
-                store.by_role.backup_spareable_bytes = store.large_backup_bytes_from(len_min);
                 store.by_role.spareable_len_min = len_min;
+                store.by_role.backup_spareable_bytes = store.count_spareable_backups();
             }
             let unprotected = store.unprotected_backup_bytes();
             bytes += unprotected;
@@ -153,23 +165,27 @@ impl NamespaceStore {
         resize(&mut self.usage.of(self.segs[entry.location.seg()].kind()).large_bytes);
         resize(&mut self.charged_bytes);
         if entry.role == Role::Backup {
-            self.by_role.resize_backup(entry.charge() + before - after, entry.charge());
+            let charge = entry.charge();
+            self.by_role.resize_backup(&entry.value, charge + before - after, charge);
         }
     }
 
-    /// Returns the bytes of the backup slots' large entries that have at least `len_min` bytes.
+    fn large_backups(&self) -> impl Iterator<Item = &LargeEntry> {
+        self.handles.iter().filter(|it| it.role == Role::Backup)
+    }
+
+    /// Returns the bytes of the backup slots' entries that their primaries may be sparing.
     #[cold]
-    fn large_backup_bytes_from(&self, len_min: u64) -> u64 {
-        let backups = self.handles.iter().filter(|it| it.role == Role::Backup);
-        backups.map(LargeEntry::charge).filter(|len| *len >= len_min).sum()
+    fn count_spareable_backups(&self) -> u64 {
+        let edited = self.large_backups().filter(|it| it.value.is_edited_in_place());
+        edited.map(|it| self.by_role.spareable(it.charge())).sum()
     }
 
     /// Panics unless the counters of the large entries of backup slots are exact.
     pub(crate) fn check_backup_counters(&self) {
-        let RoleUsage { backup_large_bytes, backup_spareable_bytes, spareable_len_min, .. } =
-            self.by_role;
-        assert_eq!(self.large_backup_bytes_from(0), backup_large_bytes);
-        assert_eq!(self.large_backup_bytes_from(spareable_len_min), backup_spareable_bytes);
+        let large_bytes: u64 = self.large_backups().map(LargeEntry::charge).sum();
+        assert_eq!(large_bytes, self.by_role.backup_large_bytes);
+        assert_eq!(self.count_spareable_backups(), self.by_role.backup_spareable_bytes);
     }
 
     /// Divides the segments between the roles again, if a quota depends on that. O(slots).
@@ -192,8 +208,8 @@ impl NamespaceStore {
         for entry in self.handles.iter_mut().filter(|it| it.role != context.role(it.slot)) {
             entry.role = context.role(entry.slot);
             match entry.role {
-                Role::Backup => self.by_role.resize_backup(0, entry.charge()),
-                Role::Primary => self.by_role.resize_backup(entry.charge(), 0),
+                Role::Backup => self.by_role.resize_backup(&entry.value, 0, entry.charge()),
+                Role::Primary => self.by_role.resize_backup(&entry.value, entry.charge(), 0),
             }
         }
         self.by_role = RoleUsage { misplaced_bytes: Some(0), is_stale: false, ..self.by_role };

@@ -136,6 +136,27 @@ fn cluster_that_is_full_of_large_collections_in_use_accepts_more() {
 }
 
 #[test]
+fn smaller_node_gets_its_replicas_of_large_collections_in_use() {
+    let first = Node::start(&Settings { memory: 3 * MEMORY, ..named("a", &[]) }).unwrap();
+    let (mut client, value) = (Client::connect(&first.resp()[0]), "x".repeat(16_000));
+    let mut update_all = || {
+        for key in 0..100 {
+            client
+                .send(String::from_iter((0..10).map(|it| format!("HSET h{key} {it} {value}\r\n"))));
+            (0..10).for_each(|_| drop(client.line()));
+        }
+    };
+    update_all();
+    let second = start_small("b", &[&first]);
+    let is_replicated = (0..200).any(|_| {
+        update_all();
+        std::thread::sleep(Duration::from_millis(200));
+        second.cluster().nodes.iter().filter(|it| it.copies == usize::from(SLOTS)).count() == 2
+    });
+    assert!(is_replicated, "{:#?}", first.cluster());
+}
+
+#[test]
 fn pipelined_writes_evict_evenly_from_all_shards() {
     let first = crate::cluster::start("a", &[]);
     let second = crate::cluster::start("b", &[&first]);

@@ -11,13 +11,12 @@
 
 use std::collections::BTreeMap;
 use std::mem;
-use std::sync::Arc;
 
 use ringhold_cluster::replication::message::{Body, EntryVersion, Message};
 use ringhold_cluster::replication::{Role, TRANSFER_RETRY_DELAY};
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_store::hash::KeyHash;
-use ringhold_store::shard::Shard;
+use ringhold_store::shard::{Offer, Shard};
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
@@ -42,6 +41,9 @@ const EVICTED_LEN_MIN: u64 = 4096;
 /// How long memory is kept free for a message that did not fit. This covers the restart of a
 /// refused transfer.
 const SHORTFALL_TIMEOUT: Duration = TRANSFER_RETRY_DELAY.saturating_add(Duration::from_millis(500));
+/// Minimum time between a shard's offers of spared entries. They are large and in use, so each
+/// offer should have had its effect before the next.
+const SPARED_OFFER_PERIOD: Duration = Duration::from_millis(100);
 
 /// Memory that a slot needs and that evicting from the local primary slots did not free.
 #[derive(Clone, Copy, Debug)]
@@ -81,7 +83,7 @@ impl ReplicaStore<'_, '_> {
             Some(need) => {
                 *self.needed_len == 0 && self.shard.is_ready_for_replicated(message.slot, need)
             }
-            None => !matches!(message.body, Body::Evict { .. }),
+            None => !matches!(message.body, Body::Evict { .. } | Body::EvictSpared { .. }),
         }
     }
 }
@@ -96,7 +98,10 @@ impl ShardState {
         others: &dyn OtherShards,
     ) {
         if let Body::Evict { entries } = &message.body {
-            return self.evict_nominated(now, message.slot, from, entries);
+            return self.evict_nominated(now, message.slot, from, entries, Offer::Unused);
+        }
+        if let Body::EvictSpared { entries } = &message.body {
+            return self.evict_nominated(now, message.slot, from, entries, Offer::Spared);
         }
         self.free_memory_for_replicas(now, message, others);
         self.with_replication(now, |replicas, store, out| {
@@ -196,13 +201,25 @@ impl ShardState {
         }
         let mut halves = self.store.usage_by_role();
         halves.backup_bytes = halves.backup_bytes.saturating_sub(self.store.backup_skew_bytes());
+        let is_stuck = shortfall_len > 0 && self.store.is_full_of_spared_backups();
         let Some(replication) = self.replication_mut() else { return };
-        let map = Arc::clone(&replication.replicas.view().map);
+        if is_stuck
+            && now >= replication.spared_offer_due
+            && replication.replicas.view().map.has_version_5()
+        {
+            replication.spared_offer_due = now.after(SPARED_OFFER_PERIOD);
+            mark("memory.spared-offered");
+            return self.nominate(shortfall_len, Offer::Spared);
+        }
         let (primary_slots, backup_slots) = replication.slot_counts.1;
         let share = (halves.primary_bytes + halves.backup_bytes).saturating_mul(primary_slots)
             / (primary_slots + backup_slots).max(1);
         let below_share = (share / 4 * PRIMARY_QUARTERS_MIN).saturating_sub(halves.primary_bytes);
-        let mut missing = below_share.max(shortfall_len);
+        self.nominate(below_share.max(shortfall_len), Offer::Unused);
+    }
+
+    /// Nominates about `missing` bytes of the oldest backup entries to their primaries.
+    fn nominate(&mut self, mut missing: u64, offer: Offer) {
         let mut nominated: BTreeMap<Slot, Vec<EntryVersion>> = BTreeMap::new();
         for _ in 0..SEGMENTS_NOMINATED_MAX {
             if missing == 0 {
@@ -216,17 +233,27 @@ impl ShardState {
         }
         let Some(replication) = self.replication_mut() else { return };
         for (slot, entries) in nominated {
-            let primary = map.slot(slot).primary;
+            let primary = replication.replicas.view().map.slot(slot).primary;
             if let Some(primary) = primary.filter(|_| !replication.is_primary(slot)) {
                 mark("memory.eviction-requested");
-                let body = Body::Evict { entries };
+                let body = match offer {
+                    Offer::Unused => Body::Evict { entries },
+                    Offer::Spared => Body::EvictSpared { entries },
+                };
                 replication.out.messages.push((primary, Message { slot, body }));
             }
         }
     }
 
     /// Evicts the entries of `slot` that the replica `from` nominated, unless they are in use.
-    fn evict_nominated(&mut self, now: Now, slot: Slot, from: Member, nominated: &[EntryVersion]) {
+    fn evict_nominated(
+        &mut self,
+        now: Now,
+        slot: Slot,
+        from: Member,
+        nominated: &[EntryVersion],
+        offer: Offer,
+    ) {
         let Some(replication) = self.replication() else { return };
         let config = replication.replicas.view().map.slot(slot);
         let is_replica = config.isr.contains(&from) || config.transfer_id_of(from).is_some();
@@ -238,7 +265,7 @@ impl ShardState {
         self.begin_batch(slot);
         for &EntryVersion { namespace, hash, version } in nominated {
             let at = KeyHash { slot, hash };
-            if self.store.evict_offered(namespace, at, version, now.unix(), &mut self.log) {
+            if self.store.evict_offered(namespace, at, version, offer, now.unix(), &mut self.log) {
                 mark("memory.evicted-for-backup");
                 self.store.budget().count_displaced(is_for_move.into());
             }

@@ -16,6 +16,7 @@ use ringhold_store::budget::{Budget, EngineConfig, Geometry};
 use ringhold_store::entry::{
     Decision, Eviction, Lookup, Outcome, Put, Role, UpdateError, Value, ValueRef,
 };
+use ringhold_store::shard::Offer;
 use ringhold_types::entry::{ContentType, Deadlines};
 use ringhold_types::id::{Epoch, MapIdx};
 use ringhold_types::prng::Prng;
@@ -247,7 +248,14 @@ fn oldest_backup_entries_are_nominated_and_used_ones_survive() {
     write(&mut shard, 5);
     let mut evict = |idx: usize| {
         let ((namespace, key_hash), version) = all[idx];
-        shard.store.evict_offered(namespace, key_hash, version, START.unix(), &mut shard.log)
+        shard.store.evict_offered(
+            namespace,
+            key_hash,
+            version,
+            Offer::Unused,
+            START.unix(),
+            &mut shard.log,
+        )
     };
     assert!(evict(0) && !evict(0), "an entry is evicted only once");
     assert!(!evict(3) && evict(3), "an entry in use gets a second chance");
