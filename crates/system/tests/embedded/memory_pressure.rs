@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use ringhold::settings::{NodeConfig, Settings};
 use ringhold::{ClusterSnapshot, Node};
-use ringhold_testkit::Client;
 use ringhold_testkit::embedded::named;
+use ringhold_testkit::{Client, eventually};
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::{SLOTS, Slot};
 
@@ -148,12 +148,10 @@ fn smaller_node_gets_its_replicas_of_large_collections_in_use() {
     };
     update_all();
     let second = start_small("b", &[&first]);
-    let is_replicated = (0..200).any(|_| {
+    eventually("a replica of every slot on both nodes", || {
         update_all();
-        std::thread::sleep(Duration::from_millis(200));
         second.cluster().nodes.iter().filter(|it| it.copies == usize::from(SLOTS)).count() == 2
     });
-    assert!(is_replicated, "{:#?}", first.cluster());
 }
 
 #[test]
