@@ -263,6 +263,8 @@ pub struct Budget {
     pub(crate) backup_bytes: PerShard,
     /// The part of those in values that are long enough for their primaries to spare.
     pub(crate) backup_spareable_bytes: PerShard,
+    /// The instant from which a shard may offer some of those for eviction again.
+    pub(crate) spared_offer_due: AtomicU64,
     /// Bytes of large primary slots that count for the node, but not for their shard.
     pub(crate) skew: PerShard,
     /// The fullest shard with such slots, which a random sample of the shards would rarely find.
@@ -312,6 +314,7 @@ impl Budget {
             committed: AtomicU64::new(0),
             backup_bytes: PerShard::new(geometry.shards, 0),
             backup_spareable_bytes: PerShard::new(geometry.shards, 0),
+            spared_offer_due: AtomicU64::new(0),
             skew: PerShard::new(geometry.shards, 0),
             skewed_idx: AtomicUsize::new(0),
             weights: PerShard::new(geometry.shards, geometry.slots_per_shard() as u64),

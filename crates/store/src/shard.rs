@@ -44,7 +44,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::NAMESPACES_MAX;
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::Slot;
-use ringhold_types::time::UnixTime;
+use ringhold_types::time::{Instant, UnixTime};
 pub(crate) use roles::RoleUsage;
 pub(crate) use skew::Skew;
 pub use stats::Stats;
@@ -96,6 +96,8 @@ pub struct Shard {
     quota_shortage: Option<QuotaShortage>,
     /// Index of the namespace that a tick processes first. Rotates with every tick.
     first_store: usize,
+    /// When this shard's next turn to offer spared entries begins.
+    spared_offer_due: Instant,
     prng: Prng,
     /// Whether new namespaces get a hit-ratio estimator.
     is_sizing: bool,
@@ -189,6 +191,7 @@ impl Shard {
             is_reporting: false,
             quota_shortage: None,
             first_store: 0,
+            spared_offer_due: Instant(0),
             prng,
             is_sizing: false,
         }

@@ -31,26 +31,32 @@ pub(crate) fn spared_len_min(bytes: u64) -> u64 {
     bytes / SIZE_DIVISOR
 }
 
-/// Returns the part of the memory for spared collections that is taken by the backups of what other
-/// nodes may spare, and by what cannot be evicted. Without such backups it is 0.
-pub(crate) fn taken_by_backups(context: &ShardContext) -> u64 {
+/// Returns the part of the memory for spared collections that is taken by what cannot be evicted,
+/// and by the backups of what other nodes may spare.
+fn taken_by_others(context: &ShardContext) -> u64 {
     let budget = &context.budget;
+    let protected_bytes = spared_max(budget.committed());
     let backup_bytes = budget.backup_spareable_bytes.total();
     if backup_bytes == 0 {
-        return 0;
+        return protected_bytes;
     }
-    // On a small node, the fixed costs would take all that is left to other entries. Once there are
+    // On a small node, the fixed costs would leave no room for a replicated write. Once there are
     // protected entries, the committed bytes include the directories.
     let fixed_bytes = budget.directory_bytes() + context.geometry.working_segments_len();
-    backup_bytes + spared_max(budget.committed()).max(fixed_bytes)
+    backup_bytes + protected_bytes.max(fixed_bytes)
 }
 
-/// Returns the memory that a collection of `bytes` must leave to the backups of what other nodes
-/// spare. Together they must not fill the evictable memory, or no write could make room.
-fn left_to_backups(context: &ShardContext, bytes: u64) -> u64 {
+/// Returns how much of [`taken_by_others`] counts against a collection of `bytes`. Together with
+/// the spared collections it must not fill the memory, or no write could make room.
+fn left_to_others(context: &ShardContext, bytes: u64) -> u64 {
     // One that outweighs the other spared collections leaves less, so that they give way first.
     let percent = (100 * context.budget.spared() / bytes.max(1)).min(100);
-    taken_by_backups(context) / 100 * percent
+    taken_by_others(context) / 100 * percent
+}
+
+/// Returns whether more is spared, here and by the primaries of this node's backups, than fits.
+pub(crate) fn is_too_much_spared(context: &ShardContext) -> bool {
+    context.budget.spared() + taken_by_others(context) > spared_max(context.budget.limit())
 }
 
 /// A collection that is set aside.
@@ -84,7 +90,7 @@ impl NamespaceStore {
         let fits = |spared: u64, all: u64| spared + bytes <= spared_max(all);
         let part = quota.map_or(limit, |it| limit.min(it.limit / it.shard_count()));
         let is_spared = bytes >= spared_len_min(part)
-            && fits(context.budget.spared() + left_to_backups(context, bytes), limit)
+            && fits(context.budget.spared() + left_to_others(context, bytes), limit)
             && quota.is_none_or(|it| fits(it.spared_elsewhere() + self.spared_bytes(), it.limit));
         if is_spared {
             self.spared.push(Spared { handle, until, bytes });

@@ -573,23 +573,6 @@ pub(crate) fn changes(bytes: &[u8]) -> impl Iterator<Item = Effect<'_>> {
     iter::from_fn(move || (!reader.is_empty()).then(|| effect(&mut reader).ok())?)
 }
 
-/// Counts the changes that write an entry and therefore need memory. For invalid input, counts up
-/// to the first error.
-#[must_use]
-pub(crate) fn write_count(bytes: &[u8]) -> usize {
-    changes(bytes)
-        .filter(|it| {
-            matches!(
-                it,
-                Effect::Put { .. }
-                    | Effect::Collection(_)
-                    | Effect::Patch(_)
-                    | Effect::Touch { .. }
-            )
-        })
-        .count()
-}
-
 /// Returns the namespace and key hash of an effect's first change, or `None` if that change has no
 /// key or the input is invalid.
 #[must_use]

@@ -80,8 +80,6 @@ pub(super) struct Replication {
     needed_len: u64,
     /// The largest recent need for memory that only other primaries can meet.
     shortfall: Option<Shortfall>,
-    /// The earliest time at which primaries are asked again to evict what they spare.
-    spared_offer_due: Instant,
     /// Whether memory had to be freed since the last tick.
     is_under_pressure: bool,
     /// The eviction count at the last tick.
@@ -312,7 +310,6 @@ impl ShardState {
             modes,
             needed_len: 0,
             shortfall: None,
-            spared_offer_due: Instant(0),
             is_under_pressure: false,
             evicted: 0,
             log_len: 0,

@@ -5,10 +5,13 @@
 //! primary slots. It also offers its oldest backup entries to their primaries, which evict the
 //! unused ones.
 
+use alloc::vec::Vec;
+use core::sync::atomic::Ordering::Relaxed;
+
 use ringhold_types::entry::Version;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
-use ringhold_types::time::UnixTime;
+use ringhold_types::time::{Duration, Instant, UnixTime};
 
 use super::Shard;
 use crate::budget::{Budget, BudgetClass};
@@ -17,7 +20,7 @@ use crate::evict::LocatedEntry;
 use crate::hash::KeyHash;
 use crate::namespace::NamespaceStore;
 use crate::segment::Queue;
-use crate::spare::{spared_max, taken_by_backups};
+use crate::spare::is_too_much_spared;
 use crate::table::{Location, Table, TableEntry};
 
 /// Upper bound on an entry's size beyond its replicated bytes: the header, the table entry and the
@@ -28,6 +31,12 @@ const ENTRY_LEN_MIN: u64 = 20;
 /// Access frequency at or above which an entry is not evicted at another member's request.
 const PROTECTED_FREQ_MIN: u8 = 2;
 
+/// Minimum time between a node's offers of spared entries. They are large and in use, so one offer
+/// should have its effect before many more are made.
+const SPARED_OFFER_PERIOD: Duration = Duration::from_millis(50);
+/// Such an offer ends once it has the limit divided by this.
+const SPARED_OFFER_DIVISOR: u64 = 32;
+
 /// A node's transient memory of one kind is free up to the limit divided by this, within a bound.
 const TRANSIENT_DIVISOR: u64 = 64;
 const TRANSIENT_LEN_MAX: u64 = 1 << 20;
@@ -35,9 +44,9 @@ const TRANSIENT_LEN_MAX: u64 = 1 << 20;
 /// Which of the entries that a backup offers for eviction their primary evicts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Offer {
-    /// Those that are neither hot nor spared.
+    /// Those that are unchanged, and neither hot nor spared.
     Unused,
-    /// Spared ones too, unless one outweighs all others that the primary's node spares.
+    /// All but one that outweighs the other spared collections of the primary's node.
     Spared,
 }
 
@@ -153,13 +162,6 @@ impl Shard {
         need < budget.limit().saturating_sub(budget.backup_bytes.total() + budget.spared())
     }
 
-    /// Returns whether the backups of what other nodes may spare exceed on their own what this node
-    /// could spare. Its primaries cannot know that, so it must offer them as [`Offer::Spared`].
-    #[must_use]
-    pub fn is_full_of_spared_backups(&self) -> bool {
-        taken_by_backups(&self.normal) > spared_max(self.limit())
-    }
-
     /// Returns whether less than half of the backup reserve is free, or entries that may not be
     /// evicted have started to fill the headroom.
     #[must_use]
@@ -214,16 +216,23 @@ impl Shard {
         len.saturating_sub(free_len >> geometry.shards.trailing_zeros())
     }
 
-    /// Returns the shard's memory usage by role. Entries of a slot that changed its role may count
-    /// under the old role until they are moved.
+    /// Returns the memory of the shard's entries that are neither protected nor spared, by role.
+    /// Entries of a slot that changed its role may count under the old role until they are moved.
     #[must_use]
     pub fn usage_by_role(&self) -> UsageByRole {
         let mut usage = UsageByRole::default();
         for store in &self.stores {
-            let all = store.usage.total().bytes();
-            let backup_bytes = store.backup_bytes().min(all);
-            usage.backup_bytes += backup_bytes;
-            usage.primary_bytes += all - backup_bytes;
+            let all = match store.eviction {
+                Eviction::All => store.usage.total().bytes(),
+                Eviction::Volatile => store.usage.with_ttl().bytes(),
+                Eviction::Off => 0,
+            };
+            let backup_bytes = store.unprotected_backup_bytes().min(all);
+            // A backup cannot tell what its primary spares, so it goes by its own collections.
+            let spared = store.spared_bytes();
+            let spared_backups = if spared > 0 { store.by_role.backup_spareable_bytes } else { 0 };
+            usage.backup_bytes += backup_bytes.saturating_sub(spared_backups);
+            usage.primary_bytes += (all - backup_bytes).saturating_sub(spared);
         }
         usage
     }
@@ -280,10 +289,48 @@ impl Shard {
         offered_len
     }
 
+    /// Passes large backup collections to `offer`, the least recently written first, if the memory
+    /// is full because their primaries spare them. The shards take turns.
+    pub fn offer_spared_backups(
+        &mut self,
+        now: Instant,
+        mut offer: impl FnMut(NamespaceId, KeyHash, Version),
+    ) {
+        let (context, budget) = (&self.normal, &self.normal.budget);
+        let is_due = budget.backup_spareable_bytes.of(context.idx) > 0
+            && now >= self.spared_offer_due.max(Instant(budget.spared_offer_due.load(Relaxed)))
+            && budget.used() + 2 * context.seg_bytes() > budget.ceiling(BudgetClass::Normal)
+            && is_too_much_spared(context);
+        if !is_due {
+            return;
+        }
+        let mut candidates = Vec::new();
+        for store in &self.stores {
+            for entry in store.spareable_backups() {
+                let item = store.item(entry.location);
+                if store.eviction.applies_to(item.hard()) {
+                    candidates.push((item.version(), store.ns, entry));
+                }
+            }
+        }
+        candidates.sort_by_key(|(version, ..)| *version);
+        let mut offered_len = 0;
+        for (version, ns, entry) in candidates {
+            offer(ns, KeyHash { slot: entry.slot, hash: context.seed.hash(&entry.key) }, version);
+            offered_len += entry.charge();
+            if offered_len >= budget.limit() / SPARED_OFFER_DIVISOR {
+                break;
+            }
+        }
+        budget.spared_offer_due.store(now.after(SPARED_OFFER_PERIOD).0, Relaxed);
+        let turns = u32::try_from(context.geometry.shards).unwrap_or(u32::MAX);
+        self.spared_offer_due = now.after(SPARED_OFFER_PERIOD * turns);
+    }
+
     /// Evicts an entry that a backup has offered for eviction, and returns whether it was removed.
     ///
-    /// The entry stays if it has changed since, is frequently accessed or may not be evicted. If it
-    /// stays because of its frequency, the frequency is lowered by one.
+    /// The entry stays if it may not be evicted or `offer` excludes it. If it stays because of its
+    /// frequency, the frequency is lowered by one.
     pub fn evict_offered(
         &mut self,
         ns: NamespaceId,
@@ -299,7 +346,8 @@ impl Shard {
         };
         let is_offered = |table_entry: TableEntry| {
             let item = store.item(table_entry.location());
-            item.version() == version
+            // A backup that is out of memory lags behind the writes to a collection in use.
+            (item.version() == version || offer == Offer::Spared && item.is_large())
                 && store.eviction.applies_to(item.hard())
                 && !log.is_held(ns, key_hash.slot, store.entry(table_entry).key())
         };
@@ -307,9 +355,12 @@ impl Shard {
         let Some((idx, table_entry)) = found.filter(|_| log.may_evict(key_hash)) else {
             return false;
         };
-        let is_spared = store.spare(&self.normal, table_entry, now)
-            && (offer == Offer::Unused || store.outweighs_other_spared(&self.normal, table_entry));
-        if is_spared || table_entry.freq() >= PROTECTED_FREQ_MIN {
+        let is_spared = store.spare(&self.normal, table_entry, now);
+        let is_kept = match offer {
+            Offer::Unused => is_spared || table_entry.freq() >= PROTECTED_FREQ_MIN,
+            Offer::Spared => is_spared && store.outweighs_other_spared(&self.normal, table_entry),
+        };
+        if is_kept {
             let colder = TableEntry::new(
                 key_hash.fragment(),
                 table_entry.freq().saturating_sub(1),

@@ -23,7 +23,7 @@ pub(crate) struct RoleUsage {
     /// Bytes of the large entries that are marked as belonging to a backup slot.
     pub(crate) backup_large_bytes: u64,
     /// The part of those in entries that are edited in place and have `spareable_len_min` bytes.
-    backup_spareable_bytes: u64,
+    pub(super) backup_spareable_bytes: u64,
     spareable_len_min: u64,
     /// By how many bytes the segments of backup slots exceed those of the Backup queue. `None`
     /// until a slot with entries changes its role.
@@ -174,11 +174,16 @@ impl NamespaceStore {
         self.handles.iter().filter(|it| it.role == Role::Backup)
     }
 
-    /// Returns the bytes of the backup slots' entries that their primaries may be sparing.
+    /// Returns the entries of backup slots that their primaries may be sparing.
+    pub(super) fn spareable_backups(&self) -> impl Iterator<Item = &LargeEntry> {
+        let len_min = self.by_role.spareable_len_min;
+        self.large_backups()
+            .filter(move |it| it.value.is_edited_in_place() && it.charge() >= len_min)
+    }
+
     #[cold]
     fn count_spareable_backups(&self) -> u64 {
-        let edited = self.large_backups().filter(|it| it.value.is_edited_in_place());
-        edited.map(|it| self.by_role.spareable(it.charge())).sum()
+        self.spareable_backups().map(LargeEntry::charge).sum()
     }
 
     /// Panics unless the counters of the large entries of backup slots are exact.

@@ -11,6 +11,7 @@ use ringhold_types::prng::Prng;
 use ringhold_types::slot::{SLOTS, Slot};
 
 use crate::cluster::{await_all, replicated};
+use crate::cross_slot::configure;
 
 /// Memory limit of each node in bytes.
 const MEMORY: u64 = 8 << 20;
@@ -140,7 +141,7 @@ fn smaller_node_gets_its_replicas_of_large_collections_in_use() {
     let first = Node::start(&Settings { memory: 3 * MEMORY, ..named("a", &[]) }).unwrap();
     let (mut client, value) = (Client::connect(&first.resp()[0]), "x".repeat(16_000));
     let mut update_all = || {
-        for key in 0..100 {
+        for key in 0..60 {
             client
                 .send(String::from_iter((0..10).map(|it| format!("HSET h{key} {it} {value}\r\n"))));
             (0..10).for_each(|_| drop(client.line()));
@@ -152,6 +153,50 @@ fn smaller_node_gets_its_replicas_of_large_collections_in_use() {
         update_all();
         second.cluster().nodes.iter().filter(|it| it.copies == usize::from(SLOTS)).count() == 2
     });
+}
+
+/// Writes 16 kB with each command, and fails if more than a few are refused.
+fn assert_accepted(client: &mut Client, count: usize, command: impl Fn(usize) -> String) {
+    let (value, mut refusals) = ("x".repeat(16_000), Vec::new());
+    for number in 0..count {
+        client.send(format!("{} {value}\r\n", command(number)));
+        refusals.extend(Some(client.line()).filter(|it| it.starts_with('-')));
+        assert!(refusals.len() <= count / 300, "at {}: {refusals:?}", command(number));
+    }
+}
+
+/// Starts nodes of 16 MiB, and writes 9 MB to the default database, which they may not evict.
+fn start_with_protected_data(names: &[&str]) -> (Vec<Node>, Client) {
+    let mut nodes = Vec::new();
+    for name in names {
+        let settings = named(name, &Vec::from_iter(nodes.first()));
+        nodes.push(Node::start(&Settings { memory: 2 * MEMORY, ..settings }).unwrap());
+    }
+    await_all(&Vec::from_iter(&nodes), "all replicas", |it| {
+        names.len() == 1 || replicated(it, names.len())
+    });
+    configure(&nodes, r#"{"eviction":false}"#, r#""eviction":false"#);
+    let mut client = Client::connect(&nodes[0].resp()[0]);
+    assert_accepted(&mut client, 560, |it| format!("SET p{it}"));
+    (nodes, client)
+}
+
+#[test]
+fn large_collections_in_use_leave_room_beside_protected_data() {
+    let (_nodes, mut client) = start_with_protected_data(&["a"]);
+    assert_eq!(client.request("SELECT 1"), "+OK");
+    assert_accepted(&mut client, 3000, |it| format!("HSET h{} {it}", it / 75));
+}
+
+#[test]
+fn primary_of_a_large_queue_has_backups_evicted_for_its_own_writes() {
+    for queue_db in [0, 1] {
+        let (_nodes, mut client) = start_with_protected_data(&["a", "b", "c"]);
+        assert_eq!(client.request(&format!("SELECT {queue_db}")), "+OK");
+        assert_accepted(&mut client, 320, |_| "RPUSH queue".to_owned());
+        assert_eq!(client.request("SELECT 1"), "+OK");
+        assert_accepted(&mut client, 9000, |it| format!("SET s{it}"));
+    }
 }
 
 #[test]

@@ -99,8 +99,6 @@ fn check_partial_decoders(bytes: &[u8], changes: &[Effect<'_>], seed: u64) {
         .map(|(_, key)| key)
         .map(|it| (NamespaceId(0), hashes.hash(it)));
     assert_eq!(first_key(bytes, hashes), first, "seed {seed}");
-    let writes = |it: &&Effect<'_>| matches!(it, Effect::Put { .. } | Effect::Touch { .. });
-    assert_eq!(write_count(bytes), changes.iter().filter(writes).count(), "seed {seed}");
 }
 
 #[test]

@@ -16,8 +16,9 @@ use ringhold_cluster::replication::message::{Body, EntryVersion, Message};
 use ringhold_cluster::replication::{Role, TRANSFER_RETRY_DELAY};
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_store::hash::KeyHash;
-use ringhold_store::shard::{Offer, Shard};
-use ringhold_types::id::Member;
+use ringhold_store::shard::Offer;
+use ringhold_types::entry::Version;
+use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 
@@ -41,9 +42,6 @@ const EVICTED_LEN_MIN: u64 = 4096;
 /// How long memory is kept free for a message that did not fit. This covers the restart of a
 /// refused transfer.
 const SHORTFALL_TIMEOUT: Duration = TRANSFER_RETRY_DELAY.saturating_add(Duration::from_millis(500));
-/// Minimum time between a shard's offers of spared entries. They are large and in use, so each
-/// offer should have had its effect before the next.
-const SPARED_OFFER_PERIOD: Duration = Duration::from_millis(100);
 
 /// Memory that a slot needs and that evicting from the local primary slots did not free.
 #[derive(Clone, Copy, Debug)]
@@ -53,33 +51,44 @@ pub(super) struct Shortfall {
     until: Instant,
 }
 
-/// Returns an upper bound on the memory that the operations in `message` need in `shard`, or `None`
-/// if it has no operations.
-#[inline]
-fn memory_needed(shard: &Shard, message: &Message) -> Option<u64> {
-    let (count, len) = if let Body::Replicate { operations, .. }
-    | Body::Fetched { operations, .. } = &message.body
-    {
-        let bulk =
-            operations.iter().filter_map(|it| bulk_bytes_needed(shard, message.slot, &it.effect));
-        if let Some(need) = bulk.max() {
-            return Some(need);
-        }
-        let lens = operations.iter().map(|operation| operation.effect.len());
-        (operations.len(), lens.sum())
-    } else if let Body::TransferPart { effect, .. } = &message.body {
-        (effect::write_count(effect), effect.len())
-    } else {
-        return None;
-    };
-    (count > 0).then(|| shard.backup_bytes_needed(message.slot, count, len))
+/// The backup entries that are nominated for eviction, by slot.
+type Nominated = BTreeMap<Slot, Vec<EntryVersion>>;
+
+fn collect_into(nominated: &mut Nominated) -> impl FnMut(NamespaceId, KeyHash, Version) {
+    |namespace, at, version| {
+        let entry = EntryVersion { namespace, hash: at.hash, version };
+        nominated.entry(at.slot).or_default().push(entry);
+    }
 }
 
 impl ReplicaStore<'_, '_> {
+    /// Returns the memory to free for the operations in `message`, or `None` if they need none.
+    #[inline]
+    fn bytes_to_free(&self, message: &Message) -> Option<u64> {
+        let slot = message.slot;
+        if let Body::TransferPart { effect, .. } = &message.body {
+            // A part is not sent again if it does not fit, so an estimate is not enough.
+            let (_, changes) = effect::read(effect).ok()?;
+            let need = self.memory_needed(slot, &changes, effect.len());
+            return (1..u64::MAX).contains(&need).then_some(need);
+        }
+        let (Body::Replicate { operations, .. } | Body::Fetched { operations, .. }) = &message.body
+        else {
+            return None;
+        };
+        let bulk =
+            operations.iter().filter_map(|it| bulk_bytes_needed(self.shard, slot, &it.effect));
+        bulk.max().or_else(|| {
+            let (count, len) =
+                (operations.len(), operations.iter().map(|it| it.effect.len()).sum());
+            (count > 0).then(|| self.shard.backup_bytes_needed(slot, count, len))
+        })
+    }
+
     /// Returns whether `message` can be applied without evicting anything.
     #[inline]
     pub(super) fn is_ready_for(&self, message: &Message) -> bool {
-        match memory_needed(self.shard, message) {
+        match self.bytes_to_free(message) {
             Some(need) => {
                 *self.needed_len == 0 && self.shard.is_ready_for_replicated(message.slot, need)
             }
@@ -112,7 +121,9 @@ impl ShardState {
 
     /// Evicts entries until the operations in `message` fit, or the attempts are used up.
     fn free_memory_for_replicas(&mut self, now: Now, message: &Message, others: &dyn OtherShards) {
-        let Some(need) = memory_needed(&self.store, message) else { return };
+        let mut need = None;
+        self.with_replication(now, |_, store, _| need = store.bytes_to_free(message));
+        let Some(need) = need else { return };
         let need = need.max(
             self.replication_mut().map_or(0, |replication| mem::take(&mut replication.needed_len)),
         );
@@ -192,6 +203,7 @@ impl ShardState {
     /// or if nothing else can make a message fit.
     pub(super) fn request_evictions(&mut self, now: Instant) {
         self.count_roles();
+        self.request_spared_evictions(now);
         let shortfall_len = self.shortfall_len(now);
         let evicted = self.store.work().evicted;
         let Some(replication) = self.replication_mut() else { return };
@@ -201,36 +213,33 @@ impl ShardState {
         }
         let mut halves = self.store.usage_by_role();
         halves.backup_bytes = halves.backup_bytes.saturating_sub(self.store.backup_skew_bytes());
-        let is_stuck = shortfall_len > 0 && self.store.is_full_of_spared_backups();
         let Some(replication) = self.replication_mut() else { return };
-        if is_stuck
-            && now >= replication.spared_offer_due
-            && replication.replicas.view().map.has_version_5()
-        {
-            replication.spared_offer_due = now.after(SPARED_OFFER_PERIOD);
-            mark("memory.spared-offered");
-            return self.nominate(shortfall_len, Offer::Spared);
-        }
         let (primary_slots, backup_slots) = replication.slot_counts.1;
         let share = (halves.primary_bytes + halves.backup_bytes).saturating_mul(primary_slots)
             / (primary_slots + backup_slots).max(1);
         let below_share = (share / 4 * PRIMARY_QUARTERS_MIN).saturating_sub(halves.primary_bytes);
-        self.nominate(below_share.max(shortfall_len), Offer::Unused);
-    }
-
-    /// Nominates about `missing` bytes of the oldest backup entries to their primaries.
-    fn nominate(&mut self, mut missing: u64, offer: Offer) {
-        let mut nominated: BTreeMap<Slot, Vec<EntryVersion>> = BTreeMap::new();
+        let mut missing = below_share.max(shortfall_len);
+        let mut nominated = Nominated::new();
         for _ in 0..SEGMENTS_NOMINATED_MAX {
             if missing == 0 {
                 break;
             }
-            let len = self.store.offer_oldest_backup_entries(missing, |namespace, at, version| {
-                let entry = EntryVersion { namespace, hash: at.hash, version };
-                nominated.entry(at.slot).or_default().push(entry);
-            });
+            let len = self.store.offer_oldest_backup_entries(missing, collect_into(&mut nominated));
             missing = missing.saturating_sub(len);
         }
+        self.send_nominated(nominated, Offer::Unused);
+    }
+
+    /// Requests the eviction of large collections in use if their backups fill the memory.
+    fn request_spared_evictions(&mut self, now: Instant) {
+        if self.replicas().is_some_and(|it| it.view().map.has_version_5()) {
+            let mut nominated = Nominated::new();
+            self.store.offer_spared_backups(now, collect_into(&mut nominated));
+            self.send_nominated(nominated, Offer::Spared);
+        }
+    }
+
+    fn send_nominated(&mut self, nominated: Nominated, offer: Offer) {
         let Some(replication) = self.replication_mut() else { return };
         for (slot, entries) in nominated {
             let primary = replication.replicas.view().map.slot(slot).primary;
