@@ -84,6 +84,8 @@ pub(super) struct Replication {
     is_under_pressure: bool,
     /// The eviction count at the last tick.
     evicted: u64,
+    /// The number of segments opened until the last tick.
+    opened_count: u64,
     /// Bytes currently charged for uncommitted operations.
     log_len: u64,
     /// A map index and, according to that map, the numbers of slots for which this member is the
@@ -312,6 +314,7 @@ impl ShardState {
             shortfall: None,
             is_under_pressure: false,
             evicted: 0,
+            opened_count: 0,
             log_len: 0,
             slot_counts: (MapIdx(0), (0, 0)),
         }));

@@ -237,6 +237,12 @@ impl Shard {
         usage
     }
 
+    /// Returns the number of segments that the shard has opened so far.
+    #[must_use]
+    pub fn opened_segment_count(&self) -> u64 {
+        self.normal.creation_seq
+    }
+
     /// Passes the oldest backup entries that have not been offered for eviction yet to `offer`.
     ///
     /// Stops after `len_max` bytes or at the end of their segment. Returns the bytes offered.
@@ -347,7 +353,12 @@ impl Shard {
         let is_offered = |table_entry: TableEntry| {
             let item = store.item(table_entry.location());
             // A backup that is out of memory lags behind the writes to a collection in use.
-            (item.version() == version || offer == Offer::Spared && item.is_large())
+            let may_differ = || {
+                let large_entry = store.entry(table_entry).large_entry;
+                offer == Offer::Spared
+                    && large_entry.is_some_and(|it| it.value.is_edited_in_place())
+            };
+            (item.version() == version || may_differ())
                 && store.eviction.applies_to(item.hard())
                 && !log.is_held(ns, key_hash.slot, store.entry(table_entry).key())
         };

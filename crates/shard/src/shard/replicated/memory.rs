@@ -31,8 +31,9 @@ use crate::shard::effect;
 /// Evictions are requested from other primaries when the local primary slots hold less than this
 /// many quarters of their share.
 const PRIMARY_QUARTERS_MIN: u64 = 3;
-/// Maximum number of segments per shard and tick whose entries are nominated for eviction.
-const SEGMENTS_NOMINATED_MAX: usize = 8;
+/// Maximum number of segments per shard and tick whose entries are nominated for eviction, beyond
+/// as many as were written in that tick. A fixed number would fall behind fast writers.
+const EXTRA_SEGMENTS_NOMINATED_MAX: u64 = 8;
 /// Base number of eviction attempts per message. One more is allowed per [`EVICTED_LEN_MIN`] bytes
 /// needed.
 const EVICTIONS_MIN: u64 = 8;
@@ -205,8 +206,11 @@ impl ShardState {
         self.count_roles();
         self.request_spared_evictions(now);
         let shortfall_len = self.shortfall_len(now);
-        let evicted = self.store.work().evicted;
+        let (evicted, opened_count) =
+            (self.store.work().evicted, self.store.opened_segment_count());
         let Some(replication) = self.replication_mut() else { return };
+        let written_count =
+            opened_count - mem::replace(&mut replication.opened_count, opened_count);
         let is_under_pressure = mem::take(&mut replication.is_under_pressure) || shortfall_len > 0;
         if mem::replace(&mut replication.evicted, evicted) == evicted && !is_under_pressure {
             return;
@@ -220,7 +224,7 @@ impl ShardState {
         let below_share = (share / 4 * PRIMARY_QUARTERS_MIN).saturating_sub(halves.primary_bytes);
         let mut missing = below_share.max(shortfall_len);
         let mut nominated = Nominated::new();
-        for _ in 0..SEGMENTS_NOMINATED_MAX {
+        for _ in 0..written_count + EXTRA_SEGMENTS_NOMINATED_MAX {
             if missing == 0 {
                 break;
             }
