@@ -19,6 +19,7 @@ use ringhold_shard::ShardState;
 use ringhold_store::budget::{Budget, EngineConfig, Geometry};
 use ringhold_store::hash::HashSeed;
 use ringhold_types::clock::NodeClock;
+use ringhold_types::memory::ProcessMemory as _;
 
 use super::{ListenAddresses, StartError};
 use crate::clock::{Clock, boot_time, thread_cpu_nanos};
@@ -27,7 +28,7 @@ use crate::cluster::{
     WaitingRoom,
 };
 use crate::http::{ControlPlane, LocalDispatcher};
-use crate::memory::ACCOUNT;
+use crate::memory::{self, ACCOUNT};
 use crate::peer::outbox::SharedOutbox;
 use crate::persistence::{self, Loader, SnapshotDir};
 use crate::process;
@@ -308,6 +309,8 @@ pub(super) fn state(
     hash_seed: u64,
 ) -> io::Result<NodeState> {
     ACCOUNT.follow(geometry.limit, 0);
+    // A small node can fill before its first tick.
+    memory::expect(geometry.limit, ACCOUNT.spare());
     let process = Process::default();
     process.id.store(u64::from(std::process::id()), Ordering::Relaxed);
     process::measure(&process);
