@@ -36,7 +36,12 @@ fn full_cache_is_healthy_and_a_full_store_is_not_until_its_limit_is_raised() {
     let [a, b, _] = &nodes;
     write(a, "page", 12_000);
     a.await_problems(&[]);
+    // The other nodes learn of a raise after the reply, and must still be caches by then.
+    let idx_before = a.await_cluster(|_| true)["index"].as_u64();
     assert_eq!(a.command("CONFIG SET maxmemory 17mb"), "+OK");
+    for node in &nodes {
+        node.await_cluster(|it| it["index"].as_u64() > idx_before);
+    }
 
     check(a, "ns update default --no-eviction", 0, "");
     assert!(write(a, "job", 3000) < 3000);
