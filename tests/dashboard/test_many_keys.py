@@ -109,6 +109,7 @@ def check_deletion(ui, node, count):
     ui.visit("Keys")
     for pattern, matches, operations in ("tmp:*:x", 10_001, 0), ("user:*", count // 5 * 4, 1):
         ui.search(pattern)
+        expect(ui.panel("Keys").locator(".callout")).to_have_count(0)
         expect(ui.panel("Keys").locator(".sweep")).to_have_text(f"{matches:,} keys found")
         ui.button("Delete all found").click()
         with timed(f"deletion of {pattern}"):
