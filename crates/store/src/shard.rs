@@ -31,7 +31,7 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-pub use backup_memory::{Offer, UsageByRole};
+pub use backup_memory::{Offer, Offered, UsageByRole};
 pub use collections::DueHash;
 pub use expired::ExpiredKey;
 pub(crate) use loan::Loan;

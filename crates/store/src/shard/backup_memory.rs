@@ -41,6 +41,17 @@ const SPARED_OFFER_DIVISOR: u64 = 32;
 const TRANSIENT_DIVISOR: u64 = 64;
 const TRANSIENT_LEN_MAX: u64 = 1 << 20;
 
+/// An entry that a backup offers to its primary for eviction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Offered {
+    /// The entry's namespace.
+    pub ns: NamespaceId,
+    /// The slot and hash of its key.
+    pub key_hash: KeyHash,
+    /// The version that the backup has.
+    pub version: Version,
+}
+
 /// Which of the entries that a backup offers for eviction their primary evicts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Offer {
@@ -249,7 +260,7 @@ impl Shard {
     pub fn offer_oldest_backup_entries(
         &mut self,
         len_max: u64,
-        mut offer: impl FnMut(NamespaceId, KeyHash, Version),
+        mut offer: impl FnMut(Offered),
     ) -> u64 {
         let context = &self.normal;
         let stores = self.stores.iter_mut().filter(|store| store.can_evict());
@@ -288,7 +299,7 @@ impl Shard {
                 let large_len =
                     if item.is_large() { store.entry(table_entry).stored_len() } else { 0 };
                 offered_len += u64::try_from(item.len() + large_len).unwrap_or(u64::MAX);
-                offer(store.ns, key_hash, item.version());
+                offer(Offered { ns: store.ns, key_hash, version: item.version() });
             }
         }
         store.offer_cursor = (seg(id).creation_seq, offset);
@@ -297,11 +308,7 @@ impl Shard {
 
     /// Passes large backup collections to `offer`, the least recently written first, if the memory
     /// is full because their primaries spare them. The shards take turns.
-    pub fn offer_spared_backups(
-        &mut self,
-        now: Instant,
-        mut offer: impl FnMut(NamespaceId, KeyHash, Version),
-    ) {
+    pub fn offer_spared_backups(&mut self, now: Instant, mut offer: impl FnMut(Offered)) {
         let (context, budget) = (&self.normal, &self.normal.budget);
         let is_due = budget.backup_spareable_bytes.of(context.idx) > 0
             && now >= self.spared_offer_due.max(Instant(budget.spared_offer_due.load(Relaxed)))
@@ -322,7 +329,8 @@ impl Shard {
         candidates.sort_by_key(|(version, ..)| *version);
         let mut offered_len = 0;
         for (version, ns, entry) in candidates {
-            offer(ns, KeyHash { slot: entry.slot, hash: context.seed.hash(&entry.key) }, version);
+            let key_hash = KeyHash { slot: entry.slot, hash: context.seed.hash(&entry.key) };
+            offer(Offered { ns, key_hash, version });
             offered_len += entry.charge();
             if offered_len >= budget.limit() / SPARED_OFFER_DIVISOR {
                 break;
@@ -339,9 +347,7 @@ impl Shard {
     /// frequency, the frequency is lowered by one.
     pub fn evict_offered(
         &mut self,
-        ns: NamespaceId,
-        key_hash: KeyHash,
-        version: Version,
+        Offered { ns, key_hash, version }: Offered,
         offer: Offer,
         now: UnixTime,
         log: &mut impl Log,

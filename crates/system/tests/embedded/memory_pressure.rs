@@ -170,7 +170,9 @@ fn start_with_protected_data(names: &[&str]) -> (Vec<Node>, Client) {
     let mut nodes = Vec::new();
     for name in names {
         let settings = named(name, &Vec::from_iter(nodes.first()));
-        nodes.push(Node::start(&Settings { memory: 2 * MEMORY, ..settings }).unwrap());
+        nodes.push(
+            Node::start(&Settings { memory: 2 * MEMORY, ..settings }).expect("the node starts"),
+        );
     }
     await_all(&Vec::from_iter(&nodes), "all replicas", |it| {
         names.len() == 1 || replicated(it, names.len())

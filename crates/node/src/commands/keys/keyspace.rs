@@ -176,7 +176,7 @@ impl Bounds {
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
 ///
-/// A [survey](crate::cross_slot::survey) may add `LIMIT count`, which bounds the keys of the reply.
+/// A survey (`cross_slot::survey`) may add `LIMIT count`, which bounds the keys of the reply.
 pub(crate) fn scan(call: &mut Call<'_, '_>) -> CommandResult {
     let cursor = number::parse_u64(call.args.get(1)).ok_or(Failure::text("ERR invalid cursor"))?;
     let finder = call.node.layouts().finder(call.state.namespace);

@@ -16,9 +16,8 @@ use ringhold_cluster::replication::message::{Body, EntryVersion, Message};
 use ringhold_cluster::replication::{Role, TRANSFER_RETRY_DELAY};
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_store::hash::KeyHash;
-use ringhold_store::shard::Offer;
-use ringhold_types::entry::Version;
-use ringhold_types::id::{Member, NamespaceId};
+use ringhold_store::shard::{Offer, Offered};
+use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 
@@ -55,10 +54,10 @@ pub(super) struct Shortfall {
 /// The backup entries that are nominated for eviction, by slot.
 type Nominated = BTreeMap<Slot, Vec<EntryVersion>>;
 
-fn collect_into(nominated: &mut Nominated) -> impl FnMut(NamespaceId, KeyHash, Version) {
-    |namespace, at, version| {
-        let entry = EntryVersion { namespace, hash: at.hash, version };
-        nominated.entry(at.slot).or_default().push(entry);
+fn collect_into(nominated: &mut Nominated) -> impl FnMut(Offered) {
+    |Offered { ns, key_hash, version }| {
+        let entry = EntryVersion { namespace: ns, hash: key_hash.hash, version };
+        nominated.entry(key_hash.slot).or_default().push(entry);
     }
 }
 
@@ -277,8 +276,8 @@ impl ShardState {
         self.log.begin(now);
         self.begin_batch(slot);
         for &EntryVersion { namespace, hash, version } in nominated {
-            let at = KeyHash { slot, hash };
-            if self.store.evict_offered(namespace, at, version, offer, now.unix(), &mut self.log) {
+            let offered = Offered { ns: namespace, key_hash: KeyHash { slot, hash }, version };
+            if self.store.evict_offered(offered, offer, now.unix(), &mut self.log) {
                 mark("memory.evicted-for-backup");
                 self.store.budget().count_displaced(is_for_move.into());
             }

@@ -16,7 +16,7 @@ use ringhold_store::budget::{Budget, EngineConfig, Geometry};
 use ringhold_store::entry::{
     Decision, Eviction, Lookup, Outcome, Put, Role, UpdateError, Value, ValueRef,
 };
-use ringhold_store::shard::Offer;
+use ringhold_store::shard::{Offer, Offered};
 use ringhold_types::entry::{ContentType, Deadlines};
 use ringhold_types::id::{Epoch, MapIdx};
 use ringhold_types::prng::Prng;
@@ -225,9 +225,7 @@ fn oldest_backup_entries_are_nominated_and_used_ones_survive() {
     (0..300).for_each(|number| write(&mut shard, number));
     let name = |shard: &mut ShardState| {
         let mut nominated = Vec::new();
-        shard.store.offer_oldest_backup_entries(u64::MAX, |namespace, at, version| {
-            nominated.push(((namespace, at), version));
-        });
+        shard.store.offer_oldest_backup_entries(u64::MAX, |it| nominated.push(it));
         nominated
     };
     let first = name(&mut shard);
@@ -240,22 +238,14 @@ fn oldest_backup_entries_are_nominated_and_used_ones_survive() {
         all.extend(next);
     }
     assert_eq!(all.len(), 300, "each entry is nominated once");
-    assert!(all.is_sorted_by_key(|(_, version)| *version), "entries are nominated in write order");
+    assert!(all.is_sorted_by_key(|it| it.version), "entries are nominated in write order");
     shard.store.set_role(slot, Role::Primary);
     for _ in 0..2 {
         assert!(matches!(shard.lookup(key(0, b"{s}3"), START), Lookup::Hit(_)));
     }
     write(&mut shard, 5);
     let mut evict = |idx: usize| {
-        let ((namespace, key_hash), version) = all[idx];
-        shard.store.evict_offered(
-            namespace,
-            key_hash,
-            version,
-            Offer::Unused,
-            START.unix(),
-            &mut shard.log,
-        )
+        shard.store.evict_offered(all[idx], Offer::Unused, START.unix(), &mut shard.log)
     };
     assert!(evict(0) && !evict(0), "an entry is evicted only once");
     assert!(!evict(3) && evict(3), "an entry in use gets a second chance");
@@ -275,7 +265,7 @@ fn large_values_are_nominated_up_to_the_requested_size() {
     }
     let mut nominated = Vec::new();
     for _ in 0..3 {
-        let name = |_, _, version| nominated.push(version);
+        let name = |it: Offered| nominated.push(it.version);
         let len = shard.store.offer_oldest_backup_entries(50_000, name);
         assert!((60_000..61_000).contains(&len), "three values cover the requested size: {len}");
     }
