@@ -13,8 +13,8 @@ use ringhold_types::id::{MapIdx, NamespaceId, NodeId};
 use ringhold_types::slot::{SLOTS, Slot, hash_tag};
 use ringhold_types::time::{Duration, Instant};
 
-use super::RESEND_INTERVAL;
 use super::policy::{Census, Policy, move_cost};
+use super::{PLAN_INTERVAL, RESEND_INTERVAL};
 use crate::colocation::samples::Sample;
 use crate::colocation::size::{self, Size};
 use crate::cross_slot::coordinator::Context;
@@ -34,6 +34,8 @@ const SCAN_IDLE_TIME: Duration = Duration::from_secs(1);
 const SCAN_WAIT_MAX: Duration = Duration::from_secs(60);
 /// The learned rules of a home may have this much, and a quarter of the smallest node's memory.
 const HOME_SIZE_MAX: Size = Size { key_count: 1_000_000, len: 1 << 30 };
+/// The longest time that writes wait on the home's primary for the next plan, or for the map.
+const GROWTH_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The home goes to a node whose clients have sent this share and rate of its requests for so long.
 const CLIENT_SHARE_MIN: f64 = 0.75;
 const CLIENT_RATE_MIN: f64 = 200.0;
@@ -51,6 +53,8 @@ pub(super) struct Planner {
     unsettled_since: Option<Instant>,
     /// The other node with most of the home's clients, and since when.
     favorite: Option<(NodeId, Instant)>,
+    /// When the home may be allowed to grow further.
+    grow_at: Instant,
 }
 
 impl Planner {
@@ -90,18 +94,26 @@ impl Planner {
     }
 
     /// Returns the change that starts or ends backpressure on an overflowing home, if one is due.
+    ///
+    /// A client can fill a small node before the map has that change. A learned home therefore
+    /// grows by a limited amount per plan, and no further while the change is under way.
     pub(super) fn throttle(
-        &self,
+        &mut self,
         namespace: NamespaceId,
         ctx: &Context<'_>,
     ) -> Option<ColocationChange> {
         let record = ctx.view.map.colocation(namespace)?;
         // If the other nodes are full too, waiting saves nothing.
         let is_hopeless = record.obstacle == Some(Obstacle::Memory) && record.failure_count > 1;
-        let is_on = !is_hopeless
-            && record.next_step().is_some_and(|it| !it.is_inbound())
-            && self.policy.has_overflowed
-            && Home { namespace, ctx }.is_crowded(record.is_throttled);
+        let (home, now) = (Home { namespace, ctx }, ctx.now.instant);
+        let is_needed =
+            !is_hopeless && self.policy.has_overflowed && home.is_crowded(record.is_throttled);
+        let may_spread = !record.learned.is_empty() || self.policy.has_overflowed;
+        if may_spread && now >= self.grow_at && (record.is_throttled || !is_needed) {
+            self.grow_at = now.after(PLAN_INTERVAL);
+            home.limit_growth(now.after(GROWTH_WAIT_MAX));
+        }
+        let is_on = is_needed && record.next_step().is_some_and(|it| !it.is_inbound());
         (is_on != record.is_throttled).then_some(ColocationChange::Throttle { is_on })
     }
 
@@ -197,6 +209,12 @@ impl Home<'_> {
         let divisor = if was_crowded { 16 } else { 3 };
         self.size().len
             > (self.memory() / 3).min(self.ctx.node.budget.unprotected_bytes() / divisor)
+    }
+
+    fn limit_growth(&self, until: Instant) {
+        let len = self.memory().min(self.ctx.node.budget.unprotected_bytes()) / 3;
+        let slot = Slot::home_of(self.namespace);
+        self.ctx.shard_of(slot).limit_home_growth(self.namespace, len, until);
     }
 
     fn in_range(&self, range: SlotRange, is_selected: &dyn Fn(&[u8]) -> bool) -> Size {

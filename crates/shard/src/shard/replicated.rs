@@ -24,6 +24,7 @@ mod tests;
 use std::mem;
 use std::sync::Arc;
 
+use admission::HomeLimit;
 use atomic_batch::AtomicBatch;
 use clocks::Clocks;
 use memory::Shortfall;
@@ -76,6 +77,7 @@ pub(super) struct Replication {
     content_types: Arc<ContentTypes>,
     /// The acknowledgment modes of all non-strict namespaces.
     modes: Vec<(NamespaceId, AckMode)>,
+    home_limits: Vec<HomeLimit>,
     /// Bytes needed by the last operation that was rejected for lack of memory, or 0.
     needed_len: u64,
     /// The largest recent need for memory that only other primaries can meet.
@@ -310,6 +312,7 @@ impl ShardState {
             clocks: Clocks::new(self.log.versions.len(), self.log.shards_log2),
             content_types,
             modes,
+            home_limits: Vec::new(),
             needed_len: 0,
             shortfall: None,
             is_under_pressure: false,

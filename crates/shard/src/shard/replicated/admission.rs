@@ -16,15 +16,23 @@ use ringhold_cluster::replication::{Admission, Ticket, WaitingReply};
 use ringhold_store::shard::Probe;
 use ringhold_types::id::{NamespaceId, Seq};
 use ringhold_types::slot::Slot;
-use ringhold_types::time::{Duration, Now, UnixTime};
+use ringhold_types::time::{Duration, Instant, Now, UnixTime};
 
-use super::super::{Key, ShardState};
+use super::super::{Key, OrderingMode, ShardState};
 use super::{Replication, Touched, hash_of};
 use crate::shard::effect::Writer;
 
 /// Key hash of a no-op operation. It matches no key and differs from the value that stands for all
 /// keys.
 pub(super) const TOUCHES_NOTHING: u64 = 2;
+
+/// Holds the writes to a namespace's home while the namespace has more than `len` bytes here.
+#[derive(Debug)]
+pub(super) struct HomeLimit {
+    namespace: NamespaceId,
+    len: u64,
+    until: Instant,
+}
 
 /// Returns the acknowledgment modes of all non-strict namespaces.
 pub(super) fn modes_of(map: &Map) -> Vec<(NamespaceId, AckMode)> {
@@ -63,7 +71,28 @@ impl ShardState {
     pub fn may_write(&self, slot: Slot, now: Now) -> Result<(), Admission> {
         let Some(replication) = self.replication() else { return Ok(()) };
         replication.replicas.may_write(slot, now.instant)?;
-        if self.store.has_capture_backlog(now.instant) { Err(Admission::Throttled) } else { Ok(()) }
+        let is_throttled = self.store.has_capture_backlog(now.instant)
+            || !replication.home_limits.is_empty() && self.exceeds_home_limit(slot, now.instant);
+        if is_throttled { Err(Admission::Throttled) } else { Ok(()) }
+    }
+
+    /// Holds the writes to the home of `namespace` once the namespace has grown by `len` bytes in
+    /// this shard. The limit ends at `until`, or when the next one replaces it.
+    pub fn limit_home_growth(&mut self, namespace: NamespaceId, len: u64, until: Instant) {
+        let len = self.store.namespace_usage(namespace).1.saturating_add(len);
+        if let OrderingMode::Replicated(replication) = &mut self.log.mode {
+            replication.home_limits.retain(|it| it.namespace != namespace);
+            replication.home_limits.push(HomeLimit { namespace, len, until });
+        }
+    }
+
+    #[inline(never)]
+    fn exceeds_home_limit(&self, slot: Slot, now: Instant) -> bool {
+        self.replication().into_iter().flat_map(|it| &it.home_limits).any(|it| {
+            now < it.until
+                && Slot::home_of(it.namespace) == slot
+                && self.store.namespace_usage(it.namespace).1 > it.len
+        })
     }
 
     /// Checks whether a read-only request on `slot` can execute at `now`. `namespace` is the

@@ -473,6 +473,25 @@ fn large_operations_of_one_shard_hold_back_the_others() {
 }
 
 #[test]
+fn home_that_outgrows_its_limit_is_throttled_until_the_limit_ends() {
+    let (mut shard, map) = (bare_shard(), with_newcomer().0);
+    let replicas = Replicas::standalone(view_of(&map, FIRST_MEMBER), 0, 1);
+    shard.enable_replication(replicas, Arc::default(), Arc::default());
+    let (id, end) = (NamespaceId::DEFAULT, later(Duration::from_millis(5)));
+    let (home, other) = (Slot::home_of(id), Slot::of_key(b"k"));
+    shard.limit_home_growth(id, 100_000, end.instant);
+    assert_eq!(shard.may_write(home, START), Ok(()));
+    let value = vec![0; 200_000];
+    let decision = put(&value, Deadlines::NEVER, ContentType::NONE);
+    shard.update(key(0, b"k"), START, |_| decision).expect("enough memory is free");
+    assert_eq!(shard.may_write(home, START), Err(Admission::Throttled));
+    assert_eq!(shard.may_write(other, START), Ok(()));
+    assert_eq!(shard.may_write(home, end), Ok(()));
+    shard.limit_home_growth(id, 100_000, end.instant);
+    assert_eq!(shard.may_write(home, START), Ok(()));
+}
+
+#[test]
 fn no_evict_write_is_rejected_while_a_replica_is_full() {
     let (mut first, _, other) = pair();
     let now = later(Duration::from_secs(3));
