@@ -150,8 +150,9 @@ def rare_events(rng):
         yield 0, command.split()
 
 
-FAMILIES = {f"events of {it}": events(it) for it in grammar.FAMILIES}
-FAMILIES |= {"pubsub": pubsub, "blocking": blocking, "tracking": tracking, "rare events": rare_events}
+# Tracking comes first, so that no keys have been colocated yet.
+FAMILIES = {"tracking": tracking} | {f"events of {it}": events(it) for it in grammar.FAMILIES}
+FAMILIES |= {"pubsub": pubsub, "blocking": blocking, "rare events": rare_events}
 # A stalled host can cause a failover. These errors and a full invalidation then are correct.
 FAILOVER = r"TRYAGAIN|INDOUBT|CLUSTERDOWN|invalidate'\), \('[_$]'"
 
@@ -207,6 +208,9 @@ def main():
             others = [servers.ringhold(args.ringhold, f"n{it}", "--join", peer) for it in range(1, count)]
             nodes = ([first] + [it[0] for it in others]) * (3 // count)
             for family in FAMILIES:
+                # Keys that move to their home are invalidated, which Valkey has no reason to do.
+                learning = "off" if family == "tracking" else "on"
+                servers.nodes["n0"].cli("ns", "update", "default", "--learning", learning).check_returncode()
                 for seed in seeds:
                     for _ in range(5):
                         text = difference(family, seed, [reference] * 3, nodes)

@@ -89,7 +89,7 @@ class Servers(contextlib.ExitStack):
     def __init__(self):
         super().__init__()
         self.folder = Path(self.enter_context(tempfile.TemporaryDirectory()))
-        self.processes = {}
+        self.processes, self.nodes = {}, {}
 
     def spawn(self, name, command):
         log = self.folder / name
@@ -108,7 +108,7 @@ class Servers(contextlib.ExitStack):
         """Starts a node, waits until it is ready, and returns a client and its peer address."""
         node = Node(self, name, self.folder).start(program, "--memory", memory, *flags)
         wait_for(node.is_ready)
-        self.processes[name] = node.process
+        self.processes[name], self.nodes[name] = node.process, node
         if "--join" not in flags:
             node.apply_namespace_flags("default")
         return Client(socket.AF_INET, (HOST, node.port("resp"))), node.address("peer")
