@@ -53,8 +53,8 @@ pub(super) struct Planner {
     unsettled_since: Option<Instant>,
     /// The other node with most of the home's clients, and since when.
     favorite: Option<(NodeId, Instant)>,
-    /// When the home may be allowed to grow further.
-    grow_at: Instant,
+    /// When the home may grow further, if its growth is limited.
+    grow_at: Option<Instant>,
 }
 
 impl Planner {
@@ -94,27 +94,36 @@ impl Planner {
     }
 
     /// Returns the change that starts or ends backpressure on an overflowing home, if one is due.
-    ///
-    /// A client can fill a small node before the map has that change. A learned home therefore
-    /// grows by a limited amount per plan, and no further while the change is under way.
     pub(super) fn throttle(
         &mut self,
         namespace: NamespaceId,
         ctx: &Context<'_>,
     ) -> Option<ColocationChange> {
-        let record = ctx.view.map.colocation(namespace)?;
+        let (home, unused) = (&Home { namespace, ctx }, Colocation::default());
+        let record = ctx.view.map.colocation(namespace).unwrap_or(&unused);
         // If the other nodes are full too, waiting saves nothing.
         let is_hopeless = record.obstacle == Some(Obstacle::Memory) && record.failure_count > 1;
-        let (home, now) = (Home { namespace, ctx }, ctx.now.instant);
         let is_needed =
             !is_hopeless && self.policy.has_overflowed && home.is_crowded(record.is_throttled);
-        let may_spread = !record.learned.is_empty() || self.policy.has_overflowed;
-        if may_spread && now >= self.grow_at && (record.is_throttled || !is_needed) {
-            self.grow_at = now.after(PLAN_INTERVAL);
-            home.limit_growth(now.after(GROWTH_WAIT_MAX));
-        }
         let is_on = is_needed && record.next_step().is_some_and(|it| !it.is_inbound());
+        // The rule must be dropped before the throttle can be proposed.
+        let is_coming = !record.is_throttled && (is_on || is_needed && self.proposal.is_some());
+        self.limit_growth(record, home, is_coming);
         (is_on != record.is_throttled).then_some(ColocationChange::Throttle { is_on })
+    }
+
+    /// A client can fill a small node before the map has a throttle. A learned home therefore grows
+    /// by a limited amount per plan, and no further while a throttle is coming.
+    fn limit_growth(&mut self, record: &Colocation, home: &Home<'_>, is_throttle_coming: bool) {
+        let now = home.ctx.now.instant;
+        if record.learned.is_empty() && !self.policy.has_overflowed {
+            if self.grow_at.take().is_some() {
+                home.limit_growth_until(now);
+            }
+        } else if self.grow_at.is_none_or(|at| now >= at && !is_throttle_coming) {
+            self.grow_at = Some(now.after(PLAN_INTERVAL));
+            home.limit_growth_until(now.after(GROWTH_WAIT_MAX));
+        }
     }
 
     fn next_change(&mut self, record: &Colocation, home: &Home<'_>) -> Option<ColocationChange> {
@@ -211,7 +220,7 @@ impl Home<'_> {
             > (self.memory() / 3).min(self.ctx.node.budget.unprotected_bytes() / divisor)
     }
 
-    fn limit_growth(&self, until: Instant) {
+    fn limit_growth_until(&self, until: Instant) {
         let len = self.memory().min(self.ctx.node.budget.unprotected_bytes()) / 3;
         let slot = Slot::home_of(self.namespace);
         self.ctx.shard_of(slot).limit_home_growth(self.namespace, len, until);

@@ -1,7 +1,10 @@
 //! Moves one key to the home, with a fault or a late message at a chosen point of the round.
 
 use ringhold_cluster::codec::Encode;
-use ringhold_cluster::map::colocation::{ColocationChange, Obstacle, Preferences, Round, Rule};
+use ringhold_cluster::map::colocation::{
+    ColocationChange, Obstacle, Preferences, Reason, Round, Rule,
+};
+use ringhold_cluster::replication::Admission;
 use ringhold_request::client_request::ClientRequestId;
 use ringhold_shard::client_records::{ClientRecord, RecordKey};
 use ringhold_shard::moves::Pages;
@@ -173,6 +176,26 @@ fn transaction_on_other_keys_commits_across_a_switch() {
     assert_eq!((it.fixture.map.switch_count(NAMESPACE), it.fixture.commit_count()), (1, 0));
     it.work(Fixture::acknowledge);
     assert_eq!(it.fixture.commit_count(), 1);
+}
+
+#[test]
+fn growth_of_a_home_is_limited_only_while_it_has_a_learned_rule() {
+    let (fixture, driver) = (Fixture::new(), LayoutDriver::default());
+    let mut it = Move { fixture, driver, key: Vec::new() };
+    let learn = |it: &mut Move, learned| {
+        it.change(ColocationChange::Learn { as_of: MapIdx(u64::MAX), learned });
+        it.work(Fixture::acknowledge);
+    };
+    let admission =
+        |it: &Move| it.fixture.shards.read(0).may_write(Slot::home_of(NAMESPACE), now());
+    it.fixture.map.memory = 1 << 20;
+    learn(&mut it, [(Rule::starting_with(b"q"), Reason::Transactions)].into());
+    assert_eq!(admission(&it), Ok(()));
+    it.fixture.request(1, &encode_args(&[b"SETRANGE", b"k", b"500000", b"x"]));
+    it.work(Fixture::acknowledge);
+    assert_eq!(admission(&it), Err(Admission::Throttled));
+    learn(&mut it, [].into());
+    assert_eq!(admission(&it), Ok(()));
 }
 
 #[cfg(ringhold_mutants)]
