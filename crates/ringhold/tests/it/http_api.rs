@@ -522,22 +522,21 @@ fn fill_lease_waiter_gets_a_collapsed_cache_status() {
     let (status, head, _) = send(&mut second, line, "", "");
     let is_shared = head.contains("cache-status: ringhold; fwd=miss; collapsed\r\n");
     assert!(status == 202 && is_shared, "{head}");
-    // The test cannot observe whether the second client is already waiting when the value is
-    // stored, so one success in many attempts is enough.
-    let is_collapsed = (0..1_000).any(|number| {
-        let line = format!("POST /v1/keys/k{number}:fill-lease");
-        assert_eq!(send(&mut first, &line, "", "").0, 201);
-        second.send(format!(
-            "{line} HTTP/1.1\r\nHost: localhost\r\nPrefer: wait=20\r\nContent-Length: 0\r\n\r\n"
-        ));
-        assert_eq!(send(&mut first, &format!("PUT /v1/keys/k{number}"), "", "filled").0, 201);
-        let (head, body) = second.response();
-        assert!(head.starts_with("HTTP/1.1 200 ") && body == b"filled", "{head}");
-        let (_, own, _) = send(&mut first, &line, "", "");
-        assert!(own.contains("cache-status: ringhold; hit\r\n"), "{own}");
-        head.contains("cache-status: ringhold; hit; collapsed\r\n")
+    let line = "POST /v1/keys/awaited:fill-lease";
+    assert_eq!(send(&mut first, line, "", "").0, 201);
+    second.send(format!(
+        "{line} HTTP/1.1\r\nHost: localhost\r\nPrefer: wait=60\r\nContent-Length: 0\r\n\r\n"
+    ));
+    // Each of the four requests is a miss.
+    eventually("the second client waits", || {
+        fetch(&mut first, "GET /metrics").1.contains("\nringhold_misses_total 4\n")
     });
-    assert!(is_collapsed);
+    assert_eq!(send(&mut first, "PUT /v1/keys/awaited", "", "filled").0, 201);
+    let (head, body) = second.response();
+    assert!(head.starts_with("HTTP/1.1 200 ") && body == b"filled", "{head}");
+    assert!(head.contains("cache-status: ringhold; hit; collapsed\r\n"), "{head}");
+    let (_, own, _) = send(&mut first, line, "", "");
+    assert!(own.contains("cache-status: ringhold; hit\r\n"), "{own}");
     node.stop();
 }
 
