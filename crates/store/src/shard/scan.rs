@@ -22,14 +22,14 @@ impl Shard {
         clippy::too_many_arguments,
         reason = "the scan position, its bound and the visitor are independent"
     )]
-    pub fn scan(
-        &self,
+    pub fn scan<'a>(
+        &'a self,
         ns: NamespaceId,
         slot: Slot,
         from_fragment: u32,
         max_bytes: usize,
         now: UnixTime,
-        mut visit: impl FnMut(EntryRef<'_>),
+        mut visit: impl FnMut(EntryRef<'a>),
     ) -> Option<u32> {
         self.scan_range(ns, slot, from_fragment..u32::MAX, max_bytes, |entry| {
             if !entry.item.is_expired(now) {
@@ -39,13 +39,13 @@ impl Shard {
     }
 
     /// Like [`Shard::scan`], but ends with `fragments`, and also visits expired entries.
-    pub fn scan_range(
-        &self,
+    pub fn scan_range<'a>(
+        &'a self,
         ns: NamespaceId,
         slot: Slot,
         fragments: Range<u32>,
         max_bytes: usize,
-        mut visit: impl FnMut(EntryRef<'_>),
+        mut visit: impl FnMut(EntryRef<'a>),
     ) -> Option<u32> {
         let store = self.store(ns)?;
         let (mut bytes, mut last) = (0, None);

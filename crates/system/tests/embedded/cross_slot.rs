@@ -167,6 +167,18 @@ fn scan_loop_of_a_script_takes_few_rounds_and_its_pages_can_be_unpacked() {
 }
 
 #[test]
+fn scan_loop_of_a_script_deletes_keys_whose_hashes_collide() {
+    let nodes = Cluster::of_three().embedded();
+    let client = &mut resp(&nodes[0]);
+    // About twelve pairs of so many keys have the same hash fragment.
+    check(client, "EVAL \"for i = 1, 40000 do redis.call('set', '{a}' .. i, 1) end\" 1 a", "$-1");
+    let clear = "local c, n = '0', 0 repeat local r = redis.call('scan', c, 'count', 4000) \
+        c, n = r[1], n + redis.call('unlink', 'none', unpack(r[2])) until c == '0' return n";
+    check(client, &format!("EVAL \"{clear}\" 0"), ":40000");
+    check(client, "DBSIZE", ":0");
+}
+
+#[test]
 fn transaction_on_a_lost_slot_locks_no_other_key_and_fails_without_doubt() {
     let (node, [own, lost]) = with_lost_slots();
     let (mut client, mut other) = (resp(&node), resp(&node));

@@ -21,6 +21,7 @@ use ringhold_types::limits::DATABASES;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::Now;
 use ringhold_wire::resp::encode::Encoder;
+use smallvec::SmallVec;
 
 pub use self::cursor::{FRAGMENT_BITS, ScanCursor, ScanPosition};
 use super::kind_name;
@@ -108,12 +109,14 @@ fn walk_slot(
     let (mut count, mut is_done) = (0, false);
     let rest = access.visit(slot, |shard| {
         let (clock, mut next) = (shard.clock(slot, now), Some(fragment));
+        let mut entries = SmallVec::<[EntryRef<'_>; 2]>::new();
         while let Some(at) = next.filter(|_| !is_done) {
             // Scan one hash fragment at a time so as not to overshoot.
-            next = shard.store().scan(namespace, slot, at, 1, clock, |entry| {
-                count += 1;
-                is_done |= visit(entry);
-            });
+            next = shard.store().scan(namespace, slot, at, 1, clock, |entry| entries.push(entry));
+            // A rollback reorders the entries of a fragment, but a replay needs the same reply.
+            entries.sort_unstable_by(|one, other| one.key().cmp(other.key()));
+            count += entries.len() as u64;
+            entries.drain(..).for_each(|entry| is_done |= visit(entry));
         }
         next
     });
