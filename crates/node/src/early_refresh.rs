@@ -5,7 +5,7 @@
 //! reports a miss, and the others get the value. The next write ends the lease.
 //!
 //! Applications ask whether an entry exists, and then read it unchecked. So a miss goes only to a
-//! read that does not [rely on an earlier one](recent_reads).
+//! read that does not [rely on an earlier one](recent_reads), or that an expiry would hit as well.
 //!
 //! Locks are created with `NX`, in a transaction or in a script. Those writes set no soft deadline,
 //! and an overwrite only renews one, so a lock is never due, however it is extended.
@@ -22,7 +22,7 @@ use ringhold_store::entry::{EntryRef, KIND_BYTES, Lookup};
 use ringhold_types::prng::Prng;
 use ringhold_types::time::{Now, UnixTime};
 
-use self::recent_reads::{PROMISE, RecentReads};
+use self::recent_reads::{PROMISE, ReadKind, RecentReads};
 
 /// An entry is due for the last tenth of its TTL, within these bounds and for at most half of it.
 const DUE_MIN_MS: u64 = 1000;
@@ -67,6 +67,14 @@ struct Tables {
     recent: RecentReads,
 }
 
+/// What a counter of an entry counts.
+#[derive(Clone, Copy, Debug)]
+enum Tally {
+    Reads,
+    /// The reads that are [`ReadKind::FirstSinceDue`].
+    Connections,
+}
+
 impl DueReads {
     /// Counts a read of `key` by the connection `reader`. Returns whether it may start a refresh.
     pub(crate) fn count(&self, shard: &ShardState, key: Key<'_>, reader: u64, now: Now) -> bool {
@@ -75,14 +83,24 @@ impl DueReads {
             return false;
         }
         let tables = self.tables();
-        let count = tables.count(key, &entry, now);
+        let count = tables.count(Tally::Reads, key, &entry, now);
         if count == 0 {
             // The reads before this one are unknown.
             tables.recent.note(key.at.hash, None, now.instant);
         }
-        count == READ_COUNT_MIN
-            && due_entry(shard, key, now).is_some()
-            && tables.recent.is_independent(key.at.hash, reader, now.instant)
+        let Some(due_at) = due_entry(shard, key, now).and_then(|it| it.deadlines().soft) else {
+            return false;
+        };
+        let due_for = shard.clock(key.at.slot, now).remaining(due_at);
+        match tables.recent.classify(key.at.hash, reader, due_for, now.instant) {
+            ReadKind::Independent => count == READ_COUNT_MIN,
+            // A read that was under way after its check is usually among the first to arrive.
+            ReadKind::FirstSinceDue { follows_long_pause } => {
+                tables.count(Tally::Connections, key, &entry, now) == READ_COUNT_MIN
+                    && follows_long_pause
+            }
+            ReadKind::Dependent => false,
+        }
     }
 
     /// Notes that `reader` has learned that `key` exists. `None` stands for any connection.
@@ -108,9 +126,9 @@ impl DueReads {
 
 impl Tables {
     /// Counts a read, and returns the number of earlier ones, up to [`READ_COUNT_MIN`].
-    fn count(&self, key: Key<'_>, entry: &EntryRef<'_>, now: Now) -> u64 {
+    fn count(&self, tally: Tally, key: Key<'_>, entry: &EntryRef<'_>, now: Now) -> u64 {
         let set = &self.counters[key.at.fragment() as usize % SET_COUNT];
-        let tag = (key.at.hash ^ entry.version().0) << u8::BITS;
+        let tag = ((key.at.hash ^ entry.version().0) << 1 | tally as u64) << u8::BITS;
         let own =
             set.iter().map(|it| (it, it.load(Relaxed) ^ tag)).find(|it| it.1 <= READ_COUNT_MIN);
         let (counter, count) = own.unwrap_or_else(|| {

@@ -2,7 +2,10 @@
 //!
 //! Both calls can be a `GET`, so only the times tell them apart. A read is independent if its
 //! connection has left the key alone for a second, or if it reads at a fixed interval. Checks and
-//! their reads come in pairs, so their pauses alternate. Every other read gets its value.
+//! their reads come in pairs, so their pauses alternate.
+//!
+//! The connections of a busy pool have no such read. For them, the moment at which the entry becomes
+//! due stands in for its expiry, which would make the next read of each one miss.
 
 use std::sync::Mutex;
 
@@ -43,6 +46,18 @@ struct Read {
     steady_count: u8,
 }
 
+/// How a read relates to the earlier ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ReadKind {
+    /// It relies on none.
+    Independent,
+    /// It is its connection's first since the entry became due. A long pause is over twice the
+    /// previous one, so it most likely precedes a check.
+    FirstSinceDue { follows_long_pause: bool },
+    /// It may rely on one.
+    Dependent,
+}
+
 impl Default for RecentReads {
     fn default() -> Self {
         Self((0..SET_COUNT).map(|_| Mutex::default()).collect())
@@ -65,15 +80,34 @@ impl RecentReads {
         }
     }
 
-    /// Returns whether a read by `reader` relies on none that was noted.
-    pub(super) fn is_independent(&self, hash: u64, reader: u64, now: Instant) -> bool {
-        [None, Some(reader)].into_iter().all(|reader| {
+    /// Classifies a read by `reader` of an entry that has been due for `due_for`.
+    pub(super) fn classify(
+        &self,
+        hash: u64,
+        reader: u64,
+        due_for: Duration,
+        now: Instant,
+    ) -> ReadKind {
+        let is_recent = |at: Instant| now.since(at) < PROMISE;
+        let [(shared, has_lost_shared), (own, has_lost_own)] = [None, Some(reader)].map(|reader| {
             let (id, set) = self.locate(hash, reader);
-            let (set, is_recent) = (lock(set), |at: Instant| now.since(at) < PROMISE);
-            let last = set.ways.iter().flatten().find(|it| it.id == id && is_recent(it.at));
-            !set.overflowed_at.is_some_and(is_recent)
-                && last.is_none_or(|it| reader.is_some() && it.next(now).is_poll())
-        })
+            let set = lock(set);
+            let last = set.ways.into_iter().flatten().find(|it| it.id == id && is_recent(it.at));
+            (last, set.overflowed_at.is_some_and(is_recent))
+        });
+        if shared.is_some() || has_lost_shared || has_lost_own {
+            return ReadKind::Dependent;
+        }
+        let Some(last) = own.filter(|it| !it.next(now).is_poll()) else {
+            return ReadKind::Independent;
+        };
+        // Whole milliseconds, because `due_for` is no finer.
+        let pause_ms = now.since(last.at).as_millis();
+        if pause_ms <= due_for.as_millis() {
+            return ReadKind::Dependent;
+        }
+        let is_long = last.steady_count > 0 && pause_ms > 2 * u128::from(last.interval_ms);
+        ReadKind::FirstSinceDue { follows_long_pause: is_long }
     }
 
     fn locate(&self, hash: u64, reader: Option<u64>) -> (u64, &Mutex<Set>) {

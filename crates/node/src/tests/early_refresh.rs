@@ -2,6 +2,7 @@
 
 use ringhold_cluster::map::caching::Caching;
 use ringhold_types::id::NamespaceId;
+use ringhold_types::prng::Prng;
 use ringhold_types::time::Duration;
 
 use super::World;
@@ -121,6 +122,57 @@ fn read_after_a_slow_check_gets_the_value() {
         };
         let rounds = pauses_ms.chunks(2).cycle().take(30);
         assert_eq!(rounds.filter(is_miss).count(), miss_count, "{pauses_ms:?}");
+    }
+}
+
+/// Lets connections read one entry until just before it expires. `pause_ms` returns the pause that
+/// precedes a connection's read of that number. Returns the numbers of the reads that missed.
+fn misses_of_pool(size: usize, mut pause_ms: impl FnMut(u64) -> u64) -> Vec<u64> {
+    let mut world = world();
+    world.run("SET page:1 v EX 100");
+    world.now.unix_micros += 88_000_000;
+    let mut pool = Vec::from_iter((0..size).map(|_| (pause_ms(0), 0)));
+    let (mut now_ms, mut misses) = (0, Vec::new());
+    while now_ms < 11_000 {
+        let (idx, (at_ms, number)) = pool.iter_mut().enumerate().min_by_key(|it| it.1.0).unwrap();
+        world.pause(*at_ms - now_ms);
+        world.now.unix_micros += 1000 * (*at_ms - now_ms);
+        now_ms = *at_ms;
+        world.one.0.record().unwrap().attach(0, idx);
+        if world.run("GET page:1") != "$1 v" {
+            misses.push(*number);
+        }
+        *number += 1;
+        *at_ms += pause_ms(*number);
+    }
+    misses
+}
+
+#[test]
+fn one_of_many_connections_that_read_at_random_times_misses() {
+    for (seed, pause_max_ms) in (0..20).zip([20, 200, 900].into_iter().cycle()) {
+        let mut random = Prng::new(seed);
+        let misses = misses_of_pool(20, |_| 1 + random.next_u64() % pause_max_ms);
+        assert_eq!(misses.len(), 1, "seed {seed}");
+    }
+}
+
+#[test]
+fn one_of_many_connections_that_check_and_then_read_misses_in_its_check() {
+    for (seed, gap_ms) in (0..20).zip([0, 5, 60].into_iter().cycle()) {
+        let mut random = Prng::new(seed);
+        let pause_ms = |number| if number % 2 == 0 { 50 + random.next_u64() % 400 } else { gap_ms };
+        let misses = misses_of_pool(20, pause_ms);
+        assert!(matches!(misses[..], [number] if number % 2 == 0), "seed {seed}: {misses:?}");
+    }
+}
+
+#[test]
+fn few_connections_that_read_slowly_after_a_check_get_the_value() {
+    for seed in 0..20 {
+        let mut random = Prng::new(seed);
+        let pause_ms = |number| if number % 2 == 0 { random.next_u64() % 100 } else { 400 };
+        assert_eq!(misses_of_pool(3, pause_ms), [0; 0], "seed {seed}");
     }
 }
 
