@@ -65,7 +65,9 @@ impl Requests {
         } else {
             std::fs::read_to_string(path)?
         };
-        let keys: Vec<u32> = text.lines().map(str::parse).collect::<Result<_, _>>()?;
+        let keys: Result<Vec<u32>, _> = text.lines().map(str::parse).collect();
+        let keys =
+            keys.with_context(|| format!("{} must have one key number per line", path.display()))?;
         let name = path.file_stem().map_or_else(String::new, |s| s.to_string_lossy().into_owned());
         let count = keys.iter().max().map_or(0, |max| max + 1);
         Ok(Self { name, keys, count })
