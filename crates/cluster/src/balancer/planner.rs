@@ -35,6 +35,8 @@ const LOAD_MAX: u64 = 1 << (63 - FRACTION_BITS);
 const FAIR_SHARE: Level = 1000;
 /// Minimum reduction in the busiest node's level that justifies a step.
 const STEP_GAIN_MIN: Level = 10;
+/// A step must also gain this fraction of its slot's load. Otherwise it only moves the hot spot.
+const STEP_GAIN_DIVISOR: u64 = 20;
 /// Minimum additional reduction that justifies moving data.
 const COPY_GAIN_MIN: Level = 30;
 /// Maximum number of steps in one search, and of slots per node that a step considers.
@@ -520,9 +522,14 @@ impl LoadModel {
         let mut done = BTreeSet::new();
         for _ in 0..STEPS_MAX {
             let Some(from) = self.busiest(&done) else { return };
-            let step = self.steps(from, (left.slots > 0).then_some(left.len)).min();
             let level = self.level(from);
-            let Some(step) = step.filter(|step| step.level + STEP_GAIN_MIN <= level) else {
+            let helps = |step: &Step| {
+                let gain_min =
+                    self.level_with(from, self.cost(step.item, from) / STEP_GAIN_DIVISOR);
+                step.level.saturating_add(gain_min.max(STEP_GAIN_MIN)) <= level
+            };
+            let steps = self.steps(from, (left.slots > 0).then_some(left.len));
+            let Some(step) = steps.filter(helps).min() else {
                 done.insert(from);
                 continue;
             };

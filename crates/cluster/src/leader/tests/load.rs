@@ -266,6 +266,18 @@ fn one_hot_slot_does_not_block_balancing_of_other_nodes() {
 }
 
 #[test]
+fn slot_with_nearly_all_the_load_stays() {
+    let fixture = cluster(3, 3000);
+    let mut reports = reports(&fixture.map, &[(slot(7), CORE)].into());
+    let primary = fixture.map.slot(slot(7)).primary.unwrap();
+    let rest = CORE / 50;
+    reports.get_mut(&primary).unwrap().unattributed =
+        Cost { cpu: rest, bytes: rest, operations: rest };
+    let plan = load_model(&fixture.map, &reports).decide(Cause::Load, STAMP);
+    assert_eq!(plan.0.chosen.strategy, Strategy::Nothing);
+}
+
+#[test]
 fn nothing_moves_between_nodes_that_are_not_the_busy_one() {
     let mut fixture = cluster(3, 3000);
     let primary = |it: Slot| fixture.map.slot(it).primary;
