@@ -32,6 +32,8 @@ const READ_COUNT_MIN: u64 = 3;
 /// An entry can use any counter of one set.
 const SET_COUNT: usize = 2048;
 const WAY_COUNT: usize = 8;
+/// The low byte of a counter holds each [`Tally`] in this many bits. The rest identifies the entry.
+const TALLY_BITS: u32 = 4;
 
 /// When a write gives its entry a soft deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,15 +130,17 @@ impl Tables {
     /// Counts a read, and returns the number of earlier ones, up to [`READ_COUNT_MIN`].
     fn count(&self, tally: Tally, key: Key<'_>, entry: &EntryRef<'_>, now: Now) -> u64 {
         let set = &self.counters[key.at.fragment() as usize % SET_COUNT];
-        let tag = ((key.at.hash ^ entry.version().0) << 1 | tally as u64) << u8::BITS;
+        let tag = (key.at.hash ^ entry.version().0) << u8::BITS;
         let own =
-            set.iter().map(|it| (it, it.load(Relaxed) ^ tag)).find(|it| it.1 <= READ_COUNT_MIN);
-        let (counter, count) = own.unwrap_or_else(|| {
+            set.iter().map(|it| (it, it.load(Relaxed) ^ tag)).find(|it| it.1 >> u8::BITS == 0);
+        let (counter, counts) = own.unwrap_or_else(|| {
             let [random, ..] = Prng::new(tag ^ now.unix_micros).next_u64().to_le_bytes();
             let replaced = &set[usize::from(random) % WAY_COUNT];
             (set.iter().find(|it| it.load(Relaxed) == 0).unwrap_or(replaced), 0)
         });
-        counter.store(tag | (count + 1).min(READ_COUNT_MIN), Relaxed);
+        let shift = tally as u32 * TALLY_BITS;
+        let count = (counts >> shift) % (1 << TALLY_BITS);
+        counter.store(tag | (counts + (u64::from(count < READ_COUNT_MIN) << shift)), Relaxed);
         count
     }
 }

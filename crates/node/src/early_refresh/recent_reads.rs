@@ -4,8 +4,8 @@
 //! connection has left the key alone for a second, or if it reads at a fixed interval. Checks and
 //! their reads come in pairs, so their pauses alternate.
 //!
-//! The connections of a busy pool have no such read. For them, the moment at which the entry becomes
-//! due stands in for its expiry, which would make the next read of each one miss.
+//! The connections of a busy pool have no such read. For them, the moment at which the entry
+//! becomes due stands in for its expiry, which would make the next read of each one miss.
 
 use std::sync::Mutex;
 

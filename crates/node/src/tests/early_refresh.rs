@@ -127,9 +127,13 @@ fn read_after_a_slow_check_gets_the_value() {
 
 /// Lets connections read one entry until just before it expires. `pause_ms` returns the pause that
 /// precedes a connection's read of that number. Returns the numbers of the reads that missed.
-fn misses_of_pool(size: usize, mut pause_ms: impl FnMut(u64) -> u64) -> Vec<u64> {
-    let mut world = world();
+fn misses_of_pool(
+    world: &mut World,
+    size: usize,
+    mut pause_ms: impl FnMut(u64) -> u64,
+) -> Vec<u64> {
     world.run("SET page:1 v EX 100");
+    world.pause(88_000);
     world.now.unix_micros += 88_000_000;
     let mut pool = Vec::from_iter((0..size).map(|_| (pause_ms(0), 0)));
     let (mut now_ms, mut misses) = (0, Vec::new());
@@ -150,29 +154,32 @@ fn misses_of_pool(size: usize, mut pause_ms: impl FnMut(u64) -> u64) -> Vec<u64>
 
 #[test]
 fn one_of_many_connections_that_read_at_random_times_misses() {
-    for (seed, pause_max_ms) in (0..20).zip([20, 200, 900].into_iter().cycle()) {
+    let mut world = world();
+    for (seed, pause_max_ms) in (0..40).zip([20, 200, 900].into_iter().cycle()) {
         let mut random = Prng::new(seed);
-        let misses = misses_of_pool(20, |_| 1 + random.next_u64() % pause_max_ms);
+        let misses = misses_of_pool(&mut world, 20, |_| 1 + random.next_u64() % pause_max_ms);
         assert_eq!(misses.len(), 1, "seed {seed}");
     }
 }
 
 #[test]
 fn one_of_many_connections_that_check_and_then_read_misses_in_its_check() {
+    let mut world = world();
     for (seed, gap_ms) in (0..20).zip([0, 5, 60].into_iter().cycle()) {
         let mut random = Prng::new(seed);
         let pause_ms = |number| if number % 2 == 0 { 50 + random.next_u64() % 400 } else { gap_ms };
-        let misses = misses_of_pool(20, pause_ms);
+        let misses = misses_of_pool(&mut world, 20, pause_ms);
         assert!(matches!(misses[..], [number] if number % 2 == 0), "seed {seed}: {misses:?}");
     }
 }
 
 #[test]
 fn few_connections_that_read_slowly_after_a_check_get_the_value() {
+    let mut world = world();
     for seed in 0..20 {
         let mut random = Prng::new(seed);
         let pause_ms = |number| if number % 2 == 0 { random.next_u64() % 100 } else { 400 };
-        assert_eq!(misses_of_pool(3, pause_ms), [0; 0], "seed {seed}");
+        assert_eq!(misses_of_pool(&mut world, 3, pause_ms), [0; 0], "seed {seed}");
     }
 }
 
