@@ -83,7 +83,8 @@ def run(name: str, servers: list[Process], key_count: int, save: Callable[[], ob
 
 
 def ringhold(stack: contextlib.ExitStack, folder: str, program: str, memory: int, count: int) -> None:
-    nodes = [start_node(stack, program, idx, f"--memory {memory}").process for idx in range(count)]
+    flags = f"--memory {memory} --maxmemory-policy allkeys-lfu"
+    nodes = [start_node(stack, program, idx, flags).process for idx in range(count)]
     wait_for(is_replicated if count > 1 else lambda: "PONG" in cli("PING"))
     backup = [program, "backup", f"{folder}/backup", "--endpoint", f"http://127.0.0.1:{HTTP_PORT}"]
     key_count = memory * count // min(count, 2) // VALUE_LEN

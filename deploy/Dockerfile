@@ -21,6 +21,8 @@ ENV RINGHOLD_HTTP=0.0.0.0:7380 \
     RINGHOLD_RESP=0.0.0.0:7379 \
     RINGHOLD_RESP_CLUSTER=0.0.0.0:7389 \
     RINGHOLD_PEER=0.0.0.0:7381
+# `serve` keeps its files in /data/ringhold.
+ENV XDG_STATE_HOME=/data
 # `redis-server` reads the configuration files that are mounted below this directory.
 ENV BITNAMI_ROOT_DIR=/opt/bitnami
 EXPOSE 6379 7379 7380 7381 7389

@@ -7,9 +7,8 @@ x-settings: &settings
   RINGHOLD_JOIN: ringhold:7381
   # More than half of the nodes, so that they cannot form two clusters.
   RINGHOLD_BOOTSTRAP_EXPECT: "3"
-  RINGHOLD_DATA_DIR: /var/lib/ringhold
   # A stop saves the entries here, and the next start loads them.
-  RINGHOLD_SNAPSHOT_DIR: /var/lib/ringhold
+  RINGHOLD_DATA_DIR: /var/lib/ringhold
   RINGHOLD_INSECURE: "true"
   RINGHOLD_SERVER_NAME: ringhold,cache-1,cache-2,cache-3,cache-4
 

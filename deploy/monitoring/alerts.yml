@@ -37,7 +37,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "A snapshot or a backup is being loaded."
-          description: "Wait. The logs of the nodes show the progress."
+          description: "Read the logs of the nodes. They show the progress, or what the load waits for."
       - alert: RingholdSlotsUnavailable
         expr: max by (job) (ringhold_health_problem{code="unavailable"}) > 0
         for: 1m
@@ -72,7 +72,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Requests keep being refused for lack of memory or quota."
-          description: "Raise the limit of all nodes with `ringhold cluster set maxmemory=SIZE`, add a node, or delete entries. `ringhold memory` shows the largest."
+          description: "Raise the limit of all nodes with `ringhold cluster set maxmemory=SIZE`, add a node, or delete entries. `ringhold memory` shows the largest. For a cache without TTLs, set maxmemory-policy=allkeys-lfu instead."
       - alert: RingholdImportStopped
         expr: max by (job) (ringhold_health_problem{code="import-stopped"}) > 0
         for: 1m
@@ -261,7 +261,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A stop of all nodes would lose entries that may not be evicted."
-          description: "--data-dir keeps no entries. Restart one node at a time with --snapshot-dir, which may be the same directory."
+          description: "Restart one node at a time with a directory for --snapshot-dir."
       - alert: RingholdNoDataDir
         expr: max by (job) (ringhold_health_problem{code="no-data-dir"}) > 0
         for: 15m

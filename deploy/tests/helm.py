@@ -274,7 +274,6 @@ def volume_too_small_for_a_snapshot_is_reported(_work, _binary):
         ("settings.memory=2147483648", "2048Mi"),
         ("resources.limits.memory=8Gi,settings.memory=75%", "6144Mi"),
         ("resources=null", None),
-        ("resources.limits.memory=16Gi,snapshots.enabled=auto", "8192Mi"),
         ("backups.enabled=true,backups.useDataVolume=true", "3072Mi"),
         ("backups.enabled=true,backups.useDataVolume=true,storage.size=3Gi", None),
     ]:
@@ -283,17 +282,16 @@ def volume_too_small_for_a_snapshot_is_reported(_work, _binary):
         assert f"takes up to {size}" in notes if size else "WARNING" not in notes, (values, notes)
 
 
-def snapshots_are_on_by_default_where_they_fit(_work: Path, _binary: Path) -> None:
+def snapshots_are_on_by_default(_work: Path, _binary: Path) -> None:
     for values, expected in [
         ("nodes=3", True),
         ("snapshots.enabled=false", False),
         ("extraEnvFrom[0].configMapRef.name=own", True),
         ("extraEnvFrom[0].configMapRef.name=own,snapshots.enabled=false", False),
-        ("resources.limits.memory=16Gi", False),
         ("resources.limits.memory=16Gi,storage.size=10Gi", True),
         ("resources.limits.memory=16Gi,snapshots.enabled=true", True),
     ]:
-        assert ("RINGHOLD_SNAPSHOT_DIR" in env_of(render(values), PODS[0])) == expected, values
+        assert has_snapshots(render(values)) == expected, values
 
 
 def volume_of(objects):
@@ -302,7 +300,7 @@ def volume_of(objects):
 
 
 def has_snapshots(objects):
-    return "RINGHOLD_SNAPSHOT_DIR" in env_of(objects, PODS[0])
+    return env_of(objects, PODS[0]).get("RINGHOLD_SNAPSHOT_DIR") != "none"
 
 
 def warning_of(objects):
@@ -317,7 +315,7 @@ def new_volumes_are_sized_from_the_memory(work, _binary):
         ("settings.memory=16MiB", "1Gi", True),
         ("settings.memory=1100MiB,resize.enabled=false", "3Gi", True),
         (f"{LARGE},snapshots.enabled=false", "1Gi", False),
-        (f"{LARGE},storage.size=1Gi", "1Gi", False),
+        (f"{LARGE},storage.size=1Gi,snapshots.enabled=true", "1Gi", True),
     ]:
         objects, _, notes = render_live(work, values)
         assert (volume_of(objects), has_snapshots(objects)) == (size, expected), values
@@ -325,13 +323,9 @@ def new_volumes_are_sized_from_the_memory(work, _binary):
 
 
 def upgrade_keeps_the_volumes_and_the_snapshots(work, _binary):
-    own = "extraEnvFrom[0].configMapRef.name=own"
     for before, after, expected, warning in [
-        ("nodes=3", LARGE, True, "can lose entries"),
-        (own, f"{own},{LARGE}", True, "can lose entries"),
-        ("storage.size=1Gi", f"storage.size=1Gi,{LARGE}", True, "can lose entries"),
+        ("nodes=3", f"{LARGE},snapshots.enabled=true", True, "can lose entries"),
         ("nodes=3", f"{LARGE},snapshots.enabled=false", False, ""),
-        (LARGE, LARGE, False, "snapshots are off"),
         ("storage.size=4Gi", "nodes=3", True, ""),
         ("storage.size=4Gi", "resources.limits.memory=8Gi", True, ""),
     ]:
@@ -345,10 +339,14 @@ def upgrade_keeps_the_volumes_and_the_snapshots(work, _binary):
                 assert warning in text if warning else "takes up" not in text, (after, text)
 
 
-def template_keeps_the_volumes_and_marks_missing_snapshots(_work, _binary):
-    objects = render(LARGE)
+def template_keeps_the_volumes_and_refuses_small_ones(_work, _binary):
+    for values in LARGE, f"{LARGE},storage.size=1Gi":
+        command = ["helm", "template", "ringhold", CHART, *REQUIRED, f"--set={values}"]
+        refusal = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert refusal.returncode and "takes up to 2048Mi" in refusal.stderr, refusal
+    objects = render(f"{LARGE},snapshots.enabled=true")
     assert volume_of(objects) == "1Gi", "the release may be installed, and its claims cannot change"
-    assert "snapshots are off" in warning_of(objects)
+    assert "can lose entries" in warning_of(objects)
     for values in "storage.size=4Gi", "snapshots.enabled=false", "settings.snapshot-dir=/own":
         assert not warning_of(render(f"{LARGE},{values}")), values
 
@@ -420,7 +418,7 @@ def hooks_reach_the_first_pod_and_are_no_nodes(_work, _binary):
             assert hook_env(hook)["RINGHOLD_ENDPOINT"] == f"{scheme}://{PODS[0]}.{PEERS}:{port}"
         policy = render(f"{HOOKS},{values},networkPolicy.enabled=true")["NetworkPolicy"]
         assert policy["spec"]["ingress"][-1]["ports"] == [{"protocol": "TCP", "port": port}]
-    for values in "resize.enabled=false", "image.tag=0.2.0", "settings.standby=true":
+    for values in "resize.enabled=false", "settings.standby=true":
         assert "Job" not in render(f"{HOOKS},{values}"), values
     assert "Job" not in render("nodes=3"), "kubectl cannot apply a changed job"
 
@@ -816,10 +814,10 @@ PARTS = {
             names_are_announced_only_for_tls_or_on_request,
             services_declare_their_protocols,
             volume_too_small_for_a_snapshot_is_reported,
-            snapshots_are_on_by_default_where_they_fit,
+            snapshots_are_on_by_default,
             new_volumes_are_sized_from_the_memory,
             upgrade_keeps_the_volumes_and_the_snapshots,
-            template_keeps_the_volumes_and_marks_missing_snapshots,
+            template_keeps_the_volumes_and_refuses_small_ones,
             readiness_outlasts_a_slow_election,
             stopped_release_remembers_its_size,
             pod_has_one_temporary_directory,

@@ -35,10 +35,10 @@ def defaults() -> tuple[str | None, list[str]]:
 
 
 def unchanged_values_keep_their_effect(chart: Path) -> None:
-    before = defaults()
+    before = defaults()[0]
     for flag in "--reuse-values", "--reset-values", "--reuse-values":
         run(*upgrade(chart, flag))
-        assert defaults() == before, (flag, before, defaults())
+        assert defaults()[0] == before, (flag, before, defaults())
     run(*upgrade(chart, "--set=snapshots.enabled=true,service.trafficDistribution=PreferClose"))
     assert defaults() == ("PreferClose", ["/var/lib/ringhold"])
 
@@ -51,10 +51,13 @@ def own_snapshot_directory_applies(chart: Path) -> None:
 
 
 def more_memory_keeps_the_volumes_and_the_snapshots(chart: Path) -> None:
-    before = defaults(), get("statefulset")["spec"]["volumeClaimTemplates"]
+    before = get("statefulset")["spec"]["volumeClaimTemplates"]
+    larger = "--set=resources.limits.memory=4Gi"
+    assert not succeeds(*upgrade(chart, "--reset-values", larger)), "the volumes are too small"
     for flag in "--reuse-values", "--reset-values":
-        run(*upgrade(chart, flag, "--set=resources.limits.memory=4Gi"))
-        assert (defaults(), get("statefulset")["spec"]["volumeClaimTemplates"]) == before, flag
+        run(*upgrade(chart, flag, larger, "--set=snapshots.enabled=true"))
+        assert get("statefulset")["spec"]["volumeClaimTemplates"] == before, flag
+        assert defaults()[1] == ["/var/lib/ringhold"], flag
 
 
 def stop_and_start_need_no_force(chart: Path) -> None:

@@ -38,6 +38,31 @@ def check_other_users_with_mounted_files(folder: Path) -> None:
             succeeds("docker", "rm", "--force", "--volumes", PROJECT)
 
 
+def check_resize() -> None:
+    """The memory for entries follows the container up and down."""
+
+    def await_limit(mebibytes: int) -> None:
+        words = ["docker", "exec", PROJECT, "redis-cli", "config", "get", "maxmemory"]
+        expected = str(mebibytes << 20)
+        until(f"entries get {mebibytes} MiB", lambda: succeeds(*words) and expected in run(*words))
+
+    # The limits for entries in a container of 1024, 2048, 368 and again 1024 MiB.
+    for memory, limits in [
+        ([], [512, 1024, 184, 512]),
+        (["--env=RINGHOLD_MEMORY=75%"], [768, 1536, 276, 768]),
+        (["--env=RINGHOLD_MEMORY=600MiB"], [600, 600, 256, 600]),
+    ]:
+        flags = ["--network=none", "--memory=1g", "--env=ALLOW_EMPTY_PASSWORD=yes", *memory]
+        try:
+            run("docker", "run", "--detach", "--name", PROJECT, *flags, PROJECT)
+            await_limit(limits[0])
+            for size, limit in zip([2048, 368, 1024], limits[1:], strict=True):
+                run("docker", "update", f"--memory={size}m", "--memory-swap=2048m", PROJECT)
+                await_limit(limit)
+        finally:
+            succeeds("docker", "rm", "--force", "--volumes", PROJECT)
+
+
 def check_services(compose):
     for count in "1", "2":
         assert run(*compose, "run", "--rm", "-T", "app").split() == [count] * 3
@@ -60,6 +85,7 @@ def main(binary):
         try:
             check_refusals(work)
             check_other_users_with_mounted_files(Path(work))
+            check_resize()
             check_services(compose)
         except AssertionError:
             print(run(*compose, "logs", "--no-color", "--tail=40"))

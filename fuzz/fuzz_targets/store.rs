@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use libfuzzer_sys::fuzz_target;
 use ringhold_store::budget::{Budget, EngineConfig, Geometry};
-use ringhold_store::entry::{Eviction, 
-    Change, ChangeValue, Decision, Log, Lookup, Put, Role, UpdateError, Value, ValueRef,
+use ringhold_store::entry::{
+    Change, ChangeValue, Decision, Eviction, Log, Lookup, Put, Role, UpdateError, Value, ValueRef,
 };
 use ringhold_store::hash::HashSeed;
 use ringhold_store::large::IncomingValue;
@@ -82,7 +82,7 @@ fuzz_target!(|data: &[u8]| {
         let size = usize::from(u16::from_le_bytes([op[3], op[4]]));
         let soft = (op[5] & 1 == 1).then(|| UnixTime(now.0 + 5));
         let hard = (op[5] & 2 == 2).then(|| UnixTime(now.0 + 10 + u64::from(op[5]) * 50));
-        let deadlines = Deadlines { hard, soft: hard.and(soft) };
+        let deadlines = Deadlines { hard, soft: hard.and(soft), is_cached: op[5] & 6 == 4 };
         match op[0] & 0x7F {
             0..=59 => {
                 let len = if op[0] % 8 == 0 { size * 3 } else { size / 16 };
@@ -130,7 +130,13 @@ fuzz_target!(|data: &[u8]| {
             97 => model.is_removal_blocked = op[3] < 32,
             98..=99 => {
                 let quota = (op[3] > 40).then_some(u64::from(op[3]) << 15);
-                let _result = shard.configure(ns, quota, if op[4] > 20 { Eviction::All } else { Eviction::Off }, now, &mut model);
+                let _result = shard.configure(
+                    ns,
+                    quota,
+                    if op[4] > 20 { Eviction::All } else { Eviction::Off },
+                    now,
+                    &mut model,
+                );
             }
             100..=102 => {
                 if let Lookup::Hit(entry) = shard.lookup(ns, &key, at, now)

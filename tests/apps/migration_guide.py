@@ -146,6 +146,7 @@ def migrate(exe: str, source_flags: list[str], stack: contextlib.ExitStack) -> i
     stack.enter_context(running(["valkey-server", *flags], folder / "valkey.log"))
     wait_until("Valkey has started", lambda: is_listening(port))
     follow, cutover = quoted("Move without downtime", r"\d\. Run `ringhold (.*?)`")
+    policy = quoted("Move without downtime", r"`ringhold (cluster set .*?)`")[0]
     export = quoted("Go back", r"ringhold (export redis://[^#\n]*)")[0]
     source, application, log = redis.Redis(HOST, port), Application(folder), folder / "import.log"
 
@@ -159,6 +160,7 @@ def migrate(exe: str, source_flags: list[str], stack: contextlib.ExitStack) -> i
         nodes = stack.enter_context(cluster(exe, 3))
         urls = [f"redis://{HOST}:{node.port('resp')}" for node in nodes]
         os.environ["RINGHOLD_ENDPOINT"] = ",".join(urls)
+        subprocess.run(command(policy), check=True)
         follower = stack.enter_context(running(command(follow), log))
         wait_until("the lag is 0", lambda: bool(re.search("in sync|lag 0 s", log.read_text())))
         nodes[0].kill()

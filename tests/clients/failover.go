@@ -198,7 +198,8 @@ func startCluster(binary string) ([]node, error) {
 		next := node{resp: own[0], cluster: own[1], http: own[2], peer: own[3]}
 		next.process = exec.Command(binary, "serve", "--node", "n"+strconv.Itoa(idx),
 			"--memory", "64MiB", "--threads", "1", "--log-level", "error", "--resp", next.resp,
-			"--resp-cluster", next.cluster, "--http", next.http, "--peer", next.peer)
+			"--resp-cluster", next.cluster, "--http", next.http, "--peer", next.peer,
+			"--data-dir", "none")
 		if idx > 0 {
 			next.process.Args = append(next.process.Args, "--join", nodes[0].peer)
 		}

@@ -5,7 +5,7 @@
 #     unshare --map-root-user --net tests/clients/openapi.sh RINGHOLD SCHEMATHESIS
 set -euo pipefail
 ip link set lo up
-"$1" serve --node api --memory 256MiB --log-level warn &
+"$1" serve --node api --memory 256MiB --data-dir none --log-level warn &
 trap 'kill $!' EXIT
 curl --silent --fail --retry 30 --retry-delay 1 --retry-all-errors http://127.0.0.1:7380/readyz
 checks=(not_a_server_error unsupported_method {status_code,content_type,response_{headers,schema}}_conformance)

@@ -125,6 +125,7 @@ class LiveMigration(Migration):
     def start_cluster(self, program):
         self.program = program
         self.entry, peer = self.ringhold(program, "n0")
+        call(self.entry, "CONFIG", "SET", "maxmemory-policy", "noeviction")
         self.target, _ = (self.ringhold(program, f"n{it}", "--join", peer)[0] for it in (1, 2))
         wait_for(lambda: "degraded_slots:0" in call(self.target, "INFO", "cluster"))
 
@@ -136,7 +137,7 @@ class LiveMigration(Migration):
 
     def follow(self, url, endpoint, *flags):
         command = [self.program, "import", "--follow", "--json", url, "--endpoint", url_of(endpoint)]
-        self.log = self.spawn("follower", [*command, *flags])
+        self.log = self.spawn("follower", [*command, "--replace", *flags])
         self.await_line("lag ")
 
     def await_line(self, text):
@@ -268,7 +269,7 @@ class LiveMigration(Migration):
         source = self.valkey_source()
         run_all(source, [["ACL", "SETUSER", "u", "on", ">p@ss", "~*", "&*", "+@all", "-psync"]])
         url = f"valkey://u:p%40ss@{HOST}:{port_of(source)}"
-        assert "notify-keyspace-events EA" in self.cli("import", "--follow", url, code=1)
+        assert "notify-keyspace-events EA" in self.cli("import", "--follow", "--replace", url, code=1)
         assert not self.is_read_only(self.target)
         run_all(source, [["CONFIG", "SET", "notify-keyspace-events", "EA"]])
         run_all(source, [["SELECT", 1], ["XADD", "jobs", "1-1", "a", 1]])
@@ -338,6 +339,7 @@ class LiveMigration(Migration):
         assert call(self.entry, "SET", "k", "new", "GET") == "old"
         run_all(source, [["FLUSHALL"]])
         assert self.processes["follower"].wait(60) == 0
+        assert "--replace" in self.cli("import", "--follow", url_of(source), code=1)
         assert sorted(call(self.target, "KEYS", "*")) == ["k", *queues]
         assert call(self.target, "GET", "k") == "new"
 

@@ -36,6 +36,7 @@ class Migration(Servers):
     def start(self, program: str, node_count: int) -> None:
         self.program = program
         self.target, peer = self.ringhold(program, "n0")
+        call(self.target, "CONFIG", "SET", "maxmemory-policy", "noeviction")
         for number in range(1, node_count):
             self.ringhold(program, f"n{number}", "--join", peer)
 

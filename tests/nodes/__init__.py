@@ -82,7 +82,8 @@ def _exchange(connection: socket.socket, commands: Sequence[str]) -> str:
 class Node:
     """A server that runs in `folder` and logs to NAME.log there. It is killed when `stack` closes.
 
-    `ports` gives listeners a fixed port. The system chooses the others at each start.
+    `ports` gives listeners a fixed port. The system chooses the others at each start. With a fixed
+    peer port, the node has its default directory below NAME-state.
     """
 
     COMMAND: tuple[str, ...] = ("serve",)
@@ -110,9 +111,10 @@ class Node:
         given = {str(flag).partition("=")[0] for flag in flags}
         rest = [word for pair in defaults.items() if pair[0] not in given for word in pair]
         args = [self.exe, *self.COMMAND, *rest, *flags]
+        env = os.environ | {"XDG_STATE_HOME": str(self.folder.absolute() / f"{self.name}-state")}
         with self.log.open("ab" if self.has_started else "wb") as log:
             self._log_offset = log.tell()
-            self.process = spawn(self._stack, args, stdout=log, stderr=log, cwd=self.folder)
+            self.process = spawn(self._stack, args, stdout=log, stderr=log, cwd=self.folder, env=env)
         self.has_started = True
         return self
 

@@ -24,7 +24,7 @@ EXCHANGES = {
 
 
 def smoke_test(node: ReleaseNode, exe: Path) -> None:
-    node.start(exe, "--snapshot-dir", "data")
+    node.start(exe, "--snapshot-dir", "data", "--maxmemory-policy", "allkeys-lfu")
     for batch in range(20):
         writes = [f"SETRANGE large{batch}-{it} 100000 x" for it in range(50)]
         assert node.resp(*writes) == [":100001"] * len(writes)

@@ -74,7 +74,9 @@ def main(exe: Path) -> None:
         Path(name, "ringhold").symlink_to(exe)
         Path(name, ".curlrc").write_text("fail-with-body\n")
         os.environ.update(PATH=f"{name}:{os.environ['PATH']}", CURL_HOME=name, no_proxy="*")
-        for page in PAGES:
+        os.environ["XDG_STATE_HOME"] = f"{name}/state"
+        # The second walk through the README finds the directories of the first.
+        for page in [PAGES[0], *PAGES]:
             check(page, Path(name))
 
 

@@ -26,7 +26,7 @@ def files_of(node: ReleaseNode) -> dict[Path, bytes]:
 
 def check_refusal(node: ReleaseNode) -> None:
     assert node.process.wait(TIMEOUT_SECONDS) == 1
-    assert "upgrade all nodes to 0.3.0 first" in node.log.read_text().splitlines()[-1]
+    assert "upgrade all nodes to 0.4.0 first" in node.log.read_text().splitlines()[-1]
 
 
 def running(cluster: Cluster, old: Path, new: Path) -> None:
@@ -63,7 +63,7 @@ def stopped(cluster: Cluster, old: Path, new: Path, returning_count: int) -> Non
         wait_until("the missing node is removed", lambda: remove().returncode == 0)
     for node in returning:
         node.await_ready()
-        wait_until("the cluster is upgraded", partial(lambda it: feature_version(it) == 4, node))
+        wait_until("the cluster is upgraded", partial(lambda it: feature_version(it) == 5, node))
         assert node.json("/v1/ns/pages")["quota"] == 16 << 20
         assert node.resp("SET new 1", "RENAME new newer") == ["+OK", "+OK"]
         assert not expected or contents(node) == expected

@@ -19,7 +19,6 @@ from harness import ROOT, run
 
 # Each command runs in the release's tree. Its first word is a script, which a release may lack.
 PARTS = {
-    # The full mode of 0.2.0 sends random requests to a node that is not isolated from the network.
     "clients": [".ci/clients quick"],
     "apps": [".ci/apps all"],
     "sentinel": [".ci/apps sentinel"],

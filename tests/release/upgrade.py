@@ -128,7 +128,7 @@ def contents(node: ReleaseNode) -> dict[str, object]:
         },
         "split": node.json("/v1/ns/db6")["cross_slot_transactions"],
         "collections": on_collections(node, SHARED_COLLECTIONS),
-        "namespace": {name: it for name, it in namespace.items() if name.startswith((*NAMESPACE,))},
+        "namespace": {name: namespace[name] for name in NAMESPACE},
         "settings": node.json("/v1/cluster?slots=false")["settings"],
     }
     with contextlib.closing(node.connect_http()) as http:
@@ -189,10 +189,10 @@ def upgrade(cluster: Cluster, old: Path, new: Path, stack: contextlib.ExitStack)
         for node in a, b, c:
             restart(node, exe)
     a.json("/v1/ns/db2", "PUT", {"layout": "single"})
-    assert feature_version(a) == 4
-    a.json("/v1/cluster", "PATCH", {"feature_version": 5})
+    assert feature_version(a) == 5
+    a.json("/v1/cluster", "PATCH", {"feature_version": 6})
     restart(b, new)
-    assert feature_version(b) == 5
+    assert feature_version(b) == 6
     check_load(load, b)
 
 
@@ -202,7 +202,7 @@ def replace_lone_node(cluster: Cluster, old: Path, new: Path, stack: contextlib.
     cluster.start(node, old)
     fill(node)
     expected = contents(node)
-    assert feature_version(node) < 4
+    assert feature_version(node) <= 5
     for exe in new, old:
         load = Load([node], prefix=f"{exe == new}-")
         stack.callback(load.stop)
@@ -218,7 +218,7 @@ def replace_lone_node(cluster: Cluster, old: Path, new: Path, stack: contextlib.
         node = successor
         check_load(load, node)
         assert contents(node) == expected
-        assert feature_version(node) == 4
+        assert feature_version(node) == 5
 
 
 def main() -> None:

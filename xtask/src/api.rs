@@ -22,7 +22,8 @@ pub(crate) fn text(root: &Path) -> anyhow::Result<String> {
         std::fs::remove_dir_all(&pages)?;
     }
     let status = Command::new(env!("CARGO"))
-        .args(["doc", "--quiet", "--package", "ringhold", "--lib", "--no-deps", "--locked"])
+        .args(["doc", "--quiet", "--lib", "--no-deps", "--locked"])
+        .args(["--package", "ringhold", "--package", "ringhold-client"])
         .current_dir(root)
         .env_remove("RUSTDOCFLAGS")
         .status()?;
@@ -44,7 +45,8 @@ pub(crate) fn text(root: &Path) -> anyhow::Result<String> {
         "# Made by `cargo xtask gen`: what programs can use of the library. See docs/guide/rust.md, \"Versions\".\n",
     );
     for (name, page) in items {
-        let page = read(page)?;
+        // The page of an item's own crate has the declaration as it is written.
+        let page = read(&page.replace("client/", "../ringhold_client/"))?;
         let declared = between(&page, "<pre class=\"rust item-decl\">", "</pre>").next();
         text.extend([
             "\n## ",

@@ -71,11 +71,12 @@ An entry's version is the same as its HTTP `ETag`. It increases with every write
 of one. Clients cannot choose a version, and `VER 0` is compared like any other version. The options
 `ABS`, `FLAGS`, `MIN` and `MAX` are not supported.
 
-Ringhold adds four options:
+Ringhold adds five options:
 
 - `STALEFOR milliseconds` keeps the value readable for this long after its TTL ends.
 - `WITHTTL` adds a third element to the reply: the milliseconds until the value expires or becomes
   stale. It is below 1 if the value is already stale, and null if the value never expires.
+- `CACHE` allows the eviction of an entry that has no TTL, as an HTTP `PUT` does. `SET` takes it too.
 - `KEEPMETA` makes `EXSET` keep the TTL, the HTTP content type and encoding, and the memcached flags.
 - `KEEPTTL` can be combined with an expiry time in `EXINCRBY`. The time then applies only if the
   command creates the counter.
@@ -128,9 +129,10 @@ A cluster can return these errors:
 - All other settings are read-only.
   `maxmemory-clients` is 0, because no client is disconnected for the total memory
   use of all clients.
-- `maxmemory-policy` applies to all 16 databases, and is `allkeys-lfu` by default. `volatile-*`
-  evicts only keys with a TTL. With `-lru`, eviction approximates LRU. Every
-  other suffix selects the engine's adaptive policy. Every other namespace has its own setting.
+- `maxmemory-policy` applies to every namespace without a setting of its own. The
+  [default](guide/sizing.md#choose-what-is-evicted) is reported as `volatile-lfu`, and `INFO` reports
+  the policy of the selected database. With `-lru`, eviction approximates LRU. Every other suffix
+  selects the engine's adaptive policy.
 - `OBJECT FREQ` returns 0 to 3. `OBJECT IDLETIME` fails under every policy, as it does in Redis under LFU.
   `OBJECT ENCODING` returns the encoding that Redis would use for the value if it were set in one
   write.

@@ -67,7 +67,7 @@ impl Program {
                 let http = free_port()?;
                 let flags = format!(
                     "serve --http 127.0.0.1:{http} --resp 127.0.0.1:{port} --resp-cluster 127.0.0.1:0 --peer 127.0.0.1:0 \
-                     --memory {limit} --threads {threads}{extra_flags}"
+                     --memory {limit} --maxmemory-policy allkeys-lfu --threads {threads}{extra_flags}"
                 );
                 Server::start(binary, &flags, port, "resp", None)
             }
@@ -108,10 +108,16 @@ pub(crate) struct Server {
     pub(crate) folder: Option<PathBuf>,
 }
 
+/// Returns the parent of a node's default directory, which no other server may find.
+fn state_home(port: u16) -> PathBuf {
+    std::env::temp_dir().join(format!("ringhold-bench-{}-{port}", std::process::id()))
+}
+
 impl Drop for Server {
     fn drop(&mut self) {
         drop(self.child.kill());
         drop(self.child.wait());
+        drop(std::fs::remove_dir_all(state_home(self.port)));
         if let Some(folder) = &self.folder {
             drop(std::fs::remove_dir_all(folder));
         }
@@ -158,7 +164,7 @@ impl Server {
             }
             None => Command::new(program),
         };
-        command.args(flags.split(' ')).stdin(Stdio::null());
+        command.args(flags.split(' ')).stdin(Stdio::null()).env("XDG_STATE_HOME", state_home(port));
         let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let child = child.with_context(|| format!("cannot start {program}"))?;
         Ok(Self { child, port, protocol, has_keys: true, ca_file: None, folder: None })

@@ -30,7 +30,7 @@ use crate::servers::build;
 const NODE_COUNT: usize = 3;
 const MEMORY: &str = "64MiB";
 /// The documented bound for that limit, in MiB: 128 for an idle node and 128 KiB for each of its
-/// 200 connections (docs/guide/limits.md), and an eighth of the limit for a backup (snapshots.md).
+/// 200 connections (docs/guide/limits.md), and an eighth of the limit for a backup that keeps up.
 const RESIDENT_MIB_MAX: f64 = 128.0 + 25.0 + 8.0;
 
 struct Soak {

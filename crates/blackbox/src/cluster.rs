@@ -157,6 +157,9 @@ impl Cluster {
             ])
             .args(["--resp-cluster", &any, "--memory", memory, "--threads", "1", "--insecure"])
             .arg("--ends-with-parent")
+            // Some loads fill the memory with plain `SET`s. A flag overrides the variable.
+            .env("RINGHOLD_MAXMEMORY_POLICY", "allkeys-lfu")
+            .env("RINGHOLD_DATA_DIR", "none")
             .args(flags)
             .args((self.node_flags)(&self.directory(number)))
             .args(["--secret-file".as_ref(), secret.as_os_str()])

@@ -28,6 +28,7 @@ use self::majority::Standing;
 use crate::control_message::Control;
 use crate::failover::detector::{ClockReading, Echo, HeartbeatMessage};
 use crate::failover::neighbors;
+use crate::map::node::{NodeRecord, NodeState};
 use crate::map::view::View;
 use crate::replication::message::{Body, Message};
 use crate::timing::STAMP_DELAY_MAX_US;
@@ -87,7 +88,7 @@ pub struct ClockSync {
     differs_since: Option<Instant>,
     /// The offset of the system's wall clock in the last readings that were sent.
     sent_offset_ms: i64,
-    /// The nodes of the cluster, running or not, once this one is a member.
+    /// The nodes that have not been removed, running or not, once this one is a member.
     node_count: Option<usize>,
     /// Since when a snapshot has been due to be loaded.
     loads_since: Option<Instant>,
@@ -141,7 +142,9 @@ impl ClockSync {
     pub fn set_view(&mut self, view: &View, peers: &BTreeSet<Member>) {
         self.set_peers(peers);
         self.on_demand = peers - &neighbors::permanent_peers(&view.map, view.me);
-        self.node_count = view.map.is_alive(view.me).then(|| view.map.nodes().count());
+        let is_removed = |node: &NodeRecord| !node.is_alive && node.state == NodeState::Leaving;
+        let node_count = view.map.nodes().filter(|(_, node)| !is_removed(node)).count();
+        self.node_count = view.map.is_alive(view.me).then_some(node_count);
         self.holders = timelines::holders(&view.map);
         self.is_holder = self.holders.contains(&view.me);
         let has_loads = view.map.retention_to_load(view.me).is_some()

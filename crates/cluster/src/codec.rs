@@ -9,7 +9,6 @@
 mod number;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -21,45 +20,34 @@ use ringhold_types::node::Weight;
 use ringhold_types::slot::Slot;
 
 /// A decoding error.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     /// The input ends in the middle of a value.
+    #[error("message is truncated")]
     Truncated,
     /// A tag byte matches no variant.
+    #[error("unknown {field} tag {tag}")]
     Unknown {
         /// Name of the type being decoded.
         field: &'static str,
         tag: u8,
     },
     /// A number or length is out of range.
+    #[error("{field} out of range")]
     OutOfRange {
         /// Name of the value being decoded.
         field: &'static str,
     },
     /// A string is not valid UTF-8.
+    #[error("string is not valid UTF-8")]
     NotText,
     /// Input remains after the end of the value.
+    #[error("{len} trailing bytes after the end of the message")]
     Trailing {
         /// Number of extra bytes.
         len: usize,
     },
 }
-
-impl fmt::Display for Malformed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Truncated => f.write_str("message is truncated"),
-            Self::Unknown { field, tag } => write!(f, "unknown {field} tag {tag}"),
-            Self::OutOfRange { field } => write!(f, "{field} out of range"),
-            Self::NotText => f.write_str("string is not valid UTF-8"),
-            Self::Trailing { len } => {
-                write!(f, "{len} trailing bytes after the end of the message")
-            }
-        }
-    }
-}
-
-impl std::error::Error for Malformed {}
 
 /// Initial buffer capacity, in bytes. Most peer messages fit in it.
 const INITIAL_CAPACITY: usize = 96;

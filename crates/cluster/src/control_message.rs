@@ -87,7 +87,7 @@ pub enum Control {
     },
     /// Reports the sender's faulty links to the metadata leader.
     Links { report: LinkReport },
-    /// A load report with its [`LoadReport::protected`]. It needs feature version 5.
+    /// A load report with its [`LoadReport::protected`].
     ProtectedLoad { report: Box<LoadReport>, slots: Vec<ProtectedSlot> },
 }
 

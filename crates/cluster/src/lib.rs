@@ -23,3 +23,4 @@ pub mod readiness;
 pub mod replication;
 pub mod testing;
 pub mod timing;
+pub mod transfer_queues;

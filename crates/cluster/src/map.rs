@@ -234,6 +234,8 @@ pub struct Map {
     version_4: Option<Arc<features::Version4>>,
     /// `None` until feature version 5 is enabled.
     version_5: Option<Arc<features::Version5>>,
+    /// `None` until feature version 6 is enabled.
+    version_6: Option<Arc<features::Version6>>,
     table: Table,
 }
 
@@ -254,6 +256,7 @@ pub const FIRST_MEMBER: Member = Member { node: NodeId(1), incarnation: Incarnat
 
 impl Map {
     /// Creates the initial map, at index 1, in which a single node is the primary of every slot.
+    /// It has the highest feature version of that node.
     #[must_use]
     pub fn bootstrap(params: BootstrapParams, name: NodeName, announced: Registration) -> Self {
         let idx = MapIdx(1);
@@ -293,9 +296,12 @@ impl Map {
             version_3: None,
             version_4: None,
             version_5: None,
+            version_6: None,
             table: Table::with_first(params.slots, config),
         };
         map.enable_version_4();
+        map.enable_version_5();
+        map.enable_version_6();
         map
     }
 
@@ -323,6 +329,7 @@ impl Map {
             version_3: None,
             version_4: None,
             version_5: None,
+            version_6: None,
             table: Table::uniform(SlotConfig::default()),
         }
     }

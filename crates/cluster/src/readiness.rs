@@ -81,7 +81,7 @@ impl Observation<'_> {
         });
         let candidates: Vec<Member> = candidates.map(|(id, record)| record.member(id)).collect();
         let voters = self.responsive_voters();
-        // Of three nodes all must vote. A leader of an earlier release does not say so.
+        // Of three nodes all must vote. The leader may not have said so yet.
         let must_vote =
             candidates.len() == 3 && candidates.contains(&self.me) && self.map.settings.voters != 1;
         let is_replaceable =

@@ -87,6 +87,12 @@ impl LoggedCluster {
         Some(Self { map, raft_id: log.raft_id(), is_sole_voter: log.is_leader() })
     }
 
+    /// Returns the map as of the end of the log.
+    #[must_use]
+    pub fn map(&self) -> &Arc<Map> {
+        &self.map
+    }
+
     /// Returns whether the log lists no other node, not even a dead one.
     #[must_use]
     pub fn is_single_node(&self) -> bool {

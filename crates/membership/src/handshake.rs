@@ -12,11 +12,9 @@
 //! mismatch.
 //!
 //! The handshake also selects the [`Protection`] of the connection, which the caller then sets up.
-//! A side that can encrypt puts an offer into its nonce, where older releases ignore it. The proofs
+//! A side that can encrypt puts an offer into its nonce. The proofs
 //! cover both nonces, so an offer cannot be removed in transit. If both sides make an offer, the
 //! dialer sends a proof for each of its two secrets.
-//!
-//! HMAC follows RFC 2104 and is built on the `sha2` crate.
 
 #[cfg(test)]
 mod tests;
@@ -24,6 +22,8 @@ mod tests;
 use std::collections::BTreeSet;
 use std::fmt;
 
+use hmac::{Hmac, Mac};
+use ringhold_types::text::lines;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
@@ -35,7 +35,7 @@ const SYMBOLS_MIN: usize = 8;
 const GREETING: &[u8; 4] = b"RHP1";
 const NONCE_LEN: usize = 32;
 const PROOF_LEN: usize = 32;
-/// The end of the nonce of a listener that accepts both keys of a [`Secret`].
+/// The end of a listener's nonce. Without it, a dialer of release 0.4.0 derives another key.
 const LINES_MARK: &[u8; 8] = b"by lines";
 /// The start of an offer. One byte with the [`Protection`] follows.
 const OFFER_MARK: &[u8; 7] = b"TLS 1.3";
@@ -43,8 +43,6 @@ const OFFER_MARK: &[u8; 7] = b"TLS 1.3";
 const OFFER_AT: usize = 16;
 /// Sent instead of a proof when the dialer's proof is wrong.
 const REFUSAL: [u8; PROOF_LEN] = [0; PROOF_LEN];
-/// Block size of SHA-256, in bytes.
-const BLOCK_LEN: usize = 64;
 
 /// Random bytes that are used for only one connection.
 pub(crate) type Nonce = [u8; NONCE_LEN];
@@ -54,8 +52,6 @@ pub(crate) type Nonce = [u8; NONCE_LEN];
 pub struct Secret {
     /// Digest of the secret's lines.
     key: Vec<u8>,
-    /// Digest of the whole file, including comments, which older releases use as the key.
-    legacy_key: Vec<u8>,
     is_weak: bool,
 }
 
@@ -66,24 +62,16 @@ impl fmt::Debug for Secret {
 }
 
 /// The error for a secret that is too short.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the secret is too short ({} bytes): use at least {SECRET_LEN_MIN} random bytes, for example \
+     from `openssl rand -hex 32`",
+    .len
+)]
 pub struct TooShort {
     /// Actual length, in bytes.
     pub len: usize,
 }
-
-impl fmt::Display for TooShort {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "the secret is too short ({} bytes): use at least {SECRET_LEN_MIN} random bytes, for \
-             example from `openssl rand -hex 32`",
-            self.len
-        )
-    }
-}
-
-impl std::error::Error for TooShort {}
 
 impl Secret {
     /// Parses the contents of a secret file. Ignores a byte order mark, spaces around lines, blank
@@ -94,16 +82,19 @@ impl Secret {
     ///
     /// [`TooShort`] if the secret has fewer than [`SECRET_LEN_MIN`] bytes.
     pub fn parse(text: &str) -> Result<Self, TooShort> {
-        let is_secret = |line: &&str| line.split_whitespace().next().is_some_and(|it| it != "#");
-        let lines = text.trim_start_matches('\u{FEFF}').lines().map(str::trim).filter(is_secret);
+        let lines = lines(text).map(|(_, line)| line).filter(|line| !Self::is_comment(line));
         let secret = lines.collect::<Vec<_>>().join("\n");
         if secret.len() < SECRET_LEN_MIN {
             return Err(TooShort { len: secret.len() });
         }
-        // Hash the secret so that the HMAC key fits into one block.
-        let digest = |text: &str| Sha256::digest(text).to_vec();
         let is_weak = BTreeSet::from_iter(secret.bytes()).len() < SYMBOLS_MIN;
-        Ok(Self { key: digest(&secret), legacy_key: digest(text.trim()), is_weak })
+        Ok(Self { key: Sha256::digest(&secret).to_vec(), is_weak })
+    }
+
+    /// Returns whether [`Secret::parse`] leaves a line out as a comment.
+    #[must_use]
+    pub fn is_comment(line: &str) -> bool {
+        line.split_whitespace().next() == Some("#")
     }
 
     /// Returns whether the secret is evidently not random.
@@ -122,11 +113,6 @@ impl Secret {
     #[must_use]
     pub fn is_among(&self, secrets: &[Self]) -> bool {
         secrets.iter().any(|secret| secret.key == self.key)
-    }
-
-    /// Returns the key that the listener with this nonce accepts.
-    fn key_for(&self, listener: &Nonce) -> &[u8] {
-        if listener.ends_with(LINES_MARK) { &self.key } else { &self.legacy_key }
     }
 }
 
@@ -212,18 +198,13 @@ fn proof_of(key: &[u8], side: Side, listener: &Nonce, dialer: &Nonce) -> [u8; PR
         Side::Listener => b"listens",
         Side::Dialer => b"dialled",
     };
-    hmac(key, &[label, listener, dialer])
-}
-
-fn hmac(key: &[u8], parts: &[&[u8]]) -> [u8; PROOF_LEN] {
-    assert!(key.len() <= BLOCK_LEN, "the HMAC key fits into one block");
-    let padded = |pad: u8| {
-        let mut block = [pad; BLOCK_LEN];
-        block.iter_mut().zip(key).for_each(|(byte, key)| *byte ^= key);
-        Sha256::new_with_prefix(block)
-    };
-    let inner = parts.iter().fold(padded(0x36), |hash, part| hash.chain_update(part));
-    padded(0x5C).chain_update(inner.finalize()).finalize().into()
+    let mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes a key of any length");
+    mac.chain_update(label)
+        .chain_update(listener)
+        .chain_update(dialer)
+        .finalize()
+        .into_bytes()
+        .into()
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -233,41 +214,31 @@ enum Side {
 }
 
 /// The reason why a handshake failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HandshakeError {
     /// The other side did not send the peer protocol's greeting.
+    #[error("the address is not a Ringhold peer port: is this the node's --peer address?")]
     NotAPeer,
     /// The secrets differ, or only one side has a secret.
+    #[error(
+        "the cluster secret does not match: start all nodes of a cluster with the same \
+         --secret-file, and add --allow-without secret while some have none; a node that has a \
+         password and no secret admits no peer"
+    )]
     WrongSecret,
     /// The other side has the secret but does not encrypt, which this side requires.
+    #[error(
+        "the peer does not encrypt its traffic: give it the same --secret-file, or upgrade its \
+         cluster to 0.4.0 first"
+    )]
     Unencrypted,
     /// Only one side has a certificate.
+    #[error(
+        "only one of the two nodes uses mutual TLS: set --peer-tls-cert-file on all nodes or on \
+         none, and use the same --secret-file"
+    )]
     OneCertificate,
 }
-
-impl fmt::Display for HandshakeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::NotAPeer => {
-                "the address is not a Ringhold peer port: is this the node's --peer address?"
-            }
-            Self::WrongSecret => {
-                "the cluster secret does not match: start all nodes of a cluster with the same \
-                 --secret-file, and add --allow-without secret while some have none"
-            }
-            Self::Unencrypted => {
-                "the peer runs a release that cannot encrypt peer traffic: upgrade its cluster \
-                 to 0.3.0 first"
-            }
-            Self::OneCertificate => {
-                "only one of the two nodes uses mutual TLS: set --peer-tls-cert-file on all nodes \
-                 or on none, and use the same --secret-file"
-            }
-        })
-    }
-}
-
-impl std::error::Error for HandshakeError {}
 
 /// The result of a handshake step.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -343,8 +314,7 @@ impl Handshake {
         self.other = Some(nonce);
         self.terms.adapt_to(&nonce);
         let secrets = self.terms.secrets.iter().take(self.proof_count(&nonce));
-        let proofs =
-            secrets.flat_map(|it| proof_of(it.key_for(&nonce), Side::Dialer, &nonce, &self.own));
+        let proofs = secrets.flat_map(|it| proof_of(&it.key, Side::Dialer, &nonce, &self.own));
         Ok(Step::Send(self.own.into_iter().chain(proofs).collect()))
     }
 
@@ -353,16 +323,14 @@ impl Handshake {
         self.terms.adapt_to(&nonce);
         let len = NONCE_LEN + self.proof_count(&nonce) * PROOF_LEN;
         let Some(proofs) = input.get(NONCE_LEN..len) else { return Ok(Step::Wait) };
-        let mut keys =
-            self.terms.secrets.iter().flat_map(|it| [(it, &it.key), (it, &it.legacy_key)]);
-        let proven = keys.find(|(_, key)| {
-            let expected = proof_of(key, Side::Dialer, &self.own, &nonce);
+        let proven = self.terms.secrets.iter().find(|secret| {
+            let expected = proof_of(&secret.key, Side::Dialer, &self.own, &nonce);
             proofs.as_chunks().0.iter().any(|proof| is_equal(proof, &expected))
         });
-        let (secret, key) = proven.ok_or(HandshakeError::WrongSecret)?;
+        let secret = proven.ok_or(HandshakeError::WrongSecret)?;
         self.agreement = Some(self.agree(secret, &nonce)?);
         input.drain(..len);
-        Ok(Step::Done(proof_of(key, Side::Listener, &self.own, &nonce).to_vec()))
+        Ok(Step::Done(proof_of(&secret.key, Side::Listener, &self.own, &nonce).to_vec()))
     }
 
     fn check_listener(
@@ -372,7 +340,7 @@ impl Handshake {
     ) -> Result<Step, HandshakeError> {
         let Some(proof) = take(input, 0) else { return Ok(Step::Wait) };
         let proven = self.terms.secrets.iter().find(|secret| {
-            is_equal(&proof, &proof_of(secret.key_for(nonce), Side::Listener, nonce, &self.own))
+            is_equal(&proof, &proof_of(&secret.key, Side::Listener, nonce, &self.own))
         });
         // A refusal carries no reason.
         let cause = match (self.terms.offered, Protection::offered_in(nonce)) {

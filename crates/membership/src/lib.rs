@@ -38,6 +38,7 @@ use ringhold_cluster::meta::disk::{self, Header, Recovered};
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::meta::output::Persist;
 use ringhold_cluster::replication::Proposals;
+use ringhold_cluster::transfer_queues::SendQueue;
 use ringhold_shard::member::MemberShards;
 use ringhold_types::clock::NodeClock;
 use ringhold_types::id::{MapIdx, Member};
@@ -84,6 +85,9 @@ pub enum Input<'a> {
         /// Byte budget. It can be exceeded because entries are never split.
         len: usize,
     },
+    /// The send queues of all [`MemberMachine::transfer_connections`]. Report them before each tick
+    /// and each [`Input::Transfer`].
+    TransferQueues { queues: &'a [(Member, SendQueue)] },
     /// An outbound connection was established.
     Opened { connection: u64 },
     /// An outbound connection was refused, by the host or by a firewall.
@@ -235,6 +239,8 @@ pub struct MemberMachine {
     /// The next shard to send transfer data, in round-robin order.
     transfer_shard: usize,
     is_transferring: bool,
+    /// Set while the remaining transfers wait for their send queues, to save passes over them.
+    is_transfer_paused: bool,
     /// Whether the memory for replicas was nearly used up when it was last checked.
     is_low_on_memory: bool,
     proposal_pace: ProposalPace,
@@ -288,6 +294,7 @@ impl MemberMachine {
             initial_outputs,
             transfer_shard: 0,
             is_transferring: false,
+            is_transfer_paused: false,
             is_low_on_memory: false,
             proposal_pace: ProposalPace::default(),
             overshoot_len: 0,
@@ -317,6 +324,11 @@ impl MemberMachine {
     #[must_use]
     pub fn is_transferring(&self) -> bool {
         self.is_transferring
+    }
+
+    /// Returns the connection that carries the transfers to each member that has one.
+    pub fn transfer_connections(&self) -> impl Iterator<Item = (Member, u64)> {
+        self.peers.transfer_connections()
     }
 
     /// Returns the number of bytes by which the last [`Input::Transfer`] exceeded its budget in
@@ -388,7 +400,13 @@ impl MemberMachine {
             }
             Input::KillScripts => self.step_controller(now, CoreInput::KillScripts, shards, out),
             Input::ClockJumped => self.step_controller(now, CoreInput::ClockJumped, shards, out),
+            Input::Transfer { .. } if self.is_transfer_paused => {}
             Input::Transfer { len } => self.transfer(now, len, shards),
+            Input::TransferQueues { queues } => {
+                if self.controller.view().transfer_queues().report(now.instant, queues) {
+                    self.is_transfer_paused = false;
+                }
+            }
             Input::Opened { connection } => self.peers.opened(now.instant, connection, &mut peer),
             Input::Refused { connection } => self.peers.refused(now.instant, connection, &mut peer),
             Input::Accepted { connection } => self.peers.accepted(connection),
@@ -678,6 +696,7 @@ impl MemberMachine {
         let is_unmarked = !map.has_protected_entries(by);
         let mut needs_mark = false;
         (self.is_transferring, self.clock_offset) = (false, Duration::ZERO);
+        self.is_transfer_paused = false;
         for idx in 0..shards.count() {
             shards.try_step(now, idx, |shard| {
                 self.clock_offset = self.clock_offset.max(shard.tick_replication(now));
@@ -739,5 +758,7 @@ impl MemberMachine {
                 return;
             }
         }
+        self.is_transfer_paused =
+            left.unsigned_abs() == len && self.controller.view().transfer_queues().is_any_paused();
     }
 }

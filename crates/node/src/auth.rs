@@ -13,6 +13,7 @@ pub(crate) mod denials;
 pub mod file;
 pub mod imports;
 pub(crate) mod passwords;
+pub mod peers;
 mod permissions;
 pub(crate) mod rules;
 mod throttle;

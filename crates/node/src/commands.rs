@@ -19,7 +19,7 @@ pub mod http;
 pub mod keys;
 pub(crate) mod layout;
 mod observed;
-mod ops;
+pub(crate) mod ops;
 pub(crate) mod options;
 mod request_limits;
 mod scripts;

@@ -255,6 +255,18 @@ impl ConnectionState {
         self.incoming.as_ref().is_some_and(|incoming| !incoming.is_complete())
     }
 
+    /// Returns whether the store's pages hold a value of the request that is arriving.
+    #[must_use]
+    pub fn is_uploading(&self) -> bool {
+        self.incoming.as_ref().is_some_and(|incoming| incoming.is_kept())
+    }
+
+    /// Returns whether the connection may exceed a full buffer budget.
+    #[must_use]
+    pub fn has_priority(&self) -> bool {
+        self.priority.is_held()
+    }
+
     /// Applies `CLIENT REPLY` to a request that no handler here sees. Returns whether its reply is
     /// dropped.
     pub(crate) fn skips_reply(&mut self) -> bool {
@@ -389,7 +401,7 @@ pub struct RdbRequest {
     pub format: Option<Format>,
     /// Whether a server is to load the file as it is. It then has the function libraries too.
     pub is_final: bool,
-    /// Whether the user may send `SYNC`. No write waits for any other reader.
+    /// Whether the user may send `SYNC`. Such readers do not queue behind the others.
     pub is_privileged: bool,
 }
 

@@ -10,7 +10,7 @@ use ringhold_types::time::{Duration, Instant};
 
 /// Maximum number of cuts that can be read at once.
 const CUTS_MAX: usize = 32;
-/// A reader whose next round is overdue by this much no longer delays the moves of keys.
+/// A reader that has fetched no round for this long no longer delays the moves of keys.
 const READER_IDLE_TIME: Duration = Duration::from_secs(5);
 
 /// A key whose value continues in a later round.
@@ -62,7 +62,7 @@ impl Cuts {
 
     /// Returns whether a reader is at work. The share of one that has gone stays for a minute.
     pub(crate) fn has_reader(&self, now: Instant) -> bool {
-        let is_read = |it: Arc<Account>| now.since(it.awaited_until()) < READER_IDLE_TIME;
+        let is_read = |it: Arc<Account>| now.since(it.read_at()) < READER_IDLE_TIME;
         self.lock().values().filter_map(|it| it.account.upgrade()).any(is_read)
     }
 

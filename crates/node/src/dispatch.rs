@@ -24,6 +24,7 @@ mod fast;
 mod finish;
 mod forward;
 pub mod forwarded;
+mod key_list;
 mod key_samples;
 mod meters;
 mod monitor;

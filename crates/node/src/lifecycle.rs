@@ -18,6 +18,7 @@
 mod feature_level;
 pub mod layout_driver;
 mod refill;
+pub mod resize;
 mod stored_settings;
 mod switches;
 
@@ -35,11 +36,11 @@ use ringhold_types::size::ByteSize;
 use ringhold_types::time::Now;
 
 use self::feature_level::FeatureLevel;
-pub use self::feature_level::SavedFiles;
 use self::layout_driver::{LayoutDriver, Preset, Report};
 use self::refill::RefillTracker;
 use self::stored_settings::StoredSettings;
 use crate::commands::settings::MEMORY;
+use crate::namespaces::configure;
 use crate::snapshot::flushes::LinkReport;
 use crate::state::NodeState;
 
@@ -173,13 +174,15 @@ impl Lifecycle {
                 (Mode::Replicated, LayoutDriver::default())
             }
         };
-        let level = FeatureLevel::new(start != Start::Join);
         layouts.apply(&Map::unknown(), node, shards, node.started);
+        for namespace in node.namespaces.all() {
+            configure(shards, &namespace, node.started).expect("only a quota needs memory");
+        }
         let (refill, settings) = (RefillTracker::default(), StoredSettings::new(node));
         Self {
             mode,
             layouts,
-            level,
+            level: FeatureLevel::default(),
             refill,
             settings,
             isolation: switches::Isolation::default(),
@@ -190,13 +193,6 @@ impl Lifecycle {
             view: None,
             is_view_postponed: false,
         }
-    }
-
-    /// Lets a lone node enable the feature version that its `files` need.
-    #[must_use]
-    pub fn saving(mut self, files: SavedFiles) -> Self {
-        self.level.files = files;
-        self
     }
 
     /// Returns whether the shards have no replication state.
@@ -288,7 +284,7 @@ impl Lifecycle {
         }
         self.apply_layouts(&view.map, ctx)?;
         apply_namespaces(ctx.node, &view.map);
-        self.settings.apply(&view.map, ctx)?;
+        self.settings.apply(view, ctx)?;
         if let Mode::Standalone(last) = &mut self.mode {
             if view.is_standalone() {
                 *last = Some(Arc::clone(view));

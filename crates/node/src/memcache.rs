@@ -6,8 +6,9 @@
 pub(crate) mod access;
 pub(crate) mod entry;
 pub(crate) mod errors;
+pub(crate) mod listing;
 pub(crate) mod read;
-mod stats;
+pub(crate) mod stats;
 mod write;
 
 use ringhold_wire::memcache::encode::Exchange;
@@ -59,6 +60,8 @@ fn run(exchange: Exchange<'_>, call: &mut Call<'_, '_>) -> CommandResult {
         Operation::Version => exchange.message(VERSION, out),
         Operation::ListMechanisms => exchange.message(access::MECHANISM, out),
         Operation::Stats => stats::report(exchange, call),
+        // Only a peer gets here, and no member forwards such a request.
+        Operation::List(_) => request.envelope().refuse(Invalid::Unknown, out),
         Operation::Invalid(invalid) => {
             call.counts.error("ERR");
             request.format.envelope().refuse(invalid, out);

@@ -4,45 +4,42 @@
 //! namespaces, and every node mirrors it. The shards store entries by namespace id, and
 //! [`configure`] applies a policy to them.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{PoisonError, RwLock, RwLockReadGuard};
+mod eviction;
 
-use ringhold_cluster::map::config::NO_EVICTION;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
 use ringhold_cluster::map::layout::CrossSlotRule;
-use ringhold_cluster::map::{AckMode, Map, NamespaceRecord};
+use ringhold_cluster::map::{AckMode, Map};
+use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_shard::ShardState;
 use ringhold_shard::access::with_eviction;
 use ringhold_shard::locks::Shards;
-use ringhold_store::entry::{Eviction, Ranking, UpdateError};
-use ringhold_types::id::NamespaceId;
+use ringhold_store::entry::{Eviction, UpdateError};
+use ringhold_types::id::{MapIdx, NamespaceId};
 use ringhold_types::limits::{DATABASES, NAMESPACES_MAX};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Now};
 use ringhold_wire::http::decode::database;
 
+pub use self::eviction::{EVICTION_POLICIES, EvictionPolicy};
 use crate::layout::{Layouts, Rules};
 
 /// Maximum length of a namespace name, in bytes.
 pub(crate) const NAME_LEN_MAX: usize = 64;
 
 /// The configurable policy of a namespace.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NamespacePolicy {
     /// Memory limit for the namespace's entries on this node, in bytes. `None` means no separate
     /// limit.
     pub quota: Option<u64>,
     /// Time to live for writes that do not specify one. `None` means no expiry.
     pub default_ttl: Option<Duration>,
-    /// Whether entries may be evicted to free memory.
-    pub is_evicted: bool,
+    /// The eviction in effect.
+    pub eviction: EvictionPolicy,
     /// When writes are acknowledged.
     pub ack: AckMode,
-}
-
-impl Default for NamespacePolicy {
-    fn default() -> Self {
-        Self { quota: None, default_ttl: None, is_evicted: true, ack: AckMode::Strict }
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,25 +52,10 @@ pub struct Namespace {
     pub is_single: bool,
     /// The rule for transactions that span slots.
     pub cross_slot: CrossSlotRule,
-    /// The Redis name of the policy that applies while eviction is enabled.
-    pub(crate) eviction_name: &'static str,
+    /// Whether eviction has been turned on or off for this namespace. Otherwise it follows the
+    /// node's policy.
+    own_eviction: Option<bool>,
 }
-
-/// The policy of a namespace until `CONFIG SET` selects another.
-const EVICTION_NAME_DEFAULT: &str = "allkeys-lfu";
-
-/// The policy names of Redis. The prefix selects the keys that may be evicted. With `-lru`, recency
-/// chooses among them, and with any other suffix the engine's own policy.
-pub const EVICTION_POLICIES: [&str; 8] = [
-    "volatile-lru",
-    "volatile-lfu",
-    "volatile-random",
-    "volatile-ttl",
-    "allkeys-lru",
-    "allkeys-lfu",
-    "allkeys-random",
-    NO_EVICTION,
-];
 
 impl Namespace {
     /// Returns the quota if shard `idx` shares it. A `single` namespace needs no other shard.
@@ -86,11 +68,7 @@ impl Namespace {
     /// Returns which of the namespace's entries may be evicted.
     #[must_use]
     pub fn eviction(&self) -> Eviction {
-        match self.policy.is_evicted {
-            true if self.eviction_name.starts_with("volatile-") => Eviction::Volatile,
-            true => Eviction::All,
-            false => Eviction::Off,
-        }
+        self.policy.eviction.scope
     }
 
     /// Applies the settings to a shard, and returns whether it is within the quota.
@@ -100,17 +78,19 @@ impl Namespace {
         quota: Option<u64>,
         now: Now,
     ) -> Result<bool, UpdateError> {
-        let is_lru = self.eviction_name.ends_with("-lru");
-        let ranking = if is_lru { Ranking::Recency } else { Ranking::Adaptive };
-        shard.store_mut().set_ranking(self.id, ranking);
+        shard.store_mut().set_ranking(self.id, self.policy.eviction.ranking());
         shard.configure(self.id, quota, self.eviction(), now)
     }
-}
 
-impl NamespacePolicy {
-    fn of(record: &NamespaceRecord) -> Self {
-        let NamespaceRecord { default_ttl_ms, quota, is_evictable: is_evicted, ack, .. } = *record;
-        Self { quota, default_ttl: default_ttl_ms.map(Duration::from_millis), is_evicted, ack }
+    fn new(id: NamespaceId, name: String) -> Self {
+        Self {
+            id,
+            name,
+            policy: NamespacePolicy::default(),
+            is_single: false,
+            cross_slot: CrossSlotRule::Allow,
+            own_eviction: None,
+        }
     }
 }
 
@@ -137,8 +117,8 @@ pub struct Namespaces {
     database_ttl_ms: [AtomicU64; DATABASES as usize],
     /// Whether any namespace was ever deleted, in which case shards may hold leftover entries.
     has_deleted: AtomicBool,
-    /// Whether the policy that the node was started with evicts.
-    pub flag_evicts: bool,
+    /// Lock-free copy of [`NamespaceTable::has_cached_entries`].
+    has_cached_entries: AtomicBool,
     pub(crate) layouts: Layouts,
 }
 
@@ -146,12 +126,38 @@ pub struct Namespaces {
 struct NamespaceTable {
     /// All namespaces in id order, so the databases come first.
     all: Vec<Namespace>,
-    /// The namespace records of the last applied map, with the eviction in effect.
-    applied_records: Vec<(NamespaceId, NamespaceRecord)>,
-    /// Acknowledgment mode for databases that have no record in the map.
-    ack: AckMode,
+    /// The stored eviction policy, or else that of the node's flag.
+    chosen_policy: EvictionPolicy,
+    /// Whether all nodes can store [cached](ringhold_types::entry::Lifetime::Cached) entries.
+    has_cached_entries: bool,
     /// Id of the next namespace to be created.
     next: NamespaceId,
+}
+
+impl NamespaceTable {
+    /// Returns the policy of the namespaces that have no setting of their own.
+    fn policy(&self) -> EvictionPolicy {
+        // Until an upgrade is finished, the entries of a cache look like any others.
+        let is_upgrading = !self.has_cached_entries || without(Rule::EvictionConsent);
+        if self.chosen_policy == EvictionPolicy::DEFAULT && is_upgrading {
+            return EvictionPolicy::ALL;
+        }
+        self.chosen_policy
+    }
+
+    /// Derives the eviction that is in effect in each namespace.
+    fn update_eviction(&mut self) {
+        let policy = self.policy();
+        let is_chosen = matches!(policy.scope, Eviction::All | Eviction::Volatile);
+        for namespace in &mut self.all {
+            namespace.policy.eviction = match namespace.own_eviction {
+                None => policy,
+                Some(true) if is_chosen && namespace.id.0 < DATABASES => policy,
+                Some(true) => EvictionPolicy::ALL,
+                Some(false) => EvictionPolicy::OFF,
+            };
+        }
+    }
 }
 
 pub(crate) fn database_name(number: u16) -> String {
@@ -160,46 +166,63 @@ pub(crate) fn database_name(number: u16) -> String {
 
 impl Default for Namespaces {
     fn default() -> Self {
-        let namespace = |number| Namespace {
-            id: NamespaceId(number),
-            name: database_name(number),
-            policy: NamespacePolicy::default(),
-            is_single: false,
-            cross_slot: CrossSlotRule::Allow,
-            eviction_name: EVICTION_NAME_DEFAULT,
-        };
-        let all = (0..DATABASES).map(namespace).collect();
+        let database = |number| Namespace::new(NamespaceId(number), database_name(number));
         Self {
             table: RwLock::new(NamespaceTable {
-                all,
-                applied_records: Vec::new(),
-                ack: AckMode::Strict,
+                all: (0..DATABASES).map(database).collect(),
+                chosen_policy: EvictionPolicy::DEFAULT,
+                has_cached_entries: true,
                 next: NamespaceId(DATABASES),
             }),
             database_ttl_ms: [const { AtomicU64::new(0) }; DATABASES as usize],
             has_deleted: AtomicBool::new(false),
-            flag_evicts: true,
+            has_cached_entries: AtomicBool::new(true),
             layouts: Layouts::default(),
         }
     }
 }
 
 impl Namespaces {
-    /// Creates the table with one of the [`EVICTION_POLICIES`] for all databases. Any other name
-    /// selects the default.
+    /// Creates the table of a node whose flag has this policy.
     #[must_use]
-    pub fn with_eviction_policy(name: &str) -> Self {
-        let namespaces = Self { flag_evicts: name != NO_EVICTION, ..Self::default() };
-        if let Some(name) = EVICTION_POLICIES.into_iter().find(|known| *known == name) {
-            for id in (0..DATABASES).map(NamespaceId) {
-                namespaces.set_eviction(id, (name != NO_EVICTION).then_some(name));
-            }
-        }
+    pub fn with_eviction_policy(policy: EvictionPolicy) -> Self {
+        let namespaces = Self::default();
+        namespaces.choose_policy(policy);
         namespaces
     }
 
     fn table(&self) -> RwLockReadGuard<'_, NamespaceTable> {
         self.table.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn table_mut(&self) -> RwLockWriteGuard<'_, NamespaceTable> {
+        self.table.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the eviction policy of the namespaces that have no setting of their own.
+    #[must_use]
+    pub fn policy(&self) -> EvictionPolicy {
+        self.table().policy()
+    }
+
+    /// Returns the policy that a flag or a stored setting has chosen, or else the default.
+    pub(crate) fn chosen_policy(&self) -> EvictionPolicy {
+        self.table().chosen_policy
+    }
+
+    /// Sets the policy. The caller must apply the changes to the shards with [`configure`].
+    pub(crate) fn choose_policy(&self, policy: EvictionPolicy) {
+        let mut table = self.table_mut();
+        table.chosen_policy = policy;
+        table.update_eviction();
+    }
+
+    /// Returns whether the writes of a cache interface are stored as
+    /// [cached](ringhold_types::entry::Lifetime::Cached). That needs feature version 6.
+    #[inline]
+    #[must_use]
+    pub fn has_cached_entries(&self) -> bool {
+        self.has_cached_entries.load(Ordering::Relaxed)
     }
 
     /// Returns the id of the namespace called `name`.
@@ -260,33 +283,20 @@ impl Namespaces {
     /// Updates the table from a newer map. The caller must apply the changes to the shards with
     /// [`configure`] and [`drop_from`].
     pub fn apply_map(&self, map: &Map) {
-        let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
-        let NamespaceTable { all, applied_records, ack, next } = &mut *table;
-        let records = Vec::from_iter(map.namespaces().map(|(id, record)| {
-            (
-                id,
-                NamespaceRecord {
-                    is_evictable: map.evicts(id, self.flag_evicts),
-                    ..record.clone()
-                },
-            )
-        }));
-        if records == *applied_records && map.namespace_next() == *next && map.ack == *ack {
+        if map.idx == MapIdx(0) {
             return;
         }
-        for &(id, ref record) in records.iter().filter(|it| !applied_records.contains(it)) {
-            let policy = NamespacePolicy::of(record);
-            match all.iter_mut().find(|namespace| namespace.id == id) {
-                Some(namespace) => namespace.policy = policy,
-                None => all.push(Namespace {
-                    id,
-                    name: record.name.to_string(),
-                    policy,
-                    is_single: false,
-                    cross_slot: CrossSlotRule::Allow,
-                    eviction_name: EVICTION_NAME_DEFAULT,
-                }),
-            }
+        let mut table = self.table_mut();
+        let all = &mut table.all;
+        all.retain(|it| it.id.0 < DATABASES || map.namespaces().any(|(id, _)| id == it.id));
+        for (id, record) in map.namespaces() {
+            let idx = all.iter().position(|namespace| namespace.id == id).unwrap_or_else(|| {
+                all.push(Namespace::new(id, record.name.to_string()));
+                all.len() - 1
+            });
+            all[idx].policy.quota = record.quota;
+            all[idx].policy.default_ttl = record.default_ttl_ms.map(Duration::from_millis);
+            all[idx].own_eviction = map.own_eviction(id);
             if let Some(millis) = self.database_ttl_ms.get(usize::from(id.0)) {
                 millis.store(record.default_ttl_ms.unwrap_or(0), Ordering::Relaxed);
             }
@@ -296,17 +306,16 @@ impl Namespaces {
                 namespace.policy.ack = ack;
             }
         }
-        all.retain(|namespace| {
-            namespace.id.0 < DATABASES || map.namespaces().any(|(id, _)| id == namespace.id)
-        });
-        *applied_records = records;
-        (*next, *ack) = (map.namespace_next(), map.ack);
-        self.has_deleted.store(all.len() < usize::from(next.0), Ordering::Relaxed);
+        self.has_deleted.store(all.len() < usize::from(map.namespace_next().0), Ordering::Relaxed);
+        self.has_cached_entries.store(map.has_version_6(), Ordering::Relaxed);
+        table.next = map.namespace_next();
+        table.has_cached_entries = map.has_version_6();
+        table.update_eviction();
     }
 
     /// Replaces the layout rules. No batch may be executing.
     pub(crate) fn set_rules(&self, rules: Rules) {
-        for namespace in &mut self.table.write().unwrap_or_else(PoisonError::into_inner).all {
+        for namespace in &mut self.table_mut().all {
             let own = rules.namespaces.get(&namespace.id).copied().unwrap_or_default();
             namespace.is_single = own.is_single;
             namespace.cross_slot = own.cross_slot;
@@ -340,32 +349,6 @@ impl Namespaces {
     pub fn check_delete(&self, name: &str) -> Result<NamespaceId, NamespaceError> {
         let id = self.get(name).ok_or(NamespaceError::Missing)?.id;
         if id.0 < DATABASES { Err(NamespaceError::Database) } else { Ok(id) }
-    }
-
-    /// Gives the databases a policy. One with its own setting in `map` evicts according to that.
-    pub(crate) fn set_database_policy(&self, name: &str, map: &Map) {
-        let name = EVICTION_POLICIES.into_iter().find(|it| *it == name && name != NO_EVICTION);
-        for id in (0..DATABASES).map(NamespaceId) {
-            let evicts = map.evicts(id, name.is_some());
-            let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
-            let database = &mut table.all[usize::from(id.0)];
-            (database.policy.is_evicted, database.eviction_name) =
-                (evicts, name.unwrap_or(EVICTION_NAME_DEFAULT));
-        }
-    }
-
-    /// Selects a namespace's eviction policy by its Redis name, or disables eviction. Returns the
-    /// updated namespace, or `None` if it does not exist.
-    pub(crate) fn set_eviction(
-        &self,
-        id: NamespaceId,
-        name: Option<&'static str>,
-    ) -> Option<Namespace> {
-        let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
-        let namespace = table.all.iter_mut().find(|namespace| namespace.id == id)?;
-        namespace.policy.is_evicted = name.is_some();
-        namespace.eviction_name = name.unwrap_or(EVICTION_NAME_DEFAULT);
-        Some(namespace.clone())
     }
 }
 
@@ -405,8 +388,9 @@ pub fn drop_from(shards: &Shards, id: NamespaceId) {
 #[cfg(test)]
 mod tests {
     use ringhold_cluster::map::command::Command;
+    use ringhold_cluster::map::namespaces::Patch;
     use ringhold_cluster::map::node::{NodeName, Registration};
-    use ringhold_cluster::map::{BootstrapParams, ClusterId, Settings};
+    use ringhold_cluster::map::{BootstrapParams, ClusterId, NamespaceRecord, Settings};
     use ringhold_types::id::MapIdx;
     use ringhold_types::slot::SLOTS;
 
@@ -463,11 +447,7 @@ mod tests {
         );
         world.put("db3", Some(5000));
         assert_eq!(world.all.default_ttl(NamespaceId(3)), ttl);
-        let changed = world.all.set_eviction(NamespaceId(3), None).expect("the database exists");
-        let policy =
-            NamespacePolicy { default_ttl: ttl, is_evicted: false, ..NamespacePolicy::default() };
-        assert_eq!(changed.policy, policy, "other settings are unchanged");
-        assert_eq!(changed.eviction(), Eviction::Off);
+        let policy = world.all.get("db3").expect("the database exists").policy;
         assert!(!world.all.has_deleted() && !world.all.is_deleted(NamespaceId(17)));
         world.commit(&Command::DropNamespace { namespace: created });
         assert_eq!(
@@ -478,6 +458,27 @@ mod tests {
         assert!(world.all.is_deleted(created) && world.all.has_deleted());
         world.put("tenant", None);
         assert_eq!(world.all.id_of("tenant"), Some(NamespaceId(17)));
+    }
+
+    #[test]
+    fn chosen_policy_applies_to_every_namespace_without_a_setting_of_its_own() {
+        let mut world = world();
+        for (name, eviction) in [("plain", None), ("kept", Some(false)), ("cache", Some(true))] {
+            let after = world.map.patch_stamp().expect("patches are enabled");
+            let patch = Patch { name: name.into(), eviction: Some(eviction), ..Patch::default() };
+            world.commit(&Command::PatchNamespace { after, stamp: after + 1, patch: patch.into() });
+        }
+        for (policy, expected) in [
+            ("default", Eviction::Cached),
+            ("volatile-lru", Eviction::Volatile),
+            ("allkeys-lru", Eviction::All),
+            ("noeviction", Eviction::Off),
+        ] {
+            world.all.choose_policy(EvictionPolicy::named(policy).expect("the policy exists"));
+            let scopes = ["db3", "plain", "kept", "cache"]
+                .map(|name| world.all.get(name).expect("the namespace exists").eviction());
+            assert_eq!(scopes, [expected, expected, Eviction::Off, Eviction::All], "{policy}");
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
-use ringhold_cluster::map::config::ConfigValues;
+use ringhold_cluster::map::config::{ConfigValues, Flags};
 use ringhold_cluster::map::view::View;
 use ringhold_request::buffer_budget::BufferBudget;
 use ringhold_script::Scripts;
@@ -207,6 +207,8 @@ pub struct Tunables {
     pub connections_max: AtomicUsize,
     /// The highest `connections_max` that leaves the node its own file descriptors.
     pub connections_ceiling: OnceLock<usize>,
+    /// The values that the node was started with, for the settings that a cluster can store.
+    pub flags: OnceLock<Flags>,
     /// The Redis settings `maxmemory-samples` and `maxmemory-eviction-tenacity`. They are stored so
     /// that clients can set and read them, but have no effect, because eviction does not use
     /// sampling.
@@ -231,6 +233,7 @@ impl Tunables {
             failover_timeout_ms: AtomicU64::new(FAILOVER_TIMEOUT_DEFAULT.as_secs() * 1000),
             connections_max: AtomicUsize::new(connections_max),
             connections_ceiling: OnceLock::new(),
+            flags: OnceLock::new(),
             eviction_hints: [AtomicU64::new(5), AtomicU64::new(10)],
             keepalive_secs: AtomicU64::new(300),
             log_level: AtomicU64::new(0),
@@ -444,6 +447,12 @@ impl NodeState {
     #[must_use]
     pub fn connections(&self) -> usize {
         self.process.connections.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the node needs no login only because a restore has yet to bring its users.
+    #[must_use]
+    pub fn may_lack_password(&self) -> bool {
+        self.loading.awaits_restore() && !self.users.is_login_required()
     }
 }
 

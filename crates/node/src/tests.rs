@@ -9,6 +9,7 @@ mod dump;
 mod early_refresh;
 mod error_classes;
 mod expiry;
+mod handovers;
 mod held_requests;
 mod layouts;
 mod long_reads;
@@ -90,10 +91,10 @@ impl Sessions for SingleSession {
 /// A node with a single connection.
 pub(crate) struct World {
     pub(crate) node: NodeState,
-    shards: Shards<NoPeers>,
+    pub(crate) shards: Shards<NoPeers>,
     pub(crate) batch: RequestBatch,
     pub(crate) one: SingleSession,
-    now: Now,
+    pub(crate) now: Now,
 }
 
 impl World {

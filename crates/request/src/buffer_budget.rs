@@ -7,8 +7,9 @@
 //! read and its large replies are not built. One waiting connection at a time gets priority and may
 //! proceed regardless, because two partially received large requests would otherwise deadlock.
 //!
-//! A few clients that leave huge replies unread must not stall the others. So the allowance is
-//! larger while few connections use it ([`BufferBudget::free_len`]).
+//! Clients that stop reading or sending must not stall the others. So the allowance is larger while
+//! few connections use it ([`BufferBudget::free_len`]), and in a [shortage](crate::shortage) they
+//! lose what they hold ([`BufferBudget::reclaim`]).
 //!
 //! Replies that cannot wait may exceed the limit by 128 MiB. These are the replies of a
 //! transaction, which cannot be executed twice, and of writes that another member has already
@@ -22,6 +23,7 @@ use ringhold_types::memory::{ProcessMemory, Unlimited};
 use ringhold_types::time::{Duration, Instant};
 
 use crate::limits::{MESSAGE_LEN_CEILING, REPLY_LEN_MAX};
+use crate::shortage::{Patience, Shortage};
 
 /// Default limit on the bytes that all connections together buffer beyond their free allowances.
 pub const BUFFER_LEN_MAX_DEFAULT: usize = 64 * 1024 * 1024;
@@ -31,6 +33,8 @@ pub const FREE_LEN_MAX: usize = 64 * 1024;
 const MODEST_DIVISOR: usize = 64;
 /// How long a connection waits for the budget while no connection makes progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// In a shortage, a client that has made no progress for this long loses its priority.
+pub const PRIORITY_IDLE_MAX: Duration = Duration::from_millis(100);
 
 /// The buffer budget shared by all connections of a node.
 #[derive(Debug)]
@@ -46,6 +50,27 @@ pub struct BufferBudget {
     /// Wrapping progress counter, incremented when a buffer changes size or a client reads part of
     /// a reply.
     progress_count: AtomicU64,
+    /// Noted by the connections that have to wait for this budget.
+    pub shortage: Shortage,
+    /// Noted for a value that is too long to buffer, if other uploads have taken the store's pages.
+    pub upload_shortage: Shortage,
+    /// Shared by all kinds of memory that clients hold.
+    pub patience: Patience,
+}
+
+/// A connection that buffers more than its free allowance or has priority, and awaits its client.
+#[derive(Clone, Copy, Debug)]
+pub struct Holder {
+    /// Time since the client has last read or sent anything.
+    pub idle_time: Duration,
+    pub has_priority: bool,
+}
+
+/// What a [`Holder`] loses in a shortage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reclaim {
+    Priority,
+    Connection,
 }
 
 /// The progress count that a waiting connection last saw, and the time at which it first saw it.
@@ -73,6 +98,9 @@ impl BufferBudget {
             process: &Unlimited,
             is_priority_taken: AtomicBool::new(false),
             progress_count: AtomicU64::new(0),
+            shortage: Shortage::new(),
+            upload_shortage: Shortage::new(),
+            patience: Patience::new(),
         }
     }
 
@@ -190,11 +218,38 @@ impl BufferBudget {
     /// later call [`BufferBudget::release_priority`].
     #[must_use]
     pub fn try_take_priority(&self) -> bool {
-        !self.is_priority_taken.swap(true, Ordering::Relaxed)
+        let is_taken = self.is_priority_taken.swap(true, Ordering::Relaxed);
+        if is_taken {
+            self.shortage.note();
+        }
+        !is_taken
     }
 
     pub fn release_priority(&self) {
         self.is_priority_taken.store(false, Ordering::Relaxed);
+    }
+
+    /// Returns whether the budget is full, or more than half of it is in use.
+    #[must_use]
+    pub fn is_crowded(&self) -> bool {
+        self.bytes() > self.len_max / 2 || self.is_full()
+    }
+
+    /// Returns what to take from `holder` in a shortage. Call it for the longest idle one first,
+    /// and act before the next call, so that no more clients are disconnected than necessary.
+    #[must_use]
+    pub fn reclaim(
+        &self,
+        Holder { idle_time, has_priority }: Holder,
+        now: Instant,
+    ) -> Option<Reclaim> {
+        if self.is_crowded() && self.patience.give_up(idle_time, now) {
+            return Some(Reclaim::Connection);
+        }
+        // The next connection with priority exceeds the budget further, so this must end somewhere.
+        let has_reserve = !self.is_full_for_peers() && self.process.available() > 0;
+        let may_pass_on = has_reserve || !self.is_crowded();
+        (has_priority && idle_time >= PRIORITY_IDLE_MAX && may_pass_on).then_some(Reclaim::Priority)
     }
 
     /// Updates `waiting` and returns whether the wait has timed out, that is, no connection has
@@ -252,6 +307,46 @@ mod tests {
         assert!(budget.free_len() == FREE_LEN_MAX && !budget.has_capacity(FREE_LEN_MAX + 1, 0));
         budget.change(len, 0);
         assert_eq!(budget.free_len(), len);
+    }
+
+    #[test]
+    fn only_a_connection_that_has_to_wait_notes_a_shortage() {
+        let (budget, mut seen_count) = (BufferBudget::default(), 0);
+        assert!(budget.try_take_priority() && !budget.shortage.poll(&mut seen_count));
+        assert!(!budget.try_take_priority() && budget.shortage.poll(&mut seen_count));
+        assert!(!budget.shortage.poll(&mut seen_count));
+    }
+
+    #[test]
+    fn client_is_disconnected_only_if_it_has_stalled_and_its_memory_is_needed() {
+        for (used_percent, idle_ms, has_priority, expected) in [
+            (100, 4999, false, None),
+            (100, 5000, false, Some(Reclaim::Connection)),
+            (49, 50_000, false, None),
+            (49, 50_000, true, Some(Reclaim::Priority)),
+            (100, 99, true, None),
+            (100, 100, true, Some(Reclaim::Priority)),
+            (151, 999, true, None),
+        ] {
+            let budget = BufferBudget::default();
+            budget.change(0, FREE_LEN_MAX + BUFFER_LEN_MAX_DEFAULT * used_percent / 100);
+            let holder = Holder { idle_time: Duration::from_millis(idle_ms), has_priority };
+            assert_eq!(budget.reclaim(holder, Instant(0)), expected, "{used_percent}%, {holder:?}");
+        }
+    }
+
+    #[test]
+    fn clients_get_less_time_only_while_others_are_stalling() {
+        let patience = Patience::new();
+        let gives_up = |idle_ms, at_ms| {
+            patience.give_up(
+                Duration::from_millis(idle_ms),
+                Instant(0).after(Duration::from_millis(at_ms)),
+            )
+        };
+        assert!(!gives_up(1500, 1500) && gives_up(5000, 5000));
+        assert!(!gives_up(999, 6000) && gives_up(1000, 6100) && gives_up(1000, 7200));
+        assert!(!gives_up(1500, 9200));
     }
 
     #[test]

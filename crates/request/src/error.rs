@@ -45,8 +45,10 @@ impl Failure {
     pub const BAD_TIMEOUT: Self = Self::text("ERR timeout is not an integer or out of range");
     pub const NEGATIVE_TIMEOUT: Self = Self::text("ERR timeout is negative");
     /// Memory is full and no entry can be evicted.
-    pub(crate) const OUT_OF_MEMORY: Self =
-        Self::limit_text("OOM command not allowed when used memory > 'maxmemory'.");
+    pub(crate) const OUT_OF_MEMORY: Self = Self::limit_text(
+        "OOM command not allowed when used memory > 'maxmemory'. No key may be evicted: add \
+         memory, delete keys, or for a cache set maxmemory-policy to allkeys-lfu",
+    );
     /// Memory is temporarily full. A retry may succeed.
     pub const TRY_AGAIN: Self = Self::limit_text(
         "TRYAGAIN there is no room yet: out of memory while eviction catches up, retry",

@@ -19,3 +19,4 @@ pub mod number;
 pub mod output;
 pub mod score;
 pub mod settled;
+pub mod shortage;

@@ -12,10 +12,11 @@ use ringhold_node::auth::{AccessHost, LocalUsers, Passwords};
 use ringhold_node::state::NodeState;
 
 use crate::StartError;
-use crate::clock::boot_time;
-use crate::random::random_bytes;
-use crate::settings::{NodeConfig, Safeguard, SettingsError};
-use crate::shared::Shared;
+use ringhold_host::clock::boot_time;
+use ringhold_host::random::random_bytes;
+use ringhold_host::text::read_text;
+use ringhold_server::settings::{Safeguard, Settings, SettingsError};
+use ringhold_server::shared::Shared;
 
 #[derive(Debug)]
 struct Host {
@@ -26,7 +27,7 @@ struct Host {
 }
 
 /// Connects the users of a starting node to its files and its cluster.
-pub(crate) fn install(shared: &Arc<Shared>, config: &NodeConfig) -> Result<(), StartError> {
+pub(crate) fn install(shared: &Arc<Shared>, config: &Settings) -> Result<(), StartError> {
     let open = |path: &Path| {
         AuditLog::open(path).map_err(|error| {
             invalid("audit-log", format!("cannot append to {}: {error}", path.display()))
@@ -40,7 +41,7 @@ pub(crate) fn install(shared: &Arc<Shared>, config: &NodeConfig) -> Result<(), S
 }
 
 /// Reads the password file and the ACL file, as far as the node has them.
-pub(crate) fn read_local_users(config: &NodeConfig) -> Result<LocalUsers, StartError> {
+pub(crate) fn read_local_users(config: &Settings) -> Result<LocalUsers, StartError> {
     Ok(LocalUsers {
         passwords: config
             .password_file
@@ -55,7 +56,7 @@ pub(crate) fn read_local_users(config: &NodeConfig) -> Result<LocalUsers, StartE
 }
 
 /// Reads both files again. If either is invalid, nothing changes.
-pub(crate) fn reload(node: &NodeState, config: &NodeConfig) -> Result<(), StartError> {
+pub(crate) fn reload(node: &NodeState, config: &Settings) -> Result<(), StartError> {
     let local = read_local_users(config);
     if config.password_file.is_some() || config.acl_file.is_some() {
         let outcome = if local.is_ok() { "ok" } else { "failed" };
@@ -71,14 +72,14 @@ pub(crate) fn reload(node: &NodeState, config: &NodeConfig) -> Result<(), StartE
 }
 
 fn read_passwords(path: &Path) -> Result<Passwords, StartError> {
-    let text = std::fs::read_to_string(path)
+    let text = read_text(path)
         .map_err(|source| StartError::PasswordFile { path: path.to_owned(), source })?;
     Passwords::parse(&text)
         .map_err(|source| StartError::Passwords { path: path.to_owned(), source })
 }
 
 fn read_acl_file(path: &Path) -> Result<AclFile, StartError> {
-    let text = std::fs::read_to_string(path).map_err(|error| format!("cannot read it: {error}"));
+    let text = read_text(path).map_err(|error| format!("cannot read it: {error}"));
     text.and_then(|text| AclFile::parse(&text))
         .map_err(|reason| invalid("acl-file", format!("{}: {reason}", path.display())))
 }

@@ -15,7 +15,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::time::{Instant, Now, UnixTime};
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::random::random_u64;
+use ringhold_host::random::random_u64;
 
 /// About one write in `WRITES_PER_TICK` also removes expired entries from its shard, examining at
 /// most `TICK_ITEMS` entries.
@@ -59,25 +59,16 @@ impl fmt::Debug for Cache {
 }
 
 /// An error from creating a [`Cache`] or storing an entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CacheError {
     /// The memory limit is invalid.
+    #[error(transparent)]
     Memory(ConfigError),
     /// The entry could not be stored. Any previous value is unchanged.
+    #[error(transparent)]
     Entry(UpdateError),
 }
-
-impl fmt::Display for CacheError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Memory(error) => error.fmt(f),
-            Self::Entry(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for CacheError {}
 
 impl Cache {
     /// Creates an empty cache that uses at most `bytes` of memory, including its index. The minimum
@@ -143,7 +134,7 @@ impl Cache {
 
     fn store(&self, key: &[u8], value: &[u8], ttl: Option<Duration>) -> Result<(), CacheError> {
         let put = |hard| {
-            let deadlines = Deadlines { hard, soft: None };
+            let deadlines = Deadlines::until(hard);
             let (value, content_type) = (Value::Bytes(value), ContentType::NONE);
             Decision::Put(Put { value, kind: KIND_BYTES, deadlines, client_flags: 0, content_type })
         };

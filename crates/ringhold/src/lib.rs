@@ -38,71 +38,27 @@
 //! # Ok::<(), ringhold::CacheError>(())
 //! ```
 //!
-//! This crate is the I/O layer: it owns the sockets, threads, locks, clocks and files, and drives
-//! the deterministic core crates. It does not depend on the command line.
+//! This crate has the public names, and starts a node from its parts.
 #![warn(missing_docs, rustdoc::private_intra_doc_links)]
-#![cfg_attr(not(feature = "node"), allow(dead_code, reason = "the default build checks this"))]
 
 #[cfg(feature = "node")]
 mod access;
-#[cfg(feature = "node")]
-#[doc(hidden)]
-pub mod bodies;
 mod cache;
-#[cfg(feature = "client")]
-pub mod client;
-#[cfg(feature = "client")]
-mod clock;
-#[cfg(feature = "node")]
-mod cluster;
-#[cfg(feature = "node")]
-mod http;
-#[cfg(feature = "client")]
-mod json;
-#[cfg(feature = "client")]
-mod loopback;
-pub mod memory;
-#[cfg(feature = "node")]
-mod monitoring;
 #[cfg(feature = "node")]
 mod node;
-#[cfg(feature = "node")]
-mod peer;
-#[cfg(feature = "node")]
-#[doc(hidden)]
-pub mod persistence;
-#[cfg(feature = "node")]
-mod process;
-mod random;
-#[cfg(feature = "node")]
-pub mod settings;
-#[cfg(feature = "node")]
-mod shards;
-#[cfg(feature = "node")]
-mod shared;
-#[cfg(test)]
-mod test_sockets;
-#[cfg(feature = "client")]
-#[doc(hidden)]
-pub mod tls;
-#[cfg(feature = "node")]
-mod watchdog;
-#[cfg(feature = "node")]
-mod worker;
 
 #[cfg(feature = "client")]
 #[doc(no_inline)]
 pub use bytes::Bytes;
 pub use cache::{Cache, CacheError};
 #[cfg(feature = "client")]
+#[doc(no_inline)]
 pub use client::{Client, ClientError, LoadError};
 #[cfg(feature = "node")]
-pub use cluster::{
-    ClusterError, ClusterSnapshot, DataDirError, Membership, MembershipEnd, NodeSnapshot, Notice,
-    OtherVersion, Unreachable,
-};
-#[cfg(feature = "node")]
-pub use node::{Node, NodeBuilder, StartError};
+pub use node::{Membership, Node, NodeBuilder, StartError};
+#[cfg(feature = "client")]
+#[doc(inline)]
+pub use ringhold_client as client;
 #[cfg(feature = "node")]
 pub use ringhold_cluster::map::health::SlotCounts;
 #[cfg(feature = "node")]
@@ -112,10 +68,17 @@ pub use ringhold_membership::handshake::TooShort;
 #[cfg(feature = "node")]
 pub use ringhold_node::auth::PasswordsError;
 #[cfg(feature = "node")]
-#[doc(hidden)]
-pub use ringhold_node::commands::settings::is_shared as is_shared_setting;
+pub use ringhold_server::{
+    cluster::{ClusterError, DataDirError, Unreachable},
+    listen::ListenError,
+    settings,
+    status::{ClusterSnapshot, MembershipEnd, NodeSnapshot, Notice, OtherVersion},
+};
 pub use ringhold_store::budget::ConfigError;
 pub use ringhold_store::entry::UpdateError;
 pub use ringhold_types::entry::Version;
-#[cfg(feature = "node")]
-pub use worker::listen::ListenError;
+
+/// The allocator that a node needs to keep within its memory limit.
+pub mod memory {
+    pub use ringhold_host::memory::BlockAllocator;
+}

@@ -2,6 +2,8 @@
 
 mod builder;
 mod instance;
+mod local;
+mod membership;
 mod merge;
 mod preload;
 mod scripts;
@@ -9,45 +11,35 @@ mod supervisor;
 #[cfg(test)]
 mod tests;
 
+use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
-use std::{fmt, io};
 
 pub use builder::NodeBuilder;
 use instance::Instance;
+pub use membership::Membership;
 use ringhold_membership::leave;
 use ringhold_node::auth::PasswordsError;
+use ringhold_server::listen::ListenAddresses;
 use ringhold_store::budget::ConfigError;
 pub(crate) use supervisor::LocalNode;
 use supervisor::Supervisor;
 
 use crate::access;
-use crate::client::Client;
-use crate::cluster::{self, ClusterError, ClusterSnapshot, Membership, PeerSecurity, StartContext};
-use crate::persistence::prepare_directory;
-use crate::settings::{ListenAddress, NodeConfig, Settings, SettingsError};
-use crate::tls::server::Acceptor;
-use crate::worker::listen::ListenError;
-
-/// The bound client addresses, with port 0 resolved to the actual port.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct ListenAddresses {
-    /// The HTTP listeners.
-    pub(crate) http: Vec<ListenAddress>,
-    /// The RESP listeners in single-server mode.
-    pub(crate) resp: Vec<ListenAddress>,
-    /// The RESP listeners in cluster mode.
-    pub(crate) resp_cluster: Vec<ListenAddress>,
-    /// The HTTP listeners for administration, which are not announced.
-    pub(crate) admin: Vec<ListenAddress>,
-    pub(crate) memcached: Vec<ListenAddress>,
-    pub(crate) sentinel: Vec<ListenAddress>,
-    pub(crate) replica: Vec<ListenAddress>,
-}
+use ringhold_client::Client;
+use ringhold_control::backups::{self, OnFailure};
+use ringhold_control::persistence::{SnapshotDir, prepare_directory};
+use ringhold_server::cluster;
+use ringhold_server::cluster::{ClusterError, StartContext};
+use ringhold_server::listen::ListenError;
+use ringhold_server::peer::security::{PeerSecurity, SecurityError};
+use ringhold_server::settings::{ListenAddress, Settings, SettingsError};
+use ringhold_server::status::ClusterSnapshot;
+use ringhold_server::tls::Acceptor;
 
 /// A running node. It runs until [`Node::leave`], [`Node::stop`] or [`Node::abandon`].
 ///
@@ -70,64 +62,64 @@ pub struct Node {
 }
 
 /// An error from starting a node. No part of the node is left running.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
     /// A setting is invalid.
+    #[error(transparent)]
     Settings(SettingsError),
     /// The memory settings are invalid.
+    #[error("memory: {0}")]
     Memory(ConfigError),
     /// A client address could not be bound.
+    #[error(transparent)]
     Listen(ListenError),
     /// The peer address could not be bound.
+    #[error("peer: {0} (see --peer)")]
     Peer(ListenError),
     /// The node could not join or bootstrap a cluster.
+    #[error(transparent)]
     Cluster(ClusterError),
     /// The password file could not be read.
+    #[error("cannot read the password file {}: {source}", .path.display())]
     PasswordFile {
         /// The file's path.
         path: PathBuf,
         /// The I/O error.
-        source: io::Error,
+        r#source: io::Error,
     },
     /// The password file's contents are invalid.
+    #[error("invalid password file {}: {source}", .path.display())]
     Passwords {
         /// The file's path.
         path: PathBuf,
         /// The parse error.
-        source: PasswordsError,
+        r#source: PasswordsError,
     },
     /// The operating system could not provide a thread, an event queue or random bytes.
+    #[error("cannot allocate a system resource: {0}")]
     System(io::Error),
     /// A TLS certificate, key or CA file for clients is unreadable or invalid.
+    #[error("tls: {0}")]
     Tls(io::Error),
 }
 
-impl fmt::Display for StartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Settings(error) => error.fmt(f),
-            Self::Memory(error) => write!(f, "memory: {error}"),
-            Self::Listen(error) => error.fmt(f),
-            Self::Peer(error) => write!(f, "peer: {error} (see --peer)"),
-            Self::Cluster(error) => error.fmt(f),
-            Self::PasswordFile { path, source } => {
-                write!(f, "cannot read the password file {}: {source}", path.display())
-            }
-            Self::Passwords { path, source } => {
-                write!(f, "invalid password file {}: {source}", path.display())
-            }
-            Self::Tls(error) => write!(f, "tls: {error}"),
-            Self::System(error) => write!(f, "cannot allocate a system resource: {error}"),
+fn start_error_of(error: SecurityError) -> StartError {
+    match error {
+        SecurityError::SecretFile { path, cause: source } => {
+            StartError::Cluster(ClusterError::SecretFile { path, source })
         }
+        SecurityError::Secret { path, cause: source } => {
+            StartError::Cluster(ClusterError::Secret { path, source })
+        }
+        SecurityError::Settings(error) => StartError::Settings(error),
+        SecurityError::System(error) => StartError::System(error),
     }
 }
 
-impl std::error::Error for StartError {}
-
 impl Node {
     /// Starts a node and blocks until it serves clients. Joining a cluster can take up to 30 s; see
-    /// [`NodeConfig::join_timeout`].
+    /// [`Settings::join_timeout`].
     ///
     /// # Errors
     ///
@@ -147,15 +139,6 @@ impl Node {
     /// # Ok::<(), ringhold::StartError>(())
     /// ```
     pub fn start(settings: &Settings) -> Result<Self, StartError> {
-        Self::start_with(&NodeConfig::from(settings.clone()))
-    }
-
-    /// Like [`Node::start`], with the further options of a [`NodeConfig`].
-    ///
-    /// # Errors
-    ///
-    /// See [`Node::start`].
-    pub fn start_with(settings: &NodeConfig) -> Result<Self, StartError> {
         let mut settings = settings.clone();
         for (setting, path) in
             [("snapshot-dir", &settings.snapshot_dir), ("backup-dir", &settings.backup_dir)]
@@ -175,11 +158,17 @@ impl Node {
                  --allow-without once all nodes and clients use it"
             );
         }
-        settings.tls = Acceptor::start(&settings).map_err(StartError::Tls)?;
+        let tls = Acceptor::start(&settings).map_err(StartError::Tls)?;
         let settings = &settings;
         let users = access::read_local_users(settings)?;
-        let security = PeerSecurity::start(settings)?;
-        let context = StartContext { security: &security, rejoin: None, is_canceled: &|| false };
+        let security = PeerSecurity::start(settings).map_err(start_error_of)?;
+        let context = StartContext {
+            security: &security,
+            former_peers: &|| instance::former_peers(settings),
+            tls: tls.as_ref(),
+            rejoin: None,
+            is_canceled: &|| false,
+        };
         let instance = Instance::start(settings, &users, context)?;
         let (addresses, peer) = (instance.addresses.clone(), instance.peer);
         let supervisor = Arc::new(Supervisor::new(settings, security, instance));
@@ -194,7 +183,7 @@ impl Node {
     /// Key requests go to this node without a connection. It reads local values directly and
     /// forwards other keys to their owners. The client works until the node stops, and the node's
     /// memory is freed only once its last client is dropped. For custom settings, use
-    /// [`ClientBuilder::of`](crate::client::ClientBuilder::of).
+    /// [`ClientBuilder::of`](ringhold_client::ClientBuilder::of).
     ///
     /// # Examples
     ///
@@ -216,10 +205,6 @@ impl Node {
     #[must_use]
     pub fn client(&self) -> Client {
         Client::builder().of(self)
-    }
-
-    pub(crate) fn local(&self) -> Arc<LocalNode> {
-        Arc::clone(&self.supervisor.local)
     }
 
     /// Returns this node's current view of its cluster, or its last one while it is rejoining.
@@ -254,13 +239,13 @@ impl Node {
         &self.addresses.memcached
     }
 
-    /// Returns the bound addresses of [`NodeConfig::resp_sentinel`], with the actual ports.
+    /// Returns the bound addresses of [`Settings::resp_sentinel`], with the actual ports.
     #[must_use]
     pub fn resp_sentinel(&self) -> &[ListenAddress] {
         &self.addresses.sentinel
     }
 
-    /// Returns the bound addresses of [`NodeConfig::resp_replica`], with the actual ports.
+    /// Returns the bound addresses of [`Settings::resp_replica`], with the actual ports.
     #[must_use]
     pub fn resp_replica(&self) -> &[ListenAddress] {
         &self.addresses.replica
@@ -279,7 +264,7 @@ impl Node {
     ///
     /// [`StartError::Tls`] if a file is unreadable or invalid. The previous files stay in effect.
     pub fn reload_tls(&self) -> Result<(), StartError> {
-        let tls = self.supervisor.config.tls.as_ref();
+        let tls = self.supervisor.local.shared().tls.clone();
         tls.map_or(Ok(()), |tls| tls.reload()).map_err(StartError::Tls)
     }
 
@@ -295,7 +280,7 @@ impl Node {
         &self.addresses.resp_cluster
     }
 
-    /// Reads [`Settings::password_file`] and [`NodeConfig::acl_file`] again. RESP connections stay
+    /// Reads [`Settings::password_file`] and [`Settings::acl_file`] again. RESP connections stay
     /// open unless their user is gone.
     ///
     /// # Errors
@@ -312,7 +297,7 @@ impl Node {
     /// Blocks for up to `within`, until the hand-over reaches the state that [`Settings::drain`]
     /// selects, and returns whether it did. It also returns `true` if there is no other node, in
     /// which case stopping loses all data, and if the other nodes serve every slot but have no
-    /// memory for more replicas (see [`NodeConfig::rebuild_delay`]).
+    /// memory for more replicas (see [`Settings::rebuild_delay`]).
     ///
     /// If other nodes remain, this node then stops accepting connections and, for up to a second,
     /// closes HTTP connections with their next response. It receives no more data until it is
@@ -346,7 +331,7 @@ impl Node {
     /// The node stops accepting connections, finishes the requests in flight, closes idle
     /// connections and notifies the other nodes. Clients from [`Node::client`] return errors from
     /// then on. Data that only this node holds is lost, unless [`Node::hand_over`] ran first or
-    /// the node has a [`NodeConfig::snapshot_dir`]. A failure to save the snapshot is logged.
+    /// the node has a [`Settings::snapshot_dir`]. A failure to save the snapshot is logged.
     ///
     /// # Panics
     ///
@@ -365,9 +350,25 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Fails if the node has a [`NodeConfig::snapshot_dir`] and cannot save its snapshot.
+    /// Fails if the node has a [`Settings::snapshot_dir`] and cannot save its snapshot.
     pub fn stop_now(self) -> io::Result<()> {
-        self.take_instance().map_or(Ok(()), Instance::depart)
+        self.take_instance().map_or(Ok(()), |instance| instance.depart(OnFailure::GiveUp))
+    }
+
+    /// Like [`Node::stop_now`], but repeats a failed save for as long as it takes if the node has
+    /// the only copy of some entries.
+    #[doc(hidden)]
+    pub fn stop_once_saved(self) -> io::Result<()> {
+        self.take_instance().map_or(Ok(()), |instance| instance.depart(OnFailure::Retry))
+    }
+
+    /// Fails if a stop would lose entries, because no other node can take them and the snapshot
+    /// cannot be written. The node keeps serving.
+    #[doc(hidden)]
+    pub fn check_save(&self) -> io::Result<()> {
+        let shared = self.supervisor.local.shared();
+        let Some(dir) = &shared.config.snapshot_dir else { return Ok(()) };
+        backups::check_save(&shared, &SnapshotDir(dir.clone()))
     }
 
     /// Takes the current instance for good. Returns `None` if the node was rejoining.

@@ -53,7 +53,7 @@ use ringhold_store::entry::{
 };
 use ringhold_store::hash::{HashSeed, KeyHash};
 use ringhold_store::large::{Arrival, IncomingValue, LargeWriter};
-use ringhold_store::shard::{ExpiredKey, Probe, Shard, TickOutcome};
+use ringhold_store::shard::{ExpiredKey, PlainValue, Probe, Shard, TickOutcome};
 use ringhold_store::ttl_stats::TtlStats;
 use ringhold_types::entry::Version;
 use ringhold_types::id::NamespaceId;
@@ -461,7 +461,7 @@ impl ShardState {
             is_delete = matches!(decision, Decision::Delete);
             is_collection = is_delete && old.is_some_and(|it| Kind::of(it.kind()).is_some());
             is_rejected = is_backup_full
-                && matches!(&decision, Decision::Put(put) if !eviction.applies_to(put.deadlines.hard));
+                && matches!(&decision, Decision::Put(put) if !eviction.applies_to(put.deadlines.lifetime()));
             if is_rejected { Decision::Keep } else { decision }
         };
         let clock = self.log.clock(key.at.slot, now);
@@ -556,7 +556,7 @@ impl ShardState {
         probe: &Probe,
         key: Key<'_>,
         now: Now,
-        value: &[u8],
+        value: PlainValue<'_>,
     ) -> Option<Version> {
         self.log.begin(now);
         self.store.replace(probe, key.namespace, key.bytes, value, &mut self.log)

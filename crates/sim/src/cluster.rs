@@ -141,6 +141,7 @@ pub struct Cluster {
     variant: Variant,
     /// Time at which the cluster first became healthy.
     healthy_at: Cell<Option<Moment>>,
+    operator: memory::Operator,
     /// Time from which no vote is started, in a run that changes layouts.
     votes_until: Option<Moment>,
     /// Configuration shared by the nodes.
@@ -288,10 +289,17 @@ fn newest_map(world: &World) -> Option<&Arc<Map>> {
 }
 
 impl Cluster {
+    /// Returns whether the nodes of a run keep the default eviction policy. Values other than
+    /// strings all come from Redis clients, so nothing would be evicted.
+    fn has_default_policy(mix: &Mix) -> bool {
+        mix.values == Values::Strings && mix.seed % 3 == 1
+    }
+
     /// Sets the conditions that nodes read when they start.
     fn configure(&mut self, world: &mut World, mix: &Mix) {
         self.mode = Some(mix.mode);
         self.configure_limits(mix);
+        self.conditions.has_default_policy.set(Self::has_default_policy(mix));
         self.conditions.moves.replace(moves::Moves::of(mix));
         // A sole backup never has uncommitted operations.
         if matches!(mix.values, Values::ReplicaReads | Values::Caching) && mix.seed % 4 < 2 {
@@ -661,13 +669,18 @@ impl System for Cluster {
         if is_healed && self.healthy_at.get().is_none() {
             self.healthy_at.set(Some(world.now()));
         }
+        if self.variant == Variant::Tight {
+            self.operator.observe(is_healed, world.now(), &self.conditions);
+        }
         is_healed
     }
 
-    fn needs_more_time(&self, world: &World) -> bool {
+    fn awaits_calm(&self, world: &World) -> bool {
         self.awaits_messaging_checks(world)
-            || self.drain_transactions(world)
-            || self.awaits_moves(world)
+    }
+
+    fn needs_more_time(&self, world: &World) -> bool {
+        self.drain_transactions(world) || self.awaits_moves(world)
     }
 
     fn preferred_victim(&self, world: &World) -> Option<HostId> {

@@ -157,6 +157,8 @@ pub(crate) struct Record {
     pub outcome: Outcome,
     /// Values returned by a completed `GetMany`, in the order of its keys.
     pub values: Vec<Value>,
+    /// Whether the written values stay even while their keys are evictable.
+    pub is_protected: bool,
 }
 
 /// A near-cache hit: a client reused a value from an earlier read.
@@ -215,7 +217,13 @@ impl History {
             returned: Moment::NEVER,
             outcome,
             values: Vec::new(),
+            is_protected: false,
         });
+    }
+
+    /// Records that the values of an open call may not be evicted.
+    pub(crate) fn protect(&mut self, client: HostId, call: CallId) {
+        self.records[self.open[&(client, call)]].is_protected = true;
     }
 
     /// Records the values read by a `GetMany` that has not returned yet.

@@ -156,6 +156,8 @@ pub enum Output {
         call: CallId,
         operation: Operation,
     },
+    /// Records in the history that a call writes values that may not be evicted.
+    Protected { call: CallId },
     /// Records in the history the values of a multi-key read. [`Output::Returned`] follows.
     ValuesRead {
         call: CallId,

@@ -126,9 +126,12 @@ fn drive(
         let until = world.now().after(HEAL_POLL);
         advance(world, system, injector, until)?;
     }
-    let deadline = world.now().after(mix.heal_max);
-    while system.needs_more_time(world) && world.now() < deadline {
-        advance(world, system, injector, world.now().after(HEAL_POLL))?;
+    // Each wait has its own deadline. An operator can delay the calm for all of the first.
+    for is_waiting in [System::awaits_calm, System::needs_more_time] {
+        let deadline = world.now().after(mix.heal_max);
+        while is_waiting(system, world) && world.now() < deadline {
+            advance(world, system, injector, world.now().after(HEAL_POLL))?;
+        }
     }
     let before = world.history().done_count();
     let until = world.now().after(PROGRESS);

@@ -30,7 +30,13 @@ pub trait System {
     /// redundancy.
     fn is_healed(&self, world: &World) -> bool;
 
-    /// Returns whether the healed system must keep running for its checks to complete.
+    /// Returns whether a check of the healed system awaits a calm period under full load.
+    fn awaits_calm(&self, world: &World) -> bool {
+        let _: &World = world;
+        false
+    }
+
+    /// Returns whether the system must keep running after that, for its work in flight to end.
     fn needs_more_time(&self, world: &World) -> bool {
         let _: &World = world;
         false

@@ -468,6 +468,7 @@ impl World {
                 self.note(|| format!("{host} invokes {call:?} {operation:?}"));
                 self.history.invoked(host, call, operation, self.now);
             }
+            Output::Protected { call } => self.history.protect(host, call),
             Output::ValuesRead { call, values } => {
                 self.note(|| format!("{host} read {values:?}"));
                 self.history.record_values(host, call, values);

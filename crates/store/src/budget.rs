@@ -8,7 +8,6 @@ pub(crate) mod allowance;
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
-use core::fmt;
 use core::sync::atomic::Ordering::Relaxed;
 use core::sync::atomic::{AtomicBool, AtomicUsize};
 
@@ -68,9 +67,10 @@ pub struct EngineConfig {
 }
 
 /// The reason why an [`EngineConfig`] is invalid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// The memory limit is below the minimum.
+    #[error("memory limit of {} is below the minimum of {}", ByteSize(*.limit), ByteSize(*.min))]
     LimitTooLow {
         /// The requested limit, in bytes.
         limit: u64,
@@ -78,6 +78,7 @@ pub enum ConfigError {
         min: u64,
     },
     /// The memory limit exceeds the range that the shards' segment ids can address.
+    #[error("memory limit of {} exceeds the maximum of {}", ByteSize(*.limit), ByteSize(*.max))]
     LimitTooHigh {
         /// The requested limit, in bytes.
         limit: u64,
@@ -85,8 +86,14 @@ pub enum ConfigError {
         max: u64,
     },
     /// `cores` is 0.
+    #[error("the number of cores must be at least 1")]
     NoCores,
     /// The maximum value length exceeds an eighth of the memory limit or the fixed ceiling.
+    #[error(
+        "maximum value size of {} exceeds the limit of {}",
+        ByteSize::from(*.len),
+        ByteSize::from(*.max)
+    )]
     ValueTooLong {
         /// The requested length, in bytes.
         len: usize,
@@ -94,28 +101,6 @@ pub enum ConfigError {
         max: usize,
     },
 }
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::LimitTooLow { limit, min } => {
-                let (limit, min) = (ByteSize(*limit), ByteSize(*min));
-                write!(f, "memory limit of {limit} is below the minimum of {min}")
-            }
-            Self::LimitTooHigh { limit, max } => {
-                let (limit, max) = (ByteSize(*limit), ByteSize(*max));
-                write!(f, "memory limit of {limit} exceeds the maximum of {max}")
-            }
-            Self::NoCores => f.write_str("the number of cores must be at least 1"),
-            Self::ValueTooLong { len, max } => {
-                let (len, max) = (ByteSize::from(*len), ByteSize::from(*max));
-                write!(f, "maximum value size of {len} exceeds the limit of {max}")
-            }
-        }
-    }
-}
-
-impl core::error::Error for ConfigError {}
 
 /// The division of memory into shards and segments. Fixed for the lifetime of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -247,6 +232,7 @@ pub struct Budget {
     backups: AtomicU64,
     /// Whether those slots are about to be dropped, so that the reserve does not apply.
     is_reserve_waived: AtomicBool,
+    has_evicted: AtomicBool,
     /// Bytes of the namespaces' table directories. Included in `used` and never evicted.
     directories: AtomicU64,
     /// Bytes charged to each shard. Excludes `writing` and `pinned`, which eviction cannot free.
@@ -306,6 +292,7 @@ impl Budget {
             dictionaries: AtomicU64::new(0),
             backups: AtomicU64::new(0),
             is_reserve_waived: AtomicBool::new(false),
+            has_evicted: AtomicBool::new(false),
             directories: AtomicU64::new(0),
             shard_bytes: (0..geometry.shards).map(|_| AtomicU64::new(0)).collect(),
             shard_protected: PerShard::new(geometry.shards, 0),
@@ -676,12 +663,10 @@ impl Budget {
 }
 
 /// The sums over the [accounts](crate::shard::capture::Account) of a node. They have their own
-/// cache line, which every batch reads.
+/// cache line, which every copy changes.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub(crate) struct CaptureTotals {
     pub(crate) len: AtomicU64,
     pub(crate) account_count: AtomicU64,
-    /// The monotonic time until which writes wait, in nanoseconds.
-    pub(crate) backlog_until: AtomicU64,
 }

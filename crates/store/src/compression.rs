@@ -72,7 +72,8 @@ pub trait Trainer: fmt::Debug + Send + Sync {
 }
 
 /// The error for a compressed value that does not decompress.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", Self::TEXT)]
 pub struct Damaged;
 
 impl Damaged {
@@ -83,14 +84,6 @@ impl Damaged {
     pub const TEXT: &str =
         "a compressed value is damaged in memory: write its key again or delete it";
 }
-
-impl fmt::Display for Damaged {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(Self::TEXT)
-    }
-}
-
-impl core::error::Error for Damaged {}
 
 /// Returns whether `value` is worth an attempt to compress it.
 ///

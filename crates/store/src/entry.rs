@@ -4,9 +4,8 @@ mod value;
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
-use core::fmt;
 
-use ringhold_types::entry::{ContentType, Deadlines, Version};
+use ringhold_types::entry::{ContentType, Deadlines, Lifetime, Version};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::size::ByteSize;
 use ringhold_types::slot::Slot;
@@ -25,7 +24,7 @@ pub use crate::table::FREQ_MAX;
 /// The kind of a byte string, whether or not it is compressed. The others are [collections](Kind).
 pub const KIND_BYTES: u8 = 0;
 /// Highest value kind that a caller may store.
-pub const KIND_MAX: u8 = 14;
+pub const KIND_MAX: u8 = 6;
 
 /// The result of a lookup.
 #[derive(Clone, Copy, Debug)]
@@ -237,14 +236,23 @@ pub enum Outcome {
 }
 
 /// The reason why an `update` failed. The requested change was not applied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UpdateError {
     /// Memory is full and eviction cannot free enough.
+    #[error(
+        "{}",
+        if *.retry { "temporarily out of memory: a retry may succeed" } else { "out of memory" }
+    )]
     Full {
         /// Whether a retry may succeed soon.
         retry: bool,
     },
     /// The value exceeds the maximum length.
+    #[error(
+        "value too large: {} exceeds the maximum of {}",
+        ByteSize::from(*.len),
+        ByteSize::from(*.max)
+    )]
     TooLarge {
         /// The length of the value, in bytes.
         len: usize,
@@ -252,6 +260,7 @@ pub enum UpdateError {
         max: usize,
     },
     /// The key exceeds the maximum length.
+    #[error("key too long: {len} bytes exceeds the maximum of {max} bytes")]
     KeyTooLong {
         /// The length of the key, in bytes.
         len: usize,
@@ -259,6 +268,7 @@ pub enum UpdateError {
         max: usize,
     },
     /// The maximum number of namespaces already have entries.
+    #[error("too many namespaces: the maximum is {max}")]
     TooManySpaces {
         /// The maximum number of namespaces.
         max: usize,
@@ -268,35 +278,12 @@ pub enum UpdateError {
     /// The caller evicts one segment from that shard and retries. After repeated failures it calls
     /// `free_memory` on this shard instead. If no shard can evict, it fails with the error from
     /// `Shard::full_error`.
+    #[error("out of memory until shard {shard} evicts entries")]
     NeedRoom {
         /// The index of the shard to evict from.
         shard: usize,
     },
 }
-
-impl fmt::Display for UpdateError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Full { retry: true } => {
-                f.write_str("temporarily out of memory: a retry may succeed")
-            }
-            Self::Full { retry: false } => f.write_str("out of memory"),
-            Self::TooLarge { len, max } => {
-                let (len, max) = (ByteSize::from(*len), ByteSize::from(*max));
-                write!(f, "value too large: {len} exceeds the maximum of {max}")
-            }
-            Self::KeyTooLong { len, max } => {
-                write!(f, "key too long: {len} bytes exceeds the maximum of {max} bytes")
-            }
-            Self::TooManySpaces { max } => write!(f, "too many namespaces: the maximum is {max}"),
-            Self::NeedRoom { shard } => {
-                write!(f, "out of memory until shard {shard} evicts entries")
-            }
-        }
-    }
-}
-
-impl core::error::Error for UpdateError {}
 
 /// How eviction chooses among the entries that it may remove.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -313,6 +300,8 @@ pub enum Eviction {
     /// Every entry.
     #[default]
     All,
+    /// Entries whose writer has allowed it, by a TTL or by using a cache interface.
+    Cached,
     /// Only entries that have a TTL.
     Volatile,
     /// None.
@@ -320,13 +309,14 @@ pub enum Eviction {
 }
 
 impl Eviction {
-    /// Returns whether an entry with or without a hard deadline may be evicted.
+    /// Returns whether an entry of this lifetime may be evicted.
     #[inline]
     #[must_use]
-    pub fn applies_to(self, deadline: Option<UnixTime>) -> bool {
+    pub fn applies_to(self, lifetime: Lifetime) -> bool {
         match self {
             Self::All => true,
-            Self::Volatile => deadline.is_some(),
+            Self::Cached => lifetime >= Lifetime::Cached,
+            Self::Volatile => lifetime == Lifetime::Expiring,
             Self::Off => false,
         }
     }

@@ -18,17 +18,18 @@
 
 use core::mem;
 
+use ringhold_types::entry::{Deadlines, Lifetime};
 use ringhold_types::prefetch::prefetch;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 
 use crate::budget::BudgetClass;
 use crate::compression::KIND_COMPRESSED;
-use crate::entry::{Change, Eviction, KIND_BYTES, Log, Ranking, Role};
+use crate::entry::{Change, KIND_BYTES, Log, Ranking, Role};
 use crate::hash::KeyHash;
 use crate::item::{self, Item};
 use crate::namespace::{NamespaceStore, SEG_CHARGE, SEGS_MAX, SPARE_BUFFERS, ShardContext};
-use crate::segment::{Queue, Segment, SegmentKind, SegmentState};
+use crate::segment::{Queue, Segment, SegmentKind, SegmentState, ttl_class};
 use crate::shard::capture::Intent;
 use crate::table::{Location, TableEntry};
 
@@ -211,10 +212,7 @@ impl NamespaceStore {
         let mut spared = self.spared_bytes_by_queue();
         spared[Queue::Main.idx()] += self.skew.settled_bytes;
         [Queue::Small, Queue::Main].map(|queue| {
-            let usage = match self.eviction {
-                Eviction::Volatile => self.usage.queue_with_ttl(queue),
-                Eviction::All | Eviction::Off => self.usage.queue(queue),
-            };
+            let usage = self.usage.evictable_in(queue, self.eviction);
             usage.bytes().saturating_sub(spared[queue.idx()])
         })
     }
@@ -224,13 +222,14 @@ impl NamespaceStore {
     /// evicted.
     pub(crate) fn front(&mut self, queue: Queue) -> Option<u32> {
         let ids = &mut self.queues[queue.idx()];
-        if self.eviction == Eviction::Volatile {
-            let has_ttl = |id: &u32| self.segs[*id as usize].class != 0;
-            let open = self.open[queue.idx()][1..].iter().filter(|id| **id != 0).count();
-            if self.usage.queue_with_ttl(queue).segs == open as u64 {
+        let is_evictable = |id: &u32| self.eviction.applies_to(self.segs[*id as usize].lifetime());
+        if !is_evictable(ids.front()?) {
+            let open = &self.open[queue.idx()][self.eviction.first_class()..];
+            let open_count = open.iter().filter(|id| **id != 0).count();
+            if self.usage.evictable_in(queue, self.eviction).segs == open_count as u64 {
                 return None;
             }
-            let skipped = ids.iter().position(has_ttl)?;
+            let skipped = ids.iter().position(is_evictable)?;
             ids.rotate_left(skipped);
         }
         ids.front().copied()
@@ -254,9 +253,9 @@ impl NamespaceStore {
         }
     }
 
-    /// Returns whether an entry has no TTL, and is a collection or unlike most of its neighbors.
+    /// Returns whether an entry is persistent, and a collection or unlike most of its neighbors.
     fn is_like_job(&self, item: Item<'_>) -> bool {
-        item.hard().is_none()
+        item.lifetime() == Lifetime::Persistent
             && (!matches!(item.kind(), KIND_BYTES | KIND_COMPRESSED)
                 || 2 * self.expiring.count
                     > self.entries.saturating_sub(self.skew.persistent_count))
@@ -337,7 +336,7 @@ impl NamespaceStore {
     /// still open.
     fn oldest(&mut self, queue: Queue) -> Option<u32> {
         let front = self.front(queue);
-        let first_class = usize::from(self.eviction == Eviction::Volatile);
+        let first_class = self.eviction.first_class();
         let born = |id: u32| self.segs[id as usize].creation_seq;
         let open = self.open[queue.idx()][first_class..].iter().copied().filter(|&id| id != 0);
         let open = open.min_by_key(|&id| born(id));
@@ -501,7 +500,7 @@ impl NamespaceStore {
             true => log.may_remove(key_hash.slot) || log.may_evict(key_hash),
             false => {
                 mode != EvacuationMode::Compact
-                    && self.eviction.applies_to(item.hard())
+                    && self.eviction.applies_to(item.lifetime())
                     && log.may_evict(key_hash)
             }
         };
@@ -611,10 +610,12 @@ impl NamespaceStore {
         let Survivor { queue, freq, credit } = survivor;
         let source = table_entry.location();
         let item = self.item(source);
-        // An entry that has lost its TTL leaves the segments that volatile eviction visits.
-        let is_persisted = self.eviction == Eviction::Volatile && item.hard().is_none();
-        let (len, class) =
-            (item.len(), if is_persisted { 0 } else { self.segs[source.seg()].class });
+        let len = item.len();
+        let seg = &self.segs[source.seg()];
+        // An entry that has become protected leaves the segments that eviction visits.
+        let is_misplaced =
+            self.eviction.applies_to(seg.lifetime()) && !self.eviction.applies_to(item.lifetime());
+        let class = if is_misplaced { ttl_class(item.deadlines(), now, false) } else { seg.class };
         if !self.ensure_open_segment(context, SegmentKind { queue, class }, len, now, 0) {
             return false;
         }
@@ -651,12 +652,12 @@ impl NamespaceStore {
     ) {
         let LocatedEntry { key_hash, table_idx, idx, table_entry } = located;
         let entry = self.entry(table_entry);
-        let (len, deadline) = (entry.item.len(), entry.item.hard());
+        let (len, deadlines) = (entry.item.len(), entry.deadlines());
         if !context.captures.is_empty() {
             context.captures.preserve(self.ns, key_hash.slot, entry, Intent::Replace);
         }
         log.append(self.ns, key_hash.slot, change(entry.key()));
-        self.record_deadline(context, table_idx, deadline, None);
+        self.record_deadlines(context, table_idx, deadlines, Deadlines::NEVER);
         self.unlink(context, table_idx, idx, len);
         self.mark_dead(context, table_entry.location());
     }
@@ -683,7 +684,7 @@ impl NamespaceStore {
         let bytes = u32::try_from(len).expect("items are shorter than a segment");
         seg.len += bytes;
         seg.live += bytes;
-        if seg.class != 0 {
+        if seg.has_ttl() {
             let buf = &self.bufs[id as usize];
             let hard = Item::new(&buf[location.offset()..]).hard();
             seg.record_deadline(hard, len);

@@ -3,7 +3,7 @@
 use ringhold_types::prefetch::prefetch;
 use ringhold_types::time::UnixTime;
 
-use crate::entry::{Eviction, Log};
+use crate::entry::Log;
 use crate::evict::{DEAD_DIVISOR, EvacuationMode};
 use crate::hash::KeyHash;
 use crate::item::{self, Item};
@@ -236,8 +236,8 @@ impl NamespaceStore {
                 return;
             }
             // Entries that cannot be evicted rely on compaction to restore the headroom.
-            let is_short = self.eviction != Eviction::All
-                && !context.budget.has_capacity(context.budget.headroom() / 2);
+            let is_short =
+                self.is_protecting() && !context.budget.has_capacity(context.budget.headroom() / 2);
             let id = if self.is_dead_above(DEAD_DIVISOR) {
                 self.pick_segment_to_compact(context, log, now)
             } else if is_short && self.is_dead_above(SHORT_DEAD_DIVISOR) {

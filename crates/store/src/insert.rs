@@ -1,7 +1,7 @@
 //! Entry insertion: reserves space in the table and the log, then writes the item and its table
 //! entry.
 
-use ringhold_types::entry::Version;
+use ringhold_types::entry::{Deadlines, Version};
 use ringhold_types::time::UnixTime;
 
 use crate::budget::BudgetClass;
@@ -135,11 +135,11 @@ impl NamespaceStore {
             self.handles.relocate(handle, location);
         }
         let table_idx = context.table_idx(key_hash.slot);
-        let deadline = self.item(location).hard();
+        let deadlines = self.item(location).deadlines();
         if let Some((idx, table_entry)) = old {
             let item = self.item(table_entry.location());
-            let (before, deadline_before) = (item.len(), item.hard());
-            self.record_deadline(context, table_idx, deadline_before, deadline);
+            let before = item.len();
+            self.record_deadlines(context, table_idx, item.deadlines(), deadlines);
             let table = &mut self.tables[table_idx];
             table.set(
                 idx,
@@ -157,7 +157,7 @@ impl NamespaceStore {
             table.record_len(0, len);
             self.totals.of_mut(context.roles[table_idx]).record_len(0, len);
             self.entries += 1;
-            self.record_deadline(context, table_idx, None, deadline);
+            self.record_deadlines(context, table_idx, Deadlines::NEVER, deadlines);
         }
     }
 }

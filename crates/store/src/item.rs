@@ -11,17 +11,19 @@
 //! handle to the key and value. Its `vlen` is still the real value length. Inline content type text
 //! follows the value, so code that reads a key or value can ignore it. Deadlines are milliseconds
 //! since 2025-01-01 UTC. All ones means *never*, and is written when a deadline is removed in
-//! place. Without WIDE, the two highest flags are bits 8 and 9 of `vlen`.
+//! place. Without WIDE, the two highest flags are bits 8 and 9 of `vlen`. The other flags are the
+//! kind (3 bits), CACHED and the eviction credit (3 bits).
 
 #[cfg(any(test, fuzzing))]
 pub mod check;
 #[cfg(test)]
 mod tests;
 
-use ringhold_types::entry::{ContentType, ContentTypeId, Deadlines, Version};
+use ringhold_types::entry::{ContentType, ContentTypeId, Deadlines, Lifetime, Version};
 use ringhold_types::time::UnixTime;
 
-use crate::entry::KIND_BYTES;
+use crate::compression::KIND_COMPRESSED;
+use crate::entry::{KIND_BYTES, KIND_MAX};
 use crate::handles::LargeValue;
 
 /// `vlen` takes four bytes instead of ten bits.
@@ -41,7 +43,12 @@ const LONGKEY: u16 = 1 << 6;
 /// Mask of the flags that determine the item's layout.
 const SHAPE: u16 = (1 << 7) - 1;
 const KIND_SHIFT: u16 = 7;
-const KIND_MASK: u16 = 15 << KIND_SHIFT;
+const KIND_BITS: u8 = 0b111;
+const KIND_MASK: u16 = (KIND_BITS as u16) << KIND_SHIFT;
+const _: () = assert!(KIND_MAX < KIND_BITS, "the highest stored kind is free");
+const _: () = assert!(KIND_COMPRESSED & KIND_BITS == KIND_BITS, "and stands for compression");
+/// The item's lifetime is [`Lifetime::Cached`].
+const CACHED: u16 = 1 << 10;
 const _: () = assert!(KIND_BYTES == 0, "a string has no kind bit set");
 const CREDIT_SHIFT: u16 = 11;
 const CREDIT_MASK: u16 = 7 << CREDIT_SHIFT;
@@ -271,7 +278,12 @@ impl<'a> Item<'a> {
 
     pub(crate) fn deadlines(self) -> Deadlines {
         let soft = if self.flags & SOFT == 0 { None } else { self.deadline_at(self.soft_offset()) };
-        Deadlines { hard: self.hard(), soft }
+        Deadlines { hard: self.hard(), soft, is_cached: self.flags & CACHED != 0 }
+    }
+
+    #[inline]
+    pub(crate) fn lifetime(self) -> Lifetime {
+        Deadlines { hard: self.hard(), soft: None, is_cached: self.flags & CACHED != 0 }.lifetime()
     }
 
     pub(crate) fn client_flags(self) -> u32 {
@@ -302,7 +314,10 @@ impl<'a> Item<'a> {
     }
 
     pub(crate) fn kind(self) -> u8 {
-        ((self.flags >> KIND_SHIFT) & 15) as u8
+        match ((self.flags & KIND_MASK) >> KIND_SHIFT) as u8 {
+            KIND_BITS => KIND_COMPRESSED,
+            kind => kind,
+        }
     }
 
     pub(crate) fn credit(self) -> u8 {
@@ -326,6 +341,8 @@ pub(crate) fn set_deadlines(bytes: &mut [u8], deadlines: Deadlines) -> bool {
         return false;
     }
     let (hard_offset, soft_offset) = (item.hard_offset(), item.soft_offset());
+    let flags = item.flags & !CACHED | cached_flag(deadlines.lifetime());
+    bytes[..2].copy_from_slice(&flags.to_le_bytes());
     if has_ttl {
         bytes[hard_offset..hard_offset + 5]
             .copy_from_slice(&encode_deadline(deadlines.hard).to_le_bytes()[..5]);
@@ -337,12 +354,22 @@ pub(crate) fn set_deadlines(bytes: &mut [u8], deadlines: Deadlines) -> bool {
     true
 }
 
-/// Returns the value's offset in the item at the start of `bytes`, provided that the item has the
-/// given key and value length and no optional fields.
 #[inline(always)]
-pub(crate) fn plain_value_offset(bytes: &[u8], key: &[u8], value_len: usize) -> Option<usize> {
+fn cached_flag(lifetime: Lifetime) -> u16 {
+    if lifetime == Lifetime::Cached { CACHED } else { 0 }
+}
+
+/// Returns the value's offset in the item at the start of `bytes`, provided that the item has the
+/// given key, value length and lifetime, and no optional fields.
+#[inline(always)]
+pub(crate) fn plain_value_offset(
+    bytes: &[u8],
+    key: &[u8],
+    value_len: usize,
+    lifetime: Lifetime,
+) -> Option<usize> {
     let item = Item::new(bytes);
-    let is_plain = item.flags & (SHAPE & !WIDE | KIND_MASK) == 0;
+    let is_plain = item.flags & (SHAPE & !WIDE | KIND_MASK | CACHED) == cached_flag(lifetime);
     let is_match = is_plain && item.value_len() == value_len && item.key() == key;
     is_match.then(|| item.header_len() + key.len())
 }
@@ -409,7 +436,8 @@ impl<'a> ItemDraft<'a> {
             | set(self.content_type != ContentType::NONE, TYPE)
             | set(large, LARGE)
             | set(key_len > SHORT_KEY_MAX, LONGKEY)
-            | (u16::from(self.kind & 15) << KIND_SHIFT)
+            | cached_flag(self.deadlines.lifetime())
+            | (u16::from(self.kind & KIND_BITS) << KIND_SHIFT)
             | (u16::from(self.credit & 7) << CREDIT_SHIFT)
     }
 

@@ -10,6 +10,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::mem;
 
+use ringhold_types::entry::{Deadlines, Lifetime};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::prefetch::PrefetchHint;
 use ringhold_types::slot::Slot;
@@ -30,10 +31,10 @@ use crate::quota::Quota;
 use crate::segment::{Queue, Segment, SegmentKind, SegmentState, TTL_CLASSES};
 use crate::shard::capture::Captures;
 use crate::shard::totals::RoleTotals;
-use crate::shard::{EVACUATIONS_MAX, Loan, RoleUsage, Skew, Stats};
+use crate::shard::{Demand, EVACUATIONS_MAX, Loan, RoleUsage, Skew, Stats};
 use crate::sizing::Estimator;
 use crate::spare::Spared;
-use crate::table::{Location, Table, TableEntry};
+use crate::table::{Counts, Location, Table, TableEntry};
 use crate::ttl_stats::TtlStats;
 use crate::usage::UsageTable;
 
@@ -330,6 +331,7 @@ pub(crate) struct NamespaceStore {
     pub(crate) by_role: RoleUsage,
     pub(crate) totals: RoleTotals,
     pub(crate) skew: Skew,
+    pub(crate) demand: Demand,
     pub(crate) quota: Option<Quota>,
     pub(crate) eviction: Eviction,
     pub(crate) ranking: Ranking,
@@ -405,6 +407,7 @@ impl NamespaceStore {
             compact_cursor: 0,
             offer_cursor: (0, 0),
             skew: Skew::default(),
+            demand: Demand::default(),
         }
     }
 
@@ -464,10 +467,10 @@ impl NamespaceStore {
         };
         // Without eviction, new deadlines and keys are the way out of a full quota. The dead space
         // that they leave is compacted from an eighth on.
-        let may_exceed = (context.is_relocating || context.journal.may_use_headroom)
-            && self.eviction != Eviction::All;
+        let may_exceed =
+            (context.is_relocating || context.journal.may_use_headroom) && self.is_protecting();
         let excess = if may_exceed { quota.ceiling() / 4 } else { 0 };
-        let limit = if may_exceed || self.eviction == Eviction::All {
+        let limit = if may_exceed || !self.is_protecting() {
             quota.ceiling()
         } else {
             quota.limit.saturating_add(self.quota_allowance(context).unwrap_or(0))
@@ -487,11 +490,14 @@ impl NamespaceStore {
 
     /// Returns whether the namespace may have entries that can be evicted.
     pub(crate) fn can_evict(&self) -> bool {
-        match self.eviction {
-            Eviction::All => true,
-            Eviction::Volatile => self.usage.with_ttl().segs > 0,
-            Eviction::Off => false,
-        }
+        self.eviction == Eviction::All || self.usage.evictable(self.eviction).segs > 0
+    }
+
+    /// Returns whether the namespace has segments that eviction does not visit, or will get no
+    /// others. Until then it is a pure cache under any policy.
+    #[inline]
+    pub(crate) fn is_protecting(&self) -> bool {
+        self.eviction == Eviction::Off || self.usage.protected(self.eviction).segs > 0
     }
 
     /// Returns whether more than the segments' bytes divided by `divisor` are dead.
@@ -500,20 +506,21 @@ impl NamespaceStore {
         total.dead * divisor > total.buf_bytes
     }
 
-    /// Records that the deadline of an entry in table `table_idx` changed from `before` to `after`.
+    /// Records that the deadlines of an entry in table `table_idx` changed from `before` to
+    /// `after`. A missing entry has [`Deadlines::NEVER`].
     #[inline]
-    pub(crate) fn record_deadline(
+    pub(crate) fn record_deadlines(
         &mut self,
         context: &ShardContext,
         table_idx: usize,
-        before: Option<UnixTime>,
-        after: Option<UnixTime>,
+        before: Deadlines,
+        after: Deadlines,
     ) {
-        if before.is_some() || after.is_some() {
-            self.expiring.record_change(before, after);
-            let count = &mut self.totals.of_mut(context.roles[table_idx]).expiring;
-            *count = *count + u64::from(after.is_some()) - u64::from(before.is_some());
-            self.tables[table_idx].record_deadline(before, after);
+        self.expiring.record_change(before.hard, after.hard);
+        let (before, after) = (before.lifetime(), after.lifetime());
+        if before != after {
+            self.totals.of_mut(context.roles[table_idx]).counts.record_lifetime(before, after);
+            self.tables[table_idx].record_lifetime(before, after);
         }
     }
 
@@ -620,7 +627,7 @@ impl NamespaceStore {
         let key_charge = LargeEntry::key_charge(large_entry.key.len());
         let value_charge = large_entry.value.charge();
         let seg = &mut self.segs[location.seg()];
-        if seg.class != 0 {
+        if seg.has_ttl() {
             // The segment's expired share may have grown, so make the next tick recompute it.
             seg.due = 0;
         }
@@ -716,7 +723,7 @@ impl NamespaceStore {
         let (mut entries, mut expiring) = (0, TtlStats::default());
         for table in &self.tables {
             table.check_invariants();
-            let expiring_before = expiring.count;
+            let mut counts = Counts::default();
             for table_entry in table.iter(0) {
                 let item = self.item(table_entry.location());
                 live[table_entry.location().seg()] += u64::try_from(item.len()).unwrap_or(0);
@@ -725,11 +732,12 @@ impl NamespaceStore {
                 assert!(came_damaged || entry.value().is_ok(), "every entry has its dictionary");
                 entries += 1;
                 expiring.record_change(None, item.hard());
+                counts.item_bytes += item.len() as u64;
+                counts.record_lifetime(Lifetime::Persistent, item.lifetime());
+                let seg = &self.segs[table_entry.location().seg()];
+                assert!(item.lifetime() <= seg.lifetime(), "eviction can reach every cached item");
             }
-            assert!(
-                table.expiring_count() == expiring.count - expiring_before,
-                "each slot counts its entries with a deadline"
-            );
+            assert_eq!(table.counts(), counts, "each slot counts its entries by lifetime");
         }
         assert!(entries == self.entries, "the entry count matches the tables");
         assert!(

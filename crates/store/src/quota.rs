@@ -93,6 +93,11 @@ impl Accounts {
         Self { all: (0..ACCOUNTS).map(account).collect(), is_choosing: AtomicBool::new(false) }
     }
 
+    /// Returns the bytes that count toward the quota of `ns`.
+    pub(crate) fn used(&self, ns: NamespaceId) -> u64 {
+        self.all.iter().find(|it| it.ns.load(Relaxed) == ns.0).map_or(0, |it| it.used.load(Relaxed))
+    }
+
     /// Adds `shard` to the account of `ns`. Returns `None` if other namespaces have all accounts.
     pub(crate) fn join(&self, ns: NamespaceId, shard: usize, limit: u64) -> Option<Quota> {
         while self.is_choosing.swap(true, Acquire) {

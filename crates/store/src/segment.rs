@@ -5,8 +5,10 @@
 
 use alloc::boxed::Box;
 
+use ringhold_types::entry::{Deadlines, Lifetime};
 use ringhold_types::time::UnixTime;
 
+use crate::entry::Eviction;
 use crate::item::ALIGN;
 
 /// The FIFO queue that a segment belongs to.
@@ -50,31 +52,57 @@ pub(crate) enum SegmentState {
     Evacuating,
 }
 
-/// Number of TTL classes.
-pub(crate) const TTL_CLASSES: usize = 8;
-/// Width of each TTL class, in milliseconds. Class 0 holds entries without a TTL.
+/// Number of classes. The first holds persistent entries, the second cached ones, and the others
+/// those with a TTL.
+pub(crate) const TTL_CLASSES: usize = 9;
+/// Width of each TTL class, in milliseconds.
 const WIDTHS_MS: [u64; TTL_CLASSES] =
-    [0, 8_000, 64_000, 512_000, 4_096_000, 32_400_000, 259_200_000, 2_592_000_000];
+    [0, 0, 8_000, 64_000, 512_000, 4_096_000, 32_400_000, 259_200_000, 2_592_000_000];
 const STEPS: usize = 16;
 /// Unit of the deadline histogram, in bytes. Equal to the item alignment, so that the counts of a
 /// 256 KiB segment fit in 16 bits.
 const UNIT: u64 = ALIGN as u64;
 
-/// Returns the TTL class for `deadline`. With `coarse`, only three classes are used.
-pub(crate) fn ttl_class(deadline: Option<UnixTime>, now: UnixTime, coarse: bool) -> u8 {
-    let Some(deadline) = deadline else { return 0 };
+/// Returns the TTL class for `deadlines`. With `coarse`, only two classes with a TTL are used.
+#[inline]
+pub(crate) fn ttl_class(deadlines: Deadlines, now: UnixTime, coarse: bool) -> u8 {
+    let Some(deadline) = deadlines.hard else { return u8::from(deadlines.is_cached) };
     let remaining = deadline.0.saturating_sub(now.0);
     if coarse {
-        return if remaining <= 512_000 { 3 } else { 7 };
+        return if remaining <= 512_000 { 4 } else { 8 };
     }
     match remaining {
-        0..=8_000 => 1,
-        8_001..=64_000 => 2,
-        64_001..=512_000 => 3,
-        512_001..=4_096_000 => 4,
-        4_096_001..=32_400_000 => 5,
-        32_400_001..=259_200_000 => 6,
-        _ => 7,
+        0..=8_000 => 2,
+        8_001..=64_000 => 3,
+        64_001..=512_000 => 4,
+        512_001..=4_096_000 => 5,
+        4_096_001..=32_400_000 => 6,
+        32_400_001..=259_200_000 => 7,
+        _ => 8,
+    }
+}
+
+/// Returns the lifetime that the items of a class had when they were written. An item can lose its
+/// TTL in place, and then has a lower one until its segment is evacuated.
+#[inline]
+pub(crate) fn lifetime_of(class: u8) -> Lifetime {
+    match class {
+        0 => Lifetime::Persistent,
+        1 => Lifetime::Cached,
+        _ => Lifetime::Expiring,
+    }
+}
+
+impl Eviction {
+    /// Returns the lowest class that eviction visits. It visits all higher ones too.
+    #[inline]
+    pub(crate) fn first_class(self) -> usize {
+        match self {
+            Self::All => 0,
+            Self::Cached => 1,
+            Self::Volatile => 2,
+            Self::Off => TTL_CLASSES,
+        }
     }
 }
 
@@ -141,6 +169,17 @@ impl Segment {
         SegmentKind { queue: self.queue, class: self.class }
     }
 
+    #[inline]
+    pub(crate) fn lifetime(&self) -> Lifetime {
+        lifetime_of(self.class)
+    }
+
+    /// Returns whether the segment is for items with a TTL.
+    #[inline]
+    pub(crate) fn has_ttl(&self) -> bool {
+        self.lifetime() == Lifetime::Expiring
+    }
+
     /// Returns the number of written bytes that are no longer live.
     pub(crate) fn dead(&self) -> u64 {
         u64::from(self.len - self.live)
@@ -157,7 +196,7 @@ impl Segment {
 
     /// Records the deadline of an item of `len` bytes.
     pub(crate) fn record_deadline(&mut self, deadline: Option<UnixTime>, len: usize) {
-        if self.class == 0 {
+        if !self.has_ttl() {
             return;
         }
         let Some(deadline) = deadline else {
@@ -180,7 +219,7 @@ impl Segment {
         after: Option<UnixTime>,
         len: usize,
     ) {
-        if self.class == 0 {
+        if !self.has_ttl() {
             return;
         }
         match before {
@@ -195,13 +234,13 @@ impl Segment {
 
     /// Returns whether every item in the segment has expired.
     pub(crate) fn is_expired(&self, now: UnixTime) -> bool {
-        self.class != 0 && self.no_deadline_count == 0 && self.max_deadline <= now.0
+        self.has_ttl() && self.no_deadline_count == 0 && self.max_deadline <= now.0
     }
 
     /// Returns an upper estimate of the segment's expired share, in 256ths. Overwritten and deleted
     /// items are included.
     pub(crate) fn expired_share(&self, now: UnixTime) -> u64 {
-        if self.class == 0 || self.len == 0 {
+        if !self.has_ttl() || self.len == 0 {
             return 0;
         }
         if self.is_expired(now) {

@@ -8,6 +8,7 @@ mod backup_memory;
 pub mod capture;
 mod collections;
 mod compression;
+mod demand;
 mod expired;
 mod headroom;
 mod large_values;
@@ -33,10 +34,11 @@ use alloc::vec::Vec;
 
 pub use backup_memory::{Offer, Offered, UsageByRole};
 pub use collections::DueHash;
+pub(crate) use demand::Demand;
 pub use expired::ExpiredKey;
 pub(crate) use loan::Loan;
 pub use loan::{Debt, Repayment};
-pub use ops::Target;
+pub use ops::{PlainValue, Target};
 pub use patches::PatchLog;
 pub use probe::{Probe, Search};
 pub use quotas::QuotaShortage;
@@ -49,6 +51,7 @@ pub(crate) use roles::RoleUsage;
 pub(crate) use skew::Skew;
 pub use stats::Stats;
 
+use self::headroom::Reporting;
 use crate::budget::{Budget, BudgetClass, Geometry};
 use crate::collection::Garbage;
 use crate::compression::Trainer;
@@ -91,8 +94,8 @@ pub struct Shard {
     by_recency: Vec<NamespaceId>,
     /// This shard's part of the budget's committed bytes.
     committed: u64,
-    /// Whether a namespace is protected or has a quota, so that each write must be reported.
-    is_reporting: bool,
+    /// When a write must be reported to the budget.
+    reporting: Reporting,
     quota_shortage: Option<QuotaShortage>,
     /// Index of the namespace that a tick processes first. Rotates with every tick.
     first_store: usize,
@@ -188,7 +191,7 @@ impl Shard {
             loaded: None,
             by_recency: Vec::new(),
             committed: 0,
-            is_reporting: false,
+            reporting: Reporting::Never,
             quota_shortage: None,
             first_store: 0,
             spared_offer_due: Instant(0),
@@ -281,7 +284,7 @@ impl Shard {
         }
         let table = core::mem::take(&mut store.tables[table_idx]);
         self.normal.creation_seq += 1;
-        store.expiring = store.expiring.subset(store.expiring.count - table.expiring_count());
+        store.expiring = store.expiring.subset(store.expiring.count - table.counts().expiring);
         store.entries -= table.len() as u64;
         store.totals.of_mut(self.normal.roles[table_idx]).remove(&table);
         store.cleared_entries += table.len() as u64;
@@ -454,7 +457,6 @@ impl Shard {
         self.protected.retain(|(other, _)| *other != ns);
         if eviction != Eviction::All {
             self.protected.push((ns, eviction));
-            self.is_reporting = true;
         }
         self.report_protected();
         let Some(idx) = store_idx else { return Ok(true) };

@@ -18,6 +18,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use core::mem;
 use core::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering::Relaxed};
 
+use ringhold_types::entry::Lifetime;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 
@@ -45,8 +46,10 @@ const REFILLS_MAX: usize = 128;
 const REFRESH_PERIOD_MS: u64 = 1000;
 /// The interval at which all counts are halved, so that they describe recent traffic.
 const HALF_LIFE_MS: u64 = 5 * 60 * 1000;
-/// The deadline of an entry without a TTL.
+/// The deadline of a persistent entry.
 const NEVER: UnixTime = UnixTime(u64::MAX);
+/// The deadline of a cached entry.
+const CACHED: UnixTime = UnixTime(u64::MAX - 1);
 
 /// Returns the bits of a hash that identify a key in the sample and are compared to the threshold.
 #[inline(always)]
@@ -70,7 +73,17 @@ pub(crate) struct Shape {
 impl Shape {
     pub(crate) fn of(entry: EntryRef<'_>) -> Self {
         let bytes = u32::try_from(entry.charge()).unwrap_or(u32::MAX);
-        Self { bytes, deadline: entry.item.hard().unwrap_or(NEVER) }
+        let endless = if entry.deadlines().is_cached { CACHED } else { NEVER };
+        Self { bytes, deadline: entry.item.hard().unwrap_or(endless) }
+    }
+}
+
+/// Returns the lifetime of a sampled key that has this deadline.
+fn lifetime_of(deadline: UnixTime) -> Lifetime {
+    match deadline {
+        NEVER => Lifetime::Persistent,
+        CACHED => Lifetime::Cached,
+        _ => Lifetime::Expiring,
     }
 }
 

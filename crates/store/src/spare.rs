@@ -141,7 +141,7 @@ impl NamespaceStore {
                 let table_idx = context.table_idx(at.slot);
                 let (idx, entry) = self.find(table_idx, at, &held.key)?;
                 let is_evictable = context.role(at.slot) == Role::Primary
-                    && self.eviction.applies_to(self.item(entry.location()).hard());
+                    && self.eviction.applies_to(self.item(entry.location()).lifetime());
                 (is_evictable && entry.location() == held.location)
                     .then_some((table_idx, idx, entry))
             });

@@ -19,16 +19,19 @@
 //! - No position between an entry and its home is empty.
 //! - Exactly `len` positions are occupied.
 
+mod counts;
 mod part;
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::mem;
 
-use ringhold_types::time::UnixTime;
+use ringhold_types::entry::Lifetime;
 
+use crate::entry::Eviction;
 use crate::hash::FRAGMENT_BITS;
-use crate::item::ALIGN;
+pub(crate) use counts::Counts;
+use counts::PackedCounts;
 pub(crate) use part::Run;
 use part::{PART_CAP_MAX, PART_LEN_MAX, Part};
 
@@ -106,14 +109,9 @@ impl Location {
 #[derive(Debug)]
 pub(crate) struct Table {
     parts: TableStorage,
-    /// The slot's statistics, packed so that the directory stays small: the total length of its
-    /// items in units of [`ALIGN`], and above [`ITEM_UNITS_BITS`] the number that have a deadline.
-    totals: u64,
+    /// Unused once the table has been split.
+    counts: PackedCounts,
 }
-
-/// Enough for a whole shard: 2^20 segments of 2^16 units. The remaining bits count four times as
-/// many entries as there are fragments.
-const ITEM_UNITS_BITS: u32 = 36;
 
 const _: () = assert!(size_of::<Table>() == 32, "the directory takes 32 bytes per slot");
 
@@ -134,6 +132,7 @@ struct SplitTable {
     directory: Vec<u16>,
     bits: u32,
     len: usize,
+    counts: Counts,
 }
 
 /// Number of low bits of an entry's index that hold its position. The higher bits hold the part
@@ -154,7 +153,7 @@ fn split_charge(parts: usize, rows: usize) -> u64 {
 
 impl Default for Table {
     fn default() -> Self {
-        Self { parts: TableStorage::One(Part::default()), totals: 0 }
+        Self { parts: TableStorage::One(Part::default()), counts: PackedCounts::default() }
     }
 }
 
@@ -224,28 +223,46 @@ impl Table {
         }
     }
 
-    /// Returns the total bytes of the slot's items.
-    pub(crate) fn item_bytes(&self) -> u64 {
-        (self.totals & ((1 << ITEM_UNITS_BITS) - 1)) * ALIGN as u64
+    #[inline]
+    pub(crate) fn counts(&self) -> Counts {
+        match &self.parts {
+            TableStorage::One(_) => self.counts.into(),
+            TableStorage::Many(split) => split.counts,
+        }
     }
 
-    /// Returns the number of the slot's entries that have a deadline.
-    pub(crate) fn expiring_count(&self) -> u64 {
-        self.totals >> ITEM_UNITS_BITS
+    #[inline]
+    fn set_counts(&mut self, counts: Counts) {
+        match &mut self.parts {
+            TableStorage::One(_) => self.counts = PackedCounts::of(counts),
+            TableStorage::Many(split) => split.counts = counts,
+        }
+    }
+
+    /// Returns the total bytes of the slot's items.
+    pub(crate) fn item_bytes(&self) -> u64 {
+        self.counts().item_bytes
+    }
+
+    /// Returns the number of the slot's entries that may be evicted.
+    pub(crate) fn evictable_count(&self, eviction: Eviction) -> u64 {
+        self.counts().evictable(eviction, self.len() as u64)
     }
 
     /// Records that an item's length changed from `before` to `after` bytes, where 0 means no item.
     #[inline]
     pub(crate) fn record_len(&mut self, before: usize, after: usize) {
-        let (before, after) = ((before / ALIGN) as u64, (after / ALIGN) as u64);
-        self.totals = self.totals.wrapping_add(after).wrapping_sub(before);
+        let mut counts = self.counts();
+        counts.item_bytes = counts.item_bytes + after as u64 - before as u64;
+        self.set_counts(counts);
     }
 
-    /// Records that an entry's deadline changed from `before` to `after`.
+    /// See [`Counts::record_lifetime`].
     #[inline]
-    pub(crate) fn record_deadline(&mut self, before: Option<UnixTime>, after: Option<UnixTime>) {
-        let one_if = |deadline: Option<UnixTime>| u64::from(deadline.is_some()) << ITEM_UNITS_BITS;
-        self.totals = self.totals.wrapping_add(one_if(after)).wrapping_sub(one_if(before));
+    pub(crate) fn record_lifetime(&mut self, before: Lifetime, after: Lifetime) {
+        let mut counts = self.counts();
+        counts.record_lifetime(before, after);
+        self.set_counts(counts);
     }
 
     /// Returns an upper bound on the extra memory that the table needs at any moment while `count`
@@ -458,6 +475,7 @@ impl Table {
             RebuildKind::Split(plans) => self.split(plan.fragment, plans),
             RebuildKind::Merge(shape) => {
                 let entries: Vec<TableEntry> = self.iter(0).collect();
+                self.counts = PackedCounts::of(self.counts());
                 self.parts = TableStorage::One(Part::build(entries.iter().copied(), 0, shape));
                 entries.len()
             }
@@ -471,8 +489,13 @@ impl Table {
         if let TableStorage::One(part) = &mut self.parts {
             let part = mem::replace(part, Part::empty(0));
             let len = part.len() as usize;
-            let split =
-                SplitTable { parts: alloc::vec![part], directory: alloc::vec![0], bits: 0, len };
+            let split = SplitTable {
+                parts: alloc::vec![part],
+                directory: alloc::vec![0],
+                bits: 0,
+                len,
+                counts: self.counts.into(),
+            };
             self.parts = TableStorage::Many(Box::new(split));
         }
         let TableStorage::Many(split) = &mut self.parts else { return 0 };

@@ -6,6 +6,7 @@ mod expiry;
 mod faults;
 mod harness;
 mod large;
+mod lifetimes;
 mod limit;
 mod model;
 mod policy;
@@ -87,7 +88,7 @@ fn plain(value: &[u8], hard: Option<UnixTime>) -> Put<'_> {
     Put {
         value: Value::Bytes(value),
         kind: 0,
-        deadlines: Deadlines { hard, soft: None },
+        deadlines: Deadlines::until(hard),
         client_flags: 0,
         content_type: ContentType::NONE,
     }

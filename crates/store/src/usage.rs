@@ -1,7 +1,9 @@
-//! Counters of a namespace's segments and large values, by queue and by whether the segments hold
-//! entries with a TTL.
+//! Counters of a namespace's segments and large values, by queue and by lifetime.
 
-use crate::segment::{Queue, SegmentKind};
+use ringhold_types::entry::Lifetime;
+
+use crate::entry::Eviction;
+use crate::segment::{Queue, SegmentKind, lifetime_of};
 
 /// The memory that a group of segments holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,35 +34,57 @@ impl Usage {
     }
 }
 
-/// A [`Usage`] for each queue, first without a TTL and then with one.
+const LIFETIMES: [Lifetime; 3] = [Lifetime::Persistent, Lifetime::Cached, Lifetime::Expiring];
+
+/// A [`Usage`] for each queue and lifetime.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct UsageTable([[Usage; 2]; 3]);
+pub(crate) struct UsageTable([[Usage; LIFETIMES.len()]; 3]);
 
 impl UsageTable {
     /// Returns the counters that segments of `kind` belong to.
     #[inline]
     pub(crate) fn of(&mut self, kind: SegmentKind) -> &mut Usage {
-        &mut self.0[kind.queue.idx()][usize::from(kind.class != 0)]
+        &mut self.0[kind.queue.idx()][lifetime_of(kind.class) as usize]
     }
 
+    #[inline]
     pub(crate) fn queue(&self, queue: Queue) -> Usage {
-        let [without_ttl, with_ttl] = self.0[queue.idx()];
-        without_ttl.plus(with_ttl)
+        self.evictable_in(queue, Eviction::All)
     }
 
-    pub(crate) fn queue_with_ttl(&self, queue: Queue) -> Usage {
-        self.0[queue.idx()][1]
+    #[inline]
+    pub(crate) fn evictable_in(&self, queue: Queue, eviction: Eviction) -> Usage {
+        sum(&self.0[queue.idx()..=queue.idx()], |lifetime| eviction.applies_to(lifetime))
     }
 
-    pub(crate) fn without_ttl(&self) -> Usage {
-        self.0.iter().fold(Usage::default(), |sum, row| sum.plus(row[0]))
+    #[inline]
+    pub(crate) fn evictable(&self, eviction: Eviction) -> Usage {
+        sum(&self.0, |lifetime| eviction.applies_to(lifetime))
     }
 
+    #[inline]
+    pub(crate) fn protected(&self, eviction: Eviction) -> Usage {
+        sum(&self.0, |lifetime| !eviction.applies_to(lifetime))
+    }
+
+    #[inline]
     pub(crate) fn with_ttl(&self) -> Usage {
-        self.0.iter().fold(Usage::default(), |sum, row| sum.plus(row[1]))
+        self.evictable(Eviction::Volatile)
     }
 
+    #[inline]
     pub(crate) fn total(&self) -> Usage {
-        self.without_ttl().plus(self.with_ttl())
+        self.evictable(Eviction::All)
     }
+}
+
+#[inline(always)]
+fn sum(rows: &[[Usage; LIFETIMES.len()]], is_counted: impl Fn(Lifetime) -> bool) -> Usage {
+    let mut sum = Usage::default();
+    for lifetime in LIFETIMES {
+        if is_counted(lifetime) {
+            sum = rows.iter().fold(sum, |sum, row| sum.plus(row[lifetime as usize]));
+        }
+    }
+    sum
 }

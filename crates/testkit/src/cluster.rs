@@ -54,18 +54,17 @@ impl<const N: usize> Cluster<N> {
     #[cfg(not(shuttle))]
     pub fn embedded_with(
         self,
-        change: impl Fn(&mut ringhold::settings::NodeConfig),
+        change: impl Fn(&mut ringhold::settings::Settings),
     ) -> [ringhold::Node; N] {
         let mut peers = Vec::new();
         let nodes = std::array::from_fn(|idx| {
-            let mut config =
-                ringhold::settings::NodeConfig::from(crate::embedded::named(NAMES[idx], &[]));
+            let mut config = crate::embedded::named(NAMES[idx], &[]);
             config.join.clone_from(&peers);
             if !self.has_production_timeouts {
                 config.stall_allowance = STALL_ALLOWANCE;
             }
             change(&mut config);
-            let node = ringhold::Node::start_with(&config).expect("the node starts");
+            let node = ringhold::Node::start(&config).expect("the node starts");
             peers.push(node.peer().to_string());
             node
         });

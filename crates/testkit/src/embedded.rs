@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 
 use ringhold::Node;
-use ringhold::settings::{ListenAddress, NodeConfig, Settings};
+use ringhold::settings::{ListenAddress, Settings};
 
-use crate::{DEADLINE, Folder, STALL_ALLOWANCE, any_port, eventually, try_send};
+use crate::{DEADLINE, Folder, SECRET_FILE, STALL_ALLOWANCE, any_port, eventually, try_send};
 
 /// Returns settings for a small node that listens on ephemeral ports.
 pub fn settings() -> Settings {
@@ -22,7 +22,7 @@ pub fn start() -> Node {
     Node::start(&settings()).expect("the node starts")
 }
 
-/// Starts a node with the password `secret`.
+/// Starts a node with the password `secret`, which others can join with [`start_with_password`].
 pub fn with_password() -> Node {
     start_with_password(settings())
 }
@@ -30,7 +30,8 @@ pub fn with_password() -> Node {
 pub fn start_with_password(settings: Settings) -> Node {
     let folder = Folder::default();
     let password_file = Some(folder.write("password", "secret\n"));
-    Node::start(&Settings { password_file, ..settings }).expect("the node starts")
+    let secret_file = Some(SECRET_FILE.into());
+    Node::start(&Settings { password_file, secret_file, ..settings }).expect("the node starts")
 }
 
 /// Waits for readiness, which follows the start by a moment.
@@ -56,12 +57,17 @@ pub fn named(name: &str, join: &[&Node]) -> Settings {
     settings
 }
 
+/// Gives a node the [`SECRET_FILE`].
+pub fn add_secret(config: &mut Settings) {
+    config.secret_file = Some(SECRET_FILE.into());
+}
+
 /// Starts a node that does not take a stall of the host for a failure of its peers.
 #[track_caller]
-pub fn start_member(settings: impl Into<NodeConfig>) -> Node {
+pub fn start_member(settings: impl Into<Settings>) -> Node {
     let mut config = settings.into();
     config.stall_allowance = STALL_ALLOWANCE;
-    Node::start_with(&config).expect("the node starts")
+    Node::start(&config).expect("the node starts")
 }
 
 /// Runs a future on a new runtime and panics if it exceeds the test timeout.

@@ -11,6 +11,7 @@ pub mod embedded;
 mod folder;
 mod process;
 pub mod server;
+pub mod sockets;
 mod wait;
 
 pub use address::{any_port, free_address, loopback};
@@ -24,3 +25,6 @@ pub use wait::{
     DEADLINE, IDLE_DEADLINE, Outcome, STALL_ALLOWANCE, SetOnDrop, eventually, now, pause, retry,
     secs_left,
 };
+
+/// A file with a cluster secret, which a cluster needs once it has a password.
+pub const SECRET_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/cluster.secret");

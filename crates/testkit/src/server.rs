@@ -12,6 +12,9 @@ use serde_json::Value;
 
 use crate::{Client, Process, any_port, eventually, free_address, is_error, retry, try_send};
 
+/// The flag of a Redis cache, whose entries may be evicted without a TTL.
+pub const EVICT_ALL: &str = "--maxmemory-policy=allkeys-lfu";
+
 /// Returns the binary that Cargo has built with the profile of this test.
 pub fn exe() -> &'static str {
     static EXE: LazyLock<String> = LazyLock::new(|| {
@@ -66,7 +69,8 @@ impl Server {
         server.await_banner().map(|()| server)
     }
 
-    /// Starts `exe` at the given addresses without waiting for it to join.
+    /// Starts `exe` at the given addresses without waiting for it to join. It has only the
+    /// directories that `flags` name.
     pub fn spawn(exe: &Path, name: &str, flags: &[&str], [http, peer]: [&str; 2]) -> Self {
         let process = Process::spawn(
             Command::new(exe)
@@ -74,6 +78,7 @@ impl Server {
                 .args(["--resp-cluster", &any_port(), "--threads", "2"])
                 .args(flags)
                 .env_clear()
+                .env("RINGHOLD_DATA_DIR", "none")
                 .env("RINGHOLD_RESP", any_port())
                 .env("RINGHOLD_MEMORY", "64MiB"),
         );

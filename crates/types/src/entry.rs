@@ -65,6 +65,17 @@ impl ContentType<'_> {
     pub const TEXT_LEN_MAX: usize = 255;
 }
 
+/// How long the writer of an entry needs it. Eviction policies are defined by this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Lifetime {
+    /// Until it is deleted.
+    Persistent,
+    /// While there is memory for it: it has no TTL, and a cache interface wrote it.
+    Cached,
+    /// Until its hard deadline at most.
+    Expiring,
+}
+
 /// The times at which an entry becomes stale and expires.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Deadlines {
@@ -73,11 +84,57 @@ pub struct Deadlines {
     /// The time from which hits are marked as stale. `None` means that the entry never becomes
     /// stale.
     pub soft: Option<UnixTime>,
+    /// Whether the lifetime is [`Lifetime::Cached`] if there is no hard deadline. A write that
+    /// keeps the TTL keeps this too.
+    pub is_cached: bool,
 }
 
+/// The encoded hard deadline of [`Lifetime::Cached`]. It needs feature version 6.
+const CACHED_MS: u64 = u64::MAX - 1;
+
 impl Deadlines {
-    /// Deadlines of an entry that never becomes stale and never expires.
-    pub const NEVER: Self = Self { hard: None, soft: None };
+    /// Deadlines of a persistent entry that never becomes stale.
+    pub const NEVER: Self = Self { hard: None, soft: None, is_cached: false };
+    /// Deadlines of a cached entry that never becomes stale.
+    pub const CACHED: Self = Self { is_cached: true, ..Self::NEVER };
+
+    /// Returns the deadlines of an entry that expires at `hard`, or else is persistent.
+    #[inline]
+    #[must_use]
+    pub const fn until(hard: Option<UnixTime>) -> Self {
+        Self { hard, ..Self::NEVER }
+    }
+
+    /// Decodes the result of [`Self::to_millis`].
+    #[inline]
+    #[must_use]
+    pub fn from_millis([soft, hard]: [Option<u64>; 2]) -> Self {
+        let is_cached = hard == Some(CACHED_MS);
+        let hard = if is_cached { None } else { hard.map(UnixTime) };
+        Self { hard, soft: soft.map(UnixTime), is_cached }
+    }
+
+    /// Returns the soft and the hard deadline as files and peer messages have them.
+    #[inline]
+    #[must_use]
+    pub fn to_millis(self) -> [Option<u64>; 2] {
+        let hard = match self.lifetime() {
+            Lifetime::Cached => Some(CACHED_MS),
+            Lifetime::Persistent | Lifetime::Expiring => self.hard.map(UnixTime::as_millis),
+        };
+        [self.soft.map(UnixTime::as_millis), hard]
+    }
+
+    /// Returns how long the entry's writer needs it.
+    #[inline]
+    #[must_use]
+    pub const fn lifetime(&self) -> Lifetime {
+        match (self.hard, self.is_cached) {
+            (Some(_), _) => Lifetime::Expiring,
+            (None, true) => Lifetime::Cached,
+            (None, false) => Lifetime::Persistent,
+        }
+    }
 
     /// Returns whether the entry has expired at `now`. It is already expired at the deadline
     /// itself.

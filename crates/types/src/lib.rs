@@ -17,6 +17,7 @@ pub mod prng;
 pub mod quantity;
 pub mod size;
 pub mod slot;
+pub mod text;
 pub mod time;
 
 #[cfg(test)]

@@ -12,7 +12,6 @@
 #[cfg(test)]
 mod tests;
 
-use core::fmt;
 use core::str::FromStr;
 use core::time::Duration;
 
@@ -42,54 +41,43 @@ const FRACTION_DIGITS_MAX: usize = 18;
 const MILLION: u64 = 1_000_000;
 
 /// The reason why a text is not a duration or a size.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum QuantityError {
     /// The text is not a number followed by a duration unit.
+    #[error("expected a number with a unit, such as 250ms, 30s or 1h30m, or a number of seconds")]
     NotADuration,
     /// The text is not a number followed by a size unit.
+    #[error("expected a size such as 512MiB or 1.5GiB, or a number of bytes")]
     NotASize,
     /// The number is negative.
+    #[error("the value must not be negative")]
     Negative,
     /// The number contains a comma, which could separate either decimals or thousands.
+    #[error("a comma is ambiguous: write decimals as 1.5 and thousands as 1500")]
     Comma,
     /// The duration's unit is unknown.
+    #[error("unknown unit: use ms, s, m, h, d or w")]
     DurationUnit,
     /// The size's unit is unknown.
+    #[error("unknown unit: use B, KiB, MiB, GiB or TiB")]
     SizeUnit,
     /// A duration with several parts lacks a unit, or its units do not decrease.
+    #[error("each part needs a unit, from the largest to the smallest, as in 1h30m")]
     Parts,
     /// The size is not a whole number of bytes and has no larger unit.
+    #[error("a fraction needs a unit, as in 1.5GiB")]
     PartialByte,
     /// The percentage is above 100.
+    #[error("a percentage must be at most 100%")]
     OverHundredPercent,
     /// The size is a percentage, but there is nothing that it could refer to.
+    #[error("a percentage has no meaning here: give a size such as 512MiB")]
     Percentage,
     /// The value does not fit in 64 bits.
+    #[error("the value is too large")]
     TooLarge,
 }
-
-impl fmt::Display for QuantityError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::NotADuration => {
-                "expected a number with a unit, such as 250ms, 30s or 1h30m, or a number of seconds"
-            }
-            Self::NotASize => "expected a size such as 512MiB or 1.5GiB, or a number of bytes",
-            Self::Negative => "the value must not be negative",
-            Self::Comma => "a comma is ambiguous: write decimals as 1.5 and thousands as 1500",
-            Self::DurationUnit => "unknown unit: use ms, s, m, h, d or w",
-            Self::SizeUnit => "unknown unit: use B, KiB, MiB, GiB or TiB",
-            Self::Parts => "each part needs a unit, from the largest to the smallest, as in 1h30m",
-            Self::PartialByte => "a fraction needs a unit, as in 1.5GiB",
-            Self::OverHundredPercent => "a percentage must be at most 100%",
-            Self::Percentage => "a percentage has no meaning here: give a size such as 512MiB",
-            Self::TooLarge => "the value is too large",
-        })
-    }
-}
-
-impl core::error::Error for QuantityError {}
 
 /// A size in bytes, or a percentage of an amount that the setting defines. It parses from text such
 /// as `1.5GiB` or `80%`.

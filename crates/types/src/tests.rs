@@ -83,7 +83,8 @@ fn versions_increase_regardless_of_the_clock() {
 
 #[test]
 fn entry_expires_exactly_at_its_deadline() {
-    let deadlines = Deadlines { hard: Some(UnixTime(100)), soft: Some(UnixTime(50)) };
+    let deadlines =
+        Deadlines { hard: Some(UnixTime(100)), soft: Some(UnixTime(50)), is_cached: false };
     assert!(!deadlines.is_expired(UnixTime(99)));
     assert!(deadlines.is_expired(UnixTime(100)));
     assert!(!deadlines.is_stale(UnixTime(49)));

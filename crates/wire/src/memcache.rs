@@ -24,6 +24,8 @@ pub const KEY_LEN_MAX: usize = 250;
 /// Maximum length of a command line, in bytes, not counting the earlier keys of a `get`. A longer
 /// line closes the connection.
 pub const LINE_LEN_MAX: usize = 2048;
+/// The slab class that all entries are reported to be in.
+pub const SLAB_CLASS: u32 = 1;
 /// An expiration time above this number of seconds (30 days) is a Unix time.
 const RELATIVE_SECS_MAX: u32 = 30 * 24 * 60 * 60;
 
@@ -59,6 +61,8 @@ pub enum Operation {
     Flush,
     /// Reports statistics.
     Stats,
+    /// Lists the keys.
+    List(List),
     /// Zeroes the statistics.
     ResetStats,
     /// Reports the server's version.
@@ -73,6 +77,24 @@ pub enum Operation {
     Authenticate,
     /// Fails without any effect.
     Invalid(Invalid),
+}
+
+/// The options of a list of keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct List {
+    /// The command, which determines the form of the lines.
+    pub dump: Dump,
+    /// The maximum number of keys. It is 0 unless the request covers [`SLAB_CLASS`].
+    pub count_max: u64,
+}
+
+/// A command that lists keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dump {
+    /// `stats cachedump`
+    Cache,
+    /// `lru_crawler metadump`
+    Meta,
 }
 
 /// The options of a read.

@@ -40,10 +40,9 @@ tls:
   secretName: ""
 
 snapshots:
-  # Keeps the entries when all pods stop. One of true, false and auto, which is true unless
-  # storage.size is less than a node's memory for entries, or the release was upgraded from the
-  # chart of 0.2.0. Snapshots that are on stay on if `helm upgrade` raises the memory.
-  # `auto` yields to your own RINGHOLD_SNAPSHOT_DIR.
+  # Keeps the entries when all pods stop. One of true, false and auto. Unlike true, auto refuses a
+  # storage.size that is less than a node's memory for entries, and yields to your own
+  # RINGHOLD_SNAPSHOT_DIR.
   enabled: auto
 
 # Scheduled backups. Each file holds the whole cluster, and the pods take turns.

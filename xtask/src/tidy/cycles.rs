@@ -6,13 +6,7 @@ use super::code_of;
 
 /// The modules that are still in a cycle. This list may only shrink.
 const KNOWN: &[(&str, &str)] = &[
-    ("crates/cli", "args manual status top"),
     ("crates/membership", "controller discovery entry peers recovery survey"),
-    (
-        "crates/ringhold",
-        "access client cluster http monitoring node peer persistence settings shards shared tls \
-         worker",
-    ),
     ("crates/shard", "client_registry messaging"),
     ("crates/sim", "check clock faults history machine swarm system workload"),
     (

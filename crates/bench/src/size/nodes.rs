@@ -86,6 +86,7 @@ impl Nodes {
         command.args(["serve", "--node", &format!("n{node}"), "--threads", "1"]);
         command.args(["--memory", "32MiB", "--insecure", "--ends-with-parent"]);
         command.arg("--secret-file").arg(self.folder.join("secret"));
+        command.env("XDG_STATE_HOME", &self.folder);
         for flag in PORT_FLAGS {
             command.args([flag, &format!("127.0.0.1:{}", self.port(node, flag)?)]);
         }

@@ -1,6 +1,6 @@
 //! The types of the HTTP bodies match the text that the server writes and that releases have sent.
 
-use ringhold::bodies::{Cluster, Location, Namespaces, Node, RebalancePlan, Verbatim};
+use ringhold_client::bodies::{Cluster, Location, Namespaces, Node, RebalancePlan, Verbatim};
 use ringhold_testkit::server::Server;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

@@ -5,8 +5,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
 
+use ringhold::settings::ConfigFile;
 use ringhold_testkit::Folder;
-use ringhold_testkit::server::{Server, exe};
+use ringhold_testkit::server::{Server, exe, ringhold};
 
 fn run(folder: &Folder, line: &str, variables: &[(&str, &str)]) -> (Option<i32>, String) {
     let mut command = Command::new(exe());
@@ -42,13 +43,74 @@ fn init_protects_its_secrets_and_overwrites_nothing() {
     assert_eq!(run(&folder, "init --add 10.0.0.4", &[]).0, Some(0));
     assert_eq!([read("cluster.secret"), read("10.0.0.4/cluster.secret")], [secret.as_str(); 2]);
     for (host, is_founder) in [("cache-2.example", true), ("fd00__3", true), ("10.0.0.4", false)] {
-        let file =
-            ringhold::settings::ConfigFile::read(path(&format!("{host}/ringhold.toml")).as_ref());
-        let file = file.unwrap();
+        let file = config_of(&folder, host);
         assert_eq!(file.bootstrap_expect, is_founder.then_some(3), "{host}");
-        assert_eq!(file.join.unwrap(), ["10.0.0.1:7381", "cache-2.example:7381", "[fd00::3]:7381"]);
+        let seeds = ["10.0.0.1:7381", "cache-2.example:7381", "[fd00::3]:7381"];
+        assert_eq!(file.join.unwrap()[..3], seeds);
         assert_eq!(file.maxmemory_policy.as_deref(), Some("noeviction"));
     }
+}
+
+fn config_of(folder: &Folder, host: &str) -> ConfigFile {
+    ConfigFile::read(&folder.join(format!("ringhold-cluster/{host}/ringhold.toml"))).unwrap()
+}
+
+#[test]
+fn only_a_new_cluster_is_told_to_set_a_password() {
+    let folder = Folder::default();
+    assert!(run(&folder, "init a --for data", &[]).1.contains("ringhold user set app"));
+    let (code, text) = run(&folder, "init --add b", &[]);
+    assert!(code == Some(0) && text.contains("ringhold status"), "{text}");
+    assert!(!text.contains("user set"), "{text}");
+}
+
+#[test]
+fn first_host_of_a_grown_cluster_does_not_bootstrap_alone() {
+    for lines in [&["init --add b c", "", "init --add a"][..], &["", "init --add a b c"]] {
+        let folder = Folder::default();
+        for line in ["init a --for data"].iter().chain(lines) {
+            if line.is_empty() {
+                fs::remove_dir_all(folder.join("ringhold-cluster/a")).unwrap();
+            } else {
+                assert_eq!(run(&folder, line, &[]).0, Some(0), "{line}");
+            }
+        }
+        let file = config_of(&folder, "a");
+        assert_eq!(file.bootstrap_expect, Some(3), "{lines:?}");
+        assert_eq!(file.join.unwrap(), ["a:7381", "b:7381", "c:7381"]);
+    }
+}
+
+#[test]
+fn added_host_takes_the_administrators_password_as_text() {
+    let folder = Folder::default();
+    run(&folder, "init a --for cache", &[]);
+    let password = folder.write("ringhold-cluster/admin.password", "# new\none nopass three\n");
+    assert_eq!(run(&folder, "init --add b", &[]).0, Some(0));
+    let node = Server::start("b", &["--acl-file", &folder.arg("ringhold-cluster/b/users.acl")]);
+    let log_in = || {
+        ringhold(&node, &["keys", "--user=admin", "--password-file", password.to_str().unwrap()])
+    };
+    assert_eq!(log_in(), (Some(0), String::new()));
+    fs::write(&password, "one").unwrap();
+    assert!(log_in().1.contains("Unauthorized"));
+    fs::write(&password, "\n").unwrap();
+    assert!(run(&folder, "init --add c", &[]).1.contains("admin.password is empty"));
+}
+
+#[test]
+fn added_host_gets_the_protections_of_the_others() {
+    let folder = Folder::default();
+    run(&folder, "init a b --for cache", &[]);
+    let path = folder.join("ringhold-cluster/b/ringhold.toml");
+    let text = fs::read_to_string(&path).unwrap().replace("allkeys-lfu", "noeviction");
+    fs::write(path, text + "disable-command = ['flushall']\ninsecure = true\nweight = 2.0")
+        .unwrap();
+    assert_eq!(run(&folder, "init --add c", &[]).0, Some(0));
+    let file = config_of(&folder, "c");
+    assert_eq!(file.maxmemory_policy.unwrap(), "noeviction");
+    assert_eq!(file.disable_command.unwrap(), ["flushall"]);
+    assert_eq!((file.insecure, file.weight), (None, None));
 }
 
 #[test]

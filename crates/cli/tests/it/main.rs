@@ -5,12 +5,17 @@
 
 mod balancer;
 mod bodies;
+mod directory;
+mod eviction;
+mod http_caching;
 mod init;
+mod key_lists;
 mod keys;
 mod manual;
 mod mission;
 mod namespaces;
 mod open_files;
+mod passwords;
 mod profiles;
 mod redis_server;
 mod released;

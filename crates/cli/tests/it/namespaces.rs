@@ -102,20 +102,17 @@ fn update_leaves_other_settings_to_the_flag_and_the_cluster() {
     let flags = ["--data-dir", &folder.arg("data"), "--maxmemory-policy", "noeviction"];
     let mut node = Server::start("a", &flags[..2]);
     output(&node, "ns update default --pin jobs:");
-    assert_eq!(node.json("/v1/cluster")["feature_version"], 4, "a rollback is still possible");
     output(&node, "ns update db1 --default-ttl 1h");
     output(&node, "ns update db2 --eviction --reads nearest");
     node.stop();
 
-    let mut node = Server::start("a", &flags);
+    let node = Server::start("a", &flags);
     node.await_ready();
     output(&node, "cluster set ack=relaxed");
     let found = ["default", "db1", "db2"].map(|it| modes(&node, it));
     assert_eq!(found, ["false relaxed", "false relaxed", "true strict"]);
     node.try_request("PATCH /v1/ns/db2", r#"{"eviction":null}"#);
     assert_eq!(modes(&node, "db2"), "false strict");
-    let log = node.stop() + &node.early_log;
-    assert_eq!(log.matches("evicts by its own setting").count(), 1, "{log}");
 }
 
 /// Changes different settings of each of the `databases` at once, through the `nodes` in turn.
@@ -144,8 +141,6 @@ fn concurrent_updates_all_take_effect() {
     let first = Server::start("a", &flags);
     first.await_ready();
     check_concurrent_updates(&[&first], 1..6);
-    assert_eq!(first.json("/v1/cluster")["feature_version"], 4, "a restarted node may roll back");
-    output(&first, "cluster set feature_version=5");
     let second = Server::start("b", &["--join", &first.peer, "--standby", "--stall-allowance=30"]);
     second.await_ready();
     check_concurrent_updates(&[&first, &second], 6..11);
@@ -171,9 +166,6 @@ fn refused_patch_changes_nothing() {
 fn restore_keeps_unset_settings_unset() {
     let (source, folder) = (Server::start("a", &[]), Folder::default());
     let target = Server::start("b", &["--maxmemory-policy", "noeviction"]);
-    for node in [&source, &target] {
-        output(node, "cluster set feature_version=5");
-    }
     output(&source, "ns update db1 --default-ttl 1h");
     output(&source, &format!("backup {}", folder.arg("file")));
     output(&target, &format!("restore {}", folder.arg("file")));

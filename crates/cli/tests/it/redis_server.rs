@@ -30,11 +30,15 @@ fn spawn_with(program: &mut Command, folder: &Folder, address: &str, flags: &[&s
 /// Starts a server, and checks its first reply to `INCR n`.
 #[track_caller]
 fn check_start(folder: &Folder, flags: &[&str], expected: u64) -> Process {
-    let address = free_address();
-    let process = spawn(folder, &address, flags);
-    eventually("the port is open", || TcpStream::connect(&address).is_ok());
+    check_start_at(folder, &free_address(), flags, expected)
+}
+
+#[track_caller]
+fn check_start_at(folder: &Folder, address: &str, flags: &[&str], expected: u64) -> Process {
+    let process = spawn(folder, address, flags);
+    eventually("the port is open", || TcpStream::connect(address).is_ok());
     let reply = eventually("the server has loaded", || {
-        let reply = Client::connect(&address).request("INCR n");
+        let reply = Client::connect(address).request("INCR n");
         let is_early = ["LOADING", "CLUSTERDOWN", "TRYAGAIN"].iter().any(|it| is_error(&reply, it));
         if is_early { Err(reply) } else { Ok(reply) }
     });
@@ -67,7 +71,7 @@ fn dump_is_loaded_whole_and_once_before_the_first_reply() {
     stop(check_start(&folder, &["--save", ""], 11));
     stop(check_start(&folder, &["--rename-command", "INFO", ""], 11));
     stop(check_start(&folder, &[], 12));
-    assert!(fs::read(&dump).unwrap() == bytes);
+    assert!(fs::read(folder.join("dump.rdb.old")).unwrap() == bytes);
     assert_eq!(source.command("SET later 1"), "+OK");
     assert_eq!(ringhold(&source, &["export", &dump]).0, Some(0));
     check_refusal(&folder, &[], "is newer than");
@@ -101,24 +105,119 @@ fn copy_of_its_own_data_does_not_stop_the_start() {
     check_start(&folder, &[], 3);
 }
 
+/// The properties of a dump of Redis.
+const REDIS: [(&str, &str); 2] = [("redis-ver", "7.0.0"), ("ctime", "1700000000")];
+
+/// Returns the names in a directory that have `part`, in order.
+fn names_with(folder: &Folder, part: &str) -> Vec<String> {
+    let names = folder.read_dir().unwrap().map(|entry| entry.unwrap().file_name());
+    let mut names = Vec::from_iter(names.map(|name| name.into_string().unwrap()));
+    names.retain(|name| name.contains(part));
+    names.sort();
+    names
+}
+
 #[test]
-fn dump_of_redis_is_recognized_on_a_copied_volume() {
-    let (folder, dump) = (Folder::default(), [("redis-ver", "7.0.0"), ("ctime", "1700000000")]);
-    write_dump(&folder, &dump, 0);
-    stop(check_start(&folder, &[], 1));
-    write_dump(&folder, &dump, 1);
-    stop(check_start(&folder, &[], 2));
-    write_dump(&folder, &[("redis-ver", "7.0.1"), dump[1]], 2);
+fn dump_is_renamed_before_the_reply_to_the_first_save() {
+    let (folder, address) = (Folder::default(), free_address());
+    write_dump(&folder, &REDIS, 0);
+    folder.write("dump.rdb.old", "from an earlier switch");
+    let process = check_start_at(&folder, &address, &[], 1);
+    assert_eq!(redis_cli(&address, "save").1, "OK\n");
+    assert_eq!(names_with(&folder, "rdb"), ["dump.rdb.2.old", "dump.rdb.old"]);
+    stop(process);
+    write_dump(&folder, &REDIS, 0);
+    check_refusal(&folder, &[], "was copied in");
+}
+
+#[test]
+fn dump_that_was_not_renamed_after_a_save_is_recognized() {
+    let (folder, flags) = (Folder::default(), ["--snapshot-dir", ".", "--node", "a"]);
+    write_dump(&folder, &REDIS, 0);
+    stop(check_start(&folder, &flags, 1));
+    // A node without backups leaves this, and so does a crash just after a save.
+    assert_eq!(names_with(&folder, "rdb"), ["dump.rdb", "rdb.pending"]);
+    check_start(&folder, &[&flags[..], &["--backup-dir", "b", "--restore-backup"]].concat(), 2);
+    assert_eq!(names_with(&folder, "rdb"), ["dump.rdb.old"]);
+}
+
+#[test]
+fn dump_that_an_earlier_release_has_loaded_is_recognized_on_a_copied_volume() {
+    for has_fingerprint in [true, false] {
+        let folder = Folder::default();
+        stop(check_start(&folder, &[], 1));
+        write_dump(&folder, &REDIS, 0);
+        let bytes = fs::read(folder.join("dump.rdb")).unwrap();
+        let checksum = u64::from_le_bytes(*bytes.last_chunk().unwrap());
+        folder.write("rdb.seen", format!("{} 1700000001", bytes.len()));
+        // Release 0.3.0 lacks this marker.
+        if has_fingerprint {
+            folder.write("rdb.known", format!("ff {}-1700000000-{checksum:x}", bytes.len()));
+        }
+        write_dump(&folder, &[REDIS[0], ("ctime", "1700000002")], 1);
+        check_refusal(&folder, &[], "was copied in");
+        write_dump(&folder, &REDIS, 2);
+        check_start(&folder, &[], 2);
+        assert_eq!(names_with(&folder, "rdb"), ["dump.rdb.old"]);
+    }
+}
+
+const SET_10: &str = "*3\r\n$3\r\nSET\r\n$1\r\nn\r\n$2\r\n10\r\n";
+
+/// Writes an append-only directory whose log has set `n` to 10 at `modified_secs`.
+fn write_log_dir(folder: &Folder, name: &str, modified_secs: u64) {
+    fs::create_dir_all(folder.join("appendonlydir")).unwrap();
+    let manifest = format!("file {name}.1.incr.aof seq 1 type i\n");
+    for (suffix, text) in [("manifest", &*manifest), ("1.incr.aof", SET_10)] {
+        let path = folder.write(&format!("appendonlydir/{name}.{suffix}"), text);
+        let modified = std::time::UNIX_EPOCH + Duration::from_secs(modified_secs);
+        fs::File::open(path).unwrap().set_modified(modified).unwrap();
+    }
+}
+
+#[test]
+fn append_only_files_are_loaded_once() {
+    let folder = Folder::default();
+    write_log_dir(&folder, "appendonly.aof", 0);
+    check_refusal(&folder, &["--save", ""], "again at every start");
+    stop(check_start(&folder, &[], 11));
+    assert_eq!(names_with(&folder, "append"), ["appendonlydir.old"]);
+    stop(check_start(&folder, &[], 12));
+    write_log_dir(&folder, "appendonly.aof", 0);
     check_refusal(&folder, &[], "was copied in");
 
-    // Release 0.3.0 leaves only this marker.
-    fs::remove_file(folder.join("rdb.known")).unwrap();
-    let len = folder.join("dump.rdb").metadata().unwrap().len();
-    folder.write("rdb.seen", format!("{len} 1700000001"));
-    write_dump(&folder, &[dump[0], ("ctime", "1700000002")], 3);
-    check_refusal(&folder, &[], "was copied in");
-    write_dump(&folder, &dump, 4);
-    check_start(&folder, &[], 3);
+    let folder = Folder::default();
+    folder.write("appendonly.aof", SET_10);
+    stop(check_start(&folder, &[], 11));
+    assert_eq!(names_with(&folder, "append"), ["appendonly.aof.old"]);
+}
+
+#[test]
+fn append_only_files_of_another_server_stay() {
+    let (folder, flags) = (Folder::default(), ["--appendfilename", "own.aof"]);
+    write_log_dir(&folder, "own.aof", 0);
+    write_log_dir(&folder, "other.aof", 0);
+    stop(check_start(&folder, &flags, 11));
+    check_start(&folder, &flags, 12);
+    assert!(folder.join("appendonlydir/other.aof.manifest").exists());
+}
+
+#[test]
+fn dump_beside_a_log_is_loaded_only_if_it_is_the_later_one() {
+    let folder = Folder::default();
+    write_dump(&folder, &REDIS, 0);
+    write_log_dir(&folder, "appendonly.aof", 1_700_000_001);
+    check_refusal(&folder, &[], "may have later writes");
+    write_log_dir(&folder, "appendonly.aof", 1_700_000_000);
+    stop(check_start(&folder, &[], 1));
+    assert_eq!(names_with(&folder, ".old"), ["appendonlydir.old", "dump.rdb.old"]);
+}
+
+#[test]
+fn node_does_not_join_a_cluster_beside_the_files_of_redis() {
+    let folder = Folder::default();
+    write_dump(&folder, &REDIS, 0);
+    check_refusal(&folder, &["--join", &free_address()], "not loaded into a cluster");
 }
 
 #[test]
@@ -186,17 +285,59 @@ fn entries_of_a_stop_are_saved_by_default_and_outlast_a_later_crash() {
     stop(check_start(&folder, &[], 1));
     let process = spawn(&folder, &free_address(), &[]);
     process.await_line("resumed 16384 slots");
-    // A second server in the directory still starts, without its files.
-    drop(check_start(&folder, &[], 1));
     drop(process);
     check_start(&folder, &[], 2);
 }
 
 #[test]
-fn files_that_a_cluster_flag_leaves_unloaded_are_named() {
+fn cluster_flag_does_not_change_the_directory_or_the_name() {
+    let folder = Folder::default();
+    folder.write("secret", "0123456789abcdef0123456789abcdef");
+    folder.write("own.toml", "secret-file = 'secret'");
+    stop(check_start(&folder, &[], 1));
+    for (flags, expected) in
+        [(["--secret-file", "secret"], "2\n"), (["--config", "own.toml"], "3\n")]
+    {
+        let address = free_address();
+        let process = spawn(&folder, &address, &flags);
+        process.await_line("Ready to accept connections");
+        assert_eq!(redis_cli(&address, "incr n").1, expected);
+        stop(process);
+    }
+    check_start(&folder, &[], 4);
+}
+
+#[test]
+fn servers_in_one_directory_keep_their_own_entries_in_any_order() {
+    let folder = Folder::default();
+    let [first, second] = [free_address(), free_address()];
+    let owner = check_start_at(&folder, &first, &[], 1);
+    stop(check_start_at(&folder, &second, &[], 1));
+    stop(check_start_at(&folder, &second, &[], 2));
+    let (code, log) = spawn(&folder, &first, &[]).await_exit();
+    assert!(code == Some(1) && log.contains("with the same port"), "{log}");
+    assert_eq!(redis_cli(&first, "save").1, "OK\n");
+    // The files of a running server are no concern of one that saves nothing.
+    drop(check_start(&folder, &["--save", ""], 1));
+    stop(owner);
+    let _second = check_start_at(&folder, &second, &[], 3);
+    check_start_at(&folder, &first, &[], 2);
+}
+
+#[test]
+fn saved_entries_that_would_not_be_loaded_stop_the_start() {
     let folder = Folder::default();
     stop(check_start(&folder, &[], 1));
-    spawn(&folder, &free_address(), &["--join", &free_address()]).await_line("NOT loaded");
+    for flags in [["--save", ""], ["--data-dir", "other"], ["--snapshot-dir", "other"]] {
+        check_refusal(&folder, &flags, "saved entries that this server would not load");
+    }
+    // After a crash, only a backup has them.
+    let process = check_start(&folder, &[], 2);
+    eventually("the snapshot is deleted", || names_with(&folder, ".snapshot").is_empty());
+    drop(process);
+    check_refusal(&folder, &["--save", ""], "would not load");
+    fs::rename(folder.join("backups"), folder.join("kept")).unwrap();
+    check_start(&folder, &["--save", ""], 1);
 }
 
 #[test]

@@ -1,9 +1,10 @@
-//! The warnings of `ringhold user set`, and the commands of a bound user.
+//! The warnings of `ringhold user set`, the commands of a bound user, and the audit log.
 
 use std::io::Write as _;
+use std::process::Command;
 
-use ringhold_testkit::Folder;
-use ringhold_testkit::server::{Server, ringhold, subcommand};
+use ringhold_testkit::server::{Server, exe, ringhold, subcommand};
+use ringhold_testkit::{Client, Folder, Process, any_port, eventually, free_address};
 
 #[test]
 fn user_that_cannot_work_yet_is_reported() {
@@ -56,4 +57,26 @@ fn bound_user_needs_no_namespace_flag() {
     assert_eq!(ringhold(&node, &["get", "k", "-n", "shop"]), (Some(0), "value".into()));
     let (code, text) = as_bob(&["get", "k", "-n", "default"]);
     assert!(code == Some(1) && text.contains("Forbidden"), "{text}");
+}
+
+#[test]
+fn audit_log_keeps_no_torn_line_on_a_full_disk() {
+    let (folder, resp) = (Folder::default(), free_address());
+    let process = Process::spawn(
+        Command::new("sh")
+            .args(["-c", r#"trap "" XFSZ; ulimit -f 1; exec "$0" "$@""#, exe(), "serve"])
+            .args(["--audit-log", &folder.arg("audit"), "--resp", &resp, "--peer", &any_port()])
+            .args(["--http=none", "--resp-cluster=none", "--threads=1", "--memory=64MiB"])
+            .env_clear(),
+    );
+    process.await_line("  peer  ");
+    let mut client = Client::connect(&resp);
+    for _ in 0..20 {
+        assert_eq!(client.request("CONFIG RESETSTAT"), "+OK");
+    }
+    process.await_line("cannot append to the audit log");
+    eventually("the log has only whole lines", || {
+        let text = std::fs::read_to_string(folder.join("audit")).unwrap();
+        text.split_inclusive('\n').all(|line| line.ends_with("}\n"))
+    });
 }

@@ -69,7 +69,7 @@ pub struct LoadReport {
     /// Slots with a nonzero cost that this member is the primary of, in ascending order.
     pub slots: Vec<SlotCost>,
     /// The member's replicas that have entries which may not be evicted, or `None` if no namespace
-    /// can have such entries. It is not part of the encoding, which earlier releases read too.
+    /// can have such entries. It is not part of the encoding, which release 0.4.0 reads too.
     pub protected: Option<Vec<ProtectedSlot>>,
 }
 

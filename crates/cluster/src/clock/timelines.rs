@@ -60,10 +60,6 @@ impl ClockSync {
 
 /// Returns the members that hold a replica, or that are loading one from a snapshot.
 pub(super) fn holders(map: &Map) -> BTreeSet<Member> {
-    // Release 0.3.0 decides by age alone, so another rule could leave both timelines in use.
-    if !map.has_version_5() {
-        return BTreeSet::new();
-    }
     let loading = map.loading_nodes().filter_map(|id| Some(map.node(id)?.member(id)));
     map.configs().flat_map(|(config, _)| config.isr.iter().copied()).chain(loading).collect()
 }

@@ -12,8 +12,8 @@ use super::detector::HeartbeatMessage;
 
 /// A member is busy once it has left its peers' messages unhandled for this long.
 pub const BUSY_AFTER: Duration = Duration::from_millis(200);
-/// A notice is a reply to a heartbeat that was never sent, which an older release ignores. Its id
-/// is this number plus the milliseconds for which the sender has been busy.
+/// A notice is a reply to a heartbeat that was never sent. Its id is this number plus the
+/// milliseconds for which the sender has been busy.
 const NOTICE_ID_FIRST: u64 = 1 << 63;
 /// Asks a member to stop its long scripts. A forwarded `SCRIPT KILL` would wait behind them.
 pub const KILL_SCRIPTS: HeartbeatMessage =

@@ -95,7 +95,7 @@ impl Room {
     /// Returns the holders of slots whose entries are unknown, or may have grown.
     fn missing_reports(&self, now: Instant, map: &Map, plan: &MigrationPlan) -> Vec<Member> {
         let is_due = now.since(self.planned_at) < SURVEY_TIME_MAX && !plan.eligible().is_empty();
-        if !is_due || !map.has_version_5() {
+        if !is_due {
             return Vec::new();
         }
         let is_known =

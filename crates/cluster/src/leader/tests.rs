@@ -15,6 +15,7 @@ use ringhold_types::time::{Duration, Instant};
 
 use super::target::{Progress, TargetPlacement};
 use super::{Leader, LeaderOutput, MigrationOrder};
+use crate::balancer::report::LoadReport;
 use crate::failover::arbiter::HOLD;
 use crate::failover::detector::DETECT;
 use crate::failover::proposer::{FailoverProposer, REPORT_WINDOW};
@@ -47,6 +48,8 @@ struct Fixture {
     map: Map,
     leader: Leader,
     now: Instant,
+    /// Otherwise transfers need not wait for reports of such entries.
+    has_protected_entries: bool,
 }
 
 impl Fixture {
@@ -65,7 +68,15 @@ impl Fixture {
             map.apply(MapIdx(map.idx.0 + 1), TERM, &[register]);
         }
         let now = Instant(1_000_000_000);
-        Self { map, leader: Leader::new(now, FIRST_MEMBER, TERM, Duration::ZERO), now }
+        let leader = Leader::new(now, FIRST_MEMBER, TERM, Duration::ZERO);
+        Self { map, leader, now, has_protected_entries: false }
+    }
+
+    /// Tells the leader that all members may evict everything, if that is so.
+    fn report_room(&mut self) {
+        for (id, node) in self.map.nodes().filter(|_| !self.has_protected_entries) {
+            self.leader.room.record_report(node.member(id), &LoadReport::default());
+        }
     }
 
     fn apply(&mut self, command: Command) {
@@ -86,6 +97,7 @@ impl Fixture {
         time: Duration,
         reports: &[(u32, &[u32])],
     ) -> LeaderOutput {
+        self.report_room();
         let end = self.now.after(time);
         let mut out = LeaderOutput::default();
         while self.now < end {

@@ -38,8 +38,21 @@ impl Map {
         assignment.is_some_and(|it| it.start_state == Some(NodeState::Standby))
     }
 
+    /// Returns whether `node` runs and has replicas, which no other node would take.
+    #[must_use]
+    pub fn is_last_holder(&self, node: NodeId) -> bool {
+        let record = self.node(node).filter(|record| record.is_alive);
+        record.is_some_and(|record| !self.holds_no_slots(record.member(node)))
+            && !self.nodes().any(|(other, record)| other != node && record.is_live_data_node())
+    }
+
     pub(super) fn set_node(&mut self, node: NodeId, state: NodeState, weight: Weight) {
         let Some(record) = self.node(node) else { return };
+        // Each of two concurrent removals has been checked against a map without the other.
+        let is_removal = matches!(state, NodeState::Leaving | NodeState::Standby);
+        if is_removal && self.has_version_6() && self.is_last_holder(node) {
+            return;
+        }
         let is_new_state = record.state != state;
         if (is_new_state || record.announced.weight != weight)
             && let Some(it) = self.assignment(node)

@@ -127,7 +127,7 @@ encoded_struct!(Job { by, kind, has_lost_slots, has_leftovers, is_continued });
 pub enum JobOutcome {
     Done,
     Failed,
-    /// The file to restore is damaged, and nothing was written.
+    /// The file to restore is gone or damaged, and the cluster has none of its entries.
     Unreadable,
     /// Nothing was restored, because the cluster has entries.
     Declined,

@@ -20,9 +20,9 @@ use ringhold_types::slot::Slot;
 use super::backups::BackupChange;
 use super::caching::Caching;
 use super::colocation::ColocationChange;
-use super::config::ConfigValues;
+use super::config::{ConfigValues, Flags};
 use super::flushes::FlushChange;
-use super::imports::Imports;
+use super::imports::{Imports, Phase};
 use super::libraries::LibraryChange;
 use super::namespaces::Patch;
 use super::sentinel::SentinelPorts;
@@ -218,6 +218,14 @@ pub enum Command {
     /// Applies a [patch](super::namespaces) if the map has the stamp `after`, and leaves the random
     /// `stamp`.
     PatchNamespace { after: u64, stamp: u64, patch: Box<Patch> },
+    /// Enables [feature version](super::features) 6.
+    EnableVersion6,
+    /// Records the flags that a member has started with, if version 6 is enabled. Those that have
+    /// changed replace the [stored settings](super::config).
+    SetFlags { by: Member, flags: Flags },
+    /// Records that an [import](super::imports) has ended in a namespace that was restored from a
+    /// backup, if version 6 is enabled.
+    NoteEndedImport { namespace: NamespaceId, phase: Phase },
 }
 
 encoded_enum!(Command, "command" {
@@ -263,6 +271,9 @@ encoded_enum!(Command, "command" {
     40 => SetSentinelPorts { by, ports },
     41 => Flush { by, change },
     42 => PatchNamespace { after, stamp, patch },
+    43 => EnableVersion6,
+    44 => SetFlags { by, flags },
+    45 => NoteEndedImport { namespace, phase },
 });
 
 impl Command {
@@ -271,6 +282,7 @@ impl Command {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the first release has all other commands")]
     pub fn feature_version(&self) -> u16 {
         match self {
+            Self::EnableVersion6 | Self::SetFlags { .. } | Self::NoteEndedImport { .. } => 6,
             Self::EnableVersion5
             | Self::SetSentinelPorts { .. }
             | Self::Flush { .. }
@@ -322,6 +334,7 @@ impl Command {
             | Self::MarkProtected { by }
             | Self::SetSentinelPorts { by, .. }
             | Self::Flush { by, .. }
+            | Self::SetFlags { by, .. }
             | Self::Leased { by, .. } => Some(*by),
             Self::Layout { change, .. } => change.by(),
             Self::Colocate { change, .. } => change.by(),
@@ -330,6 +343,8 @@ impl Command {
             | Self::EnableVersion3
             | Self::EnableVersion4
             | Self::EnableVersion5
+            | Self::EnableVersion6
+            | Self::NoteEndedImport { .. }
             | Self::ReleaseRetained { .. }
             | Self::SetSlow { .. }
             | Self::Configure { .. }
@@ -523,6 +538,7 @@ impl Map {
             Command::DropNamespace { namespace } => {
                 if self.namespaces.contains_key(namespace) {
                     self.replace_record(*namespace, None);
+                    self.version_6_mut().and_then(|state| state.ended_imports.remove(namespace));
                     if let Some(layouts) =
                         self.layouts.as_mut().filter(|_| namespace.0 >= DATABASES)
                     {
@@ -574,6 +590,11 @@ impl Map {
             Command::EnableVersion4 => self.enable_version_4(),
             Command::Flush { by, change } => self.change_flushes(*by, change),
             Command::EnableVersion5 => self.enable_version_5(),
+            Command::EnableVersion6 => self.enable_version_6(),
+            Command::SetFlags { by, flags } => self.set_flags(*by, flags),
+            Command::NoteEndedImport { namespace, phase } => {
+                self.note_ended_import(*namespace, *phase);
+            }
             Command::SetSentinelPorts { by, ports } => self.set_sentinel_ports(*by, *ports),
             Command::ReleaseRetained { node, slots } => self.release(*node, slots),
             Command::AdoptRetained { by } => self.adopt_retention(*by),
@@ -669,6 +690,7 @@ impl Map {
             Arc::make_mut(&mut self.nodes).remove(&member.node);
             self.version_3_mut().and_then(|state| state.assignments.remove(&member.node));
             self.version_5_mut().and_then(|state| state.sentinel_ports.remove(&member.node));
+            self.forget_flags(member.node);
         }
     }
 

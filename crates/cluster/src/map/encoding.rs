@@ -88,6 +88,9 @@ impl Encode for Map {
         if let Some(state) = &self.version_5 {
             state.encode(out);
         }
+        if let Some(state) = &self.version_6 {
+            state.encode(out);
+        }
     }
 }
 
@@ -155,6 +158,9 @@ impl Decode for Map {
         }
         if !reader.is_empty() {
             map.version_5 = Some(Arc::new(Decode::decode(reader)?));
+        }
+        if !reader.is_empty() {
+            map.version_6 = Some(Arc::new(Decode::decode(reader)?));
         }
         if is_non_default {
             Ok(map)

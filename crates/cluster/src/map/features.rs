@@ -6,6 +6,7 @@
 //! | 3 | [Planned stops](super::stops), stored settings, scheduled backups, completion records and libraries |
 //! | 4 | [Retained replicas](super::retention), probes of links, [marks on members](super::marks), [imports](super::imports), replicated messages, claims of idempotency keys, [colocation](super::colocation), [caching](super::caching), full isolation and one time for a transaction |
 //! | 5 | [Ports for Sentinel clients](super::sentinel), [flushes](super::flushes), [patches of namespaces](super::namespaces), moves of keys beside transfers, and the formats behind [`Map::has_version_5`] |
+//! | 6 | The [flags of each node](super::config), namespaces that follow the policy, ended imports, a check of removals, and the formats behind [`Map::has_version_6`] |
 //!
 //! The first command of a version enables it, if every live member supports it. An older process
 //! can then no longer register.
@@ -28,9 +29,9 @@ use super::backups::Backups;
 use super::caching::Caching;
 use super::colocation::{Colocations, MoveHistory};
 use super::command::Command;
-use super::config::Config;
+use super::config::{Config, Flags};
 use super::flushes::Flushes;
-use super::imports::Imports;
+use super::imports::{Imports, Phase};
 use super::libraries::LibraryTable;
 use super::marks::Marks;
 use super::namespaces::Patches;
@@ -42,9 +43,9 @@ use super::{FIRST_MEMBER, Map};
 use crate::codec::encoded_struct;
 
 /// The highest feature version of this release.
-pub const VERSION: u16 = 5;
-/// The lowest feature version at which this release serves. It is the highest of release 0.3.0.
-pub const VERSION_MIN: u16 = 4;
+pub const VERSION: u16 = 6;
+/// The lowest feature version at which this release serves. It is the highest of release 0.4.0.
+pub const VERSION_MIN: u16 = 5;
 
 /// The state that version 3 adds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -80,6 +81,16 @@ pub(super) struct Version5 {
 }
 encoded_struct!(Version5 { sentinel_ports, flushes, patches, moves });
 
+/// The state that version 6 adds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Version6 {
+    /// The nodes that last started with each set of flags. Nearly all have the same.
+    pub(super) flags: BTreeMap<Flags, Vec<NodeId>>,
+    /// The last phase of the last import into each namespace, once it has ended.
+    pub(super) ended_imports: BTreeMap<NamespaceId, Phase>,
+}
+encoded_struct!(Version6 { flags, ended_imports });
+
 impl Registration {
     /// Returns whether the process lacks [`VERSION_MIN`], so that this release cannot work with it.
     #[must_use]
@@ -94,7 +105,8 @@ impl Command {
     pub const fn enabling(version: u16) -> Self {
         match version {
             ..=4 => Self::EnableVersion4,
-            5.. => Self::EnableVersion5,
+            5 => Self::EnableVersion5,
+            6.. => Self::EnableVersion6,
         }
     }
 }
@@ -108,6 +120,7 @@ impl Map {
             self.version_3.is_some(),
             self.version_4.is_some(),
             self.has_version_5(),
+            self.has_version_6(),
         ];
         1 + enabled.into_iter().map(u16::from).sum::<u16>()
     }
@@ -118,11 +131,18 @@ impl Map {
         self.idx > MapIdx(0) && self.feature_version() < VERSION_MIN
     }
 
-    /// Returns whether the cluster may use formats that release 0.3.0 cannot read.
+    /// Returns whether version 5 is enabled, which only a map from a stored log may lack.
     #[inline]
     #[must_use]
     pub fn has_version_5(&self) -> bool {
         self.version_5.is_some()
+    }
+
+    /// Returns whether the cluster may use formats that release 0.4.0 cannot read.
+    #[inline]
+    #[must_use]
+    pub fn has_version_6(&self) -> bool {
+        self.version_6.is_some()
     }
 
     /// Returns a live node that lacks feature `version`. While there is one, no command of that
@@ -130,12 +150,6 @@ impl Map {
     #[must_use]
     pub fn node_below(&self, version: u16) -> Option<&NodeRecord> {
         self.nodes.values().find(|node| node.is_alive && node.announced.versions.max < version)
-    }
-
-    /// Returns whether a second node has joined, and no member can have lacked feature `version`.
-    #[must_use]
-    pub fn is_new_cluster(&self, version: u16) -> bool {
-        self.nodes.len() > 1 && self.has_always_supported(version)
     }
 
     pub(super) fn has_always_supported(&self, version: u16) -> bool {
@@ -206,6 +220,19 @@ impl Map {
             let (flushes, moves) = (self.initial_flushes(), self.initial_move_history());
             self.version_5
                 .get_or_insert_with(|| Version5 { flushes, moves, ..Version5::default() }.into());
+        }
+    }
+
+    /// Returns the state to change, or `None` if the version is not enabled.
+    pub(super) fn version_6_mut(&mut self) -> Option<&mut Version6> {
+        self.version_6.as_mut().map(Arc::make_mut)
+    }
+
+    /// Enables version 6 and all earlier ones, if every member supports it.
+    pub(super) fn enable_version_6(&mut self) {
+        if self.node_below(6).is_none() {
+            self.enable_version_5();
+            self.version_6.get_or_insert_default();
         }
     }
 }

@@ -5,12 +5,14 @@
 //!              └───────── Stop ─────┴─► Stopped ─ End ─┘
 //! ```
 //!
-//! An import has no lease. If it expired, clients would write to an incomplete copy.
+//! An import has no lease. If it expired, clients would write to an incomplete copy. Its end is
+//! remembered, because another run would undo what clients have written since.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringhold_types::id::NamespaceId;
+use ringhold_types::limits::DATABASES;
 
 use super::Map;
 use crate::codec::{encoded_enum, encoded_struct};
@@ -88,10 +90,35 @@ impl Map {
         &self.version_4().imports
     }
 
+    /// Returns the namespaces whose last import has ended, with the phase in which it did.
+    pub fn ended_imports(&self) -> impl Iterator<Item = (NamespaceId, Phase)> {
+        let ended = self.version_6.iter().flat_map(|state| &state.ended_imports);
+        ended.map(|(id, phase)| (*id, *phase))
+    }
+
+    pub(super) fn note_ended_import(&mut self, namespace: NamespaceId, phase: Phase) {
+        let is_known = self.namespaces().any(|(id, _)| id == namespace);
+        if let Some(state) = self.version_6_mut().filter(|_| is_known || namespace.0 < DATABASES) {
+            state.ended_imports.insert(namespace, phase);
+        }
+    }
+
+    /// Records the namespaces that `next` releases, and forgets those that it imports again.
+    fn note_ended_imports(&mut self, next: &Imports) {
+        let before = self.imports().clone();
+        let Some(state) = self.version_6_mut() else { return };
+        for import in before.by_id.values() {
+            state.ended_imports.extend(import.namespaces.iter().map(|id| (*id, import.phase)));
+        }
+        let is_imported = |id| next.by_id.values().any(|import| import.namespaces.contains(&id));
+        state.ended_imports.retain(|id, _| !is_imported(*id));
+    }
+
     pub(super) fn set_imports(&mut self, imports: &Imports) {
         let is_next = imports.ver.checked_sub(1) == Some(self.imports().ver);
         if is_next && imports.by_id.len() <= IMPORTS_MAX {
             self.enable_version_4();
+            self.note_ended_imports(imports);
             self.version_4_mut().into_iter().for_each(|state| state.imports = imports.clone());
         }
     }

@@ -5,7 +5,7 @@
 //! hold when it is applied, and a late duplicate has no effect.
 //!
 //! A database can leave its acknowledgment mode and its eviction [unset](Unset), so that they
-//! follow the cluster. Below feature version 5, only a database without a record does.
+//! follow the cluster. From feature version 6 on, any namespace can leave its eviction unset.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ encoded_struct!(Patch {
     colocation
 });
 
-/// The settings for which a database has no value of its own.
+/// The settings for which a namespace has no value of its own.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Unset {
     pub eviction: bool,
@@ -67,8 +67,7 @@ encoded_struct!(Patches { stamp, unset });
 
 impl Patch {
     /// Returns the commands for the settings outside the [`NamespaceRecord`].
-    #[must_use]
-    pub fn other_commands(&self, namespace: NamespaceId) -> Vec<Command> {
+    fn other_commands(&self, namespace: NamespaceId) -> Vec<Command> {
         let layout = self.cross_slot.map(|rule| LayoutChange::CrossSlot { rule });
         let colocation = self
             .colocation
@@ -109,19 +108,19 @@ impl Map {
         if id.0 < DATABASES && !self.namespaces.contains_key(&id) {
             return Unset::ALL;
         }
-        self.version_5
-            .as_ref()
-            .and_then(|it| it.patches.unset.get(&id))
-            .copied()
-            .unwrap_or_default()
+        let patched = self.version_5.as_ref().and_then(|it| it.patches.unset.get(&id));
+        patched.copied().unwrap_or_else(|| {
+            // Without a patch, a database evicts because of a policy or a former default.
+            let evicts = id.0 < DATABASES && self.namespaces[&id].is_evictable;
+            Unset { eviction: evicts && self.has_version_6(), ack: false }
+        })
     }
 
-    /// Returns whether a namespace evicts: by its own setting, else by the cluster's stored policy,
-    /// else by the node's flag.
+    /// Returns whether a namespace evicts by its own setting, or `None` if it follows the policy.
     #[must_use]
-    pub fn evicts(&self, id: NamespaceId, flag_evicts: bool) -> bool {
-        let own = self.namespaces.get(&id).filter(|_| !self.unset(id).eviction);
-        own.map_or_else(|| self.policy_evicts(flag_evicts), |it| it.is_evictable)
+    pub fn own_eviction(&self, id: NamespaceId) -> Option<bool> {
+        let record = self.namespaces.get(&id).filter(|_| !self.unset(id).eviction)?;
+        Some(record.is_evictable)
     }
 
     /// Returns whether eviction has been turned off for this namespace by name, so that no policy
@@ -131,7 +130,7 @@ impl Map {
         let is_off = self.namespaces.get(&id).is_some_and(|it| !it.is_evictable);
         let Some(state) = self.version_5.as_ref().filter(|_| is_off) else { return false };
         // Without a patch, the value may also come from a stored policy or the `single` layout.
-        let is_chosen = || self.policy_evicts(true) && self.home(id).is_none();
+        let is_chosen = || self.policy_evicts() && self.home(id).is_none();
         state.patches.unset.get(&id).map_or_else(is_chosen, |it| !it.eviction)
     }
 
@@ -153,15 +152,14 @@ impl Map {
         }
     }
 
-    /// Returns whether the databases without a setting of their own evict.
-    #[must_use]
-    pub fn policy_evicts(&self, flag_evicts: bool) -> bool {
-        self.config().values.get(EVICTION_POLICY).map_or(flag_evicts, |it| **it != *NO_EVICTION)
+    /// Returns whether the stored policy evicts, if there is one.
+    fn policy_evicts(&self) -> bool {
+        self.config().values.get(EVICTION_POLICY).is_none_or(|it| **it != *NO_EVICTION)
     }
 
-    /// Returns the record after `patch`, or `None` if there is none to write.
-    #[must_use]
-    pub fn patched_record(&self, patch: &Patch, flag_evicts: bool) -> Option<NamespaceRecord> {
+    /// Returns the record after `patch`, or `None` if there is none to write. No node reads an
+    /// unset value from it.
+    fn patched_record(&self, patch: &Patch) -> Option<NamespaceRecord> {
         let old = self.namespace_id(&patch.name).and_then(|id| self.namespaces.get(&id));
         let is_database = database(&patch.name).is_some();
         let quota = patch.quota.unwrap_or_else(|| old?.quota);
@@ -182,8 +180,7 @@ impl Map {
             ack: ack.unwrap_or(self.ack),
             default_ttl_ms,
             quota,
-            is_evictable: eviction
-                .unwrap_or_else(|| !is_database || self.policy_evicts(flag_evicts)),
+            is_evictable: eviction.unwrap_or_else(|| !is_database || self.policy_evicts()),
         })
     }
 
@@ -192,16 +189,19 @@ impl Map {
         {
             return;
         }
-        let unset = database(&patch.name).map(|id| (id, patch.unset_after(self.unset(id))));
-        // The flag does not matter here, because no node reads an unset value from the record.
-        if let Some(record) = self.patched_record(patch, true) {
+        let before = self.namespace_id(&patch.name).map_or(Unset::ALL, |id| self.unset(id));
+        if let Some(record) = self.patched_record(patch) {
             self.put_namespace(&record);
         }
         let Some(id) = self.namespace_id(&patch.name) else { return };
         patch.other_commands(id).iter().for_each(|command| self.apply_one(0, command));
+        let unset = match patch.unset_after(before) {
+            unset if id.0 < DATABASES => Some(unset),
+            unset => self.has_version_6().then_some(Unset { ack: false, ..unset }),
+        };
         if let Some(state) = self.version_5_mut() {
             state.patches.stamp = stamp;
-            state.patches.unset.extend(unset);
+            state.patches.unset.extend(unset.map(|unset| (id, unset)));
         }
     }
 
@@ -213,7 +213,9 @@ impl Map {
         records.extend(new.map(|it| (id, it.clone())));
         let Some(state) = self.version_5_mut().filter(|_| old.as_ref() != new) else { return };
         state.patches.stamp = state.patches.stamp.wrapping_add(1);
-        if let Some(unset) = state.patches.unset.get_mut(&id) {
+        if new.is_none() && id.0 >= DATABASES {
+            state.patches.unset.remove(&id);
+        } else if let Some(unset) = state.patches.unset.get_mut(&id) {
             unset.eviction &=
                 old.as_ref().map(|it| it.is_evictable) == new.map(|it| it.is_evictable);
             unset.ack &= old.map(|it| it.ack) == new.map(|it| it.ack);

@@ -19,20 +19,12 @@ pub const ADDRESS_LEN_MAX: usize = 256;
 pub struct NodeName(Arc<str>);
 
 /// Error for a string that is not a valid node name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "a node name must be 1 to {NODE_NAME_LEN_MAX} characters: letters, digits, '.', '_', ':' or \
+     '-'"
+)]
 pub struct InvalidName;
-
-impl fmt::Display for InvalidName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "a node name must be 1 to {NODE_NAME_LEN_MAX} characters: letters, digits, '.', '_', \
-             ':' or '-'"
-        )
-    }
-}
-
-impl std::error::Error for InvalidName {}
 
 impl NodeName {
     /// Validates `text` as a node name.

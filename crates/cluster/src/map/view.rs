@@ -17,6 +17,7 @@ use ringhold_types::time::{Duration, Instant};
 use crate::busy_periods::BusyPeriods;
 use crate::map::Map;
 use crate::timing::META_LEASE;
+use crate::transfer_queues::TransferQueues;
 
 /// Time without a reply from the metadata leader after which a node considers itself leaderless.
 /// Nodes send the leader a heartbeat every 50 ms, or every 500 ms in a cluster of a thousand nodes.
@@ -47,6 +48,12 @@ impl View {
     #[must_use]
     pub fn busy(&self) -> &BusyPeriods {
         &self.leases.busy
+    }
+
+    /// Returns the send queues of this member's transfers, which all its views share.
+    #[must_use]
+    pub fn transfer_queues(&self) -> &TransferQueues {
+        &self.leases.transfer_queues
     }
 
     /// Returns whether this node holds a metadata lease at `now`, meaning that a leader backed by a
@@ -102,6 +109,7 @@ pub struct Leases {
     is_any_wanted: Arc<AtomicBool>,
     peers: BTreeMap<NodeId, Peer>,
     busy: Arc<BusyPeriods>,
+    transfer_queues: Arc<TransferQueues>,
 }
 
 /// The times of an operation that a peer has acknowledged.
@@ -183,6 +191,7 @@ impl Leases {
             is_any_wanted: Arc::clone(&self.is_any_wanted),
             peers,
             busy: Arc::clone(&self.busy),
+            transfer_queues: Arc::clone(&self.transfer_queues),
         }
     }
 

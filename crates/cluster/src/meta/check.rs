@@ -6,7 +6,6 @@
 //! connection is closed. A message that is only stale, or irrelevant to the node's role, is dropped
 //! silently.
 
-use std::fmt;
 use std::sync::Arc;
 
 use ringhold_types::id::MapIdx;
@@ -30,14 +29,16 @@ pub(crate) const NUMBER_MAX: u64 = 1 << 62;
 pub(crate) const READS_MAX: usize = 4096;
 
 /// A protocol rule that a message breaks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Violation {
     /// The sender field does not match the peer that owns the connection.
+    #[error("wrong sender id {from}")]
     WrongSender {
         /// The claimed sender.
         from: RaftId,
     },
     /// The message is addressed to another node.
+    #[error("addressed to another node ({to})")]
     WrongTarget {
         /// The addressee.
         to: RaftId,
@@ -45,9 +46,11 @@ pub enum Violation {
     /// The sender is not a voter, a learner, a live node or an admitted id. A removed voter that
     /// has not learned of its removal also gets this error, so it does not prove that the sender is
     /// faulty.
+    #[error("sender {from} is not a member")]
     NotMember { from: RaftId },
     /// The term is more than [`TERM_JUMP_MAX`] ahead, is nonzero in a read request, or is 0 in any
     /// other message.
+    #[error("invalid term {term} (local term is {own})")]
     Term {
         /// The message's term.
         term: u64,
@@ -55,13 +58,16 @@ pub enum Violation {
         own: u64,
     },
     /// An append has a previous index or term of 0, although every log starts with a map.
+    #[error("invalid previous index or term in append after index {idx}")]
     Start {
         /// The previous index.
         idx: u64,
     },
     /// The entries do not follow the previous index contiguously.
+    #[error("expected entry {expected}, found entry {found}")]
     Gap { expected: u64, found: u64 },
     /// An entry's term is lower than that of the previous entry or higher than that of the message.
+    #[error("entry {idx} has invalid term {term}")]
     EntryTerm {
         /// The entry's index.
         idx: u64,
@@ -69,72 +75,46 @@ pub enum Violation {
         term: u64,
     },
     /// An entry is too large, or does not decode as commands or a membership change.
+    #[error("entry {idx}: {cause}")]
     Entry {
         /// The entry's index.
         idx: u64,
         cause: Malformed,
     },
     /// The commit index is beyond the end of the local log.
+    #[error("commit index {commit} is beyond the last log index {last}")]
     CommitBeyondLog {
         commit: u64,
         /// The last local index.
         last: u64,
     },
     /// A follower's reply refers to entries that this leader does not have.
+    #[error("reply refers to index {idx}, beyond the last log index {last}")]
     IndexBeyondLog {
         idx: u64,
         /// The last local index.
         last: u64,
     },
     /// The message contradicts a committed entry.
+    #[error("contradicts committed entry {idx}")]
     Committed { idx: u64 },
     /// A snapshot has an invalid membership.
+    #[error("invalid membership in snapshot")]
     Membership,
     /// A snapshot's map is malformed, has the wrong index or one above [`NUMBER_MAX`], or belongs
     /// to another cluster.
+    #[error("snapshot at index {idx} is not a valid map of this cluster")]
     Map {
         /// The snapshot's index.
         idx: u64,
     },
     /// A read request or reply names the wrong reader.
+    #[error("wrong reader id {reader}")]
     Reader {
         /// The reader named in the message.
         reader: RaftId,
     },
 }
-
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::WrongSender { from } => write!(f, "wrong sender id {from}"),
-            Self::WrongTarget { to } => write!(f, "addressed to another node ({to})"),
-            Self::NotMember { from } => write!(f, "sender {from} is not a member"),
-            Self::Term { term, own } => write!(f, "invalid term {term} (local term is {own})"),
-            Self::Start { idx } => {
-                write!(f, "invalid previous index or term in append after index {idx}")
-            }
-            Self::Gap { expected, found } => {
-                write!(f, "expected entry {expected}, found entry {found}")
-            }
-            Self::EntryTerm { idx, term } => write!(f, "entry {idx} has invalid term {term}"),
-            Self::Entry { idx, cause } => write!(f, "entry {idx}: {cause}"),
-            Self::CommitBeyondLog { commit, last } => {
-                write!(f, "commit index {commit} is beyond the last log index {last}")
-            }
-            Self::IndexBeyondLog { idx, last } => {
-                write!(f, "reply refers to index {idx}, beyond the last log index {last}")
-            }
-            Self::Committed { idx } => write!(f, "contradicts committed entry {idx}"),
-            Self::Membership => f.write_str("invalid membership in snapshot"),
-            Self::Map { idx } => {
-                write!(f, "snapshot at index {idx} is not a valid map of this cluster")
-            }
-            Self::Reader { reader } => write!(f, "wrong reader id {reader}"),
-        }
-    }
-}
-
-impl std::error::Error for Violation {}
 
 /// How to handle a valid message.
 #[derive(Debug)]

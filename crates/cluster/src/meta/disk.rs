@@ -19,7 +19,6 @@
 //! followed by valid ones, inconsistent entries, or a file of another voter or cluster. A voter
 //! that has forgotten its promises must not vote.
 
-use std::fmt;
 use std::sync::Arc;
 
 use raft::eraftpb::HardState;
@@ -143,7 +142,11 @@ pub struct Expected {
 }
 
 /// A permanent error that makes a log file unusable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "at byte {offset}: {fault}; this voter cannot use the file: restore it, or move it away to \
+     rejoin as a new voter"
+)]
 pub struct DiskError {
     /// Byte offset of the problem in the file.
     pub offset: usize,
@@ -151,26 +154,34 @@ pub struct DiskError {
 }
 
 /// The kind of problem in a log file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DiskFault {
     /// The file does not start like a metadata log.
+    #[error("not a metadata log file")]
     NotALog,
     /// The format version is unsupported.
+    #[error("unsupported format version {found} (this build supports {VERSION_MIN} to {VERSION})")]
     Version { found: u16 },
     /// The file belongs to another voter.
+    #[error("the log belongs to another voter ({found})")]
     RaftId { found: RaftId },
     /// The file belongs to another cluster.
+    #[error("the log belongs to another cluster ({:032x})", .found.0)]
     Cluster { found: ClusterId },
     /// A corrupt frame is followed by valid frames.
+    #[error("corrupt record followed by valid records")]
     Corrupt,
     /// A frame has a valid checksum but cannot be decoded.
+    #[error(transparent)]
     Malformed(Malformed),
     /// A frame is inconsistent with the earlier ones.
+    #[error("{reason}")]
     Inconsistent {
         /// Description of the inconsistency.
         reason: &'static str,
     },
     /// The file is truncated before its own commit index.
+    #[error("the log is truncated at index {last}, but index {commit} is committed")]
     CommitLost {
         /// The last remaining index.
         last: u64,
@@ -178,38 +189,6 @@ pub enum DiskFault {
         commit: u64,
     },
 }
-
-impl fmt::Display for DiskError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "at byte {}: ", self.offset)?;
-        match self.fault {
-            DiskFault::NotALog => f.write_str("not a metadata log file")?,
-            DiskFault::Version { found } => {
-                write!(
-                    f,
-                    "unsupported format version {found} (this build supports {VERSION_MIN} to \
-                     {VERSION})"
-                )?;
-            }
-            DiskFault::RaftId { found } => write!(f, "the log belongs to another voter ({found})")?,
-            DiskFault::Cluster { found } => {
-                write!(f, "the log belongs to another cluster ({:032x})", found.0)?;
-            }
-            DiskFault::Corrupt => f.write_str("corrupt record followed by valid records")?,
-            DiskFault::Malformed(cause) => write!(f, "{cause}")?,
-            DiskFault::Inconsistent { reason } => write!(f, "{reason}")?,
-            DiskFault::CommitLost { last, commit } => {
-                write!(f, "the log is truncated at index {last}, but index {commit} is committed")?;
-            }
-        }
-        f.write_str(
-            "; this voter cannot use the file: restore it, or move it away to rejoin as a new \
-             voter",
-        )
-    }
-}
-
-impl std::error::Error for DiskError {}
 
 /// Encodes a complete log file.
 #[must_use]

@@ -38,7 +38,10 @@ impl Replicas {
             return Err(Admission::TooFewReplicas);
         }
         let is_full = replica.is_log_full() || self.log_sizes.own >= self.logs_len_max;
-        if is_full || self.log_excess.is_full() {
+        if is_full
+            || self.log_excess.is_full()
+            || replica.is_changing() && self.has_transfer_backlog(slot, now)
+        {
             return Err(Admission::Throttled);
         }
         Ok(())

@@ -399,8 +399,7 @@ pub enum Body {
         /// The padding of the probe, which tests the way back.
         padding: Arc<[u8]>,
     },
-    /// Like `Evict`, from a backup that is full of large collections that their primaries spare. It
-    /// needs feature version 5.
+    /// Like `Evict`, from a backup that is full of large collections that their primaries spare.
     EvictSpared {
         /// The candidates for eviction.
         entries: Vec<EntryVersion>,

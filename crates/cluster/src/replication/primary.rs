@@ -290,15 +290,15 @@ impl Replicas {
     ///
     /// Panics if this member is not the slot's primary.
     pub fn append(&mut self, slot: Slot, executed: Executed, out: &mut Outbox) -> Seq {
+        let effect = executed.effect;
+        if self.replica(slot).is_changing() {
+            self.send_to_transfer_targets(slot, &effect, out);
+        }
         let tail = self.log_size_of(slot);
         let (replica, spares) = self.replica_with_spares(slot);
         let epoch = replica.promised;
-        let effect = executed.effect;
-        let primary = replica.primary.as_mut().expect("only a primary appends operations");
+        let primary = replica.primary.as_ref().expect("only a primary appends operations");
         let is_sole_replica = replica.required_set == RequiredSet::Empty;
-        if primary.is_changing {
-            primary.send_to_transfer_targets(slot, &effect, out);
-        }
         let is_kept = !is_sole_replica || !primary.followers.is_empty();
         let seq = replica.log.last().seq.next();
         let operation = Operation { epoch, effect };
@@ -663,7 +663,7 @@ impl Replicas {
         if let (Role::Primary(Phase::Serving | Phase::Quiesce(_)), true) =
             (self.replica(slot).role, is_transferring)
         {
-            self.begin_transfers(now, slot, store, out);
+            self.begin_transfers(now, slot, out);
         }
     }
 

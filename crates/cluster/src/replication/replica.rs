@@ -197,6 +197,8 @@ pub(super) struct Transfer {
     pub(super) member: Member,
     pub(super) transfer_id: MapIdx,
     pub(super) sid: u64,
+    /// Whether the target has been told. Until then the transfer is queued, and sends nothing.
+    pub(super) is_started: bool,
     /// The ranges that the target lacks, with the next to send at the end.
     pub(super) unsent: SmallVec<[ScanRange; 1]>,
     /// The cursor from which the target's entries await their comparison.
@@ -214,6 +216,11 @@ pub(super) struct Transfer {
 impl Transfer {
     pub(super) fn is_refused(&self) -> bool {
         self.refused_at.is_some()
+    }
+
+    /// Returns whether the target needs the slot's operations.
+    pub(super) fn is_active(&self) -> bool {
+        self.is_started && !self.is_refused()
     }
 
     /// Returns whether a timeout may restart the transfer.
@@ -257,6 +264,12 @@ impl Replica {
         followers.find(|follower| {
             follower.member == member && (follower.sid == sid || without(Rule::SessionIds))
         })
+    }
+
+    /// See [`Primary::is_changing`].
+    #[inline]
+    pub(super) fn is_changing(&self) -> bool {
+        self.primary.as_ref().is_some_and(|primary| primary.is_changing)
     }
 
     /// Returns the outgoing state transfers.

@@ -1,6 +1,7 @@
 //! Randomized tests of the replication protocol. A few nodes run in virtual time with toy stores,
 //! and a single infallible map service stands in for Raft.
 
+mod busy_links;
 mod counters;
 mod degraded_backups;
 mod fault_profiles;

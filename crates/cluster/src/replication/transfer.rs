@@ -4,6 +4,9 @@
 //! entry in one step, and it sends an operation on the same stream in the step that applies it. The
 //! later of two messages about a key therefore always has the newer state, and the scan order does
 //! not matter. A [resync](super::resync) scans only the ranges in which its target differs.
+//!
+//! A transfer is queued until the scan reaches its slot, so that the operations on thousands of
+//! waiting slots do not take the link.
 
 use std::sync::Arc;
 
@@ -12,7 +15,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 use smallvec::SmallVec;
 
-use super::replica::{Follower, Phase, Primary, Role, Transfer};
+use super::replica::{Follower, Phase, Role, Transfer};
 use super::slow_backups::LATE;
 use super::{Outbox, Replicas, SlotStore, TRANSFER_RETRY_DELAY};
 use crate::map::{TRANSFER_TARGETS_MAX, TransferTarget};
@@ -33,20 +36,6 @@ impl Transfer {
     /// timeout.
     pub(super) fn transmit_time(&self) -> Duration {
         Duration::from_micros((self.step_len / SLOW_RATE) as u64)
-    }
-}
-
-impl Primary {
-    /// Sends an executed operation to every active transfer target.
-    pub(super) fn send_to_transfer_targets(
-        &mut self,
-        slot: Slot,
-        effect: &EffectBytes,
-        out: &mut Outbox,
-    ) {
-        for transfer in self.transfers.iter_mut().filter(|transfer| !transfer.is_refused()) {
-            out.messages.push(transfer.part(slot, effect.clone()));
-        }
     }
 }
 
@@ -81,11 +70,15 @@ impl Replicas {
         // and must not starve the others.
         let next = transferring.partition_point(|&idx| idx < self.transferring_next);
         transferring.rotate_left(next);
+        let mut is_any_paused = false;
         for idx in transferring {
             if *len_left <= 0 {
                 return;
             }
-            self.transferring_next = idx;
+            // A paused scan must be the first to continue, or ever more slots would be half sent.
+            if !is_any_paused {
+                self.transferring_next = idx;
+            }
             let slot = self.slot_at(idx);
             let transfers = self.replica(slot).transfers();
             let count = transfers.len();
@@ -95,33 +88,56 @@ impl Replicas {
                 self.transferring.remove(idx);
                 continue;
             }
-            for transfer in (0..count).rev() {
-                let transfer = TransferRef { slot, idx: transfer };
-                self.continue_transfer(now, transfer, len_left, store, out);
+            for idx in (0..count).rev() {
+                let member = self.replica(slot).transfers()[idx].member;
+                if !self.view.transfer_queues().may_scan(member) {
+                    is_any_paused = true;
+                    continue;
+                }
+                let len_before = *len_left;
+                self.continue_transfer(now, TransferRef { slot, idx }, len_left, store, out);
+                self.view.transfer_queues().note_scanned(member, len_before.abs_diff(*len_left));
             }
         }
     }
 
-    /// Drops stalled transfers and starts those that the map calls for.
-    pub(super) fn begin_transfers(
+    /// Sends an executed operation to every active transfer target.
+    #[cold]
+    pub(super) fn send_to_transfer_targets(
         &mut self,
-        now: Instant,
         slot: Slot,
-        store: &impl SlotStore,
+        effect: &EffectBytes,
         out: &mut Outbox,
     ) {
+        let view = Arc::clone(&self.view);
+        let Some(primary) = &mut self.replica_mut(slot).primary else { return };
+        for transfer in primary.transfers.iter_mut().filter(|transfer| transfer.is_active()) {
+            view.transfer_queues().note_operation(transfer.member, effect.len());
+            out.messages.push(transfer.part(slot, effect.clone()));
+        }
+    }
+
+    /// Returns whether the writes to `slot` outpace the link to one of its transfer targets.
+    #[cold]
+    pub(super) fn has_transfer_backlog(&self, slot: Slot, now: Instant) -> bool {
+        let mut active = self.replica(slot).transfers().iter().filter(|it| it.is_active());
+        active.any(|transfer| self.view.transfer_queues().has_backlog(transfer.member, now))
+    }
+
+    /// Drops stalled transfers and queues those that the map calls for.
+    pub(super) fn begin_transfers(&mut self, now: Instant, slot: Slot, out: &mut Outbox) {
         self.release_stalled_targets(now, slot);
         self.drop_stalled(now, slot);
         // Operations retained for a dropped follower may be filling the log and blocking writes.
         self.try_commit(slot, out);
         for _ in 0..TRANSFER_TARGETS_MAX {
             let Some(target) = self.next_transfer_target(slot) else { return };
-            self.start_transfer(slot, target, store, out);
+            self.queue_transfer(slot, target);
         }
     }
 
-    /// Returns a transfer target whose transfer has not started. Started transfers need no ticks,
-    /// which matters because thousands can be queued.
+    /// Returns a transfer target whose transfer is not queued yet. Queued transfers need no ticks,
+    /// which matters because there can be thousands.
     pub(super) fn next_transfer_target(&self, slot: Slot) -> Option<TransferTarget> {
         let mut target = self.view.map.slot(slot).transfer_targets.iter();
         let next = target.find(|target| {
@@ -142,59 +158,69 @@ impl Replicas {
         let is_full = replica.is_log_full() || is_shard_full;
         let Some(primary) = &mut replica.primary else { return };
         let is_late = |since: Instant| now.since(since) >= TRANSFER_RETRY_DELAY;
+        // On a busy link, the message that awaits a reply may still be behind others.
+        let transit_time = |member| view.transfer_queues().transit_time(member);
+        let is_unanswered = |member, since| {
+            let timeout = TRANSFER_RETRY_DELAY + transit_time(member);
+            view.busy().has_passed_for([view.me, member], timeout, since, now)
+        };
         // Other transfers have no timeout. A dead target is detected when it fails to acknowledge
         // `TransferDone`.
         primary.transfers.retain(|transfer| {
-            let pair = [view.me, transfer.member];
-            let is_unanswered =
-                |at| view.busy().has_passed_for(pair, TRANSFER_RETRY_DELAY, at, now);
             !transfer.refused_at.is_some_and(is_late)
-                && !transfer.requested_at.is_some_and(is_unanswered)
+                && !transfer.requested_at.is_some_and(|at| is_unanswered(transfer.member, at))
         });
         primary.followers.retain(|follower| {
+            let Follower { member, replied_at, .. } = *follower;
             let is_behind = !follower.is_synced || follower.matched < last;
             // The log retains operations just for this follower. If the log is full, writes wait
             // for a responsive follower, which may catch up, but not for an unresponsive one.
-            let is_unresponsive = now.since(follower.replied_at) > LATE;
-            let (pair, since) = ([view.me, follower.member], follower.replied_at);
-            let is_late = || view.busy().has_passed_for(pair, TRANSFER_RETRY_DELAY, since, now);
-            let is_dropped = is_behind && (is_late() || is_full && is_unresponsive);
+            let is_unresponsive = || now.since(replied_at) > LATE + transit_time(member);
+            let is_dropped =
+                is_behind && (is_unanswered(member, replied_at) || is_full && is_unresponsive());
             required.contains(&follower.member) || !is_dropped
         });
     }
 
-    fn start_transfer(
-        &mut self,
-        slot: Slot,
-        target: TransferTarget,
-        store: &impl SlotStore,
-        out: &mut Outbox,
-    ) {
+    fn queue_transfer(&mut self, slot: Slot, target: TransferTarget) {
         let TransferTarget { member, transfer_id } = target;
         let sid = self.next_sid();
-        let ver = self.view.map.slot(slot).ver;
         let is_resync = self.view.map.retains(member.node, slot);
-        let state = self.state_mark(slot, store);
-        let replica = self.replica_mut(slot);
-        let (epoch, generation) = (replica.promised, replica.generation);
-        let Some(primary) = &mut replica.primary else { return };
-        let transfer = Transfer {
+        let Some(primary) = &mut self.replica_mut(slot).primary else { return };
+        if primary.transfers.len() >= TRANSFER_TARGETS_MAX {
+            return;
+        }
+        primary.transfers.push(Transfer {
             member,
             transfer_id,
             sid,
+            is_started: false,
             unsent: (!is_resync).then_some(ScanRange::ALL).into_iter().collect(),
             compared: if is_resync { ScanRange::ALL.start } else { ScanRange::ALL.end },
             requested_at: None,
             parts: 0,
             step_len: 0,
             refused_at: None,
-        };
-        if primary.transfers.len() >= TRANSFER_TARGETS_MAX {
-            return;
-        }
-        primary.transfers.push(transfer);
+        });
         self.transferring.insert(self.index(slot));
-        let body = if is_resync {
+    }
+
+    /// Tells the target of a queued transfer, which gets the slot's operations from now on.
+    fn start_transfer(
+        &mut self,
+        TransferRef { slot, idx }: TransferRef,
+        store: &impl SlotStore,
+        out: &mut Outbox,
+    ) {
+        let Transfer { member, transfer_id, sid, .. } = self.replica(slot).transfers()[idx];
+        let ver = self.view.map.slot(slot).ver;
+        let state = self.state_mark(slot, store);
+        let replica = self.replica_mut(slot);
+        let (epoch, generation) = (replica.promised, replica.generation);
+        let Some(primary) = &mut replica.primary else { return };
+        let transfer = &mut primary.transfers[idx];
+        transfer.is_started = true;
+        let body = if transfer.compared < ScanRange::ALL.end {
             Body::ResyncStart { epoch, generation, sid, ver, transfer_id, state }
         } else {
             Body::TransferStart { epoch, generation, sid, ver, transfer_id }
@@ -220,6 +246,9 @@ impl Replicas {
         // A busy target would have to queue the parts.
         if self.awaits_digests(transfer) || now < self.view.busy().until(transfer.member) {
             return;
+        }
+        if !transfer.is_started {
+            self.start_transfer(TransferRef { slot, idx }, store, out);
         }
         let Some(primary) = &mut self.replica_mut(slot).primary else { return };
         let transfer = &mut primary.transfers[idx];

@@ -74,6 +74,8 @@ rules! {
     EvictionGate,
     /// A slot is not modified while a hot-key lease on it is outstanding.
     HotKeyLeases,
+    /// The default policy evicts only the entries whose writer has allowed that.
+    EvictionConsent,
     /// Only a serving primary evicts entries.
     EvictionPhase,
     /// A suspected member stays required until its removal is committed.

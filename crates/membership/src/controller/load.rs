@@ -1,7 +1,6 @@
 //! Load reports to the metadata leader, and the leader's requests for them.
 //!
-//! A request is an empty report in the opposite direction. A node of an earlier release ignores it,
-//! and the leader then waits for that node's next periodic report.
+//! A request is an empty report in the opposite direction.
 
 use ringhold_cluster::balancer::report::LoadReport;
 use ringhold_cluster::control_message::Control;
@@ -35,7 +34,7 @@ impl Controller {
     ) {
         self.load_requester = None;
         if let Some(leader) = self.leader().filter(|_| self.me.is_some()) {
-            let control = match report.protected.take().filter(|_| self.map().has_version_5()) {
+            let control = match report.protected.take() {
                 Some(slots) => Control::ProtectedLoad { report, slots },
                 None => Control::Load { report },
             };

@@ -86,7 +86,7 @@ fn leader_incarnation_is_updated_within_a_term() {
 
 #[test]
 fn message_from_an_outdated_member_ends_the_process() {
-    for (version, is_ended) in [(3, true), (4, false)] {
+    for (version, is_ended) in [(4, true), (5, false)] {
         let (mut controller, mut out) = (joining(&map_of_release("a", version)), Vec::new());
         let (from, control) = (Sender::Member(FIRST_MEMBER), Control::LeaderQuery);
         controller.step(Instant(1), Input::Received { from, control }, &mut out);

@@ -3,17 +3,9 @@
 use super::*;
 
 #[test]
-fn hmac_matches_rfc_4231_test_vectors() {
-    // Test cases 1 and 2.
-    let hex = |bytes: [u8; 32]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    assert_eq!(
-        hex(hmac(&[0x0B; 20], &[b"Hi ", b"There"])),
-        "b0344c61d8db38535ca8afceaf0bf12b881dc200c9833da726e9376c2e32cff7"
-    );
-    assert_eq!(
-        hex(hmac(b"Jefe", &[b"what do ya want for nothing?"])),
-        "5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843"
-    );
+fn proof_is_that_of_the_previous_release() {
+    let proof = proof_of(b"key", Side::Dialer, &[1; 32], &[2; 32]);
+    assert_eq!(proof[..8], [86, 7, 214, 146, 103, 19, 7, 253]);
 }
 
 /// Runs a handshake, delivering the bytes in chunks of `len`, and returns the result on each side.
@@ -79,19 +71,6 @@ fn secret_files_match_however_they_were_saved() {
     assert_eq!(Secret::parse("# put the cluster secret here").err(), Some(TooShort { len: 0 }));
 }
 
-#[test]
-fn older_release_with_the_same_file_connects_in_both_directions() {
-    let (secret, whole) = (Secret::parse(SAVED).expect("valid"), Sha256::digest(SAVED.trim()));
-    let old_dialer = Secret { key: whole.to_vec(), legacy_key: whole.to_vec(), is_weak: false };
-    assert_eq!(run_handshake(&secret, &old_dialer, 100), [Ok(()), Ok(())]);
-    let mut old_greeting = [&GREETING[..], &[1; 32]].concat();
-    let expected = [[2; 32], proof_of(&whole, Side::Dialer, &[1; 32], &[2; 32])].concat();
-    assert_eq!(
-        Handshake::dialer(secret, [2; 32]).step(&mut old_greeting),
-        Ok(Step::Send(expected))
-    );
-}
-
 fn terms(secrets: [&str; 2], offered: Protection, required: Protection) -> Terms {
     let secrets = secrets.map(|it| Secret::parse(&it.repeat(16)).expect("valid"));
     Terms { secrets, offered, required, accepts_unsecured: false }
@@ -154,26 +133,6 @@ fn removing_an_offer_in_transit_fails_the_handshake() {
         };
         assert_eq!(negotiate(&lenient, &lenient, remove), [None; 2]);
     }
-}
-
-#[test]
-fn encrypting_node_exchanges_the_released_messages_with_an_older_one() {
-    let secret = Secret::parse(SAVED).expect("valid");
-    let terms = Terms { offered: Protection::Secret, ..secret.into() };
-    let (key, old) = (Sha256::digest(SAVED.trim()), [1; 32]);
-
-    let (mut listener, greeting) = Handshake::listener(terms.clone(), [2; 32]);
-    assert_eq!((&greeting[..4], greeting.len()), (&b"RHP1"[..], 36));
-    let proof = |label: &[u8]| hmac(&key, &[label, &greeting[4..], &old]);
-    let reply = listener.step(&mut [old, proof(b"dialled")].concat());
-    assert_eq!(reply, Ok(Step::Done(proof(b"listens").to_vec())));
-
-    let mut dialer = Handshake::dialer(terms, [2; 32]);
-    let own = dialer.own;
-    let proof = |label: &[u8]| hmac(&key, &[label, &old, &own]);
-    let reply = dialer.step(&mut [b"RHP1", &old[..]].concat());
-    assert_eq!(reply, Ok(Step::Send([own, proof(b"dialled")].concat())));
-    assert_eq!(dialer.step(&mut proof(b"listens").to_vec()), Ok(Step::Done(Vec::new())));
 }
 
 #[test]

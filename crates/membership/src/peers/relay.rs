@@ -347,6 +347,22 @@ impl Peers {
         self.contacts.members.iter().filter(|(_, contact)| contact.is_relayed).map(|(it, _)| *it)
     }
 
+    /// Returns the open connection that carries the transfers to each member, which is that to
+    /// the relay if the link is cut.
+    pub(crate) fn transfer_connections(&self) -> impl Iterator<Item = (Member, u64)> {
+        let direct = self.links.keys().filter_map(|&target| {
+            let Target::Member(to, Lane::Transfers) = target else { return None };
+            Some((to, target))
+        });
+        let relayed = self
+            .relayed_members()
+            .filter_map(|to| Some((to, Target::Member(self.contacts.relay_for(to)?, Lane::Relay))));
+        direct.chain(relayed).filter_map(|(to, target)| {
+            let link = self.links.get(&target).filter(|link| link.is_open)?;
+            Some((to, link.connection?))
+        })
+    }
+
     /// Sends a frame to a member, through a relay if the link is cut. Returns the frame if it
     /// cannot be sent.
     pub(super) fn send_to_member(

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use ringhold_cluster::map::users::USERS_MAX;
+use ringhold_types::text::content_lines;
 
 use super::rules::{User, parse_name};
 
@@ -11,17 +12,15 @@ use super::rules::{User, parse_name};
 pub struct AclFile(pub(crate) BTreeMap<String, User>);
 
 impl AclFile {
-    /// Parses a file. Blank lines, `#` comment lines and a byte order mark are skipped.
+    /// Parses a file. Blank lines and `#` comment lines are skipped.
     ///
     /// # Errors
     ///
     /// A message with the line number. It quotes nothing that could be a password.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut file = Self::default();
-        for (line, number) in text.trim_start_matches('\u{feff}').lines().map(str::trim).zip(1..) {
-            if !line.is_empty() && !line.starts_with('#') {
-                file.add(line).map_err(|reason| format!("line {number}: {reason}"))?;
-            }
+        for (number, line) in content_lines(text) {
+            file.add(line).map_err(|reason| format!("line {number}: {reason}"))?;
         }
         if file.0.is_empty() {
             return Err("it defines no user: write `user NAME on >PASSWORD role=admin`".to_owned());

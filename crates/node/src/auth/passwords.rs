@@ -6,6 +6,7 @@
 //! passwords the same way (ACL documentation, "How passwords are stored internally"), and the same
 //! advice applies: the hash is fast, so use long random passwords.
 
+use ringhold_types::text::content_lines;
 use std::fmt;
 
 use sha2::{Digest, Sha256};
@@ -29,52 +30,37 @@ impl fmt::Debug for Passwords {
 }
 
 /// An invalid password file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PasswordsError {
     /// The file contains no password, which would lock out every client.
+    #[error(
+        "the file contains no password: write one per line; a line that starts with `#` is a \
+         comment"
+    )]
     Empty,
     /// A `sha256:` prefix is not followed by exactly 64 hexadecimal digits.
+    #[error("line {line}: `sha256:` must be followed by 64 hexadecimal digits")]
     BadDigest {
         /// Line number, starting at 1.
         line: usize,
     },
     /// The file contains more than [`PASSWORDS_MAX`] passwords.
+    #[error("the file contains more than {PASSWORDS_MAX} passwords")]
     TooMany,
 }
 
-impl fmt::Display for PasswordsError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Empty => write!(
-                f,
-                "the file contains no password: write one per line; a line that starts with `#` is a comment"
-            ),
-            Self::BadDigest { line } => {
-                write!(f, "line {line}: `sha256:` must be followed by 64 hexadecimal digits")
-            }
-            Self::TooMany => write!(f, "the file contains more than {PASSWORDS_MAX} passwords"),
-        }
-    }
-}
-
-impl std::error::Error for PasswordsError {}
-
 impl Passwords {
-    /// Parses the contents of a password file, skipping blank lines and `#` comments. A byte
-    /// order mark and the spaces around a password are not part of it.
+    /// Parses the contents of a password file, skipping blank lines and `#` comments. The
+    /// spaces around a password are not part of it.
     ///
     /// # Errors
     ///
     /// [`PasswordsError`] if the file has no passwords, too many, or a malformed digest.
     pub fn parse(text: &str) -> Result<Self, PasswordsError> {
         let mut digests = Vec::new();
-        for (idx, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
-            let line = line.trim();
-            if line.is_empty() || line.starts_with('#') {
-                continue;
-            }
+        for (number, line) in content_lines(text) {
             digests.push(match line.strip_prefix("sha256:") {
-                Some(digits) => hex32(digits).ok_or(PasswordsError::BadDigest { line: idx + 1 })?,
+                Some(digits) => hex32(digits).ok_or(PasswordsError::BadDigest { line: number })?,
                 None => digest_of(line.as_bytes()),
             });
         }
@@ -99,13 +85,8 @@ impl Passwords {
 
     /// Returns the digests in hexadecimal.
     pub(crate) fn hex_digests(&self) -> impl ExactSizeIterator<Item = String> {
-        self.digests.iter().map(|digest| hex(digest))
+        self.digests.iter().map(hex::encode)
     }
-}
-
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
 }
 
 pub(crate) fn digest_of(password: &[u8]) -> PasswordDigest {
@@ -113,16 +94,7 @@ pub(crate) fn digest_of(password: &[u8]) -> PasswordDigest {
 }
 
 pub(crate) fn hex32(digits: &str) -> Option<[u8; 32]> {
-    let mut digest = [0; 32];
-    let pairs = digits.trim().as_bytes().chunks(2);
-    if pairs.len() != digest.len() {
-        return None;
-    }
-    for (byte, pair) in digest.iter_mut().zip(pairs) {
-        let text = std::str::from_utf8(pair).ok().filter(|text| text.len() == 2)?;
-        *byte = u8::from_str_radix(text, 16).ok()?;
-    }
-    Some(digest)
+    hex::FromHex::from_hex(digits.trim()).ok()
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use super::denials::Denials;
 use super::file::AclFile;
 use super::imports::ImportGuard;
 use super::passwords::{PasswordDigest, Passwords, digest_of};
+use super::peers::PeerProof;
 use super::rules::User;
 use super::throttle::Throttle;
 use crate::namespaces::Namespaces;
@@ -61,6 +62,8 @@ pub struct Users {
     pub(crate) throttle: Mutex<Throttle>,
     /// Whether administration is confined to a listener of its own.
     pub has_admin_listener: bool,
+    /// Set by the I/O layer at startup.
+    pub peer_proof: PeerProof,
     /// The imports, whose namespaces are read-only for all users.
     pub imports: ImportGuard,
     /// The refused logins and requests.
@@ -100,6 +103,7 @@ impl Users {
             anonymous_request_count: AtomicU64::new(0),
             throttle: Mutex::default(),
             has_admin_listener: false,
+            peer_proof: PeerProof::default(),
             imports: ImportGuard::default(),
             denials: Denials::default(),
             host: OnceLock::new(),
@@ -289,7 +293,7 @@ impl User {
         &*self.name == ANONYMOUS_USER
     }
 
-    fn is_open(&self) -> bool {
+    pub(super) fn is_open(&self) -> bool {
         self.is_enabled && self.passwords.is_none()
     }
 

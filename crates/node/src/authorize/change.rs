@@ -9,6 +9,7 @@ use ringhold_request::error::Failure;
 use ringhold_request::limits::DEFAULT_USER;
 
 use crate::auth::LocalUsers;
+use crate::auth::peers::need_password;
 use crate::auth::rules::{RuleError, User, parse_name};
 use crate::state::NodeState;
 
@@ -19,11 +20,36 @@ pub(crate) fn set_user(
     node: &NodeState,
 ) -> Result<UserChange, Failure> {
     let user = changed_user(name, rules, map, &node.users.local())?;
-    Ok(UserChange {
-        as_of: map.users.ver,
-        rules: Some(user.rules().into()),
-        names: vec![user.name],
-    })
+    let rules: Arc<str> = user.rules().into();
+    check_peer_ports([(Arc::clone(&user.name), Arc::clone(&rules))], map, node)
+        .map_err(|why| Failure::owned(format!("ERR {why}")))?;
+    Ok(UserChange { as_of: map.users.ver, rules: Some(rules), names: vec![user.name] })
+}
+
+/// Checks that the `changed` users, each a name and rules, bring no first password that the peer
+/// ports would [bypass](crate::auth::peers).
+///
+/// # Errors
+///
+/// A message with the remedy.
+pub fn check_peer_ports(
+    changed: impl IntoIterator<Item = (Arc<str>, Arc<str>)>,
+    map: &Map,
+    node: &NodeState,
+) -> Result<(), &'static str> {
+    if !node.users.peer_proof.admits_strangers(Some(map)) || need_password(&map.users.rules) {
+        return Ok(());
+    }
+    let mut users = map.users.rules.clone();
+    users.extend(changed);
+    if need_password(&users) {
+        return Err(
+            "the cluster has no secret, so anyone could read all data through a peer port \
+                    without the password: first restart each node with --secret-file FILE and \
+                    --allow-without secret, and then without --allow-without",
+        );
+    }
+    Ok(())
 }
 
 pub(crate) fn plan(args: Args<'_>, map: &Map, node: &NodeState) -> Result<UserChange, Failure> {

@@ -396,10 +396,14 @@ fn preconditions_hold(request: &Request<'_>, old: Option<Version>) -> bool {
         && !request.if_none_match.as_deref().is_some_and(|list| names(list, Comparison::Weak))
 }
 
-/// Returns the TTL options that the request specifies.
-fn ttl_options_of(request: &Request<'_>, default_ttl: Option<Duration>) -> TtlOptions {
-    let lifetime = request.ttl.map_or(Expiry::Default, Expiry::For);
-    TtlOptions { stale_for: request.stale_for, ..TtlOptions::of(lifetime, default_ttl) }
+/// Returns the TTL options that the request specifies. `fallback` applies if it has no TTL.
+fn ttl_options_of(
+    request: &Request<'_>,
+    fallback: Expiry,
+    default_ttl: Option<Duration>,
+) -> TtlOptions {
+    let expiry = request.ttl.map_or(fallback, Expiry::For);
+    TtlOptions { stale_for: request.stale_for, ..TtlOptions::of(expiry, default_ttl) }
 }
 
 /// Returns the content type to store with the body. If it is too long, appends an error response
@@ -429,7 +433,8 @@ fn put(
     response: &mut ResponseWriter<'_>,
 ) {
     let Some(content_type) = content_type_of(request, response) else { return };
-    let ttl_options = ttl_options_of(request, response.node.namespaces.default_ttl(key.namespace));
+    let default_ttl = response.node.namespaces.default_ttl(key.namespace);
+    let ttl_options = ttl_options_of(request, Expiry::of_cache(response.node), default_ttl);
     let content_type = content_type.borrow();
     let new = NewValue { bytes, large, content_type, ttl_options, lease: request.lease };
     let target = Target { key, value_type: ValueType::Any, now };

@@ -6,7 +6,7 @@ use ringhold_request::number;
 use ringhold_shard::access::Access;
 use ringhold_shard::content_types::OwnedContentType;
 use ringhold_store::entry::{Decision, EntryRef, KIND_BYTES, Outcome, Put, Value, ValueRef};
-use ringhold_types::entry::{ContentType, Deadlines, Version};
+use ringhold_types::entry::{ContentType, Deadlines, Lifetime, Version};
 use ringhold_types::time::{Duration, UnixTime};
 
 use super::entry::{
@@ -14,6 +14,7 @@ use super::entry::{
 };
 use super::options::Expiry;
 use crate::early_refresh::{self, Refresh};
+use crate::state::NodeState;
 
 /// The TTL options of a write.
 #[derive(Clone, Copy, Debug)]
@@ -40,7 +41,7 @@ impl TtlOptions {
         match (deadlines.hard, self.stale_for) {
             (Some(soft), Some(stale_for)) => {
                 let hard = soft.after(stale_for).as_millis().min(DEADLINE_MAX_MILLIS);
-                Deadlines { hard: Some(UnixTime(hard)), soft: Some(soft) }
+                Deadlines { soft: Some(soft), ..Deadlines::until(Some(UnixTime(hard))) }
             }
             (Some(hard), None) if refreshes_early && !matches!(self.expiry, Expiry::Keep) => {
                 Deadlines { soft: Some(early_refresh::start(hard, clock)), ..deadlines }
@@ -52,6 +53,12 @@ impl TtlOptions {
             _ => deadlines,
         }
     }
+}
+
+/// Returns whether an entry with the deadlines `old` is cached once a cache interface has removed
+/// its TTL. That neither protects an entry nor ends its protection.
+pub(crate) fn stays_cached(old: Deadlines, node: &NodeState) -> bool {
+    old.lifetime() != Lifetime::Persistent && node.namespaces.has_cached_entries()
 }
 
 /// A value to store, with its metadata.

@@ -9,12 +9,15 @@ use ringhold_types::time::{Duration, UnixTime};
 
 use super::Call;
 use super::wall_time::WallTime;
+use crate::state::NodeState;
 
 /// How a write sets a key's TTL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Expiry {
     /// Use the namespace's default TTL.
     Default,
+    /// Like `Default`, for a cache interface: without a TTL, the entry is cached.
+    Cached,
     /// Keep the current TTL. A new key gets the default.
     Keep,
     /// Remove the TTL.
@@ -26,6 +29,12 @@ pub(super) enum Expiry {
 }
 
 impl Expiry {
+    /// Returns the expiry of a write without a TTL through a cache interface.
+    #[inline]
+    pub(super) fn of_cache(node: &NodeState) -> Self {
+        if node.namespaces.has_cached_entries() { Self::Cached } else { Self::Default }
+    }
+
     /// Returns the explicit deadline, if any, for a write at slot time `clock`.
     pub(super) fn deadline(self, clock: UnixTime) -> Option<UnixTime> {
         match self {
@@ -34,7 +43,7 @@ impl Expiry {
                 let millis = u64::try_from(wall.to_deadline(unix_ms, clock)).unwrap_or(0);
                 Some(UnixTime(millis.min(DEADLINE_MAX_MILLIS)))
             }
-            Self::Default | Self::Keep | Self::Never => None,
+            Self::Default | Self::Cached | Self::Keep | Self::Never => None,
         }
     }
 
@@ -46,12 +55,13 @@ impl Expiry {
         clock: UnixTime,
         default_ttl: Option<Duration>,
     ) -> Deadlines {
-        let fresh = Deadlines { hard: default_ttl.map(|ttl| clock.after(ttl)), soft: None };
+        let fresh = Deadlines::until(default_ttl.map(|ttl| clock.after(ttl)));
         match self {
             Self::Default => fresh,
+            Self::Cached => Deadlines { is_cached: fresh.hard.is_none(), ..fresh },
             Self::Keep => old.map_or(fresh, EntryRef::deadlines),
             Self::Never => Deadlines::NEVER,
-            Self::For(_) | Self::Until(..) => Deadlines { hard: self.deadline(clock), soft: None },
+            Self::For(_) | Self::Until(..) => Deadlines::until(self.deadline(clock)),
         }
     }
 }

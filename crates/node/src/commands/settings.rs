@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use ringhold_cluster::map::config::{EVICTION_POLICY, NO_EVICTION};
+use ringhold_cluster::map::config::{EVICTION_POLICY, FORMER_DEFAULT};
 use ringhold_request::number::{self, parse_memory};
 use ringhold_shard::messaging::events::EventClasses;
 use ringhold_types::id::NamespaceId;
@@ -188,8 +188,11 @@ pub(crate) const SETTINGS: &[Setting] = &[
     // The callers apply the policy, because that takes the shards.
     mutable(
         EVICTION_POLICY,
-        |node| policy(node).to_owned(),
-        |text| parse_word(text, &EVICTION_POLICIES),
+        |node| node.namespaces.policy().name.to_owned(),
+        |text| match text {
+            FORMER_DEFAULT => Ok(0),
+            _ => parse_word(text, &EVICTION_POLICIES),
+        },
         |_, _| {},
     ),
     mutable(
@@ -337,6 +340,11 @@ fn shared() -> impl Iterator<Item = &'static Setting> {
     SETTINGS.iter().filter(|it| it.change.is_some() && it.name != MEMORY)
 }
 
+/// Returns the names of the settings that a cluster can store.
+pub(crate) fn shared_names() -> impl Iterator<Item = &'static str> {
+    shared().map(|setting| setting.name)
+}
+
 /// Returns whether a cluster can store the setting called `name`.
 #[must_use]
 pub fn is_shared(name: &str) -> bool {
@@ -360,18 +368,11 @@ pub fn check_shared(
     node: &NodeState,
 ) -> Result<Option<Arc<str>>, String> {
     let Some(setting) = shared().find(|it| it.name == name) else {
-        let names = Vec::from_iter(shared().map(|it| it.name)).join(", ");
+        let names = Vec::from_iter(shared_names()).join(", ");
         return Err(format!("unknown setting {name}: expected one of {names}"));
     };
     let change = text.map(|text| setting.parse(text, node)).transpose();
     Ok(change.map_err(|why| format!("{name}: {why}"))?.flatten().map(|it| it.text))
-}
-
-/// Returns the Redis name of the eviction policy: `noeviction` if no database evicts.
-pub(crate) fn policy(node: &NodeState) -> &'static str {
-    let mut databases =
-        node.namespaces.all().into_iter().filter(|namespace| namespace.id.0 < DATABASES);
-    databases.find(|it| it.policy.is_evicted).map_or(NO_EVICTION, |it| it.eviction_name)
 }
 
 /// Describes the backup schedule as Redis does: every so many seconds, after at least 0 changes.

@@ -18,8 +18,8 @@ use ringhold_shard::access::with_eviction;
 use ringhold_shard::{Key, ShardState};
 use ringhold_store::compression::Damaged;
 use ringhold_store::entry::{Decision, EntryRef, Lookup, Value, ValueRef};
-use ringhold_store::shard::Probe;
-use ringhold_types::entry::{ContentType, Deadlines};
+use ringhold_store::shard::{PlainValue, Probe};
+use ringhold_types::entry::{ContentType, Deadlines, Lifetime};
 use ringhold_types::time::UnixTime;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
@@ -166,7 +166,8 @@ pub(crate) fn set_plain(
     out: &mut Output,
 ) {
     let default_ttl = node.namespaces.default_ttl(key.namespace);
-    let is_replaced = default_ttl.is_none() && shard.replace(&probe, key, now, value).is_some();
+    let plain = PlainValue { value, is_cached: false };
+    let is_replaced = default_ttl.is_none() && shard.replace(&probe, key, now, plain).is_some();
     if !is_replaced {
         let clock = shard.clock(key.at.slot, now);
         let refreshes_early = default_ttl.is_some()
@@ -227,7 +228,10 @@ pub(super) fn mget(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// `SET key value [NX | XX | IFEQ value] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
+/// `SET key value [NX | XX | IFEQ value] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL |
+/// CACHE]`
+///
+/// `CACHE` is a Ringhold extension. It allows the eviction of an entry that has no TTL.
 pub(super) fn set(call: &mut Call<'_, '_>) -> CommandResult {
     if call.args.len() == 3 {
         store(call, 2, SetOptions::PLAIN)?;
@@ -246,6 +250,7 @@ pub(super) fn set(call: &mut Call<'_, '_>) -> CommandResult {
 
 fn set_options(call: &Call<'_, '_>) -> Result<SetOptions, Failure> {
     let (mut options, mut time) = (SetOptions::PLAIN, None);
+    let mut is_cached = false;
     let mut idx = 3;
     while idx < call.args.len() {
         let mut arg = SmallVec::<[u8; 16]>::from_slice(call.args.get(idx));
@@ -262,8 +267,9 @@ fn set_options(call: &Call<'_, '_>) -> Result<SetOptions, Failure> {
                 idx += 1;
             }
             b"get" => options.is_old_wanted = true,
-            b"keepttl" if time.is_none() => options.expiry = Expiry::Keep,
-            _ if options.expiry == Expiry::Default => {
+            b"keepttl" if time.is_none() && !is_cached => options.expiry = Expiry::Keep,
+            b"cache" if time.is_none() && options.expiry == Expiry::Default => is_cached = true,
+            _ if options.expiry == Expiry::Default && !is_cached => {
                 time = Some(ExpiryOption::parse(call.args, idx, time)?);
                 idx += 1;
             }
@@ -273,6 +279,8 @@ fn set_options(call: &Call<'_, '_>) -> Result<SetOptions, Failure> {
     }
     if let Some(time) = time {
         options.expiry = call.parse_expiry(time, "set")?;
+    } else if is_cached {
+        options.expiry = Expiry::of_cache(call.node);
     }
     Ok(options)
 }
@@ -445,8 +453,8 @@ pub(super) fn getex(call: &mut Call<'_, '_>) -> CommandResult {
     let expiry = time.map_or(Ok(Expiry::Never), |time| call.parse_expiry(time, "getex"))?;
     get_and_update(call, |entry, clock| match expiry.deadline(clock) {
         Some(deadline) if deadline <= clock => Decision::Delete,
-        None if entry.deadlines().hard.is_none() => Decision::Keep,
-        hard => Decision::Touch(Deadlines { hard, soft: None }),
+        None if entry.deadlines().lifetime() == Lifetime::Persistent => Decision::Keep,
+        hard => Decision::Touch(Deadlines::until(hard)),
     })
 }
 

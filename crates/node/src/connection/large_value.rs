@@ -10,7 +10,9 @@
 //! If there is no memory for the value, its bytes are discarded as they arrive and the request
 //! fails with the reason. A command with several values receives them one after another. If other
 //! uploads have taken the memory for incoming values, the value is buffered like a short one
-//! instead, so the [buffer budget](ringhold_request::buffer_budget) applies backpressure.
+//! instead, so the [buffer budget](ringhold_request::buffer_budget) applies backpressure. A
+//! value whose slot has moved meanwhile returns to its request ([`StreamedValue::insert_into`]),
+//! which is then forwarded like any other.
 //!
 //! [`Body`] receives the body of a request that a worker does not read itself, whether or not its
 //! length is known.
@@ -27,6 +29,7 @@ use ringhold_store::large::{Arrival, LargeWriter};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
+use ringhold_wire::http::decode::Decoder as HttpDecoder;
 use ringhold_wire::resp::decode::PendingArg;
 use ringhold_wire::resp::table::{CommandId, Streamed, find};
 
@@ -37,11 +40,16 @@ pub const STREAMED_LEN_MIN: usize = 64 * 1024;
 /// this limit keeps a client from causing large copies with little input.
 pub(crate) const PREFIX_LEN_MAX: usize = 256 * 1024;
 
+/// The length line that stands for a streamed argument in the retained command.
+pub(crate) const PLACEHOLDER: &[u8] = b"$0\r\n";
+
 /// A value that is being streamed, together with the earlier values of the same command.
 #[derive(Debug)]
 pub(crate) struct StreamedValue {
     /// The earlier values, which are complete.
     earlier: Vec<LargeArg>,
+    /// The offset of each value's [`PLACEHOLDER`] in the retained command. Empty for HTTP.
+    pub(crate) placeholders: Vec<usize>,
     /// `None` unless its pages are being filled from a connection.
     pub(crate) key: Option<(NamespaceId, Box<[u8]>)>,
     /// Index of the value among the command's arguments, or 0 for an HTTP body.
@@ -62,25 +70,34 @@ impl StreamedValue {
             shard.begin_large(key.namespace, len, Arrival::Streamed, now)
         });
         let key = Some((key.namespace, key.bytes.into()));
-        Self { earlier: Vec::new(), key, arg, pages, len, remaining: len }
+        Self { earlier: Vec::new(), placeholders: Vec::new(), key, arg, pages, len, remaining: len }
     }
 
     /// Returns whether the allocation failed only temporarily, and could succeed once other uploads
     /// finish.
     pub(crate) fn is_temporarily_full(&self) -> bool {
-        matches!(self.pages, Err(UpdateError::Full { retry: true }))
+        self.pages.as_ref().is_err_and(is_temporary)
     }
 
     /// Attaches the values that were received earlier for the same command.
-    pub(crate) fn with_earlier(self, earlier: Self) -> Self {
-        Self { earlier: earlier.into_args(), ..self }
+    pub(crate) fn with_earlier(self, mut earlier: Self) -> Self {
+        let placeholders = [std::mem::take(&mut earlier.placeholders), self.placeholders].concat();
+        Self { earlier: earlier.into_args(), placeholders, ..self }
     }
 
     /// Creates a value of `len` bytes that is discarded as it arrives, because the client may not
     /// write it.
     pub(crate) fn discarded(arg: usize, len: usize) -> Self {
         let pages = Err(UpdateError::Full { retry: false });
-        Self { earlier: Vec::new(), key: None, arg, pages, len, remaining: len }
+        Self {
+            earlier: Vec::new(),
+            placeholders: Vec::new(),
+            key: None,
+            arg,
+            pages,
+            len,
+            remaining: len,
+        }
     }
 
     /// Creates a value that is discarded as it arrives, because it exceeds the maximum value
@@ -92,6 +109,11 @@ impl StreamedValue {
     /// Returns whether the value exceeds the maximum length, so that any node would reject it.
     pub(crate) fn is_too_long(&self) -> bool {
         matches!(self.pages, Err(UpdateError::TooLarge { .. }))
+    }
+
+    /// Returns whether this value and the earlier ones have pages, so that none is discarded.
+    pub(crate) fn is_kept(&self) -> bool {
+        self.pages.is_ok() && self.earlier.iter().all(|arg| arg.writer.is_some())
     }
 
     /// Returns the number of bytes received, including earlier values.
@@ -137,6 +159,30 @@ impl StreamedValue {
         len
     }
 
+    /// Returns the input that starts with the `retained` request, as its client has sent it. The
+    /// values must be complete and [kept](Self::is_kept).
+    pub(crate) fn insert_into(mut self, retained: &[u8]) -> Vec<u8> {
+        let digits_len = self.placeholders.len() * usize::MAX.ilog10() as usize;
+        let mut bytes = Vec::with_capacity(retained.len() + self.received_len() + digits_len);
+        let mut placeholders = std::mem::take(&mut self.placeholders).into_iter();
+        let mut copied_len = 0;
+        for arg in self.into_args() {
+            let pages = arg.writer.expect("no value was discarded");
+            if let Some(offset) = placeholders.next() {
+                bytes.extend_from_slice(&retained[copied_len..offset]);
+                bytes.extend_from_slice(format!("${}\r\n", pages.len()).as_bytes());
+                copied_len = offset + PLACEHOLDER.len();
+            } else {
+                let request = HttpDecoder::new().decode(retained).ok().flatten();
+                copied_len = request.expect("the head has been decoded before").head_len;
+                bytes.extend_from_slice(&retained[..copied_len]);
+            }
+            pages.chunks().for_each(|chunk| bytes.extend_from_slice(chunk));
+        }
+        bytes.extend_from_slice(&retained[copied_len..]);
+        bytes
+    }
+
     /// Converts the values into command arguments, in order.
     pub(crate) fn into_args(self) -> Vec<LargeArg> {
         let mut args = self.earlier;
@@ -146,6 +192,10 @@ impl StreamedValue {
         });
         args
     }
+}
+
+fn is_temporary(error: &UpdateError) -> bool {
+    matches!(error, UpdateError::Full { retry: true })
 }
 
 /// Returns the command and the range of the key if the argument that the decoder is waiting for is
@@ -200,25 +250,39 @@ impl Body {
         Self { namespace, at, pages, filled: 0 }
     }
 
-    /// Appends `bytes`. Returns false if there is no memory for them, in which case the request can
-    /// be answered without reading the rest of the body.
+    /// Appends `bytes`, or discards the body if the store has no memory for them. Returns false,
+    /// without any change, if other uploads have taken that memory.
     #[must_use]
     pub fn write(&mut self, shards: &Shards, bytes: &[u8], now: Now) -> bool {
         let len = self.filled.saturating_add(bytes.len());
-        let Ok(pages) = &mut self.pages else { return false };
+        let pages = match &mut self.pages {
+            Ok(pages) => pages,
+            Err(error) => return !is_temporary(error),
+        };
         if len > pages.len() {
             let mut shard = shards.write(shards.shard_of(self.at.slot));
             let grown = with_eviction(&shards, &mut shard, now, |shard| {
                 shard.grow_large(self.namespace, pages, len, Arrival::Streamed, now)
             });
             if let Err(error) = grown {
+                if is_temporary(&error) {
+                    return false;
+                }
                 self.pages = Err(error);
-                return false;
+                return true;
             }
         }
         pages.write(bytes);
         self.filled = len;
         true
+    }
+
+    /// Returns the bytes written, and frees the pages.
+    #[must_use]
+    pub fn into_bytes(self) -> Vec<u8> {
+        let Ok(mut pages) = self.pages else { return Vec::new() };
+        pages.truncate();
+        Vec::from_iter(pages.chunks()).concat()
     }
 
     /// Returns the number of bytes written.
@@ -241,6 +305,7 @@ impl Body {
         StreamedValue {
             key: None,
             earlier: Vec::new(),
+            placeholders: Vec::new(),
             arg: 0,
             pages: self.pages,
             len: self.filled,

@@ -204,10 +204,7 @@ impl Composite<'_> {
         let wide_count = count.saturating_mul(2_u64.saturating_pow(page)).min(SCAN_WIDE_COUNT_MAX);
         let [count, wide_count] = [count, count.max(wide_count)].map(|it| it.to_string());
         let of_slot = with(&[b"COUNT", count.as_bytes()]);
-        let of_member = match view.map.has_version_5() {
-            true => with(&[b"COUNT", wide_count.as_bytes(), b"LIMIT", count.as_bytes()]),
-            false => of_slot.clone(),
-        };
+        let of_member = with(&[b"COUNT", wide_count.as_bytes(), b"LIMIT", count.as_bytes()]);
         Some(Reading { from: from.position.slot, of_member, of_slot })
     }
 
@@ -271,9 +268,6 @@ impl Composite<'_> {
     /// of its [copy](super::copies) in the slot of `target`.
     fn export(&mut self, source: Entry<'_>, target: Entry<'_>, may_replace: bool) -> Reply {
         let node = self.locator.node;
-        if node.latest_view.get().is_none_or(|it| !it.map.has_version_5()) {
-            return self.on_entry("KEY-EXPORT", source, &[]);
-        }
         let exported = self.on_entry("KEY-EXPORT", source, &[b"PARTS"])?;
         let Some((header, outline)) = outline_of(&exported) else { return Ok(exported) };
         // This import never matches. It locks the target, and gives the copy an intent.

@@ -18,6 +18,7 @@ use ringhold_store::collection::{Delta, DeltaWriter, Kind};
 use ringhold_store::entry::Lookup;
 use ringhold_store::hash::KeyHash;
 use ringhold_store::shard::capture::Contents;
+use ringhold_types::entry::Deadlines;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
@@ -157,12 +158,13 @@ pub(super) fn stage(slot: Slot, part: &Part, call: &mut Call<'_, '_>) -> Command
     let contents = Contents::Elements(delta.ok_or(Failure::SYNTAX)?);
     let key = call.key_in(namespace, name);
     let key = Key { at: KeyHash { slot, ..key.at }, ..key };
-    let (now, deadline) = (call.now, outline.deadline_ms.map(UnixTime));
+    let now = call.now;
+    let lifetime = Deadlines::from_millis([None, outline.deadline_ms]).lifetime();
     call.access.write(slot, |shard, shards| {
         attempt_of(name).and_then(|id| shard.intent(slot, id)).ok_or(COPY_LOST)?;
         let part = PartId { value: 0, number };
         let staged =
-            with_eviction(shards, shard, now, |it| it.stage(key, part, contents, deadline, now));
+            with_eviction(shards, shard, now, |it| it.stage(key, part, contents, lifetime, now));
         // Every replica orders the elements alike. The count would reveal one that does not.
         if staged != Ok(true)
             || shard.copy(slot, namespace, name).is_none_or(|it| it.count() as u64 != count)

@@ -55,8 +55,7 @@ pub(crate) enum Header {
     /// Runs the reads in the body, if any, once they could have `locks`. The reply is a
     /// [`Reading`].
     Read { locks: Locks, wants_timing: Extension<bool> },
-    /// Reads the part of a collection that the body names, for a [copy](super::copies). Like the
-    /// next message, it needs feature version 5.
+    /// Reads the part of a collection that the body names, for a [copy](super::copies).
     Export,
     /// Adds the elements in the body to a copy.
     Stage { part: Part },

@@ -207,10 +207,7 @@ pub(crate) fn add_locks(id: CommandId, args: Args<'_>, seed: HashSeed, locks: &m
         locks.add(Some(seed.hash(args.get(1))), Mode::Write);
     } else if command.keys.is_empty()
         || may_compute_keys(id)
-        || matches!(
-            command.name,
-            "cluster|key-backup" | "cluster|key-restore" | "cluster|key-restorenx"
-        )
+        || matches!(command.name, "cluster|key-restore" | "cluster|key-restorenx")
     {
         locks.add(None, mode);
     } else {

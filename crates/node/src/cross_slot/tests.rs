@@ -104,6 +104,11 @@ impl Fixture {
         fixture
     }
 
+    /// Returns the frames that were sent to the other member since the last call.
+    pub(crate) fn take_forwarded(&self) -> Vec<Vec<u8>> {
+        std::mem::take(&mut self.frames.borrow_mut().to_backup)
+    }
+
     fn with_request(bytes: &[u8]) -> Self {
         let mut fixture = Self::new();
         fixture.request(1, bytes);

@@ -21,6 +21,7 @@ use super::monitor;
 use super::order::ArrivalOrder;
 use super::stop::{Flow, Stop};
 use crate::commands::Limits;
+use crate::commands::server::proposal;
 use crate::connection::ConnectionState;
 use crate::connection::locator::Locator;
 use crate::cross_slot;
@@ -61,6 +62,7 @@ pub(super) fn admit(
         if (env.is_awaiting_users || env.is_restoring) && state.is_client() {
             Wait::Users.when(env.is_awaiting_users && needs_users(request))?;
             Wait::Restore.when(env.is_restoring && uses_entries(request, state))?;
+            Wait::Restore.when(env.is_restoring && changes_users_early(request, env.node))?;
         }
         if state.login.needs_checks(env.users_generation)
             && let Some((id, args)) = request.command
@@ -276,6 +278,13 @@ fn uses_entries(request: &Request<'_>, state: &ConnectionState) -> bool {
             let command = id.resolve(args.get(1));
             command.is_write() || command.flags.has(Flags::READONLY) || id.runs_script()
         })
+}
+
+/// Returns whether the request would create a way in that outlasts the restore of a password.
+#[cold]
+fn changes_users_early(request: &Request<'_>, node: &NodeState) -> bool {
+    node.may_lack_password()
+        && request.command.is_some_and(|(id, args)| proposal::changes_users(id, args))
 }
 
 fn may_publish(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> bool {

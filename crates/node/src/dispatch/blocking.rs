@@ -51,7 +51,7 @@ pub(super) fn run(
 ) -> Flow {
     let pop = &request.blocking().expect("the command blocks");
     let locator = Locator::of(env.node, state);
-    let plan = env.view.map_or(Plan::Together, |view| plan_of(pop, locator, view));
+    let plan = if env.view.is_some() { plan_of(pop, locator) } else { Plan::Together };
     let mut next = if let Some((_, reply)) = continuation.take() {
         blocked_of(state).on_reply(reply, env.now.instant)
     } else if env.view.is_some() && is_refused(pop, request, state) {
@@ -178,11 +178,11 @@ fn slot_of(pop: &Pop<'_>, number: usize, locator: Locator<'_>) -> Slot {
     locator.key(pop.args.get(pop.keys.start + number)).slot
 }
 
-fn plan_of(pop: &Pop<'_>, locator: Locator<'_>, view: &View) -> Plan {
+fn plan_of(pop: &Pop<'_>, locator: Locator<'_>) -> Plan {
     match locator.spans_slots(pop.id, pop.args) {
         false => Plan::Together,
-        true if pop.is_stream_read() && view.map.has_version_5() => Plan::DryThenEach,
-        true if pop.is_move() || pop.is_stream_read() => Plan::EachKey,
+        true if pop.is_stream_read() => Plan::DryThenEach,
+        true if pop.is_move() => Plan::EachKey,
         true => Plan::FirstThenAll,
     }
 }

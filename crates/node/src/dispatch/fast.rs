@@ -62,7 +62,6 @@ pub(super) struct Run<'a, 'r> {
 pub(super) fn is_enabled(env: &Env<'_>) -> bool {
     !(env.is_awaiting_users
         || env.is_restoring
-        || env.node.budget.has_capture_backlog(env.now.instant)
         || env.node.broker.active_events().needs_general_path())
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ringhold_request::args::Args;
 use ringhold_request::buffer_budget::FREE_LEN_MAX;
-use ringhold_request::error::Failure;
+use ringhold_request::error::{Failure, Fault};
 use ringhold_request::forward_frame::RequestMode;
 use ringhold_shard::Key;
 use ringhold_shard::access::Access;
@@ -18,6 +18,7 @@ use super::nearest;
 use super::route::Way;
 use super::stop::{Flow, Stop};
 use crate::call_id::CallId;
+use crate::commands::Limits;
 use crate::commands::detach_watched;
 use crate::commands::server::cluster;
 use crate::connection::broadcast::BroadcastResult;
@@ -39,6 +40,8 @@ use crate::input::footprint::{Kind, Scope};
 use crate::input::request::Request;
 use crate::session::continuation::{Continuation, Work};
 use crate::session::wait::Wait;
+use crate::timeouts::MEMORY_TIMEOUT;
+use ringhold_types::memory::UNRESERVED_LEN_MAX;
 
 pub(super) struct Forwarder<'a, 'r> {
     pub(super) request: &'a Request<'a>,
@@ -55,6 +58,7 @@ impl<'a> Forwarder<'a, '_> {
         match way {
             Way::Broadcast => self.broadcast(),
             Way::Transaction => self.keep_local_commands(),
+            Way::Buffered => self.buffer_values(),
             Way::CrossSlot => {
                 let Self { request, env, .. } = self;
                 let parts = cross_slot::submit(
@@ -99,6 +103,23 @@ impl<'a> Forwarder<'a, '_> {
 
     fn scope(&self) -> &'a Scope {
         &self.request.footprint(self.state).scope
+    }
+
+    /// Prepares a request whose slot has moved while its values were being streamed.
+    #[cold]
+    fn buffer_values(&mut self) -> Flow {
+        let node = self.env.node;
+        let incoming = self.state.incoming.as_ref().filter(|incoming| incoming.is_kept());
+        // A value that this node had no memory for is gone. The request has had no effect.
+        let len = incoming.ok_or(Stop::Fault(Fault::NotServed))?.received_len();
+        if len > UNRESERVED_LEN_MAX
+            && let Err(failure) = Limits::of(node).admit_command(len)
+        {
+            Wait::SpareMemory.when(!self.request.has_waited(MEMORY_TIMEOUT))?;
+            return Err(Stop::Fail(failure));
+        }
+        Wait::BufferBudget.when(!self.state.priority.may_buffer(&node.buffer_budget))?;
+        Err(Stop::Wait(Wait::Buffering))
     }
 
     /// Asks the other nodes, or passes the request on with their replies.
@@ -155,6 +176,7 @@ impl<'a> Forwarder<'a, '_> {
             && self.state.watched_len > FREE_LEN_MAX
             && self.env.node.buffer_budget.is_full()
         {
+            self.env.node.buffer_budget.shortage.note();
             return Err(Failure::TRY_AGAIN);
         }
         let (command, next) =
@@ -259,8 +281,7 @@ impl<'a> Forwarder<'a, '_> {
             return Ok(SplitRequest { contexts, ..whole(slot, bytes, Merge::One) });
         }
         let map = &self.env.cluster().map;
-        let nodes = map.nodes().filter(|(_, it)| it.is_alive && !it.announced.is_witness);
-        let members = Vec::from_iter(nodes.map(|(node, record)| record.member(node)));
+        let members = split::data_members(map);
         let Some(queue) = self.state.transaction.take() else {
             let (id, args) = self.command();
             let (mut parts, mut merge) = split::split(id, args, locator, &members)?;

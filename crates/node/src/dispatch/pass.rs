@@ -245,6 +245,9 @@ impl<'a> Pass<'a> {
                 true => unread.keep(self.input, read, rest, state),
                 false => unread.keep_incomplete(self.input, read, state, self.env.batch()),
             }
+            if wait.is_some_and(|it| it.reason == Wait::Buffering) {
+                unread.buffer_values(state);
+            }
         }
         // A client gets the invalidation for its own write together with the reply.
         if session.is_signaled()

@@ -7,7 +7,6 @@ use ringhold_cluster::codec::Decode;
 use ringhold_cluster::map::SlotConfig;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::testing::mutants::{Rule, without};
-use ringhold_request::error::Fault;
 use ringhold_request::forward_frame::Outcome;
 use ringhold_types::id::MapIdx;
 use ringhold_types::id::Member;
@@ -15,8 +14,8 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::Duration;
 use ringhold_wire::resp::table::{CommandId, Flags, Routing};
 
-use super::nearest;
 use super::stop::{Flow, Stop};
+use super::{key_list, nearest};
 use crate::commands::layout::cross_slot as cross_slot_error;
 use crate::commands::server::proposal;
 use crate::connection::ConnectionState;
@@ -51,6 +50,8 @@ pub(super) enum Destination {
     MetadataLog,
     /// It makes attempts until it has an element or times out.
     Block,
+    /// It lists or counts the keys of all members for a memcached client.
+    KeyList,
     Here(Place),
     Elsewhere(Way),
 }
@@ -75,6 +76,8 @@ pub(super) enum Way {
     Broadcast,
     /// A transaction leaves its local commands behind, and is then routed without them.
     Transaction,
+    /// Its values were streamed into this node's pages, and it is routed again with them buffered.
+    Buffered,
     /// It is committed in two phases.
     CrossSlot,
     /// It reads in several rounds, or uses the watches of other members.
@@ -106,7 +109,7 @@ pub(super) fn route(
         None | Some(Destination::SaveFlush | Destination::MetadataLog | Destination::Block) => {
             false
         }
-        Some(Destination::Here(_)) => true,
+        Some(Destination::KeyList | Destination::Here(_)) => true,
         Some(Destination::Elsewhere(way)) => way != Way::Broadcast,
     };
     if !is_placed {
@@ -116,8 +119,6 @@ pub(super) fn route(
         Wait::WokenClient.when(would_overtake_waiter(request, state))?;
     }
     let Some(view) = view else {
-        let has_backlog = request.node.budget.has_capture_backlog(request.now.instant);
-        Wait::BackupReader.when(has_backlog && request.footprint(state).is_write)?;
         return Ok(Destination::Here(Place::Node));
     };
     let footprint = request.footprint(state);
@@ -136,7 +137,11 @@ fn preparation(
     view: Option<&View>,
 ) -> Flow<Option<Destination>> {
     use CommandId as C;
-    let Some((id, args)) = request.command else { return Ok(None) };
+    let Some((id, args)) = request.command else {
+        let is_list = key_list::applies(request, state);
+        Wait::EarlierReplies.when(is_list && pending.is_any)?;
+        return Ok(is_list.then_some(Destination::KeyList));
+    };
     let runs_now = || state.is_authenticated && !state.is_peer() && state.transaction.is_none();
     let destination = match work {
         Some(Work::Flush(_)) => Destination::SaveFlush,
@@ -160,7 +165,7 @@ fn preparation(
         _ if view.is_some_and(|view| broadcast::is_needed(request, state, view)) => {
             Destination::Elsewhere(Way::Broadcast)
         }
-        Some(Work::CrossSlot(_)) | None => return Ok(None),
+        Some(Work::CrossSlot(_) | Work::KeyList(_)) | None => return Ok(None),
     };
     Wait::EarlierReplies.when(pending.is_any)?;
     Ok(Some(destination))
@@ -208,6 +213,9 @@ impl Router<'_> {
         let is_cross_slot = cross_slot::is_needed(request, state);
         if !is_cross_slot && let Some(place) = self.place(tried)? {
             return Ok(Destination::Here(place));
+        }
+        if state.incoming.is_some() {
+            return Ok(Destination::Elsewhere(Way::Buffered));
         }
         let is_sent = matches!(tried, Some(Destination::Elsewhere(_)));
         if state.transaction.is_some() && !self.is_redirectable && !is_sent {
@@ -286,10 +294,7 @@ impl Router<'_> {
         if self.nearest_backup() == Some(view.me) && !pending.uses_any(scope.slots()) {
             return Ok(Some(Place::Replica));
         }
-        if state.incoming.is_some() {
-            // The slot moved while the value was being received. The request has had no effect.
-            return Err(Stop::Fault(Fault::NotServed));
-        } else if state.is_peer() {
+        if state.is_peer() {
             return Err(Stop::Return(Outcome::NotPrimary(view.map.idx)));
         }
         // Without a current map, the member that is listed as primary may be gone too.

@@ -9,6 +9,7 @@ use super::env::Env;
 use super::execute::{Effects, Executor};
 use super::finish::Finisher;
 use super::forward::Forwarder;
+use super::key_list::KeyLister;
 use super::order::ArrivalOrder;
 use super::route::{Destination, route};
 use super::stop::Stop;
@@ -66,6 +67,7 @@ pub(super) fn serve(
             }
             Destination::MetadataLog => propose::change(request, state, continuation, env),
             Destination::Block => blocking::run(request, state, replies, continuation, env),
+            Destination::KeyList => KeyLister { request, state, replies, continuation, env }.run(),
             Destination::Here(place) => {
                 Executor { request, state, replies, continuation, effects, order, env }
                     .execute(place)

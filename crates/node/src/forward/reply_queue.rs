@@ -94,7 +94,7 @@ impl Dependency {
     }
 
     /// Returns the number of client replies in the entry.
-    fn replies(&self) -> usize {
+    pub(crate) fn replies(&self) -> usize {
         if let Self::Writes { count, .. } = self { *count as usize } else { 1 }
     }
 

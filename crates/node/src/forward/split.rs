@@ -7,6 +7,7 @@ pub(crate) mod keys;
 
 use std::sync::atomic::Ordering;
 
+use ringhold_cluster::map::Map;
 use ringhold_request::args::Args;
 use ringhold_request::client_request::SentId;
 use ringhold_request::error::Failure;
@@ -43,6 +44,12 @@ impl SplitRequest {
     pub(crate) fn new(parts: Vec<RoutedCommand>, merge: Merge) -> Self {
         Self { parts, merge, kinds: Vec::new(), contexts: Vec::new() }
     }
+}
+
+/// Returns the members to which a command on all slots is sent.
+pub(crate) fn data_members(map: &Map) -> Vec<Member> {
+    let nodes = map.nodes().filter(|(_, it)| it.is_alive && !it.announced.is_witness);
+    nodes.map(|(node, record)| record.member(node)).collect()
 }
 
 /// Splits a command by slot or by member. Returns the parts and the rule for merging their replies.

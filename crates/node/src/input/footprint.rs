@@ -79,10 +79,6 @@ pub(crate) fn scope(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> Scop
     if let Some(slot) = addressed_slot(id, args) {
         return Scope::Slot(slot);
     }
-    if id == CommandId::Cluster && args.is(1, "key-backup") {
-        // Its key stands for a slot, whatever rule it matches.
-        return Scope::Slot(locator.home().unwrap_or_else(|| Slot::of_key(args.get(2))));
-    }
     let command = id.resolve(args.get(1));
     if let Some(home) = locator.home().filter(|_| is_confined_to_database(id, command)) {
         return Scope::Slot(home);

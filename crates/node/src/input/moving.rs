@@ -21,11 +21,7 @@ fn is_affected(round: &Round, id: CommandId, args: Args<'_>, locator: Locator<'_
         }
         C::FlushAll | C::SwapDb => true,
         C::Cluster if args.is(1, "cut") => true,
-        C::Cluster
-            if ["key-backup", "key-restore", "key-restorenx"].iter().any(|it| args.is(1, it)) =>
-        {
-            is_own
-        }
+        C::Cluster if args.is(1, "key-restore") || args.is(1, "key-restorenx") => is_own,
         _ => locator.keys(id, args).any(|(namespace, key)| round.moves(namespace, key)),
     }
 }

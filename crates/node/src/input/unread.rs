@@ -15,7 +15,8 @@ use crate::authorize::http::namespace_of;
 use crate::connection::ConnectionState;
 use crate::connection::dialect::Dialect;
 use crate::connection::large_value::{
-    STREAMED_LEN_MIN, StreamedValue, has_many_values, is_streamed_locally, value_awaited,
+    PLACEHOLDER, STREAMED_LEN_MIN, StreamedValue, has_many_values, is_streamed_locally,
+    value_awaited,
 };
 use crate::state::BatchContext;
 
@@ -109,6 +110,14 @@ impl Unread {
         self.bytes.extend_from_slice(&input.bytes[start..read.bytes.end]);
     }
 
+    /// Moves the streamed values of the first request back into its bytes.
+    #[cold]
+    pub(crate) fn buffer_values(&mut self, state: &mut ConnectionState) {
+        if let Some(incoming) = state.incoming.take() {
+            self.bytes = incoming.insert_into(&self.bytes);
+        }
+    }
+
     /// Keeps the incomplete request at the end of `read`, all of whose other requests are done.
     pub(crate) fn keep_incomplete(
         &mut self,
@@ -182,39 +191,12 @@ fn begin_streaming(
     state: &mut ConnectionState,
     rest: &[u8],
     value_len_max: usize,
-    BatchContext { shards, node, now }: BatchContext<'_>,
+    batch: BatchContext<'_>,
 ) -> Option<(StreamedValue, Vec<u8>)> {
+    let BatchContext { shards, node, now } = batch;
     match &mut state.dialect {
         Dialect::Resp if state.is_authenticated && state.transaction.is_none() => {
-            let awaited = state.pending_arg(rest, VALUE_LEN_CEILING)?;
-            let (id, key) = value_awaited(rest, &awaited)?;
-            let arg = awaited.args.len();
-            let len = awaited.len;
-            let bytes = rest.get(key)?;
-            let start = awaited.start;
-            let line = awaited.line;
-            let mut incoming = if len > value_len_max {
-                StreamedValue::too_long(arg, len, value_len_max)
-            } else if !state.may_write(id, bytes, node) {
-                // Allocating pages would evict the entries of others.
-                StreamedValue::discarded(arg, len)
-            } else {
-                let at = node.locate(state.namespace, bytes);
-                if !is_streamed_locally(shards, at.slot, has_many_values(id))
-                    || node.layouts().round_is(|it| it.moves(state.namespace, bytes))
-                {
-                    return None;
-                }
-                let key = Key { namespace: state.namespace, bytes, at };
-                StreamedValue::begin(shards, key, arg, len, now)
-            };
-            if incoming.is_temporarily_full() && start + len <= COMMAND_LEN_MAX {
-                return None;
-            }
-            incoming.take(rest.get(start..).unwrap_or_default());
-            // Substitute an empty value, so that the request can be decoded once the rest arrives.
-            // The decoder's progress on the earlier arguments stays valid.
-            Some((incoming, [&rest[..line], b"$0\r\n"].concat()))
+            begin_streaming_arg(state, rest, value_len_max, batch)
         }
         Dialect::Resp | Dialect::Memcache(_) => None,
         // The body of the current request has already been received.
@@ -243,10 +225,11 @@ fn begin_streaming(
                 }
                 None => StreamedValue::discarded(0, request.body_len),
             };
-            if incoming.is_temporarily_full()
-                && (request.method != Method::Put || request.body_len <= COMMAND_LEN_MAX)
-            {
-                return None;
+            if incoming.is_temporarily_full() {
+                if request.method != Method::Put || request.body_len <= COMMAND_LEN_MAX {
+                    return None;
+                }
+                node.buffer_budget.upload_shortage.note();
             }
             incoming.take(rest.get(request.head_len..).unwrap_or_default());
             let head = rest[..request.head_len].to_vec();
@@ -254,4 +237,46 @@ fn begin_streaming(
             Some((incoming, head))
         }
     }
+}
+
+/// Like [`begin_streaming`], for the argument that a RESP command is waiting for.
+fn begin_streaming_arg(
+    state: &mut ConnectionState,
+    rest: &[u8],
+    value_len_max: usize,
+    BatchContext { shards, node, now }: BatchContext<'_>,
+) -> Option<(StreamedValue, Vec<u8>)> {
+    let awaited = state.pending_arg(rest, VALUE_LEN_CEILING)?;
+    let (id, key) = value_awaited(rest, &awaited)?;
+    let arg = awaited.args.len();
+    let len = awaited.len;
+    let bytes = rest.get(key)?;
+    let start = awaited.start;
+    let line = awaited.line;
+    let mut incoming = if len > value_len_max {
+        StreamedValue::too_long(arg, len, value_len_max)
+    } else if !state.may_write(id, bytes, node) {
+        // Allocating pages would evict the entries of others.
+        StreamedValue::discarded(arg, len)
+    } else {
+        let at = node.locate(state.namespace, bytes);
+        if !is_streamed_locally(shards, at.slot, has_many_values(id))
+            || node.layouts().round_is(|it| it.moves(state.namespace, bytes))
+        {
+            return None;
+        }
+        let key = Key { namespace: state.namespace, bytes, at };
+        StreamedValue::begin(shards, key, arg, len, now)
+    };
+    if incoming.is_temporarily_full() {
+        if start + len <= COMMAND_LEN_MAX {
+            return None;
+        }
+        node.buffer_budget.upload_shortage.note();
+    }
+    incoming.take(rest.get(start..).unwrap_or_default());
+    // Substitute an empty value, so that the request can be decoded once the rest arrives.
+    // The decoder's progress on the earlier arguments stays valid.
+    incoming.placeholders.push(line);
+    Some((incoming, [&rest[..line], PLACEHOLDER].concat()))
 }

@@ -30,7 +30,7 @@ pub(super) struct PortRecord {
 
 impl PortRecord {
     pub(super) fn poll(&mut self, view: &View, node: &NodeState, now: Instant) -> Option<Command> {
-        if !view.map.has_version_5() || self.resend_at.is_some_and(|it| now < it) {
+        if self.resend_at.is_some_and(|it| now < it) {
             return None;
         }
         self.resend_at = Some(now.after(RESEND_INTERVAL));

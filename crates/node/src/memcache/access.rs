@@ -51,6 +51,7 @@ pub(crate) fn equivalents(operation: &Operation) -> &'static [(CommandId, KeyAcc
         Operation::Flush => &[(CommandId::FlushDb, Write)],
         Operation::ResetStats => &[(CommandId::Config, Write)],
         Operation::Stats => &[(CommandId::Info, Read)],
+        Operation::List(_) => &[(CommandId::Scan, Read), (CommandId::Ttl, Read)],
         Operation::Authenticate => &[(CommandId::Auth, Read)],
         Operation::Version
         | Operation::Noop

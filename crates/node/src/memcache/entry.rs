@@ -13,6 +13,7 @@ use ringhold_wire::memcache::encode::{Exchange, Status};
 
 use super::errors;
 use crate::commands::TTL_MAX_MILLIS;
+use crate::commands::ops::stays_cached;
 use crate::state::NodeState;
 
 /// Marks a CAS value as the number of a fill lease. Lease numbers and versions both follow the
@@ -48,8 +49,7 @@ pub(super) struct Metadata {
 }
 
 impl Metadata {
-    pub(super) fn new(hard: Option<UnixTime>, client_flags: u32) -> Self {
-        let deadlines = Deadlines { hard, soft: None };
+    pub(super) fn new(deadlines: Deadlines, client_flags: u32) -> Self {
         Self { deadlines, client_flags, content_type: OwnedContentType::NONE }
     }
 
@@ -112,10 +112,19 @@ impl Editor<'_> {
         self.time_until(expiration).or_else(default).map(|ttl| self.clock().after(ttl))
     }
 
+    /// Returns the deadlines of a new value with this `expiration`.
+    #[inline]
+    pub(super) fn deadlines(&self, expiration: Expiration) -> Deadlines {
+        let hard = self.deadline(expiration);
+        let is_cached = hard.is_none() && self.request.node.namespaces.has_cached_entries();
+        Deadlines { hard, soft: None, is_cached }
+    }
+
     /// Returns `old` after a change of the TTL. A stale entry stays stale.
     pub(super) fn touched(&self, old: Deadlines, touch: Option<Expiration>) -> Deadlines {
         let soft = old.soft.filter(|_| old.is_stale(self.clock()));
-        touch.map_or(old, |touch| Deadlines { hard: self.deadline(touch), soft })
+        let is_cached = stays_cached(old, self.request.node);
+        touch.map_or(old, |touch| Deadlines { hard: self.deadline(touch), soft, is_cached })
     }
 
     /// Stores a value, or deletes the key if the value has already expired. Returns the CAS value.

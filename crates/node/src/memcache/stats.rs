@@ -6,9 +6,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringhold_shard::Removed;
 use ringhold_wire::memcache::encode::{Exchange, Status};
-use ringhold_wire::memcache::{Arithmetic, Get, Invalid, Operation, Store};
+use ringhold_wire::memcache::{Arithmetic, Get, Invalid, Operation, SLAB_CLASS, Store};
 
 use crate::commands::Call;
+use crate::commands::keys::keyspace::entries as entry_count;
 use crate::input::memcache::value_len_max;
 use crate::stats::{Counter, Counts};
 
@@ -66,14 +67,48 @@ pub(super) fn report(exchange: Exchange<'_>, call: &mut Call<'_, '_>) {
             [process(call), traffic(call), entries(call), zeros].concat()
         }
         b"settings" => settings(call),
-        // Exporters ask for these lists of slab classes, of which there are none.
-        b"items" | b"slabs" | b"sizes" | b"cachedump" => Stats::new(),
+        b"slabs" => return slabs(exchange, call),
+        b"sizes" => Stats::new(),
         _ => {
             exchange.request.envelope().refuse(Invalid::Unknown, &mut call.out.bytes);
             return;
         }
     };
     exchange.stats(&stats, &mut call.out.bytes);
+}
+
+/// `stats items`, for a cluster with `count` keys. Scripts pass that number to `stats cachedump`.
+pub(crate) fn items(exchange: Exchange<'_>, count: u64, out: &mut Vec<u8>) {
+    let stats =
+        [("number", count), ("age", 0), ("evicted", 0), ("evicted_time", 0), ("outofmemory", 0)];
+    let stats = stats.map(|(name, it)| (format!("items:{SLAB_CLASS}:{name}"), it.to_string()));
+    write(exchange, &stats, out);
+}
+
+/// `stats slabs`: this node as one slab class, with a chunk of the mean size for each entry.
+fn slabs(exchange: Exchange<'_>, call: &mut Call<'_, '_>) {
+    let (count, used) = (entry_count(call.access, call.state.namespace), call.node.budget.used());
+    let mut stats = traffic(call);
+    stats.retain(|(name, _)| name.ends_with("_hits") || ["cmd_set", "cas_badval"].contains(name));
+    let chunks = [
+        ("chunk_size", used.checked_div(count).unwrap_or(0)),
+        ("chunks_per_page", count),
+        ("total_pages", 1),
+        ("total_chunks", count),
+        ("used_chunks", count),
+        ("free_chunks", 0),
+        ("free_chunks_end", 0),
+    ];
+    stats.extend(chunks.map(|(name, it)| (name, it.to_string())));
+    let mut stats =
+        Vec::from_iter(stats.into_iter().map(|(name, it)| (format!("{SLAB_CLASS}:{name}"), it)));
+    stats.push(("active_slabs".to_owned(), "1".to_owned()));
+    stats.push(("total_malloced".to_owned(), used.to_string()));
+    write(exchange, &stats, &mut call.out.bytes);
+}
+
+fn write(exchange: Exchange<'_>, stats: &[(String, String)], out: &mut Vec<u8>) {
+    exchange.stats(&Vec::from_iter(stats.iter().map(|(name, value)| (name.as_str(), value))), out);
 }
 
 fn process(&Call { node, now, .. }: &Call<'_, '_>) -> Stats {

@@ -2,7 +2,7 @@
 
 use ringhold_request::error::Failure;
 use ringhold_store::entry::{Decision, ValueRef};
-use ringhold_store::shard::Probe;
+use ringhold_store::shard::{PlainValue, Probe};
 use ringhold_types::entry::Deadlines;
 use ringhold_wire::memcache::encode::{Hit, Status};
 use ringhold_wire::memcache::{Arithmetic, Delete, Mode, Store, parse_counter};
@@ -17,12 +17,13 @@ impl Editor<'_> {
     #[inline(always)]
     pub(crate) fn set(&mut self, store: &Store, probe: &Probe) -> CommandResult {
         let KeyRequest { exchange, key, now, .. } = self.request;
-        let (value, deadline) = (exchange.value(), self.deadline(store.expiration));
-        let is_plain = deadline.is_none() && store.client_flags == 0;
-        let cas = match is_plain.then(|| self.shard.replace(probe, key, now, value)).flatten() {
+        let (value, deadlines) = (exchange.value(), self.deadlines(store.expiration));
+        let is_plain = deadlines.hard.is_none() && store.client_flags == 0;
+        let plain = PlainValue { value, is_cached: deadlines.is_cached };
+        let cas = match is_plain.then(|| self.shard.replace(probe, key, now, plain)).flatten() {
             Some(version) => version.0,
             None => self
-                .put(value, &Metadata::new(deadline, store.client_flags))
+                .put(value, &Metadata::new(deadlines, store.client_flags))
                 .map_err(|failure| self.refuse(store, failure))?,
         };
         self.reply(Status::Done(cas));
@@ -59,7 +60,7 @@ impl Editor<'_> {
     /// Stores an outdated value as stale. The entry keeps its TTL, and a refresh stays in flight.
     fn store_stale(&mut self, store: &Store, old: Deadlines) -> Result<Status, Failure> {
         let was_leased = self.lease_cas().is_some();
-        let mut metadata = Metadata::new(old.hard, store.client_flags);
+        let mut metadata = Metadata::new(old, store.client_flags);
         metadata.deadlines.soft = Some(self.clock());
         let cas = self.put(self.request.exchange.value(), &metadata)?;
         if was_leased {
@@ -141,7 +142,7 @@ impl Editor<'_> {
                     if is_decrement { old.saturating_sub(delta) } else { old.wrapping_add(delta) };
                 (new, Metadata::of(&entry))
             }
-            (None, Some(expiration)) => (initial, Metadata::new(self.deadline(expiration), 0)),
+            (None, Some(expiration)) => (initial, Metadata::new(self.deadlines(expiration), 0)),
             (entry, _) => {
                 self.reply(if entry.is_some() { Status::Changed } else { Status::NotFound });
                 return Ok(());

@@ -139,9 +139,8 @@ impl Planner {
         };
         let age = now.since(*self.unsettled_since.get_or_insert(now));
         let scanned_at = home.ctx.node.samples.scanned_at.get();
-        let restarts_scans = !step.is_inbound() || !home.ctx.view.map.has_version_5();
         let is_scanned =
-            restarts_scans && scanned_at > Instant(0) && now.since(scanned_at) < SCAN_IDLE_TIME;
+            !step.is_inbound() && scanned_at > Instant(0) && now.since(scanned_at) < SCAN_IDLE_TIME;
         // A backup would have to copy each entry that moves.
         let awaits_scan = (is_scanned || home.ctx.node.cuts.has_reader(now))
             && age < SCAN_WAIT_MAX

@@ -24,7 +24,7 @@ impl Session {
             return usize::MAX;
         }
         // Priority covers one request, so it does not apply while an earlier one is still buffered.
-        let forwarded_len = self.forwarded_len();
+        let forwarded_len = forwarded_len(self.reply_queue.as_deref());
         let free_len = node.buffer_budget.free_len();
         let is_needed = self.state.priority.is_held() || self.unread.bytes.len() >= free_len;
         if forwarded_len < FREE_LEN_MAX
@@ -58,15 +58,21 @@ impl Session {
         let priority = &self.state.priority;
         if priority.is_held()
             && priority.is_used
-            && unsent_len.max(self.forwarded_len()) <= FREE_LEN_MAX
+            && unsent_len.max(forwarded_len(self.reply_queue.as_deref())) <= FREE_LEN_MAX
         {
             self.state.priority.release(budget);
         }
     }
 
-    /// Returns the bytes of forwarded requests that are kept until their replies arrive.
-    fn forwarded_len(&self) -> usize {
-        self.reply_queue.as_ref().map_or(0, |queue| queue.frames_len())
+    /// Lets another connection have priority, although the request that needed it is unfinished.
+    pub fn yield_priority(&mut self, budget: &BufferBudget) {
+        self.state.priority.release(budget);
+    }
+
+    /// Returns whether the session buffers more than its free allowance.
+    #[must_use]
+    pub fn is_charged(&self) -> bool {
+        self.buffered_len > FREE_LEN_MAX
     }
 
     /// Charges the connection's buffered bytes to the budget, and publishes them for `CLIENT LIST`.
@@ -94,4 +100,9 @@ impl Session {
             self.state.disposition = Disposition::Close;
         }
     }
+}
+
+/// Returns the bytes of forwarded requests that are kept until their replies arrive.
+fn forwarded_len(queue: Option<&ReplyQueue>) -> usize {
+    queue.map_or(0, ReplyQueue::frames_len)
 }

@@ -7,6 +7,7 @@ use crate::commands::server::proposal::Proposal;
 use crate::connection::ReplyMode;
 use crate::connection::transaction::LocalCommands;
 use crate::cross_slot::Submitted;
+use crate::memcache::listing::Listing;
 use crate::snapshot::flushes::FlushWait;
 use crate::state::unsaved::FlushedSet;
 
@@ -25,6 +26,8 @@ pub(crate) enum Work {
     Flush(Box<FlushSave>),
     /// A peer's request goes on in the coordinator.
     CrossSlot(Submitted),
+    /// A memcached client gets a list of all keys, or with `None` their number.
+    KeyList(Option<Listing>),
 }
 
 /// The work of a connection's next request, if any, and the reply to that work.

@@ -10,6 +10,8 @@ use ringhold_types::time::Instant;
 pub(crate) enum Wait {
     /// The connection has had its share of this batch.
     NextBatch,
+    /// The request's streamed values return to its input at the end of this batch.
+    Buffering,
     /// Earlier requests of the pipeline must finish first.
     EarlierReplies,
     /// The request's [continuation](super::continuation) needs the replies of other members.
@@ -37,8 +39,6 @@ pub(crate) enum Wait {
     FullHome,
     /// The links between the brokers take no more messages.
     Congestion,
-    /// A backup must read the old values that have piled up.
-    BackupReader,
     /// A client that was woken for this key reads first.
     WokenClient,
     /// The member to redirect to does not know yet that it has the slot.
@@ -125,6 +125,7 @@ impl Wait {
             |timeout| Policy { wake: Wake::Retry, timer: Timer::Runs, timeout, keeps_turn: true };
         match self {
             Self::NextBatch => event(Wake::AtOnce, Timer::Stops),
+            Self::Buffering => event(Wake::AtOnce, Timer::Unchanged),
             Self::EarlierReplies => event(Wake::Reply, Timer::Unchanged),
             Self::PeerReplies => event(Wake::Reply, Timer::Stops),
             Self::ClientPause => event(Wake::Tick, Timer::Unchanged),
@@ -139,7 +140,6 @@ impl Wait {
             }
             Self::Users | Self::Restore | Self::MapChange => retry(Timeout::Election),
             Self::Congestion => Policy { keeps_turn: false, ..retry(Timeout::Election) },
-            Self::BackupReader => event(Wake::Retry, Timer::Restarts),
             Self::Move | Self::OlderRequest | Self::Primary | Self::KeyLock => {
                 retry(Timeout::Failover)
             }

@@ -23,10 +23,11 @@ const LIMITS: Limits = Limits { bulk_len_max: usize::MAX, elements_max: usize::M
 #[derive(Debug)]
 pub(crate) struct CutRequest {
     pub(crate) id: u128,
-    pub(crate) patience_ms: u16,
+    /// See [`Cursor::reserved`].
+    pub(crate) reserved: u16,
     pub(crate) namespaces: Vec<NamespaceId>,
 }
-encoded_struct!(CutRequest { id, patience_ms, namespaces });
+encoded_struct!(CutRequest { id, reserved, namespaces });
 
 /// A primary that has captured its slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,8 +54,8 @@ encoded_struct!(Status { source, has_more, has_backlog, open });
 pub struct Cursor {
     /// A random number. Whoever knows it can read the cut.
     pub(crate) id: u128,
-    /// How long writes may wait for the next round once the copies for the reader pile up.
-    pub(crate) patience_ms: u16,
+    /// Always 0. A source of release 0.4.0 would hold its writes for this many milliseconds.
+    pub(crate) reserved: u16,
     /// The number of the next round, or 0 before the moment is fixed.
     pub(crate) round: u64,
     /// Those that have more pages.
@@ -64,7 +65,7 @@ pub struct Cursor {
     /// Whether a source had only copies to send, so that the reader should not pause.
     pub has_backlog: bool,
 }
-encoded_struct!(Cursor { id, patience_ms, round, sources, round_len, has_backlog });
+encoded_struct!(Cursor { id, reserved, round, sources, round_len, has_backlog });
 
 /// The pages of one round.
 #[derive(Debug, Default)]
@@ -88,14 +89,14 @@ pub enum StepError {
 impl Cursor {
     /// Returns the start of a cut. `id` must be random, and the same for each attempt of a reader.
     #[must_use]
-    pub fn new(id: u128, patience_ms: u16) -> Self {
-        Self { id, patience_ms, ..Self::default() }
+    pub fn new(id: u128) -> Self {
+        Self { id, ..Self::default() }
     }
 
     /// Returns the start of another attempt.
     #[must_use]
-    pub fn restarted(&self, patience_ms: u16) -> Self {
-        Self::new(self.id, patience_ms)
+    pub fn restarted(&self) -> Self {
+        Self::new(self.id)
     }
 
     /// Makes the next step free the sources' copies, and end the cut. Returns false if there are
@@ -127,9 +128,9 @@ impl Cursor {
     /// Returns the command for the next step. The first fixes the moment for `namespaces`.
     #[must_use]
     pub fn command(&self, namespaces: &[NamespaceId]) -> Vec<u8> {
-        let (id, patience_ms, mut bytes) = (self.id, self.patience_ms, Vec::new());
+        let (id, mut bytes) = (self.id, Vec::new());
         let (name, argument) = match self.round {
-            0 => ("CUT", CutRequest { id, patience_ms, namespaces: namespaces.into() }.to_bytes()),
+            0 => ("CUT", CutRequest { id, reserved: 0, namespaces: namespaces.into() }.to_bytes()),
             _ => ("CUT-READ", self.to_bytes()),
         };
         command(&mut bytes, &[b"CLUSTER", name.as_bytes(), &argument]);

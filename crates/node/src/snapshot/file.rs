@@ -3,7 +3,6 @@
 //! Each block's checksum is seeded with the previous one, and an empty block ends the file. A
 //! change, a missing or reordered block, and a truncation are therefore all detected.
 
-use std::fmt;
 use std::io::{
     Read, Write, {self},
 };
@@ -30,7 +29,9 @@ const HEADER_LEN: u64 = (MAGIC.len() + size_of::<u32>()) as u64;
 const SNAPSHOT_VERSION: u32 = 1;
 const BACKUP_VERSION: u32 = 2;
 /// The version of both if they are compressed.
-const VERSION: u32 = 3;
+const COMPRESSED_VERSION: u32 = 3;
+/// The version of both if they may have cached entries.
+const VERSION: u32 = 4;
 /// Maximum bytes in a block. One element of a collection may be as long as any value.
 const BLOCK_LEN_MAX: usize = VALUE_LEN_CEILING + (16 << 20);
 
@@ -91,50 +92,34 @@ pub enum Block<'a> {
 }
 
 /// The reason why a file cannot be read.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum ReadError {
+    #[error(transparent)]
     Io(io::Error),
     /// The file is no snapshot.
+    #[error(
+        "the file is not a Ringhold snapshot or backup: check the path, and decompress the file \
+         if it is compressed"
+    )]
     Foreign,
     /// The file is an RDB file.
+    #[error("the file is an RDB file: load it with `ringhold import`")]
     Rdb,
+    #[error(
+        "the file has format version {0}, but this release reads up to {VERSION}: use a newer \
+         release"
+    )]
     UnknownVersion(u32),
     /// The file ends in the block at this offset.
+    #[error("the file is truncated after byte {0}: restore a complete copy")]
     Truncated(u64),
     /// The block at this offset does not match its checksum.
+    #[error("the file is corrupt after byte {0}: restore another copy")]
     Corrupt(u64),
     /// A block has the right checksum but invalid contents.
+    #[error("the file has an invalid block ({0}): restore another copy")]
     Invalid(Malformed),
 }
-
-impl fmt::Display for ReadError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io(error) => error.fmt(f),
-            Self::Foreign => f.write_str(
-                "the file is not a Ringhold snapshot or backup: check the path, and decompress the \
-                 file if it is compressed",
-            ),
-            Self::Rdb => f.write_str("the file is an RDB file: load it with `ringhold import`"),
-            Self::UnknownVersion(version) => write!(
-                f,
-                "the file has format version {version}, but this release reads up to {VERSION}: \
-                 use a newer release"
-            ),
-            Self::Truncated(at) => {
-                write!(f, "the file is truncated after byte {at}: restore a complete copy")
-            }
-            Self::Corrupt(at) => {
-                write!(f, "the file is corrupt after byte {at}: restore another copy")
-            }
-            Self::Invalid(why) => {
-                write!(f, "the file has an invalid block ({why}): restore another copy")
-            }
-        }
-    }
-}
-
-impl std::error::Error for ReadError {}
 
 impl From<Malformed> for ReadError {
     fn from(why: Malformed) -> Self {
@@ -163,7 +148,11 @@ impl<W: Write> FileWriter<W> {
     }
 
     fn start(mut out: W, encoding: Encoding, plain_version: u32) -> io::Result<Self> {
-        let version = if encoding == Encoding::Plain { plain_version } else { VERSION };
+        let version = match encoding {
+            Encoding::Plain => plain_version,
+            Encoding::Compressed => COMPRESSED_VERSION,
+            Encoding::WithCached => VERSION,
+        };
         out.write_all(&MAGIC)?;
         out.write_all(&version.to_le_bytes())?;
         Ok(Self { sink: Sink::new(out, encoding)?, checksum: 0 })
@@ -244,7 +233,8 @@ impl<R: Read> FileReader<R> {
         let version = version.try_into().map_err(|_| ReadError::Truncated(0))?;
         let encoding = match u32::from_le_bytes(version) {
             SNAPSHOT_VERSION | BACKUP_VERSION => Encoding::Plain,
-            VERSION => Encoding::Compressed,
+            COMPRESSED_VERSION => Encoding::Compressed,
+            VERSION => Encoding::WithCached,
             version => return Err(ReadError::UnknownVersion(version)),
         };
         let input = Source::new(input, encoding).map_err(ReadError::Io)?;

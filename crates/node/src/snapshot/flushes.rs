@@ -71,8 +71,7 @@ impl FlushWait {
         mut propose: impl FnMut(Command),
     ) -> Durability {
         let unsaved = &node.process.unsaved;
-        let view = node.latest_view.get().filter(|it| it.map.has_version_5());
-        let Some(view) = view.filter(|_| !unsaved.is_preloaded()) else {
+        let Some(view) = node.latest_view.get().filter(|_| !unsaved.is_preloaded()) else {
             return Durability::NeedsBackup;
         };
         let (flushes, by) = (view.map.flushes(), view.me);

@@ -120,13 +120,12 @@ impl<'a> Import<'a> {
     ) -> Result<bool, UpdateError> {
         let mut shifted = None;
         let contents = self.shift_contents(record.contents, &mut shifted);
-        shard.stage(key, part, contents, self.shift(record.deadlines.hard), self.now)
+        shard.stage(key, part, contents, self.deadlines_of(record).lifetime(), self.now)
     }
 
     /// Returns the metadata with which the staged value of `record` is installed.
     pub(crate) fn metadata(&self, record: &Record<'_>) -> Metadata {
-        let [soft_ms, hard_ms] =
-            [record.deadlines.soft, record.deadlines.hard].map(|it| Some(self.shift(it)?.0));
+        let [soft_ms, hard_ms] = self.deadlines_of(record).to_millis();
         Metadata {
             soft_ms,
             hard_ms,
@@ -157,8 +156,7 @@ impl<'a> Import<'a> {
         key: Key<'_>,
         record: &Record<'_>,
     ) -> Result<(), UpdateError> {
-        let Deadlines { soft, hard } = record.deadlines;
-        let deadlines = Deadlines { soft: self.shift(soft), hard: self.shift(hard) };
+        let deadlines = self.deadlines_of(record);
         match record.contents {
             Contents::Bytes(kind, bytes) => {
                 let own_type = self.node.content_types.intern_text(record.content_type);
@@ -217,6 +215,14 @@ impl<'a> Import<'a> {
             }
             Contents::Elements(delta) => Ok(shard.edit_collection(key, delta, self.now)?.is_some()),
         }
+    }
+
+    /// Returns the deadlines that the entry of `record` gets in this cluster.
+    #[inline]
+    fn deadlines_of(&self, record: &Record<'_>) -> Deadlines {
+        let Deadlines { soft, hard, is_cached } = record.deadlines;
+        let is_cached = is_cached && self.node.namespaces.has_cached_entries();
+        Deadlines { soft: self.shift(soft), hard: self.shift(hard), is_cached }
     }
 
     /// Converts a deadline of the page to the slot's clock.

@@ -182,7 +182,10 @@ impl<R: Read> Load<R> {
 /// Loads a transition. The time of an intent moves to this node's clock, as the deadlines do.
 fn load_transition(saved: SavedTransition, shards: &Shards, node: &NodeState, now: Now) {
     let SavedTransition { slot, clock_ms, wall_ms, mut transition } = saved;
-    if let Transition::Prepare { intent, .. } = &mut transition {
+    if let Transition::Prepare { id, intent } = &mut transition {
+        if id.pop_epoch.is_some() {
+            return;
+        }
         let [saved_us, own_us] = [saved_clock_ms(clock_ms, wall_ms, node, now), now.unix().0]
             .map(|it| it.saturating_mul(1000));
         intent.time.clock_us = intent.time.clock_us.saturating_add(own_us).saturating_sub(saved_us);
@@ -241,7 +244,7 @@ fn load_page(
             let all = settings.get_or_insert_with(|| node.namespaces.all());
             if purpose == Purpose::Resync
                 || all.iter().any(|it| {
-                    it.id == namespace && !it.eviction().applies_to(record.deadlines.hard)
+                    it.id == namespace && !it.eviction().applies_to(record.deadlines.lifetime())
                 })
             {
                 return Err(LoadError::NoMemory {

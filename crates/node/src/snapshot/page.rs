@@ -16,7 +16,6 @@ use ringhold_types::entry::{ContentType, Deadlines, Version};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::KEY_LEN_MAX;
 use ringhold_types::slot::Slot;
-use ringhold_types::time::UnixTime;
 
 const KIND_MASK: u8 = 0b111;
 const HAS_METADATA: u8 = 1 << 3;
@@ -180,8 +179,7 @@ impl<'a> Record<'a> {
         }
         out.extend_from_slice(&self.version.0.to_le_bytes());
         if has_metadata {
-            self.deadlines.soft.map(UnixTime::as_millis).encode(out);
-            self.deadlines.hard.map(UnixTime::as_millis).encode(out);
+            self.deadlines.to_millis().iter().for_each(|deadline_ms| deadline_ms.encode(out));
             self.client_flags.encode(out);
             encode_bytes(self.content_type, out);
         }
@@ -202,8 +200,8 @@ impl<'a> Record<'a> {
         let mut record = Self::empty(key, part);
         record.version = Version(u64::from_le_bytes(reader.array()?));
         if flags & HAS_METADATA != 0 {
-            record.deadlines.soft = Option::decode(reader)?.map(UnixTime);
-            record.deadlines.hard = Option::decode(reader)?.map(UnixTime);
+            record.deadlines =
+                Deadlines::from_millis([Option::decode(reader)?, Option::decode(reader)?]);
             (record.client_flags, record.content_type) = (u32::decode(reader)?, reader.bytes()?);
             // The type becomes a response header.
             if record.content_type.len() > ContentType::TEXT_LEN_MAX

@@ -5,6 +5,9 @@
 //!                                   └───failed───▶ Forfeit ──▶ another node's turn, or a reset
 //! retained slot ──no lost slot waits──▶ Load ──loaded or failed──▶ AdoptRetained ──▶ resync
 //! ```
+//!
+//! The caller polls again after a failed load of the [last snapshot](is_last_snapshot) only once an
+//! operator has removed the file.
 
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::command::{Batch, Command};
@@ -27,6 +30,20 @@ pub enum RestartStep {
     Wait,
     /// No slot lists an earlier process of this node any more, so its snapshots are obsolete.
     Done,
+}
+
+/// Returns whether no other node may have saved some slot of `request`. Only an operator may then
+/// give up the snapshot.
+#[must_use]
+pub fn is_last_snapshot(map: &Map, request: &LoadRequest) -> bool {
+    let may_have_saved = |member: &Member| {
+        let has_returned = map.node(member.node).is_some_and(|record| record.is_alive);
+        *member != request.saved
+            && map.saves_snapshots(member.node)
+            && (has_returned || map.may_return(member.node))
+    };
+    request.purpose == Purpose::Restore
+        && request.slots.iter().any(|slot| !map.slot(slot).isr.iter().any(may_have_saved))
 }
 
 /// The progress of one process.

@@ -10,6 +10,7 @@ use ringhold_cluster::map::node::NodeState as MemberState;
 use ringhold_cluster::map::view::View;
 use ringhold_shard::SavedSlot;
 use ringhold_shard::locks::{Shards, WriteGuard};
+use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
@@ -22,6 +23,24 @@ use crate::state::NodeState;
 
 /// Maximum number of peer addresses in a snapshot.
 const PEERS_MAX: usize = 16;
+
+/// Returns whether entries are lost if the member exits without a snapshot. A replica on one of
+/// `suspects` does not count, nor does one on a node that stops too, whose own save may fail.
+#[must_use]
+pub fn has_only_copy(View { map, me, .. }: &View, suspects: &[Member]) -> bool {
+    let is_staying =
+        |member: &Member| member != me && map.is_data_member(*member) && !suspects.contains(member);
+    map.configs().any(|(config, _)| config.isr.contains(me) && !config.isr.iter().any(is_staying))
+}
+
+/// Returns whether the member has the only copy of some slots, and no node could take them over.
+#[must_use]
+pub fn depends_on_snapshot(view: &View, suspects: &[Member]) -> bool {
+    let is_successor = |member| {
+        member != view.me && view.map.is_data_member(member) && !suspects.contains(&member)
+    };
+    has_only_copy(view, suspects) && !view.map.members().any(is_successor)
+}
 
 /// The final state of a member. Its shards stay locked for as long as this exists.
 pub struct FinalState<'a> {
@@ -63,7 +82,7 @@ impl<'a> FinalState<'a> {
                 .filter(|id| node.layouts().needs_isolation(*id))
                 .collect(),
         };
-        Self { shards, node, origin, encoding: Encoding::of(&view.map) }
+        Self { shards, node, origin, encoding: Encoding::of(view.map.feature_version()) }
     }
 
     /// Returns the number of entries in the snapshot, including expired ones that it leaves out.
@@ -96,7 +115,7 @@ impl<'a> FinalState<'a> {
             (FileWriter::new(out, self.encoding)?, Vec::new(), 0);
         file.origin(&self.origin)?;
         let wall_ms = self.node.clock.wall(now).unix().0;
-        // The records precede the manifest, because the previous release uses the last one.
+        // The records precede the manifest, because a reader uses the last one.
         for (slot, id, record) in self.shards.iter().flat_map(|it| it.client_records()) {
             let record = SavedRecord::new(slot, wall_ms, id, record);
             file.block(MANIFEST, &record.to_manifest())?;

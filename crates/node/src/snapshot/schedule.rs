@@ -2,7 +2,7 @@
 //!
 //! The nodes take turns, so that the load does not grow with their number and the files end up on
 //! different disks. A restore is due once every slot has been reset since the last backup, or in a
-//! new cluster. It falls to the node with the newest file, and to the next if that file is damaged.
+//! new cluster. It falls to the node with the newest file, and to the next if that file is removed.
 //! A backup is also due once the node that wrote the last one has been removed.
 //! A node does not wait for its turn after a load, or after a deletion of many keys that no
 //! [flush file](super::flushes) saves.
@@ -164,10 +164,7 @@ impl Schedule {
         match (map.running_job(), self.job) {
             (Some(job), _) if job.by != view.me => {
                 let is_stuck = job.kind == JobKind::Backup && self.silent.contains(&job.by);
-                return match is_stuck
-                    && map.has_version_5()
-                    && self.is_backup_due(view, directory, now)
-                {
+                return match is_stuck && self.is_backup_due(view, directory, now) {
                     true => ScheduleStep::Propose(BackupChange::Replace { after }),
                     false => ScheduleStep::Wait,
                 };

@@ -13,7 +13,7 @@ use ringhold_shard::locks::Shards;
 use ringhold_store::shard::capture::{Account, Capture, Stage};
 use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::slot::Slot;
-use ringhold_types::time::{Duration, Instant, Now};
+use ringhold_types::time::Now;
 use ringhold_wire::resp::command::command;
 
 use super::cut::{CANCELED, Cursor, CutRequest, Source, Status};
@@ -21,16 +21,11 @@ use super::export::{Export, encode_piece};
 use crate::cuts::{OpenKey, Progress};
 use crate::state::NodeState;
 
-/// The most that a reader can ask for: the bytes of a round, and the time that writes wait.
+/// The most bytes that a reader can request for a round.
 const ROUND_LEN_MAX: u64 = 4 << 20;
-const PATIENCE_MAX_MS: u16 = 1000;
 
 fn member_of(node: &NodeState) -> Member {
     node.latest_view.get().map_or(FIRST_MEMBER, |it| it.me)
-}
-
-fn awaited_until(patience_ms: u16, now: Now) -> Instant {
-    now.instant.after(Duration::from_millis(patience_ms.min(PATIENCE_MAX_MS).into()))
 }
 
 /// Starts to capture the slots that this node serves. No client may write meanwhile, and no slot
@@ -44,7 +39,7 @@ pub(crate) fn begin(
     let (account, number) =
         (Account::new(&node.budget), node.process.random_count.fetch_add(1, Relaxed));
     node.cuts.insert(request.id, number, &account).then_some(())?;
-    account.note_read(awaited_until(request.patience_ms, now));
+    account.note_read(now.instant);
     // The visits make the reply wait until all that is captured has been committed.
     let is_served = Vec::from_iter(Slot::all().map(|slot| access.visit(slot, |_| ()).is_some()));
     let namespaces: Arc<[NamespaceId]> =
@@ -92,7 +87,7 @@ pub(crate) fn read(
             account.close();
             return None;
         };
-        account.note_read(awaited_until(cursor.patience_ms, now));
+        account.note_read(now.instant);
         if !status.has_more {
             release();
         }

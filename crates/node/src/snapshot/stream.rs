@@ -3,7 +3,6 @@
 use std::fmt;
 use std::io::{self, BufReader, Read, Write};
 
-use ringhold_cluster::map::Map;
 use zstd::stream::{Decoder, Encoder};
 
 /// The fastest regular level, because a stop waits for its snapshot.
@@ -18,13 +17,16 @@ const CHUNK_LEN: usize = 128 * 1024;
 pub enum Encoding {
     Plain,
     Compressed,
+    /// Compressed, and entries may be [cached](ringhold_types::entry::Lifetime::Cached).
+    WithCached,
 }
 
 impl Encoding {
-    /// Returns the best encoding that a cluster could still read after a rollback.
+    /// Returns the best encoding that a cluster of this feature version could still read after a
+    /// rollback.
     #[must_use]
-    pub fn of(map: &Map) -> Self {
-        if map.has_version_5() { Self::Compressed } else { Self::Plain }
+    pub fn of(feature_version: u16) -> Self {
+        if feature_version < 6 { Self::Compressed } else { Self::WithCached }
     }
 }
 
@@ -44,7 +46,7 @@ impl<W> fmt::Debug for Sink<W> {
 
 impl<W: Write> Sink<W> {
     pub(super) fn new(out: W, encoding: Encoding) -> io::Result<Self> {
-        let encoder = (encoding == Encoding::Compressed).then(|| Encoder::new(Vec::new(), LEVEL));
+        let encoder = (encoding != Encoding::Plain).then(|| Encoder::new(Vec::new(), LEVEL));
         Ok(Self { out, encoder: encoder.transpose()?, len: 0 })
     }
 

@@ -139,10 +139,9 @@ impl Unsaved {
         own.union(map.flushes().linked, map)
     }
 
-    /// Returns those namespaces if `map` lacks one of them, and could record it.
+    /// Returns those namespaces if `map` lacks one of them.
     pub(crate) fn unreported_links(&self, map: &Map) -> Option<Links> {
-        Some(self.linked(map))
-            .filter(|it| *it != map.flushes().linked.in_effect(map) && map.has_version_5())
+        Some(self.linked(map)).filter(|it| *it != map.flushes().linked.in_effect(map))
     }
 
     pub(crate) fn take_flushed(&self) -> BTreeSet<Arc<str>> {
@@ -183,7 +182,7 @@ impl NodeState {
             return false;
         }
         let (unsaved, view) = (&self.process.unsaved, self.latest_view.get());
-        let view = view.filter(|it| it.map.has_version_5() && !unsaved.is_preloaded());
+        let view = view.filter(|_| !unsaved.is_preloaded());
         let is_linked = view.as_ref().is_some_and(|it| unsaved.linked(&it.map).contains(id));
         let mut flushes = unsaved.flushes();
         flushes.last.insert(id, (name.to_owned(), Version(now.unix_micros)));

@@ -192,6 +192,7 @@ fn list_takes_its_quota_from_other_shards_even_if_they_are_busy() {
     let (world, quota) = (&mut World::resp(), 8 << 20);
     let mut namespace = world.node.namespaces.get("default").unwrap();
     namespace.policy.quota = Some(quota);
+    namespace.policy.eviction = crate::namespaces::EvictionPolicy::ALL;
     crate::namespaces::configure(&world.shards, &namespace, world.now).unwrap();
     (0..10_000).for_each(|it| drop(world.lines(&format!("SET {{a}}{it} {}", kilobyte()))));
     world.fill("RPUSH k", &kilobyte(), 0..5000);

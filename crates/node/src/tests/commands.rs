@@ -431,7 +431,7 @@ fn server_commands_match_redis() {
         (
             "CONFIG GET maxmemory-*",
             "*8 $17 maxmemory-clients $1 0 $27 maxmemory-eviction-tenacity $2 10 \
-             $16 maxmemory-policy $11 allkeys-lfu $17 maxmemory-samples $1 5",
+             $16 maxmemory-policy $12 volatile-lfu $17 maxmemory-samples $1 5",
         ),
         ("CONFIG SET maxmemory-samples 10 maxmemory-eviction-tenacity 0 maxmemory-clients 0", OK),
         ("CONFIG GET maxmemory-samples", "*2 $17 maxmemory-samples $2 10"),
@@ -619,7 +619,7 @@ fn ttl_is_measured_on_the_slot_clock() {
     for line in ["PUT /v1/keys/k?ttl=3s", "POST /v1/keys/k:touch?ttl=3s"] {
         assert!(send(line).starts_with("HTTP/1.1 20"), "{line}");
         let read = send("GET /v1/keys/k");
-        assert!(read.contains("max-age=2\r\n"), "{line}: {read}");
+        assert!(read.contains("; ttl=2\r\n"), "{line}: {read}");
     }
 }
 

@@ -277,5 +277,18 @@ fn stats_reset_zeroes_the_counters() {
 
 #[test]
 fn unknown_group_of_stats_is_an_unknown_command() {
-    check(&mut connect(false), "stats none; stats cachedump 1 10", "ERROR; END");
+    check(&mut connect(false), "stats none; lru_crawler enable", "ERROR; ERROR");
+}
+
+#[test]
+fn list_of_keys_needs_permissions_and_omits_what_the_user_may_not_read() {
+    let world = &mut connect(false);
+    check(world, "set shop:1 0 0 2; ab; set billing:1 0 0 1; c", "STORED; STORED");
+    set_users(world, "user default on nopass ~shop:* +@all");
+    assert_eq!(run(world, "stats cachedump 1 0"), "ITEM shop:1 [2 b; 0 s]; END");
+    for rule in ["-scan", "-ttl"] {
+        set_users(world, &format!("user default on nopass ~* +@all {rule}"));
+        check(world, "stats cachedump 1 0", "CLIENT_ERROR NOPERM…");
+        check(world, "lru_crawler metadump all", "CLIENT_ERROR NOPERM…");
+    }
 }

@@ -14,14 +14,15 @@ use ringhold_shard::intents::{AttemptId, FixedTime, Intent, Transition};
 use ringhold_shard::records::Origin;
 use ringhold_shard::{Key, ShardState};
 use ringhold_store::entry::Lookup;
+use ringhold_store::shard::capture::Account;
 use ringhold_types::id::{MapIdx, NamespaceId};
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::SLOTS;
 use ringhold_types::time::Now;
 
 use super::World;
-use crate::commands::server::backup::read_page;
 use crate::layout::{NamespaceRules, Rules};
+use crate::snapshot::export::Export;
 use crate::snapshot::file::{
     Block, Encoding, FileReader, FileWriter, PAGE, ReadError, SavedNamespace,
 };
@@ -39,7 +40,7 @@ const READS: &str = "GET {t}s; PEXPIRETIME {t}s; BITCOUNT {t}bits; BITPOS {t}bit
     XINFO STREAM {t}x FULL COUNT 0; DBSIZE";
 
 impl World {
-    fn replies(&mut self, commands: &str) -> String {
+    pub(crate) fn replies(&mut self, commands: &str) -> String {
         let reply = |command| {
             self.run_batch(format!("{command}\r\n").as_bytes());
             let reply = String::from_utf8_lossy(&self.batch.output().bytes).into_owned();
@@ -106,28 +107,30 @@ impl World {
     }
 
     fn export_with(&mut self, mut between: impl FnMut(&mut Self)) -> Vec<Vec<u8>> {
-        let (mut cursor, mut pages) = (Vec::new(), Vec::new());
+        let slot = self.node.locate(NAMESPACE, b"t").slot;
+        let account = Account::new(&self.node.budget);
+        let mut pages = Vec::new();
         loop {
-            let list;
-            (cursor, list) = self.read_page(&cursor).unwrap();
-            pages.extend(Page::list(&list).map(|it| it.unwrap().bytes.to_vec()));
-            if cursor.is_empty() {
+            let mut shard = self.shards.write(self.shards.shard_of(slot));
+            let kept = shard.store_mut().take_capture(1);
+            let export = Export {
+                shard: &shard,
+                node: &self.node,
+                namespace: NAMESPACE,
+                slot,
+                now: self.now,
+            };
+            let mut capture = kept.unwrap_or_else(|| export.begin());
+            let mut page = Vec::new();
+            let has_more = export.read_page(&mut capture, &mut page);
+            pages.extend(Some(page).filter(|it| !it.is_empty()));
+            if !has_more {
                 return pages;
             }
+            shard.store_mut().keep_capture(1, capture, &account, self.now.unix());
+            drop(shard);
             between(self);
         }
-    }
-
-    fn read_page(&self, cursor: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
-        let key = Key { namespace: NAMESPACE, bytes: b"t", at: self.node.locate(NAMESPACE, b"t") };
-        read_page(
-            &mut self.shards.write(self.shards.shard_of(key.at.slot)),
-            key,
-            cursor,
-            &self.node,
-            self.now,
-        )
-        .ok()
     }
 
     /// Writes the valid records of `pages`, and returns the number of orphaned parts.
@@ -353,38 +356,11 @@ fn check_random_changes(export: impl Fn(&mut World, &mut dyn FnMut(&mut World)) 
 }
 
 #[test]
-fn slot_starts_over_without_its_capture_but_not_forever() {
-    let world = World::with_every_type(300, 1000);
-    let is_withdrawn = |list: &[u8]| Page::list(list).next().unwrap().unwrap().is_withdrawal();
-    let (first, _) = world.read_page(&[]).unwrap();
-    let repeated = |cursor: &Vec<u8>| {
-        assert!(!is_withdrawn(&world.read_page(cursor)?.1));
-        world.read_page(cursor).inspect(|it| assert!(is_withdrawn(&it.1))).map(|it| it.0)
-    };
-    assert_eq!(std::iter::successors(Some(first), repeated).take(100).count(), 9);
-}
-
-#[test]
 fn flushed_slot_is_read_as_it_was() {
     let (mut old, mut new) = (World::with_every_type(100, 1000), World::resp());
     let expected = old.replies(READS);
     assert_eq!(new.import(&old.export("FLUSHDB; SET {t}later v")), 0);
     assert!(new.replies(READS) == expected);
-}
-
-#[test]
-fn copies_for_a_stalled_backup_are_bounded() {
-    let mut world = World::resp();
-    let count = world.node.budget.limit() / 4 / 10_000;
-    let write_all = |world: &mut World| {
-        (0..count).for_each(|it| drop(world.replies(&format!("SETRANGE {{t}}{it} 10000 x"))));
-    };
-    write_all(&mut world);
-    let (cursor, _) = world.read_page(&[]).unwrap();
-    write_all(&mut world);
-    assert!(
-        Page::list(&world.read_page(&cursor).unwrap().1).next().unwrap().unwrap().is_withdrawal()
-    );
 }
 
 #[test]
@@ -406,8 +382,12 @@ fn stalled_backup_neither_refuses_nor_evicts_large_strings() {
         }
     };
     write_all(&mut world);
-    world.read_page(&[]).unwrap();
-    write_all(&mut world);
+    let mut is_first = true;
+    world.export_with(|world| {
+        if std::mem::take(&mut is_first) {
+            write_all(world);
+        }
+    });
     assert_eq!(world.replies("DBSIZE"), format!(":{count}\r\n"));
 }
 

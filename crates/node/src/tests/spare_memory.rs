@@ -12,7 +12,17 @@ use crate::session::Abort;
 
 /// A process with this many bytes available.
 #[derive(Debug)]
-struct Available(AtomicUsize);
+pub(super) struct Available(AtomicUsize);
+
+impl Available {
+    pub(super) const fn new() -> Self {
+        Self(AtomicUsize::new(usize::MAX))
+    }
+
+    pub(super) fn set(&self, len: usize) {
+        self.0.store(len, Relaxed);
+    }
+}
 
 impl ProcessMemory for Available {
     fn reserve(&self, len: usize) -> bool {
@@ -34,7 +44,7 @@ impl ProcessMemory for Available {
 
 #[test]
 fn large_request_needs_spare_memory_and_a_small_one_does_not() {
-    static PROCESS: Available = Available(AtomicUsize::new(usize::MAX));
+    static PROCESS: Available = Available::new();
     let mut world = World::resp();
     world.node.budget = Budget::within(&world.node.geometry, &PROCESS);
     for number in 0..2000 {
@@ -43,11 +53,11 @@ fn large_request_needs_spare_memory_and_a_small_one_does_not() {
     }
     for command in ["SMEMBERS set", "DUMP set", "KEYS *", "COPY set copy", "SUNIONSTORE union set"]
     {
-        PROCESS.0.store(0, Relaxed);
+        PROCESS.set(0);
         let count = world.run("DBSIZE");
         assert!(world.run(command).starts_with("-OOM the node has too little memory"), "{command}");
         assert_eq!([world.run("DBSIZE"), world.run("SCARD set")], [count, ":2000".into()]);
-        PROCESS.0.store(10 << 20, Relaxed);
+        PROCESS.set(10 << 20);
         assert!(!world.run(command).starts_with('-'), "{command}");
     }
 }

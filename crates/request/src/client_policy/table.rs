@@ -1,7 +1,5 @@
 //! The client's routing table, derived from the cluster map.
 
-use std::fmt;
-
 use ringhold_ring::owners::{NodeIdx, Owners};
 use ringhold_types::slot::{SLOTS, Slot};
 
@@ -17,27 +15,18 @@ pub struct RoutingTable {
 }
 
 /// An inconsistent routing table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TableError {
     /// The table has the wrong number of slots.
+    #[error("expected {SLOTS} slots, found {0}")]
     SlotCount(usize),
     /// A slot refers to an owner group that does not exist.
+    #[error("a slot refers to unknown owner group {0}")]
     NoGroup(u16),
     /// An owner group refers to a node that does not exist.
+    #[error("a slot is owned by unknown node {0}")]
     NoNode(u16),
 }
-
-impl fmt::Display for TableError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::SlotCount(count) => write!(f, "expected {SLOTS} slots, found {count}"),
-            Self::NoGroup(group) => write!(f, "a slot refers to unknown owner group {group}"),
-            Self::NoNode(node) => write!(f, "a slot is owned by unknown node {node}"),
-        }
-    }
-}
-
-impl std::error::Error for TableError {}
 
 impl RoutingTable {
     /// Creates a table of `count` nodes with unknown slot ownership.

@@ -46,11 +46,19 @@ fn write_all(queue: &Receiver<String>, path: &Path, dropped: &AtomicU64) {
         if missing > 0 {
             text.extend([&json!({ "dropped_events": missing }).to_string(), "\n"]);
         }
-        if let Err(error) = open(path).and_then(|mut file| file.write_all(text.as_bytes())) {
+        if let Err(error) = append(path, &text) {
             dropped.fetch_add(count + missing, Relaxed);
             tracing::error!("cannot append to the audit log {}: {error}", path.display());
         }
     }
+}
+
+/// Appends all of `text` or nothing. A torn line would also spoil the next one.
+fn append(path: &Path, text: &str) -> io::Result<()> {
+    let mut file = open(path)?;
+    let len = file.metadata()?.len();
+    // A pipe or a device cannot be truncated.
+    file.write_all(text.as_bytes()).inspect_err(|_| drop(file.set_len(len)))
 }
 
 fn open(path: &Path) -> io::Result<File> {

@@ -9,7 +9,7 @@ use ringhold_membership::handshake::Secret;
 use tokio::task::spawn_blocking;
 
 use super::{Node, StartError};
-use crate::settings::{ListenAddress, NodeConfig, Settings};
+use ringhold_server::settings::{ListenAddress, Settings};
 
 /// Default memory limit of an embedded node, in bytes.
 const DEFAULT_MEMORY: u64 = 256 << 20;
@@ -18,7 +18,7 @@ const DEFAULT_MEMORY: u64 = 256 << 20;
 #[derive(Clone, Debug)]
 #[must_use = "call `start` to start the node"]
 pub struct NodeBuilder {
-    config: NodeConfig,
+    config: Settings,
 }
 
 impl NodeBuilder {
@@ -34,13 +34,13 @@ impl NodeBuilder {
             peer: free,
             ..Settings::defaults(0, cores, name)
         };
-        Self { config: settings.into() }
+        Self { config: settings }
     }
 
     /// Sets the memory limit for entries, in bytes. The default is 256 MiB and the minimum is 8
     /// MiB.
     pub const fn memory(mut self, bytes: u64) -> Self {
-        self.config.settings.memory = bytes;
+        self.config.memory = bytes;
         self
     }
 
@@ -84,13 +84,13 @@ impl NodeBuilder {
     }
 
     /// Sets the directory in which [`Node::leave`] saves the entries for the next start. See
-    /// [`NodeConfig::snapshot_dir`].
+    /// [`Settings::snapshot_dir`].
     pub fn snapshot_dir(mut self, path: impl Into<PathBuf>) -> Self {
         self.config.snapshot_dir = Some(path.into());
         self
     }
 
-    /// Changes any of the [`Settings`].
+    /// Changes any of the [`Settings`], which include all those of `ringhold serve`.
     ///
     /// ```
     /// use ringhold::Node;
@@ -98,16 +98,10 @@ impl NodeBuilder {
     /// // A standby node holds no data until `Client::add_node` adds it.
     /// let spare = Node::builder("spare")
     ///     .join(["10.0.0.1:7381"])
-    ///     .with(|settings| settings.is_standby = true);
+    ///     .configure(|settings| settings.is_standby = true);
     /// # drop(spare);
     /// ```
-    pub fn with(mut self, change: impl FnOnce(&mut Settings)) -> Self {
-        change(&mut self.config);
-        self
-    }
-
-    /// Changes any option of the [`NodeConfig`]. All settings of `ringhold serve` are available.
-    pub fn configure(mut self, change: impl FnOnce(&mut NodeConfig)) -> Self {
+    pub fn configure(mut self, change: impl FnOnce(&mut Settings)) -> Self {
         change(&mut self.config);
         self
     }
@@ -118,7 +112,7 @@ impl NodeBuilder {
     ///
     /// See [`Node::start`].
     pub async fn start(self) -> Result<Node, StartError> {
-        run_blocking(move || Node::start_with(&self.config)).await
+        run_blocking(move || Node::start(&self.config)).await
     }
 }
 

@@ -11,6 +11,7 @@ use mio::Poll;
 use ringhold_membership::Rejoin;
 use ringhold_node::auth::{LocalUsers, Users};
 use ringhold_node::load::Load;
+use ringhold_node::namespaces::{EvictionPolicy, Namespaces};
 use ringhold_node::state::{DisabledCommands, NodeState, Process, Tunables};
 use ringhold_node::telemetry::Telemetry;
 use ringhold_request::buffer_budget::BufferBudget;
@@ -21,27 +22,34 @@ use ringhold_store::hash::HashSeed;
 use ringhold_types::clock::NodeClock;
 use ringhold_types::memory::ProcessMemory as _;
 
-use super::{ListenAddresses, StartError};
-use crate::clock::{Clock, boot_time, thread_cpu_nanos};
-use crate::cluster::{
-    self, Cluster, Entered, MemberStatus, Patience, PeerListener, StartContext, Startup,
-    WaitingRoom,
+use super::StartError;
+use ringhold_control::backups::{self, OnFailure};
+use ringhold_control::http::LocalDispatcher;
+use ringhold_control::persistence::{Loader, SnapshotDir};
+use ringhold_control::plane::ControlPlane;
+use ringhold_host::clock::{Clock, boot_time, thread_cpu_nanos};
+use ringhold_host::memory;
+use ringhold_host::memory::ACCOUNT;
+use ringhold_host::random::random_u64;
+use ringhold_server::backlog::BacklogBudget;
+use ringhold_server::cluster;
+use ringhold_server::cluster::Start;
+use ringhold_server::cluster::{
+    Cluster, Entered, Patience, PeerListener, StartContext, Startup, WaitingRoom,
 };
-use crate::http::{ControlPlane, LocalDispatcher};
-use crate::memory::{self, ACCOUNT};
-use crate::peer::outbox::SharedOutbox;
-use crate::persistence::{self, Loader, SnapshotDir};
-use crate::process;
-use crate::random::random_u64;
-use crate::settings::{ListenAddress, MemoryBy, NodeConfig};
-use crate::shards::Shards;
-use crate::shared::Shared;
-use crate::watchdog::Watchdog;
-use crate::worker::apply_queues::ApplyQueues;
-use crate::worker::backlog::BacklogBudget;
-use crate::worker::event_loop::{ListenerProtocol, Worker};
-use crate::worker::listen::{Bound, Listener, bind};
-use crate::worker::mailbox::{Mail, Mailbox};
+use ringhold_server::listen::ListenAddresses;
+use ringhold_server::listen::ListenerProtocol;
+use ringhold_server::listen::{Bound, Listener, bind};
+use ringhold_server::peer::apply_queues::ApplyQueues;
+use ringhold_server::peer::mailbox::{Mail, Mailbox};
+use ringhold_server::peer::outbox::SharedOutbox;
+use ringhold_server::process;
+use ringhold_server::settings::{ListenAddress, MemorySource, Settings};
+use ringhold_server::shards::Shards;
+use ringhold_server::shared::{AfterSave, Shared};
+use ringhold_server::status::MemberStatus;
+use ringhold_server::watchdog::Watchdog;
+use ringhold_server::worker::event_loop::Worker;
 
 /// Time after which a connection with a partial request or an unread reply is closed.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -75,7 +83,7 @@ pub(super) struct Instance {
 impl Instance {
     /// Starts the threads and blocks until the node is a cluster member.
     pub(super) fn start(
-        settings: &NodeConfig,
+        settings: &Settings,
         users: &LocalUsers,
         mut context: StartContext<'_>,
     ) -> Result<Self, StartError> {
@@ -104,7 +112,7 @@ impl Instance {
 
     /// Makes one attempt. The inner error asks for another.
     fn attempt(
-        settings: &NodeConfig,
+        settings: &Settings,
         users: &LocalUsers,
         context: &StartContext<'_>,
         patience: &mut Patience<'_>,
@@ -131,15 +139,22 @@ impl Instance {
             true => PeerListener::closed(),
             false => PeerListener::bind(&settings.peer).map_err(StartError::Peer)?,
         };
-        let waiting_room = WaitingRoom::new(&bound, settings);
+        let will_load = settings.restores_backup || has_snapshot(settings);
+        let start = if will_load { Start::Loading } else { Start::Empty };
+        let waiting_room = WaitingRoom::new(&bound, settings, start, context.tls.map(Arc::as_ref));
         let entry = Startup::prepare(settings, listener, context, patience, waiting_room)
             .map_err(StartError::Cluster)?;
+        // Not before discovery, in which a cluster must be able to recall a node without seeds.
+        let map = entry.map();
+        settings.check_peers(map.as_deref()).map_err(StartError::Settings)?;
+        context.security.follow(settings, map.as_deref());
         let state = state(settings, users.clone(), geometry, port_of(&bound[1].1), entry.hash_seed);
         let mut shared = shared(settings, state.map_err(StartError::System)?);
         set_sentinel_addresses(&mut shared.node, &bound[5].1, &bound[6].1);
         settings.redis.apply(&shared.node).map_err(StartError::Settings)?;
         shared.unix_listeners = std::array::from_fn(|idx| unix_of(&bound[idx].1));
         shared.peer_security = Arc::clone(context.security);
+        shared.tls = context.tls.cloned();
         let shared = Arc::new(shared);
         crate::access::install(&shared, settings)?;
         let shards = entry.shards(&shared, settings);
@@ -206,7 +221,7 @@ impl Instance {
                 poll,
                 listeners,
                 Arc::clone(&mailbox),
-                control.clone(),
+                control.queue(),
                 Arc::clone(shared),
             )?;
             let thread = std::thread::Builder::new().name(format!("worker-{idx}"));
@@ -221,7 +236,7 @@ impl Instance {
     }
 
     /// Replaces the listen addresses in `settings` with those that this instance has bound.
-    pub(super) fn pin_addresses(&self, settings: &mut NodeConfig) {
+    pub(super) fn pin_addresses(&self, settings: &mut Settings) {
         let ListenAddresses { http, resp, resp_cluster, admin, memcached, sentinel, replica } =
             self.addresses.clone();
         (settings.resp_sentinel, settings.resp_replica) = (sentinel, replica);
@@ -258,15 +273,17 @@ impl Instance {
         if let Some(control) = self.control.take() {
             assert!(control.join().is_ok(), "the control thread panicked");
         }
-        self.depart()
+        self.depart(OnFailure::GiveUp)
     }
 
     /// Ends the membership, and then saves the snapshot if the node has a directory for it.
-    pub(super) fn depart(mut self) -> io::Result<()> {
+    pub(super) fn depart(mut self, on_failure: OnFailure) -> io::Result<()> {
         self.loader = None;
         cluster::announce_departure(&self.shared);
         self.cluster = None;
-        self.snapshot_dir.as_ref().map_or(Ok(()), |dir| persistence::save(&self.shared, dir))
+        self.snapshot_dir
+            .as_ref()
+            .map_or(Ok(()), |dir| backups::save(&self.shared, dir, on_failure))
     }
 
     /// Stops an instance that is not a member. A worker that a slow client holds up is left to
@@ -302,7 +319,7 @@ impl Drop for Instance {
 
 /// Builds the state shared by the node's sessions.
 pub(super) fn state(
-    settings: &NodeConfig,
+    settings: &Settings,
     users: LocalUsers,
     geometry: Geometry,
     resp_port: u16,
@@ -320,6 +337,7 @@ pub(super) fn state(
     clock.start(started);
     let mut users = Users::new(users);
     users.has_admin_listener = !settings.admin.is_empty();
+    users.peer_proof = settings.peer_proof();
     Ok(NodeState {
         run_id: run_id()?,
         clock,
@@ -327,8 +345,8 @@ pub(super) fn state(
         users,
         server_names: settings.host_names(),
         disabled_commands: DisabledCommands::of(&settings.disabled_commands).unwrap_or_default(),
-        namespaces: ringhold_node::namespaces::Namespaces::with_eviction_policy(
-            &settings.maxmemory_policy,
+        namespaces: Namespaces::with_eviction_policy(
+            EvictionPolicy::named(&settings.maxmemory_policy).unwrap_or_default(),
         ),
         has_replica_reads: settings.has_replica_reads,
         tunables: Tunables::new(idle_ms, settings.connections_max),
@@ -351,7 +369,7 @@ pub(super) fn state(
 }
 
 /// Builds the state shared by the workers, with empty shards.
-pub(super) fn shared(settings: &NodeConfig, node: NodeState) -> Shared {
+pub(super) fn shared(settings: &Settings, node: NodeState) -> Shared {
     node.broker.preset_events(settings.event_classes().expect("the settings were checked"));
     node.broker.set_process(node.budget.process());
     node.samples.is_enabled.store(true, Ordering::Relaxed);
@@ -362,7 +380,7 @@ pub(super) fn shared(settings: &NodeConfig, node: NodeState) -> Shared {
     node.loading.set_held(settings.holds_clients);
     node.loading.set_may_restore(settings.restores_backup);
     node.process.writes_backups.store(settings.backup_dir.is_some(), Ordering::Relaxed);
-    if settings.snapshot_dir.clone().is_some_and(|path| SnapshotDir(path).has_snapshot()) {
+    if has_snapshot(settings) {
         node.loading.expect_snapshot();
     }
     Shared {
@@ -370,9 +388,9 @@ pub(super) fn shared(settings: &NodeConfig, node: NodeState) -> Shared {
         node,
         config: settings.clone(),
         status: MemberStatus::default(),
-        memory: (settings.memory_by == MemoryBy::Cluster).then_some(settings.memory),
+        memory: (settings.memory_by == MemorySource::Cluster).then_some(settings.memory),
         stall_timeout: STALL_TIMEOUT,
-        backlog_budget: BacklogBudget::new(settings.pipeline_len_max),
+        backlog_budget: BacklogBudget::new(settings.pipeline_len_max_effective()),
         apply_queues: ApplyQueues::new(settings.threads, shard_count),
         drain_timeout: settings.drain_timeout,
         drain: settings.drain,
@@ -383,11 +401,22 @@ pub(super) fn shared(settings: &NodeConfig, node: NodeState) -> Shared {
         probe_connections: Default::default(),
         admin_connections: Default::default(),
         refused_connections: Default::default(),
-        tls: settings.tls.clone(),
+        tls: None,
         peer_security: Arc::default(),
+        save_discarded: backups::save_discarded,
+        after_save: AfterSave::default(),
         client_id_next: AtomicU64::new(1),
         standalone_closed_count: AtomicU64::new(0),
     }
+}
+
+fn has_snapshot(settings: &Settings) -> bool {
+    settings.snapshot_dir.clone().is_some_and(|path| SnapshotDir(path).has_snapshot())
+}
+
+/// Returns the peers that the node's snapshot names.
+pub(super) fn former_peers(settings: &Settings) -> Vec<Arc<str>> {
+    settings.snapshot_dir.clone().map(|path| SnapshotDir(path).former_peers()).unwrap_or_default()
 }
 
 fn bind_all(addresses: &[ListenAddress], workers: usize) -> Result<Vec<Bound>, StartError> {

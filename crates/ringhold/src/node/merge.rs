@@ -40,9 +40,9 @@ use ringhold_wire::resp::command::command;
 use ringhold_wire::resp::reply::{Decoder, Item, Limits};
 use tokio::runtime::Runtime;
 
-use crate::clock::boot_time;
-use crate::http::LocalDispatcher;
-use crate::shared::Shared;
+use ringhold_control::http::LocalDispatcher;
+use ringhold_host::clock::boot_time;
+use ringhold_server::shared::Shared;
 
 /// Number of commands that are sent together, and of the names of up to this length in one.
 const BATCH_COUNT: usize = 256;

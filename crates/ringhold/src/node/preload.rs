@@ -4,6 +4,7 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
+use ringhold_cluster::map::Map;
 use ringhold_node::dispatch::READ_LEN;
 use ringhold_types::id::NamespaceId;
 
@@ -13,16 +14,21 @@ const POLL_PERIOD: Duration = Duration::from_millis(10);
 
 #[doc(hidden)]
 impl Node {
-    /// Returns the id of the cluster, as the files that are exported from it have it.
-    #[must_use]
-    pub fn cluster_id(&self) -> String {
-        let view = self.supervisor.local.shared().status.view();
-        format!("{:032x}", view.expect("a started node is a cluster member").map.cluster.0)
+    /// Calls `action` once the node has next written a snapshot, or a backup that it would restore.
+    pub fn after_next_save(&self, action: impl FnOnce() + Send + 'static) {
+        self.supervisor.local.shared().after_save.set(Box::new(action));
     }
 
-    /// Blocks until the node has restored a backup or has gone on without one.
+    /// Blocks until the node has restored a backup or has gone on without one, and until the slots
+    /// that a restart has lost are reset.
     pub fn await_restore(&self) {
-        while self.local().shared().node.loading.awaits_restore() {
+        let node = &self.supervisor.local.shared().node;
+        let has_all_slots = |map: &Map| {
+            map.configs().all(|(config, _)| config.primary.is_some_and(|it| map.is_alive(it)))
+        };
+        while node.loading.awaits_restore()
+            || !node.latest_view.get().is_some_and(|view| has_all_slots(&view.map))
+        {
             std::thread::park_timeout(POLL_PERIOD);
         }
     }
@@ -35,7 +41,7 @@ impl Node {
     /// Fails if the stream does.
     pub fn preload(&self, mut stream: UnixStream) -> io::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
-        let local = std::sync::Arc::clone(&self.local().dispatcher());
+        let local = std::sync::Arc::clone(&self.supervisor.local.dispatcher());
         let session = local.serve(local.own_session(NamespaceId::DEFAULT), [&[], &[]]);
         let mut input = vec![0; READ_LEN];
         while session.accepts_input()
@@ -54,6 +60,6 @@ impl Node {
 
     /// Ends the wait of the clients.
     pub fn admit_clients(&self) {
-        self.local().shared().node.loading.set_held(false);
+        self.supervisor.local.shared().node.loading.set_held(false);
     }
 }

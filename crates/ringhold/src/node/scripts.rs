@@ -6,8 +6,8 @@ use std::time::Duration;
 use ringhold_script::Hooks;
 use ringhold_types::memory::ProcessMemory;
 
-use crate::clock::{CoarseInstant, thread_cpu_nanos};
-use crate::memory::ACCOUNT;
+use ringhold_host::clock::{CoarseInstant, thread_cpu_nanos};
+use ringhold_host::memory::ACCOUNT;
 
 pub(super) const HOOKS: Hooks =
     Hooks { cpu_time: Some(cpu_time), log, reserve: |len| ACCOUNT.reserve(len) };

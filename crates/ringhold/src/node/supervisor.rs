@@ -14,11 +14,12 @@ use ringhold_node::auth::LocalUsers;
 
 use super::instance::Instance;
 use super::{StartError, merge};
-use crate::cluster::{ClusterError, MembershipEnd, PeerSecurity, StartContext};
-use crate::http::LocalDispatcher;
-use crate::persistence;
-use crate::settings::NodeConfig;
-use crate::shared::Shared;
+use ringhold_control::http::LocalDispatcher;
+use ringhold_server::cluster::{ClusterError, StartContext};
+use ringhold_server::peer::security::PeerSecurity;
+use ringhold_server::settings::Settings;
+use ringhold_server::shared::Shared;
+use ringhold_server::status::MembershipEnd;
 
 /// The part of a node that its clients and handles hold. It outlives every instance.
 #[derive(Debug)]
@@ -51,7 +52,7 @@ impl LocalNode {
 #[derive(Debug)]
 pub(super) struct Supervisor {
     /// The configuration for later instances, with the ports that the first one bound.
-    pub(super) config: NodeConfig,
+    pub(super) config: Settings,
     security: Arc<PeerSecurity>,
     /// `None` while the node is rejoining.
     pub(super) instance: Mutex<Option<Instance>>,
@@ -59,7 +60,7 @@ pub(super) struct Supervisor {
 }
 
 impl Supervisor {
-    pub(super) fn new(config: &NodeConfig, security: Arc<PeerSecurity>, first: Instance) -> Self {
+    pub(super) fn new(config: &Settings, security: Arc<PeerSecurity>, first: Instance) -> Self {
         let mut config = config.clone();
         first.pin_addresses(&mut config);
         config.join_timeout = None;
@@ -87,7 +88,7 @@ impl Supervisor {
             instance.retire();
             let lost_count = log_rejoin(&rejoin, &old);
             if lost_count > 0 {
-                persistence::save_discarded(&old);
+                ringhold_control::backups::save_discarded(&old);
             }
             let started = self.restart(&rejoin, &old.node.users.local());
             let mut slot = self.instance.lock();
@@ -122,14 +123,17 @@ impl Supervisor {
 
     fn restart(&self, rejoin: &Rejoin, users: &LocalUsers) -> Result<Instance, StartError> {
         let is_canceled = || self.local.is_final();
+        let tls = self.local.shared().tls.clone();
         let context = StartContext {
             security: &self.security,
+            former_peers: &|| super::instance::former_peers(&self.config),
+            tls: tls.as_ref(),
             rejoin: Some(rejoin.clone()),
             is_canceled: &is_canceled,
         };
         // After a merge, the node's clients must not read the values that they have overwritten.
         let holds_clients = rejoin.abandoned().is_some();
-        Instance::start(&NodeConfig { holds_clients, ..self.config.clone() }, users, context)
+        Instance::start(&Settings { holds_clients, ..self.config.clone() }, users, context)
     }
 }
 

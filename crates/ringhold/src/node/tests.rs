@@ -13,10 +13,11 @@ use ringhold_types::slot::SLOTS;
 
 use super::instance::{shared, state};
 use super::*;
-use crate::http::ControlPlane;
-use crate::worker::event_loop::{ListenerProtocol, Worker};
-use crate::worker::listen::bind;
-use crate::worker::mailbox::{Mail, Mailbox};
+use ringhold_control::plane::ControlPlane;
+use ringhold_server::listen::ListenerProtocol;
+use ringhold_server::listen::bind;
+use ringhold_server::peer::mailbox::{Mail, Mailbox};
+use ringhold_server::worker::event_loop::Worker;
 
 /// Counts a worker's allocations over its lifetime. Each client sends `first` and then `request`
 /// `times` times, waiting for each reply. The worker then idles until `linger` returns.
@@ -28,7 +29,7 @@ fn allocations(
     times: usize,
     linger: impl FnOnce() + Send,
 ) -> u64 {
-    let settings = NodeConfig::from(Settings::defaults(128 << 20, 1, "test"));
+    let settings = Settings::defaults(128 << 20, 1, "test");
     let config = EngineConfig { limit: settings.memory, cores: 1, value_len_max: None };
     let geometry = Geometry::new(&config).expect("the memory settings are valid");
     let state = state(&settings, Default::default(), geometry, 0, 1);
@@ -40,8 +41,9 @@ fn allocations(
     let poll = Poll::new().expect("an event queue is available");
     let mailbox = Arc::new(Mailbox::new(&poll).expect("a waker is available"));
     let listeners = bound.sockets.into_iter().map(|socket| (socket, protocol)).collect();
-    let worker = Worker::new(0, poll, listeners, Arc::clone(&mailbox), control, shared)
+    let worker = Worker::new(0, poll, listeners, Arc::clone(&mailbox), control.queue(), shared)
         .expect("the worker registers its listeners");
+    drop(control);
     let clients =
         (0..clients).map(|_| TcpStream::connect(address).expect("the worker is listening"));
     let mut clients: Vec<TcpStream> = clients.collect();
@@ -123,12 +125,13 @@ fn node_with_a_hung_worker_loses_its_slots_and_warns() {
         eventually("the slots move", || is_expected(first.cluster().nodes[1].primaries));
     };
     await_second(|primaries| primaries > 8000);
-    let (hold, held) = std::sync::mpsc::sync_channel::<()>(0);
+    let shared = second.supervisor.local.shared();
+    let hold = shared.watchdog.worker_stall.lock();
     second.supervisor.instance.lock().as_ref().expect("the node is a member").mailboxes[0]
-        .put(Mail::Hang(held));
+        .put(Mail::Retry);
     await_second(|primaries| primaries == 0);
     let membership = second.membership();
-    let is_hang_notice = |notice| matches!(notice, cluster::Notice::WorkerHangs { worker: 0 });
+    let is_hang_notice = |notice| matches!(notice, crate::Notice::WorkerHangs { worker: 0 });
     assert!(std::iter::from_fn(|| membership.next()).any(is_hang_notice));
     drop(hold);
     await_second(|primaries| primaries > 8000);
@@ -153,8 +156,10 @@ fn heartbeats_continue_while_the_shards_are_locked() {
         eventually("the node has slots", || second.cluster().nodes[1].primaries >= 8000);
         let _locked: Vec<_> =
             (0..shared.shards.count()).map(|idx| shared.shards.write(idx)).collect();
-        let (since, before) = (crate::clock::boot_time(), lease());
-        eventually("a second passes", || crate::clock::boot_time().since(since).as_secs() >= 1);
+        let (since, before) = (ringhold_host::clock::boot_time(), lease());
+        eventually("a second passes", || {
+            ringhold_host::clock::boot_time().since(since).as_secs() >= 1
+        });
         lease().since(before) > Duration::from_millis(500)
     });
 }
@@ -163,7 +168,7 @@ fn heartbeats_continue_while_the_shards_are_locked() {
 fn embedded_node_rejoins_after_it_is_declared_dead() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("a runtime is available").block_on(async {
-        let builder = |name| Node::builder(name).memory(16 << 20).with(|it| it.threads = 1);
+        let builder = |name| Node::builder(name).memory(16 << 20).configure(|it| it.threads = 1);
         let first = builder("a").start().await.expect("the node starts");
         let second = builder("b").join([first.peer().to_string()]).start().await;
         let second = second.expect("the node joins");
@@ -184,7 +189,7 @@ fn embedded_node_rejoins_after_it_is_declared_dead() {
         assert!(remote.expect("the address is unchanged").get("greeting").await.is_ok());
 
         second.stop();
-        let is_end = |notice| matches!(notice, cluster::Notice::Ended(_));
+        let is_end = |notice| matches!(notice, crate::Notice::Ended(_));
         assert!(!std::iter::from_fn(|| membership.next()).any(is_end));
     });
 }

@@ -32,7 +32,7 @@ fn one_caller_fills_and_the_others_wait_for_it() {
     assert_eq!(send(&mut first, "PUT /v1/keys/k", &right, "filled").0, 201);
     let (head, body) = second.response();
     assert!(head.starts_with("HTTP/1.1 200 ") && body == b"filled", "{head}");
-    assert!(head.contains("cache-control: max-age=35") || head.contains("max-age=3600"), "{head}");
+    assert!(head.contains("hit; ttl=35") || head.contains("hit; ttl=3600"), "{head}");
     // A lease ends when the value is stored, or when the key is deleted, even if the key does not
     // exist.
     assert_eq!(send(&mut first, "PUT /v1/keys/k", &right, "again").0, 412);

@@ -93,7 +93,7 @@ fn load_a_missing_value_once() {
 fn manage_the_cluster() {
     run(async {
         let old = node("a-7380").start().await?;
-        let standby = node("b").join([old.peer().to_string()]).with(|it| it.is_standby = true);
+        let standby = node("b").join([old.peer().to_string()]).configure(|it| it.is_standby = true);
         let new = standby.start().await?;
         let new_peer = new.peer().to_string();
         let client = Client::connect([new.http()[0].to_string()]).await?;

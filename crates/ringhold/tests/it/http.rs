@@ -14,11 +14,15 @@ fn fetch(client: &mut Client, line: &str, fields: &str, body: &str) -> (u16, Str
     (status, body, head)
 }
 
-/// Asserts that `max-age` is the rest of a TTL that was set after `since`.
+/// Returns the remaining TTL in whole seconds that `Cache-Status` reports.
+fn ttl_of(head: &str) -> Option<u64> {
+    head.lines().find_map(|it| it.strip_prefix("cache-status: ringhold; hit; ttl=")?.parse().ok())
+}
+
+/// Asserts that a response has the rest of a TTL that was set after `since`.
 #[track_caller]
-fn assert_max_age(head: &str, ttl_secs: u64, since: Instant) {
-    let age = head.lines().find_map(|it| it.strip_prefix("cache-control: max-age=")?.parse().ok());
-    assert!(age.is_some_and(|age| secs_left(ttl_secs, since).contains(&age)), "{head}");
+fn assert_ttl(head: &str, ttl_secs: u64, since: Instant) {
+    assert!(ttl_of(head).is_some_and(|it| secs_left(ttl_secs, since).contains(&it)), "{head}");
 }
 
 fn etag(head: &str) -> String {
@@ -47,7 +51,7 @@ fn keys_are_set_read_and_deleted() {
     ] {
         assert!(head.contains(field), "{field} in {head}");
     }
-    assert_max_age(&head, 100, since);
+    assert_ttl(&head, 100, since);
     assert_eq!(fetch(&mut client, "PUT /v1/keys/a%2Fb", "", "other").0, 204);
     assert_eq!(fetch(&mut client, "DELETE /v1/keys/a%2Fb", "", "").0, 204);
     assert_eq!(fetch(&mut client, "DELETE /v1/keys/a%2Fb", "", "").0, 204);
@@ -181,7 +185,7 @@ fn post_verbs_increment_touch_and_append() {
     check("GET /v1/keys/new", "", 200, "made");
     check("POST /v1/keys/t:touch?ttl=50s", "", 204, "");
     let head = check("GET /v1/keys/t", "", 200, "begin text end");
-    assert_max_age(&head, 50, since);
+    assert_ttl(&head, 50, since);
     check("POST /v1/keys/none:touch?ttl=50s", "", 404, "no-such-key");
     for (line, status, code) in [
         ("POST /v1/keys/t:touch", 400, "missing-ttl"),
@@ -220,8 +224,7 @@ fn entry_is_served_stale_after_its_ttl() {
     eventually("the value becomes stale", || {
         let (status, body, head) = fetch(&mut client, "GET /v1/keys/k", "", "");
         assert_eq!((status, body.as_str()), (200, "v"));
-        head.contains("cache-status: ringhold; hit; ttl=-")
-            && head.contains("max-age=0, stale-while-revalidate=")
+        head.contains("cache-status: ringhold; hit; ttl=-") && head.contains("ringhold-ttl-ms: -")
     });
     node.stop();
 }
@@ -504,8 +507,7 @@ fn ttl_comes_from_query_or_header_and_is_replaced_with_the_value() {
         assert!((200..300).contains(&status), "{line}: {body}");
         let (_, value, read) = fetch(&mut client, "GET /v1/keys/k", "", "");
         assert!(!read.contains("\r\nage:"), "{read}");
-        let age = read.lines().find_map(|line| line.strip_prefix("cache-control: max-age="));
-        (age.map(|age| age.parse::<u64>().expect("seconds")), value, etag(&read), head)
+        (ttl_of(&read), value, etag(&read), head)
     };
     let near =
         |age: Option<u64>, ttl: u64| age.is_some_and(|age| secs_left(ttl, since).contains(&age));
@@ -538,12 +540,12 @@ fn counter_ttl_and_initial_value_apply_only_on_creation() {
     assert_ne!(made, counted);
     let (_, _, head) = fetch(&mut client, "GET /v1/keys/c", "", "");
     assert_eq!(etag(&head), counted);
-    assert_max_age(&head, 3600, since);
+    assert_ttl(&head, 3600, since);
     // `touch` changes only the expiry time.
     assert_eq!(fetch(&mut client, "POST /v1/keys/c:touch?ttl=2h", "", "").0, 204);
     let (_, value, head) = fetch(&mut client, "GET /v1/keys/c", "", "");
     assert_eq!((value.as_str(), etag(&head)), ("12", counted.clone()));
-    assert_max_age(&head, 7200, since);
+    assert_ttl(&head, 7200, since);
     let (status, _, head) = fetch(&mut client, "POST /v1/keys/c:append", "", "3");
     assert_eq!(status, 204);
     assert_ne!(etag(&head), counted);

@@ -14,7 +14,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 fn builder(name: &str) -> NodeBuilder {
     let resp = vec!["127.0.0.1:0".parse::<ListenAddress>().expect("the address is valid")];
-    Node::builder(name).memory(64 << 20).with(|settings| settings.resp = resp)
+    Node::builder(name).memory(64 << 20).configure(|settings| settings.resp = resp)
 }
 
 async fn connect(node: &Node, client: ringhold::client::ClientBuilder) -> Client {
@@ -108,7 +108,7 @@ fn password_may_contain_spaces_and_any_letters() {
     let folder = Folder::default();
     let file = folder.write("password", password);
     run(async {
-        let with_password = builder("a").with(|it| it.password_file = Some(file.clone()));
+        let with_password = builder("a").configure(|it| it.password_file = Some(file.clone()));
         let node = with_password.start().await.expect("the node starts");
         std::fs::remove_file(&file).expect("the file exists");
         for transport in [Transport::Http, Transport::Resp] {

@@ -13,5 +13,6 @@ mod many_clients;
 mod optional_security;
 mod request_bodies;
 mod resp;
+mod stalled_clients;
 
 use ringhold_testkit::embedded::{await_ready, settings, start, tcp, with_password};

@@ -1,16 +1,16 @@
 //! `--allow-without`, with which a running cluster is secured one node at a time.
 
 use ringhold::Node;
-use ringhold::settings::{NodeConfig, Safeguard};
+use ringhold::settings::Safeguard;
 use ringhold_testkit::{Client, Folder, eventually, is_error, send};
 
 use crate::settings;
 
 fn with_optional_password() -> Node {
-    let mut config = NodeConfig::from(settings());
+    let mut config = settings();
     config.set_password(b"hidden");
     (config.memcached, config.allow_without) = (config.resp.clone(), vec![Safeguard::Password]);
-    Node::start_with(&config).expect("the node starts")
+    Node::start(&config).expect("the node starts")
 }
 
 fn anonymous_request_count(node: &Node) -> u64 {
@@ -66,14 +66,14 @@ fn optional_password_does_not_reopen_a_disabled_default_user() {
 fn node_with_an_optional_secret_joins_nodes_without_one() {
     let (folder, first) = (Folder::default(), crate::start());
     std::fs::write(folder.join("secret"), "0123456789abcdef").unwrap();
-    let mut config = NodeConfig::from(settings());
+    let mut config = settings();
     (config.node, config.join) = ("second".into(), vec![first.peer().to_string()]);
     config.secret_file = Some(folder.join("secret"));
-    let error = Node::start_with(&config).unwrap_err().to_string();
+    let error = Node::start(&config).unwrap_err().to_string();
     assert!(error.contains("--allow-without secret"), "{error}");
 
     config.allow_without = vec![Safeguard::Secret];
-    let second = Node::start_with(&config).unwrap();
+    let second = Node::start(&config).unwrap();
     eventually("both nodes are members", || first.cluster().nodes.len() == 2);
     Client::connect(&second.resp()[0]).check("SET k v\r\n", "+OK\r\n");
     Client::connect(&first.resp()[0]).check("GET k\r\n", "$1\r\nv\r\n");
@@ -81,7 +81,7 @@ fn node_with_an_optional_secret_joins_nodes_without_one() {
 
 #[test]
 fn optional_protection_must_be_set_up_and_does_not_count_as_one() {
-    let mut config = NodeConfig::from(settings());
+    let mut config = settings();
     config.allow_without = vec![Safeguard::Password];
     assert!(config.check().unwrap_err().to_string().contains("requires --password-file"));
     config.set_password(b"hidden");

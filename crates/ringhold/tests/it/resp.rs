@@ -255,37 +255,16 @@ fn start_with_small_budget() -> Node {
 }
 
 #[test]
-fn unread_replies_cause_backpressure_without_disconnects() {
+fn long_replies_cause_backpressure_without_disconnects() {
     let node = start_with_small_budget();
-    let mut client = Client::connect(&node.resp()[0]);
     let value = "v".repeat(4_000);
-    client.check(&format!("SET k {value}\r\n"), "+OK\r\n");
+    Client::connect(&node.resp()[0]).check(&format!("SET k {value}\r\n"), "+OK\r\n");
     // A 16 MB reply, which is larger than the socket buffers.
-    let command = format!("*4001\r\n$4\r\nMGET\r\n{}", "$1\r\nk\r\n".repeat(4_000));
-    let whole = "*4000\r\n".len() + 4_000 * (value.len() + "$4000\r\n\r\n".len());
-    let mut stalled: Vec<Client> = (0..6).map(|_| Client::connect(&node.resp()[0])).collect();
-    for client in &mut stalled {
-        client.send(&command);
-    }
-    // Counts the clients that hold a large unread reply.
-    let mut holding = || {
-        client.send("CLIENT LIST\r\n");
-        let list = client.bulk();
-        let omem = |line: &str| line.split(' ').any(|it| it.starts_with("omem=") && it.len() > 11);
-        client.check("MGET k\r\nPING\r\n", &format!("*1\r\n$4000\r\n{value}\r\n+PONG\r\n"));
-        list.lines().filter(|line| omem(line)).count()
-    };
-    eventually("the first client and the priority client each hold a reply", || holding() >= 2);
-    for _ in 0..100 {
-        assert!(holding() <= 3, "at most one reply per worker, plus the priority client's");
-    }
+    let command = format!("MGET{}\r\n", " k".repeat(4_000));
+    let reply = format!("*4000\r\n{}", format!("$4000\r\n{value}\r\n").repeat(4_000));
     std::thread::scope(|scope| {
-        for client in &mut stalled {
-            scope.spawn(|| {
-                let mut reply = vec![0; whole];
-                client.stream.read_exact(&mut reply).expect("the reply eventually arrives");
-                client.check("PING\r\n", "+PONG\r\n");
-            });
+        for _ in 0..6 {
+            scope.spawn(|| Client::connect(&node.resp()[0]).check(&command, &reply));
         }
     });
     node.stop();

@@ -29,7 +29,7 @@ pub struct Attempt {
     pub is_repeated: bool,
     /// Whether the command has already waited. A key of another type then counts as empty.
     pub has_slept: bool,
-    /// See [`Self::is_dry`]. It needs feature version 5.
+    /// See [`Self::is_dry`].
     pub dry: Extension<bool>,
 }
 

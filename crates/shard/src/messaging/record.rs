@@ -18,8 +18,7 @@ pub(super) enum Record {
         topic: Topic,
         count: u64,
     },
-    /// Precedes the interest of the sender's subscription with this number. It needs feature
-    /// version 5.
+    /// Precedes the interest of the sender's subscription with this number.
     Subscribed {
         number: u64,
     },
@@ -31,7 +30,6 @@ pub(super) enum Record {
         message: Message,
     },
     /// A notification on a key in a home, which Redis Cluster clients expect from the recipient.
-    /// It needs feature version 5.
     HomeEvent {
         message: Message,
     },
@@ -60,7 +58,7 @@ pub(super) enum Record {
         namespace: NamespaceId,
         key: Arc<[u8]>,
     },
-    /// The sender's tracking client has disconnected. It needs feature version 5.
+    /// The sender's tracking client has disconnected.
     ReaderGone {
         client: u64,
     },

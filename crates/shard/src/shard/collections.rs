@@ -197,7 +197,7 @@ impl ShardState {
         eviction != Eviction::All
             && !self.store.may_use_headroom()
             && replication.is_replica_low_on_memory(key.at.slot)
-            && matches!(self.peek(key, now), Lookup::Hit(it) if !eviction.applies_to(it.deadlines().hard))
+            && matches!(self.peek(key, now), Lookup::Hit(it) if !eviction.applies_to(it.deadlines().lifetime()))
     }
 
     pub(super) fn target_of<'k>(&self, key: Key<'k>, now: Now) -> Target<'k> {

@@ -33,10 +33,12 @@
 //!         | 17 0 name number tenant reply key   like 14, for one user and namespace
 //!         | 18 0 bytes                          a change to a staged value
 //!         | 19 namespace key key                exchange the elements of two unpacked collections
+//!         | 20 namespace lengths version key value
+//!                                               as 7, for a cached entry
 //! ```
 //!
-//! Change 7 is the most common one and has fixed-width little-endian fields: namespace (2 bytes),
-//! key length (2), value length (4) and version (8).
+//! Changes 7 and 20 are the most common ones and have fixed-width little-endian fields: namespace
+//! (2 bytes), key length (2), value length (4) and version (8).
 
 mod collection;
 mod patch;
@@ -56,6 +58,7 @@ use ringhold_store::collection::{Kind, is_valid_packed};
 use ringhold_store::compression::Damaged;
 use ringhold_store::entry::{Change, ChangeValue, EntryRef, KIND_BYTES, KIND_MAX, ValueRef};
 use ringhold_store::hash::HashSeed;
+use ringhold_store::shard::PlainValue;
 use ringhold_types::entry::{ContentType, Deadlines, Version};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::{KEY_LEN_MAX, VALUE_LEN_CEILING};
@@ -92,6 +95,7 @@ const TRANSITION: u8 = 16;
 const TENANT_RECORD: u8 = 17;
 const STAGING: u8 = 18;
 const EXCHANGE: u8 = 19;
+const PUT_CACHED: u8 = 20;
 
 /// Capacity to reserve for further changes once an operation turns out to have more than two.
 const PART_CHANGES_TYPICAL: usize = 62;
@@ -242,7 +246,7 @@ impl Writer {
         encode_bytes(bytes, &mut self.buffer.bytes);
     }
 
-    /// Appends the exchange of two collections' elements. It needs feature version 5.
+    /// Appends the exchange of two collections' elements.
     pub fn exchange(&mut self, namespace: NamespaceId, keys: [&[u8]; 2]) {
         self.begin(EXCHANGE, namespace);
         keys.into_iter().for_each(|key| encode_bytes(key, &mut self.buffer.bytes));
@@ -338,10 +342,12 @@ impl Writer {
         if let Chunks::One(value) = value
             && let (Ok(key_len), Ok(value_len)) =
                 (u16::try_from(put.key.len()), u32::try_from(value.len()))
-            && (put.kind, put.client_flags, put.deadlines) == (0, 0, Deadlines::default())
+            && (put.kind, put.client_flags) == (0, 0)
+            && (put.deadlines.hard, put.deadlines.soft) == (None, None)
             && put.content_type.is_empty()
         {
-            let mut header = [PUT_PLAIN; PLAIN_HEADER_LEN];
+            let tag = if put.deadlines.is_cached { PUT_CACHED } else { PUT_PLAIN };
+            let mut header = [tag; PLAIN_HEADER_LEN];
             header[1..3].copy_from_slice(&namespace.0.to_le_bytes());
             header[3..5].copy_from_slice(&key_len.to_le_bytes());
             header[5..9].copy_from_slice(&value_len.to_le_bytes());
@@ -385,8 +391,8 @@ impl Writer {
     }
 
     fn deadlines(&mut self, deadlines: Deadlines) {
-        for deadline in [deadlines.soft, deadlines.hard] {
-            deadline.map(UnixTime::as_millis).encode(&mut self.buffer.bytes);
+        for deadline_ms in deadlines.to_millis() {
+            deadline_ms.encode(&mut self.buffer.bytes);
         }
     }
 }
@@ -528,9 +534,11 @@ pub fn read(bytes: &[u8]) -> Result<(UnixTime, Effects<'_>), Malformed> {
 /// for any other or invalid input.
 #[inline]
 pub(crate) fn plain_put(bytes: &[u8]) -> Option<(PlainPut<'_>, Option<Record<'_>>)> {
-    let [PUT_PLAIN, rest @ ..] = bytes.get(size_of::<u64>()..)? else { return None };
+    let [tag @ (PUT_PLAIN | PUT_CACHED), rest @ ..] = bytes.get(size_of::<u64>()..)? else {
+        return None;
+    };
     let mut reader = Reader::new(rest);
-    let put = plain(&mut reader).ok()?;
+    let put = plain(*tag, &mut reader).ok()?;
     if reader.is_empty() {
         return Some((put, None));
     }
@@ -580,8 +588,8 @@ pub(crate) fn first_key(bytes: &[u8], seed: HashSeed) -> Option<(NamespaceId, u6
     let mut reader = Reader::new(bytes);
     reader.take(size_of::<u64>()).ok()?;
     let tag = u8::decode(&mut reader).ok()?;
-    if tag == PUT_PLAIN {
-        let PlainPut { namespace, key, .. } = plain(&mut reader).ok()?;
+    if let PUT_PLAIN | PUT_CACHED = tag {
+        let PlainPut { namespace, key, .. } = plain(tag, &mut reader).ok()?;
         return Some((namespace, seed.hash(key)));
     }
     let namespace = NamespaceId::decode(&mut reader).ok()?;
@@ -595,12 +603,12 @@ pub(crate) struct PlainPut<'a> {
     pub(crate) namespace: NamespaceId,
     pub(crate) version: Version,
     pub(crate) key: &'a [u8],
-    pub(crate) value: &'a [u8],
+    pub(crate) value: PlainValue<'a>,
 }
 
 /// Decodes a plain put after its tag.
 #[inline(always)]
-fn plain<'a>(reader: &mut Reader<'a>) -> Result<PlainPut<'a>, Malformed> {
+fn plain<'a>(tag: u8, reader: &mut Reader<'a>) -> Result<PlainPut<'a>, Malformed> {
     let [n0, n1, k0, k1, v0, v1, v2, v3, version @ ..] =
         reader.array::<{ PLAIN_HEADER_LEN - 1 }>()?;
     let value_len = usize::try_from(u32::from_le_bytes([v0, v1, v2, v3])).unwrap_or(usize::MAX);
@@ -615,22 +623,23 @@ fn plain<'a>(reader: &mut Reader<'a>) -> Result<PlainPut<'a>, Malformed> {
         namespace: NamespaceId(u16::from_le_bytes([n0, n1])),
         version,
         key: reader.take(usize::from(u16::from_le_bytes([k0, k1])))?,
-        value: reader.take(value_len)?,
+        value: PlainValue { value: reader.take(value_len)?, is_cached: tag == PUT_CACHED },
     })
 }
 
 #[inline(always)]
 fn effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, Malformed> {
     let tag = u8::decode(reader)?;
-    if tag == PUT_PLAIN {
-        let PlainPut { namespace, version, key, value } = plain(reader)?;
+    if let PUT_PLAIN | PUT_CACHED = tag {
+        let PlainPut { namespace, version, key, value } = plain(tag, reader)?;
+        let PlainValue { value, is_cached } = value;
         return Ok(Effect::Put {
             namespace,
             key,
             version,
             kind: 0,
             client_flags: 0,
-            deadlines: Deadlines::default(),
+            deadlines: Deadlines { is_cached, ..Deadlines::NEVER },
             content_type: b"",
             value,
         });
@@ -716,7 +725,5 @@ fn kind(reader: &mut Reader<'_>) -> Result<u8, Malformed> {
 }
 
 fn deadlines(reader: &mut Reader<'_>) -> Result<Deadlines, Malformed> {
-    let mut deadline = || Option::<u64>::decode(reader).map(|deadline| deadline.map(UnixTime));
-    let soft = deadline()?;
-    Ok(Deadlines { soft, hard: deadline()? })
+    Ok(Deadlines::from_millis([Option::decode(reader)?, Option::decode(reader)?]))
 }

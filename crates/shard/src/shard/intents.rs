@@ -50,8 +50,8 @@ pub struct AttemptId {
     pub anchor: Slot,
     pub coordinator: Origin,
     pub number: u64,
-    /// Set for a *priority lock*, with which release 0.2.0 keeps a key absent during a pop. This
-    /// release takes none, but a snapshot may have one.
+    /// Set for a *priority lock*, with which release 0.2.0 keeps a key absent during a pop. The
+    /// reader of snapshots skips those, so this is otherwise `None`.
     pub pop_epoch: Option<Epoch>,
 }
 encoded_struct!(AttemptId { anchor, coordinator, number, pop_epoch });
@@ -216,7 +216,7 @@ impl Intents {
 
     #[inline]
     pub(super) fn may_expire(&self, slot: Slot) -> bool {
-        !self.has(slot) || self.is_key_free || self.of_programs(slot).next().is_none()
+        !self.has(slot) || self.is_key_free || self.of(slot).next().is_none()
     }
 
     #[inline]
@@ -226,11 +226,6 @@ impl Intents {
 
     fn of(&self, slot: Slot) -> impl Iterator<Item = (AttemptId, &Intent)> {
         self.by_slot.get(&slot).into_iter().flatten().map(|(id, it)| (*id, &it.value))
-    }
-
-    /// Leaves out the priority locks, which cover no entry.
-    fn of_programs(&self, slot: Slot) -> impl Iterator<Item = &Intent> {
-        self.of(slot).filter(|(id, _)| id.pop_epoch.is_none()).map(|(_, intent)| intent)
     }
 
     pub(super) fn apply(&mut self, slot: Slot, transition: Transition, store: &Shard, at: Instant) {
@@ -318,7 +313,7 @@ impl Intents {
 
     /// Returns the earliest time at which a pending write to `slot` will look at its key.
     pub(super) fn clock_us_min(&self, slot: Slot) -> u64 {
-        self.of_programs(slot).map(|it| it.time.clock_us).min().unwrap_or(u64::MAX)
+        self.of(slot).map(|(_, it)| it.time.clock_us).min().unwrap_or(u64::MAX)
     }
 }
 
@@ -429,12 +424,11 @@ impl ShardState {
         &mut self.log.versions[slot.index() >> self.log.shards_log2].0
     }
 
-    /// Returns what a snapshot must keep of the transactions in `slot`. No pop can use a priority
-    /// lock after a restart, and no subscriber is left.
+    /// Returns what a snapshot must keep of the transactions in `slot`. No subscriber is left after
+    /// a restart.
     pub fn saved_transitions(&self, slot: Slot) -> impl Iterator<Item = Transition> {
         let transitions = self.log.intents.state_of(slot);
         transitions
-            .filter(|it| !matches!(it, Transition::Prepare { id, .. } if id.pop_epoch.is_some()))
             .filter(|it| !matches!(it, Transition::Publish { .. }))
             .map(move |it| self.log.staging.inline(slot, it))
     }

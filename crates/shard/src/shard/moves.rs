@@ -139,7 +139,7 @@ impl ShardState {
         if is_inbound
             && let OrderingMode::Replicated(replication) = &self.log.mode
             && replication.is_replica_low_on_memory(key.at.slot)
-            && !self.store.eviction(key.namespace).applies_to(put.deadlines.hard)
+            && !self.store.eviction(key.namespace).applies_to(put.deadlines.lifetime())
         {
             return Err(UpdateError::Full { retry: false });
         }

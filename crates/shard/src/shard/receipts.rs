@@ -41,7 +41,7 @@ encoded_struct!(ReceiptId { member, client, attempt });
 
 impl ReceiptId {
     /// Returns the id by which a transfer says that its slot has lost a receipt early. No client
-    /// has this id, so an older release keeps it as a receipt that nothing looks up.
+    /// has this id.
     fn of_loss() -> Self {
         Self { client: u64::MAX, ..Self::default() }
     }

@@ -19,10 +19,10 @@ use ringhold_store::entry::{Decision, KIND_BYTES, Log, Put, UpdateError, Value};
 use ringhold_store::hash::HashSeed;
 use ringhold_store::shard::capture::Contents;
 use ringhold_store::shard::{Shard, Target};
-use ringhold_types::entry::Deadlines;
+use ringhold_types::entry::{Deadlines, Lifetime};
 use ringhold_types::id::{MapIdx, NamespaceId};
 use ringhold_types::slot::Slot;
-use ringhold_types::time::{Duration, Instant, Now, UnixTime};
+use ringhold_types::time::{Duration, Instant, Now};
 
 use super::content_types::ContentTypes;
 use super::intents::Intents;
@@ -43,7 +43,8 @@ pub struct PartId {
 }
 encoded_struct!(PartId { value, number });
 
-/// What an entry has besides its value. The deadlines are on the slot's clock.
+/// What an entry has besides its value. The [encoded deadlines](Deadlines::to_millis) are on the
+/// slot's clock.
 #[derive(Clone, Debug, Default)]
 pub struct Metadata {
     pub soft_ms: Option<u64>,
@@ -85,7 +86,7 @@ pub(super) enum StagingChange {
     Discard {
         name: Name,
     },
-    /// Installs a [copy](copies) at `key`. It needs feature version 5.
+    /// Installs a [copy](copies) at `key`.
     InstallCopy {
         name: Name,
         last: PartId,
@@ -129,10 +130,7 @@ impl Staged {
             None => (KIND_BYTES, Value::Bytes(&self.string)),
         };
         let own_type = types.intern_text(&metadata.content_type);
-        let deadlines = Deadlines {
-            soft: metadata.soft_ms.map(UnixTime),
-            hard: metadata.hard_ms.map(UnixTime),
-        };
+        let deadlines = Deadlines::from_millis([metadata.soft_ms, metadata.hard_ms]);
         let (client_flags, content_type) = (metadata.client_flags, own_type.borrow());
         let put = Decision::Put(Put { value, kind, deadlines, client_flags, content_type });
         store.update(target.ns, target.key, target.key_hash, target.now, log, |_| put).map(drop)
@@ -240,7 +238,7 @@ impl ShardState {
         key: Key<'_>,
         part: PartId,
         contents: Contents<'_>,
-        deadline: Option<UnixTime>,
+        lifetime: Lifetime,
         now: Now,
     ) -> Result<bool, UpdateError> {
         let name = Name::of(key);
@@ -261,7 +259,7 @@ impl ShardState {
         self.log.begin(now);
         if let OrderingMode::Replicated(replication) = &self.log.mode
             && replication.is_replica_low_on_memory(name.slot)
-            && !self.store.eviction(key.namespace).applies_to(deadline)
+            && !self.store.eviction(key.namespace).applies_to(lifetime)
         {
             return Err(UpdateError::Full { retry: false });
         }
@@ -272,7 +270,7 @@ impl ShardState {
         let target = self.target_of(key, now);
         self.store.admit_staged(
             target,
-            deadline,
+            lifetime,
             len + growth,
             OVERHEAD_LEN + growth,
             &mut self.log,

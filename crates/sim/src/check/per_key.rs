@@ -141,7 +141,9 @@ pub(crate) fn split(history: &History) -> Vec<KeyHistory> {
         let mut add = |key: Key, op: Option<KeyOp>, expires: Moment| {
             let Some(op) = op else { return };
             let reset_at = history.next_reset(key, record.invoked);
-            let vanishes_from = expires.min(history.evictable_from(key)).min(reset_at);
+            let evictable_from =
+                if record.is_protected { Moment::NEVER } else { history.evictable_from(key) };
+            let vanishes_from = expires.min(evictable_from).min(reset_at);
             keys.entry(key).or_default().push(entry(record, reply, op, vanishes_from));
         };
         match &record.operation {

@@ -150,6 +150,19 @@ impl InFlight {
     }
 }
 
+/// Returns whether a write has neither a TTL nor a cache interface, so that the default policy must
+/// keep it.
+fn is_persistent(operation: &Operation, protocol: Protocol) -> bool {
+    match operation {
+        Operation::Set(..) | Operation::Cas { .. } => protocol != Protocol::Http,
+        Operation::SetMany(_) | Operation::Incr(_) => true,
+        Operation::SetFor(..)
+        | Operation::Get(_)
+        | Operation::GetMany(_)
+        | Operation::Delete(_) => false,
+    }
+}
+
 /// The state machine of a simulated client.
 #[derive(Debug)]
 pub struct Client {
@@ -296,6 +309,9 @@ impl Client {
         let call = self.calls;
         self.calls += 1;
         out.push(Output::Invoked { call: CallId(call), operation: operation.clone() });
+        if self.conditions.has_default_policy.get() && is_persistent(&operation, protocol) {
+            out.push(Output::Protected { call: CallId(call) });
+        }
         let deadline = now.after(self.timeout);
         let uses_policy = self.library.is_some() && form == RequestForm::Plain;
         self.current = Some(InFlight {

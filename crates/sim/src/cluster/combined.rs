@@ -61,6 +61,13 @@ struct Combined {
 }
 
 impl Combined {
+    /// Lets the applications finish their work, and then stops them.
+    fn wind_down(&self, world: &World) {
+        let is_unfinished = self.unfinished_work(world).is_some();
+        let stage = &mut self.ledger.borrow_mut().stage;
+        *stage = if is_unfinished { Stage::Finishing.max(*stage) } else { Stage::Stopped };
+    }
+
     fn plan(&self) -> &Plan {
         self.cluster.conditions.plan.get().expect("the mix has been adapted")
     }
@@ -122,11 +129,14 @@ impl System for Combined {
         self.cluster.is_healed(world) && self.ledger.borrow().stage > Stage::Waiting
     }
 
+    fn awaits_calm(&self, world: &World) -> bool {
+        self.wind_down(world);
+        self.cluster.awaits_calm(world)
+    }
+
     fn needs_more_time(&self, world: &World) -> bool {
-        let is_unfinished = self.unfinished_work(world).is_some();
-        let stage = &mut self.ledger.borrow_mut().stage;
-        *stage = if is_unfinished { Stage::Finishing.max(*stage) } else { Stage::Stopped };
-        self.cluster.needs_more_time(world) || *stage < Stage::Stopped
+        self.wind_down(world);
+        self.cluster.needs_more_time(world) || self.ledger.borrow().stage < Stage::Stopped
     }
 
     fn preferred_victim(&self, world: &World) -> Option<HostId> {

@@ -35,6 +35,8 @@ pub struct Conditions {
     deficit: Cell<u64>,
     /// Whether nodes have little memory and clients write long values.
     pub is_tight: Cell<bool>,
+    /// Whether nodes have the default eviction policy. Otherwise they may evict any entry.
+    pub has_default_policy: Cell<bool>,
     /// Whether clients write long values and probes read throughout the run.
     pub is_heavy: Cell<bool>,
     /// Whether clients store collections, partly through scripts, instead of strings.

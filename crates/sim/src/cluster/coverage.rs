@@ -161,7 +161,6 @@ pub const MINIMUMS_SINGLE: &[Minimum] = &[
     minimum("vote.aborted", 50),
     minimum("vote.restarted", 15),
     minimum("vote.read-back", 80),
-    minimum("map.upgrade", 100),
     minimum("single.read-across-groups", 80),
     minimum("single.write-across-groups", 80),
     minimum("single.transaction-across-groups", 80),

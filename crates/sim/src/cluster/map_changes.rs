@@ -52,7 +52,6 @@ fn cluster_events(before: &Map, after: &Map) -> impl Iterator<Item = &'static st
         (after.members().any(is_new), "map.register"),
         (dead_count(after) > dead_count(before), "map.declare-dead"),
         (node_states(after).iter().zip(&known).any(|(new, old)| new != old), "map.set-node"),
-        (after.has_version_5() && !before.has_version_5(), "map.upgrade"),
         (after.settings != before.settings, "map.set-cluster"),
         (
             after.namespaces().any(|it| !before.namespaces().any(|old| old == it)),

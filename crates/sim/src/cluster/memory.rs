@@ -1,8 +1,12 @@
 //! The memory configuration of one simulated node.
 
+use std::cell::Cell;
+
 use ringhold_store::budget::{Budget, EngineConfig, Geometry};
+use ringhold_types::time::Duration;
 
 use crate::cluster::conditions::Conditions;
+use crate::time::Moment;
 
 /// Memory limit of a node in bytes. It is the smallest that the engine supports, so runs start
 /// quickly.
@@ -34,4 +38,24 @@ pub(super) fn update_limit(budget: &Budget, conditions: &Conditions) {
     let extra_len = if has_second_namespace { NAMESPACE_LEN } else { 0 };
     let limit = if conditions.is_tight.get() { LIMIT_TIGHT + extra_len } else { LIMIT };
     budget.set_limit(limit).expect("the limit is large enough for the shards");
+}
+
+/// Adds memory to a cluster that stays degraded. Under the default policy, clients can fill it so
+/// far that the missing replicas have no room.
+#[derive(Debug, Default)]
+pub(super) struct Operator {
+    acts_at: Cell<Option<Moment>>,
+}
+
+impl Operator {
+    const DELAY: Duration = Duration::from_secs(15);
+
+    pub(super) fn observe(&self, is_healed: bool, now: Moment, conditions: &Conditions) {
+        let is_needed = !is_healed && conditions.has_default_policy.get();
+        let acts_at = self.acts_at.get().unwrap_or_else(|| now.after(Self::DELAY));
+        self.acts_at.set(is_needed.then_some(acts_at));
+        if is_needed && now >= acts_at {
+            conditions.is_tight.set(false);
+        }
+    }
 }

@@ -203,7 +203,6 @@ impl Cluster {
     pub(super) fn awaits_messaging_checks(&self, world: &World) -> bool {
         let ledger = self.conditions.ledger.borrow();
         ledger.tick > 0
-            && !ledger.is_draining
             && ledger
                 .healthy_since
                 .is_none_or(|it| world.now().since(it) < SETTLE_TIME + 6 * DELIVERY_TIME)

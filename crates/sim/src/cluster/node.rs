@@ -28,6 +28,7 @@ use ringhold_membership::{
     Input as MemberInput, MemberMachine, Origin, Output as MemberOutput, Rejoin, Seeds, Write,
 };
 use ringhold_node::lifecycle::Lifecycle;
+use ringhold_node::namespaces::EvictionPolicy;
 use ringhold_node::stats::Counter;
 use ringhold_shard::invalidation::InvalidationPolls;
 use ringhold_types::id::Member;
@@ -195,7 +196,11 @@ impl Node {
         let seeds = Seeds { configured: found.clone(), found, ..Seeds::default() };
         let limit =
             memory::planned_limit(config.name_of.unwrap_or(birth.host.0), &config.conditions);
-        let worker = Worker::new(limit.unwrap_or(memory::LIMIT));
+        let policy = match config.conditions.has_default_policy.get() {
+            true => EvictionPolicy::DEFAULT,
+            false => EvictionPolicy::ALL,
+        };
+        let worker = Worker::new(limit.unwrap_or(memory::LIMIT), policy);
         let mut shards = Shards::new(worker.node(), Rc::clone(&config.conditions));
         if config.ack == AckMode::Relaxed {
             shards.enable_journal();

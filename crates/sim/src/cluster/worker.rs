@@ -14,6 +14,7 @@ use ringhold_node::dispatch::forwarded::{PeerSessions, copy_output};
 use ringhold_node::dispatch::waiters::{Visit, Waiters};
 use ringhold_node::dispatch::{RequestBatch, Sessions};
 use ringhold_node::load::Load;
+use ringhold_node::namespaces::{EvictionPolicy, Namespaces};
 use ringhold_node::session::NextAction;
 use ringhold_node::session::{Progress, Session};
 use ringhold_node::state::{NodeState, Process};
@@ -101,9 +102,10 @@ impl Worker {
 
     /// Creates the worker of a starting node.
     #[must_use]
-    pub(crate) fn new(memory_limit: u64) -> Self {
+    pub(crate) fn new(memory_limit: u64, policy: EvictionPolicy) -> Self {
         let node = NodeState {
             has_replica_reads: true,
+            namespaces: Namespaces::with_eviction_policy(policy),
             // Load accounting counts requests but assigns them no CPU time.
             load: Load::new(Instant(0), || 0),
             process: Process { capacity: 1000.into(), ..Process::default() },

@@ -1,8 +1,11 @@
 //! Tests of mixes, complete runs, minimization, regression seeds and coverage.
 
+use std::cell::{Cell, OnceCell};
+
 use ringhold_types::prng::Prng;
 use ringhold_types::time::Duration;
 
+use crate::check::Anomaly;
 use crate::coverage::{Coverage, CoverageSummary, minimum, rare};
 use crate::digest::Digest;
 use crate::faults::{FaultKind, KindSet};
@@ -10,8 +13,11 @@ use crate::history::{Operation, Reply, Value};
 use crate::scale::Scale;
 use crate::seeds::{RegressionSeed, parse};
 use crate::selftest::ENTRIES;
-use crate::swarm::{Mix, Mode, Overrides};
+use crate::swarm::{Mix, Mode, Overrides, Profile};
+use crate::system::{System, SystemEntry};
+use crate::time::Moment;
 use crate::workload::{Weights, Workload};
+use crate::world::World;
 
 #[test]
 fn mixes_differ_and_overrides_change_only_what_they_name() {
@@ -191,4 +197,47 @@ fn digest_depends_on_every_byte_and_the_length() {
             assert_ne!(of(&bytes), of(&other));
         }
     }
+}
+
+/// A system that never becomes calm, and whose work ends a second after it is told to stop.
+#[derive(Default)]
+struct Restless {
+    stopped_at: OnceCell<Moment>,
+    has_work: Cell<bool>,
+}
+
+impl System for Restless {
+    fn profile(&self) -> Profile {
+        Profile { clients: [0, 0], duration: Duration::ZERO, ..(ENTRIES[0].make)().profile() }
+    }
+
+    fn build(&mut self, _: &mut World, _: &Mix) {
+        self.has_work.set(true);
+    }
+
+    fn is_healed(&self, _: &World) -> bool {
+        true
+    }
+
+    fn awaits_calm(&self, _: &World) -> bool {
+        true
+    }
+
+    fn needs_more_time(&self, world: &World) -> bool {
+        let stopped_at = *self.stopped_at.get_or_init(|| world.now());
+        self.has_work.set(world.now().since(stopped_at) < Duration::from_secs(1));
+        self.has_work.get()
+    }
+
+    fn at_end(&mut self, _: &World) -> Result<(), Anomaly> {
+        let leak = Anomaly { kind: "lock-leak", text: String::new() };
+        if self.has_work.get() { Err(leak) } else { Ok(()) }
+    }
+}
+
+#[test]
+fn wait_for_calm_takes_no_time_from_the_work_in_flight() {
+    let entry = SystemEntry { make: || Box::<Restless>::default(), ..ENTRIES[0] };
+    let report = crate::runner::run(&entry, 1, &Overrides::default(), false);
+    assert!(report.anomaly.is_none(), "{:?}", report.anomaly);
 }

@@ -167,8 +167,23 @@ impl Budget {
         }
     }
 
+    /// Returns whether any entry has been evicted.
+    #[must_use]
+    pub fn has_evicted(&self) -> bool {
+        self.has_evicted.load(Relaxed)
+    }
+
+    /// Returns the bytes that count toward the quota of `ns`, if it has one.
+    #[must_use]
+    pub fn quota_used(&self, ns: ringhold_types::id::NamespaceId) -> u64 {
+        self.quotas.used(ns)
+    }
+
     /// Records the eviction of an entry.
     pub(crate) fn note_eviction(&self) {
+        if !self.has_evicted() {
+            self.has_evicted.store(true, Relaxed);
+        }
         // With memory to spare, the cause is a quota, which says nothing about other namespaces.
         if self.is_intact() && !self.has_capacity(self.limit() / SLACK_DIVISOR / 2) {
             self.revoke_allowance();

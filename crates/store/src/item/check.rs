@@ -7,6 +7,8 @@ use ringhold_types::entry::{ContentType, ContentTypeId, Deadlines, Version};
 use ringhold_types::time::UnixTime;
 
 use super::{ALIGN, EPOCH_MS, Item, ItemDraft, NEVER, Payload, set_credit, set_deadlines};
+use crate::compression::KIND_COMPRESSED;
+use crate::entry::KIND_MAX;
 
 /// The byte that fills the buffer before encoding, to detect writes past the end of the item.
 const CANARY: u8 = 0xA5;
@@ -45,14 +47,15 @@ impl FuzzInput<'_> {
             let (has, at) = (self.byte() >> bit & 1 == 1, self.number(5));
             has.then_some(UnixTime(EPOCH_MS - 1000 + at))
         };
-        Deadlines { hard: time(0), soft: time(0) }
+        let (hard, soft) = (time(0), time(0));
+        Deadlines { hard, soft, is_cached: hard.is_none() && self.byte() & 1 == 1 }
     }
 }
 
 /// Clamps the deadlines to the range that an item can represent.
 fn clamp_deadlines(deadlines: Deadlines) -> Deadlines {
     let clamp = |time: UnixTime| UnixTime(time.0.clamp(EPOCH_MS, EPOCH_MS + NEVER - 1));
-    Deadlines { hard: deadlines.hard.map(clamp), soft: deadlines.soft.map(clamp) }
+    Deadlines { hard: deadlines.hard.map(clamp), soft: deadlines.soft.map(clamp), ..deadlines }
 }
 
 /// Encodes the item that `input` describes and returns its flags.
@@ -65,7 +68,8 @@ fn clamp_deadlines(deadlines: Deadlines) -> Deadlines {
 /// Panics if the codec violates one of these properties.
 pub fn check(input: &[u8]) -> u16 {
     let mut input = FuzzInput(input);
-    let (kind, credit) = (input.byte() & 15, input.byte() & 7);
+    let kind = Some(input.byte() & 7).filter(|it| *it <= KIND_MAX).unwrap_or(KIND_COMPRESSED);
+    let credit = input.byte() & 7;
     let is_large = input.byte() % 4 == 0;
     let deadlines = input.deadlines();
     let client_flags = if input.byte() % 2 == 0 { 0 } else { input.number(4) };

@@ -15,7 +15,7 @@ use ringhold_types::time::{Duration, Instant, UnixTime};
 
 use super::Shard;
 use crate::budget::{Budget, BudgetClass};
-use crate::entry::{Change, Eviction, Log, Lookup, Role};
+use crate::entry::{Change, Log, Lookup, Role};
 use crate::evict::LocatedEntry;
 use crate::hash::KeyHash;
 use crate::namespace::NamespaceStore;
@@ -84,9 +84,9 @@ impl NamespaceStore {
         bytes
     }
 
-    /// Returns the bytes used by the Backup queue, including large values.
-    fn backup_queue_bytes(&self) -> u64 {
-        self.usage.queue(Queue::Backup).bytes()
+    /// Returns the measure by which the namespace is chosen to offer entries.
+    fn offer_weight(&self) -> u64 {
+        self.demand.weigh(self.usage.evictable_in(Queue::Backup, self.eviction).bytes())
     }
 }
 
@@ -233,11 +233,7 @@ impl Shard {
     pub fn usage_by_role(&self) -> UsageByRole {
         let mut usage = UsageByRole::default();
         for store in &self.stores {
-            let all = match store.eviction {
-                Eviction::All => store.usage.total().bytes(),
-                Eviction::Volatile => store.usage.with_ttl().bytes(),
-                Eviction::Off => 0,
-            };
+            let all = store.usage.evictable(store.eviction).bytes();
             let backup_bytes = store.unprotected_backup_bytes().min(all);
             // A backup cannot tell what its primary spares, so it goes by its own collections.
             let spared = store.spared_bytes();
@@ -262,9 +258,10 @@ impl Shard {
         len_max: u64,
         mut offer: impl FnMut(Offered),
     ) -> u64 {
+        self.measure_demand();
         let context = &self.normal;
         let stores = self.stores.iter_mut().filter(|store| store.can_evict());
-        let Some(store) = stores.max_by_key(|store| store.backup_queue_bytes()) else {
+        let Some(store) = stores.max_by_key(|store| store.offer_weight()) else {
             return 0;
         };
         let backup = Queue::Backup.idx();
@@ -273,7 +270,7 @@ impl Shard {
         let open = store.open[backup].iter().filter(|id| **id != 0);
         let segments = store.queues[backup].iter().chain(open).copied();
         let seg = |id: u32| &store.segs[id as usize];
-        let segments = segments.filter(|&id| store.eviction == Eviction::All || seg(id).class != 0);
+        let segments = segments.filter(|&id| store.eviction.applies_to(seg(id).lifetime()));
         let (cursor_seq, offered_to) = store.offer_cursor;
         let is_same =
             |id: u32| seg(id).creation_seq == cursor_seq && seg(id).len as usize > offered_to;
@@ -321,7 +318,7 @@ impl Shard {
         for store in &self.stores {
             for entry in store.spareable_backups() {
                 let item = store.item(entry.location);
-                if store.eviction.applies_to(item.hard()) {
+                if store.eviction.applies_to(item.lifetime()) {
                     candidates.push((item.version(), store.ns, entry));
                 }
             }
@@ -365,7 +362,7 @@ impl Shard {
                     && large_entry.is_some_and(|it| it.value.is_edited_in_place())
             };
             (item.version() == version || may_differ())
-                && store.eviction.applies_to(item.hard())
+                && store.eviction.applies_to(item.lifetime())
                 && !log.is_held(ns, key_hash.slot, store.entry(table_entry).key())
         };
         let found = store.tables[table_idx].find(key_hash.fragment(), is_offered);

@@ -4,6 +4,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
+use ringhold_types::entry::Lifetime;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
@@ -67,7 +68,7 @@ impl Shard {
         let is_backup = self.normal.role(target.key_hash.slot) == Role::Backup;
         let (mut reserved, previous) =
             (if is_backup { 0 } else { trees.reservation(delta) }, entry.version());
-        let (deadline, size) = (entry.item.hard(), trees.charge());
+        let (lifetime, size) = (entry.item.lifetime(), trees.charge());
         let table_idx = self.normal.table_idx(target.key_hash.slot);
         if self.normal.journal.is_open {
             self.save(target, Some(found));
@@ -77,10 +78,10 @@ impl Shard {
         if reserved > 0 {
             let allowance =
                 if delta.may_use_headroom() { self.normal.budget.headroom() / 4 } else { 0 };
-            self.admit_growth(target, deadline, reserved, allowance)?;
+            self.admit_growth(target, lifetime, reserved, allowance)?;
             // Producers stop first, so that a consumer can still record what it has read.
             let margin = if allowance == 0 { size / CONSUMER_DIVISOR } else { 0 };
-            self.admit_size(found.store_idx, deadline, size + reserved + margin)?;
+            self.admit_size(found.store_idx, lifetime, size + reserved + margin)?;
             let (context, store) = (&self.normal, &self.stores[found.store_idx]);
             // Far from the limit, skip the shared counters: most edits allocate nothing.
             if context.budget.has_capacity(AMPLE_FACTOR * reserved)
@@ -204,16 +205,16 @@ impl Shard {
     pub fn admit_staged(
         &mut self,
         target: Target<'_>,
-        deadline: Option<UnixTime>,
+        lifetime: Lifetime,
         len: u64,
         growth: u64,
         log: &mut dyn Log,
     ) -> Result<(), UpdateError> {
         self.normal.begin_call();
-        self.admit_growth(target, deadline, len, 0)?;
+        self.admit_growth(target, lifetime, len, 0)?;
         match self.stores.iter().position(|it| it.ns == target.ns) {
-            Some(idx) => self.admit_size(idx, deadline, len)?,
-            None if self.eviction(target.ns).applies_to(deadline)
+            Some(idx) => self.admit_size(idx, lifetime, len)?,
+            None if self.eviction(target.ns).applies_to(lifetime)
                 && len > spared_max(self.limit()) =>
             {
                 return Err(UpdateError::Full { retry: false });
@@ -228,13 +229,13 @@ impl Shard {
     pub(super) fn admit_growth(
         &self,
         target: Target<'_>,
-        deadline: Option<UnixTime>,
+        lifetime: Lifetime,
         bytes: u64,
         allowance: u64,
     ) -> Result<(), UpdateError> {
         let (budget, headroom) =
             (&self.normal.budget, self.normal.headroom().saturating_sub(allowance));
-        let fits = self.eviction(target.ns).applies_to(deadline)
+        let fits = self.eviction(target.ns).applies_to(lifetime)
             || match self.normal.role(target.key_hash.slot) {
                 Role::Primary => self.normal.may_overdraw || budget.can_admit(bytes, headroom),
                 Role::Backup => budget.can_commit(bytes, headroom),
@@ -247,14 +248,14 @@ impl Shard {
     pub(super) fn admit_size(
         &self,
         store_idx: usize,
-        deadline: Option<UnixTime>,
+        lifetime: Lifetime,
         bytes: u64,
     ) -> Result<(), UpdateError> {
         let store = &self.stores[store_idx];
         let limit = self.normal.budget.limit().min(store.quota_limit().unwrap_or(u64::MAX));
         let fits = bytes <= spared_max(limit)
             || self.normal.may_overdraw
-            || !store.eviction.applies_to(deadline);
+            || !store.eviction.applies_to(lifetime);
         if fits { Ok(()) } else { Err(UpdateError::Full { retry: false }) }
     }
 

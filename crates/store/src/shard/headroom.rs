@@ -25,14 +25,30 @@ const OPEN_SEGMENTS_FREE_MAX: u64 = 2;
 /// Number of cleared entries that a write reclaims in place of one evacuation.
 const CLEARED_PER_STEP: u64 = 256;
 
+/// When a write reports the shard's protected entries.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Reporting {
+    /// All entries may be evicted.
+    Never,
+    /// The limit is far away, so the changes within the memory that the shard had at the last
+    /// report can wait for a tick.
+    OnAllocation([u64; 2]),
+    Always,
+}
+
 impl NamespaceStore {
+    /// Returns the number of entries that may not be evicted.
+    fn protected_count(&self) -> u64 {
+        self.totals.protected_count(self.eviction)
+    }
+
     /// Returns the bytes that neither eviction nor compaction can free.
     pub(super) fn protected_bytes(&self, context: &ShardContext) -> u64 {
-        let freeable = match self.eviction {
-            Eviction::All => return 0,
-            Eviction::Volatile => self.usage.with_ttl().bytes() + self.usage.without_ttl().dead,
-            Eviction::Off => self.usage.total().dead,
-        };
+        if !self.is_protecting() {
+            return 0;
+        }
+        let freeable =
+            self.usage.evictable(self.eviction).bytes() + self.usage.protected(self.eviction).dead;
         let bytes = self.charged_bytes - freeable;
         if self.cleared_entries == 0 {
             return bytes;
@@ -44,8 +60,8 @@ impl NamespaceStore {
 
     /// Returns the bytes without a live item in the open segments that hold protected entries.
     fn open_bytes_unused(&self) -> u64 {
-        let classes = if self.eviction == Eviction::Volatile { 1 } else { usize::MAX };
-        let ids = self.open.iter().flat_map(|ids| ids.iter().take(classes)).filter(|id| **id != 0);
+        let class_count = self.eviction.first_class();
+        let ids = self.open.iter().flat_map(|ids| &ids[..class_count]).filter(|id| **id != 0);
         ids.map(|&id| self.bufs[id as usize].len() as u64 - u64::from(self.segs[id as usize].live))
             .sum()
     }
@@ -99,11 +115,13 @@ impl Shard {
     /// Returns whether this shard holds an entry that may not be evicted.
     #[must_use]
     pub fn has_protected_entries(&self) -> bool {
-        self.stores.iter().any(|store| match store.eviction {
-            Eviction::All => false,
-            Eviction::Volatile => store.entries > store.expiring.count,
-            Eviction::Off => store.entries > 0,
-        })
+        self.stores.iter().any(|store| store.protected_count() > 0)
+    }
+
+    /// Like [`Self::has_protected_entries`], in one namespace.
+    #[must_use]
+    pub fn has_protected_entries_in(&self, ns: NamespaceId) -> bool {
+        self.store(ns).is_some_and(|store| store.protected_count() > 0)
     }
 
     /// Returns for each slot of the shard about the bytes of the entries that may not be evicted,
@@ -112,16 +130,14 @@ impl Shard {
     pub fn protected_slots(&self) -> Option<Vec<u64>> {
         self.protected.first()?;
         let mut lens = alloc::vec![0; self.normal.geometry.slots_per_shard()];
-        for store in self.stores.iter().filter(|it| it.eviction != Eviction::All && it.entries > 0)
-        {
-            let is_volatile = store.eviction == Eviction::Volatile;
+        for store in self.stores.iter().filter(|it| it.protected_count() > 0) {
             for (len, table) in lens.iter_mut().zip(&store.tables).filter(|it| it.1.len() > 0) {
                 let count = table.len() as u64;
-                let kept_count = count - if is_volatile { table.expiring_count() } else { 0 };
+                let kept_count = count - table.evictable_count(store.eviction);
                 *len += (table.item_bytes() + table.charge()) / count * kept_count;
             }
             for large in store.handles.iter() {
-                if !store.eviction.applies_to(store.item(large.location).hard()) {
+                if !store.eviction.applies_to(store.item(large.location).lifetime()) {
                     lens[self.normal.table_idx(large.slot)] += large.charge();
                 }
             }
@@ -133,9 +149,21 @@ impl Shard {
     /// would come too late, because large values can fill memory between two ticks.
     #[inline]
     pub(super) fn report_protected_if_needed(&mut self) {
-        if self.is_reporting {
+        let is_needed = match self.reporting {
+            Reporting::Never => false,
+            Reporting::OnAllocation(reported) => reported != self.allocation_mark(),
+            Reporting::Always => true,
+        };
+        if is_needed {
             self.report_protected();
         }
+    }
+
+    /// Returns numbers that change whenever the shard allocates or frees memory.
+    #[inline]
+    fn allocation_mark(&self) -> [u64; 2] {
+        let context = &self.normal;
+        [context.budget.shard_bytes(context.idx), context.creation_seq + context.work.evacuations]
     }
 
     /// Reports this shard's protected entries and its usage of quotas to the budget.
@@ -143,24 +171,31 @@ impl Shard {
     pub(super) fn report_protected(&mut self) {
         let context = &self.normal;
         self.stores.iter_mut().for_each(|store| store.report_quota(context));
-        self.is_reporting =
-            !self.protected.is_empty() || self.stores.iter().any(|it| it.quota.is_some());
         let (mut protected, mut unused, mut growth) = (0, 0, 0);
-        for store in self.stores.iter().filter(|store| store.eviction != Eviction::All) {
+        for store in self.stores.iter().filter(|store| store.is_protecting()) {
             protected += store.protected_bytes(context);
             unused += store.open_bytes_unused();
-            growth += TTL_GROWTH * (store.entries - store.expiring.count);
+            growth +=
+                TTL_GROWTH * (store.entries - store.expiring.count).min(store.protected_count());
         }
         let spare =
             if self.protected.is_empty() { 0 } else { SPARE_BUFFERS as u64 * context.seg_bytes() };
         let unused = unused.min(OPEN_SEGMENTS_FREE_MAX * context.seg_bytes());
         // The directories of the other namespaces cannot be evicted either.
-        let others = self.stores.iter().filter(|store| store.eviction == Eviction::All).count();
+        let others = self.stores.iter().filter(|store| !store.is_protecting()).count();
         let others = if self.protected.is_empty() { 0 } else { others as u64 };
         let directories = others * NamespaceStore::fixed_charge(&context.geometry);
         let committed = (protected + spare + growth + directories).saturating_sub(unused);
         let before = core::mem::replace(&mut self.committed, committed);
         context.budget.report_protected(context.idx, protected, before, committed);
+        let has_quota = self.stores.iter().any(|it| it.quota.is_some());
+        self.reporting = if has_quota || context.budget.is_mostly_protected() {
+            Reporting::Always
+        } else if self.protected.is_empty() {
+            Reporting::Never
+        } else {
+            Reporting::OnAllocation(self.allocation_mark())
+        };
     }
 
     /// The last resort when nothing can be evicted: reclaims space in the namespace at index
@@ -175,7 +210,7 @@ impl Shard {
         let context = &mut self.normal;
         self.stores.iter_mut().enumerate().any(|(idx, store)| {
             only.is_none_or(|only| only == idx)
-                && (store.eviction != Eviction::All || !store.detached.is_empty())
+                && (store.is_protecting() || !store.detached.is_empty())
                 && context.evacuations_left() > 0
                 && store.reclaim_any(context, log, now)
         })

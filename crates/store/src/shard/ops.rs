@@ -41,6 +41,15 @@ pub struct Target<'k> {
     pub now: UnixTime,
 }
 
+/// A string that has no deadline, client flags or content type.
+#[derive(Clone, Copy, Debug)]
+pub struct PlainValue<'v> {
+    /// The bytes to store.
+    pub value: &'v [u8],
+    /// See [`Deadlines::is_cached`].
+    pub is_cached: bool,
+}
+
 /// The table entry of an existing key.
 #[derive(Clone, Copy)]
 pub(super) struct Found {
@@ -287,7 +296,7 @@ impl Shard {
         len: usize,
     ) -> Result<(), UpdateError> {
         let (eviction, context) = (self.eviction(target.ns), &self.normal);
-        if eviction.applies_to(deadlines.hard)
+        if eviction.applies_to(deadlines.lifetime())
             || context.is_relocating
             || context.may_overdraw
             || context.role(target.key_hash.slot) == Role::Backup
@@ -295,7 +304,7 @@ impl Shard {
             return Ok(());
         }
         let old = found.map(|found| self.stores[found.store_idx].entry(found.table_entry));
-        let growth = match old.filter(|old| !eviction.applies_to(old.item.hard())) {
+        let growth = match old.filter(|old| !eviction.applies_to(old.item.lifetime())) {
             Some(old) => len.saturating_sub(old.stored_len() - old.saved_len()),
             None => (target.key.len() + len).max(1),
         };
@@ -389,15 +398,15 @@ impl Shard {
     /// Fast path for the most common write: overwrites the plain value that `probe` found in place,
     /// without a lookup or an allocation.
     ///
-    /// The entry must still exist, have no deadline and hold a value of the same length. Otherwise
-    /// this returns `None` and changes nothing, and the caller falls back to [`Shard::update`].
+    /// The entry must still exist, and have the same lifetime and length. Otherwise this returns
+    /// `None` and changes nothing, and the caller falls back to [`Shard::update`].
     #[inline(always)]
     pub fn replace<L: Log>(
         &mut self,
         probe: &Probe,
         ns: NamespaceId,
         key: &[u8],
-        value: &[u8],
+        PlainValue { value, is_cached }: PlainValue<'_>,
         log: &mut L,
     ) -> Option<Version> {
         assert!(!self.normal.journal.is_open, "a transaction takes the general path");
@@ -413,12 +422,14 @@ impl Shard {
         let location = table_entry.location();
         let is_in_valid_queue = is_primary || store.segs[location.seg()].queue == Queue::Backup;
         let item = &mut store.bufs[location.seg()][location.offset()..];
-        let at = item::plain_value_offset(item, key, value.len()).filter(|_| is_in_valid_queue)?;
+        let deadlines = Deadlines { is_cached, ..Deadlines::NEVER };
+        let at = item::plain_value_offset(item, key, value.len(), deadlines.lifetime())
+            .filter(|_| is_in_valid_queue)?;
         let change = Change::Put {
             key,
             value: ChangeValue::Bytes(value),
             kind: KIND_BYTES,
-            deadlines: Deadlines::NEVER,
+            deadlines,
             client_flags: 0,
             content_type: ContentType::NONE,
         };
@@ -499,22 +510,16 @@ impl Shard {
             return None;
         }
         draft.credit = item.credit();
-        let before = item.hard();
+        let before = item.deadlines();
         let change = put_change(target.key, ChangeValue::Bytes(value), &draft);
         let version = log.append(target.ns, target.key_hash.slot, change);
         let bytes = &mut store.bufs[location.seg()][location.offset()..];
         draft.encode_over(version, bytes);
-        if class != 0 {
-            let after = Item::new(bytes).hard();
-            store.segs[location.seg()].move_deadline(before, after, draft.len());
-            store.record_deadline(
-                &self.normal,
-                self.normal.table_idx(target.key_hash.slot),
-                before,
-                after,
-            );
-        }
-        store.tables[self.normal.table_idx(target.key_hash.slot)].set(idx, table_entry.with_hit());
+        let after = Item::new(bytes).deadlines();
+        let table_idx = self.normal.table_idx(target.key_hash.slot);
+        store.segs[location.seg()].move_deadline(before.hard, after.hard, draft.len());
+        store.record_deadlines(&self.normal, table_idx, before, after);
+        store.tables[table_idx].set(idx, table_entry.with_hit());
         Some(version)
     }
 
@@ -604,14 +609,14 @@ impl Shard {
         let store = &mut self.stores[store_idx];
         let location = table_entry.location();
         let bytes = &mut store.bufs[location.seg()][location.offset()..];
-        let before = Item::new(bytes).hard();
-        // Neither the sweep nor volatile eviction visits a segment of class 0.
-        let has_class = deadlines.hard.is_none() || store.segs[location.seg()].class != 0;
+        let before = Item::new(bytes).deadlines();
+        // The sweep and eviction find an item by the class of its segment.
+        let has_class = deadlines.lifetime() <= store.segs[location.seg()].lifetime();
         if has_class && item::set_deadlines(bytes, deadlines) {
             let item = Item::new(bytes);
-            let (after, len) = (item.hard(), item.len());
-            store.segs[location.seg()].move_deadline(before, after, len);
-            store.record_deadline(
+            let after = item.deadlines();
+            store.segs[location.seg()].move_deadline(before.hard, after.hard, item.len());
+            store.record_deadlines(
                 &self.normal,
                 self.normal.table_idx(target.key_hash.slot),
                 before,
@@ -656,11 +661,7 @@ impl Shard {
 /// Returns the TTL class that this shard uses for the given deadlines.
 #[inline]
 fn ttl_class_in(context: &ShardContext, now: UnixTime, deadlines: Deadlines) -> u8 {
-    if deadlines.hard.is_none() {
-        0
-    } else {
-        ttl_class(deadlines.hard, now, context.has_coarse_ttl_classes)
-    }
+    ttl_class(deadlines, now, context.has_coarse_ttl_classes)
 }
 
 #[inline]

@@ -106,8 +106,8 @@ impl Shard {
         }
         let growth = charge_of(len) - large.charge();
         if growth > 0 {
-            self.admit_growth(target, entry.item.hard(), growth, 0)?;
-            self.admit_size(found.store_idx, entry.item.hard(), charge_of(len))?;
+            self.admit_growth(target, entry.item.lifetime(), growth, 0)?;
+            self.admit_size(found.store_idx, entry.item.lifetime(), charge_of(len))?;
         }
         let bytes = growth + large.copy_charge(patch);
         // Otherwise stalled readers could displace all entries with old pages.

@@ -6,7 +6,7 @@ use ringhold_types::time::UnixTime;
 
 use super::{FORCED_EVACUATIONS, Shard};
 use crate::budget::Refill;
-use crate::entry::{Eviction, Log, UpdateError};
+use crate::entry::{Log, UpdateError};
 use crate::evict::EvacuationMode;
 use crate::namespace::{NamespaceStore, ShardContext};
 use crate::quota::{Excess, Report, Reservation};
@@ -31,7 +31,7 @@ impl NamespaceStore {
 
     /// Returns the bytes by which a running restore may exceed the quota.
     pub(crate) fn quota_allowance(&self, context: &ShardContext) -> Option<u64> {
-        context.budget.quota_allowance(self.quota_limit()?, self.eviction != Eviction::All)
+        context.budget.quota_allowance(self.quota_limit()?, self.is_protecting())
     }
 
     /// Returns this shard's bytes that count toward the quota.
@@ -70,11 +70,9 @@ impl NamespaceStore {
     /// Reports this shard's usage to the other shards.
     pub(super) fn report_quota(&mut self, context: &ShardContext) {
         let Some(quota) = &self.quota else { return };
-        let freeable = match self.eviction {
-            Eviction::All => self.usage.total().bytes(),
-            Eviction::Volatile | Eviction::Off => {
-                self.charged_bytes - self.protected_bytes(context)
-            }
+        let freeable = match self.is_protecting() {
+            true => self.charged_bytes - self.protected_bytes(context),
+            false => self.usage.total().bytes(),
         };
         // Collections that no longer fit a lowered quota must not push out everything else first.
         let spared = self.spared_bytes();
@@ -158,7 +156,7 @@ impl Shard {
         now: UnixTime,
         log: &mut impl Log,
     ) -> bool {
-        let store = self.store(shortage.ns).filter(|it| it.eviction == Eviction::All);
+        let store = self.store(shortage.ns).filter(|it| !it.is_protecting());
         let bytes = shortage.bytes + self.normal.seg_bytes();
         store.and_then(|it| it.quota.as_ref()).is_some_and(|quota| quota.raise_ceiling(bytes))
             || self.free_quota(shortage, now, log)

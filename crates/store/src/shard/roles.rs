@@ -10,7 +10,7 @@ use core::mem;
 use ringhold_types::slot::Slot;
 
 use super::{Shard, Skew};
-use crate::entry::{Eviction, Role};
+use crate::entry::Role;
 use crate::handles::{LargeEntry, LargeValue};
 use crate::namespace::{NamespaceStore, ShardContext};
 use crate::quota::Quota;
@@ -128,14 +128,10 @@ impl NamespaceStore {
     /// Returns the part of [`Self::backup_bytes`] that only its role keeps from eviction.
     #[inline]
     pub(super) fn unprotected_backup_bytes(&self) -> u64 {
-        match self.eviction {
-            Eviction::All => self.backup_bytes(),
-            Eviction::Volatile => {
-                let with_ttl = self.usage.queue_with_ttl(Queue::Backup).bytes();
-                with_ttl.min(self.backup_bytes())
-            }
-            Eviction::Off => 0,
+        if !self.is_protecting() {
+            return self.backup_bytes();
         }
+        self.usage.evictable_in(Queue::Backup, self.eviction).bytes().min(self.backup_bytes())
     }
 
     /// Returns about how many bytes of the Backup queue belong to primary slots.
@@ -153,8 +149,7 @@ impl NamespaceStore {
         let mut segs =
             self.queues[Queue::Backup.idx()].iter().chain(open).map(|id| &self.segs[*id as usize]);
         segs.any(|seg| {
-            seg.creation_seq <= self.promoted_seq
-                && (self.eviction == Eviction::All || seg.class != 0)
+            seg.creation_seq <= self.promoted_seq && self.eviction.applies_to(seg.lifetime())
         })
     }
 

@@ -8,7 +8,7 @@
 use core::sync::atomic::Ordering::Relaxed;
 
 use super::Shard;
-use crate::entry::{Eviction, Role};
+use crate::entry::Role;
 use crate::namespace::{NamespaceStore, ShardContext};
 use crate::segment::Queue;
 use crate::table::{Location, Table};
@@ -55,11 +55,7 @@ impl NamespaceStore {
 
     #[inline(never)]
     fn measure_skew(&mut self, role: Role, context: &ShardContext) {
-        let count = |table: &Table| match self.eviction {
-            Eviction::All => table.len() as u64,
-            Eviction::Volatile => table.expiring_count(),
-            Eviction::Off => 0,
-        };
+        let count = |table: &Table| table.evictable_count(self.eviction);
         let tables =
             self.tables.iter().zip(&context.roles).filter(|it| *it.1 == role).map(|it| it.0);
         let (mut sum, mut max) = (0, 0);
@@ -76,7 +72,7 @@ impl NamespaceStore {
         let mut bytes = 0;
         for table in tables.filter(|it| count(it) >= count_min) {
             bytes += table.item_bytes() / table.len() as u64 * count(table);
-            self.skew.persistent_count += table.len() as u64 - table.expiring_count();
+            self.skew.persistent_count += table.len() as u64 - table.counts().expiring;
         }
         let (mut sampled, mut sampled_large) = (1, 0);
         for entry in self.handles.sample(SAMPLE_COUNT).filter(|it| it.role == role) {
@@ -108,10 +104,7 @@ impl NamespaceStore {
     }
 
     fn evictable_large_bytes(&self, role: Role) -> u64 {
-        let usage = match self.eviction {
-            Eviction::All => self.usage.total(),
-            Eviction::Volatile | Eviction::Off => self.usage.with_ttl(),
-        };
+        let usage = self.usage.evictable(self.eviction);
         let backup = self.by_role.backup_large_bytes.min(usage.large_bytes);
         match role {
             Role::Backup => backup,

@@ -75,7 +75,7 @@ impl Shard {
     #[must_use]
     pub fn ttl_stats(&self, ns: NamespaceId) -> TtlStats {
         self.store(ns)
-            .map(|it| it.expiring.subset(it.totals.of(Role::Primary).expiring))
+            .map(|it| it.expiring.subset(it.totals.of(Role::Primary).counts.expiring))
             .unwrap_or_default()
     }
 

@@ -31,7 +31,7 @@ impl Shard {
         let mut results = Vec::new();
         for store in &self.stores {
             for (id, seg) in (0u32..).zip(&store.segs) {
-                if seg.state != SegmentState::Sealed || seg.class == 0 || seg.queue == Queue::Backup
+                if seg.state != SegmentState::Sealed || !seg.has_ttl() || seg.queue == Queue::Backup
                 {
                     continue;
                 }
@@ -133,7 +133,7 @@ fn check_segments(store: &NamespaceStore) {
         "the dead byte count is correct"
     );
     let ttl =
-        store.segs.iter().filter(|seg| seg.state != SegmentState::Free && seg.class != 0).count();
+        store.segs.iter().filter(|seg| seg.state != SegmentState::Free && seg.has_ttl()).count();
     assert_eq!(
         u64::try_from(ttl).expect("count is in range"),
         store.usage.with_ttl().segs,
@@ -169,7 +169,7 @@ fn check_items(context: &ShardContext, store: &NamespaceStore) {
             live += u32::try_from(item.len()).expect("item length fits in u32");
             no_deadline_count += u32::from(item.hard().is_none());
             assert!(!item.is_large() || large_entry.is_some(), "a live large item has its value");
-            if seg.class != 0 {
+            if seg.has_ttl() {
                 let hard = item.hard().map_or(0, |hard| hard.0);
                 assert!(hard <= seg.max_deadline, "no deadline exceeds the segment's maximum");
                 assert!(
@@ -180,7 +180,7 @@ fn check_items(context: &ShardContext, store: &NamespaceStore) {
         }
         assert_eq!(offset, seg.len as usize, "segment {id} contains only whole items");
         assert!(
-            seg.class == 0 || no_deadline_count <= seg.no_deadline_count,
+            !seg.has_ttl() || no_deadline_count <= seg.no_deadline_count,
             "items without a deadline are counted"
         );
         assert!(live <= seg.live, "every indexed item counts as live");

@@ -1,14 +1,12 @@
 //! The sums of a namespace's tables by the role of their slots, so that a count visits no slot.
 
-use crate::entry::Role;
-use crate::table::Table;
+use crate::entry::{Eviction, Role};
+use crate::table::{Counts, Table};
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Totals {
     pub(crate) entries: u64,
-    /// Number of entries with a deadline.
-    pub(crate) expiring: u64,
-    item_bytes: u64,
+    pub(crate) counts: Counts,
 }
 
 impl Totals {
@@ -16,19 +14,23 @@ impl Totals {
     #[inline]
     pub(crate) fn record_len(&mut self, before: usize, after: usize) {
         self.entries = self.entries + u64::from(after > 0) - u64::from(before > 0);
-        self.item_bytes = self.item_bytes + after as u64 - before as u64;
+        self.counts.item_bytes = self.counts.item_bytes + after as u64 - before as u64;
     }
 
     pub(crate) fn add(&mut self, table: &Table) {
+        let counts = table.counts();
         self.entries += table.len() as u64;
-        self.expiring += table.expiring_count();
-        self.item_bytes += table.item_bytes();
+        self.counts.item_bytes += counts.item_bytes;
+        self.counts.cached += counts.cached;
+        self.counts.expiring += counts.expiring;
     }
 
     pub(crate) fn remove(&mut self, table: &Table) {
+        let counts = table.counts();
         self.entries -= table.len() as u64;
-        self.expiring -= table.expiring_count();
-        self.item_bytes -= table.item_bytes();
+        self.counts.item_bytes -= counts.item_bytes;
+        self.counts.cached -= counts.cached;
+        self.counts.expiring -= counts.expiring;
     }
 }
 
@@ -46,7 +48,12 @@ impl RoleTotals {
     }
 
     pub(crate) fn item_bytes(&self) -> u64 {
-        self.0.iter().map(|it| it.item_bytes).sum()
+        self.0.iter().map(|it| it.counts.item_bytes).sum()
+    }
+
+    /// Returns the number of entries that may not be evicted.
+    pub(crate) fn protected_count(&self, eviction: Eviction) -> u64 {
+        self.0.iter().map(|it| it.entries - it.counts.evictable(eviction, it.entries)).sum()
     }
 
     pub(crate) fn check(&self, tables: &[Table], roles: &[Role]) {

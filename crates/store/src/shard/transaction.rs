@@ -261,7 +261,7 @@ impl Shard {
         self.clear(ns, slot, &mut Restoring(Version::default()));
         let store = self.stores.iter_mut().find(|store| store.ns == ns);
         let (store, table) = (store.expect("a cleared namespace has a store"), saved.table);
-        for entry in table.iter(0).take_while(|_| table.expiring_count() > 0) {
+        for entry in table.iter(0).take_while(|_| table.counts().expiring > 0) {
             store.expiring.record_change(None, store.item(entry.location()).hard());
         }
         store.entries += table.len() as u64;

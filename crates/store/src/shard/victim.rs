@@ -1,9 +1,10 @@
 //! Chooses the namespace that gives up memory.
 //!
-//! Each namespace has its own queues, and the largest one evicts. That alone would leave an equal
-//! share to a namespace that nobody uses. A segment of another namespace therefore goes first once
-//! it is *idle*: the shard has evicted as much as it holds since that segment's last item. Its
-//! entries stay if they have been read meanwhile. LRU would have evicted the others by then.
+//! Each namespace has its own queues, and the largest one evicts. Its size counts by the
+//! [demand](super::demand) for its entries. That alone would leave an equal share to a namespace
+//! that nobody uses. A segment of another namespace therefore goes first once it is *idle*: the
+//! shard has evicted as much as it holds since that segment's last item. Its entries stay if they
+//! have been read meanwhile. LRU would have evicted the others by then.
 //!
 //! Among namespaces that rank by recency, a segment is idle as soon as it is older than all of the
 //! largest one.
@@ -36,6 +37,7 @@ impl Shard {
             self.normal.work.evacuations += 1;
             return true;
         }
+        self.measure_demand();
         let before = self.normal.evicted_bytes;
         let is_freed = self.evict_idle_or_largest(now, log, mode);
         self.normal.turnover_bytes += self.normal.evicted_bytes - before;
@@ -87,7 +89,14 @@ impl Shard {
         (0..self.stores.len()).filter(|&idx| is_candidate(idx)).max_by_key(|&idx| {
             let it = &self.stores[idx];
             let kept = it.spared_bytes() + it.skew.primary_bytes + it.unprotected_backup_bytes();
-            it.charged_bytes.saturating_sub(kept)
+            // A namespace that evicts nothing is compacted before a smaller one evicts.
+            let protected = match it.eviction {
+                Eviction::Off => 0,
+                Eviction::All | Eviction::Cached | Eviction::Volatile => {
+                    it.protected_bytes(&self.normal)
+                }
+            };
+            it.demand.weigh(it.charged_bytes.saturating_sub(kept + protected))
         })
     }
 
@@ -111,6 +120,13 @@ impl Shard {
     }
 }
 
+impl ShardContext {
+    /// Returns the bytes that the shard evicts in one turnover.
+    pub(super) fn turnover_len(&self) -> u64 {
+        self.budget.shard_bytes_freeable(self.idx) + self.budget.skew.of(self.idx)
+    }
+}
+
 impl NamespaceStore {
     /// Returns the turnover at the last write and the id of the segment that has been idle the
     /// longest, among those that eviction would take next. One that was last written `before` that
@@ -124,13 +140,11 @@ impl NamespaceStore {
         if !self.can_evict() || context.journal.cleared_bytes.contains_key(&self.ns) {
             return None;
         }
-        let ShardContext { budget, idx, turnover_bytes, .. } = context;
-        let turnover_len = budget.shard_bytes_freeable(*idx) + budget.skew.of(*idx);
-        let idle_end = turnover_bytes.saturating_sub(turnover_len).max(before);
+        let idle_end = context.turnover_bytes.saturating_sub(context.turnover_len()).max(before);
         let fronts = [Queue::Small, Queue::Main, Queue::Backup].map(|queue| {
             (queue != Queue::Backup || self.promoted > 0).then(|| self.front(queue)).flatten()
         });
-        let first_class = usize::from(self.eviction == Eviction::Volatile);
+        let first_class = self.eviction.first_class();
         let open = self.open.iter().flat_map(|ids| &ids[first_class..]).filter(|id| **id != 0);
         let all = fronts.iter().flatten().chain(open).map(|&id| (&self.segs[id as usize], id));
         // Only a promotion leaves entries of primary slots in the Backup queue.

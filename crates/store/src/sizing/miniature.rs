@@ -3,7 +3,7 @@
 
 use alloc::collections::VecDeque;
 
-use super::{NEVER, Sample, Sampled};
+use super::{Sample, Sampled, lifetime_of};
 use crate::adapt::{DEPTH_PERCENTS, EVICTIONS_PER_MISS, SHARE_MAX, SHARE_MIN, WHOLE};
 use crate::entry::Eviction;
 use crate::evict::{ADOPTION_GAP_DIVISOR, ENTRIES_PER_GHOST, credit, credit_new, is_worth_keeping};
@@ -147,7 +147,7 @@ impl Miniature {
             key.apply_hits();
             self.forget(key);
             let Residence::Cached { freq, credit, .. } = key.residences[self.idx] else { continue };
-            let is_protected = eviction == Eviction::Volatile && key.deadline == NEVER;
+            let is_protected = !eviction.applies_to(lifetime_of(key.deadline));
             protected_count += u64::from(is_protected);
             let is_adopted = small > target + (small + main) / ADOPTION_GAP_DIVISOR;
             let size = u64::from(key.bytes);

@@ -84,7 +84,7 @@ impl FullEngine {
         let content = Content {
             value: bytes_of(self.prng.next_u64(), len),
             kind: 0,
-            deadlines: Deadlines { hard: ttl.map(|ttl| UnixTime(now + ttl)), soft: None },
+            deadlines: Deadlines::until(ttl.map(|ttl| UnixTime(now + ttl))),
             client_flags: 0,
             content_type: ContentTypeId::NONE,
             version: Version(0),

@@ -40,7 +40,7 @@ fn engine_matches_model_under_random_operations() {
                 63..=69 => {
                     let hard = Some(UnixTime(fixture.now.0 + prng.below(100_000)));
                     let hard = hard.filter(|_| prng.chance(2, 3));
-                    let touch = Decision::Touch(Deadlines { hard, soft: None });
+                    let touch = Decision::Touch(Deadlines::until(hard));
                     let is_gone = matches!(
                         fixture.shard.peek(
                             NS,
@@ -172,7 +172,7 @@ fn content_type_text_survives_evacuation_and_touch() {
     let mut fixture = Fixture::new();
     let small = |n: u64| usize::try_from(n).expect("small");
     let text = |n: u64| format!("application/x.{n}{}", "t".repeat(small(n % 230)));
-    let deadlines = Deadlines { hard: Some(UnixTime(fixture.now.0 + 1_000_000)), soft: None };
+    let deadlines = Deadlines::until(Some(UnixTime(fixture.now.0 + 1_000_000)));
     for n in 0..20_000 {
         let (value, text) = (vec![1; if n % 50 == 0 { 70_000 } else { small(n % 700) }], text(n));
         let put = Put {

@@ -55,7 +55,7 @@ impl TtlWorkload {
         let content = Content {
             value: bytes_of(self.written, len),
             kind: 0,
-            deadlines: Deadlines { hard: Some(UnixTime(now + ttl)), soft: None },
+            deadlines: Deadlines::until(Some(UnixTime(now + ttl))),
             client_flags: 0,
             content_type: ContentTypeId::NONE,
             version: Version(0),
@@ -99,7 +99,7 @@ fn check(segments: usize, for_ms: u64, mut draw: impl FnMut(&mut Prng) -> (usize
             let n = workload.prng.below(workload.written);
             let (key, (_, ttl)) = (workload.key(n), draw(&mut workload.prng));
             let hard = Some(UnixTime(workload.harness.model.now.0 + ttl));
-            let touch = Deadlines { hard, soft: None };
+            let touch = Deadlines::until(hard);
             let done = workload.harness.update(&key, CallKind::Update, |old| match old {
                 Some(_) => Decision::Touch(touch),
                 None => Decision::Keep,
@@ -170,7 +170,7 @@ fn shortened_deadlines_trigger_a_sweep_of_a_sealed_segment() {
     let keys: Vec<Key> = (0..300).filter(|n| n % 2 == 0).map(|n| workload.key(n)).collect();
     for key in keys {
         let hard = Some(UnixTime(workload.harness.model.now.0 + 5000));
-        let touch = Decision::Touch(Deadlines { hard, soft: None });
+        let touch = Decision::Touch(Deadlines::until(hard));
         let mut touch = Some(touch);
         workload
             .harness

@@ -38,7 +38,7 @@ fn content(harness: &Harness, n: u64, len: usize) -> Content {
     Content {
         value: bytes_of(n, len),
         kind: 0,
-        deadlines: Deadlines { hard, soft: None },
+        deadlines: Deadlines::until(hard),
         client_flags: 0,
         content_type: ContentTypeId::NONE,
         version: Version(0),

@@ -167,7 +167,7 @@ impl Harness {
         self.geometry.shard_of(slot)
     }
 
-    /// Runs `call` on shard `idx` and asserts the memory limit and the work limits.
+    /// Runs `call` on shard `idx` and asserts the memory limit, the work limits and the policy.
     pub(super) fn call<T>(
         &mut self,
         idx: usize,
@@ -176,6 +176,12 @@ impl Harness {
     ) -> T {
         let (used, work) = (self.budget.used(), self.shards[idx].work());
         let result = call(&mut self.shards[idx], &mut self.model);
+        for (ns, lifetime) in self.model.evicted.drain(..) {
+            // A change of policy may first make room under the old one.
+            let is_changing = matches!(kind, CallKind::Configure);
+            let eviction = self.shards[idx].eviction(ns);
+            assert!(is_changing || eviction.applies_to(lifetime), "{eviction:?}: {lifetime:?}");
+        }
         let most = self.budget.limit().max(used);
         assert!(
             self.budget.used() <= most,

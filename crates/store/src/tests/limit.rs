@@ -91,7 +91,7 @@ impl Engine {
             let put = Put {
                 value: Value::Bytes(&bytes[..len]),
                 kind: 0,
-                deadlines: Deadlines { hard, soft: None },
+                deadlines: Deadlines::until(hard),
                 client_flags: 0,
                 content_type: ContentType::NONE,
             };
@@ -123,7 +123,7 @@ impl Engine {
             900..=949 => {
                 let (key, at) = self.keys[key_idx].clone();
                 let (now, hard) = (self.now, UnixTime(self.now.0 + prng.below(60_000)));
-                let deadlines = Deadlines { hard: Some(hard), soft: None };
+                let deadlines = Deadlines::until(Some(hard));
                 self.with_eviction(idx, |shard, log, _| {
                     shard.update(NS, &key, at, now, log, |_| Decision::Touch(deadlines))
                 });

@@ -153,7 +153,7 @@ impl Run {
         let ttl = self.prng.below(1 << bits);
         let hard = self.prng.chance(1, 2).then_some(UnixTime(now + ttl));
         let soft = self.prng.chance(1, 6).then_some(UnixTime(now + ttl / 2));
-        Deadlines { hard, soft }
+        Deadlines { hard, soft, is_cached: hard.is_none() && self.prng.chance(1, 2) }
     }
 
     fn content(&mut self) -> Content {
@@ -292,20 +292,14 @@ impl Run {
         self.harness.model.now.0 += self.prng.below(most);
     }
 
-    fn configure(&mut self, evicts: bool) {
+    fn configure(&mut self, eviction: Eviction) {
         let (ns, slot) = (self.namespace(), self.slot());
         let least = self.harness.geometry.quota_min() / 16;
         let quota = self.prng.chance(2, 3).then(|| least + self.prng.below(least * 2));
         let quota = quota.filter(|_| self.is_enabled(Op::Quota));
         let (idx, now) = (self.harness.shard_of(slot), self.harness.model.now);
         let result = self.harness.call(idx, CallKind::Configure, |shard, model| {
-            shard.configure(
-                ns,
-                quota,
-                if evicts { Eviction::All } else { Eviction::Off },
-                now,
-                model,
-            )
+            shard.configure(ns, quota, eviction, now, model)
         });
         if let Err(error) = result {
             assert!(matches!(error, UpdateError::Full { .. } | UpdateError::NeedRoom { .. }));
@@ -358,10 +352,11 @@ impl Run {
                 self.harness.set_role(key.at.slot, role);
             }
             Op::BlockRemoval => self.block_removal(),
-            Op::Quota => self.configure(true),
+            Op::Quota => self.configure(Eviction::All),
             Op::SetEviction => {
-                let evicts = self.prng.chance(2, 3);
-                self.configure(evicts);
+                let all = [Eviction::All, Eviction::Cached, Eviction::Volatile, Eviction::Off];
+                let idx = usize::try_from(self.prng.below(4)).expect("it is below 4");
+                self.configure(all[idx]);
             }
             Op::Limit => self.limit(),
             Op::Begin => self.begin(&key),

@@ -6,7 +6,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use ringhold_types::entry::{ContentType, ContentTypeId, Deadlines, Version};
+use ringhold_types::entry::{ContentType, ContentTypeId, Deadlines, Lifetime, Version};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
@@ -71,6 +71,8 @@ pub(super) struct Model {
     pub(super) now: UnixTime,
     pub(super) scan: Option<Scan>,
     pub(super) removals: RemovalCounts,
+    /// The namespace and lifetime of each entry that the current call has evicted.
+    pub(super) evicted: Vec<(NamespaceId, Lifetime)>,
     /// Slots that have the backup role.
     pub(super) backups: BTreeSet<Slot>,
     /// Slots whose entries may not be removed at the moment.
@@ -168,7 +170,8 @@ impl Log for Model {
             }
             Change::Evict { key } => {
                 assert!(is_allowed, "an unremovable entry is not evicted");
-                self.remove(ns, slot, key);
+                let content = self.remove(ns, slot, key);
+                self.evicted.push((ns, content.deadlines.lifetime()));
                 self.removals.evicted += 1;
             }
             Change::Edit { .. } => unreachable!("only strings are stored"),

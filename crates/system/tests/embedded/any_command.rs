@@ -47,7 +47,7 @@ fn commands_over_http_get_results_or_problems() {
 fn disabled_command_disables_its_routes() {
     let mut settings = ringhold_testkit::embedded::named("a", &[]);
     settings.disabled_commands = ["flushdb", "del", "scan", "info"].map(str::to_owned).into();
-    let node = ringhold::Node::start_with(&settings.into()).expect("the node starts");
+    let node = ringhold::Node::start(&settings).expect("the node starts");
     for (line, body, status, expected) in [
         ("PUT /v1/keys/k", "kept", 201, ""),
         ("DELETE /v1/keys?all=true", "", 403, "command-disabled"),
@@ -69,7 +69,7 @@ fn deletion_by_prefix_needs_either_a_flush_or_a_scan_with_deletions() {
     for disabled in ["flushdb", "scan", "del"] {
         let mut settings = ringhold_testkit::embedded::named("a", &[]);
         settings.disabled_commands = vec![disabled.to_owned()];
-        let node = ringhold::Node::start_with(&settings.into()).expect("the node starts");
+        let node = ringhold::Node::start(&settings).expect("the node starts");
         let status = |line| send(&mut crate::routing::http(&node), line, "", "").0;
         assert!(status("DELETE /v1/keys?prefix=page:") < 300, "{disabled}");
         assert_eq!(status("DELETE /v1/keys?prefix=&all=true") == 403, disabled == "flushdb");

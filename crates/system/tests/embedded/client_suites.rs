@@ -72,7 +72,7 @@ fn keys_of_a_request_share_an_invalidation_per_prefix() {
 
 #[test]
 fn requirepass_applies_to_every_node() {
-    let nodes = Cluster::of_three().embedded();
+    let nodes = Cluster::of_three().embedded_with(ringhold_testkit::embedded::add_secret);
     let [mut admin, mut limited, _] = nodes.each_ref().map(resp);
     assert_eq!(admin.request("ACL SETUSER u on >p +config"), "+OK");
     eventually("the user exists", || limited.request("AUTH u p") == "+OK");

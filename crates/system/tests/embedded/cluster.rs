@@ -4,7 +4,9 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ringhold::settings::{Alone, BrokenLog, Drain, Duty, ListenAddress, Settings};
+use ringhold::settings::{
+    BootstrapPolicy, DamagedLogPolicy, Drain, ListenAddress, NodeRole, Settings,
+};
 use ringhold::{ClusterSnapshot, Node, Notice};
 use ringhold_testkit::embedded::{named, start_member};
 use ringhold_testkit::{Client, DEADLINE, Folder, SetOnDrop, eventually, send};
@@ -118,9 +120,10 @@ fn sole_voter_does_not_restart_while_its_peer_is_unresponsive() {
     first.abandon();
     second.abandon();
     let unresponsive = TcpListener::bind(peer).expect("the peer port is free");
-    let forced = Settings { alone: Alone::GoesOn, ..settings.clone() };
+    let forced = Settings { alone: BootstrapPolicy::ForceStart, ..settings.clone() };
     // Restart with the settings used when all nodes share one command line.
-    let settings = Settings { join: vec![peer.to_string()], alone: Alone::Founds, ..settings };
+    let settings =
+        Settings { join: vec![peer.to_string()], alone: BootstrapPolicy::Bootstrap, ..settings };
     std::thread::scope(|scope| {
         let starting = scope.spawn(|| Node::start(&settings));
         unresponsive.incoming().take(5).for_each(drop);
@@ -175,7 +178,7 @@ fn join_falls_back_to_logged_peers_when_the_seed_is_down() {
     // Under a new name the node sets its log aside. The addresses in that log are its only way to
     // find the cluster.
     let other =
-        Settings { join, broken_log: BrokenLog::SetAside, ..with_data_dir(named("d", &[])) };
+        Settings { join, broken_log: DamagedLogPolicy::SetAside, ..with_data_dir(named("d", &[])) };
     let fourth = Node::start(&other).expect("the node finds the cluster");
     await_all(&[&first, &third, &fourth], "the new node is a member", |cluster| {
         cluster.nodes.iter().any(|node| node.name == "d") && cluster.nodes.len() == 4
@@ -202,7 +205,7 @@ fn unusable_log_is_set_aside_on_request() {
 
     std::fs::write(folder.join("meta"), "no log").expect("the log is overwritten");
     assert!(start_error(&joining).contains("--rejoin-empty"));
-    let with_set_aside = |settings| Settings { broken_log: BrokenLog::SetAside, ..settings };
+    let with_set_aside = |settings| Settings { broken_log: DamagedLogPolicy::SetAside, ..settings };
     assert!(
         start_error(&with_set_aside(alone)).contains("--join"),
         "there is no cluster to rejoin"
@@ -226,8 +229,11 @@ fn rejected_join_names_the_flag_to_fix() {
     assert!(start_error(&named("b", &[&first])).contains("--node"), "the name is taken");
 
     let alone = named("c", &[]);
-    assert!(start_error(&Settings { alone: Alone::Founds, ..alone.clone() }).contains("--join"));
-    assert!(start_error(&Settings { duty: Duty::Witness, ..alone }).contains("--join"));
+    assert!(
+        start_error(&Settings { alone: BootstrapPolicy::Bootstrap, ..alone.clone() })
+            .contains("--join")
+    );
+    assert!(start_error(&Settings { duty: NodeRole::Witness, ..alone }).contains("--join"));
     second.stop();
     first.stop();
 }

@@ -2,7 +2,6 @@
 //! Valkey's.
 
 use ringhold::Node;
-use ringhold::settings::NodeConfig;
 use ringhold_testkit::embedded::named;
 use ringhold_testkit::{Client, Cluster, Folder, eventually, send};
 
@@ -150,10 +149,10 @@ fn function_runs_with_the_permissions_of_its_caller() {
 fn libraries_survive_a_restart_and_return_from_a_backup() {
     let folder = Folder::default();
     let start = |data_dir: &str| {
-        let mut config = NodeConfig::from(named("a", &[]));
+        let mut config = named("a", &[]);
         config.data_dir = Some(folder.join(data_dir));
         (config.backup_dir, config.restores_backup) = (Some(folder.join("backups")), true);
-        Node::start_with(&config).expect("the node starts")
+        Node::start(&config).expect("the node starts")
     };
     let result = |node: &Node| {
         let reply = || Some(call(&mut resp(node), &["FCALL", "f", "0"]));

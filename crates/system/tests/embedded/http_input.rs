@@ -157,7 +157,8 @@ fn responses_are_private_if_a_password_is_required() {
     ] {
         let (_, head, _) = send(&mut client, line, password, "");
         let fields: Vec<_> = head.lines().filter(|it| it.starts_with("cache-control")).collect();
-        assert!(matches!(fields[..], [field] if field.ends_with(" private")), "{line}: {head}");
+        let is_private = |field: &str| field.ends_with(" private") || field.ends_with(" no-store");
+        assert!(matches!(fields[..], [field] if is_private(field)), "{line}: {head}");
     }
     node.stop();
 }

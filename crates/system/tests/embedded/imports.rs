@@ -1,7 +1,6 @@
 //! Tests that the databases of an import refuse the writes of clients.
 
 use ringhold::Node;
-use ringhold::settings::NodeConfig;
 use ringhold_testkit::embedded::{named, run};
 use ringhold_testkit::{Client, any_port, is_error, send};
 
@@ -9,9 +8,9 @@ use crate::routing::http;
 
 /// Starts a node, and returns it with the connection of an import and that of a client.
 fn start() -> (Node, [Client; 2]) {
-    let mut config = NodeConfig::from(named("a", &[]));
+    let mut config = named("a", &[]);
     config.memcached = vec![any_port().parse().expect("an address")];
-    let node = Node::start_with(&config).expect("the node starts");
+    let node = Node::start(&config).expect("the node starts");
     let clients = [(); 2].map(|()| Client::connect(&node.resp()[0]));
     (node, clients)
 }

@@ -3,10 +3,10 @@
 
 use ringhold::Node;
 use ringhold::settings::Settings;
-use ringhold_testkit::embedded::named;
 use ringhold_testkit::{Client, Cluster};
 
 use crate::cluster::{await_all, replicated};
+use crate::memory_pressure::cache;
 use crate::multi_step::{check, keys_of};
 use crate::routing::resp;
 
@@ -33,7 +33,7 @@ fn check_concurrent_writes(nodes: &[Node]) {
 }
 
 fn small(name: &str, join: &[&Node]) -> Node {
-    let settings = Settings { memory: 32 << 20, in_flight_len_max: 4 * MIB, ..named(name, join) };
+    let settings = Settings { memory: 32 << 20, in_flight_len_max: 4 * MIB, ..cache(name, join) };
     Node::start(&settings).expect("the node starts")
 }
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use ringhold::Node;
-use ringhold::settings::NodeConfig;
 use ringhold_cluster::codec::Decode as _;
 use ringhold_request::invalidation::Invalidations;
 use ringhold_testkit::embedded::{named, run};
@@ -30,9 +29,9 @@ fn put(node: &Node, name: &str, settings: &str, expected: &str) {
 
 #[test]
 fn layouts_hold_on_every_node_and_outlive_the_first() {
-    let mut config = NodeConfig::from(named("a", &[]));
+    let mut config = named("a", &[]);
     config.single_layout = vec!["default".into()];
-    let first = Node::start_with(&config).expect("the node starts");
+    let first = Node::start(&config).expect("the node starts");
     check(&mut resp(&first), "MSET a 1 b 2 c 3", "+OK");
     check(&mut resp(&first), &format!("SELECT 2; {SUM}"), "+OK; :2");
     let unpacked = format!("SELECT 2; RPUSH list{}", " element".repeat(1000));

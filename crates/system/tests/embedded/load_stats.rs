@@ -190,15 +190,14 @@ fn any_node_reports_the_load_of_the_whole_cluster() {
         };
         // Each worker reports on its own schedule.
         let has_forwarded =
-            rates.iter().any(|it| it["name"] == "a" && it["elsewhere_per_s"] != 0.0);
+            rates.iter().any(|it| it["name"] == "a" && it["forwarded_per_s"] != 0.0);
         (rates.len() == 3 && has_forwarded && rates.iter().all(has_load)).then_some(load)
     });
     let of = |name: &str| {
         let mut nodes = load["nodes"].as_array().expect("a list").iter();
         nodes.find(|node| node["name"] == name).expect("every node reports its load")
     };
-    assert_eq!(of("a")["forwarded_per_s"], of("a")["elsewhere_per_s"]);
-    let elsewhere = |name: &str| of(name)["elsewhere_per_s"].as_f64();
+    let elsewhere = |name: &str| of(name)["forwarded_per_s"].as_f64();
     assert!(elsewhere("a") > elsewhere("b"), "only node a had clients: {load}");
     let slots = load["slots"].as_array().expect("a list");
     assert!(!slots.is_empty() && load["imbalance"].as_f64() >= Some(1.0), "{load}");
@@ -210,8 +209,7 @@ fn any_node_reports_the_load_of_the_whole_cluster() {
     let (status, _, body) = send(&mut http, "GET /v1/cluster/load", "", "");
     assert_eq!(status, 200, "{body}");
     let load: Value = serde_json::from_str(&body).expect("the body is JSON");
-    assert_eq!(load["unreported"], load["untold"]);
-    assert_eq!((&load["nodes"][0]["name"], &load["untold"]), (&json!("c"), &json!(["a", "b"])));
+    assert_eq!((&load["nodes"][0]["name"], &load["unreported"]), (&json!("c"), &json!(["a", "b"])));
     third.stop();
 }
 
@@ -228,7 +226,7 @@ fn counter(client: &mut Client, name: &str) -> u64 {
 fn leasing_nodes() -> ([Node; 3], [Client; 3]) {
     let nodes = Cluster::of_three().embedded();
     let mut web = nodes.each_ref().map(|node| Client::connect(&node.http()[0]));
-    let settings = "{\"spread_from\":50,\"loan_ms\":20}";
+    let settings = "{\"hot_key_reads_per_s\":50,\"hot_key_lease_ms\":20}";
     let fields = "Content-Type: application/json\r\n";
     let (status, _, body) = send(&mut web[0], "PATCH /v1/cluster/balancer", fields, settings);
     assert_eq!(status, 200, "{body}");
@@ -237,7 +235,7 @@ fn leasing_nodes() -> ([Node; 3], [Client; 3]) {
 
 /// Returns the number of reads that each node has served under a hot-key lease.
 fn leased_reads(web: &mut [Client; 3]) -> [u64; 3] {
-    web.each_mut().map(|client| counter(client, "ringhold_borrowed_reads_total"))
+    web.each_mut().map(|client| counter(client, "ringhold_hot_key_lease_reads_total"))
 }
 
 /// `GET hot` as a RESP array, the form that client libraries send. Inline commands are meant for

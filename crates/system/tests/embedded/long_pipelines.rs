@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Read};
 
 use ringhold::Node;
-use ringhold::settings::{NodeConfig, Settings};
+use ringhold::settings::Settings;
 use ringhold_testkit::embedded::named;
 
 use crate::cluster::{await_all, replicated};
@@ -12,9 +12,9 @@ use crate::routing::resp;
 const VALUE_LEN: usize = 100_000;
 
 fn start(settings: Settings, pipeline_len_max: usize) -> Node {
-    let mut config = NodeConfig::from(settings);
-    config.pipeline_len_max = pipeline_len_max;
-    Node::start_with(&config).expect("the node starts")
+    let mut config = settings;
+    config.pipeline_len_max = Some(pipeline_len_max);
+    Node::start(&config).expect("the node starts")
 }
 
 /// Returns `count` rounds of `SET`, `GET` and `INCR`, with about [`VALUE_LEN`] bytes each way.

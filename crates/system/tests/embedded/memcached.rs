@@ -1,21 +1,21 @@
 //! The memcached listener: its settings, long pipelines, and a cluster that loses nodes.
 
 use ringhold::Node;
-use ringhold::settings::NodeConfig;
+use ringhold::settings::Settings;
 use ringhold_testkit::embedded::named;
 use ringhold_testkit::{Client, Cluster, retry, send};
 
 use crate::cluster::{await_all, await_three_voters, replicated};
 use crate::multi_step::{check, keys_of};
 
-fn config(name: &str, join: &[&Node]) -> NodeConfig {
-    let mut config = NodeConfig::from(named(name, join));
+fn config(name: &str, join: &[&Node]) -> Settings {
+    let mut config = named(name, join);
     config.memcached = config.resp.clone();
     config
 }
 
 fn start(name: &str, join: &[&Node]) -> Node {
-    Node::start_with(&config(name, join)).expect("the node starts")
+    Node::start(&config(name, join)).expect("the node starts")
 }
 
 fn connect(node: &Node) -> Client {
@@ -130,7 +130,7 @@ fn refused_set_removes_the_old_value_on_its_primary() {
     let with_limit = |name, join: &[&Node], len| {
         let mut config = config(name, join);
         config.value_len_max = Some(len);
-        Node::start_with(&config).expect("the node starts")
+        Node::start(&config).expect("the node starts")
     };
     let first = with_limit("a", &[], 200_000);
     let second = with_limit("b", &[&first], 100_000);

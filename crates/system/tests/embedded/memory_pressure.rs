@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ringhold::settings::{NodeConfig, Settings};
+use ringhold::settings::Settings;
 use ringhold::{ClusterSnapshot, Node};
 use ringhold_testkit::embedded::named;
 use ringhold_testkit::{Client, eventually};
@@ -22,11 +22,16 @@ const KEYS: u64 = 40_000;
 /// Number of requests per pipeline.
 const BATCH: usize = 100;
 
+/// Returns the settings of a node that may evict entries without a TTL.
+pub(crate) fn cache(name: &str, join: &[&Node]) -> Settings {
+    Settings { maxmemory_policy: "allkeys-lfu".to_owned(), ..named(name, join) }
+}
+
 fn start_small(name: &str, join: &[&Node]) -> Node {
-    let mut config = NodeConfig::from(Settings { memory: MEMORY, ..named(name, join) });
+    let mut config = Settings { memory: MEMORY, ..cache(name, join) };
     // The lost node does not return, and the test is about the rebuild that follows the delay.
     config.rebuild_delay = Duration::from_secs(1);
-    Node::start_with(&config).expect("the node starts")
+    Node::start(&config).expect("the node starts")
 }
 
 /// The results that a client has observed.
@@ -138,7 +143,7 @@ fn cluster_that_is_full_of_large_collections_in_use_accepts_more() {
 
 #[test]
 fn smaller_node_gets_its_replicas_of_large_collections_in_use() {
-    let first = Node::start(&Settings { memory: 3 * MEMORY, ..named("a", &[]) }).unwrap();
+    let first = Node::start(&Settings { memory: 3 * MEMORY, ..cache("a", &[]) }).unwrap();
     let (mut client, value) = (Client::connect(&first.resp()[0]), "x".repeat(16_000));
     let mut update_all = || {
         for key in 0..60 {
@@ -169,7 +174,7 @@ fn assert_accepted(client: &mut Client, count: usize, command: impl Fn(usize) ->
 fn start_with_protected_data(names: &[&str]) -> (Vec<Node>, Client) {
     let mut nodes = Vec::new();
     for name in names {
-        let settings = named(name, &Vec::from_iter(nodes.first()));
+        let settings = cache(name, &Vec::from_iter(nodes.first()));
         nodes.push(
             Node::start(&Settings { memory: 2 * MEMORY, ..settings }).expect("the node starts"),
         );

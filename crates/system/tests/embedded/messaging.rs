@@ -2,7 +2,6 @@
 //! replies, and the simulator covers faults.
 
 use ringhold::Node;
-use ringhold::settings::NodeConfig;
 use ringhold_testkit::embedded::named;
 use ringhold_testkit::{Client, Cluster, DEADLINE, retry, send};
 
@@ -64,7 +63,7 @@ fn client_that_closes_during_its_first_attempt_takes_no_later_element() {
     let mut settings = named("a", &[]);
     // Two workers could handle the connections in either order.
     settings.threads = 1;
-    let a = Node::start_with(&settings.into()).expect("the node starts");
+    let a = Node::start(&settings).expect("the node starts");
     let b = start("b", &[&a]);
     await_all(&[&a, &b], "two replicas", |cluster| replicated(cluster, 2));
     for idx in 0..60 {
@@ -197,11 +196,11 @@ fn expiry_among_live_entries_is_announced() {
 
 #[test]
 fn configured_events_apply_until_config_set() {
-    let mut config = NodeConfig::from(named("a", &[]));
+    let mut config = named("a", &[]);
     config.notify_keyspace_events = Some("E?".to_owned());
     assert!(config.check().unwrap_err().to_string().contains("notify-keyspace-events"));
     config.notify_keyspace_events = Some("E$".to_owned());
-    let node = Node::start_with(&config).expect("the node starts");
+    let node = Node::start(&config).expect("the node starts");
     let [mut writer, mut subscriber] = [(); 2].map(|()| resp(&node));
     call(&mut subscriber, "PSUBSCRIBE __key*", "psubscribe __key* :1");
     call(&mut writer, "SET k v", "+OK");

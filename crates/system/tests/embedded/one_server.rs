@@ -230,7 +230,7 @@ fn eviction_policy_is_set_on_every_node_but_not_inside_a_transaction() {
     let (get, set) = ("CONFIG GET maxmemory-policy", "CONFIG SET maxmemory-policy volatile-lru");
     check(&mut one, &format!("MULTI; {set}; EXEC"), "+OK; +QUEUED; *1");
     assert!(one.line().starts_with("-ERR CONFIG SET inside MULTI"));
-    check(&mut one, get, "*2; $16; maxmemory-policy; $11; allkeys-lfu");
+    check(&mut one, get, "*2; $16; maxmemory-policy; $12; volatile-lfu");
     check(&mut one, &format!("{set} maxmemory 99999999"), "+OK");
     check(&mut other, get, "*2; $16; maxmemory-policy; $12; volatile-lru");
     assert_eq!(field(&mut one, "maxmemory").as_deref(), Some("99999999"));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ringhold::settings::{MemoryBy, Settings};
+use ringhold::settings::{MemorySource, Settings};
 use ringhold::{Node, Notice};
 use ringhold_testkit::embedded::named;
 use ringhold_testkit::{Client, Cluster, SetOnDrop, eventually, retry, send};
@@ -105,7 +105,7 @@ fn a_standby_node_is_added_drained_and_removed() {
     assert_eq!(replica_counts(&first), [SLOT_COUNT, SLOT_COUNT]);
     let membership = second.membership();
     let ending = std::thread::Builder::new().spawn(move || {
-        assert!(matches!(membership.next(), Some(Notice::LetGo)));
+        assert!(matches!(membership.next(), Some(Notice::Removed)));
         second.stop();
     });
     apply_change(&mut client, "DELETE /v1/cluster/nodes/b", "");
@@ -168,8 +168,8 @@ fn cluster_memory_setting_applies_unless_the_node_sets_its_own() {
     let start_with = |name, join: &[&Node], memory_by| {
         Node::start(&Settings { memory_by, ..named(name, join) }).expect("the node starts")
     };
-    let first = start_with("a", &[], MemoryBy::Cluster);
-    let second = start_with("b", &[&first], MemoryBy::Node);
+    let first = start_with("a", &[], MemorySource::Cluster);
+    let second = start_with("b", &[&first], MemorySource::Node);
     await_all(&[&first, &second], "two replicas of every slot", |cluster| replicated(cluster, 2));
     let mut clients = [&first, &second].map(|node| Client::connect(&node.http()[0]));
     let limit = |client: &mut Client| {
@@ -333,9 +333,9 @@ fn throttle_transfers(node: &Node) {
 
 #[test]
 fn extended_hand_over_outlasts_its_timeout_while_slots_move() {
-    let mut config = ringhold::settings::NodeConfig::from(named("a", &[]));
+    let mut config = named("a", &[]);
     (config.extends_hand_over, config.replicas) = (true, Some(1));
-    let a = Node::start_with(&config).expect("the node starts");
+    let a = Node::start(&config).expect("the node starts");
     load_entries(&a, 1200);
     // At this rate the entries take over four seconds to move. An overloaded host uses a sixteenth
     // of it, at which some slots must still move every second.

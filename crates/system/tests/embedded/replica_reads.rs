@@ -1,7 +1,6 @@
 //! Tests `READONLY` reads on a backup over sockets. The simulator covers faults.
 
 use ringhold::Node;
-use ringhold::settings::NodeConfig;
 use ringhold_testkit::embedded::named;
 use ringhold_testkit::{Client, eventually, send};
 
@@ -11,11 +10,11 @@ use crate::routing::http;
 use crate::tcp;
 
 fn start(name: &str, join: &[&Node]) -> Node {
-    let mut config = NodeConfig::from(named(name, join));
+    let mut config = named(name, join);
     config.has_replica_reads = true;
     assert!(config.check().is_err_and(|error| error.to_string().contains("second")));
-    config.settings.resp_cluster.extend_from_within(..);
-    Node::start_with(&config).expect("the node starts")
+    config.resp_cluster.extend_from_within(..);
+    Node::start(&config).expect("the node starts")
 }
 
 fn replica_reads(node: &Node) -> String {

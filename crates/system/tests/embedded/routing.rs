@@ -208,7 +208,10 @@ fn namespace_created_on_one_node_exists_on_all() {
         assert_eq!(send(b, &format!("GET /v1/ns/y/keys/k{number}"), "", "").0, 404);
         let (status, head, body) = send(c, &format!("GET /v1/ns/x/keys/k{number}"), "", "");
         assert_eq!((status, body.as_str()), (200, "of x"));
-        assert!(head.contains("max-age"), "the key gets the namespace's default TTL: {head}");
+        assert!(
+            head.contains("ringhold-ttl-ms"),
+            "the key gets the namespace's default TTL: {head}"
+        );
     }
     assert_eq!(send(&mut clients[2], "DELETE /v1/ns/x", "", "").0, 204);
     let idx = nodes[2].cluster().idx;
@@ -454,7 +457,7 @@ fn quorum_loss_is_reported_as_cluster_down() {
     client.send("CLUSTER INFO\r\n");
     assert!(client.bulk().starts_with("cluster_state:fail"));
     let membership = second.membership();
-    let is_quorum_lost = |notice| matches!(notice, Notice::Undecided { .. });
+    let is_quorum_lost = |notice| matches!(notice, Notice::QuorumLost { .. });
     assert!(
         std::iter::from_fn(|| membership.next()).any(is_quorum_lost),
         "the operator is notified of the quorum loss"

@@ -6,8 +6,8 @@ use std::os::fd::AsRawFd as _;
 
 use ringhold::Node;
 use ringhold::client::{ClientBuilder, TlsOptions};
-use ringhold::settings::{IoUring, ListenAddress, NodeConfig, Safeguard};
-use ringhold::tls::{Connector, Transport};
+use ringhold::settings::{IoUring, ListenAddress, Safeguard, Settings};
+use ringhold_host::tls::{Connector, Transport};
 use ringhold_testkit::embedded::run;
 use ringhold_testkit::{Client, DEADLINE, Folder, eventually, free_address, loopback, send};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -36,8 +36,8 @@ impl Certificates {
         Self(folder)
     }
 
-    fn config(&self) -> NodeConfig {
-        let mut config = NodeConfig::from(settings());
+    fn config(&self) -> Settings {
+        let mut config = settings();
         config.threads = 1;
         config.tls_cert_file = Some(self.0.join("node.pem"));
         config.tls_key_file = Some(self.0.join("node.key"));
@@ -83,7 +83,7 @@ fn long_replies_reach_clients_that_read_late() {
     {
         let mut config = files.config();
         config.io_uring = io_uring;
-        let node = Node::start_with(&config).unwrap();
+        let node = Node::start(&config).unwrap();
         let bulk = format!("${len}\r\n{}\r\n", "0123456789".repeat(len / 10));
         let mut streams = [node.resp(), node.resp_cluster()].map(|it| files.connect(&it[0]));
         check(&mut streams[0], &format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n{bulk}"), "+OK\r\n");
@@ -103,7 +103,7 @@ fn optional_tls_serves_both_kinds_of_client_on_each_port() {
     for io_uring in [IoUring::Used, IoUring::Unused] {
         let mut config = files.config();
         (config.io_uring, config.allow_without) = (io_uring, vec![Safeguard::Tls]);
-        let node = Node::start_with(&config).unwrap();
+        let node = Node::start(&config).unwrap();
         let bulk = format!("$300000\r\n{}\r\n", "0123456789".repeat(30_000));
         let mut plain = Client::connect(&node.resp()[0]);
         plain.check(&format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n{bulk}"), "+OK\r\n");
@@ -123,7 +123,7 @@ fn memcached_clients_use_tls_and_the_connection_limit() {
     let files = Certificates::new();
     let mut config = files.config();
     (config.memcached, config.connections_max) = (config.resp.clone(), 1);
-    let node = Node::start_with(&config).unwrap();
+    let node = Node::start(&config).unwrap();
     let mut first = files.connect(&node.memcached()[0]);
     check(&mut first, "ms k 1\r\nv\r\nmg k v\r\n", "HD\r\nVA 1\r\nv\r\n");
     check(&mut files.connect(&node.memcached()[0]), "mn\r\n", "SERVER_ERROR too many open");
@@ -136,10 +136,11 @@ fn client_discovers_a_cluster_over_tls_as_a_named_user() {
     std::fs::write(files.0.join("acl"), "user default off\nuser app on >hidden ~* +@all\n")
         .unwrap();
     config.acl_file = Some(files.0.join("acl"));
-    let first = Node::start_with(&config).unwrap();
+    ringhold_testkit::embedded::add_secret(&mut config);
+    let first = Node::start(&config).unwrap();
     config.node = "second".into();
     config.join = vec![first.peer().to_string()];
-    let second = Node::start_with(&config).unwrap();
+    let second = Node::start(&config).unwrap();
     let builder = ClientBuilder::default().tls(&files.options()).timeout(DEADLINE);
     let builder = builder.user("app").password("hidden");
     for url in [format!("https://{}", first.http()[0]), format!("rediss://{}", second.resp()[0])] {
@@ -165,7 +166,7 @@ fn p384_is_used_only_with_a_client_that_offers_nothing_cheaper() {
     use rustls::pki_types::pem::PemObject as _;
 
     let certificates = Certificates::new();
-    let node = Node::start_with(&certificates.config()).unwrap();
+    let node = Node::start(&certificates.config()).unwrap();
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(certificates.0.join("ca.pem")).unwrap()).unwrap();
     for groups in [&[X25519, SECP256R1, SECP384R1][..], &[SECP256R1, SECP384R1], &[SECP384R1]] {
@@ -187,7 +188,7 @@ fn failed_handshake_names_its_cause() {
     let files = Certificates::new();
     let mut config = files.config();
     config.tls_client_ca_file = Some(files.0.join("ca.pem"));
-    let (node, plain) = (Node::start_with(&config).unwrap(), start());
+    let (node, plain) = (Node::start(&config).unwrap(), start());
     let https = format!("https://{}", node.http()[0]);
     let with = |name| {
         files
@@ -218,14 +219,12 @@ fn failed_handshake_names_its_cause() {
 #[test]
 fn bad_certificate_prevents_a_start_and_is_not_reloaded() {
     let files = Certificates::new();
-    let node = Node::start_with(&files.config()).unwrap();
+    let node = Node::start(&files.config()).unwrap();
     for (file, cause) in
         [("expired.pem", "has expired"), ("stranger.pem", "does not match"), ("node.key", "PEM")]
     {
         std::fs::copy(files.0.join(file), files.0.join("node.pem")).unwrap();
-        for error in
-            [node.reload_tls().unwrap_err(), Node::start_with(&files.config()).unwrap_err()]
-        {
+        for error in [node.reload_tls().unwrap_err(), Node::start(&files.config()).unwrap_err()] {
             assert!(error.to_string().contains(cause), "{error}");
         }
         check(&mut files.connect(&node.resp()[0]), "PING\r\n", "+PONG\r\n");
@@ -239,7 +238,7 @@ fn metrics_show_when_the_certificates_in_use_expire() {
     config.peer_tls_cert_file = Some(files.0.join("client.pem"));
     config.peer_tls_key_file = Some(files.0.join("client.key"));
     config.peer_tls_ca_file = Some(files.0.join("ca.pem"));
-    let node = Node::start_with(&config).unwrap();
+    let node = Node::start(&config).unwrap();
     let has_expiry = |purpose: &str, seconds: u64| {
         let (mut stream, mut text) = (files.connect(&node.http()[0]), String::new());
         let request = "GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
@@ -263,7 +262,7 @@ fn stalled_handshakes_do_not_lock_out_clients() {
     for connections_max in [100, 10_000] {
         let mut config = files.config();
         config.connections_max = connections_max;
-        let node = Node::start_with(&config).unwrap();
+        let node = Node::start(&config).unwrap();
         let mut earlier = files.connect(&node.resp()[0]);
         check(&mut earlier, "PING\r\n", "+PONG\r\n");
         let stall = |_| {
@@ -298,7 +297,7 @@ fn unauthenticated_connections_time_out_on_both_planes() {
 
 #[test]
 fn long_unauthenticated_heads_are_limited_but_valid_uploads_are_not() {
-    let node = start_with_password(ringhold::settings::Settings { threads: 1, ..settings() });
+    let node = start_with_password(Settings { threads: 1, ..settings() });
     let begin = |start: &str| {
         let mut client = Client::connect(&node.http()[0]);
         client.send(start.to_owned() + &"x".repeat(9_999));
@@ -320,7 +319,7 @@ fn probes_and_administration_work_over_tls_at_the_connection_limit() {
     let mut config = files.config();
     config.connections_max = 1;
     config.admin = config.http.clone();
-    let node = Node::start_with(&config).unwrap();
+    let node = Node::start(&config).unwrap();
     let mut only = files.connect(&node.resp()[0]);
     check(&mut only, "PING\r\n", "+PONG\r\n");
     check(&mut files.connect(&node.resp()[0]), "PING\r\n", "-ERR max number of clients");
@@ -336,7 +335,7 @@ fn node_without_a_cluster_answers_probes_over_tls() {
     config.http = vec![http.clone()];
     config.node = "waiting".into();
     config.join = vec![seed.to_string()];
-    let starting = std::thread::Builder::new().spawn(move || Node::start_with(&config)).unwrap();
+    let starting = std::thread::Builder::new().spawn(move || Node::start(&config)).unwrap();
     let connector = Connector::new(&files.options()).unwrap();
     let probe = || {
         let mut stream = connector.wrap(TcpStream::connect(tcp(&http))?, "cache.test:1")?;
@@ -348,17 +347,17 @@ fn node_without_a_cluster_answers_probes_over_tls() {
         assert!(!starting.is_finished(), "no probe succeeded before the join timed out");
         probe().is_ok_and(|reply| reply.starts_with("HTTP/1.1 200"))
     });
-    let _seed = Node::start(&ringhold::settings::Settings { peer: seed, ..settings() }).unwrap();
+    let _seed = Node::start(&Settings { peer: seed, ..settings() }).unwrap();
     starting.join().unwrap().unwrap();
 }
 
 #[test]
 fn only_the_admin_listener_accepts_administration() {
-    let mut config = NodeConfig::from(settings());
+    let mut config = settings();
     config.admin = vec!["0.0.0.0:0".parse().unwrap()];
     assert_eq!(config.check().unwrap_err().setting, "admin");
     config.admin = config.http.clone();
-    let node = Node::start_with(&config).unwrap();
+    let node = Node::start(&config).unwrap();
     let command = r#"{"command":["CONFIG","SET","timeout","0"]}"#;
     for (line, body) in [("PUT /v1/ns/pages", "{}"), ("POST /v1/commands", command)] {
         let [public, admin] = [node.http(), node.admin()]
@@ -381,7 +380,7 @@ fn key_from_a_pipe_is_read_only_once() {
     let mut config = files.config();
     // A shell passes such a path for `<(command)`.
     config.tls_key_file = Some(format!("/dev/fd/{}", reader.as_raw_fd()).into());
-    let node = Node::start_with(&config).unwrap();
+    let node = Node::start(&config).unwrap();
     node.reload_tls().expect("the drained pipe is not opened again");
     check(&mut files.connect(&node.resp()[0]), "PING\r\n", "+PONG\r\n");
 }

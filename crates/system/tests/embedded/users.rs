@@ -4,12 +4,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use ringhold::Node;
-use ringhold::settings::NodeConfig;
-use ringhold_testkit::embedded::named;
-use ringhold_testkit::{Client, Cluster, Folder, command, eventually, send};
+use ringhold::settings::Settings;
+use ringhold_testkit::embedded::{add_secret, named, start_member};
+use ringhold_testkit::{Client, Cluster, Folder, SECRET_FILE, command, eventually, send};
 use serde_json::Value;
 
-use crate::cluster::{await_all, pause_balancer, replicated, start};
+use crate::cluster::{await_all, pause_balancer, replicated};
 use crate::multi_step::{check, keys_of};
 use crate::routing::{http, resp};
 use crate::with_password;
@@ -24,13 +24,14 @@ const OPEN: &str = "user default on nopass role=admin\n";
 
 impl FileCluster {
     pub(crate) fn start() -> Self {
-        let (folder, mut config) = (Folder::default(), NodeConfig::from(named("a", &[])));
+        let (folder, mut config) = (Folder::default(), named("a", &[]));
         folder.write("acl", OPEN);
         (config.acl_file, config.audit_log) =
             (Some(folder.join("acl")), Some(folder.join("audit")));
-        let first = Node::start_with(&config).expect("the node starts");
+        add_secret(&mut config);
+        let first = Node::start(&config).expect("the node starts");
         pause_balancer(&first);
-        let second = start("b", &[&first]);
+        let second = join("b", &first);
         await_all(&[&first, &second], "an even share each", |cluster| replicated(cluster, 2));
         Self { nodes: [first, second], folder }
     }
@@ -39,6 +40,10 @@ impl FileCluster {
         self.folder.write("acl", [OPEN, text].concat());
         self.nodes[0].reload_passwords().expect("the file is valid");
     }
+}
+
+fn join(name: &str, member: &Node) -> Node {
+    start_member(Settings { secret_file: Some(SECRET_FILE.into()), ..named(name, &[member]) })
 }
 
 /// Sends a command and returns its reply on one line, without the lengths of strings.
@@ -62,7 +67,7 @@ pub(crate) fn request(client: &mut Client, user: &str, line: &str, body: &str) -
 
 #[test]
 fn stored_users_hold_on_every_node() {
-    let [a, b, c] = Cluster::of_three().embedded();
+    let [a, b, c] = Cluster::of_three().embedded_with(add_secret);
     let [[own], [other]] = [&c, &a].map(keys_of);
     assert_eq!(send(&mut http(&a), "PUT /v1/ns/shop", "", "{}").0, 201);
     let admin = &mut resp(&b);
@@ -78,7 +83,7 @@ fn stored_users_hold_on_every_node() {
     assert_eq!(call(app, &["EVAL", "return redis.call('incr', KEYS[1])", "1", &other]), ":3");
     assert_eq!(call(app, &["EVAL", "return redis.acl_check_cmd('flushall')", "1", &other]), "$-1");
     check(admin, "DBSIZE", ":0");
-    let late = start("d", &[&a]);
+    let late = join("d", &a);
     let line = format!("GET /v1/ns/shop/keys/{other}");
     assert_eq!(send(&mut http(&late), &line, "", "").0, 401);
     assert_eq!(request(&mut http(&late), "app", &line, ""), (200, "3".to_owned()));

@@ -4,16 +4,24 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use ringhold_testkit::server::{Server, await_settled, output, ringhold, subcommand};
-use ringhold_testkit::{Cluster, Folder, eventually, is_error};
-use serde_json::json;
+use ringhold_testkit::server::{EVICT_ALL, Server, await_settled, output, ringhold, subcommand};
+use ringhold_testkit::{Client, Cluster, Folder, eventually, free_address, is_error};
 
-use crate::snapshots::{check_filled, fill};
+use crate::snapshots::{accept_loss, check_filled, fill};
 
 pub(crate) fn files_in(dir: &str) -> Vec<PathBuf> {
     let mut files = Vec::from_iter(fs::read_dir(dir).unwrap().map(|it| it.unwrap().path()));
     files.sort();
     files
+}
+
+/// Checks that a node refuses its clients over a file. Returns the line of the log that says so.
+#[track_caller]
+pub(crate) fn await_refusal(node: &Server) -> String {
+    let logged = node.early_log.lines().find(|line| line.contains("cannot be restored"));
+    let line = logged.map_or_else(|| node.await_line("cannot be restored"), str::to_owned);
+    assert!(is_error(&Client::connect(&node.resp).request("DBSIZE"), "LOADING"));
+    line
 }
 
 #[test]
@@ -69,12 +77,12 @@ fn backup_role_only_reads_and_is_audited() {
 
 #[test]
 fn restore_and_import_report_the_evictions_of_other_nodes() {
-    let (folder, source) = (Folder::default(), Server::start("source", &[]));
+    let (folder, source) = (Folder::default(), Server::start("source", &[EVICT_ALL]));
     let file = folder.arg("backup");
     source.pipeline(6000, |idx| format!("SETRANGE k{idx} 1950 v"));
     assert_eq!(ringhold(&source, &["backup", &file]).0, Some(0));
-    let small = Server::start("a", &["--memory", "8MiB"]);
-    let standby = Server::start("b", &["--standby", "--join", &small.peer]);
+    let small = Server::start("a", &["--memory", "8MiB", EVICT_ALL]);
+    let standby = Server::start("b", &["--standby", EVICT_ALL, "--join", &small.peer]);
     standby.await_ready();
     for args in [["restore", &file], ["import", &format!("redis://{}", source.resp)]] {
         let (code, text) = ringhold(&standby, &args);
@@ -83,10 +91,9 @@ fn restore_and_import_report_the_evictions_of_other_nodes() {
 }
 
 #[test]
-fn slot_that_starts_over_is_restored_only_as_it_was_then() {
+fn slot_that_is_flushed_during_a_backup_is_restored_as_it_was_before() {
     let (folder, node) = (Folder::default(), Server::start("a", &["--single-layout", "default"]));
     let file = folder.arg("backup");
-    // This is more than the node copies for the backup when it is flushed.
     node.pipeline(6000, |idx| format!("SETRANGE k{idx} 1950 v"));
     let mut backup = subcommand(&node.http)
         .args(["backup", "-"])
@@ -103,13 +110,13 @@ fn slot_that_starts_over_is_restored_only_as_it_was_then() {
     node.command("FLUSHDB");
     assert_eq!(
         ringhold(&node, &["restore", &file]),
-        (Some(0), "restored 1 entries; 0 had expired\n".into())
+        (Some(0), "restored 6000 entries; 0 had expired\n".into())
     );
-    assert_eq!(node.command("KEYS *"), json!(["new"]));
+    assert_eq!(node.command("EXISTS new"), 0);
 }
 
 #[test]
-fn lone_node_keeps_its_last_backups_and_restores_the_newest_intact_one() {
+fn lone_node_keeps_its_last_backups_and_restores_an_older_one_only_for_an_operator() {
     let folder = Folder::default();
     let dir = folder.arg("backups");
     let flags =
@@ -126,10 +133,16 @@ fn lone_node_keeps_its_last_backups_and_restores_the_newest_intact_one() {
     node.command("INCR n");
     node.restart();
     assert_eq!(node.command("GET n"), "3");
+    let intact = fs::read(&files[1]).unwrap();
     fs::write(&files[1], "damaged").unwrap();
     node.restart();
-    assert_eq!(node.command("GET n"), "2");
-    assert!(node.command("SAVE") == "+OK" && files[1].with_extension("unused").exists());
+    await_refusal(&node);
+    fs::write(&files[1], intact).unwrap();
+    assert_eq!(node.command("GET n"), "3");
+    fs::write(&files[1], "damaged").unwrap();
+    node.restart();
+    accept_loss(&await_refusal(&node));
+    assert!(node.command("GET n") == "2" && node.command("SAVE") == "+OK");
     assert_eq!(Server::start("b", &flags[..6]).command("DBSIZE"), 0, "a restore is opt-in");
 
     fs::remove_dir_all(&dir).unwrap();
@@ -173,6 +186,26 @@ fn deleted_user_does_not_return_with_a_second_restore() {
 fn restoring(folder: &Folder) -> Server {
     let flags = ["--backup-dir", &folder.arg("b"), "--backup-interval", "0", "--restore-backup"];
     Server::start("a", &[&flags[..], &["--data-dir", &folder.arg("a")]].concat())
+}
+
+#[test]
+fn stop_does_not_accept_the_loss_of_a_damaged_backup() {
+    let folder = Folder::default();
+    let flags = ["--backup-dir", &folder.arg("b"), "--backup-interval", "1h", "--restore-backup"];
+    let mut node =
+        Server::start("a", &[&flags[..], &["--snapshot-dir", &folder.arg("a")]].concat());
+    assert!(node.command("SET k v") == "+OK" && node.command("SAVE") == "+OK");
+    let path = files_in(&folder.arg("b")).remove(0);
+    let intact = fs::read(&path).unwrap();
+    fs::write(&path, &intact[..intact.len() / 2]).unwrap();
+    for _ in 0..2 {
+        node.restart();
+        await_refusal(&node);
+        node.stop();
+    }
+    fs::write(&path, intact).unwrap();
+    node.restart();
+    assert_eq!(node.command("GET k"), "v");
 }
 
 #[test]
@@ -263,6 +296,7 @@ fn users_return_even_if_the_entries_cannot() {
     assert!(first.command("ACL SETUSER app on >secret") == "+OK" && first.command("SAVE") == "+OK");
     drop(first);
     let node = Server::start("a", &[&flags[..], &["--max-value", "1MiB"]].concat());
+    accept_loss(&await_refusal(&node));
     node.await_problems(&["restore-failed"]);
     assert!(node.command("DBSIZE") == 0 && node.command("ACL DELUSER app") == 1);
 }
@@ -338,4 +372,26 @@ fn cluster_is_restored_after_a_power_cut_but_not_after_one_crash() {
     nodes.iter_mut().for_each(Server::respawn);
     await_settled(&mut nodes);
     check_filled(&nodes[2]);
+}
+
+#[test]
+fn cluster_that_cannot_restore_its_password_serves_nobody() {
+    let folder = Folder::default();
+    let flags = ["--backup-dir", &folder.arg("backups"), "--restore-backup"];
+    let source = Server::start("a", &flags);
+    let mut client = Client::connect(&source.resp);
+    let replies = ["CONFIG SET requirepass secret", "SAVE"].map(|it| client.request(it));
+    assert_eq!(replies, ["+OK", "+OK"]);
+    drop(source);
+
+    // With a seed and no secret, its peer port would bypass the password.
+    let joining = ["--join", &free_address(), "--bootstrap"];
+    let node = Server::start("a", &[&flags[..], &joining].concat());
+    node.await_line("the backup's users cannot be restored");
+    for line in ["SET k v", "ACL SETUSER guest on nopass +@all"] {
+        assert!(is_error(&Client::connect(&node.resp).request(line), "LOADING"), "{line}");
+    }
+    let manifest = r#"{"users":{"guest":"on nopass +@all"}}"#;
+    let response = node.try_request("POST /v1/cluster/manifest", manifest).unwrap();
+    assert_eq!(response.0, 503, "{response:?}");
 }

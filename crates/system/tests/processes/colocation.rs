@@ -1,6 +1,6 @@
 //! Tests of the commands that show and steer which keys are kept together.
 
-use ringhold_testkit::server::{Server, await_settled, output, ringhold};
+use ringhold_testkit::server::{EVICT_ALL, Server, await_settled, output, ringhold};
 use ringhold_testkit::{Cluster, Folder, eventually};
 
 fn await_listing(node: &Server, part: &str) {
@@ -62,7 +62,8 @@ fn learned_home_spreads_before_it_refuses_a_write() {
 
 #[test]
 fn full_cache_loses_nothing_to_a_move_or_a_refused_script() {
-    let [a, _b, _c] = Cluster::of_three().learning().bootstrapped(&["--memory", "16MiB"]);
+    let [a, _b, _c] =
+        Cluster::of_three().learning().bootstrapped(&["--memory", "16MiB", EVICT_ALL]);
     a.pipeline(30_000, |idx| {
         format!("SETRANGE {}:{idx} 1000 x", if idx % 12 == 0 { "q" } else { "page" })
     });

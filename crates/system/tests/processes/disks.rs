@@ -7,7 +7,8 @@ use ringhold_testkit::server::Server;
 fn node_that_cannot_write_its_log_serves_says_so_and_recovers() {
     let folder = Folder::default();
     let a = Server::start("a", &[]);
-    let b = Server::start("b", &["--join", &a.peer, "--data-dir", &folder.arg("b")]);
+    let flags = ["--join", &a.peer, "--data-dir", &folder.arg("b"), "--snapshot-dir=none"];
+    let b = Server::start("b", &flags);
     a.await_problems(&["no-data-dir"]);
     // The second node first writes a log when a third one joins.
     let spare = folder.arg("b/meta.new");

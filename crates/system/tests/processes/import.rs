@@ -228,3 +228,34 @@ fn import_of_a_tenant_holds_up_neither_a_cutover_nor_the_deletion_of_its_namespa
     assert_eq!(node.try_request("DELETE /v1/ns/shop", "").unwrap().0, 204);
     eventually("the record is gone", || !imports().contains("import_2"));
 }
+
+#[test]
+fn second_import_after_a_cutover_is_refused_before_it_undoes_a_write() {
+    let (old, folder) = (start(), Folder::default());
+    let mut node = Server::start("a", &["--backup-dir", &folder.arg(""), "--restore-backup"]);
+    old.command("SET k old");
+    for step in ["BEGIN 1 old:6379 0", "CUTOVER 1", "END 1"] {
+        assert_eq!(node.command(&format!("IMPORT {step}")), "+OK");
+    }
+    node.command("SET k new");
+
+    let follow = ["--follow", &format!("redis://{}", old.resp)];
+    check(&node, &follow, 1, &["cut over", "--replace"]);
+    assert_eq!(node.command("SET k newer GET"), "new");
+
+    assert_eq!(node.command("SAVE"), "+OK");
+    node.restart();
+    node.await_ready();
+    check(&node, &follow, 1, &["cut over", "--replace"]);
+    assert_eq!(node.command("SET k newest GET"), "newer");
+}
+
+#[test]
+fn import_that_cannot_make_its_databases_read_only_is_refused() {
+    let (old, node) = (start(), start());
+    old.command("SET k old");
+    node.command("ACL SETUSER default -import");
+
+    check(&node, &["--follow", &format!("redis://{}", old.resp)], 1, &["+@write"]);
+    assert_eq!(node.command("DBSIZE"), 0);
+}

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 use std::time::Duration;
 
-use ringhold_testkit::server::Server;
+use ringhold_testkit::server::{EVICT_ALL, Server};
 use ringhold_testkit::{Client, send};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -64,7 +64,7 @@ fn write(server: &Server, keys: u64, bytes: u64, len: impl Fn(u64) -> usize) -> 
 
 /// Writes several times the memory limit and checks the process's peak resident size.
 fn check(keys: u64, len: impl Fn(u64) -> usize) {
-    let server = Server::start("a", &["--memory", &LIMIT.to_string()]);
+    let server = Server::start("a", &["--memory", &LIMIT.to_string(), EVICT_ALL]);
     server.await_ready();
     let text = write(&server, keys, WRITE_FACTOR * LIMIT, len);
     let (most, now) = (memory_bytes(&server, "VmHWM") - text, memory_bytes(&server, "RssAnon"));

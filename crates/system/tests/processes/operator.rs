@@ -1,7 +1,9 @@
 //! Tests that settings and commands protect what may not be evicted, and that health shows what
 //! clients feel.
 
-use ringhold_testkit::server::{Server, await_settled, ringhold, ringhold_at, subcommand};
+use ringhold_testkit::server::{
+    EVICT_ALL, Server, await_settled, ringhold, ringhold_at, subcommand,
+};
 use ringhold_testkit::{Client, Cluster, Folder, Process, eventually, is_error};
 use serde_json::json;
 
@@ -32,7 +34,7 @@ fn limits(nodes: &[Server; 3]) -> [u64; 3] {
 
 #[test]
 fn full_cache_is_healthy_and_a_full_store_is_not_until_its_limit_is_raised() {
-    let nodes = Cluster::of_three().bootstrapped(&["--memory", "16MiB"]);
+    let nodes = Cluster::of_three().bootstrapped(&["--memory", "16MiB", EVICT_ALL]);
     let [a, b, _] = &nodes;
     write(a, "page", 12_000);
     a.await_problems(&[]);
@@ -115,7 +117,9 @@ fn policy_leaves_a_protected_database_alone() {
     check(&node, "cluster set maxmemory-policy=default", 0, "");
     eventually("the flag applies", || evictions() == [false, true]);
 
-    check(&node, "ns set default --default-ttl 1h", 0, "warning: default now evicts");
+    check(&node, "ns set default --default-ttl 1h", 0, "");
+    assert_eq!(evictions(), [false, true]);
+    check(&node, "ns set default --eviction", 0, "");
     node.await_line("eviction has been turned on in default");
 }
 
@@ -153,7 +157,7 @@ fn removal_of_an_awaited_node_reports_its_loss() {
 #[test]
 fn data_directory_without_snapshots_gets_a_warning_for_protected_entries() {
     let folder = Folder::default();
-    let node = Server::start("a", &["--data-dir", &folder.arg("data")]);
+    let node = Server::start("a", &["--data-dir", &folder.arg("data"), "--snapshot-dir=none"]);
     node.command("SET job 1");
     node.await_problems(&[]);
     check(&node, "ns update default --no-eviction", 0, "");
@@ -179,7 +183,6 @@ fn import_warns_of_differences_and_cuts_over_only_from_a_quiet_source() {
     let follow = || Process::spawn(subcommand(&target.http).args(["import", "--follow", &url]));
     source.command("INCR orders");
     let mut import = follow();
-    import.await_line("run `ringhold cluster set maxmemory-policy=noeviction`");
     import.await_line("the source publishes keyspace notifications");
     import.await_line("in sync");
     check(&target, "status --check", 0, "an import is running");

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ringhold_testkit::server::Server;
+use ringhold_testkit::server::{EVICT_ALL, Server};
 use ringhold_testkit::{Client, Cluster, SetOnDrop, eventually, is_error};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -69,7 +69,7 @@ fn restarts_evict_nothing_from_a_full_cache() {
 
 #[test]
 fn full_cache_is_rebuilt_after_the_delay() {
-    let mut nodes = cluster_of(3, &["--memory", "16MiB", "--rebuild-delay", "1"]);
+    let mut nodes = cluster_of(3, &["--memory", "16MiB", EVICT_ALL, "--rebuild-delay", "1"]);
     fill(&nodes[0], 5500);
     drop(nodes.pop());
     nodes[0].await_cluster(|it| it["nodes"][2]["alive"] == false && it["replicated"] == SLOTS);

@@ -6,8 +6,9 @@ use ringhold_testkit::server::{Server, await_settled, ringhold};
 use ringhold_testkit::{Client, Cluster, Folder};
 use serde_json::{Value, json};
 
-use crate::backups::files_in;
+use crate::backups::{await_refusal, files_in};
 use crate::loss::key_of;
+use crate::snapshots::accept_loss;
 
 fn restoring(dir: &str, more: &[&str]) -> Server {
     let flags = ["--backup-dir", dir, "--backup-interval", "0", "--restore-backup"];
@@ -176,9 +177,9 @@ fn flush_saves_only_its_own_namespaces_and_holds_for_every_earlier_backup() {
     }
     node.request_until("DELETE /v1/ns/gone", "", |status, _| status == 204);
     assert!(files_with(&dir, "backup") == backups && files_with(&dir, "flush").len() <= 3);
-    for damaged in [None, backups.last()] {
+    for removed in [None, backups.last()] {
         node.kill();
-        damaged.inspect(|it| std::fs::write(it, "RINGHOLD").unwrap());
+        removed.inspect(|it| std::fs::remove_file(it).unwrap());
         node.restart();
         assert_eq!(values(&node), json!(["default", null, "db3", "db2"]));
         assert_eq!(node.try_request("GET /v1/ns/gone", "").unwrap().0, 404);
@@ -249,25 +250,33 @@ fn restore_of_lost_slots_leaves_out_a_namespace_that_was_flushed() {
 }
 
 #[test]
-fn older_backup_is_restored_if_the_newest_is_refused() {
+fn older_backup_is_not_restored_while_the_newest_is_refused() {
     let folder = Folder::default();
     let dir = folder.arg("backups");
     let first = restoring(&dir, &[]);
-    for line in [
-        "SET k old",
-        "ACL SETUSER gone",
-        "SAVE",
-        "ACL DELUSER gone",
-        "SETRANGE k 2000000 x",
-        "SAVE",
-    ] {
+    for line in ["SET k old", "SAVE", "SET new v", "SETRANGE k 2000000 x", "SAVE"] {
         first.command(line);
     }
     drop(first);
-    let newest = files_in(&dir).remove(1).with_extension("unused");
     let node = restoring(&dir, &["--max-value", "1MiB"]);
-    assert!(node.command("GET k") == "old" && node.command("ACL DELUSER gone") == 0);
-    assert!(node.command("SAVE") == "+OK" && unused_in(&dir) == newest.to_str().unwrap());
+    let line = await_refusal(&node);
+    assert!(line.contains("raise --max-value"), "{line}");
+    accept_loss(&line);
+    assert_eq!(node.command("MGET k new"), json!(["old", null]));
+}
+
+#[test]
+fn damaged_flush_file_does_not_bring_the_flushed_keys_back() {
+    let folder = Folder::default();
+    let dir = folder.arg("backups");
+    let mut node = restoring(&dir, &[]);
+    for line in ["SET k v", "SAVE", "FLUSHDB"] {
+        assert_eq!(node.command(line), "+OK");
+    }
+    std::fs::write(files_with(&dir, "flush").remove(0), "RINGHOLD").unwrap();
+    node.restart();
+    accept_loss(&await_refusal(&node));
+    assert_eq!(node.command("GET k"), "v");
 }
 
 #[test]
@@ -291,8 +300,6 @@ fn snapshots_and_backups_of_a_new_node_are_compressed() {
     let folder = Folder::default();
     let (backups, snapshots) = (folder.arg("backups"), folder.arg("snapshots"));
     let mut node = restoring(&backups, &["--snapshot-dir", &snapshots]);
-    // A new node enables it just after its start, and an upgraded one only after an hour.
-    node.await_cluster(|cluster| cluster["feature_version"] == 5);
     node.pipeline(40, |idx| format!("SETRANGE k{idx} 99999 v"));
     assert_eq!(node.command("SAVE"), "+OK");
     assert_eq!(ringhold(&node, &["backup", &folder.arg("backups/copy.backup")]).0, Some(0));

@@ -215,7 +215,6 @@ fn change_of_role_closes_only_the_connections_that_have_read_it() {
 fn nodes_behind_a_port_mapping_name_their_announced_port() {
     let public = free_address();
     let cluster = Dedicated::start(&["--announce-resp", &public]);
-    cluster.nodes[0].await_cluster(|it| it["feature_version"] == 5);
     eventually("it is named", || cluster.listed(0, "MASTERS").contains(&public));
     assert!(cluster.listed(0, "SENTINELS mymaster").is_empty());
 }

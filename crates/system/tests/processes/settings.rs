@@ -15,14 +15,14 @@ fn stored_settings_reach_nodes_that_restart_and_differences_are_reported() {
     second.await_ready();
     first.await_problems(&["settings-differ", "no-data-dir"]);
     let (_, text) = ringhold(&first, &["cluster", "get"]);
-    assert!(text.contains("a: allkeys-lfu, b: volatile-lru"), "{text}");
+    assert!(text.contains("a: volatile-lfu, b: volatile-lru"), "{text}");
 
     assert!(is_error(&first.command("CONFIG SET maxmemory-policy noeviction timeout x"), "ERR"));
     assert_eq!(
         ringhold(&first, &["cluster", "set", "maxmemory-policy=noeviction", "replicas=9"]).0,
         Some(1)
     );
-    assert_eq!(policy(&first), "allkeys-lfu");
+    assert_eq!(policy(&first), "volatile-lfu");
     assert_eq!(second.command("CONFIG SET maxmemory-policy noeviction"), "+OK");
     first.await_problems(&["no-data-dir"]);
     assert_eq!(ringhold(&first, &["cluster", "set", "replicas=3", "slowlog-max-len=7"]).0, Some(0));

@@ -2,9 +2,10 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
-use ringhold_testkit::server::{Server, ringhold};
-use ringhold_testkit::{Folder, eventually};
+use ringhold_testkit::server::{Server, await_settled, ringhold};
+use ringhold_testkit::{Client, Cluster, Folder, eventually};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -85,23 +86,124 @@ fn planned_restart_is_warm_and_a_crash_brings_nothing_back() {
     assert_eq!(node.command("DBSIZE"), 0);
 }
 
-#[test]
-fn damaged_snapshot_is_set_aside_and_a_failed_save_is_reported() {
-    let folder = Folder::default();
-    let (dir, data_dir) = (folder.arg("damaged"), folder.arg("damaged-data"));
-    let mut nodes = [Server::start("a", &["--snapshot-dir", &dir, "--data-dir", &data_dir])];
-    fill(&nodes[0]);
-    stop(&mut nodes);
-    let ([node], path) = (&mut nodes, file_in(&dir, ".snapshot").unwrap());
+/// Cuts off the end of the snapshot in `dir`. Returns its path and its former contents.
+fn damage_snapshot(dir: &str) -> (PathBuf, Vec<u8>) {
+    let path = file_in(dir, ".snapshot").unwrap();
     let bytes = fs::read(&path).unwrap();
-    fs::write(path, &bytes[..bytes.len() - 20]).unwrap();
+    fs::write(&path, &bytes[..bytes.len() - 20]).unwrap();
+    (path, bytes)
+}
+
+/// Runs the command that a line of the log offers to the operator.
+pub(crate) fn accept_loss(line: &str) {
+    let command = line.split('`').find(|part| part.starts_with("mv ")).expect(line);
+    assert!(Command::new("sh").args(["-c", command]).status().unwrap().success(), "{command}");
+}
+
+#[test]
+fn damaged_snapshot_of_the_only_copy_stops_the_start_until_an_operator_acts() {
+    let folder = Folder::default();
+    let dir = folder.arg("the node's files");
+    let mut node = Server::start("a", &["--snapshot-dir", &dir]);
+    let check_refusal = |node: &mut Server| {
+        node.respawn();
+        let (code, log) = node.await_exit();
+        assert!(code == Some(1) && log.contains("no other node has its slots"), "{code:?}: {log}");
+        log
+    };
+    fill(&node);
+    node.stop();
+    let (path, bytes) = damage_snapshot(&dir);
+    check_refusal(&mut node);
+    check_refusal(&mut node);
+    fs::write(path, bytes).unwrap();
+    node.restart();
+    check_filled(&node);
+
+    eventually("the used snapshot is deleted", || file_in(&dir, ".snapshot").is_none());
+    node.stop();
+    damage_snapshot(&dir);
+    accept_loss(&check_refusal(&mut node));
     node.restart();
     assert_eq!(node.command("DBSIZE"), 0);
-    eventually("the file is set aside", || file_in(&dir, "unused"));
-    fs::remove_dir_all(&dir).unwrap();
+}
+
+#[test]
+fn damaged_snapshot_is_set_aside_if_other_nodes_have_saved_its_slots() {
+    let folder = Folder::default();
+    let mut nodes = Cluster::of_three().bootstrapped(&["--snapshot-dir", &folder.arg("@")]);
+    fill(&nodes[0]);
+    assert_eq!(ringhold(&nodes[0], &["cluster", "stop"]).0, Some(0));
+    assert_eq!(nodes.each_mut().map(|node| node.await_exit().0), [Some(0); 3]);
+    damage_snapshot(&folder.arg("b"));
+    nodes.iter_mut().for_each(Server::respawn);
+    await_settled(&mut nodes);
+    check_filled(&nodes[1]);
+    eventually("the file is set aside", || file_in(&folder.arg("b"), "unused"));
+}
+
+/// Starts a node whose snapshot directory is then moved away. Returns the action that undoes that.
+fn without_directory(folder: &Folder, name: &str, more: &[&str]) -> (Server, impl Fn() + use<>) {
+    let dir = folder.arg(name);
+    let flags = ["--snapshot-dir", &dir, "--data-dir", &folder.arg(&format!("{name}-data"))];
+    let node = Server::start(name, &[&flags[..], more].concat());
+    node.await_ready();
+    fs::remove_dir(&dir).unwrap();
+    (node, move || fs::create_dir(&dir).unwrap())
+}
+
+#[test]
+fn only_node_that_cannot_save_keeps_serving_until_a_second_signal() {
+    let folder = Folder::default();
+    let (mut node, repair) = without_directory(&folder, "a", &[]);
+    let mut client = Client::connect(&node.resp);
+    node.signal(Signal::TERM);
+    node.await_line("not stopping: cannot save the snapshot");
+    assert_eq!(client.request("SET k v"), "+OK");
+    repair();
+    node.stop();
+    node.restart();
+    assert_eq!(node.command("GET k"), "v");
+
+    let (mut node, _) = without_directory(&folder, "b", &[]);
+    node.signal(Signal::TERM);
+    node.await_line("not stopping");
     node.signal(Signal::TERM);
     let (code, log) = node.await_exit();
+    assert!(code == Some(1) && log.contains("are lost"), "{code:?}: {log}");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn stop_is_refused_only_if_the_compressed_snapshot_does_not_fit() {
+    use rustix::process::{Pid, Resource, Rlimit, prlimit};
+
+    let folder = Folder::default();
+    let mut node = Server::start("a", &["--snapshot-dir", &folder.arg("a")]);
+    node.pipeline(100, |idx| format!("SETRANGE k{idx} 99999 v"));
+    let limit = Rlimit { current: Some(4 << 20), maximum: Some(4 << 20) };
+    prlimit(Pid::from_raw(node.id().cast_signed()), Resource::Fsize, limit).unwrap();
+    node.stop();
+    node.restart();
+    assert_eq!(node.command("DBSIZE"), 100);
+}
+
+#[test]
+fn failed_save_is_repeated_unless_another_node_has_the_entries() {
+    let folder = Folder::default();
+    let (mut first, repair) = without_directory(&folder, "a", &[]);
+    let (mut second, _) = without_directory(&folder, "b", &["--join", &first.peer]);
+    assert_eq!(first.command("SET k v"), "+OK");
+    second.signal(Signal::TERM);
+    let (code, log) = second.await_exit();
     assert!(code == Some(1) && log.contains("cannot save the snapshot"), "{code:?}: {log}");
+
+    assert_eq!(ringhold(&first, &["cluster", "stop", "--force"]).0, Some(0));
+    first.await_line("keeps trying");
+    repair();
+    assert_eq!(first.await_exit().0, Some(0));
+    first.restart();
+    first.await_value("k", "v");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use ringhold_testkit::server::{Server, await_settled, ringhold};
+use ringhold_testkit::server::{EVICT_ALL, Server, await_settled, ringhold};
 use ringhold_testkit::{Client, Cluster, Folder, eventually, is_error};
 use serde_json::Value;
 
@@ -24,6 +24,7 @@ fn full_cluster_keeps_every_entry_through_stops_one_by_one_and_all_at_once() {
         &dir,
         "--memory",
         "32MiB",
+        EVICT_ALL,
         "--min-insync",
         "2",
     ]);
@@ -72,6 +73,7 @@ fn namespace_at_its_quota_keeps_every_entry_through_restarts() {
         &folder.arg("@"),
         "--memory",
         "32MiB",
+        EVICT_ALL,
     ]);
     assert_eq!(ringhold(&nodes[0], &["ns", "set", "default", "--quota", "2MiB"]).0, Some(0));
     fill(&nodes[0], 6000);
@@ -255,7 +257,8 @@ fn clients_are_told_to_wait_during_a_load() {
 
 #[test]
 fn evictions_of_a_move_are_counted_and_a_removed_node_must_be_added_again() {
-    let mut nodes = Cluster::of_three().production_timeouts().bootstrapped(&["--memory", "16MiB"]);
+    let mut nodes =
+        Cluster::of_three().production_timeouts().bootstrapped(&["--memory", "16MiB", EVICT_ALL]);
     let count = nodes[0].pipeline(8000, |idx| format!("SETRANGE k{idx} 1950 v"));
     assert_eq!(nodes[0].command("DBSIZE"), count);
     assert_eq!(ringhold(&nodes[0], &["node", "remove", "c"]).0, Some(0));

@@ -6,7 +6,6 @@
 //! closes the connection (RFC 9112, 6.3 and 11.2, "request smuggling").
 
 use alloc::borrow::Cow;
-use core::fmt;
 use core::mem::MaybeUninit;
 use core::ops::Range;
 use core::time::Duration;
@@ -251,7 +250,8 @@ impl PlainRequest {
 }
 
 /// A rejected request and the error to respond with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{} {}: {}", .status, .code, .detail)]
 pub struct Refusal {
     /// The HTTP status code.
     pub status: u16,
@@ -271,14 +271,6 @@ pub struct Refusal {
     /// the response to use if there is no control plane.
     pub is_for_control: bool,
 }
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}: {}", self.status, self.code, self.detail)
-    }
-}
-
-impl core::error::Error for Refusal {}
 
 pub(super) const fn refusal(status: u16, code: &'static str, detail: &'static str) -> Refusal {
     Refusal { status, code, detail, is_head: false, allow: None, used: None, is_for_control: false }

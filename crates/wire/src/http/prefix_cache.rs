@@ -73,9 +73,9 @@ impl RequestCache {
 }
 
 /// The bytes that precede the varying numbers of a `GET` response, in order: the body length, the
-/// version, and the remaining time to live (three times). Only the first affects framing.
-const NUMBER_PREFIXES: [&[u8]; 5] =
-    [b"\r\ncontent-length: ", b"\r\netag: \"", b"max-age=", b"ttl=", b"ttl-ms: "];
+/// version, and the remaining time to live (twice). Only the first affects framing.
+const NUMBER_PREFIXES: [&[u8]; 4] =
+    [b"\r\ncontent-length: ", b"\r\netag: \"", b"ttl=", b"ttl-ms: "];
 /// Maximum length of a cached response head, in bytes.
 const RESPONSE_HEAD_LEN_MAX: usize = 1024;
 

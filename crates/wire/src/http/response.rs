@@ -9,7 +9,6 @@
 #[cfg(test)]
 mod tests;
 
-use core::fmt;
 use core::mem::MaybeUninit;
 
 /// Maximum length of a head, in bytes.
@@ -95,45 +94,36 @@ impl<'a> Head<'a> {
 }
 
 /// A protocol violation by the server. The connection cannot be used further.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ResponseError {
     /// The input does not start like an HTTP/1 response.
+    #[error("not an HTTP/1.1 response")]
     NotHttp,
     /// The head is malformed.
+    #[error("malformed response head")]
     Malformed,
     /// More than [`FIELDS_MAX`] fields.
+    #[error("the response has more than 64 header fields")]
     TooManyFields,
     /// The head does not end within [`HEAD_LEN_MAX`] bytes.
+    #[error("the response head exceeds 64 KiB")]
     HeadTooLong,
     /// `Content-Length` is not a number, or has conflicting values.
+    #[error("invalid Content-Length in the response")]
     BadLength,
     /// Both `Content-Length` and `Transfer-Encoding` are present.
+    #[error("the response has both Content-Length and Transfer-Encoding")]
     TwoLengths,
     /// A transfer encoding other than `chunked`.
+    #[error("unsupported Transfer-Encoding in the response")]
     UnknownEncoding,
     /// A chunk has an invalid size line or does not match its size.
+    #[error("malformed chunk in the response")]
     BadChunk,
     /// The trailers exceed [`TRAILERS_LEN_MAX`] bytes.
+    #[error("the response trailers exceed 16 KiB")]
     TrailersTooLong,
 }
-
-impl fmt::Display for ResponseError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::NotHttp => "not an HTTP/1.1 response",
-            Self::Malformed => "malformed response head",
-            Self::TooManyFields => "the response has more than 64 header fields",
-            Self::HeadTooLong => "the response head exceeds 64 KiB",
-            Self::BadLength => "invalid Content-Length in the response",
-            Self::TwoLengths => "the response has both Content-Length and Transfer-Encoding",
-            Self::UnknownEncoding => "unsupported Transfer-Encoding in the response",
-            Self::BadChunk => "malformed chunk in the response",
-            Self::TrailersTooLong => "the response trailers exceed 16 KiB",
-        })
-    }
-}
-
-impl core::error::Error for ResponseError {}
 
 /// Incremental decoder for response heads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,7 +1,6 @@
 //! Parses a request line into the key, the operation and its parameters.
 
 use alloc::borrow::Cow;
-use alloc::vec::Vec;
 use core::time::Duration;
 
 use ringhold_types::id::NamespaceId;
@@ -266,19 +265,11 @@ fn duration(text: &[u8]) -> Option<Duration> {
 
 /// Percent-decodes `text`, borrowing it if it has no escapes. Returns `None` for an invalid escape.
 pub(super) fn percent_decoded(text: &[u8]) -> Option<Cow<'_, [u8]>> {
-    if memchr::memchr(b'%', text).is_none() {
+    let escape_count = memchr::memchr_iter(b'%', text).count();
+    if escape_count == 0 {
         return Some(Cow::Borrowed(text));
     }
-    let mut decoded = Vec::with_capacity(text.len());
-    let mut bytes = text.iter();
-    while let Some(&byte) = bytes.next() {
-        if byte == b'%' {
-            let high = char::from(*bytes.next()?).to_digit(16)?;
-            let low = char::from(*bytes.next()?).to_digit(16)?;
-            decoded.push(u8::try_from(high.checked_mul(16)?.checked_add(low)?).ok()?);
-        } else {
-            decoded.push(byte);
-        }
-    }
-    Some(Cow::Owned(decoded))
+    // The library passes an invalid escape through, and each valid one saves two bytes.
+    let decoded = Cow::from(percent_encoding::percent_decode(text));
+    (text.len().abs_diff(decoded.len()) == escape_count.saturating_mul(2)).then_some(decoded)
 }

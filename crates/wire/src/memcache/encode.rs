@@ -196,7 +196,8 @@ impl<'a> Exchange<'a> {
         }
     }
 
-    /// Appends the reply to [`Operation::Describe`] for an entry that takes `memory_bytes`.
+    /// Appends the reply to [`Operation::Describe`] for an entry that takes `memory_bytes`. The
+    /// flag `s`, which memcached lacks here, adds the length of the value.
     pub fn description(self, hit: &Hit, memory_bytes: u64, out: &mut Vec<u8>) {
         out.extend_from_slice(b"ME ");
         out.extend_from_slice(self.key());
@@ -204,6 +205,9 @@ impl<'a> Exchange<'a> {
         number(b" cas=", hit.cas, out);
         out.extend_from_slice(if hit.was_used { b" fetch=yes" } else { b" fetch=no" });
         number(b" size=", memory_bytes, out);
+        if matches!(&self.request.format, Format::Meta(meta) if meta.has(b's')) {
+            number(b" len=", hit.len as u64, out);
+        }
         out.extend_from_slice(b"\r\n");
     }
 

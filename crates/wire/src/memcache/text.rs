@@ -4,8 +4,8 @@ use core::ops::Range;
 
 use super::tokens::{Tokens, expiration, number, token_len};
 use super::{
-    Arithmetic, Delete, Expiration, Format, Invalid, KEY_LEN_MAX, MetaFormat, Mode, Operation,
-    Request, Store, meta,
+    Arithmetic, Delete, Dump, Expiration, Format, Invalid, KEY_LEN_MAX, List, MetaFormat, Mode,
+    Operation, Request, SLAB_CLASS, Store, meta,
 };
 
 const NO_REPLY: &[u8] = b"noreply";
@@ -171,6 +171,31 @@ impl<'a> Parser<'a> {
         expiration(time).map(Operation::Touch).ok_or(Invalid::Expiration)
     }
 
+    /// `stats cachedump class limit`, where a limit of 0 means none.
+    fn cachedump(&mut self) -> Result<Operation, Invalid> {
+        let class: u32 = self.tokens.next().and_then(number).ok_or(Invalid::Syntax)?;
+        let limit: u64 = self.tokens.next().and_then(number).ok_or(Invalid::Syntax)?;
+        let count_max = match (class, limit) {
+            (SLAB_CLASS, 0) => u64::MAX,
+            (SLAB_CLASS, _) => limit,
+            _ => 0,
+        };
+        Ok(Operation::List(List { dump: Dump::Cache, count_max }))
+    }
+
+    /// `lru_crawler metadump all|hash|class[,class...]`
+    fn metadump(&mut self) -> Result<Operation, Invalid> {
+        let mut count_max = 0;
+        for class in self.required()?.split(|&byte| byte == b',') {
+            if matches!(class, b"all" | b"hash")
+                || number::<u32>(class).ok_or(Invalid::Syntax)? == SLAB_CLASS
+            {
+                count_max = u64::MAX;
+            }
+        }
+        Ok(Operation::List(List { dump: Dump::Meta, count_max }))
+    }
+
     fn keyless(&mut self, name: &[u8]) -> Result<Operation, Invalid> {
         match name {
             b"mn" => {
@@ -193,8 +218,12 @@ impl<'a> Parser<'a> {
                 self.finish()?;
                 level.map(|_| Operation::Noop).ok_or(Invalid::Unknown)
             }
-            b"stats" if self.optional() == Some(b"reset") => Ok(Operation::ResetStats),
-            b"stats" => Ok(Operation::Stats),
+            b"stats" => match self.optional() {
+                Some(b"reset") => Ok(Operation::ResetStats),
+                Some(b"cachedump") => self.cachedump(),
+                Some(_) | None => Ok(Operation::Stats),
+            },
+            b"lru_crawler" if self.optional() == Some(b"metadump") => self.metadump(),
             b"version" => Ok(Operation::Version),
             b"quit" => {
                 self.format = Format::Silent;

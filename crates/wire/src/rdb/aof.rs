@@ -10,6 +10,7 @@ use super::reader::parse;
 use super::{RdbError, require};
 use crate::resp::decode::{self, Decoded, LINE_LEN_MAX, Limits};
 use crate::resp::inline::split_args;
+use ringhold_types::text::content_lines;
 
 /// The caller bounds the input instead, because a server logs commands of any size.
 const LIMITS: Limits = Limits { args_max: usize::MAX, arg_len_max: usize::MAX };
@@ -154,14 +155,12 @@ impl Decoder {
 ///
 /// [`RdbError::Invalid`] if a line is malformed, if a name is a path, or if there is no file or
 /// more than one base file.
-pub fn manifest_files(manifest: &[u8]) -> Result<Vec<Vec<u8>>, RdbError> {
+pub fn manifest_files(manifest: &str) -> Result<Vec<Vec<u8>>, RdbError> {
     const INVALID: RdbError = RdbError::Invalid("manifest");
     let (mut base, mut increments) = (None, Vec::new());
-    let manifest = manifest.strip_prefix("\u{feff}".as_bytes()).unwrap_or(manifest);
-    let lines = manifest.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
-    for line in lines.filter(|line| !matches!(line, [] | [b'#', ..])) {
+    for (_, line) in content_lines(manifest) {
         let (mut text, mut ranges) = (Vec::new(), Vec::new());
-        split_args(line, &mut text, &mut ranges).map_err(|_| INVALID)?;
+        split_args(line.as_bytes(), &mut text, &mut ranges).map_err(|_| INVALID)?;
         let words = Command { bytes: &text, ranges: &ranges };
         let value = |name| {
             let idx = (0..ranges.len()).step_by(2).find(|idx| words.is(*idx, name));

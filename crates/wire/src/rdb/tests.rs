@@ -229,11 +229,11 @@ fn transaction_of_a_log_counts_only_when_it_is_complete() {
 
 #[test]
 fn manifest_gives_the_base_and_then_the_increments() {
-    let text = b"# comment\nfile old seq 1 type h\r\nfile \"i 1\" seq 1 type i startoffset 9\n\n\
+    let text = "# comment\nfile old seq 1 type h\r\nfile \"i 1\" seq 1 type i startoffset 9\n\n\
         type b file base seq 2\nfile i2 seq 2 type i";
     assert_eq!(manifest_files(text), Ok(["base", "i 1", "i2"].map(Vec::from).into()));
     for bad in ["", "file a", "file ../a type b", "file a type x", "file a type b\nfile b type b"] {
-        assert_eq!(manifest_files(bad.as_bytes()), Err(RdbError::Invalid("manifest")), "{bad}");
+        assert_eq!(manifest_files(bad), Err(RdbError::Invalid("manifest")), "{bad}");
     }
 }
 

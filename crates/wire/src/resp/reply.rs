@@ -12,8 +12,6 @@
 #[cfg(test)]
 mod tests;
 
-use core::fmt;
-
 /// Maximum length of a text line (simple string, error or big number), in bytes without CRLF.
 pub(crate) const LINE_LEN_MAX: usize = 64 * 1024;
 /// Maximum length of a number line, in bytes without CRLF. A double can have many digits.
@@ -91,22 +89,28 @@ impl Item<'_> {
 }
 
 /// A protocol violation by the server. The connection cannot be used further.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplyError {
     /// The type byte is unknown.
+    #[error("unknown reply type byte {0:#04x}")]
     UnknownKind(u8),
     /// A line or string is not terminated by CRLF.
+    #[error("missing CRLF")]
     MissingCrlf,
     /// A number or boolean is malformed.
+    #[error("invalid number")]
     BadNumber,
     /// A length is negative or not a number.
+    #[error("invalid length")]
     BadLength,
     /// A line exceeds its length limit.
+    #[error("a line exceeds {max} bytes")]
     LineTooLong {
         /// The limit, in bytes.
         max: usize,
     },
     /// A string's declared length exceeds the limit.
+    #[error("a string of {len} bytes exceeds the limit of {max}")]
     TooLong {
         /// The declared length, in bytes.
         len: usize,
@@ -114,6 +118,7 @@ pub enum ReplyError {
         max: usize,
     },
     /// An aggregate's declared size exceeds the limit.
+    #[error("an aggregate of {count} elements exceeds the limit of {max}")]
     TooMany {
         /// The declared number of elements, or of pairs for a map.
         count: usize,
@@ -121,29 +126,9 @@ pub enum ReplyError {
         max: usize,
     },
     /// Aggregates are nested deeper than [`DEPTH_MAX`].
+    #[error("aggregates are nested more than {DEPTH_MAX} levels deep")]
     TooDeep,
 }
-
-impl fmt::Display for ReplyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::UnknownKind(byte) => write!(f, "unknown reply type byte {byte:#04x}"),
-            Self::MissingCrlf => f.write_str("missing CRLF"),
-            Self::BadNumber => f.write_str("invalid number"),
-            Self::BadLength => f.write_str("invalid length"),
-            Self::LineTooLong { max } => write!(f, "a line exceeds {max} bytes"),
-            Self::TooLong { len, max } => {
-                write!(f, "a string of {len} bytes exceeds the limit of {max}")
-            }
-            Self::TooMany { count, max } => {
-                write!(f, "an aggregate of {count} elements exceeds the limit of {max}")
-            }
-            Self::TooDeep => write!(f, "aggregates are nested more than {DEPTH_MAX} levels deep"),
-        }
-    }
-}
-
-impl core::error::Error for ReplyError {}
 
 /// A complete reply.
 #[derive(Clone, Copy, Debug)]

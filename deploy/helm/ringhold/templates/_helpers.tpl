@@ -131,38 +131,21 @@ Twice the memory leaves space for the metadata log, /tmp and some growth.
 {{- end -}}
 {{- end -}}
 
-{{/* Whether the installed pods save snapshots. */}}
-{{- define "ringhold.hasSnapshots" -}}
-{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "ringhold.name" .) -}}
-{{- if regexMatch `"name":"(RINGHOLD_SNAPSHOT_DIR|CHART_SNAPSHOTS)"` (toJson $installed.spec) }}true{{ end -}}
+{{/* Whether the values name a directory for snapshots. The chart cannot see one in extraEnvFrom. */}}
+{{- define "ringhold.hasOwnSnapshotDir" -}}
+{{- $isInEnv := contains `"name":"RINGHOLD_SNAPSHOT_DIR"` (toJson .Values.extraEnv) -}}
+{{- if or $isInEnv (hasKey (.Values.settings | default dict) "snapshot-dir") }}true{{ end -}}
 {{- end -}}
 
-{{/*
-The source of RINGHOLD_SNAPSHOT_DIR: `pod`, `extraEnv`, `configMap` (which extraEnvFrom overrides)
-or none. `auto` does not turn snapshots on where they might not fit. Nor does it turn them off when
-the memory outgrows the volumes: the entries may still fit, and without a snapshot all are lost.
-*/}}
-{{- define "ringhold.snapshots" -}}
-{{- if ne (toString .Values.snapshots.enabled) "auto" -}}
-{{- if .Values.snapshots.enabled }}pod{{ end -}}
-{{- else if contains `"name":"RINGHOLD_SNAPSHOT_DIR"` (toJson .Values.extraEnv) -}}
-extraEnv
-{{- else if not (include "ringhold.hasOldDefaults" .) -}}
-{{- if or (not (include "ringhold.snapshotMiBIfTooLarge" .)) (include "ringhold.hasSnapshots" .) -}}
-{{- ternary "pod" "configMap" (empty .Values.extraEnvFrom) -}}
-{{- end -}}
-{{- end -}}
-{{- end -}}
-
-{{/* The warning about volumes that are too small for a snapshot, if they are. */}}
+{{/* The warning about volumes that are too small for a snapshot. With `auto`, they are refused. */}}
 {{- define "ringhold.snapshotWarning" -}}
-{{- $snapshots := include "ringhold.snapshots" . -}}
-{{- $isElsewhere := or (eq $snapshots "extraEnv") (hasKey (.Values.settings | default dict) "snapshot-dir") -}}
 {{- $needed := include "ringhold.snapshotMiBIfTooLarge" . -}}
-{{- if and .Values.snapshots.enabled $needed (not $isElsewhere) -}}
-a full node's snapshot takes up to {{ $needed }}Mi, but storage.size is {{ include "ringhold.storageSize" . }}, so a stop of all pods
-{{- if $snapshots }} can lose entries.{{ else }} loses all entries: snapshots are off.{{ end }}
-{{- "" }} Enlarge the volumes, as docs/guide/kubernetes.md describes.
+{{- if and .Values.snapshots.enabled $needed (not (include "ringhold.hasOwnSnapshotDir" .)) -}}
+{{- $text := printf "a full node's snapshot takes up to %sMi, but storage.size is %s, so a stop of all pods can lose entries. Enlarge the volumes, as docs/guide/kubernetes.md describes." $needed (include "ringhold.storageSize" .) -}}
+{{- if eq (toString .Values.snapshots.enabled) "auto" -}}
+{{- fail (print $text " To accept the risk, set snapshots.enabled to true or false.") -}}
+{{- end -}}
+{{- $text -}}
 {{- end -}}
 {{- end -}}
 

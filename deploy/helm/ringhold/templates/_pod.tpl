@@ -23,12 +23,10 @@
 - { name: RINGHOLD_SECRET_FILE, value: /etc/ringhold/auth/secret }
 - { name: RINGHOLD_PASSWORD_FILE, value: /etc/ringhold/auth/passwords }
 - { name: RINGHOLD_DATA_DIR, value: /var/lib/ringhold }
-{{- $snapshots := include "ringhold.snapshots" . }}
-{{- if eq $snapshots "pod" }}
+{{- if eq (toString .Values.snapshots.enabled) "true" }}
 - { name: RINGHOLD_SNAPSHOT_DIR, value: /var/lib/ringhold }
-{{- else if eq $snapshots "configMap" }}
-{{- /* A change of the ConfigMap alone would restart no pod. */}}
-- { name: CHART_SNAPSHOTS, value: auto }
+{{- else if not (or .Values.snapshots.enabled (include "ringhold.hasOwnSnapshotDir" .)) }}
+- { name: RINGHOLD_SNAPSHOT_DIR, value: none }
 {{- end }}
 {{- if .Values.tls.secretName }}
 - { name: RINGHOLD_TLS_CERT_FILE, value: /etc/ringhold/tls/tls.crt }

@@ -37,12 +37,11 @@ start with fewer nodes would skip their drain.
 {{- end -}}
 {{- end -}}
 
-{{/* Images before 0.3.0 lack the command. With settings.standby, an operator adds the nodes. */}}
+{{/* With settings.standby, an operator adds the nodes. */}}
 {{- define "ringhold.resizes" -}}
-{{- $isOld := regexMatch "^v?0\\.[0-2]\\." (.Values.image.tag | default "") -}}
 {{- $isManual := eq (toString (.Values.settings).standby) "true" -}}
 {{- $enabled := toString (.Values.resize).enabled -}}
-{{- if and (ne $enabled "false") (not $isOld) (not $isManual) -}}
+{{- if and (ne $enabled "false") (not $isManual) -}}
 {{- if or (eq $enabled "true") (include "ringhold.isLive" .) }}true{{ end -}}
 {{- end -}}
 {{- end -}}

@@ -11,6 +11,3 @@ data:
   {{- if include "ringhold.hasOldDefaults" . }}
   CHART_OLD_DEFAULTS: "true"
   {{- end }}
-  {{- if eq (include "ringhold.snapshots" .) "configMap" }}
-  RINGHOLD_SNAPSHOT_DIR: /var/lib/ringhold
-  {{- end }}

@@ -42,6 +42,9 @@ const USERS: (&str, &str) = (
     "ACL USERS; AUTH app wrong; AUTH app example; GET app:1; GET other; DEL app:1",
 );
 
+/// Second names of settings, which the recorded responses of the releases have.
+const REMOVED_FIELDS: [&str; 2] = ["loan_ms", "spread_from"];
+
 /// Writes the data of the release `exe`, and its replies about that data, to the folder `release`.
 pub(super) fn record(exe: &Path, release: &Path) {
     let [data, snapshots, backup] =
@@ -76,6 +79,16 @@ pub(super) fn record(exe: &Path, release: &Path) {
     assert!(Command::new(exe).args(args).env_clear().status().unwrap().success());
     node.signal(Signal::TERM);
     assert_eq!(node.await_exit().0, Some(0));
+    record_flush(exe, &release.join("backup-dir").display().to_string());
+}
+
+/// Leaves a backup of two databases in `directory`, and the flush of one of them.
+fn record_flush(exe: &Path, directory: &str) {
+    let flags = ["--backup-dir", directory, "--restore-backup"];
+    let node = Server::try_start(exe, "released", &flags).unwrap();
+    node.await_ready();
+    let written = replies(&node, "SET kept 1; SELECT 3; SET flushed 1; SAVE; FLUSHDB");
+    assert_eq!(written, Value::from(vec!["+OK"; 5]));
 }
 
 /// Creates namespaces and settings, and an entry with a content type.
@@ -107,6 +120,7 @@ fn contains(actual: &Value, expected: &Value) -> bool {
     match (actual, expected) {
         (Value::Object(_), Value::Object(fields)) => fields
             .iter()
+            .filter(|(name, _)| !REMOVED_FIELDS.contains(&name.as_str()))
             .all(|(name, field)| actual.get(name).is_some_and(|it| contains(it, field))),
         (Value::Array(actual), Value::Array(expected)) => {
             actual.len() == expected.len()
@@ -173,5 +187,16 @@ fn released_backup_is_restored() {
         let (code, text) = ringhold(&node, &["restore", backup.to_str().unwrap()]);
         assert_eq!(code, Some(0), "{text}");
         check_entries(&node, backup.parent().unwrap());
+    }
+}
+
+#[test]
+fn released_backup_directory_is_restored_without_its_flushed_database() {
+    for directory in recorded("backup-dir") {
+        let copy = copy_of(&directory);
+        let node =
+            Server::start("a", &["--backup-dir", copy.to_str().unwrap(), "--restore-backup"]);
+        node.await_value("kept", "1");
+        assert_eq!(replies(&node, "SELECT 3; DBSIZE"), json!(["+OK", 0]));
     }
 }

@@ -20,7 +20,7 @@ impl Filled {
         let mut fixture = Fixture::with_slots(3, SLOT_COUNT);
         fixture.leader = Leader::new(fixture.now, FIRST_MEMBER, TERM, Duration::ZERO);
         fixture.settle(&ALL);
-        fixture.apply(Command::EnableVersion5);
+        fixture.has_protected_entries = true;
         let mut filled = Self { fixture, percent: 0 };
         filled.run(&ALL);
         // The leader has yet to hear of this.
@@ -28,7 +28,7 @@ impl Filled {
     }
 
     fn report(&mut self, member: Member) {
-        let (Fixture { map, leader, now }, len) =
+        let (Fixture { map, leader, now, .. }, len) =
             (&mut self.fixture, LIMIT / 100 * self.percent / 80);
         let held = map.slots().filter(|it| map.slot(*it).isr.contains(&member));
         let protected = Some(held.map(|slot| ProtectedSlot { slot, len }).collect());
@@ -43,7 +43,7 @@ impl Filled {
     fn run(&mut self, heard: &[Member]) -> Vec<usize> {
         for step in 0..60 {
             // The fixture itself speaks only for first incarnations.
-            let (Fixture { map, leader, now }, out) =
+            let (Fixture { map, leader, now, .. }, out) =
                 (&mut self.fixture, &mut LeaderOutput::default());
             heard
                 .iter()

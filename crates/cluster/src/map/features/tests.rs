@@ -1,11 +1,14 @@
-//! The commands of feature versions 3 and 4.
+//! The commands of feature versions 3 to 6.
 
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::node::Weight;
 
 use super::*;
 use crate::codec::{Decode, Encode};
+use crate::map::backups::{BackupChange, Directory};
 use crate::map::command::{Batch, Command};
+use crate::map::imports::{Import, Step};
+use crate::map::namespaces::Patch;
 use crate::map::node::{NodeName, NodeState, Registration};
 use crate::map::snapshots::SnapshotChange;
 use crate::map::stops::StopScope;
@@ -28,7 +31,11 @@ fn start_with(map: &mut Map, name: &str, change: impl FnOnce(&mut Registration))
 impl Map {
     /// Returns to feature version 1, at which earlier releases have started their logs.
     pub(in crate::map) fn reset_version(&mut self) {
-        (self.layouts, self.version_3, self.version_4) = (None, None, None);
+        self.layouts = None;
+        self.version_3 = None;
+        self.version_4 = None;
+        self.version_5 = None;
+        self.version_6 = None;
     }
 }
 
@@ -58,6 +65,10 @@ fn pair() -> (Map, Member, Member) {
 
 fn configure(as_of: u64, value: Option<&str>) -> Command {
     Command::Configure { as_of, values: [("timeout".into(), value.map(Arc::from))].into() }
+}
+
+fn set_flags(by: Member, timeout: &str) -> Command {
+    Command::SetFlags { by, flags: [("timeout".into(), timeout.into())].into() }
 }
 
 #[test]
@@ -93,8 +104,11 @@ fn version_4_needs_every_member_and_includes_version_3() {
 #[test]
 fn version_5_needs_every_member_and_includes_version_4() {
     let (mut map, by, _) = pair();
+    map.reset_version();
     let ports = SentinelPorts { sentinel: 1, replica: 2 };
     start_with(&mut map, "b", |it| it.versions.max = 4);
+    let directory = Directory { is_restoring: true, newest_ms: 1, ..Directory::default() };
+    apply(&mut map, Command::Backup { by, change: BackupChange::Announce { directory } });
     assert!(!map.is_changed_by(1, &Command::EnableVersion5));
     let upgraded = start_with(&mut map, "b", |_| {});
     assert!(!map.is_changed_by(1, &Command::SetSentinelPorts { by, ports }));
@@ -102,6 +116,23 @@ fn version_5_needs_every_member_and_includes_version_4() {
     apply(&mut map, Command::SetSentinelPorts { by, ports });
     assert_eq!((map.feature_version(), map.sentinel_ports(by.node)), (5, ports));
     assert_eq!(start_with(&mut map, "b", |it| it.versions.max = 4), upgraded);
+    assert!(
+        map.flushes().linked.contains(NamespaceId(15)),
+        "the old release has recorded no links"
+    );
+}
+
+#[test]
+fn version_6_needs_every_member_and_includes_version_5() {
+    let (mut map, by, _) = pair();
+    map.reset_version();
+    start_with(&mut map, "b", |it| it.versions.max = 5);
+    assert!(!map.is_changed_by(1, &Command::EnableVersion6));
+    let upgraded = start_with(&mut map, "b", |_| {});
+    assert!(!map.is_changed_by(1, &set_flags(by, "1")));
+    apply(&mut map, Command::EnableVersion6);
+    assert_eq!(map.feature_version(), 6);
+    assert_eq!(start_with(&mut map, "b", |it| it.versions.max = 5), upgraded);
 }
 
 #[test]
@@ -182,4 +213,62 @@ fn delayed_setting_does_not_undo_a_later_one() {
     assert_eq!(&*map.config().values["timeout"], "2");
     apply(&mut map, configure(2, None));
     assert!(map.config().values.is_empty());
+}
+
+#[test]
+fn stored_setting_holds_until_a_node_starts_with_another_flag() {
+    let (mut map, a, b) = pair();
+    apply(&mut map, set_flags(a, "1"));
+    apply(&mut map, configure(0, Some("2")));
+
+    let b_again = start_with(&mut map, "b", |_| {});
+    apply(&mut map, set_flags(b_again, "3"));
+    apply(&mut map, set_flags(a, "1"));
+    assert_eq!(&*map.config().values["timeout"], "2", "neither flag is known to have changed");
+    assert!(!map.is_changed_by(1, &set_flags(b, "4")), "an earlier process has no say");
+
+    apply(&mut map, set_flags(a, "5"));
+    assert_eq!(&*map.config().values["timeout"], "5");
+}
+
+#[test]
+fn second_of_two_removals_leaves_the_last_node_in_the_cluster() {
+    let (mut map, a, b) = pair();
+    for node in [a.node, b.node] {
+        apply(&mut map, Command::SetNode { node, state: NodeState::Leaving, weight: Weight::ONE });
+    }
+    let states = [a, b].map(|member| map.node(member.node).unwrap().state);
+    assert_eq!(states, [NodeState::Leaving, NodeState::Active]);
+}
+
+#[test]
+fn end_of_an_import_is_remembered_until_the_next_one_begins() {
+    let (mut map, ..) = pair();
+    let import =
+        Import { source: "s:1".into(), namespaces: vec![NamespaceId(3)], phase: Phase::Following };
+    let mut ended_after = |id, step| {
+        let imports = map.imports().after(id, step);
+        apply(&mut map, Command::SetImports { imports });
+        map.ended_imports().collect::<Vec<_>>()
+    };
+    assert_eq!(ended_after(1, Step::Begin(import.clone())), []);
+    assert_eq!(ended_after(1, Step::Advance(Phase::Ending)), []);
+    assert_eq!(ended_after(1, Step::End), [(NamespaceId(3), Phase::Ending)]);
+    assert_eq!(ended_after(2, Step::Begin(import)), []);
+}
+
+#[test]
+fn new_namespace_follows_the_policy_until_it_has_its_own_setting() {
+    let (mut map, ..) = pair();
+    let mut own_after = |patch: Patch| {
+        let after = map.patch_stamp().unwrap();
+        let patch = Box::new(Patch { name: "tenant".into(), ..patch });
+        apply(&mut map, Command::PatchNamespace { after, stamp: after + 1, patch });
+        map.own_eviction(map.namespace_id("tenant").unwrap())
+    };
+    let quota = Patch { quota: Some(Some(1 << 30)), ..Patch::default() };
+    assert_eq!(own_after(quota.clone()), None);
+    assert_eq!(own_after(Patch { eviction: Some(Some(false)), ..Patch::default() }), Some(false));
+    assert_eq!(own_after(quota), Some(false));
+    assert_eq!(own_after(Patch { eviction: Some(None), ..Patch::default() }), None);
 }

@@ -46,13 +46,15 @@ impl SlotStore for Sink {
         unreachable!("no removed backup returns")
     }
 
+    /// Takes two steps of one byte.
     fn scan(
         &mut self,
         _slot: Slot,
-        _range: ScanRange,
-        _emit: &mut dyn FnMut(EffectBytes),
+        range: ScanRange,
+        emit: &mut dyn FnMut(EffectBytes),
     ) -> Option<u64> {
-        None
+        emit(vec![0].into());
+        (range.start == 0).then_some(1)
     }
 
     fn stamp(&self, _slot: Slot) -> Stamp {
@@ -170,16 +172,19 @@ fn only_the_slow_backup_is_removed() {
 
 #[test]
 fn transfer_restarts_after_the_target_runs_out_of_memory() {
-    let (standalone, map, [member, _]) = maps();
+    let (standalone, map, [_, member]) = maps();
     let slot = Slot::new(0).expect("slot 0 exists");
     let store = &mut Sink { has_memory: true };
     let mut replicas = Replicas::standalone(view_of(&standalone, FIRST_MEMBER), 0, SHARDS);
     let mut out = Outbox::default();
     replicas.set_view(at(0), view_of(&map, FIRST_MEMBER), store, &mut out);
     let mut begun = Vec::new();
-    for ms in (0..4000).step_by(10) {
-        // No data is sent, so the transfer stays queued.
+    for ms in (0..3000).step_by(10) {
         replicas.tick(at(ms), store, &mut out);
+        // The target gives up after the first step of the scan.
+        if begun.is_empty() || ms > 700 {
+            replicas.transfer(at(ms), &mut 1, store, &mut out);
+        }
         for (to, Message { slot: of, body }) in std::mem::take(&mut out.messages) {
             if let Body::TransferStart { sid, .. } = body
                 && (to, of) == (member, slot)

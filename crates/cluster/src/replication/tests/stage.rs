@@ -25,6 +25,7 @@ use crate::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Settings};
 use crate::replication::WaitingReply;
 use crate::replication::message::{Body, Message, Stamp};
 use crate::timing::META_LEASE;
+use crate::transfer_queues::TransferQueues;
 
 /// The Raft term of every log entry.
 pub(super) const TERM: u64 = 2;
@@ -52,6 +53,8 @@ pub(super) struct Stage {
     corrupted: BTreeSet<Member>,
     released: BTreeMap<Ticket, Release>,
     tickets: u64,
+    /// The budget of each tick for transfers, in bytes.
+    pub(super) transfer_len: isize,
 }
 
 fn slot() -> Slot {
@@ -83,6 +86,7 @@ impl Stage {
             corrupted: BTreeSet::new(),
             released: BTreeMap::new(),
             tickets: 0,
+            transfer_len: 1 << 20,
         };
         stage.begin(FIRST_MEMBER);
         stage.run(10);
@@ -224,9 +228,10 @@ impl Stage {
             if !self.without_leader.contains(&member) {
                 self.nodes[&member].replicas.view().leases.hold_meta(now.after(META_LEASE));
             }
+            let mut transfer_len = self.transfer_len;
             self.step_node(member, |node, out| {
                 node.replicas.tick(now, &mut node.store, out);
-                node.replicas.transfer(now, &mut (1 << 20), &mut node.store, out);
+                node.replicas.transfer(now, &mut transfer_len, &mut node.store, out);
             });
             let node = self.nodes.get_mut(&member).expect("the member is running");
             if let Some(heartbeat) = node.heartbeats.tick(
@@ -396,6 +401,10 @@ impl Stage {
 
     pub(super) fn set_send_delay(&self, from: Member, to: Member, delay: Duration) {
         self.nodes[&from].replicas.view().leases.set_send_delay(to, delay);
+    }
+
+    pub(super) fn transfer_queues(&self, of: Member) -> &TransferQueues {
+        self.nodes[&of].replicas.view().transfer_queues()
     }
 
     pub(super) fn set_logs_len_max(&mut self, of: Member, len_max: usize) {

@@ -103,7 +103,7 @@ pub(crate) fn respond(
     match answer {
         Ok(record) => {
             let (status, rest) = split(record).expect("the record is a response");
-            response.head_of_entry(status).fields(rest);
+            response.head(status).fields(rest);
         }
         Err(error) => {
             let (class, detail) =

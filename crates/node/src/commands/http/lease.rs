@@ -27,6 +27,10 @@ pub(super) fn fill_lease(
     now: Now,
     response: &mut ResponseWriter<'_>,
 ) {
+    if request.if_match.is_some() || request.if_none_match.is_some() {
+        let detail = "a fill lease takes no If-Match or If-None-Match: remove the header";
+        return response.simple_problem(400, "unsupported-precondition", detail);
+    }
     if let Some(number) = request.lease {
         access.write(key.at.slot, |shard, _| shard.release_lease(key, number, now));
         return response.head(204).end();

@@ -68,6 +68,8 @@ pub(super) fn read(
     // A page has no `ETag`, because the fields of a hash expire without a new version.
     if request.if_match.as_deref().is_some_and(|list| list != b"*") {
         return response.precondition_failed(None);
+    } else if request.if_none_match.as_deref() == Some(b"*") {
+        return response.head(304).end();
     }
     let Some(json) = reader.page(kind, length, request) else {
         let detail = "an element of this page exceeds the size limit of a reply";

@@ -15,31 +15,26 @@ use crate::commands::entry::EntryError;
 use crate::connection::Disposition;
 use crate::state::NodeState;
 
-/// Keeps a proxy from serving the response to other clients, which may lack the password.
-const PRIVATE: &[u8] = b"cache-control: private\r\n";
+/// A key can change at any time, whatever its TTL, so a browser or a proxy must ask again before it
+/// reuses a value or a miss (RFC 9111, 5.2.2.4).
+const NO_CACHE: &[u8] = b"cache-control: no-cache\r\n";
+/// Also keeps a proxy from storing a response that has needed a password.
+const NO_CACHE_PRIVATE: &[u8] = b"cache-control: no-cache, private\r\n";
 
-/// The data for an entry's `Cache-Control` (RFC 9111, RFC 5861) and `Cache-Status` (RFC 9211)
-/// fields.
+/// The data for an entry's `Cache-Status` (RFC 9211) and `Ringhold-TTL-ms` fields.
 #[derive(Clone, Copy, Debug)]
 struct Freshness {
     /// Milliseconds until the entry becomes stale or expires. Zero or negative if it is already
     /// stale; `None` if it has no TTL.
     ttl_ms: Option<i64>,
-    /// Whole seconds for which the entry can still be served stale.
-    stale_for_s: Option<u64>,
     /// Whether the key is hot enough that clients should spread its reads over all nodes.
     is_hot: bool,
-    /// Whether the request needed a password, so that shared caches must not store the response.
-    is_private: bool,
 }
 
 impl Freshness {
     fn fields(self, head: &mut Head<'_>) {
         let detail = if self.is_hot { HOT_KEY_MARKER } else { "" };
         let Some(ttl_ms) = self.ttl_ms else {
-            if self.is_private {
-                head.fields(PRIVATE);
-            }
             head.fields(b"cache-status: ringhold; hit").fields(detail.as_bytes()).fields(b"\r\n");
             return;
         };
@@ -47,14 +42,7 @@ impl Freshness {
         // TTL.
         let ttl_s = ttl_ms.saturating_sub(1).div_euclid(1000);
         let mut number = itoa::Buffer::new();
-        head.fields(b"cache-control: max-age=").fields(number.format(ttl_s.max(0)).as_bytes());
-        if let Some(stale_for_s) = self.stale_for_s {
-            head.fields(b", stale-while-revalidate=").fields(number.format(stale_for_s).as_bytes());
-        }
-        if self.is_private {
-            head.fields(b", private");
-        }
-        head.fields(b"\r\ncache-status: ringhold; hit; ttl=");
+        head.fields(b"cache-status: ringhold; hit; ttl=");
         head.fields(number.format(ttl_s).as_bytes()).fields(detail.as_bytes());
         head.fields(b"\r\nringhold-ttl-ms: ").fields(number.format(ttl_ms).as_bytes());
         head.fields(b"\r\n");
@@ -97,19 +85,10 @@ impl<'a> ResponseWriter<'a> {
 
     /// Writes the status line and the header fields common to all responses.
     pub(super) fn head(&mut self, status: u16) -> Head<'_> {
-        let is_private = self.node.users.is_enforced();
-        let mut head = self.head_of_entry(status);
-        if is_private {
-            head.fields(PRIVATE);
-        }
-        head
-    }
-
-    /// Like [`Self::head`], but leaves `Cache-Control` to [`Freshness::fields`].
-    pub(super) fn head_of_entry(&mut self, status: u16) -> Head<'_> {
         let mut head = Head::new(&mut self.out.bytes, status);
         head.fields(self.out.date.line());
         head.fields(self.node.http_fields.as_bytes());
+        head.fields(if self.node.users.is_enforced() { NO_CACHE_PRIVATE } else { NO_CACHE });
         head.number("ringhold-map", self.node.latest_view.idx());
         if self.disposition == Disposition::Close {
             head.field("connection", b"close");
@@ -175,7 +154,12 @@ impl<'a> ResponseWriter<'a> {
                 );
             }
             UpdateError::Full { retry: false } => {
-                self.simple_problem(507, "no-room", "out of memory and no entry can be evicted");
+                self.simple_problem(
+                    507,
+                    "no-room",
+                    "out of memory and no entry may be evicted: add memory, delete entries, or \
+                     for a cache set maxmemory-policy to allkeys-lfu",
+                );
             }
             UpdateError::TooManySpaces { .. } => {
                 self.simple_problem(
@@ -214,14 +198,11 @@ impl<'a> ResponseWriter<'a> {
     }
 
     fn freshness(&self, entry: &EntryRef<'_>, clock: UnixTime) -> Freshness {
-        let Deadlines { hard, soft } = entry.deadlines();
+        let Deadlines { hard, soft, .. } = entry.deadlines();
         let signed = |time: UnixTime| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
-        let stale_for = |(soft, hard): (UnixTime, UnixTime)| hard.remaining(soft.max(clock));
         Freshness {
             ttl_ms: soft.or(hard).map(|deadline| signed(deadline) - signed(clock)),
-            stale_for_s: soft.zip(hard).map(|both| stale_for(both).as_secs()),
             is_hot: self.at.is_some_and(|at| self.node.load.has_hot_key_hint(at.hash)),
-            is_private: self.node.users.is_enforced(),
         }
     }
 
@@ -231,7 +212,7 @@ impl<'a> ResponseWriter<'a> {
         let freshness = self.freshness(entry, clock);
         self.out.bytes.reserve(512 + value.len());
         let node = self.node;
-        let mut head = self.head_of_entry(200);
+        let mut head = self.head(200);
         head.number("content-length", to_u64(value.len()));
         head.etag(entry.version().0);
         freshness.fields(&mut head);
@@ -251,7 +232,7 @@ impl<'a> ResponseWriter<'a> {
 
     pub(super) fn not_modified(&mut self, entry: &EntryRef<'_>, clock: UnixTime) {
         let freshness = self.freshness(entry, clock);
-        let mut head = self.head_of_entry(304);
+        let mut head = self.head(304);
         freshness.fields(head.etag(entry.version().0));
         head.end();
     }

@@ -13,8 +13,9 @@ use crate::commands::entry::{
     EntryError, Target, ValueType, {self},
 };
 use crate::commands::ops::{
-    Increment, NotAdded, {self},
+    Increment, NotAdded, stays_cached, {self},
 };
+use crate::commands::options::Expiry;
 use crate::commands::strings::ranges::{Segment, rewrite};
 
 /// `:incr`: a missing counter starts at `initial=` and gets `ttl=`. An existing counter keeps its
@@ -27,7 +28,8 @@ pub(super) fn incr(
     response: &mut ResponseWriter<'_>,
 ) {
     let by = request.by;
-    let ttl_options = ttl_options_of(request, response.node.namespaces.default_ttl(key.namespace));
+    let default_ttl = response.node.namespaces.default_ttl(key.namespace);
+    let ttl_options = ttl_options_of(request, Expiry::Default, default_ttl);
     let first = request.initial.checked_add(by);
     let addition = Increment { by, initial: first, ttl_options, is_ttl_kept: true };
     let target = Target { key, value_type: ValueType::String, now };
@@ -73,7 +75,10 @@ pub(super) fn touch(
     let target = Target { key, value_type: ValueType::Any, now };
     let outcome = entry::edit(access, target, |old, clock| {
         before = old.map(|entry| entry.version());
-        let deadlines = Deadlines { hard: request.ttl.map(|ttl| clock.after(ttl)), soft: None };
+        let deadlines = Deadlines {
+            is_cached: old.is_some_and(|it| stays_cached(it.deadlines(), response.node)),
+            ..Deadlines::until(request.ttl.map(|ttl| clock.after(ttl)))
+        };
         if preconditions_hold(request, before) {
             Decision::Touch(deadlines)
         } else {

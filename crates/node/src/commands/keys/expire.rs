@@ -6,7 +6,7 @@ use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_request::limits::DEADLINE_MAX_MILLIS;
 use ringhold_store::entry::{Decision, Outcome};
-use ringhold_types::entry::Deadlines;
+use ringhold_types::entry::{Deadlines, Lifetime};
 use ringhold_types::time::UnixTime;
 
 use crate::commands::entry::{
@@ -56,11 +56,18 @@ fn reply_with_deadline(
     Ok(())
 }
 
-/// `PERSIST key`
+/// `PERSIST key`. It also protects a cached entry, but replies 0 because that has no TTL.
 pub(crate) fn persist(call: &mut Call<'_, '_>) -> CommandResult {
-    update_deadline(call, |deadlines, _| {
-        deadlines.hard.map_or(Decision::Keep, |_| Decision::Touch(Deadlines::NEVER))
-    })
+    let mut before = Lifetime::Persistent;
+    entry::edit(call.access, call.target(1, ValueType::Any), |old, _| {
+        before = old.map_or(Lifetime::Persistent, |entry| entry.deadlines().lifetime());
+        match before {
+            Lifetime::Persistent => Decision::Keep,
+            Lifetime::Cached | Lifetime::Expiring => Decision::Touch(Deadlines::NEVER),
+        }
+    })?;
+    call.reply().integer(i64::from(before == Lifetime::Expiring));
+    Ok(())
 }
 
 /// The `NX`, `XX`, `GT` and `LT` options, which decide whether a new deadline is applied.
@@ -155,7 +162,7 @@ fn set_deadline(call: &mut Call<'_, '_>, command: &str, unit: Unit, base: Base) 
             // The deadline has already passed.
             Decision::Delete
         } else {
-            Decision::Touch(Deadlines { hard: Some(UnixTime(until)), soft: None })
+            Decision::Touch(Deadlines::until(Some(UnixTime(until))))
         }
     })
 }

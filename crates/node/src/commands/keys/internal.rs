@@ -47,22 +47,24 @@ impl Header {
     /// Returns the encoded header of `entry`, or no bytes if there is no entry.
     fn bytes_of(entry: Option<EntryRef<'_>>, node: &NodeState) -> Vec<u8> {
         let Some(entry) = entry else { return Vec::new() };
+        let [soft_ms, hard_ms] = entry.deadlines().to_millis();
         let header = Self {
             version: entry.version(),
             kind: entry.kind(),
             client_flags: entry.client_flags(),
-            soft_ms: entry.deadlines().soft.map(UnixTime::as_millis),
-            hard_ms: entry.deadlines().hard.map(UnixTime::as_millis),
+            soft_ms,
+            hard_ms,
             content_type: node.content_types.text(entry.content_type()).into_owned(),
         };
         header.to_bytes()
     }
 
     fn is_valid(&self) -> bool {
+        let Deadlines { soft, hard, .. } = Deadlines::from_millis([self.soft_ms, self.hard_ms]);
         self.kind <= KIND_MAX
             && self.content_type.len() <= ContentType::TEXT_LEN_MAX
             && content_types::is_valid_text(&self.content_type)
-            && self.soft_ms.max(self.hard_ms) <= Some(DEADLINE_MAX_MILLIS)
+            && soft.max(hard) <= Some(UnixTime(DEADLINE_MAX_MILLIS))
     }
 }
 
@@ -137,7 +139,6 @@ pub(crate) fn run(call: &mut Call<'_, '_>) -> CommandResult {
     match call.args.get(1).to_ascii_lowercase().as_slice() {
         b"key-export" => call.atomically(LockScope::Slot(call.key(2).at.slot), export)?,
         b"key-import" => call.atomically(LockScope::Slot(call.key(2).at.slot), import)?,
-        b"key-backup" => crate::commands::server::backup::read(call)?,
         b"key-restore" | b"key-restorenx" => crate::commands::server::backup::write(call)?,
         b"key-claim" => crate::commands::http::idempotency::claim(call)?,
         b"key-delete" => delete(call)?,
@@ -215,7 +216,7 @@ fn import(call: &mut Call<'_, '_>) -> CommandResult {
     let deadlines = if version == COMPUTED {
         call.with_editor(target.key, |editor| editor.default_deadlines())
     } else {
-        Deadlines { hard: hard_ms.map(UnixTime), soft: soft_ms.map(UnixTime) }
+        Deadlines::from_millis([soft_ms, hard_ms])
     };
     let content_type =
         node.content_types.intern_text(if version == COMPUTED { &[] } else { &content_type });
@@ -256,8 +257,7 @@ fn import_copy(
     let (context, limits) = (*call.context().ok_or(Failure::SYNTAX)?, call.limits());
     let (node, now) = (call.node, call.now);
     if context.is_committed {
-        let [soft_ms, hard_ms] =
-            [deadlines.soft, deadlines.hard].map(|it| it.map(UnixTime::as_millis));
+        let [soft_ms, hard_ms] = deadlines.to_millis();
         let metadata = Metadata { soft_ms, hard_ms, ..Metadata::default() };
         return call.access.write(key.at.slot, |shard, _| {
             let is_installed =

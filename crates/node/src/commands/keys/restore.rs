@@ -146,7 +146,7 @@ fn write_part(
     let is_whole = call.access.write(key.at.slot, |shard, shards| {
         let contents = capture::Contents::Elements(elements.delta());
         match with_eviction(shards, shard, now, |it| {
-            it.stage(key, part, contents, deadlines.hard, now)
+            it.stage(key, part, contents, deadlines.lifetime(), now)
         }) {
             Ok(true) if options.is_last => {
                 shard.install_staged(key, &metadata, &node.content_types, len_max, now)

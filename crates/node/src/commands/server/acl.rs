@@ -10,7 +10,6 @@ use ringhold_wire::resp::table::{CommandId, find};
 
 use super::command;
 use crate::auth::denials::Entry;
-use crate::auth::passwords::hex;
 use crate::auth::{CATEGORIES, Permission, User};
 use crate::commands::connection::client;
 use crate::commands::{Call, CommandResult};
@@ -146,7 +145,7 @@ fn generate_password(call: &mut Call<'_, '_>) -> CommandResult {
     let (Ok(bits @ 1..=4096), ..=3) = (usize::try_from(bits), call.args.len()) else {
         return Err(Failure::text("ERR ACL GENPASS takes a number of bits from 1 to 4096"));
     };
-    let random = |_| Some(hex(&call.node.users.host.get()?.random()?));
+    let random = |_| Some(hex::encode(call.node.users.host.get()?.random()?));
     let digits: Option<String> = (0..bits.div_ceil(256)).map(random).collect();
     let digits = digits.ok_or(Failure::text("ERR the system provides no random bytes"))?;
     call.reply().bulk(&digits.as_bytes()[..bits.div_ceil(4)]);

@@ -1,43 +1,23 @@
 //! The internal commands through which a backup reads entries and a restore writes them. A key
 //! only selects a slot. The formats are in docs/protocol/snapshot.md.
 
-use std::sync::atomic::Ordering::Relaxed;
-
-use ringhold_cluster::codec::{Decode, Encode, encode_bytes};
-use ringhold_cluster::encoded_struct;
+use ringhold_cluster::codec::{Decode, Encode};
 use ringhold_request::error::Failure;
+use ringhold_shard::Key;
 use ringhold_shard::access::with_eviction;
 use ringhold_shard::staging::PartId;
-use ringhold_shard::{Key, ShardState};
 use ringhold_store::budget::Refill;
-use ringhold_store::compression::Damaged;
-use ringhold_store::entry::{Decision, Lookup, UpdateError};
-use ringhold_store::shard::capture::Account;
-use ringhold_types::slot::Slot;
-use ringhold_types::time::Now;
+use ringhold_store::entry::{Lookup, UpdateError};
 use ringhold_wire::resp::table::CommandId;
 
 use crate::commands::atomic::LockScope;
 use crate::commands::{Call, CommandResult};
-use crate::snapshot::export::Export;
 use crate::snapshot::import::{Import, Tally};
 use crate::snapshot::page::{Page, Part, Parts, Record};
 use crate::snapshot::{cut, source};
-use crate::state::NodeState;
 
-/// Number of times that a slot starts over before its backup fails.
-const RESTARTS_MAX: u8 = 8;
 const TOO_MANY_CUTS: Failure =
     Failure::limit_text("ERR too many backups and exports are running: try again in a minute");
-
-/// The position in a slot, whose capture the primary keeps.
-#[derive(Default)]
-struct Cursor {
-    /// It changes with each page, so a repeated request finds no capture and cannot skip a page.
-    id: u128,
-    restart_count: u8,
-}
-encoded_struct!(Cursor { id, restart_count });
 
 /// Runs a subcommand of `CLUSTER` if it is one of those here that take no key.
 pub(super) fn run_keyless(call: &mut Call<'_, '_>) -> Option<CommandResult> {
@@ -78,64 +58,6 @@ fn read_cut(cursor: &cut::Cursor, call: &mut Call<'_, '_>) {
     call.access.record_copy(call.out.bytes.len() - start);
 }
 
-/// `CLUSTER KEY-BACKUP key cursor`
-pub(crate) fn read(call: &mut Call<'_, '_>) -> CommandResult {
-    let (mut key, cursor, node, now) = (call.key(2), call.args.get(3), call.node, call.now);
-    key.at.slot = call.home_slot().unwrap_or_else(|| Slot::of_key(key.bytes));
-    let (next, pages) =
-        call.access.write(key.at.slot, |shard, _| read_page(shard, key, cursor, node, now))?;
-    call.access.record_copy(pages.len());
-    // A page cannot be read twice, so the reply never waits. Its length is bounded.
-    let mut reply = call.reply();
-    reply.array(2);
-    reply.bulk(&next);
-    reply.bulk(&pages);
-    Ok(())
-}
-
-/// Returns the next cursor and a list of pages. Without its capture, the slot starts over.
-pub(crate) fn read_page(
-    shard: &mut ShardState,
-    Key { namespace, at, .. }: Key<'_>,
-    cursor: &[u8],
-    node: &NodeState,
-    now: Now,
-) -> Result<(Vec<u8>, Vec<u8>), Failure> {
-    let Cursor { id, mut restart_count } = Cursor::from_bytes(cursor).unwrap_or_default();
-    // The captures of cuts have small ids, which a client could guess.
-    let kept = (id > u64::MAX.into())
-        .then(|| shard.store_mut().take_capture(id))
-        .flatten()
-        .filter(|it| it.covers(namespace, at.slot));
-    let (export, mut pages, mut page) =
-        (Export { shard, node, namespace, slot: at.slot, now }, Vec::new(), Vec::new());
-    if kept.is_none() && !cursor.is_empty() {
-        if restart_count >= RESTARTS_MAX {
-            return Err(Failure::text(
-                "ERR a slot keeps changing faster than the backup reads it: write to a faster \
-                 disk, or when there are fewer writes",
-            ));
-        }
-        restart_count += 1;
-        encode_bytes(&export.header().to_bytes(), &mut pages);
-    }
-    let mut capture = kept.unwrap_or_else(|| export.begin());
-    let has_more = export.read_page(&mut capture, &mut page);
-    if capture.has_damage() {
-        return Err(Damaged.into());
-    }
-    if !page.is_empty() {
-        encode_bytes(&page, &mut pages);
-    }
-    if !has_more {
-        return Ok((Vec::new(), pages));
-    }
-    let number = node.process.random_count.fetch_add(1, Relaxed);
-    let id = u128::from(node.hash_seed.hash(node.run_id.as_bytes()) | 1) << 64 | u128::from(number);
-    shard.store_mut().keep_capture(id, capture, &Account::new(&node.budget), now.unix());
-    Ok((Cursor { id, restart_count }.to_bytes(), pages))
-}
-
 /// `CLUSTER KEY-RESTORE key page [parts]`, and `KEY-RESTORENX`, which leaves out existing keys.
 pub(crate) fn write(call: &mut Call<'_, '_>) -> CommandResult {
     let slot = call.key(2).at.slot;
@@ -143,10 +65,8 @@ pub(crate) fn write(call: &mut Call<'_, '_>) -> CommandResult {
     let records: Result<Vec<(Key<'_>, Record<'_>)>, _> =
         page.records().map(|record| record.map(|it| (call.key_of(it.key), it))).collect();
     let records = records.map_err(|_| Failure::SYNTAX)?;
-    // A part that is written in place cannot tell its own start from a client's value.
-    let is_in_place = call.args.len() == 4 && records.iter().any(|it| it.1.part != Part::First);
-    if is_in_place && call.args.is(1, "key-restorenx") {
-        return Err(Failure::text("ERR a large value must be sent in staged parts to keep keys"));
+    if call.args.len() == 4 && records.iter().any(|it| it.1.part != Part::First) {
+        return Err(Failure::text("ERR a large value must be sent in staged parts"));
     }
     if records.iter().any(|(key, _)| key.at.slot != slot) {
         return Err(Failure::text("TRYAGAIN the layout of the namespace has changed"));
@@ -208,7 +128,7 @@ fn write_parts(
     Ok(outcome?)
 }
 
-/// Writes each record in place. Only clients of release 0.2.0 or earlier send parts this way.
+/// Writes records that each have a whole value.
 fn write_records(
     page: &Page<'_>,
     records: &[(Key<'_>, Record<'_>)],
@@ -222,16 +142,7 @@ fn write_records(
             if keeps_existing && matches!(shard.peek(*key, now), Lookup::Hit(_)) {
                 continue;
             }
-            let written = with_eviction(shards, shard, now, |it| import.apply(it, *key, record));
-            let is_final = matches!(
-                written,
-                Err(UpdateError::Full { retry: false } | UpdateError::TooLarge { .. })
-            );
-            if is_final && record.part != Part::First {
-                // The earlier parts must not pass for the whole value.
-                shard.update(*key, now, |_| Decision::Delete)?;
-            }
-            written?;
+            with_eviction(shards, shard, now, |it| import.apply(it, *key, record))?;
         }
         Ok(import.tally)
     })

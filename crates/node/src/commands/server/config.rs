@@ -2,56 +2,44 @@
 
 use std::collections::BTreeMap;
 
-use ringhold_cluster::map::config::{ConfigValues, EVICTION_POLICY, NO_EVICTION};
+use ringhold_cluster::map::config::{ConfigValues, EVICTION_POLICY};
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_request::glob::Pattern;
 use ringhold_shard::ShardState;
 use ringhold_shard::access::with_eviction;
 use ringhold_store::entry::UpdateError;
-use ringhold_types::id::NamespaceId;
-use ringhold_types::limits::DATABASES;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_wire::resp::table::CommandId;
 
 use super::requirepass;
-use crate::commands::settings::{self, ALIASES, Change, EVENTS, MEMORY, SETTINGS, policy};
+use crate::commands::settings::{self, ALIASES, Change, EVENTS, MEMORY, SETTINGS};
 use crate::commands::{Call, CommandResult};
-use crate::namespaces::{EVICTION_POLICIES, Namespace};
+use crate::namespaces::{EvictionPolicy, Namespace};
 use crate::state::NodeState;
 
-/// Like [`policy`], but a `single` database reports its own, as one Redis would. Libraries that
-/// cannot tolerate eviction check this in `INFO`.
+/// Returns the name of the selected namespace's eviction policy. Libraries that cannot tolerate
+/// eviction check this in `INFO`.
 pub(crate) fn selected_policy(call: &Call<'_, '_>) -> &'static str {
-    if call.home_slot().is_none() {
-        return policy(call.node);
-    }
     let mut all = call.node.namespaces.all().into_iter();
-    let evicting = all.find(|it| it.id == call.state.namespace && it.policy.is_evicted);
-    evicting.map_or(NO_EVICTION, |it| it.eviction_name)
+    let selected = all.find(|namespace| namespace.id == call.state.namespace);
+    selected.map_or_else(|| call.node.namespaces.policy(), |it| it.policy.eviction).name
 }
 
-/// Sets the eviction policy of the databases that follow it. Rolls back if a shard runs out of
-/// memory.
-fn set_policy(call: &mut Call<'_, '_>, name: &'static str) -> CommandResult {
-    let before = call.node.namespaces.all();
-    let name = (name != NO_EVICTION).then_some(name);
-    let view = call.node.latest_view.get();
-    let is_protected = |id| view.as_ref().is_some_and(|it| it.map.has_own_protection(id));
-    for id in (0..DATABASES).map(NamespaceId).filter(|id| !is_protected(*id)) {
-        let Some(namespace) = call.node.namespaces.set_eviction(id, name) else { continue };
-        if let Err(error) = configure_shards(call, &namespace) {
-            for old in before.iter().filter(|old| old.id <= id) {
-                let name = old.policy.is_evicted.then_some(old.eviction_name);
-                if let Some(namespace) = call.node.namespaces.set_eviction(old.id, name) {
-                    // A shard that has no memory for the rollback never received the change.
-                    let _is_applied: Result<(), _> = configure_shards(call, &namespace);
-                }
-            }
-            return Err(error.into());
+/// Sets the eviction policy. Rolls back if a shard runs out of memory.
+fn set_policy(call: &mut Call<'_, '_>, policy: EvictionPolicy) -> CommandResult {
+    let namespaces = &call.node.namespaces;
+    let before = namespaces.chosen_policy();
+    namespaces.choose_policy(policy);
+    let result = namespaces.all().iter().try_for_each(|it| configure_shards(call, it));
+    if result.is_err() {
+        namespaces.choose_policy(before);
+        for namespace in namespaces.all() {
+            // A shard that has no memory for the rollback never received the change.
+            let _is_applied: Result<(), _> = configure_shards(call, &namespace);
         }
     }
-    Ok(())
+    Ok(result?)
 }
 
 /// Applies a database's settings to every shard. Later ticks evict any excess over the quota.
@@ -160,10 +148,8 @@ fn set(call: &mut Call<'_, '_>) -> CommandResult {
     let text_of = |name| changes.iter().find(|it| it.name == name).map(|it| &*it.text);
     let events =
         text_of(EVENTS).and_then(|it| it.parse().ok()).filter(|it| *it != node.broker.events());
-    if let Some(name) =
-        EVICTION_POLICIES.into_iter().find(|it| Some(*it) == text_of(EVICTION_POLICY))
-    {
-        set_policy(call, name)?;
+    if let Some(policy) = text_of(EVICTION_POLICY).and_then(EvictionPolicy::stored) {
+        set_policy(call, policy)?;
     }
     events.into_iter().for_each(|classes| node.broker.set_events(classes));
     changes.iter().filter(|it| it.name != EVENTS).for_each(|it| it.apply(node));

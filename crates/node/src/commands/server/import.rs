@@ -124,7 +124,14 @@ pub(super) fn describe(call: &Call<'_, '_>) -> Vec<(String, String)> {
         let value = format!("state={state},databases={databases},source={source}");
         (!databases.is_empty()).then(|| (format!("import_{id}"), value))
     };
-    call.node.users.imports.all().by_id.into_iter().filter_map(field).collect()
+    let mut fields =
+        Vec::from_iter(call.node.users.imports.all().by_id.into_iter().filter_map(field));
+    let view = call.node.latest_view.get();
+    for (id, phase) in view.iter().flat_map(|view| view.map.ended_imports()) {
+        let outcome = if phase == Phase::Stopped { "abandoned" } else { "completed" };
+        fields.extend(name_of(&id).map(|name| (format!("last_import_db{name}"), outcome.into())));
+    }
+    fields
 }
 
 fn id_of(args: Args<'_>) -> Result<u64, Failure> {

@@ -83,6 +83,12 @@ pub(crate) fn is_refused_in_transaction(id: CommandId, args: Args<'_>) -> bool {
     matches!(id, CommandId::Function | CommandId::Import) && id.resolve(args.get(1)).is_write()
 }
 
+/// Returns whether a command creates, changes or deletes a user.
+pub(crate) fn changes_users(id: CommandId, args: Args<'_>) -> bool {
+    id == CommandId::Acl && (args.is(1, "setuser") || args.is(1, "deluser"))
+        || id == CommandId::Config && requirepass::is_set_by(args)
+}
+
 /// Returns whether a command outside a transaction needs a proposal.
 pub(crate) fn is_needed(id: CommandId, args: Args<'_>, node: &NodeState) -> bool {
     let is_supported = || node.users.host.get().is_some() && node.latest_view.get().is_some();

@@ -12,7 +12,7 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::config::set_failure;
 use super::proposal::IN_TRANSACTION;
-use crate::auth::passwords::{digest_of, hex};
+use crate::auth::passwords::digest_of;
 use crate::auth::{Passwords, Permission, Target, User};
 use crate::authorize::change;
 use crate::commands::{Call, CommandResult};
@@ -50,7 +50,7 @@ pub(super) fn plan(
     }
     let rule = match args.get(3) {
         b"" => "nopass".to_owned(),
-        password => format!("#{}", hex(&digest_of(password))),
+        password => format!("#{}", hex::encode(digest_of(password))),
     };
     change::set_user(DEFAULT_USER.as_bytes(), &[b"resetpass", rule.as_bytes()], map, node)
 }

@@ -3,7 +3,8 @@
 //!
 //! The store assigns the versions, which are the same as the HTTP `ETag`. They increase with every
 //! write, but not necessarily by one, and clients cannot set them (`ABS`, `EXSETVER`). `WITHTTL`,
-//! `STALEFOR`, `KEEPMETA`, and `KEEPTTL` combined with a TTL in `EXINCRBY` are Ringhold extensions.
+//! `STALEFOR`, `KEEPMETA`, `CACHE`, and `KEEPTTL` combined with a TTL in `EXINCRBY` are Ringhold
+//! extensions.
 
 use ringhold_request::error::Failure;
 use ringhold_shard::content_types::ABSENT;
@@ -109,6 +110,7 @@ struct Options {
     stale_for: Option<Duration>,
     initial: Option<i64>,
     is_version_wanted: bool,
+    is_cached: bool,
 }
 
 impl Options {
@@ -123,6 +125,7 @@ impl Options {
                 b"xx" if *exists != Some(false) => *exists = Some(true),
                 b"keepttl" => options.kept = options.kept.max(Kept::Ttl),
                 b"keepmeta" => options.kept = Kept::Metadata,
+                b"cache" => options.is_cached = true,
                 b"withversion" => options.is_version_wanted = true,
                 b"ver" if version.is_none() && has_next => {
                     idx += 1;
@@ -163,7 +166,7 @@ impl Options {
 }
 
 /// `EXSET key value [NX | XX] [VER version] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL |
-/// KEEPMETA] [STALEFOR ms] [WITHVERSION]`
+/// KEEPMETA | CACHE] [STALEFOR ms] [WITHVERSION]`
 ///
 /// Replies null if `NX` or `XX` fails. `VER` is ignored for a missing key; add `XX` to avoid
 /// creating it. `KEEPMETA` keeps the content type and the memcached flags as well as the TTL.
@@ -171,10 +174,15 @@ pub(crate) fn exset(call: &mut Call<'_, '_>) -> CommandResult {
     let options = Options::parse(call, "exset")?;
     let Options { condition, kept, stale_for, .. } = options;
     let is_ttl_kept = kept != Kept::Nothing;
-    if options.initial.is_some() || is_ttl_kept && (options.time.is_some() || stale_for.is_some()) {
+    if options.initial.is_some() || is_ttl_kept && stale_for.is_some() {
         return Err(Failure::SYNTAX);
     }
-    let fallback = if is_ttl_kept { Expiry::Keep } else { Expiry::Default };
+    let fallback = match (is_ttl_kept, options.is_cached, options.time) {
+        (false, false, _) => Expiry::Default,
+        (true, false, None) => Expiry::Keep,
+        (false, true, None) => Expiry::of_cache(call.node),
+        _ => return Err(Failure::SYNTAX),
+    };
     let ttl_options = options.ttl_options(call, fallback, "exset")?;
     let target = call.target(1, ValueType::String);
     let new = NewValue {
@@ -220,7 +228,7 @@ pub(crate) fn exincrby(call: &mut Call<'_, '_>) -> CommandResult {
     let options = Options::parse(call, "exincrby")?;
     let Options { condition, kept, .. } = options;
     let is_ttl_kept = kept == Kept::Ttl;
-    if options.stale_for.is_some() || kept == Kept::Metadata {
+    if options.stale_for.is_some() || kept == Kept::Metadata || options.is_cached {
         return Err(Failure::SYNTAX);
     }
     let ttl_options = options.ttl_options(call, Expiry::Default, "exincrby")?;

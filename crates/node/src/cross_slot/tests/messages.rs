@@ -25,15 +25,21 @@ impl Scene {
         let (topic, record) =
             (Topic { kind: TopicKind::Channel, name: b"c"[..].into() }, Arc::clone(&subscriber));
         broker.subscribe(topic, Subscriber::new(record, Reach::Cluster), now().instant);
+        let mut scene = Self { fixture, broker, subscriber };
+        (0..3).for_each(|_| scene.exchange_at(now()));
         let script = format!("return redis.call('PUBLISH', 'c', string.rep('m', {len}))");
-        fixture.request(1, &encode_args(&[b"EVAL", script.as_bytes(), b"1", b"k"]));
-        fixture.acknowledge();
-        Self { fixture, broker, subscriber }
+        scene.fixture.request(1, &encode_args(&[b"EVAL", script.as_bytes(), b"1", b"k"]));
+        scene.fixture.acknowledge();
+        scene
     }
 
     /// Delivers the frames of both brokers after `delay`.
     fn exchange(&self, delay: Duration) {
-        let (node, now) = (&self.fixture.world.node, later(Duration::from_secs(2) + delay));
+        self.exchange_at(later(Duration::from_secs(2) + delay));
+    }
+
+    fn exchange_at(&self, now: Now) {
+        let node = &self.fixture.world.node;
         for (source, from, target) in [
             (&node.broker, FIRST_MEMBER, &self.broker),
             (&self.broker, self.fixture.backup.1, &node.broker),
@@ -130,10 +136,7 @@ fn new_subscriber_gets_no_earlier_message_that_was_still_on_its_way() {
         (MessageKind::Plain, false, Some(1)),
         (MessageKind::Event, true, None),
     ] {
-        let mut scene = Scene::new(1);
-        let Fixture { map, backup: (_, member), .. } = &mut scene.fixture;
-        map.apply(MapIdx(map.idx.0 + 1), 1, &[Command::EnableVersion5]);
-        scene.broker.follow(&view_of(map, *member), now().instant);
+        let scene = Scene::new(1);
         let exchange = || (0..3).for_each(|_| scene.exchange(Duration::ZERO));
         let publish = || {
             let message = Message { kind, channel: b"c"[..].into(), payload: b"m"[..].into() };

@@ -103,7 +103,6 @@ fn needs_claim(SentId { id, .. }: SentId, request: &Request<'_>, state: &Connect
         && request.footprint(state).is_write
         && is_spread()
         && !request.runs_any(state, is_atomic)
-        && request.node.latest_view.get().is_some_and(|it| it.map.has_version_5())
 }
 
 /// Returns whether the request would run now, get a reply and end no watch.

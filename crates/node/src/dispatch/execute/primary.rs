@@ -382,7 +382,7 @@ impl<'a> Executor<'a, '_> {
             || self.order.queue(slot).any(|(_, it)| it != self.replies.connection);
         let is_long_lived = |shard: &ShardState| {
             let Lookup::Hit(entry) = shard.peek(key, now) else { return false };
-            let Deadlines { hard, soft } = entry.deadlines();
+            let Deadlines { hard, soft, .. } = entry.deadlines();
             [hard, soft]
                 .into_iter()
                 .flatten()

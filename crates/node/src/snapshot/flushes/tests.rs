@@ -21,12 +21,6 @@ struct World {
 impl World {
     /// Takes the times of the nodes' newest backups.
     fn new(times_ms: [u64; 2]) -> Self {
-        let mut world = Self::at_version_4(times_ms);
-        world.apply(Command::EnableVersion5);
-        world
-    }
-
-    fn at_version_4(times_ms: [u64; 2]) -> Self {
         let (_, map, second) = with_newcomer();
         let (schedule, unsaved) = Default::default();
         let mut world = Self { map, second, schedule, unsaved };
@@ -159,13 +153,4 @@ fn named_namespace_is_linked_even_after_its_deletion() {
     world.apply(Command::DropNamespace { namespace });
     world.flush("x");
     assert_eq!(world.due(START), "db1 x");
-}
-
-#[test]
-fn all_databases_are_linked_after_an_upgrade() {
-    let mut world = World::at_version_4([2, 1]).serving();
-    world.restart_second();
-    world.apply(Command::EnableVersion5);
-    world.flush("db1");
-    assert_eq!(world.due(START).split(' ').count(), usize::from(DATABASES));
 }

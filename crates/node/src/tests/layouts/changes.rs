@@ -154,10 +154,10 @@ fn join_isolates_only_a_namespace_whose_commands_would_fail() {
 
 #[test]
 fn requests_wait_until_the_map_of_an_older_release_is_upgraded() {
-    let mut member = Member { map: map_of_release("a", 3), ..Member::new() };
+    let mut member = Member { map: map_of_release("a", 4), ..Member::new() };
     member.register("a");
     member.world.check_pipeline("PING; SET a 1", "+PONG");
-    member.commit(&[Command::EnableVersion4]);
+    member.commit(&[Command::EnableVersion5]);
     member.world.check("", "+OK\r\n");
 }
 
@@ -167,8 +167,9 @@ fn preset_database_does_not_evict_and_gets_its_whole_quota() {
     member.driver.start_alone(&Preset { databases: vec![DB1], ..Preset::default() });
     member.settle();
     let mut namespace = member.world.node.namespaces.get("db1").expect("a database");
-    assert!(member.map.home(DB1).is_some() && !namespace.policy.is_evicted);
-    (namespace.policy.quota, namespace.policy.is_evicted) = (Some(4 << 20), true);
+    assert!(member.map.home(DB1).is_some() && !namespace.policy.eviction.evicts());
+    namespace.policy.quota = Some(4 << 20);
+    namespace.policy.eviction = crate::namespaces::EvictionPolicy::ALL;
     assert_eq!(configure(&member.world.shards, &namespace, member.world.now), Ok(true));
     assert!((0..6000).all(|key| member.write(key, 1000)));
     member.settle();

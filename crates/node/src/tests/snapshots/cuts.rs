@@ -1,7 +1,7 @@
 //! Reading a cut of a standalone node, and sending a collection in parts.
 
+use ringhold_store::budget::Budget;
 use ringhold_store::entry::Eviction;
-use ringhold_types::time::Duration;
 use ringhold_wire::rdb::encode::Payload;
 use ringhold_wire::rdb::split::split;
 use ringhold_wire::rdb::{Element, Encoded, Kind, RdbError};
@@ -9,17 +9,15 @@ use ringhold_wire::rdb::{Element, Encoded, Kind, RdbError};
 use super::*;
 use crate::commands::keys::dump_pages::Converter;
 use crate::encoding::encode_args;
-use crate::session::wait::Wait;
 use crate::snapshot::cut::{Cursor, CutRequest, Round, StepError};
 use crate::snapshot::source;
-
-const PATIENCE_MS: u16 = 100;
+use crate::tests::spare_memory::Available;
 
 impl World {
     fn begin_cut(&self) -> Cursor {
-        let request = CutRequest { id: 1, patience_ms: PATIENCE_MS, namespaces: vec![NAMESPACE] };
+        let request = CutRequest { id: 1, reserved: 0, namespaces: vec![NAMESPACE] };
         let source = source::begin(&request, &mut Access::each(&self.shards), &self.node, self.now);
-        Cursor { round: 1, sources: vec![source.unwrap()], ..Cursor::new(1, PATIENCE_MS) }
+        Cursor { round: 1, sources: vec![source.unwrap()], ..Cursor::new(1) }
     }
 
     /// Reads a round twice, as after a lost reply.
@@ -42,10 +40,6 @@ impl World {
         pages
     }
 
-    fn has_backlog(&self) -> bool {
-        self.node.budget.has_capture_backlog(self.now.instant)
-    }
-
     fn restore_part(&mut self, key: &[u8], payload: &[u8], options: &str) -> String {
         let args = [b"RESTORE", key, b"0", payload].into_iter();
         self.run_batch(&encode_args(&Vec::from_iter(
@@ -65,35 +59,28 @@ fn cut_of_a_full_cache_ends_although_writes_outpace_it() {
     let (mut world, mut count) = (World::resp(), 0);
     let mut write = |world: &mut World| {
         count += 1;
-        world.replies(&format!("SETRANGE k{count} 1000 x"));
+        world.check(&format!("SETRANGE k{count} 1000 x\r\n"), ":1001\r\n");
     };
     (0..world.node.budget.limit() / 1000).for_each(|_| write(&mut world));
-    let (expected, mut wait_count) = (world.replies("DBSIZE"), 0);
-    let pages = world.cut_with(&mut |world| {
-        for _ in 0..500 {
-            if world.has_backlog() { wait_count += 1 } else { write(world) }
-        }
-    });
+    let expected = world.replies("DBSIZE");
+    let pages = world.cut_with(&mut |world| (0..500).for_each(|_| write(world)));
     let count: usize = pages.iter().map(|it| Page::parse(it).unwrap().records().count()).sum();
-    assert_eq!((format!(":{count}\r\n"), wait_count > 0), (expected, true));
+    assert_eq!(format!(":{count}\r\n"), expected);
 }
 
 #[test]
-fn writes_wait_only_for_a_reader_that_keeps_reading() {
-    let mut world = World::resp();
-    let mut keys = 0..world.node.budget.limit() / 4 / 10_000;
-    keys.clone().for_each(|it| drop(world.replies(&format!("SETRANGE k{it} 10000 x"))));
-    let mut cursor = world.begin_cut();
-    while !world.has_backlog() {
-        world.replies(&format!("DEL k{}", keys.next().unwrap()));
+fn no_write_waits_for_a_reader_and_its_copies_take_only_spare_memory() {
+    static PROCESS: Available = Available::new();
+    for (available_len, error) in [(usize::MAX, None), (1 << 20, Some(StepError::Spoiled))] {
+        PROCESS.set(available_len);
+        let mut world = World::resp();
+        let keys = 0..world.node.budget.limit() / 4 / 10_000;
+        keys.clone().for_each(|key| drop(world.replies(&format!("SETRANGE k{key} 10000 x"))));
+        world.node.budget = Budget::within(&world.node.geometry, &PROCESS);
+        let mut cursor = world.begin_cut();
+        keys.for_each(|key| world.check(&format!("DEL k{key}\r\n"), ":1\r\n"));
+        assert_eq!(world.read_round(&mut cursor).err(), error);
     }
-    world.run_batch(b"GET a\r\nSET a 1\r\n");
-    assert_eq!(world.wait(), Some(Wait::BackupReader));
-    assert_eq!(world.batch.output().bytes, b"$-1\r\n");
-    world.now.instant = world.now.instant.after(Duration::from_millis(PATIENCE_MS.into()));
-    keys.for_each(|it| drop(world.replies(&format!("DEL k{it}"))));
-    assert_eq!(world.replies("GET a"), "$1\r\n1\r\n");
-    assert_eq!(world.read_round(&mut cursor).err(), Some(StepError::Spoiled));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::Instant;
 
 use super::{Client, ListenAddress, Node, Settings};
-use crate::clock::boot_time;
+use ringhold_host::clock::boot_time;
 
 /// Starts two nodes with one worker each, and waits until they share the slots.
 fn pair() -> [Node; 2] {

@@ -28,7 +28,7 @@ use crate::messaging::events::EventClasses;
 use crate::messaging::inbox::{Disconnect, Push};
 use crate::messaging::link::{self, Barrier, Link};
 use crate::messaging::record::Record;
-use crate::messaging::{Awaited, Party, Reach, SWITCH_CHANNEL, TopicKind};
+use crate::messaging::{Awaited, Party, Reach, TopicKind};
 
 /// Interval at which waiters register again. This drops those whose cancellation went to another
 /// primary or overtook their last attempt.
@@ -242,8 +242,6 @@ impl State {
             Record::SubscriptionKnown { number } => {
                 self.links.entry(from).and_modify(|it| it.on_subscription_known(number));
             }
-            // An older release lets its clients publish there.
-            Record::Publish { message } if *message.channel == *SWITCH_CHANNEL => {}
             Record::Publish { message } => {
                 self.deliver(&message, Reach::Cluster, arrival, &mut Awaited::new());
             }
@@ -369,9 +367,6 @@ impl State {
             let [old, new] = [old, new].map(|map| map.slot(slot));
             (old.epoch, old.generation) != (new.epoch, new.generation)
         };
-        // A primary of release 0.3.0 does not invalidate the keys that leave it.
-        let has_old_switch = !old.has_version_5()
-            && old.colocations().switch_count != new.colocations().switch_count;
         self.invalidate_moved(old.colocations(), new.colocations());
         let is_tracking = !self.local_trackers().is_empty() || self.readers.key_count() > 0;
         if is_tracking && !without(Rule::InvalidateOnMove) {
@@ -379,7 +374,7 @@ impl State {
             if has_any_moved {
                 self.invalidate_slots(old, has_moved);
             }
-            if has_any_moved || has_old_switch || !old.has_layouts_of(new) {
+            if has_any_moved || !old.has_layouts_of(new) {
                 self.invalidate_all();
             }
         }

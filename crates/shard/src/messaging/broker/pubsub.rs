@@ -53,9 +53,7 @@ impl Broker {
         let number = state.subscription_count;
         state.subscription_count += 1;
         let count = state.topics.subscribe(&topic, Subscriber { number, ..subscriber });
-        if TopicKind::PUBSUB.contains(&topic.kind)
-            && state.view.as_ref().is_some_and(|it| it.map.has_version_5())
-        {
+        if TopicKind::PUBSUB.contains(&topic.kind) {
             for new in state.links.values_mut().map(|it| &mut it.new_subscriptions) {
                 *new = if new.start < new.end { new.start } else { number }..number + 1;
             }
@@ -170,7 +168,7 @@ impl State {
     /// Returns the member that `CLUSTER SLOTS` names for the key of a notification, if that is
     /// another one because the key is in a home.
     fn other_announcer(&self, message: &Message) -> Option<Member> {
-        let view = self.view.as_ref().filter(|it| it.map.has_version_5())?;
+        let view = self.view.as_ref()?;
         let (namespace, key) = message.event_key()?;
         let is_at_home = view.map.colocations().is_at_home(namespace, key);
         is_at_home.then(|| view.map.slot(Slot::of_key(key)).primary)?.filter(|it| *it != view.me)

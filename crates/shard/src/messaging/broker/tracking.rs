@@ -72,9 +72,7 @@ impl Broker {
     pub fn forget_reader(&self, client: u64) {
         let mut state = self.lock();
         state.readers.forget(Party { member: None, id: client });
-        if state.view.as_ref().is_some_and(|it| it.map.has_version_5()) {
-            state.send_to_all(&Record::ReaderGone { client });
-        }
+        state.send_to_all(&Record::ReaderGone { client });
     }
 
     /// Finds the node of the client with ID `id`. A remote client may no longer exist.

@@ -12,7 +12,8 @@ fn bytes_of(prng: &mut Prng, len_max: u64) -> Vec<u8> {
 fn deadlines_of(prng: &mut Prng) -> Deadlines {
     let mut deadline = || prng.chance(1, 2).then(|| UnixTime(prng.below(1 << 42)));
     let soft = deadline();
-    Deadlines { soft, hard: deadline() }
+    let hard = deadline();
+    Deadlines { soft, hard, is_cached: hard.is_none() && prng.chance(1, 2) }
 }
 
 #[test]
@@ -35,7 +36,7 @@ fn effects_round_trip() {
                 deadlines[number],
             );
             let version = Version(prng.below(VERSION_MAX.0));
-            let kind = u8::try_from(prng.below(15)).expect("the kind fits in a u8");
+            let kind = u8::try_from(prng.below(u64::from(KIND_MAX) + 1)).unwrap();
             let client_flags = u32::try_from(prng.below(1 << 32)).expect("the flags fit in a u32");
             let is_typed = prng.chance(1, 2);
             let (change, effect) = match prng.below(6) {

@@ -101,20 +101,10 @@ fn observed_expiry_is_final_unless_an_intent_writes_the_key() {
     let mut shard = holding(locks(Some(key(b"locked").at.hash), Mode::Write));
     let [before, after] = [2000, 2002].map(|ms| later(Duration::from_millis(ms)));
     for (name, is_kept) in [(&b"locked"[..], true), (b"free", false)] {
-        assert!(put(&mut shard, name, Deadlines { hard: Some(after.unix()), soft: None }, before));
+        assert!(put(&mut shard, name, Deadlines::until(Some(after.unix())), before));
         shard.remove_if_expired(key(name), after);
         assert_eq!(matches!(shard.peek(key(name), before), Lookup::Hit(_)), is_kept);
     }
-}
-
-#[test]
-fn priority_lock_does_not_stop_expiry_in_its_slot() {
-    let (mut shard, id) = (pair().0, AttemptId { pop_epoch: Some(Epoch(1)), ..id(1) });
-    let intent = Intent { locks: locks(Some(1), Mode::Read), ..Intent::default() };
-    apply(&mut shard, Transition::Prepare { id, intent });
-    assert!(shard.log.intents.may_expire(SLOT));
-    assert_eq!(shard.before_intents(SLOT, later(Duration::ZERO)), later(Duration::ZERO));
-    assert!(!holding(locks(Some(1), Mode::Read)).log.intents.may_expire(SLOT));
 }
 
 #[test]

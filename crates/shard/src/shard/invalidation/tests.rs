@@ -48,7 +48,7 @@ impl World {
     }
 
     fn put(&self, key: &str, ttl: Option<Duration>) {
-        let deadlines = Deadlines { hard: ttl.map(|ttl| self.now.unix().after(ttl)), soft: None };
+        let deadlines = Deadlines::until(ttl.map(|ttl| self.now.unix().after(ttl)));
         let (value, content_type) = (Value::Bytes(b"v"), ContentType::NONE);
         let put = Put { value, kind: 0, deadlines, client_flags: 0, content_type };
         self.change(key, Decision::Put(put));
@@ -148,7 +148,7 @@ fn every_visible_change_is_reported() {
     let changed = |world: &mut World| world.poll().changed.len();
     world.put("k", Some(SECOND));
     assert_eq!(changed(&mut world), 1);
-    world.change("k", Decision::Touch(Deadlines { hard: None, soft: None }));
+    world.change("k", Decision::Touch(Deadlines::until(None)));
     assert_eq!(changed(&mut world), 1, "a new deadline counts as a change");
     world.put("k", Some(SECOND));
     assert_eq!(changed(&mut world), 1);

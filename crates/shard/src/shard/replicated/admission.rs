@@ -71,8 +71,8 @@ impl ShardState {
     pub fn may_write(&self, slot: Slot, now: Now) -> Result<(), Admission> {
         let Some(replication) = self.replication() else { return Ok(()) };
         replication.replicas.may_write(slot, now.instant)?;
-        let is_throttled = self.store.has_capture_backlog(now.instant)
-            || !replication.home_limits.is_empty() && self.exceeds_home_limit(slot, now.instant);
+        let is_throttled =
+            !replication.home_limits.is_empty() && self.exceeds_home_limit(slot, now.instant);
         if is_throttled { Err(Admission::Throttled) } else { Ok(()) }
     }
 

@@ -22,10 +22,7 @@ impl ShardState {
     /// Returns whether every replica of `slot` can apply an exchange.
     #[must_use]
     pub fn may_exchange(&self, slot: Slot) -> bool {
-        self.replicas().is_some_and(|replicas| {
-            let map = &replicas.view().map;
-            map.has_version_5() && map.slot(slot).transfer_targets.is_empty()
-        })
+        self.replicas().is_some_and(|it| it.view().map.slot(slot).transfer_targets.is_empty())
     }
 
     /// Adds the exchange of two keys in one slot and namespace to the slot's atomic batch.

@@ -235,7 +235,7 @@ impl ShardState {
 
     /// Requests the eviction of large collections in use if their backups fill the memory.
     fn request_spared_evictions(&mut self, now: Instant) {
-        if self.replicas().is_some_and(|it| it.view().map.has_version_5()) {
+        if self.replicas().is_some() {
             let mut nominated = Nominated::new();
             self.store.offer_spared_backups(now, collect_into(&mut nominated));
             self.send_nominated(nominated, Offer::Spared);

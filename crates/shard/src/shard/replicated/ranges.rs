@@ -108,8 +108,9 @@ impl ReplicaStore<'_, '_> {
                     .unwrap_or_else(|| seed.hash(&[]))
             }
         };
-        let Deadlines { soft, hard } =
+        let deadlines =
             if without(Rule::ResyncDeadlines) { Deadlines::NEVER } else { entry.deadlines() };
+        let [soft, hard] = deadlines.to_millis();
         combine(
             seed,
             [
@@ -119,8 +120,8 @@ impl ReplicaStore<'_, '_> {
                 entry.kind().into(),
                 entry.client_flags().into(),
                 seed.hash(&self.content_types.text(entry.content_type())),
-                deadline_ms(soft),
-                deadline_ms(hard),
+                soft.unwrap_or(u64::MAX),
+                hard.unwrap_or(u64::MAX),
                 value,
             ],
         )
@@ -134,7 +135,13 @@ fn hash_elements(seed: &HashSeed, view: &View<'_>) -> u64 {
         let rank = if view.kind() == Kind::List { rank } else { 0 };
         combine(
             seed,
-            [rank, seed.hash(name), seed.hash(value), score.to_bits(), deadline_ms(deadline)],
+            [
+                rank,
+                seed.hash(name),
+                seed.hash(value),
+                score.to_bits(),
+                deadline.map_or(u64::MAX, |it| it.0),
+            ],
         )
     });
     hashes.fold(0, u64::wrapping_add)
@@ -142,8 +149,4 @@ fn hash_elements(seed: &HashSeed, view: &View<'_>) -> u64 {
 
 fn combine<const COUNT: usize>(seed: &HashSeed, numbers: [u64; COUNT]) -> u64 {
     seed.hash(numbers.map(u64::to_le_bytes).as_flattened())
-}
-
-fn deadline_ms(deadline: Option<UnixTime>) -> u64 {
-    deadline.map_or(u64::MAX, |it| it.0)
 }

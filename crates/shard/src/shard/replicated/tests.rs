@@ -86,7 +86,7 @@ fn scan_produces_an_identical_replica() {
         let value: Vec<u8> = (0..len).map(|at| (at * 7 + number).to_le_bytes()[0]).collect();
         let hard = prng.chance(1, 3).then(|| START.unix().after(Duration::from_secs(60)));
         let content_type = if number % 2 == 0 { css.borrow() } else { ContentType::NONE };
-        let decision = put(&value, Deadlines { hard, soft: None }, content_type);
+        let decision = put(&value, Deadlines::until(hard), content_type);
         from.update(key(*namespace, name.as_bytes()), START, |_| decision)
             .expect("enough memory is free");
     }
@@ -606,7 +606,7 @@ fn miss_waits_until_the_removal_is_replicated() {
     let (mut first, mut second, other) = pair();
     let (slot, at) = (Slot::of_key(b"k"), later(Duration::from_secs(3)));
     let hard = Some(at.unix().after(Duration::from_millis(10)));
-    let decision = put(b"v", Deadlines { hard, soft: None }, ContentType::NONE);
+    let decision = put(b"v", Deadlines::until(hard), ContentType::NONE);
     first.update(key(0, b"k"), at, |_| decision).expect("enough memory is free");
     first.flush(at);
     exchange(at, &mut first, &mut second, other);

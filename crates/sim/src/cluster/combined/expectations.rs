@@ -69,7 +69,11 @@ impl Expectations {
         if ledger.job_count * (JOB_LEN + JOB_OVERHEAD_LEN) > self.room_len {
             world.cover("application.tight");
             faults::allow_eviction(world);
-            ledger.may_have_evicted = plan.database.is_evictable;
+            // Only the sessions have a TTL.
+            ledger.evictable_prefix = match plan.database.is_evictable {
+                true => Some(""),
+                false => plan.follows_policy.then_some("session:"),
+            };
             self.tight_until = world.now().after(SETTLE_TIME);
         }
         ledger.is_tight = world.now() < self.tight_until;

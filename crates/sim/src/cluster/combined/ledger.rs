@@ -53,8 +53,8 @@ pub(super) struct Ledger {
     wait_max: Duration,
     /// Whether the cluster has lately had too little room, so that it may evict or refuse.
     pub(super) is_tight: bool,
-    /// Whether entries of the database may have been evicted for that reason.
-    pub(super) may_have_evicted: bool,
+    /// The prefix of the keys that may have been evicted for that reason.
+    pub(super) evictable_prefix: Option<&'static str>,
     /// The slots that have lost all their replicas.
     pub(super) lost_slots: BTreeSet<Slot>,
     /// The keys that were missing or had an old value since the last sample, with the evidence.
@@ -95,7 +95,9 @@ impl Ledger {
     pub(super) fn may_have_lost(&self, keys: &str) -> bool {
         let slots = keys.split(' ').map(|it| Slot::of_key(it.as_bytes()));
         let mut slots = slots.chain([Slot::home_of(super::DATABASE)]);
-        self.may_have_evicted || slots.any(|it| self.lost_slots.contains(&it))
+        let may_be_evicted = |prefix| keys.split(' ').any(|key| key.starts_with(prefix));
+        self.evictable_prefix.is_some_and(may_be_evicted)
+            || slots.any(|it| self.lost_slots.contains(&it))
     }
 
     fn is_prompt(&self, host: HostId, since: Moment) -> bool {

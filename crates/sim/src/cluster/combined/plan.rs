@@ -2,6 +2,7 @@
 
 use ringhold_cluster::map::colocation::{ColocationChange, Preferences, Rule};
 use ringhold_cluster::map::command::Command;
+use ringhold_cluster::map::namespaces::Patch;
 use ringhold_cluster::map::{AckMode, Map, NamespaceRecord, Settings};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::prng::Prng;
@@ -54,6 +55,8 @@ pub(in crate::cluster) struct Plan {
     has_snapshots: bool,
     settings: Settings,
     pub(super) database: NamespaceRecord,
+    /// Whether that database has the default policy instead of none, so that sessions may go.
+    pub(super) follows_policy: bool,
     colocation: Colocation,
     /// The one-way delay that each link between two nodes adds, and the longest usual round trip.
     link_delay: Duration,
@@ -101,6 +104,7 @@ impl Plan {
                 quota: prng.chance(1, 2).then_some(5 * MIB),
                 is_evictable: prng.chance(1, 2),
             },
+            follows_policy: false,
             colocation: one_of(prng, &[Colocation::Nobody, learner, learner, pins, pins]),
             link_delay,
             round_trip: 2 * (link_delay + mix.world.network.delay_max),
@@ -113,6 +117,7 @@ impl Plan {
         if mix.seed % 8 == 7 {
             plan.fill_cluster();
         }
+        plan.follows_policy = !plan.database.is_evictable && Cluster::has_default_policy(mix);
         plan
     }
 
@@ -215,8 +220,18 @@ impl Plan {
         if !map.has_config(&values) {
             return Some(Command::Configure { as_of: map.config().ver, values });
         }
-        let is_missing = map.namespaces().all(|it| *it.1 != self.database);
-        is_missing.then(|| Command::PutNamespace { record: self.database.clone() })
+        let own_eviction = (!self.follows_policy).then_some(self.database.is_evictable);
+        let NamespaceRecord { name, ack, quota, .. } = self.database.clone();
+        let patch = Box::new(Patch {
+            name,
+            quota: Some(quota),
+            eviction: Some(own_eviction),
+            ack: Some(Some(ack)),
+            ..Patch::default()
+        });
+        let is_missing = map.namespaces().all(|(id, _)| id != DATABASE);
+        let after = map.patch_stamp().unwrap_or_default();
+        is_missing.then(|| Command::PatchNamespace { after, stamp: after + 1, patch })
     }
 
     fn preferences_at(&self, now: Moment) -> Preferences {

@@ -19,7 +19,6 @@ use crate::machine::{Address, ConnId, HostId, Input, Machine, Output, Outputs};
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE_MAX_MS: u64 = 200;
-const PATIENCE_MS: u16 = 80;
 /// Follows each reply, so that its end is known.
 const END: &[u8] = b"+PONG\r\n";
 
@@ -64,7 +63,7 @@ impl Machine for Reader {
 
 impl Reader {
     pub(super) fn new(seed: u64, nodes: u32, conditions: Rc<Conditions>) -> Self {
-        let (prng, cursor) = (Prng::new(seed), Cursor::new(seed.into(), PATIENCE_MS));
+        let (prng, cursor) = (Prng::new(seed), Cursor::new(seed.into()));
         let (due, received, after, pages) = Default::default();
         Self { prng, nodes, conditions, conn: ConnId(0), due, received, cursor, after, pages }
     }
@@ -97,8 +96,7 @@ impl Reader {
     }
 
     fn start_over(&mut self) {
-        (self.cursor, self.after, self.pages) =
-            (self.cursor.restarted(PATIENCE_MS), None, Vec::new());
+        (self.cursor, self.after, self.pages) = (self.cursor.restarted(), None, Vec::new());
     }
 
     /// Checks the invariants of the transactions, and adds the counters to the history.

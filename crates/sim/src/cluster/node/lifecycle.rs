@@ -1,4 +1,4 @@
-//! Runs the shipped [`Lifecycle`] on a simulated node, as `ringhold::cluster::shards` does on a
+//! Runs the shipped [`Lifecycle`] on a simulated node, as `server::cluster::shards` does on a
 //! real one. A lock cannot be taken while a stalled worker holds it.
 
 use std::rc::Rc;
@@ -89,9 +89,7 @@ impl ShardDriver<'_> {
                 self.out.cover("cluster.publish");
                 // This is the part of the server's control plane, which watches the views.
                 let all = self.worker.node().namespaces.all();
-                for namespace in
-                    all.iter().filter(|it| !it.policy.is_evicted || it.policy.quota.is_some())
-                {
+                for namespace in &all {
                     configure(self.shards, namespace, now)
                         .expect("it is older than the first squeeze");
                 }

@@ -1,4 +1,4 @@
-//! Saves and loads the snapshots of a simulated node, as `ringhold::persistence` does.
+//! Saves and loads the snapshots of a simulated node, as `ringhold_control::persistence` does.
 //!
 //! No file is ever deleted, so only the map keeps an outdated snapshot from being loaded.
 

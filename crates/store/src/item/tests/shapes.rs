@@ -35,6 +35,7 @@ fn check(draft: &ItemDraft<'_>) {
     let later = Deadlines {
         hard: draft.deadlines.hard.map(|_| UnixTime(1_900_000_000_000)),
         soft: draft.deadlines.soft.map(|_| UnixTime(1_800_000_000_000)),
+        ..draft.deadlines
     };
     assert!(set_deadlines(&mut bytes, later));
     let item = Item::new(&bytes);
@@ -61,7 +62,7 @@ fn boundary_lengths_round_trip_in_every_layout() {
     }
     for payload in payloads {
         for content_type in types {
-            for shape in 0..8 {
+            for shape in 0..16 {
                 let at = |flag: u64, time| (shape & flag != 0).then_some(UnixTime(time));
                 check(&ItemDraft {
                     payload,
@@ -69,6 +70,7 @@ fn boundary_lengths_round_trip_in_every_layout() {
                     deadlines: Deadlines {
                         hard: at(1, 1_790_000_000_000),
                         soft: at(2, 1_780_000_000_000),
+                        is_cached: shape & 9 == 8,
                     },
                     client_flags: if shape & 4 == 0 { 0 } else { 0xC0FF_EE00 },
                     content_type,

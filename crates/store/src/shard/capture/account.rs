@@ -1,7 +1,7 @@
 //! The memory of the copies for one reader, in all shards.
 //!
-//! The copies are outside the budget, so that they evict nothing. Above a first limit, writes wait
-//! for a reader that keeps reading. Above a second one, its captures are dropped.
+//! The copies are outside the budget, so that they evict nothing. No write waits for a reader.
+//! If its copies exceed their limit, its captures are dropped.
 
 use alloc::sync::Arc;
 use core::sync::atomic::Ordering::Relaxed;
@@ -12,11 +12,13 @@ use ringhold_types::time::Instant;
 
 use crate::budget::{Budget, CaptureTotals};
 
-/// Writes wait while a reader's copies exceed the memory limit divided by this.
-const BACKLOG_DIVISOR: u64 = 20;
-/// The copies of all readers may take the limit divided by this, and one value that fits the
-/// process.
+/// The copies of all readers may take as much as the memory limit while the process's spare memory
+/// divided by this is available. That leaves twice the default of `--max-in-flight` to clients.
+const AMPLE_DIVISOR: u64 = 4;
+/// Otherwise they may take the limit divided by this, and one value that fits the process.
 const COPIES_DIVISOR: u64 = 8;
+/// The same while the process has no memory left.
+const COPIES_DIVISOR_SHORT: u64 = 20;
 /// Bytes of whole slots that may be copied between two reads. A flush or a new map waits for that.
 const DETACHED_LEN_MAX: u64 = 16 << 20;
 
@@ -27,47 +29,39 @@ pub struct Account {
     len: AtomicU64,
     value_len_max: AtomicU64,
     detached_len: AtomicU64,
-    /// The [`Instant`] until which writes may wait for the next read.
-    awaited_until: AtomicU64,
+    /// The [`Instant`] of the last read.
+    read_at: AtomicU64,
     is_closed: AtomicBool,
 }
 
 impl Account {
-    /// Opens an account for whose reader no write waits yet.
+    /// Opens an account without copies.
     #[must_use]
     pub fn new(budget: &Arc<Budget>) -> Arc<Self> {
         budget.captured.account_count.fetch_add(1, Relaxed);
-        let (len, value_len_max, detached_len, awaited_until, is_closed) = Default::default();
+        let (len, value_len_max, detached_len, read_at, is_closed) = Default::default();
         let budget = Arc::clone(budget);
-        Arc::new(Self { budget, len, value_len_max, detached_len, awaited_until, is_closed })
+        Arc::new(Self { budget, len, value_len_max, detached_len, read_at, is_closed })
     }
 
-    /// Records a read. Writes wait for the next one until `awaited_until` at the latest.
-    pub fn note_read(&self, awaited_until: Instant) {
-        self.awaited_until.store(awaited_until.0, Relaxed);
+    /// Records a read.
+    pub fn note_read(&self, now: Instant) {
+        self.read_at.store(now.0, Relaxed);
         self.detached_len.store(0, Relaxed);
-        // The next copy for another reader with a backlog raises this again.
-        let until = if self.has_backlog() { awaited_until.0 } else { 0 };
-        self.budget.captured.backlog_until.store(until, Relaxed);
     }
 
-    /// Returns the time that the last read has [set](Self::note_read).
-    pub fn awaited_until(&self) -> Instant {
-        Instant(self.awaited_until.load(Relaxed))
+    /// Returns the time of the last read.
+    pub fn read_at(&self) -> Instant {
+        Instant(self.read_at.load(Relaxed))
     }
 
     /// Makes the shards drop the captures of this account.
     pub fn close(&self) {
         self.is_closed.store(true, Relaxed);
-        self.budget.captured.backlog_until.store(0, Relaxed);
     }
 
     pub(super) fn is_closed(&self) -> bool {
         self.is_closed.load(Relaxed)
-    }
-
-    fn has_backlog(&self) -> bool {
-        self.len.load(Relaxed) > self.budget.limit() / BACKLOG_DIVISOR
     }
 
     /// Closes the account unless the process has memory for a copy of `len` bytes.
@@ -89,17 +83,22 @@ impl Account {
 
     /// Applies the limits after a new copy. The longest copy of its shard had `value_len` bytes.
     pub(super) fn check_limits(&self, value_len: u64) {
-        let CaptureTotals { len: total, account_count, backlog_until } = &self.budget.captured;
+        let CaptureTotals { len: total, account_count } = &self.budget.captured;
         let exempt = self.value_len_max.fetch_max(value_len, Relaxed).max(value_len);
         let (own, total) = (self.len.load(Relaxed), total.load(Relaxed));
         // A reader that has gone away must not take the others with it.
         let is_above_mean = own.saturating_mul(account_count.load(Relaxed)) >= total;
-        let is_short = self.budget.process().available() == 0;
-        let len_max = self.budget.limit() / if is_short { BACKLOG_DIVISOR } else { COPIES_DIVISOR };
-        if is_above_mean && total.saturating_sub(exempt) > len_max {
+        if is_above_mean && total.saturating_sub(exempt) > self.total_len_max() {
             self.close();
-        } else if self.has_backlog() {
-            backlog_until.fetch_max(self.awaited_until.load(Relaxed), Relaxed);
+        }
+    }
+
+    fn total_len_max(&self) -> u64 {
+        let process = self.budget.process();
+        match process.available() as u64 {
+            0 => self.budget.limit() / COPIES_DIVISOR_SHORT,
+            len if len < process.spare() / AMPLE_DIVISOR => self.budget.limit() / COPIES_DIVISOR,
+            _ => self.budget.limit(),
         }
     }
 
@@ -114,14 +113,5 @@ impl Account {
 impl Drop for Account {
     fn drop(&mut self) {
         self.budget.captured.account_count.fetch_sub(1, Relaxed);
-    }
-}
-
-impl Budget {
-    /// Returns whether writes should wait until a reader has taken some of its copies.
-    #[inline]
-    #[must_use]
-    pub fn has_capture_backlog(&self, now: Instant) -> bool {
-        now.0 < self.captured.backlog_until.load(Relaxed)
     }
 }

@@ -7,7 +7,7 @@ use core::mem;
 use ringhold_types::entry::Version;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
-use ringhold_types::time::{Instant, UnixTime};
+use ringhold_types::time::UnixTime;
 
 use super::{Account, Capture, Intent, Name, PART_LEN, Position};
 use crate::entry::EntryRef;
@@ -159,14 +159,6 @@ impl Shard {
         let all = &mut self.normal.captures.0;
         let mut kept = all.remove(all.iter().position(|it| it.id == id)?);
         (!kept.account.is_closed()).then(|| mem::take(&mut kept.capture))
-    }
-
-    /// Like [`Budget::has_capture_backlog`](crate::budget::Budget::has_capture_backlog), but
-    /// cheaper while there is no capture.
-    #[inline]
-    #[must_use]
-    pub fn has_capture_backlog(&self, now: Instant) -> bool {
-        !self.normal.captures.is_empty() && self.normal.budget.has_capture_backlog(now)
     }
 
     /// Call this before any change of the entry at `target`.

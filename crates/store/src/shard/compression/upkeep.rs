@@ -11,7 +11,7 @@ use core::mem;
 use ringhold_types::time::UnixTime;
 
 use crate::compression::{DICTIONARIES_MAX, KIND_COMPRESSED, SampleSource, Upkeep};
-use crate::entry::{EntryRef, Eviction, KIND_BYTES, Put, Role, Value};
+use crate::entry::{EntryRef, KIND_BYTES, Put, Role, Value};
 use crate::evict::EvacuationMode;
 use crate::handles::LargeValue;
 use crate::hash::KeyHash;
@@ -198,7 +198,8 @@ impl Shard {
         });
         // A cache is always nearly full, and gains more from a new dictionary than this costs.
         let may_grow = !store.is_nearly_full(&self.normal)
-            || used.map(usize::from) == compression.rare && store.eviction == Eviction::All;
+            || used.map(usize::from) == compression.rare
+                && store.eviction.applies_to(entry.item.lifetime());
         let is_better = value.len() < entry.item.value_len() || must_go && may_grow;
         is_better.then_some((kind, value))
     }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::{fs, thread};
 
 use ringhold::Node;
-use ringhold::settings::NodeConfig;
+use ringhold::settings::Settings;
 use ringhold_membership::handshake::{Handshake, Protection, Secret, Step, Terms};
 use ringhold_membership::peers::map_request;
 use ringhold_testkit::embedded::named;
@@ -20,14 +20,14 @@ const OLD: &str = "the secret before the rotation";
 const NEW: &str = "the secret after the rotation";
 
 /// Returns the configuration of a node that has [`OLD`] in a file with its name.
-pub(super) fn with_secret(folder: &Folder, name: &str, join: &[&Node]) -> NodeConfig {
-    let mut config = NodeConfig::from(named(name, join));
+pub(super) fn with_secret(folder: &Folder, name: &str, join: &[&Node]) -> Settings {
+    let mut config = named(name, join);
     config.secret_file = Some(folder.write(name, OLD));
     config
 }
 
-pub(super) fn start(config: &NodeConfig) -> Node {
-    Node::start_with(config).expect("the node starts")
+pub(super) fn start(config: &Settings) -> Node {
+    Node::start(config).expect("the node starts")
 }
 
 fn secret(text: &str) -> Secret {
@@ -82,7 +82,7 @@ struct Relay {
 
 impl Relay {
     /// Starts a node that announces the relay's address.
-    fn start_node(self: &Arc<Self>, mut config: NodeConfig) -> Node {
+    fn start_node(self: &Arc<Self>, mut config: Settings) -> Node {
         let listener = TcpListener::bind(any_port()).expect("a loopback port is free");
         config.announce_peer = Some(listener.local_addr().expect("an address").to_string());
         let node = start(&config);

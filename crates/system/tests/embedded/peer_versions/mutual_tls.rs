@@ -3,7 +3,7 @@
 use std::fs;
 
 use ringhold::Node;
-use ringhold::settings::NodeConfig;
+use ringhold::settings::Settings;
 use ringhold_testkit::{Folder, eventually};
 
 use super::encryption::{check_keys, start, with_secret, write_keys};
@@ -23,7 +23,7 @@ fn certificates() -> Folder {
 }
 
 /// Returns the configuration of a node that has the certificate `name` and trusts `ca`.
-fn certified(folder: &Folder, name: &str, ca: &str, join: &[&Node]) -> NodeConfig {
+fn certified(folder: &Folder, name: &str, ca: &str, join: &[&Node]) -> Settings {
     let mut config = with_secret(folder, name, join);
     config.peer_tls_cert_file = Some(folder.join(format!("{name}.crt")));
     config.peer_tls_key_file = Some(folder.join(format!("{name}.key")));
@@ -32,8 +32,8 @@ fn certified(folder: &Folder, name: &str, ca: &str, join: &[&Node]) -> NodeConfi
 }
 
 #[track_caller]
-fn check_refused(config: &NodeConfig, expected: &str) {
-    let error = Node::start_with(config).expect_err(expected).to_string();
+fn check_refused(config: &Settings, expected: &str) {
+    let error = Node::start(config).expect_err(expected).to_string();
     assert!(error.contains(expected), "{error}");
 }
 
@@ -61,15 +61,12 @@ fn node_joins_once_its_authority_is_trusted() {
         config
     };
     let first = start(&without_secret("a", "one", &[]));
-    check_refused(
-        &ringhold_testkit::embedded::named("b", &[&first]).into(),
-        "only one of the two nodes",
-    );
+    check_refused(&ringhold_testkit::embedded::named("b", &[&first]), "only one of the two nodes");
     check_refused(&without_secret("b", "two", &[&first]), "the peer's certificate is not signed");
     let config = without_secret("b", "both", &[&first]);
     check_refused(&config, "this node's certificate is not signed");
     fs::copy(folder.join("both.crt"), folder.join("one.crt")).expect("the file is copied");
-    let second = eventually("the authorities are reloaded", || Node::start_with(&config));
+    let second = eventually("the authorities are reloaded", || Node::start(&config));
     await_all(&[&first, &second], "two replicas of every slot", |it| replicated(it, 2));
     write_keys(&first, "value");
     check_keys(&second, "value");

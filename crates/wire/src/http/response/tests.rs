@@ -234,7 +234,7 @@ fn request_head_is_encoded_field_by_field() {
 /// Returns a response head for a value with the given length and version.
 fn response_head(len: usize, version: u64) -> String {
     format!(
-        "HTTP/1.1 200 OK\r\ndate: Tue, 22 Dec 2026 15:01:29 GMT\r\ncontent-length: {len}\r\netag: \"{version}\"\r\ncache-control: max-age={version}\r\ncache-status: ringhold; hit; ttl={version}\r\n\r\n"
+        "HTTP/1.1 200 OK\r\ndate: Tue, 22 Dec 2026 15:01:29 GMT\r\ncontent-length: {len}\r\netag: \"{version}\"\r\ncache-control: no-cache\r\ncache-status: ringhold; hit; ttl={version}\r\n\r\n"
     )
 }
 

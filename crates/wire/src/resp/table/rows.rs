@@ -20,7 +20,7 @@ macro_rules! command_rows { ($consumer:ident) => { $crate::with_messaging_rows! 
         name: "set", arity: -3, group: Group::String, since: "1.0.0", flags: WM, keys: SET,
         streamed: Streamed::Value(2),
         returns_value: ReturnsValue::WithOption { name: "get", from: 3 },
-        syntax: "key value [NX|XX|IFEQ comparison-value] [GET] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]",
+        syntax: "key value [NX|XX|IFEQ comparison-value] [GET] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL|CACHE]",
         summary: "Stores a string, optionally with a condition and a TTL.",
     }
     MGet => strings::mget {
@@ -114,7 +114,7 @@ macro_rules! command_rows { ($consumer:ident) => { $crate::with_messaging_rows! 
     ExSet => versions::exset {
         name: "exset", arity: -3, group: Group::String, since: "5.0.0", flags: WM, keys: CHANGE,
         streamed: Streamed::Value(2),
-        syntax: "key value [NX|XX] [VER version] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL|KEEPMETA] [STALEFOR milliseconds] [WITHVERSION]",
+        syntax: "key value [NX|XX] [VER version] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL|KEEPMETA|CACHE] [STALEFOR milliseconds] [WITHVERSION]",
         summary: "Stores a string, optionally only if its version matches.",
     }
     ExCad => versions::excad {

@@ -348,11 +348,6 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
         complexity: O_SLOTS, summary: "Describes the state of the cluster.",
     }
     {
-        name: "cluster|key-backup", arity: 4, since: "8.2.0", flags: ADMIN, keys: INSPECT_SECOND,
-        traits: Traits::INTERNAL,
-        syntax: "key cursor", summary: "Internal: returns some entries of a key's slot.",
-    }
-    {
         name: "cluster|key-claim", arity: -4, since: "8.2.0", flags: ADMIN.and(W),
         keys: CHANGE_SECOND,
         traits: Traits::INTERNAL,

@@ -110,6 +110,7 @@ fn member_of_the_next_release_joins_before_and_after_the_upgrade() {
         Command::from_bytes(&command.to_bytes()).expect("an unknown feature version decodes")
     };
     let mut log = Log::of(1);
+    log.map.reset_version();
     assert!(log.apply(register("n2", 98)));
     assert!(log.apply(Command::enabling(VERSION)));
     assert!(log.apply(register("n3", 99)));

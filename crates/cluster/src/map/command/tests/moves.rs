@@ -7,12 +7,17 @@ use crate::map::colocation::{ColocationChange, Obstacle, Phase, Preferences, Rul
 
 impl Log {
     fn moving() -> Self {
-        let (mut log, pinned) = (Self::of(2), [Rule::starting_with(b"q:")].into_iter().collect());
-        log.colocate(ColocationChange::Configure {
+        let mut log = Self::of(2);
+        log.begin_move();
+        log
+    }
+
+    fn begin_move(&mut self) {
+        let pinned = [Rule::starting_with(b"q:")].into_iter().collect();
+        self.colocate(ColocationChange::Configure {
             preferences: Box::new(Preferences { pinned, ..Preferences::default() }),
         });
-        log.colocate(ColocationChange::Begin { as_of: log.map.idx, slot_count: u16::MAX });
-        log
+        self.colocate(ColocationChange::Begin { as_of: self.map.idx, slot_count: u16::MAX });
     }
 
     fn colocate(&mut self, change: ColocationChange) -> Option<Phase> {
@@ -58,7 +63,10 @@ fn each_phase_needs_its_own_vote_of_every_member() {
 #[test]
 fn interrupted_round_switches_only_if_its_copies_are_complete() {
     for (finished_count, is_timeout) in (0..3).flat_map(|it| [(it, false), (it, true)]) {
-        let mut log = Log::moving();
+        // Only in a log from before version 5 does a transfer interrupt a round.
+        let mut log = Log::of(2);
+        log.map.reset_version();
+        log.begin_move();
         for node in [1, 2].repeat(finished_count) {
             log.finish(node, log.phase_id());
         }

@@ -21,7 +21,13 @@ fn new_primary_installs_a_copy_that_it_got_by_a_transfer() {
         names.iter().for_each(|name| part.put(Element { name, ..Element::default() }));
         let contents = Contents::Elements(part.delta());
         assert_eq!(
-            from.stage(staged, PartId { value: 0, number }, contents, None, START),
+            from.stage(
+                staged,
+                PartId { value: 0, number },
+                contents,
+                ringhold_types::entry::Lifetime::Persistent,
+                START
+            ),
             Ok(true)
         );
     }

@@ -4,7 +4,7 @@ use super::*;
 use crate::diagnostics::{Cause, Finding};
 
 fn write(shard: &mut ShardState, name: &[u8], hard: Option<UnixTime>) {
-    let decision = put(&[0; 2000], Deadlines { hard, soft: None }, ContentType::NONE);
+    let decision = put(&[0; 2000], Deadlines::until(hard), ContentType::NONE);
     shard.update(key(0, name), START, |_| decision).unwrap();
 }
 
@@ -20,7 +20,7 @@ fn cause_of(shard: &ShardState, key: Key<'_>) -> Option<Cause> {
 #[test]
 fn backup_tells_the_causes_apart_until_it_is_synced_again() {
     let (name, deadline) = (&b"k"[..], START.unix().after(Duration::from_secs(1)));
-    let (slot, deadlines) = (Slot::of_key(name), Deadlines { hard: Some(deadline), soft: None });
+    let (slot, deadlines) = (Slot::of_key(name), Deadlines::until(Some(deadline)));
     for (removal, clock, expected) in [
         (Change::Delete { key: name }, START.unix(), Cause::Deleted),
         (Change::Evict { key: name }, START.unix(), Cause::Evicted),

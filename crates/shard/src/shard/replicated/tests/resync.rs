@@ -83,7 +83,7 @@ impl Pair {
                     );
                 }
                 2 => self.update(ns, number, Decision::Delete),
-                _ => self.update(ns, number, Decision::Touch(Deadlines { hard, soft: None })),
+                _ => self.update(ns, number, Decision::Touch(Deadlines::until(hard))),
             }
         }
     }

@@ -17,8 +17,6 @@ use crate::time::Moment;
 
 /// The pause between two scans, and between two backups.
 const PAUSE: Duration = Duration::from_secs(3);
-/// How long a backup lets the nodes hold their writes.
-const PATIENCE_MS: u16 = 400;
 /// Rounds are as short as possible, unless writes wait. They then have the control plane's length.
 const BACKLOG_ROUND_LEN: u64 = 1 << 20;
 
@@ -87,7 +85,7 @@ pub(super) struct Backups {
 
 impl Backups {
     pub(super) fn new(seed: u64) -> Self {
-        Self { walk: Walk::default(), cursor: Cursor::new(seed.into(), PATIENCE_MS) }
+        Self { walk: Walk::default(), cursor: Cursor::new(seed.into()) }
     }
 }
 
@@ -116,7 +114,7 @@ impl Application for Backups {
             Some(Ok(round)) => round.pages,
             None | Some(Err(StepError::Unavailable)) if !self.gives_up(ledger) => return,
             None | Some(Err(_)) => {
-                self.cursor = self.cursor.restarted(PATIENCE_MS);
+                self.cursor = self.cursor.restarted();
                 return self.walk.found.clear();
             }
         };
@@ -129,7 +127,7 @@ impl Application for Backups {
         }
         if self.cursor.is_done() {
             mark("application.backed-up");
-            self.cursor = self.cursor.restarted(PATIENCE_MS);
+            self.cursor = self.cursor.restarted();
             self.walk.end(name, ledger);
         }
     }

@@ -1,0 +1,223 @@
+//! `/v1/cluster/colocation`, and the `colocation` setting of a namespace.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use hyper::http::request::Parts;
+use ringhold_cluster::codec::{Decode, Encode};
+use ringhold_cluster::map::Map;
+use ringhold_cluster::map::colocation::{
+    Colocation, Obstacle, PREFIX_LEN_MAX, Preferences, RULES_MAX, Reason, Rule, RuleSet,
+};
+use ringhold_node::auth::{KeyAccess, Permission, Target};
+use ringhold_node::colocation::size::Size;
+use ringhold_node::state::NodeState;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::{SLOTS, Slot};
+use ringhold_wire::resp::reply::{Decoder, Item};
+use ringhold_wire::resp::table::CommandId;
+use tokio::time::{Instant, timeout_at};
+
+use super::cluster_keys::LIMITS;
+use super::namespace_settings::SettingsBody;
+use crate::http::access::principal;
+use crate::http::problem::Problem;
+use crate::http::routes::{Call, Reply, State, json_reply};
+use ringhold_client::bodies;
+use ringhold_client::bodies::{ColocationRule, ColocationSettings, Home, RoutingRules};
+
+/// How long a request waits for the sizes of the rules.
+const SIZES_TIMEOUT: Duration = Duration::from_secs(2);
+const ALONE: &str = "a lone node has all keys together: the rules apply once another node joins";
+
+pub(crate) async fn colocation(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, parts, .. } = call;
+    let view = state.view()?;
+    let (map, deadline) = (&view.map, Instant::now() + SIZES_TIMEOUT);
+    let mut namespaces = Vec::new();
+    for (&id, record) in &map.colocations().namespaces {
+        let rules = BTreeSet::from_iter(record.wanted().iter().chain(record.in_force()).cloned());
+        if rules.is_empty() || map.home(id).is_some() || !may_list(id, parts) {
+            continue;
+        }
+        let (slot, sizes) =
+            (Slot::home_of(id), rule_sizes(state, id, deadline).await.unwrap_or_default());
+        namespaces.push(Home {
+            name: state.shared.node.namespaces.name_of(id),
+            slot: slot.number(),
+            node: map.slot(slot).primary.and_then(|it| Some(map.node(it.node)?.name.to_string())),
+            rules: rules.iter().map(|it| rule_body(it, record, &sizes)).collect(),
+            obstacle: match record.next_step() {
+                None => None,
+                Some(_) if !state.shared.shards.is_routed() => Some(ALONE.into()),
+                Some(_) => record.obstacle.as_ref().map(describe),
+            },
+        });
+    }
+    Ok(json_reply(&bodies::Colocation { namespaces }))
+}
+
+/// Describes the rule that keeps `key` in its home.
+pub(super) async fn rule_of(state: &State, id: NamespaceId, key: &[u8]) -> Option<ColocationRule> {
+    let finder = state.shared.node.layouts().finder(id);
+    let (rule, record) = finder.rule_of(key).zip(finder.record())?;
+    let sizes = rule_sizes(state, id, Instant::now() + SIZES_TIMEOUT).await;
+    Some(rule_body(rule, record, &sizes.unwrap_or_default()))
+}
+
+async fn rule_sizes(
+    state: &State,
+    id: NamespaceId,
+    deadline: Instant,
+) -> Option<BTreeMap<Rule, Size>> {
+    ask_home(state, id, &[], deadline).await
+}
+
+/// Sends `CLUSTER HOME` with `more` arguments to the primary of a namespace's home.
+pub(super) async fn ask_home<T: Decode>(
+    state: &State,
+    id: NamespaceId,
+    more: &[&[u8]],
+    deadline: Instant,
+) -> Option<T> {
+    let first = [b"CLUSTER", &b"HOME"[..], &Slot::home_of(id).to_bytes(), &id.to_bytes()];
+    let args = [&first, more].concat();
+    let reply = timeout_at(deadline, state.command(id, &args)).await.ok()?;
+    let Item::Bulk(bytes) = Decoder::new(LIMITS).decode(&reply).ok()??.head else {
+        return None;
+    };
+    Decode::from_bytes(bytes).ok()
+}
+
+pub(super) fn routing_rules(state: &State, map: &Map, parts: &Parts) -> Option<RoutingRules> {
+    let all = Some(map.colocations()).filter(|it| !it.namespaces.is_empty())?;
+    let mut body = RoutingRules { version: Some(all.wanted_ver.0), namespaces: BTreeMap::new() };
+    for &id in all.namespaces.keys() {
+        let (name, rules) = (state.shared.node.namespaces.name_of(id), all.possible_rules(id));
+        if rules.is_empty() || !state.shows_namespace(&name, parts) {
+            continue;
+        }
+        if may_list(id, parts) {
+            body.namespaces.insert(
+                name,
+                STANDARD.encode([Slot::home_of(id).to_bytes(), rules.to_bytes()].concat()),
+            );
+        } else {
+            body.version = None;
+        }
+    }
+    Some(body)
+}
+
+/// Returns the preferences that a request asks for, unless the namespace has them already.
+pub(super) fn check_colocation(
+    state: &State,
+    name: &str,
+    body: &SettingsBody,
+) -> Result<Option<Preferences>, Problem> {
+    let (node, mut settings) = (&state.shared.node, body.colocation.clone());
+    let id = node.namespaces.id_of(name);
+    if let Some(edit) = &body.colocation_edit {
+        settings =
+            Some(edit.applied_to(settings.or_else(|| settings_of(id?, node)).unwrap_or_default()));
+    }
+    let wanted =
+        settings.as_ref().map(parse).transpose().map_err(|why| Problem::bad_parameter(&why))?;
+    let current = id.map(|id| preferences_of(id, node)).unwrap_or_default();
+    Ok(wanted.filter(|it| *it != current))
+}
+
+/// A learned rule is a part of some key, or all of it.
+fn may_list(id: NamespaceId, parts: &Parts) -> bool {
+    let target = Target::AllKeys(id, KeyAccess::Inspect);
+    principal(parts).user.check(Permission::of(CommandId::Scan, b""), target).is_ok()
+}
+
+fn preferences_of(id: NamespaceId, node: &NodeState) -> Preferences {
+    node.layouts().finder(id).record().map(|it| it.preferences.clone()).unwrap_or_default()
+}
+
+/// Returns `None` for the default settings.
+pub(super) fn settings_of(id: NamespaceId, node: &NodeState) -> Option<ColocationSettings> {
+    let chosen = Some(preferences_of(id, node)).filter(|it| *it != Preferences::default())?;
+    let texts = |rules: RuleSet| {
+        rules.iter().map(|it| String::from_utf8_lossy(&it.prefix).into_owned()).collect()
+    };
+    Some(ColocationSettings {
+        learning: !chosen.is_learning_off,
+        pinned: texts(chosen.pinned),
+        excluded: texts(chosen.excluded),
+    })
+}
+
+fn parse(settings: &ColocationSettings) -> Result<Preferences, String> {
+    let (pinned, excluded) =
+        (parse_prefixes(&settings.pinned)?, parse_prefixes(&settings.excluded)?);
+    // A pin within an exclusion is an exception to it, but the reverse would have no effect.
+    if let Some(rule) = excluded.iter().find(|it| pinned.covers(it)) {
+        return Err(format!(
+            "{rule} is both pinned and excluded: remove one, or pin longer prefixes"
+        ));
+    }
+    Ok(Preferences { is_learning_off: !settings.learning, pinned, excluded })
+}
+
+fn parse_prefixes(prefixes: &[String]) -> Result<RuleSet, String> {
+    if prefixes.len() > RULES_MAX || prefixes.iter().any(|it| it.len() > PREFIX_LEN_MAX) {
+        return Err(format!(
+            "a list has at most {RULES_MAX} prefixes of {PREFIX_LEN_MAX} bytes: use shorter ones"
+        ));
+    }
+    let parse_one = |prefix: &String| {
+        if prefix.ends_with('*') {
+            Err(format!("{prefix:?} is a pattern: give the prefix without the *"))
+        } else if prefix.contains('{') {
+            Err(format!("{prefix:?} has a hash tag: give the start of the text between the braces"))
+        } else {
+            Ok(Rule::starting_with(prefix.as_bytes()))
+        }
+    };
+    prefixes.iter().map(parse_one).collect()
+}
+
+fn rule_body(rule: &Rule, record: &Colocation, sizes: &BTreeMap<Rule, Size>) -> ColocationRule {
+    let reason = match record.learned.iter().find(|it| it.0.covers(rule)).map(|it| it.1) {
+        _ if record.preferences.pinned.covers(rule) => Some("pinned"),
+        Some(Reason::Transactions) => Some("transactions"),
+        Some(Reason::LongTransaction) => Some("long-transaction"),
+        Some(Reason::LargeKey) => Some("large-key"),
+        None => None,
+    };
+    let state = match (reason, record.slot_count(rule)) {
+        (None, _) => "leaving",
+        (Some(_), SLOTS) => "together",
+        (Some(_), _) => "entering",
+    };
+    ColocationRule {
+        pattern: rule.to_string(),
+        reason: reason.unwrap_or("none").to_owned(),
+        state: state.to_owned(),
+        share: f64::from(record.slot_count(rule)) / f64::from(SLOTS),
+        keys: sizes.get(rule).map(|it| it.key_count),
+        bytes: sizes.get(rule).map(|it| it.len),
+    }
+}
+
+fn describe(obstacle: &Obstacle) -> String {
+    match obstacle {
+        Obstacle::Reconfiguration => {
+            "slots have changed their replicas: the move continues once they are stable".into()
+        }
+        Obstacle::Timeout => {
+            "a node is slow, or a client is flushing or has stalled within a request: check `ringhold status` and CLIENT LIST".into()
+        }
+        Obstacle::Memory => {
+            "the keys do not fit on their new node: add memory, or pin fewer keys".into()
+        }
+        Obstacle::LargeKey { rule } => {
+            format!("a key that matches {rule} is too large to move: shrink it, or remove its pin")
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! `/v1/cluster/manifest`: what a backup records besides the entries.
+
+use std::collections::BTreeMap;
+
+use ringhold_cluster::map::Map;
+use ringhold_cluster::map::command::Command;
+use ringhold_cluster::map::health::SlotCounts;
+use ringhold_cluster::map::imports::Phase;
+use ringhold_cluster::map::libraries::LIBRARIES_LEN_MAX;
+use ringhold_cluster::map::namespaces::Unset;
+use ringhold_cluster::map::users::{RULES_LEN_MAX, USERS_MAX, UserChange};
+use ringhold_node::auth::{Permission, Target};
+use ringhold_node::authorize::change::{check_peer_ports, check_stored};
+use ringhold_node::state::NodeState;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::limits::DATABASES;
+use ringhold_types::time::Now;
+use ringhold_wire::resp::table::CommandId;
+use serde_json::{Value, json};
+
+use super::namespaces;
+use super::settings::{ClusterChange, begin_settings};
+use crate::http::access::principal;
+use crate::http::problem::Problem;
+use crate::http::routes::{Call, Reply, State, json_reply, no_content};
+use crate::monitoring::usage::Summary;
+use crate::persistence::backup::{Manifest, SlotResets, name_of};
+use ringhold_server::status::settings_body;
+
+/// Maximum bytes of a manifest: all users and libraries, with a margin for their encodings.
+const BODY_LEN_MAX: usize = 2 * (USERS_MAX * RULES_LEN_MAX + LIBRARIES_LEN_MAX);
+
+pub(crate) async fn manifest(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, parts, query, .. } = call;
+    let mut manifest = read_manifest(state).await?;
+    match query.flag("users") {
+        Some(true) => {
+            state.require(Permission::of(CommandId::Acl, b"list"), Target::Nothing, parts)?;
+        }
+        Some(false) | None => manifest.users = None,
+    }
+    let [dump, restore] =
+        [&b"dump"[..], b"restore"].map(|it| Permission::of(CommandId::Function, it));
+    let is_allowed = |it| principal(parts).user.check(it, Target::Nothing).is_ok();
+    if ![Permission::Backup, dump, restore].into_iter().any(is_allowed) {
+        manifest.libraries = None;
+    }
+    // A backup must fail at a namespace that it cannot read, rather than leave it out.
+    if !is_allowed(Permission::Backup) {
+        manifest.namespaces.retain(|it| state.shows_namespace(name_of(it), parts));
+        manifest.flushes.retain(|name, _| state.shows_namespace(name, parts));
+        manifest
+            .unset
+            .iter_mut()
+            .for_each(|all| all.retain(|it, _| state.shows_namespace(it, parts)));
+    }
+    Ok(json_reply(&manifest))
+}
+
+pub(crate) async fn restore_manifest(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, parts, body, .. } = call;
+    let body = state
+        .read_buffered(body, BODY_LEN_MAX)
+        .await
+        .map_err(|error| error.problem("body-too-large", "the manifest is too long"))?;
+    let manifest: Manifest = serde_json::from_slice(&body.bytes).map_err(|it| bad_manifest(&it))?;
+    if manifest.users.is_some() && state.shared.node.may_lack_password() {
+        return Err(Problem::not_served());
+    }
+    if manifest.settings.is_some() || manifest.users.is_some() || !manifest.ended_imports.is_empty()
+    {
+        state.require(Permission::Manage, Target::Nothing, parts)?;
+    }
+    if manifest.libraries.is_some() {
+        principal(parts).user.check_library_restore().map_err(|it| state.deny(it, parts))?;
+    }
+    if manifest.users.is_some() {
+        state.require(Permission::of(CommandId::Acl, b"setuser"), Target::Nothing, parts)?;
+    }
+    apply_manifest(state, manifest).await
+}
+
+pub(crate) async fn read_manifest(state: &State) -> Result<Manifest, Problem> {
+    let (summaries, unreported) = state.collect::<Summary>("summary", 0).await;
+    let (node, map) = (&state.shared.node, &state.view()?.map);
+    let limits = map.nodes().filter(|(_, it)| it.is_live_data_node()).map(|(_, record)| {
+        summaries
+            .get(record.name.as_str())
+            .map_or(record.announced.memory, |it| it.memory_limit_bytes)
+    });
+    let nodes = map.data_node_count() as u64;
+    Ok(Manifest {
+        capacity_bytes: limits.fold(0, u64::saturating_add)
+            / nodes.min(map.settings.replicas.into()).max(1),
+        evictions: summaries.into_values().map(|it| (it.run_id, it.evicted)).collect(),
+        unreported,
+        ..local_manifest(node, map, state.now())
+    })
+}
+
+pub(crate) async fn apply_manifest(state: &State, manifest: Manifest) -> Result<Reply, Problem> {
+    let map = &state.view()?.map;
+    let payload = manifest.library_payload().map_err(|why| bad_manifest(&why))?;
+    let users = checked_users(state, &manifest.users.unwrap_or_default(), map)
+        .map_err(|why| bad_manifest(&why))?;
+    if let Some(payload) = payload {
+        restore_libraries(state, &payload).await?;
+    }
+    if let Some(settings) = manifest.settings {
+        restore_settings(state, settings, map).await?;
+    }
+    restore_ended_imports(state, &manifest.ended_imports).await?;
+    for mut change in users {
+        while let Some(view) =
+            state.shared.status.view().filter(|it| !it.map.users.reflects(&change))
+        {
+            change.as_of = view.map.users.ver;
+            state
+                .propose(&Command::SetUsers { change: change.clone() }, |map| {
+                    map.users.ver != change.as_of
+                })
+                .await?;
+        }
+    }
+    Ok(no_content())
+}
+
+fn checked_users(
+    state: &State,
+    users: &BTreeMap<String, String>,
+    map: &Map,
+) -> Result<Vec<UserChange>, String> {
+    let new_count =
+        users.keys().filter(|name| !map.users.rules.contains_key(name.as_str())).count();
+    if map.users.rules.len() + new_count > USERS_MAX {
+        return Err(format!("the cluster would have more than {USERS_MAX} users"));
+    }
+    let node = &state.shared.node;
+    let changes = users.iter().filter_map(|(name, it)| check_stored(name, it, node).transpose());
+    let changes: Vec<UserChange> = changes.collect::<Result<_, _>>()?;
+    let stored = changes.iter().filter_map(|it| it.names.first().cloned().zip(it.rules.clone()));
+    check_peer_ports(stored, map, node)?;
+    Ok(changes)
+}
+
+/// Keeps a new import from undoing the writes that followed a cut-over.
+async fn restore_ended_imports(
+    state: &State,
+    ended: &BTreeMap<String, bool>,
+) -> Result<(), Problem> {
+    for (name, is_completed) in ended {
+        let Some(namespace) = state.shared.node.namespaces.id_of(name) else { continue };
+        let phase = if *is_completed { Phase::Ending } else { Phase::Stopped };
+        let command = Command::NoteEndedImport { namespace, phase };
+        // A node of the last release could not read the command.
+        if state.view()?.map.has_version_6() {
+            state.propose(&command, |map| !map.is_changed_by(0, &command)).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn restore_libraries(state: &State, payload: &[u8]) -> Result<(), Problem> {
+    let command = [b"FUNCTION", &b"RESTORE"[..], payload, b"REPLACE"];
+    match state.command(NamespaceId::DEFAULT, &command).await.trim_ascii_end() {
+        b"+OK" => Ok(()),
+        reply => match reply.strip_prefix(b"-ERR ") {
+            Some(why) => Err(bad_manifest(&String::from_utf8_lossy(why))),
+            None => Err(Problem::commit_timed_out()),
+        },
+    }
+}
+
+async fn restore_settings(state: &State, settings: Value, map: &Map) -> Result<(), Problem> {
+    let change: ClusterChange = serde_json::from_value(settings).map_err(|it| bad_manifest(&it))?;
+    if let Some(count) = change.min_insync.filter(|it| usize::from(*it) > map.data_node_count()) {
+        let detail = format!("the backup has min_insync={count}: start that many nodes first");
+        return Err(Problem::new(409, "bad-setting", &detail));
+    }
+    for command in begin_settings(state, &change).await? {
+        state.propose(&command, |map| !map.is_changed_by(0, &command)).await?;
+    }
+    Ok(())
+}
+
+pub(crate) fn bad_manifest(why: &dyn std::fmt::Display) -> Problem {
+    Problem::new(400, "bad-body", &format!("cannot apply the manifest: {why}"))
+}
+
+/// Returns the manifest as far as one node knows it. That is all of it for a lone node.
+pub(crate) fn local_manifest(node: &NodeState, map: &Map, now: Now) -> Manifest {
+    let rows = node.namespaces.all();
+    let databases =
+        rows.iter().filter(|it| it.id.0 < DATABASES && map.unset(it.id) != Unset::default());
+    let users = map.users.rules.iter().map(|(name, it)| (name.to_string(), it.to_string()));
+    let ended_import = |(id, phase)| {
+        Some((rows.iter().find(|row| row.id == id)?.name.clone(), phase != Phase::Stopped))
+    };
+    Manifest {
+        cluster: format!("{:032x}", map.cluster.0),
+        time_ms: node.clock.wall(now).unix().0,
+        nodes: map.data_node_count() as u64,
+        capacity_bytes: node.budget.limit(),
+        value_bytes_max: node.geometry.value_len_max as u64,
+        atomic: true,
+        feature_version: map.feature_version(),
+        flags: node.tunables.flags.get().map(|flags| {
+            flags.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect()
+        }),
+        resets: SlotCounts::of(map).resets,
+        slot_resets: Some(SlotResets::of(map.slots().map(|it| (it, map.slot(it).generation)))),
+        namespaces: rows.iter().map(|it| json!(namespaces::settings_body(it, node))).collect(),
+        unset: Some(
+            databases.map(|it| (it.name.clone(), unset_fields(map.unset(it.id)))).collect(),
+        ),
+        moves: rows
+            .iter()
+            .map(|it| (it.id.0, map.switch_count(it.id)))
+            .filter(|it| it.1 > 0)
+            .collect(),
+        rules_at_loss: Manifest::encode_rules_at_loss(map),
+        flushes: map.flushes().by_name.iter().map(|(name, it)| (name.to_string(), *it)).collect(),
+        ended_imports: map.ended_imports().filter_map(ended_import).collect(),
+        settings: Some(json!(settings_body(map))),
+        libraries: Some(Manifest::encode_libraries(map.libraries())),
+        users: Some(users.collect()),
+        ..Manifest::default()
+    }
+}
+
+fn unset_fields(Unset { eviction, ack }: Unset) -> Vec<String> {
+    [ack.then_some("ack"), eviction.then_some("eviction")]
+        .into_iter()
+        .flatten()
+        .map(str::to_owned)
+        .collect()
+}

@@ -1,0 +1,221 @@
+//! Tests the diagnosis, and the files that are generated from its rules.
+
+use ringhold_types::slot::SLOTS;
+
+use super::*;
+use crate::monitoring::condition::Storage;
+
+fn healthy() -> Facts {
+    let slots = SlotCounts { served: SLOTS.into(), ..SlotCounts::default() };
+    Facts { alive_count: 3, has_quorum: true, replicas: 2, slots, ..Facts::default() }
+}
+
+#[test]
+fn remedy_names_the_only_affected_node() {
+    let remedy = Facts { dead: vec!["n3".into()], ..healthy() }.diagnose().remedy.unwrap();
+    assert!(remedy.contains("`ringhold node remove n3 --dead`"), "{remedy}");
+}
+
+#[test]
+fn problem_of_any_node_is_a_problem_of_the_cluster() {
+    let (fine, warning, critical) = (Condition::default, Status::Warning, Status::Critical);
+    let disk = |problem| Condition { disk: Some(problem), ..fine() };
+    let volatile = || Condition { lacks_data_dir: true, ..fine() };
+    for (alive_count, condition, expected) in [
+        (3, disk(DiskProblem::Failing), Some(("disk-failing", critical))),
+        (3, disk(DiskProblem::Full), Some(("disk-full", warning))),
+        (3, disk(DiskProblem::Slow), Some(("disk-slow", warning))),
+        (3, Condition { has_lost_writes: true, ..fine() }, Some(("writes-lost", critical))),
+        (
+            3,
+            Condition { is_failing_requests: true, ..fine() },
+            Some(("requests-failing", critical)),
+        ),
+        (
+            3,
+            Condition { stuck_voters: vec!["b".into()], ..fine() },
+            Some(("stuck-voters", warning)),
+        ),
+        (
+            3,
+            Condition { optional: vec!["tls".into()], ..fine() },
+            Some(("protection-optional", warning)),
+        ),
+        (3, Condition { lagging_peers: vec!["b".into()], ..fine() }, Some(("slow-links", warning))),
+        (3, Condition { undeclared: vec!["b".into()], ..fine() }, Some(("undeclared", critical))),
+        (1, volatile(), None),
+        (2, volatile(), Some(("no-data-dir", warning))),
+        (16, volatile(), None),
+        (17, volatile(), Some(("no-data-dir", warning))),
+    ] {
+        let conditions = [("a".into(), fine()), ("b".into(), condition)].into();
+        let health = Facts { alive_count, conditions, ..healthy() }.diagnose();
+        assert_eq!(health.problems.first().map(|it| (&*it.code, it.status)), expected);
+        assert_eq!(health.summary.starts_with("Node b is "), expected.is_some());
+    }
+}
+
+#[test]
+fn the_worst_problem_is_the_summary() {
+    let dead = || vec!["b".to_owned(), "c".to_owned()];
+    let degraded = SlotCounts { degraded: 1, ..healthy().slots };
+    for (facts, status, start, count) in [
+        (healthy(), Status::Ok, "All 3 nodes are up and every key has 2 replicas.", 0),
+        (Facts { slow: dead(), ..healthy() }, Status::Warning, "Nodes b and c are too slow", 1),
+        (Facts { silent_slots: 2, ..healthy() }, Status::Critical, "2 slots have no resp", 1),
+        (Facts::default(), Status::Critical, "This node is not in a cluster", 1),
+        (Facts { slots: degraded, ..healthy() }, Status::Warning, "1 slot has too few", 1),
+        (Facts { dead: dead(), slots: degraded, ..healthy() }, Status::Warning, "Nodes b and c", 2),
+        (
+            Facts { dead: dead(), has_quorum: false, ..healthy() },
+            Status::Critical,
+            "This node cannot",
+            2,
+        ),
+    ] {
+        let health = facts.diagnose();
+        assert!(health.summary.starts_with(start), "{health:?}");
+        assert_eq!((health.status, health.problems.len()), (status, count));
+        assert_eq!(health.remedy.is_some(), count > 0);
+    }
+}
+
+fn with(conditions: [Condition; 3]) -> Facts {
+    let conditions = ["a", "b", "c"].map(str::to_owned).into_iter().zip(conditions).collect();
+    Facts { conditions, ..healthy() }
+}
+
+#[test]
+fn refused_write_is_traced_to_the_node_or_the_namespace_that_is_full() {
+    let names = || vec!["jobs".to_owned()];
+    for (storage, summary, remedy) in [
+        (
+            Storage { is_full: true, protected: names(), ..Storage::default() },
+            "Node b is refusing writes, with the memory full of entries that may not be evicted \
+             (in jobs).",
+            "`ringhold cluster set maxmemory=SIZE`",
+        ),
+        (
+            Storage { at_quota: names(), ..Storage::default() },
+            "Namespace jobs is at the quota and refusing writes.",
+            "`ringhold ns update jobs --quota SIZE`",
+        ),
+        (
+            Storage::default(),
+            "Node a is refusing requests for lack of memory, although it is not full now.",
+            "split them",
+        ),
+    ] {
+        let refusing = Condition { is_out_of_memory: true, ..Condition::default() };
+        let full = Condition { storage, ..Condition::default() };
+        let health = with([refusing, full, Condition::default()]).diagnose();
+        assert_eq!((health.status, &*health.summary), (Status::Critical, summary));
+        assert!(health.remedy.as_ref().unwrap().contains(remedy), "{health:?}");
+    }
+}
+
+#[test]
+fn loss_names_the_last_backup_from_before_it() {
+    let backups = |times: &[u64]| Condition {
+        backups: times.iter().map(|it| (*it, format!("/b/{it}"))).collect(),
+        ..Condition::default()
+    };
+    let witness = Condition { loss: Some((50, 16_384)), ..backups(&[10]) };
+    let health = with([witness, backups(&[40, 60]), backups(&[30])]).diagnose();
+    assert!(health.summary.starts_with("16384 of 16384 slots lost"), "{health:?}");
+    assert!(health.remedy.unwrap().contains("on node b: `ringhold restore --lost-slots /b/40`"));
+}
+
+#[test]
+fn loss_advises_no_second_restore() {
+    let backups = vec![(40, "/b/40".to_owned())];
+    let restored =
+        Condition { loss: Some((50, 16_384)), is_restored: true, backups, ..Condition::default() };
+    let remedy = with([restored, Condition::default(), Condition::default()]).diagnose().remedy;
+    assert!(remedy.is_some_and(|it| it.contains("by itself") && !it.contains("ringhold restore")));
+}
+
+#[test]
+fn import_has_stopped_only_if_no_node_can_have_its_connection() {
+    for (last, phase, is_stopped) in [
+        (Some(vec![7]), Phase::Following, false),
+        (None, Phase::Following, false),
+        (Some(vec![8]), Phase::Ending, true),
+        (Some(vec![7]), Phase::Stopped, true),
+    ] {
+        let conditions = [Some(vec![]), Some(vec![]), last]
+            .map(|attached_imports| Condition { attached_imports, ..Condition::default() });
+        let health = Facts { imports: vec![(7, phase)], ..with(conditions) }.diagnose();
+        assert_eq!(health.status == Status::Critical, is_stopped, "{health:?}");
+        assert!(health.summary.contains(" import "), "{health:?}");
+    }
+}
+
+const ALERTS_HEAD: &str = "\
+# Alert rules for Prometheus. Scrape each cluster under a job name of its own.
+# Generated by: UPDATE=1 cargo test -p ringhold --lib generated_files
+groups:
+  - name: ringhold
+    rules:
+      - alert: RingholdUnreachable
+        expr: up == 0 and on (job, instance) last_over_time(ringhold_build_info[1d])
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Prometheus cannot scrape the node.
+          description: Check the process, the network and the scrape password.
+";
+
+const TABLE_HEAD: &str = "\
+# Health codes and alerts
+
+<!-- Generated by: UPDATE=1 cargo test -p ringhold --lib generated_files -->
+
+`ringhold status`, the dashboard and `GET /v1/cluster/health` report these problems, worst first,
+with the affected nodes or namespaces. Each node exports those that it can see as
+`ringhold_health_problem`, on which the [alert rules](../../deploy/monitoring/alerts.yml) are based.
+A problem with the status `ok` raises only its alert. One more alert, `RingholdUnreachable`, fires
+for a node that Prometheus cannot scrape.
+
+| Code | Status | Meaning | Remedy | Alert |
+|---|---|---|---|---|
+";
+
+fn alert_of(&Rule { code, status, alert, meaning, remedy, .. }: &Rule) -> Option<String> {
+    let (name, minutes) = alert?;
+    // The cluster serves after a loss, but someone has to decide about a restore at once.
+    let is_urgent = status == Status::Critical || code == "data-lost";
+    let severity = if is_urgent { "critical" } else { "warning" };
+    Some(format!(
+        "      - alert: Ringhold{name}
+        expr: max by (job) (ringhold_health_problem{{code={code:?}}}) > 0
+        for: {minutes}m
+        labels: {{severity: {severity}}}
+        annotations:
+          summary: {meaning:?}
+          description: {remedy:?}
+"
+    ))
+}
+
+fn row_of(&Rule { code, status, alert, meaning, remedy, .. }: &Rule) -> String {
+    let alert = alert.map_or_else(|| "none".to_owned(), |it| format!("`Ringhold{}`", it.0));
+    let status = ringhold_client::bodies::variant_name(status);
+    format!("| `{code}` | {status} | {meaning} | {remedy} | {alert} |\n")
+}
+
+#[test]
+fn generated_files_are_current() {
+    let alerts = String::from_iter(RULES.iter().filter_map(alert_of));
+    let rows = String::from_iter(RULES.iter().map(row_of));
+    for (file, text) in [
+        ("deploy/monitoring/alerts.yml", format!("{ALERTS_HEAD}{alerts}")),
+        ("docs/guide/health-codes.md", format!("{TABLE_HEAD}{rows}")),
+    ] {
+        let path = format!("{}/../../{file}", env!("CARGO_MANIFEST_DIR"));
+        if std::env::var_os("UPDATE").is_some() {
+            std::fs::write(&path, &text).unwrap();
+        }
+        assert!(std::fs::read_to_string(&path).unwrap() == text, "update {file} with UPDATE=1");
+    }
+}

@@ -1,0 +1,151 @@
+//! The names of a node's snapshots, and their removal.
+//!
+//! A snapshot is called `CLUSTER-NODE-INCARNATION.snapshot`. A node that stops during a load has
+//! two. Only the map decides whether one is valid, so a file that is left behind does no harm.
+
+use std::fs::{self, File};
+use std::io::{self, BufReader};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use ringhold_cluster::map::Map;
+use ringhold_cluster::map::view::View;
+use ringhold_node::snapshot::file::{FileReader, Origin};
+use ringhold_types::id::Member;
+use ringhold_types::size::ByteSize;
+use tracing::warn;
+
+use super::BackupDir;
+use super::space::Space;
+use crate::persistence::atomic_file::{AtomicFile, PARTIAL};
+use ringhold_server::settings::Settings;
+
+const SNAPSHOT: &str = "snapshot";
+
+/// The directory for a node's snapshots.
+#[derive(Clone, Debug)]
+pub struct SnapshotDir(pub PathBuf);
+
+impl SnapshotDir {
+    /// Returns whether the directory has a snapshot.
+    pub fn has_snapshot(&self) -> bool {
+        !self.snapshots().is_empty()
+    }
+
+    /// Returns the paths of the snapshots.
+    pub fn snapshots(&self) -> Vec<PathBuf> {
+        self.files(SNAPSHOT)
+    }
+
+    /// Returns the space for a snapshot, which includes that of all backups but the newest.
+    pub(crate) fn space(&self, config: &Settings) -> Space {
+        Space::new(&self.0, BackupDir::of(config).iter().flat_map(BackupDir::older))
+    }
+
+    /// Returns the reason why a snapshot of `len` bytes could not be saved now.
+    pub(crate) fn obstacle(&self, len: u64, config: &Settings) -> Option<String> {
+        let writable = rustix::fs::access(&self.0, rustix::fs::Access::WRITE_OK);
+        match writable.map(|()| self.space(config).available_len()) {
+            Ok(free) if free >= len => None,
+            Ok(free) => Some(format!(
+                "--snapshot-dir has {} free, but a snapshot can take {}",
+                ByteSize(free),
+                ByteSize(len)
+            )),
+            Err(error) => Some(format!("--snapshot-dir is not writable ({error})")),
+        }
+    }
+
+    /// Warns if the disk could not hold a full cache of `memory` bytes.
+    pub(super) fn check_space(&self, memory: u64, config: &Settings) {
+        self.obstacle(memory, config).inspect(|why| warn!("{why}: free some space"));
+    }
+
+    pub(crate) fn path_of(&self, map: &Map, member: Member) -> PathBuf {
+        self.0.join(format!("{}{}.{SNAPSHOT}", prefix(map, member), member.incarnation.0))
+    }
+
+    /// Returns the peer addresses that the snapshots list.
+    pub fn former_peers(&self) -> Vec<Arc<str>> {
+        self.files(SNAPSHOT)
+            .iter()
+            .filter_map(|path| origin_of(path))
+            .flat_map(|it| it.peers)
+            .collect()
+    }
+
+    /// Deletes the snapshots of this node's earlier processes. One that has entries which the
+    /// cluster has lost is set aside instead.
+    pub(super) fn remove_obsolete(
+        &self,
+        View { map, me, .. }: &View,
+        incomplete: &[PathBuf],
+    ) -> io::Result<()> {
+        let prefix = prefix(map, *me);
+        let is_own = |path: &PathBuf| {
+            path.file_name().is_some_and(|it| it.as_encoded_bytes().starts_with(prefix.as_bytes()))
+        };
+        self.files(PARTIAL).into_iter().filter(is_own).try_for_each(fs::remove_file)?;
+        let is_superseded = |origin: Origin| {
+            origin.cluster == map.cluster.0
+                && origin.slots.iter().all(|it| map.slot(it.slot).generation == it.generation)
+        };
+        for path in self.files(SNAPSHOT) {
+            if !is_own(&path) {
+                warn!(
+                    "ignoring {}, which is not a snapshot of this node in this cluster: load it with \
+                     `ringhold restore`, or delete it",
+                    path.display()
+                );
+            } else if !incomplete.contains(&path) && origin_of(&path).is_some_and(is_superseded) {
+                fs::remove_file(&path)?;
+            } else {
+                let aside = path.with_extension("unused");
+                fs::rename(&path, &aside)?;
+                warn!(
+                    "a snapshot was not loaded in full, and is kept as {}: delete it, or load its \
+                     possibly outdated entries with `ringhold restore`",
+                    aside.display()
+                );
+            }
+        }
+        Ok(())
+    }
+
+    fn files(&self, extension: &str) -> Vec<PathBuf> {
+        let paths = fs::read_dir(&self.0).into_iter().flatten().flatten().map(|entry| entry.path());
+        paths
+            .filter(|path| path.extension().is_some_and(|it| it == extension) && path.is_file())
+            .collect()
+    }
+}
+
+/// Creates a directory and checks that it is writable. When a file is due, that would be too late.
+///
+/// # Errors
+///
+/// It cannot be created or written to.
+pub fn prepare_directory(path: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+    match AtomicFile::create(&path.join("probe")) {
+        // Space may be free again by the time that a file is due.
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+            ) =>
+        {
+            Ok(())
+        }
+        probe => probe.map(drop),
+    }
+}
+
+fn prefix(map: &Map, member: Member) -> String {
+    format!("{:032x}-{}-", map.cluster.0, member.node.0)
+}
+
+pub(super) fn origin_of(path: &Path) -> Option<Origin> {
+    FileReader::new(BufReader::new(File::open(path).ok()?)).ok()?.origin().ok()
+}
