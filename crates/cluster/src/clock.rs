@@ -8,8 +8,6 @@
 //!
 //! **Wall time.** Each member reports how far its system's wall clock is from the deadline clock.
 //! The median of these offsets applies, so wrong clocks in a minority have no effect.
-//!
-//! Older builds exchange no readings. The stamps of their transfers take the place of readings.
 
 mod majority;
 #[cfg(test)]
@@ -59,8 +57,8 @@ const ABSENCE_MAX: Duration = Duration::from_secs(600);
 /// The clock values that are accepted from peers, in Unix microseconds: 2025 to 2200.
 const VALID_MICROS: RangeInclusive<u64> = 1_735_689_600_000_000..=7_258_118_400_000_000;
 
-/// Tells a peer that this node accepts [`HeartbeatMessage::Clock`]. An older build would close the
-/// connection on a reading, but it ignores a reply to a heartbeat that it never sent.
+/// Notifies a peer that this node accepts [`HeartbeatMessage::Clock`]. A node of 0.4.0 sends no
+/// readings until it has received this or a reading.
 const OFFER: HeartbeatMessage = HeartbeatMessage::Reply { id: u64::MAX, idx: MapIdx(0) };
 
 /// One member's side of the clock agreement, which sets its [`NodeClock`].
@@ -320,22 +318,17 @@ impl ClockSync {
     }
 
     fn on_stamp(&mut self, from: Member, clock_us: u64) {
-        let sends_readings = self.peers.get(&from).is_some_and(|peer| peer.accepts_readings);
-        if self.origin_us.is_none() {
-            // If no reading will follow, nothing would correct the delay of this stamp.
-            let tolerance = if sends_readings { 1000 * TOLERANCE_MS } else { STAMP_DELAY_MAX_US };
-            if clock_us.abs_diff(self.now().unix_micros) > tolerance {
-                self.adopt(clock_us);
-                self.clock.set_wall_offset_ms(0);
-            }
-            self.start_timeline();
+        if self.has_timeline() {
+            return;
         }
-        let own_us = self.now().unix_micros;
-        if let Some(peer) = self.peers.get_mut(&from).filter(|_| !sends_readings) {
-            // The slot clock of an older build is also its wall time.
-            let is_apart = clock_us.abs_diff(own_us) > STAMP_DELAY_MAX_US;
-            peer.offset_ms = Some(if is_apart { millis_between(own_us, clock_us) } else { 0 });
+        // Before the peer's offer, no reading may follow soon to correct the delay of this stamp.
+        let has_offered = self.peers.get(&from).is_some_and(|peer| peer.accepts_readings);
+        let tolerance = if has_offered { 1000 * TOLERANCE_MS } else { STAMP_DELAY_MAX_US };
+        if clock_us.abs_diff(self.now().unix_micros) > tolerance {
+            self.adopt(clock_us);
+            self.clock.set_wall_offset_ms(0);
         }
+        self.start_timeline();
     }
 
     /// Returns the lower and the upper median of the members' offsets.

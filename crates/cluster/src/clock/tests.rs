@@ -231,7 +231,7 @@ fn majority_of_a_few_neighbors_does_not_keep_its_timeline() {
 }
 
 #[test]
-fn older_builds_get_no_readings_and_their_stamps_set_the_clock() {
+fn stamp_before_the_first_reading_starts_the_timeline() {
     for error_ms in [HOUR_MS, -HOUR_MS] {
         let mut sync = ClockSync::default();
         let unix_micros = START_US.saturating_add_signed(1000 * error_ms);
@@ -239,7 +239,6 @@ fn older_builds_get_no_readings_and_their_stamps_set_the_clock() {
         sync.set_peers(&[member(1)].into());
         sync.observe(member(1), &transfer_done(START_US));
         assert_eq!(sync.tick(), [(member(1), Control::Beat { beat: OFFER })]);
-        assert_eq!(sync.clock.wall(sync.now()).unix_micros, START_US);
         sync.observe(member(2), &transfer_done(unix_micros));
         assert_eq!(sync.now().unix_micros, START_US, "only the first stamp sets the clock");
     }
