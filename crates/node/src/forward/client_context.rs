@@ -96,13 +96,12 @@ impl ClientContext {
     pub(crate) fn with_request(self, request: &Request<'_>) -> (Self, Vec<u8>) {
         match (request.command, request.memcache()) {
             (Some((_, args)), _) if request.is_inline() => (self, encode_command(args)),
-            (Some(_), _) => (self, request.forwarded_bytes().into_owned()),
             (None, Some(exchange)) => {
                 let bytes =
                     exchange.detach(&key_of(exchange)).unwrap_or_else(|| request.bytes().to_vec());
                 (Self { protocol: ClientProtocol::Memcache, ..self }, bytes)
             }
-            (None, None) => (self, with_escaped_key(&request.forwarded_bytes())),
+            (Some(_), _) | (None, None) => (self, request.forwarded_bytes().into_owned()),
         }
     }
 }
@@ -118,39 +117,4 @@ pub(crate) fn prefix_of(state: &ConnectionState) -> Vec<u8> {
         prefix.extend(encode_args(&[b"CLUSTER", b"AS-CLIENT", &caller.to_bytes()]));
     }
     prefix
-}
-
-/// Copies an HTTP key request, with each `/` in its key written as `%2F`. A primary of an older
-/// release would not take the request for a key request, and would send no response.
-fn with_escaped_key(request: &[u8]) -> Vec<u8> {
-    let method_len = request.iter().position(|&byte| byte == b' ').unwrap_or(0);
-    let path = request[method_len..].trim_ascii_start();
-    let start = request.len() - path.len();
-    let path = path.split(|byte| matches!(byte, b' ' | b'?')).next().unwrap_or_default();
-    let route = path.windows(4).position(|it| it == b"/v1/").map_or(&[][..], |at| &path[at..]);
-    let segments = if route.starts_with(b"/v1/ns/") { 6 } else { 4 };
-    let key = route.splitn(segments, |&byte| byte == b'/').nth(segments - 1);
-    let Some(key) = key.filter(|key| key.contains(&b'/')) else { return request.to_vec() };
-    let end = start + path.len();
-    let escaped = key.split(|&byte| byte == b'/').collect::<Vec<_>>().join(&b"%2F"[..]);
-    [&request[..end - key.len()], &escaped, &request[end..]].concat()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::with_escaped_key;
-
-    #[test]
-    fn only_slashes_in_the_key_are_escaped() {
-        for (target, expected) in [
-            ("/v1/keys/a", "/v1/keys/a"),
-            ("/v1/keys/users/42/", "/v1/keys/users%2F42%2F"),
-            ("/v1/keys/v1/ns/a:incr?by=1/2", "/v1/keys/v1%2Fns%2Fa:incr?by=1/2"),
-            ("/v1/ns/keys/keys/a/b", "/v1/ns/keys/keys/a%2Fb"),
-            ("http://host/v1/keys/a/b", "http://host/v1/keys/a%2Fb"),
-        ] {
-            let request = |target| format!("PUT {target} HTTP/1.1\r\na: b/c\r\n\r\n/v1/keys/x/y");
-            assert_eq!(with_escaped_key(request(target).as_bytes()), request(expected).as_bytes());
-        }
-    }
 }
