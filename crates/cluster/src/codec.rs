@@ -89,7 +89,7 @@ pub trait Decode: Sized {
     }
 }
 
-/// The last field of a message, which older releases lack. `None` takes no bytes.
+/// An optional field at the end of a message. `None` takes no bytes, as nodes of 0.4.0 expect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Extension<T>(pub Option<T>);
 

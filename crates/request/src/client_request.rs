@@ -37,7 +37,7 @@ pub struct ClientRequestId {
     /// A counter, which releases the replies to the lower numbers of `name`, or a fingerprint of
     /// the only request of `name`.
     pub number: u64,
-    /// Set by the client's node. An id from before feature version 4 has none, and matches any.
+    /// Set by the client's node. An id in a snapshot of 0.3.0 may have none, and then matches any.
     pub tenant: Option<Tenant>,
 }
 encoded_struct!(ClientRequestId { name, number, tenant });

@@ -25,8 +25,7 @@ const COMMANDS_MAX: usize = 1024;
 const WAITING_MAX: usize = 4096;
 /// Maximum number of read-index rounds waiting for a quorum.
 const ROUNDS_MAX: usize = 64;
-/// The heartbeat id that marks an alert from the leader. Real ids start at 1, and an older build
-/// ignores a heartbeat from its leader.
+/// The heartbeat id that marks an alert from the leader. Real ids start at 1.
 pub(super) const ALERT_ID: u64 = 0;
 /// Interval between log entries in a large cluster, per node. Every node applies every entry.
 const ENTRY_INTERVAL_PER_NODE: Duration = Duration::from_micros(500);

@@ -42,7 +42,7 @@ pub struct RecordKey<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClientRecord<'a> {
     pub reply: &'a [u8],
-    /// `None` for a keyless script, and before feature version 4.
+    /// `None` for a keyless script, and for a record without a tenant from a snapshot of 0.3.0.
     pub key: Option<RecordKey<'a>>,
 }
 

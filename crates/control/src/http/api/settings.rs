@@ -150,6 +150,7 @@ async fn store_config(state: &State, values: &ConfigValues) -> Result<(), Proble
     Ok(())
 }
 
+/// Fails while a member lacks `version`, as a node of 0.4.0 does during a rolling upgrade.
 fn upgrade_needed_for(map: &Map, version: u16) -> Result<(), Problem> {
     let Some(name) = map.node_below(version).map(|it| &it.name) else { return Ok(()) };
     let detail = format!("node {name} runs an older release: upgrade or remove it first");
