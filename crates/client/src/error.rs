@@ -7,18 +7,21 @@ use std::time::Duration;
 ///
 /// A failed write was definitely not applied, unless the error is [`ClientError::Unknown`] or
 /// [`ClientError::Script`].
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
     /// No node could be reached. The request was not applied.
+    #[error(fmt = write_unreachable)]
     Unreachable {
         /// The nodes that were tried last, each with the cause of the failure.
         tried: Vec<FailedAttempt>,
     },
     /// A node rejected the request. It was not applied.
+    #[error(fmt = write_refused)]
     Refused(Problem),
     /// A write was sent but its outcome is unknown: it may have been applied, or may still be. Read
     /// the key to find out.
+    #[error("the write may or may not have been applied: no result from {node}: {why}")]
     Unknown {
         /// The node to which the write was sent.
         node: String,
@@ -29,17 +32,20 @@ pub enum ClientError {
     ///
     /// Either a read got no response, or the request was never sent because the client had too many
     /// requests in flight.
+    #[error("timed out after {after:?}")]
     TimedOut {
         /// How long the client waited.
         after: Duration,
     },
     /// A value could not be encoded, or decoded as the requested type.
+    #[error("invalid value: {why}")]
     Value {
         /// The encoding or decoding error.
         why: String,
     },
     /// A response was not valid for this version. The server runs another release or is not a
     /// Ringhold node.
+    #[error("incompatible response from {node}, which may run another version: {why}")]
     Incompatible {
         /// The server's address.
         node: String,
@@ -47,6 +53,7 @@ pub enum ClientError {
         why: String,
     },
     /// A script ended with an error. The writes that it made before remain.
+    #[error("the script failed: {message}")]
     Script {
         /// The error reply, starting with its code.
         message: String,
@@ -85,37 +92,18 @@ impl Problem {
     }
 }
 
-impl fmt::Display for ClientError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unreachable { tried } if tried.is_empty() => {
-                f.write_str("no node is reachable: no address was given")
-            }
-            Self::Unreachable { tried } => {
-                f.write_str("no node is reachable")?;
-                for (idx, FailedAttempt { node, why }) in tried.iter().enumerate() {
-                    write!(f, "{} {node}: {why}", if idx == 0 { ":" } else { ";" })?;
-                }
-                Ok(())
-            }
-            Self::Refused(Problem { status, code, detail }) if code.is_empty() => {
-                write!(f, "refused with status {status}{detail}")
-            }
-            Self::Refused(Problem { code, detail, .. }) => write!(f, "refused: {code}: {detail}"),
-            Self::Unknown { node, why } => {
-                write!(
-                    f,
-                    "the write may or may not have been applied: no result from {node}: {why}"
-                )
-            }
-            Self::TimedOut { after } => write!(f, "timed out after {after:?}"),
-            Self::Script { message } => write!(f, "the script failed: {message}"),
-            Self::Value { why } => write!(f, "invalid value: {why}"),
-            Self::Incompatible { node, why } => {
-                write!(f, "incompatible response from {node}, which may run another version: {why}")
-            }
-        }
+fn write_unreachable(tried: &[FailedAttempt], f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    f.write_str("no node is reachable")?;
+    for (idx, FailedAttempt { node, why }) in tried.iter().enumerate() {
+        write!(f, "{} {node}: {why}", if idx == 0 { ":" } else { ";" })?;
     }
+    if tried.is_empty() { f.write_str(": no address was given") } else { Ok(()) }
 }
 
-impl std::error::Error for ClientError {}
+fn write_refused(problem: &Problem, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    let Problem { status, code, detail } = problem;
+    if code.is_empty() {
+        return write!(f, "refused with status {status}{detail}");
+    }
+    write!(f, "refused: {code}: {detail}")
+}

@@ -7,7 +7,6 @@
 //! clients match on them.
 
 use alloc::vec::Vec;
-use core::fmt;
 use core::ops::Range;
 
 /// Maximum number of arguments in a command, as in Redis.
@@ -53,53 +52,43 @@ pub enum Decoded {
 
 /// A protocol violation by the client. The text is the error that Redis sends before closing the
 /// connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The argument count is not a number or exceeds the limit.
+    #[error("ERR Protocol error: invalid multibulk length")]
     BadArgCount,
     /// The argument count exceeds the limit for unauthenticated clients.
+    #[error("ERR Protocol error: unauthenticated multibulk length")]
     UnauthenticatedArgCount,
     /// An argument's length exceeds the limit for unauthenticated clients.
+    #[error("ERR Protocol error: unauthenticated bulk length")]
     UnauthenticatedArgLen,
     /// An argument starts with this byte instead of `$`.
+    #[error("ERR Protocol error: expected '$', got '{}'", char::from(*.0))]
     ExpectedBulk(u8),
     /// An argument's length is not a number, is negative or exceeds the limit.
+    #[error("ERR Protocol error: invalid bulk length")]
     BadArgLen,
     /// An argument's length line is too long.
+    #[error("ERR Protocol error: too big bulk count string")]
     LengthTooLong,
     /// The argument count line is too long.
+    #[error("ERR Protocol error: too big mbulk count string")]
     CountTooLong,
     /// An inline command is too long.
+    #[error("ERR Protocol error: too big inline request")]
     InlineTooLong,
     /// A quote in an inline command is not closed, or a closing quote is not followed by
     /// whitespace.
+    #[error("ERR Protocol error: unbalanced quotes in request")]
     UnbalancedQuotes,
     /// A command exceeds the receiver's buffer limit for one command.
+    #[error("ERR Protocol error: too big command")]
     CommandTooLong,
     /// A line looks like HTTP, which may be a cross-protocol request from a web page.
+    #[error("ERR Protocol error: an HTTP request was sent to the RESP port")]
     CrossProtocol,
 }
-
-impl fmt::Display for DecodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ERR Protocol error: ")?;
-        match self {
-            Self::BadArgCount => f.write_str("invalid multibulk length"),
-            Self::UnauthenticatedArgCount => f.write_str("unauthenticated multibulk length"),
-            Self::UnauthenticatedArgLen => f.write_str("unauthenticated bulk length"),
-            Self::ExpectedBulk(byte) => write!(f, "expected '$', got '{}'", char::from(*byte)),
-            Self::BadArgLen => f.write_str("invalid bulk length"),
-            Self::LengthTooLong => f.write_str("too big bulk count string"),
-            Self::CountTooLong => f.write_str("too big mbulk count string"),
-            Self::InlineTooLong => f.write_str("too big inline request"),
-            Self::UnbalancedQuotes => f.write_str("unbalanced quotes in request"),
-            Self::CommandTooLong => f.write_str("too big command"),
-            Self::CrossProtocol => f.write_str("an HTTP request was sent to the RESP port"),
-        }
-    }
-}
-
-impl core::error::Error for DecodeError {}
 
 /// The argument that an incomplete command is waiting for.
 #[derive(Clone, Copy, Debug)]
