@@ -26,8 +26,8 @@ import yaml
 from compose import DEPLOY, PROJECT, build_image, read_reply, run, succeeds, until
 
 CHART = DEPLOY / "helm/ringhold"
-# The commit of the first released chart.
-RELEASED = "1ef4c1d1"
+# The commit of the last released chart.
+RELEASED = "0970423a"
 REQUIRED = [
     "--namespace=apps",
     f"--set=image.repository={PROJECT},image.tag=latest,auth.secretName=auth",
@@ -173,7 +173,7 @@ def reused_values_of_the_release_get_the_new_defaults(work, _binary):
     user = "podSecurityContext.runAsUser=1000,securityContext.readOnlyRootFilesystem=false"
     further = f"{LISTENERS},{BACKUPS},{PRIMARY},{monitor},{user},preStop.action=sleep"
     for values in grace, f"{grace},{further}":
-        assert render(values, chart=reused) == render(f"{values},snapshots.enabled=false")
+        assert render(values, chart=reused) == render(values)
     assert node_of(render("settings=null"))["args"] == ["serve"]
 
 
@@ -379,12 +379,11 @@ def stopped_release_remembers_its_size(work, _binary):
     _, hooks, _ = render_live(work, "nodes=3", stopped)
     assert hook_env(hooks["pre-upgrade"])["RINGHOLD_RESIZE_FROM"] == "5"
 
-    # The chart of 0.2.0 records only the majority, and kubectl may have stopped its pods.
+    # kubectl may have stopped the pods of the last release.
     old = render("nodes=5", chart=released_chart(work))
-    for replicas, recorded in (5, "5"), (0, "4"):
+    for replicas in 5, 0:
         old["StatefulSet"]["spec"]["replicas"] = replicas
-        data = render_live(work, "nodes=0", old)[0]["ConfigMap"]["data"]
-        assert (data["RINGHOLD_BOOTSTRAP_EXPECT"], data["CHART_NODES"]) == ("3", recorded)
+        assert render_live(work, "nodes=0", old)[0]["ConfigMap"] == running["ConfigMap"]
 
 
 def pod_has_one_temporary_directory(_work: Path, _binary: Path) -> None:
@@ -658,7 +657,8 @@ def release_upgrades_on_an_api_server(work, _binary):
 
         last = upgrade(CHART, "--reset-values", "--set=storage.className=ssd")
         assert "exec" in last["spec"]["template"]["spec"]["containers"][0]["lifecycle"]["preStop"]
-        run("helm", "rollback", "ringhold", "1", env=env)
+        # No controller would run the job of the hook.
+        run("helm", "rollback", "ringhold", "1", "--no-hooks", env=env)
 
 
 def is_ready(host):

@@ -105,7 +105,7 @@ service:
   # By port name, such as {resp: 30379}.
   nodePorts: {}
   # PreferClose keeps a client's connections in its zone, from Kubernetes 1.31 on. "" spreads them.
-  # `auto` is PreferClose, except in a release that was upgraded from the chart of 0.2.0.
+  # `auto` is PreferClose.
   trafficDistribution: auto
   externalTrafficPolicy: ""
   loadBalancerClass: ""

@@ -124,13 +124,6 @@ Twice the memory leaves space for the metadata log, /tmp and some growth.
 {{- end -}}
 {{- end -}}
 
-{{/* Whether a chart before 0.3.0 installed the release. `auto` then keeps that chart's defaults. */}}
-{{- define "ringhold.hasOldDefaults" -}}
-{{- with (lookup "v1" "ConfigMap" .Release.Namespace (include "ringhold.name" .)).data -}}
-{{- if or .CHART_OLD_DEFAULTS (not .CHART_NODES) }}true{{ end -}}
-{{- end -}}
-{{- end -}}
-
 {{/* Whether the values name a directory for snapshots. The chart cannot see one in extraEnvFrom. */}}
 {{- define "ringhold.hasOwnSnapshotDir" -}}
 {{- $isInEnv := contains `"name":"RINGHOLD_SNAPSHOT_DIR"` (toJson .Values.extraEnv) -}}

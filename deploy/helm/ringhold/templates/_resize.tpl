@@ -18,9 +18,7 @@ comes last, because not every role may read it.
 {{- if .spec.replicas -}}
 {{- int .spec.replicas -}}
 {{- else -}}
-{{- /* The chart of 0.2.0 recorded only the majority of its nodes. */ -}}
-{{- $data := (lookup "v1" "ConfigMap" $.Release.Namespace $name).data | default dict -}}
-{{- $data.CHART_NODES | default (sub $data.RINGHOLD_BOOTSTRAP_EXPECT 1 | mul 2 | max $.Values.nodes 1) -}}
+{{- dig "data" "CHART_NODES" "" (lookup "v1" "ConfigMap" $.Release.Namespace $name) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

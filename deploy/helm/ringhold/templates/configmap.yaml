@@ -8,6 +8,3 @@ data:
   RINGHOLD_BOOTSTRAP_EXPECT: {{ div (include "ringhold.nodes" .) 2 | add1 | quote }}
   # The hook of the next change reads this, because a stopped cluster cannot report its size.
   CHART_NODES: {{ include "ringhold.nodes" . | quote }}
-  {{- if include "ringhold.hasOldDefaults" . }}
-  CHART_OLD_DEFAULTS: "true"
-  {{- end }}

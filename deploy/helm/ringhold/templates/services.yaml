@@ -13,9 +13,7 @@ spec:
   ipFamilies: [IPv6]
   {{- end }}
   {{- $distribution := dig "trafficDistribution" "auto" $service }}
-  {{- if eq (toString $distribution) "auto" }}
-  {{- $distribution = ternary "PreferClose" "" (empty (include "ringhold.hasOldDefaults" .)) }}
-  {{- end }}
+  {{- if eq (toString $distribution) "auto" }}{{ $distribution = "PreferClose" }}{{ end }}
   {{- /* Older API servers reject or drop the field. */}}
   {{- if and $distribution (semverCompare ">=1.31.0-0" .Capabilities.KubeVersion.Version) }}
   trafficDistribution: {{ quote $distribution }}

@@ -6,8 +6,6 @@
 {{- range .Values.extraVolumeMounts }}
 {{- if eq (clean (toString .mountPath)) "/tmp" }}{{ $needsTmp = false }}{{ end }}
 {{- end }}
-{{- $mounts := list .Values.extraVolumeMounts .Values.initContainers .Values.extraContainers | toJson }}
-{{- $sharesTmp := and $needsTmp (contains (quote "ringhold-tmp") $mounts) }}
 {{- include "ringhold.check" . }}
 {{- $fields := pick .Values.AsMap "priorityClassName" "runtimeClassName" "serviceAccountName" "initContainers" }}
 {{- if (.Values.primaryService).database }}
@@ -135,9 +133,7 @@ spec:
             {{- if $backups.existingClaim }}
             - { name: backups, mountPath: /var/backups/ringhold }
             {{- end }}
-            {{- if $sharesTmp }}
-            - { name: ringhold-tmp, mountPath: /tmp }
-            {{- else if $needsTmp }}
+            {{- if $needsTmp }}
             # `kubectl drain` would refuse a pod with an emptyDir.
             - { name: data, mountPath: /tmp, subPath: tmp }
             {{- end }}
@@ -161,10 +157,6 @@ spec:
         {{- with $backups.existingClaim }}
         - name: backups
           persistentVolumeClaim: { claimName: {{ quote . }} }
-        {{- end }}
-        {{- /* Values for the chart of 0.3.0 can mount this volume without declaring it. */}}
-        {{- if $sharesTmp }}
-        - { name: ringhold-tmp, emptyDir: {} }
         {{- end }}
         {{- if (.Values.primaryService).database }}
         - {{ include "ringhold.tokenVolume" . | fromYaml | toJson }}
